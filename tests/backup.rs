@@ -11,8 +11,10 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use crate::harness::{Consumer, Gateway, PASSWORD, Producer, USER, eventually, forwarded, measurement, value_of};
-use crate::storage::{check, with_many_rows};
+use crate::harness::{
+    Consumer, Gateway, PASSWORD, Producer, USER, eventually, measurement, measurement_subscription, value_of,
+};
+use crate::storage::{run_check, start_with_many_rows};
 
 const BACKUP: &str = "/tidegate/v1/backup";
 
@@ -21,26 +23,26 @@ async fn backup_as(gateway: &Gateway, user: &str, file: &Path) -> (bool, String)
     let _ = fs::remove_file(gateway.path("backup.err"));
     let url = format!("http://{}", gateway.addr);
     let env = [("TIDEGATE_URL", url.as_str()), ("TIDEGATE_USER", user), ("TIDEGATE_PASSWORD", PASSWORD)];
-    let (done, told, said) = gateway.command(&["backup", file.to_str().unwrap()], &env, "backup").await;
+    let (succeeded, stdout, stderr) = gateway.command(&["backup", file.to_str().unwrap()], &env, "backup").await;
     let bytes = || fs::metadata(file).unwrap().len();
-    assert!(!done || told.ends_with(&format!("backup.db ({} bytes)\n", bytes())), "{told}");
-    (done, said)
+    assert!(!succeeded || stdout.ends_with(&format!("backup.db ({} bytes)\n", bytes())), "{stdout}");
+    (succeeded, stderr)
 }
 
 async fn backup(gateway: &Gateway, file: &Path) {
-    let (done, said) = backup_as(gateway, USER, file).await;
-    assert!(done && said.is_empty(), "{said}");
-    let (sound, found, _) = check(gateway, &[file.to_str().unwrap()]).await;
-    assert!(sound, "{found}");
+    let (succeeded, stderr) = backup_as(gateway, USER, file).await;
+    assert!(succeeded && stderr.is_empty(), "{stderr}");
+    let (valid, report, _) = run_check(gateway, &[file.to_str().unwrap()]).await;
+    assert!(valid, "{report}");
 }
 
 /// Starts the gateway on a new data directory that contains only the backup.
 async fn restore(gateway: &mut Gateway, file: &Path) {
     gateway.kill9();
-    fs::remove_dir_all(gateway.data()).unwrap();
-    fs::create_dir(gateway.data()).unwrap();
-    fs::copy(file, gateway.data().join("tidegate.db")).unwrap();
-    gateway.restart_process().await;
+    fs::remove_dir_all(gateway.data_dir()).unwrap();
+    fs::create_dir(gateway.data_dir()).unwrap();
+    fs::copy(file, gateway.data_dir().join("tidegate.db")).unwrap();
+    gateway.start_process().await;
 }
 
 /// Posts increasing values until `stop` is set. Returns the accepted values.
@@ -68,7 +70,7 @@ async fn consume(mut consumer: Consumer) -> (BTreeSet<u64>, u64) {
 }
 
 /// Reads a consumer's backlog up to the value `last`.
-async fn waiting(gateway: &Gateway, name: &str, last: u64) -> BTreeSet<u64> {
+async fn read_backlog(gateway: &Gateway, name: &str, last: u64) -> BTreeSet<u64> {
     let mut consumer = gateway.consumer("Sub1", name).await;
     let mut values = BTreeSet::new();
     while !values.contains(&last) {
@@ -81,11 +83,11 @@ async fn waiting(gateway: &Gateway, name: &str, last: u64) -> BTreeSet<u64> {
 
 // A backup contains every message that was accepted before it began, unless its consumer has acknowledged it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_under_load_has_all_that_was_answered_before() {
+async fn backup_under_load_contains_all_accepted_messages() {
     const LAST: u64 = 1 << 40;
     let mut gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
-    gateway.subscribe(&forwarded("Sub1", &device)).await;
+    gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     gateway.consumer("Sub1", "late").await.close().await;
     let reader = tokio::spawn(consume(gateway.consumer("Sub1", "reader").await));
     let load = |from: u64| {
@@ -97,167 +99,170 @@ async fn a_backup_under_load_has_all_that_was_answered_before() {
         }
         (producers, stop)
     };
-    let accepted = async |gateway: &Gateway, least: f64| {
+    let wait_for_appended = async |gateway: &Gateway, min: f64| {
         eventually("enough messages are appended", async || {
-            (gateway.metric("tidegate_messages_appended_total").await >= least).then_some(())
+            (gateway.metric("tidegate_messages_appended_total").await >= min).then_some(())
         })
         .await;
     };
     let (before, stop) = load(0);
-    accepted(&gateway, 200.0).await;
+    wait_for_appended(&gateway, 200.0).await;
     stop.store(true, Ordering::Relaxed);
     let before: BTreeSet<u64> = before.join_all().await.into_iter().flatten().collect();
     // Keep the load running during the backup.
     let (during, stop) = load(100_000_000);
     let file = gateway.path("backup.db");
     backup(&gateway, &file).await;
-    accepted(&gateway, before.len() as f64 + 20.0).await;
+    wait_for_appended(&gateway, before.len() as f64 + 20.0).await;
     stop.store(true, Ordering::Relaxed);
     let during: BTreeSet<u64> = during.join_all().await.into_iter().flatten().collect();
     assert!(before.len() > 100 && during.len() > 10, "{} and {}", before.len(), during.len());
     assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
-    assert!(!gateway.data().join("backup.tmp").exists());
+    assert!(!gateway.data_dir().join("backup.tmp").exists());
 
     restore(&mut gateway, &file).await;
     let (acknowledged, newest) = reader.await.unwrap();
     gateway.measure(&device, "t", LAST).await;
-    let late = waiting(&gateway, "late", LAST).await;
+    let late = read_backlog(&gateway, "late", LAST).await;
     assert!(before.is_subset(&late), "lost: {:?}", before.difference(&late).take(20).collect::<Vec<_>>());
-    let again = waiting(&gateway, "reader", LAST).await;
-    let there: BTreeSet<u64> = acknowledged.union(&again).copied().collect();
-    assert!(before.is_subset(&there), "lost: {:?}", before.difference(&there).take(20).collect::<Vec<_>>());
+    let redelivered = read_backlog(&gateway, "reader", LAST).await;
+    let delivered: BTreeSet<u64> = acknowledged.union(&redelivered).copied().collect();
+    assert!(before.is_subset(&delivered), "lost: {:?}", before.difference(&delivered).take(20).collect::<Vec<_>>());
     let sent = |value: &u64| before.contains(value) || during.contains(value) || *value == LAST;
-    assert!(late.iter().chain(&again).all(sent));
+    assert!(late.iter().chain(&redelivered).all(sent));
     // Ids that were assigned after the backup are not reused.
     let mut reader = gateway.reconnect("Sub1", "reader").await;
-    let made = gateway.measure(&device, "t", 1).await;
+    let created = gateway.measure(&device, "t", 1).await;
     assert!(reader.receive().await.message_id() > newest + 1_000_000_000);
-    assert!(made["id"].as_str().unwrap().parse::<u64>().unwrap() > 1_000_000_000);
+    assert!(created["id"].as_str().unwrap().parse::<u64>().unwrap() > 1_000_000_000);
 }
 
 #[tokio::test]
-async fn a_backup_that_cannot_be_made_says_why_and_leaves_nothing() {
+async fn failed_backup_reports_the_cause_and_leaves_no_files() {
     let mut gateway = Gateway::start().await;
     let file = gateway.path("backup.db");
     fs::write(&file, "precious").unwrap();
-    let (done, said) = backup_as(&gateway, USER, &file).await;
-    assert!(!done && said.contains("backup.db exists already; choose another file name"), "{said}");
+    let (succeeded, stderr) = backup_as(&gateway, USER, &file).await;
+    assert!(!succeeded && stderr.contains("backup.db exists already; choose another file name"), "{stderr}");
     assert_eq!(fs::read(&file).unwrap(), b"precious");
     fs::remove_file(&file).unwrap();
 
     gateway.call("POST", BACKUP).anonymous().await.expect(401);
     gateway.add_user("edge", "reader", "ROLE_MEASUREMENT_READ,ROLE_INVENTORY_ADMIN").await;
-    gateway.call("POST", BACKUP).user("edge/reader", PASSWORD).await.error(403, "Access is denied.");
-    let (done, said) = backup_as(&gateway, "edge/reader", &file).await;
-    assert!(!done && said.contains("403 Forbidden: Access is denied."), "{said}");
-    let (done, said) = backup_as(&gateway, USER, &gateway.path("nowhere/backup.db")).await;
-    assert!(!done && said.contains("nowhere/backup.db cannot be written: No such file"), "{said}");
+    gateway.call("POST", BACKUP).user("edge/reader", PASSWORD).await.expect_error(403, "Access is denied.");
+    let (succeeded, stderr) = backup_as(&gateway, "edge/reader", &file).await;
+    assert!(!succeeded && stderr.contains("403 Forbidden: Access is denied."), "{stderr}");
+    let (succeeded, stderr) = backup_as(&gateway, USER, &gateway.path("nowhere/backup.db")).await;
+    assert!(!succeeded && stderr.contains("nowhere/backup.db cannot be written: No such file"), "{stderr}");
 
     // Only one backup runs at a time. The leftovers of a crashed backup are deleted at the next start.
-    fs::create_dir(gateway.data().join("backup.tmp")).unwrap();
-    fs::write(gateway.data().join("backup.tmp/copy"), "half").unwrap();
-    let answer = gateway.call("POST", BACKUP).await;
-    assert_eq!(answer.header("retry-after"), Some("1"));
-    answer.error(503, "another backup is in progress");
+    fs::create_dir(gateway.data_dir().join("backup.tmp")).unwrap();
+    fs::write(gateway.data_dir().join("backup.tmp/copy"), "half").unwrap();
+    let response = gateway.call("POST", BACKUP).await;
+    assert_eq!(response.header("retry-after"), Some("1"));
+    response.expect_error(503, "another backup is in progress");
     gateway.stop().await;
     fs::write(gateway.path("config.toml"), "[store]\nreserve_bytes = 1099511627776").unwrap();
-    gateway.restart_process().await;
-    assert!(!gateway.data().join("backup.tmp").exists());
+    gateway.start_process().await;
+    assert!(!gateway.data_dir().join("backup.tmp").exists());
 
-    gateway.call("POST", BACKUP).await.error(507, " bytes of free space next to the database, ");
-    let (done, said) = backup_as(&gateway, USER, &file).await;
-    assert!(!done && said.contains("507 Insufficient Storage: a backup needs 10995"), "{said}");
-    let left = fs::read_dir(gateway.path(".")).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
-    let left: Vec<_> = left.filter(|name| name.starts_with(".tmp") || name == "backup.db").collect();
-    assert!(left.is_empty(), "{left:?}");
+    gateway.call("POST", BACKUP).await.expect_error(507, " bytes of free space next to the database, ");
+    let (succeeded, stderr) = backup_as(&gateway, USER, &file).await;
+    assert!(!succeeded && stderr.contains("507 Insufficient Storage: a backup needs 10995"), "{stderr}");
+    let leftovers =
+        fs::read_dir(gateway.path(".")).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    let leftovers: Vec<_> = leftovers.filter(|name| name.starts_with(".tmp") || name == "backup.db").collect();
+    assert!(leftovers.is_empty(), "{leftovers:?}");
 }
 
 // A backup must not stall ingestion or let the WAL grow without bound.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_gives_way_to_the_write_ahead_log() {
-    let (gateway, device) = with_many_rows("[store]\nwal_bytes = 8388608").await;
+async fn backup_aborts_when_the_wal_grows_too_large() {
+    let (gateway, device) = start_with_many_rows("[store]\nwal_bytes = 8388608").await;
     let mut large = measurement(&device, "t", 0);
     large["c8y_Ballast"] = json!("x".repeat(200_000));
-    let done = Arc::new(AtomicBool::new(false));
+    let stop = Arc::new(AtomicBool::new(false));
     let mut producers = JoinSet::new();
     for _ in 0..4 {
-        let (producer, large, done) = (gateway.producer(), large.clone(), done.clone());
+        let (producer, large, stop) = (gateway.producer(), large.clone(), stop.clone());
         producers.spawn(async move {
-            while !done.load(Ordering::Relaxed) {
+            while !stop.load(Ordering::Relaxed) {
                 assert_eq!(producer.post(&large, "PERSISTENT").await.unwrap(), 201);
             }
         });
     }
-    let wal = gateway.data().join("tidegate.db-wal");
-    let (_, longest) = tokio::join!(
+    let wal = gateway.data_dir().join("tidegate.db-wal");
+    let (_, max_wal_bytes) = tokio::join!(
         async {
             eventually("a backup is aborted", async || {
-                let answer = gateway.call("POST", BACKUP).await;
-                let overtaken = answer.status != 200;
-                overtaken.then(|| answer.error(503, "the write-ahead log exceeded store.wal_bytes during the backup"))
+                let response = gateway.call("POST", BACKUP).await;
+                let aborted = response.status != 200;
+                aborted.then(|| {
+                    response.expect_error(503, "the write-ahead log exceeded store.wal_bytes during the backup")
+                })
             })
             .await;
-            done.store(true, Ordering::Relaxed);
+            stop.store(true, Ordering::Relaxed);
         },
         async {
-            let mut longest = 0;
-            while !done.load(Ordering::Relaxed) {
-                longest = longest.max(fs::metadata(&wal).unwrap().len());
+            let mut max_wal_bytes = 0;
+            while !stop.load(Ordering::Relaxed) {
+                max_wal_bytes = max_wal_bytes.max(fs::metadata(&wal).unwrap().len());
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
-            longest
+            max_wal_bytes
         },
     );
     producers.join_all().await;
-    assert!(longest < 14 << 20, "the WAL grew to {longest} bytes");
+    assert!(max_wal_bytes < 14 << 20, "the WAL grew to {max_wal_bytes} bytes");
     let file = gateway.path("backup.db");
     backup(&gateway, &file).await;
     assert!(fs::metadata(&file).unwrap().len() > 64 << 20);
 }
 
 #[tokio::test]
-async fn a_backup_of_a_gateway_that_is_stopped_has_what_a_kill_has_left() {
+async fn offline_backup_works_after_a_kill() {
     let mut gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
-    gateway.subscribe(&forwarded("Sub1", &device)).await;
+    gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     gateway.consumer("Sub1", "late").await.close().await;
     for value in 0..20 {
         gateway.measure(&device, "t", value).await;
     }
-    let (data, file) = (gateway.data().into_os_string().into_string().unwrap(), gateway.path("backup.db"));
+    let (data, file) = (gateway.data_dir().into_os_string().into_string().unwrap(), gateway.path("backup.db"));
     let arguments = ["backup", "--data", data.as_str(), file.to_str().unwrap()];
-    let (done, _, said) = gateway.command(&arguments, &[], "running").await;
-    assert!(!done && said.contains("the gateway is running"), "{said}");
+    let (succeeded, _, stderr) = gateway.command(&arguments, &[], "running").await;
+    assert!(!succeeded && stderr.contains("the gateway is running"), "{stderr}");
     gateway.kill9();
-    let (done, _, said) = gateway.command(&arguments, &[], "stopped").await;
-    assert!(done && said.is_empty(), "{said}");
+    let (succeeded, _, stderr) = gateway.command(&arguments, &[], "stopped").await;
+    assert!(succeeded && stderr.is_empty(), "{stderr}");
     assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
     restore(&mut gateway, &file).await;
-    assert!(waiting(&gateway, "late", 19).await.into_iter().eq(0..20));
+    assert!(read_backlog(&gateway, "late", 19).await.into_iter().eq(0..20));
 }
 
 #[tokio::test]
-async fn tokens_are_valid_after_a_restore_with_the_keys_and_not_without() {
+async fn tokens_survive_a_restore_only_with_the_keys() {
     let mut gateway = Gateway::start().await;
     let token = gateway.token("Sub1", "subA").await;
-    let (file, keys, saved) = (gateway.path("backup.db"), gateway.data().join("keys"), gateway.path("keys"));
+    let (file, keys, saved) = (gateway.path("backup.db"), gateway.data_dir().join("keys"), gateway.path("keys"));
     backup(&gateway, &file).await;
     fs::create_dir(&saved).unwrap();
     for key in fs::read_dir(&keys).unwrap().map(Result::unwrap) {
         fs::copy(key.path(), saved.join(key.file_name())).unwrap();
     }
     restore(&mut gateway, &file).await;
-    assert_eq!(gateway.consumer_with(&token).await.err(), Some(401));
+    assert_eq!(gateway.consumer_with_token(&token).await.err(), Some(401));
     gateway.stop().await;
     fs::remove_dir_all(&keys).unwrap();
     fs::rename(&saved, &keys).unwrap();
-    gateway.restart_process().await;
-    gateway.consumer_with(&token).await.unwrap();
+    gateway.start_process().await;
+    gateway.consumer_with_token(&token).await.unwrap();
 }
 
 // Services resume from the last offset that they read.
 #[tokio::test]
-async fn records_that_come_after_a_restore_get_offsets_that_nobody_has_seen() {
+async fn stream_offsets_are_not_reused_after_a_restore() {
     let mut gateway = Gateway::start().await;
     let stream = "/tidegate/v1/streams/weather";
     gateway.put(stream, &json!({})).await.expect(201);

@@ -4,15 +4,15 @@
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
-use crate::harness::{Gateway, Mqtt, claims, eventually, forwarded, operation, value_of};
+use crate::harness::{Gateway, MqttClient, claims, eventually, measurement_subscription, operation, value_of};
 
 const DAY: i64 = 86_400_000;
 const YEAR: i64 = 365 * DAY;
 const STREAM: &str = "/tidegate/v1/streams/weather";
-const BRIEF: &str = "/tidegate/v1/streams/brief";
+const SHORT_LIVED_STREAM: &str = "/tidegate/v1/streams/brief";
 
 /// A gateway with a settable clock, which retains objects for a day and stream records for an hour.
-struct Site {
+struct ClockFixture {
     gateway: Gateway,
     clock: NamedTempFile,
     device: String,
@@ -21,35 +21,36 @@ struct Site {
     stored: u64,
 }
 
-impl Site {
+impl ClockFixture {
     /// `offset_ms` is the offset of the clock from the correct time.
-    async fn new(wrong_ms: i64) -> Self {
+    async fn new(offset_ms: i64) -> Self {
         let clock = NamedTempFile::new().unwrap();
-        std::fs::write(clock.path(), wrong_ms.to_string()).unwrap();
-        let setup = Gateway::setup().env("TIDEGATE_FAULT_CLOCK", clock.path().to_str().unwrap());
+        std::fs::write(clock.path(), offset_ms.to_string()).unwrap();
+        let builder = Gateway::builder().env("TIDEGATE_FAULT_CLOCK", clock.path().to_str().unwrap());
         let kinds = ["MEASUREMENTS", "EVENTS", "ALARMS", "OPERATIONS"];
-        let setup = kinds.iter().fold(setup, |setup, kind| setup.env(&format!("TIDEGATE_RETENTION__{kind}_DAYS"), "1"));
-        let gateway = setup.start().await;
+        let builder =
+            kinds.iter().fold(builder, |builder, kind| builder.env(&format!("TIDEGATE_RETENTION__{kind}_DAYS"), "1"));
+        let gateway = builder.start().await;
         let device = gateway.device("pump").await;
-        gateway.subscribe(&forwarded("Sub1", &device)).await;
-        for (stream, seconds) in [(STREAM, 3_600), (BRIEF, 1)] {
+        gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
+        for (stream, seconds) in [(STREAM, 3_600), (SHORT_LIVED_STREAM, 1)] {
             gateway.put(stream, &json!({"partitions": 1, "retention": {"seconds": seconds}})).await.expect(201);
         }
         let token = gateway.token("Sub1", "subA").await;
-        gateway.consumer_with(&token).await.unwrap().close().await;
+        gateway.consumer_with_token(&token).await.unwrap().close().await;
         Self { gateway, clock, device, token, stored: 0 }
     }
 
-    async fn set(&self, wrong_ms: i64) {
-        std::fs::write(self.clock.path(), wrong_ms.to_string()).unwrap();
+    async fn set_clock(&self, offset_ms: i64) {
+        std::fs::write(self.clock.path(), offset_ms.to_string()).unwrap();
         // The gateway polls the file.
         tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     }
 
     /// The gateway's wall-clock time.
     async fn now(&self) -> String {
-        let made = self.gateway.post("/inventory/managedObjects", &json!({})).await.expect(201).json();
-        made["creationTime"].as_str().unwrap().to_owned()
+        let created = self.gateway.post("/inventory/managedObjects", &json!({})).await.expect(201).json();
+        created["creationTime"].as_str().unwrap().to_owned()
     }
 
     /// Stores one more item of each kind.
@@ -71,25 +72,28 @@ impl Site {
     }
 
     /// Waits for a retention pass, by storing data that really has expired and waiting for its deletion.
-    async fn tidied(&self) {
+    async fn wait_for_retention(&self) {
         let old = self.gateway.device("old").await;
         let measurement = json!({
             "source": {"id": old}, "type": "t", "time": "2001-01-01T00:00:00Z", "c8y_Reading": {"R": {"value": 0}},
         });
         self.gateway.post_measurement(&measurement).await.expect(201);
-        self.gateway.post(&format!("{BRIEF}/records"), &json!({"key": "a", "payload": "x"})).await.expect(201);
+        self.gateway
+            .post(&format!("{SHORT_LIVED_STREAM}/records"), &json!({"key": "a", "payload": "x"}))
+            .await
+            .expect(201);
         eventually("expired data is deleted", async || {
             let path = format!("/measurement/measurements?source={old}");
-            let left = self.gateway.get(&path).await.expect(200).json();
-            (left["measurements"] == json!([]) && self.records(BRIEF).await.is_empty()).then_some(())
+            let remaining = self.gateway.get(&path).await.expect(200).json();
+            (remaining["measurements"] == json!([]) && self.records(SHORT_LIVED_STREAM).await.is_empty()).then_some(())
         })
         .await;
     }
 
     /// Asserts that all stored data is present and in order, also after a restart.
-    async fn has_everything(&mut self) {
+    async fn assert_nothing_lost(&mut self) {
         for _ in 0..2 {
-            self.tidied().await;
+            self.wait_for_retention().await;
             let all: Vec<u64> = (1..=self.stored).collect();
             let path = format!("/measurement/measurements?source={}&pageSize=100", self.device);
             let found = self.gateway.get(&path).await.expect(200).json();
@@ -103,7 +107,7 @@ impl Site {
                 records.iter().map(|record| record["payload"].as_str().unwrap().parse().unwrap()).collect();
             assert_eq!(values, all, "records");
             // Use the token from before the jumps.
-            let mut consumer = self.gateway.consumer_with(&self.token).await.unwrap();
+            let mut consumer = self.gateway.consumer_with_token(&self.token).await.unwrap();
             let messages = consumer.take(all.len()).await;
             assert_eq!(messages.iter().map(|frame| value_of(&frame.json())).collect::<Vec<_>>(), all, "messages");
             consumer.close().await;
@@ -112,107 +116,109 @@ impl Site {
     }
 }
 
-fn ms_since_1970() -> i64 {
+fn unix_time_ms() -> i64 {
     i64::try_from(std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_millis()).unwrap()
 }
 
 #[tokio::test]
-async fn a_box_without_a_clock_loses_nothing_when_the_network_sets_it() {
-    let mut site = Site::new(-ms_since_1970()).await;
-    assert!(site.now().await.starts_with("2026-12-01T00:"), "the time is not earlier than the gateway's release");
-    site.store().await;
+async fn setting_an_unset_clock_loses_no_data() {
+    let mut fixture = ClockFixture::new(-unix_time_ms()).await;
+    assert!(fixture.now().await.starts_with("2026-12-01T00:"), "the time is not earlier than the gateway's release");
+    fixture.store().await;
     // A service on the same machine uses the same unset clock.
-    let service = site.gateway.device("service").await;
+    let service = fixture.gateway.device("service").await;
     let dated = json!({
         "source": {"id": service}, "type": "t", "time": "1970-01-01T00:00:05.000Z", "c8y_Reading": {"R": {"value": 7}},
     });
-    site.gateway.post_measurement(&dated).await.expect(201);
-    site.tidied().await;
-    site.set(5 * YEAR).await;
-    site.store().await;
-    site.has_everything().await;
-    let found = site.gateway.get(&format!("/measurement/measurements?source={service}")).await.expect(200).json();
+    fixture.gateway.post_measurement(&dated).await.expect(201);
+    fixture.wait_for_retention().await;
+    fixture.set_clock(5 * YEAR).await;
+    fixture.store().await;
+    fixture.assert_nothing_lost().await;
+    let found = fixture.gateway.get(&format!("/measurement/measurements?source={service}")).await.expect(200).json();
     assert_eq!(value_of(&found["measurements"][0]), 7);
 }
 
 #[tokio::test]
-async fn a_battery_that_dies_puts_nothing_before_what_was_there() {
-    let mut site = Site::new(0).await;
-    site.store().await;
-    let before = site.now().await;
-    site.gateway.stop().await;
-    site.set(-ms_since_1970()).await;
-    site.gateway.restart_process().await;
-    assert!(site.gateway.stderr().contains("the clock is not set yet: it shows 1970-01-01T"));
-    let after = site.now().await;
+async fn clock_reset_to_1970_keeps_data_in_order() {
+    let mut fixture = ClockFixture::new(0).await;
+    fixture.store().await;
+    let before = fixture.now().await;
+    fixture.gateway.stop().await;
+    fixture.set_clock(-unix_time_ms()).await;
+    fixture.gateway.start_process().await;
+    assert!(fixture.gateway.stderr().contains("the clock is not set yet: it shows 1970-01-01T"));
+    let after = fixture.now().await;
     assert!(after > before, "{after} comes after {before}");
-    site.store().await;
-    site.set(DAY).await;
-    assert!(site.now().await > after);
-    site.store().await;
-    site.has_everything().await;
+    fixture.store().await;
+    fixture.set_clock(DAY).await;
+    assert!(fixture.now().await > after);
+    fixture.store().await;
+    fixture.assert_nothing_lost().await;
 }
 
 #[tokio::test]
-async fn a_wrong_year_that_is_corrected_takes_nothing_away() {
-    let mut site = Site::new(4 * YEAR).await;
-    site.store().await;
-    let wrong = site.now().await;
-    site.set(0).await;
-    assert!(site.now().await < wrong, "the gateway follows the corrected clock");
-    site.set(9 * YEAR).await;
-    site.store().await;
-    site.has_everything().await;
+async fn correcting_a_wrong_year_loses_no_data() {
+    let mut fixture = ClockFixture::new(4 * YEAR).await;
+    fixture.store().await;
+    let wrong = fixture.now().await;
+    fixture.set_clock(0).await;
+    assert!(fixture.now().await < wrong, "the gateway follows the corrected clock");
+    fixture.set_clock(9 * YEAR).await;
+    fixture.store().await;
+    fixture.assert_nothing_lost().await;
 }
 
 #[tokio::test]
-async fn a_clock_that_is_set_while_the_gateway_is_stopped_takes_nothing_away() {
-    let mut site = Site::new(0).await;
-    site.store().await;
-    site.gateway.stop().await;
-    site.set(2 * YEAR).await;
-    site.gateway.restart_process().await;
-    site.store().await;
-    site.has_everything().await;
+async fn clock_jump_while_stopped_loses_no_data() {
+    let mut fixture = ClockFixture::new(0).await;
+    fixture.store().await;
+    fixture.gateway.stop().await;
+    fixture.set_clock(2 * YEAR).await;
+    fixture.gateway.start_process().await;
+    fixture.store().await;
+    fixture.assert_nothing_lost().await;
 }
 
 #[tokio::test]
-async fn tokens_of_the_messaging_api_keep_their_lifetime() {
-    let mut site = Site::new(0).await;
-    let key = site.gateway.api_client("plant", &["weather/#"], &[]).await;
-    let in_an_hour = ms_since_1970() / 1_000 + 3_600;
+async fn messaging_api_tokens_keep_their_lifetime() {
+    let mut fixture = ClockFixture::new(0).await;
+    let key = fixture.gateway.api_client("plant", &["weather/#"], &[]).await;
+    let in_an_hour = unix_time_ms() / 1_000 + 3_600;
     let restricted = json!({"tenant": "plant", "claims": {"datastreams/v0/mqtt/token": {"exp": in_an_hour}}});
-    let rest = site.gateway.ask_rest_token(&key, &restricted).await.expect(200).text();
+    let rest_token = fixture.gateway.request_rest_token(&key, &restricted).await.expect(200).text();
     let request = json!({"id": "one"});
-    let old = site.gateway.ask_mqtt_token(&rest, &request).await.expect(200).text();
-    site.set(40 * DAY).await;
+    let old = fixture.gateway.request_mqtt_token(&rest_token, &request).await.expect(200).text();
+    fixture.set_clock(40 * DAY).await;
     for _ in 0..2 {
-        Mqtt::connect(site.gateway.listener("mqtt"), "one", "", &old).await.unwrap();
-        site.gateway
+        MqttClient::connect(fixture.gateway.listener_addr("mqtt"), "one", "", &old).await.unwrap();
+        fixture
+            .gateway
             .call("POST", "/data/v0/single/tt/weather/a")
             .bearer(&old)
             .body("text/plain", "1")
             .await
             .expect(200);
-        let new = claims(&site.gateway.ask_mqtt_token(&rest, &request).await.expect(200).text());
+        let new = claims(&fixture.gateway.request_mqtt_token(&rest_token, &request).await.expect(200).text());
         let lifetime = new["exp"].as_i64().unwrap() - new["iat"].as_i64().unwrap();
         assert!((3_400..=3_602).contains(&lifetime), "the restriction still holds: {lifetime}");
-        site.gateway.restart().await;
+        fixture.gateway.restart().await;
     }
 
     // The jump does not extend a token that is issued after it.
     let exp = in_an_hour + 40 * DAY / 1_000;
-    let rest = site.gateway.ask_rest_token(&key, &json!({"tenant": "plant", "exp": exp})).await.expect(200).text();
-    assert_eq!(claims(&site.gateway.ask_mqtt_token(&rest, &request).await.expect(200).text())["exp"], exp);
+    let rest_token =
+        fixture.gateway.request_rest_token(&key, &json!({"tenant": "plant", "exp": exp})).await.expect(200).text();
+    assert_eq!(claims(&fixture.gateway.request_mqtt_token(&rest_token, &request).await.expect(200).text())["exp"], exp);
 }
 
 #[tokio::test]
-async fn a_damaged_note_of_the_time_is_told() {
+async fn corrupt_clock_file_is_logged() {
     for text in [r#"{"ti"#, r#"{"time_ms":9223372036854775807,"jumps":[],"wrong_dates":[]}"#] {
         let mut gateway = Gateway::start().await;
         gateway.stop().await;
-        std::fs::write(gateway.data().join("clock.json"), text).unwrap();
-        gateway.restart_process().await;
+        std::fs::write(gateway.data_dir().join("clock.json"), text).unwrap();
+        gateway.start_process().await;
         assert!(gateway.stderr().contains("clock.json cannot be used"), "{}", gateway.stderr());
     }
 }

@@ -6,13 +6,15 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::harness::{Frame, Gateway, eventually, forwarded, measurement, upgrade, upgraded, value_of};
+use crate::harness::{
+    Frame, Gateway, eventually, measurement, measurement_subscription, open_upgrade, upgrade_status, value_of,
+};
 
 /// A gateway with a device whose measurements go to the topic `Sub1`.
-async fn line(config: &str) -> (Gateway, String) {
-    let gateway = Gateway::with(config).await;
+async fn start_with_topic(config: &str) -> (Gateway, String) {
+    let gateway = Gateway::with_config(config).await;
     let device = gateway.device("pump").await;
-    gateway.subscribe(&forwarded("Sub1", &device)).await;
+    gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     (gateway, device)
 }
 
@@ -30,8 +32,8 @@ async fn measure(gateway: &Gateway, device: &str, values: std::ops::RangeInclusi
 // headers, a blank line, and the body as UTF-8. The body must be a single line, because clients take the last line of a
 // frame.
 #[tokio::test]
-async fn a_frame_has_its_headers_and_the_stored_object_as_its_body() {
-    let (gateway, device) = line("").await;
+async fn frame_has_headers_and_the_stored_object() {
+    let (gateway, device) = start_with_topic("").await;
     let mut consumer = gateway.consumer("Sub1", "subA").await;
     let mut last_id = 0;
     for value in 1..=3 {
@@ -51,10 +53,10 @@ async fn a_frame_has_its_headers_and_the_stored_object_as_its_body() {
 // connected, other upgrades get 409, so that clients retry.
 #[tokio::test]
 async fn an_exclusive_consumer_has_one_connection() {
-    let (gateway, device) = line("").await;
+    let (gateway, device) = start_with_topic("").await;
     let first = gateway.consumer("Sub1", "subA").await;
     let token = gateway.token("Sub1", "subA").await;
-    let status = upgrade(gateway.addr, &format!("/notification2/consumer/?token={token}")).await;
+    let status = upgrade_status(gateway.addr, &format!("/notification2/consumer/?token={token}")).await;
     assert_eq!(status, "HTTP/1.1 409 Conflict");
     let mut other_name = gateway.consumer("Sub1", "subB").await;
     first.close().await;
@@ -69,31 +71,31 @@ async fn an_exclusive_consumer_has_one_connection() {
 
 // Notifications 2.0, "Notification acknowledgments": the flow stops until some of the unacknowledged messages are acknowledged.
 #[tokio::test]
-async fn delivery_stops_at_the_window_and_goes_on_with_acknowledgements() {
-    let (gateway, device) = line("[consumer]\nwindow = 3").await;
+async fn delivery_pauses_when_the_window_is_full() {
+    let (gateway, device) = start_with_topic("[consumer]\nwindow = 3").await;
     let mut consumer = gateway.consumer("Sub1", "subA").await;
     measure(&gateway, &device, 1..=8).await;
     let first = consumer.take(3).await;
     assert_eq!(values(&first), [1, 2, 3]);
-    assert_eq!(consumer.rest().await, [], "a full window");
+    assert_eq!(consumer.drain().await, [], "a full window");
     consumer.ack(&first[1]).await;
     assert_eq!(values(&[consumer.next().await]), [4], "one acknowledged, one sent");
-    assert_eq!(consumer.rest().await, [], "full again");
+    assert_eq!(consumer.drain().await, [], "full again");
     consumer.ack(&first[0]).await;
     consumer.ack(&first[2]).await;
     assert_eq!(values(&consumer.take(2).await), [5, 6]);
-    assert_eq!(consumer.rest().await, []);
+    assert_eq!(consumer.drain().await, []);
 }
 
 // Notifications 2.0, "Notification acknowledgments": "1000 by default".
 #[tokio::test]
-async fn the_window_has_1000_messages_by_default() {
-    let (gateway, device) = line("").await;
+async fn default_window_is_1000_messages() {
+    let (gateway, device) = start_with_topic("").await;
     let mut consumer = gateway.consumer("Sub1", "subA").await;
     let all: Vec<_> = (1..=1010).map(|value| crate::harness::measurement(&device, "t", value)).collect();
     gateway.post("/measurement/measurements", &json!({"measurements": all})).await.expect(201);
     let frames = consumer.take(1000).await;
-    assert_eq!(consumer.rest().await, []);
+    assert_eq!(consumer.drain().await, []);
     for frame in &frames {
         consumer.ack(frame).await;
     }
@@ -103,8 +105,8 @@ async fn the_window_has_1000_messages_by_default() {
 // Notifications 2.0, "Notification acknowledgments" and "Dealing with notification duplication": acknowledgements are
 // not cumulative, and unacknowledged messages are redelivered in order.
 #[tokio::test]
-async fn everything_unacknowledged_comes_again_in_order_after_a_reconnect() {
-    let (gateway, device) = line("").await;
+async fn unacked_messages_are_redelivered_after_reconnect() {
+    let (gateway, device) = start_with_topic("").await;
     let mut consumer = gateway.consumer("Sub1", "subA").await;
     measure(&gateway, &device, 1..=10).await;
     let frames = consumer.take(10).await;
@@ -114,18 +116,18 @@ async fn everything_unacknowledged_comes_again_in_order_after_a_reconnect() {
     consumer.close().await;
     measure(&gateway, &device, 11..=12).await;
     let mut consumer = gateway.reconnect("Sub1", "subA").await;
-    let again = consumer.take(8).await;
-    assert_eq!(values(&again), [3, 4, 5, 7, 8, 10, 11, 12]);
+    let redelivered = consumer.take(8).await;
+    assert_eq!(values(&redelivered), [3, 4, 5, 7, 8, 10, 11, 12]);
     for (index, frame) in [(2, 0), (3, 1), (4, 2), (6, 3), (7, 4), (9, 5)] {
-        assert_eq!(frames[index].message_id(), again[frame].message_id(), "a redelivered message keeps its id");
+        assert_eq!(frames[index].message_id(), redelivered[frame].message_id(), "a redelivered message keeps its id");
     }
-    assert_eq!(consumer.rest().await, []);
+    assert_eq!(consumer.drain().await, []);
 }
 
 // Notifications 2.0, "Persistent and non-persistent subscriptions": backlogs and cursors are stored on disk.
 #[tokio::test]
-async fn everything_unacknowledged_comes_again_in_order_after_a_restart_and_after_kill_9() {
-    let (mut gateway, device) = line("").await;
+async fn unacked_messages_are_redelivered_after_restart_or_kill() {
+    let (mut gateway, device) = start_with_topic("").await;
     for kill in [false, true] {
         let consumer_name = if kill { "killed" } else { "stopped" };
         let mut consumer = gateway.consumer("Sub1", consumer_name).await;
@@ -134,33 +136,33 @@ async fn everything_unacknowledged_comes_again_in_order_after_a_restart_and_afte
         for index in [9, 0, 1, 2, 6] {
             consumer.ack(&frames[index]).await;
         }
-        gateway.owes("Sub1", consumer_name, 5).await;
+        gateway.wait_for_backlog("Sub1", consumer_name, 5).await;
         if kill {
             gateway.kill9();
-            gateway.restart_process().await;
+            gateway.start_process().await;
         } else {
             gateway.restart().await;
         }
         let mut consumer = gateway.consumer("Sub1", consumer_name).await;
         measure(&gateway, &device, 11..=11).await;
-        let again = consumer.take(6).await;
-        assert_eq!(values(&again), [4, 5, 6, 8, 9, 11], "kill: {kill}");
-        assert_eq!(again[0].message_id(), frames[3].message_id());
-        assert!(again[5].message_id() > frames[9].message_id(), "new ids are larger than all earlier ones");
-        for frame in &again {
+        let redelivered = consumer.take(6).await;
+        assert_eq!(values(&redelivered), [4, 5, 6, 8, 9, 11], "kill: {kill}");
+        assert_eq!(redelivered[0].message_id(), frames[3].message_id());
+        assert!(redelivered[5].message_id() > frames[9].message_id(), "new ids are larger than all earlier ones");
+        for frame in &redelivered {
             consumer.ack(frame).await;
         }
         consumer.close().await;
         let mut consumer = gateway.reconnect("Sub1", consumer_name).await;
-        assert_eq!(consumer.rest().await, [], "all messages are acknowledged");
+        assert_eq!(consumer.drain().await, [], "all messages are acknowledged");
     }
 }
 
 // Notifications 2.0, "Consumer lifecycle": a consumer and its backlog are created by its first connection, and each
 // consumer has its own cursor.
 #[tokio::test]
-async fn consumers_have_their_own_cursors_and_one_that_never_connected_has_nothing() {
-    let (gateway, device) = line("").await;
+async fn each_consumer_has_its_own_cursor_from_first_connect() {
+    let (gateway, device) = start_with_topic("").await;
     gateway.token("Sub1", "subC").await;
     measure(&gateway, &device, 1..=2).await;
     let mut a = gateway.consumer("Sub1", "subA").await;
@@ -184,42 +186,42 @@ async fn consumers_have_their_own_cursors_and_one_that_never_connected_has_nothi
 // delivered it, and is "unique to a particular notification and consumer". Any other input affects neither the
 // connection nor the store.
 #[tokio::test]
-async fn garbage_from_a_client_harms_nothing() {
-    let (gateway, device) = line("").await;
+async fn invalid_acks_are_ignored() {
+    let (gateway, device) = start_with_topic("").await;
     let mut a = gateway.consumer("Sub1", "subA").await;
     let mut b = gateway.consumer("Sub1", "subB").await;
     measure(&gateway, &device, 1..=3).await;
-    let (of_a, of_b) = (a.take(3).await, b.take(3).await);
-    let acks: std::collections::BTreeSet<_> = of_a.iter().chain(&of_b).map(|frame| &frame.ack).collect();
+    let (frames_a, frames_b) = (a.take(3).await, b.take(3).await);
+    let acks: std::collections::BTreeSet<_> = frames_a.iter().chain(&frames_b).map(|frame| &frame.ack).collect();
     assert_eq!(acks.len(), 6, "unique to a message and a consumer");
     for garbage in ["", " ", "CAAQACAAMAE=", "\u{0}", "ä", "\"quoted\"", "unsubscribe", &"x".repeat(10_000)] {
         a.send(garbage).await;
     }
-    a.send_binary(of_a[0].ack.clone().into_bytes()).await;
+    a.send_binary(frames_a[0].ack.clone().into_bytes()).await;
     a.send_binary(vec![0; 10_000]).await;
-    for frame in &of_b {
+    for frame in &frames_b {
         a.ack(frame).await;
     }
-    let quoted = format!("\"{}\"", of_a[0].ack);
+    let quoted = format!("\"{}\"", frames_a[0].ack);
     a.send(&quoted).await;
     for separator in ["\n", ",", ""] {
-        a.send(&[&*of_a[0].ack, &of_a[1].ack].join(separator)).await;
+        a.send(&[&*frames_a[0].ack, &frames_a[1].ack].join(separator)).await;
     }
     a.ping().await;
     a.close().await;
     let mut a = gateway.reconnect("Sub1", "subA").await;
     assert_eq!(values(&a.take(3).await), [1, 2, 3], "the invalid input acknowledged nothing");
     // Acknowledgement ids of the previous connection are not valid on this one.
-    for frame in &of_a {
+    for frame in &frames_a {
         a.ack(frame).await;
     }
     a.close().await;
     let mut a = gateway.reconnect("Sub1", "subA").await;
-    let again = a.take(3).await;
-    assert_eq!(values(&again), [1, 2, 3]);
+    let redelivered = a.take(3).await;
+    assert_eq!(values(&redelivered), [1, 2, 3]);
     // A trailing newline is accepted.
-    a.send(&format!("{}\n", again[0].ack)).await;
-    a.send(&format!("{}\r\n", again[1].ack)).await;
+    a.send(&format!("{}\n", redelivered[0].ack)).await;
+    a.send(&format!("{}\r\n", redelivered[1].ack)).await;
     a.close().await;
     let mut a = gateway.reconnect("Sub1", "subA").await;
     assert_eq!(values(&[a.next().await]), [3]);
@@ -230,13 +232,13 @@ async fn garbage_from_a_client_harms_nothing() {
 }
 
 #[tokio::test]
-async fn a_frame_larger_than_the_gateway_reads_ends_that_connection_only() {
-    let (gateway, device) = line("").await;
+async fn oversized_frame_closes_only_that_connection() {
+    let (gateway, device) = start_with_topic("").await;
     let mut a = gateway.consumer("Sub1", "subA").await;
     let mut b = gateway.consumer("Sub1", "subB").await;
     // The gateway may close the connection before the whole frame is sent.
     if a.try_send(&"x".repeat(1 << 20)).await {
-        a.closed().await;
+        a.wait_for_close().await;
     }
     let mut a = gateway.reconnect("Sub1", "subA").await;
     measure(&gateway, &device, 1..=1).await;
@@ -247,37 +249,37 @@ async fn a_frame_larger_than_the_gateway_reads_ends_that_connection_only() {
 // Java client send `unsubscribe_subscriber`, with or without a newline.
 #[tokio::test]
 async fn a_consumer_unsubscribes_in_band() {
-    let (gateway, device) = line("").await;
+    let (gateway, device) = start_with_topic("").await;
     for command in ["unsubscribe_subscriber", "unsubscribe_subscriber\n"] {
         let mut consumer = gateway.consumer("Sub1", "subA").await;
         measure(&gateway, &device, 1..=2).await;
         consumer.take(2).await;
         consumer.send(command).await;
-        assert_eq!(consumer.closed().await, Some(1000), "{command:?}");
+        assert_eq!(consumer.wait_for_close().await, Some(1000), "{command:?}");
         let token = gateway.token("Sub1", "subA").await;
         eventually("the consumer is gone", async || (gateway.unsubscribe(&token).await.status >= 500).then_some(()))
             .await;
     }
     let list = gateway.get("/notification2/subscriptions").await.expect(200).json();
     assert_eq!(list["subscriptions"].as_array().unwrap().len(), 1);
-    let mut anew = gateway.reconnect("Sub1", "subA").await;
+    let mut recreated = gateway.reconnect("Sub1", "subA").await;
     measure(&gateway, &device, 3..=3).await;
-    assert_eq!(values(&[anew.next().await]), [3]);
+    assert_eq!(values(&[recreated.next().await]), [3]);
 }
 
 // Notifications 2.0, "WebSocket timeouts": only text messages in either direction and the client's pings keep a
 // connection alive.
 #[tokio::test]
-async fn idle_connections_are_closed_unless_texts_pass_or_the_client_pings() {
-    let (gateway, device) = line("[consumer]\nidle_seconds = 3").await;
+async fn idle_connections_are_closed() {
+    let (gateway, device) = start_with_topic("[consumer]\nidle_seconds = 3").await;
     let other = gateway.device("other").await;
-    gateway.subscribe(&forwarded("Busy", &other)).await;
+    gateway.subscribe(&measurement_subscription("Busy", &other)).await;
     let mut idle = gateway.consumer("Sub1", "subA").await;
     let mut pinging = gateway.consumer("Sub1", "subB").await;
     let mut sending = gateway.consumer("Sub1", "subC").await;
     let mut receiving = gateway.consumer("Busy", "subA").await;
     let mut ponging = gateway.consumer("Sub1", "subD").await;
-    let life = async {
+    let activity = async {
         for value in 1..=16 {
             tokio::time::sleep(Duration::from_millis(250)).await;
             pinging.ping().await;
@@ -286,8 +288,8 @@ async fn idle_connections_are_closed_unless_texts_pass_or_the_client_pings() {
             gateway.measure(&other, "t", value).await;
         }
     };
-    let ((), code) = tokio::join!(life, idle.closed());
-    assert_eq!((code, ponging.closed().await), (Some(1001), Some(1001)));
+    let ((), code) = tokio::join!(activity, idle.wait_for_close());
+    assert_eq!((code, ponging.wait_for_close().await), (Some(1001), Some(1001)));
     assert_eq!(values(&receiving.take(16).await), (1..=16).collect::<Vec<_>>());
     measure(&gateway, &device, 1..=1).await;
     assert_eq!(values(&[pinging.receive().await, sending.receive().await]), [1, 1]);
@@ -306,12 +308,12 @@ async fn fill(gateway: &Gateway, device: &str) {
 // while gets the pong after the messages in flight, but before the queued ones.
 #[tokio::test]
 async fn pings_are_answered_ahead_of_queued_messages() {
-    let (gateway, device) = line("").await;
+    let (gateway, device) = start_with_topic("").await;
     let mut consumer = gateway.consumer("Sub1", "subA").await;
     fill(&gateway, &device).await;
     assert!(consumer.try_ping(b"?").await);
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let first = consumer.pong().await;
+    let first = consumer.wait_for_pong().await;
     assert!(first < 5, "{first} of 60 messages arrived before the pong");
     assert_eq!(values(&consumer.take(60).await), (1..=60).collect::<Vec<_>>());
 }
@@ -319,8 +321,8 @@ async fn pings_are_answered_ahead_of_queued_messages() {
 // A client that is busy for longer than `consumer.dead_seconds` is not dead: its kernel still responds, although its
 // receive window is full.
 #[tokio::test]
-async fn a_client_that_does_not_read_for_long_is_not_taken_for_dead() {
-    let (gateway, device) = line("[consumer]\ndead_seconds = 1").await;
+async fn stalled_client_is_not_considered_dead() {
+    let (gateway, device) = start_with_topic("[consumer]\ndead_seconds = 1").await;
     let mut consumer = gateway.consumer("Sub1", "subA").await;
     fill(&gateway, &device).await;
     tokio::time::sleep(Duration::from_secs(4)).await;
@@ -328,8 +330,8 @@ async fn a_client_that_does_not_read_for_long_is_not_taken_for_dead() {
 }
 
 #[tokio::test]
-async fn a_client_that_pings_and_does_not_read_costs_no_memory() {
-    let (gateway, _) = line("").await;
+async fn ping_flood_uses_bounded_memory() {
+    let (gateway, _) = start_with_topic("").await;
     let mut flooding = gateway.consumer("Sub1", "subA").await;
     let mut other = gateway.consumer("Sub1", "subB").await;
     other.ping().await;
@@ -341,12 +343,12 @@ async fn a_client_that_pings_and_does_not_read_costs_no_memory() {
         }
     }
     other.ping().await;
-    let grown = gateway.rss_kib().saturating_sub(before);
-    assert!(grown < 10_000, "{grown} KiB");
+    let growth_kib = gateway.rss_kib().saturating_sub(before);
+    assert!(growth_kib < 10_000, "{growth_kib} KiB");
 }
 
 /// Stops the gateway and counts the messages on its disk.
-async fn kept(gateway: &mut Gateway) -> i64 {
+async fn stop_and_count_messages(gateway: &mut Gateway) -> i64 {
     gateway.stop().await;
     let mut database = gateway.database().await;
     sqlx::query_scalar("SELECT count(*) FROM msg").fetch_one(&mut database).await.unwrap()
@@ -355,64 +357,64 @@ async fn kept(gateway: &mut Gateway) -> i64 {
 // Notifications 2.0, "Consumer lifecycle": a message is stored once, for as long as a backlog refers to it. Without a
 // consumer, it is not stored at all.
 #[tokio::test]
-async fn what_no_consumer_needs_any_more_is_not_kept() {
-    let (mut gateway, device) = line("").await;
+async fn messages_are_deleted_when_no_consumer_needs_them() {
+    let (mut gateway, device) = start_with_topic("").await;
     measure(&gateway, &device, 1..=5).await;
     gateway.consumer("Sub1", "subA").await.close().await;
     gateway.consumer("Sub1", "subB").await.close().await;
     measure(&gateway, &device, 6..=10).await;
-    assert_eq!(kept(&mut gateway).await, 5, "each message is stored once for both consumers");
-    gateway.restart_process().await;
+    assert_eq!(stop_and_count_messages(&mut gateway).await, 5, "each message is stored once for both consumers");
+    gateway.start_process().await;
     let mut a = gateway.consumer("Sub1", "subA").await;
     for _ in 6..=10 {
         a.receive().await;
     }
     a.close().await;
-    assert_eq!(kept(&mut gateway).await, 5, "subB has not seen them");
-    gateway.restart_process().await;
+    assert_eq!(stop_and_count_messages(&mut gateway).await, 5, "subB has not seen them");
+    gateway.start_process().await;
     let token = gateway.token("Sub1", "subB").await;
     gateway.unsubscribe(&token).await.expect(200);
     measure(&gateway, &device, 11..=12).await;
-    assert_eq!(kept(&mut gateway).await, 2, "only what subA has not seen");
+    assert_eq!(stop_and_count_messages(&mut gateway).await, 2, "only what subA has not seen");
 }
 
 // The last consumer of a topic is unsubscribed while its connection closes. The two must not deadlock.
 #[tokio::test]
-async fn unsubscribing_and_closing_at_once_does_not_block_the_gateway() {
+async fn concurrent_unsubscribe_and_close_do_not_deadlock() {
     let gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
-    gateway.subscribe(&forwarded("Sub1", &device)).await;
+    gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     let many: Vec<_> = (0..2000).map(|value| measurement(&device, "t", value)).collect();
     for round in 0..20 {
         let token = gateway.token("Sub1", "subA").await;
-        let consumer = gateway.consumer_with(&token).await.unwrap();
+        let consumer = gateway.consumer_with_token(&token).await.unwrap();
         let bulk = gateway.post("/measurement/measurements", &json!({"measurements": many}));
         bulk.header("X-Cumulocity-Processing-Mode", "TRANSIENT").await.expect(201);
         let closing = async {
             tokio::time::sleep(Duration::from_micros(200 * round)).await;
             consumer.close().await;
         };
-        let (answer, ()) = tokio::join!(gateway.unsubscribe(&token), closing);
-        answer.expect(200);
+        let (response, ()) = tokio::join!(gateway.unsubscribe(&token), closing);
+        response.expect(200);
         gateway.get("/health/live").await.expect(200);
     }
 }
 
 // RFC 6455, section 4.1: an upgrade must be an HTTP/1.1 GET.
 #[tokio::test]
-async fn what_is_no_upgrade_is_not_upgraded() {
+async fn invalid_upgrade_requests_get_400() {
     let gateway = Gateway::start().await;
     let token = gateway.token("Sub1", "subA").await;
-    let rest = format!(
+    let headers = format!(
         "Host: {}\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
          Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n",
         gateway.addr
     );
     let path = format!("/notification2/consumer/?token={token}");
     for request in [
-        format!("GET {path} HTTP/1.0\r\n{rest}\r\n"),
-        format!("HEAD {path} HTTP/1.1\r\n{rest}\r\n"),
-        format!("GET {path} HTTP/1.1\r\n{rest}Content-Length: 5\r\n\r\nhello"),
+        format!("GET {path} HTTP/1.0\r\n{headers}\r\n"),
+        format!("HEAD {path} HTTP/1.1\r\n{headers}\r\n"),
+        format!("GET {path} HTTP/1.1\r\n{headers}Content-Length: 5\r\n\r\nhello"),
     ] {
         let mut socket = TcpStream::connect(gateway.addr).await.unwrap();
         socket.write_all(request.as_bytes()).await.unwrap();
@@ -420,22 +422,22 @@ async fn what_is_no_upgrade_is_not_upgraded() {
         socket.read_exact(&mut status).await.unwrap();
         assert_eq!(&status[9..], b"400", "{request}");
     }
-    gateway.consumer_with(&token).await.unwrap();
+    gateway.consumer_with_token(&token).await.unwrap();
 }
 
 // RFC 6455, section 7.4.1: close code 1009 means that a message is too big. The message is redelivered on every
 // connection, so the operator needs to know.
 #[tokio::test]
-async fn a_message_that_is_too_long_for_its_client_is_told() {
-    const RUDE: usize = 10;
-    let (gateway, device) = line("").await;
-    let refused = async |subscriber: &str| {
+async fn close_code_1009_is_reported() {
+    const ABRUPT_CLIENTS: usize = 10;
+    let (gateway, device) = start_with_topic("").await;
+    let refused_bytes = async |subscriber: &str| {
         let topic = gateway.get("/tidegate/v1/topics/persistent/Sub1").await.expect(200).json();
         let consumers = topic["consumers"].as_array().unwrap().clone();
         consumers.iter().find(|consumer| consumer["name"] == subscriber).unwrap()["refusedBytes"].as_u64()
     };
-    for at in 0..RUDE {
-        gateway.consumer("Sub1", &format!("rude{at}")).await.close().await;
+    for index in 0..ABRUPT_CLIENTS {
+        gateway.consumer("Sub1", &format!("rude{index}")).await.close().await;
     }
     let mut consumer = gateway.consumer("Sub1", "subA").await;
     let mut long = measurement(&device, "t", 1);
@@ -445,7 +447,7 @@ async fn a_message_that_is_too_long_for_its_client_is_told() {
     }
     let frame = consumer.next().await;
     consumer.close_with(1009).await;
-    let bytes = eventually("the refused size is reported", async || refused("subA").await).await;
+    let bytes = eventually("the refused size is reported", async || refused_bytes("subA").await).await;
     assert!(bytes > 300_000, "{bytes}");
     let (_, out, _) = gateway.run(&["consumers", "--topic", "Sub1"], "");
     assert!(out.contains(&format!("refuses {bytes} bytes")), "{out}");
@@ -453,18 +455,18 @@ async fn a_message_that_is_too_long_for_its_client_is_told() {
     eventually("the warning is logged", warned).await;
     let mut consumer = gateway.reconnect("Sub1", "subA").await;
     assert_eq!(consumer.receive().await.message_id(), frame.message_id());
-    eventually("the report is cleared", async || refused("subA").await.is_none().then_some(())).await;
+    eventually("the report is cleared", async || refused_bytes("subA").await.is_none().then_some(())).await;
 
     // A client that disconnects abruptly with unread data makes the gateway's write fail. Its close code must still be
     // read.
-    for at in 0..RUDE {
-        let token = gateway.token("Sub1", &format!("rude{at}")).await;
-        let (status, mut socket) = upgraded(gateway.addr, &format!("/notification2/consumer/?token={token}")).await;
+    for index in 0..ABRUPT_CLIENTS {
+        let token = gateway.token("Sub1", &format!("rude{index}")).await;
+        let (status, mut socket) = open_upgrade(gateway.addr, &format!("/notification2/consumer/?token={token}")).await;
         assert!(status.contains(" 101 "), "{status}");
         socket.read_exact(&mut [0; 20_000]).await.unwrap();
         socket.write_all(&[0x88, 0x82, 0, 0, 0, 0, 0x03, 0xf1]).await.unwrap();
     }
-    for at in 0..RUDE {
-        eventually("the close code is recorded", async || refused(&format!("rude{at}")).await).await;
+    for index in 0..ABRUPT_CLIENTS {
+        eventually("the close code is recorded", async || refused_bytes(&format!("rude{index}")).await).await;
     }
 }

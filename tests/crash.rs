@@ -11,7 +11,7 @@
 //! `TIDEGATE_CRASH_ROUNDS` sets the number of kills. `TIDEGATE_CRASH_SEED` reproduces a failed run.
 
 #[cfg(debug_assertions)]
-mod points;
+mod fault_points;
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::{Duration, Instant};
@@ -20,28 +20,29 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use crate::harness::{
-    Consumer, Dice, Frame, Gateway, Producer, Setup, eventually, forwarded, measurement, of_tenant, value_of,
+    Consumer, Frame, Gateway, GatewayBuilder, Producer, SeededRng, eventually, measurement, measurement_subscription,
+    tenant_subscription, value_of,
 };
 
 /// The environment variable that sets the random seed.
-const SEED: &str = "TIDEGATE_CRASH_SEED";
+const SEED_VAR: &str = "TIDEGATE_CRASH_SEED";
 const PRODUCERS: usize = 16;
-const SOURCES_EACH: usize = 2;
+const SOURCES_PER_PRODUCER: usize = 2;
 /// Acknowledgements sent at least this long before the kill must survive it, because under load they join the next
 /// commit.
-const ACK_HOLDS_AFTER: Duration = Duration::from_millis(250);
+const ACK_DURABLE_AFTER: Duration = Duration::from_millis(250);
 /// How long a producer waits after a refusal.
-const REFUSED_PAUSE: Duration = Duration::from_millis(10);
+const REFUSED_BACKOFF: Duration = Duration::from_millis(10);
 
 /// Identifies a message by its device id and sequence number.
-type Key = (String, u64);
+type MessageKey = (String, u64);
 
 /// Every third measurement has the type that the topic `CrashB` selects.
-fn kind(number: u64) -> &'static str {
+fn measurement_type(number: u64) -> &'static str {
     if number.is_multiple_of(3) { "b" } else { "a" }
 }
 
-fn key(frame: &Frame) -> Key {
+fn message_key(frame: &Frame) -> MessageKey {
     let body = frame.json();
     (body["source"]["id"].as_str().unwrap().to_owned(), value_of(&body))
 }
@@ -59,117 +60,117 @@ struct Source {
 
 /// Posts for its sources round-robin, one request at a time, until the gateway is down. Also returns the last moment at
 /// which the gateway was known to be up.
-async fn produce(producer: Producer, mut sources: Vec<Source>, ballast: usize) -> (Vec<Source>, Instant) {
-    let mut alive = Instant::now();
+async fn produce(producer: Producer, mut sources: Vec<Source>, padding: usize) -> (Vec<Source>, Instant) {
+    let mut last_alive = Instant::now();
     loop {
         for source in &mut sources {
             let number = source.next;
             source.next += 1;
-            let mut body = measurement(&source.id, kind(number), number);
-            body["c8y_Ballast"] = json!("x".repeat(ballast));
+            let mut body = measurement(&source.id, measurement_type(number), number);
+            body["c8y_Ballast"] = json!("x".repeat(padding));
             let sent = Instant::now();
             match producer.post(&body, source.mode).await {
                 Ok(201) => source.accepted.push(number),
                 Ok(507) => {
                     source.refused.push(number);
-                    tokio::time::sleep(REFUSED_PAUSE).await;
+                    tokio::time::sleep(REFUSED_BACKOFF).await;
                 }
                 Ok(status) => panic!("a measurement was refused with {status}"),
-                Err(_) => return (sources, alive),
+                Err(_) => return (sources, last_alive),
             }
-            alive = sent;
+            last_alive = sent;
         }
     }
 }
 
 /// Tracks the deliveries to one consumer, and records violations of the invariants.
 #[derive(Default)]
-struct Ledger {
+struct DeliveryChecker {
     topic: &'static str,
     name: &'static str,
-    ids: HashMap<Key, u64>,
+    ids: HashMap<MessageKey, u64>,
     newest_id: u64,
     newest_of_source: HashMap<String, u64>,
-    acknowledged: HashMap<Key, Instant>,
-    settled: HashSet<Key>,
+    acknowledged: HashMap<MessageKey, Instant>,
+    durably_acked: HashSet<MessageKey>,
     violations: Vec<String>,
 }
 
-impl Ledger {
+impl DeliveryChecker {
     fn new(topic: &'static str, name: &'static str) -> Self {
         Self { topic, name, ..Self::default() }
     }
 
-    fn violated(&mut self, what: &str) {
+    fn report(&mut self, what: &str) {
         self.violations.push(format!("{}/{}: {what}", self.topic, self.name));
     }
 
     /// `last_id` is the id of the previous message on the same connection.
-    fn delivered(&mut self, key: &Key, id: u64, last_id: u64) {
+    fn on_delivery(&mut self, key: &MessageKey, id: u64, last_id: u64) {
         if id <= last_id {
-            self.violated(&format!("order: {key:?} with id {id} came after id {last_id}"));
+            self.report(&format!("order: {key:?} with id {id} came after id {last_id}"));
         }
-        if self.settled.contains(key) {
-            self.violated(&format!("redelivered after acknowledgement: {key:?}"));
+        if self.durably_acked.contains(key) {
+            self.report(&format!("redelivered after acknowledgement: {key:?}"));
         }
         match self.ids.get(key) {
             Some(known) if *known == id => {}
-            Some(known) => self.violated(&format!("duplicate: {key:?} as {known} and as {id}")),
-            None => self.delivered_first(key, id),
+            Some(known) => self.report(&format!("duplicate: {key:?} as {known} and as {id}")),
+            None => self.on_first_delivery(key, id),
         }
     }
 
-    fn delivered_first(&mut self, key: &Key, id: u64) {
+    fn on_first_delivery(&mut self, key: &MessageKey, id: u64) {
         if id <= self.newest_id {
-            self.violated(&format!("order: {key:?} with id {id} was first delivered after id {}", self.newest_id));
+            self.report(&format!("order: {key:?} with id {id} was first delivered after id {}", self.newest_id));
         }
         let newest = self.newest_of_source.insert(key.0.clone(), key.1);
         if newest.is_some_and(|newest| newest >= key.1) {
-            self.violated(&format!("order of the source: {key:?} came after {newest:?}"));
+            self.report(&format!("order of the source: {key:?} came after {newest:?}"));
         }
         self.newest_id = self.newest_id.max(id);
         self.ids.insert(key.clone(), id);
     }
 
-    fn killed(&mut self, at: Instant) {
+    fn on_kill(&mut self, at: Instant) {
         for (key, written) in self.acknowledged.drain() {
-            if at.duration_since(written) >= ACK_HOLDS_AFTER {
-                self.settled.insert(key);
+            if at.duration_since(written) >= ACK_DURABLE_AFTER {
+                self.durably_acked.insert(key);
             }
         }
     }
 
     /// Checks that all accepted messages, and no refused ones, were delivered.
-    fn finished(&mut self, sources: &[Source]) {
-        let wanted = |number: &u64| self.topic == "CrashAll" || kind(*number) == "b";
-        let keys = |source: &Source, numbers: &[u64]| -> Vec<Key> {
-            numbers.iter().copied().filter(wanted).map(|number| (source.id.clone(), number)).collect()
+    fn check_complete(&mut self, sources: &[Source]) {
+        let is_selected = |number: &u64| self.topic == "CrashAll" || measurement_type(*number) == "b";
+        let keys = |source: &Source, numbers: &[u64]| -> Vec<MessageKey> {
+            numbers.iter().copied().filter(is_selected).map(|number| (source.id.clone(), number)).collect()
         };
         let accepted = sources.iter().flat_map(|source| keys(source, &source.accepted));
         let lost = accepted.filter(|key| !self.ids.contains_key(key)).map(|key| format!("lost: {key:?}"));
         let refused = sources.iter().flat_map(|source| keys(source, &source.refused));
-        let half_done =
+        let unexpected =
             refused.filter(|key| self.ids.contains_key(key)).map(|key| format!("refused but delivered: {key:?}"));
-        let found: Vec<_> = lost.chain(half_done).collect();
-        found.iter().for_each(|found| self.violated(found));
+        let found: Vec<_> = lost.chain(unexpected).collect();
+        found.iter().for_each(|found| self.report(found));
     }
 }
 
 /// Reads until the connection ends. Acknowledges 60 % of the messages at once, 30 % later in random order, and 10 %
 /// never.
-async fn consume(mut consumer: Consumer, mut ledger: Ledger, mut dice: Dice) -> Ledger {
+async fn consume(mut consumer: Consumer, mut checker: DeliveryChecker, mut rng: SeededRng) -> DeliveryChecker {
     let mut last_id = 0;
-    let mut held: Vec<(Key, Frame)> = Vec::new();
+    let mut delayed: Vec<(MessageKey, Frame)> = Vec::new();
     while let Some(frame) = consumer.try_next().await {
-        let key = key(&frame);
-        ledger.delivered(&key, frame.message_id(), last_id);
+        let key = message_key(&frame);
+        checker.on_delivery(&key, frame.message_id(), last_id);
         last_id = frame.message_id();
-        let due = match dice.below(10) {
+        let due = match rng.below(10) {
             0 => None,
             1..4 => {
-                held.push((key, frame));
-                let any = usize::try_from(dice.below(held.len() as u64)).unwrap();
-                (held.len() > 20).then(|| held.swap_remove(any))
+                delayed.push((key, frame));
+                let any = usize::try_from(rng.below(delayed.len() as u64)).unwrap();
+                (delayed.len() > 20).then(|| delayed.swap_remove(any))
             }
             _ => Some((key, frame)),
         };
@@ -177,75 +178,85 @@ async fn consume(mut consumer: Consumer, mut ledger: Ledger, mut dice: Dice) -> 
             if !consumer.try_ack(&frame).await {
                 break;
             }
-            ledger.acknowledged.insert(key, Instant::now());
+            checker.acknowledged.insert(key, Instant::now());
         }
     }
-    ledger
+    checker
 }
 
 /// Acknowledges everything up to the message from the device `last`.
-async fn drain(mut consumer: Consumer, mut ledger: Ledger, last: &str) -> Ledger {
+async fn drain(mut consumer: Consumer, mut checker: DeliveryChecker, last: &str) -> DeliveryChecker {
     let mut last_id = 0;
     loop {
         let frame = consumer.receive().await;
-        let key = key(&frame);
-        ledger.delivered(&key, frame.message_id(), last_id);
+        let key = message_key(&frame);
+        checker.on_delivery(&key, frame.message_id(), last_id);
         last_id = frame.message_id();
         if key.0 == last {
             consumer.close().await;
-            return ledger;
+            return checker;
         }
     }
 }
 
 /// The known state of a short-lived consumer.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Guest {
+enum TempConsumerState {
     Unknown,
-    Here,
-    Gone,
+    Subscribed,
+    Unsubscribed,
 }
 
-struct Run {
+struct CrashTest {
     gateway: Gateway,
-    dice: Dice,
+    rng: SeededRng,
     sources: Vec<Source>,
     /// A device whose only message marks the end of the test.
-    last: String,
-    ledgers: Vec<Ledger>,
-    guests: Vec<(String, Guest)>,
+    end_marker: String,
+    checkers: Vec<DeliveryChecker>,
+    temp_consumers: Vec<(String, TempConsumerState)>,
     violations: Vec<String>,
     /// Extra bytes in each measurement.
-    ballast: usize,
+    padding: usize,
     /// Consumers with this name do not connect.
-    away: Option<&'static str>,
+    offline: Option<&'static str>,
 }
 
 /// The tasks that run until the gateway is killed.
 struct Load {
-    consumers: JoinSet<Ledger>,
+    consumers: JoinSet<DeliveryChecker>,
     producers: JoinSet<(Vec<Source>, Instant)>,
 }
 
-impl Run {
+impl CrashTest {
     /// Creates two topics: one with all messages, and one with a single type, whose messages pass through a filter and
     /// a transform.
-    async fn new(setup: Setup) -> Self {
-        let gateway = setup.start().await;
+    async fn new(builder: GatewayBuilder) -> Self {
+        let gateway = builder.start().await;
         let mut sources = Vec::new();
-        for number in 0..PRODUCERS * SOURCES_EACH {
+        for number in 0..PRODUCERS * SOURCES_PER_PRODUCER {
             let id = gateway.device("source").await;
-            gateway.subscribe(&filtered(&id)).await;
+            gateway.subscribe(&filtered_subscription(&id)).await;
             let mode = if number % 2 == 0 { "TRANSIENT" } else { "PERSISTENT" };
             sources.push(Source { id, mode, next: 1, accepted: Vec::new(), refused: Vec::new() });
         }
-        let last = gateway.device("last").await;
-        gateway.subscribe(&filtered(&last)).await;
-        gateway.subscribe(&of_tenant("CrashAll", &["measurements"])).await;
-        let ledgers = [("CrashAll", "one"), ("CrashAll", "two"), ("CrashB", "one")];
-        let ledgers = ledgers.map(|(topic, name)| Ledger::new(topic, name)).into();
-        let (guests, violations) = (Vec::new(), Vec::new());
-        Self { gateway, dice: Dice::new(SEED), sources, last, ledgers, guests, violations, ballast: 0, away: None }
+        let end_marker = gateway.device("last").await;
+        gateway.subscribe(&filtered_subscription(&end_marker)).await;
+        gateway.subscribe(&tenant_subscription("CrashAll", &["measurements"])).await;
+        let checkers = [("CrashAll", "one"), ("CrashAll", "two"), ("CrashB", "one")];
+        let checkers = checkers.map(|(topic, name)| DeliveryChecker::new(topic, name)).into();
+        let (temp_consumers, violations) = (Vec::new(), Vec::new());
+        Self {
+            gateway,
+            rng: SeededRng::new(SEED_VAR),
+            sources,
+            end_marker,
+            checkers,
+            temp_consumers,
+            violations,
+            padding: 0,
+            offline: None,
+        }
     }
 
     /// Runs load, and kills the gateway in the middle of it.
@@ -255,71 +266,75 @@ impl Run {
 
     /// Like [`CrashTest::round`], but calls `halfway` in the middle of the load.
     async fn round_with(&mut self, halfway: impl FnOnce()) {
-        let half = Duration::from_millis(150 + self.dice.below(450));
-        let load = self.load().await;
-        let _ = tokio::time::timeout(half, self.come_and_go()).await;
+        let half = Duration::from_millis(150 + self.rng.below(450));
+        let load = self.start_load().await;
+        let _ = tokio::time::timeout(half, self.churn_consumers()).await;
         halfway();
-        let _ = tokio::time::timeout(half, self.come_and_go()).await;
+        let _ = tokio::time::timeout(half, self.churn_consumers()).await;
         self.gateway.kill9();
-        self.unload(load).await;
-        self.gateway.restart_process().await;
-        self.judge_guests().await;
+        self.join_load(load).await;
+        self.gateway.start_process().await;
+        self.check_temp_consumers().await;
     }
 
-    async fn load(&mut self) -> Load {
+    async fn start_load(&mut self) -> Load {
         let mut load = Load { consumers: JoinSet::new(), producers: JoinSet::new() };
-        let away = self.away;
-        for ledger in self.ledgers.extract_if(.., |ledger| away != Some(ledger.name)) {
-            let consumer = self.gateway.consumer(ledger.topic, ledger.name).await;
-            load.consumers.spawn(consume(consumer, ledger, self.dice.split()));
+        let offline = self.offline;
+        for checker in self.checkers.extract_if(.., |checker| offline != Some(checker.name)) {
+            let consumer = self.gateway.consumer(checker.topic, checker.name).await;
+            load.consumers.spawn(consume(consumer, checker, self.rng.split()));
         }
         let producer = self.gateway.producer();
         while !self.sources.is_empty() {
-            let own = self.sources.split_off(self.sources.len() - SOURCES_EACH);
-            load.producers.spawn(produce(producer.clone(), own, self.ballast));
+            let assigned = self.sources.split_off(self.sources.len() - SOURCES_PER_PRODUCER);
+            load.producers.spawn(produce(producer.clone(), assigned, self.padding));
         }
         load
     }
 
     /// Collects the tasks after a kill, and marks the acknowledgements that must have survived it.
-    async fn unload(&mut self, load: Load) {
-        let mut alive = None;
+    async fn join_load(&mut self, load: Load) {
+        let mut last_alive = None;
         for (sources, last) in load.producers.join_all().await {
             self.sources.extend(sources);
-            alive = alive.max(Some(last));
+            last_alive = last_alive.max(Some(last));
         }
-        self.ledgers.extend(load.consumers.join_all().await);
-        self.ledgers.iter_mut().for_each(|ledger| ledger.killed(alive.unwrap()));
+        self.checkers.extend(load.consumers.join_all().await);
+        self.checkers.iter_mut().for_each(|checker| checker.on_kill(last_alive.unwrap()));
     }
 
     /// Until the gateway is down, repeatedly connects a new consumer to the busiest topic, receives one message and
     /// unsubscribes.
-    async fn come_and_go(&mut self) -> Option<()> {
+    async fn churn_consumers(&mut self) -> Option<()> {
         loop {
-            let name = format!("guest{}", self.dice.below(u64::from(u32::MAX)));
-            self.guests.push((name.clone(), Guest::Unknown));
-            let wanted = json!({"subscription": "CrashAll", "subscriber": name});
-            let token = self.gateway.post("/notification2/token", &wanted).send().await.ok()?;
+            let name = format!("guest{}", self.rng.below(u64::from(u32::MAX)));
+            self.temp_consumers.push((name.clone(), TempConsumerState::Unknown));
+            let request = json!({"subscription": "CrashAll", "subscriber": name});
+            let token = self.gateway.post("/notification2/token", &request).send().await.ok()?;
             let token = token.expect(200).json()["token"].as_str().unwrap().to_owned();
             let mut consumer = self.gateway.try_consumer(&token).await?;
-            self.guests.last_mut().unwrap().1 = Guest::Here;
+            self.temp_consumers.last_mut().unwrap().1 = TempConsumerState::Subscribed;
             consumer.try_next().await?;
-            self.guests.last_mut().unwrap().1 = Guest::Unknown;
+            self.temp_consumers.last_mut().unwrap().1 = TempConsumerState::Unknown;
             let unsubscribe = format!("/notification2/unsubscribe?token={token}");
             self.gateway.call("POST", &unsubscribe).send().await.ok()?.expect(200);
-            self.guests.last_mut().unwrap().1 = Guest::Gone;
+            self.temp_consumers.last_mut().unwrap().1 = TempConsumerState::Unsubscribed;
         }
     }
 
     /// Checks that exactly the expected short-lived consumers exist, then unsubscribes them.
-    async fn judge_guests(&mut self) {
+    async fn check_temp_consumers(&mut self) {
         let topic = self.gateway.get("/tidegate/v1/topics/persistent/CrashAll").await.expect(200).json();
-        let there: BTreeSet<_> =
-            topic["consumers"].as_array().unwrap().iter().map(|one| one["name"].as_str().unwrap()).collect();
-        for (name, known) in std::mem::take(&mut self.guests) {
-            match (known, there.contains(&*name)) {
-                (Guest::Here, false) => self.violations.push(format!("connected but missing: {name}")),
-                (Guest::Gone, true) => self.violations.push(format!("unsubscribed but still exists: {name}")),
+        let existing: BTreeSet<_> =
+            topic["consumers"].as_array().unwrap().iter().map(|consumer| consumer["name"].as_str().unwrap()).collect();
+        for (name, known) in std::mem::take(&mut self.temp_consumers) {
+            match (known, existing.contains(&*name)) {
+                (TempConsumerState::Subscribed, false) => {
+                    self.violations.push(format!("connected but missing: {name}"))
+                }
+                (TempConsumerState::Unsubscribed, true) => {
+                    self.violations.push(format!("unsubscribed but still exists: {name}"))
+                }
                 (_, false) => {}
                 (_, true) => {
                     let token = self.gateway.token("CrashAll", &name).await;
@@ -332,35 +347,35 @@ impl Run {
     /// Lets the consumers catch up, and returns all violations.
     async fn finish(mut self) -> Vec<String> {
         let mut drains = JoinSet::new();
-        for ledger in self.ledgers.drain(..) {
-            let (consumer, last) = (self.gateway.consumer(ledger.topic, ledger.name).await, self.last.clone());
-            drains.spawn(async move { drain(consumer, ledger, &last).await });
+        for checker in self.checkers.drain(..) {
+            let (consumer, last) = (self.gateway.consumer(checker.topic, checker.name).await, self.end_marker.clone());
+            drains.spawn(async move { drain(consumer, checker, &last).await });
         }
-        let last = measurement(&self.last, "b", 0);
+        let last = measurement(&self.end_marker, "b", 0);
         eventually("the last message is accepted", async || {
             (self.gateway.post_measurement(&last).await.status == 201).then_some(())
         })
         .await;
         let mut violations = std::mem::take(&mut self.violations);
-        for mut ledger in drains.join_all().await {
-            ledger.finished(&self.sources);
-            violations.append(&mut ledger.violations);
-            let mut again = self.gateway.reconnect(ledger.topic, ledger.name).await;
-            if !again.rest().await.is_empty() {
-                violations.push(format!("{}/{}: redelivered after acknowledgement", ledger.topic, ledger.name));
+        for mut checker in drains.join_all().await {
+            checker.check_complete(&self.sources);
+            violations.append(&mut checker.violations);
+            let mut reconnected = self.gateway.reconnect(checker.topic, checker.name).await;
+            if !reconnected.drain().await.is_empty() {
+                violations.push(format!("{}/{}: redelivered after acknowledgement", checker.topic, checker.name));
             }
         }
         for source in self.sources.iter().filter(|source| source.mode == "PERSISTENT") {
             let stored = self.stored(&source.id).await;
             let lost = source.accepted.iter().filter(|number| !stored.contains(number));
             violations.extend(lost.map(|number| format!("lost from the store: {:?}", (&source.id, number))));
-            let half_done = source.refused.iter().filter(|number| stored.contains(number));
-            violations.extend(half_done.map(|number| format!("refused but stored: {:?}", (&source.id, number))));
+            let unexpected = source.refused.iter().filter(|number| stored.contains(number));
+            violations.extend(unexpected.map(|number| format!("refused but stored: {:?}", (&source.id, number))));
         }
         self.gateway.stop().await;
-        let data = self.gateway.data().into_os_string().into_string().unwrap();
-        let (sound, found, _) = self.gateway.command(&["check", "--data", &data], &[], "check").await;
-        if !sound {
+        let data = self.gateway.data_dir().into_os_string().into_string().unwrap();
+        let (valid, found, _) = self.gateway.command(&["check", "--data", &data], &[], "check").await;
+        if !valid {
             violations.push(found);
         }
         violations
@@ -390,42 +405,42 @@ impl Run {
     }
 }
 
-fn filtered(source: &str) -> Value {
-    let mut subscription = forwarded("CrashB", source);
+fn filtered_subscription(source: &str) -> Value {
+    let mut subscription = measurement_subscription("CrashB", source);
     subscription["subscriptionFilter"]["typeFilter"] = json!("'b' or 'c'");
     subscription["fragmentsToCopy"] = json!(["c8y_Reading"]);
     subscription
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn kill_9_under_load_loses_nothing_and_keeps_every_order() {
+async fn kill_under_load_loses_nothing_and_preserves_order() {
     let rounds: usize = std::env::var("TIDEGATE_CRASH_ROUNDS").map_or(5, |rounds| rounds.parse().unwrap());
-    let mut run = Run::new(Gateway::setup()).await;
-    let seed = run.dice.seed();
+    let mut run = CrashTest::new(Gateway::builder()).await;
+    let seed = run.rng.seed();
     for round in 1..=rounds {
         let before = run.accepted();
         run.round().await;
         assert!(run.accepted() > before, "round {round} accepted no messages");
     }
     let accepted = run.accepted();
-    nothing_violated(seed, accepted, &run.finish().await);
+    assert_no_violations(seed, accepted, &run.finish().await);
 }
 
 // With `store.durability = "second"`, accepted messages survive the end of the process even if they were not flushed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn kill_9_loses_nothing_that_was_only_written() {
-    let mut run = Run::new(Gateway::setup().config("[store]\ndurability = 'second'")).await;
-    let seed = run.dice.seed();
+async fn kill_loses_no_unflushed_writes() {
+    let mut run = CrashTest::new(Gateway::builder().config("[store]\ndurability = 'second'")).await;
+    let seed = run.rng.seed();
     for _ in 0..2 {
         run.round().await;
     }
     let accepted = run.accepted();
     assert!(accepted > 0, "no messages were accepted");
-    nothing_violated(seed, accepted, &run.finish().await);
+    assert_no_violations(seed, accepted, &run.finish().await);
 }
 
 #[track_caller]
-fn nothing_violated(seed: u64, accepted: usize, violations: &[String]) {
+fn assert_no_violations(seed: u64, accepted: usize, violations: &[String]) {
     let shown = &violations[..violations.len().min(20)];
     assert!(violations.is_empty(), "seed {seed}, {accepted} accepted, {} violations: {shown:#?}", violations.len());
 }
@@ -433,8 +448,8 @@ fn nothing_violated(seed: u64, accepted: usize, violations: &[String]) {
 /// Tests the checker itself: it must catch a gateway that responds before the commit.
 #[cfg(debug_assertions)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_gateway_that_answers_before_the_commit_is_found_out() {
-    let mut run = Run::new(Gateway::setup().env("TIDEGATE_FAULT", "answer-before-commit")).await;
+async fn checker_detects_a_response_before_the_commit() {
+    let mut run = CrashTest::new(Gateway::builder().env("TIDEGATE_FAULT", "answer-before-commit")).await;
     for _ in 0..10 {
         run.round().await;
     }
@@ -443,17 +458,17 @@ async fn a_gateway_that_answers_before_the_commit_is_found_out() {
 }
 
 #[tokio::test]
-async fn a_start_after_a_kill_while_starting_works() {
+async fn gateway_starts_after_a_kill_during_startup() {
     let mut gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
-    let mut dice = Dice::new(SEED);
+    let mut rng = SeededRng::new(SEED_VAR);
     for _ in 0..5 {
         gateway.kill9();
         let arguments = gateway.serve_arguments();
-        let started = crate::harness::Program::spawn(&arguments, &[], &gateway.path("."), "killed");
-        tokio::time::sleep(Duration::from_millis(dice.below(150))).await;
+        let started = crate::harness::ChildProcess::spawn(&arguments, &[], &gateway.path("."), "killed");
+        tokio::time::sleep(Duration::from_millis(rng.below(150))).await;
         drop(started);
-        gateway.restart_process().await;
+        gateway.start_process().await;
         eventually("the device exists", async || {
             (gateway.get(&format!("/inventory/managedObjects/{device}")).await.status == 200).then_some(())
         })

@@ -10,7 +10,7 @@ fn pages() -> Vec<PathBuf> {
     let mut pages = vec![root.join("README.md"), root.join("gateway/ARCHITECTURE.md")];
     // The published crate has no `plugins` directory.
     let mut folders: Vec<_> =
-        ["docs", "plugins"].map(|name| root.join(name)).into_iter().filter(|at| at.exists()).collect();
+        ["docs", "plugins"].map(|name| root.join(name)).into_iter().filter(|dir| dir.exists()).collect();
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
             if entry.is_dir() && entry.file_name() != Some("target".as_ref()) {
@@ -41,8 +41,8 @@ fn anchors(page: &Path) -> Vec<String> {
     let lines = prose(page);
     let headings = lines.iter().filter_map(|line| Some(line.trim_start_matches('#')).filter(|text| text != line));
     let headings = headings.map(|heading| {
-        let kept = heading.trim().chars().filter(|char| char.is_alphanumeric() || [' ', '-', '_'].contains(char));
-        let name = kept.collect::<String>().to_lowercase().replace(' ', "-");
+        let chars = heading.trim().chars().filter(|char| char.is_alphanumeric() || [' ', '-', '_'].contains(char));
+        let name = chars.collect::<String>().to_lowercase().replace(' ', "-");
         let count = seen.entry(name.clone()).or_default();
         *count += 1;
         if *count == 1 { name } else { format!("{name}-{}", *count - 1) }
@@ -51,7 +51,7 @@ fn anchors(page: &Path) -> Vec<String> {
 }
 
 #[test]
-fn relative_links_lead_somewhere() {
+fn relative_links_resolve() {
     let pages = pages();
     let (mut links, mut dead) = (0, Vec::new());
     for page in &pages {

@@ -6,7 +6,9 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::harness::{BASIC, Gateway, alarm, event, forwarded, in_time, measurement, operation};
+use crate::harness::{
+    ADMIN_AUTH_HEADER, Gateway, alarm, event, measurement, measurement_subscription, operation, with_timeout,
+};
 
 const OBJECTS: &str = "/inventory/managedObjects";
 const EVENTS: &str = "/event/events";
@@ -14,30 +16,30 @@ const MEASUREMENTS: &str = "/measurement/measurements";
 
 // Variations that some clients, proxies and editors introduce into valid requests.
 #[tokio::test]
-async fn the_odd_forms_of_clients_are_understood() {
+async fn client_quirks_are_accepted() {
     let gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
-    gateway.subscribe(&forwarded("Sub1", &device)).await;
+    gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     let mut consumer = gateway.consumer("Sub1", "subA").await;
 
     // An invisible byte order mark before the body.
-    let marked = |body: &Value| [b"\xef\xbb\xbf", body.to_string().as_bytes()].concat();
+    let with_bom = |body: &Value| [b"\xef\xbb\xbf", body.to_string().as_bytes()].concat();
     let json_type = "application/json";
-    let measured = gateway.call("POST", MEASUREMENTS).body(json_type, marked(&measurement(&device, "t", 1)));
+    let measured = gateway.call("POST", MEASUREMENTS).body(json_type, with_bom(&measurement(&device, "t", 1)));
     let measured = measured.header("accept", json_type).await.expect(201);
     assert!(measured.body.starts_with(b"{"), "{}", measured.text());
     assert_eq!(consumer.receive().await.json()["source"]["id"], device.as_str());
-    let subscription = marked(&json!({"context": "tenant", "subscription": "Marked"}));
+    let subscription = with_bom(&json!({"context": "tenant", "subscription": "Marked"}));
     gateway.call("POST", "/notification2/subscriptions").body(json_type, subscription).await.expect(201);
 
     // A POST with a method override.
     let path = format!("{OBJECTS}/{device}");
     gateway.post(&path, &json!({"name": "valve"})).header("X-HTTP-METHOD", "PUT").await.expect(200);
     assert_eq!(gateway.get(&path).await.expect(200).json()["name"], "valve");
-    let made = gateway.post(EVENTS, &event(&device, "t", "x")).await.expect(201).json();
-    let event_path = format!("{EVENTS}/{}", made["id"].as_str().unwrap());
+    let created = gateway.post(EVENTS, &event(&device, "t", "x")).await.expect(201).json();
+    let event_path = format!("{EVENTS}/{}", created["id"].as_str().unwrap());
     gateway.call("POST", &event_path).header("X-HTTP-METHOD", "delete").await.expect(204);
-    gateway.get(&event_path).await.error(404, "");
+    gateway.get(&event_path).await.expect_error(404, "");
 
     // Empty and `.` path segments.
     for path in [format!("/inventory//managedObjects/{device}/"), format!("/./inventory/managedObjects/./{device}")] {
@@ -46,22 +48,22 @@ async fn the_odd_forms_of_clients_are_understood() {
     for method in ["GET", "POST", "DELETE"] {
         let absent = gateway.call(method, "/service/reports/health").await;
         assert_eq!(absent.json()["error"], "microservice/Not Found");
-        absent.error(404, "");
+        absent.expect_error(404, "");
     }
 }
 
 #[tokio::test]
-async fn answers_have_the_media_types_of_the_platform() {
+async fn responses_use_cumulocity_media_types() {
     let gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
     let child = gateway.device("valve").await;
     let object = format!("{OBJECTS}/{device}");
-    let of_platform = |name: &str| format!("application/vnd.com.nsn.cumulocity.{name}+json;charset=UTF-8;ver=0.9");
+    let vendor_type = |name: &str| format!("application/vnd.com.nsn.cumulocity.{name}+json;charset=UTF-8;ver=0.9");
     let range = "dateFrom=2026-01-01&dateTo=2027-01-01";
     let external = json!({"type": "t", "externalId": "x"});
     let link = json!({"managedObject": {"id": child}});
     let upsert = json!({"source": {"id": device}, "type": "t"});
-    let subscription = forwarded("Sub1", &device);
+    let subscription = measurement_subscription("Sub1", &device);
     for (path, body, name) in [
         (object.clone(), None, "managedobject"),
         (OBJECTS.to_owned(), None, "managedobjectcollection"),
@@ -91,28 +93,28 @@ async fn answers_have_the_media_types_of_the_platform() {
         (format!("{OBJECTS}/count"), None, "text/plain"),
     ] {
         let call = body.map_or_else(|| gateway.call("GET", &path), |body| gateway.call("POST", &path).json(body));
-        let expected = if name.contains('/') { name.to_owned() } else { of_platform(name) };
-        let answer = call.header("Accept", &of_platform("any")).await;
-        assert!(answer.status < 300, "{path}: {}", answer.text());
-        assert_eq!(answer.header("content-type"), Some(&*expected), "{path}");
+        let expected = if name.contains('/') { name.to_owned() } else { vendor_type(name) };
+        let response = call.header("Accept", &vendor_type("any")).await;
+        assert!(response.status < 300, "{path}: {}", response.text());
+        assert_eq!(response.header("content-type"), Some(&*expected), "{path}");
     }
     // Other collections have no `count` resource.
     for path in [EVENTS, "/devicecontrol/operations"] {
-        gateway.get(&format!("{path}/count")).await.error(404, "");
+        gateway.get(&format!("{path}/count")).await.expect_error(404, "");
     }
 }
 
 #[tokio::test]
-async fn every_list_has_the_same_pages() {
+async fn all_lists_page_the_same_way() {
     let gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
     for number in 0..3 {
         gateway.post(EVENTS, &event(&device, "t", &number.to_string())).await.expect(201);
         gateway.measure(&device, "t", number).await;
     }
-    for (path, many) in [(EVENTS, "events"), (MEASUREMENTS, "measurements")] {
+    for (path, field) in [(EVENTS, "events"), (MEASUREMENTS, "measurements")] {
         let page = async |query: &str| gateway.get(&format!("{path}?source={device}&{query}")).await.expect(200).json();
-        let count = |page: &Value| page[many].as_array().unwrap().len();
+        let count = |page: &Value| page[field].as_array().unwrap().len();
         for (query, size, current, elements) in [
             ("", 5, 1, 3),
             ("pageSize=0", 1, 1, 1),
@@ -136,7 +138,7 @@ async fn every_list_has_the_same_pages() {
         for query in ["pageSize=x", "pageSize=", "currentPage=1.5", "pageSize=99999999999"] {
             let refused = gateway.get(&format!("{path}?{query}")).await;
             assert_eq!(refused.json()["error"], "REST API/Unprocessable Entity");
-            refused.error(422, "must be a whole number");
+            refused.expect_error(422, "must be a whole number");
         }
         // The first occurrence of a repeated parameter wins, but links keep all of them.
         let repeated = page("pageSize=2&pageSize=1&currentPage=2&currentPage=x").await;
@@ -155,10 +157,10 @@ async fn every_list_has_the_same_pages() {
         assert_eq!(count(&third.json()), 1);
         let text =
             gateway.get(&format!("{path}?pageSize=1&currentPage=2&withTotalPages=1&withTotalElements=1")).await.text();
-        let members = ["prev", "next", many, "statistics", "totalPages", "pageSize", "currentPage", "totalElements"];
-        let places =
-            members.map(|name| text.rfind(&format!("\"{name}\":")).unwrap_or_else(|| panic!("no {name} in {text}")));
-        assert!(text.starts_with("{\"self\":") && places.is_sorted(), "{text}");
+        let fields = ["prev", "next", field, "statistics", "totalPages", "pageSize", "currentPage", "totalElements"];
+        let positions =
+            fields.map(|name| text.rfind(&format!("\"{name}\":")).unwrap_or_else(|| panic!("no {name} in {text}")));
+        assert!(text.starts_with("{\"self\":") && positions.is_sorted(), "{text}");
     }
     for path in [
         OBJECTS,
@@ -172,37 +174,37 @@ async fn every_list_has_the_same_pages() {
     ] {
         let refused = gateway.get(&format!("{path}?pageSize=x")).await;
         assert_eq!(refused.json()["error"], "REST API/Unprocessable Entity", "{path}");
-        refused.error(422, "must be a whole number");
+        refused.expect_error(422, "must be a whole number");
         let page = gateway.get(&format!("{path}?pageSize=0&currentPage=-1")).await.expect(200).json();
         assert_eq!((&page["statistics"]["pageSize"], &page["statistics"]["currentPage"]), (&json!(1), &json!(1)));
     }
 }
 
 #[tokio::test]
-async fn a_body_that_is_no_object_is_told_from_a_wrong_one() {
+async fn malformed_bodies_and_dates_get_specific_errors() {
     let gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
     for path in [OBJECTS, EVENTS, MEASUREMENTS, "/alarm/alarms", "/devicecontrol/operations"] {
         for body in ["", "x", "[]", "1", "{\"a\":", "{\"a\":1}}"] {
             let refused = gateway.call("POST", path).body("application/json", body.as_bytes().to_vec()).await;
             assert_eq!(refused.json()["error"], "Failed to parse JSON string", "{path} {body}");
-            refused.error(400, "");
+            refused.expect_error(400, "");
         }
     }
-    for (member, value) in [("time", json!("yesterday")), ("time", json!({})), ("type", json!(["t"]))] {
-        let mut wrong = event(&device, "t", "x");
-        wrong[member] = value;
-        gateway.post(EVENTS, &wrong).await.error(400, member);
+    for (field, value) in [("time", json!("yesterday")), ("time", json!({})), ("type", json!(["t"]))] {
+        let mut invalid = event(&device, "t", "x");
+        invalid[field] = value;
+        gateway.post(EVENTS, &invalid).await.expect_error(400, field);
     }
     for date in ["2026-01", "yesterday", "1730000000000", "2026-01-01T10:00:00", ""] {
         let refused = gateway.get(&format!("{EVENTS}?dateFrom={date}")).await;
         assert_eq!(refused.json()["error"], format!("{date} is not a valid date./Invalid Data"));
-        refused.error(422, "dateFrom: ");
+        refused.expect_error(422, "dateFrom: ");
     }
     // Single-digit date fields are accepted, and an unsupported parameter is ignored.
     gateway.get(&format!("{EVENTS}?dateFrom=2026-1-3T1:0:0Z")).await.expect(200);
     gateway.get(&format!("{MEASUREMENTS}?createdFrom=yesterday")).await.expect(200);
-    for (time, told) in [
+    for (time, normalized) in [
         (json!("2026-05-01"), "2026-05-01T00:00:00.000Z"),
         (json!("2026-05-01T10:05"), "2026-05-01T10:05:00.000Z"),
         (json!("2026-05-01T10:05:01+01:00"), "2026-05-01T10:05:01.000+01:00"),
@@ -215,14 +217,14 @@ async fn a_body_that_is_no_object_is_told_from_a_wrong_one() {
     ] {
         let mut new = event(&device, "t", "x");
         new["time"] = time;
-        assert_eq!(gateway.post(EVENTS, &new).await.expect(201).json()["time"], told);
+        assert_eq!(gateway.post(EVENTS, &new).await.expect(201).json()["time"], normalized);
     }
     for time in [json!(1_730_000_000_000_u64), json!(1.5)] {
         let mut new = event(&device, "t", "x");
         new["time"] = time;
         let refused = gateway.post(EVENTS, &new).await;
         assert_eq!(refused.json()["error"], "Failed to parse JSON string");
-        refused.error(400, "time");
+        refused.expect_error(400, "time");
     }
     let mut new = event(&device, "t", "x");
     new["type"] = json!(5);
@@ -230,39 +232,39 @@ async fn a_body_that_is_no_object_is_told_from_a_wrong_one() {
 }
 
 /// Opens a connection and sends the headers of a POST with a body of `bytes` bytes.
-async fn announced(gateway: &Gateway, path: &str, headers: &str, bytes: usize) -> TcpStream {
+async fn start_post(gateway: &Gateway, path: &str, headers: &str, bytes: usize) -> TcpStream {
     let mut socket = TcpStream::connect(gateway.addr).await.unwrap();
-    let head = format!("POST {path} HTTP/1.1\r\nHost: x\r\n{headers}Content-Length: {bytes}\r\n\r\n");
-    socket.write_all(head.as_bytes()).await.unwrap();
+    let request_head = format!("POST {path} HTTP/1.1\r\nHost: x\r\n{headers}Content-Length: {bytes}\r\n\r\n");
+    socket.write_all(request_head.as_bytes()).await.unwrap();
     socket
 }
 
 // Python and Java clients send the whole body before they read. The body is larger than the socket buffers.
 #[tokio::test]
-async fn a_client_that_sends_all_before_it_reads_learns_why_it_is_refused() {
+async fn error_reaches_a_client_that_writes_before_reading() {
     let gateway = Gateway::start().await;
     let body = vec![b' '; 20 << 20];
     let long = format!("Note: {}\r\n", "x".repeat(200_000));
     for (path, headers, status) in [
-        (MEASUREMENTS, BASIC, 413),
+        (MEASUREMENTS, ADMIN_AUTH_HEADER, 413),
         (MEASUREMENTS, "", 401),
-        ("/nowhere", BASIC, 404),
+        ("/nowhere", ADMIN_AUTH_HEADER, 404),
         (MEASUREMENTS, "Content-Length: x\r\n", 400),
         (MEASUREMENTS, &long, 431),
     ] {
-        let mut socket = announced(&gateway, path, headers, body.len()).await;
-        in_time("sending the body", socket.write_all(&body)).await.unwrap();
-        let mut answer = String::new();
-        in_time("the response", socket.read_to_string(&mut answer)).await.unwrap();
-        assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{answer}");
+        let mut socket = start_post(&gateway, path, headers, body.len()).await;
+        with_timeout("sending the body", socket.write_all(&body)).await.unwrap();
+        let mut response = String::new();
+        with_timeout("the response", socket.read_to_string(&mut response)).await.unwrap();
+        assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{response}");
     }
 }
 
 #[tokio::test]
-async fn a_client_that_is_refused_cannot_go_on_sending_for_ever() {
+async fn refused_client_cannot_send_forever() {
     let gateway = Gateway::start().await;
-    let mut socket = announced(&gateway, MEASUREMENTS, "", 1 << 40).await;
-    in_time("the end of the connection", async {
+    let mut socket = start_post(&gateway, MEASUREMENTS, "", 1 << 40).await;
+    with_timeout("the end of the connection", async {
         while socket.write_all(&[b' '; 1000]).await.is_ok() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -271,10 +273,10 @@ async fn a_client_that_is_refused_cannot_go_on_sending_for_ever() {
 }
 
 #[tokio::test]
-async fn a_stop_waits_for_no_client_that_has_its_answer() {
+async fn shutdown_does_not_wait_for_refused_clients() {
     let mut gateway = Gateway::start().await;
-    let mut socket = announced(&gateway, MEASUREMENTS, "", 1 << 20).await;
-    in_time("the refusal", socket.read_to_end(&mut Vec::new())).await.unwrap();
+    let mut socket = start_post(&gateway, MEASUREMENTS, "", 1 << 20).await;
+    with_timeout("the refusal", socket.read_to_end(&mut Vec::new())).await.unwrap();
     gateway.stop().await;
     let log = std::fs::read_to_string(gateway.path("serve.err")).unwrap();
     assert!(!log.contains("not finished in time"), "{log}");

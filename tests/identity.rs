@@ -4,9 +4,9 @@ use serde_json::{Value, json};
 
 use crate::harness::{Gateway, PASSWORD, TIME, eventually};
 
-const MISSING: &str = "External ID not found";
+const NOT_FOUND: &str = "External ID not found";
 
-fn path(device: &str) -> String {
+fn ids_path(device: &str) -> String {
     format!("/identity/globalIds/{device}/externalIds")
 }
 
@@ -17,7 +17,7 @@ async fn an_external_id_is_bound_found_and_unbound() {
     let base = format!("http://{}", gateway.addr);
 
     let id = json!({"type": "c8y_Serial", "externalId": "4711"});
-    let created = gateway.post(&path(&device), &id).await.expect(201);
+    let created = gateway.post(&ids_path(&device), &id).await.expect(201);
     let link = format!("{base}/identity/externalIds/c8y_Serial/4711");
     let expected = json!({
         "externalId": "4711", "type": "c8y_Serial", "self": link,
@@ -26,13 +26,14 @@ async fn an_external_id_is_bound_found_and_unbound() {
     assert_eq!(created.header("location"), Some(link.as_str()));
     assert_eq!(created.json(), expected);
     assert_eq!(gateway.get("/identity/externalIds/c8y_Serial/4711").await.expect(200).json(), expected);
-    let all = json!({"externalIds": [expected], "self": format!("{base}{}", path(&device))});
-    assert_eq!(gateway.get(&path(&device)).await.expect(200).json(), all);
-    let again = gateway.post(&path(&device), &id).await.expect(201);
-    assert_eq!((again.header("location"), again.json()), (Some(link.as_str()), expected.clone()));
-    assert_eq!(gateway.get(&path(&device)).await.expect(200).json(), all);
+    let all = json!({"externalIds": [expected], "self": format!("{base}{}", ids_path(&device))});
+    assert_eq!(gateway.get(&ids_path(&device)).await.expect(200).json(), all);
+    let repeated = gateway.post(&ids_path(&device), &id).await.expect(201);
+    assert_eq!((repeated.header("location"), repeated.json()), (Some(link.as_str()), expected.clone()));
+    assert_eq!(gateway.get(&ids_path(&device)).await.expect(200).json(), all);
     // Without `Accept` there is no body.
-    let quiet = gateway.call("POST", &path(&device)).json(&json!({"type": "a", "externalId": "b"})).await.expect(201);
+    let quiet =
+        gateway.call("POST", &ids_path(&device)).json(&json!({"type": "a", "externalId": "b"})).await.expect(201);
     assert!(!quiet.header("location").unwrap().is_empty());
 
     assert!(gateway.delete("/identity/externalIds/c8y_Serial/4711").await.expect(204).body.is_empty());
@@ -41,13 +42,13 @@ async fn an_external_id_is_bound_found_and_unbound() {
     {
         let refused = call.await;
         assert_eq!(refused.json()["error"], "identity/Not Found");
-        refused.error(404, MISSING);
+        refused.expect_error(404, NOT_FOUND);
     }
     gateway.get(&format!("/inventory/managedObjects/{device}")).await.expect(200);
 }
 
 #[tokio::test]
-async fn values_with_slashes_and_colons_come_encoded_or_not() {
+async fn special_characters_work_encoded_or_not() {
     let gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
     for (value, encoded) in [
@@ -57,10 +58,10 @@ async fn values_with_slashes_and_colons_come_encoded_or_not() {
         ("ü\"?#", "%C3%BC%22%3F%23"),
     ] {
         let id = json!({"type": "c8y/Type", "externalId": value});
-        let created = gateway.post(&path(&device), &id).await.expect(201).json();
+        let created = gateway.post(&ids_path(&device), &id).await.expect(201).json();
         let link = created["self"].as_str().unwrap();
-        let own = link.strip_prefix(&format!("http://{}", gateway.addr)).unwrap();
-        for path in [own, &format!("/identity/externalIds/c8y%2FType/{encoded}")] {
+        let self_path = link.strip_prefix(&format!("http://{}", gateway.addr)).unwrap();
+        for path in [self_path, &format!("/identity/externalIds/c8y%2FType/{encoded}")] {
             let found = gateway.get(path).await.expect(200).json();
             assert_eq!(
                 (&found["externalId"], &found["managedObject"]["id"]),
@@ -68,43 +69,47 @@ async fn values_with_slashes_and_colons_come_encoded_or_not() {
                 "{path}"
             );
         }
-        gateway.delete(own).await.expect(204);
-        gateway.get(own).await.error(404, MISSING);
+        gateway.delete(self_path).await.expect(204);
+        gateway.get(self_path).await.expect_error(404, NOT_FOUND);
     }
-    gateway.get("/identity/externalIds/c8y_Serial/%ff").await.error(404, MISSING);
+    gateway.get("/identity/externalIds/c8y_Serial/%ff").await.expect_error(404, NOT_FOUND);
 }
 
 #[tokio::test]
-async fn an_external_id_stands_for_one_object_in_its_tenant() {
+async fn external_id_is_unique_within_a_tenant() {
     let gateway = Gateway::start().await;
     let (one, two) = (gateway.device("one").await, gateway.device("two").await);
     let id = json!({"type": "c8y_Serial", "externalId": "4711"});
-    let binds = (0..8).map(|n| gateway.post(&path(if n % 2 == 0 { &one } else { &two }), &id).send());
+    let binds = (0..8).map(|n| gateway.post(&ids_path(if n % 2 == 0 { &one } else { &two }), &id).send());
     let statuses: Vec<_> =
-        futures_util::future::join_all(binds).await.into_iter().map(|answer| answer.unwrap().status).collect();
+        futures_util::future::join_all(binds).await.into_iter().map(|response| response.unwrap().status).collect();
     let bound = gateway.get("/identity/externalIds/c8y_Serial/4711").await.expect(200).json();
     let (first, other) = if bound["managedObject"]["id"] == one.as_str() { (0, &two) } else { (1, &one) };
     for (n, status) in statuses.iter().enumerate() {
         assert_eq!(*status, if n % 2 == first { 201 } else { 409 }, "{statuses:?}");
     }
-    let refused = gateway.post(&path(other), &id).await;
+    let refused = gateway.post(&ids_path(other), &id).await;
     assert_eq!(refused.json()["error"], "identity/Duplicate");
-    refused.error(409, "The external id '4711' of type 'c8y_Serial' is already bound to another object.");
+    refused.expect_error(409, "The external id '4711' of type 'c8y_Serial' is already bound to another object.");
 
     gateway.add_user("other", "boss", "*").await;
     let boss = "other/boss";
-    gateway.get("/identity/externalIds/c8y_Serial/4711").user(boss, PASSWORD).await.error(404, MISSING);
-    gateway.delete("/identity/externalIds/c8y_Serial/4711").user(boss, PASSWORD).await.error(404, MISSING);
-    assert_eq!(gateway.get(&path(&one)).user(boss, PASSWORD).await.expect(200).json()["externalIds"], json!([]));
-    gateway.post(&path(&one), &json!({"type": "x", "externalId": "y"})).user(boss, PASSWORD).await.error(404, "");
+    gateway.get("/identity/externalIds/c8y_Serial/4711").user(boss, PASSWORD).await.expect_error(404, NOT_FOUND);
+    gateway.delete("/identity/externalIds/c8y_Serial/4711").user(boss, PASSWORD).await.expect_error(404, NOT_FOUND);
+    assert_eq!(gateway.get(&ids_path(&one)).user(boss, PASSWORD).await.expect(200).json()["externalIds"], json!([]));
+    gateway
+        .post(&ids_path(&one), &json!({"type": "x", "externalId": "y"}))
+        .user(boss, PASSWORD)
+        .await
+        .expect_error(404, "");
     let theirs = gateway.post("/inventory/managedObjects", &json!({})).user(boss, PASSWORD).await.expect(201).json();
-    gateway.post(&path(theirs["id"].as_str().unwrap()), &id).user(boss, PASSWORD).await.expect(201);
+    gateway.post(&ids_path(theirs["id"].as_str().unwrap()), &id).user(boss, PASSWORD).await.expect(201);
     gateway.get("/identity/externalIds/c8y_Serial/4711").await.expect(200);
 }
 
 #[tokio::test]
-async fn bad_external_ids_are_refused_by_name() {
-    let gateway = Gateway::with("[limits]\nexternal_ids_per_object = 2").await;
+async fn invalid_external_id_errors_name_the_field() {
+    let gateway = Gateway::with_config("[limits]\nexternal_ids_per_object = 2").await;
     let device = gateway.device("pump").await;
     for (body, text) in [
         (json!({}), "Following mandatory fields should be included: externalId,type"),
@@ -112,78 +117,79 @@ async fn bad_external_ids_are_refused_by_name() {
         (json!({"type": "t".repeat(257), "externalId": "x"}), "type: is longer than 256 characters"),
         (json!({"type": "t", "externalId": "a\0b"}), "externalId: must not contain the character U+0000"),
     ] {
-        gateway.post(&path(&device), &body).await.error(422, text);
+        gateway.post(&ids_path(&device), &body).await.expect_error(422, text);
     }
-    let unreadable = gateway.post(&path(&device), &json!({"type": [], "externalId": "x"})).await;
+    let unreadable = gateway.post(&ids_path(&device), &json!({"type": [], "externalId": "x"})).await;
     assert_eq!(unreadable.json()["error"], "Failed to parse JSON string");
-    unreadable.error(400, "type: must be a string");
+    unreadable.expect_error(400, "type: must be a string");
     // Numbers are converted to strings, and unknown fields are ignored.
-    let bind = |value: u64| gateway.post(&path(&device), &json!({"type": "t", "externalId": value, "colour": 1}));
+    let bind = |value: u64| gateway.post(&ids_path(&device), &json!({"type": "t", "externalId": value, "colour": 1}));
     bind(1).await.expect(201);
     bind(2).await.expect(201);
-    bind(3).await.error(422, "at most 2 external ids");
+    bind(3).await.expect_error(422, "at most 2 external ids");
     assert_eq!(gateway.get("/identity/externalIds/t/1").await.expect(200).json()["externalId"], "1");
-    let unknown = gateway.post(&path("1"), &json!({"type": "t", "externalId": "4"})).await;
+    let unknown = gateway.post(&ids_path("1"), &json!({"type": "t", "externalId": "4"})).await;
     assert_eq!(unknown.json()["error"], "identity/Not Found");
-    unknown.error(404, "there is no managed object '1'");
-    assert_eq!(gateway.get(&path("1")).await.expect(200).json()["externalIds"], json!([]));
+    unknown.expect_error(404, "there is no managed object '1'");
+    assert_eq!(gateway.get(&ids_path("1")).await.expect(200).json()["externalIds"], json!([]));
     for id in ["abc", "%ff"] {
-        for call in [gateway.get(&path(id)), gateway.post(&path(id), &json!({"type": "t", "externalId": "4"}))] {
+        for call in [gateway.get(&ids_path(id)), gateway.post(&ids_path(id), &json!({"type": "t", "externalId": "4"}))]
+        {
             let refused = call.await;
             assert_eq!(refused.json()["error"], "identity/Invalid Data");
-            refused.error(422, "has to be a number");
+            refused.expect_error(422, "has to be a number");
         }
     }
     // Cumulocity's identity roles apply.
     gateway.add_user("edge", "reader", "ROLE_IDENTITY_READ").await;
-    gateway.get(&path(&device)).user("edge/reader", PASSWORD).await.expect(200);
+    gateway.get(&ids_path(&device)).user("edge/reader", PASSWORD).await.expect(200);
     gateway.get("/identity/externalIds/t/1").user("edge/reader", PASSWORD).await.expect(200);
-    gateway.post(&path(&device), &json!({})).user("edge/reader", PASSWORD).await.error(403, "");
-    gateway.delete("/identity/externalIds/t/1").user("edge/reader", PASSWORD).await.error(403, "");
+    gateway.post(&ids_path(&device), &json!({})).user("edge/reader", PASSWORD).await.expect_error(403, "");
+    gateway.delete("/identity/externalIds/t/1").user("edge/reader", PASSWORD).await.expect_error(403, "");
 }
 
 #[tokio::test]
-async fn many_external_ids_are_found_at_once() {
+async fn search_finds_many_external_ids() {
     let gateway = Gateway::start().await;
     let (one, two) = (gateway.device("one").await, gateway.device("two").await);
     let id = |kind: &str, value: &str| json!({"type": kind, "externalId": value});
-    gateway.post(&path(&one), &id("a", "1")).await.expect(201);
-    gateway.post(&path(&two), &id("a", "ä \"2\"")).await.expect(201);
+    gateway.post(&ids_path(&one), &id("a", "1")).await.expect(201);
+    gateway.post(&ids_path(&two), &id("a", "ä \"2\"")).await.expect(201);
     gateway.add_user("other", "boss", "*").await;
     let search = |ids: serde_json::Value| gateway.post("/identity/search", &json!({"externalIds": ids}));
-    let wanted = json!([id("a", "ä \"2\""), id("a", "3"), id("A", "1"), {"type": "a", "externalId": 1}, id("a", "1")]);
-    let found = search(wanted.clone()).await.expect(200).json();
+    let query = json!([id("a", "ä \"2\""), id("a", "3"), id("A", "1"), {"type": "a", "externalId": 1}, id("a", "1")]);
+    let found = search(query.clone()).await.expect(200).json();
     assert_eq!(found.as_object().unwrap().len(), 1);
     let objects: Vec<_> =
         found["externalIds"].as_array().unwrap().iter().map(|id| &id["managedObject"]["id"]).collect();
     assert_eq!(objects, [&two, &one, &one], "in the order of the request");
     assert_eq!(found["externalIds"][1], gateway.get("/identity/externalIds/a/1").await.expect(200).json());
-    assert_eq!(search(wanted).user("other/boss", PASSWORD).await.expect(200).json(), json!({"externalIds": []}));
+    assert_eq!(search(query).user("other/boss", PASSWORD).await.expect(200).json(), json!({"externalIds": []}));
     for (ids, status, text) in [
         (json!(null), 422, "externalIds"),
         (json!([]), 422, "externalIds: must not be empty"),
         (json!([id("a", "1"), {"type": "a"}]), 422, "externalIds[1]"),
         (json!({}), 400, "externalIds: must be a JSON array"),
     ] {
-        search(ids).await.error(status, text);
+        search(ids).await.expect_error(status, text);
     }
-    gateway.get("/identity/search").await.error(405, "POST");
+    gateway.get("/identity/search").await.expect_error(405, "POST");
 }
 
 // Other requests can find the object as soon as it is stored, before the creating request has finished.
 #[tokio::test]
-async fn an_object_that_is_found_can_be_used_at_once() {
-    let gateway = Gateway::setup().env("TIDEGATE_FAULT", "slow-at:created-objects").start().await;
+async fn object_is_usable_as_soon_as_it_can_be_found() {
+    let gateway = Gateway::builder().env("TIDEGATE_FAULT", "slow-at:created-objects").start().await;
     for value in ["found", "searched"] {
         let id = json!({"type": "t", "externalId": value});
-        let making = gateway.post("/inventory/managedObjects", &json!({"externalIds": [id]}));
-        let using = async {
+        let create = gateway.post("/inventory/managedObjects", &json!({"externalIds": [id]}));
+        let use_object = async {
             let found = eventually("the external id", async || {
                 let found = if value == "found" {
                     gateway.get("/identity/externalIds/t/found").await.json()
                 } else {
-                    let answer = gateway.post("/identity/search", &json!({"externalIds": [id]})).await;
-                    answer.expect(200).json()["externalIds"][0].clone()
+                    let response = gateway.post("/identity/search", &json!({"externalIds": [id]})).await;
+                    response.expect(200).json()["externalIds"][0].clone()
                 };
                 found["managedObject"]["id"].as_str().map(str::to_owned)
             });
@@ -191,24 +197,24 @@ async fn an_object_that_is_found_can_be_used_at_once() {
                 json!({"source": {"id": found.await}, "type": "t", "time": TIME, "f": {"s": {"value": 1}}});
             gateway.post("/measurement/measurements", &measurement).await.expect(201);
         };
-        let (made, ()) = tokio::join!(making.into_future(), using);
-        made.expect(201);
+        let (created, ()) = tokio::join!(create.into_future(), use_object);
+        created.expect(201);
     }
 }
 
 #[tokio::test]
-async fn external_ids_survive_a_restart_and_go_with_their_object() {
+async fn external_ids_persist_and_are_deleted_with_their_object() {
     let mut gateway = Gateway::start().await;
     let (one, two) = (gateway.device("one").await, gateway.device("two").await);
     let id = |value: &str| json!({"type": "c8y_Serial", "externalId": value});
-    gateway.post(&path(&one), &id("1")).await.expect(201);
-    gateway.post(&path(&two), &id("2")).await.expect(201);
+    gateway.post(&ids_path(&one), &id("1")).await.expect(201);
+    gateway.post(&ids_path(&two), &id("2")).await.expect(201);
     gateway.kill9();
-    gateway.restart_process().await;
+    gateway.start_process().await;
     gateway.get("/identity/externalIds/c8y_Serial/1").await.expect(200);
     gateway.delete(&format!("/inventory/managedObjects/{one}")).await.expect(204);
-    gateway.get("/identity/externalIds/c8y_Serial/1").await.error(404, MISSING);
+    gateway.get("/identity/externalIds/c8y_Serial/1").await.expect_error(404, NOT_FOUND);
     gateway.get("/identity/externalIds/c8y_Serial/2").await.expect(200);
-    let bound: Value = gateway.post(&path(&two), &id("1")).await.expect(201).json();
+    let bound: Value = gateway.post(&ids_path(&two), &id("1")).await.expect(201).json();
     assert_eq!(bound["managedObject"]["id"], two.as_str());
 }

@@ -1,16 +1,16 @@
 //! Managed objects (Cumulocity OpenAPI, "Managed objects").
 
-mod inputs;
+mod input_parsing;
 
 use serde_json::json;
 
-use crate::harness::{Gateway, PASSWORD, raw};
+use crate::harness::{Gateway, PASSWORD, raw_request};
 
-const VENDOR: &str = "application/vnd.com.nsn.cumulocity.managedobject+json";
-const MISSING: &str = "Finding device data from database failed";
+const VENDOR_TYPE: &str = "application/vnd.com.nsn.cumulocity.managedobject+json";
+const NOT_FOUND: &str = "Finding device data from database failed";
 
 #[tokio::test]
-async fn an_object_is_made_read_changed_and_deleted() {
+async fn object_can_be_created_read_updated_and_deleted() {
     let gateway = Gateway::start().await;
     let body = json!({"name": "pump", "type": "c8y_Pump", "c8y_IsDevice": {}, "c8y_Hardware": {"model": "P1"}});
     let created = gateway.post("/inventory/managedObjects", &body).await.expect(201);
@@ -48,9 +48,9 @@ async fn an_object_is_made_read_changed_and_deleted() {
     // Clients cannot change server-managed fields.
     let forged = gateway.put(&path, &json!({"id": "1", "self": "x", "creationTime": "2000-01-01T00:00:00Z"})).await;
     assert!(forged.status == 200 || forged.status == 422, "{}", forged.text());
-    let kept = gateway.get(&path).await.expect(200).json();
+    let unchanged = gateway.get(&path).await.expect(200).json();
     assert_eq!(
-        (&kept["id"], &kept["self"], &kept["creationTime"]),
+        (&unchanged["id"], &unchanged["self"], &unchanged["creationTime"]),
         (&object["id"], &object["self"], &object["creationTime"])
     );
 
@@ -59,63 +59,63 @@ async fn an_object_is_made_read_changed_and_deleted() {
     for call in [gateway.get(&path), gateway.put(&path, &json!({"name": "x"})), gateway.delete(&path)] {
         let refused = call.await;
         assert_eq!(refused.json()["error"], "inventory/Not Found");
-        refused.error(404, MISSING);
+        refused.expect_error(404, NOT_FOUND);
     }
 }
 
 // The response to POST and PUT has a body only if the request has an `Accept` header. The gateway never returns 406 or
 // 415.
 #[tokio::test]
-async fn the_accept_header_decides_on_the_body_and_no_media_type_is_refused() {
+async fn accept_header_controls_the_response_body() {
     let gateway = Gateway::start().await;
     let credentials = "Authorization: Basic ZWRnZS9hZG1pbjpjb3JyZWN0IGhvcnNlIGJhdHRlcnkgc3RhcGxl\r\n";
-    let head = format!("HTTP/1.1\r\nHost: gateway.example\r\nConnection: close\r\n{credentials}");
-    let post = format!("POST /inventory/managedObjects {head}Content-Length: 12\r\n\r\n{{\"name\":\"a\"}}");
-    let answer = raw(gateway.addr, post.as_bytes()).await;
-    let (top, body) = answer.split_once("\r\n\r\n").unwrap();
-    assert!(top.starts_with("HTTP/1.1 201 ") && body.is_empty(), "{answer}");
-    let location = top.lines().find_map(|line| line.split_once("ocation: ")).unwrap().1;
+    let common_headers = format!("HTTP/1.1\r\nHost: gateway.example\r\nConnection: close\r\n{credentials}");
+    let post = format!("POST /inventory/managedObjects {common_headers}Content-Length: 12\r\n\r\n{{\"name\":\"a\"}}");
+    let response = raw_request(gateway.addr, post.as_bytes()).await;
+    let (headers, body) = response.split_once("\r\n\r\n").unwrap();
+    assert!(headers.starts_with("HTTP/1.1 201 ") && body.is_empty(), "{response}");
+    let location = headers.lines().find_map(|line| line.split_once("ocation: ")).unwrap().1;
     let path = location.strip_prefix("http://gateway.example").unwrap();
-    let put = format!("PUT {path} {head}Content-Length: 12\r\n\r\n{{\"name\":\"b\"}}");
-    let answer = raw(gateway.addr, put.as_bytes()).await;
-    assert!(answer.starts_with("HTTP/1.1 200 ") && answer.ends_with("\r\n\r\n"), "{answer}");
+    let put = format!("PUT {path} {common_headers}Content-Length: 12\r\n\r\n{{\"name\":\"b\"}}");
+    let response = raw_request(gateway.addr, put.as_bytes()).await;
+    assert!(response.starts_with("HTTP/1.1 200 ") && response.ends_with("\r\n\r\n"), "{response}");
     assert_eq!(gateway.get(path).await.expect(200).json()["name"], "b");
 
     for (accept, expected) in [
         ("application/json", "application/json"),
-        (VENDOR, VENDOR),
-        ("application/vnd.com.nsn.cumulocity.managedobject+json;charset=UTF-8;ver=0.9", VENDOR),
+        (VENDOR_TYPE, VENDOR_TYPE),
+        ("application/vnd.com.nsn.cumulocity.managedobject+json;charset=UTF-8;ver=0.9", VENDOR_TYPE),
         (
             "application/vnd.com.nsn.cumulocity.error+json, application/vnd.com.nsn.cumulocity.managedobject+json",
-            VENDOR,
+            VENDOR_TYPE,
         ),
         ("*/*", "application/json"),
         ("text/html", "application/json"),
     ] {
         let call = gateway.call("POST", "/inventory/managedObjects").header("Accept", accept);
-        let answer = call.body(VENDOR, r#"{"name":"c"}"#).await.expect(201);
-        assert!(answer.header("content-type").unwrap().starts_with(expected), "{accept}: {:?}", answer.headers);
-        assert_eq!(answer.json()["name"], "c");
+        let response = call.body(VENDOR_TYPE, r#"{"name":"c"}"#).await.expect(201);
+        assert!(response.header("content-type").unwrap().starts_with(expected), "{accept}: {:?}", response.headers);
+        assert_eq!(response.json()["name"], "c");
         gateway.get(path).header("Accept", accept).await.expect(200);
     }
     for content_type in
-        ["application/json;charset=UTF-8", VENDOR, "text/plain", "application/x-www-form-urlencoded", "x"]
+        ["application/json;charset=UTF-8", VENDOR_TYPE, "text/plain", "application/x-www-form-urlencoded", "x"]
     {
         gateway.call("POST", "/inventory/managedObjects").body(content_type, "{}").await.expect(201);
     }
 }
 
 #[tokio::test]
-async fn a_put_with_nothing_but_the_id_is_a_heartbeat() {
+async fn put_with_only_the_id_is_a_heartbeat() {
     let gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
     let path = format!("/inventory/managedObjects/{device}");
     let before = gateway.get(&path).await.expect(200).json();
     for patch in [json!({}), json!({"id": device, "name": null, "type": null, "owner": null, "childDevices": {}})] {
-        let mut answer = gateway.put(&path, &patch).await.expect(200).json();
-        assert_eq!(answer["childDevices"]["references"], json!([]));
-        answer.as_object_mut().unwrap().retain(|_, value| !value.is_object());
-        assert_eq!(answer, json!({"id": device, "self": before["self"]}));
+        let mut response = gateway.put(&path, &patch).await.expect(200).json();
+        assert_eq!(response["childDevices"]["references"], json!([]));
+        response.as_object_mut().unwrap().retain(|_, value| !value.is_object());
+        assert_eq!(response, json!({"id": device, "self": before["self"]}));
         assert_eq!(gateway.get(&path).await.expect(200).json(), before);
     }
     // The body of a GET is accepted by PUT.
@@ -125,7 +125,7 @@ async fn a_put_with_nothing_but_the_id_is_a_heartbeat() {
 }
 
 #[tokio::test]
-async fn bad_objects_are_refused_and_name_the_field() {
+async fn invalid_object_errors_name_the_field() {
     let gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
     let object = format!("/inventory/managedObjects/{device}");
@@ -150,17 +150,20 @@ async fn bad_objects_are_refused_and_name_the_field() {
             let refused = gateway.call(method, path).body("application/json", body.to_owned()).await;
             let error = if status == 400 { "Failed to parse JSON string" } else { "undefined/validationError" };
             assert_eq!(refused.json()["error"], error, "{method} {body}");
-            refused.error(status, text);
+            refused.expect_error(status, text);
         }
     }
     let bytes = b"{\"a\":\"\xff\"}".to_vec();
-    gateway.call("POST", "/inventory/managedObjects").body("application/json", bytes).await.error(400, "UTF-8");
-    gateway.post("/inventory/managedObjects", &json!({"creationTime": "yesterday"})).await.error(400, "creationTime");
+    gateway.call("POST", "/inventory/managedObjects").body("application/json", bytes).await.expect_error(400, "UTF-8");
+    gateway
+        .post("/inventory/managedObjects", &json!({"creationTime": "yesterday"}))
+        .await
+        .expect_error(400, "creationTime");
     assert_eq!(gateway.get(&object).await.expect(200).json(), before);
 }
 
 #[tokio::test]
-async fn an_object_is_made_with_its_external_ids_its_owner_and_its_time() {
+async fn object_is_created_with_external_ids_owner_and_time() {
     let gateway = Gateway::start().await;
     gateway.add_user("edge", "ann", "").await;
     gateway.add_user("edge", "maker", "ROLE_INVENTORY_CREATE").await;
@@ -188,8 +191,8 @@ async fn an_object_is_made_with_its_external_ids_its_owner_and_its_time() {
     gateway.put(&path, &json!({"owner": "nobody"})).await.expect(200);
     let unknown = gateway.get(&format!("{path}/user")).await;
     assert_eq!(unknown.json()["error"], "users/Not Found");
-    unknown.error(404, "not a user");
-    gateway.get("/inventory/managedObjects/1/user").await.error(404, MISSING);
+    unknown.expect_error(404, "not a user");
+    gateway.get("/inventory/managedObjects/1/user").await.expect_error(404, NOT_FOUND);
 
     let count = async || gateway.get("/inventory/managedObjects/count").await.expect(200).text();
     let before = count().await;
@@ -199,37 +202,40 @@ async fn an_object_is_made_with_its_external_ids_its_owner_and_its_time() {
         (json!({}), 400, "externalIds: must be a JSON array"),
     ] {
         for path in ["/inventory/managedObjects", &format!("{path}/childAssets")] {
-            gateway.post(path, &json!({"externalIds": external_ids})).await.error(status, text);
+            gateway.post(path, &json!({"externalIds": external_ids})).await.expect_error(status, text);
         }
     }
     // Binding external ids needs a role, except on the caller's own objects.
     let body = json!({"owner": "admin", "externalIds": [id("3")]});
-    gateway.post("/inventory/managedObjects", &body).user("edge/maker", PASSWORD).await.error(403, "");
+    gateway.post("/inventory/managedObjects", &body).user("edge/maker", PASSWORD).await.expect_error(403, "");
     assert_eq!(count().await, before, "a refused request creates nothing");
-    gateway.get("/identity/externalIds/c8y_Serial/3").await.error(404, "");
+    gateway.get("/identity/externalIds/c8y_Serial/3").await.expect_error(404, "");
     let child = gateway.post(&format!("{path}/childAssets"), &body).await.expect(201).json();
     let found = gateway.get("/identity/externalIds/c8y_Serial/3").await.expect(200).json();
     assert_eq!(found["managedObject"]["id"], child["id"]);
 }
 
 #[tokio::test]
-async fn many_objects_are_made_and_changed_all_or_none() {
+async fn bulk_create_and_update_are_atomic() {
     const COLLECTION: &str = "application/vnd.com.nsn.cumulocity.managedobjectcollection+json;charset=UTF-8;ver=0.9";
     let mut gateway = Gateway::start().await;
     let objects = "/inventory/managedObjects";
     let id = |value: &str| json!([{"type": "s", "externalId": value}]);
-    let many = |method: &str, body: &serde_json::Value| {
+    let bulk = |method: &str, body: &serde_json::Value| {
         let call = gateway.call(method, objects).header("Accept", "application/json");
         call.body(COLLECTION, json!({"managedObjects": body}).to_string())
     };
     let new = json!([{"name": "b", "externalIds": id("1")}, {"name": "a", "owner": "ann"}]);
-    let made = many("POST", &new).await.expect(200).json();
-    assert_eq!(made["statistics"], json!({"totalPages": 1, "pageSize": 2, "currentPage": 1}));
-    assert!(made["self"].as_str().unwrap().contains(objects));
-    let ids: Vec<_> = made["managedObjects"].as_array().unwrap().iter().map(|one| one["id"].clone()).collect();
-    assert_eq!((&made["managedObjects"][0]["name"], &made["managedObjects"][1]["name"]), (&json!("b"), &json!("a")));
+    let created = bulk("POST", &new).await.expect(200).json();
+    assert_eq!(created["statistics"], json!({"totalPages": 1, "pageSize": 2, "currentPage": 1}));
+    assert!(created["self"].as_str().unwrap().contains(objects));
+    let ids: Vec<_> = created["managedObjects"].as_array().unwrap().iter().map(|one| one["id"].clone()).collect();
+    assert_eq!(
+        (&created["managedObjects"][0]["name"], &created["managedObjects"][1]["name"]),
+        (&json!("b"), &json!("a"))
+    );
     // A collection is also recognised by its structure when it is sent as plain JSON.
-    let copies = gateway.post(objects, &made).await.expect(200).json();
+    let copies = gateway.post(objects, &created).await.expect(200).json();
     assert_eq!(copies["managedObjects"][1]["owner"], "ann");
     assert_ne!(copies["managedObjects"][1]["id"], ids[1]);
     // Next to other object fields, `managedObjects` is an ordinary fragment.
@@ -248,18 +254,21 @@ async fn many_objects_are_made_and_changed_all_or_none() {
         ("PUT", json!([]), 422, "at least one", None),
         ("PUT", json!([{"id": ids[0], "name": "x"}, {"name": "y"}]), 422, "managedObjects[1].id: is missing", Some(1)),
         ("PUT", json!([{"id": ids[0], "name": "x"}, {"id": ids[0]}]), 422, "occurs twice", Some(1)),
-        ("PUT", json!([{"id": ids[0], "name": "x"}, {"id": "1"}]), 404, MISSING, Some(1)),
+        ("PUT", json!([{"id": ids[0], "name": "x"}, {"id": "1"}]), 404, NOT_FOUND, Some(1)),
         ("PUT", json!([{"id": ids[0], "name": "x"}, {"id": ids[1], "": 1}]), 422, "managedObjects[1]", Some(1)),
     ] {
-        let refused = many(method, &body).await;
-        let expected = failed.map(|place| json!({"failedIndex": place}));
+        let refused = bulk(method, &body).await;
+        let expected = failed.map(|index| json!({"failedIndex": index}));
         assert_eq!(refused.json().get("bulkRequest"), expected.as_ref(), "{method} {body}");
-        refused.error(status, text);
+        refused.expect_error(status, text);
     }
     assert_eq!(count().await, "5");
-    gateway.post(objects, &json!({"managedObjects": {}})).await.error(422, "managedObjects: must be a JSON array");
+    gateway
+        .post(objects, &json!({"managedObjects": {}}))
+        .await
+        .expect_error(422, "managedObjects: must be a JSON array");
 
-    let changed = many("PUT", &json!([{"id": ids[1], "name": "a 2"}, {"id": ids[0]}])).await.expect(200).json();
+    let changed = bulk("PUT", &json!([{"id": ids[1], "name": "a 2"}, {"id": ids[0]}])).await.expect(200).json();
     let names: Vec<_> = changed["managedObjects"].as_array().unwrap().iter().map(|one| &one["name"]).collect();
     assert_eq!(names, ["a 2", "b"]);
     gateway.restart().await;
@@ -271,17 +280,17 @@ async fn many_objects_are_made_and_changed_all_or_none() {
 }
 
 #[tokio::test]
-async fn ids_that_are_none_are_404() {
+async fn unknown_and_malformed_ids_get_404() {
     let gateway = Gateway::start().await;
     for id in ["1", "0", "-1", "abc", "99999999999999999999999", "%00", "1001%2F", "1e3"] {
         let refused = gateway.get(&format!("/inventory/managedObjects/{id}")).await;
         assert_eq!(refused.json()["error"], "inventory/Not Found", "{id}");
-        refused.error(404, MISSING);
+        refused.expect_error(404, NOT_FOUND);
     }
 }
 
 #[tokio::test]
-async fn objects_are_listed_by_what_is_asked_for() {
+async fn list_filters_select_objects() {
     let gateway = Gateway::start().await;
     let mut ids = Vec::new();
     for body in [
@@ -329,7 +338,7 @@ async fn objects_are_listed_by_what_is_asked_for() {
             gateway.get(&format!("/inventory/managedObjects?{query}&withTotalElements=true")).await.expect(200).json();
         let found: Vec<_> =
             page["managedObjects"].as_array().unwrap().iter().map(|object| object["id"].clone()).collect();
-        let expected: Vec<_> = expected.iter().map(|at| json!(ids[*at])).collect();
+        let expected: Vec<_> = expected.iter().map(|index| json!(ids[*index])).collect();
         assert_eq!((&found, &page["statistics"]["totalElements"]), (&expected, &json!(expected.len())), "{query}");
         let count = gateway.get(&format!("/inventory/managedObjects/count?{query}")).await.expect(200);
         assert_eq!(
@@ -357,7 +366,7 @@ async fn objects_are_listed_by_what_is_asked_for() {
 }
 
 #[tokio::test]
-async fn lists_that_cannot_be_are_refused_with_the_place() {
+async fn invalid_query_errors_give_the_position() {
     let gateway = Gateway::start().await;
     for (query, text) in [
         ("ids=1,x", "ids: must be ids"),
@@ -380,17 +389,17 @@ async fn lists_that_cannot_be_are_refused_with_the_place() {
     ] {
         let refused = gateway.get(&format!("/inventory/managedObjects?{query}")).await;
         assert_eq!(refused.json()["error"], "inventory/Invalid Data", "{query}");
-        refused.error(422, text);
-        gateway.get(&format!("/inventory/managedObjects/count?{query}")).await.error(422, text);
+        refused.expect_error(422, text);
+        gateway.get(&format!("/inventory/managedObjects/count?{query}")).await.expect_error(422, text);
     }
     gateway.add_user("edge", "maker", "ROLE_INVENTORY_CREATE").await;
     for path in ["/inventory/managedObjects", "/inventory/managedObjects/count"] {
-        gateway.get(path).user("edge/maker", PASSWORD).await.error(403, "");
+        gateway.get(path).user("edge/maker", PASSWORD).await.expect_error(403, "");
     }
 }
 
 /// The names of the objects that a list request returns.
-async fn names(gateway: &Gateway, path: &str, query: &str) -> Vec<String> {
+async fn find_names(gateway: &Gateway, path: &str, query: &str) -> Vec<String> {
     let page = gateway.get(&format!("/inventory/managedObjects{path}?pageSize=100&{query}")).await.expect(200).json();
     let objects = page.get("managedObjects").or(page.get("references")).unwrap().as_array().unwrap();
     let name =
@@ -399,7 +408,7 @@ async fn names(gateway: &Gateway, path: &str, query: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn what_common_clients_write_finds_their_devices() {
+async fn queries_of_common_clients_work() {
     let gateway = Gateway::start().await;
     for name in ["b 1", "a 1", "Kim's pump 2"] {
         gateway.device(name).await;
@@ -418,11 +427,11 @@ async fn what_common_clients_write_finds_their_devices() {
             &["b 1"],
         ),
     ] {
-        assert_eq!(names(&gateway, "", query).await, expected, "{query}");
+        assert_eq!(find_names(&gateway, "", query).await, expected, "{query}");
     }
     let refused = gateway.get("/inventory/managedObjects?query=name%20eq%20'Kim's%20pump%202'").await;
     assert_eq!(refused.json()["error"], "inventory/Invalid Data");
-    refused.error(422, "is expected at character 14");
+    refused.expect_error(422, "is expected at character 14");
 }
 
 #[tokio::test]
@@ -434,8 +443,8 @@ async fn queries_compare_and_sort_any_property() {
         json!({"name": "B", "size": 9, "on": false, "at": {"model": "P 1"}, "tags": [1, 9]}),
         json!({"name": "c", "size": "10", "owners": [{"id": "o1"}, {"id": "o2"}], "at": {"gone": [null]}}),
     ] {
-        let made = gateway.post("/inventory/managedObjects", &body).await.expect(201).json();
-        ids.push(made["id"].as_str().unwrap().to_owned());
+        let created = gateway.post("/inventory/managedObjects", &body).await.expect(201).json();
+        ids.push(created["id"].as_str().unwrap().to_owned());
     }
     // Link the children in a different order than they were created.
     for child in [&ids[2], &ids[1]] {
@@ -481,17 +490,17 @@ async fn queries_compare_and_sort_any_property() {
         ("$filter=has(tags)+$orderby=tags+desc,name", "B a"),
         ("$orderby=nothing,name+desc", "c a B"),
     ] {
-        let found = names(&gateway, "", &format!("query={query}")).await.join(" ");
+        let found = find_names(&gateway, "", &format!("query={query}")).await.join(" ");
         assert_eq!(found, expected, "{query}");
     }
     let children = format!("/{}/childAssets", ids[0]);
     for (query, expected) in [("", "B c"), ("query=$orderby=name+desc", "c B"), ("query=has(owners)", "c")] {
-        assert_eq!(names(&gateway, &children, query).await.join(" "), expected, "{query}");
+        assert_eq!(find_names(&gateway, &children, query).await.join(" "), expected, "{query}");
     }
 }
 
 #[tokio::test]
-async fn a_text_is_searched_by_words() {
+async fn text_search_matches_words() {
     let gateway = Gateway::start().await;
     let mut ids = Vec::new();
     for body in [
@@ -499,12 +508,12 @@ async fn a_text_is_searched_by_words() {
         json!({"name": "Café hall 2", "owner": "ann"}),
         json!({"name": "hall of valves"}),
     ] {
-        let made = gateway.post("/inventory/managedObjects", &body).await.expect(201).json();
-        ids.push(made["id"].as_str().unwrap().to_owned());
+        let created = gateway.post("/inventory/managedObjects", &body).await.expect(201).json();
+        ids.push(created["id"].as_str().unwrap().to_owned());
     }
     let external = json!({"type": "c8y_Serial", "externalId": "SN-4711/b"});
     gateway.post(&format!("/identity/globalIds/{}/externalIds", ids[2]), &external).await.expect(201);
-    let search = async |text: &str| names(&gateway, "", &format!("text={text}")).await.join(", ");
+    let search = async |text: &str| find_names(&gateway, "", &format!("text={text}")).await.join(", ");
     for (text, expected) in [
         ("purging", "Purge valve"),
         ("CAFE", "Café hall 2"),
@@ -536,18 +545,18 @@ async fn a_text_is_searched_by_words() {
 
 // c8y_api 3.7.3 creates alarms at `/alarm/alarms/` and changes them at `/alarm/alarms//1`.
 #[tokio::test]
-async fn empty_segments_of_a_path_are_dropped_but_not_those_of_external_ids() {
+async fn empty_path_segments_are_ignored_except_in_external_ids() {
     let gateway = Gateway::start().await;
-    let made = gateway.post("//inventory/managedObjects/", &json!({"name": "pump"})).await.expect(201);
-    let id = made.json()["id"].as_str().unwrap().to_owned();
+    let created = gateway.post("//inventory/managedObjects/", &json!({"name": "pump"})).await.expect(201);
+    let id = created.json()["id"].as_str().unwrap().to_owned();
     let link = format!("http://{}/inventory/managedObjects/{id}", gateway.addr);
-    assert_eq!((made.header("location"), &made.json()["self"]), (Some(&*link), &json!(link)));
+    assert_eq!((created.header("location"), &created.json()["self"]), (Some(&*link), &json!(link)));
     gateway.put(&format!("/inventory/managedObjects//{id}//"), &json!({"name": "pump 2"})).await.expect(200);
     let list = gateway.get("/inventory//managedObjects/?pageSize=1").await.expect(200).json();
     assert_eq!(list["managedObjects"][0]["name"], "pump 2");
-    gateway.call("PATCH", "/inventory/managedObjects/").await.error(405, "GET, POST");
+    gateway.call("PATCH", "/inventory/managedObjects/").await.expect_error(405, "GET, POST");
     gateway.get("/inventory/").await.expect(200);
-    gateway.get("/nothing//here/").await.error(404, "");
+    gateway.get("/nothing//here/").await.expect_error(404, "");
 
     for value in ["http://a//b", "a/"] {
         let external = json!({"type": "url", "externalId": value});
@@ -555,7 +564,7 @@ async fn empty_segments_of_a_path_are_dropped_but_not_those_of_external_ids() {
         let found = gateway.get(&format!("/identity/externalIds/url/{value}")).await.expect(200).json();
         assert_eq!((&found["externalId"], &found["managedObject"]["id"]), (&json!(value), &json!(id)));
     }
-    gateway.get("/identity/externalIds/url/http://a/b").await.error(404, "");
+    gateway.get("/identity/externalIds/url/http://a/b").await.expect_error(404, "");
 }
 
 #[tokio::test]
@@ -566,7 +575,7 @@ async fn a_page_is_bounded_in_bytes() {
         gateway.call("POST", "/inventory/managedObjects").json(&large).await.expect(201);
     }
     gateway.get("/inventory/managedObjects?pageSize=16").await.expect(200);
-    gateway.get("/inventory/managedObjects?pageSize=18").await.error(422, "pageSize: the page is larger than");
+    gateway.get("/inventory/managedObjects?pageSize=18").await.expect_error(422, "pageSize: the page is larger than");
 }
 
 #[tokio::test]
@@ -599,7 +608,7 @@ async fn a_subscription_shows_the_name_of_its_source() {
 
 // If a client disconnects before the response, the in-memory state must still match the disk.
 #[tokio::test]
-async fn requests_of_clients_that_went_away_are_carried_out_to_the_end() {
+async fn requests_complete_after_the_client_disconnects() {
     use tokio::io::AsyncWriteExt as _;
     let gateway = Gateway::start().await;
     let body = r#"{"name":"orphan"}"#;

@@ -2,12 +2,14 @@
 
 use serde_json::{Value, json};
 
-use crate::harness::{BASIC, Body, Gateway, eventually, forwarded, measurement, raw, value_of};
-use crate::storage::check;
+use crate::harness::{
+    ADMIN_AUTH_HEADER, Body, Gateway, eventually, measurement, measurement_subscription, raw_request, value_of,
+};
+use crate::storage::run_check;
 
 const PATH: &str = "/measurement/measurements";
-const VENDOR: &str = "application/vnd.com.nsn.cumulocity.measurement+json";
-const VENDOR_BULK: &str = "application/vnd.com.nsn.cumulocity.measurementcollection+json";
+const VENDOR_TYPE: &str = "application/vnd.com.nsn.cumulocity.measurement+json";
+const VENDOR_BULK_TYPE: &str = "application/vnd.com.nsn.cumulocity.measurementcollection+json";
 
 /// The values on a list page, in order.
 fn values(page: &Value) -> Vec<u64> {
@@ -18,11 +20,11 @@ fn values(page: &Value) -> Vec<u64> {
 async fn a_measurement_is_stored_and_found() {
     let gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
-    let answer = gateway.post_measurement(&measurement(&device, "c8y_T", 21)).await.expect(201);
-    let posted = answer.json();
+    let response = gateway.post_measurement(&measurement(&device, "c8y_T", 21)).await.expect(201);
+    let posted = response.json();
     let id = posted["id"].as_str().unwrap();
     let url = format!("http://{}{PATH}/{id}", gateway.addr);
-    assert_eq!(answer.header("location"), Some(url.as_str()));
+    assert_eq!(response.header("location"), Some(url.as_str()));
     assert_eq!(posted["self"], url);
     assert_eq!((posted.get("creationTime"), posted["source"].get("name")), (None, None));
     assert_eq!(posted["source"]["id"], device);
@@ -39,16 +41,16 @@ async fn a_measurement_is_stored_and_found() {
     for id in ["1", "abc", "0", "-1"] {
         let missing = gateway.get(&format!("{PATH}/{id}")).await;
         assert_eq!(missing.json()["error"], "measurement/Not Found");
-        missing.error(404, "Finding measurement from database failed");
+        missing.expect_error(404, "Finding measurement from database failed");
     }
 }
 
 #[tokio::test]
-async fn many_at_once_are_stored_and_told_in_their_order_or_not_at_all() {
+async fn bulk_is_atomic_and_ordered() {
     let gateway = Gateway::start().await;
     let (pump, valve) = (gateway.device("pump").await, gateway.device("valve").await);
     for device in [&pump, &valve] {
-        gateway.subscribe(&forwarded("Sub1", device)).await;
+        gateway.subscribe(&measurement_subscription("Sub1", device)).await;
     }
     let mut consumer = gateway.consumer("Sub1", "subA").await;
     let bulk = |values: &[u64]| -> Value {
@@ -57,18 +59,18 @@ async fn many_at_once_are_stored_and_told_in_their_order_or_not_at_all() {
         json!({"measurements": all})
     };
 
-    let mut poisoned = bulk(&[1, 2, 3]);
-    poisoned["measurements"][2]["time"] = json!("noon");
+    let mut bad_time = bulk(&[1, 2, 3]);
+    bad_time["measurements"][2]["time"] = json!("noon");
     let mut unknown = bulk(&[1, 2]);
     unknown["measurements"][1]["source"]["id"] = json!("1");
-    let mut alone = bulk(&[1]);
-    alone["measurements"][0]["source"]["id"] = json!("1");
-    for (body, status, text, place) in
-        [(poisoned, 400, "measurements[2]", 2), (unknown, 422, "measurements[1]", 1), (alone, 422, "source.id", 0)]
+    let mut single = bulk(&[1]);
+    single["measurements"][0]["source"]["id"] = json!("1");
+    for (body, status, text, index) in
+        [(bad_time, 400, "measurements[2]", 2), (unknown, 422, "measurements[1]", 1), (single, 422, "source.id", 0)]
     {
         let refused = gateway.post(PATH, &body).await;
-        assert_eq!(refused.json()["bulkRequest"], json!({"failedIndex": place}));
-        refused.error(status, text);
+        assert_eq!(refused.json()["bulkRequest"], json!({"failedIndex": index}));
+        refused.expect_error(status, text);
     }
     let one = gateway.post(PATH, &measurement("1", "t", 1)).await.expect(422).json();
     assert_eq!(one.get("bulkRequest"), None);
@@ -76,9 +78,10 @@ async fn many_at_once_are_stored_and_told_in_their_order_or_not_at_all() {
 
     let posted = gateway.post(PATH, &bulk(&[10, 11, 12, 13])).await.expect(201).json();
     assert_eq!(values(&posted), [10, 11, 12, 13]);
-    let vendor = gateway.call("POST", PATH).header("Accept", VENDOR_BULK).body(VENDOR_BULK, bulk(&[14]).to_string());
+    let vendor =
+        gateway.call("POST", PATH).header("Accept", VENDOR_BULK_TYPE).body(VENDOR_BULK_TYPE, bulk(&[14]).to_string());
     let vendor = vendor.await.expect(201);
-    assert!(vendor.header("content-type").unwrap().starts_with(VENDOR_BULK));
+    assert!(vendor.header("content-type").unwrap().starts_with(VENDOR_BULK_TYPE));
     for value in 10..15 {
         let frame = consumer.receive().await;
         assert_eq!(value_of(&frame.json()), value, "the refused requests caused no notifications");
@@ -100,9 +103,9 @@ async fn lists_have_pages_and_filters() {
     gateway.post_measurement(&other).await.expect(201);
 
     let list = async |query: &str| gateway.get(&format!("{PATH}?{query}")).await.expect(200).json();
-    let of_pump = format!("source={pump}");
+    let pump_filter = format!("source={pump}");
 
-    let first = list(&of_pump).await;
+    let first = list(&pump_filter).await;
     assert_eq!(values(&first), [7, 6, 5, 4, 3], "five per page, newest first");
     assert_eq!((&first["statistics"]["currentPage"], &first["statistics"]["pageSize"]), (&json!(1), &json!(5)));
     assert!(first.get("prev").is_none_or(Value::is_null), "{first}");
@@ -110,20 +113,20 @@ async fn lists_have_pages_and_filters() {
     let second = gateway.get(next).await.expect(200).json();
     assert_eq!(values(&second), [2, 1]);
     assert!(second.get("next").is_none_or(Value::is_null) && second["prev"].is_string(), "{second}");
-    assert_eq!(list(&format!("{of_pump}&currentPage=9")).await["measurements"], json!([]));
+    assert_eq!(list(&format!("{pump_filter}&currentPage=9")).await["measurements"], json!([]));
 
-    let total = list(&format!("{of_pump}&pageSize=2&withTotalPages=true&withTotalElements=true")).await;
+    let total = list(&format!("{pump_filter}&pageSize=2&withTotalPages=true&withTotalElements=true")).await;
     assert_eq!((&total["statistics"]["totalPages"], &total["statistics"]["totalElements"]), (&json!(4), &json!(7)));
     assert_eq!(values(&list("pageSize=2000").await), [7, 6, 5, 4, 3, 2, 99, 1], "by time, not by creation");
 
     for (query, expected) in [
-        (format!("{of_pump}&type=even"), &[6, 4, 2][..]),
-        (format!("{of_pump}&revert=false&pageSize=2"), &[7, 6]),
-        (format!("{of_pump}&dateFrom=2026-03-06T12:00:00Z"), &[7, 6]),
-        (format!("{of_pump}&dateFrom=2026-03-06T12:00:00Z&revert=false"), &[6, 7]),
-        (format!("{of_pump}&dateTo=2026-03-02T13:30:00%2B01:00&revert=False"), &[1, 2]),
-        (format!("{of_pump}&dateFrom=2026-03-03T00:00:00Z&dateTo=2026-03-04T23:00:00Z"), &[4, 3]),
-        (format!("{of_pump}&dateFrom=2026-03-05T00:00:00Z&revert=true"), &[7, 6, 5]),
+        (format!("{pump_filter}&type=even"), &[6, 4, 2][..]),
+        (format!("{pump_filter}&revert=false&pageSize=2"), &[7, 6]),
+        (format!("{pump_filter}&dateFrom=2026-03-06T12:00:00Z"), &[7, 6]),
+        (format!("{pump_filter}&dateFrom=2026-03-06T12:00:00Z&revert=false"), &[6, 7]),
+        (format!("{pump_filter}&dateTo=2026-03-02T13:30:00%2B01:00&revert=False"), &[1, 2]),
+        (format!("{pump_filter}&dateFrom=2026-03-03T00:00:00Z&dateTo=2026-03-04T23:00:00Z"), &[4, 3]),
+        (format!("{pump_filter}&dateFrom=2026-03-05T00:00:00Z&revert=true"), &[7, 6, 5]),
         (format!("source={valve}"), &[99]),
         ("type=none".to_owned(), &[]),
         (format!("source={valve}&valueFragmentType=&valueFragmentSeries="), &[99]),
@@ -138,21 +141,21 @@ async fn lists_have_pages_and_filters() {
     for (query, field) in
         [("pageSize=x", "pageSize"), ("dateFrom=noon", "dateFrom"), ("dateTo=2026-13-01T00:00:00Z", "dateTo")]
     {
-        gateway.get(&format!("{PATH}?{query}")).await.error(422, field);
+        gateway.get(&format!("{PATH}?{query}")).await.expect_error(422, field);
     }
 }
 
 // Any series name and content is stored, notified and found by queries. Only an entry with a numeric value counts as a
 // series.
 #[tokio::test]
-async fn odd_names_and_values_are_taken_and_found() {
+async fn unusual_names_and_values_are_stored_and_found() {
     let gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
     let dotted = "example.some.value";
-    let mut copied = forwarded("Copied", &device);
+    let mut copied = measurement_subscription("Copied", &device);
     copied["fragmentsToCopy"] = json!([dotted, "a/b ~*"]);
     gateway.subscribe(&copied).await;
-    let mut converted = forwarded("Converted", &device);
+    let mut converted = measurement_subscription("Converted", &device);
     let convert = |series: &str| {
         let settings = json!({"series": series, "factor": 10, "unit": "m"});
         json!({"plugin": "unit-conversion", "settings": settings})
@@ -221,7 +224,7 @@ async fn odd_names_and_values_are_taken_and_found() {
 
 // The newest measurements are listed in `measurement_recent`, and move to the index by source in batches.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lists_of_a_device_are_whole_and_in_order_while_its_measurements_take_their_places() {
+async fn lists_are_complete_and_ordered_during_indexing() {
     const BULK: u64 = 1000;
     let mut gateway = Gateway::start().await;
     let devices = [gateway.device("pump").await, gateway.device("valve").await, gateway.device("fan").await];
@@ -245,10 +248,10 @@ async fn lists_of_a_device_are_whole_and_in_order_while_its_measurements_take_th
             .await
             .expect(201);
     };
-    let listed = async |device: &str, more: &str| {
+    let list_all = async |device: &str, extra_query: &str| {
         let mut all = Vec::new();
         for page in 1.. {
-            let path = format!("{PATH}?source={device}&pageSize=2000&currentPage={page}{more}");
+            let path = format!("{PATH}?source={device}&pageSize=2000&currentPage={page}{extra_query}");
             let values = values(&gateway.get(&path).await.expect(200).json());
             if values.is_empty() {
                 break;
@@ -262,48 +265,50 @@ async fn lists_of_a_device_are_whole_and_in_order_while_its_measurements_take_th
         expected.sort_by_key(|value| (second(*value), *value));
         expected
     };
-    let waiting = async || -> (i64, i64) {
+    let index_counts = async || -> (i64, i64) {
         let counts = "SELECT (SELECT count(*) FROM measurement_recent), (SELECT count(*) FROM measurement_by_source)";
         sqlx::query_as(counts).fetch_one(&mut gateway.database().await).await.unwrap()
     };
     let mut posted = 0;
-    while waiting().await.1 == 0 {
+    while index_counts().await.1 == 0 {
         post(posted..posted + BULK).await;
         posted += BULK;
     }
-    let (recent, placed) = waiting().await;
+    let (recent, indexed) = index_counts().await;
     assert!(
-        recent > 0 && recent <= 16_384 && (recent + placed).cast_unsigned() == posted,
-        "{recent} and {placed} of {posted}"
+        recent > 0 && recent <= 16_384 && (recent + indexed).cast_unsigned() == posted,
+        "{recent} and {indexed} of {posted}"
     );
     for (number, device) in devices.iter().enumerate() {
         let mut expected = expected(number, 0..posted);
-        assert_eq!(listed(device, "&dateFrom=2026-03-01&revert=false").await, expected);
+        assert_eq!(list_all(device, "&dateFrom=2026-03-01&revert=false").await, expected);
         expected.reverse();
-        assert_eq!(listed(device, "").await, expected);
+        assert_eq!(list_all(device, "").await, expected);
     }
-    let noon = "2026-03-01T00:40:00Z";
+    let cutoff = "2026-03-01T00:40:00Z";
     let (before, after): (Vec<u64>, Vec<u64>) =
         expected(0, 0..posted).into_iter().rev().partition(|value| second(*value) < 2400);
-    assert_eq!(listed(&devices[0], &format!("&dateTo={noon}")).await, before);
-    let totals =
-        gateway.get(&format!("{PATH}?source={}&dateFrom={noon}&withTotalElements=true", devices[0])).await.expect(200);
+    assert_eq!(list_all(&devices[0], &format!("&dateTo={cutoff}")).await, before);
+    let totals = gateway
+        .get(&format!("{PATH}?source={}&dateFrom={cutoff}&withTotalElements=true", devices[0]))
+        .await
+        .expect(200);
     assert_eq!(totals.json()["statistics"]["totalElements"], after.len());
 
-    gateway.delete(&format!("{PATH}?source={}&dateTo={noon}", devices[0])).await.expect(204);
+    gateway.delete(&format!("{PATH}?source={}&dateTo={cutoff}", devices[0])).await.expect(204);
     gateway.delete(&format!("/inventory/managedObjects/{}", devices[1])).await.expect(204);
-    assert_eq!(listed(&devices[0], "").await, after);
-    assert!(listed(&devices[1], "").await.is_empty());
-    let left = (after.len() + expected(2, 0..posted).len()) as i64;
+    assert_eq!(list_all(&devices[0], "").await, after);
+    assert!(list_all(&devices[1], "").await.is_empty());
+    let remaining = (after.len() + expected(2, 0..posted).len()) as i64;
     eventually("the index entries of deleted measurements are removed", async || {
-        let (recent, placed) = waiting().await;
-        (recent + placed == left).then_some(())
+        let (recent, indexed) = index_counts().await;
+        (recent + indexed == remaining).then_some(())
     })
     .await;
     gateway.kill9();
-    let data = gateway.data().into_os_string().into_string().unwrap();
-    let (sound, found, _) = check(&gateway, &["--data", &data]).await;
-    assert!(sound, "{found}");
+    let data = gateway.data_dir().into_os_string().into_string().unwrap();
+    let (valid, found, _) = run_check(&gateway, &["--data", &data]).await;
+    assert!(valid, "{found}");
 }
 
 #[tokio::test]
@@ -311,12 +316,14 @@ async fn no_media_type_is_refused() {
     let gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
     let body = measurement(&device, "t", 1).to_string();
-    for content_type in [VENDOR, "application/json;charset=UTF-8;ver=0.9", "text/plain", "application/octet-stream"] {
-        for accept in [VENDOR, "application/json", "*/*", "image/png"] {
+    for content_type in
+        [VENDOR_TYPE, "application/json;charset=UTF-8;ver=0.9", "text/plain", "application/octet-stream"]
+    {
+        for accept in [VENDOR_TYPE, "application/json", "*/*", "image/png"] {
             let call = gateway.call("POST", PATH).header("Accept", accept);
-            let answer = call.body(content_type, body.clone()).await.expect(201);
-            let expected = if accept == VENDOR { VENDOR } else { "application/json" };
-            assert!(answer.header("content-type").unwrap().starts_with(expected), "{accept}");
+            let response = call.body(content_type, body.clone()).await.expect(201);
+            let expected = if accept == VENDOR_TYPE { VENDOR_TYPE } else { "application/json" };
+            assert!(response.header("content-type").unwrap().starts_with(expected), "{accept}");
         }
     }
 }
@@ -324,25 +331,25 @@ async fn no_media_type_is_refused() {
 // Covers malformed JSON, wrong types, missing fields, unknown ids, deep nesting and invalid UTF-8. Each gets the
 // documented status and an error that names the field, and leaves the store unchanged.
 #[tokio::test]
-async fn bad_measurements_are_refused_and_name_the_field() {
+async fn invalid_measurement_errors_name_the_field() {
     let gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
-    gateway.subscribe(&forwarded("Sub1", &device)).await;
+    gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     let mut consumer = gateway.consumer("Sub1", "subA").await;
-    let good = measurement(&device, "t", 1);
+    let valid = measurement(&device, "t", 1);
     let with = |name: &str, value: Value| -> Vec<u8> {
-        let mut bad = good.clone();
+        let mut bad = valid.clone();
         bad[name] = value;
         bad.to_string().into_bytes()
     };
     let without = |name: &str| -> Vec<u8> {
-        let mut bad = good.clone();
+        let mut bad = valid.clone();
         bad.as_object_mut().unwrap().remove(name);
         bad.to_string().into_bytes()
     };
     let nested = |depth: usize| -> Vec<u8> {
         let value = format!("{}1{}", "[".repeat(depth), "]".repeat(depth));
-        good.to_string().replacen('{', &format!(r#"{{"deep":{value},"#), 1).into_bytes()
+        valid.to_string().replacen('{', &format!(r#"{{"deep":{value},"#), 1).into_bytes()
     };
     // Unparsable input gets 400. Input that parses but is invalid gets 422.
     for (body, status, field) in [
@@ -369,9 +376,10 @@ async fn bad_measurements_are_refused_and_name_the_field() {
         (b"[]".to_vec(), 400, ""),
         (b"null".to_vec(), 400, ""),
         (b"{\"source\":{\"id\":".to_vec(), 400, ""),
-        ([good.to_string().as_bytes(), b"x"].concat(), 400, ""),
+        ([valid.to_string().as_bytes(), b"x"].concat(), 400, ""),
         (
-            good.to_string()
+            valid
+                .to_string()
                 .replace("\"C\"", "\"\u{fffd}\"")
                 .into_bytes()
                 .into_iter()
@@ -380,9 +388,9 @@ async fn bad_measurements_are_refused_and_name_the_field() {
             400,
             "",
         ),
-        (good.to_string().replace("\"C\"", r#""\ud800""#).into_bytes(), 422, ""),
-        (good.to_string().replace("\"C\"", "\"a\nb\"").into_bytes(), 400, ""),
-        (good.to_string().replace(":1}", ":01}").into_bytes(), 400, ""),
+        (valid.to_string().replace("\"C\"", r#""\ud800""#).into_bytes(), 422, ""),
+        (valid.to_string().replace("\"C\"", "\"a\nb\"").into_bytes(), 400, ""),
+        (valid.to_string().replace(":1}", ":01}").into_bytes(), 400, ""),
         (b"{\"measurements\":{}}".to_vec(), 422, "measurements"),
         (b"{\"measurements\":[7]}".to_vec(), 422, "measurements"),
     ] {
@@ -395,7 +403,7 @@ async fn bad_measurements_are_refused_and_name_the_field() {
             &["undefined/validationError", "measurement/Unprocessable Entity"]
         };
         assert!(errors.iter().any(|error| refused.json()["error"] == *error), "{shown}: {}", refused.text());
-        refused.error(status, field);
+        refused.expect_error(status, field);
     }
     assert_eq!(gateway.get(PATH).await.expect(200).json()["measurements"], json!([]));
     gateway.measure(&device, "t", 2).await;
@@ -406,7 +414,7 @@ async fn bad_measurements_are_refused_and_name_the_field() {
 // `Content-Length`.
 #[tokio::test]
 async fn bodies_over_the_limit_are_413() {
-    let gateway = Gateway::with("[limits]\nbody_bytes = 2000\nbulk_bytes = 8000").await;
+    let gateway = Gateway::with_config("[limits]\nbody_bytes = 2000\nbulk_bytes = 8000").await;
     let device = gateway.device("pump").await;
     let sized = |bytes: usize| -> String {
         let mut one = measurement(&device, "t", 1);
@@ -417,27 +425,27 @@ async fn bodies_over_the_limit_are_413() {
     };
     let post = async |body: String| gateway.call("POST", PATH).body("application/json", body).await;
     post(sized(2000)).await.expect(201);
-    post(sized(2001)).await.error(413, "2000 bytes (limits.body_bytes)");
-    post(sized(8001)).await.error(413, "8000 bytes (limits.bulk_bytes)");
+    post(sized(2001)).await.expect_error(413, "2000 bytes (limits.body_bytes)");
+    post(sized(8001)).await.expect_error(413, "8000 bytes (limits.bulk_bytes)");
     let bulk = format!(r#"{{"measurements":[{},{},{}]}}"#, sized(2000), sized(2000), sized(2000));
     post(bulk).await.expect(201);
-    post(format!(r#"{{"measurements":[{}]}}"#, vec![sized(2000); 4].join(","))).await.error(413, "8000");
+    post(format!(r#"{{"measurements":[{}]}}"#, vec![sized(2000); 4].join(","))).await.expect_error(413, "8000");
     let object = json!({"note": "x".repeat(2000)});
-    gateway.post("/inventory/managedObjects", &object).await.error(413, "2000");
-    gateway.post("/notification2/subscriptions", &object).await.error(413, "2000 bytes (limits.body_bytes)");
+    gateway.post("/inventory/managedObjects", &object).await.expect_error(413, "2000");
+    gateway.post("/notification2/subscriptions", &object).await.expect_error(413, "2000 bytes (limits.body_bytes)");
 
     let head = format!(
         "POST {PATH} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\
          Authorization: Basic ZWRnZS9hZG1pbjpjb3JyZWN0IGhvcnNlIGJhdHRlcnkgc3RhcGxl\r\n\r\n"
     );
     let chunks = format!("1000\r\n{}\r\n", " ".repeat(0x1000)).repeat(4) + "0\r\n\r\n";
-    let answer = raw(gateway.addr, (head + &chunks).as_bytes()).await;
-    assert!(answer.starts_with("HTTP/1.1 413 "), "{answer}");
+    let response = raw_request(gateway.addr, (head + &chunks).as_bytes()).await;
+    assert!(response.starts_with("HTTP/1.1 413 "), "{response}");
 }
 
 // Many clients can be configured to compress JSON. The error must not call such a body malformed.
 #[tokio::test]
-async fn a_compressed_body_is_415_and_names_what_is_taken() {
+async fn compressed_body_gets_415_with_accept_encoding() {
     let gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
     let body = measurement(&device, "t", 1).to_string();
@@ -448,11 +456,11 @@ async fn a_compressed_body_is_415_and_names_what_is_taken() {
         ("Content-Encoding: Identity\r\n", 201),
         ("", 201),
     ] {
-        let head = format!("POST {PATH} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n{BASIC}{headers}");
+        let head = format!("POST {PATH} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n{ADMIN_AUTH_HEADER}{headers}");
         let request = format!("{head}Content-Length: {}\r\n\r\n{body}", body.len());
-        let answer = raw(gateway.addr, request.as_bytes()).await.to_ascii_lowercase();
-        assert!(answer.starts_with(&format!("http/1.1 {status} ")), "{headers}: {answer}");
-        assert_eq!(answer.contains("\r\naccept-encoding: identity\r\n"), status == 415, "{headers}: {answer}");
+        let response = raw_request(gateway.addr, request.as_bytes()).await.to_ascii_lowercase();
+        assert!(response.starts_with(&format!("http/1.1 {status} ")), "{headers}: {response}");
+        assert_eq!(response.contains("\r\naccept-encoding: identity\r\n"), status == 415, "{headers}: {response}");
     }
     let list = gateway.get(&format!("{PATH}?source={device}")).await.expect(200).json();
     assert_eq!(values(&list), [1, 1, 1]);
@@ -460,15 +468,15 @@ async fn a_compressed_body_is_415_and_names_what_is_taken() {
 
 // `limits.frame_bytes`.
 #[tokio::test]
-async fn a_frame_over_the_limit_is_413_and_nothing_is_stored() {
-    let gateway = Gateway::with("[limits]\nframe_bytes = 1000").await;
+async fn oversized_frame_gets_413_and_stores_nothing() {
+    let gateway = Gateway::with_config("[limits]\nframe_bytes = 1000").await;
     let device = gateway.device("pump").await;
     let mut large = measurement(&device, "t", 1);
     large["note"] = json!("x".repeat(1000));
     gateway.post_measurement(&large).await.expect(201);
-    gateway.subscribe(&forwarded("Sub1", &device)).await;
+    gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     let mut consumer = gateway.consumer("Sub1", "subA").await;
-    gateway.post_measurement(&large).await.error(413, "1000");
+    gateway.post_measurement(&large).await.expect_error(413, "1000");
     gateway.measure(&device, "t", 2).await;
     assert_eq!(value_of(&consumer.receive().await.json()), 2);
     let list = gateway.get(&format!("{PATH}?source={device}")).await.expect(200).json();
@@ -477,19 +485,19 @@ async fn a_frame_over_the_limit_is_413_and_nothing_is_stored() {
 
 // `limits.fan_out_messages` and `limits.fan_out_bytes`.
 #[tokio::test]
-async fn a_request_for_too_many_topics_is_413_and_nothing_is_stored() {
-    let gateway = Gateway::with("[limits]\nfan_out_messages = 5\nfan_out_bytes = 2000").await;
+async fn excessive_fan_out_gets_413_and_stores_nothing() {
+    let gateway = Gateway::with_config("[limits]\nfan_out_messages = 5\nfan_out_bytes = 2000").await;
     let device = gateway.device("pump").await;
     let mut consumers = Vec::new();
     for topic in ["Sub1", "Sub2", "Sub3"] {
-        gateway.subscribe(&forwarded(topic, &device)).await;
+        gateway.subscribe(&measurement_subscription(topic, &device)).await;
         consumers.push(gateway.consumer(topic, "subA").await);
     }
     let two = json!({"measurements": [measurement(&device, "t", 1), measurement(&device, "t", 2)]});
-    gateway.post(PATH, &two).await.error(413, "more than 5 messages");
+    gateway.post(PATH, &two).await.expect_error(413, "more than 5 messages");
     let mut large = measurement(&device, "t", 3);
     large["note"] = json!("x".repeat(700));
-    gateway.post_measurement(&large).await.error(413, "2000 bytes");
+    gateway.post_measurement(&large).await.expect_error(413, "2000 bytes");
     gateway.measure(&device, "t", 4).await;
     for consumer in &mut consumers {
         assert_eq!(value_of(&consumer.receive().await.json()), 4);
@@ -499,19 +507,19 @@ async fn a_request_for_too_many_topics_is_413_and_nothing_is_stored() {
 }
 
 #[tokio::test]
-async fn large_bodies_may_come_in_chunks_under_any_limit() {
-    let gateway = Gateway::with("[limits]\nbulk_bytes = 268435456").await;
+async fn chunked_bodies_work_with_a_large_limit() {
+    let gateway = Gateway::with_config("[limits]\nbulk_bytes = 268435456").await;
     let device = gateway.device("pump").await;
     let many: Vec<_> = (0..2000).map(|value| measurement(&device, "t", value)).collect();
     let body = json!({"measurements": many}).to_string().into_bytes();
     assert!(body.len() > 128 << 10);
-    let pieces = Body::chunked(body.chunks(10_000).map(<[u8]>::to_vec).collect());
-    let call = gateway.call("POST", PATH).body("application/json", pieces);
+    let chunks = Body::chunked(body.chunks(10_000).map(<[u8]>::to_vec).collect());
+    let call = gateway.call("POST", PATH).body("application/json", chunks);
     call.await.expect(201);
 }
 
 #[tokio::test]
-async fn other_methods_are_405_and_name_the_allowed_ones() {
+async fn unsupported_methods_get_405_with_allow() {
     let gateway = Gateway::start().await;
     for (method, path, allowed) in [
         ("PUT", PATH, "GET, POST"),
@@ -527,11 +535,11 @@ async fn other_methods_are_405_and_name_the_allowed_ones() {
     ] {
         let refused = gateway.call(method, path).await;
         let shown = refused.header("allow").map(str::to_owned);
-        refused.error(405, "");
+        refused.expect_error(405, "");
         let has = |name: &str| shown.as_deref().is_some_and(|shown| shown.split(", ").any(|one| one == name));
         assert!(allowed.split(", ").all(has), "{method} {path}: {shown:?}");
     }
     for path in ["/", "/measurements", "/measurement/measurements/1/2", "/inventory/managedobjects"] {
-        gateway.get(path).await.error(404, "");
+        gateway.get(path).await.expect_error(404, "");
     }
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use crate::harness::{
-    Frame, Gateway, alarm, event, eventually, forwarded, measurement, of_object, of_tenant, operation, rest_of_all,
-    shares, value_of,
+    Frame, Gateway, alarm, drain_all, event, eventually, measurement, measurement_subscription, object_subscription,
+    operation, receive_shared, tenant_subscription, value_of,
 };
 
 const OBJECTS: &str = "/inventory/managedObjects";
@@ -17,8 +17,8 @@ const OPERATIONS: &str = "/devicecontrol/operations";
 
 /// Posts an object and returns its id.
 async fn post(gateway: &Gateway, path: &str, body: Value) -> String {
-    let made = gateway.post(path, &body).await.expect(201).json();
-    made["id"].as_str().unwrap_or_else(|| panic!("no id in {made}")).to_owned()
+    let created = gateway.post(path, &body).await.expect(201).json();
+    created["id"].as_str().unwrap_or_else(|| panic!("no id in {created}")).to_owned()
 }
 
 /// Type, source and action of a notification.
@@ -28,17 +28,18 @@ fn summary(frame: &Frame) -> String {
 
 // Notifications 2.0, "Topics and subscriptions" and "Consumers and tokens": the setup shown in the two diagrams.
 #[tokio::test]
-async fn three_subscriptions_feed_two_topics_that_four_clients_consume() {
+async fn three_subscriptions_feed_two_topics_and_four_clients() {
     let gateway = Gateway::start().await;
     let (left, middle, outside) =
         (gateway.device("left").await, gateway.device("middle").await, gateway.device("outside").await);
-    gateway.subscribe(&forwarded("temperature", &left)).await;
-    gateway.subscribe(&forwarded("temperature", &middle)).await;
-    gateway.subscribe(&of_tenant("alarms", &["alarms"])).await;
+    gateway.subscribe(&measurement_subscription("temperature", &left)).await;
+    gateway.subscribe(&measurement_subscription("temperature", &middle)).await;
+    gateway.subscribe(&tenant_subscription("alarms", &["alarms"])).await;
     let mut alarm_monitor = gateway.consumer("alarms", "monitor").await;
     let mut audit = gateway.consumer("temperature", "audit").await;
     let token = gateway.shared_token("temperature", "monitor").await;
-    let (mut a, mut b) = (gateway.member(&token, "a").await.unwrap(), gateway.member(&token, "b").await.unwrap());
+    let (mut a, mut b) =
+        (gateway.shared_consumer(&token, "a").await.unwrap(), gateway.shared_consumer(&token, "b").await.unwrap());
 
     for (value, device) in [&left, &middle, &outside, &left].into_iter().enumerate() {
         gateway.measure(device, "c8y_Temperature", value as u64).await;
@@ -55,43 +56,43 @@ async fn three_subscriptions_feed_two_topics_that_four_clients_consume() {
     // The shared consumer `monitor` is separate from the `monitor` of the other topic. Each source goes to one of its
     // clients.
     let mut monitored: BTreeMap<String, Vec<u64>> = BTreeMap::new();
-    for share in shares([&mut a, &mut b], 3).await {
-        let mut of_one: BTreeMap<String, Vec<u64>> = BTreeMap::new();
+    for share in receive_shared([&mut a, &mut b], 3).await {
+        let mut by_source: BTreeMap<String, Vec<u64>> = BTreeMap::new();
         for frame in share {
-            of_one.entry(summary(&frame)).or_default().push(value_of(&frame.json()));
+            by_source.entry(summary(&frame)).or_default().push(value_of(&frame.json()));
         }
-        assert!(of_one.keys().all(|source| !monitored.contains_key(source)), "{of_one:?} and {monitored:?}");
-        monitored.extend(of_one);
+        assert!(by_source.keys().all(|source| !monitored.contains_key(source)), "{by_source:?} and {monitored:?}");
+        monitored.extend(by_source);
     }
     assert_eq!(monitored, BTreeMap::from([(measured(&left), vec![0, 3]), (measured(&middle), vec![1])]));
-    assert_eq!(rest_of_all([&mut alarm_monitor, &mut audit, &mut a, &mut b]).await, []);
+    assert_eq!(drain_all([&mut alarm_monitor, &mut audit, &mut a, &mut b]).await, []);
 }
 
 /// Notifications that a subscription forwards: the type in the frame's second line, the API, the objects, and the
 /// actions.
-type Pick = (&'static str, &'static str, &'static str, &'static str);
+type Forwarded = (&'static str, &'static str, &'static str, &'static str);
 
 const ALL: &str = "CREATE UPDATE DELETE";
 
 /// Notifications 2.0, "Creating subscriptions": "The following summarizes the context and API support". `D` is the
 /// source, `C` is its child, and `N` is a new object.
-fn forwarding(filter: fn(&[&str]) -> Value) -> Vec<(&'static str, Value, Vec<Pick>)> {
-    const MEASURED: Pick = ("measurements", "measurements", "D", ALL);
-    const EVENT: Pick = ("events", "events", "D", ALL);
-    const EVENT_BELOW: Pick = ("eventsWithChildren", "events", "D C", ALL);
-    const ALARM: Pick = ("alarms", "alarms", "D", ALL);
-    const ALARM_BELOW: Pick = ("alarmsWithChildren", "alarms", "D C", ALL);
-    const OPERATION: Pick = ("operations", "operations", "D", ALL);
+fn forwarding_cases(filter: fn(&[&str]) -> Value) -> Vec<(&'static str, Value, Vec<Forwarded>)> {
+    const MEASURED: Forwarded = ("measurements", "measurements", "D", ALL);
+    const EVENT: Forwarded = ("events", "events", "D", ALL);
+    const EVENT_BELOW: Forwarded = ("eventsWithChildren", "events", "D C", ALL);
+    const ALARM: Forwarded = ("alarms", "alarms", "D", ALL);
+    const ALARM_BELOW: Forwarded = ("alarmsWithChildren", "alarms", "D C", ALL);
+    const OPERATION: Forwarded = ("operations", "operations", "D", ALL);
     // A subscription needs the object's id, so it cannot forward the object's creation.
-    const CHANGED: Pick = ("managedobjects", "managedobjects", "D", "UPDATE DELETE");
-    const EVERYTHING: [Pick; 7] = [MEASURED, EVENT, EVENT_BELOW, ALARM, ALARM_BELOW, OPERATION, CHANGED];
-    const MEASURED_ANYWHERE: Pick = ("measurements", "measurements", "D C", ALL);
-    const EVENT_ANYWHERE: Pick = ("events", "events", "D C", ALL);
-    const ALARM_ANYWHERE: Pick = ("alarms", "alarms", "D C", ALL);
-    const OPERATION_ANYWHERE: Pick = ("operations", "operations", "D C", ALL);
-    const CREATED: Pick = ("managedobjects", "managedobjects", "D C N", "CREATE");
+    const CHANGED: Forwarded = ("managedobjects", "managedobjects", "D", "UPDATE DELETE");
+    const EVERYTHING: [Forwarded; 7] = [MEASURED, EVENT, EVENT_BELOW, ALARM, ALARM_BELOW, OPERATION, CHANGED];
+    const MEASURED_ANYWHERE: Forwarded = ("measurements", "measurements", "D C", ALL);
+    const EVENT_ANYWHERE: Forwarded = ("events", "events", "D C", ALL);
+    const ALARM_ANYWHERE: Forwarded = ("alarms", "alarms", "D C", ALL);
+    const OPERATION_ANYWHERE: Forwarded = ("operations", "operations", "D C", ALL);
+    const CREATED: Forwarded = ("managedobjects", "managedobjects", "D C N", "CREATE");
     // The tenant wildcard includes operations, but measurements must be listed explicitly.
-    const TENANT_WIDE: [Pick; 4] = [EVENT_ANYWHERE, ALARM_ANYWHERE, OPERATION_ANYWHERE, CREATED];
+    const TENANT_WIDE: [Forwarded; 4] = [EVENT_ANYWHERE, ALARM_ANYWHERE, OPERATION_ANYWHERE, CREATED];
     vec![
         ("mo", filter(&["measurements"]), vec![MEASURED]),
         ("mo", filter(&["events"]), vec![EVENT]),
@@ -144,7 +145,7 @@ fn forwarding(filter: fn(&[&str]) -> Value) -> Vec<(&'static str, Value, Vec<Pic
 
 // Notifications 2.0, "Creating subscriptions" and "Subscription filters".
 #[tokio::test]
-async fn context_apis_and_type_decide_what_is_forwarded_in_the_order_of_the_requests() {
+async fn context_apis_and_type_select_notifications_in_order() {
     let gateway = Gateway::start().await;
     let object = |name: &str, kind: &str| json!({"name": name, "type": kind, "c8y_IsDevice": {}});
     let d = post(&gateway, OBJECTS, object("D", "own")).await;
@@ -152,14 +153,16 @@ async fn context_apis_and_type_decide_what_is_forwarded_in_the_order_of_the_requ
     let children = format!("{OBJECTS}/{d}/childAssets");
     gateway.post(&children, &json!({"managedObject": {"id": c}})).await.expect(201);
     let mut consumers = Vec::new();
-    for (number, (context, filter, picks)) in forwarding(|apis| json!({"apis": apis})).into_iter().enumerate() {
+    for (number, (context, filter, forwarded_kinds)) in
+        forwarding_cases(|apis| json!({"apis": apis})).into_iter().enumerate()
+    {
         let topic = format!("Sub{number}");
         let mut subscription = json!({"context": context, "subscription": topic, "subscriptionFilter": filter});
         if context == "mo" {
             subscription["source"] = json!({"id": d});
         }
         gateway.subscribe(&subscription).await;
-        consumers.push((subscription, picks, gateway.consumer(&topic, "subA").await));
+        consumers.push((subscription, forwarded_kinds, gateway.consumer(&topic, "subA").await));
     }
 
     let put = async |path: String, patch: Value| drop(gateway.put(&path, &patch).await.expect(200));
@@ -179,7 +182,7 @@ async fn context_apis_and_type_decide_what_is_forwarded_in_the_order_of_the_requ
     put(format!("{OBJECTS}/{d}"), json!({"name": "renamed"})).await;
     gateway.delete(&format!("{children}/{c}")).await.expect(204);
     gateway.delete(&format!("{OBJECTS}/{d}")).await.expect(204);
-    let happened = [
+    let changes = [
         ("measurements", "D", "CREATE"),
         ("measurements", "C", "CREATE"),
         ("events", "D", "CREATE"),
@@ -201,18 +204,18 @@ async fn context_apis_and_type_decide_what_is_forwarded_in_the_order_of_the_requ
     ];
 
     let ids = BTreeMap::from([("D", &d), ("C", &c), ("N", &n)]);
-    for (subscription, picks, consumer) in &mut consumers {
-        for (api, whose, action) in happened {
-            for (name, of_api, whom, actions) in picks.iter() {
-                if *of_api != api || !whom.contains(whose) || !actions.contains(action) {
+    for (subscription, forwarded_kinds, consumer) in &mut consumers {
+        for (api, source, action) in changes {
+            for (name, kind_api, sources, actions) in forwarded_kinds.iter() {
+                if *kind_api != api || !sources.contains(source) || !actions.contains(action) {
                     continue;
                 }
                 let frame = consumer.receive().await;
-                assert_eq!(summary(&frame), format!("{name}/{} {action}", ids[whose]), "{subscription}");
+                assert_eq!(summary(&frame), format!("{name}/{} {action}", ids[source]), "{subscription}");
                 let body = frame.json();
                 if action == "DELETE" {
-                    let gone = if api == "events" { &event_of_d } else { &d };
-                    assert_eq!(body, json!({"id": gone}));
+                    let deleted_id = if api == "events" { &event_of_d } else { &d };
+                    assert_eq!(body, json!({"id": deleted_id}));
                 } else if api == "managedobjects" {
                     assert_eq!(body["childDevices"]["references"], json!([]), "the whole object");
                 } else {
@@ -221,13 +224,13 @@ async fn context_apis_and_type_decide_what_is_forwarded_in_the_order_of_the_requ
             }
         }
     }
-    assert_eq!(rest_of_all(consumers.iter_mut().map(|(.., consumer)| consumer)).await, []);
+    assert_eq!(drain_all(consumers.iter_mut().map(|(.., consumer)| consumer)).await, []);
 }
 
 // Notifications 2.0, "Subscription filters": the documentation's examples, unchanged except for the id. They spell the
 // filter differently from the API, so a gateway that ignored that spelling would forward everything.
 #[tokio::test]
-async fn the_examples_of_the_documentation_forward_what_they_say() {
+async fn documentation_examples_work() {
     let gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
     let mut consumers = Vec::new();
@@ -249,10 +252,10 @@ async fn the_examples_of_the_documentation_forward_what_they_say() {
             "measurements alarms alarmsWithChildren",
         ),
     ] {
-        let made = gateway.subscribe(&serde_json::from_str(&example.replace("2468", &device)).unwrap()).await;
-        assert_eq!(made.get("filter"), None, "the response uses the API's spelling: {made}");
-        assert!(made["subscriptionFilter"].is_object(), "{made}");
-        let topic = made["subscription"].as_str().unwrap().to_owned();
+        let created = gateway.subscribe(&serde_json::from_str(&example.replace("2468", &device)).unwrap()).await;
+        assert_eq!(created.get("filter"), None, "the response uses the API's spelling: {created}");
+        assert!(created["subscriptionFilter"].is_object(), "{created}");
+        let topic = created["subscription"].as_str().unwrap().to_owned();
         consumers.push((gateway.consumer(&topic, "subA").await, topic, expected));
     }
     for kind in ["temperature", "pressure", "humidity"] {
@@ -265,7 +268,7 @@ async fn the_examples_of_the_documentation_forward_what_they_say() {
             assert_eq!(consumer.receive().await.description, format!("/edge/{name}/{device}"), "{topic}");
         }
     }
-    assert_eq!(rest_of_all(consumers.iter_mut().map(|(consumer, ..)| consumer)).await, []);
+    assert_eq!(drain_all(consumers.iter_mut().map(|(consumer, ..)| consumer)).await, []);
 }
 
 // Notifications 2.0, "Creating subscriptions": an application discovers new managed objects through a tenant
@@ -273,32 +276,33 @@ async fn the_examples_of_the_documentation_forward_what_they_say() {
 #[tokio::test]
 async fn an_application_discovers_new_objects_and_subscribes_to_them() {
     let gateway = Gateway::start().await;
-    gateway.subscribe(&of_tenant("discovery", &["managedobjects"])).await;
+    gateway.subscribe(&tenant_subscription("discovery", &["managedobjects"])).await;
     let mut consumer = gateway.consumer("discovery", "app").await;
     let device = gateway.device("pump").await;
     let found = consumer.receive().await;
     assert_eq!((summary(&found), &found.json()["name"]), (format!("managedobjects/{device} CREATE"), &json!("pump")));
     let id = found.description.rsplit('/').next().unwrap();
-    gateway.subscribe(&of_object("discovery", id, &["managedobjects", "events"])).await;
+    gateway.subscribe(&object_subscription("discovery", id, &["managedobjects", "events"])).await;
     post(&gateway, EVENTS, event(&device, "t", "x")).await;
     gateway.put(&format!("{OBJECTS}/{device}"), &json!({"name": "pump 1"})).await.expect(200);
     for expected in [format!("events/{device} CREATE"), format!("managedobjects/{device} UPDATE")] {
         assert_eq!(summary(&consumer.receive().await), expected);
     }
-    assert_eq!(consumer.rest().await, []);
+    assert_eq!(consumer.drain().await, []);
 }
 
 // Notifications 2.0, "Consumers and tokens": "Notification order is preserved from the point of view of any given
 // device sending in REST […] API requests", regardless of concurrent requests from other devices.
 #[tokio::test]
-async fn each_device_is_told_of_in_the_order_of_its_requests() {
+async fn notifications_keep_the_order_of_each_device() {
     const DEVICES: usize = 6;
     const REQUESTS: usize = 30;
     let gateway = Gateway::start().await;
-    gateway.subscribe(&of_tenant("Sub1", &["measurements", "events", "alarms"])).await;
-    let mut alone = gateway.consumer("Sub1", "alone").await;
+    gateway.subscribe(&tenant_subscription("Sub1", &["measurements", "events", "alarms"])).await;
+    let mut exclusive = gateway.consumer("Sub1", "alone").await;
     let token = gateway.shared_token("Sub1", "crew").await;
-    let (mut a, mut b) = (gateway.member(&token, "a").await.unwrap(), gateway.member(&token, "b").await.unwrap());
+    let (mut a, mut b) =
+        (gateway.shared_consumer(&token, "a").await.unwrap(), gateway.shared_consumer(&token, "b").await.unwrap());
     let mut devices = Vec::new();
     for _ in 0..DEVICES {
         devices.push(gateway.device("pump").await);
@@ -317,15 +321,15 @@ async fn each_device_is_told_of_in_the_order_of_its_requests() {
     futures_util::future::join_all(devices.iter().map(|device| send(device))).await;
 
     let mut seen: BTreeMap<String, Vec<u64>> = BTreeMap::new();
-    let mut note = |frame: &Frame| {
+    let mut record = |frame: &Frame| {
         let body = frame.json();
         let numbers = seen.entry(body["source"]["id"].as_str().unwrap().to_owned()).or_default();
         numbers.push(body["number"].as_u64().unwrap());
     };
     for _ in 0..DEVICES * REQUESTS {
-        note(&alone.receive().await);
+        record(&exclusive.receive().await);
     }
-    shares([&mut a, &mut b], DEVICES * REQUESTS).await.iter().flatten().for_each(note);
+    receive_shared([&mut a, &mut b], DEVICES * REQUESTS).await.iter().flatten().for_each(record);
     let once: Vec<u64> = (0..REQUESTS as u64).collect();
     assert_eq!(seen.len(), DEVICES);
     assert!(seen.values().all(|numbers| *numbers == [&once[..], &once].concat()), "{seen:?}");
@@ -335,12 +339,12 @@ async fn each_device_is_told_of_in_the_order_of_its_requests() {
 // it is full, "any API request […] that would be published onto that topic will receive HTTP response code 500", "the
 // Cumulocity operational store will still be updated", and blind retries lead to duplicates there.
 #[tokio::test]
-async fn a_full_topic_fails_the_requests_that_would_be_published_to_it() {
-    let gateway = Gateway::with("[backlog]\nquota_bytes = 5000").await;
+async fn full_topic_fails_only_requests_that_publish_to_it() {
+    let gateway = Gateway::with_config("[backlog]\nquota_bytes = 5000").await;
     let mut devices = Vec::new();
     for topic in ["Shared", "Twin", "Other"] {
         let device = gateway.device("pump").await;
-        gateway.subscribe(&forwarded(topic, &device)).await;
+        gateway.subscribe(&measurement_subscription(topic, &device)).await;
         devices.push(device);
     }
     let [shared, twin, other] = &devices[..] else { unreachable!() };
@@ -354,7 +358,7 @@ async fn a_full_topic_fails_the_requests_that_would_be_published_to_it() {
         while gateway.post_measurement(&measurement(device, "t", value)).await.status == 201 {
             value += 1;
         }
-        gateway.post_measurement(&measurement(device, "t", value)).await.error(500, topic);
+        gateway.post_measurement(&measurement(device, "t", value)).await.expect_error(500, topic);
         full_at.push(value);
     }
     let full_at = match full_at[..] {
@@ -371,7 +375,7 @@ async fn a_full_topic_fails_the_requests_that_would_be_published_to_it() {
         let call = gateway.post_measurement(&measurement(shared, "t", 99));
         call.header("X-Cumulocity-Processing-Mode", mode)
     };
-    with_mode("TRANSIENT").await.error(500, "Shared");
+    with_mode("TRANSIENT").await.expect_error(500, "Shared");
     let stored = async || {
         let path = format!("{MEASUREMENTS}?source={shared}&pageSize=100");
         let list = gateway.get(&path).await.expect(200).json();
@@ -382,7 +386,7 @@ async fn a_full_topic_fails_the_requests_that_would_be_published_to_it() {
         [&accepted[..], &[full_at, full_at]].concat(),
         "the failed request and its retry are both stored"
     );
-    with_mode("QUIESCENT").await.error(500, "Shared");
+    with_mode("QUIESCENT").await.expect_error(500, "Shared");
     // Requests that do not publish to the full topic are unaffected.
     post(&gateway, EVENTS, event(shared, "t", "x")).await;
     gateway.measure(other, "t", 1).await;
@@ -393,7 +397,7 @@ async fn a_full_topic_fails_the_requests_that_would_be_published_to_it() {
     for value in &accepted {
         assert_eq!(value_of(&slow.receive().await.json()), *value);
     }
-    assert_eq!(rest_of_all([&mut slow, &mut fast]).await, [], "requests that got 500 cause no notifications");
+    assert_eq!(drain_all([&mut slow, &mut fast]).await, [], "requests that got 500 cause no notifications");
     eventually("the topic has free space", async || {
         (gateway.post_measurement(&measurement(shared, "t", 99)).await.status == 201).then_some(())
     })
@@ -401,5 +405,5 @@ async fn a_full_topic_fails_the_requests_that_would_be_published_to_it() {
     for consumer in [&mut slow, &mut fast] {
         assert_eq!(value_of(&consumer.receive().await.json()), 99);
     }
-    gateway.post_measurement(&measurement(twin, "t", 99)).await.error(500, "Twin");
+    gateway.post_measurement(&measurement(twin, "t", 99)).await.expect_error(500, "Twin");
 }

@@ -12,7 +12,8 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
 use crate::harness::{
-    Consumer, Gateway, PASSWORD, Setup, TIME, alarm, event, eventually, measurement, of_object, operation,
+    Consumer, Gateway, GatewayBuilder, PASSWORD, TIME, alarm, event, eventually, measurement, object_subscription,
+    operation,
 };
 
 const EVENTS: &str = "/event/events";
@@ -31,79 +32,85 @@ fn ids<'a>(page: &'a Value, name: &str) -> Vec<&'a str> {
 }
 
 /// Receives and acknowledges the next notification. Returns its description (without the tenant), action and body.
-async fn told(consumer: &mut Consumer) -> (String, String, Value) {
+async fn next_notification(consumer: &mut Consumer) -> (String, String, Value) {
     let frame = consumer.receive().await;
     let description = frame.description.strip_prefix("/edge/").unwrap().to_owned();
     (description, frame.action.clone(), frame.json())
 }
 
 #[track_caller]
-fn assert_told(told: &(String, String, Value), api: &str, source: &str, action: &str) {
-    assert_eq!((&*told.0, &*told.1), (&*format!("{api}/{source}"), action), "{}", told.2);
+fn assert_notification(notification: &(String, String, Value), api: &str, source: &str, action: &str) {
+    assert_eq!((&*notification.0, &*notification.1), (&*format!("{api}/{source}"), action), "{}", notification.2);
 }
 
 /// Starts a gateway with one device and a consumer of the device's `apis`.
-async fn listening(apis: &[&str]) -> (Gateway, String, Consumer) {
+async fn start_with_consumer(apis: &[&str]) -> (Gateway, String, Consumer) {
     let gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
-    gateway.subscribe(&of_object("Sub1", &device, apis)).await;
+    gateway.subscribe(&object_subscription("Sub1", &device, apis)).await;
     let consumer = gateway.consumer("Sub1", "subA").await;
     (gateway, device, consumer)
 }
 
 #[tokio::test]
-async fn an_event_is_made_read_changed_and_deleted() {
-    let (gateway, device, mut consumer) = listening(&["events"]).await;
+async fn event_is_created_read_updated_and_deleted() {
+    let (gateway, device, mut consumer) = start_with_consumer(&["events"]).await;
     let mut new = event(&device, "c8y_Door", "open");
     new["c8y_Position"] = json!({"lat": 1.50});
-    let answer = gateway.post(EVENTS, &new).await.expect(201);
-    let made = answer.json();
-    let path = format!("{EVENTS}/{}", id(&made));
+    let response = gateway.post(EVENTS, &new).await.expect(201);
+    let created_object = response.json();
+    let path = format!("{EVENTS}/{}", id(&created_object));
     let url = format!("http://{}{path}", gateway.addr);
-    assert_eq!((answer.header("location"), &made["self"]), (Some(&*url), &json!(url)));
+    assert_eq!((response.header("location"), &created_object["self"]), (Some(&*url), &json!(url)));
     let source = format!("http://{}/inventory/managedObjects/{device}", gateway.addr);
-    assert_eq!(made["source"], json!({"id": device, "name": "pump", "self": source}));
+    assert_eq!(created_object["source"], json!({"id": device, "name": "pump", "self": source}));
     for name in ["type", "text", "time", "c8y_Position"] {
-        assert_eq!(made[name], new[name]);
+        assert_eq!(created_object[name], new[name]);
     }
-    assert!(made["creationTime"].as_str().unwrap().ends_with('Z'));
-    assert_eq!(gateway.get(&path).await.expect(200).json(), made);
-    let created = told(&mut consumer).await;
-    assert_told(&created, "events", &device, "CREATE");
-    assert_eq!(created.2, made);
+    assert!(created_object["creationTime"].as_str().unwrap().ends_with('Z'));
+    assert_eq!(gateway.get(&path).await.expect(200).json(), created_object);
+    let created = next_notification(&mut consumer).await;
+    assert_notification(&created, "events", &device, "CREATE");
+    assert_eq!(created.2, created_object);
 
     let changed = gateway.put(&path, &json!({"text": "shut", "c8y_Position": null, "n": 1})).await.expect(200).json();
     assert_eq!((&changed["text"], changed.get("c8y_Position"), &changed["n"]), (&json!("shut"), None, &json!(1)));
-    assert_eq!((&changed["time"], &changed["creationTime"]), (&made["time"], &made["creationTime"]));
+    assert_eq!(
+        (&changed["time"], &changed["creationTime"]),
+        (&created_object["time"], &created_object["creationTime"])
+    );
     assert_eq!(gateway.get(&path).await.expect(200).json(), changed);
-    let updated = told(&mut consumer).await;
-    assert_told(&updated, "events", &device, "UPDATE");
+    let updated = next_notification(&mut consumer).await;
+    assert_notification(&updated, "events", &device, "UPDATE");
     assert_eq!(updated.2, changed);
-    gateway.put(&path, &json!({"source": {"id": "1"}})).await.error(422, "source: cannot be changed");
+    gateway.put(&path, &json!({"source": {"id": "1"}})).await.expect_error(422, "source: cannot be changed");
     for fixed in ["type", "time", "creationTime", "lastUpdated"] {
-        gateway.put(&path, &json!({fixed: made[fixed]})).await.error(422, &format!("{fixed}: cannot be changed"));
+        gateway
+            .put(&path, &json!({fixed: created_object[fixed]}))
+            .await
+            .expect_error(422, &format!("{fixed}: cannot be changed"));
     }
     // Sending back unchanged or null fields changes only `lastUpdated`.
-    let read = json!({"id": id(&made), "self": made["self"], "source": made["source"], "text": null, "type": null});
+    let read = json!({"id": id(&created_object), "self": created_object["self"], "source": created_object["source"], "text": null, "type": null});
     let mut touched = gateway.put(&path, &read).await.expect(200).json();
     assert!(touched["lastUpdated"].as_str() >= changed["lastUpdated"].as_str());
-    assert_eq!(told(&mut consumer).await.2, touched);
+    assert_eq!(next_notification(&mut consumer).await.2, touched);
     touched["lastUpdated"] = changed["lastUpdated"].clone();
     assert_eq!(touched, changed);
 
     gateway.delete(&path).await.expect(204);
-    let deleted = told(&mut consumer).await;
-    assert_told(&deleted, "events", &device, "DELETE");
-    assert_eq!(deleted.2, json!({"id": id(&made)}), "rejected updates send no notification");
+    let deleted = next_notification(&mut consumer).await;
+    assert_notification(&deleted, "events", &device, "DELETE");
+    assert_eq!(deleted.2, json!({"id": id(&created_object)}), "rejected updates send no notification");
     for call in [gateway.get(&path), gateway.put(&path, &json!({"text": "x"})), gateway.delete(&path)] {
         let refused = call.await;
         assert_eq!(refused.json()["error"], "event/Not Found");
-        refused.error(404, "Finding event from database failed");
+        refused.expect_error(404, "Finding event from database failed");
     }
 }
 
 #[tokio::test]
-async fn wrong_objects_are_refused_by_the_name_of_the_field() {
+async fn validation_errors_name_the_field() {
     let gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
     let good =
@@ -117,7 +124,7 @@ async fn wrong_objects_are_refused_by_the_name_of_the_field() {
     ] {
         let refused = gateway.post(path, &body).await;
         assert_eq!(refused.json()["error"], "undefined/validationError");
-        refused.error(422, &text);
+        refused.expect_error(422, &text);
     }
     let (invalid, unreadable) = ((422, "undefined/validationError"), (400, "Failed to parse JSON string"));
     for (path, name, value, (status, error), text) in [
@@ -147,88 +154,92 @@ async fn wrong_objects_are_refused_by_the_name_of_the_field() {
         (ALARMS, "text", json!([]), unreadable, "text: must be a string"),
         (OPERATIONS, "description", json!({}), unreadable, "description: must be a string"),
     ] {
-        let mut body = good.iter().find(|(of, _)| *of == path).unwrap().1.clone();
+        let mut body = good.iter().find(|(collection_path, _)| *collection_path == path).unwrap().1.clone();
         body[name] = value;
         let refused = gateway.post(path, &body).await;
         assert_eq!(refused.json()["error"], error, "{path} {name}");
-        refused.error(status, text);
+        refused.expect_error(status, text);
     }
-    for (path, many) in [(EVENTS, "events"), (ALARMS, "alarms"), (OPERATIONS, "operations")] {
-        assert_eq!(gateway.get(path).await.expect(200).json()[many], json!([]), "nothing was stored");
+    for (path, collection) in [(EVENTS, "events"), (ALARMS, "alarms"), (OPERATIONS, "operations")] {
+        assert_eq!(gateway.get(path).await.expect(200).json()[collection], json!([]), "nothing was stored");
     }
 }
 
 #[tokio::test]
-async fn many_events_and_alarms_come_in_one_request_or_not_at_all() {
-    let (gateway, device, mut consumer) = listening(&["events", "alarms"]).await;
-    let many: Vec<_> = ["a", "b", "c"].iter().map(|text| event(&device, "t", text)).collect();
-    let mut poisoned = json!({"events": many});
-    poisoned["events"][1]["time"] = json!("noon");
-    gateway.post(EVENTS, &poisoned).await.error(400, "events[1].time");
-    poisoned["events"][1] = event("1", "t", "b");
-    gateway.post(EVENTS, &poisoned).await.error(422, "events[1].source.id");
-    let made = gateway.post(EVENTS, &json!({"events": many})).await.expect(201).json();
-    assert_eq!(ids(&made, "events").len(), 3);
+async fn bulk_creation_of_events_and_alarms_is_atomic() {
+    let (gateway, device, mut consumer) = start_with_consumer(&["events", "alarms"]).await;
+    let batch: Vec<_> = ["a", "b", "c"].iter().map(|text| event(&device, "t", text)).collect();
+    let mut invalid_batch = json!({"events": batch});
+    invalid_batch["events"][1]["time"] = json!("noon");
+    gateway.post(EVENTS, &invalid_batch).await.expect_error(400, "events[1].time");
+    invalid_batch["events"][1] = event("1", "t", "b");
+    gateway.post(EVENTS, &invalid_batch).await.expect_error(422, "events[1].source.id");
+    let created = gateway.post(EVENTS, &json!({"events": batch})).await.expect(201).json();
+    assert_eq!(ids(&created, "events").len(), 3);
     for text in ["a", "b", "c"] {
-        let told = told(&mut consumer).await;
-        assert_told(&told, "events", &device, "CREATE");
-        assert_eq!(told.2["text"], text);
+        let notification = next_notification(&mut consumer).await;
+        assert_notification(&notification, "events", &device, "CREATE");
+        assert_eq!(notification.2["text"], text);
     }
     let media = "application/vnd.com.nsn.cumulocity.alarmcollection+json";
-    let many =
+    let batch =
         json!({"alarms": [alarm(&device, "t", "MAJOR"), alarm(&device, "t", "MINOR"), alarm(&device, "u", "MINOR")]});
-    let answer = gateway.call("POST", ALARMS).header("Accept", media).body(media, many.to_string()).await.expect(201);
-    assert!(answer.header("content-type").unwrap().starts_with(media));
-    let made = answer.json();
-    let made = ids(&made, "alarms");
-    assert!(made[0] == made[1] && made[1] != made[2], "{made:?}");
+    let response =
+        gateway.call("POST", ALARMS).header("Accept", media).body(media, batch.to_string()).await.expect(201);
+    assert!(response.header("content-type").unwrap().starts_with(media));
+    let created = response.json();
+    let created = ids(&created, "alarms");
+    assert!(created[0] == created[1] && created[1] != created[2], "{created:?}");
     for (action, count) in [("CREATE", 1), ("UPDATE", 2), ("CREATE", 1)] {
-        let told = told(&mut consumer).await;
-        assert_told(&told, "alarms", &device, action);
-        assert_eq!(told.2["count"], count);
+        let notification = next_notification(&mut consumer).await;
+        assert_notification(&notification, "alarms", &device, action);
+        assert_eq!(notification.2["count"], count);
     }
     assert_eq!(gateway.get(ALARMS).await.expect(200).json()["alarms"].as_array().unwrap().len(), 2);
 }
 
 #[tokio::test]
-async fn an_operation_goes_its_way() {
-    let (gateway, device, mut consumer) = listening(&["operations"]).await;
+async fn operation_lifecycle() {
+    let (gateway, device, mut consumer) = start_with_consumer(&["operations"]).await;
     let mut new = operation(&device);
     new["status"] = json!("SUCCESSFUL");
-    let answer = gateway.post(OPERATIONS, &new).await.expect(201);
-    let made = answer.json();
-    let path = format!("{OPERATIONS}/{}", id(&made));
-    assert_eq!(answer.header("location"), Some(&*format!("http://{}{path}", gateway.addr)));
+    let response = gateway.post(OPERATIONS, &new).await.expect(201);
+    let created_object = response.json();
+    let path = format!("{OPERATIONS}/{}", id(&created_object));
+    assert_eq!(response.header("location"), Some(&*format!("http://{}{path}", gateway.addr)));
     assert_eq!(
-        (&made["status"], &made["deviceId"], &made["deviceName"]),
+        (&created_object["status"], &created_object["deviceId"], &created_object["deviceName"]),
         (&json!("PENDING"), &json!(device), &json!("pump"))
     );
-    assert_eq!((&made["description"], &made["c8y_Restart"]), (&json!("Restart"), &json!({})));
-    assert!(made["creationTime"].as_str().unwrap().ends_with('Z'));
-    assert_eq!(gateway.get(&path).await.expect(200).json(), made);
-    let created = told(&mut consumer).await;
-    assert_told(&created, "operations", &device, "CREATE");
-    assert_eq!(created.2, made);
+    assert_eq!((&created_object["description"], &created_object["c8y_Restart"]), (&json!("Restart"), &json!({})));
+    assert!(created_object["creationTime"].as_str().unwrap().ends_with('Z'));
+    assert_eq!(gateway.get(&path).await.expect(200).json(), created_object);
+    let created = next_notification(&mut consumer).await;
+    assert_notification(&created, "operations", &device, "CREATE");
+    assert_eq!(created.2, created_object);
 
     gateway.put(&path, &json!({"status": "EXECUTING"})).await.expect(200);
-    assert_told(&told(&mut consumer).await, "operations", &device, "UPDATE");
+    assert_notification(&next_notification(&mut consumer).await, "operations", &device, "UPDATE");
     let failed = json!({"status": "FAILED", "failureReason": "No power", "c8y_Restart": {"tries": 3}});
     let changed = gateway.put(&path, &failed).await.expect(200).json();
     for (name, value) in failed.as_object().unwrap() {
         assert_eq!(&changed[name], value);
     }
-    assert_eq!(told(&mut consumer).await.2, changed);
+    assert_eq!(next_notification(&mut consumer).await.2, changed);
     let missing = "Following mandatory fields should be included: status";
-    gateway.put(&path, &json!({"failureReason": "x"})).await.error(422, missing);
-    gateway.put(&path, &json!({"status": "DONE"})).await.error(422, "PENDING, EXECUTING, SUCCESSFUL, FAILED");
-    gateway.put(&path, &json!({"status": "FAILED", "deviceId": "1"})).await.error(422, "deviceId: cannot be changed");
-    gateway.delete(&path).await.error(405, "GET, PUT");
+    gateway.put(&path, &json!({"failureReason": "x"})).await.expect_error(422, missing);
+    gateway.put(&path, &json!({"status": "DONE"})).await.expect_error(422, "PENDING, EXECUTING, SUCCESSFUL, FAILED");
+    gateway
+        .put(&path, &json!({"status": "FAILED", "deviceId": "1"}))
+        .await
+        .expect_error(422, "deviceId: cannot be changed");
+    gateway.delete(&path).await.expect_error(405, "GET, PUT");
     let refused = gateway.put(&format!("{OPERATIONS}/1"), &json!({"status": "FAILED"})).await;
     assert_eq!(refused.json()["error"], "devicecontrol/Not Found");
-    refused.error(404, "Finding device data from database failed : No operation for gid '1'!");
+    refused.expect_error(404, "Finding device data from database failed : No operation for gid '1'!");
     gateway.delete(&format!("{OPERATIONS}?deviceId={device}&status=FAILED")).await.expect(204);
-    gateway.get(&path).await.error(404, "");
-    assert_eq!(consumer.rest().await, [], "a bulk delete sends no notification");
+    gateway.get(&path).await.expect_error(404, "");
+    assert_eq!(consumer.drain().await, [], "a bulk delete sends no notification");
 }
 
 #[tokio::test]
@@ -241,7 +252,7 @@ async fn lists_have_the_documented_filters_and_order() {
         object
     };
     let day = |day: u32| json!(format!("2026-11-{day:02}T12:00:00Z"));
-    let mut known = std::collections::HashMap::new();
+    let mut names_by_id = std::collections::HashMap::new();
     for (name, path, object) in [
         ("e1", EVENTS, with(event(&pump, "a", "x"), "time", day(1))),
         ("e3", EVENTS, with(with(event(&pump, "b", "x"), "time", day(3)), "c8y_P", json!("here"))),
@@ -253,9 +264,9 @@ async fn lists_have_the_documented_filters_and_order() {
         ("o2", OPERATIONS, with(operation(&valve), "c8y_Firmware", json!({"version": 1}))),
         ("o3", OPERATIONS, operation(&pump)),
     ] {
-        known.insert(post(path, object).await, name);
+        names_by_id.insert(post(path, object).await, name);
     }
-    let executing = known.iter().find(|(_, name)| **name == "o3").unwrap().0;
+    let executing = names_by_id.iter().find(|(_, name)| **name == "o3").unwrap().0;
     gateway.put(&format!("{OPERATIONS}/{executing}"), &json!({"status": "EXECUTING"})).await.expect(200);
     for (path, query, expected) in [
         (EVENTS, String::new(), "e3 e2 e1"),
@@ -285,9 +296,9 @@ async fn lists_have_the_documented_filters_and_order() {
         (OPERATIONS, "dateFrom=2020-01-01&revert=true".to_owned(), "o3 o2 o1"),
         (OPERATIONS, "dateTo=2020-01-01".to_owned(), ""),
     ] {
-        let many = path.rsplit('/').next().unwrap();
+        let collection = path.rsplit('/').next().unwrap();
         let page = gateway.get(&format!("{path}?pageSize=50&{query}")).await.expect(200).json();
-        let found: Vec<_> = ids(&page, many).into_iter().map(|id| known[id]).collect();
+        let found: Vec<_> = ids(&page, collection).into_iter().map(|id| names_by_id[id]).collect();
         assert_eq!(found.join(" "), expected, "{path}?{query}");
     }
     let page = gateway.get(&format!("{EVENTS}?pageSize=2&withTotalPages=true&withTotalElements=true")).await.json();
@@ -299,16 +310,16 @@ async fn lists_have_the_documented_filters_and_order() {
         (OPERATIONS, "status=DONE", "status"),
         (OPERATIONS, "bulkOperationId=1", "bulkOperationId"),
     ] {
-        gateway.get(&format!("{path}?{query}")).await.error(422, field);
+        gateway.get(&format!("{path}?{query}")).await.expect_error(422, field);
     }
 }
 
 // Cumulocity OpenAPI, "Processing mode". On the platform, subscriptions are notified in every mode, and the responses
 // are the same.
 #[tokio::test]
-async fn each_processing_mode_does_what_it_says() {
+async fn processing_mode_decides_whether_an_object_is_stored() {
     let (gateway, device, mut consumer) =
-        listening(&["events", "measurements", "alarms", "operations", "managedobjects"]).await;
+        start_with_consumer(&["events", "measurements", "alarms", "operations", "managedobjects"]).await;
     let object = format!("/inventory/managedObjects/{device}");
     let objects = [
         (MEASUREMENTS, measurement(&device, "t", 1), "measurements"),
@@ -316,50 +327,50 @@ async fn each_processing_mode_does_what_it_says() {
         (ALARMS, alarm(&device, "t", "MAJOR"), "alarms"),
         (OPERATIONS, operation(&device), "operations"),
     ];
-    for (path, new, many) in &objects {
+    for (path, new, collection) in &objects {
         for (mode, stored) in [("TRANSIENT", false), ("CEP", false), ("PERSISTENT", true), ("QUIESCENT", true)] {
             let mut new = new.clone();
             new["c8y_Mode"] = json!(mode);
-            let answer = gateway.post(path, &new).header(MODE, mode).await.expect(201);
-            let made = answer.json();
-            assert!(answer.header("location").unwrap().ends_with(&format!("{path}/{}", id(&made))));
-            let found = gateway.get(&format!("{path}/{}", id(&made))).await.status;
+            let response = gateway.post(path, &new).header(MODE, mode).await.expect(201);
+            let created = response.json();
+            assert!(response.header("location").unwrap().ends_with(&format!("{path}/{}", id(&created))));
+            let found = gateway.get(&format!("{path}/{}", id(&created))).await.status;
             assert_eq!(found, if stored { 200 } else { 404 }, "{path} {mode}");
             // Only the first stored alarm changes the device's alarm counts; the second is de-duplicated.
             if *path == ALARMS && mode == "PERSISTENT" {
-                assert_told(&told(&mut consumer).await, "managedobjects", &device, "UPDATE");
+                assert_notification(&next_notification(&mut consumer).await, "managedobjects", &device, "UPDATE");
             }
-            let occurs_again = *path == ALARMS && mode == "QUIESCENT";
-            let told = told(&mut consumer).await;
-            assert_told(&told, many, &device, if occurs_again { "UPDATE" } else { "CREATE" });
-            assert_eq!(told.2["c8y_Mode"], if occurs_again { "PERSISTENT" } else { mode });
+            let is_repeat = *path == ALARMS && mode == "QUIESCENT";
+            let notification = next_notification(&mut consumer).await;
+            assert_notification(&notification, collection, &device, if is_repeat { "UPDATE" } else { "CREATE" });
+            assert_eq!(notification.2["c8y_Mode"], if is_repeat { "PERSISTENT" } else { mode });
         }
-        gateway.post(path, new).header(MODE, "EAGER").await.error(422, MODE);
+        gateway.post(path, new).header(MODE, "EAGER").await.expect_error(422, MODE);
     }
-    let made = gateway.post(EVENTS, &event(&device, "t", "x")).await.expect(201).json();
-    assert_told(&told(&mut consumer).await, "events", &device, "CREATE");
-    let path = format!("{EVENTS}/{}", id(&made));
+    let created = gateway.post(EVENTS, &event(&device, "t", "x")).await.expect(201).json();
+    assert_notification(&next_notification(&mut consumer).await, "events", &device, "CREATE");
+    let path = format!("{EVENTS}/{}", id(&created));
     for (mode, stored) in [("TRANSIENT", false), ("QUIESCENT", true), ("CEP", false)] {
         let changed = gateway.put(&path, &json!({"text": mode})).header(MODE, mode).await.expect(200).json();
         assert_eq!(changed["text"], mode);
         let text = gateway.get(&path).await.expect(200).json()["text"].clone();
         assert_eq!(text == mode, stored, "{mode}: {text}");
-        assert_eq!(told(&mut consumer).await.2["text"], mode);
+        assert_eq!(next_notification(&mut consumer).await.2["text"], mode);
     }
     gateway.delete(&path).header(MODE, "TRANSIENT").await.expect(204);
-    assert_told(&told(&mut consumer).await, "events", &device, "DELETE");
+    assert_notification(&next_notification(&mut consumer).await, "events", &device, "DELETE");
     gateway.delete(&format!("{EVENTS}?source={device}")).header(MODE, "TRANSIENT").await.expect(204);
     gateway.get(&path).await.expect(200);
     gateway.delete(&path).header(MODE, "QUIESCENT").await.expect(204);
-    assert_told(&told(&mut consumer).await, "events", &device, "DELETE");
-    gateway.get(&path).await.error(404, "");
+    assert_notification(&next_notification(&mut consumer).await, "events", &device, "DELETE");
+    gateway.get(&path).await.expect_error(404, "");
 
-    for (member, mode) in [("a", "TRANSIENT"), ("b", "QUIESCENT"), ("c", "CEP")] {
-        gateway.put(&object, &json!({member: 1})).header(MODE, mode).await.expect(200);
-        assert_eq!(told(&mut consumer).await.2[member], 1);
+    for (field, mode) in [("a", "TRANSIENT"), ("b", "QUIESCENT"), ("c", "CEP")] {
+        gateway.put(&object, &json!({field: 1})).header(MODE, mode).await.expect(200);
+        assert_eq!(next_notification(&mut consumer).await.2[field], 1);
     }
     gateway.put(&object, &json!({"d": 1})).await.expect(200);
-    let last = told(&mut consumer).await.2;
+    let last = next_notification(&mut consumer).await.2;
     assert_eq!((last.get("a"), &last["b"], last.get("c"), &last["d"]), (None, &json!(1), None, &json!(1)));
 }
 
@@ -367,10 +378,10 @@ async fn each_processing_mode_does_what_it_says() {
 // be acknowledged (Notifications 2.0, "Notification message header and content": clients "must accept and acknowledge
 // every message").
 #[tokio::test]
-async fn a_wildcard_tells_alarms_and_events_twice() {
+async fn wildcard_delivers_alarms_and_events_twice() {
     let gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
-    gateway.subscribe(&of_object("Sub1", &device, &["*"])).await;
+    gateway.subscribe(&object_subscription("Sub1", &device, &["*"])).await;
     let mut consumer = gateway.consumer("Sub1", "subA").await;
     gateway.post(ALARMS, &alarm(&device, "c", "MAJOR")).await.expect(201);
     gateway.post(EVENTS, &event(&device, "b", "x")).await.expect(201);
@@ -382,37 +393,37 @@ async fn a_wildcard_tells_alarms_and_events_twice() {
         consumer.ack(frame).await;
     }
     consumer.close().await;
-    let mut again = gateway.reconnect("Sub1", "subA").await;
-    assert_eq!(again.receive().await.description, format!("/edge/alarmsWithChildren/{device}"));
+    let mut reconnected = gateway.reconnect("Sub1", "subA").await;
+    assert_eq!(reconnected.receive().await.description, format!("/edge/alarmsWithChildren/{device}"));
 }
 
 // c8y_api and pyc8y split a frame with `splitlines`, so the body must contain nothing that Python treats as a line
 // break.
 #[tokio::test]
-async fn a_text_with_all_kinds_of_line_ends_comes_through() {
-    let (gateway, device, mut consumer) = listening(&["events", "alarms", "operations"]).await;
+async fn line_breaks_are_escaped_in_notifications() {
+    let (gateway, device, mut consumer) = start_with_consumer(&["events", "alarms", "operations"]).await;
     let text = "a\u{2028}b\u{85}c\nd\u{2029}e\rf\u{b}g\u{1c}h";
     gateway.post(EVENTS, &event(&device, "t", text)).await.expect(201);
-    let mut raised = alarm(&device, "t", "MAJOR");
-    raised["text"] = json!(text);
-    gateway.post(ALARMS, &raised).await.expect(201);
-    let mut asked = operation(&device);
-    asked["description"] = json!(text);
-    gateway.post(OPERATIONS, &asked).await.expect(201);
-    for member in ["text", "text", "description"] {
+    let mut new_alarm = alarm(&device, "t", "MAJOR");
+    new_alarm["text"] = json!(text);
+    gateway.post(ALARMS, &new_alarm).await.expect(201);
+    let mut new_operation = operation(&device);
+    new_operation["description"] = json!(text);
+    gateway.post(OPERATIONS, &new_operation).await.expect(201);
+    for field in ["text", "text", "description"] {
         let frame = consumer.receive().await;
         assert!(
             !frame.body.contains(|c: char| c.is_control() || matches!(c, '\u{2028}' | '\u{2029}')),
             "{:?}",
             frame.body
         );
-        assert_eq!(frame.json()[member], text);
+        assert_eq!(frame.json()[field], text);
     }
 }
 
 // Cumulocity OpenAPI: a POST or PUT without an `Accept` header gets no response body, in every API.
 #[tokio::test]
-async fn without_accept_there_is_no_body() {
+async fn response_has_no_body_without_accept() {
     let gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
     for (path, new, patch) in [
@@ -420,22 +431,22 @@ async fn without_accept_there_is_no_body() {
         (ALARMS, alarm(&device, "t", "MAJOR"), json!({"text": "y"})),
         (OPERATIONS, operation(&device), json!({"status": "EXECUTING"})),
         (MEASUREMENTS, measurement(&device, "t", 1), Value::Null),
-        ("/notification2/subscriptions", of_object("Sub1", &device, &["events"]), Value::Null),
+        ("/notification2/subscriptions", object_subscription("Sub1", &device, &["events"]), Value::Null),
     ] {
         let media = path.rsplit('/').next().unwrap().trim_end_matches('s');
         let vendor = format!("application/vnd.com.nsn.cumulocity.{media}+json");
         let bare = gateway.call("POST", path).header("Accept", "").json(&new).await.expect(201);
         assert!(bare.body.is_empty(), "POST {path}: {}", bare.text());
-        let one = bare.header("location").unwrap().strip_prefix(&format!("http://{}", gateway.addr)).unwrap();
-        // Clients read the id from the `Location` header.
-        let made = gateway.get(one).await.expect(200).json();
-        assert_eq!(one, format!("{path}/{}", id(&made)));
+        let object_path = bare.header("location").unwrap().strip_prefix(&format!("http://{}", gateway.addr)).unwrap();
+        // Clients read the id from the `BodyLocation` header.
+        let created = gateway.get(object_path).await.expect(200).json();
+        assert_eq!(object_path, format!("{path}/{}", id(&created)));
         if !patch.is_null() {
-            let bare = gateway.call("PUT", one).header("Accept", "").json(&patch).await.expect(200);
+            let bare = gateway.call("PUT", object_path).header("Accept", "").json(&patch).await.expect(200);
             assert!(bare.body.is_empty(), "PUT {path}: {}", bare.text());
-            let full = gateway.call("PUT", one).header("Accept", &vendor).json(&patch).await.expect(200);
+            let full = gateway.call("PUT", object_path).header("Accept", &vendor).json(&patch).await.expect(200);
             assert!(full.header("content-type").unwrap().starts_with(&vendor), "PUT {path}");
-            assert_eq!(full.json()["id"], made["id"]);
+            assert_eq!(full.json()["id"], created["id"]);
             let full = gateway.call("POST", path).header("Accept", &vendor).json(&new).await.expect(201);
             assert!(full.header("content-type").unwrap().starts_with(&vendor), "POST {path}");
             assert!(full.json()["id"].is_string());
@@ -444,7 +455,7 @@ async fn without_accept_there_is_no_body() {
 }
 
 #[tokio::test]
-async fn roles_and_tenants_keep_objects_apart() {
+async fn objects_are_protected_by_role_and_tenant() {
     let gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
     gateway.add_user("edge", "reader", "ROLE_EVENT_READ,ROLE_ALARM_READ,ROLE_DEVICE_CONTROL_READ").await;
@@ -455,37 +466,37 @@ async fn roles_and_tenants_keep_objects_apart() {
         (ALARMS, alarm(&device, "t", "MAJOR"), json!({"text": "y"})),
         (OPERATIONS, operation(&device), json!({"status": "EXECUTING"})),
     ] {
-        let many = path.rsplit('/').next().unwrap();
-        let made = gateway.post(path, &new).await.expect(201).json();
-        let one = format!("{path}/{}", id(&made));
-        gateway.get(&one).user(reader.0, reader.1).await.expect(200);
-        gateway.post(path, &new).user(reader.0, reader.1).await.error(403, "");
-        gateway.put(&one, &patch).user(reader.0, reader.1).await.error(403, "");
-        gateway.delete(path).user(reader.0, reader.1).await.error(403, "");
-        gateway.get(path).anonymous().await.error(401, "");
-        gateway.get(&one).user(other.0, other.1).await.error(404, "");
-        gateway.put(&one, &patch).user(other.0, other.1).await.error(404, "");
+        let collection = path.rsplit('/').next().unwrap();
+        let created = gateway.post(path, &new).await.expect(201).json();
+        let object_path = format!("{path}/{}", id(&created));
+        gateway.get(&object_path).user(reader.0, reader.1).await.expect(200);
+        gateway.post(path, &new).user(reader.0, reader.1).await.expect_error(403, "");
+        gateway.put(&object_path, &patch).user(reader.0, reader.1).await.expect_error(403, "");
+        gateway.delete(path).user(reader.0, reader.1).await.expect_error(403, "");
+        gateway.get(path).anonymous().await.expect_error(401, "");
+        gateway.get(&object_path).user(other.0, other.1).await.expect_error(404, "");
+        gateway.put(&object_path, &patch).user(other.0, other.1).await.expect_error(404, "");
         let status = if path == ALARMS { 404 } else { 422 };
-        gateway.post(path, &new).user(other.0, other.1).await.error(status, "there is no managed object");
-        assert_eq!(gateway.get(path).user(other.0, other.1).await.expect(200).json()[many], json!([]));
+        gateway.post(path, &new).user(other.0, other.1).await.expect_error(status, "there is no managed object");
+        assert_eq!(gateway.get(path).user(other.0, other.1).await.expect(200).json()[collection], json!([]));
         gateway.delete(&format!("{path}?dateFrom=1970-01-01")).user(other.0, other.1).await.expect(204);
-        gateway.get(&one).await.expect(200);
+        gateway.get(&object_path).await.expect(200);
     }
 }
 
 // At `store.max_bytes` writes fail with 507. Deleting objects frees space.
 #[tokio::test]
-async fn a_full_store_takes_no_events() {
-    let gateway = Gateway::with("[store]\nmax_bytes = 1048576").await;
+async fn full_store_rejects_events() {
+    let gateway = Gateway::with_config("[store]\nmax_bytes = 1048576").await;
     let device = gateway.device("pump").await;
     let mut large = event(&device, "t", "x");
     large["note"] = json!("x".repeat(50_000));
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     for _ in 0..30 {
-        answers.push(gateway.post(EVENTS, &large).await);
+        responses.push(gateway.post(EVENTS, &large).await);
     }
-    let refused = answers.into_iter().find(|answer| answer.status != 201).expect("the store is full");
-    refused.error(507, "the store is full");
+    let refused = responses.into_iter().find(|response| response.status != 201).expect("the store is full");
+    refused.expect_error(507, "the store is full");
     gateway.delete(&format!("{EVENTS}?source={device}")).await.expect(204);
     gateway.post(EVENTS, &large).await.expect(201);
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use crate::harness::{Answer, Call, Gateway, PASSWORD, measurement};
+use crate::harness::{Gateway, PASSWORD, TestRequest, TestResponse, measurement};
 
 /// One operation of the document.
 struct Operation {
@@ -17,7 +17,7 @@ struct Operation {
 }
 
 /// Resolves a `$ref`. Any other value is returned unchanged.
-fn followed<'d>(document: &'d Value, value: &'d Value) -> &'d Value {
+fn resolve_ref<'d>(document: &'d Value, value: &'d Value) -> &'d Value {
     let Some(reference) = value.get("$ref") else { return value };
     document.pointer(reference.as_str().unwrap().strip_prefix('#').unwrap()).unwrap()
 }
@@ -26,7 +26,7 @@ fn followed<'d>(document: &'d Value, value: &'d Value) -> &'d Value {
 fn operations(document: &Value) -> Vec<Operation> {
     let mut operations = Vec::new();
     for (path, item) in document["paths"].as_object().unwrap() {
-        let item = followed(document, item).as_object().unwrap();
+        let item = resolve_ref(document, item).as_object().unwrap();
         let is_uri = path.starts_with("/ngsi-ld/") && !path.contains("Contexts");
         let path = path.split('/').map(|segment| match segment {
             "{id}" if is_uri => "urn:a:999",
@@ -41,7 +41,7 @@ fn operations(document: &Value) -> Vec<Operation> {
             let mut value = operation.clone();
             let parameters = [item.get("parameters"), operation.get("parameters")].into_iter().flatten();
             let parameters = parameters.flat_map(|list| list.as_array().unwrap());
-            value["parameters"] = parameters.map(|parameter| followed(document, parameter).clone()).collect();
+            value["parameters"] = parameters.map(|parameter| resolve_ref(document, parameter).clone()).collect();
             operations.push(Operation { method: method.to_ascii_uppercase(), path: path.clone(), value });
         }
     }
@@ -49,26 +49,27 @@ fn operations(document: &Value) -> Vec<Operation> {
 }
 
 impl Operation {
-    fn has(&self, parameter: &str) -> bool {
+    fn has_parameter(&self, parameter: &str) -> bool {
         let parameters = self.value["parameters"].as_array().unwrap();
         parameters.iter().any(|one| one["name"] == parameter && one["in"] != "path")
     }
 
-    fn answers(&self, status: u16) -> bool {
+    fn documents_status(&self, status: u16) -> bool {
         self.value["responses"].get(status.to_string()).is_some()
     }
 
     /// The roles that grant access, or `None` if the operation does not accept Basic credentials.
     fn roles(&self) -> Option<Vec<&str>> {
-        let basic: Vec<_> = self.value["security"].as_array()?.iter().filter_map(|way| way.get("basic")).collect();
+        let basic: Vec<_> =
+            self.value["security"].as_array()?.iter().filter_map(|requirement| requirement.get("basic")).collect();
         let roles = basic.iter().flat_map(|roles| roles.as_array().unwrap()).map(|role| role.as_str().unwrap());
         (!basic.is_empty()).then(|| roles.collect())
     }
 
     /// Builds a request with `query`. If the operation needs a body, `[]` is sent as a placeholder.
-    fn call(&self, gateway: &Gateway, query: &str) -> Call {
+    fn call(&self, gateway: &Gateway, query: &str) -> TestRequest {
         // Bulk updates and deletes require a source or a time range.
-        let select = if self.has("revert") { "dateFrom=1970-01-01&" } else { "" };
+        let select = if self.has_parameter("revert") { "dateFrom=1970-01-01&" } else { "" };
         let call = gateway.call(&self.method, &format!("{}?{select}{query}", self.path));
         let call = call.header("Accept", "application/json");
         if self.value.get("requestBody").is_some() { call.body(self.media_type(), "[]") } else { call }
@@ -81,42 +82,48 @@ impl Operation {
 
     /// Asserts that the response status is documented and, for an error, that its code is too. Returns the status.
     #[track_caller]
-    fn check(&self, document: &Value, answer: Answer) -> u16 {
-        let status = answer.status;
-        assert!(self.answers(status), "{} {}: {status} is not documented: {}", self.method, self.path, answer.text());
+    fn check(&self, document: &Value, response: TestResponse) -> u16 {
+        let status = response.status;
+        assert!(
+            self.documents_status(status),
+            "{} {}: {status} is not documented: {}",
+            self.method,
+            self.path,
+            response.text()
+        );
         if status >= 400 {
             let schemas = &document["components"]["schemas"];
-            let (known, member) = if self.path.starts_with("/ngsi-ld/") {
+            let (known_errors, field) = if self.path.starts_with("/ngsi-ld/") {
                 (&schemas["ProblemDetails"]["properties"]["type"]["enum"], "type")
             } else {
                 (&schemas["Error"]["properties"]["error"]["anyOf"][0]["enum"], "error")
             };
-            let error = answer.json()[member].clone();
-            assert!(known.as_array().unwrap().contains(&error), "{} {}: {error}", self.method, self.path);
-            answer.error(status, "");
+            let error = response.json()[field].clone();
+            assert!(known_errors.as_array().unwrap().contains(&error), "{} {}: {error}", self.method, self.path);
+            response.expect_error(status, "");
         }
         status
     }
 }
 
 async fn document(gateway: &Gateway) -> Value {
-    let answer = gateway.get("/openapi.json").anonymous().await.expect(200);
-    assert_eq!(answer.header("content-type"), Some("application/json"));
-    answer.json()
+    let response = gateway.get("/openapi.json").anonymous().await.expect(200);
+    assert_eq!(response.header("content-type"), Some("application/json"));
+    response.json()
 }
 
 #[tokio::test]
-async fn the_document_is_served_to_anybody_and_names_the_gateway_as_it_was_reached() {
+async fn document_is_public_and_names_the_server_url() {
     let gateway = Gateway::start().await;
     let served = document(&gateway).await;
     assert_eq!(served["openapi"], "3.1.0");
     assert_eq!(served["servers"][0]["url"], format!("http://{}", gateway.addr));
-    let gateway = Gateway::with("[http]\npublic_url = 'https://site.example/edge1/'\n").await;
+    let gateway = Gateway::with_config("[http]\npublic_url = 'https://site.example/edge1/'\n").await;
     assert_eq!(document(&gateway).await["servers"][0]["url"], "https://site.example/edge1");
 }
 
 #[tokio::test]
-async fn methods_that_are_not_documented_are_405_and_name_those_that_are() {
+async fn undocumented_methods_return_405_with_allow() {
     let gateway = Gateway::start().await;
     let document = document(&gateway).await;
     let operations = operations(&document);
@@ -130,9 +137,9 @@ async fn methods_that_are_not_documented_are_405_and_name_those_that_are() {
             if documented.contains(method) || method == "OPTIONS" && path.starts_with("/ngsi-ld/") {
                 continue;
             }
-            let answer = gateway.call(method, path).await;
-            let allowed: Vec<_> = answer.header("allow").unwrap_or_default().split(", ").map(str::to_owned).collect();
-            answer.error(405, "not allowed here");
+            let response = gateway.call(method, path).await;
+            let allowed: Vec<_> = response.header("allow").unwrap_or_default().split(", ").map(str::to_owned).collect();
+            response.expect_error(405, "not allowed here");
             assert_eq!(allowed.iter().map(String::as_str).collect::<BTreeSet<_>>(), documented, "{method} {path}");
             assert_eq!(allowed.len(), documented.len(), "{method} {path}: {allowed:?}");
         }
@@ -141,12 +148,12 @@ async fn methods_that_are_not_documented_are_405_and_name_those_that_are() {
         assert!(head.body.is_empty());
     }
     for path in ["/", "/openapi", "/alarm/alarms/1/2", "/inventory/managedObjects/1/childDevices/2/3"] {
-        gateway.get(path).await.error(404, "nothing at this path");
+        gateway.get(path).await.expect_error(404, "nothing at this path");
     }
 }
 
 #[tokio::test]
-async fn every_operation_gives_documented_answers_to_callers_without_rights() {
+async fn responses_are_documented_for_callers_with_and_without_roles() {
     let gateway = Gateway::start().await;
     let document = document(&gateway).await;
     gateway.add_user("edge", "norole", "").await;
@@ -160,31 +167,31 @@ async fn every_operation_gives_documented_answers_to_callers_without_rights() {
 }
 
 #[tokio::test]
-async fn documented_errors_come_where_they_are_documented() {
+async fn documented_errors_can_be_provoked() {
     let limits = "[limits]\nbody_bytes = 4096\nbulk_bytes = 4096\nbinary_bytes = 4096\n[plugins]\nmax_bytes = 65536\n";
-    let gateway = Gateway::with(limits).await;
+    let gateway = Gateway::with_config(limits).await;
     let document = document(&gateway).await;
     let large = format!("{{\"x\":\"{}\"}}", "x".repeat(70_000));
     let mut provoked = 0;
-    let mut expect = async |operation: &Operation, call: Call, status: u16| {
+    let mut expect = async |operation: &Operation, call: TestRequest, status: u16| {
         assert_eq!(operation.check(&document, call.await), status, "{} {}", operation.method, operation.path);
         provoked += 1;
     };
     for operation in operations(&document).iter().filter(|operation| operation.roles().is_some()) {
         if operation.value.get("requestBody").is_some() {
             // Parameters are validated before the body.
-            let query = if operation.has("name") { "name=x" } else { "" };
+            let query = if operation.has_parameter("name") { "name=x" } else { "" };
             let call = operation.call(&gateway, query).body(operation.media_type(), large.clone());
             expect(operation, call, 413).await;
             let call = operation.call(&gateway, query).header("Content-Encoding", "gzip");
             expect(operation, call, 415).await;
-        } else if operation.path.contains("999") && operation.answers(404) {
+        } else if operation.path.contains("999") && operation.documents_status(404) {
             expect(operation, operation.call(&gateway, ""), 404).await;
         }
-        if operation.has("pageSize") && !operation.path.contains("999") {
+        if operation.has_parameter("pageSize") && !operation.path.contains("999") {
             expect(operation, operation.call(&gateway, "pageSize=x"), 422).await;
         }
-        if operation.has("X-Cumulocity-Processing-Mode") {
+        if operation.has_parameter("X-Cumulocity-Processing-Mode") {
             let call = operation.call(&gateway, "").header("X-Cumulocity-Processing-Mode", "EAGER");
             expect(operation, call, 422).await;
         }
@@ -198,7 +205,7 @@ async fn documented_errors_come_where_they_are_documented() {
 
 // The document has a single schema for ids.
 #[tokio::test]
-async fn ids_in_bodies_are_read_as_the_document_says() {
+async fn ids_in_bodies_follow_the_documented_schema() {
     let gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
     for (id, status) in [
@@ -221,8 +228,8 @@ async fn ids_in_bodies_are_read_as_the_document_says() {
             ("/alarm/alarms", &object),
             ("/devicecontrol/operations", &object),
         ] {
-            let answer = gateway.post(path, body).await;
-            if status == 422 { drop(answer.error(422, "d: must be ")) } else { drop(answer.expect(status)) }
+            let response = gateway.post(path, body).await;
+            if status == 422 { drop(response.expect_error(422, "d: must be ")) } else { drop(response.expect(status)) }
         }
     }
 }

@@ -9,9 +9,8 @@
 //! - node, bash, curl, make, clang, lld, Mosquitto and its clients, Debian's `prometheus` package and rumqttd 0.20.0.
 //! - A compiler for the `wasm32-unknown-unknown` target (`plugins/build.sh --install`).
 
-mod authors;
-mod calls;
-mod cutter;
+mod client_calls;
+mod client_script;
 mod disk;
 mod listeners;
 mod manual;
@@ -20,8 +19,9 @@ mod mosquitto;
 mod mqtt_clients;
 mod ngsi;
 mod ngsi_clients;
-mod peer;
+mod plugin_templates;
 mod prometheus;
+mod proxy;
 mod rumqtt;
 mod schemathesis;
 mod tour;
@@ -34,22 +34,22 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::harness::{Gateway, PATIENCE, Program, measurement, value_of};
-use peer::{Peer, Site};
+use crate::harness::{ChildProcess, Gateway, TEST_TIMEOUT, measurement, value_of};
+use client_script::{ClientScript, ScriptTarget};
 
 // An unmodified c8y_api creates a device subscription with a type filter and one fragment. It receives exactly the
 // matching measurements, projected and in order, across a gateway restart, and then unsubscribes.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn c8y_api_receives_what_it_subscribed_to_over_a_restart_and_unsubscribes() {
+async fn c8y_api_listens_across_a_restart_and_unsubscribes() {
     let mut gateway = Gateway::start().await;
     let (pump, valve) = (gateway.device("pump").await, gateway.device("valve").await);
-    let mut client = Peer::run(&Site::plain(&gateway), "c8y_api_line.py", &[], &[&pump]);
-    client.until("connected", 1).await;
+    let mut client = ClientScript::run(&ScriptTarget::plain(&gateway), "c8y_api_line.py", &[], &[&pump]);
+    client.wait_for("connected", 1).await;
 
     let list = gateway.get("/notification2/subscriptions").await.expect(200).json();
-    let made = &list["subscriptions"][0];
-    assert_eq!(made["subscriptionFilter"]["typeFilter"], "'temperature' or 'pressure'");
+    let created = &list["subscriptions"][0];
+    assert_eq!(created["subscriptionFilter"]["typeFilter"], "'temperature' or 'pressure'");
 
     let mut expected = Vec::new();
     let mut value = 0;
@@ -68,12 +68,12 @@ async fn c8y_api_receives_what_it_subscribed_to_over_a_restart_and_unsubscribes(
         expected.clone()
     };
     let first = batch(&gateway).await;
-    client.until("acked", first.len()).await;
-    gateway.owes("PyLine", "pyConsumer", 0).await;
+    client.wait_for("acked", first.len()).await;
+    gateway.wait_for_backlog("PyLine", "pyConsumer", 0).await;
     gateway.restart().await;
     // The consumer is registered, so messages are kept for it until it reconnects.
     let expected = batch(&gateway).await;
-    let messages = client.until("message", expected.len()).await;
+    let messages = client.wait_for("message", expected.len()).await;
 
     let seen: Vec<_> = messages
         .iter()
@@ -94,25 +94,25 @@ async fn c8y_api_receives_what_it_subscribed_to_over_a_restart_and_unsubscribes(
 }
 
 /// Text that marks a measurement in the output of `listen`.
-const MESSAGE: &str = " CREATE {";
+const MESSAGE_MARKER: &str = " CREATE {";
 
 /// Runs `commands` in bash without pauses, as if they were pasted into a terminal. Waits until they print
 /// `last_output`, and returns all their output.
-async fn paste(gateway: &Gateway, commands: &str, last: &str) -> String {
+async fn paste(gateway: &Gateway, commands: &str, last_output: &str) -> String {
     let mut command = Command::new("bash");
     // A separate process group allows killing background jobs afterwards.
     command.args(["-c", commands]).process_group(0);
-    let mut shell = Program::spawn_command(command, &[], &gateway.path("."), "pasted");
+    let mut shell = ChildProcess::spawn_command(command, &[], &gateway.path("."), "pasted");
     let printing = async {
-        while !shell.stdout().contains(last) {
+        while !shell.stdout().contains(last_output) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    let printed = tokio::time::timeout(PATIENCE, printing).await.is_ok();
+    let printed = tokio::time::timeout(TEST_TIMEOUT, printing).await.is_ok();
     // The shell may have exited already.
-    Command::new("sh").args(["-c", &format!("kill -TERM -{} 2>&-", shell.id())]).status().unwrap();
+    Command::new("sh").args(["-c", &format!("kill -TERM -{} 2>&-", shell.pid())]).status().unwrap();
     shell.wait().await;
-    assert!(printed, "{last:?} was not printed:\n{}{}", shell.stdout(), shell.stderr());
+    assert!(printed, "{last_output:?} was not printed:\n{}{}", shell.stdout(), shell.stderr());
     shell.stdout()
 }
 
@@ -120,17 +120,17 @@ async fn paste(gateway: &Gateway, commands: &str, last: &str) -> String {
 async fn paste_tutorial(gateway: &Gateway, commands: &str) -> String {
     const END: &str = "end of the tutorial";
     let binary = crate::harness::binary();
-    let left = format!("{binary} subscriptions 2>&1\n{binary} consumers 2>&1\necho {END}");
-    let printed = paste(gateway, &format!("{commands}\n{left}"), END).await;
-    assert!(printed.contains(MESSAGE), "{printed}");
+    let list_leftovers = format!("{binary} subscriptions 2>&1\n{binary} consumers 2>&1\necho {END}");
+    let printed = paste(gateway, &format!("{commands}\n{list_leftovers}"), END).await;
+    assert!(printed.contains(MESSAGE_MARKER), "{printed}");
     assert!(printed.contains("there are no subscriptions\nthere are no consumers\n"), "{printed}");
     printed
 }
 
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn what_the_first_start_prints_can_be_pasted() {
-    let gateway = Gateway::setup().without_password().start().await;
+async fn commands_printed_at_first_start_work() {
+    let gateway = Gateway::builder().without_password().start().await;
     let printed = gateway.stdout();
     let lines: Vec<_> = printed.lines().filter_map(|line| line.strip_prefix("  ")).collect();
     assert!(lines.iter().any(|line| line.contains("listen --subscription")), "{printed}");
@@ -139,8 +139,8 @@ async fn what_the_first_start_prints_can_be_pasted() {
 
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn the_first_message_of_the_readme_can_be_pasted() {
-    let gateway = Gateway::setup().without_password().start().await;
+async fn readme_tutorial_works() {
+    let gateway = Gateway::builder().without_password().start().await;
     // The README expects the binary where `cargo run --release` builds it.
     fs::create_dir_all(gateway.path("target/release")).unwrap();
     symlink(crate::harness::binary(), gateway.path("target/release/tidegate")).unwrap();
@@ -151,7 +151,7 @@ async fn the_first_message_of_the_readme_can_be_pasted() {
     let blocks: Vec<_> = section.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
     assert_eq!(blocks.len(), 4);
     // Tests run in parallel, so the MQTT listener is not on the clients' default port.
-    let mqtt = gateway.listener("mqtt");
+    let mqtt = gateway.listener_addr("mqtt");
     let clients = ["mosquitto_pub", "mosquitto_sub"]
         .map(|name| format!("{name}() {{ command {name} -h {} -p {} \"$@\"; }}\n", mqtt.ip(), mqtt.port()));
     let printed = paste_tutorial(&gateway, &format!("{}{export}\n{}", clients.concat(), blocks.concat())).await;

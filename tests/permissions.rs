@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use sqlx::Connection as _;
 
 use self::Access::{AnyUser, Public, Roles, Token};
-use crate::harness::{Call, Gateway, PASSWORD, measurement};
+use crate::harness::{Gateway, PASSWORD, TestRequest, measurement};
 
 #[derive(Clone, Copy, Debug)]
 enum Access {
@@ -236,13 +236,13 @@ async fn add_users(gateway: &mut Gateway, users: &[(&str, &str)]) {
         sqlx::query(sql).bind(name).bind(roles).execute(&mut database).await.unwrap();
     }
     database.close().await.unwrap();
-    gateway.restart_process().await;
+    gateway.start_process().await;
 }
 
 /// The roles that exist in the tenant of `user`.
 async fn all_roles(gateway: &Gateway, user: &str) -> Vec<String> {
-    let answer = gateway.get("/user/roles").user(user, PASSWORD).await.expect(200).json();
-    answer["roles"].as_array().unwrap().iter().map(|role| role["id"].as_str().unwrap().to_owned()).collect()
+    let response = gateway.get("/user/roles").user(user, PASSWORD).await.expect(200).json();
+    response["roles"].as_array().unwrap().iter().map(|role| role["id"].as_str().unwrap().to_owned()).collect()
 }
 
 /// Fills in the parameters of `template`. The values name nothing that exists, so allowed requests destroy nothing.
@@ -259,7 +259,7 @@ fn fill(template: &str) -> String {
 
 /// Builds a request for an operation. Owners need no role, so some operations look up the device before checking roles.
 /// Those requests refer to `device`.
-fn request(gateway: &Gateway, method: &str, template: &str, device: &str) -> Call {
+fn request(gateway: &Gateway, method: &str, template: &str, device: &str) -> TestRequest {
     let path = match (method, template) {
         ("GET", "/identity/externalIds/{type}/{externalId}") => "/identity/externalIds/serial/pump".to_owned(),
         ("GET", "/measurement/measurements/series") => {
@@ -282,7 +282,7 @@ fn request(gateway: &Gateway, method: &str, template: &str, device: &str) -> Cal
 }
 
 #[tokio::test]
-async fn the_table_has_every_documented_operation_and_agrees_with_its_security() {
+async fn table_matches_the_openapi_security_requirements() {
     let gateway = Gateway::start().await;
     let mut table = table();
     for ((method, path), operation) in operations(&gateway).await {
@@ -317,15 +317,15 @@ async fn every_operation_admits_exactly_the_callers_in_the_table() {
     users.push((&foreign, &foreign_roles));
 
     let table = table();
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     for user in users.iter().map(Some).chain([None]) {
         for ((method, path), access) in &table {
             let call = request(&gateway, method, path, &device);
-            let answer = match user {
+            let response = match user {
                 Some((name, _)) => call.user(name, PASSWORD).await,
                 None => call.anonymous().await,
             };
-            let refusal = match (access, user) {
+            let expected_error = match (access, user) {
                 (Public, _) => None,
                 // Cumulocity reports the missing token as an invalid parameter.
                 (Token, _) if *path == "/notification2/unsubscribe" => Some(422),
@@ -337,17 +337,18 @@ async fn every_operation_admits_exactly_the_callers_in_the_table() {
                     (!allowed.split(' ').any(holds)).then_some(403)
                 }
             };
-            if !refusal.map_or(!matches!(answer.status, 401 | 403), |status| answer.status == status) {
+            if !expected_error.map_or(!matches!(response.status, 401 | 403), |status| response.status == status) {
                 let user = user.map(|(name, _)| name);
-                wrong.push(format!("{method} {path} as {user:?}: {} instead of {refusal:?}", answer.status));
+                mismatches
+                    .push(format!("{method} {path} as {user:?}: {} instead of {expected_error:?}", response.status));
             }
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }
 
 #[tokio::test]
-async fn no_text_in_a_path_parameter_lets_a_reader_write() {
+async fn path_parameters_cannot_give_a_reader_write_access() {
     let gateway = Gateway::start().await;
     let mut roles = all_roles(&gateway, "edge/admin").await;
     roles.retain(|role| role.ends_with("_READ"));
@@ -364,8 +365,8 @@ async fn no_text_in_a_path_parameter_lets_a_reader_write() {
             if table.keys().all(|(_, other)| *other != path) {
                 let status = gateway.call(method, &fill(&path)).json(&json!({})).user("reader", PASSWORD).await.status;
                 // Cumulocity's ids are numbers, and a word is "not found" before its owner is looked up.
-                let is_no_id = status == 404 && template.ends_with("{id}") && !template.starts_with("/ngsi-ld/");
-                assert!(status == 403 || is_no_id, "{method} {path}: {status}");
+                let is_not_an_id = status == 404 && template.ends_with("{id}") && !template.starts_with("/ngsi-ld/");
+                assert!(status == 403 || is_not_an_id, "{method} {path}: {status}");
             }
         }
     }

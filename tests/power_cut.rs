@@ -30,7 +30,7 @@ use self::machine::{Machine, write_image};
 use self::promises::PROMISES;
 use self::scenarios::{CONTROL, SCENARIOS, Scenario};
 use self::verify::{Outcome, verify};
-use crate::harness::{Dice, binary};
+use crate::harness::{SeededRng, binary};
 
 const SEED: &str = "POWER_CUT_SEED";
 const DEFAULT_CUTS: usize = 100;
@@ -42,21 +42,21 @@ const WORKERS: usize = 2;
 struct Job {
     scenario: &'static Scenario,
     cuts: usize,
-    dice: Dice,
+    rng: SeededRng,
 }
 
 /// Spreads the cuts evenly over the selected scenarios.
-fn plan(mut dice: Dice) -> Vec<Job> {
+fn plan(mut rng: SeededRng) -> Vec<Job> {
     let total = env::var("POWER_CUT_COUNT").map_or(DEFAULT_CUTS, |count| count.parse().expect("POWER_CUT_COUNT"));
     let prefix = env::var("POWER_CUT_SCENARIO").unwrap_or_default();
     let selected: Vec<_> = SCENARIOS.iter().filter(|scenario| scenario.name.starts_with(&prefix)).collect();
     assert!(!selected.is_empty(), "POWER_CUT_SCENARIO matches none of {:?}", SCENARIOS.each_ref().map(|it| it.name));
     let share = |total: usize, parts: usize, index: usize| (total + index) / parts;
-    let mut jobs = vec![Job { scenario: &CONTROL, cuts: 1, dice: dice.split() }];
+    let mut jobs = vec![Job { scenario: &CONTROL, cuts: 1, rng: rng.split() }];
     for (index, scenario) in selected.iter().enumerate() {
         let cuts = share(total, selected.len(), index);
         let recordings = cuts.div_ceil(MAX_CUTS_PER_RECORDING);
-        let job = |index| Job { scenario, cuts: share(cuts, recordings, index), dice: dice.split() };
+        let job = |index| Job { scenario, cuts: share(cuts, recordings, index), rng: rng.split() };
         jobs.extend((0..recordings).map(job));
     }
     jobs
@@ -126,18 +126,18 @@ fn advance(disk: &mut Disk, events: &[Event], ignore_flushes: bool) {
 }
 
 async fn run_job(machine: &Machine, job: Job, summary: &Mutex<Summary>) {
-    let Job { scenario, cuts, mut dice } = job;
-    let (began, is_control) = (Instant::now(), scenario.name == CONTROL.name);
-    let history = scenario.record(machine, &mut dice).await;
-    let recording_seconds = began.elapsed().as_secs_f32();
+    let Job { scenario, cuts, mut rng } = job;
+    let (started, is_control) = (Instant::now(), scenario.name == CONTROL.name);
+    let history = scenario.record(machine, &mut rng).await;
+    let recording_seconds = started.elapsed().as_secs_f32();
     let (mut disk, mut position) = (Disk::new(&Image::new()), history.first_cut);
     advance(&mut disk, &history.events[..position], false);
     let mut failed = 0;
-    for cut in cuts::choose(&history, scenario, cuts, &mut dice) {
+    for cut in cuts::choose(&history, scenario, cuts, &mut rng) {
         advance(&mut disk, &history.events[position..cut.position], is_control);
         position = cut.position;
-        let image_dice = dice.split();
-        let image = disk.after_cut(cut.damage, &mut image_dice.clone());
+        let image_rng = rng.split();
+        let image = disk.after_cut(cut.damage, &mut image_rng.clone());
         let outcome = verify(machine, scenario, &image, &history.events[..position]).await;
         if is_control {
             // This proves that the check of each promise can fail.
@@ -149,7 +149,7 @@ async fn run_job(machine: &Machine, job: Job, summary: &Mutex<Summary>) {
             failed += 1;
             // A history has tens of megabytes, so only the first failure of a recording is kept.
             if failed == 1 {
-                keep(scenario, &history, &cut, &image, &outcome, image_dice.seed());
+                save_failed_cut(scenario, &history, &cut, &image, &outcome, image_rng.seed());
             }
         }
         let mut summary = summary.lock().unwrap();
@@ -158,7 +158,7 @@ async fn run_job(machine: &Machine, job: Job, summary: &Mutex<Summary>) {
             summary.total.add(&cut, &outcome);
         }
     }
-    let (done, seconds) = (summary.lock().unwrap().total.images, began.elapsed().as_secs_f32() - recording_seconds);
+    let (done, seconds) = (summary.lock().unwrap().total.images, started.elapsed().as_secs_f32() - recording_seconds);
     report(&format!(
         "{done:5} images so far; {}: recorded in {recording_seconds:.1} s, {cuts} images in {seconds:.1} s",
         scenario.name
@@ -166,7 +166,7 @@ async fn run_job(machine: &Machine, job: Job, summary: &Mutex<Summary>) {
 }
 
 /// Saves a failed cut for [`replay`]. The seed alone cannot repeat it, because each recording is different.
-fn keep(scenario: &Scenario, history: &History, cut: &Cut, image: &Image, outcome: &Outcome, seed: u64) {
+fn save_failed_cut(scenario: &Scenario, history: &History, cut: &Cut, image: &Image, outcome: &Outcome, seed: u64) {
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("power-cuts/{}-{seed}", scenario.name));
     write_image(&directory.join("image"), image);
     let saved = (scenario.name, cut, &history.events[..cut.position]);
@@ -180,13 +180,13 @@ fn keep(scenario: &Scenario, history: &History, cut: &Cut, image: &Image, outcom
     ));
 }
 
-async fn replay(directory: PathBuf, mut dice: Dice) {
+async fn replay(directory: PathBuf, mut rng: SeededRng) {
     let saved = fs::read(directory.join("cut.json")).expect("POWER_CUT_REPLAY");
     let (name, cut, events): (String, Cut, Vec<Event>) = serde_json::from_slice(&saved).unwrap();
     let scenario = SCENARIOS.iter().find(|scenario| scenario.name == name).unwrap();
     let mut disk = Disk::new(&Image::new());
     advance(&mut disk, &events, false);
-    let image = disk.after_cut(cut.damage, &mut dice);
+    let image = disk.after_cut(cut.damage, &mut rng);
     assert!(image == machine::read_image(&directory.join("image")), "{SEED} is wrong, or the kept image was changed");
     let outcome = verify(&Machine::new().await, scenario, &image, &events).await;
     assert!(outcome.problems.is_empty(), "{name}, {cut:?}\n  {}\n{}", outcome.problems.join("\n  "), outcome.log);
@@ -195,12 +195,12 @@ async fn replay(directory: PathBuf, mut dice: Dice) {
 #[test]
 #[ignore = "needs programs that .ci/run installs"]
 fn nothing_confirmed_is_lost() {
-    let dice = Dice::new(SEED);
+    let rng = SeededRng::new(SEED);
     if let Some(directory) = env::var_os("POWER_CUT_REPLAY") {
-        return block_on(replay(directory.into(), dice));
+        return block_on(replay(directory.into(), rng));
     }
-    report(&format!("{SEED}={}", dice.seed()));
-    let (jobs, summary) = (Mutex::new(plan(dice).into_iter()), Mutex::default());
+    report(&format!("{SEED}={}", rng.seed()));
+    let (jobs, summary) = (Mutex::new(plan(rng).into_iter()), Mutex::default());
     let next_job = || jobs.lock().unwrap().next();
     let work = async || {
         let machine = Machine::new().await;

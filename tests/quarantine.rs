@@ -3,24 +3,26 @@
 
 use serde_json::{Value, json};
 
-use crate::harness::{Gateway, PASSWORD, USER, component, eventually, forwarded, measurement, typed, value_of};
-use crate::hold::{mend, quarantining};
-use crate::plugins::faulty;
-use crate::registry::{PATH, upload};
+use crate::harness::{
+    Gateway, PASSWORD, USER, component, eventually, measurement, measurement_subscription, typed_subscription, value_of,
+};
+use crate::held_messages::{quarantine_gateway, restore_plugin};
+use crate::plugin_faults::start_with_faulty_plugin;
+use crate::plugin_registry::{PATH, upload};
 
 /// Starts a gateway that quarantines a plugin after `quarantine_faults` failed calls. The returned device's
 /// measurements go to `Sub1` through version 1 of the uploaded plugin `mine`.
-async fn scene(guest: &str, quarantine_faults: u32) -> (Gateway, String) {
-    let gateway = Gateway::with(&format!("[plugins]\nquarantine_faults = {quarantine_faults}\n")).await;
+async fn start_with_faulty_filter(guest: &str, quarantine_faults: u32) -> (Gateway, String) {
+    let gateway = Gateway::with_config(&format!("[plugins]\nquarantine_faults = {quarantine_faults}\n")).await;
     upload(&gateway, "mine", &component(&format!("faulty/{guest}"))).await.expect(201);
     let device = gateway.device("pump").await;
-    let mut subscription = forwarded("Sub1", &device);
+    let mut subscription = measurement_subscription("Sub1", &device);
     subscription["tidegate"] = json!({"filters": [{"plugin": "mine"}]});
     gateway.subscribe(&subscription).await;
     (gateway, device)
 }
 
-async fn plugin(gateway: &Gateway, path: &str) -> Value {
+async fn get_plugin(gateway: &Gateway, path: &str) -> Value {
     gateway.get(&format!("{PATH}/{path}")).await.expect(200).json()
 }
 
@@ -30,10 +32,11 @@ async fn release(gateway: &Gateway, path: &str) -> Value {
 
 // A quarantined plugin is not called, even after a restart.
 #[tokio::test]
-async fn a_plugin_in_quarantine_stays_there() {
-    let (mut gateway, _components) = faulty("type-filter", "wrong-length", "quarantine_faults = 5").await;
+async fn quarantine_survives_a_restart() {
+    let (mut gateway, _components) =
+        start_with_faulty_plugin("type-filter", "wrong-length", "quarantine_faults = 5").await;
     let device = gateway.device("pump").await;
-    let mut subscription = typed("Sub1", &device, "'t'");
+    let mut subscription = typed_subscription("Sub1", &device, "'t'");
     subscription["tidegate"] = json!({"onFault": "drop"});
     gateway.subscribe(&subscription).await;
     let _consumer = gateway.consumer("Sub1", "subA").await;
@@ -49,32 +52,33 @@ async fn a_plugin_in_quarantine_stays_there() {
 }
 
 #[tokio::test]
-async fn one_that_goes_on_to_fail_is_soon_back() {
-    let (gateway, device) = scene("wrong-length", 3).await;
+async fn plugin_that_keeps_failing_is_quarantined_again() {
+    let (gateway, device) = start_with_faulty_filter("wrong-length", 3).await;
     gateway.consumer("Sub1", "subA").await.close().await;
     let path = "mine/versions/1";
-    let before = plugin(&gateway, path).await;
+    let before = get_plugin(&gateway, path).await;
     assert_eq!((&before["usage"]["calls"], &before["heldMessages"]), (&json!(0), &json!(0)), "{before}");
     assert_eq!((before.get("quarantine"), &before["usage"]["faults"]), (None, &json!({})), "{before}");
     for value in 0..5 {
         // The first message is held and the others queue behind it, so further faults come from its retries.
         gateway.measure(&device, "t", value).await;
     }
-    let quarantined = async || Some(plugin(&gateway, path).await).filter(|plugin| plugin.get("quarantine").is_some());
+    let quarantined =
+        async || Some(get_plugin(&gateway, path).await).filter(|plugin| plugin.get("quarantine").is_some());
     // The fault that triggers the quarantine is counted slightly later.
     let is_counted = |plugin: &Value| plugin["usage"]["faults"]["wrong_length"].as_u64() >= Some(3);
     let first = eventually("the quarantine, after three faults", async || quarantined().await.filter(is_counted)).await;
     assert!(first["quarantine"]["reason"].as_str().unwrap().contains("answers to"), "{first}");
     assert_eq!((&first["heldMessages"], &first["subscriptions"]), (&json!(5), &json!(1)), "{first}");
     let usage = &first["usage"];
-    for member in ["calls", "messages", "processorMicroseconds", "memoryBytes"] {
-        assert!(usage[member].as_u64() > Some(0), "{member} of {first}");
+    for field in ["calls", "messages", "processorMicroseconds", "memoryBytes"] {
+        assert!(usage[field].as_u64() > Some(0), "{field} of {first}");
     }
     let released = release(&gateway, path).await;
-    for (member, value) in
+    for (field, value) in
         [("lifted", json!(true)), ("subscriptions", json!(1)), ("passed", json!(0)), ("held", json!(5))]
     {
-        assert_eq!(released[member], value, "{member} of {released}");
+        assert_eq!(released[field], value, "{field} of {released}");
     }
     assert!(
         released["quarantine"]["reason"].as_str().unwrap().contains("answers to"),
@@ -96,8 +100,8 @@ async fn one_that_goes_on_to_fail_is_soon_back() {
 // A script that throws on every message is quarantined. One that throws only on one device's messages is not, however
 // many there are.
 #[tokio::test]
-async fn one_that_refuses_everything_is_asked_no_more() {
-    let gateway = Gateway::with("[plugins]\nquarantine_faults = 5\n").await;
+async fn script_that_throws_on_everything_is_quarantined() {
+    let gateway = Gateway::with_config("[plugins]\nquarantine_faults = 5\n").await;
     let (good, bad) = (gateway.device("good").await, gateway.device("bad").await);
     let text =
         format!("({{ source }}) => {{ if (source === '{bad}') throw new Error('no such reading'); return true }}");
@@ -105,7 +109,7 @@ async fn one_that_refuses_everything_is_asked_no_more() {
         let upload = gateway.call("POST", &format!("{PATH}?name={name}&world=filter"));
         upload.body("text/javascript", text.to_owned()).await.expect(201);
         for device in [&good, &bad] {
-            let mut subscription = forwarded(&name.replace('-', ""), device);
+            let mut subscription = measurement_subscription(&name.replace('-', ""), device);
             subscription["tidegate"] = json!({"filters": [{"plugin": name}], "onFault": "drop"});
             gateway.subscribe(&subscription).await;
         }
@@ -120,9 +124,9 @@ async fn one_that_refuses_everything_is_asked_no_more() {
     for value in [0, 30] {
         assert_eq!(value_of(&consumer.receive().await.json()), value);
     }
-    let sound = plugin(&gateway, "bad-device/versions/1").await;
-    assert_eq!((sound.get("quarantine"), &sound["usage"]["faults"]), (None, &json!({"refused": 29})), "{sound}");
-    let broken = plugin(&gateway, "broken/versions/1").await;
+    let healthy = get_plugin(&gateway, "bad-device/versions/1").await;
+    assert_eq!((healthy.get("quarantine"), &healthy["usage"]["faults"]), (None, &json!({"refused": 29})), "{healthy}");
+    let broken = get_plugin(&gateway, "broken/versions/1").await;
     assert_eq!(broken["usage"]["faults"], json!({"refused": 5, "quarantined": 26}), "{broken}");
     let reason = broken["quarantine"]["reason"].as_str().unwrap();
     assert!(reason.contains("Error: no such setting (line 1, column"), "{broken}");
@@ -131,14 +135,14 @@ async fn one_that_refuses_everything_is_asked_no_more() {
 
 // This plugin traps on every third message of an instance, so a new instance works at first.
 #[tokio::test]
-async fn what_was_held_comes_in_order_when_it_is_let_out() {
+async fn release_delivers_held_messages_in_order() {
     const COUNT: u64 = 12;
-    let (gateway, device) = scene("trap-third", 2).await;
+    let (gateway, device) = start_with_faulty_filter("trap-third", 2).await;
     let mut consumer = gateway.consumer("Sub1", "subA").await;
     for value in 0..COUNT {
         gateway.measure(&device, &format!("t{value}"), value).await;
     }
-    let held = plugin(&gateway, "mine/versions/1").await["heldMessages"].as_u64().unwrap();
+    let held = get_plugin(&gateway, "mine/versions/1").await["heldMessages"].as_u64().unwrap();
     assert_eq!(held, COUNT - 4, "the fifth message causes the second fault, and all later ones queue behind it");
     let released = release(&gateway, "mine").await;
     let expected = json!({"lifted": true, "subscriptions": 1, "passed": held, "dropped": 0, "held": 0});
@@ -146,61 +150,66 @@ async fn what_was_held_comes_in_order_when_it_is_let_out() {
     for value in 0..COUNT {
         assert_eq!(value_of(&consumer.receive().await.json()), value);
     }
-    assert_eq!(consumer.rest().await, []);
+    assert_eq!(consumer.drain().await, []);
 }
 
 #[tokio::test]
-async fn a_built_in_plugin_that_is_mended_is_let_out_by_hand() {
-    let (mut gateway, components) = faulty("type-filter", "wrong-length", "quarantine_faults = 2").await;
+async fn fixed_built_in_plugin_is_released_from_the_cli() {
+    let (mut gateway, components) =
+        start_with_faulty_plugin("type-filter", "wrong-length", "quarantine_faults = 2").await;
     let device = gateway.device("pump").await;
-    gateway.subscribe(&typed("Sub1", &device, "'t'")).await;
+    gateway.subscribe(&typed_subscription("Sub1", &device, "'t'")).await;
     gateway.consumer("Sub1", "subA").await.close().await;
     for value in 0..4 {
         gateway.measure(&device, if value == 2 { "other" } else { "t" }, value).await;
     }
-    let quarantined = async || plugin(&gateway, "type-filter").await.get("quarantine").map(drop);
+    let quarantined = async || get_plugin(&gateway, "type-filter").await.get("quarantine").map(drop);
     eventually("the quarantine", quarantined).await;
-    mend(&components, "type-filter");
+    restore_plugin(&components, "type-filter");
     gateway.restart().await;
-    let shown = plugin(&gateway, "type-filter").await;
-    assert_eq!((&shown["heldMessages"], &shown["subscriptions"]), (&json!(4), &json!(1)), "{shown}");
+    let plugin = get_plugin(&gateway, "type-filter").await;
+    assert_eq!((&plugin["heldMessages"], &plugin["subscriptions"]), (&json!(4), &json!(1)), "{plugin}");
     assert_eq!(gateway.metric("tidegate_plugin_calls_total").await, 0.0, "a restart does not release the plugin");
 
     let url = format!("http://{}", gateway.addr);
     let env = [("TIDEGATE_URL", &*url), ("TIDEGATE_USER", USER), ("TIDEGATE_PASSWORD", PASSWORD)];
-    let (done, out, error) = gateway.command(&["plugin", "release", "type-filter"], &env, "plugin").await;
-    assert!(done && out.contains("lifted: true\n") && out.contains("dropped: 1\n"), "{out}{error}");
+    let (succeeded, out, error) = gateway.command(&["plugin", "release", "type-filter"], &env, "plugin").await;
+    assert!(succeeded && out.contains("lifted: true\n") && out.contains("dropped: 1\n"), "{out}{error}");
     assert!(out.contains("passed: 3\n") && out.contains("held: 0\n"), "{out}");
     let mut consumer = gateway.reconnect("Sub1", "subA").await;
     for value in [0, 1, 3] {
         assert_eq!(value_of(&consumer.receive().await.json()), value);
     }
     // The release is persistent.
-    let out_of_it = async || (gateway.metric("tidegate_plugin_quarantined").await == 0.0).then_some(());
-    eventually("the quarantine is lifted", out_of_it).await;
+    let is_released = async || (gateway.metric("tidegate_plugin_quarantined").await == 0.0).then_some(());
+    eventually("the quarantine is lifted", is_released).await;
     gateway.restart().await;
-    assert_eq!(plugin(&gateway, "type-filter").await.get("quarantine"), None);
+    assert_eq!(get_plugin(&gateway, "type-filter").await.get("quarantine"), None);
 }
 
 // Most installations have one subscription per device. A commit for each of them would delay incoming messages.
 #[tokio::test]
-async fn many_subscriptions_are_let_out_together() {
+async fn release_of_many_subscriptions_is_batched() {
     const DEVICES: u64 = 100;
     const HELD: u64 = 4;
-    let (mut gateway, components, devices) = quarantining(DEVICES as usize).await;
+    let (mut gateway, components, devices) = quarantine_gateway(DEVICES as usize).await;
     let all = (0..HELD).flat_map(|value| devices.iter().map(move |device| measurement(device, "t", value)));
     let all = json!({"measurements": all.collect::<Vec<_>>()});
     gateway.post("/measurement/measurements", &all).await.expect(201);
-    mend(&components, "type-filter");
+    restore_plugin(&components, "type-filter");
     gateway.restart().await;
-    let shown = plugin(&gateway, "type-filter").await;
-    assert_eq!((&shown["heldMessages"], &shown["subscriptions"]), (&json!(DEVICES * HELD), &json!(DEVICES)), "{shown}");
+    let plugin = get_plugin(&gateway, "type-filter").await;
+    assert_eq!(
+        (&plugin["heldMessages"], &plugin["subscriptions"]),
+        (&json!(DEVICES * HELD), &json!(DEVICES)),
+        "{plugin}"
+    );
     let commits = async || gateway.metric("tidegate_commit_seconds_count").await;
     let before = commits().await;
     let expected = json!({"lifted": true, "subscriptions": DEVICES, "passed": DEVICES * HELD, "dropped": 0, "held": 0});
     assert_eq!(release(&gateway, "type-filter").await, expected);
-    let taken = commits().await - before;
-    assert!(taken < 20.0, "a release commits 256 messages at a time, but took {taken} commits");
+    let commit_count = commits().await - before;
+    assert!(commit_count < 20.0, "a release commits 256 messages at a time, but took {commit_count} commits");
     let mut consumer = gateway.reconnect("Sub1", "subA").await;
     for value in 0..HELD {
         for device in &devices {
@@ -208,30 +217,30 @@ async fn many_subscriptions_are_let_out_together() {
             assert_eq!((&body["source"]["id"], value_of(&body)), (&json!(device), value), "the oldest comes first");
         }
     }
-    assert_eq!(consumer.rest().await, []);
+    assert_eq!(consumer.drain().await, []);
 }
 
 #[tokio::test]
-async fn each_tenant_lets_out_its_own_and_only_who_may() {
-    let (gateway, components) = faulty("type-filter", "wrong-length", "quarantine_faults = 1").await;
+async fn release_is_per_tenant_and_requires_a_role() {
+    let (gateway, components) = start_with_faulty_plugin("type-filter", "wrong-length", "quarantine_faults = 1").await;
     let device = gateway.device("pump").await;
-    gateway.subscribe(&typed("Sub1", &device, "'t'")).await;
+    gateway.subscribe(&typed_subscription("Sub1", &device, "'t'")).await;
     gateway.consumer("Sub1", "subA").await.close().await;
     gateway.measure(&device, "t", 1).await;
-    let shown = plugin(&gateway, "type-filter").await;
-    assert!(shown.get("quarantine").is_some() && shown["usage"]["calls"] == 1, "{shown}");
+    let plugin = get_plugin(&gateway, "type-filter").await;
+    assert!(plugin.get("quarantine").is_some() && plugin["usage"]["calls"] == 1, "{plugin}");
     // Another tenant uses the same built-in plugin, but has its own quarantine.
-    let keeper = gateway.tenant("plant1").await;
-    let foreign = gateway.get(&format!("{PATH}/type-filter")).user(&keeper, PASSWORD).await.expect(200).json();
+    let tenant_admin = gateway.tenant("plant1").await;
+    let foreign = gateway.get(&format!("{PATH}/type-filter")).user(&tenant_admin, PASSWORD).await.expect(200).json();
     assert_eq!((foreign.get("quarantine"), &foreign["usage"]["calls"]), (None, &json!(0)), "{foreign}");
     let path = format!("{PATH}/type-filter/release");
-    let released = gateway.call("POST", &path).user(&keeper, PASSWORD).await.expect(200).json();
+    let released = gateway.call("POST", &path).user(&tenant_admin, PASSWORD).await.expect(200).json();
     assert_eq!((&released["lifted"], &released["subscriptions"]), (&json!(false), &json!(0)), "{released}");
-    assert!(plugin(&gateway, "type-filter").await.get("quarantine").is_some());
+    assert!(get_plugin(&gateway, "type-filter").await.get("quarantine").is_some());
     gateway.add_user("edge", "subscriber", "ROLE_NOTIFICATION_2_ADMIN").await;
-    gateway.call("POST", &path).user("edge/subscriber", PASSWORD).await.error(403, "");
+    gateway.call("POST", &path).user("edge/subscriber", PASSWORD).await.expect_error(403, "");
     for path in ["none", "type-filter/versions/1", "none/versions/1", "type-filter/versions/x"] {
-        gateway.call("POST", &format!("{PATH}/{path}/release")).await.error(404, "");
+        gateway.call("POST", &format!("{PATH}/{path}/release")).await.expect_error(404, "");
     }
     drop(components);
 }

@@ -10,16 +10,16 @@ use rusqlite::Connection;
 use rusqlite::types::Value as Column;
 use serde_json::json;
 
-use crate::harness::{Gateway, forwarded, value_of};
+use crate::harness::{Gateway, measurement_subscription, value_of};
 
-const PAGE: u64 = 4096;
+const PAGE_BYTES: u64 = 4096;
 const STREAM: &str = "/tidegate/v1/streams/weather";
 /// Enough for a tree of three levels, and a second page of the pointer map.
 const MEASUREMENTS: usize = 2500;
 const MESSAGES: u64 = 60;
 
 /// Adds measurements, and events that need overflow pages. Deleted measurements stay behind on free pages.
-const BULK: &str = r#"
+const BULK_SQL: &str = r#"
 WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n WHERE i < 2640)
 INSERT INTO measurement(id, tenant, source, type, time, body)
 SELECT 100000 + i, 'edge', (SELECT min(id) FROM managed_object), 'bulk', 1793534400000 + i,
@@ -33,15 +33,15 @@ UPDATE meta SET v = 300000 WHERE k = 'object_id';
 "#;
 
 /// A stopped gateway with data of every kind, and an undamaged copy of its database.
-struct Site {
+struct RecoveryFixture {
     gateway: Gateway,
     device: String,
-    sound: Connection,
+    original: Connection,
 }
 
-impl Site {
+impl RecoveryFixture {
     async fn new() -> Self {
-        let (mut gateway, device) = with_waiting_messages().await;
+        let (mut gateway, device) = start_with_backlog().await;
         let serial = json!({"externalId": "P-1", "type": "c8y_Serial"});
         gateway.post(&format!("/identity/globalIds/{device}/externalIds"), &serial).await.expect(201);
         let child = json!({"managedObject": {"id": gateway.device("valve").await}});
@@ -57,14 +57,14 @@ impl Site {
         let subscription = json!({"type": "Subscription", "entities": [{"type": "Absent"}], "notification": endpoint});
         gateway.post("/ngsi-ld/v1/subscriptions", &subscription).await.expect(201);
         gateway.stop().await;
-        Connection::open(database(&gateway)).unwrap().execute_batch(BULK).unwrap();
+        Connection::open(database(&gateway)).unwrap().execute_batch(BULK_SQL).unwrap();
         fs::copy(database(&gateway), gateway.path("sound.db")).unwrap();
-        Self { sound: Connection::open(gateway.path("sound.db")).unwrap(), gateway, device }
+        Self { original: Connection::open(gateway.path("sound.db")).unwrap(), gateway, device }
     }
 
     /// The numbers of the pages that match a condition on SQLite's `dbstat` table.
     fn pages(&self, condition: &str) -> Vec<u64> {
-        let mut select = self.sound.prepare(&format!("SELECT pageno FROM dbstat WHERE {condition}")).unwrap();
+        let mut select = self.original.prepare(&format!("SELECT pageno FROM dbstat WHERE {condition}")).unwrap();
         let pages: Vec<_> =
             select.query_map([], |row| row.get::<_, u32>(0)).unwrap().map(|page| page.unwrap().into()).collect();
         assert!(!pages.is_empty(), "no page with {condition}");
@@ -79,16 +79,20 @@ impl Site {
     fn overwrite(&self, pages: &[u64], mut byte: impl FnMut() -> u8) {
         fs::copy(self.gateway.path("sound.db"), database(&self.gateway)).unwrap();
         for page in pages {
-            write_at(&database(&self.gateway), (page - 1) * PAGE, &(0..PAGE).map(|_| byte()).collect::<Vec<_>>());
+            write_at(
+                &database(&self.gateway),
+                (page - 1) * PAGE_BYTES,
+                &(0..PAGE_BYTES).map(|_| byte()).collect::<Vec<_>>(),
+            );
         }
     }
 
     /// The rows of a table that have no byte on any of these pages.
     fn rows_outside(&self, table: &str, damaged: &[u64]) -> BTreeMap<i64, Vec<Column>> {
-        let mut rows = rows(&self.sound, table);
+        let mut rows = rows(&self.original, table);
         let ids: Vec<_> = rows.keys().copied().collect();
         let select = "SELECT pageno, pagetype, ncell, path FROM dbstat WHERE name = ? ORDER BY path";
-        let mut select = self.sound.prepare(select).unwrap();
+        let mut select = self.original.prepare(select).unwrap();
         let pages = select.query_map([table], |row| <(u32, String, u16, String)>::try_from(row)).unwrap();
         let mut leaf = 0..0;
         for (page, kind, cells, path) in pages.map(Result::unwrap) {
@@ -122,10 +126,10 @@ impl Site {
 }
 
 /// Starts a gateway whose consumer `subA` has a backlog of measurements. Also returns the device id.
-async fn with_waiting_messages() -> (Gateway, String) {
-    let gateway = Gateway::with("[push]\nallowed_networks = '127.0.0.1'").await;
+async fn start_with_backlog() -> (Gateway, String) {
+    let gateway = Gateway::with_config("[push]\nallowed_networks = '127.0.0.1'").await;
     let device = gateway.device("pump").await;
-    gateway.subscribe(&forwarded("Sub1", &device)).await;
+    gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     gateway.consumer("Sub1", "subA").await.close().await;
     for value in 0..MESSAGES {
         gateway.measure(&device, "t", value).await;
@@ -135,7 +139,7 @@ async fn with_waiting_messages() -> (Gateway, String) {
 
 /// Starts the gateway, and expects the backlog and then a new message with a much higher id.
 async fn assert_delivers(gateway: &mut Gateway, device: &str) {
-    gateway.restart_process().await;
+    gateway.start_process().await;
     let new = gateway.measure(device, "t", MESSAGES).await;
     assert!(new["id"].as_str().unwrap().parse::<u64>().unwrap() > 1_000_000_000, "{new}");
     let frames = gateway.consumer("Sub1", "subA").await.take(MESSAGES as usize + 1).await;
@@ -154,7 +158,7 @@ fn random(seed: u64) -> impl FnMut(u64) -> u64 {
 }
 
 fn database(gateway: &Gateway) -> PathBuf {
-    gateway.data().join("tidegate.db")
+    gateway.data_dir().join("tidegate.db")
 }
 
 fn write_at(file: &Path, offset: u64, bytes: &[u8]) {
@@ -178,83 +182,89 @@ async fn run(gateway: &Gateway, command: &str, env: &[(&str, &str)]) -> (bool, S
 pub(crate) async fn recover(gateway: &Gateway) -> String {
     let (recovered, report, errors) = run(gateway, "recover", &[]).await;
     assert!(recovered && report.contains("has been recovered"), "{report}{errors}");
-    let (sound, findings, _) = run(gateway, "check", &[]).await;
-    assert!(sound, "{findings}");
+    let (is_intact, findings, _) = run(gateway, "check", &[]).await;
+    assert!(is_intact, "{findings}");
     report.split(' ').filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ")
 }
 
 #[track_caller]
-fn assert_has(report: &str, lines: &[&str]) {
+fn assert_contains(report: &str, lines: &[&str]) {
     lines.iter().for_each(|line| assert!(report.contains(line), "{line:?} is not in:\n{report}"));
 }
 
 fn file_names(gateway: &Gateway) -> BTreeSet<String> {
-    fs::read_dir(gateway.data()).unwrap().map(|file| file.unwrap().file_name().into_string().unwrap()).collect()
+    fs::read_dir(gateway.data_dir()).unwrap().map(|file| file.unwrap().file_name().into_string().unwrap()).collect()
 }
 
 #[tokio::test]
-async fn a_damaged_page_costs_only_its_rows() {
-    let mut site = Site::new().await;
-    let damaged = [site.pages("name = 'measurement' AND pagetype = 'leaf' AND ncell = 4")[100]];
-    site.zero(&damaged);
-    let before = fs::read(database(&site.gateway)).unwrap();
+async fn damaged_page_loses_only_its_rows() {
+    let mut fixture = RecoveryFixture::new().await;
+    let damaged = [fixture.pages("name = 'measurement' AND pagetype = 'leaf' AND ncell = 4")[100]];
+    fixture.zero(&damaged);
+    let before = fs::read(database(&fixture.gateway)).unwrap();
     // Only root can change a file's owner.
-    let owner = chown(database(&site.gateway), Some(12_345), None).map(|()| 12_345);
-    assert_has(&run(&site.gateway, "check", &[]).await.2, &["`tidegate recover`"]);
+    let owner = chown(database(&fixture.gateway), Some(12_345), None).map(|()| 12_345);
+    assert_contains(&run(&fixture.gateway, "check", &[]).await.2, &["`tidegate recover`"]);
 
-    let report = recover(&site.gateway).await;
+    let report = recover(&fixture.gateway).await;
     let measurements = format!("measurements {} about 5 (1 unreadable page)\n", MEASUREMENTS - 4);
-    assert_has(&report, &[&measurements, "waiting messages 60 0\n", "kept as damaged-1.db"]);
-    site.assert_saved(&["measurement", "event", "msg"], &damaged);
-    assert!(fs::read(site.gateway.data().join("damaged-1.db")).unwrap() == before);
-    assert_has(&fs::read_to_string(site.gateway.data().join("damaged-1.txt")).unwrap(), &["unreadable page"]);
-    let new = fs::metadata(database(&site.gateway)).unwrap();
+    assert_contains(&report, &[&measurements, "waiting messages 60 0\n", "kept as damaged-1.db"]);
+    fixture.assert_saved(&["measurement", "event", "msg"], &damaged);
+    assert!(fs::read(fixture.gateway.data_dir().join("damaged-1.db")).unwrap() == before);
+    assert_contains(
+        &fs::read_to_string(fixture.gateway.data_dir().join("damaged-1.txt")).unwrap(),
+        &["unreadable page"],
+    );
+    let new = fs::metadata(database(&fixture.gateway)).unwrap();
     assert_eq!((new.mode() & 0o777, new.uid()), (0o600, owner.unwrap_or(new.uid())));
 
-    assert_delivers(&mut site.gateway, &site.device).await;
-    let get = async |path: &str| site.gateway.get(path).await.expect(200).text();
-    assert_has(&get("/inventory/managedObjects?text=pump").await, &["\"pump\""]);
-    assert_has(&get(&format!("/inventory/managedObjects/{}/supportedSeries", site.device)).await, &["c8y_Bulk.B"]);
-    assert_has(&get(&format!("/measurement/measurements?source={}", site.device)).await, &["\"102640\""]);
-    assert_has(&get("/ngsi-ld/v1/entities?type=Room").await, &["urn:a:1"]);
-    let record = site.gateway.post(&format!("{STREAM}/records"), &json!({"key": "k0", "payload": "new"})).await;
+    assert_delivers(&mut fixture.gateway, &fixture.device).await;
+    let get = async |path: &str| fixture.gateway.get(path).await.expect(200).text();
+    assert_contains(&get("/inventory/managedObjects?text=pump").await, &["\"pump\""]);
+    assert_contains(
+        &get(&format!("/inventory/managedObjects/{}/supportedSeries", fixture.device)).await,
+        &["c8y_Bulk.B"],
+    );
+    assert_contains(&get(&format!("/measurement/measurements?source={}", fixture.device)).await, &["\"102640\""]);
+    assert_contains(&get("/ngsi-ld/v1/entities?type=Room").await, &["urn:a:1"]);
+    let record = fixture.gateway.post(&format!("{STREAM}/records"), &json!({"key": "k0", "payload": "new"})).await;
     assert!(record.expect(201).json()["offset"].as_u64().unwrap() > 1_000_000_000);
 }
 
 #[tokio::test]
-async fn damage_to_pages_without_rows_costs_no_row() {
-    let mut site = Site::new().await;
-    let interior = site.pages("pagetype = 'internal' AND name IN ('measurement', 'event', 'msg', 'stream_record')");
-    let indexes = site.pages(
+async fn damage_to_pages_without_rows_loses_nothing() {
+    let mut fixture = RecoveryFixture::new().await;
+    let interior = fixture.pages("pagetype = 'internal' AND name IN ('measurement', 'event', 'msg', 'stream_record')");
+    let indexes = fixture.pages(
         "name IN (SELECT name FROM sqlite_schema WHERE type = 'index') OR name GLOB 'managed_object_*'
          OR name GLOB 'measurement_*' OR name GLOB 'ngsi_type*'",
     );
-    let schema = site.pages("name IN ('sqlite_schema', '_sqlx_migrations')");
+    let schema = fixture.pages("name IN ('sqlite_schema', '_sqlx_migrations')");
     let pointer_map = [2, 822];
     let without_map = [&interior[..], &pointer_map].concat();
     for (damaged, is_certain) in
         [(interior, true), (indexes, true), (vec![1], true), (without_map, false), (schema, false)]
     {
-        site.zero(&damaged);
-        let report = recover(&site.gateway).await;
+        fixture.zero(&damaged);
+        let report = recover(&fixture.gateway).await;
         assert!(!is_certain || report.contains("No data was lost."), "{damaged:?}: {report}");
         let tables = ["measurement", "event", "msg", "managed_object", "subscription", "topic", "consumer", "cursor"];
-        site.assert_saved(&tables, &[]);
-        site.assert_saved(&["stream", "stream_record", "ngsi_entity", "ngsi_subscription"], &[]);
+        fixture.assert_saved(&tables, &[]);
+        fixture.assert_saved(&["stream", "stream_record", "ngsi_entity", "ngsi_subscription"], &[]);
     }
-    assert!(file_names(&site.gateway).contains("damaged-5.db"), "an earlier damaged file was overwritten");
-    assert_delivers(&mut site.gateway, &site.device).await;
+    assert!(file_names(&fixture.gateway).contains("damaged-5.db"), "an earlier damaged file was overwritten");
+    assert_delivers(&mut fixture.gateway, &fixture.device).await;
 }
 
 #[tokio::test]
-async fn lost_topics_consumers_devices_and_counters_cost_no_message() {
-    let mut site = Site::new().await;
-    site.zero(&site.pages(
+async fn messages_survive_the_loss_of_topics_consumers_and_devices() {
+    let mut fixture = RecoveryFixture::new().await;
+    fixture.zero(&fixture.pages(
         "name IN ('meta', 'tenant', 'topic', 'consumer', 'cursor', 'managed_object', 'external_id', 'link', 'stream',
                   'stream_partition', 'ngsi_terms')",
     ));
-    let report = recover(&site.gateway).await;
-    assert_has(
+    let report = recover(&fixture.gateway).await;
+    assert_contains(
         &report,
         &[
             "topics 2 0\n",
@@ -265,10 +275,10 @@ async fn lost_topics_consumers_devices_and_counters_cost_no_message() {
             "NGSI-LD subscriptions 0 1\n",
         ],
     );
-    assert_delivers(&mut site.gateway, &site.device).await;
-    let get = async |path: &str| site.gateway.get(path).await.expect(200).json();
-    assert_eq!(get("/identity/externalIds/c8y_Serial/P-1").await["managedObject"]["id"], site.device);
-    let device = get(&format!("/inventory/managedObjects/{}", site.device)).await;
+    assert_delivers(&mut fixture.gateway, &fixture.device).await;
+    let get = async |path: &str| fixture.gateway.get(path).await.expect(200).json();
+    assert_eq!(get("/identity/externalIds/c8y_Serial/P-1").await["managedObject"]["id"], fixture.device);
+    let device = get(&format!("/inventory/managedObjects/{}", fixture.device)).await;
     assert_eq!((&device["name"], &device["c8y_IsDevice"]), (&json!("pump"), &json!({})));
     assert_eq!(device["childDevices"]["references"].as_array().unwrap().len(), 1);
     assert_eq!(get(STREAM).await["tenants"], json!(["edge"]));
@@ -277,23 +287,23 @@ async fn lost_topics_consumers_devices_and_counters_cost_no_message() {
 
 #[tokio::test]
 async fn measurements_survive_the_loss_of_the_start_of_the_file() {
-    let mut site = Site::new().await;
+    let mut fixture = RecoveryFixture::new().await;
     // The header, the first pointer map, the roots of all tables, and the schema.
-    let damaged = [vec![2], site.pages("path = '/' OR name = 'sqlite_schema'")].concat();
-    site.zero(&damaged);
-    let report = recover(&site.gateway).await;
-    assert_has(&report, &["whose table is unknown", "may have been deleted", "No user is left"]);
-    let saved = rows(&Connection::open(database(&site.gateway)).unwrap(), "measurement");
-    assert!(rows(&site.sound, "measurement").iter().all(|(id, row)| saved.get(id) == Some(row)));
-    site.gateway.restart_process().await;
-    let id: i64 = site.gateway.device("new").await.parse().unwrap();
+    let damaged = [vec![2], fixture.pages("path = '/' OR name = 'sqlite_schema'")].concat();
+    fixture.zero(&damaged);
+    let report = recover(&fixture.gateway).await;
+    assert_contains(&report, &["whose table is unknown", "may have been deleted", "No user is left"]);
+    let saved = rows(&Connection::open(database(&fixture.gateway)).unwrap(), "measurement");
+    assert!(rows(&fixture.original, "measurement").iter().all(|(id, row)| saved.get(id) == Some(row)));
+    fixture.gateway.start_process().await;
+    let id: i64 = fixture.gateway.device("new").await.parse().unwrap();
     assert!(id > *saved.keys().last().unwrap());
 }
 
 #[tokio::test]
-async fn random_damage_costs_exactly_the_rows_on_the_damaged_pages() {
-    let mut site = Site::new().await;
-    let count = fs::metadata(database(&site.gateway)).unwrap().len() / PAGE;
+async fn random_damage_loses_exactly_the_rows_on_damaged_pages() {
+    let mut fixture = RecoveryFixture::new().await;
+    let count = fs::metadata(database(&fixture.gateway)).unwrap().len() / PAGE_BYTES;
     let number = |name, default| std::env::var(name).map_or(default, |number| number.parse().unwrap());
     let first = number("RECOVER_SEED", 1);
     for seed in first..first + number("RECOVER_ROUNDS", 6) {
@@ -304,71 +314,74 @@ async fn random_damage_costs_exactly_the_rows_on_the_damaged_pages() {
         damaged.extend((0..8).map(|_| 3 + below(90)));
         damaged.extend((100 + below(count - 132)..).take(32));
         let fill = [Some(0), Some(0xff), None][seed as usize % 3];
-        site.overwrite(&damaged, || fill.unwrap_or_else(|| below(256) as u8));
-        recover(&site.gateway).await;
-        site.assert_saved(&["measurement", "event", "subscription", "ngsi_entity"], &damaged);
-        site.gateway.restart_process().await;
-        site.gateway.stop().await;
+        fixture.overwrite(&damaged, || fill.unwrap_or_else(|| below(256) as u8));
+        recover(&fixture.gateway).await;
+        fixture.assert_saved(&["measurement", "event", "subscription", "ngsi_entity"], &damaged);
+        fixture.gateway.start_process().await;
+        fixture.gateway.stop().await;
     }
 }
 
 #[tokio::test]
-async fn garbled_rows_and_pointers_are_survived() {
-    let site = Site::new().await;
-    let pages = site.pages("name IN ('measurement', 'event') AND (pagetype = 'internal' OR pageno % 8 = 0)");
+async fn recovery_tolerates_garbled_rows_and_pointers() {
+    let fixture = RecoveryFixture::new().await;
+    let pages = fixture.pages("name IN ('measurement', 'event') AND (pagetype = 'internal' OR pageno % 8 = 0)");
     let mut below = random(1);
-    site.zero(&[]);
+    fixture.zero(&[]);
     for page in &pages {
         // Page headers and cell pointers come first, cells last.
-        for at in [below(24), PAGE - 1 - below(1000)] {
-            write_at(&database(&site.gateway), (page - 1) * PAGE + at, &[below(256) as u8]);
+        for at in [below(24), PAGE_BYTES - 1 - below(1000)] {
+            write_at(&database(&fixture.gateway), (page - 1) * PAGE_BYTES + at, &[below(256) as u8]);
         }
     }
-    recover(&site.gateway).await;
-    let recovered = Connection::open(database(&site.gateway)).unwrap();
-    let leaves = site.pages("pagetype <> 'internal' AND pageno % 8 = 0");
+    recover(&fixture.gateway).await;
+    let recovered = Connection::open(database(&fixture.gateway)).unwrap();
+    let leaves = fixture.pages("pagetype <> 'internal' AND pageno % 8 = 0");
     for table in ["measurement", "event"] {
         let saved = rows(&recovered, table);
-        assert!(site.rows_outside(table, &leaves).iter().all(|(id, row)| saved.get(id) == Some(row)), "{table}");
+        assert!(fixture.rows_outside(table, &leaves).iter().all(|(id, row)| saved.get(id) == Some(row)), "{table}");
     }
 }
 
 /// Kills the gateway, so that its last commit is only in the WAL, and damages a table that has no rows.
-async fn killed_and_damaged() -> (Gateway, String) {
-    let (mut gateway, device) = with_waiting_messages().await;
+async fn kill_and_damage() -> (Gateway, String) {
+    let (mut gateway, device) = start_with_backlog().await;
     gateway.stop().await;
     let root = "SELECT rootpage FROM sqlite_schema WHERE name = 'alarm'";
     let root: u32 = Connection::open(database(&gateway)).unwrap().query_row(root, [], |row| row.get(0)).unwrap();
-    gateway.restart_process().await;
+    gateway.start_process().await;
     gateway.device("only in the log").await;
     gateway.kill9();
-    write_at(&database(&gateway), u64::from(root - 1) * PAGE, &[0; PAGE as usize]);
+    write_at(&database(&gateway), u64::from(root - 1) * PAGE_BYTES, &[0; PAGE_BYTES as usize]);
     (gateway, device)
 }
 
 #[tokio::test]
-async fn a_kill_at_any_step_loses_nothing() {
-    let (mut gateway, device) = killed_and_damaged().await;
+async fn kill_at_any_step_loses_nothing() {
+    let (mut gateway, device) = kill_and_damage().await;
     let names = ["tidegate.db", "tidegate.db-wal"];
-    let damaged = names.map(|name| fs::read(gateway.data().join(name)).unwrap());
+    let damaged = names.map(|name| fs::read(gateway.data_dir().join(name)).unwrap());
     let steps = ["row:20", "repair:3", "install:1", "install:2", "install:3", "install:4"];
     for step in steps {
         for name in file_names(&gateway).iter().filter(|name| name.starts_with("damaged-")) {
-            fs::remove_file(gateway.data().join(name)).unwrap();
+            fs::remove_file(gateway.data_dir().join(name)).unwrap();
         }
-        names.iter().zip(&damaged).for_each(|(name, content)| fs::write(gateway.data().join(name), content).unwrap());
+        names
+            .iter()
+            .zip(&damaged)
+            .for_each(|(name, content)| fs::write(gateway.data_dir().join(name), content).unwrap());
         let fault = format!("kill-at:recover-{step}");
         let (finished, report, errors) = run(&gateway, "recover", &[("TIDEGATE_FAULT", &fault)]).await;
         assert!(!finished && errors.is_empty(), "{step}: {report}{errors}");
         let (finished, report, errors) = run(&gateway, "recover", &[]).await;
         assert!(finished, "{step}: {errors}");
-        assert_has(&report, &[if step == "install:4" { "is sound" } else { "has been recovered" }]);
-        let kept = ["damaged-1.db", "damaged-1.db-wal"].map(|name| fs::read(gateway.data().join(name)).unwrap());
+        assert_contains(&report, &[if step == "install:4" { "is sound" } else { "has been recovered" }]);
+        let kept = ["damaged-1.db", "damaged-1.db-wal"].map(|name| fs::read(gateway.data_dir().join(name)).unwrap());
         assert!(kept == damaged, "{step}");
-        let left = file_names(&gateway);
+        let remaining = file_names(&gateway);
         assert!(
-            !left.iter().any(|name| name.starts_with("recovering") || name.starts_with("tidegate.db-")),
-            "{left:?}"
+            !remaining.iter().any(|name| name.starts_with("recovering") || name.starts_with("tidegate.db-")),
+            "{remaining:?}"
         );
         assert_eq!(rows(&Connection::open(database(&gateway)).unwrap(), "managed_object").len(), 2, "{step}");
     }
@@ -376,39 +389,42 @@ async fn a_kill_at_any_step_loses_nothing() {
 }
 
 #[tokio::test]
-async fn commits_behind_a_damaged_frame_of_the_log_are_saved() {
-    const FRAME: usize = 24 + PAGE as usize;
-    let (mut gateway, device) = with_waiting_messages().await;
+async fn commits_after_a_damaged_wal_frame_are_saved() {
+    const FRAME_BYTES: usize = 24 + PAGE_BYTES as usize;
+    let (mut gateway, device) = start_with_backlog().await;
     gateway.kill9();
-    let file = gateway.data().join("tidegate.db-wal");
+    let file = gateway.data_dir().join("tidegate.db-wal");
     let log = fs::read(&file).unwrap();
     // Pick a frame in the second half of the WAL whose page is written again later.
-    let pages: Vec<_> =
-        log[32..].chunks_exact(FRAME).filter(|frame| frame[8..16] == log[16..24]).map(|frame| &frame[..4]).collect();
+    let pages: Vec<_> = log[32..]
+        .chunks_exact(FRAME_BYTES)
+        .filter(|frame| frame[8..16] == log[16..24])
+        .map(|frame| &frame[..4])
+        .collect();
     let frame = (pages.len() / 2..).find(|&frame| pages[frame + 1..].contains(&pages[frame])).unwrap();
-    let at = 32 + frame * FRAME + 2000;
+    let at = 32 + frame * FRAME_BYTES + 2000;
     write_at(&file, at as u64, &[log[at] ^ 1]);
-    assert_has(&recover(&gateway).await, &["measurements 60 0\n", "Damaged pages in the write-ahead log: 1."]);
+    assert_contains(&recover(&gateway).await, &["measurements 60 0\n", "Damaged pages in the write-ahead log: 1."]);
     assert_delivers(&mut gateway, &device).await;
 }
 
 #[tokio::test]
-async fn long_work_shows_progress() {
-    let (gateway, _) = killed_and_damaged().await;
+async fn slow_recovery_shows_progress() {
+    let (gateway, _) = kill_and_damage().await;
     let (recovered, _, progress) = run(&gateway, "recover", &[("TIDEGATE_FAULT", "slow-at:recover-repair")]).await;
     assert!(recovered && progress.lines().next().is_some_and(|line| line.ends_with(" ...")), "{progress}");
 }
 
 #[tokio::test]
-async fn nothing_changes_if_recovery_is_needless_or_impossible() {
+async fn nothing_changes_if_recovery_is_unnecessary_or_impossible() {
     let mut gateway = Gateway::start().await;
-    assert_has(&run(&gateway, "recover", &[]).await.2, &["the gateway is running: stop it first"]);
+    assert_contains(&run(&gateway, "recover", &[]).await.2, &["the gateway is running: stop it first"]);
     gateway.stop().await;
     let (file, names) = (database(&gateway), file_names(&gateway));
     let expect = async |content: &[u8], succeeds: bool, message: &str| {
         fs::write(&file, content).unwrap();
         let (succeeded, report, errors) = run(&gateway, "recover", &[]).await;
-        assert_has(&format!("{report}{errors}"), &[message]);
+        assert_contains(&format!("{report}{errors}"), &[message]);
         assert_eq!((succeeded, &file_names(&gateway)), (succeeds, &names));
         assert!(fs::read(&file).unwrap() == content);
     };
@@ -421,15 +437,15 @@ async fn nothing_changes_if_recovery_is_needless_or_impossible() {
     let newer = "INSERT INTO _sqlx_migrations VALUES (9999, 'x', '', 1, x'00', 0)";
     Connection::open(&file).unwrap().execute_batch(newer).unwrap();
     content = fs::read(&file).unwrap();
-    content[..PAGE as usize].fill(0);
+    content[..PAGE_BYTES as usize].fill(0);
     expect(&content, false, "written by a newer version").await;
 
     // A sparse file that is larger than the free space.
-    let disk = nix::sys::statvfs::statvfs(&gateway.data()).unwrap();
+    let disk = nix::sys::statvfs::statvfs(&gateway.data_dir()).unwrap();
     #[allow(clippy::useless_conversion, reason = "these types have 32 bits on some targets")]
     let size = u64::from(disk.blocks_available()) * u64::from(disk.fragment_size()) + (1 << 30);
     File::options().write(true).open(&file).unwrap().set_len(size).unwrap();
-    assert_has(&run(&gateway, "recover", &[]).await.2, &["bytes of free disk space, but only"]);
+    assert_contains(&run(&gateway, "recover", &[]).await.2, &["bytes of free disk space, but only"]);
     assert_eq!(file_names(&gateway), names);
 
     let (recovered, _, errors) = gateway.command(&["recover", "--data", "absent"], &[], "absent").await;

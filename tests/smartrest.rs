@@ -6,25 +6,26 @@ mod templates;
 use flowsdk::mqtt_serde::control_packet::MqttPacket;
 use serde_json::{Value, json};
 
-use crate::harness::{Gateway, Mqtt, PASSWORD, USER};
+use crate::harness::{Gateway, MqttClient, PASSWORD, USER};
 
 /// A device with the permissions of a registered device.
 struct Device {
-    mqtt: Mqtt,
+    mqtt: MqttClient,
     id: String,
 }
 
 impl Device {
     /// Connects as `dev1`, which its first message creates.
     async fn connect(gateway: &Gateway) -> Self {
-        let mqtt = Mqtt::connect(gateway.listener("mqtt"), "d:dev1", "edge/device_dev1", PASSWORD).await.unwrap();
+        let mqtt =
+            MqttClient::connect(gateway.listener_addr("mqtt"), "d:dev1", "edge/device_dev1", PASSWORD).await.unwrap();
         let mut device = Self { mqtt, id: String::new() };
         for topic in ["s/ds", "s/e"] {
             assert_eq!(device.mqtt.subscribe(topic, 0).await, 0, "{topic}");
         }
         device.publish("s/us", "").await;
-        let known = gateway.get("/identity/externalIds/c8y_Serial/dev1").await.expect(200).json();
-        device.id = known["managedObject"]["id"].as_str().unwrap().to_owned();
+        let identity = gateway.get("/identity/externalIds/c8y_Serial/dev1").await.expect(200).json();
+        device.id = identity["managedObject"]["id"].as_str().unwrap().to_owned();
         device
     }
 
@@ -34,13 +35,13 @@ impl Device {
             self.mqtt.publish(topic, 1, rows).await;
         }
         self.mqtt.publish("s/us", 1, "123").await;
-        let (mut replies, mut acknowledged, mut is_answered) = (Vec::new(), 0, false);
-        while !is_answered || acknowledged < 1 + usize::from(!rows.is_empty()) {
+        let (mut replies, mut acknowledged, mut has_marker_reply) = (Vec::new(), 0, false);
+        while !has_marker_reply || acknowledged < 1 + usize::from(!rows.is_empty()) {
             match self.mqtt.next().await {
                 Some(MqttPacket::PubAck3(_)) => acknowledged += 1,
                 Some(MqttPacket::Publish3(message)) => {
                     let text = String::from_utf8(message.payload).unwrap();
-                    is_answered |= text.starts_with("124,");
+                    has_marker_reply |= text.starts_with("124,");
                     replies.extend((!text.starts_with("124,")).then(|| format!("{}: {text}", message.topic_name)));
                 }
                 other => panic!("{other:?}"),
@@ -50,7 +51,7 @@ impl Device {
     }
 }
 
-async fn gateway() -> Gateway {
+async fn start_gateway() -> Gateway {
     let gateway = Gateway::start().await;
     gateway.add_user("edge", "device_dev1", "ROLE_INVENTORY_CREATE,ROLE_INVENTORY_READ").await;
     gateway
@@ -58,9 +59,10 @@ async fn gateway() -> Gateway {
 
 // The child is being created by its own first message at the same time.
 #[tokio::test]
-async fn a_child_that_is_just_connecting_is_linked() {
-    let gateway = Gateway::setup().env("TIDEGATE_FAULT", "slow-at:creating-objects").start().await;
-    let connect = async |id: &str| Mqtt::connect(gateway.listener("mqtt"), id, USER, PASSWORD).await.unwrap();
+async fn child_is_linked_while_it_is_still_connecting() {
+    let gateway = Gateway::builder().env("TIDEGATE_FAULT", "slow-at:creating-objects").start().await;
+    let connect =
+        async |id: &str| MqttClient::connect(gateway.listener_addr("mqtt"), id, USER, PASSWORD).await.unwrap();
     let mut parent = Device { mqtt: connect("parent").await, id: String::new() };
     assert_eq!(parent.mqtt.subscribe("s/ds", 0).await, 0);
     assert_eq!(parent.mqtt.subscribe("s/e", 0).await, 0);
@@ -76,8 +78,8 @@ async fn a_child_that_is_just_connecting_is_linked() {
 }
 
 #[tokio::test]
-async fn a_row_that_fails_stops_no_other() {
-    let gateway = gateway().await;
+async fn failing_row_does_not_stop_the_others() {
+    let gateway = start_gateway().await;
     let mut device = Device::connect(&gateway).await;
     let long = "x".repeat(300);
     let rows = format!(
@@ -99,65 +101,66 @@ async fn a_row_that_fails_stops_no_other() {
         ("/event/events?source=@&type=b", "/events/0/time", json!("2022-03-04T13:41:41.000+05:30")),
     ];
     for (path, pointer, expected) in cases {
-        let answer = gateway.get(&path.replace('@', &device.id)).await.expect(200).json();
-        assert_eq!(answer.pointer(pointer), Some(&expected), "{answer}");
+        let response = gateway.get(&path.replace('@', &device.id)).await.expect(200).json();
+        assert_eq!(response.pointer(pointer), Some(&expected), "{response}");
     }
 }
 
 #[tokio::test]
-async fn a_row_that_would_lose_its_value_or_its_child_is_refused() {
-    let gateway = gateway().await;
+async fn row_that_would_lose_its_value_or_child_is_rejected() {
+    let gateway = start_gateway().await;
     let mut device = Device::connect(&gateway).await;
     for (topic, row, error) in [
         ("s/us", "200,id,a,5", "s/e: 41,200,fragment: 'id' is set by the gateway"),
         ("s/us", "201,t,,self,a,5", "s/e: 41,201,fragment: 'self' is set by the gateway"),
         (&format!("s/us/{}", "x".repeat(2_000)), "211,5", "s/e: 41,101,"),
     ] {
-        let told = device.publish(topic, row).await;
-        assert!(told.len() == 1 && told[0].starts_with(error), "{told:?}");
+        let replies = device.publish(topic, row).await;
+        assert!(replies.len() == 1 && replies[0].starts_with(error), "{replies:?}");
     }
 }
 
 #[tokio::test]
-async fn answers_to_one_publication_have_a_limit() {
+async fn replies_per_publication_are_limited() {
     // The row that exceeds a limit, 1 MiB or 4,096 replies, is the last one that is served.
-    for (operations, bytes, asked, answered) in [(1, 100_000, 20, 11), (64, 1, 70, 64)] {
-        let gateway = gateway().await;
+    for (operations, bytes, requested, served) in [(1, 100_000, 20, 11), (64, 1, 70, 64)] {
+        let gateway = start_gateway().await;
         let mut device = Device::connect(&gateway).await;
         let operation = json!({"deviceId": device.id, "c8y_Configuration": {"config": "x".repeat(bytes)}});
         for _ in 0..operations {
             gateway.post("/devicecontrol/operations", &operation).await.expect(201);
             device.mqtt.message().await;
         }
-        device.mqtt.publish("s/us", 1, "500\n".repeat(asked)).await;
-        let mut told = Vec::new();
+        device.mqtt.publish("s/us", 1, "500\n".repeat(requested)).await;
+        let mut replies = Vec::new();
         while let Some(MqttPacket::Publish3(row)) = device.mqtt.next().await {
-            told.push(format!("{}: {}", row.topic_name, String::from_utf8(row.payload).unwrap()));
+            replies.push(format!("{}: {}", row.topic_name, String::from_utf8(row.payload).unwrap()));
         }
-        let count = |beginning: &str| told.iter().filter(|row| row.starts_with(beginning)).count();
+        let count = |beginning: &str| replies.iter().filter(|row| row.starts_with(beginning)).count();
         let counts = (count("s/ds: 513,"), count("s/e: 41,500,too many replies were requested"));
-        assert_eq!(counts, (answered * operations, asked - answered));
+        assert_eq!(counts, (served * operations, requested - served));
     }
 }
 
 #[tokio::test]
-async fn only_the_first_row_of_a_device_names_it() {
-    let gateway = gateway().await;
+async fn only_the_first_row_can_name_a_device() {
+    let gateway = start_gateway().await;
     for (serial, rows, name) in [("dev2", "100,a,t\n100,b,t", "a"), ("dev3", "211,5\n100,b,t", "MQTT Device dev3")] {
-        let mut mqtt = Mqtt::connect(gateway.listener("mqtt"), serial, "edge/device_dev1", PASSWORD).await.unwrap();
+        let mut mqtt =
+            MqttClient::connect(gateway.listener_addr("mqtt"), serial, "edge/device_dev1", PASSWORD).await.unwrap();
         assert_eq!(mqtt.subscribe("s/e", 0).await, 0);
         mqtt.publish("s/us", 0, rows).await;
         assert_eq!(mqtt.message().await.payload, b"41,100,Device already existing (row 2)");
-        let known = gateway.get(&format!("/identity/externalIds/c8y_Serial/{serial}")).await.expect(200).json();
-        let path = format!("/inventory/managedObjects/{}", known["managedObject"]["id"].as_str().unwrap());
+        let identity = gateway.get(&format!("/identity/externalIds/c8y_Serial/{serial}")).await.expect(200).json();
+        let path = format!("/inventory/managedObjects/{}", identity["managedObject"]["id"].as_str().unwrap());
         assert_eq!(gateway.get(&path).await.expect(200).json()["name"], name);
     }
 }
 
 // PowerShell writes UTF-16, and Notepad adds a byte order mark.
 #[tokio::test]
-async fn rows_are_read_as_windows_saves_them() {
-    let gateway = gateway().await;
+async fn windows_encodings_are_accepted() {
+    let gateway = start_gateway().await;
     let mut device = Device::connect(&gateway).await;
     let text = "\u{feff}200,f,s,1,\u{b0}C\r\n200,f,s,2\r\n";
     let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
@@ -171,18 +174,18 @@ async fn rows_are_read_as_windows_saves_them() {
 }
 
 #[tokio::test]
-async fn a_device_carries_out_what_waited_for_it() {
-    let gateway = gateway().await;
+async fn device_processes_its_pending_operations() {
+    let gateway = start_gateway().await;
     let mut device = Device::connect(&gateway).await;
     let id = std::mem::take(&mut device.id);
     device.mqtt.disconnect().await;
-    let order = async |fragment: &str, value: Value| {
+    let create_operation = async |fragment: &str, value: Value| {
         let operation = gateway.post("/devicecontrol/operations", &json!({"deviceId": id, fragment: value})).await;
         operation.expect(201).json()["id"].as_str().unwrap().to_owned()
     };
-    let first = order("c8y_Restart", json!({})).await;
-    let command = order("c8y_Command", json!({"text": "ls"})).await;
-    let second = order("c8y_Restart", json!({})).await;
+    let first = create_operation("c8y_Restart", json!({})).await;
+    let command = create_operation("c8y_Command", json!({"text": "ls"})).await;
+    let second = create_operation("c8y_Restart", json!({})).await;
     let status = async |id: &str| {
         let operation = gateway.get(&format!("/devicecontrol/operations/{id}")).await.expect(200).json();
         operation["status"].as_str().unwrap().to_owned()
@@ -205,17 +208,17 @@ async fn a_device_carries_out_what_waited_for_it() {
         ("504,@", "505,@,\"gone, sorry\"", ["FAILED", "gone, sorry"]),
         ("504,@", "506,@,a b", ["SUCCESSFUL", "a b"]),
     ] {
-        let id = order("c8y_Command", json!({"text": "ls"})).await;
+        let id = create_operation("c8y_Command", json!({"text": "ls"})).await;
         assert_eq!(device.mqtt.message().await.payload, b"511,dev1,ls");
         assert_eq!(device.publish("s/us", &format!("{begin}\n{end}").replace('@', &id)).await, [""; 0]);
         let operation = gateway.get(&format!("/devicecontrol/operations/{id}")).await.expect(200).json();
-        let told =
+        let detail =
             if expected[0] == "FAILED" { &operation["failureReason"] } else { &operation["c8y_Command"]["result"] };
-        assert_eq!([&operation["status"], told], expected);
+        assert_eq!([&operation["status"], detail], expected);
     }
 
     // Quotes, commas and line breaks survive in both directions.
-    let third = order("c8y_Command", json!({"text": "echo \"a\"\necho \"b, c\""})).await;
+    let third = create_operation("c8y_Command", json!({"text": "echo \"a\"\necho \"b, c\""})).await;
     let row = device.mqtt.message().await;
     assert_eq!(String::from_utf8(row.payload).unwrap(), "511,dev1,\"echo \\\"a\\\"\necho \\\"b, c\\\"\"");
     device.publish("s/us", "501,c8y_Command").await;

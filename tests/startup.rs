@@ -1,6 +1,6 @@
 //! Startup and shutdown, and their errors.
 
-mod lists;
+mod list_settings;
 
 use std::fs;
 use std::io::Write as _;
@@ -12,22 +12,22 @@ use sqlx::migrate::Migrator;
 use sqlx::sqlite::{SqliteAutoVacuum, SqliteConnectOptions, SqliteConnection, SqliteJournalMode};
 use sqlx::{AssertSqlSafe, ConnectOptions as _, Connection as _};
 
-use crate::harness::{Gateway, PASSWORD, Program, eventually, forwarded, measurement, value_of};
-use crate::storage::check;
+use crate::harness::{ChildProcess, Gateway, PASSWORD, eventually, measurement, measurement_subscription, value_of};
+use crate::storage::run_check;
 
 /// Runs a command that must fail, and returns its standard error.
-async fn failure(gateway: &Gateway, arguments: &[String], name: &str) -> String {
-    let mut program = Program::spawn(arguments, &[], &gateway.path("."), name);
+async fn run_failing(gateway: &Gateway, arguments: &[String], name: &str) -> String {
+    let mut program = ChildProcess::spawn(arguments, &[], &gateway.path("."), name);
     let status = program.wait().await;
     assert!(!status.success(), "{arguments:?} ended with {status}");
     program.stderr()
 }
 
 /// Like [`run_failing`], and asserts that the error is a single line.
-async fn sentence(gateway: &Gateway, arguments: &[String], name: &str) -> String {
-    let said = failure(gateway, arguments, name).await;
-    assert_eq!(said.trim_end().lines().count(), 1, "expected a single line, got:\n{said}");
-    said
+async fn one_line_error(gateway: &Gateway, arguments: &[String], name: &str) -> String {
+    let error = run_failing(gateway, arguments, name).await;
+    assert_eq!(error.trim_end().lines().count(), 1, "expected a single line, got:\n{error}");
+    error
 }
 
 /// The value of `name` in a printed `export` line.
@@ -39,8 +39,8 @@ fn exported(text: &str, name: &str) -> String {
 // The first start creates the database, the tenant `edge` and the user `admin`. It prints the password once, with
 // commands to paste.
 #[tokio::test]
-async fn the_first_start_prints_the_password_and_what_to_paste_and_the_second_does_not() {
-    let mut gateway = Gateway::setup().without_password().start().await;
+async fn only_the_first_start_prints_the_password() {
+    let mut gateway = Gateway::builder().without_password().start().await;
     let first = gateway.stdout();
     assert_eq!(exported(&first, "TIDEGATE_URL"), format!("http://{}", gateway.addr));
     assert_eq!(exported(&first, "TIDEGATE_USER"), "edge/admin");
@@ -59,27 +59,27 @@ async fn the_first_start_prints_the_password_and_what_to_paste_and_the_second_do
 }
 
 #[tokio::test]
-async fn a_given_password_is_not_printed_and_later_ones_change_nothing() {
+async fn admin_password_variable_applies_only_once_and_is_not_printed() {
     let mut gateway = Gateway::start().await;
     assert!(!gateway.stdout().contains(PASSWORD));
     gateway.get("/metrics").await.expect(200);
     gateway.stop().await;
     let other = vec![("TIDEGATE_ADMIN_PASSWORD".to_owned(), "another one".to_owned())];
-    let _program = Program::spawn(&gateway.serve_arguments(), &other, &gateway.path("."), "other");
+    let _program = ChildProcess::spawn(&gateway.serve_arguments(), &other, &gateway.path("."), "other");
     crate::harness::eventually("the gateway responds", async || gateway.get("/health/ready").send().await.ok()).await;
     gateway.get("/metrics").await.expect(200);
 }
 
 // The ready file is JSON with the bound addresses, written atomically.
 #[tokio::test]
-async fn the_ready_file_names_the_bound_address_and_nothing_half_written_lies_beside_it() {
+async fn ready_file_names_the_bound_addresses() {
     let gateway = Gateway::start().await;
     let ready: Value = serde_json::from_slice(&fs::read(gateway.path("ready.json")).unwrap()).unwrap();
-    let mqtt = gateway.listener("mqtt").to_string();
+    let mqtt = gateway.listener_addr("mqtt").to_string();
     assert_eq!(ready, serde_json::json!({"http": gateway.addr.to_string(), "mqtt": mqtt}));
     assert_ne!(gateway.addr.port(), 0);
-    let beside: Vec<_> = fs::read_dir(gateway.path(".")).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-    assert!(beside.iter().all(|name| !name.to_string_lossy().contains("tmp")), "{beside:?}");
+    let neighbours: Vec<_> = fs::read_dir(gateway.path(".")).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    assert!(neighbours.iter().all(|name| !name.to_string_lossy().contains("tmp")), "{neighbours:?}");
 }
 
 // A clean shutdown stops accepting connections, drains, closes consumers with code 1001, checkpoints, and exits with 0.
@@ -87,17 +87,17 @@ async fn the_ready_file_names_the_bound_address_and_nothing_half_written_lies_be
 async fn sigterm_and_sigint_close_consumers_with_1001_and_exit_0() {
     let mut gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
-    gateway.subscribe(&forwarded("Sub1", &device)).await;
+    gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     for signal in ["TERM", "INT"] {
         let mut consumer = gateway.consumer("Sub1", "subA").await;
         gateway.measure(&device, "t", 1).await;
         consumer.receive().await;
         gateway.signal(signal);
-        assert_eq!(consumer.closed().await, Some(1001), "SIG{signal}");
-        gateway.ended().await;
-        let log = fs::metadata(gateway.data().join("tidegate.db-wal")).map_or(0, |log| log.len());
+        assert_eq!(consumer.wait_for_close().await, Some(1001), "SIG{signal}");
+        gateway.wait_for_exit().await;
+        let log = fs::metadata(gateway.data_dir().join("tidegate.db-wal")).map_or(0, |log| log.len());
         assert_eq!(log, 0, "the write-ahead log was not checkpointed");
-        gateway.restart_process().await;
+        gateway.start_process().await;
     }
 }
 
@@ -110,37 +110,37 @@ async fn sighup_without_https_changes_nothing() {
 }
 
 #[tokio::test]
-async fn a_data_directory_has_one_gateway_and_a_port_one_listener() {
+async fn data_directory_and_port_cannot_be_used_twice() {
     let gateway = Gateway::start().await;
-    let said = sentence(&gateway, &gateway.serve_arguments(), "second").await;
-    assert!(said.contains("in use by another gateway"), "{said}");
+    let error = one_line_error(&gateway, &gateway.serve_arguments(), "second").await;
+    assert!(error.contains("in use by another gateway"), "{error}");
 
     let elsewhere = gateway.path("elsewhere").into_os_string().into_string().unwrap();
     let http = gateway.addr.to_string();
     let arguments = ["serve", "--data", &elsewhere, "--http", &http].map(str::to_owned);
-    let said = sentence(&gateway, &arguments, "third").await;
-    assert!(said.contains(&http) && said.contains("in use") && said.contains("choose another port"), "{said}");
+    let error = one_line_error(&gateway, &arguments, "third").await;
+    assert!(error.contains(&http) && error.contains("in use") && error.contains("choose another port"), "{error}");
 
     gateway.get("/health/ready").await.expect(200);
 }
 
 // `check` reads the file without locks while there is no WAL, as is the case just before a gateway starts.
 #[tokio::test]
-async fn a_check_beside_a_gateway_that_starts_and_writes_finds_no_damage() {
+async fn check_during_startup_reports_no_false_damage() {
     let mut gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
     let many = json!({"measurements": vec![measurement(&device, "t", 1); 200]});
-    let file = gateway.data().join("tidegate.db").into_os_string().into_string().unwrap();
+    let file = gateway.data_dir().join("tidegate.db").into_os_string().into_string().unwrap();
     for round in 0..5 {
         gateway.stop().await;
         let directory = gateway.path(".");
         let arguments = ["check", &file];
-        let mut early: Vec<_> =
-            (0..3).map(|at| Program::spawn(&arguments, &[], &directory, &format!("check{round}{at}"))).collect();
-        gateway.restart_process().await;
-        early.push(Program::spawn(&arguments, &[], &directory, &format!("check{round}")));
-        for mut program in early {
-            while program.exited().is_none() {
+        let mut checks: Vec<_> =
+            (0..3).map(|at| ChildProcess::spawn(&arguments, &[], &directory, &format!("check{round}{at}"))).collect();
+        gateway.start_process().await;
+        checks.push(ChildProcess::spawn(&arguments, &[], &directory, &format!("check{round}")));
+        for mut program in checks {
+            while program.exit_status().is_none() {
                 gateway.post("/measurement/measurements", &many).await.expect(201);
             }
             assert!(program.stdout().ends_with("is sound\n"), "{}{}", program.stdout(), program.stderr());
@@ -149,7 +149,7 @@ async fn a_check_beside_a_gateway_that_starts_and_writes_finds_no_damage() {
 }
 
 #[tokio::test]
-async fn an_unknown_key_names_the_nearest_known_one() {
+async fn unknown_setting_error_suggests_the_nearest_key() {
     let mut gateway = Gateway::start().await;
     gateway.stop().await;
     for (config, key, nearest) in [
@@ -158,44 +158,44 @@ async fn an_unknown_key_names_the_nearest_known_one() {
         ("[htpp]\naddr = '127.0.0.1:0'\n", "htpp.addr", "http.addr"),
     ] {
         fs::write(gateway.path("config.toml"), config).unwrap();
-        let said = sentence(&gateway, &gateway.serve_arguments(), key).await;
-        assert!(said.contains(key) && said.contains(nearest), "{said}");
+        let error = one_line_error(&gateway, &gateway.serve_arguments(), key).await;
+        assert!(error.contains(key) && error.contains(nearest), "{error}");
     }
     fs::write(gateway.path("config.toml"), "[consumer]\nwindow = 'many'\n").unwrap();
-    let said = sentence(&gateway, &gateway.serve_arguments(), "value").await;
-    assert!(said.contains("consumer.window") && said.contains("a whole number"), "{said}");
+    let error = one_line_error(&gateway, &gateway.serve_arguments(), "value").await;
+    assert!(error.contains("consumer.window") && error.contains("a whole number"), "{error}");
     fs::write(gateway.path("config.toml"), "[consumer\n").unwrap();
-    let said = failure(&gateway, &gateway.serve_arguments(), "syntax").await;
-    assert!(said.contains("not valid TOML"), "{said}");
+    let error = run_failing(&gateway, &gateway.serve_arguments(), "syntax").await;
+    assert!(error.contains("not valid TOML"), "{error}");
 }
 
 #[tokio::test]
-async fn health_is_open_and_metrics_are_not() {
+async fn health_is_public_and_metrics_are_not() {
     let gateway = Gateway::start().await;
     gateway.get("/health/live").anonymous().await.expect(200);
     gateway.get("/health/ready").anonymous().await.expect(200);
-    gateway.get("/metrics").anonymous().await.error(401, "");
+    gateway.get("/metrics").anonymous().await.expect_error(401, "");
 }
 
 // Compiled components are cached by digest and engine.
 #[tokio::test]
-async fn a_second_start_compiles_nothing() {
-    let mut gateway = Gateway::setup().cold().start().await;
+async fn second_start_compiles_nothing() {
+    let mut gateway = Gateway::builder().cold_cache().start().await;
     assert!(gateway.metric("tidegate_plugin_compilations_total").await >= 2.0);
     gateway.restart().await;
     assert_eq!(gateway.metric("tidegate_plugin_compilations_total").await, 0.0);
     let device = gateway.device("pump").await;
-    gateway.subscribe(&crate::harness::typed("Sub1", &device, "'t'")).await;
+    gateway.subscribe(&crate::harness::typed_subscription("Sub1", &device, "'t'")).await;
     assert_eq!(gateway.metric("tidegate_plugin_compilations_total").await, 0.0);
 }
 
 // Plugins are compiled in a child process with resource limits.
 #[tokio::test]
-async fn plugins_are_compiled_by_a_child_that_says_what_is_wrong() {
-    let gateway = Gateway::setup().cold().start().await;
+async fn compiler_child_process_reports_errors() {
+    let gateway = Gateway::builder().cold_cache().start().await;
     // The gateway accepted the child's output, so both use the same engine configuration.
     assert!(gateway.metric("tidegate_plugin_compilations_total").await >= 2.0);
-    for (wasm, said) in [(&b"\0asm\x01\0\0\0"[..], "component"), (b"(not wasm", "expected")] {
+    for (wasm, expected) in [(&b"\0asm\x01\0\0\0"[..], "component"), (b"(not wasm", "expected")] {
         let mut child = Command::new(crate::harness::binary())
             .args(["compile-plugin", "--stack-bytes", "262144", "--seconds", "60", "--bytes", "1073741824"])
             .stdin(Stdio::piped())
@@ -206,16 +206,16 @@ async fn plugins_are_compiled_by_a_child_that_says_what_is_wrong() {
         child.stdin.take().unwrap().write_all(wasm).unwrap();
         let output = child.wait_with_output().unwrap();
         let text = String::from_utf8_lossy(&output.stderr);
-        assert!(!output.status.success() && output.stdout.is_empty() && text.contains(said), "{text}");
+        assert!(!output.status.success() && output.stdout.is_empty() && text.contains(expected), "{text}");
     }
 }
 
 /// Replaces the stopped gateway's database with one that has only the first `migrations` migrations.
-async fn earlier(gateway: &Gateway, migrations: usize) -> SqliteConnection {
+async fn create_old_database(gateway: &Gateway, migrations: usize) -> SqliteConnection {
     for end in ["", "-wal", "-shm"] {
-        let _ = fs::remove_file(gateway.data().join(format!("tidegate.db{end}")));
+        let _ = fs::remove_file(gateway.data_dir().join(format!("tidegate.db{end}")));
     }
-    let options = SqliteConnectOptions::new().filename(gateway.data().join("tidegate.db")).create_if_missing(true);
+    let options = SqliteConnectOptions::new().filename(gateway.data_dir().join("tidegate.db")).create_if_missing(true);
     let options = options.auto_vacuum(SqliteAutoVacuum::Incremental).journal_mode(SqliteJournalMode::Wal);
     let mut database = options.connect().await.unwrap();
     let all = Path::new(env!("CARGO_MANIFEST_DIR")).join("migrations");
@@ -227,12 +227,12 @@ async fn earlier(gateway: &Gateway, migrations: usize) -> SqliteConnection {
 
 // Migration 0012 temporarily needs extra space.
 #[tokio::test]
-async fn a_full_database_of_an_earlier_release_keeps_its_room_for_deletions() {
+async fn full_database_keeps_its_deletion_reserve_after_an_upgrade() {
     const ROWS: u64 = 300_000;
     const MEASUREMENTS: &str = "/measurement/measurements";
     let mut gateway = Gateway::start().await;
     gateway.stop().await;
-    let mut database = earlier(&gateway, 11).await;
+    let mut database = create_old_database(&gateway, 11).await;
     sqlx::raw_sql(AssertSqlSafe(format!(
         r#"INSERT INTO managed_object VALUES (1000, 'edge', 't', 1, 1, CAST('"name":"pump","owner":"admin"' AS BLOB));
            WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n WHERE i < {ROWS})
@@ -243,13 +243,13 @@ async fn a_full_database_of_an_earlier_release_keeps_its_room_for_deletions() {
     .await
     .unwrap();
     database.close().await.unwrap();
-    let data = gateway.data().into_os_string().into_string().unwrap();
-    let (sound, found, said) = check(&gateway, &["--data", &data]).await;
-    assert!(sound, "{found}{said}");
-    let file = gateway.data().join("tidegate.db");
+    let data = gateway.data_dir().into_os_string().into_string().unwrap();
+    let (is_intact, found, stderr) = run_check(&gateway, &["--data", &data]).await;
+    assert!(is_intact, "{found}{stderr}");
+    let file = gateway.data_dir().join("tidegate.db");
     let max_bytes = fs::metadata(&file).unwrap().len() + 40 * 4096;
     gateway.set_env("TIDEGATE_STORE__MAX_BYTES", &max_bytes.to_string());
-    gateway.restart_process().await;
+    gateway.start_process().await;
     for count in [1000, 100, 10, 1] {
         let all = json!({"measurements": vec![measurement("1000", "t", 1); count]});
         while gateway.post(MEASUREMENTS, &all).await.status == 201 {}
@@ -264,10 +264,10 @@ async fn a_full_database_of_an_earlier_release_keeps_its_room_for_deletions() {
 
 // After migrating, the first release's data is intact and its backlog is delivered.
 #[tokio::test]
-async fn a_database_of_the_first_release_opens() {
+async fn database_of_the_first_release_opens() {
     let mut gateway = Gateway::start().await;
     gateway.stop().await;
-    let mut database = earlier(&gateway, 1).await;
+    let mut database = create_old_database(&gateway, 1).await;
     sqlx::raw_sql(
         r#"INSERT INTO managed_object VALUES (1000, 'edge', 't', 1, 1, CAST('"name":"pump","owner":"admin"' AS BLOB));
            INSERT INTO measurement VALUES (1002, 'edge', 1000, 't', 1, CAST('"type":"t","time":"1970-01-01T00:00:00.001Z"' AS BLOB));
@@ -283,7 +283,7 @@ async fn a_database_of_the_first_release_opens() {
     .await
     .unwrap();
     database.close().await.unwrap();
-    gateway.restart_process().await;
+    gateway.start_process().await;
     let mut consumer = gateway.consumer("Sub1", "subA").await;
     assert_eq!(consumer.receive().await.json()["n"], 2);
     assert_eq!(gateway.get("/inventory/managedObjects/1000").await.expect(200).json()["name"], "pump");

@@ -13,31 +13,31 @@ use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection, SqliteLockingMode};
 use sqlx::{ConnectOptions as _, Connection as _};
 use tokio::task::JoinSet;
 
-use crate::harness::{Gateway, Program, eventually, forwarded, measurement, value_of};
+use crate::harness::{ChildProcess, Gateway, eventually, measurement, measurement_subscription, value_of};
 
 const MIB: u64 = 1 << 20;
 /// Padding that makes a measurement take two pages, and its message two more.
-const LARGE: usize = 8000;
+const PADDING_BYTES: usize = 8000;
 
-fn large(device: &str, value: u64) -> Value {
+fn large_measurement(device: &str, value: u64) -> Value {
     let mut large = measurement(device, "t", value);
-    large["c8y_Ballast"] = json!("x".repeat(LARGE));
+    large["c8y_Ballast"] = json!("x".repeat(PADDING_BYTES));
     large
 }
 
-fn length(gateway: &Gateway, file: &str) -> u64 {
-    fs::metadata(gateway.data().join(file)).map_or(0, |file| file.len())
+fn file_length(gateway: &Gateway, file: &str) -> u64 {
+    fs::metadata(gateway.data_dir().join(file)).map_or(0, |file| file.len())
 }
 
 /// Sends measurements one by one until the gateway rejects one. Returns the accepted values.
-async fn fill(gateway: &Gateway, device: &str, from: u64) -> Vec<u64> {
+async fn fill_store(gateway: &Gateway, device: &str, from: u64) -> Vec<u64> {
     let mut accepted = Vec::new();
     for value in from..from + 10_000 {
-        let answer = gateway.post_measurement(&large(device, value)).await;
-        match answer.status {
+        let response = gateway.post_measurement(&large_measurement(device, value)).await;
+        match response.status {
             201 => accepted.push(value),
             _ => {
-                answer.error(507, "the store is full");
+                response.expect_error(507, "the store is full");
                 return accepted;
             }
         }
@@ -46,7 +46,7 @@ async fn fill(gateway: &Gateway, device: &str, from: u64) -> Vec<u64> {
 }
 
 /// Values of the stored measurements.
-async fn stored(gateway: &Gateway) -> Vec<u64> {
+async fn stored_values(gateway: &Gateway) -> Vec<u64> {
     let list = gateway.get("/measurement/measurements?pageSize=2000").await.expect(200).json();
     let mut values: Vec<_> = list["measurements"].as_array().unwrap().iter().map(value_of).collect();
     values.sort_unstable();
@@ -56,25 +56,25 @@ async fn stored(gateway: &Gateway) -> Vec<u64> {
 // `store.max_bytes`: producers get 507 and their requests have no effect. Consuming, acknowledging, deleting and
 // unsubscribing still work, and free space without a restart.
 #[tokio::test]
-async fn a_full_store_refuses_producers_and_lets_everybody_make_room() {
-    let mut gateway = Gateway::with("[store]\nmax_bytes = 1048576").await;
+async fn full_store_rejects_producers_but_allows_freeing_space() {
+    let mut gateway = Gateway::with_config("[store]\nmax_bytes = 1048576").await;
     let device = gateway.device("pump").await;
-    gateway.subscribe(&forwarded("Sub1", &device)).await;
+    gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     let mut reader = gateway.consumer("Sub1", "reader").await;
     gateway.consumer("Sub1", "lazy").await.close().await;
 
-    let mut accepted = fill(&gateway, &device, 0).await;
+    let mut accepted = fill_store(&gateway, &device, 0).await;
     assert!(accepted.len() > 10, "{accepted:?}");
-    assert_eq!(stored(&gateway).await, accepted, "rejected measurements are not stored");
+    assert_eq!(stored_values(&gateway).await, accepted, "rejected measurements are not stored");
     for expected in &accepted {
         assert_eq!(value_of(&reader.receive().await.json()), *expected);
     }
-    assert_eq!(reader.rest().await, [], "rejected measurements are not delivered");
-    gateway.owes("Sub1", "reader", 0).await;
+    assert_eq!(reader.drain().await, [], "rejected measurements are not delivered");
+    gateway.wait_for_backlog("Sub1", "reader", 0).await;
     gateway.kill9();
-    gateway.restart_process().await;
+    gateway.start_process().await;
     let mut reader = gateway.reconnect("Sub1", "reader").await;
-    assert_eq!(reader.rest().await, [], "a full store still commits acknowledgements");
+    assert_eq!(reader.drain().await, [], "a full store still commits acknowledgements");
 
     // A deletion frees as much space as it deletes.
     let list = gateway.get("/measurement/measurements?pageSize=4").await.expect(200).json();
@@ -83,15 +83,15 @@ async fn a_full_store_refuses_producers_and_lets_everybody_make_room() {
         gateway.delete(&format!("/measurement/measurements/{id}")).await.expect(204);
         accepted.retain(|value| *value != value_of(one));
     }
-    accepted.extend(fill(&gateway, &device, 1000).await);
+    accepted.extend(fill_store(&gateway, &device, 1000).await);
     assert!(accepted.last().unwrap() >= &1000, "the deletions freed space");
 
     // Unsubscribing a consumer, or its acknowledgements, also free space.
     gateway.unsubscribe(&gateway.token("Sub1", "lazy").await).await.expect(200);
-    let more = fill(&gateway, &device, 2000).await;
+    let more = fill_store(&gateway, &device, 2000).await;
     assert!(more.len() > 10, "{more:?}");
     accepted.extend(more);
-    assert_eq!(stored(&gateway).await, accepted);
+    assert_eq!(stored_values(&gateway).await, accepted);
     let log = gateway.stderr();
     assert_eq!(
         log.matches("rejects writes until this error is resolved").count(),
@@ -102,10 +102,10 @@ async fn a_full_store_refuses_producers_and_lets_everybody_make_room() {
 
 // A cursor with many holes needs extra pages, for which a full store keeps a reserve.
 #[tokio::test]
-async fn a_full_store_takes_acknowledgements_in_any_order() {
-    let mut gateway = Gateway::with("[store]\nmax_bytes = 1048576\n[consumer]\nwindow = 10000").await;
+async fn full_store_accepts_acknowledgements_in_any_order() {
+    let mut gateway = Gateway::with_config("[store]\nmax_bytes = 1048576\n[consumer]\nwindow = 10000").await;
     let device = gateway.device("pump").await;
-    gateway.subscribe(&forwarded("Sub1", &device)).await;
+    gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     let mut reader = gateway.consumer("Sub1", "reader").await;
     let mut sent = 0;
     for count in [100, 10, 1] {
@@ -119,22 +119,23 @@ async fn a_full_store_takes_acknowledgements_in_any_order() {
         }
     }
     let frames = reader.take(usize::try_from(sent).unwrap()).await;
-    let (settled, waiting): (Vec<_>, Vec<_>) = frames.into_iter().partition(|frame| value_of(&frame.json()) % 2 == 1);
-    reader.ack_all(&settled).await;
-    gateway.owes("Sub1", "reader", waiting.len() as u64).await;
+    let (acknowledged, unacknowledged): (Vec<_>, Vec<_>) =
+        frames.into_iter().partition(|frame| value_of(&frame.json()) % 2 == 1);
+    reader.ack_all(&acknowledged).await;
+    gateway.wait_for_backlog("Sub1", "reader", unacknowledged.len() as u64).await;
     gateway.kill9();
-    gateway.restart_process().await;
+    gateway.start_process().await;
     let mut reader = gateway.reconnect("Sub1", "reader").await;
-    for frame in waiting {
+    for frame in unacknowledged {
         assert_eq!(value_of(&reader.next().await.json()), value_of(&frame.json()));
     }
 }
 
 // Freed pages are reused, and returned to the file system when there are many. Here the gateway is idle.
 #[tokio::test]
-async fn the_file_shrinks_after_a_backlog_is_gone() {
-    let mut drained = Drained::new().await;
-    drained.shrinks_to(6 * MIB).await;
+async fn file_shrinks_after_the_backlog_is_drained() {
+    let mut drained = DrainedGateway::new().await;
+    drained.wait_until_smaller_than(6 * MIB).await;
     // The file is still intact.
     drained.gateway.stop().await;
     let mut database = drained.gateway.database().await;
@@ -144,8 +145,8 @@ async fn the_file_shrinks_after_a_backlog_is_gone() {
 
 // The file also shrinks on a gateway that is never idle.
 #[tokio::test]
-async fn the_file_shrinks_under_load() {
-    let drained = Drained::new().await;
+async fn file_shrinks_under_load() {
+    let drained = DrainedGateway::new().await;
     let done = AtomicBool::new(false);
     tokio::join!(
         async {
@@ -157,24 +158,24 @@ async fn the_file_shrinks_under_load() {
             }
         },
         async {
-            drained.shrinks_to(8 * MIB).await;
+            drained.wait_until_smaller_than(8 * MIB).await;
             done.store(true, Ordering::Relaxed);
         }
     );
 }
 
 /// A gateway whose large backlog has just been drained, so that its file is larger than necessary.
-struct Drained {
+struct DrainedGateway {
     gateway: Gateway,
     device: String,
 }
 
-impl Drained {
+impl DrainedGateway {
     async fn new() -> Self {
         const MESSAGES: u64 = 2000;
         let gateway = Gateway::start().await;
         let device = gateway.device("pump").await;
-        gateway.subscribe(&forwarded("Sub1", &device)).await;
+        gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
         let consumer = gateway.consumer("Sub1", "subA").await;
         send_large(&gateway, &device, MESSAGES, "TRANSIENT").await;
         let mut consumer = consumer;
@@ -183,14 +184,17 @@ impl Drained {
         }
         consumer.close().await;
         assert!(
-            length(&gateway, "tidegate.db") + length(&gateway, "tidegate.db-wal") > 12 * MIB,
+            file_length(&gateway, "tidegate.db") + file_length(&gateway, "tidegate.db-wal") > 12 * MIB,
             "the backlog did not grow the files"
         );
         Self { gateway, device }
     }
 
-    async fn shrinks_to(&self, most: u64) {
-        eventually("the file has shrunk", async || (length(&self.gateway, "tidegate.db") < most).then_some(())).await;
+    async fn wait_until_smaller_than(&self, max_bytes: u64) {
+        eventually("the file has shrunk", async || {
+            (file_length(&self.gateway, "tidegate.db") < max_bytes).then_some(())
+        })
+        .await;
     }
 }
 
@@ -200,7 +204,7 @@ async fn send_large(gateway: &Gateway, device: &str, count: u64, mode: &'static 
         let (producer, device) = (gateway.producer(), device.to_owned());
         senders.spawn(async move {
             for value in (sender..count).step_by(8) {
-                assert_eq!(producer.post(&large(&device, value), mode).await.unwrap(), 201);
+                assert_eq!(producer.post(&large_measurement(&device, value), mode).await.unwrap(), 201);
             }
         });
     }
@@ -212,8 +216,8 @@ const SLOW_LIST: &str = "/measurement/measurements?valueFragmentType=c8y_None&pa
 
 /// Starts a gateway with so many measurements that scanning them takes seconds. They are recent, so retention does not
 /// delete them.
-pub(crate) async fn with_many_rows(config: &str) -> (Gateway, String) {
-    let mut gateway = Gateway::with(config).await;
+pub(crate) async fn start_with_many_rows(config: &str) -> (Gateway, String) {
+    let mut gateway = Gateway::with_config(config).await;
     let device = gateway.device("pump").await;
     gateway.stop().await;
     let mut database = gateway.database().await;
@@ -229,76 +233,76 @@ pub(crate) async fn with_many_rows(config: &str) -> (Gateway, String) {
     .unwrap();
     sqlx::raw_sql("UPDATE meta SET v = 2000000000 WHERE k = 'object_id'").execute(&mut database).await.unwrap();
     database.close().await.unwrap();
-    gateway.restart_process().await;
+    gateway.start_process().await;
     (gateway, device)
 }
 
 // `store.wal_bytes` limits the WAL regardless of readers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_slow_list_does_not_let_the_write_ahead_log_grow() {
-    let (gateway, device) = with_many_rows("[store]\nwal_bytes = 8388608\nread_seconds = 60").await;
+async fn slow_listing_does_not_let_the_wal_grow() {
+    let (gateway, device) = start_with_many_rows("[store]\nwal_bytes = 8388608\nread_seconds = 60").await;
     let done = AtomicBool::new(false);
-    let (given_up, longest, ()) = tokio::join!(
+    let (aborted, max_wal_bytes, ()) = tokio::join!(
         async {
-            let mut given_up = 0;
+            let mut aborted = 0;
             while !done.load(Ordering::Relaxed) {
-                let answer = gateway.get(SLOW_LIST).await;
-                if answer.status == 503 {
-                    answer.error(503, "took too long to read");
-                    given_up += 1;
+                let response = gateway.get(SLOW_LIST).await;
+                if response.status == 503 {
+                    response.expect_error(503, "took too long to read");
+                    aborted += 1;
                 } else {
-                    answer.expect(200);
+                    response.expect(200);
                 }
             }
-            given_up
+            aborted
         },
         async {
-            let mut longest = 0;
+            let mut max_wal_bytes = 0;
             while !done.load(Ordering::Relaxed) {
-                longest = longest.max(length(&gateway, "tidegate.db-wal"));
+                max_wal_bytes = max_wal_bytes.max(file_length(&gateway, "tidegate.db-wal"));
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
-            longest
+            max_wal_bytes
         },
         async {
             send_large(&gateway, &device, 1500, "PERSISTENT").await;
             done.store(true, Ordering::Relaxed);
         },
     );
-    assert!(given_up > 0, "no listing was aborted");
-    assert!(longest > 8 * MIB, "the WAL never exceeded its limit: {longest}");
+    assert!(aborted > 0, "no listing was aborted");
+    assert!(max_wal_bytes > 8 * MIB, "the WAL never exceeded its limit: {max_wal_bytes}");
     // The WAL may exceed the limit by one commit.
-    assert!(longest < 14 * MIB, "the WAL had {longest} bytes");
+    assert!(max_wal_bytes < 14 * MIB, "the WAL had {max_wal_bytes} bytes");
 }
 
 // `store.read_seconds`
 #[tokio::test]
-async fn a_list_that_reads_too_long_is_503() {
-    let (gateway, device) = with_many_rows("[store]\nread_seconds = 1").await;
-    let answer = gateway.get(SLOW_LIST).await;
-    assert_eq!(answer.header("retry-after"), Some("1"));
-    answer.error(503, "took too long to read");
+async fn listing_that_takes_too_long_returns_503() {
+    let (gateway, device) = start_with_many_rows("[store]\nread_seconds = 1").await;
+    let response = gateway.get(SLOW_LIST).await;
+    assert_eq!(response.header("retry-after"), Some("1"));
+    response.expect_error(503, "took too long to read");
     gateway.get(&format!("/measurement/measurements?source={device}&pageSize=1")).await.expect(200);
 }
 
 // --- locks held by another process ---
 
 /// Takes the database's write lock, as another process would.
-async fn lock(gateway: &Gateway) -> SqliteConnection {
+async fn lock_database(gateway: &Gateway) -> SqliteConnection {
     let mut other = gateway.database().await;
     sqlx::raw_sql("BEGIN IMMEDIATE").execute(&mut other).await.unwrap();
     other
 }
 
 #[tokio::test]
-async fn a_lock_of_another_program_refuses_producers_until_it_is_gone() {
+async fn external_lock_rejects_producers_until_released() {
     let gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
-    let other = lock(&gateway).await;
+    let other = lock_database(&gateway).await;
     for _ in 0..2 {
-        let answer = gateway.post_measurement(&measurement(&device, "t", 1)).await;
-        assert_eq!(answer.header("retry-after"), Some("1"));
-        answer.error(503, "another program has locked the database; close it");
+        let response = gateway.post_measurement(&measurement(&device, "t", 1)).await;
+        assert_eq!(response.header("retry-after"), Some("1"));
+        response.expect_error(503, "another program has locked the database; close it");
     }
     let reason = gateway.get("/health/ready").anonymous().await.expect(503).text();
     assert_eq!(reason, "another program has locked the database; close it\n");
@@ -307,32 +311,32 @@ async fn a_lock_of_another_program_refuses_producers_until_it_is_gone() {
     let ready = async || (gateway.get("/health/ready").anonymous().await.status == 200).then_some(());
     eventually("the gateway is ready", ready).await;
     gateway.measure(&device, "t", 2).await;
-    assert_eq!(stored(&gateway).await, [2]);
+    assert_eq!(stored_values(&gateway).await, [2]);
     let log = gateway.stderr();
     assert_eq!(log.matches("ERROR").count(), 1, "once:\n{log}");
 }
 
 #[tokio::test]
-async fn a_stop_does_not_wait_for_a_lock_with_each_command() {
+async fn shutdown_does_not_wait_for_the_lock_once_per_request() {
     let mut gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
-    gateway.subscribe(&forwarded("Sub1", &device)).await;
+    gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     let mut tokens = Vec::new();
     for number in 0..12 {
         let subscriber = format!("sub{number}");
         gateway.consumer("Sub1", &subscriber).await.close().await;
         tokens.push(gateway.token("Sub1", &subscriber).await);
     }
-    let other = lock(&gateway).await;
-    let begun = Instant::now();
-    let (answers, ()) = tokio::join!(join_all(tokens.iter().map(|token| gateway.unsubscribe(token))), async {
+    let other = lock_database(&gateway).await;
+    let started = Instant::now();
+    let (responses, ()) = tokio::join!(join_all(tokens.iter().map(|token| gateway.unsubscribe(token))), async {
         tokio::time::sleep(Duration::from_secs(1)).await;
         gateway.signal("TERM");
     });
-    gateway.ended().await;
-    assert!(begun.elapsed() < Duration::from_secs(30), "the shutdown took {:?}", begun.elapsed());
-    for answer in answers {
-        answer.error(503, "another program has locked the database");
+    gateway.wait_for_exit().await;
+    assert!(started.elapsed() < Duration::from_secs(30), "the shutdown took {:?}", started.elapsed());
+    for response in responses {
+        response.expect_error(503, "another program has locked the database");
     }
     other.close().await.unwrap();
 }
@@ -340,11 +344,11 @@ async fn a_stop_does_not_wait_for_a_lock_with_each_command() {
 // --- databases that prevent startup ---
 
 /// A gateway that was started, given one device, and stopped.
-struct Refused {
+struct StoppedGateway {
     gateway: Gateway,
 }
 
-impl Refused {
+impl StoppedGateway {
     async fn new() -> Self {
         let mut gateway = Gateway::start().await;
         gateway.device("pump").await;
@@ -353,190 +357,201 @@ impl Refused {
     }
 
     fn file(&self) -> PathBuf {
-        self.gateway.data().join("tidegate.db")
+        self.gateway.data_dir().join("tidegate.db")
     }
 
     /// Like [`Self::assert_refused`], and asserts that the database is unchanged.
-    async fn expect(&self, text: &str) {
+    async fn assert_refused_unchanged(&self, text: &str) {
         let before = fs::read(self.file()).unwrap();
-        self.said(text).await;
+        self.assert_refused(text).await;
         assert!(fs::read(self.file()).unwrap() == before, "{text}: the database has changed");
     }
 
     /// Asserts that startup fails with exit code 1 and a single line that contains `text`.
-    async fn said(&self, text: &str) {
-        let mut program = Program::spawn(&self.gateway.serve_arguments(), &[], &self.gateway.path("."), "refused");
+    async fn assert_refused(&self, text: &str) {
+        let mut program = ChildProcess::spawn(&self.gateway.serve_arguments(), &[], &self.gateway.path("."), "refused");
         let status = program.wait().await;
-        let said = program.stderr();
-        assert_eq!(status.code(), Some(1), "{said}");
-        assert_eq!(said.trim_end().lines().count(), 1, "expected a single line, got:\n{said}");
-        assert!(said.contains(text), "{text:?} is not in {said:?}");
+        let stderr = program.stderr();
+        assert_eq!(status.code(), Some(1), "{stderr}");
+        assert_eq!(stderr.trim_end().lines().count(), 1, "expected a single line, got:\n{stderr}");
+        assert!(stderr.contains(text), "{text:?} is not in {stderr:?}");
         fs::remove_file(self.gateway.path("refused.err")).unwrap();
     }
 
     /// Asserts that the gateway starts and serves a request.
-    async fn expect_none(&mut self) {
-        self.gateway.restart_process().await;
+    async fn assert_starts(&mut self) {
+        self.gateway.start_process().await;
         self.gateway.get("/inventory/managedObjects").await.expect(200);
         self.gateway.stop().await;
     }
 }
 
 #[tokio::test]
-async fn a_database_that_another_program_has_locked_is_refused() {
-    let mut refused = Refused::new().await;
-    let options = SqliteConnectOptions::new().filename(refused.file());
+async fn locked_database_is_refused() {
+    let mut stopped = StoppedGateway::new().await;
+    let options = SqliteConnectOptions::new().filename(stopped.file());
     let mut other = options.locking_mode(SqliteLockingMode::Exclusive).connect().await.unwrap();
     sqlx::raw_sql("BEGIN EXCLUSIVE; COMMIT").execute(&mut other).await.unwrap();
     // Do not read the file here: closing it would release this process's POSIX lock.
-    refused.said("another program has locked the database; close it").await;
+    stopped.assert_refused("another program has locked the database; close it").await;
     other.close().await.unwrap();
-    refused.expect_none().await;
+    stopped.assert_starts().await;
 }
 
 #[tokio::test]
-async fn a_database_of_a_newer_version_is_refused() {
-    let mut refused = Refused::new().await;
+async fn database_of_a_newer_version_is_refused() {
+    let mut stopped = StoppedGateway::new().await;
     let sql = async |sql: &'static str| {
-        let mut database = refused.gateway.database().await;
+        let mut database = stopped.gateway.database().await;
         sqlx::raw_sql(sql).execute(&mut database).await.unwrap();
         database.close().await.unwrap();
     };
     sql("INSERT INTO _sqlx_migrations SELECT 9999, 'x', installed_on, success, checksum, 0 FROM _sqlx_migrations LIMIT 1").await;
-    refused.expect("written by a newer version of Tidegate; start that version, or restore a backup").await;
+    stopped
+        .assert_refused_unchanged("written by a newer version of Tidegate; start that version, or restore a backup")
+        .await;
     sql("DELETE FROM _sqlx_migrations WHERE version = 9999").await;
-    refused.expect_none().await;
+    stopped.assert_starts().await;
 }
 
 #[tokio::test]
-async fn a_file_that_is_no_database_of_ours_is_refused() {
-    let refused = Refused::new().await;
-    fs::write(refused.file(), "This is no database. ".repeat(500)).unwrap();
-    refused.expect("the database is damaged (file is not a database)").await;
-    fs::remove_file(refused.file()).unwrap();
-    let options = SqliteConnectOptions::new().filename(refused.file()).create_if_missing(true);
+async fn foreign_database_file_is_refused() {
+    let stopped = StoppedGateway::new().await;
+    fs::write(stopped.file(), "This is no database. ".repeat(500)).unwrap();
+    stopped.assert_refused_unchanged("the database is damaged (file is not a database)").await;
+    fs::remove_file(stopped.file()).unwrap();
+    let options = SqliteConnectOptions::new().filename(stopped.file()).create_if_missing(true);
     let mut other = options.connect().await.unwrap();
     sqlx::raw_sql("CREATE TABLE browsing_history(url TEXT)").execute(&mut other).await.unwrap();
     other.close().await.unwrap();
-    refused.expect("tidegate.db is not a Tidegate database; move it away").await;
+    stopped.assert_refused_unchanged("tidegate.db is not a Tidegate database; move it away").await;
 }
 
 // Otherwise this would look like a first start, and the data loss would go unnoticed.
 #[tokio::test]
-async fn a_database_that_is_lost_is_refused() {
+async fn missing_or_empty_database_is_refused() {
     const LOST: &str = "tidegate.db is empty or gone, but its key files exist; restore a backup, or move";
-    let mut refused = Refused::new().await;
-    let sound = fs::read(refused.file()).unwrap();
-    fs::write(refused.file(), "").unwrap();
-    refused.expect(LOST).await;
-    fs::remove_file(refused.file()).unwrap();
-    refused.said(LOST).await;
-    assert!(!refused.file().exists(), "a new database was created");
-    fs::write(refused.file(), sound).unwrap();
-    refused.expect_none().await;
+    let mut stopped = StoppedGateway::new().await;
+    let original = fs::read(stopped.file()).unwrap();
+    fs::write(stopped.file(), "").unwrap();
+    stopped.assert_refused_unchanged(LOST).await;
+    fs::remove_file(stopped.file()).unwrap();
+    stopped.assert_refused(LOST).await;
+    assert!(!stopped.file().exists(), "a new database was created");
+    fs::write(stopped.file(), original).unwrap();
+    stopped.assert_starts().await;
 }
 
 #[tokio::test]
-async fn a_damaged_database_is_refused() {
-    const PAGE: usize = 4096;
-    let mut refused = Refused::new().await;
-    let sound = fs::read(refused.file()).unwrap();
-    fs::write(refused.file(), &sound[..sound.len() / 2 / PAGE * PAGE]).unwrap();
-    refused.expect("the database is damaged (database disk image is malformed); `tidegate check` shows details").await;
+async fn damaged_database_is_refused() {
+    const PAGE_BYTES: usize = 4096;
+    let mut stopped = StoppedGateway::new().await;
+    let original = fs::read(stopped.file()).unwrap();
+    fs::write(stopped.file(), &original[..original.len() / 2 / PAGE_BYTES * PAGE_BYTES]).unwrap();
+    stopped
+        .assert_refused_unchanged(
+            "the database is damaged (database disk image is malformed); `tidegate check` shows details",
+        )
+        .await;
     // One page of each kind, identified by its first byte: interior and leaf pages of tables and indexes.
-    let mut pages: BTreeMap<u8, usize> = (2..sound.len() / PAGE).map(|page| (sound[page * PAGE], page)).collect();
+    let mut pages: BTreeMap<u8, usize> =
+        (2..original.len() / PAGE_BYTES).map(|page| (original[page * PAGE_BYTES], page)).collect();
     // A free page, which a migration can leave, holds no data.
     pages.remove(&0);
     assert!(pages.len() > 1, "{pages:?}");
     for page in pages.into_values() {
-        let mut damaged = sound.clone();
-        damaged[page * PAGE..(page + 1) * PAGE].fill(0xa5);
-        fs::write(refused.file(), &damaged).unwrap();
-        refused.expect("`tidegate check` shows details; restore a backup").await;
+        let mut damaged = original.clone();
+        damaged[page * PAGE_BYTES..(page + 1) * PAGE_BYTES].fill(0xa5);
+        fs::write(stopped.file(), &damaged).unwrap();
+        stopped.assert_refused_unchanged("`tidegate check` shows details; restore a backup").await;
     }
-    fs::write(refused.file(), &sound).unwrap();
-    refused.expect_none().await;
+    fs::write(stopped.file(), &original).unwrap();
+    stopped.assert_starts().await;
 }
 
 #[tokio::test]
-async fn a_damaged_key_is_refused_before_anything_is_written() {
-    let mut refused = Refused::new().await;
-    let key = refused.gateway.data().join("keys/consumer.key");
-    let sound = fs::read(&key).unwrap();
-    fs::write(&key, &sound[1..]).unwrap();
-    refused.expect("consumer.key is damaged: it does not hold exactly 32 bytes; restore it, or delete it").await;
-    fs::write(&key, &sound).unwrap();
+async fn damaged_key_is_refused_before_any_write() {
+    let mut stopped = StoppedGateway::new().await;
+    let key = stopped.gateway.data_dir().join("keys/consumer.key");
+    let original = fs::read(&key).unwrap();
+    fs::write(&key, &original[1..]).unwrap();
+    stopped
+        .assert_refused_unchanged(
+            "consumer.key is damaged: it does not hold exactly 32 bytes; restore it, or delete it",
+        )
+        .await;
+    fs::write(&key, &original).unwrap();
     fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
-    refused.expect("is open to other users (mode 644); run: chmod 600").await;
+    stopped.assert_refused_unchanged("is open to other users (mode 644); run: chmod 600").await;
     fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();
-    refused.expect_none().await;
+    stopped.assert_starts().await;
 }
 
 #[tokio::test]
-async fn a_data_directory_that_cannot_be_made_is_refused() {
-    let refused = Refused::new().await;
-    let below_a_file = refused.file().join("data");
+async fn uncreatable_data_directory_is_refused() {
+    let stopped = StoppedGateway::new().await;
+    let below_a_file = stopped.file().join("data");
     let arguments = ["serve", "--http", "127.0.0.1:0", "--data", below_a_file.to_str().unwrap()];
-    let (succeeded, _, said) = refused.gateway.command(&arguments, &[], "nowhere").await;
-    assert!(!succeeded && said.trim_end().lines().count() == 1, "{said}");
-    assert!(said.contains("could not be created") && said.contains(below_a_file.to_str().unwrap()), "{said}");
+    let (succeeded, _, stderr) = stopped.gateway.command(&arguments, &[], "nowhere").await;
+    assert!(!succeeded && stderr.trim_end().lines().count() == 1, "{stderr}");
+    assert!(stderr.contains("could not be created") && stderr.contains(below_a_file.to_str().unwrap()), "{stderr}");
 }
 
 // --- tidegate check ---
 
 /// Runs `tidegate check`. Returns whether it succeeded, and its standard output and error.
-pub(crate) async fn check(gateway: &Gateway, arguments: &[&str]) -> (bool, String, String) {
+pub(crate) async fn run_check(gateway: &Gateway, arguments: &[&str]) -> (bool, String, String) {
     // The file accumulates the standard error of all runs with this name.
     let _ = fs::remove_file(gateway.path("check.err"));
     gateway.command(&[&["check"], arguments].concat(), &[], "check").await
 }
 
 #[tokio::test]
-async fn check_tells_a_sound_database_from_a_damaged_one() {
-    const PAGE: usize = 4096;
+async fn check_distinguishes_intact_and_damaged_databases() {
+    const PAGE_BYTES: usize = 4096;
     let mut gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
-    gateway.subscribe(&forwarded("Sub1", &device)).await;
+    gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     gateway.consumer("Sub1", "subA").await.close().await;
     gateway.measure(&device, "t", 1).await;
-    let data = gateway.data().into_os_string().into_string().unwrap();
-    let (sound, _, said) = check(&gateway, &["--data", &data]).await;
-    assert!(!sound && said.contains("the gateway is running: stop it, or make a backup with --url"), "{said}");
+    let data = gateway.data_dir().into_os_string().into_string().unwrap();
+    let (is_intact, _, stderr) = run_check(&gateway, &["--data", &data]).await;
+    assert!(!is_intact && stderr.contains("the gateway is running: stop it, or make a backup with --url"), "{stderr}");
     gateway.stop().await;
-    let (sound, printed, said) = check(&gateway, &["--data", &data]).await;
-    assert!(sound && printed.ends_with("is sound\n") && said.is_empty(), "{printed}{said}");
+    let (is_intact, printed, stderr) = run_check(&gateway, &["--data", &data]).await;
+    assert!(is_intact && printed.ends_with("is sound\n") && stderr.is_empty(), "{printed}{stderr}");
 
     let copy = gateway.path("copy.db");
     let name = copy.to_str().unwrap();
-    let mut content = fs::read(gateway.data().join("tidegate.db")).unwrap();
+    let mut content = fs::read(gateway.data_dir().join("tidegate.db")).unwrap();
     fs::write(&copy, &content).unwrap();
-    let (sound, printed, _) = check(&gateway, &[name]).await;
-    assert!(sound && printed.ends_with("copy.db is sound\n"), "{printed}");
+    let (is_intact, printed, _) = run_check(&gateway, &[name]).await;
+    assert!(is_intact && printed.ends_with("copy.db is sound\n"), "{printed}");
     assert!(!gateway.path("copy.db-wal").exists() && !gateway.path("copy.db-shm").exists(), "it left files behind");
-    let last = content.len() - PAGE;
+    let last = content.len() - PAGE_BYTES;
     content[last..].fill(0xa5);
     fs::write(&copy, &content).unwrap();
-    let (sound, printed, said) = check(&gateway, &[name]).await;
+    let (is_intact, printed, stderr) = run_check(&gateway, &[name]).await;
     assert!(
-        !sound && !printed.is_empty() && said.contains("copy.db is not sound; restore a backup"),
-        "{printed}{said}"
+        !is_intact && !printed.is_empty() && stderr.contains("copy.db is not sound; restore a backup"),
+        "{printed}{stderr}"
     );
     assert!(fs::read(&copy).unwrap() == content, "the check modified the file");
-    let (sound, _, said) = check(&gateway, &[&data]).await;
-    assert!(!sound && said.contains(&format!("is a directory: use --data {data} to check")), "{said}");
+    let (is_intact, _, stderr) = run_check(&gateway, &[&data]).await;
+    assert!(!is_intact && stderr.contains(&format!("is a directory: use --data {data} to check")), "{stderr}");
     fs::write(&copy, "").unwrap();
-    let (sound, _, said) = check(&gateway, &[name]).await;
-    assert!(!sound && said.contains("copy.db is empty: it holds no database"), "{said}");
-    let (sound, _, said) = check(&gateway, &["nowhere.db"]).await;
-    assert!(!sound && said.contains("there is no file nowhere.db"), "{said}");
+    let (is_intact, _, stderr) = run_check(&gateway, &[name]).await;
+    assert!(!is_intact && stderr.contains("copy.db is empty: it holds no database"), "{stderr}");
+    let (is_intact, _, stderr) = run_check(&gateway, &["nowhere.db"]).await;
+    assert!(!is_intact && stderr.contains("there is no file nowhere.db"), "{stderr}");
 }
 
 #[tokio::test]
-async fn check_finds_what_does_not_fit_together() {
+async fn check_finds_inconsistent_rows() {
     let mut gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
     for topic in ["Sub1", "Sub2", "Sub3", "Sub4"] {
-        gateway.subscribe(&forwarded(topic, &device)).await;
+        gateway.subscribe(&measurement_subscription(topic, &device)).await;
         gateway.consumer(topic, &format!("of{topic}")).await.close().await;
     }
     let external = json!({"externalId": "p1", "type": "serial"});
@@ -564,9 +579,9 @@ async fn check_finds_what_does_not_fit_together() {
     .await
     .unwrap();
     database.close().await.unwrap();
-    let data = gateway.data().into_os_string().into_string().unwrap();
-    let (sound, printed, said) = check(&gateway, &["--data", &data]).await;
-    assert!(!sound && said.contains("is not sound; restore a backup"), "{said}");
+    let data = gateway.data_dir().into_os_string().into_string().unwrap();
+    let (is_intact, printed, stderr) = run_check(&gateway, &["--data", &data]).await;
+    assert!(!is_intact && stderr.contains("is not sound; restore a backup"), "{stderr}");
     for found in [
         "a consumer without its topic: ofSub1 (row ",
         "a consumer without its cursor: ofSub2 (row ",

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::harness::{Gateway, forwarded, measurement, typed, value_of};
+use crate::harness::{Gateway, measurement, measurement_subscription, typed_subscription, value_of};
 
 const PATH: &str = "/notification2/subscriptions";
 const VENDOR: &str = "application/vnd.com.nsn.cumulocity.subscription+json";
@@ -14,7 +14,7 @@ fn names(page: &Value) -> Vec<&str> {
 // Notifications 2.0, "Creating subscriptions" and "Deleting subscriptions". The status codes are those that the
 // platform's Java client requires.
 #[tokio::test]
-async fn a_subscription_is_made_read_and_deleted() {
+async fn subscription_is_created_read_and_deleted() {
     let gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
     let body = json!({
@@ -22,28 +22,28 @@ async fn a_subscription_is_made_read_and_deleted() {
         "subscriptionFilter": {"apis": ["measurements", "managedobjects"], "typeFilter": "'a' or 'b'"},
         "fragmentsToCopy": ["c8y_T"],
     });
-    let answer = gateway.post(PATH, &body).await.expect(201);
-    let made = answer.json();
-    let id = made["id"].as_str().unwrap();
+    let response = gateway.post(PATH, &body).await.expect(201);
+    let created = response.json();
+    let id = created["id"].as_str().unwrap();
     assert!(id.bytes().all(|digit| digit.is_ascii_digit()), "{id}");
     let url = format!("http://{}{PATH}/{id}", gateway.addr);
-    assert_eq!(made["self"], url);
-    assert_eq!(answer.header("location"), Some(url.as_str()));
+    assert_eq!(created["self"], url);
+    assert_eq!(response.header("location"), Some(url.as_str()));
     for name in ["context", "subscription", "subscriptionFilter", "fragmentsToCopy"] {
-        assert_eq!(made[name], body[name]);
+        assert_eq!(created[name], body[name]);
     }
-    assert_eq!(made["source"]["id"], device);
-    assert_eq!(made["source"]["self"], format!("http://{}/inventory/managedObjects/{device}", gateway.addr));
+    assert_eq!(created["source"]["id"], device);
+    assert_eq!(created["source"]["self"], format!("http://{}/inventory/managedObjects/{device}", gateway.addr));
     let path = format!("{PATH}/{id}");
-    assert_eq!(gateway.get(&path).await.expect(200).json(), made);
-    assert_eq!(gateway.get(PATH).await.expect(200).json()["subscriptions"], json!([made]));
+    assert_eq!(gateway.get(&path).await.expect(200).json(), created);
+    assert_eq!(gateway.get(PATH).await.expect(200).json()["subscriptions"], json!([created]));
     assert!(gateway.get(&path).header("Accept", VENDOR).await.header("content-type").unwrap().starts_with(VENDOR));
 
     gateway.delete(&path).await.expect(204);
     for call in [gateway.get(&path), gateway.delete(&path), gateway.get(&format!("{PATH}/abc"))] {
         let refused = call.await;
         assert_eq!(refused.json()["error"], "reliable-notification/Not Found");
-        refused.error(404, "Finding subscription from database failed");
+        refused.expect_error(404, "Finding subscription from database failed");
     }
     let tenant = gateway.subscribe(&json!({"context": "tenant", "subscription": "Sub2"})).await;
     assert_eq!(tenant["source"], json!({"id": "edge"}));
@@ -52,22 +52,22 @@ async fn a_subscription_is_made_read_and_deleted() {
 // Notifications 2.0 OpenAPI: a subscription is identified by source, context and name, not by its filters. "Topics and
 // subscriptions": several subscriptions may share a topic.
 #[tokio::test]
-async fn a_second_one_with_equal_source_context_and_name_is_409() {
+async fn duplicate_source_context_and_name_returns_409() {
     let gateway = Gateway::start().await;
     let (pump, valve) = (gateway.device("pump").await, gateway.device("valve").await);
-    gateway.subscribe(&forwarded("Sub1", &pump)).await;
-    for again in [forwarded("Sub1", &pump), typed("Sub1", &pump, "'t'")] {
-        let refused = gateway.post(PATH, &again).await;
+    gateway.subscribe(&measurement_subscription("Sub1", &pump)).await;
+    for duplicate in [measurement_subscription("Sub1", &pump), typed_subscription("Sub1", &pump, "'t'")] {
+        let refused = gateway.post(PATH, &duplicate).await;
         assert_eq!(refused.json()["error"], "reliable-notification/Duplicate");
         let text =
             format!("Subscription with source <'{pump}'>, context <'mo'> & subscription <'Sub1'> already exists!");
-        refused.error(409, &text);
+        refused.expect_error(409, &text);
     }
-    gateway.subscribe(&forwarded("Sub1", &valve)).await;
-    gateway.subscribe(&forwarded("Sub2", &pump)).await;
+    gateway.subscribe(&measurement_subscription("Sub1", &valve)).await;
+    gateway.subscribe(&measurement_subscription("Sub2", &pump)).await;
     let tenant = json!({"context": "tenant", "subscription": "Sub1"});
     gateway.subscribe(&tenant).await;
-    gateway.post(PATH, &tenant).await.error(409, "already exists!");
+    gateway.post(PATH, &tenant).await.expect_error(409, "already exists!");
     assert_eq!(gateway.get(&format!("{PATH}?pageSize=100")).await.json()["subscriptions"].as_array().unwrap().len(), 4);
 }
 
@@ -78,9 +78,9 @@ async fn lists_have_pages_and_filters() {
     let gateway = Gateway::start().await;
     let (pump, valve) = (gateway.device("pump").await, gateway.device("valve").await);
     for number in 1..=7 {
-        gateway.subscribe(&typed(&format!("Sub{number}"), &pump, &format!("'a' or 'b{number}'"))).await;
+        gateway.subscribe(&typed_subscription(&format!("Sub{number}"), &pump, &format!("'a' or 'b{number}'"))).await;
     }
-    gateway.subscribe(&forwarded("Sub1", &valve)).await;
+    gateway.subscribe(&measurement_subscription("Sub1", &valve)).await;
     gateway.subscribe(&json!({"context": "tenant", "subscription": "Sub1"})).await;
     let list = async |query: &str| gateway.get(&format!("{PATH}?{query}")).await.expect(200).json();
 
@@ -115,7 +115,7 @@ async fn lists_have_pages_and_filters() {
     let counted = list(&format!("source={pump}&pageSize=1&pageSize=1&withTotalPages=true")).await;
     assert_eq!(counted["statistics"]["totalPages"], 7);
     for (query, field) in [("context=other", "context"), ("pageSize=x", "pageSize"), ("currentPage=x", "currentPage")] {
-        gateway.get(&format!("{PATH}?{query}")).await.error(422, field);
+        gateway.get(&format!("{PATH}?{query}")).await.expect_error(422, field);
     }
     let root = gateway.get("/notification2").await.expect(200).json();
     assert_eq!(root["self"], format!("http://{}/notification2", gateway.addr));
@@ -127,7 +127,7 @@ async fn lists_have_pages_and_filters() {
 // The format matches the platform's. c8y_api reads the source of every subscription, and clients send back what they
 // read.
 #[tokio::test]
-async fn a_subscription_that_was_read_can_be_made_again() {
+async fn subscription_response_is_a_valid_request() {
     let gateway = Gateway::start().await;
     let pump = gateway.device("pump").await;
     let cases = [
@@ -138,9 +138,9 @@ async fn a_subscription_that_was_read_can_be_made_again() {
         ),
     ];
     for (new, source) in cases {
-        let made = gateway.subscribe(&new).await;
-        assert_eq!((&made["source"]["id"], &made["subscriptionFilter"]["apis"]), (&json!(source), &json!([])));
-        let path = format!("{PATH}/{}", made["id"].as_str().unwrap());
+        let created = gateway.subscribe(&new).await;
+        assert_eq!((&created["source"]["id"], &created["subscriptionFilter"]["apis"]), (&json!(source), &json!([])));
+        let path = format!("{PATH}/{}", created["id"].as_str().unwrap());
         let mut read = gateway.get(&path).await.expect(200).json();
         gateway.delete(&path).await.expect(204);
         if read["context"] == "tenant" {
@@ -148,24 +148,27 @@ async fn a_subscription_that_was_read_can_be_made_again() {
         }
         gateway.subscribe(&read).await;
     }
-    gateway.post(PATH, &forwarded("Sub1", "99")).await.error(404, "There is no managed object '99'.");
+    gateway
+        .post(PATH, &measurement_subscription("Sub1", "99"))
+        .await
+        .expect_error(404, "There is no managed object '99'.");
 }
 
 // Notifications 2.0 OpenAPI: `context` defaults to `mo`, which requires a source.
 #[tokio::test]
-async fn deletion_by_query_needs_a_source_or_the_context_tenant() {
+async fn bulk_delete_requires_a_source_or_the_tenant_context() {
     let gateway = Gateway::start().await;
     let (pump, valve) = (gateway.device("pump").await, gateway.device("valve").await);
     let all = async || {
         let all = gateway.get(&format!("{PATH}?pageSize=100")).await.expect(200).json();
         names(&all).join(" ")
     };
-    gateway.subscribe(&forwarded("Pump1", &pump)).await;
-    gateway.subscribe(&forwarded("Pump2", &pump)).await;
-    gateway.subscribe(&forwarded("Valve1", &valve)).await;
+    gateway.subscribe(&measurement_subscription("Pump1", &pump)).await;
+    gateway.subscribe(&measurement_subscription("Pump2", &pump)).await;
+    gateway.subscribe(&measurement_subscription("Valve1", &valve)).await;
     gateway.subscribe(&json!({"context": "tenant", "subscription": "Tenant1"})).await;
     for query in ["", "?context=mo", "?context=other", "?source=", &format!("?context=tenant&source={pump}")] {
-        gateway.delete(&format!("{PATH}{query}")).await.error(422, "");
+        gateway.delete(&format!("{PATH}{query}")).await.expect_error(422, "");
     }
     assert_eq!(all().await, "Pump1 Pump2 Valve1 Tenant1");
     gateway.delete(&format!("{PATH}?source={pump}")).await.expect(204);
@@ -180,7 +183,7 @@ async fn deletion_by_query_needs_a_source_or_the_context_tenant() {
 // Notifications 2.0, "Subscription filters", spells the filter fields in two ways, and the OpenAPI document and all
 // clients in a third. Whichever a client uses, it must not get an unfiltered subscription by mistake.
 #[tokio::test]
-async fn both_spellings_of_the_filter_filter() {
+async fn all_spellings_of_the_filter_are_applied() {
     let gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
     let spellings = [
@@ -195,9 +198,9 @@ async fn both_spellings_of_the_filter_filter() {
         let topic = format!("Sub{number}");
         let mut subscription = json!({"context": "mo", "source": {"id": device}, "subscription": topic});
         subscription.as_object_mut().unwrap().extend(filter.as_object().unwrap().clone());
-        let made = gateway.subscribe(&subscription).await;
-        assert_eq!(made["subscriptionFilter"]["typeFilter"], "'t'", "responses use the platform's spelling");
-        assert_eq!(made.get("filter"), None);
+        let created = gateway.subscribe(&subscription).await;
+        assert_eq!(created["subscriptionFilter"]["typeFilter"], "'t'", "responses use the platform's spelling");
+        assert_eq!(created.get("filter"), None);
         consumers.push(gateway.consumer(&topic, "subA").await);
     }
     gateway.measure(&device, "u", 1).await;
@@ -210,35 +213,35 @@ async fn both_spellings_of_the_filter_filter() {
     assert_eq!(*apis, json!(["measurements", "events"]), "duplicates are removed");
     let both = json!({"apis": ["measurements"]});
     let twice = json!({"context": "tenant", "subscription": "S", "filter": both, "subscriptionFilter": both});
-    gateway.post(PATH, &twice).await.error(422, "filter");
+    gateway.post(PATH, &twice).await.expect_error(422, "filter");
     let twice = json!({"context": "tenant", "subscription": "S", "filter": {"type": "'t'", "typeFilter": "'t'"}});
-    gateway.post(PATH, &twice).await.error(422, "type");
+    gateway.post(PATH, &twice).await.expect_error(422, "type");
 }
 
 // c8y_api sends explicit nulls for absent fields, and generated clients send back the fields that the server sets.
 #[tokio::test]
-async fn nulls_are_absent_and_what_the_server_sets_is_ignored() {
+async fn nulls_and_read_only_fields_are_ignored() {
     let gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
-    let made = gateway
+    let created = gateway
         .subscribe(&json!({
             "id": "7", "self": "http://x", "context": "mo", "subscription": "Sub1", "nonPersistent": null,
             "source": {"id": device, "name": "x", "self": "http://x"},
             "subscriptionFilter": {"apis": ["measurements"], "typeFilter": null}, "fragmentsToCopy": null,
         }))
         .await;
-    assert_ne!(made["id"], "7");
-    assert_eq!(made["subscriptionFilter"], json!({"apis": ["measurements"]}));
-    assert_eq!(made.get("fragmentsToCopy"), None);
+    assert_ne!(created["id"], "7");
+    assert_eq!(created["subscriptionFilter"], json!({"apis": ["measurements"]}));
+    assert_eq!(created.get("fragmentsToCopy"), None);
     let tenant = json!({"context": "tenant", "subscription": "Sub2", "source": null, "subscriptionFilter": null});
-    let made = gateway.subscribe(&tenant).await;
-    assert_eq!(made["source"], json!({"id": "edge"}));
+    let created = gateway.subscribe(&tenant).await;
+    assert_eq!(created["source"], json!({"id": "edge"}));
 }
 
 // Notifications 2.0, "Creating subscriptions": "There are two valid context values", and `source` is allowed with only
 // one of them. "Subscription filters": `*` cannot be combined with other APIs, and typeFilter supports only `or`.
 #[tokio::test]
-async fn bad_subscriptions_are_422_and_name_the_field() {
+async fn validation_errors_return_422_and_name_the_field() {
     let gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
     let filter = |filter: Value| json!({"context": "tenant", "subscription": "S", "subscriptionFilter": filter});
@@ -282,31 +285,31 @@ async fn bad_subscriptions_are_422_and_name_the_field() {
         let refused = gateway.post(PATH, &body).await;
         assert_eq!(refused.status, 422, "{body}: {}", refused.text());
         assert_eq!(refused.json()["error"], "undefined/validationError");
-        refused.error(422, field);
+        refused.expect_error(422, field);
     }
-    let unknown = gateway.post(PATH, &forwarded("S", "1")).await;
+    let unknown = gateway.post(PATH, &measurement_subscription("S", "1")).await;
     assert_eq!(unknown.json()["error"], "reliable-notification/Not Found");
-    unknown.error(404, "There is no managed object '1'.");
+    unknown.expect_error(404, "There is no managed object '1'.");
     for body in ["[]", r#"{"context":"#] {
-        gateway.call("POST", PATH).body("application/json", body).await.error(400, "");
+        gateway.call("POST", PATH).body("application/json", body).await.expect_error(400, "");
     }
     for (body, field) in [
         (r#"{"context":"tenant","subscription":"S","filter":{"apis":["events"]},"filter":null}"#, "filter"),
         (r#"{"context":"tenant","subscription":"S","filter":{"type":"'a'","type":null}}"#, "filter.type"),
     ] {
-        gateway.call("POST", PATH).body("application/json", body).await.error(422, field);
+        gateway.call("POST", PATH).body("application/json", body).await.expect_error(422, field);
     }
     assert_eq!(gateway.get(PATH).await.expect(200).json()["subscriptions"], json!([]));
 }
 
 // `limits.subscriptions_per_tenant`.
 #[tokio::test]
-async fn subscriptions_past_the_limit_are_refused() {
-    let gateway = Gateway::with("[limits]\nsubscriptions_per_tenant = 2").await;
+async fn subscriptions_per_tenant_are_limited() {
+    let gateway = Gateway::with_config("[limits]\nsubscriptions_per_tenant = 2").await;
     let tenant = |name: &str| json!({"context": "tenant", "subscription": name});
     gateway.subscribe(&tenant("A")).await;
     let second = gateway.subscribe(&tenant("B")).await;
-    gateway.post(PATH, &tenant("C")).await.error(422, "at most 2");
+    gateway.post(PATH, &tenant("C")).await.expect_error(422, "at most 2");
     gateway.delete(&format!("{PATH}/{}", second["id"].as_str().unwrap())).await.expect(204);
     gateway.subscribe(&tenant("C")).await;
 }
@@ -314,11 +317,11 @@ async fn subscriptions_past_the_limit_are_refused() {
 // Notifications 2.0, "Deleting subscriptions": the topic gets no new messages but is not deleted, and consumers can
 // drain it. c8y_api expects that deleting a managed object deletes its subscriptions.
 #[tokio::test]
-async fn subscriptions_go_with_their_object_and_consumers_stay_without_subscriptions() {
+async fn subscriptions_are_deleted_with_their_object_and_consumers_remain() {
     let mut gateway = Gateway::start().await;
     let (pump, valve) = (gateway.device("pump").await, gateway.device("valve").await);
-    let subscription = gateway.subscribe(&forwarded("Sub1", &pump)).await;
-    let other = gateway.subscribe(&forwarded("Sub1", &valve)).await;
+    let subscription = gateway.subscribe(&measurement_subscription("Sub1", &pump)).await;
+    let other = gateway.subscribe(&measurement_subscription("Sub1", &valve)).await;
     let mut consumer = gateway.consumer("Sub1", "subA").await;
     gateway.measure(&pump, "t", 1).await;
     let one = consumer.next().await;
@@ -326,14 +329,14 @@ async fn subscriptions_go_with_their_object_and_consumers_stay_without_subscript
     gateway.delete(&format!("{PATH}/{}", subscription["id"].as_str().unwrap())).await.expect(204);
     gateway.measure(&pump, "t", 2).await;
     gateway.delete(&format!("/inventory/managedObjects/{valve}")).await.expect(204);
-    gateway.get(&format!("{PATH}/{}", other["id"].as_str().unwrap())).await.error(404, "");
-    gateway.post_measurement(&measurement(&valve, "t", 3)).await.error(422, "source");
+    gateway.get(&format!("{PATH}/{}", other["id"].as_str().unwrap())).await.expect_error(404, "");
+    gateway.post_measurement(&measurement(&valve, "t", 3)).await.expect_error(422, "source");
 
     gateway.restart().await;
     assert_eq!(gateway.get(PATH).await.expect(200).json()["subscriptions"], json!([]));
     let mut consumer = gateway.consumer("Sub1", "subA").await;
     assert_eq!(consumer.next().await.body, one.body, "the backlog is kept");
-    gateway.subscribe(&forwarded("Sub1", &pump)).await;
+    gateway.subscribe(&measurement_subscription("Sub1", &pump)).await;
     gateway.measure(&pump, "t", 4).await;
     assert_eq!(value_of(&consumer.next().await.json()), 4);
 }
@@ -342,12 +345,12 @@ async fn subscriptions_go_with_their_object_and_consumers_stay_without_subscript
 async fn subscriptions_survive_a_restart() {
     let mut gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
-    let mut subscription = typed("Sub1", &device, "'t' or 'u'");
+    let mut subscription = typed_subscription("Sub1", &device, "'t' or 'u'");
     subscription["fragmentsToCopy"] = json!(["c8y_Reading"]);
-    let made = gateway.subscribe(&subscription).await;
+    let created = gateway.subscribe(&subscription).await;
     gateway.restart().await;
-    let path = format!("{PATH}/{}", made["id"].as_str().unwrap());
-    assert_eq!(gateway.get(&path).await.expect(200).json(), made);
+    let path = format!("{PATH}/{}", created["id"].as_str().unwrap());
+    assert_eq!(gateway.get(&path).await.expect(200).json(), created);
     let mut consumer = gateway.consumer("Sub1", "subA").await;
     for (kind, value) in [("v", 1), ("t", 2), ("u", 3)] {
         let mut one = measurement(&device, kind, value);
@@ -363,7 +366,7 @@ async fn subscriptions_survive_a_restart() {
 
 // If a client disconnects before its response, a stored subscription must still become active in memory.
 #[tokio::test]
-async fn subscriptions_of_clients_that_went_away_are_in_force() {
+async fn subscriptions_of_disconnected_clients_become_active() {
     use tokio::io::AsyncWriteExt as _;
     let mut gateway = Gateway::start().await;
     gateway.device("the first request, which waits for its password to be verified").await;
@@ -381,11 +384,11 @@ async fn subscriptions_of_clients_that_went_away_are_in_force() {
     for n in 0..20 {
         gateway.subscribe(&json!({"context": "tenant", "subscription": format!("Last{n}")})).await;
     }
-    let shown = async |gateway: &Gateway| {
+    let list_all = async |gateway: &Gateway| {
         gateway.get("/notification2/subscriptions?pageSize=2000").await.expect(200).json()["subscriptions"].clone()
     };
-    let before = shown(&gateway).await;
+    let before = list_all(&gateway).await;
     assert!(before.as_array().unwrap().len() > 20, "none of the abandoned requests was processed");
     gateway.restart().await;
-    assert_eq!(shown(&gateway).await, before);
+    assert_eq!(list_all(&gateway).await, before);
 }

@@ -2,7 +2,9 @@
 
 use serde_json::{Value, json};
 
-use crate::harness::{Gateway, PASSWORD, USER, event, eventually, forwarded, measurement, of_object};
+use crate::harness::{
+    Gateway, PASSWORD, USER, event, eventually, measurement, measurement_subscription, object_subscription,
+};
 
 const TENANTS: &str = "/tidegate/v1/tenants";
 const TOPICS: &str = "/tidegate/v1/topics";
@@ -12,14 +14,14 @@ fn names(list: &Value) -> Vec<&str> {
 }
 
 #[tokio::test]
-async fn a_new_tenant_has_an_administrator_whose_password_is_shown_once() {
+async fn new_tenant_has_an_administrator_whose_password_is_shown_once() {
     let gateway = Gateway::start().await;
-    let answer = gateway.post(TENANTS, &json!({"id": "plant1"})).await.expect(201);
-    assert_eq!(answer.header("cache-control"), Some("no-store"));
-    let made = answer.json();
+    let response = gateway.post(TENANTS, &json!({"id": "plant1"})).await.expect(201);
+    assert_eq!(response.header("cache-control"), Some("no-store"));
+    let created = response.json();
     let link = format!("http://{}{TENANTS}/plant1", gateway.addr);
-    assert_eq!((&made["self"], &made["adminName"]), (&json!(link), &json!("admin")));
-    let password = made["adminPassword"].as_str().unwrap();
+    assert_eq!((&created["self"], &created["adminName"]), (&json!(link), &json!("admin")));
+    let password = created["adminPassword"].as_str().unwrap();
     assert!(password.len() >= 16);
     let user = gateway.get("/user/currentUser").user("plant1/admin", password).await.expect(200).json();
     let roles: Vec<_> =
@@ -30,20 +32,20 @@ async fn a_new_tenant_has_an_administrator_whose_password_is_shown_once() {
         "{roles:?}"
     );
     let read = gateway.get(&format!("{TENANTS}/plant1")).await.expect(200).json();
-    assert_eq!((&read["self"], &read["adminPassword"]), (&made["self"], &Value::Null));
+    assert_eq!((&read["self"], &read["adminPassword"]), (&created["self"], &Value::Null));
 
-    let given = json!({"id": "plant2", "adminName": "boss", "adminPassword": PASSWORD});
-    let made = gateway.post(TENANTS, &given).await.expect(201).json();
-    assert_eq!(made["adminPassword"], Value::Null, "a supplied password is not echoed");
+    let request = json!({"id": "plant2", "adminName": "boss", "adminPassword": PASSWORD});
+    let created = gateway.post(TENANTS, &request).await.expect(201).json();
+    assert_eq!(created["adminPassword"], Value::Null, "a supplied password is not echoed");
     gateway.get("/user/currentUser").user("plant2/boss", PASSWORD).await.expect(200);
     let list = gateway.get(&format!("{TENANTS}?pageSize=2")).await.expect(200).json();
     assert_eq!((names(&list), list["next"].is_string()), (vec!["edge", "plant1"], true));
 }
 
 #[tokio::test]
-async fn what_a_tenant_cannot_be_is_refused_by_name() {
-    let gateway = Gateway::with("[limits]\ntenants = 3\n").await;
-    for (body, said) in [
+async fn invalid_tenant_requests_are_rejected() {
+    let gateway = Gateway::with_config("[limits]\ntenants = 3\n").await;
+    for (body, error) in [
         (json!({}), "Following mandatory fields should be included: id"),
         (json!({"id": "Plant"}), "id: must have 2 to 32 lowercase letters and digits"),
         (json!({"id": "a"}), "id"),
@@ -54,34 +56,34 @@ async fn what_a_tenant_cannot_be_is_refused_by_name() {
         (json!({"id": "plant1", "adminName": "a:b"}), "userName"),
         (json!({"id": "plant1", "domain": "x"}), "domain: is not a known field"),
     ] {
-        gateway.post(TENANTS, &body).await.error(422, said);
+        gateway.post(TENANTS, &body).await.expect_error(422, error);
     }
-    gateway.post(TENANTS, &json!({"id": "edge"})).await.error(409, "exists already");
-    gateway.delete(&format!("{TENANTS}/edge")).await.error(422, "cannot be removed");
-    gateway.get(&format!("{TENANTS}/plant1")).await.error(404, "no such tenant");
-    gateway.delete(&format!("{TENANTS}/plant1")).await.error(404, "no such tenant");
+    gateway.post(TENANTS, &json!({"id": "edge"})).await.expect_error(409, "exists already");
+    gateway.delete(&format!("{TENANTS}/edge")).await.expect_error(422, "cannot be removed");
+    gateway.get(&format!("{TENANTS}/plant1")).await.expect_error(404, "no such tenant");
+    gateway.delete(&format!("{TENANTS}/plant1")).await.expect_error(404, "no such tenant");
     gateway.tenant("plant1").await;
     gateway.tenant("plant2").await;
-    gateway.post(TENANTS, &json!({"id": "plant3"})).await.error(422, "at most 3 tenants");
+    gateway.post(TENANTS, &json!({"id": "plant3"})).await.expect_error(422, "at most 3 tenants");
     // A removed tenant still counts towards the limit, and its name cannot be reused.
     gateway.delete(&format!("{TENANTS}/plant1")).await.expect(204);
-    gateway.post(TENANTS, &json!({"id": "plant3"})).await.error(422, "limits.tenants");
-    gateway.post(TENANTS, &json!({"id": "plant1"})).await.error(409, "cannot be reused");
+    gateway.post(TENANTS, &json!({"id": "plant3"})).await.expect_error(422, "limits.tenants");
+    gateway.post(TENANTS, &json!({"id": "plant1"})).await.expect_error(409, "cannot be reused");
 }
 
 #[tokio::test]
-async fn only_operators_of_the_gateway_manage_tenants() {
+async fn only_gateway_operators_manage_tenants() {
     let gateway = Gateway::start().await;
-    let keeper = gateway.tenant("plant1").await;
+    let tenant_admin = gateway.tenant("plant1").await;
     gateway.add_user("edge", "ann", "ROLE_USER_MANAGEMENT_ADMIN").await;
-    for user in [keeper.as_str(), "edge/ann"] {
+    for user in [tenant_admin.as_str(), "edge/ann"] {
         for call in [
             gateway.get(TENANTS),
             gateway.get(&format!("{TENANTS}/plant1")),
             gateway.post(TENANTS, &json!({"id": "plant2"})),
             gateway.delete(&format!("{TENANTS}/plant1")),
         ] {
-            call.user(user, PASSWORD).await.error(403, "");
+            call.user(user, PASSWORD).await.expect_error(403, "");
         }
     }
     assert_eq!(names(&gateway.get(TENANTS).await.expect(200).json()), ["edge", "plant1"]);
@@ -90,41 +92,46 @@ async fn only_operators_of_the_gateway_manage_tenants() {
 // Notifications 2.0, "Deleting subscriptions": deleting a tenant deletes its subscriptions, but topics and consumers
 // stay until all messages are consumed. Its users cannot log in, and no new messages arrive.
 #[tokio::test]
-async fn a_removed_tenant_takes_nothing_more_and_its_topics_drain() {
+async fn removed_tenant_rejects_requests_and_its_topics_drain() {
     let mut gateway = Gateway::start().await;
-    let keeper = gateway.tenant("plant1").await;
-    let created = gateway.post("/inventory/managedObjects", &json!({"name": "pump"})).user(&keeper, PASSWORD).await;
+    let tenant_admin = gateway.tenant("plant1").await;
+    let created =
+        gateway.post("/inventory/managedObjects", &json!({"name": "pump"})).user(&tenant_admin, PASSWORD).await;
     let device = created.expect(201).json()["id"].as_str().unwrap().to_owned();
-    gateway.post("/notification2/subscriptions", &forwarded("Sub1", &device)).user(&keeper, PASSWORD).await.expect(201);
+    gateway
+        .post("/notification2/subscriptions", &measurement_subscription("Sub1", &device))
+        .user(&tenant_admin, PASSWORD)
+        .await
+        .expect(201);
     let token = |subscriber: &str| {
         let request = json!({"subscription": "Sub1", "subscriber": subscriber});
-        gateway.post("/notification2/token", &request).user(&keeper, PASSWORD)
+        gateway.post("/notification2/token", &request).user(&tenant_admin, PASSWORD)
     };
     let mut tokens = Vec::new();
     for subscriber in ["subA", "subB", "subC"] {
         tokens.push(token(subscriber).await.expect(200).json()["token"].as_str().unwrap().to_owned());
     }
-    let [connected, waiting, never] = &tokens[..] else { unreachable!() };
-    let mut consumer = gateway.consumer_with(connected).await.unwrap();
-    gateway.consumer_with(waiting).await.unwrap().close().await;
-    let measure = |value| gateway.post_measurement(&measurement(&device, "t", value)).user(&keeper, PASSWORD);
+    let [connected, offline, never_connected] = &tokens[..] else { unreachable!() };
+    let mut consumer = gateway.consumer_with_token(connected).await.unwrap();
+    gateway.consumer_with_token(offline).await.unwrap().close().await;
+    let measure = |value| gateway.post_measurement(&measurement(&device, "t", value)).user(&tenant_admin, PASSWORD);
     measure(1).await.expect(201);
     measure(2).await.expect(201);
     consumer.receive().await;
 
     gateway.delete(&format!("{TENANTS}/plant1")).await.expect(204);
-    measure(3).await.error(401, "");
-    token("subA").await.error(401, "");
-    gateway.get("/notification2/subscriptions").user(&keeper, PASSWORD).await.error(401, "");
+    measure(3).await.expect_error(401, "");
+    token("subA").await.expect_error(401, "");
+    gateway.get("/notification2/subscriptions").user(&tenant_admin, PASSWORD).await.expect_error(401, "");
     assert_eq!(names(&gateway.get(TENANTS).await.expect(200).json()), ["edge"]);
     assert_eq!(consumer.receive().await.json()["c8y_Reading"]["R"]["value"], 2, "an open connection keeps receiving");
     consumer.close().await;
-    let refused = gateway.consumer_with(never).await.err();
+    let refused = gateway.consumer_with_token(never_connected).await.err();
     assert_eq!(refused, Some(401), "a new consumer cannot be created");
 
     gateway.restart().await;
-    gateway.get("/user/currentUser").user(&keeper, PASSWORD).await.error(401, "");
-    let mut consumer = gateway.consumer_with(waiting).await.unwrap();
+    gateway.get("/user/currentUser").user(&tenant_admin, PASSWORD).await.expect_error(401, "");
+    let mut consumer = gateway.consumer_with_token(offline).await.unwrap();
     for value in [1, 2] {
         assert_eq!(consumer.receive().await.json()["c8y_Reading"]["R"]["value"], value);
     }
@@ -136,11 +143,11 @@ async fn a_removed_tenant_takes_nothing_more_and_its_topics_drain() {
         list["topics"].as_array().unwrap().is_empty().then_some(())
     })
     .await;
-    assert_eq!(gateway.consumer_with(waiting).await.err(), Some(401));
-    gateway.unsubscribe(waiting).await.error(500, "no subscriber");
+    assert_eq!(gateway.consumer_with_token(offline).await.err(), Some(401));
+    gateway.unsubscribe(offline).await.expect_error(500, "no subscriber");
     // The gateway's own tenant is unaffected.
     let device = gateway.device("pump").await;
-    gateway.subscribe(&forwarded("Sub1", &device)).await;
+    gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     let mut own = gateway.consumer("Sub1", "subA").await;
     gateway.measure(&device, "t", 4).await;
     assert_eq!(own.receive().await.description, format!("/edge/measurements/{device}"));
@@ -148,7 +155,7 @@ async fn a_removed_tenant_takes_nothing_more_and_its_topics_drain() {
 
 // `purge` also deletes the backlog and all stored data.
 #[tokio::test]
-async fn a_purged_tenant_leaves_nothing() {
+async fn purge_deletes_all_data_of_a_tenant() {
     let mut gateway = Gateway::start().await;
     let tables = [
         "topic",
@@ -165,18 +172,18 @@ async fn a_purged_tenant_leaves_nothing() {
     ];
     let mut tokens = Vec::new();
     for tenant in ["plant1", "plant2"] {
-        let keeper = gateway.tenant(tenant).await;
-        let post = |path: &str, body: &Value| gateway.post(path, body).user(&keeper, PASSWORD);
+        let tenant_admin = gateway.tenant(tenant).await;
+        let post = |path: &str, body: &Value| gateway.post(path, body).user(&tenant_admin, PASSWORD);
         let created = post("/inventory/managedObjects", &json!({"name": "pump"})).await.expect(201).json();
         let device = created["id"].as_str().unwrap();
         post(&format!("/identity/globalIds/{device}/externalIds"), &json!({"type": "s", "externalId": "1"}))
             .await
             .expect(201);
-        post("/notification2/subscriptions", &of_object("Sub1", device, &["events"])).await.expect(201);
+        post("/notification2/subscriptions", &object_subscription("Sub1", device, &["events"])).await.expect(201);
         let request = json!({"subscription": "Sub1", "subscriber": "subA"});
         let token =
             post("/notification2/token", &request).await.expect(200).json()["token"].as_str().unwrap().to_owned();
-        gateway.consumer_with(&token).await.unwrap().close().await;
+        gateway.consumer_with_token(&token).await.unwrap().close().await;
         post("/event/events", &event(device, "t", "x")).await.expect(201);
         gateway
             .put(&format!("{TOPICS}/persistent/Sub1?tenant={tenant}"), &json!({"ttlSeconds": 9999}))
@@ -184,28 +191,28 @@ async fn a_purged_tenant_leaves_nothing() {
             .expect(200);
         tokens.push(token);
     }
-    let mut connected = gateway.consumer_with(&tokens[0]).await.unwrap();
+    let mut connected = gateway.consumer_with_token(&tokens[0]).await.unwrap();
     connected.next().await;
-    gateway.delete(&format!("{TENANTS}/plant1?purgee=true")).await.error(422, "purgee: is not a parameter");
+    gateway.delete(&format!("{TENANTS}/plant1?purgee=true")).await.expect_error(422, "purgee: is not a parameter");
     let queue = "tidegate_admission_queue_requests{tenant=\"plant1\"}";
     assert!(gateway.get("/metrics").await.expect(200).text().contains(queue));
     gateway.delete(&format!("{TENANTS}/plant1?purge=true")).await.expect(204);
     assert!(!gateway.get("/metrics").await.expect(200).text().contains(queue));
     assert!(connected.try_next().await.is_none(), "the connection ends");
-    assert_eq!(gateway.consumer_with(&tokens[0]).await.err(), Some(401));
+    assert_eq!(gateway.consumer_with_token(&tokens[0]).await.err(), Some(401));
     // A tenant that was removed earlier can be purged later.
     gateway.delete(&format!("{TENANTS}/plant2")).await.expect(204);
-    gateway.consumer_with(&tokens[1]).await.unwrap().close().await;
-    gateway.delete(&format!("{TENANTS}/plant2")).await.error(404, "no such tenant");
+    gateway.consumer_with_token(&tokens[1]).await.unwrap().close().await;
+    gateway.delete(&format!("{TENANTS}/plant2")).await.expect_error(404, "no such tenant");
     let url = format!("http://{}", gateway.addr);
-    let rest = [("TIDEGATE_URL", url.as_str()), ("TIDEGATE_USER", USER), ("TIDEGATE_PASSWORD", PASSWORD)];
-    assert!(run(&gateway, &["remove", "plant2", "--purge"], &rest, "purge").await.0);
-    gateway.delete(&format!("{TENANTS}/plant3?purge=true")).await.error(404, "no such tenant");
+    let rest_env = [("TIDEGATE_URL", url.as_str()), ("TIDEGATE_USER", USER), ("TIDEGATE_PASSWORD", PASSWORD)];
+    assert!(run_tenant_command(&gateway, &["remove", "plant2", "--purge"], &rest_env, "purge").await.0);
+    gateway.delete(&format!("{TENANTS}/plant3?purge=true")).await.expect_error(404, "no such tenant");
     eventually("the events are deleted", async || {
         (gateway.metric("tidegate_objects_deleted_total").await >= 2.0).then_some(())
     })
     .await;
-    assert_eq!(gateway.consumer_with(&tokens[1]).await.err(), Some(401));
+    assert_eq!(gateway.consumer_with_token(&tokens[1]).await.err(), Some(401));
     gateway.stop().await;
     let mut database = gateway.database().await;
     for table in tables {
@@ -218,46 +225,54 @@ async fn a_purged_tenant_leaves_nothing() {
 }
 
 /// Runs `tidegate tenant`. Returns whether it succeeded, and its standard output and error.
-async fn run(gateway: &Gateway, arguments: &[&str], env: &[(&str, &str)], name: &str) -> (bool, String, String) {
+async fn run_tenant_command(
+    gateway: &Gateway,
+    arguments: &[&str],
+    env: &[(&str, &str)],
+    name: &str,
+) -> (bool, String, String) {
     gateway.command(&[&["tenant"], arguments].concat(), env, name).await
 }
 
 #[tokio::test]
-async fn the_command_works_on_the_directory_and_over_rest() {
+async fn tenant_command_works_offline_and_over_rest() {
     let mut gateway = Gateway::start().await;
     let url = format!("http://{}", gateway.addr);
-    let rest = [("TIDEGATE_URL", url.as_str()), ("TIDEGATE_USER", USER), ("TIDEGATE_PASSWORD", PASSWORD)];
-    let data = gateway.data().to_str().unwrap().to_owned();
-    let (done, out, said) = run(&gateway, &["add", "plant1"], &rest, "add").await;
-    assert!(done, "{said}");
+    let rest_env = [("TIDEGATE_URL", url.as_str()), ("TIDEGATE_USER", USER), ("TIDEGATE_PASSWORD", PASSWORD)];
+    let data = gateway.data_dir().to_str().unwrap().to_owned();
+    let (succeeded, out, stderr) = run_tenant_command(&gateway, &["add", "plant1"], &rest_env, "add").await;
+    assert!(succeeded, "{stderr}");
     let password = out.split_once(" is ").unwrap().1.split(' ').next().unwrap();
     gateway.get("/user/currentUser").user("plant1/admin", password).await.expect(200);
-    let (done, _, said) = run(&gateway, &["--data", &data, "list"], &[], "locked").await;
-    assert!(!done && said.contains("the gateway is running, use --url"), "{said}");
+    let (succeeded, _, stderr) = run_tenant_command(&gateway, &["--data", &data, "list"], &[], "locked").await;
+    assert!(!succeeded && stderr.contains("the gateway is running, use --url"), "{stderr}");
 
     gateway.stop().await;
-    let given = [("TIDEGATE_NEW_PASSWORD", PASSWORD)];
-    let (done, out, said) =
-        run(&gateway, &["--data", &data, "add", "plant2", "--admin", "boss"], &given, "plant2").await;
-    assert!(done && out.is_empty(), "{out}{said}");
-    let (done, _, said) = run(&gateway, &["--data", &data, "add", "Plant"], &given, "bad").await;
-    assert!(!done && said.contains("lowercase letters"), "{said}");
-    let (done, _, said) = run(&gateway, &["--data", &data, "remove", "plant1"], &[], "remove").await;
-    assert!(done, "{said}");
-    let (done, _, said) = run(&gateway, &["--data", &data, "remove", "edge"], &[], "edge").await;
-    assert!(!done && said.contains("cannot be removed"), "{said}");
-    gateway.restart_process().await;
+    let password_env = [("TIDEGATE_NEW_PASSWORD", PASSWORD)];
+    let (succeeded, out, stderr) =
+        run_tenant_command(&gateway, &["--data", &data, "add", "plant2", "--admin", "boss"], &password_env, "plant2")
+            .await;
+    assert!(succeeded && out.is_empty(), "{out}{stderr}");
+    let (succeeded, _, stderr) =
+        run_tenant_command(&gateway, &["--data", &data, "add", "Plant"], &password_env, "bad").await;
+    assert!(!succeeded && stderr.contains("lowercase letters"), "{stderr}");
+    let (succeeded, _, stderr) =
+        run_tenant_command(&gateway, &["--data", &data, "remove", "plant1"], &[], "remove").await;
+    assert!(succeeded, "{stderr}");
+    let (succeeded, _, stderr) = run_tenant_command(&gateway, &["--data", &data, "remove", "edge"], &[], "edge").await;
+    assert!(!succeeded && stderr.contains("cannot be removed"), "{stderr}");
+    gateway.start_process().await;
     gateway.get("/user/currentUser").user("plant2/boss", PASSWORD).await.expect(200);
-    gateway.get("/user/currentUser").user("plant1/admin", password).await.error(401, "");
-    let (_, list, _) = run(&gateway, &["list"], &rest, "list").await;
+    gateway.get("/user/currentUser").user("plant1/admin", password).await.expect_error(401, "");
+    let (_, list, _) = run_tenant_command(&gateway, &["list"], &rest_env, "list").await;
     assert_eq!(list, "edge\nplant2\n");
-    assert!(run(&gateway, &["remove", "plant2"], &rest, "remove_rest").await.0);
-    gateway.get("/user/currentUser").user("plant2/boss", PASSWORD).await.error(401, "");
+    assert!(run_tenant_command(&gateway, &["remove", "plant2"], &rest_env, "remove_rest").await.0);
+    gateway.get("/user/currentUser").user("plant2/boss", PASSWORD).await.expect_error(401, "");
 }
 
 // Upgrading a database from before the tenant table creates a tenant for each one that its users name.
 #[tokio::test]
-async fn tenants_of_users_that_were_there_before_are_known() {
+async fn upgrade_creates_the_tenants_of_existing_users() {
     let mut gateway = Gateway::start().await;
     gateway.stop().await;
     let mut database = gateway.database().await;
@@ -270,7 +285,7 @@ async fn tenants_of_users_that_were_there_before_are_known() {
         sqlx::query(sql).execute(&mut database).await.unwrap();
     }
     sqlx::Connection::close(database).await.unwrap();
-    gateway.restart_process().await;
+    gateway.start_process().await;
     assert_eq!(names(&gateway.get(TENANTS).await.expect(200).json()), ["edge", "old"]);
     gateway.add_user("edge", "ann", "").await;
     gateway.get("/user/currentUser").user("old/admin", PASSWORD).await.expect(200);

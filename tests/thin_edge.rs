@@ -5,23 +5,24 @@ mod recovery;
 use flowsdk::mqtt_serde::control_packet::MqttPacket;
 use serde_json::{Value, json};
 
-use crate::harness::{Gateway, Mqtt, PASSWORD, TIME};
+use crate::harness::{Gateway, MqttClient, PASSWORD, TIME};
 
 const PUBLICATIONS: &str = include_str!("thin_edge/publications.txt");
 /// The topics that its bridge subscribes to.
 const TOPICS: [&str; 7] = ["s/dt", "s/ds", "s/dc/custom", "s/dat", "s/e", "error", "devicecontrol/notifications"];
 
-struct Edge {
+struct ThinEdgeDevice {
     gateway: Gateway,
-    mqtt: Mqtt,
+    mqtt: MqttClient,
 }
 
-impl Edge {
+impl ThinEdgeDevice {
     /// Connects a thin-edge.io device with the permissions of a registered device, and sends all of [`PUBLICATIONS`].
     async fn start() -> Self {
         let gateway = Gateway::start().await;
         gateway.add_user("edge", "device_edge1", "ROLE_INVENTORY_CREATE,ROLE_INVENTORY_READ").await;
-        let mut mqtt = Mqtt::connect(gateway.listener("mqtt"), "edge1", "edge/device_edge1", PASSWORD).await.unwrap();
+        let mut mqtt =
+            MqttClient::connect(gateway.listener_addr("mqtt"), "edge1", "edge/device_edge1", PASSWORD).await.unwrap();
         for topic in TOPICS {
             assert_eq!(mqtt.subscribe(topic, 1).await, 1, "{topic}");
         }
@@ -36,31 +37,31 @@ impl Edge {
     /// Publishes a message, and asserts that it is acknowledged without an error.
     async fn publish(&mut self, topic: &str, payload: &str) {
         self.mqtt.publish(topic, 1, payload).await;
-        let answer = self.mqtt.next().await;
-        assert!(matches!(answer, Some(MqttPacket::PubAck3(_))), "{topic} {payload}: {answer:?}");
+        let packet = self.mqtt.next().await;
+        assert!(matches!(packet, Some(MqttPacket::PubAck3(_))), "{topic} {payload}: {packet:?}");
     }
 
     /// The value at `pointer` in the response to a GET by the administrator. `@SERIAL@` in the path stands for the id
     /// of the device with that serial.
-    async fn see(&self, path: &str, pointer: &str) -> Value {
+    async fn get_field(&self, path: &str, pointer: &str) -> Value {
         let mut parts = path.split('@');
         let mut path = parts.next().unwrap().to_owned();
         while let Some(serial) = parts.next() {
-            path += &self.id(serial).await;
+            path += &self.device_id(serial).await;
             path += parts.next().unwrap();
         }
-        let answer = self.gateway.get(&path).await.expect(200).json();
-        answer.pointer(pointer).unwrap_or_else(|| panic!("{path} has no {pointer}: {answer}")).clone()
+        let response = self.gateway.get(&path).await.expect(200).json();
+        response.pointer(pointer).unwrap_or_else(|| panic!("{path} has no {pointer}: {response}")).clone()
     }
 
-    async fn id(&self, serial: &str) -> String {
-        let known = self.gateway.get(&format!("/identity/externalIds/c8y_Serial/{serial}")).await.expect(200).json();
-        known["managedObject"]["id"].as_str().unwrap().to_owned()
+    async fn device_id(&self, serial: &str) -> String {
+        let identity = self.gateway.get(&format!("/identity/externalIds/c8y_Serial/{serial}")).await.expect(200).json();
+        identity["managedObject"]["id"].as_str().unwrap().to_owned()
     }
 
     /// Creates an operation, which the device receives as a row and as JSON. Returns the row and the operation's id.
-    async fn order(&mut self, serial: &str, fragment: &str, value: Value) -> (String, Value) {
-        let operation = json!({"deviceId": self.id(serial).await, fragment: value});
+    async fn create_operation(&mut self, serial: &str, fragment: &str, value: Value) -> (String, Value) {
+        let operation = json!({"deviceId": self.device_id(serial).await, fragment: value});
         self.gateway.post("/devicecontrol/operations", &operation).await.expect(201);
         let (mut row, mut notification) = (None, None);
         while row.is_none() || notification.is_none() {
@@ -80,13 +81,13 @@ impl Edge {
     /// The status of an operation, and its value at `pointer`.
     async fn outcome(&self, id: &Value, pointer: &str) -> [Value; 2] {
         let path = format!("/devicecontrol/operations/{}", id.as_str().unwrap());
-        [self.see(&path, "/status").await, self.see(&path, pointer).await]
+        [self.get_field(&path, "/status").await, self.get_field(&path, pointer).await]
     }
 }
 
 #[tokio::test]
-async fn what_its_mapper_publishes_is_there_afterwards() {
-    let edge = Edge::start().await;
+async fn mapper_publications_are_stored() {
+    let edge = ThinEdgeDevice::start().await;
     let (object, child) = ("/inventory/managedObjects/@edge1@", "/inventory/managedObjects/@edge1:device:child1@");
     for (path, pointer, expected) in [
         (object, "/name", json!("edge1")),
@@ -115,16 +116,16 @@ async fn what_its_mapper_publishes_is_there_afterwards() {
         ),
         ("/alarm/alarms?source=@edge1:device:child1@", "/alarms/0/text", json!("Pressure, high")),
     ] {
-        assert_eq!(edge.see(path, pointer).await, expected, "{path} {pointer}");
+        assert_eq!(edge.get_field(path, pointer).await, expected, "{path} {pointer}");
     }
 }
 
 #[tokio::test]
-async fn its_operations_come_to_their_end() {
-    let mut edge = Edge::start().await;
+async fn operations_complete() {
+    let mut edge = ThinEdgeDevice::start().await;
     // Update operations by id.
     for (serial, topic) in [("edge1", "s/us"), ("edge1:device:child1", "s/us/edge1:device:child1")] {
-        let (row, id) = edge.order(serial, "c8y_Restart", json!({})).await;
+        let (row, id) = edge.create_operation(serial, "c8y_Restart", json!({})).await;
         assert_eq!(row, format!("510,{serial}"));
         edge.publish(topic, &format!("504,{}", id.as_str().unwrap())).await;
         assert_eq!(edge.outcome(&id, "/status").await[0], "EXECUTING");
@@ -133,26 +134,26 @@ async fn its_operations_come_to_their_end() {
     }
 
     // Update operations by fragment.
-    let (row, id) = edge.order("edge1", "c8y_Command", json!({"text": "echo \"a\""})).await;
+    let (row, id) = edge.create_operation("edge1", "c8y_Command", json!({"text": "echo \"a\""})).await;
     assert_eq!(row, r#"511,edge1,"echo \"a\"""#);
     edge.publish("s/us", "501,c8y_Command").await;
     edge.publish("s/us", "503,c8y_Command,\"\"\"a\"\"\n\"").await;
     assert_eq!(edge.outcome(&id, "/c8y_Command/result").await, ["SUCCESSFUL", "\"a\"\n"]);
 
     let mut software = json!([{"name": "jq", "version": "1.7", "url": "u", "action": "install"}]);
-    let (row, id) = edge.order("edge1", "c8y_SoftwareUpdate", software.clone()).await;
+    let (row, id) = edge.create_operation("edge1", "c8y_SoftwareUpdate", software.clone()).await;
     assert_eq!(row, "528,edge1,jq,1.7,u,install");
     edge.publish("s/us", "501,c8y_SoftwareUpdate").await;
     edge.publish("s/us", "502,c8y_SoftwareUpdate,\"Partial failure: jq, nothing else\"").await;
     assert_eq!(edge.outcome(&id, "/failureReason").await, ["FAILED", "Partial failure: jq, nothing else"]);
     software[0]["softwareType"] = json!("apt");
-    let (row, id) = edge.order("edge1", "c8y_SoftwareUpdate", software).await;
+    let (row, id) = edge.create_operation("edge1", "c8y_SoftwareUpdate", software).await;
     assert_eq!(row, "529,edge1,jq,1.7,apt,u,install");
     edge.publish("s/us", "501,c8y_SoftwareUpdate").await;
     edge.publish("s/us", "140,jq,1.7,apt,").await;
     edge.publish("s/us", "503,c8y_SoftwareUpdate").await;
     assert_eq!(edge.outcome(&id, "/status").await[0], "SUCCESSFUL");
-    assert_eq!(edge.see("/inventory/managedObjects/@edge1@", "/c8y_SoftwareList/0/version").await, "1.7");
+    assert_eq!(edge.get_field("/inventory/managedObjects/@edge1@", "/c8y_SoftwareList/0/version").await, "1.7");
 
     // Operations after which the device reports its new state.
     let firmware = json!({"name": "f", "version": "2", "url": "u"});
@@ -175,24 +176,24 @@ async fn its_operations_come_to_their_end() {
             json!({"profileExecuted": true}),
         ),
     ] {
-        let (row, id) = edge.order("edge1", fragment, value).await;
+        let (row, id) = edge.create_operation("edge1", fragment, value).await;
         assert_eq!(row, expected);
         for row in [&format!("501,{fragment}"), report, &format!("503,{fragment}")] {
             edge.publish("s/us", row).await;
         }
         assert_eq!(edge.outcome(&id, "/status").await[0], "SUCCESSFUL");
-        assert_eq!(edge.see("/inventory/managedObjects/@edge1@", pointer).await, stored);
+        assert_eq!(edge.get_field("/inventory/managedObjects/@edge1@", pointer).await, stored);
     }
 }
 
 #[tokio::test]
-async fn it_uploads_a_log_file_with_a_token() {
-    let mut edge = Edge::start().await;
+async fn log_file_is_uploaded_with_a_token() {
+    let mut edge = ThinEdgeDevice::start().await;
     let request = json!({
         "logFile": "dmesg", "dateFrom": "2026-11-28T16:33:50+0100", "dateTo": "2026-11-29T16:33:50+0100", "searchText": "",
         "maximumLines": 1000,
     });
-    let (row, id) = edge.order("edge1", "c8y_LogfileRequest", request).await;
+    let (row, id) = edge.create_operation("edge1", "c8y_LogfileRequest", request).await;
     assert_eq!(row, "522,edge1,dmesg,2026-11-28T16:33:50+0100,2026-11-29T16:33:50+0100,,1000");
     edge.publish("s/us", "501,c8y_LogfileRequest").await;
     edge.mqtt.publish("s/uat", 0, "").await;
@@ -205,8 +206,9 @@ async fn it_uploads_a_log_file_with_a_token() {
         call.header("Authorization", &bearer).header("Accept", "application/json")
     };
 
-    let known = call("GET", "/identity/externalIds/c8y_Serial/edge1").await.expect(200).json();
-    let event = json!({"source": {"id": known["managedObject"]["id"]}, "type": "dmesg", "text": "dmesg", "time": TIME});
+    let identity = call("GET", "/identity/externalIds/c8y_Serial/edge1").await.expect(200).json();
+    let event =
+        json!({"source": {"id": identity["managedObject"]["id"]}, "type": "dmesg", "text": "dmesg", "time": TIME});
     let event = call("POST", "/event/events").json(&event).await.expect(201).json();
     let path = format!("/event/events/{}/binaries", event["id"].as_str().unwrap());
     let form = "--b\r\nContent-Disposition: form-data; name=\"file\"; filename=\"edge1_dmesg\"\r\nContent-Type: text/plain\r\n\r\n\

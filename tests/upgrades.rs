@@ -10,15 +10,15 @@ use sqlx::migrate::Migrator;
 use sqlx::sqlite::{SqliteAutoVacuum, SqliteConnectOptions, SqliteJournalMode};
 use sqlx::{AssertSqlSafe, ConnectOptions as _, Connection as _};
 
-use crate::harness::{Endpoint, Gateway, PASSWORD, Program, eventually};
-use crate::storage::check;
+use crate::harness::{ChildProcess, Gateway, MockEndpoint, PASSWORD, eventually};
+use crate::storage::run_check;
 
 /// The newest migration of version 1.0.0.
-const RELEASED: i64 = 12;
+const FIRST_RELEASE_FORMAT: i64 = 12;
 
 /// The rows that version 1.0.0 writes: objects of every kind, an uploaded script, a subscription, consumers with a
 /// backlog that includes a held message, and a push consumer. `HASH` and `URI` are placeholders.
-const RELEASED_ROWS: &str = r#"
+const FIRST_RELEASE_ROWS: &str = r#"
 INSERT INTO user(tenant, name, hash, roles, profile) VALUES ('edge', 'admin', 'HASH', 'ROLE_INVENTORY_READ,ROLE_INVENTORY_ADMIN,ROLE_INVENTORY_CREATE,ROLE_IDENTITY_READ,ROLE_IDENTITY_ADMIN,ROLE_MEASUREMENT_READ,ROLE_MEASUREMENT_ADMIN,ROLE_EVENT_READ,ROLE_EVENT_ADMIN,ROLE_ALARM_READ,ROLE_ALARM_ADMIN,ROLE_DEVICE_CONTROL_READ,ROLE_DEVICE_CONTROL_ADMIN,ROLE_NOTIFICATION_2_ADMIN,ROLE_TENANT_STATISTICS_READ,ROLE_TENANT_MANAGEMENT_ADMIN,ROLE_USER_MANAGEMENT_ADMIN,ROLE_TIDEGATE_PLUGIN_ADMIN,ROLE_TIDEGATE_STREAM_ADMIN,ROLE_TIDEGATE_OPERATOR', '{"firstName":"Ann"}');
 INSERT INTO managed_object(id, tenant, type, created, updated, body) VALUES
   (1000, 'edge', 'pump', 1793534400000, 1793534400000, CAST('"name":"pump 1","type":"pump","c8y_IsDevice":{},"owner":"admin"' AS BLOB)),
@@ -105,9 +105,10 @@ pub(crate) const LATER_ROWS: [(i64, &str, &str, &str); 6] = [
 ];
 
 /// Starts a gateway that may push to 127.0.0.1, and the endpoint of its push consumer.
-async fn site(config: &str) -> (Gateway, Endpoint) {
-    let gateway = Gateway::with(&format!("[push]\nallowed_networks = '127.0.0.1'\nretry_seconds = 1\n{config}")).await;
-    (gateway, Endpoint::start().await)
+async fn start_with_endpoint(config: &str) -> (Gateway, MockEndpoint) {
+    let gateway =
+        Gateway::with_config(&format!("[push]\nallowed_networks = '127.0.0.1'\nretry_seconds = 1\n{config}")).await;
+    (gateway, MockEndpoint::start().await)
 }
 
 async fn migrations() -> Migrator {
@@ -115,7 +116,7 @@ async fn migrations() -> Migrator {
 }
 
 /// Stops the gateway, and replaces its database with one whose newest migration is `format`.
-async fn leave(gateway: &mut Gateway, endpoint: &Endpoint, format: i64) {
+async fn install_old_database(gateway: &mut Gateway, endpoint: &MockEndpoint, format: i64) {
     gateway.stop().await;
     write_old_database(gateway, &endpoint.url("/in"), format).await;
 }
@@ -126,7 +127,7 @@ pub(crate) async fn write_old_database(gateway: &Gateway, push_url: &str, format
     let hash: String =
         sqlx::query_scalar("SELECT hash FROM user WHERE name = 'admin'").fetch_one(&mut database).await.unwrap();
     database.close().await.unwrap();
-    let file = gateway.data().join("tidegate.db");
+    let file = gateway.data_dir().join("tidegate.db");
     fs::remove_file(&file).unwrap();
     let options = SqliteConnectOptions::new().filename(file).create_if_missing(true);
     let options = options.auto_vacuum(SqliteAutoVacuum::Incremental).journal_mode(SqliteJournalMode::Wal);
@@ -134,8 +135,8 @@ pub(crate) async fn write_old_database(gateway: &Gateway, push_url: &str, format
     let mut all = migrations().await;
     all.migrations.to_mut().retain(|one| one.version <= format);
     all.run(&mut database).await.unwrap();
-    let mut rows = RELEASED_ROWS.replace("HASH", &hash).replace("URI", push_url);
-    LATER_ROWS.iter().filter(|(since, ..)| *since <= format).for_each(|(_, more, ..)| rows.push_str(more));
+    let mut rows = FIRST_RELEASE_ROWS.replace("HASH", &hash).replace("URI", push_url);
+    LATER_ROWS.iter().filter(|(since, ..)| *since <= format).for_each(|(_, sql, ..)| rows.push_str(sql));
     sqlx::raw_sql(AssertSqlSafe(rows)).execute(&mut database).await.unwrap();
     database.close().await.unwrap();
 }
@@ -145,7 +146,7 @@ fn temperature(message: &Value) -> f64 {
 }
 
 /// Asserts that all data from [`install_old_database`] is intact, and that delivery continues.
-async fn has_everything(gateway: &Gateway, endpoint: &mut Endpoint, format: i64) {
+async fn assert_data_is_intact(gateway: &Gateway, endpoint: &mut MockEndpoint, format: i64) {
     let get = async |path: &str| gateway.get(path).await.expect(200).json();
     assert_eq!(get("/inventory/managedObjects/1000").await["name"], "pump 1");
     let asset = get("/inventory/managedObjects/1001").await["childAssets"]["references"][0].clone();
@@ -159,8 +160,8 @@ async fn has_everything(gateway: &Gateway, endpoint: &mut Endpoint, format: i64)
     assert_eq!(get("/user/currentUser").await["firstName"], "Ann");
     assert_eq!(get("/tidegate/v1/topics/persistent/Sub1").await["settings"]["onFull"], "evict-oldest");
     for (_, _, path, found) in LATER_ROWS.iter().filter(|(since, ..)| *since <= format) {
-        let answer = gateway.get(path).await.expect(200).text();
-        assert!(answer.contains(found), "{found} is not in {answer}");
+        let response = gateway.get(path).await.expect(200).text();
+        assert!(response.contains(found), "{found} is not in {response}");
     }
     assert_eq!(get("/tidegate/v1/plugins/hot").await["versions"][0]["language"], "javascript");
     eventually("the held message is processed", async || {
@@ -186,49 +187,50 @@ async fn has_everything(gateway: &Gateway, endpoint: &mut Endpoint, format: i64)
 }
 
 #[tokio::test]
-async fn a_database_of_each_earlier_format_opens_with_everything_in_it() {
-    let formats: Vec<_> = migrations().await.iter().map(|one| one.version).filter(|one| *one >= RELEASED).collect();
+async fn every_earlier_format_is_upgraded_without_loss() {
+    let formats: Vec<_> =
+        migrations().await.iter().map(|one| one.version).filter(|one| *one >= FIRST_RELEASE_FORMAT).collect();
     assert!(formats.len() > 1);
     for format in formats {
-        let (mut gateway, mut endpoint) = site("").await;
-        leave(&mut gateway, &endpoint, format).await;
-        gateway.restart_process().await;
-        has_everything(&gateway, &mut endpoint, format).await;
+        let (mut gateway, mut endpoint) = start_with_endpoint("").await;
+        install_old_database(&mut gateway, &endpoint, format).await;
+        gateway.start_process().await;
+        assert_data_is_intact(&gateway, &mut endpoint, format).await;
         gateway.stop().await;
-        let data = gateway.data().into_os_string().into_string().unwrap();
-        let (sound, found, said) = check(&gateway, &["--data", &data]).await;
-        assert!(sound, "{format}: {found}{said}");
+        let data = gateway.data_dir().into_os_string().into_string().unwrap();
+        let (is_intact, found, stderr) = run_check(&gateway, &["--data", &data]).await;
+        assert!(is_intact, "{format}: {found}{stderr}");
     }
 }
 
 #[tokio::test]
-async fn a_damaged_database_of_each_format_is_recovered_with_everything_in_it() {
-    for format in migrations().await.iter().map(|one| one.version).filter(|one| *one >= RELEASED) {
-        let (mut gateway, mut endpoint) = site("").await;
-        leave(&mut gateway, &endpoint, format).await;
-        let file = gateway.data().join("tidegate.db");
+async fn damaged_database_of_every_format_is_recovered_without_loss() {
+    for format in migrations().await.iter().map(|one| one.version).filter(|one| *one >= FIRST_RELEASE_FORMAT) {
+        let (mut gateway, mut endpoint) = start_with_endpoint("").await;
+        install_old_database(&mut gateway, &endpoint, format).await;
+        let file = gateway.data_dir().join("tidegate.db");
         let mut content = fs::read(&file).unwrap();
         // The file header and the pointer map.
         content[..100].fill(0);
         content[4096..8192].fill(0);
         fs::write(&file, content).unwrap();
         crate::recover::recover(&gateway).await;
-        assert_eq!(format_of(&file).await, format);
-        gateway.restart_process().await;
-        has_everything(&gateway, &mut endpoint, format).await;
+        assert_eq!(read_format(&file).await, format);
+        gateway.start_process().await;
+        assert_data_is_intact(&gateway, &mut endpoint, format).await;
     }
 }
 
-const COPY: &str = "[store]\nbackup_before_upgrade = true\n";
+const BACKUP_CONFIG: &str = "[store]\nbackup_before_upgrade = true\n";
 
 /// The pre-upgrade backups in the data directory.
-fn copies(gateway: &Gateway) -> Vec<PathBuf> {
-    let files = fs::read_dir(gateway.data()).unwrap().map(|file| file.unwrap().path());
+fn backup_copies(gateway: &Gateway) -> Vec<PathBuf> {
+    let files = fs::read_dir(gateway.data_dir()).unwrap().map(|file| file.unwrap().path());
     files.filter(|file| file.file_name().unwrap().to_str().unwrap().starts_with("before-upgrade-0")).collect()
 }
 
 /// The newest migration of a database that is not in use.
-async fn format_of(file: &Path) -> i64 {
+async fn read_format(file: &Path) -> i64 {
     let mut database = SqliteConnectOptions::new().filename(file).connect().await.unwrap();
     let sql = "SELECT max(version) FROM _sqlx_migrations";
     let format = sqlx::query_scalar(sql).fetch_one(&mut database).await.unwrap();
@@ -237,85 +239,89 @@ async fn format_of(file: &Path) -> i64 {
 }
 
 #[tokio::test]
-async fn the_database_is_copied_before_an_upgrade_and_the_copy_can_be_restored() {
-    let (mut gateway, mut endpoint) = site(COPY).await;
-    assert_eq!(copies(&gateway).len(), 0, "there was nothing to copy");
-    leave(&mut gateway, &endpoint, RELEASED).await;
-    fs::write(gateway.data().join("before-upgrade-0009.db"), "of an earlier upgrade").unwrap();
-    let own = gateway.data().join("before-upgrade-mine.db");
-    fs::write(&own, "of the operator").unwrap();
-    gateway.restart_process().await;
-    assert!(own.exists());
-    let copy = gateway.data().join("before-upgrade-0012.db");
-    assert_eq!(copies(&gateway), [copy.as_path()], "the older backup is deleted");
+async fn backup_before_upgrade_can_be_restored() {
+    let (mut gateway, mut endpoint) = start_with_endpoint(BACKUP_CONFIG).await;
+    assert_eq!(backup_copies(&gateway).len(), 0, "there was nothing to copy");
+    install_old_database(&mut gateway, &endpoint, FIRST_RELEASE_FORMAT).await;
+    fs::write(gateway.data_dir().join("before-upgrade-0009.db"), "of an earlier upgrade").unwrap();
+    let operator_file = gateway.data_dir().join("before-upgrade-mine.db");
+    fs::write(&operator_file, "of the operator").unwrap();
+    gateway.start_process().await;
+    assert!(operator_file.exists());
+    let copy = gateway.data_dir().join("before-upgrade-0012.db");
+    assert_eq!(backup_copies(&gateway), [copy.as_path()], "the older backup is deleted");
     assert_eq!(fs::metadata(&copy).unwrap().permissions().mode() & 0o777, 0o600);
-    let said = gateway.stderr();
-    assert!(said.contains(&format!("{} is a copy from before the upgrade", copy.display())), "{said}");
-    let (sound, found, said) = check(&gateway, &[copy.to_str().unwrap()]).await;
-    assert!(sound, "{found}{said}");
-    has_everything(&gateway, &mut endpoint, RELEASED).await;
+    let stderr = gateway.stderr();
+    assert!(stderr.contains(&format!("{} is a copy from before the upgrade", copy.display())), "{stderr}");
+    let (is_intact, found, stderr) = run_check(&gateway, &[copy.to_str().unwrap()]).await;
+    assert!(is_intact, "{found}{stderr}");
+    assert_data_is_intact(&gateway, &mut endpoint, FIRST_RELEASE_FORMAT).await;
     gateway.restart().await;
-    assert_eq!(format_of(&copy).await, RELEASED, "a start without an upgrade makes no new backup");
+    assert_eq!(read_format(&copy).await, FIRST_RELEASE_FORMAT, "a start without an upgrade makes no new backup");
 
     // Restore as docs/storage.md describes. The current binary stands in for the earlier release.
     gateway.stop().await;
     for end in ["", "-wal", "-shm"] {
-        let _ = fs::remove_file(gateway.data().join(format!("tidegate.db{end}")));
+        let _ = fs::remove_file(gateway.data_dir().join(format!("tidegate.db{end}")));
     }
-    fs::rename(&copy, gateway.data().join("tidegate.db")).unwrap();
-    gateway.restart_process().await;
-    has_everything(&gateway, &mut endpoint, RELEASED).await;
+    fs::rename(&copy, gateway.data_dir().join("tidegate.db")).unwrap();
+    gateway.start_process().await;
+    assert_data_is_intact(&gateway, &mut endpoint, FIRST_RELEASE_FORMAT).await;
 }
 
 #[tokio::test]
-async fn without_room_for_the_copy_there_is_no_upgrade() {
-    let (mut gateway, endpoint) = site(COPY).await;
-    leave(&mut gateway, &endpoint, RELEASED).await;
-    let refused = async |before: &str, reserve_bytes: u64, reason: &str| {
+async fn upgrade_is_refused_without_space_for_the_backup() {
+    let (mut gateway, endpoint) = start_with_endpoint(BACKUP_CONFIG).await;
+    install_old_database(&mut gateway, &endpoint, FIRST_RELEASE_FORMAT).await;
+    let assert_refused = async |before: &str, reserve_bytes: u64, reason: &str| {
         let mut command = Command::new("sh");
         command.args(["-c", &format!("{before} exec \"$0\" \"$@\""), crate::harness::binary()]);
         command.args(gateway.serve_arguments());
         let env = [("TIDEGATE_STORE__RESERVE_BYTES".to_owned(), reserve_bytes.to_string())];
-        let mut program = Program::spawn_command(command, &env, &gateway.path("."), reason.split(' ').next().unwrap());
+        let mut program =
+            ChildProcess::spawn_command(command, &env, &gateway.path("."), reason.split(' ').next().unwrap());
         let status = program.wait().await;
-        let said = program.stderr();
-        assert_eq!(status.code(), Some(1), "{said}");
-        assert_eq!(said.trim_end().lines().count(), 1, "expected a single line, got:\n{said}");
+        let stderr = program.stderr();
+        assert_eq!(status.code(), Some(1), "{stderr}");
+        assert_eq!(stderr.trim_end().lines().count(), 1, "expected a single line, got:\n{stderr}");
         for part in ["was not upgraded", reason, "set store.backup_before_upgrade = false"] {
-            assert!(said.contains(part), "{part:?} is not in {said:?}");
+            assert!(stderr.contains(part), "{part:?} is not in {stderr:?}");
         }
-        assert_eq!((format_of(&gateway.data().join("tidegate.db")).await, copies(&gateway).len()), (RELEASED, 0));
-        assert!(!gateway.data().join("backup.tmp").exists());
+        assert_eq!(
+            (read_format(&gateway.data_dir().join("tidegate.db")).await, backup_copies(&gateway).len()),
+            (FIRST_RELEASE_FORMAT, 0)
+        );
+        assert!(!gateway.data_dir().join("backup.tmp").exists());
     };
-    refused("", 1 << 40, "bytes of free space next to the database, ").await;
+    assert_refused("", 1 << 40, "bytes of free space next to the database, ").await;
     // Simulate a disk that fills up during the copy: no file may exceed 50 KiB (100 KiB with some shells).
-    refused("ulimit -f 100;", 0, "disk is not writable").await;
-    gateway.restart_process().await;
-    assert_eq!(copies(&gateway).len(), 1);
+    assert_refused("ulimit -f 100;", 0, "disk is not writable").await;
+    gateway.start_process().await;
+    assert_eq!(backup_copies(&gateway).len(), 1);
 }
 
 // The backup is created atomically, and is not overwritten by a backup of a partly migrated database.
 #[cfg(debug_assertions)]
 #[tokio::test]
-async fn a_crash_during_an_upgrade_leaves_the_copy_of_before() {
-    let (mut gateway, mut endpoint) = site(COPY).await;
-    leave(&mut gateway, &endpoint, RELEASED).await;
-    let copy = gateway.data().join("before-upgrade-0012.db");
-    let killed = async |at: &str| {
+async fn crash_during_an_upgrade_keeps_the_original_backup() {
+    let (mut gateway, mut endpoint) = start_with_endpoint(BACKUP_CONFIG).await;
+    install_old_database(&mut gateway, &endpoint, FIRST_RELEASE_FORMAT).await;
+    let copy = gateway.data_dir().join("before-upgrade-0012.db");
+    let start_and_crash = async |at: &str| {
         let env = [("TIDEGATE_FAULT", at), ("TIDEGATE_ADMIN_PASSWORD", PASSWORD)];
         let env = env.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        let mut program = Program::spawn(&gateway.serve_arguments(), &env, &gateway.path("."), "killed");
-        let status = eventually("the crash", async || program.exited()).await;
+        let mut program = ChildProcess::spawn(&gateway.serve_arguments(), &env, &gateway.path("."), "killed");
+        let status = eventually("the crash", async || program.exit_status()).await;
         assert_eq!(status.code(), None, "{}", program.stderr());
     };
-    killed("kill-at:upgrade-copy").await;
-    assert_eq!(copies(&gateway).len(), 0);
-    assert_eq!(format_of(&gateway.data().join("tidegate.db")).await, RELEASED);
-    killed("kill-at:migration:3").await;
-    assert!(format_of(&gateway.data().join("tidegate.db")).await > RELEASED);
-    killed("kill-at:migration:2").await;
-    gateway.restart_process().await;
-    assert_eq!(copies(&gateway), [copy.as_path()]);
-    assert_eq!(format_of(&copy).await, RELEASED);
-    has_everything(&gateway, &mut endpoint, RELEASED).await;
+    start_and_crash("kill-at:upgrade-copy").await;
+    assert_eq!(backup_copies(&gateway).len(), 0);
+    assert_eq!(read_format(&gateway.data_dir().join("tidegate.db")).await, FIRST_RELEASE_FORMAT);
+    start_and_crash("kill-at:migration:3").await;
+    assert!(read_format(&gateway.data_dir().join("tidegate.db")).await > FIRST_RELEASE_FORMAT);
+    start_and_crash("kill-at:migration:2").await;
+    gateway.start_process().await;
+    assert_eq!(backup_copies(&gateway), [copy.as_path()]);
+    assert_eq!(read_format(&copy).await, FIRST_RELEASE_FORMAT);
+    assert_data_is_intact(&gateway, &mut endpoint, FIRST_RELEASE_FORMAT).await;
 }

@@ -16,31 +16,31 @@ fn names(list: &Value) -> Vec<&str> {
 
 // Cumulocity OpenAPI, "Users": 201 with the location, 200, 204, 404, 409, 422.
 #[tokio::test]
-async fn a_user_is_made_read_changed_and_removed() {
+async fn user_is_created_read_updated_and_deleted() {
     let gateway = Gateway::start().await;
     let ann = json!({
         "userName": "ann@plant", "password": "correct horse", "email": "ann@plant.example", "firstName": "Ann",
         "enabled": true, "roles": ["ROLE_INVENTORY_READ"], "sendPasswordResetEmail": false,
     });
     let media = "application/vnd.com.nsn.cumulocity.user+json";
-    let answer = gateway.post(USERS, &ann).header("Accept", media).await.expect(201);
+    let response = gateway.post(USERS, &ann).header("Accept", media).await.expect(201);
     let link = format!("http://{}/user/edge/users/ann%40plant", gateway.addr);
-    assert_eq!(answer.header("location"), Some(link.as_str()));
-    let made = answer.json();
+    assert_eq!(response.header("location"), Some(link.as_str()));
+    let created = response.json();
     assert_eq!(
-        (&made["self"], &made["id"], &made["email"]),
+        (&created["self"], &created["id"], &created["email"]),
         (&json!(link), &json!("ann@plant"), &json!("ann@plant.example"))
     );
-    assert_eq!(role_ids(&made), ["ROLE_INVENTORY_READ"]);
-    assert!(!made.to_string().contains("horse") && !made.to_string().contains("argon2"), "{made}");
+    assert_eq!(role_ids(&created), ["ROLE_INVENTORY_READ"]);
+    assert!(!created.to_string().contains("horse") && !created.to_string().contains("argon2"), "{created}");
 
     let path = "/user/edge/users/ann%40plant";
-    assert_eq!(gateway.get(path).await.expect(200).json(), made);
-    assert_eq!(gateway.get("/user/edge/userByName/ann%40plant").await.expect(200).json(), made);
-    gateway.get("/inventory/managedObjects/1").user("edge/ann@plant", "correct horse").await.error(404, "");
+    assert_eq!(gateway.get(path).await.expect(200).json(), created);
+    assert_eq!(gateway.get("/user/edge/userByName/ann%40plant").await.expect(200).json(), created);
+    gateway.get("/inventory/managedObjects/1").user("edge/ann@plant", "correct horse").await.expect_error(404, "");
 
     // A response body can be modified and sent back.
-    let mut changed = made.clone();
+    let mut changed = created.clone();
     changed["lastName"] = json!("Bee");
     changed["firstName"] = json!("");
     let changed = gateway.put(path, &changed).await.expect(200).json();
@@ -49,63 +49,63 @@ async fn a_user_is_made_read_changed_and_removed() {
 
     gateway.delete(path).await.expect(204);
     for call in [gateway.get(path), gateway.delete(path), gateway.put(path, &json!({"phone": "2"}))] {
-        call.await.error(404, "no such user");
+        call.await.expect_error(404, "no such user");
     }
-    gateway.get("/notification2").user("edge/ann@plant", "correct horse").await.error(401, "");
+    gateway.get("/notification2").user("edge/ann@plant", "correct horse").await.expect_error(401, "");
 }
 
 #[tokio::test]
-async fn changes_take_effect_at_once_and_survive_a_restart() {
+async fn changes_apply_immediately_and_survive_a_restart() {
     let mut gateway = Gateway::start().await;
     gateway.add_user("edge", "ann", "ROLE_INVENTORY_READ").await;
-    let ask = |password: &'static str| gateway.get("/inventory/managedObjects/1").user("edge/ann", password);
-    ask(PASSWORD).await.error(404, "");
-    ask("another horse").await.error(401, "");
+    let get_as_ann = |password: &'static str| gateway.get("/inventory/managedObjects/1").user("edge/ann", password);
+    get_as_ann(PASSWORD).await.expect_error(404, "");
+    get_as_ann("another horse").await.expect_error(401, "");
 
     gateway.put("/user/edge/users/ann", &json!({"roles": []})).await.expect(200);
-    ask(PASSWORD).await.error(403, "");
+    get_as_ann(PASSWORD).await.expect_error(403, "");
     gateway.put("/user/edge/users/ann", &json!({"roles": ["ROLE_INVENTORY_READ"]})).await.expect(200);
-    ask(PASSWORD).await.error(404, "");
+    get_as_ann(PASSWORD).await.expect_error(404, "");
     gateway.put("/user/edge/users/ann", &json!({"password": "another horse"})).await.expect(200);
-    ask(PASSWORD).await.error(401, "");
-    ask("another horse").await.error(404, "");
+    get_as_ann(PASSWORD).await.expect_error(401, "");
+    get_as_ann("another horse").await.expect_error(404, "");
 
     // Every user may change their own password and profile, and nothing else.
-    let own = |body: Value| gateway.put("/user/currentUser", &body).user("edge/ann", "another horse");
-    own(json!({"roles": ["ROLE_INVENTORY_ADMIN"]})).await.error(422, "roles");
-    own(json!({"userName": "bob"})).await.error(422, "userName");
-    let changed = own(json!({"password": "a third horse", "email": "a@b"})).await.expect(200).json();
+    let update_self = |body: Value| gateway.put("/user/currentUser", &body).user("edge/ann", "another horse");
+    update_self(json!({"roles": ["ROLE_INVENTORY_ADMIN"]})).await.expect_error(422, "roles");
+    update_self(json!({"userName": "bob"})).await.expect_error(422, "userName");
+    let changed = update_self(json!({"password": "a third horse", "email": "a@b"})).await.expect(200).json();
     assert_eq!(changed["email"], "a@b");
-    ask("another horse").await.error(401, "");
-    ask("a third horse").await.error(404, "");
-    let change = async |present: &str, new: &str| {
-        let body = json!({"currentUserPassword": present, "newPassword": new});
+    get_as_ann("another horse").await.expect_error(401, "");
+    get_as_ann("a third horse").await.expect_error(404, "");
+    let change = async |current: &str, new: &str| {
+        let body = json!({"currentUserPassword": current, "newPassword": new});
         gateway.put("/user/currentUser/password", &body).user("edge/ann", "a third horse").await
     };
-    change("another horse", "a fourth horse").await.error(422, "currentUserPassword");
-    change("a third horse", "horse").await.error(422, "at least 8 characters");
+    change("another horse", "a fourth horse").await.expect_error(422, "currentUserPassword");
+    change("a third horse", "horse").await.expect_error(422, "at least 8 characters");
     change("a third horse", "a fourth horse").await.expect(204);
-    ask("a third horse").await.error(401, "");
-    ask("a fourth horse").await.error(404, "");
-    let change = async |present: &str| {
-        let body = json!({"currentUserPassword": present, "newPassword": "a fifth horse"});
+    get_as_ann("a third horse").await.expect_error(401, "");
+    get_as_ann("a fourth horse").await.expect_error(404, "");
+    let change = async |current: &str| {
+        let body = json!({"currentUserPassword": current, "newPassword": "a fifth horse"});
         gateway.put("/user/edge/users/ann/password", &body).await
     };
-    change("a fourth horse").await.error(422, "currentUserPassword");
+    change("a fourth horse").await.expect_error(422, "currentUserPassword");
     change(PASSWORD).await.expect(204);
-    ask("a fifth horse").await.error(404, "");
+    get_as_ann("a fifth horse").await.expect_error(404, "");
 
     gateway.restart().await;
-    let ask = |password: &'static str| gateway.get("/user/currentUser").user("edge/ann", password);
-    assert_eq!(ask("a fifth horse").await.expect(200).json()["email"], "a@b");
-    ask(PASSWORD).await.error(401, "");
+    let get_as_ann = |password: &'static str| gateway.get("/user/currentUser").user("edge/ann", password);
+    assert_eq!(get_as_ann("a fifth horse").await.expect(200).json()["email"], "a@b");
+    get_as_ann(PASSWORD).await.expect_error(401, "");
 }
 
 #[tokio::test]
-async fn what_a_user_cannot_be_is_refused_by_name() {
+async fn validation_errors_name_the_field() {
     let gateway = Gateway::start().await;
     let good = json!({"userName": "ann", "password": "correct horse"});
-    for (member, value, said) in [
+    for (field, value, error) in [
         ("userName", json!(null), "Following mandatory fields should be included: userName"),
         ("password", json!(null), "Following mandatory fields should be included: password"),
         ("userName", json!("a/b"), "userName"),
@@ -121,28 +121,28 @@ async fn what_a_user_cannot_be_is_refused_by_name() {
         ("email", json!(5), "email"),
     ] {
         let mut body = good.clone();
-        body[member] = value;
-        gateway.post(USERS, &body).await.error(422, said);
+        body[field] = value;
+        gateway.post(USERS, &body).await.expect_error(422, error);
     }
     gateway.post(USERS, &good).await.expect(201);
-    gateway.post(USERS, &good).await.error(409, "exists already");
-    gateway.put("/user/edge/users/ann", &json!({"userName": "bob"})).await.error(422, "userName");
-    gateway.call("POST", USERS).body("application/json", "{").await.error(400, "");
-    gateway.call("PATCH", USERS).await.error(405, "GET, POST");
+    gateway.post(USERS, &good).await.expect_error(409, "exists already");
+    gateway.put("/user/edge/users/ann", &json!({"userName": "bob"})).await.expect_error(422, "userName");
+    gateway.call("POST", USERS).body("application/json", "{").await.expect_error(400, "");
+    gateway.call("PATCH", USERS).await.expect_error(405, "GET, POST");
     // Bad UTF-8 in a path.
-    gateway.get("/user/edge/users/%ff").await.error(400, "path");
+    gateway.get("/user/edge/users/%ff").await.expect_error(400, "path");
 }
 
 #[tokio::test]
-async fn the_list_is_paged_and_the_number_of_users_limited() {
-    let gateway = Gateway::with("[limits]\nusers_per_tenant = 4\n").await;
+async fn list_is_paged_and_users_are_limited() {
+    let gateway = Gateway::with_config("[limits]\nusers_per_tenant = 4\n").await;
     for name in ["cat", "ann", "bob"] {
         gateway.add_user("edge", name, "").await;
     }
     gateway
         .post(USERS, &json!({"userName": "dan", "password": PASSWORD}))
         .await
-        .error(422, "at most 4 users in a tenant (limits.users_per_tenant)");
+        .expect_error(422, "at most 4 users in a tenant (limits.users_per_tenant)");
     let first = gateway.get(&format!("{USERS}?pageSize=3&withTotalPages=true")).await.expect(200).json();
     assert_eq!(names(&first), ["admin", "ann", "bob"]);
     assert_eq!(first["statistics"], json!({"currentPage": 1, "pageSize": 3, "totalPages": 2}));
@@ -150,31 +150,35 @@ async fn the_list_is_paged_and_the_number_of_users_limited() {
     let second = gateway.get(next).await.expect(200).json();
     assert_eq!((names(&second), &second["next"]), (vec!["cat"], &Value::Null));
     assert_eq!(names(&gateway.get(&format!("{USERS}?currentPage=9")).await.expect(200).json()), [""; 0]);
-    gateway.get(&format!("{USERS}?pageSize=x")).await.error(422, "pageSize");
-    let begin = gateway.get(&format!("{USERS}?username=A&withTotalElements=true")).await.expect(200).json();
-    assert_eq!((names(&begin), &begin["statistics"]["totalElements"]), (vec!["admin", "ann"], &json!(2)));
+    gateway.get(&format!("{USERS}?pageSize=x")).await.expect_error(422, "pageSize");
+    let by_prefix = gateway.get(&format!("{USERS}?username=A&withTotalElements=true")).await.expect(200).json();
+    assert_eq!((names(&by_prefix), &by_prefix["statistics"]["totalElements"]), (vec!["admin", "ann"], &json!(2)));
     assert_eq!(names(&gateway.get(&format!("{USERS}?username=nn")).await.expect(200).json()), [""; 0]);
     // The limit is per tenant.
     gateway.add_user("plant1", "dan", "").await;
 }
 
 #[tokio::test]
-async fn the_last_administrator_stays() {
+async fn last_administrator_cannot_be_removed() {
     let gateway = Gateway::start().await;
     let admin = "/user/edge/users/admin";
-    gateway.delete(admin).await.error(422, "ROLE_USER_MANAGEMENT_ADMIN");
-    gateway.put(admin, &json!({"roles": ["ROLE_ALARM_READ"]})).await.error(422, "ROLE_USER_MANAGEMENT_ADMIN");
+    gateway.delete(admin).await.expect_error(422, "ROLE_USER_MANAGEMENT_ADMIN");
+    gateway.put(admin, &json!({"roles": ["ROLE_ALARM_READ"]})).await.expect_error(422, "ROLE_USER_MANAGEMENT_ADMIN");
     gateway.get(USERS).await.expect(200);
     gateway.put(admin, &json!({"email": "still@there"})).await.expect(200);
     gateway.add_user("edge", "ann", "ROLE_USER_MANAGEMENT_ADMIN").await;
     gateway.delete(admin).await.expect(204);
-    gateway.get(USERS).await.error(401, "");
-    gateway.delete("/user/edge/users/ann").user("edge/ann", PASSWORD).await.error(422, "ROLE_USER_MANAGEMENT_ADMIN");
+    gateway.get(USERS).await.expect_error(401, "");
+    gateway
+        .delete("/user/edge/users/ann")
+        .user("edge/ann", PASSWORD)
+        .await
+        .expect_error(422, "ROLE_USER_MANAGEMENT_ADMIN");
 }
 
 // Two concurrent deletions must not each assume that the other administrator remains.
 #[tokio::test]
-async fn two_administrators_cannot_remove_each_other_at_once() {
+async fn two_administrators_cannot_remove_each_other_concurrently() {
     let gateway = Gateway::start().await;
     gateway.add_user("edge", "ann", "ROLE_USER_MANAGEMENT_ADMIN").await;
     let (one, other) = futures_util::join!(
@@ -187,47 +191,58 @@ async fn two_administrators_cannot_remove_each_other_at_once() {
 }
 
 #[tokio::test]
-async fn users_of_other_tenants_are_out_of_reach() {
+async fn users_of_other_tenants_are_inaccessible() {
     let gateway = Gateway::start().await;
-    let keeper = gateway.tenant("plant1").await;
-    gateway.get("/user/plant1/users").await.error(403, "");
-    gateway.get(USERS).user(&keeper, PASSWORD).await.error(403, "");
-    gateway.post(USERS, &json!({"userName": "x", "password": PASSWORD})).user(&keeper, PASSWORD).await.error(403, "");
-    gateway.delete("/user/edge/users/admin").user(&keeper, PASSWORD).await.error(403, "");
-    gateway.get("/user/elsewhere/users").await.error(403, "");
+    let tenant_admin = gateway.tenant("plant1").await;
+    gateway.get("/user/plant1/users").await.expect_error(403, "");
+    gateway.get(USERS).user(&tenant_admin, PASSWORD).await.expect_error(403, "");
+    gateway
+        .post(USERS, &json!({"userName": "x", "password": PASSWORD}))
+        .user(&tenant_admin, PASSWORD)
+        .await
+        .expect_error(403, "");
+    gateway.delete("/user/edge/users/admin").user(&tenant_admin, PASSWORD).await.expect_error(403, "");
+    gateway.get("/user/elsewhere/users").await.expect_error(403, "");
     // Gateway-wide roles exist only in the gateway's own tenant.
     for role in ["ROLE_TENANT_MANAGEMENT_ADMIN", "ROLE_TIDEGATE_OPERATOR", "ROLE_TIDEGATE_STREAM_ADMIN"] {
         let boss = json!({"userName": "boss", "password": PASSWORD, "roles": [role]});
-        gateway.post("/user/plant1/users", &boss).user(&keeper, PASSWORD).await.error(422, role);
-        let known = gateway.get("/user/roles").user(&keeper, PASSWORD).await.expect(200).text();
-        assert!(!known.contains(role), "{known}");
+        gateway.post("/user/plant1/users", &boss).user(&tenant_admin, PASSWORD).await.expect_error(422, role);
+        let roles = gateway.get("/user/roles").user(&tenant_admin, PASSWORD).await.expect(200).text();
+        assert!(!roles.contains(role), "{roles}");
     }
-    gateway.get("/metrics").user(&keeper, PASSWORD).await.error(403, "");
+    gateway.get("/metrics").user(&tenant_admin, PASSWORD).await.expect_error(403, "");
 }
 
 /// Runs `tidegate user`. Returns whether it succeeded, and its standard output and error.
-async fn run(gateway: &Gateway, arguments: &[&str], env: &[(&str, &str)], name: &str) -> (bool, String, String) {
+async fn run_user_command(
+    gateway: &Gateway,
+    arguments: &[&str],
+    env: &[(&str, &str)],
+    name: &str,
+) -> (bool, String, String) {
     gateway.command(&[&["user"], arguments].concat(), env, name).await
 }
 
 // The command works on the data directory or over REST, and reports a directory that a running gateway has locked.
 #[tokio::test]
-async fn the_command_works_on_the_directory_and_over_rest() {
+async fn user_command_works_offline_and_over_rest() {
     let mut gateway = Gateway::start().await;
     let url = format!("http://{}", gateway.addr);
-    let rest = [("TIDEGATE_URL", url.as_str()), ("TIDEGATE_USER", USER), ("TIDEGATE_PASSWORD", PASSWORD)];
-    let given = [("TIDEGATE_NEW_PASSWORD", "correct horse")];
-    let data = gateway.data().to_str().unwrap().to_owned();
+    let rest_env = [("TIDEGATE_URL", url.as_str()), ("TIDEGATE_USER", USER), ("TIDEGATE_PASSWORD", PASSWORD)];
+    let password_env = [("TIDEGATE_NEW_PASSWORD", "correct horse")];
+    let data = gateway.data_dir().to_str().unwrap().to_owned();
 
-    let (done, _, said) = run(&gateway, &["--data", &data, "list"], &rest, "locked").await;
-    assert!(!done && said.contains("the gateway is running, use --url"), "{said}");
-    let (done, out, said) =
-        run(&gateway, &["add", "ann", "--roles", "ROLE_ALARM_READ,ROLE_EVENT_READ"], &rest, "add").await;
-    assert!(done, "{said}");
-    let made = out.split_once(" is ").unwrap().1.split(' ').next().unwrap().to_owned();
-    gateway.get("/user/currentUser").user("edge/ann", &made).await.expect(200);
-    let (done, out, said) = run(&gateway, &["password", "ann"], &[&rest[..], &given].concat(), "password").await;
-    assert!(done && out.is_empty(), "{out}{said}");
+    let (succeeded, _, stderr) = run_user_command(&gateway, &["--data", &data, "list"], &rest_env, "locked").await;
+    assert!(!succeeded && stderr.contains("the gateway is running, use --url"), "{stderr}");
+    let (succeeded, out, stderr) =
+        run_user_command(&gateway, &["add", "ann", "--roles", "ROLE_ALARM_READ,ROLE_EVENT_READ"], &rest_env, "add")
+            .await;
+    assert!(succeeded, "{stderr}");
+    let password = out.split_once(" is ").unwrap().1.split(' ').next().unwrap().to_owned();
+    gateway.get("/user/currentUser").user("edge/ann", &password).await.expect(200);
+    let (succeeded, out, stderr) =
+        run_user_command(&gateway, &["password", "ann"], &[&rest_env[..], &password_env].concat(), "password").await;
+    assert!(succeeded && out.is_empty(), "{out}{stderr}");
     gateway.get("/user/currentUser").user("edge/ann", "correct horse").await.expect(200);
     for (change, roles) in [
         (&["--add", "ROLE_ALARM_READ,ROLE_EVENT_READ"][..], "ROLE_EVENT_READ,ROLE_ALARM_READ"),
@@ -236,52 +251,61 @@ async fn the_command_works_on_the_directory_and_over_rest() {
         (&["--set", "ROLE_EVENT_READ"], "ROLE_EVENT_READ"),
         (&["--remove", "all"], ""),
     ] {
-        let (done, _, said) = run(&gateway, &[&["roles", "ann"], change].concat(), &rest, "roles").await;
+        let (succeeded, _, stderr) =
+            run_user_command(&gateway, &[&["roles", "ann"], change].concat(), &rest_env, "roles").await;
         assert!(
-            done && said.contains("has no roles, so nearly every request will be refused") == roles.is_empty(),
-            "{said}"
+            succeeded && stderr.contains("has no roles, so nearly every request will be refused") == roles.is_empty(),
+            "{stderr}"
         );
         let ann = gateway.get("/user/edge/users/ann").await.expect(200).json();
         assert_eq!(role_ids(&ann).join(","), roles, "{change:?}");
     }
-    let (done, _, said) = run(&gateway, &["roles", "ann", "--remove", "ROLE_ALARM_READ"], &rest, "not_held").await;
-    assert!(!done && said.contains("does not have the role \"ROLE_ALARM_READ\"; current roles: none"), "{said}");
-    let (done, _, said) = run(&gateway, &["add", "ann"], &rest, "twice").await;
-    assert!(!done && said.contains("exists already"), "{said}");
+    let (succeeded, _, stderr) =
+        run_user_command(&gateway, &["roles", "ann", "--remove", "ROLE_ALARM_READ"], &rest_env, "not_held").await;
+    assert!(
+        !succeeded && stderr.contains("does not have the role \"ROLE_ALARM_READ\"; current roles: none"),
+        "{stderr}"
+    );
+    let (succeeded, _, stderr) = run_user_command(&gateway, &["add", "ann"], &rest_env, "twice").await;
+    assert!(!succeeded && stderr.contains("exists already"), "{stderr}");
 
     gateway.stop().await;
-    let (done, _, said) = run(&gateway, &["--data", &data, "add", "bob", "--roles", "all"], &given, "bob").await;
-    assert!(done, "{said}");
-    let (done, _, said) =
-        run(&gateway, &["--data", &data, "add", "cat"], &[("TIDEGATE_NEW_PASSWORD", "short")], "cat").await;
-    assert!(!done && said.contains("at least 8 characters"), "{said}");
-    let (done, _, said) =
-        run(&gateway, &["--data", &data, "--tenant", "nowhere", "add", "cat"], &given, "tenant").await;
-    assert!(!done && said.contains("no such tenant"), "{said}");
-    let (done, _, said) = run(&gateway, &["--data", &data, "remove", "ann"], &[], "remove").await;
-    assert!(done, "{said}");
-    let (_, list, _) = run(&gateway, &["--data", &data, "list"], &[], "list").await;
+    let (succeeded, _, stderr) =
+        run_user_command(&gateway, &["--data", &data, "add", "bob", "--roles", "all"], &password_env, "bob").await;
+    assert!(succeeded, "{stderr}");
+    let (succeeded, _, stderr) =
+        run_user_command(&gateway, &["--data", &data, "add", "cat"], &[("TIDEGATE_NEW_PASSWORD", "short")], "cat")
+            .await;
+    assert!(!succeeded && stderr.contains("at least 8 characters"), "{stderr}");
+    let (succeeded, _, stderr) =
+        run_user_command(&gateway, &["--data", &data, "--tenant", "nowhere", "add", "cat"], &password_env, "tenant")
+            .await;
+    assert!(!succeeded && stderr.contains("no such tenant"), "{stderr}");
+    let (succeeded, _, stderr) = run_user_command(&gateway, &["--data", &data, "remove", "ann"], &[], "remove").await;
+    assert!(succeeded, "{stderr}");
+    let (_, list, _) = run_user_command(&gateway, &["--data", &data, "list"], &[], "list").await;
     let lines: Vec<_> = list.lines().map(|line| line.split('\t').next().unwrap()).collect();
     assert_eq!(lines, ["admin", "bob"]);
-    let (done, _, said) = run(&gateway, &["--data", "nothing-here", "list"], &[], "nothing").await;
-    assert!(!done && said.contains("holds no database") && !gateway.path("nothing-here").exists(), "{said}");
+    let (succeeded, _, stderr) = run_user_command(&gateway, &["--data", "nothing-here", "list"], &[], "nothing").await;
+    assert!(!succeeded && stderr.contains("holds no database") && !gateway.path("nothing-here").exists(), "{stderr}");
 
-    gateway.restart_process().await;
+    gateway.start_process().await;
     gateway.get("/metrics").user("edge/bob", "correct horse").await.expect(200);
-    gateway.get("/user/currentUser").user("edge/ann", "correct horse").await.error(401, "");
-    let (_, over_rest, _) = run(&gateway, &["list"], &rest, "list_rest").await;
+    gateway.get("/user/currentUser").user("edge/ann", "correct horse").await.expect_error(401, "");
+    let (_, over_rest, _) = run_user_command(&gateway, &["list"], &rest_env, "list_rest").await;
     assert_eq!(over_rest, list);
 }
 
 #[tokio::test]
-async fn a_lost_password_is_replaced_in_the_data_directory() {
+async fn lost_password_is_reset_offline() {
     let mut gateway = Gateway::start().await;
     gateway.stop().await;
-    let data = gateway.data().to_str().unwrap().to_owned();
-    let (done, out, said) = run(&gateway, &["--data", &data, "password", "admin"], &[], "lost").await;
-    assert!(done, "{said}");
-    let made = out.split_once(" is ").unwrap().1.split(' ').next().unwrap();
-    gateway.restart_process().await;
-    gateway.get("/metrics").user(USER, made).await.expect(200);
-    gateway.get("/metrics").await.error(401, "");
+    let data = gateway.data_dir().to_str().unwrap().to_owned();
+    let (succeeded, out, stderr) =
+        run_user_command(&gateway, &["--data", &data, "password", "admin"], &[], "lost").await;
+    assert!(succeeded, "{stderr}");
+    let password = out.split_once(" is ").unwrap().1.split(' ').next().unwrap();
+    gateway.start_process().await;
+    gateway.get("/metrics").user(USER, password).await.expect(200);
+    gateway.get("/metrics").await.expect_error(401, "");
 }

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::harness::{Gateway, eventually};
 
-async fn watched(gateway: &Gateway, minutes: f64) -> String {
+async fn monitored_device(gateway: &Gateway, minutes: f64) -> String {
     let body = json!({"name": "pump", "c8y_RequiredAvailability": {"responseInterval": minutes}});
     gateway.post("/inventory/managedObjects", &body).await.expect(201).json()["id"].as_str().unwrap().to_owned()
 }
@@ -17,10 +17,10 @@ async fn is_available(gateway: &Gateway, device: &str) -> bool {
 }
 
 #[tokio::test]
-async fn a_silent_device_gets_its_alarm_on_a_gateway_that_restarts_more_often_than_its_interval() {
+async fn alarm_is_raised_despite_frequent_restarts() {
     let mut gateway = Gateway::start().await;
     // Three seconds.
-    let device = watched(&gateway, 0.05).await;
+    let device = monitored_device(&gateway, 0.05).await;
     let mut restarts = 0;
     while is_available(&gateway, &device).await {
         assert!(restarts < 15, "still available after {restarts} restarts");
@@ -33,18 +33,18 @@ async fn a_silent_device_gets_its_alarm_on_a_gateway_that_restarts_more_often_th
 }
 
 #[tokio::test]
-async fn a_message_ends_the_silence_of_earlier_runs() {
+async fn message_resets_the_accumulated_silence() {
     let mut gateway = Gateway::start().await;
-    let (silent, sending) = (watched(&gateway, 60.0).await, watched(&gateway, 60.0).await);
+    let (silent, sending) = (monitored_device(&gateway, 60.0).await, monitored_device(&gateway, 60.0).await);
     // This run records both devices when it stops.
     gateway.restart().await;
     gateway.restart().await;
     gateway.measure(&sending, "t", 1).await;
     gateway.stop().await;
     // Pretend that the last run took two hours.
-    let longer = sqlx::query("UPDATE meta SET v = v + 7200000 WHERE k = 'silence_counter'");
-    longer.execute(&mut gateway.database().await).await.unwrap();
-    gateway.restart_process().await;
+    let advance = sqlx::query("UPDATE meta SET v = v + 7200000 WHERE k = 'silence_counter'");
+    advance.execute(&mut gateway.database().await).await.unwrap();
+    gateway.start_process().await;
     eventually("the silent device is unavailable", async || (!is_available(&gateway, &silent).await).then_some(()))
         .await;
     assert!(is_available(&gateway, &sending).await);

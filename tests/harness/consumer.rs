@@ -13,21 +13,21 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::{Error, Message};
 use tokio_tungstenite::{WebSocketStream, client_async};
 
-use super::in_time;
+use super::with_timeout;
 
 /// A plain or TLS connection.
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
+pub(crate) trait AsyncStream: AsyncRead + AsyncWrite + Unpin + Send {}
 
-impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> AsyncStream for S {}
 
 /// How long to wait for unexpected notifications.
-const SILENCE: Duration = Duration::from_millis(300);
+const QUIET_PERIOD: Duration = Duration::from_millis(300);
 
 /// A connected consumer.
 pub(crate) struct Consumer {
-    socket: WebSocketStream<Box<dyn Stream>>,
+    socket: WebSocketStream<Box<dyn AsyncStream>>,
     /// Notifications that arrived while waiting for a pong, and have not been read yet.
-    early: VecDeque<Frame>,
+    buffered: VecDeque<Frame>,
 }
 
 /// A notification as received.
@@ -45,33 +45,33 @@ impl Consumer {
     /// Connects, or returns the HTTP status if the upgrade is refused.
     pub(crate) async fn connect(url: &str) -> Result<Self, u16> {
         let addr = url.strip_prefix("ws://").and_then(|rest| rest.split('/').next()).unwrap();
-        let stream = in_time("connecting to the gateway", TcpStream::connect(addr)).await.unwrap();
-        Self::over(Box::new(stream), url).await
+        let stream = with_timeout("connecting to the gateway", TcpStream::connect(addr)).await.unwrap();
+        Self::connect_over(Box::new(stream), url).await
     }
 
     /// Like [`Consumer::connect`], but returns `None` on any failure, such as a stopped gateway.
     pub(crate) async fn try_connect(url: &str) -> Option<Self> {
         let addr = url.strip_prefix("ws://").and_then(|rest| rest.split('/').next()).unwrap();
-        let stream: Box<dyn Stream> = Box::new(TcpStream::connect(addr).await.ok()?);
+        let stream: Box<dyn AsyncStream> = Box::new(TcpStream::connect(addr).await.ok()?);
         Some(Self::new(client_async(url, stream).await.ok()?.0))
     }
 
     /// Like [`Consumer::connect`], over an existing connection.
-    pub(crate) async fn over(stream: Box<dyn Stream>, url: &str) -> Result<Self, u16> {
-        match in_time("connecting a consumer", client_async(url, stream)).await {
+    pub(crate) async fn connect_over(stream: Box<dyn AsyncStream>, url: &str) -> Result<Self, u16> {
+        match with_timeout("connecting a consumer", client_async(url, stream)).await {
             Ok((socket, _)) => Ok(Self::new(socket)),
             Err(Error::Http(response)) => Err(response.status().as_u16()),
             Err(error) => panic!("the consumer could not connect: {error}"),
         }
     }
 
-    fn new(socket: WebSocketStream<Box<dyn Stream>>) -> Self {
-        Self { socket, early: VecDeque::new() }
+    fn new(socket: WebSocketStream<Box<dyn AsyncStream>>) -> Self {
+        Self { socket, buffered: VecDeque::new() }
     }
 
     /// Waits for the next notification. Returns `None` if the connection has ended.
     pub(crate) async fn try_next(&mut self) -> Option<Frame> {
-        if let Some(frame) = self.early.pop_front() {
+        if let Some(frame) = self.buffered.pop_front() {
             return Some(frame);
         }
         loop {
@@ -85,7 +85,7 @@ impl Consumer {
 
     /// Waits for the next notification, without acknowledging it.
     pub(crate) async fn next(&mut self) -> Frame {
-        in_time("the next notification", self.try_next()).await.expect("the connection ended")
+        with_timeout("the next notification", self.try_next()).await.expect("the connection ended")
     }
 
     /// Waits for the next `count` notifications, without acknowledging them.
@@ -116,13 +116,13 @@ impl Consumer {
 
     /// Pings, then returns all notifications that arrive until the connection goes quiet. Use it only to assert that
     /// nothing arrives: on a busy machine, an expected notification may arrive later.
-    pub(crate) async fn rest(&mut self) -> Vec<Frame> {
+    pub(crate) async fn drain(&mut self) -> Vec<Frame> {
         self.ping().await;
-        let mut rest = Vec::new();
-        while let Ok(frame) = tokio::time::timeout(SILENCE, self.try_next()).await {
-            rest.push(frame.expect("the connection ended"));
+        let mut frames = Vec::new();
+        while let Ok(frame) = tokio::time::timeout(QUIET_PERIOD, self.try_next()).await {
+            frames.push(frame.expect("the connection ended"));
         }
-        rest
+        frames
     }
 
     pub(crate) async fn send(&mut self, text: &str) {
@@ -137,23 +137,23 @@ impl Consumer {
     /// notifications that arrive first.
     pub(crate) async fn ping(&mut self) {
         self.send_message(Message::Ping("?".into())).await;
-        self.pong().await;
+        self.wait_for_pong().await;
     }
 
     /// Waits for a pong. Buffers the notifications that arrive first, and returns their number.
-    pub(crate) async fn pong(&mut self) -> usize {
-        let before = self.early.len();
-        in_time("a pong", async {
+    pub(crate) async fn wait_for_pong(&mut self) -> usize {
+        let before = self.buffered.len();
+        with_timeout("a pong", async {
             loop {
                 match self.socket.next().await.expect("the connection ended").unwrap() {
                     Message::Pong(_) => return,
-                    Message::Text(text) => self.early.push_back(Frame::parse(&text)),
+                    Message::Text(text) => self.buffered.push_back(Frame::parse(&text)),
                     other => panic!("{other:?}"),
                 }
             }
         })
         .await;
-        self.early.len() - before
+        self.buffered.len() - before
     }
 
     /// Sends a ping without waiting for the pong. Returns whether the write succeeded.
@@ -167,12 +167,12 @@ impl Consumer {
     }
 
     async fn send_message(&mut self, message: Message) {
-        in_time("sending to the gateway", self.socket.send(message)).await.expect("the connection ended");
+        with_timeout("sending to the gateway", self.socket.send(message)).await.expect("the connection ended");
     }
 
     /// Sends a text message. Returns whether the write succeeded.
     pub(crate) async fn try_send(&mut self, text: &str) -> bool {
-        in_time("sending to the gateway", self.socket.send(Message::text(text))).await.is_ok()
+        with_timeout("sending to the gateway", self.socket.send(Message::text(text))).await.is_ok()
     }
 
     /// Acknowledges a notification. Returns whether the write succeeded.
@@ -182,7 +182,7 @@ impl Consumer {
 
     /// Sends a close frame, and waits until the gateway has read it and all earlier acknowledgements.
     pub(crate) async fn close(mut self) {
-        in_time("closing", async {
+        with_timeout("closing", async {
             let _ = self.socket.close(None).await;
             while let Some(Ok(_)) = self.socket.next().await {}
         })
@@ -192,7 +192,7 @@ impl Consumer {
     /// Sends a close frame with `code`, and waits until the gateway has read it.
     pub(crate) async fn close_with(mut self, code: u16) {
         let frame = CloseFrame { code: code.into(), reason: Default::default() };
-        in_time("closing", async {
+        with_timeout("closing", async {
             let _ = self.socket.close(Some(frame)).await;
             while let Some(Ok(_)) = self.socket.next().await {}
         })
@@ -200,8 +200,8 @@ impl Consumer {
     }
 
     /// Discards messages until the gateway closes the connection. Returns the close code, if there is one.
-    pub(crate) async fn closed(&mut self) -> Option<u16> {
-        in_time("the gateway's close frame", async {
+    pub(crate) async fn wait_for_close(&mut self) -> Option<u16> {
+        with_timeout("the gateway's close frame", async {
             loop {
                 match self.socket.next().await {
                     Some(Ok(Message::Close(frame))) => {
@@ -220,7 +220,7 @@ impl Consumer {
 }
 
 /// Waits for a total of `count` notifications on these clients, without acknowledging them. Returns them by client.
-pub(crate) async fn shares<const N: usize>(mut clients: [&mut Consumer; N], count: usize) -> [Vec<Frame>; N] {
+pub(crate) async fn receive_shared<const N: usize>(mut clients: [&mut Consumer; N], count: usize) -> [Vec<Frame>; N] {
     let mut shares = [const { Vec::new() }; N];
     for _ in 0..count {
         let (frame, client, _) = select_all(clients.iter_mut().map(|client| Box::pin(client.next()))).await;
@@ -230,15 +230,15 @@ pub(crate) async fn shares<const N: usize>(mut clients: [&mut Consumer; N], coun
 }
 
 /// Runs [`Consumer::drain`] on all consumers concurrently.
-pub(crate) async fn rest_of_all<'a>(consumers: impl IntoIterator<Item = &'a mut Consumer>) -> Vec<Frame> {
-    join_all(consumers.into_iter().map(Consumer::rest)).await.concat()
+pub(crate) async fn drain_all<'a>(consumers: impl IntoIterator<Item = &'a mut Consumer>) -> Vec<Frame> {
+    join_all(consumers.into_iter().map(Consumer::drain)).await.concat()
 }
 
 impl Frame {
     #[track_caller]
     pub(super) fn parse(text: &str) -> Self {
-        let (head, body) = text.split_once("\n\n").unwrap_or_else(|| panic!("no blank line in {text:?}"));
-        let mut lines = head.split('\n').map(str::to_owned);
+        let (header, body) = text.split_once("\n\n").unwrap_or_else(|| panic!("no blank line in {text:?}"));
+        let mut lines = header.split('\n').map(str::to_owned);
         let mut line = || lines.next().unwrap_or_else(|| panic!("fewer than three header lines in {text:?}"));
         let (ack, description, action) = (line(), line(), line());
         Self { ack, description, action, headers: lines.collect(), body: body.to_owned() }

@@ -16,8 +16,8 @@ use sqlx::ConnectOptions as _;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection};
 use tempfile::TempDir;
 
-use super::http::{Failure, Http, basic};
-use super::{Answer, Call, Consumer, compiled, eventually, measurement};
+use super::http_client::{HttpClient, HttpError, basic_auth};
+use super::{Consumer, TestRequest, TestResponse, eventually, measurement, plugin_cache};
 
 /// The administrator.
 pub(crate) const USER: &str = "edge/admin";
@@ -26,13 +26,13 @@ pub(crate) const PASSWORD: &str = "correct horse battery staple";
 
 /// The configuration and environment of a gateway to start.
 #[derive(Clone)]
-pub(crate) struct Setup {
+pub(crate) struct GatewayBuilder {
     config: String,
     env: Vec<(String, String)>,
-    cold: bool,
+    cold_cache: bool,
 }
 
-impl Setup {
+impl GatewayBuilder {
     pub(crate) fn config(mut self, toml: &str) -> Self {
         self.config.push_str(toml);
         self.config.push('\n');
@@ -51,19 +51,19 @@ impl Setup {
     }
 
     /// Starts with an empty cache of compiled plugins.
-    pub(crate) fn cold(mut self) -> Self {
-        self.cold = true;
+    pub(crate) fn cold_cache(mut self) -> Self {
+        self.cold_cache = true;
         self
     }
 
     pub(crate) async fn start(self) -> Gateway {
-        let place = tempfile::tempdir().unwrap();
-        fs::write(place.path().join("config.toml"), &self.config).unwrap();
-        let mut gateway = Gateway { program: None, place, env: self.env, addr: loopback(), http: Http::unpooled() };
-        if !self.cold {
-            compiled::fill(&gateway.data());
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("config.toml"), &self.config).unwrap();
+        let mut gateway = Gateway { process: None, dir, env: self.env, addr: loopback(), http: HttpClient::unpooled() };
+        if !self.cold_cache {
+            plugin_cache::restore(&gateway.data_dir());
         }
-        gateway.restart_process().await;
+        gateway.start_process().await;
         gateway
     }
 }
@@ -71,50 +71,50 @@ impl Setup {
 /// A gateway with its own data directory. Dropping it kills the process.
 pub(crate) struct Gateway {
     /// Declared first, so that the process is killed before its directory is deleted.
-    program: Option<Program>,
-    place: TempDir,
+    process: Option<ChildProcess>,
+    dir: TempDir,
     env: Vec<(String, String)>,
     pub(crate) addr: SocketAddr,
-    http: Http,
+    http: HttpClient,
 }
 
 impl Gateway {
-    pub(crate) fn setup() -> Setup {
-        let setup =
-            Setup { config: String::new(), env: Vec::new(), cold: false }.env("TIDEGATE_ADMIN_PASSWORD", PASSWORD);
+    pub(crate) fn builder() -> GatewayBuilder {
+        let builder = GatewayBuilder { config: String::new(), env: Vec::new(), cold_cache: false }
+            .env("TIDEGATE_ADMIN_PASSWORD", PASSWORD);
         // The tests use fixed timestamps, which must not expire as time passes.
         let kinds = ["MEASUREMENTS", "EVENTS", "ALARMS", "OPERATIONS"];
-        kinds.iter().fold(setup, |setup, kind| setup.env(&format!("TIDEGATE_RETENTION__{kind}_DAYS"), "36500"))
+        kinds.iter().fold(builder, |builder, kind| builder.env(&format!("TIDEGATE_RETENTION__{kind}_DAYS"), "36500"))
     }
 
     pub(crate) async fn start() -> Self {
-        Self::setup().start().await
+        Self::builder().start().await
     }
 
-    pub(crate) async fn with(config: &str) -> Self {
-        Self::setup().config(config).start().await
+    pub(crate) async fn with_config(config: &str) -> Self {
+        Self::builder().config(config).start().await
     }
 
     // --- the process ---
 
     /// Starts the process and waits until it is ready. The first start picks a free port, and later starts reuse it.
-    pub(crate) async fn restart_process(&mut self) {
+    pub(crate) async fn start_process(&mut self) {
         let ready = self.path("ready.json");
         let _ = fs::remove_file(&ready);
-        let mut program = Program::spawn(&self.serve_arguments(), &self.env, self.place.path(), "serve");
+        let mut process = ChildProcess::spawn(&self.serve_arguments(), &self.env, self.dir.path(), "serve");
         self.addr = eventually("the ready file", async || {
-            if let Some(status) = program.exited() {
-                panic!("the gateway exited with {status} before it was ready:\n{}", program.stderr());
+            if let Some(status) = process.exit_status() {
+                panic!("the gateway exited with {status} before it was ready:\n{}", process.stderr());
             }
-            ready.exists().then(|| self.listener("http"))
+            ready.exists().then(|| self.listener_addr("http"))
         })
         .await;
-        self.program = Some(program);
-        compiled::keep(&self.data());
+        self.process = Some(process);
+        plugin_cache::save(&self.data_dir());
     }
 
     /// Reads a listener's address from the ready file.
-    pub(crate) fn listener(&self, name: &str) -> SocketAddr {
+    pub(crate) fn listener_addr(&self, name: &str) -> SocketAddr {
         let ready: Value = serde_json::from_slice(&fs::read(self.path("ready.json")).unwrap()).unwrap();
         ready[name].as_str().unwrap_or_else(|| panic!("no {name} in {ready}")).parse().unwrap()
     }
@@ -140,24 +140,24 @@ impl Gateway {
     /// Sends SIGTERM and waits for a clean exit.
     pub(crate) async fn stop(&mut self) {
         self.signal("TERM");
-        self.ended().await;
+        self.wait_for_exit().await;
     }
 
     /// Waits for the process to exit, and asserts that it succeeded.
-    pub(crate) async fn ended(&mut self) {
-        let mut program = self.program.take().expect("the gateway is not running");
-        let status = program.wait().await;
-        assert!(status.success(), "the gateway exited with {status}:\n{}", program.stderr());
+    pub(crate) async fn wait_for_exit(&mut self) {
+        let mut process = self.process.take().expect("the gateway is not running");
+        let status = process.wait().await;
+        assert!(status.success(), "the gateway exited with {status}:\n{}", process.stderr());
     }
 
     /// Waits for the process to fail or be killed. Returns its exit code and standard error.
-    pub(crate) async fn ended_badly(&mut self) -> (Option<i32>, String) {
-        let mut program = self.program.take().expect("the gateway is not running");
-        (program.wait().await.code(), program.stderr())
+    pub(crate) async fn wait_for_failure(&mut self) -> (Option<i32>, String) {
+        let mut process = self.process.take().expect("the gateway is not running");
+        (process.wait().await.code(), process.stderr())
     }
 
-    pub(crate) fn id(&self) -> u32 {
-        self.running().id()
+    pub(crate) fn pid(&self) -> u32 {
+        self.running().pid()
     }
 
     pub(crate) fn signal(&self, signal: &str) {
@@ -166,16 +166,16 @@ impl Gateway {
 
     pub(crate) async fn restart(&mut self) {
         self.stop().await;
-        self.restart_process().await;
+        self.start_process().await;
     }
 
     /// Sends SIGKILL, so the process cannot write anything more.
     pub(crate) fn kill9(&mut self) {
-        drop(self.program.take());
+        drop(self.process.take());
     }
 
-    fn running(&self) -> &Program {
-        self.program.as_ref().expect("the gateway is not running")
+    fn running(&self) -> &ChildProcess {
+        self.process.as_ref().expect("the gateway is not running")
     }
 
     /// The standard output of the process since its last start.
@@ -203,14 +203,14 @@ impl Gateway {
     }
 
     fn status_kib(&self, name: &str) -> u64 {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.running().id())).unwrap();
+        let status = fs::read_to_string(format!("/proc/{}/status", self.running().pid())).unwrap();
         let line = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap();
         line.trim().trim_end_matches("kB").trim().parse().unwrap()
     }
 
     /// The ids of the gateway's running child processes.
     pub(crate) fn children(&self) -> Vec<u32> {
-        let parent = format!("PPid:\t{}\n", self.running().id());
+        let parent = format!("PPid:\t{}\n", self.running().pid());
         let processes =
             fs::read_dir("/proc").unwrap().filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
         let status = |id: &u32| fs::read_to_string(format!("/proc/{id}/status")).unwrap_or_default();
@@ -219,39 +219,39 @@ impl Gateway {
 
     /// The path of a file next to the data directory.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.place.path().join(name)
+        self.dir.path().join(name)
     }
 
-    pub(crate) fn data(&self) -> PathBuf {
+    pub(crate) fn data_dir(&self) -> PathBuf {
         self.path("data")
     }
 
     /// The file names in the cache of compiled plugins.
-    pub(crate) fn compiled(&self) -> BTreeSet<String> {
-        let files = fs::read_dir(compiled::cache(&self.data())).unwrap();
+    pub(crate) fn compiled_files(&self) -> BTreeSet<String> {
+        let files = fs::read_dir(plugin_cache::cache_dir(&self.data_dir())).unwrap();
         files.map(|file| file.unwrap().file_name().into_string().unwrap()).collect()
     }
 
     /// Deletes the compiled plugins. This has the same effect as an upgrade to another release.
-    pub(crate) fn forget_compiled(&self) {
-        fs::remove_dir_all(compiled::cache(&self.data())).unwrap();
+    pub(crate) fn clear_plugin_cache(&self) {
+        fs::remove_dir_all(plugin_cache::cache_dir(&self.data_dir())).unwrap();
     }
 
     /// Opens the database. The gateway must be stopped.
     pub(crate) async fn database(&self) -> SqliteConnection {
-        SqliteConnectOptions::new().filename(self.data().join("tidegate.db")).connect().await.unwrap()
+        SqliteConnectOptions::new().filename(self.data_dir().join("tidegate.db")).connect().await.unwrap()
     }
 
     /// Runs a `tidegate` subcommand to completion. Returns whether it succeeded, its stdout and its stderr.
     pub(crate) async fn command(&self, arguments: &[&str], env: &[(&str, &str)], name: &str) -> (bool, String, String) {
         let env: Vec<_> = env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        let mut program = Program::spawn(arguments, &env, &self.path("."), name);
-        let succeeded = program.wait().await.success();
-        (succeeded, program.stdout(), program.stderr())
+        let mut process = ChildProcess::spawn(arguments, &env, &self.path("."), name);
+        let succeeded = process.wait().await.success();
+        (succeeded, process.stdout(), process.stderr())
     }
 
     /// Builds a `tidegate` subcommand that runs as the administrator, with `input` on standard input.
-    pub(crate) fn terminal(&self, arguments: &[&str], input: &str) -> Command {
+    pub(crate) fn cli_command(&self, arguments: &[&str], input: &str) -> Command {
         fs::write(self.path("input"), input).unwrap();
         let mut command = Command::new(super::binary());
         command.args(arguments).current_dir(self.path(".")).stdin(File::open(self.path("input")).unwrap());
@@ -262,52 +262,52 @@ impl Gateway {
 
     /// Runs [`Self::cli_command`] to completion. Returns whether it succeeded, its stdout and its stderr.
     pub(crate) fn run(&self, arguments: &[&str], input: &str) -> (bool, String, String) {
-        let Output { status, stdout, stderr } = self.terminal(arguments, input).output().unwrap();
+        let Output { status, stdout, stderr } = self.cli_command(arguments, input).output().unwrap();
         (status.success(), String::from_utf8(stdout).unwrap(), String::from_utf8(stderr).unwrap())
     }
 
     /// Adds a user with the administrator's password, creating the tenant if necessary. `roles` is a comma-separated
     /// list, or `*` for all roles.
     pub(crate) async fn add_user(&self, tenant: &str, name: &str, roles: &str) {
-        let keeper = if tenant == "edge" { USER.to_owned() } else { self.tenant(tenant).await };
+        let admin = if tenant == "edge" { USER.to_owned() } else { self.tenant(tenant).await };
         let roles: Vec<String> = if roles == "*" {
-            let all = self.get("/user/roles").user(&keeper, PASSWORD).await.expect(200).json();
+            let all = self.get("/user/roles").user(&admin, PASSWORD).await.expect(200).json();
             all["roles"].as_array().unwrap().iter().map(|role| role["id"].as_str().unwrap().to_owned()).collect()
         } else {
             roles.split(',').filter(|role| !role.is_empty()).map(str::to_owned).collect()
         };
         let user = json!({"userName": name, "password": PASSWORD, "roles": roles});
-        self.post(&format!("/user/{tenant}/users"), &user).user(&keeper, PASSWORD).await.expect(201);
+        self.post(&format!("/user/{tenant}/users"), &user).user(&admin, PASSWORD).await.expect(201);
     }
 
     /// Creates a tenant unless it exists, and returns the login of its first administrator.
     pub(crate) async fn tenant(&self, name: &str) -> String {
-        let wanted = json!({"id": name, "adminName": "keeper", "adminPassword": PASSWORD});
-        let status = self.post("/tidegate/v1/tenants", &wanted).await.status;
+        let request = json!({"id": name, "adminName": "keeper", "adminPassword": PASSWORD});
+        let status = self.post("/tidegate/v1/tenants", &request).await.status;
         assert!(matches!(status, 201 | 409), "{status}");
         format!("{name}/keeper")
     }
 
     // --- requests ---
 
-    pub(crate) fn call(&self, method: &str, path: &str) -> Call {
-        Call::new(&self.http, method, &format!("http://{}{path}", self.addr), path)
+    pub(crate) fn call(&self, method: &str, path: &str) -> TestRequest {
+        TestRequest::new(&self.http, method, &format!("http://{}{path}", self.addr), path)
     }
 
-    pub(crate) fn get(&self, path: &str) -> Call {
+    pub(crate) fn get(&self, path: &str) -> TestRequest {
         self.call("GET", path)
     }
 
-    pub(crate) fn delete(&self, path: &str) -> Call {
+    pub(crate) fn delete(&self, path: &str) -> TestRequest {
         self.call("DELETE", path)
     }
 
     /// Posts JSON and asks for the created object in the response.
-    pub(crate) fn post(&self, path: &str, body: &Value) -> Call {
+    pub(crate) fn post(&self, path: &str, body: &Value) -> TestRequest {
         self.call("POST", path).header(ACCEPT.as_str(), "application/json").json(body)
     }
 
-    pub(crate) fn put(&self, path: &str, body: &Value) -> Call {
+    pub(crate) fn put(&self, path: &str, body: &Value) -> TestRequest {
         self.call("PUT", path).header(ACCEPT.as_str(), "application/json").json(body)
     }
 
@@ -327,30 +327,30 @@ impl Gateway {
         self.post_measurement(&measurement(device, kind, value)).await.expect(201).json()
     }
 
-    pub(crate) fn post_measurement(&self, measurement: &Value) -> Call {
+    pub(crate) fn post_measurement(&self, measurement: &Value) -> TestRequest {
         self.post("/measurement/measurements", measurement)
     }
 
     /// Creates a client with its own connection pool, for generating load.
     pub(crate) fn producer(&self) -> Producer {
-        Producer { http: Http::pooled(), url: format!("http://{}/measurement/measurements", self.addr) }
+        Producer { http: HttpClient::pooled(), url: format!("http://{}/measurement/measurements", self.addr) }
     }
 
     pub(crate) async fn token(&self, topic: &str, subscriber: &str) -> String {
-        self.token_of(&json!({"subscription": topic, "subscriber": subscriber})).await
+        self.request_token(&json!({"subscription": topic, "subscriber": subscriber})).await
     }
 
     /// Requests a token for a shared consumer.
     pub(crate) async fn shared_token(&self, topic: &str, subscriber: &str) -> String {
-        self.token_of(&json!({"subscription": topic, "subscriber": subscriber, "shared": true})).await
+        self.request_token(&json!({"subscription": topic, "subscriber": subscriber, "shared": true})).await
     }
 
-    pub(crate) async fn token_of(&self, request: &Value) -> String {
-        let answer = self.post("/notification2/token", request).await.expect(200);
-        answer.json()["token"].as_str().unwrap().to_owned()
+    pub(crate) async fn request_token(&self, request: &Value) -> String {
+        let response = self.post("/notification2/token", request).await.expect(200);
+        response.json()["token"].as_str().unwrap().to_owned()
     }
 
-    pub(crate) async fn unsubscribe(&self, token: &str) -> Answer {
+    pub(crate) async fn unsubscribe(&self, token: &str) -> TestResponse {
         self.call("POST", &format!("/notification2/unsubscribe?token={token}")).await
     }
 
@@ -359,12 +359,12 @@ impl Gateway {
     /// Connects with a new token.
     pub(crate) async fn consumer(&self, topic: &str, subscriber: &str) -> Consumer {
         let token = self.token(topic, subscriber).await;
-        self.consumer_with(&token).await.unwrap_or_else(|status| panic!("the upgrade was refused with {status}"))
+        self.consumer_with_token(&token).await.unwrap_or_else(|status| panic!("the upgrade was refused with {status}"))
     }
 
     /// Waits until the consumer's backlog has exactly this many messages. The acknowledgements of all other messages
     /// are then on disk.
-    pub(crate) async fn owes(&self, topic: &str, subscriber: &str, messages: u64) {
+    pub(crate) async fn wait_for_backlog(&self, topic: &str, subscriber: &str, messages: u64) {
         let path = format!("/tidegate/v1/topics/persistent/{topic}");
         eventually(&format!("{topic}/{subscriber} has a backlog of {messages} messages"), async || {
             let topic = self.get(&path).await.expect(200).json();
@@ -377,7 +377,7 @@ impl Gateway {
     /// Connects as soon as the gateway has released the consumer's previous connection.
     pub(crate) async fn reconnect(&self, topic: &str, subscriber: &str) -> Consumer {
         let token = self.token(topic, subscriber).await;
-        eventually("the previous connection is released", async || match self.consumer_with(&token).await {
+        eventually("the previous connection is released", async || match self.consumer_with_token(&token).await {
             Ok(consumer) => Some(consumer),
             Err(409) => None,
             Err(status) => panic!("the upgrade was refused with {status}"),
@@ -386,7 +386,7 @@ impl Gateway {
     }
 
     /// Connects with this token, or returns the HTTP status if the upgrade is refused.
-    pub(crate) async fn consumer_with(&self, token: &str) -> Result<Consumer, u16> {
+    pub(crate) async fn consumer_with_token(&self, token: &str) -> Result<Consumer, u16> {
         Consumer::connect(&self.consumer_url(token)).await
     }
 
@@ -400,8 +400,8 @@ impl Gateway {
     }
 
     /// Connects as a named member of a shared consumer, or returns the HTTP status if the upgrade is refused.
-    pub(crate) async fn member(&self, token: &str, name: &str) -> Result<Consumer, u16> {
-        self.consumer_with(&format!("{token}&consumer={name}")).await
+    pub(crate) async fn shared_consumer(&self, token: &str, name: &str) -> Result<Consumer, u16> {
+        self.consumer_with_token(&format!("{token}&consumer={name}")).await
     }
 
     // --- metrics ---
@@ -419,36 +419,36 @@ impl Gateway {
 
 impl Drop for Gateway {
     fn drop(&mut self) {
-        compiled::keep(&self.data());
+        plugin_cache::save(&self.data_dir());
     }
 }
 
 /// Posts measurements over persistent connections.
 #[derive(Clone)]
 pub(crate) struct Producer {
-    http: Http,
+    http: HttpClient,
     url: String,
 }
 
 impl Producer {
     /// Returns the response status, or an error if the gateway is down.
-    pub(crate) async fn post(&self, measurement: &Value, mode: &str) -> Result<u16, Failure> {
-        let (name, credentials) = basic(USER, PASSWORD);
+    pub(crate) async fn post(&self, measurement: &Value, mode: &str) -> Result<u16, HttpError> {
+        let (name, credentials) = basic_auth(USER, PASSWORD);
         let json = ("Content-Type", "application/json");
         let headers = [(name, &*credentials), json, ("X-Cumulocity-Processing-Mode", mode)];
-        let answer = self.http.send(Method::POST, &self.url, &headers, measurement.to_string().into()).await?;
-        Ok(answer.status.as_u16())
+        let response = self.http.send(Method::POST, &self.url, &headers, measurement.to_string().into()).await?;
+        Ok(response.status.as_u16())
     }
 }
 
 /// A child process whose output goes to files. Dropping it kills the process.
-pub(crate) struct Program {
+pub(crate) struct ChildProcess {
     child: Child,
     stdout: PathBuf,
     stderr: PathBuf,
 }
 
-impl Program {
+impl ChildProcess {
     /// Starts `tidegate` without inheriting any `TIDEGATE_*` variables.
     pub(crate) fn spawn(
         arguments: &[impl AsRef<OsStr>],
@@ -478,42 +478,42 @@ impl Program {
         Self { child, stdout, stderr }
     }
 
-    pub(crate) fn id(&self) -> u32 {
+    pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }
 
     pub(crate) fn stdout(&self) -> String {
-        read(&self.stdout)
+        read_lossy(&self.stdout)
     }
 
     /// The standard error of all runs with this name.
     pub(crate) fn stderr(&self) -> String {
-        read(&self.stderr)
+        read_lossy(&self.stderr)
     }
 
     pub(crate) fn signal(&self, signal: &str) {
         // Use the shell builtin, because not every machine has a `kill` binary.
-        let kill = Command::new("sh").args(["-c", &format!("kill -{signal} {}", self.id())]).status().unwrap();
+        let kill = Command::new("sh").args(["-c", &format!("kill -{signal} {}", self.pid())]).status().unwrap();
         assert!(kill.success());
     }
 
-    pub(crate) fn exited(&mut self) -> Option<ExitStatus> {
+    pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().unwrap()
     }
 
     pub(crate) async fn wait(&mut self) -> ExitStatus {
-        eventually("the process exits", async || self.exited()).await
+        eventually("the process exits", async || self.exit_status()).await
     }
 }
 
-impl Drop for Program {
+impl Drop for ChildProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
         if std::thread::panicking() {
             const SHOWN_LINES: usize = 30;
-            let said = self.stderr();
-            let lines: Vec<_> = said.lines().rev().take(SHOWN_LINES).collect();
+            let log = self.stderr();
+            let lines: Vec<_> = log.lines().rev().take(SHOWN_LINES).collect();
             let mut out = std::io::stderr().lock();
             let _ = writeln!(out, "--- last lines of {}:", self.stderr.display());
             for line in lines.into_iter().rev() {
@@ -523,7 +523,7 @@ impl Drop for Program {
     }
 }
 
-fn read(file: &Path) -> String {
+fn read_lossy(file: &Path) -> String {
     String::from_utf8_lossy(&fs::read(file).unwrap_or_default()).into_owned()
 }
 

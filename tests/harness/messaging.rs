@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use serde_json::{Value, json};
 
-use super::{Call, Gateway};
+use super::{Gateway, TestRequest};
 
 impl Gateway {
     /// Creates an API client with access to topics such as `weather/a/#`, and returns its API key.
@@ -18,26 +18,26 @@ impl Gateway {
         let path = format!("/tidegate/v1/api-clients/{id}");
         let status = self.put(&path, &json!({"acl": acl})).await.status;
         assert!(matches!(status, 200 | 201), "{status}");
-        let answer = self.post(&format!("{path}/key"), &json!({})).await.expect(200).json();
-        answer["apikey"].as_str().unwrap().to_owned()
+        let response = self.post(&format!("{path}/key"), &json!({})).await.expect(200).json();
+        response["apikey"].as_str().unwrap().to_owned()
     }
 
     /// Requests a REST token with curl's default media type, as real clients do.
-    pub(crate) fn ask_rest_token(&self, key: &str, request: &Value) -> Call {
+    pub(crate) fn request_rest_token(&self, key: &str, request: &Value) -> TestRequest {
         let call = self.call("POST", "/auth/v0/token").anonymous().header("apikey", key);
         call.body("application/x-www-form-urlencoded", request.to_string())
     }
 
     /// Requests an MQTT token, also with curl's default media type.
-    pub(crate) fn ask_mqtt_token(&self, rest_token: &str, request: &Value) -> Call {
+    pub(crate) fn request_mqtt_token(&self, rest_token: &str, request: &Value) -> TestRequest {
         let call = self.call("POST", "/datastreams/v0/mqtt/token").bearer(rest_token);
         call.body("application/x-www-form-urlencoded", request.to_string())
     }
 
     /// Returns an MQTT token for `client_id` with all permissions of the API client `tenant`.
     pub(crate) async fn mqtt_token(&self, tenant: &str, key: &str, client_id: &str) -> String {
-        let rest_token = self.ask_rest_token(key, &json!({"tenant": tenant})).await.expect(200).text();
-        self.ask_mqtt_token(&rest_token, &json!({"tenant": tenant, "id": client_id})).await.expect(200).text()
+        let rest_token = self.request_rest_token(key, &json!({"tenant": tenant})).await.expect(200).text();
+        self.request_mqtt_token(&rest_token, &json!({"tenant": tenant, "id": client_id})).await.expect(200).text()
     }
 }
 

@@ -1,46 +1,49 @@
 //! Test support: starts gateways, and provides clients and mock servers.
 
-mod broker;
-mod call;
-mod compiled;
 mod components;
 mod consumer;
-mod dice;
-mod endpoint;
+mod device_observer;
+mod fixtures;
 mod gateway;
-mod http;
+mod http_client;
 mod messaging;
-#[cfg(target_os = "linux")]
-mod mortal;
-mod mqtt;
-mod raw;
+mod mock_broker;
+mod mock_endpoint;
+mod mqtt_client;
+mod plugin_cache;
+mod raw_http;
+mod request;
+mod rng;
 mod server;
 mod tls;
-mod witness;
-mod words;
+#[cfg(target_os = "linux")]
+mod vanishing_consumer;
 
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-pub(crate) use broker::{Broker, Published, Verdict};
-pub(crate) use call::{Answer, Call};
-pub(crate) use components::{component, filter_with, for_browsers, leb, section, with_length};
-pub(crate) use consumer::{Consumer, Frame, Stream, rest_of_all, shares};
-pub(crate) use dice::Dice;
-pub(crate) use endpoint::{Endpoint, Pushed, Reply};
-pub(crate) use gateway::{Gateway, PASSWORD, Producer, Program, Setup, USER};
-pub(crate) use http::{Body, Http, basic};
+pub(crate) use components::{browser_module, component, leb128, length_prefixed, section, unique_filter};
+pub(crate) use consumer::{AsyncStream, Consumer, Frame, drain_all, receive_shared};
+pub(crate) use device_observer::DeviceObserver;
+pub(crate) use fixtures::{
+    TIME, alarm, event, measurement, measurement_subscription, object_subscription, operation, tenant_subscription,
+    typed_subscription, value_of,
+};
+pub(crate) use gateway::{ChildProcess, Gateway, GatewayBuilder, PASSWORD, Producer, USER};
+pub(crate) use http_client::{Body, HttpClient, basic_auth};
 pub(crate) use messaging::claims;
+pub(crate) use mock_broker::{BrokerAction, MockBroker, ReceivedPublish};
+pub(crate) use mock_endpoint::{MockEndpoint, MockReply, ReceivedPush};
+pub(crate) use mqtt_client::MqttClient;
+pub(crate) use raw_http::{ADMIN_AUTH_HEADER, open_upgrade, raw_request, raw_request_over, upgrade_status};
+pub(crate) use request::{TestRequest, TestResponse};
+pub(crate) use rng::SeededRng;
+pub(crate) use tls::{ClientIdentity, TestCa};
 #[cfg(target_os = "linux")]
-pub(crate) use mortal::Mortal;
-pub(crate) use mqtt::Mqtt;
-pub(crate) use raw::{BASIC, exchange, raw, upgrade, upgraded};
-pub(crate) use tls::{Authority, Identity};
-pub(crate) use witness::Witness;
-pub(crate) use words::{TIME, alarm, event, forwarded, measurement, of_object, of_tenant, operation, typed, value_of};
+pub(crate) use vanishing_consumer::VanishingConsumer;
 
 /// How long any step may take before the test fails. It is generous because many gateways share the machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The binary under test. `TEST_BINARY` selects another one, such as a release build, or an older version on which a
 /// regression test must fail.
@@ -51,18 +54,18 @@ pub(crate) fn binary() -> &'static str {
 }
 
 /// Polls `probe` until it returns a value. Panics after [`TEST_TIMEOUT`].
-pub(crate) async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+pub(crate) async fn eventually<T>(description: &str, mut probe: impl AsyncFnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
-        if let Some(found) = look().await {
+        if let Some(found) = probe().await {
             return found;
         }
-        assert!(Instant::now() < deadline, "timed out waiting for: {what}");
+        assert!(Instant::now() < deadline, "timed out waiting for: {description}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
 /// Awaits `future`. Panics after [`TEST_TIMEOUT`].
-pub(crate) async fn in_time<T>(what: &str, work: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, work).await.unwrap_or_else(|_| panic!("timed out: {what}"))
+pub(crate) async fn with_timeout<T>(description: &str, future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(TEST_TIMEOUT, future).await.unwrap_or_else(|_| panic!("timed out: {description}"))
 }

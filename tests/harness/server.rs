@@ -8,7 +8,7 @@ use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
-use super::{Stream, eventually};
+use super::{AsyncStream, eventually};
 
 /// Dropping it closes the listener and its connections.
 pub(super) struct Server {
@@ -22,7 +22,7 @@ impl Server {
     pub(super) async fn bind<F>(
         addr: SocketAddr,
         tls: Option<TlsAcceptor>,
-        serve: impl Fn(Box<dyn Stream>) -> F + Clone + Send + 'static,
+        serve: impl Fn(Box<dyn AsyncStream>) -> F + Clone + Send + 'static,
     ) -> Self
     where
         F: Future<Output = ()> + Send + 'static,
@@ -38,7 +38,7 @@ impl Server {
                 connections.fetch_add(1, Ordering::SeqCst);
                 let (tls, serve) = (tls.clone(), serve.clone());
                 tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
-                    let stream: Box<dyn Stream> = match tls {
+                    let stream: Box<dyn AsyncStream> = match tls {
                         None => Box::new(socket),
                         // A client that does not trust the certificate aborts the handshake.
                         Some(tls) => match tls.accept(socket).await {

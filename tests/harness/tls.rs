@@ -18,19 +18,19 @@ use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use super::in_time;
+use super::with_timeout;
 
 /// A certificate and its key.
-pub(crate) type Identity = (CertificateDer<'static>, PrivateKeyDer<'static>);
+pub(crate) type ClientIdentity = (CertificateDer<'static>, PrivateKeyDer<'static>);
 
 /// A CA, with certificate and key files for a gateway on 127.0.0.1.
-pub(crate) struct Authority {
-    place: TempDir,
+pub(crate) struct TestCa {
+    dir: TempDir,
     issuer: Issuer<'static, KeyPair>,
     roots: Arc<RootCertStore>,
 }
 
-impl Authority {
+impl TestCa {
     pub(crate) fn new() -> Self {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -42,11 +42,10 @@ impl Authority {
         let certificate = params.self_signed(&key).unwrap();
         let mut roots = RootCertStore::empty();
         roots.add(certificate.der().clone()).unwrap();
-        let authority =
-            Self { place: tempfile::tempdir().unwrap(), issuer: Issuer::new(params, key), roots: Arc::new(roots) };
-        fs::write(authority.file("ca.pem"), certificate.pem()).unwrap();
-        authority.issue();
-        authority
+        let ca = Self { dir: tempfile::tempdir().unwrap(), issuer: Issuer::new(params, key), roots: Arc::new(roots) };
+        fs::write(ca.file("ca.pem"), certificate.pem()).unwrap();
+        ca.issue();
+        ca
     }
 
     /// Writes a new certificate and key for 127.0.0.1 to the gateway's files.
@@ -66,7 +65,7 @@ impl Authority {
 
     /// The path of `ca.pem`, `cert.pem` or `key.pem`.
     pub(crate) fn file(&self, name: &str) -> PathBuf {
-        self.place.path().join(name)
+        self.dir.path().join(name)
     }
 
     /// An `[http]` configuration section that serves HTTPS with these files.
@@ -92,25 +91,25 @@ impl Authority {
     }
 
     /// Issues a client certificate that is valid until the end of `expiry_year`.
-    pub(crate) fn client(&self, name: &str, until: i32) -> Identity {
+    pub(crate) fn client_identity(&self, name: &str, expiry_year: i32) -> ClientIdentity {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, name);
-        params.not_after = date_time_ymd(until, 12, 31);
+        params.not_after = date_time_ymd(expiry_year, 12, 31);
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
         (certificate.der().clone(), PrivateKeyDer::Pkcs8(key.serialize_der().into()))
     }
 
     /// Creates a self-signed certificate that is marked as a CA, like `tedge cert create` does. Also returns it as PEM.
-    pub(crate) fn self_signed(name: &str, until: i32) -> (Identity, String) {
+    pub(crate) fn self_signed(name: &str, expiry_year: i32) -> (ClientIdentity, String) {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, name);
         params.distinguished_name.push(DnType::OrganizationName, "Thin Edge");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.not_after = date_time_ymd(until, 12, 31);
+        params.not_after = date_time_ymd(expiry_year, 12, 31);
         let certificate = params.self_signed(&key).unwrap();
         ((certificate.der().clone(), PrivateKeyDer::Pkcs8(key.serialize_der().into())), certificate.pem())
     }
@@ -125,7 +124,7 @@ impl Authority {
         &self,
         addr: SocketAddr,
         protocols: &[&[u8]],
-        client: Option<&Identity>,
+        client: Option<&ClientIdentity>,
     ) -> std::io::Result<TlsStream<TcpStream>> {
         let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
             .with_safe_default_protocol_versions()
@@ -139,7 +138,7 @@ impl Authority {
         };
         config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
         let name = ServerName::try_from("127.0.0.1").unwrap();
-        in_time("a TLS handshake", async {
+        with_timeout("a TLS handshake", async {
             let socket = TcpStream::connect(addr).await?;
             TlsConnector::from(Arc::new(config)).connect(name, socket).await
         })

@@ -11,24 +11,24 @@ use crate::harness::eventually;
 
 const REFUSED: &str = "tidegate_publications_refused_total";
 
-async fn site(rate: u32) -> Site {
-    Site::of(Gateway::setup().config(&format!("[dsh]\nmessages_per_second = {rate}\n"))).await
+async fn start_with_rate(rate: u32) -> MqttFixture {
+    MqttFixture::from_builder(Gateway::builder().config(&format!("[dsh]\nmessages_per_second = {rate}\n"))).await
 }
 
-async fn burst(client: &mut Mqtt, numbers: Range<usize>) {
+async fn burst(client: &mut MqttClient, numbers: Range<usize>) {
     let packet = |number: usize| MqttPublish::new("/tt/s/a".into(), 0, number.to_string().into(), None, false, false);
     client.send_bytes(&numbers.flat_map(|number| packet(number).to_bytes().unwrap()).collect::<Vec<_>>()).await;
 }
 
-async fn records(site: &Site) -> usize {
-    let answer = site.gateway.get("/tidegate/v1/streams/s/records?origin=dsh&max=1000").await.expect(200).json();
-    answer["records"].as_array().unwrap().len()
+async fn record_count(fixture: &MqttFixture) -> usize {
+    let response = fixture.gateway.get("/tidegate/v1/streams/s/records?origin=dsh&max=1000").await.expect(200).json();
+    response["records"].as_array().unwrap().len()
 }
 
 #[tokio::test]
-async fn pings_are_answered_while_publications_wait() {
-    let site = site(20).await;
-    let mut client = site.client("one").await;
+async fn pings_are_answered_while_publications_are_queued() {
+    let fixture = start_with_rate(20).await;
+    let mut client = fixture.client("one").await;
     client.subscribe("/tt/s/a", 0).await;
     burst(&mut client, 0..80).await;
     client.send(&MqttPingReq::new()).await;
@@ -45,61 +45,61 @@ async fn pings_are_answered_while_publications_wait() {
 }
 
 #[tokio::test]
-async fn a_new_connection_neither_loses_nor_overtakes_waiting_publications() {
-    let site = site(10).await;
-    let mut watcher = site.client("watcher").await;
+async fn reconnect_keeps_queued_publications_in_order() {
+    let fixture = start_with_rate(10).await;
+    let mut watcher = fixture.client("watcher").await;
     watcher.subscribe("/tt/s/a", 0).await;
-    let mut first = site.client("one").await;
-    let began = Instant::now();
+    let mut first = fixture.client("one").await;
+    let started = Instant::now();
     burst(&mut first, 0..100).await;
     first.send_bytes(b"\xe0\x00").await;
-    let mut second = site.client("one").await;
-    let arrived_at_connack = records(&site).await;
+    let mut second = fixture.client("one").await;
+    let arrived_at_connack = record_count(&fixture).await;
     burst(&mut second, 100..103).await;
     drop(second);
     for number in 0..103 {
-        assert_eq!(next(&mut watcher).await.1, number.to_string());
+        assert_eq!(next_message(&mut watcher).await.1, number.to_string());
     }
     assert!(arrived_at_connack < 90, "the new connection waited for {arrived_at_connack} messages");
-    assert!(began.elapsed() > Duration::from_secs(9), "reconnecting does not lift the limit");
+    assert!(started.elapsed() > Duration::from_secs(9), "reconnecting does not lift the limit");
 }
 
 #[tokio::test]
-async fn waiting_publications_are_stored_when_the_gateway_stops() {
-    let mut site = site(1).await;
-    let (mut gone, mut connected) = (site.client("gone").await, site.client("connected").await);
-    for client in [&mut gone, &mut connected] {
+async fn queued_publications_are_stored_at_shutdown() {
+    let mut fixture = start_with_rate(1).await;
+    let (mut disconnected, mut connected) = (fixture.client("gone").await, fixture.client("connected").await);
+    for client in [&mut disconnected, &mut connected] {
         burst(client, 0..100).await;
-        hears_nothing(client).await;
+        assert_no_message(client).await;
     }
-    gone.disconnect().await;
-    site.gateway.restart().await;
-    assert_eq!(records(&site).await, 200);
+    disconnected.disconnect().await;
+    fixture.gateway.restart().await;
+    assert_eq!(record_count(&fixture).await, 200);
 }
 
 #[tokio::test]
-async fn waiting_publications_end_with_their_api_client_and_are_counted() {
-    let site = site(1).await;
-    let mut client = site.client("one").await;
+async fn deleting_the_api_client_drops_and_counts_queued_publications() {
+    let fixture = start_with_rate(1).await;
+    let mut client = fixture.client("one").await;
     burst(&mut client, 0..100).await;
     client.disconnect().await;
-    site.gateway.delete("/tidegate/v1/api-clients/plant").await.expect(204);
+    fixture.gateway.delete("/tidegate/v1/api-clients/plant").await.expect(204);
     eventually("all are stored or counted", async || {
-        let lost = site.gateway.metric(REFUSED).await as usize;
-        (lost > 0 && lost + records(&site).await == 100).then_some(())
+        let lost = fixture.gateway.metric(REFUSED).await as usize;
+        (lost > 0 && lost + record_count(&fixture).await == 100).then_some(())
     })
     .await;
 }
 
 #[tokio::test]
-async fn the_queue_is_bounded_and_what_a_takeover_cuts_off_is_reported() {
-    let site = site(1).await;
+async fn queue_is_bounded_and_takeover_losses_are_counted() {
+    let fixture = start_with_rate(1).await;
     // Few large messages, and many small ones.
     let flood = async |id: &str, payload_bytes: usize| {
         let packet = MqttPublish::new("/tt/s/a".into(), 0, vec![b'x'; payload_bytes], None, false, false);
         let packet = packet.to_bytes().unwrap();
         let chunk = packet.repeat(200_000 / packet.len());
-        let (mut client, mut sent) = (site.client(id).await, 0);
+        let (mut client, mut sent) = (fixture.client(id).await, 0);
         while timeout(Duration::from_millis(500), client.send_bytes(&chunk)).await.is_ok() {
             sent += chunk.len();
             assert!(sent < 16 << 20, "the gateway keeps reading");
@@ -107,26 +107,27 @@ async fn the_queue_is_bounded_and_what_a_takeover_cuts_off_is_reported() {
         client
     };
     let _clients = (flood("large", 50_000).await, flood("small", 1).await);
-    hears_nothing(&mut site.client("small").await).await;
-    assert_eq!(site.gateway.metric(REFUSED).await, 1.0);
+    assert_no_message(&mut fixture.client("small").await).await;
+    assert_eq!(fixture.gateway.metric(REFUSED).await, 1.0);
 }
 
 #[tokio::test]
 async fn a_client_has_at_most_two_queues() {
-    let site = site(1).await;
+    let fixture = start_with_rate(1).await;
     for _ in 0..2 {
-        let mut client = site.client("one").await;
+        let mut client = fixture.client("one").await;
         burst(&mut client, 0..100).await;
         client.disconnect().await;
     }
-    let third = Mqtt::connect(site.gateway.listener("mqtt"), "one", "", &site.token("one").await).await;
+    let third =
+        MqttClient::connect(fixture.gateway.listener_addr("mqtt"), "one", "", &fixture.token("one").await).await;
     assert_eq!(third.err(), Some(3));
 }
 
 #[tokio::test]
 async fn a_client_that_closes_still_gets_its_acknowledgements() {
-    let site = site(10).await;
-    let mut client = site.client("one").await;
+    let fixture = start_with_rate(10).await;
+    let mut client = fixture.client("one").await;
     for number in 0..25 {
         client.publish("/tt/s/a", 1, number.to_string()).await;
     }
@@ -138,15 +139,15 @@ async fn a_client_that_closes_still_gets_its_acknowledgements() {
 }
 
 #[tokio::test]
-async fn a_repeated_publication_does_not_wait_behind_the_unacknowledged_ones_of_an_earlier_connection() {
-    let site = site(1).await;
-    let mut first = site.client("one").await;
+async fn retry_does_not_queue_behind_unacked_publications_of_an_old_connection() {
+    let fixture = start_with_rate(1).await;
+    let mut first = fixture.client("one").await;
     for number in 0..200 {
         first.publish("/tt/s/a", 1, number.to_string()).await;
     }
     drop(first);
-    let mut second = site.client("one").await;
+    let mut second = fixture.client("one").await;
     second.publish("/tt/s/a", 1, "199").await;
     assert!(matches!(second.next().await, Some(MqttPacket::PubAck3(_))));
-    assert!(records(&site).await < 100);
+    assert!(record_count(&fixture).await < 100);
 }

@@ -4,45 +4,46 @@ use serde_json::Value;
 
 use super::*;
 
-async fn record(site: &Site, record: &Value) {
-    site.gateway.post("/tidegate/v1/streams/s/records", record).await.expect(201);
+async fn record(fixture: &MqttFixture, record: &Value) {
+    fixture.gateway.post("/tidegate/v1/streams/s/records", record).await.expect(201);
 }
 
 #[tokio::test]
-async fn a_wildcard_publication_arrives_under_a_topic_that_was_subscribed_to() {
-    let site = Site::start().await;
+async fn wildcard_publication_arrives_on_a_subscribed_topic() {
+    let fixture = MqttFixture::start().await;
     let cases: Value = serde_json::from_str(include_str!("../vectors/wildcard-publications.json")).unwrap();
     for (number, case) in cases["rows"].as_array().unwrap().iter().enumerate() {
         let (key, payload) = (&case["key"], number.to_string());
         let filter = format!("/tt/s/{}", case["filter"].as_str().unwrap());
         // Test both live delivery and the latest value for a later subscriber.
         for retained in [false, true] {
-            let mut client = site.client("client").await;
+            let mut client = fixture.client("client").await;
             let published = json!({"key": key, "payload": payload, "qos": number % 2, "retained": retained});
             if retained {
-                record(&site, &published).await;
+                record(&fixture, &published).await;
             }
             assert_eq!(client.subscribe(&filter, 0).await, 0);
             if !retained {
-                record(&site, &published).await;
+                record(&fixture, &published).await;
             }
             if let Some(topic) = case["delivered_as"].as_str() {
-                assert_eq!(next(&mut client).await, message(topic, &payload, retained), "{case}");
+                assert_eq!(next_message(&mut client).await, message(topic, &payload, retained), "{case}");
             }
-            hears_nothing(&mut client).await;
+            assert_no_message(&mut client).await;
         }
-        record(&site, &json!({"key": key})).await;
+        record(&fixture, &json!({"key": key})).await;
     }
 }
 
 #[tokio::test]
-async fn records_that_no_topic_can_have_reach_nobody() {
-    let site = Site::start().await;
-    let mut client = site.client("client").await;
+async fn keys_that_are_not_valid_topics_reach_no_subscriber() {
+    let fixture = MqttFixture::start().await;
+    let mut client = fixture.client("client").await;
     client.subscribe("/tt/s/#", 0).await;
     for key in ["a/+/b", "a/#/b/c", "+"] {
-        let answer = site.gateway.post("/tidegate/v1/streams/s/records", &json!({"key": key, "payload": "x"})).await;
-        assert!(matches!(answer.status, 201 | 422), "{key}: {}", answer.status);
+        let response =
+            fixture.gateway.post("/tidegate/v1/streams/s/records", &json!({"key": key, "payload": "x"})).await;
+        assert!(matches!(response.status, 201 | 422), "{key}: {}", response.status);
     }
-    hears_nothing(&mut client).await;
+    assert_no_message(&mut client).await;
 }

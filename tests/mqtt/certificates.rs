@@ -10,71 +10,71 @@ use tokio::io::AsyncReadExt as _;
 use tokio_rustls::TlsConnector;
 
 use super::*;
-use crate::harness::{Answer, Identity, TIME};
+use crate::harness::{ClientIdentity, TIME, TestResponse};
 
 /// Expiry years for certificates.
-const VALID: i32 = 4000;
-const EXPIRED: i32 = 2000;
+const VALID_YEAR: i32 = 4000;
+const EXPIRED_YEAR: i32 = 2000;
 
-async fn gateway(authority: &Authority, more: &str) -> Gateway {
+async fn start_gateway(authority: &TestCa, extra: &str) -> Gateway {
     let ca = authority.file("ca.pem").display().to_string();
-    let mqtt = format!("[mqtt]\nmqtts_addr = '127.0.0.1:0'\nclient_ca = '{ca}'\n{more}");
-    Gateway::with(&format!("{}\n{mqtt}", authority.config())).await
+    let mqtt = format!("[mqtt]\nmqtts_addr = '127.0.0.1:0'\nclient_ca = '{ca}'\n{extra}");
+    Gateway::with_config(&format!("{}\n{mqtt}", authority.config())).await
 }
 
 /// Connects with a certificate and no user name.
-async fn connect(gateway: &Gateway, authority: &Authority, client: &Identity, id: &str) -> Result<Mqtt, u8> {
+async fn connect(gateway: &Gateway, authority: &TestCa, client: &ClientIdentity, id: &str) -> Result<MqttClient, u8> {
     connect_as(gateway, authority, client, &MqttConnect::new(id.into(), 0, true)).await
 }
 
 async fn connect_as(
     gateway: &Gateway,
-    authority: &Authority,
-    client: &Identity,
+    authority: &TestCa,
+    client: &ClientIdentity,
     connect: &MqttConnect,
-) -> Result<Mqtt, u8> {
-    let stream = authority.connect_as(gateway.listener("mqtts"), &[], Some(client)).await.unwrap();
-    Mqtt::over(Box::new(stream), connect).await
+) -> Result<MqttClient, u8> {
+    let stream = authority.connect_as(gateway.listener_addr("mqtts"), &[], Some(client)).await.unwrap();
+    MqttClient::connect_over(Box::new(stream), connect).await
 }
 
 /// Sends an event, and waits for its acknowledgement.
-async fn send(device: &mut Mqtt, more: &str) {
-    let event = format!(r#"{{"type":"e","text":"x","time":"{TIME}"{more}}}"#);
+async fn send_event(device: &mut MqttClient, extra: &str) {
+    let event = format!(r#"{{"type":"e","text":"x","time":"{TIME}"{extra}}}"#);
     device.publish("event/events/create", 1, event).await;
     assert!(matches!(device.next().await, Some(MqttPacket::PubAck3(_))));
 }
 
 /// Requests a token for the REST API.
-async fn token(device: &mut Mqtt) -> String {
+async fn request_token(device: &mut MqttClient) -> String {
     assert_eq!(device.subscribe("s/dat", 0).await, 0);
     device.publish("s/uat", 0, "").await;
     let row = String::from_utf8(device.message().await.payload).unwrap();
     row.strip_prefix("71,").unwrap().to_owned()
 }
 
-async fn who(gateway: &Gateway, token: &str) -> Answer {
+async fn current_user(gateway: &Gateway, token: &str) -> TestResponse {
     gateway.get("/user/currentUser").anonymous().header("Authorization", &format!("Bearer {token}")).await
 }
 
 #[tokio::test]
-async fn a_certificate_opens_the_device_that_it_names_and_no_other() {
-    let authority = Authority::new();
-    let gateway = gateway(&authority, "").await;
-    let certificate = authority.client("pump-17", VALID);
+async fn certificate_authenticates_only_the_device_it_names() {
+    let authority = TestCa::new();
+    let gateway = start_gateway(&authority, "").await;
+    let certificate = authority.client_identity("pump-17", VALID_YEAR);
     let mut device = connect(&gateway, &authority, &certificate, "d:pump-17").await.unwrap();
-    send(&mut device, "").await;
+    send_event(&mut device, "").await;
     let found = gateway.get("/identity/externalIds/c8y_Serial/pump-17").await.expect(200).json();
     let id = found["managedObject"]["id"].as_str().unwrap();
     let object = gateway.get(&format!("/inventory/managedObjects/{id}")).await.expect(200).json();
     assert_eq!(object["owner"], "device_pump-17");
 
-    send(&mut user(&gateway, "valve").await, "").await;
+    send_event(&mut connect_as_admin(&gateway, "valve").await, "").await;
     assert_eq!(device.subscribe("error", 0).await, 0);
     let other = r#","externalSource":{"type":"c8y_Serial","externalId":"valve"}"#;
     device.publish("event/events/create", 1, format!(r#"{{"type":"e","text":"x","time":"{TIME}"{other}}}"#)).await;
-    let mut answers = [device.next().await.unwrap(), device.next().await.unwrap()];
-    answers.sort_by_key(|answer| matches!(answer, MqttPacket::PubAck3(_)));
-    let [MqttPacket::Publish3(error), MqttPacket::PubAck3(_)] = &answers else { panic!("{answers:?}") };
+    let mut replies = [device.next().await.unwrap(), device.next().await.unwrap()];
+    replies.sort_by_key(|reply| matches!(reply, MqttPacket::PubAck3(_)));
+    let [MqttPacket::Publish3(error), MqttPacket::PubAck3(_)] = &replies else { panic!("{replies:?}") };
     assert!(String::from_utf8_lossy(&error.payload).contains("Access is denied"), "{error:?}");
     assert_eq!(device.subscribe("notification2/pumps", 1).await, 0x80);
 
@@ -88,11 +88,12 @@ async fn a_certificate_opens_the_device_that_it_names_and_no_other() {
 }
 
 #[tokio::test]
-async fn a_device_that_has_sent_as_another_user_is_handed_over() {
-    let authority = Authority::new();
-    let gateway = gateway(&authority, "").await;
-    send(&mut user(&gateway, "pump-17").await, "").await;
-    let mut device = connect(&gateway, &authority, &authority.client("pump-17", VALID), "pump-17").await.unwrap();
+async fn device_owned_by_another_user_can_be_handed_over() {
+    let authority = TestCa::new();
+    let gateway = start_gateway(&authority, "").await;
+    send_event(&mut connect_as_admin(&gateway, "pump-17").await, "").await;
+    let mut device =
+        connect(&gateway, &authority, &authority.client_identity("pump-17", VALID_YEAR), "pump-17").await.unwrap();
     assert_eq!(device.subscribe("s/e", 0).await, 0);
     device.publish("s/us", 0, "400,e,x").await;
     let error = String::from_utf8(device.message().await.payload).unwrap();
@@ -100,56 +101,56 @@ async fn a_device_that_has_sent_as_another_user_is_handed_over() {
 
     let hand_over = |serial| gateway.run(&["device", "register", serial, "--owner-only"], "");
     assert_eq!(hand_over("pump-17").1.trim(), "pump-17 belongs to device_pump-17");
-    send(&mut device, "").await;
+    send_event(&mut device, "").await;
     assert_eq!(gateway.get("/event/events").await.expect(200).json()["events"].as_array().unwrap().len(), 2);
-    let (done, _, said) = hand_over("pump-18");
-    assert!(!done && said.contains("there is no device pump-18"), "{said}");
+    let (succeeded, _, stderr) = hand_over("pump-18");
+    assert!(!succeeded && stderr.contains("there is no device pump-18"), "{stderr}");
 }
 
 #[tokio::test]
-async fn a_certificate_that_does_not_fit_is_refused_and_the_log_says_why() {
-    let (authority, foreign) = (Authority::new(), Authority::new());
-    let gateway = gateway(&authority, "client_tenant = 'plant1'\n[limits]\nusers_per_tenant = 2").await;
-    let fitting = authority.client("pump-17", VALID);
+async fn refused_certificates_are_logged_with_a_reason() {
+    let (authority, foreign) = (TestCa::new(), TestCa::new());
+    let gateway = start_gateway(&authority, "client_tenant = 'plant1'\n[limits]\nusers_per_tenant = 2").await;
+    let valid = authority.client_identity("pump-17", VALID_YEAR);
     for (certificate, id, reason) in [
-        (&fitting, "pump-18", "is for 'pump-17', so the client id has to be d:pump-17"),
-        (&fitting, "", "is for 'pump-17'"),
-        (&authority.client("", VALID), "pump-17", "needs one common name (CN)"),
-        (&fitting, "pump-17", "there is no tenant 'plant1', which mqtt.client_tenant names"),
+        (&valid, "pump-18", "is for 'pump-17', so the client id has to be d:pump-17"),
+        (&valid, "", "is for 'pump-17'"),
+        (&authority.client_identity("", VALID_YEAR), "pump-17", "needs one common name (CN)"),
+        (&valid, "pump-17", "there is no tenant 'plant1', which mqtt.client_tenant names"),
     ] {
         assert_eq!(connect(&gateway, &authority, certificate, id).await.err(), Some(5), "{reason}");
         eventually(reason, async || gateway.stderr().contains(reason).then_some(())).await;
     }
     gateway.tenant("plant1").await;
-    connect(&gateway, &authority, &fitting, "pump-17").await.unwrap();
+    connect(&gateway, &authority, &valid, "pump-17").await.unwrap();
     gateway.get("/user/plant1/users/device_pump-17").user("plant1/keeper", PASSWORD).await.expect(200);
     for (name, reason) in [("pump 17", "without whitespace"), ("pump-18", "at most 2 users in a tenant")] {
-        let certificate = authority.client(name, VALID);
+        let certificate = authority.client_identity(name, VALID_YEAR);
         assert_eq!(connect(&gateway, &authority, &certificate, name).await.err(), Some(5), "{reason}");
         eventually(reason, async || gateway.stderr().contains(reason).then_some(())).await;
     }
 
     for (certificate, reason) in [
-        (foreign.client("pump-17", VALID), "it was not issued by a CA in mqtt.client_ca"),
-        (authority.client("pump-17", EXPIRED), "certificate expired"),
+        (foreign.client_identity("pump-17", VALID_YEAR), "it was not issued by a CA in mqtt.client_ca"),
+        (authority.client_identity("pump-17", EXPIRED_YEAR), "certificate expired"),
     ] {
         // The client only sees the refusal when it reads.
-        let mut stream = authority.connect_as(gateway.listener("mqtts"), &[], Some(&certificate)).await.unwrap();
+        let mut stream = authority.connect_as(gateway.listener_addr("mqtts"), &[], Some(&certificate)).await.unwrap();
         assert!(stream.read(&mut [0]).await.is_err(), "{reason}");
         eventually(reason, async || gateway.stderr().contains(reason).then_some(())).await;
     }
 }
 
 #[tokio::test]
-async fn who_removes_the_user_of_a_device_locks_it_out_until_it_is_announced_again() {
+async fn deleting_a_device_user_locks_it_out_until_reregistered() {
     const REQUESTS: &str = "/devicecontrol/newDeviceRequests";
-    let authority = Authority::new();
-    let mut gateway = gateway(&authority, "").await;
-    let certificate = authority.client("pump-17", VALID);
+    let authority = TestCa::new();
+    let mut gateway = start_gateway(&authority, "").await;
+    let certificate = authority.client_identity("pump-17", VALID_YEAR);
     let mut device = connect(&gateway, &authority, &certificate, "pump-17").await.unwrap();
-    send(&mut device, "").await;
-    let token = token(&mut device).await;
-    assert_eq!(who(&gateway, &token).await.expect(200).json()["userName"], "device_pump-17");
+    send_event(&mut device, "").await;
+    let token = request_token(&mut device).await;
+    assert_eq!(current_user(&gateway, &token).await.expect(200).json()["userName"], "device_pump-17");
     gateway.delete("/user/edge/users/device_pump-17").await.expect(204);
     device.publish("event/events/create", 1, "{}").await;
     assert_eq!(device.next().await, None);
@@ -162,9 +163,9 @@ async fn who_removes_the_user_of_a_device_locks_it_out_until_it_is_announced_aga
 
     gateway.post(REQUESTS, &json!({"id": "pump-17"})).await.expect(201);
     let mut device = connect(&gateway, &authority, &certificate, "pump-17").await.unwrap();
-    send(&mut device, "").await;
+    send_event(&mut device, "").await;
     gateway.get(&format!("{REQUESTS}/pump-17")).await.expect(404);
-    who(&gateway, &token).await.error(401, "removed");
+    current_user(&gateway, &token).await.expect_error(401, "removed");
 
     // Creating the user manually also lifts the lockout.
     gateway.delete("/user/edge/users/device_pump-17").await.expect(204);
@@ -174,45 +175,45 @@ async fn who_removes_the_user_of_a_device_locks_it_out_until_it_is_announced_aga
 }
 
 #[tokio::test]
-async fn the_authorities_are_read_again_at_sighup() {
-    let (first, second) = (Authority::new(), Authority::new());
-    let gateway = gateway(&first, "").await;
-    let [old, new] = [&first, &second].map(|authority| authority.client("pump-17", VALID));
+async fn sighup_reloads_the_client_cas() {
+    let (first, second) = (TestCa::new(), TestCa::new());
+    let gateway = start_gateway(&first, "").await;
+    let [old, new] = [&first, &second].map(|authority| authority.client_identity("pump-17", VALID_YEAR));
     connect(&gateway, &first, &old, "pump-17").await.unwrap();
-    let hang_up = async |file: &str, said: &str| {
+    let reload = async |file: &str, expected: &str| {
         fs::copy(second.file(file), first.file("ca.pem")).unwrap();
         gateway.signal("HUP");
-        eventually(said, async || gateway.stderr().contains(said).then_some(())).await;
+        eventually(expected, async || gateway.stderr().contains(expected).then_some(())).await;
     };
-    hang_up("key.pem", "mqtt.client_ca was not reloaded: mqtt.client_ca ").await;
+    reload("key.pem", "mqtt.client_ca was not reloaded: mqtt.client_ca ").await;
     connect(&gateway, &first, &old, "pump-17").await.unwrap();
-    hang_up("ca.pem", "mqtt.client_ca was reloaded").await;
+    reload("ca.pem", "mqtt.client_ca was reloaded").await;
     connect(&gateway, &first, &new, "pump-17").await.unwrap();
-    let mut stream = first.connect_as(gateway.listener("mqtts"), &[], Some(&old)).await.unwrap();
+    let mut stream = first.connect_as(gateway.listener_addr("mqtts"), &[], Some(&old)).await.unwrap();
     assert!(stream.read(&mut [0]).await.is_err());
 }
 
 #[tokio::test]
-async fn a_file_of_authorities_that_cannot_be_read_stops_the_start() {
-    let authority = Authority::new();
+async fn invalid_client_ca_file_stops_startup() {
+    let authority = TestCa::new();
     let gateway = Gateway::start().await;
     let file = |name: &str| authority.file(name).display().to_string();
     let (cert, key) = (file("cert.pem"), file("key.pem"));
     let env =
         [("TIDEGATE_HTTP__TLS_CERT", &*cert), ("TIDEGATE_HTTP__TLS_KEY", &key), ("TIDEGATE_MQTT__CLIENT_CA", &key)];
     let arguments = ["serve", "--data", "other", "--http", "127.0.0.1:0", "--mqtts", "127.0.0.1:0"];
-    let (succeeded, _, said) = gateway.command(&arguments, &env, "other").await;
-    assert!(!succeeded && said.contains("mqtt.client_ca ") && said.contains("holds no certificate"), "{said}");
+    let (succeeded, _, stderr) = gateway.command(&arguments, &env, "other").await;
+    assert!(!succeeded && stderr.contains("mqtt.client_ca ") && stderr.contains("holds no certificate"), "{stderr}");
 }
 
 #[tokio::test]
 async fn a_tls_session_is_not_resumed_after_its_ca_was_removed() {
     for version in rustls::ALL_VERSIONS {
-        let (first, second) = (Authority::new(), Authority::new());
-        let gateway = gateway(&first, "").await;
+        let (first, second) = (TestCa::new(), TestCa::new());
+        let gateway = start_gateway(&first, "").await;
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(first.file("ca.pem")).unwrap()).unwrap();
-        let (certificate, key) = first.client("pump-17", VALID);
+        let (certificate, key) = first.client_identity("pump-17", VALID_YEAR);
         let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
             .with_protocol_versions(&[version])
             .unwrap()
@@ -222,11 +223,11 @@ async fn a_tls_session_is_not_resumed_after_its_ca_was_removed() {
         // The connector keeps sessions, and resumes them if the server agrees.
         let connector = TlsConnector::from(Arc::new(config));
         let handshake = async || {
-            let socket = TcpStream::connect(gateway.listener("mqtts")).await.unwrap();
+            let socket = TcpStream::connect(gateway.listener_addr("mqtts")).await.unwrap();
             connector.connect(ServerName::try_from("127.0.0.1").unwrap(), socket).await
         };
         let connect = MqttConnect::new("pump-17".into(), 0, true);
-        Mqtt::over(Box::new(handshake().await.unwrap()), &connect).await.unwrap().disconnect().await;
+        MqttClient::connect_over(Box::new(handshake().await.unwrap()), &connect).await.unwrap().disconnect().await;
 
         fs::copy(second.file("ca.pem"), first.file("ca.pem")).unwrap();
         gateway.signal("HUP");
@@ -241,42 +242,48 @@ async fn a_tls_session_is_not_resumed_after_its_ca_was_removed() {
 
 #[tokio::test]
 async fn a_self_signed_certificate_logs_in_if_it_is_listed() {
-    let authority = Authority::new();
-    let (listed, listed_pem) = Authority::self_signed("edge1", VALID);
-    let (expired, expired_pem) = Authority::self_signed("edge2", EXPIRED);
-    let (same_name, _) = Authority::self_signed("edge1", VALID);
+    let authority = TestCa::new();
+    let (listed, listed_pem) = TestCa::self_signed("edge1", VALID_YEAR);
+    let (expired, expired_pem) = TestCa::self_signed("edge2", EXPIRED_YEAR);
+    let (same_name, _) = TestCa::self_signed("edge1", VALID_YEAR);
     let ca = fs::read_to_string(authority.file("ca.pem")).unwrap();
     fs::write(authority.file("ca.pem"), [ca, listed_pem, expired_pem].concat()).unwrap();
-    let gateway = gateway(&authority, "").await;
+    let gateway = start_gateway(&authority, "").await;
 
-    send(&mut connect(&gateway, &authority, &listed, "edge1").await.unwrap(), "").await;
+    send_event(&mut connect(&gateway, &authority, &listed, "edge1").await.unwrap(), "").await;
     gateway.get("/identity/externalIds/c8y_Serial/edge1").await.expect(200);
     assert_eq!(connect(&gateway, &authority, &listed, "edge2").await.err(), Some(5));
     for (certificate, reason) in [(expired, "certificate expired"), (same_name, "is not listed in mqtt.client_ca")] {
-        let mut stream = authority.connect_as(gateway.listener("mqtts"), &[], Some(&certificate)).await.unwrap();
+        let mut stream = authority.connect_as(gateway.listener_addr("mqtts"), &[], Some(&certificate)).await.unwrap();
         assert!(stream.read(&mut [0]).await.is_err(), "{reason}");
-        logged(&gateway, reason).await;
+        wait_for_log(&gateway, reason).await;
     }
 }
 
 #[tokio::test]
 async fn an_empty_password_does_not_override_the_certificate() {
-    let authority = Authority::new();
-    let gateway = gateway(&authority, "").await;
+    let authority = TestCa::new();
+    let gateway = start_gateway(&authority, "").await;
     let mut connect = MqttConnect::new("pump-17".into(), 0, true);
     (connect.username, connect.password) = (Some(String::new()), Some(Vec::new()));
-    send(&mut connect_as(&gateway, &authority, &authority.client("pump-17", VALID), &connect).await.unwrap(), "").await;
+    send_event(
+        &mut connect_as(&gateway, &authority, &authority.client_identity("pump-17", VALID_YEAR), &connect)
+            .await
+            .unwrap(),
+        "",
+    )
+    .await;
 }
 
 #[tokio::test]
 async fn a_server_certificate_that_rustls_refuses_gets_a_warning() {
     const WARNING: &str = "is marked as a CA, so clients that use rustls refuse it";
-    let authority = Authority::new();
-    let gateway = gateway(&authority, "").await;
+    let authority = TestCa::new();
+    let gateway = start_gateway(&authority, "").await;
     assert!(!gateway.stderr().contains(WARNING));
-    let ((_, key), certificate) = Authority::self_signed("localhost", VALID);
+    let ((_, key), certificate) = TestCa::self_signed("localhost", VALID_YEAR);
     fs::write(authority.file("cert.pem"), certificate).unwrap();
     fs::write(authority.file("key.pem"), rcgen::KeyPair::try_from(&key).unwrap().serialize_pem()).unwrap();
     gateway.signal("HUP");
-    logged(&gateway, WARNING).await;
+    wait_for_log(&gateway, WARNING).await;
 }

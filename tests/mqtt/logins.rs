@@ -6,7 +6,7 @@ use super::*;
 
 #[tokio::test]
 async fn harmless_variants_of_connect_are_accepted() {
-    let (gateway, _) = pumps().await;
+    let (gateway, _) = start_with_topic().await;
     let token = gateway.shared_token("pumps", "team").await;
     let (from_file, from_c) = (format!("{token}\r\n"), format!("{token}\0"));
     let variants: [(&str, u8, &[&str]); 7] = [
@@ -19,8 +19,8 @@ async fn harmless_variants_of_connect_are_accepted() {
         ("a will with an empty topic", 0xC6, &["a", "", "", USER, PASSWORD]),
     ];
     for (variant, flags, fields) in variants {
-        let connect = Mqtt::connect_packet(V3_1_1, flags, fields);
-        let mut client = Mqtt::connect_with_bytes(gateway.listener("mqtt"), &connect).await.expect(variant);
+        let connect = MqttClient::connect_packet(V3_1_1, flags, fields);
+        let mut client = MqttClient::connect_with_bytes(gateway.listener_addr("mqtt"), &connect).await.expect(variant);
         assert_eq!(client.subscribe("notification2/pumps", 1).await, 1, "{variant}");
         client.disconnect().await;
     }
@@ -35,17 +35,21 @@ async fn incomplete_credentials_are_refused_with_the_reason() {
         (0x82, &["a", USER], "a user name but no password"),
     ];
     for (flags, fields, reason) in logins {
-        let connect = Mqtt::connect_packet(V3_1_1, flags, fields);
-        assert_eq!(Mqtt::connect_with_bytes(gateway.listener("mqtt"), &connect).await.err(), Some(4), "{reason}");
-        logged(&gateway, reason).await;
+        let connect = MqttClient::connect_packet(V3_1_1, flags, fields);
+        assert_eq!(
+            MqttClient::connect_with_bytes(gateway.listener_addr("mqtt"), &connect).await.err(),
+            Some(4),
+            "{reason}"
+        );
+        wait_for_log(&gateway, reason).await;
     }
     assert!(!gateway.stderr().contains(PASSWORD));
 }
 
 #[tokio::test]
 async fn a_malformed_first_packet_is_closed_at_once_and_logged() {
-    let gateway = Gateway::with("[limits]\nrequest_seconds = 25").await;
-    let connect = |flags, fields: &[&str]| Mqtt::connect_packet(V3_1_1, flags, fields);
+    let gateway = Gateway::with_config("[limits]\nrequest_seconds = 25").await;
+    let connect = |flags, fields: &[&str]| MqttClient::connect_packet(V3_1_1, flags, fields);
     for (packet, reason) in [
         (b"\x10\x00".to_vec(), "too short for the protocol name"),
         (b"\x10\x06\x00\x04MQTT".to_vec(), "too short for the protocol level"),
@@ -61,46 +65,46 @@ async fn a_malformed_first_packet_is_closed_at_once_and_logged() {
         (b"\x16\x03\x01\x02\x00".to_vec(), "it starts a TLS handshake"),
         (b"GET /mqtt HTTP/1.1\r\n".to_vec(), "it sends HTTP"),
     ] {
-        let (mut client, began) = (Mqtt::begin(gateway.listener("mqtt")).await, Instant::now());
+        let (mut client, started) = (MqttClient::open_socket(gateway.listener_addr("mqtt")).await, Instant::now());
         client.send_bytes(&packet).await;
         assert_eq!(client.next().await, None, "{reason}");
-        assert!(began.elapsed() < Duration::from_secs(20), "{reason}: closed only by the timeout");
-        logged(&gateway, reason).await;
+        assert!(started.elapsed() < Duration::from_secs(20), "{reason}: closed only by the timeout");
+        wait_for_log(&gateway, reason).await;
     }
 }
 
 #[tokio::test]
 async fn an_unfinished_connect_is_logged_but_a_health_check_is_not() {
-    let gateway = Gateway::with("[limits]\nrequest_seconds = 1").await;
-    let addr = gateway.listener("mqtt");
-    drop(Mqtt::begin(addr).await);
-    Mqtt::begin(addr).await.send_bytes(b"\x10\x20\x00").await;
-    logged(&gateway, "ended in the middle of its CONNECT").await;
-    let mut slow = Mqtt::begin(addr).await;
+    let gateway = Gateway::with_config("[limits]\nrequest_seconds = 1").await;
+    let addr = gateway.listener_addr("mqtt");
+    drop(MqttClient::open_socket(addr).await);
+    MqttClient::open_socket(addr).await.send_bytes(b"\x10\x20\x00").await;
+    wait_for_log(&gateway, "ended in the middle of its CONNECT").await;
+    let mut slow = MqttClient::open_socket(addr).await;
     slow.send_bytes(b"\x10\x20\x00").await;
-    logged(&gateway, "not complete within limits.request_seconds").await;
+    wait_for_log(&gateway, "not complete within limits.request_seconds").await;
     assert_eq!(gateway.stderr().matches("an MQTT client was refused").count(), 2);
 }
 
 #[tokio::test]
 async fn a_failed_tls_handshake_is_logged_with_its_cause() {
-    let authority = Authority::new();
-    let gateway = Gateway::with(&format!("{}\n[mqtt]\nmqtts_addr = '127.0.0.1:0'", authority.config())).await;
-    let addr = gateway.listener("mqtts");
-    let mut plain = Mqtt::begin(addr).await;
-    plain.send_bytes(&Mqtt::connect_packet(V3_1_1, 0xC2, &["a", USER, PASSWORD])).await;
-    logged(&gateway, "it does not use TLS").await;
-    assert!(Authority::new().connect(addr, &[]).await.is_err());
-    logged(&gateway, "check that it trusts the gateway's certificate").await;
+    let ca = TestCa::new();
+    let gateway = Gateway::with_config(&format!("{}\n[mqtt]\nmqtts_addr = '127.0.0.1:0'", ca.config())).await;
+    let addr = gateway.listener_addr("mqtts");
+    let mut plain = MqttClient::open_socket(addr).await;
+    plain.send_bytes(&MqttClient::connect_packet(V3_1_1, 0xC2, &["a", USER, PASSWORD])).await;
+    wait_for_log(&gateway, "it does not use TLS").await;
+    assert!(TestCa::new().connect(addr, &[]).await.is_err());
+    wait_for_log(&gateway, "check that it trusts the gateway's certificate").await;
 }
 
 #[tokio::test]
 async fn the_will_of_a_bridge_is_not_counted_as_refused() {
     let gateway = Gateway::start().await;
     let fields = ["bridge", "$SYS/broker/connection/bridge/state", "0", USER, PASSWORD];
-    let connect = Mqtt::connect_packet(V3_1_1, 0xC6, &fields);
-    let _first = Mqtt::connect_with_bytes(gateway.listener("mqtt"), &connect).await.unwrap();
+    let connect = MqttClient::connect_packet(V3_1_1, 0xC6, &fields);
+    let _first = MqttClient::connect_with_bytes(gateway.listener_addr("mqtt"), &connect).await.unwrap();
     // The second connection is accepted once the first one has ended and its will is handled.
-    let _second = Mqtt::connect_with_bytes(gateway.listener("mqtt"), &connect).await.unwrap();
+    let _second = MqttClient::connect_with_bytes(gateway.listener_addr("mqtt"), &connect).await.unwrap();
     assert_eq!(gateway.metric("tidegate_publications_refused_total").await, 0.0);
 }

@@ -4,9 +4,9 @@ use futures_util::{SinkExt as _, StreamExt as _};
 
 use super::*;
 
-async fn connect(gateway: &Gateway, id: &str) -> Mqtt {
-    let connect = Mqtt::connect_packet(V3_1, 0xC2, &[id, USER, PASSWORD]);
-    Mqtt::connect_with_bytes(gateway.listener("mqtt"), &connect).await.unwrap()
+async fn connect(gateway: &Gateway, id: &str) -> MqttClient {
+    let connect = MqttClient::connect_packet(V3_1, 0xC2, &[id, USER, PASSWORD]);
+    MqttClient::connect_with_bytes(gateway.listener_addr("mqtt"), &connect).await.unwrap()
 }
 
 #[tokio::test]
@@ -15,19 +15,19 @@ async fn the_websocket_subprotocol_of_3_1_is_accepted() {
     let mut request = format!("ws://{}/mqtt", gateway.addr).into_client_request().unwrap();
     request.headers_mut().insert("Sec-WebSocket-Protocol", "mqttv3.1".parse().unwrap());
     let stream = TcpStream::connect(gateway.addr).await.unwrap();
-    let (mut socket, answer) = client_async(request, stream).await.unwrap();
-    assert_eq!(answer.headers()["Sec-WebSocket-Protocol"], "mqttv3.1");
+    let (mut socket, response) = client_async(request, stream).await.unwrap();
+    assert_eq!(response.headers()["Sec-WebSocket-Protocol"], "mqttv3.1");
     // Connect without a clean session. MQTT 3.1 has no session-present flag, so that byte is still 0.
-    socket.send(Message::binary(Mqtt::connect_packet(V3_1, 0xC0, &["me", USER, PASSWORD]))).await.unwrap();
+    socket.send(Message::binary(MqttClient::connect_packet(V3_1, 0xC0, &["me", USER, PASSWORD]))).await.unwrap();
     assert_eq!(socket.next().await.unwrap().unwrap(), Message::binary(vec![0x20, 2, 0, 0]));
 }
 
 #[tokio::test]
 async fn a_refused_subscription_gets_no_failure_code() {
-    let (gateway, device) = pumps().await;
+    let (gateway, device) = start_with_topic().await;
     let mut client = connect(&gateway, "me").await;
     assert_eq!(client.subscribe("notification2/#", 1).await, 0);
-    logged(&gateway, "an MQTT subscription was refused").await;
+    wait_for_log(&gateway, "an MQTT subscription was refused").await;
     assert_eq!(client.subscribe("notification2/pumps", 1).await, 1);
     gateway.measure(&device, "t", 1).await;
     assert_eq!(client.receive().await.json()["type"], "t");
@@ -39,7 +39,7 @@ async fn repeated_packets_may_have_the_dup_flag() {
     let mut client = connect(&gateway, "pump1").await;
     let subscribe = b"\x8a\x08\x00\x01\x00\x03s/e\x01";
     client.send_bytes(subscribe).await;
-    assert!(matches!(client.next().await, Some(MqttPacket::SubAck3(answer)) if answer.return_codes == [1]));
+    assert!(matches!(client.next().await, Some(MqttPacket::SubAck3(ack)) if ack.return_codes == [1]));
     client.send_bytes(b"\x38\x09\x00\x04s/us999").await;
     assert_eq!(client.message().await.topic_name, "s/e");
     client.send_bytes(b"\xaa\x07\x00\x02\x00\x03s/e").await;
@@ -47,7 +47,7 @@ async fn repeated_packets_may_have_the_dup_flag() {
     client.send_bytes(b"\x6a\x02\x00\x03").await;
     assert!(matches!(client.next().await, Some(MqttPacket::PubComp3(_))));
 
-    let mut newer = user(&gateway, "pump2").await;
+    let mut newer = connect_as_admin(&gateway, "pump2").await;
     newer.send_bytes(subscribe).await;
     assert_eq!(newer.next().await, None, "3.1.1 forbids it");
 }
@@ -55,13 +55,13 @@ async fn repeated_packets_may_have_the_dup_flag() {
 #[tokio::test]
 async fn connect_may_have_unused_flags_and_omit_flagged_fields() {
     let gateway = Gateway::start().await;
-    let addr = gateway.listener("mqtt");
-    let mut unused = Mqtt::connect_packet(V3_1, 0xC3, &["an-id-of-more-than-23-characters", USER, PASSWORD]);
+    let addr = gateway.listener_addr("mqtt");
+    let mut unused = MqttClient::connect_packet(V3_1, 0xC3, &["an-id-of-more-than-23-characters", USER, PASSWORD]);
     unused[0] |= 0x02;
-    Mqtt::connect_with_bytes(addr, &unused).await.unwrap();
-    let omitted = Mqtt::connect_packet(V3_1, 0xC2, &["me"]);
+    MqttClient::connect_with_bytes(addr, &unused).await.unwrap();
+    let omitted = MqttClient::connect_packet(V3_1, 0xC2, &["me"]);
     assert_eq!(
-        Mqtt::connect_with_bytes(addr, &omitted).await.err(),
+        MqttClient::connect_with_bytes(addr, &omitted).await.err(),
         Some(4),
         "the CONNECT is treated as having no credentials"
     );

@@ -31,20 +31,20 @@ async fn types_and_attributes_follow_the_entities() {
     assert_eq!(get(&gateway, "attributes").await["attributeList"], json!(["isIn", "temperature"]));
     let is_in = json!({"id": iri("isIn"), "type": "Attribute", "attributeName": "isIn", "typeNames": ["Hall", "Room"]});
     assert_eq!(get(&gateway, "attributes?details=true").await[0], is_in);
-    let counted = laid_over(is_in, &json!({"attributeCount": 3, "attributeTypes": ["Property", "Relationship"]}));
+    let counted = deep_merge(is_in, &json!({"attributeCount": 3, "attributeTypes": ["Property", "Relationship"]}));
     assert_eq!(get(&gateway, "attributes/isIn").await, counted);
     let linked_data = gateway.get("/ngsi-ld/v1/types").header("Accept", "application/ld+json").await;
-    assert_eq!(linked_data.expect(200).json()["@context"], CORE);
+    assert_eq!(linked_data.expect(200).json()["@context"], CORE_CONTEXT);
 
     gateway.delete(&format!("{ENTITIES}/urn:a:1")).await.expect(204);
     assert_eq!(get(&gateway, "types").await["typeList"], json!(["Room"]));
-    problem(gateway.get("/ngsi-ld/v1/types/Hall").await, 404, "ResourceNotFound", "Hall");
-    problem(gateway.get("/ngsi-ld/v1/attributes/id").await, 404, "ResourceNotFound", "id");
+    assert_problem(gateway.get("/ngsi-ld/v1/types/Hall").await, 404, "ResourceNotFound", "Hall");
+    assert_problem(gateway.get("/ngsi-ld/v1/attributes/id").await, 404, "ResourceNotFound", "id");
 }
 
 #[tokio::test]
-async fn hidden_devices_add_no_type_attribute_or_count() {
-    let gateway = Gateway::with("[ngsi]\nmirror = true").await;
+async fn hidden_devices_are_excluded_from_types_and_counts() {
+    let gateway = Gateway::with_config("[ngsi]\nmirror = true").await;
     gateway.add_user("edge", "reader", "ROLE_INVENTORY_READ").await;
     gateway.device("pump").await;
     gateway.post(ENTITIES, &room()).await.expect(201);
@@ -66,6 +66,6 @@ async fn a_summary_is_bounded() {
     gateway.post(ENTITIES, &entity).await.expect(201);
     assert_eq!(get(&gateway, "attributes").await["attributeList"].as_array().unwrap().len(), 500);
     gateway.post(ENTITIES, &json!({"id": "urn:a:2", "type": "U", "a": 1})).await.expect(201);
-    problem(gateway.get("/ngsi-ld/v1/attributes").await, 403, "TooManyResults", "types/{type}");
+    assert_problem(gateway.get("/ngsi-ld/v1/attributes").await, 403, "TooManyResults", "types/{type}");
     assert_eq!(get(&gateway, "types/U").await["entityCount"], 1);
 }

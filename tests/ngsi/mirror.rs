@@ -4,20 +4,20 @@ use super::*;
 use crate::harness::measurement;
 
 #[tokio::test]
-async fn a_subscriber_to_entities_hears_of_devices_of_other_protocols() {
-    let mut gateway = Gateway::with(PUSHES).await;
+async fn mirrored_devices_notify_entity_subscribers() {
+    let mut gateway = Gateway::with_config(PUSH_CONFIG).await;
     let before = gateway.device("old").await;
     gateway.post("/measurement/measurements", &measurement(&before, "t", 1)).await.expect(201);
     assert_eq!(gateway.get(&format!("{ENTITIES}?type=ManagedObject")).await.expect(200).json(), json!([]));
 
     gateway.set_env("TIDEGATE_NGSI__MIRROR", "true");
     gateway.restart().await;
-    let mut endpoint = Endpoint::start().await;
-    let mut wanted = subscription(&endpoint.url("/"));
-    wanted["entities"] = json!([{"type": "ManagedObject"}]);
-    wanted["watchedAttributes"] = json!(["c8y_Temperature_T"]);
-    wanted["notification"]["format"] = json!("simplified");
-    gateway.post(SUBSCRIPTIONS, &wanted).await.expect(201);
+    let mut endpoint = MockEndpoint::start().await;
+    let mut spec = subscription(&endpoint.url("/"));
+    spec["entities"] = json!([{"type": "ManagedObject"}]);
+    spec["watchedAttributes"] = json!(["c8y_Temperature_T"]);
+    spec["notification"]["format"] = json!("simplified");
+    gateway.post(SUBSCRIPTIONS, &spec).await.expect(201);
     eventually("the existing device is mirrored", async || {
         let all = gateway.get(&format!("{ENTITIES}?type=ManagedObject&q=name==%22old%22")).await.expect(200).json();
         (all.as_array().unwrap().len() == 1).then_some(())
@@ -33,9 +33,9 @@ async fn a_subscriber_to_entities_hears_of_devices_of_other_protocols() {
         gateway.post("/measurement/measurements", &body).await.expect(201);
     }
     let id = format!("urn:ngsi-ld:ManagedObject:{device}");
-    for (at, pushed) in endpoint.take(20).await.iter().enumerate() {
+    for (index, pushed) in endpoint.take(20).await.iter().enumerate() {
         let data = pushed.json()["data"].clone();
-        assert_eq!((&data[0]["id"], &data[0]["c8y_Temperature_T"]), (&json!(id), &json!(at + 1)), "{data}");
+        assert_eq!((&data[0]["id"], &data[0]["c8y_Temperature_T"]), (&json!(id), &json!(index + 1)), "{data}");
     }
     gateway.delete(&format!("/inventory/managedObjects/{device}")).await.expect(204);
     eventually("the entity is deleted with its object", async || {
@@ -47,14 +47,14 @@ async fn a_subscriber_to_entities_hears_of_devices_of_other_protocols() {
 /// A device, and a subscriber to its position.
 struct Tracker {
     gateway: Gateway,
-    endpoint: Endpoint,
+    endpoint: MockEndpoint,
     id: String,
 }
 
 impl Tracker {
     async fn start() -> Self {
         let watch = json!({"entities": [{"type": "ManagedObject"}], "watchedAttributes": ["location"]});
-        let (gateway, endpoint) = scene("[ngsi]\nmirror = true", &watch).await;
+        let (gateway, endpoint) = start_with_subscription("[ngsi]\nmirror = true", &watch).await;
         let id = gateway.device("tracker").await;
         Self { gateway, endpoint, id }
     }
@@ -67,43 +67,43 @@ impl Tracker {
     async fn report(&self, path: &str, age_seconds: i64, fields: Value) {
         let time = jiff::Timestamp::now() - jiff::SignedDuration::from_secs(age_seconds);
         let report = json!({"source": {"id": self.id}, "type": "moved", "text": "new", "time": format!("{time:.3}")});
-        self.gateway.post(path, &laid_over(report, &fields)).await.expect(201);
+        self.gateway.post(path, &deep_merge(report, &fields)).await.expect(201);
     }
 
     /// The latitudes that the subscriber got since the last call.
     async fn moves(&mut self) -> Vec<Value> {
-        queued(&self.gateway, 0).await;
+        wait_for_queued(&self.gateway, 0).await;
         let latitude = |body: Value| body["data"][0]["location"]["value"]["coordinates"][1].clone();
-        self.endpoint.rest().iter().map(|pushed| latitude(pushed.json())).collect()
+        self.endpoint.drain().iter().map(|pushed| latitude(pushed.json())).collect()
     }
 
     async fn entity(&self) -> Value {
-        queued(&self.gateway, 0).await;
+        wait_for_queued(&self.gateway, 0).await;
         self.gateway.get(&format!("{ENTITIES}/urn:ngsi-ld:ManagedObject:{}", self.id)).await.expect(200).json()
     }
 }
 
 const EVENTS: &str = "/event/events";
 
-fn at(latitude: u32) -> Value {
+fn position(latitude: u32) -> Value {
     json!({"c8y_Position": {"lat": latitude, "lng": 11}})
 }
 
 #[tokio::test]
-async fn an_unrelated_change_of_a_device_does_not_bring_back_its_old_position() {
+async fn unrelated_update_does_not_restore_an_old_position() {
     let mut tracker = Tracker::start().await;
-    tracker.update(at(52)).await;
-    tracker.report(EVENTS, 0, at(48)).await;
+    tracker.update(position(52)).await;
+    tracker.report(EVENTS, 0, position(48)).await;
     tracker.report("/alarm/alarms", 0, json!({"type": "lowBattery", "severity": "MAJOR"})).await;
     assert_eq!(tracker.moves().await, [52, 48]);
     tracker.gateway.restart().await;
     tracker.update(json!({"name": "renamed"})).await;
     assert_eq!(tracker.entity().await["name"]["value"], "renamed");
-    tracker.update(at(53)).await;
+    tracker.update(position(53)).await;
     assert_eq!(tracker.moves().await, [53]);
 
     tracker.gateway.delete(&format!("/inventory/managedObjects/{}", tracker.id)).await.expect(204);
-    queued(&tracker.gateway, 0).await;
+    wait_for_queued(&tracker.gateway, 0).await;
     let mut database = tracker.gateway.database().await;
     let rows: i64 = sqlx::query_scalar("SELECT count(*) FROM ngsi_mirror").fetch_one(&mut database).await.unwrap();
     assert_eq!(rows, 0);
@@ -112,17 +112,17 @@ async fn an_unrelated_change_of_a_device_does_not_bring_back_its_old_position() 
 #[tokio::test]
 async fn a_late_position_does_not_replace_a_newer_one() {
     let mut tracker = Tracker::start().await;
-    tracker.update(at(52)).await;
-    tracker.report(EVENTS, 600, at(40)).await;
+    tracker.update(position(52)).await;
+    tracker.report(EVENTS, 600, position(40)).await;
     assert_eq!(tracker.moves().await, [52]);
     // A late SmartREST row 402 only creates the event. A timely one also updates the device.
-    tracker.report(EVENTS, 0, at(48)).await;
-    tracker.update(at(48)).await;
-    tracker.report(EVENTS, 300, at(41)).await;
+    tracker.report(EVENTS, 0, position(48)).await;
+    tracker.update(position(48)).await;
+    tracker.report(EVENTS, 300, position(41)).await;
     assert_eq!(tracker.moves().await, [48]);
     assert!(tracker.entity().await["location"]["observedAt"].is_string());
     // A device update still applies, so that the entity does not disagree with its device permanently.
-    tracker.update(at(41)).await;
+    tracker.update(position(41)).await;
     assert_eq!(tracker.moves().await, [41]);
 }
 

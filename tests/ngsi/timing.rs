@@ -5,67 +5,71 @@ use std::time::{Duration, Instant, SystemTime};
 use super::*;
 
 #[tokio::test]
-async fn throttling_lets_a_whole_request_pass_and_joins_the_last_states_of_the_next_ones() {
-    let (gateway, mut endpoint) = scene("", &json!({"throttling": 3_600})).await;
-    let began = Instant::now();
+async fn throttling_passes_one_request_and_coalesces_later_ones() {
+    let (gateway, mut endpoint) = start_with_subscription("", &json!({"throttling": 3_600})).await;
+    let started = Instant::now();
     upsert(&gateway, [1, 2], 1).await;
     upsert(&gateway, [1, 2], 2).await;
     upsert(&gateway, [2], 3).await;
-    assert_eq!(heard(&gateway, &mut endpoint).await, [[1, 1]]);
-    amend(&gateway, &json!({"throttling": 1.5})).await;
+    assert_eq!(received_temperatures(&gateway, &mut endpoint).await, [[1, 1]]);
+    update_subscription(&gateway, &json!({"throttling": 1.5})).await;
     let pushed = endpoint.next().await;
     assert_eq!(temperatures(&pushed.json()), [2, 3]);
-    assert!(pushed.at - began > Duration::from_millis(1_490));
+    assert!(pushed.received_at - started > Duration::from_millis(1_490));
 }
 
 #[tokio::test]
-async fn throttling_holds_back_a_thousand_entities_and_no_more() {
-    let (gateway, mut endpoint) = scene("", &json!({"throttling": 3_600})).await;
+async fn throttling_holds_at_most_1000_entities() {
+    let (gateway, mut endpoint) = start_with_subscription("", &json!({"throttling": 3_600})).await;
     upsert(&gateway, [0], 1).await;
     upsert(&gateway, 0..1_000, 2).await;
     upsert(&gateway, [0], 3).await;
     upsert(&gateway, [1_000], 4).await;
-    assert_eq!(heard(&gateway, &mut endpoint).await, [[1], [4]]);
+    assert_eq!(received_temperatures(&gateway, &mut endpoint).await, [[1], [4]]);
 }
 
 #[tokio::test]
-async fn a_new_interval_applies_at_once_and_one_notification_waits_at_most() {
-    let (gateway, mut silent) = scene("", &json!({"timeInterval": 3_600})).await;
-    silent.otherwise(Reply::Silence);
+async fn new_interval_applies_immediately_and_queues_at_most_one() {
+    let (gateway, mut silent) = start_with_subscription("", &json!({"timeInterval": 3_600})).await;
+    silent.set_default(MockReply::NoReply);
     // Its notifications show that periods have passed.
-    let mut clock = Endpoint::start().await;
+    let mut clock = MockEndpoint::start().await;
     subscribe(&gateway, &clock.url("/"), &json!({"id": "urn:a:clock", "timeInterval": 0.05})).await;
     subscribe(&gateway, &silent.url("/"), &json!({"id": "urn:a:none", "timeInterval": 0.05, "q": "missing"})).await;
     upsert(&gateway, [1, 2], 7).await;
     clock.take(2).await;
-    amend(&gateway, &json!({"timeInterval": 0.05})).await;
+    update_subscription(&gateway, &json!({"timeInterval": 0.05})).await;
     assert_eq!(temperatures(&silent.next().await.json()), [7, 7]);
-    clock.rest();
+    clock.drain();
     clock.take(5).await;
     gateway.delete(&format!("{SUBSCRIPTIONS}/urn:a:clock")).await.expect(204);
-    queued(&gateway, 1).await;
+    wait_for_queued(&gateway, 1).await;
 }
 
 #[tokio::test]
-async fn a_periodic_notification_that_cannot_have_all_entities_says_so() {
-    let (gateway, mut endpoint) = scene("[limits]\nbulk_count = 1001", &json!({"timeInterval": 3_600})).await;
-    endpoint.otherwise(Reply::Silence);
+async fn truncated_periodic_notification_is_reported() {
+    let (gateway, mut endpoint) =
+        start_with_subscription("[limits]\nbulk_count = 1001", &json!({"timeInterval": 3_600})).await;
+    endpoint.set_default(MockReply::NoReply);
     upsert(&gateway, 0..1_001, 1).await;
     upsert(&gateway, [1_001], 2).await;
-    amend(&gateway, &json!({"timeInterval": 0.05})).await;
+    update_subscription(&gateway, &json!({"timeInterval": 0.05})).await;
     assert_eq!(temperatures(&endpoint.next().await.json()), [1; 1_001]);
-    assert_eq!(counts(&gateway, SUBSCRIPTION).await, (1, 1));
-    logged(&gateway, &["notifications are lost", "limits.bulk_count"]).await;
+    assert_eq!(delivery_counts(&gateway, SUBSCRIPTION).await, (1, 1));
+    wait_for_log(&gateway, &["notifications are lost", "limits.bulk_count"]).await;
 }
 
 #[cfg(debug_assertions)]
 #[tokio::test]
-async fn periods_go_on_when_the_time_of_day_is_set_back() {
+async fn periodic_notifications_continue_after_a_backward_clock_jump() {
     let clock = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(clock.path(), "86400000").unwrap();
-    let gateway =
-        Gateway::setup().config(PUSHES).env("TIDEGATE_FAULT_CLOCK", clock.path().to_str().unwrap()).start().await;
-    let mut endpoint = Endpoint::start().await;
+    let gateway = Gateway::builder()
+        .config(PUSH_CONFIG)
+        .env("TIDEGATE_FAULT_CLOCK", clock.path().to_str().unwrap())
+        .start()
+        .await;
+    let mut endpoint = MockEndpoint::start().await;
     subscribe(&gateway, &endpoint.url("/"), &json!({"timeInterval": 0.05})).await;
     upsert(&gateway, [1], 1).await;
     let first = endpoint.next().await.json();
@@ -78,10 +82,10 @@ async fn periods_go_on_when_the_time_of_day_is_set_back() {
 }
 
 #[tokio::test]
-async fn the_end_of_a_subscription_drops_its_queue_whatever_that_waits_for() {
+async fn expiry_drops_the_queue_whether_active_or_paused() {
     for is_active in [true, false] {
-        let (gateway, mut endpoint) = scene("", &patient()).await;
-        endpoint.otherwise(Reply::Status(503));
+        let (gateway, mut endpoint) = start_with_subscription("", &long_cooldown()).await;
+        endpoint.set_default(MockReply::Status(503));
         fail_once(&gateway, &mut endpoint).await;
         eventually("expiresAt is still in the future when the request arrives", async || {
             let end = jiff::Timestamp::try_from(SystemTime::now() + Duration::from_secs(1)).unwrap();
@@ -89,23 +93,23 @@ async fn the_end_of_a_subscription_drops_its_queue_whatever_that_waits_for() {
             (patch(&gateway, SUBSCRIPTION, &ending).await.status == 204).then_some(())
         })
         .await;
-        heard(&gateway, &mut endpoint).await;
-        endpoint.otherwise(Reply::Status(204));
-        amend(&gateway, &json!({"isActive": true})).await;
+        received_temperatures(&gateway, &mut endpoint).await;
+        endpoint.set_default(MockReply::Status(204));
+        update_subscription(&gateway, &json!({"isActive": true})).await;
         assert_eq!(gateway.get(SUBSCRIPTION).await.expect(200).json()["status"], "expired");
         upsert(&gateway, [1], 1).await;
-        amend(&gateway, &json!({"expiresAt": "2200-01-01T00:00:00Z"})).await;
+        update_subscription(&gateway, &json!({"expiresAt": "2200-01-01T00:00:00Z"})).await;
         upsert(&gateway, [1], 2).await;
-        assert_eq!(heard(&gateway, &mut endpoint).await, [[2]]);
+        assert_eq!(received_temperatures(&gateway, &mut endpoint).await, [[2]]);
     }
 }
 
 #[tokio::test]
-async fn periodic_notifications_come_on_a_gateway_that_restarts_more_often_than_the_period() {
+async fn periodic_notifications_survive_frequent_restarts() {
     const PERIOD: Duration = Duration::from_secs(3);
-    let began = Instant::now();
-    let (mut gateway, mut endpoint) = scene("", &json!({"timeInterval": PERIOD.as_secs()})).await;
-    let mut hourly = Endpoint::start().await;
+    let started = Instant::now();
+    let (mut gateway, mut endpoint) = start_with_subscription("", &json!({"timeInterval": PERIOD.as_secs()})).await;
+    let mut hourly = MockEndpoint::start().await;
     subscribe(&gateway, &hourly.url("/"), &json!({"id": "urn:a:hourly", "timeInterval": 3_600})).await;
     upsert(&gateway, [1], 1).await;
     let mut ids = std::collections::HashSet::new();
@@ -113,13 +117,13 @@ async fn periodic_notifications_come_on_a_gateway_that_restarts_more_often_than_
         tokio::time::sleep(PERIOD / 6).await;
         gateway.restart().await;
         // A delivery that the restart interrupts is repeated with the same id.
-        ids.extend(endpoint.rest().iter().map(|pushed| pushed.json()["id"].to_string()));
+        ids.extend(endpoint.drain().iter().map(|pushed| pushed.json()["id"].to_string()));
         if ids.len() >= 2 {
             break;
         }
     }
-    assert!(ids.len() >= 2, "{} notifications in {:?}", ids.len(), began.elapsed());
-    assert!(began.elapsed() >= 2 * PERIOD && hourly.rest().is_empty(), "a restart must not make a notification due");
+    assert!(ids.len() >= 2, "{} notifications in {:?}", ids.len(), started.elapsed());
+    assert!(started.elapsed() >= 2 * PERIOD && hourly.drain().is_empty(), "a restart must not make a notification due");
 }
 
 #[tokio::test]
@@ -130,7 +134,7 @@ async fn an_hour_of_store_growth_can_span_restarts() {
     let earlier_runs =
         "INSERT OR REPLACE INTO meta VALUES ('partial_growth_seconds', 3599), ('partial_growth_bytes', 1 << 30)";
     sqlx::query(earlier_runs).execute(&mut database).await.unwrap();
-    gateway.restart_process().await;
+    gateway.start_process().await;
     let mut read = async |key: &str| -> Option<i64> {
         sqlx::query_scalar("SELECT v FROM meta WHERE k = ?").bind(key).fetch_optional(&mut database).await.unwrap()
     };

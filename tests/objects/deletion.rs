@@ -3,12 +3,12 @@
 use super::*;
 
 #[tokio::test]
-async fn measurements_are_deleted_by_id_and_by_what_they_are() {
-    let (gateway, device, mut consumer) = listening(&["measurements"]).await;
+async fn measurements_are_deleted_by_id_and_by_filter() {
+    let (gateway, device, mut consumer) = start_with_consumer(&["measurements"]).await;
     let other = gateway.device("valve").await;
     for kind in ["t", "t", "u"] {
         gateway.measure(&device, kind, 1).await;
-        assert_told(&told(&mut consumer).await, "measurements", &device, "CREATE");
+        assert_notification(&next_notification(&mut consumer).await, "measurements", &device, "CREATE");
     }
     gateway.measure(&other, "t", 1).await;
     let listed = async || {
@@ -17,11 +17,14 @@ async fn measurements_are_deleted_by_id_and_by_what_they_are() {
     };
     let list = listed().await;
     gateway.delete(&format!("{MEASUREMENTS}/{}", list[0])).await.expect(204);
-    let deleted = told(&mut consumer).await;
-    assert_told(&deleted, "measurements", &device, "DELETE");
+    let deleted = next_notification(&mut consumer).await;
+    assert_notification(&deleted, "measurements", &device, "DELETE");
     assert_eq!(deleted.2, json!({"id": list[0]}));
-    gateway.delete(&format!("{MEASUREMENTS}/{}", list[0])).await.error(404, "Finding measurement from database failed");
-    gateway.delete(&format!("{MEASUREMENTS}?sourc={device}")).await.error(422, "sourc");
+    gateway
+        .delete(&format!("{MEASUREMENTS}/{}", list[0]))
+        .await
+        .expect_error(404, "Finding measurement from database failed");
+    gateway.delete(&format!("{MEASUREMENTS}?sourc={device}")).await.expect_error(422, "sourc");
     gateway.delete(&format!("{MEASUREMENTS}?source={device}&fragmentType=c8y_None")).await.expect(204);
     gateway.delete(&format!("{MEASUREMENTS}?source={device}&type=t&fragmentType=c8y_Reading")).await.expect(204);
     assert_eq!(listed().await, list[2..]);
@@ -29,11 +32,11 @@ async fn measurements_are_deleted_by_id_and_by_what_they_are() {
     gateway.post(MEASUREMENTS, &json!({"measurements": many})).await.expect(201);
     gateway.delete(&format!("{MEASUREMENTS}?source={other}&type=v")).await.expect(204);
     assert_eq!(listed().await, list[2..]);
-    assert_eq!(consumer.rest().await, [], "a bulk delete sends no notification");
+    assert_eq!(consumer.drain().await, [], "a bulk delete sends no notification");
 }
 
 #[tokio::test]
-async fn nothing_is_deleted_unless_a_source_or_a_time_is_named() {
+async fn bulk_delete_requires_a_source_or_time_range() {
     let gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
     for (path, new) in [
@@ -42,16 +45,16 @@ async fn nothing_is_deleted_unless_a_source_or_a_time_is_named() {
         (ALARMS, alarm(&device, "t", "MAJOR")),
     ] {
         let api = path.split('/').nth(1).unwrap();
-        let many = path.rsplit('/').next().unwrap();
+        let collection = path.rsplit('/').next().unwrap();
         gateway.post(path, &new).await.expect(201);
         for query in ["", "?type=t", "?revert=true"] {
             let refused = gateway.delete(&format!("{path}{query}")).await;
             assert_eq!(refused.json()["error"], format!("{api}/Unprocessable Entity"), "{path}{query}");
-            refused.error(422, "A source or a range of time is needed");
+            refused.expect_error(422, "A source or a range of time is needed");
         }
-        assert_eq!(gateway.get(path).await.expect(200).json()[many].as_array().unwrap().len(), 1, "{path}");
+        assert_eq!(gateway.get(path).await.expect(200).json()[collection].as_array().unwrap().len(), 1, "{path}");
         gateway.delete(&format!("{path}?dateFrom=1970-01-01")).await.expect(204);
-        assert_eq!(gateway.get(path).await.expect(200).json()[many], json!([]), "{path}");
+        assert_eq!(gateway.get(path).await.expect(200).json()[collection], json!([]), "{path}");
     }
     gateway.post(OPERATIONS, &operation(&device)).await.expect(201);
     gateway.delete(OPERATIONS).await.expect(204);
@@ -60,10 +63,10 @@ async fn nothing_is_deleted_unless_a_source_or_a_time_is_named() {
 
 // A type filter is evaluated against the type that the object had before it was deleted.
 #[tokio::test]
-async fn deletions_have_the_type_of_what_is_gone() {
+async fn type_filter_applies_to_deletions() {
     let gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
-    let mut subscription = of_object("Sub1", &device, &["events", "measurements"]);
+    let mut subscription = object_subscription("Sub1", &device, &["events", "measurements"]);
     subscription["subscriptionFilter"]["typeFilter"] = json!("'a'");
     gateway.subscribe(&subscription).await;
     let mut consumer = gateway.consumer("Sub1", "subA").await;
@@ -76,13 +79,13 @@ async fn deletions_have_the_type_of_what_is_gone() {
     for (api, action) in
         [("events", "CREATE"), ("measurements", "CREATE"), ("events", "DELETE"), ("measurements", "DELETE")]
     {
-        assert_told(&told(&mut consumer).await, api, &device, action);
+        assert_notification(&next_notification(&mut consumer).await, api, &device, action);
     }
 }
 
 #[tokio::test]
-async fn what_belonged_to_an_object_that_is_gone_is_gone_without_a_word() {
-    let (gateway, device, mut consumer) = listening(&["*"]).await;
+async fn deleting_a_device_silently_deletes_its_objects() {
+    let (gateway, device, mut consumer) = start_with_consumer(&["*"]).await;
     let other = gateway.device("valve").await;
     let objects = [
         (MEASUREMENTS, measurement(&device, "t", 1), measurement(&other, "t", 1)),
@@ -92,28 +95,28 @@ async fn what_belonged_to_an_object_that_is_gone_is_gone_without_a_word() {
     ];
     let mut paths = Vec::new();
     for (path, of_device, of_other) in &objects {
-        let made = gateway.post(path, of_device).await.expect(201).json();
-        paths.push(format!("{path}/{}", id(&made)));
+        let created = gateway.post(path, of_device).await.expect(201).json();
+        paths.push(format!("{path}/{}", id(&created)));
         gateway.post(path, of_other).await.expect(201);
     }
     gateway.delete(&format!("/inventory/managedObjects/{device}")).await.expect(204);
     for path in &paths {
-        gateway.get(path).await.error(404, "");
+        gateway.get(path).await.expect_error(404, "");
     }
     for (path, of_device, _) in &objects {
-        let many = path.rsplit('/').next().unwrap();
-        assert_eq!(ids(&gateway.get(path).await.expect(200).json(), many).len(), 1, "{path}");
+        let collection = path.rsplit('/').next().unwrap();
+        assert_eq!(ids(&gateway.get(path).await.expect(200).json(), collection).len(), 1, "{path}");
         let status = if *path == ALARMS { 404 } else { 422 };
-        gateway.post(path, of_device).await.error(status, "there is no managed object");
+        gateway.post(path, of_device).await.expect_error(status, "there is no managed object");
     }
     loop {
-        let (description, action, _) = told(&mut consumer).await;
+        let (description, action, _) = next_notification(&mut consumer).await;
         if action == "DELETE" {
             assert_eq!(description, format!("managedobjects/{device}"), "only the device's deletion is notified");
             break;
         }
     }
-    assert_eq!(consumer.rest().await, []);
+    assert_eq!(consumer.drain().await, []);
     eventually("the rows are deleted", async || {
         (gateway.metric("tidegate_objects_deleted_total").await >= 4.0).then_some(())
     })
@@ -122,21 +125,21 @@ async fn what_belonged_to_an_object_that_is_gone_is_gone_without_a_word() {
 
 // `retention.*_days`: expired objects are deleted without notifications, and the others stay.
 #[tokio::test]
-async fn what_is_too_old_goes() {
-    let days = |setup: Setup, kind: &str| setup.env(&format!("TIDEGATE_RETENTION__{kind}_DAYS"), "30");
-    let mut gateway = ["MEASUREMENTS", "EVENTS", "ALARMS"].into_iter().fold(Gateway::setup(), days).start().await;
+async fn retention_deletes_expired_objects() {
+    let days = |setup: GatewayBuilder, kind: &str| setup.env(&format!("TIDEGATE_RETENTION__{kind}_DAYS"), "30");
+    let mut gateway = ["MEASUREMENTS", "EVENTS", "ALARMS"].into_iter().fold(Gateway::builder(), days).start().await;
     let device = gateway.device("pump").await;
     let at = |mut object: Value, time: &str| {
         object["time"] = json!(time);
         object
     };
     const OLD: &str = "2020-01-01T00:00:00.000Z";
-    const NEVER: &str = "2200-01-01T00:00:00.000Z";
+    const FAR_FUTURE: &str = "2200-01-01T00:00:00.000Z";
     for (path, object) in [
         (MEASUREMENTS, at(measurement(&device, "t", 1), OLD)),
-        (MEASUREMENTS, at(measurement(&device, "t", 2), NEVER)),
+        (MEASUREMENTS, at(measurement(&device, "t", 2), FAR_FUTURE)),
         (EVENTS, at(event(&device, "t", "x"), OLD)),
-        (EVENTS, at(event(&device, "t", "y"), NEVER)),
+        (EVENTS, at(event(&device, "t", "y"), FAR_FUTURE)),
         (ALARMS, at(alarm(&device, "open", "MAJOR"), OLD)),
         (ALARMS, at(alarm(&device, "cleared", "MAJOR"), OLD)),
         (OPERATIONS, operation(&device)),
@@ -145,30 +148,31 @@ async fn what_is_too_old_goes() {
     }
     gateway.put(&format!("{ALARMS}?type=cleared"), &json!({"status": "CLEARED"})).await.expect(200);
     gateway.restart().await;
-    let left = async |path: &str| {
+    let remaining = async |path: &str| {
         let page = gateway.get(path).await.expect(200).json();
         page[path.rsplit('/').next().unwrap()].as_array().unwrap().clone()
     };
-    for (path, name, value) in [(MEASUREMENTS, "time", NEVER), (EVENTS, "text", "y"), (ALARMS, "status", "ACTIVE")] {
-        let one = eventually(path, async || <[Value; 1]>::try_from(left(path).await).ok()).await;
+    for (path, name, value) in [(MEASUREMENTS, "time", FAR_FUTURE), (EVENTS, "text", "y"), (ALARMS, "status", "ACTIVE")]
+    {
+        let one = eventually(path, async || <[Value; 1]>::try_from(remaining(path).await).ok()).await;
         assert_eq!(one[0][name], value, "{path}");
     }
-    assert_eq!(left(OPERATIONS).await.len(), 1);
+    assert_eq!(remaining(OPERATIONS).await.len(), 1);
 }
 
 #[tokio::test]
-async fn an_operation_that_begins_is_not_deleted_with_those_that_are_pending() {
-    let gateway = Gateway::setup().env("TIDEGATE_FAULT", "slow-at:before-commit").start().await;
+async fn deleting_pending_operations_spares_one_that_just_started() {
+    let gateway = Gateway::builder().env("TIDEGATE_FAULT", "slow-at:before-commit").start().await;
     let device = gateway.device("pump").await;
     for _ in 0..5 {
-        let made = gateway.post(OPERATIONS, &operation(&device)).await.expect(201).json();
-        let path = format!("{OPERATIONS}/{}", made["id"].as_str().unwrap());
+        let created = gateway.post(OPERATIONS, &operation(&device)).await.expect(201).json();
+        let path = format!("{OPERATIONS}/{}", created["id"].as_str().unwrap());
         let begin = gateway.put(&path, &json!({"status": "EXECUTING"}));
-        let (begun, deleted) = tokio::join!(begin, gateway.delete(&format!("{OPERATIONS}?status=PENDING")));
+        let (started, deleted) = tokio::join!(begin, gateway.delete(&format!("{OPERATIONS}?status=PENDING")));
         deleted.expect(204);
         assert_eq!(
             gateway.get(&path).await.status,
-            begun.status,
+            started.status,
             "the operation either started and still exists, or was deleted first"
         );
     }

@@ -10,7 +10,7 @@ async fn texts(gateway: &Gateway, path: &str, query: &str) -> String {
 }
 
 #[tokio::test]
-async fn what_clients_leave_empty_or_misspell_selects_as_on_the_platform() {
+async fn empty_and_misspelled_filters_behave_as_on_the_platform() {
     let gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
     let at = |mut object: Value, text: &str, day: u32| {
@@ -66,7 +66,7 @@ async fn what_clients_leave_empty_or_misspell_selects_as_on_the_platform() {
 }
 
 #[tokio::test]
-async fn what_is_below_a_source_is_taken_in_by_its_kind() {
+async fn with_source_parameters_include_children_by_kind() {
     let gateway = Gateway::start().await;
     let mut ids = Vec::new();
     for name in ["top", "device", "below", "asset", "addition"] {
@@ -97,9 +97,9 @@ async fn what_is_below_a_source_is_taken_in_by_its_kind() {
             }
             for unknown in ["1", "pump"] {
                 let refused = gateway.get(&format!("{path}?source={unknown}&{name}=true")).await;
-                refused.error(404, "there is no such managed object");
+                refused.expect_error(404, "there is no such managed object");
             }
-            gateway.get(&format!("{path}?{name}=true")).await.error(422, &format!("{name}: is only for"));
+            gateway.get(&format!("{path}?{name}=true")).await.expect_error(422, &format!("{name}: is only for"));
         }
     }
     let clear = json!({"status": "CLEARED"});
@@ -109,7 +109,7 @@ async fn what_is_below_a_source_is_taken_in_by_its_kind() {
 }
 
 #[tokio::test]
-async fn numbers_and_booleans_are_texts_where_a_text_belongs() {
+async fn numbers_and_booleans_are_coerced_to_strings() {
     let gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
     let number: u64 = device.parse().unwrap();
@@ -117,17 +117,17 @@ async fn numbers_and_booleans_are_texts_where_a_text_belongs() {
         let mut new = new;
         (new["type"], new["text"], new["source"]) = (json!(42), json!(true), json!({"id": number}));
         (new["c8y_N"], new["gone"]) = (json!(5), Value::Null);
-        let made = gateway.post(path, &new).await.expect(201).json();
+        let created = gateway.post(path, &new).await.expect(201).json();
         assert_eq!(
-            (&made["type"], &made["text"], &made["source"]["id"]),
+            (&created["type"], &created["text"], &created["source"]["id"]),
             (&json!("42"), &json!("true"), &json!(device))
         );
-        assert_eq!((&made["c8y_N"], made.get("gone")), (&json!(5), None));
+        assert_eq!((&created["c8y_N"], created.get("gone")), (&json!(5), None));
         assert_eq!(texts(&gateway, path, "type=42").await, "true");
-        let changed = gateway.put(&format!("{path}/{}", id(&made)), &json!({"text": 1.50})).await.expect(200).json();
+        let changed = gateway.put(&format!("{path}/{}", id(&created)), &json!({"text": 1.50})).await.expect(200).json();
         assert_eq!(changed["text"], "1.5");
         (new["type"], new["text"]) = (json!(""), json!(""));
-        let made = gateway.post(path, &new).await.expect(201).json();
-        assert_eq!((&made["type"], &made["text"]), (&json!(""), &json!("")), "empty strings are accepted");
+        let created = gateway.post(path, &new).await.expect(201).json();
+        assert_eq!((&created["type"], &created["text"]), (&json!(""), &json!("")), "empty strings are accepted");
     }
 }

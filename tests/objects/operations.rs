@@ -3,14 +3,14 @@
 use super::*;
 
 #[tokio::test]
-async fn an_operation_fails_for_a_reason_until_it_does_not() {
+async fn failure_reason_is_kept_only_while_failed() {
     let gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
     let number: u64 = device.parse().unwrap();
     let new = json!({"deviceId": number, "description": 5, "c8y_Restart": {}});
-    let made = gateway.post(OPERATIONS, &new).await.expect(201).json();
-    assert_eq!((&made["deviceId"], &made["description"]), (&json!(device), &json!("5")));
-    let path = format!("{OPERATIONS}/{}", id(&made));
+    let created = gateway.post(OPERATIONS, &new).await.expect(201).json();
+    assert_eq!((&created["deviceId"], &created["description"]), (&json!(device), &json!("5")));
+    let path = format!("{OPERATIONS}/{}", id(&created));
     for (patch, status, reason) in [
         (json!({"status": "SUCCESSFUL"}), "SUCCESSFUL", None),
         (json!({"status": "PENDING"}), "PENDING", None),
@@ -28,7 +28,7 @@ async fn an_operation_fails_for_a_reason_until_it_does_not() {
         assert_eq!(gateway.get(&path).await.expect(200).json(), changed);
     }
     for (query, status) in [("status=executing", 422), ("status=EXECUTING,OPEN", 422), ("bulkOperationId=1", 422)] {
-        gateway.get(&format!("{OPERATIONS}?{query}")).await.error(status, query.split('=').next().unwrap());
+        gateway.get(&format!("{OPERATIONS}?{query}")).await.expect_error(status, query.split('=').next().unwrap());
     }
     for (query, count) in
         [("status=&fragmentType=&deviceId=&agentId=&source=1", 1), ("deviceId=1", 0), ("deviceId=x", 0)]
@@ -40,17 +40,17 @@ async fn an_operation_fails_for_a_reason_until_it_does_not() {
 
 // A device below two agents belongs to the nearer one.
 #[tokio::test]
-async fn an_agent_gets_the_operations_that_are_its_own() {
+async fn agent_lists_only_its_own_operations() {
     let gateway = Gateway::start().await;
-    let (mut devices, mut known) = (Vec::new(), std::collections::HashMap::new());
+    let (mut devices, mut names_by_id) = (Vec::new(), std::collections::HashMap::new());
     for (name, is_agent) in [("agent", true), ("child", false), ("inner", true), ("deep", false), ("other", true)] {
         let mut object = json!({"name": name, "c8y_IsDevice": {}});
         if is_agent {
             object["com_cumulocity_model_Agent"] = json!({});
         }
         let device = gateway.post("/inventory/managedObjects", &object).await.expect(201).json();
-        let made = gateway.post(OPERATIONS, &operation(id(&device))).await.expect(201).json();
-        known.insert(id(&made).to_owned(), name);
+        let created = gateway.post(OPERATIONS, &operation(id(&device))).await.expect(201).json();
+        names_by_id.insert(id(&created).to_owned(), name);
         devices.push(id(&device).to_owned());
     }
     let [agent, child, inner, deep, other] = &devices[..] else { unreachable!() };
@@ -60,7 +60,7 @@ async fn an_agent_gets_the_operations_that_are_its_own() {
     }
     let found = async |query: &str| {
         let page = gateway.get(&format!("{OPERATIONS}?{query}")).await.expect(200).json();
-        ids(&page, "operations").into_iter().map(|id| known[id]).collect::<Vec<_>>().join(" ")
+        ids(&page, "operations").into_iter().map(|id| names_by_id[id]).collect::<Vec<_>>().join(" ")
     };
     for (query, expected) in [
         (format!("agentId={agent}"), "agent child"),

@@ -10,7 +10,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::harness::{Consumer, Gateway, Program, eventually, filter_with, forwarded, measurement, value_of};
+use crate::harness::{
+    ChildProcess, Consumer, Gateway, eventually, measurement, measurement_subscription, unique_filter, value_of,
+};
 
 fn as_root(program: &str) -> Command {
     if fs::metadata("/proc/self").unwrap().uid() == 0 {
@@ -29,11 +31,11 @@ fn run(mut command: Command) {
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    fn over(gateway: &Gateway, options: &str) -> Self {
+    fn mount_over(gateway: &Gateway, options: &str) -> Self {
         let mut mount = as_root("mount");
-        mount.args(["-t", "tmpfs", "-o", &format!("mode=0777,{options}"), "tmpfs"]).arg(gateway.data());
+        mount.args(["-t", "tmpfs", "-o", &format!("mode=0777,{options}"), "tmpfs"]).arg(gateway.data_dir());
         run(mount);
-        Self(gateway.data())
+        Self(gateway.data_dir())
     }
 
     fn remount(&self, options: &str) {
@@ -44,11 +46,11 @@ impl SmallDisk {
 
     /// Creates a file that takes up all free space.
     fn fill(&self) -> PathBuf {
-        self.fill_but(0)
+        self.fill_leaving(0)
     }
 
     /// Creates a file that leaves `bytes` free.
-    fn fill_but(&self, bytes: u64) -> PathBuf {
+    fn fill_leaving(&self, bytes: u64) -> PathBuf {
         let path = self.0.join("others");
         let mut file = File::create(&path).unwrap();
         while file.write_all(&[0; 4096]).is_ok() {}
@@ -70,22 +72,22 @@ impl Drop for SmallDisk {
 /// regardless of the test.
 fn compiled_uploads(gateway: &Gateway) -> Vec<String> {
     let built_in = include_str!("../../gateway/components/DIGESTS");
-    gateway.compiled().into_iter().filter(|file| !built_in.contains(file.split('-').next().unwrap())).collect()
+    gateway.compiled_files().into_iter().filter(|file| !built_in.contains(file.split('-').next().unwrap())).collect()
 }
 
-fn large(device: &str, value: u64) -> Value {
+fn large_measurement(device: &str, value: u64) -> Value {
     let mut large = measurement(device, "t", value);
     large["c8y_Ballast"] = json!("x".repeat(8000));
     large
 }
 
 /// Sends measurements one by one until one is rejected with `status` and `text`. Returns the accepted values.
-async fn send_until(gateway: &Gateway, device: &str, from: u64, status: u16, text: &str) -> Vec<u64> {
+async fn send_until_rejected(gateway: &Gateway, device: &str, from: u64, status: u16, text: &str) -> Vec<u64> {
     let mut accepted = Vec::new();
     for value in from..from + 10_000 {
-        let answer = gateway.post_measurement(&large(device, value)).await;
-        if answer.status != 201 {
-            answer.error(status, text);
+        let response = gateway.post_measurement(&large_measurement(device, value)).await;
+        if response.status != 201 {
+            response.expect_error(status, text);
             return accepted;
         }
         accepted.push(value);
@@ -93,7 +95,7 @@ async fn send_until(gateway: &Gateway, device: &str, from: u64, status: u16, tex
     panic!("no measurement was rejected");
 }
 
-async fn accepted_again(gateway: &Gateway, device: &str, value: u64) {
+async fn wait_until_accepted(gateway: &Gateway, device: &str, value: u64) {
     eventually("measurements are accepted again", async || {
         (gateway.post_measurement(&measurement(device, "t", value)).await.status == 201).then_some(())
     })
@@ -107,26 +109,26 @@ async fn receive_all(consumer: &mut Consumer, values: &[u64]) {
 }
 
 /// Asserts that acknowledged messages are not redelivered, even after a kill.
-async fn nothing_comes_again(gateway: &mut Gateway, consumers: &[&str]) {
+async fn assert_no_redelivery(gateway: &mut Gateway, consumers: &[&str]) {
     for name in consumers {
-        gateway.owes("Sub1", name, 0).await;
+        gateway.wait_for_backlog("Sub1", name, 0).await;
     }
     gateway.kill9();
-    gateway.restart_process().await;
+    gateway.start_process().await;
     for name in consumers {
         let mut consumer = gateway.reconnect("Sub1", name).await;
-        assert_eq!(consumer.rest().await, [], "{name}: an acknowledged message was redelivered");
+        assert_eq!(consumer.drain().await, [], "{name}: an acknowledged message was redelivered");
     }
 }
 
 /// Starts a gateway on a tmpfs, with a device whose measurements are forwarded to `Sub1`.
-async fn on_small_disk(config: &str, options: &str) -> (Gateway, SmallDisk, String) {
-    let mut gateway = Gateway::with(config).await;
+async fn start_on_small_disk(config: &str, options: &str) -> (Gateway, SmallDisk, String) {
+    let mut gateway = Gateway::with_config(config).await;
     gateway.stop().await;
-    let disk = SmallDisk::over(&gateway, options);
-    gateway.restart_process().await;
+    let disk = SmallDisk::mount_over(&gateway, options);
+    gateway.start_process().await;
     let device = gateway.device("pump").await;
-    gateway.subscribe(&forwarded("Sub1", &device)).await;
+    gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     (gateway, disk, device)
 }
 
@@ -134,84 +136,84 @@ async fn on_small_disk(config: &str, options: &str) -> (Gateway, SmallDisk, Stri
 // Acknowledgements and deletions work even after another process has used the last byte.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn a_disk_that_fills_up_refuses_producers_until_there_is_room() {
-    let (mut gateway, disk, device) = on_small_disk("[store]\nreserve_bytes = 4194304", "size=24m").await;
+async fn full_disk_rejects_producers_until_space_is_freed() {
+    let (mut gateway, disk, device) = start_on_small_disk("[store]\nreserve_bytes = 4194304", "size=24m").await;
     let mut reader = gateway.consumer("Sub1", "reader").await;
     gateway.consumer("Sub1", "late").await.close().await;
-    let mut accepted = send_until(&gateway, &device, 0, 507, "the store is full").await;
+    let mut accepted = send_until_rejected(&gateway, &device, 0, 507, "the store is full").await;
     assert!(accepted.len() > 100, "{}", accepted.len());
     receive_all(&mut reader, &accepted).await;
 
-    let others = disk.fill();
+    let filler = disk.fill();
     let mut late = gateway.reconnect("Sub1", "late").await;
     receive_all(&mut late, &accepted).await;
     gateway.delete(&format!("/measurement/measurements?source={device}")).await.expect(204);
     // Deleting all messages and measurements frees space inside the database, although the disk is still full.
-    accepted_again(&gateway, &device, 1_000).await;
+    wait_until_accepted(&gateway, &device, 1_000).await;
     accepted = vec![1_000];
-    accepted.extend(send_until(&gateway, &device, 1_001, 507, "the store is full").await);
-    fs::remove_file(others).unwrap();
-    accepted_again(&gateway, &device, 2_000).await;
+    accepted.extend(send_until_rejected(&gateway, &device, 1_001, 507, "the store is full").await);
+    fs::remove_file(filler).unwrap();
+    wait_until_accepted(&gateway, &device, 2_000).await;
     accepted.push(2_000);
     receive_all(&mut reader, &accepted).await;
     receive_all(&mut late, &accepted).await;
-    nothing_comes_again(&mut gateway, &["reader", "late"]).await;
+    assert_no_redelivery(&mut gateway, &["reader", "late"]).await;
 }
 
 // Without a reserve, SQLite itself runs out of space.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn a_disk_that_is_full_to_the_last_byte_refuses_producers_until_there_is_room() {
-    let (mut gateway, disk, device) = on_small_disk("[store]\nreserve_bytes = 0", "size=16m").await;
+async fn full_disk_without_reserve_recovers() {
+    let (mut gateway, disk, device) = start_on_small_disk("[store]\nreserve_bytes = 0", "size=16m").await;
     let mut reader = gateway.consumer("Sub1", "reader").await;
-    let mut accepted = send_until(&gateway, &device, 0, 507, "the store is full").await;
+    let mut accepted = send_until_rejected(&gateway, &device, 0, 507, "the store is full").await;
     receive_all(&mut reader, &accepted).await;
     disk.remount("size=32m");
-    accepted_again(&gateway, &device, 1_000).await;
+    wait_until_accepted(&gateway, &device, 1_000).await;
     accepted = vec![1_000];
     receive_all(&mut reader, &accepted).await;
-    nothing_comes_again(&mut gateway, &["reader"]).await;
+    assert_no_redelivery(&mut gateway, &["reader"]).await;
 }
 
 // On a full disk, writes get 507 and store nothing. They are accepted again as soon as space is freed, but an upload
 // that is larger than the freed space is still rejected, without affecting producers.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn a_plugin_that_finds_the_disk_full_leaves_nothing_behind_and_is_taken_when_there_is_room() {
+async fn plugin_upload_to_a_full_disk_leaves_nothing_behind() {
     const PLUGIN: &str = "/tidegate/v1/plugins/mine";
-    let (gateway, disk, device) = on_small_disk("[store]\nreserve_bytes = 4194304", "size=32m").await;
-    let wasm = filter_with(&"x".repeat(3 << 20));
+    let (gateway, disk, device) = start_on_small_disk("[store]\nreserve_bytes = 4194304", "size=32m").await;
+    let wasm = unique_filter(&"x".repeat(3 << 20));
     let upload = || gateway.call("POST", "/tidegate/v1/plugins?name=mine").body("application/wasm", wasm.clone());
     let (mut reader, compiled) = (gateway.consumer("Sub1", "reader").await, compiled_uploads(&gateway));
     for value in 0..200 {
-        gateway.post_measurement(&large(&device, value)).await.expect(201);
+        gateway.post_measurement(&large_measurement(&device, value)).await.expect(201);
     }
     // First with enough space for the compiled code, then without.
-    let others = disk.fill_but(2 << 20);
+    let filler = disk.fill_leaving(2 << 20);
     let (uploaded, measured) = tokio::join!(upload(), gateway.post_measurement(&measurement(&device, "t", 200)));
-    uploaded.error(507, "the store is full");
-    measured.error(507, "the store is full");
+    uploaded.expect_error(507, "the store is full");
+    measured.expect_error(507, "the store is full");
     receive_all(&mut reader, &(0..200).collect::<Vec<_>>()).await;
-    accepted_again(&gateway, &device, 200).await;
-    for (room, value) in [(2 << 20, 201), (0, 211)] {
-        fs::remove_file(&others).unwrap();
-        disk.fill_but(room);
+    wait_until_accepted(&gateway, &device, 200).await;
+    for (free_bytes, value) in [(2 << 20, 201), (0, 211)] {
+        fs::remove_file(&filler).unwrap();
+        disk.fill_leaving(free_bytes);
         let measure = async {
             for value in value..value + 10 {
                 gateway.measure(&device, "t", value).await;
             }
         };
         let (uploaded, ()) = tokio::join!(upload(), measure);
-        uploaded.error(507, "the store is full");
-        gateway.get(PLUGIN).await.error(404, "no plugin 'mine'");
-        assert_eq!(compiled_uploads(&gateway), compiled, "{room}");
+        uploaded.expect_error(507, "the store is full");
+        gateway.get(PLUGIN).await.expect_error(404, "no plugin 'mine'");
+        assert_eq!(compiled_uploads(&gateway), compiled, "{free_bytes}");
     }
     receive_all(&mut reader, &(200..221).collect::<Vec<_>>()).await;
 
-    fs::remove_file(others).unwrap();
+    fs::remove_file(filler).unwrap();
     assert_eq!(upload().await.expect(201).json()["version"], 1);
     assert_eq!(compiled_uploads(&gateway).len(), compiled.len() + 1);
-    let mut filtered = forwarded("Sub2", &device);
+    let mut filtered = measurement_subscription("Sub2", &device);
     filtered["tidegate"] = json!({"filters": [{"plugin": "mine", "settings": 1}]});
     gateway.subscribe(&filtered).await;
     let mut consumer = gateway.consumer("Sub2", "reader").await;
@@ -223,26 +225,26 @@ async fn a_plugin_that_finds_the_disk_full_leaves_nothing_behind_and_is_taken_wh
 
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn a_data_directory_on_a_read_only_disk_is_refused() {
-    let (mut gateway, disk, _) = on_small_disk("", "size=64m").await;
+async fn startup_fails_on_a_read_only_disk() {
+    let (mut gateway, disk, _) = start_on_small_disk("", "size=64m").await;
     gateway.stop().await;
     disk.remount("ro");
-    let (succeeded, _, said) = gateway
+    let (succeeded, _, stderr) = gateway
         .command(&gateway.serve_arguments().iter().map(String::as_str).collect::<Vec<_>>(), &[], "read-only")
         .await;
     // The mount is world-writable so that any user can run this test, which causes a warning.
-    assert!(!succeeded && said.lines().filter(|line| !line.contains(" WARN ")).count() == 1, "{said}");
-    assert!(said.contains("cannot be written") && said.contains("Read-only file system"), "{said}");
+    assert!(!succeeded && stderr.lines().filter(|line| !line.contains(" WARN ")).count() == 1, "{stderr}");
+    assert!(stderr.contains("cannot be written") && stderr.contains("Read-only file system"), "{stderr}");
 }
 
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn a_gateway_starts_on_a_full_disk_and_delivers_what_is_waiting() {
+async fn gateway_starts_on_a_full_disk_and_delivers_its_backlog() {
     for clean_stop in [true, false] {
-        let (mut gateway, disk, device) = on_small_disk("", "size=64m").await;
+        let (mut gateway, disk, device) = start_on_small_disk("", "size=64m").await;
         gateway.consumer("Sub1", "reader").await.close().await;
         for value in 0..100 {
-            gateway.post_measurement(&large(&device, value)).await.expect(201);
+            gateway.post_measurement(&large_measurement(&device, value)).await.expect(201);
         }
         if clean_stop {
             gateway.stop().await;
@@ -250,52 +252,55 @@ async fn a_gateway_starts_on_a_full_disk_and_delivers_what_is_waiting() {
             gateway.kill9();
         }
         disk.fill();
-        gateway.restart_process().await;
-        gateway.post_measurement(&large(&device, 100)).await.error(507, "the store is full");
+        gateway.start_process().await;
+        gateway.post_measurement(&large_measurement(&device, 100)).await.expect_error(507, "the store is full");
         let mut reader = gateway.reconnect("Sub1", "reader").await;
         receive_all(&mut reader, &(0..100).collect::<Vec<_>>()).await;
-        gateway.owes("Sub1", "reader", 0).await;
+        gateway.wait_for_backlog("Sub1", "reader", 0).await;
     }
 }
 
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn a_start_without_any_space_says_that_the_disk_is_full() {
-    let (mut gateway, disk, device) = on_small_disk("", "size=64m").await;
+async fn startup_without_any_space_reports_a_full_disk() {
+    let (mut gateway, disk, device) = start_on_small_disk("", "size=64m").await;
     gateway.stop().await;
-    let _ = fs::remove_file(gateway.data().join("start-reserve"));
-    let others = disk.fill();
+    let _ = fs::remove_file(gateway.data_dir().join("start-reserve"));
+    let filler = disk.fill();
     let arguments = gateway.serve_arguments();
     let (started, _, log) =
         gateway.command(&arguments.iter().map(String::as_str).collect::<Vec<_>>(), &[], "full").await;
     assert!(!started && log.contains("the disk is full: free a few megabytes"), "{log}");
-    fs::remove_file(others).unwrap();
-    gateway.restart_process().await;
+    fs::remove_file(filler).unwrap();
+    gateway.start_process().await;
     gateway.measure(&device, "t", 1).await;
 }
 
 /// strace attached to a running gateway until this is dropped.
-struct Trace {
-    program: Program,
+struct Strace {
+    program: ChildProcess,
 }
 
-impl Trace {
-    async fn of(gateway: &Gateway, arguments: &[&str]) -> Self {
+impl Strace {
+    async fn attach(gateway: &Gateway, arguments: &[&str]) -> Self {
         let mut strace = as_root("strace");
-        strace.args(["-f", "-p", &gateway.id().to_string()]).args(arguments);
-        let program = Program::spawn_command(strace, &[], &gateway.path("."), "strace");
+        strace.args(["-f", "-p", &gateway.pid().to_string()]).args(arguments);
+        let program = ChildProcess::spawn_command(strace, &[], &gateway.path("."), "strace");
         let trace = Self { program };
         eventually("strace has attached", async || trace.text().contains("attached").then_some(())).await;
         trace
     }
 
     /// Makes the system calls in `calls` fail with `error` on the database and its WAL.
-    async fn failing(gateway: &Gateway, calls: &str, error: &str) -> Self {
-        let file = |name: &str| gateway.data().join(name).into_os_string().into_string().unwrap();
+    async fn inject_error(gateway: &Gateway, calls: &str, error: &str) -> Self {
+        let file = |name: &str| gateway.data_dir().join(name).into_os_string().into_string().unwrap();
         let inject = format!("inject={calls}:error={error}");
         let trace = format!("trace={calls}");
-        Self::of(gateway, &["-P", &file("tidegate.db"), "-P", &file("tidegate.db-wal"), "-e", &trace, "-e", &inject])
-            .await
+        Self::attach(
+            gateway,
+            &["-P", &file("tidegate.db"), "-P", &file("tidegate.db-wal"), "-e", &trace, "-e", &inject],
+        )
+        .await
     }
 
     fn text(&self) -> String {
@@ -303,7 +308,7 @@ impl Trace {
     }
 
     /// Detaches from the gateway and returns the trace.
-    async fn end(mut self) -> String {
+    async fn detach(mut self) -> String {
         self.program.signal("INT");
         self.program.wait().await;
         self.text()
@@ -314,51 +319,51 @@ impl Trace {
 // meantime.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn a_disk_that_takes_no_writes_refuses_producers_until_it_does() {
+async fn read_only_disk_rejects_producers_until_writable() {
     let mut gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
-    gateway.subscribe(&forwarded("Sub1", &device)).await;
+    gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     gateway.consumer("Sub1", "reader").await.close().await;
     for value in 0..20 {
         gateway.measure(&device, "t", value).await;
     }
-    let read_only = Trace::failing(&gateway, "write,pwrite64", "EROFS").await;
-    let answer = gateway.post_measurement(&measurement(&device, "t", 100)).await;
-    assert_eq!(answer.header("retry-after"), Some("1"));
-    answer.error(503, "the disk rejects writes; it may be mounted read-only");
+    let read_only = Strace::inject_error(&gateway, "write,pwrite64", "EROFS").await;
+    let response = gateway.post_measurement(&measurement(&device, "t", 100)).await;
+    assert_eq!(response.header("retry-after"), Some("1"));
+    response.expect_error(503, "the disk rejects writes; it may be mounted read-only");
     let mut reader = gateway.reconnect("Sub1", "reader").await;
     receive_all(&mut reader, &(0..20).collect::<Vec<_>>()).await;
     // After the ping, the gateway has read the acknowledgements. After the next request, it has tried to write them.
     reader.ping().await;
-    gateway.post_measurement(&measurement(&device, "t", 100)).await.error(503, "rejects writes");
-    read_only.end().await;
-    accepted_again(&gateway, &device, 200).await;
+    gateway.post_measurement(&measurement(&device, "t", 100)).await.expect_error(503, "rejects writes");
+    read_only.detach().await;
+    wait_until_accepted(&gateway, &device, 200).await;
     receive_all(&mut reader, &[200]).await;
-    nothing_comes_again(&mut gateway, &["reader"]).await;
+    assert_no_redelivery(&mut gateway, &["reader"]).await;
 }
 
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn a_database_file_that_takes_no_writes_fails_readiness_and_bounds_the_log() {
-    let mut gateway = Gateway::with("[store]\nwal_bytes = 16777216").await;
+async fn unwritable_database_fails_readiness_and_limits_the_wal() {
+    let mut gateway = Gateway::with_config("[store]\nwal_bytes = 16777216").await;
     let device = gateway.device("pump").await;
-    let database = gateway.data().join("tidegate.db");
+    let database = gateway.data_dir().join("tidegate.db");
     let arguments = ["-P", database.to_str().unwrap(), "-e", "trace=pwrite64", "-e", "inject=pwrite64:error=EIO"];
-    let failing = Trace::of(&gateway, &arguments).await;
+    let failing = Strace::attach(&gateway, &arguments).await;
     let ready = async |gateway: &Gateway| gateway.get("/health/ready").anonymous().await;
     let mut stored = 0;
     while stored < 100 {
-        gateway.post_measurement(&large(&device, stored)).await.expect(201);
+        gateway.post_measurement(&large_measurement(&device, stored)).await.expect(201);
         stored += 1;
     }
     let reason =
         eventually("the gateway is not ready", async || Some(ready(&gateway).await).filter(|it| it.status == 503));
     assert!(reason.await.text().contains("the write-ahead log cannot be copied into the database file"));
     assert!(!gateway.run(&["status"], "").0);
-    stored += send_until(&gateway, &device, stored, 503, "the disk rejects writes").await.len() as u64;
-    assert!(fs::metadata(gateway.data().join("tidegate.db-wal")).unwrap().len() < 17 << 20);
+    stored += send_until_rejected(&gateway, &device, stored, 503, "the disk rejects writes").await.len() as u64;
+    assert!(fs::metadata(gateway.data_dir().join("tidegate.db-wal")).unwrap().len() < 17 << 20);
 
-    failing.end().await;
+    failing.detach().await;
     eventually("the gateway is ready again", async || (ready(&gateway).await.status == 200).then_some(())).await;
     gateway.restart().await;
     let list = gateway.get("/measurement/measurements?pageSize=1&withTotalElements=true").await.expect(200).json();
@@ -367,13 +372,13 @@ async fn a_database_file_that_takes_no_writes_fails_readiness_and_bounds_the_log
 
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn reads_that_keep_failing_fail_readiness() {
+async fn repeated_read_errors_fail_readiness() {
     for (error, reason) in [("EIO", "check the disk"), ("ESTALE", "reads from the database keep failing")] {
         let mut gateway = Gateway::start().await;
         let device = gateway.device("pump").await;
         gateway.measure(&device, "t", 1).await;
         gateway.restart().await;
-        let _failing = Trace::failing(&gateway, "pread64", error).await;
+        let _failing = Strace::inject_error(&gateway, "pread64", error).await;
         for _ in 0..3 {
             gateway.get("/measurement/measurements").await.expect(500);
         }
@@ -386,19 +391,19 @@ async fn reads_that_keep_failing_fail_readiness() {
 // and would block all later commits.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn a_commit_that_could_not_be_moved_into_the_database_is_refused() {
-    let (mut gateway, _disk, device) = on_small_disk("", "size=24500k").await;
+async fn commit_too_large_to_checkpoint_is_rejected() {
+    let (mut gateway, _disk, device) = start_on_small_disk("", "size=24500k").await;
     let topics: Vec<String> = (0..14).map(|number| format!("Fan{number}")).collect();
     for topic in &topics {
-        gateway.subscribe(&forwarded(topic, &device)).await;
+        gateway.subscribe(&measurement_subscription(topic, &device)).await;
         gateway.consumer(topic, "one").await.close().await;
     }
     let mut reader = gateway.consumer("Sub1", "reader").await;
     let mut huge = measurement(&device, "t", 0);
     huge["c8y_Ballast"] = json!("x".repeat(900_000));
-    gateway.post_measurement(&huge).await.error(507, "the store is full");
+    gateway.post_measurement(&huge).await.expect_error(507, "the store is full");
     gateway.measure(&device, "t", 1).await;
-    let accepted = send_until(&gateway, &device, 2, 507, "the store is full").await;
+    let accepted = send_until_rejected(&gateway, &device, 2, 507, "the store is full").await;
     receive_all(&mut reader, &[1]).await;
     receive_all(&mut reader, &accepted).await;
     for topic in &topics {
@@ -406,100 +411,100 @@ async fn a_commit_that_could_not_be_moved_into_the_database_is_refused() {
         receive_all(&mut consumer, &[1]).await;
         receive_all(&mut consumer, &accepted).await;
     }
-    accepted_again(&gateway, &device, 10_000).await;
+    wait_until_accepted(&gateway, &device, 10_000).await;
     gateway.stop().await;
-    gateway.restart_process().await;
+    gateway.start_process().await;
     receive_all(&mut gateway.reconnect("Sub1", "reader").await, &[10_000]).await;
 }
 
 // An external reader blocks checkpoints. The space that the checkpoint will need counts as used in the meantime.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn a_disk_that_fills_up_while_somebody_reads_recovers_when_that_ends() {
-    let (mut gateway, _disk, device) = on_small_disk("[store]\nreserve_bytes = 4194304", "size=32m").await;
+async fn disk_filled_during_an_external_read_recovers() {
+    let (mut gateway, _disk, device) = start_on_small_disk("[store]\nreserve_bytes = 4194304", "size=32m").await;
     let mut reader = gateway.consumer("Sub1", "reader").await;
-    let database = gateway.data().join("tidegate.db");
+    let database = gateway.data_dir().join("tidegate.db");
     let options = sqlx::sqlite::SqliteConnectOptions::new().filename(&database).read_only(true);
     let mut outside = sqlx::ConnectOptions::connect(&options).await.unwrap();
     sqlx::raw_sql("BEGIN; SELECT count(*) FROM msg").execute(&mut outside).await.unwrap();
-    let accepted = send_until(&gateway, &device, 0, 507, "the store is full").await;
+    let accepted = send_until_rejected(&gateway, &device, 0, 507, "the store is full").await;
     assert!(accepted.len() > 100, "{}", accepted.len());
     sqlx::Connection::close(outside).await.unwrap();
     receive_all(&mut reader, &accepted).await;
-    accepted_again(&gateway, &device, 10_000).await;
+    wait_until_accepted(&gateway, &device, 10_000).await;
     receive_all(&mut reader, &[10_000]).await;
-    nothing_comes_again(&mut gateway, &["reader"]).await;
+    assert_no_redelivery(&mut gateway, &["reader"]).await;
     gateway.stop().await;
 }
 
 // The disk becomes read-only while commits wait for their flush. As with `durability = "commit"`, this is not fatal.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn a_flush_that_meets_a_read_only_disk_refuses_producers_and_is_tried_again() {
-    let mut gateway = Gateway::with("[store]\ndurability = 'second'").await;
+async fn flush_on_a_read_only_disk_is_retried() {
+    let mut gateway = Gateway::with_config("[store]\ndurability = 'second'").await;
     let device = gateway.device("pump").await;
-    gateway.subscribe(&forwarded("Sub1", &device)).await;
-    let wal = gateway.data().join("tidegate.db-wal");
+    gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
+    let wal = gateway.data_dir().join("tidegate.db-wal");
     eventually("the WAL is preallocated", async || (fs::metadata(&wal).unwrap().len() > 4 << 20).then_some(())).await;
     let mut reader = gateway.consumer("Sub1", "reader").await;
-    let read_only = Trace::failing(&gateway, "fsync,fdatasync", "EROFS").await;
+    let read_only = Strace::inject_error(&gateway, "fsync,fdatasync", "EROFS").await;
     gateway.measure(&device, "t", 1).await;
     let ready = async || gateway.get("/health/ready").anonymous().await;
-    let refusing = async || (ready().await.status == 503).then_some(());
-    eventually("the gateway is not ready", refusing).await;
+    let is_unready = async || (ready().await.status == 503).then_some(());
+    eventually("the gateway is not ready", is_unready).await;
     receive_all(&mut reader, &[1]).await;
-    read_only.end().await;
-    accepted_again(&gateway, &device, 2).await;
+    read_only.detach().await;
+    wait_until_accepted(&gateway, &device, 2).await;
     receive_all(&mut reader, &[2]).await;
     ready().await.expect(200);
-    nothing_comes_again(&mut gateway, &["reader"]).await;
+    assert_no_redelivery(&mut gateway, &["reader"]).await;
 }
 
 // A failed fsync must not be ignored: after it, the contents of the disk are unknown.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn a_flush_that_fails_ends_the_process_and_loses_nothing_that_was_answered() {
+async fn failed_flush_exits_without_losing_accepted_data() {
     for durability in ["commit", "second"] {
-        let mut gateway = Gateway::with(&format!("[store]\ndurability = '{durability}'")).await;
+        let mut gateway = Gateway::with_config(&format!("[store]\ndurability = '{durability}'")).await;
         let device = gateway.device("pump").await;
-        gateway.subscribe(&forwarded("Sub1", &device)).await;
+        gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
         gateway.consumer("Sub1", "reader").await.close().await;
-        let failing = Trace::failing(&gateway, "fsync,fdatasync", "EIO").await;
+        let failing = Strace::inject_error(&gateway, "fsync,fdatasync", "EIO").await;
         let mut accepted = Vec::new();
         for value in 0..1_000 {
             match gateway.post_measurement(&measurement(&device, "t", value)).send().await {
-                Ok(answer) if answer.status == 201 => accepted.push(value),
+                Ok(response) if response.status == 201 => accepted.push(value),
                 _ => break,
             }
         }
         assert!(accepted.len() < 1_000 && (durability == "second" || accepted.is_empty()), "{accepted:?}");
-        let (code, said) = gateway.ended_badly().await;
-        assert_eq!(code, Some(1), "{said}");
+        let (code, stderr) = gateway.wait_for_failure().await;
+        assert_eq!(code, Some(1), "{stderr}");
         assert!(
-            said.contains("tidegate: the disk failed (") && said.contains("check the disk, then start again"),
-            "{said}"
+            stderr.contains("tidegate: the disk failed (") && stderr.contains("check the disk, then start again"),
+            "{stderr}"
         );
         drop(failing);
-        gateway.restart_process().await;
+        gateway.start_process().await;
         let mut reader = gateway.reconnect("Sub1", "reader").await;
         receive_all(&mut reader, &accepted).await;
     }
 }
 
 /// A system call from the trace. Flushes are ordered by their end, writes by their start.
-struct Seen {
+struct TraceEvent {
     seconds: f64,
-    what: What,
+    kind: TraceEventKind,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum What {
+enum TraceEventKind {
     WalWritten,
     WalFlushed,
-    Answered,
+    Responded,
 }
 
-fn seen(log: &str) -> Vec<Seen> {
+fn parse_trace(log: &str) -> Vec<TraceEvent> {
     let mut flushing: Vec<&str> = Vec::new();
     let mut all = Vec::new();
     for line in log.lines() {
@@ -511,57 +516,57 @@ fn seen(log: &str) -> Vec<Seen> {
         let Some((time, call)) = rest.split_once(' ') else { continue };
         let Ok(seconds) = time.parse() else { continue };
         let flush = call.starts_with("fdatasync(") || call.starts_with("fsync(");
-        let what = if flush && call.contains("tidegate.db-wal>") {
+        let kind = if flush && call.contains("tidegate.db-wal>") {
             if call.contains("<unfinished") {
                 flushing.push(thread);
                 continue;
             }
-            What::WalFlushed
+            TraceEventKind::WalFlushed
         } else if call.starts_with("<... f") && flushing.contains(&thread) {
             flushing.retain(|other| *other != thread);
-            What::WalFlushed
+            TraceEventKind::WalFlushed
         } else if call.contains("tidegate.db-wal>") {
-            What::WalWritten
+            TraceEventKind::WalWritten
         } else if call.contains("HTTP/1.1 201") {
-            What::Answered
+            TraceEventKind::Responded
         } else {
             continue;
         };
-        all.push(Seen { seconds, what });
+        all.push(TraceEvent { seconds, kind });
     }
     all
 }
 
 /// Traces WAL writes, flushes and responses while measurements are sent sequentially: at least `count`, for at least
 /// `min_duration`.
-async fn traced(durability: &str, count: u64, at_least: Duration) -> Vec<Seen> {
-    let gateway = Gateway::with(&format!("[store]\ndurability = '{durability}'")).await;
+async fn trace_requests(durability: &str, count: u64, min_duration: Duration) -> Vec<TraceEvent> {
+    let gateway = Gateway::with_config(&format!("[store]\ndurability = '{durability}'")).await;
     let device = gateway.device("pump").await;
-    gateway.subscribe(&forwarded("Sub1", &device)).await;
+    gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     let _consumer = gateway.consumer("Sub1", "reader").await;
     let calls = "trace=write,pwrite64,writev,sendto,sendmsg,fsync,fdatasync";
-    let trace = Trace::of(&gateway, &["-y", "-ttt", "-s", "16", "-e", calls]).await;
-    let (began, mut posted) = (Instant::now(), 0);
-    while posted < count || began.elapsed() < at_least {
+    let trace = Strace::attach(&gateway, &["-y", "-ttt", "-s", "16", "-e", calls]).await;
+    let (started, mut posted) = (Instant::now(), 0);
+    while posted < count || started.elapsed() < min_duration {
         gateway.measure(&device, "t", posted).await;
         posted += 1;
     }
-    let seen = seen(&trace.end().await);
-    let answers = seen.iter().filter(|seen| seen.what == What::Answered).count();
-    assert!(answers as u64 >= posted, "strace recorded {answers} of {posted} responses");
-    seen
+    let events = parse_trace(&trace.detach().await);
+    let responses = events.iter().filter(|events| events.kind == TraceEventKind::Responded).count();
+    assert!(responses as u64 >= posted, "strace recorded {responses} of {posted} responses");
+    events
 }
 
 // `store.durability = "commit"`: a 201 is sent only after the WAL has been written and then flushed.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn what_is_answered_is_flushed_before() {
-    let seen = traced("commit", 100, Duration::ZERO).await;
-    for commit in seen.split_inclusive(|seen| seen.what == What::Answered) {
-        let order: Vec<_> = commit.iter().map(|seen| seen.what).collect();
-        let Some(before) = order.strip_suffix(&[What::Answered]) else { continue };
+async fn response_follows_the_flush() {
+    let events = trace_requests("commit", 100, Duration::ZERO).await;
+    for commit in events.split_inclusive(|seen| seen.kind == TraceEventKind::Responded) {
+        let order: Vec<_> = commit.iter().map(|seen| seen.kind).collect();
+        let Some(before) = order.strip_suffix(&[TraceEventKind::Responded]) else { continue };
         // Only the padding in the next block is written after the flush: the rest of a frame's header, and of its page.
-        let writes_since_flush = before.iter().rev().position(|what| *what == What::WalFlushed);
+        let writes_since_flush = before.iter().rev().position(|kind| *kind == TraceEventKind::WalFlushed);
         assert!(
             writes_since_flush.is_some_and(|writes| writes <= 2),
             "a response was sent before the flush: {order:?}"
@@ -572,11 +577,11 @@ async fn what_is_answered_is_flushed_before() {
 // Two writes for all pages, and three for the padding. Unmodified SQLite makes two writes for each page.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn a_commit_takes_five_writes() {
-    let seen = traced("commit", 100, Duration::ZERO).await;
-    let commits = seen.split(|seen| seen.what == What::Answered);
+async fn commit_takes_five_writes() {
+    let events = trace_requests("commit", 100, Duration::ZERO).await;
+    let commits = events.split(|seen| seen.kind == TraceEventKind::Responded);
     let mut writes: Vec<_> =
-        commits.map(|commit| commit.iter().filter(|seen| seen.what == What::WalWritten).count()).collect();
+        commits.map(|commit| commit.iter().filter(|seen| seen.kind == TraceEventKind::WalWritten).count()).collect();
     writes.sort_unstable();
     assert_eq!(writes[writes.len() / 2], 5, "{writes:?}");
 }
@@ -584,13 +589,14 @@ async fn a_commit_takes_five_writes() {
 // `store.durability = "second"`: under load, flushes are at most about a second apart.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn what_is_answered_is_flushed_within_about_a_second() {
-    let seen = traced("second", 200, Duration::from_secs(4)).await;
-    let times =
-        |what: What| seen.iter().filter(move |seen| seen.what == what).map(|seen| seen.seconds).collect::<Vec<_>>();
-    let (answered, flushed) = (times(What::Answered), times(What::WalFlushed));
-    let (first, last) = (answered[0], answered[answered.len() - 1]);
-    assert!(flushed.len() * 10 < answered.len(), "{} flushes for {} responses", flushed.len(), answered.len());
+async fn accepted_data_is_flushed_within_about_a_second() {
+    let events = trace_requests("second", 200, Duration::from_secs(4)).await;
+    let times = |kind: TraceEventKind| {
+        events.iter().filter(move |seen| seen.kind == kind).map(|seen| seen.seconds).collect::<Vec<_>>()
+    };
+    let (responded, flushed) = (times(TraceEventKind::Responded), times(TraceEventKind::WalFlushed));
+    let (first, last) = (responded[0], responded[responded.len() - 1]);
+    assert!(flushed.len() * 10 < responded.len(), "{} flushes for {} responses", flushed.len(), responded.len());
     let mut since = first;
     for flush in flushed.into_iter().chain([last]) {
         assert!(flush - since < 3.0, "{} s without a flush", flush - since);

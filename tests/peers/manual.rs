@@ -7,7 +7,7 @@ use std::process::Command;
 use crate::harness::{Gateway, PASSWORD, USER};
 
 /// Runs `prelude` and then the commands of a section in one shell. Returns their output.
-fn paste(gateway: &Gateway, page: &str, heading: &str, before: &str) -> String {
+fn paste(gateway: &Gateway, page: &str, heading: &str, prelude: &str) -> String {
     let path = format!("{}/docs/{page}", env!("CARGO_MANIFEST_DIR"));
     let manual = fs::read_to_string(path).unwrap();
     let chapter = manual.split(&format!("\n## {heading}\n")).nth(1).unwrap().split("\n## ").next().unwrap();
@@ -15,43 +15,44 @@ fn paste(gateway: &Gateway, page: &str, heading: &str, before: &str) -> String {
     assert!(commands.contains("mosquitto_sub") && commands.contains("curl"), "{commands}");
     let output = Command::new("bash")
         // Debian installs the broker in /usr/sbin, which is not in every user's PATH.
-        .args(["-c", &format!("set -e\nPATH=$PATH:/usr/sbin\n{before}\n{commands}")])
+        .args(["-c", &format!("set -e\nPATH=$PATH:/usr/sbin\n{prelude}\n{commands}")])
         .env("TIDEGATE_URL", format!("http://{}", gateway.addr))
         .envs([("TIDEGATE_USER", USER), ("TIDEGATE_PASSWORD", PASSWORD)])
         .output()
         .unwrap();
-    let (said, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success(), "{said}\n{errors}");
-    said.into_owned()
+    let (stdout, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success(), "{stdout}\n{errors}");
+    stdout.into_owned()
 }
 
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn the_first_message_comes_when_the_manual_is_pasted() {
+async fn messaging_api_tutorial_works() {
     let gateway = Gateway::start().await;
     // The default port may be taken.
-    let mqtt = gateway.listener("mqtt");
-    let there = |name: &str| format!("{name}() {{ command {name} -h {} -p {} \"$@\"; }}\n", mqtt.ip(), mqtt.port());
+    let mqtt = gateway.listener_addr("mqtt");
+    let client_wrapper =
+        |name: &str| format!("{name}() {{ command {name} -h {} -p {} \"$@\"; }}\n", mqtt.ip(), mqtt.port());
     let program = format!("tidegate() {{ '{}' \"$@\"; }}\n", crate::harness::binary());
-    let before = [program, there("mosquitto_pub"), there("mosquitto_sub")].concat();
-    let said = paste(&gateway, "messaging-api.md", "The first message", &before);
-    assert!(said.contains("/tt/weather/utrecht/t 21.5\n") && said.ends_with("22.5"), "{said}");
+    let prelude = [program, client_wrapper("mosquitto_pub"), client_wrapper("mosquitto_sub")].concat();
+    let stdout = paste(&gateway, "messaging-api.md", "The first message", &prelude);
+    assert!(stdout.contains("/tt/weather/utrecht/t 21.5\n") && stdout.ends_with("22.5"), "{stdout}");
 }
 
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn the_first_notification_comes_when_the_manual_is_pasted() {
-    let gateway = Gateway::with("[push]\nallowed_networks = '127.0.0.1'\n").await;
+async fn ngsi_tutorial_works() {
+    let gateway = Gateway::with_config("[push]\nallowed_networks = '127.0.0.1'\n").await;
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     // Replace the manual's port, which may be taken. The trap stops background jobs.
-    let other = |(name, run): (&str, &str)| {
+    let port_wrapper = |(name, run): (&str, &str)| {
         format!("{name}() {{ local all=(\"$@\"); {run} {name} \"${{all[@]//1884/{port}}}\"; }}\n")
     };
     // `exec` makes the broker itself the background job. The redirection keeps it from holding this test's pipes open.
     let broker = ("mosquitto", "exec >/dev/null 2>&1; exec");
     let clients = ["mosquitto_pub", "mosquitto_sub", "curl"].map(|name| (name, "command"));
-    let programs: String = [broker].into_iter().chain(clients).map(other).collect();
-    let before = format!("trap 'kill $(jobs -p)' EXIT\n{programs}");
-    let said = paste(&gateway, "ngsi-ld.md", "The first notification", &before);
-    assert!(said.contains(r#""type":"Notification""#) && said.contains("urn:ngsi-ld:Room:1"), "{said}");
+    let programs: String = [broker].into_iter().chain(clients).map(port_wrapper).collect();
+    let prelude = format!("trap 'kill $(jobs -p)' EXIT\n{programs}");
+    let stdout = paste(&gateway, "ngsi-ld.md", "The first notification", &prelude);
+    assert!(stdout.contains(r#""type":"Notification""#) && stdout.contains("urn:ngsi-ld:Room:1"), "{stdout}");
 }

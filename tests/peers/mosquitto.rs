@@ -7,52 +7,53 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::harness::{Authority, Gateway, Program, eventually, forwarded, value_of};
+use crate::harness::{ChildProcess, Gateway, TestCa, eventually, measurement_subscription, value_of};
 
 const PATH: &str = "/tidegate/v1/consumers";
 
 /// A broker with three users: `edge` may write below `ok/`, `watcher` may read, and `guest` may do nothing.
 pub(super) struct Mosquitto {
-    pub(super) program: Program,
+    pub(super) program: ChildProcess,
     pub(super) plain: u16,
     pub(super) secure: u16,
 }
 
 /// Spawns a shell command.
-pub(super) fn run(gateway: &Gateway, name: &str, command: &str) -> Program {
+pub(super) fn spawn_shell(gateway: &Gateway, name: &str, command: &str) -> ChildProcess {
     let mut shell = Command::new("sh");
     // Debian installs the broker in /usr/sbin, which is not in every user's PATH.
     shell.args(["-c", &format!("PATH=$PATH:/usr/sbin; exec {command}")]);
-    Program::spawn_command(shell, &[], &gateway.path("."), name)
+    ChildProcess::spawn_command(shell, &[], &gateway.path("."), name)
 }
 
 impl Mosquitto {
-    pub(super) async fn start(gateway: &Gateway, authority: &Authority) -> Self {
-        Self::with(gateway, authority, "").await
+    pub(super) async fn start(gateway: &Gateway, ca: &TestCa) -> Self {
+        Self::start_with(gateway, ca, "").await
     }
 
     /// Starts the broker with `settings` as extra configuration lines.
-    async fn with(gateway: &Gateway, authority: &Authority, settings: &str) -> Self {
+    async fn start_with(gateway: &Gateway, test_ca: &TestCa, settings: &str) -> Self {
         for (option, user) in [("-c", "edge"), ("", "watcher"), ("", "guest")] {
-            let mut made = run(gateway, "passwd", &format!("mosquitto_passwd -b {option} passwords {user} p@ss"));
-            assert!(made.wait().await.success(), "{}", made.stderr());
+            let mut passwd =
+                spawn_shell(gateway, "passwd", &format!("mosquitto_passwd -b {option} passwords {user} p@ss"));
+            assert!(passwd.wait().await.success(), "{}", passwd.stderr());
         }
         fs::write(gateway.path("acl"), "user edge\ntopic write ok/#\n\nuser watcher\ntopic read #\n").unwrap();
         let free = || TcpListener::bind("127.0.0.1:0").unwrap();
         let (plain, secure) = (free(), free());
         let [plain, secure] = [plain, secure].map(|listener| listener.local_addr().unwrap().port());
-        let [ca, cert, key] = ["ca.pem", "cert.pem", "key.pem"].map(|name| authority.file(name).display().to_string());
+        let [ca, cert, key] = ["ca.pem", "cert.pem", "key.pem"].map(|name| test_ca.file(name).display().to_string());
         let config = format!(
             "{settings}user root\nallow_anonymous false\npassword_file passwords\nacl_file acl\nlog_dest stderr\nlog_type all\n\
              listener {plain} 127.0.0.1\nlistener {secure} 127.0.0.1\ncafile {ca}\ncertfile {cert}\nkeyfile {key}\n"
         );
         fs::write(gateway.path("mosquitto.conf"), config).unwrap();
-        let broker = Self { program: run(gateway, "mosquitto", "mosquitto -c mosquitto.conf"), plain, secure };
-        broker.listens(1).await;
+        let broker = Self { program: spawn_shell(gateway, "mosquitto", "mosquitto -c mosquitto.conf"), plain, secure };
+        broker.wait_until_listening(1).await;
         broker
     }
 
-    async fn listens(&self, times: usize) {
+    async fn wait_until_listening(&self, times: usize) {
         eventually("the broker listens", async || {
             (self.program.stderr().matches(" running").count() >= times).then_some(())
         })
@@ -62,13 +63,13 @@ impl Mosquitto {
     async fn restart(&mut self, gateway: &Gateway) {
         self.program.signal("TERM");
         self.program.wait().await;
-        self.program = run(gateway, "mosquitto", "mosquitto -c mosquitto.conf");
-        self.listens(2).await;
-        self.is_watched(2).await;
+        self.program = spawn_shell(gateway, "mosquitto", "mosquitto -c mosquitto.conf");
+        self.wait_until_listening(2).await;
+        self.wait_for_watcher(2).await;
     }
 
     /// Waits until the watcher has subscribed.
-    async fn is_watched(&self, times: usize) {
+    async fn wait_for_watcher(&self, times: usize) {
         eventually("the watcher has subscribed", async || {
             (self.program.stderr().matches("Sending SUBACK to watcher").count() >= times).then_some(())
         })
@@ -77,17 +78,17 @@ impl Mosquitto {
 }
 
 /// Starts a subscriber that prints the messages it receives.
-pub(super) async fn watch(gateway: &Gateway, broker: &Mosquitto) -> Program {
+pub(super) async fn start_watcher(gateway: &Gateway, broker: &Mosquitto) -> ChildProcess {
     let (port, format) = (broker.plain, "'%t %q %p'");
     let command = format!(
         "mosquitto_sub -h 127.0.0.1 -p {port} -u watcher -P p@ss -i watcher -q 2 -t 'ok/#' -t 'secret/#' -F {format}"
     );
-    let watcher = run(gateway, "watcher", &command);
-    broker.is_watched(1).await;
+    let watcher = spawn_shell(gateway, "watcher", &command);
+    broker.wait_for_watcher(1).await;
     watcher
 }
 
-fn seen(watcher: &Program, topic: &str) -> Vec<(u8, u64)> {
+fn received_messages(watcher: &ChildProcess, topic: &str) -> Vec<(u8, u64)> {
     let parsed = |line: &str| {
         let (qos, message) = line.strip_prefix(topic)?.strip_prefix(' ')?.split_once(' ')?;
         let message: Value = serde_json::from_str(message).unwrap();
@@ -100,15 +101,16 @@ fn seen(watcher: &Program, topic: &str) -> Vec<(u8, u64)> {
 
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn mosquitto_gets_every_message_in_order_and_over_its_restart() {
-    let authority = Authority::new();
-    let ca = authority.file("ca.pem").display().to_string();
+async fn mosquitto_receives_all_messages_in_order_across_its_restart() {
+    let test_ca = TestCa::new();
+    let ca = test_ca.file("ca.pem").display().to_string();
     let gateway =
-        Gateway::with(&format!("[push]\nallowed_networks = '127.0.0.1'\nretry_seconds = 1\nca = '{ca}'\n")).await;
-    let mut broker = Mosquitto::start(&gateway, &authority).await;
-    let mut watcher = watch(&gateway, &broker).await;
+        Gateway::with_config(&format!("[push]\nallowed_networks = '127.0.0.1'\nretry_seconds = 1\nca = '{ca}'\n"))
+            .await;
+    let mut broker = Mosquitto::start(&gateway, &test_ca).await;
+    let mut watcher = start_watcher(&gateway, &broker).await;
     let device = gateway.device("pump").await;
-    gateway.subscribe(&forwarded("Sub1", &device)).await;
+    gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     let mut topics = Vec::new();
     for version in ["mqtt3.1.1", "mqtt5.0"] {
         for (scheme, port) in [("mqtt", broker.plain), ("mqtts", broker.secure)] {
@@ -116,9 +118,9 @@ async fn mosquitto_gets_every_message_in_order_and_over_its_restart() {
                 let topic = format!("ok/{version}/{scheme}/{qos}");
                 let uri = format!("{scheme}://edge:p%40ss@127.0.0.1:{port}/{topic}");
                 let push = json!({"uri": uri, "mqttVersion": version, "qos": qos});
-                let wanted =
+                let request =
                     json!({"subscription": "Sub1", "subscriber": format!("sub{}", topics.len()), "push": push});
-                gateway.post(PATH, &wanted).await.expect(201);
+                gateway.post(PATH, &request).await.expect(201);
                 topics.push((topic, qos));
             }
         }
@@ -132,9 +134,9 @@ async fn mosquitto_gets_every_message_in_order_and_over_its_restart() {
         }
         for (topic, qos) in &topics {
             eventually(topic, async || {
-                let seen = seen(&watcher, topic);
-                (seen.len() as u64 >= last)
-                    .then(|| assert_eq!(seen, (1..=last).map(|value| (*qos, value)).collect::<Vec<_>>()))
+                let received = received_messages(&watcher, topic);
+                (received.len() as u64 >= last)
+                    .then(|| assert_eq!(received, (1..=last).map(|value| (*qos, value)).collect::<Vec<_>>()))
             })
             .await;
         }
@@ -144,11 +146,11 @@ async fn mosquitto_gets_every_message_in_order_and_over_its_restart() {
     }
     let path = format!("{PATH}/{}", refused["id"].as_str().unwrap());
     eventually("the broker's rejection is reported", async || {
-        let shown = gateway.get(&path).await.expect(200).json();
-        (shown["lastError"] == "the broker refused the message: NotAuthorized").then_some(())
+        let consumer = gateway.get(&path).await.expect(200).json();
+        (consumer["lastError"] == "the broker refused the message: NotAuthorized").then_some(())
     })
     .await;
-    assert!(seen(&watcher, "secret/t").is_empty());
+    assert!(received_messages(&watcher, "secret/t").is_empty());
     for program in [&mut watcher, &mut broker.program] {
         program.signal("TERM");
         program.wait().await;
@@ -157,12 +159,12 @@ async fn mosquitto_gets_every_message_in_order_and_over_its_restart() {
 
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn a_neighbour_above_the_packet_limit_of_mosquitto_costs_no_message() {
-    let gateway = Gateway::with("[push]\nallowed_networks = '127.0.0.1'\nretry_seconds = 1\n").await;
-    let mut broker = Mosquitto::with(&gateway, &Authority::new(), "max_packet_size 2000\n").await;
-    let mut watcher = watch(&gateway, &broker).await;
+async fn oversized_messages_of_one_consumer_do_not_affect_others() {
+    let gateway = Gateway::with_config("[push]\nallowed_networks = '127.0.0.1'\nretry_seconds = 1\n").await;
+    let mut broker = Mosquitto::start_with(&gateway, &TestCa::new(), "max_packet_size 2000\n").await;
+    let mut watcher = start_watcher(&gateway, &broker).await;
     let device = gateway.device("pump").await;
-    gateway.subscribe(&forwarded("Sub1", &device)).await;
+    gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     let mut topics = Vec::new();
     for version in ["mqtt3.1.1", "mqtt5.0"] {
         for qos in 0..=2 {
@@ -184,7 +186,7 @@ async fn a_neighbour_above_the_packet_limit_of_mosquitto_costs_no_message() {
     }
     for topic in &topics {
         eventually(&format!("30 of 30 messages arrive at {topic}"), async || {
-            let values: BTreeSet<_> = seen(&watcher, topic).into_iter().map(|(_, value)| value).collect();
+            let values: BTreeSet<_> = received_messages(&watcher, topic).into_iter().map(|(_, value)| value).collect();
             (values.len() == 30).then_some(())
         })
         .await;

@@ -14,9 +14,9 @@ use serde_json::json;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use super::mosquitto::run;
-use super::peer::{Peer, Site};
-use crate::harness::{Authority, Gateway, Mqtt, PASSWORD, TIME, eventually, of_tenant};
+use super::client_script::{ClientScript, ScriptTarget};
+use super::mosquitto::spawn_shell;
+use crate::harness::{Gateway, MqttClient, PASSWORD, TIME, TestCa, eventually, tenant_subscription};
 
 const MEASUREMENTS: &str = "measurement/measurements/create";
 
@@ -24,13 +24,13 @@ fn measurement() -> String {
     json!({"type": "t", "time": TIME, "c8y_T": {"T": {"value": 1}}}).to_string()
 }
 
-async fn gateway() -> Gateway {
+async fn start_gateway() -> Gateway {
     let gateway = Gateway::start().await;
-    gateway.subscribe(&of_tenant("pumps", &["measurements"])).await;
+    gateway.subscribe(&tenant_subscription("pumps", &["measurements"])).await;
     gateway
 }
 
-async fn consumer_connected(gateway: &Gateway) {
+async fn wait_for_consumer(gateway: &Gateway) {
     eventually("the consumer is connected", async || {
         let topic = gateway.get("/tidegate/v1/topics/persistent/pumps").await;
         (topic.status == 200 && topic.json()["figures"]["clients"] == 1).then_some(())
@@ -40,46 +40,49 @@ async fn consumer_connected(gateway: &Gateway) {
 
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn the_programs_of_mosquitto_send_and_receive() {
-    let gateway = gateway().await;
-    let addr = gateway.listener("mqtt");
+async fn mosquitto_clients_send_and_receive() {
+    let gateway = start_gateway().await;
+    let addr = gateway.listener_addr("mqtt");
     let login = format!("-h {} -p {} -u edge/admin -P '{PASSWORD}'", addr.ip(), addr.port());
-    let mut receiver =
-        run(&gateway, "sub", &format!("mosquitto_sub {login} -i me -q 1 -t notification2/pumps -C 2 -F '%t %q %p'"));
-    consumer_connected(&gateway).await;
-    for quality in [0, 1, 2] {
+    let mut receiver = spawn_shell(
+        &gateway,
+        "sub",
+        &format!("mosquitto_sub {login} -i me -q 1 -t notification2/pumps -C 2 -F '%t %q %p'"),
+    );
+    wait_for_consumer(&gateway).await;
+    for qos in [0, 1, 2] {
         let message = measurement();
-        let command = format!("mosquitto_pub {login} -i d:pump{quality} -q {quality} -t {MEASUREMENTS} -m '{message}'");
-        let mut sender = run(&gateway, "pub", &command);
+        let command = format!("mosquitto_pub {login} -i d:pump{qos} -q {qos} -t {MEASUREMENTS} -m '{message}'");
+        let mut sender = spawn_shell(&gateway, "pub", &command);
         assert!(sender.wait().await.success(), "{}", sender.stderr());
     }
     assert!(receiver.wait().await.success(), "{}", receiver.stderr());
-    let said = receiver.stdout();
-    assert_eq!(said.matches("notification2/pumps 1 /edge/measurements/").count(), 2, "{said}");
+    let stdout = receiver.stdout();
+    assert_eq!(stdout.matches("notification2/pumps 1 /edge/measurements/").count(), 2, "{stdout}");
 }
 
 // With default settings, a bridge sets an extra bit in the protocol level, keeps its session, and publishes its
 // connection state.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn a_bridge_of_mosquitto_carries_messages_both_ways() {
-    let gateway = gateway().await;
+async fn mosquitto_bridge_carries_messages_both_ways() {
+    let gateway = start_gateway().await;
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let config = format!(
         "listener {port} 127.0.0.1\nallow_anonymous true\nlog_dest stderr\nconnection edge\naddress {}\n\
          remote_username edge/admin\nremote_password {PASSWORD}\nremote_clientid bridge1\n\
          topic notification2/pumps in 1\ntopic {MEASUREMENTS} out 1\n",
-        gateway.listener("mqtt")
+        gateway.listener_addr("mqtt")
     );
     fs::write(gateway.path("bridge.conf"), config).unwrap();
-    let broker = run(&gateway, "broker", "mosquitto -c bridge.conf");
-    consumer_connected(&gateway).await;
-    let mut receiver = run(&gateway, "sub", &format!("mosquitto_sub -p {port} -t notification2/pumps -C 1"));
+    let broker = spawn_shell(&gateway, "broker", "mosquitto -c bridge.conf");
+    wait_for_consumer(&gateway).await;
+    let mut receiver = spawn_shell(&gateway, "sub", &format!("mosquitto_sub -p {port} -t notification2/pumps -C 1"));
     // The receiver may not have subscribed yet when the first message arrives.
     eventually("a message has made the round trip", async || {
         let command = format!("mosquitto_pub -p {port} -q 1 -t {MEASUREMENTS} -m '{}'", measurement());
-        run(&gateway, "pub", &command).wait().await;
-        receiver.exited()
+        spawn_shell(&gateway, "pub", &command).wait().await;
+        receiver.exit_status()
     })
     .await;
     assert!(receiver.stdout().contains("/edge/measurements/"), "{}{}", receiver.stdout(), broker.stderr());
@@ -89,23 +92,23 @@ async fn a_bridge_of_mosquitto_carries_messages_both_ways() {
 // thin-edge.io connects its devices this way.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn certificates_are_made_and_used_as_the_documents_say() {
-    let authority = Authority::new();
-    let place = tempfile::tempdir().unwrap();
+async fn documented_certificate_commands_work() {
+    let test_ca = TestCa::new();
+    let directory = tempfile::tempdir().unwrap();
     let page = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/mqtt.md"));
     let section = page.split("\n## Log in with a certificate\n").nth(1).unwrap().split("\n## ").next().unwrap();
     let blocks: Vec<_> = section.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
-    let [make, _, publish] = *blocks else { panic!("{} blocks", blocks.len()) };
-    let made = Command::new("sh").args(["-ec", make]).current_dir(place.path()).output().unwrap();
-    assert!(made.status.success(), "{made:?}");
+    let [create_certificates, _, publish] = *blocks else { panic!("{} blocks", blocks.len()) };
+    let output = Command::new("sh").args(["-ec", create_certificates]).current_dir(directory.path()).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
 
-    let file = |name: &str| place.path().join(name).display().to_string();
+    let file = |name: &str| directory.path().join(name).display().to_string();
     let mqtt = format!("[mqtt]\nmqtts_addr = '127.0.0.1:0'\nclient_ca = '{}'", file("devices.pem"));
-    let gateway = Gateway::with(&format!("{}\n{mqtt}", authority.config())).await;
-    let (addr, ca) = (gateway.listener("mqtts"), authority.file("ca.pem").display().to_string());
+    let gateway = Gateway::with_config(&format!("{}\n{mqtt}", test_ca.config())).await;
+    let (addr, ca) = (gateway.listener_addr("mqtts"), test_ca.file("ca.pem").display().to_string());
     let publish = publish
         .replace("-h localhost -p 8883 --cafile cert.pem", &format!("-h 127.0.0.1 -p {} --cafile {ca}", addr.port()));
-    let published = Command::new("sh").args(["-ec", &publish]).current_dir(place.path()).output().unwrap();
+    let published = Command::new("sh").args(["-ec", &publish]).current_dir(directory.path()).output().unwrap();
     assert!(published.status.success(), "{published:?}");
     let found = gateway.get("/identity/externalIds/c8y_Serial/pump17").await.expect(200).json();
     let device = found["managedObject"]["id"].as_str().unwrap();
@@ -118,9 +121,11 @@ async fn certificates_are_made_and_used_as_the_documents_say() {
         file("pump17-key.pem")
     );
     fs::write(gateway.path("bridge.conf"), config).unwrap();
-    let broker = run(&gateway, "broker", "mosquitto -c bridge.conf");
+    let broker = spawn_shell(&gateway, "broker", "mosquitto -c bridge.conf");
     eventually("a row has passed the bridge", async || {
-        run(&gateway, "pub", &format!("mosquitto_pub -p {port} -q 1 -t s/us -m '200,c8y_Bridge,B,1'")).wait().await;
+        spawn_shell(&gateway, "pub", &format!("mosquitto_pub -p {port} -q 1 -t s/us -m '200,c8y_Bridge,B,1'"))
+            .wait()
+            .await;
         let path = format!("/measurement/measurements?source={device}&valueFragmentType=c8y_Bridge");
         let measurements = gateway.get(&path).await.expect(200).json();
         assert!(!broker.stderr().contains("Error"), "{}{}", broker.stderr(), gateway.stderr());
@@ -134,16 +139,16 @@ fn openssl_commands(page: &str) -> Vec<String> {
     let page = fs::read_to_string(format!("{}/docs/{page}", env!("CARGO_MANIFEST_DIR"))).unwrap();
     let code: String = page.split("```").skip(1).step_by(2).collect();
     let code = code.replace("\\\n", " ").replace("|\n", "|");
-    let is_wanted =
+    let is_certificate_command =
         |line: &&str| ["openssl req", "openssl x509", "> device.ext"].iter().any(|part| line.contains(part));
-    code.lines().filter(is_wanted).map(str::to_owned).collect()
+    code.lines().filter(is_certificate_command).map(str::to_owned).collect()
 }
 
 // KPN's SDK and thin-edge.io use rustls, which is stricter than OpenSSL.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn every_certificate_of_the_manual_works_with_rustls() {
-    let place = tempfile::tempdir().unwrap();
+async fn documented_certificates_work_with_rustls() {
+    let directory = tempfile::tempdir().unwrap();
     let pages = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/docs")).unwrap();
     let pages = pages.map(|page| page.unwrap().file_name().into_string().unwrap()).filter(|page| page.ends_with(".md"));
     let commands: Vec<_> = pages.flat_map(|page| openssl_commands(&page)).collect();
@@ -151,12 +156,12 @@ async fn every_certificate_of_the_manual_works_with_rustls() {
     let request = "openssl req -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout edge1-key.pem \
                    -subj /CN=edge1 -out edge1.csr";
     let script = format!("{request}\n{}", commands.join("\n"));
-    let made = Command::new("sh").args(["-ec", &script]).current_dir(place.path()).output().unwrap();
-    assert!(made.status.success(), "{made:?}");
+    let output = Command::new("sh").args(["-ec", &script]).current_dir(directory.path()).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
     assert_eq!(script.matches(" -days ").count(), 4, "each certificate is used below:\n{script}");
 
-    let file = |name: &str| place.path().join(name).display().to_string();
-    let gateway = Gateway::with(&format!(
+    let file = |name: &str| directory.path().join(name).display().to_string();
+    let gateway = Gateway::with_config(&format!(
         "[http]\nhttps_addr = '127.0.0.1:0'\ntls_cert = '{}'\ntls_key = '{}'\n\
          [mqtt]\nmqtts_addr = '127.0.0.1:0'\nclient_ca = '{}'",
         file("cert.pem"),
@@ -177,26 +182,28 @@ async fn every_certificate_of_the_manual_works_with_rustls() {
             .unwrap();
         let connector = TlsConnector::from(Arc::new(config));
         let handshake = async |listener| {
-            let socket = TcpStream::connect(gateway.listener(listener)).await.unwrap();
+            let socket = TcpStream::connect(gateway.listener_addr(listener)).await.unwrap();
             connector.connect(host.try_into().unwrap(), socket).await.unwrap()
         };
         handshake("https").await;
-        Mqtt::over(Box::new(handshake("mqtts").await), &MqttConnect::new(device.into(), 0, true)).await.unwrap();
+        MqttClient::connect_over(Box::new(handshake("mqtts").await), &MqttConnect::new(device.into(), 0, true))
+            .await
+            .unwrap();
     }
 }
 
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
 async fn mosquitto_sub_consumes_with_its_default_client_id_in_both_versions() {
-    let gateway = gateway().await;
-    let (addr, device) = (gateway.listener("mqtt"), gateway.device("pump").await);
+    let gateway = start_gateway().await;
+    let (addr, device) = (gateway.listener_addr("mqtt"), gateway.device("pump").await);
     let login = format!("-h {} -p {} -u edge/admin -P '{PASSWORD}'", addr.ip(), addr.port());
     for version in ["mqttv311", "mqttv31"] {
         let mut receiver =
-            run(&gateway, "sub", &format!("mosquitto_sub {login} -V {version} -t notification2/pumps -C 1"));
+            spawn_shell(&gateway, "sub", &format!("mosquitto_sub {login} -V {version} -t notification2/pumps -C 1"));
         eventually("a message has arrived", async || {
             gateway.measure(&device, "t", 1).await;
-            receiver.exited()
+            receiver.exit_status()
         })
         .await;
         assert!(receiver.stdout().contains("/edge/measurements/"), "{version}: {}", receiver.stderr());
@@ -205,7 +212,7 @@ async fn mosquitto_sub_consumes_with_its_default_client_id_in_both_versions() {
 
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn a_bridge_with_default_settings_publishes_to_a_stream() {
+async fn default_bridge_publishes_to_a_stream() {
     let gateway = Gateway::start().await;
     gateway.put("/tidegate/v1/streams/s", &json!({})).await.expect(201);
     let token = gateway.mqtt_token("plant", &gateway.api_client("plant", &["s/#"], &[]).await, "bridge1").await;
@@ -213,12 +220,12 @@ async fn a_bridge_with_default_settings_publishes_to_a_stream() {
     let config = format!(
         "listener {port} 127.0.0.1\nallow_anonymous true\nlog_dest stderr\nconnection edge\naddress {}\n\
          remote_username any\nremote_password {token}\ntopic # out 1 hall/ /tt/s/\n",
-        gateway.listener("mqtt")
+        gateway.listener_addr("mqtt")
     );
     fs::write(gateway.path("bridge.conf"), config).unwrap();
-    let _broker = run(&gateway, "broker", "mosquitto -c bridge.conf");
+    let _broker = spawn_shell(&gateway, "broker", "mosquitto -c bridge.conf");
     eventually("a message has passed the bridge", async || {
-        run(&gateway, "pub", &format!("mosquitto_pub -p {port} -q 1 -t hall/temp -m 21.5")).wait().await;
+        spawn_shell(&gateway, "pub", &format!("mosquitto_pub -p {port} -q 1 -t hall/temp -m 21.5")).wait().await;
         assert!(!gateway.stderr().contains("disconnected"), "{}", gateway.stderr());
         let records = gateway.get("/tidegate/v1/streams/s/records?origin=dsh").await.expect(200).json();
         (records["records"] != json!([])).then_some(())
@@ -230,7 +237,7 @@ async fn a_bridge_with_default_settings_publishes_to_a_stream() {
 // token.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn a_bridge_of_thin_edge_gets_tokens() {
+async fn thin_edge_bridge_gets_tokens() {
     let gateway = Gateway::start().await;
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let down = ["s/dt", "s/ds", "s/dc/#", "s/e", "s/dat", "error", "devicecontrol/notifications"];
@@ -240,15 +247,15 @@ async fn a_bridge_of_thin_edge_gets_tokens() {
     let config = format!(
         "listener {port} 127.0.0.1\nallow_anonymous true\nlog_dest stderr\nconnection edge\naddress {}\n\
          remote_username edge/admin\nremote_password {PASSWORD}\nremote_clientid edge1\ncleansession true\n{topics}",
-        gateway.listener("mqtt")
+        gateway.listener_addr("mqtt")
     );
     fs::write(gateway.path("thin_edge.conf"), config).unwrap();
-    let _broker = run(&gateway, "broker", "mosquitto -c thin_edge.conf");
+    let _broker = spawn_shell(&gateway, "broker", "mosquitto -c thin_edge.conf");
     let token = eventually("a token", async || {
         let command = format!("mosquitto_rr -V mqttv311 -p {port} -t c8y/s/uat -n -e c8y/s/dat -W 1");
-        let mut asking = run(&gateway, "rr", &command);
-        asking.wait().await;
-        asking.stdout().strip_prefix("71,").map(|token| token.trim().to_owned())
+        let mut requester = spawn_shell(&gateway, "rr", &command);
+        requester.wait().await;
+        requester.stdout().strip_prefix("71,").map(|token| token.trim().to_owned())
     })
     .await;
     let call = gateway.get("/user/currentUser").anonymous().header("Authorization", &format!("Bearer {token}"));
@@ -257,21 +264,21 @@ async fn a_bridge_of_thin_edge_gets_tokens() {
 
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn paho_and_mqtt_js_are_devices_and_consumers_at_once() {
+async fn paho_and_mqtt_js_act_as_device_and_consumer() {
     const COUNT: usize = 50;
-    let gateway = gateway().await;
-    let port = gateway.listener("mqtt").port().to_string();
+    let gateway = start_gateway().await;
+    let port = gateway.listener_addr("mqtt").port().to_string();
     for (script, serial) in [("paho_line.py", "paho"), ("mqtt_js_line.js", "browser")] {
-        let site = Site::plain(&gateway);
-        let mut client = Peer::run(&site, script, &[], &[&port, &COUNT.to_string(), &measurement()]);
-        let granted = client.until("subscribed", 1).await;
+        let site = ScriptTarget::plain(&gateway);
+        let mut client = ClientScript::run(&site, script, &[], &[&port, &COUNT.to_string(), &measurement()]);
+        let granted = client.wait_for("subscribed", 1).await;
         assert_eq!(granted[0]["granted"], json!([1, 0]), "{serial}");
-        let messages = client.until("message", COUNT).await;
+        let messages = client.wait_for("message", COUNT).await;
         for message in &messages {
             assert_eq!(message["topic"], "notification2/pumps", "{message}");
             assert!(message["payload"].as_str().unwrap().starts_with("/edge/measurements/"), "{message}");
         }
         gateway.get(&format!("/identity/externalIds/c8y_Serial/{serial}")).await.expect(200);
-        gateway.owes("pumps", serial, 0).await;
+        gateway.wait_for_backlog("pumps", serial, 0).await;
     }
 }

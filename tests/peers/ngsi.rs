@@ -4,65 +4,66 @@ use std::net::SocketAddr;
 
 use serde_json::{Value, json};
 
-use super::mosquitto::{Mosquitto, run, watch};
-use super::rumqtt::rumqttd;
-use crate::harness::{Authority, Gateway, Program, eventually};
-use crate::ngsi::wire::{Start, Wire};
+use super::mosquitto::{Mosquitto, spawn_shell, start_watcher};
+use super::rumqtt::start_rumqttd;
+use crate::harness::{ChildProcess, Gateway, TestCa, eventually};
+use crate::ngsi::broker_tap::{BrokerTap, StartBroker};
 use crate::ngsi::{
-    PUSHES, SUBSCRIPTION, has_failed, kills, queued, subscribe, temperatures, upsert, vectors, with_qos,
+    PUSH_CONFIG, SUBSCRIPTION, crash, subscribe, temperatures, upsert, vectors, wait_for_failures, wait_for_queued,
+    with_qos,
 };
 
-const MOSQUITTO: Start = |gateway, addrs| mosquitto(gateway, addrs, "");
-const RUMQTTD: Start = |gateway, addrs| rumqttd(gateway, addrs, "");
+const MOSQUITTO: StartBroker = |gateway, addrs| start_mosquitto(gateway, addrs, "");
+const RUMQTTD: StartBroker = |gateway, addrs| start_rumqttd(gateway, addrs, "");
 
-fn mosquitto(gateway: &Gateway, addrs: [SocketAddr; 2], more: &str) -> Program {
+fn start_mosquitto(gateway: &Gateway, addrs: [SocketAddr; 2], extra_config: &str) -> ChildProcess {
     let listeners = addrs.map(|addr| format!("listener {} {}\n", addr.port(), addr.ip())).concat();
-    let config = format!("user root\nallow_anonymous true\n{more}\n{listeners}");
+    let config = format!("user root\nallow_anonymous true\n{extra_config}\n{listeners}");
     std::fs::write(gateway.path("mosquitto.conf"), config).unwrap();
-    run(gateway, "mosquitto", "mosquitto -c mosquitto.conf")
+    spawn_shell(gateway, "mosquitto", "mosquitto -c mosquitto.conf")
 }
 
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn mosquitto_gets_what_each_vector_says() {
+async fn mosquitto_receives_the_test_vectors() {
     vectors::run(Some(MOSQUITTO)).await;
 }
 
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn rumqttd_gets_what_each_vector_says() {
+async fn rumqttd_receives_the_test_vectors() {
     vectors::run(Some(RUMQTTD)).await;
 }
 
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn mosquitto_gets_every_change_through_three_kills() {
-    kills::run(Some(MOSQUITTO)).await;
+async fn mosquitto_receives_every_change_across_three_kills() {
+    crash::run(Some(MOSQUITTO)).await;
 }
 
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn rumqttd_gets_every_change_through_three_kills() {
-    kills::run(Some(RUMQTTD)).await;
+async fn rumqttd_receives_every_change_across_three_kills() {
+    crash::run(Some(RUMQTTD)).await;
 }
 
 // Mosquitto announces `max_packet_size` when a client connects, but reveals `message_size_limit` only when a message
 // exceeds it.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn what_is_too_long_for_mosquitto_is_given_up_and_nothing_else() {
-    let announced: Start = |gateway, addrs| mosquitto(gateway, addrs, "max_packet_size 1000");
-    let hidden: Start = |gateway, addrs| mosquitto(gateway, addrs, "message_size_limit 1000");
+async fn only_notifications_too_large_for_mosquitto_are_dropped() {
+    let announced: StartBroker = |gateway, addrs| start_mosquitto(gateway, addrs, "max_packet_size 1000");
+    let hidden: StartBroker = |gateway, addrs| start_mosquitto(gateway, addrs, "message_size_limit 1000");
     for (broker, qos) in [(announced, 1), (hidden, 1), (hidden, 2)] {
-        let gateway = Gateway::with(PUSHES).await;
+        let gateway = Gateway::with_config(PUSH_CONFIG).await;
         subscribe(&gateway, &format!("mqtt://{}/t", gateway.addr.ip()), &with_qos(qos)).await;
         // The notifications are queued until the broker starts, and then sent together.
         for (rooms, value) in [(1, 1), (1, 2), (20, 3), (1, 4), (1, 5)] {
             upsert(&gateway, 0..rooms, value).await;
         }
-        has_failed(&gateway, SUBSCRIPTION, 1).await;
-        let mut wire = Wire::start(&gateway, Some(broker)).await;
-        queued(&gateway, 0).await;
+        wait_for_failures(&gateway, SUBSCRIPTION, 1).await;
+        let mut wire = BrokerTap::start(&gateway, Some(broker)).await;
+        wait_for_queued(&gateway, 0).await;
         for value in [1, 2, 4, 5] {
             // The other notifications may be delivered twice.
             while temperatures(&wire.notification().await) != [value] {}
@@ -72,12 +73,12 @@ async fn what_is_too_long_for_mosquitto_is_given_up_and_nothing_else() {
 
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn mosquitto_gets_notifications_over_both_versions_in_every_quality() {
-    let authority = Authority::new();
-    let ca = authority.file("ca.pem").display().to_string();
-    let gateway = Gateway::with(&format!("[push]\nallowed_networks = '127.0.0.1'\nca = '{ca}'\n")).await;
-    let mut broker = Mosquitto::start(&gateway, &authority).await;
-    let mut watcher = watch(&gateway, &broker).await;
+async fn mosquitto_receives_notifications_in_each_version_and_qos() {
+    let test_ca = TestCa::new();
+    let ca = test_ca.file("ca.pem").display().to_string();
+    let gateway = Gateway::with_config(&format!("[push]\nallowed_networks = '127.0.0.1'\nca = '{ca}'\n")).await;
+    let mut broker = Mosquitto::start(&gateway, &test_ca).await;
+    let mut watcher = start_watcher(&gateway, &broker).await;
     let mut topics = Vec::new();
     for version in ["mqtt3.1.1", "mqtt5.0"] {
         for (scheme, port) in [("mqtt", broker.plain), ("mqtts", broker.secure)] {
@@ -99,14 +100,14 @@ async fn mosquitto_gets_notifications_over_both_versions_in_every_quality() {
     gateway.post("/ngsi-ld/v1/entities", &room).await.expect(201);
     for (topic, qos) in &topics {
         let line = eventually(topic, async || {
-            let said = watcher.stdout();
-            let mut lines = said.split_inclusive('\n').filter(|line| line.ends_with('\n'));
+            let stdout = watcher.stdout();
+            let mut lines = stdout.split_inclusive('\n').filter(|line| line.ends_with('\n'));
             lines.find_map(|line| line.strip_prefix(topic)?.strip_prefix(' ').map(str::to_owned))
         })
         .await;
-        let (quality, message) = line.split_once(' ').unwrap();
+        let (received_qos, message) = line.split_once(' ').unwrap();
         let message: Value = serde_json::from_str(message).unwrap();
-        assert_eq!((quality, &message["body"]["data"]), (&*qos.to_string(), &json!([room])), "{topic}");
+        assert_eq!((received_qos, &message["body"]["data"]), (&*qos.to_string(), &json!([room])), "{topic}");
     }
     // Mosquitto logs the protocol versions as p2 and p5.
     let log = broker.program.stderr();

@@ -5,21 +5,21 @@ use std::process::Command;
 
 use serde_json::json;
 
-use crate::harness::{Endpoint, Gateway, PASSWORD, Program};
-use crate::ngsi::{PUSHES, temperatures};
+use crate::harness::{ChildProcess, Gateway, MockEndpoint, PASSWORD};
+use crate::ngsi::{PUSH_CONFIG, temperatures};
 
 /// Runs a script against a gateway with `ngsi.auth` set to `auth`. The environment variable `variable` names the Python
 /// interpreter.
 async fn run(variable: &str, script: &str, auth: &str) {
-    let gateway = Gateway::with(&format!("{PUSHES}[ngsi]\nauth = '{auth}'")).await;
-    let mut endpoint = Endpoint::start().await;
+    let gateway = Gateway::with_config(&format!("{PUSH_CONFIG}[ngsi]\nauth = '{auth}'")).await;
+    let mut endpoint = MockEndpoint::start().await;
     let mut command = Command::new(std::env::var_os(variable).unwrap_or_else(|| panic!("{variable} is not set")));
     command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/peers").join(script));
     // With a login, the user's tenant is used. Without one, the client creates a tenant.
     let password = if auth == "basic" { PASSWORD } else { "" };
     command.args([&format!("http://{}", gateway.addr), password, &endpoint.url("/")]);
     command.env("NO_PROXY", "*").env("PYTHONDONTWRITEBYTECODE", "1");
-    let mut program = Program::spawn_command(command, &[], &gateway.path("."), script);
+    let mut program = ChildProcess::spawn_command(command, &[], &gateway.path("."), script);
     assert!(program.wait().await.success(), "{script}, auth = {auth}:\n{}", program.stderr());
     let notification = endpoint.next().await.json();
     assert_eq!(notification["data"][0]["id"], json!("urn:ngsi-ld:Room:1"));

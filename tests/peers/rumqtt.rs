@@ -8,21 +8,24 @@ use bytes::Bytes;
 use rumqttc_v4::{AsyncClient, Event, EventLoop, MqttOptions, Packet, Publish, PublishOptions, QoS};
 use serde_json::{Value, json};
 
-use super::mosquitto::run;
+use super::mosquitto::spawn_shell;
 use crate::harness::{
-    Authority, Gateway, PASSWORD, Program, USER, eventually, forwarded, in_time, of_tenant, value_of,
+    ChildProcess, Gateway, PASSWORD, TestCa, USER, eventually, measurement_subscription, tenant_subscription, value_of,
+    with_timeout,
 };
 
-const QUALITIES: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
+const QOS_LEVELS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
 
 async fn subscribe(client: &AsyncClient, events: &mut EventLoop, topic: &str) {
     client.subscribe(topic, QoS::ExactlyOnce).await.unwrap();
-    in_time("SUBACK", async { while !matches!(events.poll().await.unwrap(), Event::Incoming(Packet::SubAck(_))) {} })
-        .await;
+    with_timeout("SUBACK", async {
+        while !matches!(events.poll().await.unwrap(), Event::Incoming(Packet::SubAck(_))) {}
+    })
+    .await;
 }
 
-async fn message(events: &mut EventLoop) -> Publish {
-    in_time("the next message", async {
+async fn next_message(events: &mut EventLoop) -> Publish {
+    with_timeout("the next message", async {
         loop {
             if let Event::Incoming(Packet::Publish(message)) = events.poll().await.unwrap() {
                 return message;
@@ -35,17 +38,17 @@ async fn message(events: &mut EventLoop) -> Publish {
 #[tokio::test]
 async fn rumqttc_sends_and_receives_over_tls() {
     const COUNT: usize = 30;
-    let authority = Arc::new(Authority::new());
-    let gateway = Gateway::with(&format!("{}\n[mqtt]\nmqtts_addr = '127.0.0.1:0'", authority.config())).await;
-    gateway.subscribe(&of_tenant("pumps", &["measurements"])).await;
-    let addr = gateway.listener("mqtts");
+    let ca = Arc::new(TestCa::new());
+    let gateway = Gateway::with_config(&format!("{}\n[mqtt]\nmqtts_addr = '127.0.0.1:0'", ca.config())).await;
+    gateway.subscribe(&tenant_subscription("pumps", &["measurements"])).await;
+    let addr = gateway.listener_addr("mqtts");
     let connect = |id: &str| {
         let mut options = MqttOptions::new(id, (addr.ip().to_string(), addr.port()));
         options.set_credentials(USER, PASSWORD);
-        let authority = authority.clone();
+        let ca = ca.clone();
         options.set_socket_connector(move |_, _| {
-            let authority = authority.clone();
-            async move { authority.connect(addr, &[]).await }
+            let ca = ca.clone();
+            async move { ca.connect(addr, &[]).await }
         });
         AsyncClient::builder(options).capacity(COUNT).build()
     };
@@ -56,13 +59,13 @@ async fn rumqttc_sends_and_receives_over_tls() {
     let mut notices = Vec::new();
     for value in 0..COUNT {
         let row = Bytes::from(format!("200,c8y_T,T,{value},C"));
-        notices.push(device.publish_tracked("s/us", row, PublishOptions::new(QUALITIES[value % 3])).await.unwrap());
+        notices.push(device.publish_tracked("s/us", row, PublishOptions::new(QOS_LEVELS[value % 3])).await.unwrap());
     }
     for notice in notices {
-        in_time("the acknowledgement", notice.wait_async()).await.unwrap();
+        with_timeout("the acknowledgement", notice.wait_async()).await.unwrap();
     }
     for value in 0..COUNT {
-        let message = message(&mut messages).await;
+        let message = next_message(&mut messages).await;
         let text = String::from_utf8(message.payload.to_vec()).unwrap();
         let body: Value = serde_json::from_str(text.split_once("\n\n").unwrap().1).unwrap();
         assert_eq!((&*message.topic, &body["c8y_T"]["T"]["value"]), (&b"notification2/pumps"[..], &json!(value)));
@@ -71,7 +74,7 @@ async fn rumqttc_sends_and_receives_over_tls() {
 }
 
 /// Starts rumqttd with listeners for MQTT 3.1.1 and 5, adding `connection_settings` to both.
-pub(super) fn rumqttd(gateway: &Gateway, addrs: [SocketAddr; 2], more: &str) -> Program {
+pub(super) fn start_rumqttd(gateway: &Gateway, addrs: [SocketAddr; 2], connection_settings: &str) -> ChildProcess {
     let mut config = "id = 0\n[router]\nid = 0\nmax_connections = 100\nmax_outgoing_packet_count = 200\n\
                       max_segment_size = 1048576\nmax_segment_count = 10\n"
         .to_owned();
@@ -79,24 +82,24 @@ pub(super) fn rumqttd(gateway: &Gateway, addrs: [SocketAddr; 2], more: &str) -> 
         config += &format!(
             "[{version}.1]\nname = '{version}'\nlisten = '{addr}'\nnext_connection_delay_ms = 1\n\
              [{version}.1.connections]\nconnection_timeout_ms = 60000\nmax_payload_size = 20480\n\
-             max_inflight_count = 100\n{more}\n"
+             max_inflight_count = 100\n{connection_settings}\n"
         );
     }
     fs::write(gateway.path("rumqttd.toml"), config).unwrap();
-    run(gateway, "rumqttd", "rumqttd rumqttd.toml")
+    spawn_shell(gateway, "rumqttd", "rumqttd rumqttd.toml")
 }
 
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn rumqttd_gets_every_message_in_order_over_both_versions() {
+async fn rumqttd_receives_all_messages_in_order_in_both_versions() {
     const COUNT: u64 = 100;
-    let gateway = Gateway::with("[push]\nallowed_networks = '127.0.0.0/8'\nretry_seconds = 1\n").await;
+    let gateway = Gateway::with_config("[push]\nallowed_networks = '127.0.0.0/8'\nretry_seconds = 1\n").await;
     // Each gateway has its own IP address, so these ports are free.
     let (host, ports) = (gateway.addr.ip(), [1884, 1885]);
-    let mut broker = rumqttd(&gateway, ports.map(|port| (host, port).into()), "auth = { edge = 'p@ss' }");
+    let mut broker = start_rumqttd(&gateway, ports.map(|port| (host, port).into()), "auth = { edge = 'p@ss' }");
     for port in ports {
         eventually("the broker listens", async || {
-            assert!(broker.exited().is_none(), "{}{}", broker.stdout(), broker.stderr());
+            assert!(broker.exit_status().is_none(), "{}{}", broker.stdout(), broker.stderr());
             tokio::net::TcpStream::connect((host, port)).await.ok()
         })
         .await;
@@ -107,7 +110,7 @@ async fn rumqttd_gets_every_message_in_order_over_both_versions() {
     subscribe(&watcher, &mut messages, "plant/#").await;
 
     let device = gateway.device("pump").await;
-    gateway.subscribe(&forwarded("Sub1", &device)).await;
+    gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     let mut topics = Vec::new();
     for (version, port) in ["mqtt3.1.1", "mqtt5.0"].into_iter().zip(ports) {
         for qos in 0..=2 {
@@ -115,8 +118,8 @@ async fn rumqttd_gets_every_message_in_order_over_both_versions() {
             let push = json!({
                 "uri": format!("mqtt://edge:p%40ss@{host}:{port}/{topic}"), "mqttVersion": version, "qos": qos,
             });
-            let wanted = json!({"subscription": "Sub1", "subscriber": format!("sub{}", topics.len()), "push": push});
-            gateway.post("/tidegate/v1/consumers", &wanted).await.expect(201);
+            let request = json!({"subscription": "Sub1", "subscriber": format!("sub{}", topics.len()), "push": push});
+            gateway.post("/tidegate/v1/consumers", &request).await.expect(201);
             topics.push((topic, Vec::new()));
         }
     }
@@ -124,7 +127,7 @@ async fn rumqttd_gets_every_message_in_order_over_both_versions() {
         gateway.measure(&device, "t", value).await;
     }
     while topics.iter().any(|(_, values)| values.len() < COUNT as usize) {
-        let message = message(&mut messages).await;
+        let message = next_message(&mut messages).await;
         let body: Value = serde_json::from_slice(&message.payload).unwrap();
         let (_, values) = topics.iter_mut().find(|(topic, _)| *topic.as_bytes() == *message.topic).unwrap();
         values.push(value_of(&body["body"]));

@@ -6,15 +6,15 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::harness::{Gateway, PASSWORD, Program, USER, measurement};
+use crate::harness::{ChildProcess, Gateway, PASSWORD, USER, measurement};
 
 /// The number of objects of each kind to create for reading, updating and deleting.
 const OBJECTS: usize = 20;
 /// The timeout of one run. It is generous, to allow for a busy machine.
-const MOST_SECONDS: u64 = 600;
+const TIMEOUT_SECONDS: u64 = 600;
 
 /// Starts a gateway with objects of every kind. Also returns the schemathesis settings that list their ids.
-async fn stage() -> (Gateway, String) {
+async fn start_with_objects() -> (Gateway, String) {
     let gateway = Gateway::start().await;
     let mut kinds: Vec<(&str, Vec<String>)> = vec![
         ("/inventory/managedObjects", Vec::new()),
@@ -26,8 +26,8 @@ async fn stage() -> (Gateway, String) {
         ("/user/{tenant}/users", Vec::new()),
         ("/tidegate/v1/consumers", Vec::new()),
     ];
-    for at in 0..OBJECTS {
-        let device = gateway.device(&format!("pump{at}")).await;
+    for index in 0..OBJECTS {
+        let device = gateway.device(&format!("pump{index}")).await;
         let (first, objects) = (kinds[0].1.first().cloned(), "/inventory/managedObjects");
         if let Some(first) = first {
             let link = json!({"managedObject": {"id": device}});
@@ -41,21 +41,21 @@ async fn stage() -> (Gateway, String) {
         object["severity"] = json!("MAJOR");
         object["deviceId"] = json!(device);
         for (path, ids) in &mut kinds[1..5] {
-            let made = gateway.post(path, &object).await.expect(201).json();
-            ids.push(made["id"].as_str().unwrap().to_owned());
+            let created = gateway.post(path, &object).await.expect(201).json();
+            ids.push(created["id"].as_str().unwrap().to_owned());
         }
         let filter = json!({"apis": ["*"], "typeFilter": "'t' or 'u'"});
-        let wanted =
+        let request =
             json!({"context": "mo", "source": {"id": device}, "subscription": "Sub", "subscriptionFilter": filter});
-        kinds[5].1.push(gateway.subscribe(&wanted).await["id"].as_str().unwrap().to_owned());
-        let user = format!("ann{at}");
+        kinds[5].1.push(gateway.subscribe(&request).await["id"].as_str().unwrap().to_owned());
+        let user = format!("ann{index}");
         gateway.add_user("edge", &user, "*").await;
         let external = json!({"type": "serial", "externalId": user});
         gateway.post(&format!("/identity/globalIds/{device}/externalIds"), &external).await.expect(201);
         let push = json!({"uri": "https://endpoint.invalid/"});
-        let wanted = json!({"subscription": "Pushed", "subscriber": user, "push": push});
-        let made = gateway.post(kinds[7].0, &wanted).await.expect(201).json();
-        kinds[7].1.push(made["id"].as_str().unwrap().to_owned());
+        let request = json!({"subscription": "Pushed", "subscriber": user, "push": push});
+        let created = gateway.post(kinds[7].0, &request).await.expect(201).json();
+        kinds[7].1.push(created["id"].as_str().unwrap().to_owned());
         kinds[6].1.push(user);
     }
     // Register a consumer, so that forwarded messages are kept.
@@ -82,13 +82,13 @@ fn settings(kinds: &[(&str, Vec<String>)]) -> String {
     {
         settings += &format!("{name:?} = {{ dictionary = \"kind0\", probability = 0.8 }}\n");
     }
-    for (at, (_, ids)) in kinds.iter().enumerate() {
-        settings += &format!("[dictionaries.kind{at}]\nvalues = {}\n", json!(ids));
+    for (index, (_, ids)) in kinds.iter().enumerate() {
+        settings += &format!("[dictionaries.kind{index}]\nvalues = {}\n", json!(ids));
     }
-    for (at, (path, _)) in kinds.iter().enumerate() {
+    for (index, (path, _)) in kinds.iter().enumerate() {
         settings += &format!(
             "[[operations]]\ninclude-path = \"{path}/{{id}}\"\n\
-             parameters.\"path.id\" = {{ dictionary = \"kind{at}\", probability = 0.8 }}\n"
+             parameters.\"path.id\" = {{ dictionary = \"kind{index}\", probability = 0.8 }}\n"
         );
     }
     settings += r#"
@@ -136,26 +136,26 @@ async fn run(gateway: &Gateway, settings: &str, name: &str, arguments: &[&str]) 
     let hooks = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/peers/schemathesis_hooks.py");
     let hooks = hooks.to_str().unwrap().to_owned();
     let environment = [("NO_PROXY".to_owned(), "*".to_owned()), ("SCHEMATHESIS_HOOKS".to_owned(), hooks)];
-    let mut program = Program::spawn_command(command, &environment, &gateway.path("."), name);
+    let mut program = ChildProcess::spawn_command(command, &environment, &gateway.path("."), name);
     let ended = async {
         loop {
-            if let Some(status) = program.exited() {
+            if let Some(status) = program.exit_status() {
                 return status;
             }
             tokio::time::sleep(std::time::Duration::from_millis(100)).await;
         }
     };
-    let ended = tokio::time::timeout(std::time::Duration::from_secs(MOST_SECONDS), ended).await;
-    let said = program.stdout();
-    let status = ended.unwrap_or_else(|_| panic!("schemathesis took too long:\n{said}"));
-    assert!(status.success(), "{status}:\n{said}\n{}", program.stderr());
-    assert!(said.contains("No issues found"), "{said}");
+    let ended = tokio::time::timeout(std::time::Duration::from_secs(TIMEOUT_SECONDS), ended).await;
+    let stdout = program.stdout();
+    let status = ended.unwrap_or_else(|_| panic!("schemathesis took too long:\n{stdout}"));
+    assert!(status.success(), "{status}:\n{stdout}\n{}", program.stderr());
+    assert!(stdout.contains("No issues found"), "{stdout}");
 }
 
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn schemathesis_finds_no_difference_between_the_document_and_the_gateway() {
-    let (gateway, settings) = stage().await;
+async fn schemathesis_finds_no_mismatch_with_the_document() {
+    let (gateway, settings) = start_with_objects().await;
     // Run deletions last, so that the other requests find their objects.
     run(&gateway, &settings, "others", &["--exclude-method", "DELETE"]).await;
     run(&gateway, &settings, "deletion", &["--include-method", "DELETE"]).await;

@@ -5,11 +5,11 @@ use std::collections::HashMap;
 
 use serde_json::{Value, json};
 
-use super::peer::{Peer, Site};
-use crate::harness::{Authority, Gateway};
+use super::client_script::{ClientScript, ScriptTarget};
+use crate::harness::{Gateway, TestCa};
 
 /// The results that each script must report, whichever client it uses.
-fn findings() -> Vec<(&'static str, Value)> {
+fn expected_results() -> Vec<(&'static str, Value)> {
     vec![
         ("own subscription", json!(["Tour", "mo", true])),
         ("subscriptions", json!(2)),
@@ -57,7 +57,7 @@ fn findings() -> Vec<(&'static str, Value)> {
 /// The expected notifications: the managed object's name, the API in the description line, the action, and fields of
 /// the body. The tenant subscription reports new objects; the device subscription reports the device's updates and
 /// deletion.
-fn notifications() -> Vec<(&'static str, &'static str, &'static str, Value)> {
+fn expected_notifications() -> Vec<(&'static str, &'static str, &'static str, Value)> {
     let open_alarms = |major: u64| json!({"critical": 0, "major": major, "minor": 0, "warning": 0});
     let measured = |value: u64| json!({"type": "t", "c8y_Reading": {"R": {"value": value, "unit": "C"}}});
     vec![
@@ -88,20 +88,20 @@ fn notifications() -> Vec<(&'static str, &'static str, &'static str, Value)> {
 }
 
 fn assert_notified(messages: &[Value], url: &str) {
-    let expected = notifications();
-    let told: Vec<_> = messages.iter().map(|message| (&message["source"], &message["action"])).collect();
-    assert_eq!(messages.len(), expected.len(), "{told:?}");
+    let expected = expected_notifications();
+    let received: Vec<_> = messages.iter().map(|message| (&message["source"], &message["action"])).collect();
+    assert_eq!(messages.len(), expected.len(), "{received:?}");
     // The ids of managed objects by name, and of the first object created in each API.
     let (mut ids, mut created) = (HashMap::new(), HashMap::new());
-    for (message, (subject, api, action, members)) in messages.iter().zip(expected) {
+    for (message, (subject, api, action, fields)) in messages.iter().zip(expected) {
         let body = &message["body"];
         if (api, action) == ("managedobjects", "CREATE") {
             assert_eq!(body["name"], subject);
             ids.insert(subject, body["id"].as_str().unwrap());
         }
         let source = format!("/edge/{api}/{}", ids[subject]);
-        assert_eq!((&message["source"], &message["action"]), (&json!(source), &json!(action)), "{told:?}");
-        for (name, value) in members.as_object().unwrap() {
+        assert_eq!((&message["source"], &message["action"]), (&json!(source), &json!(action)), "{received:?}");
+        for (name, value) in fields.as_object().unwrap() {
             assert_eq!(&body[name], value, "{name} in {body}");
         }
         if action == "DELETE" {
@@ -120,24 +120,24 @@ fn assert_notified(messages: &[Value], url: &str) {
     }
 }
 
-async fn tour(script: &str, is_secure: bool) {
-    let authority = Authority::new();
-    let gateway = Gateway::with(&authority.config()).await;
-    let site = if is_secure { Site::secure(&gateway, &authority) } else { Site::plain(&gateway) };
+async fn run_tour(script: &str, is_secure: bool) {
+    let ca = TestCa::new();
+    let gateway = Gateway::with_config(&ca.config()).await;
+    let site = if is_secure { ScriptTarget::secure(&gateway, &ca) } else { ScriptTarget::plain(&gateway) };
     let mut listeners = Vec::new();
     for client in ["c8y_api", "pyc8y"] {
-        listeners.push(Peer::listener(&site, client, "Tour", &client.replace('_', ""), "exclusive").await);
+        listeners.push(ClientScript::listener(&site, client, "Tour", &client.replace('_', ""), "exclusive").await);
     }
 
-    let mut tour = Peer::run(&site, script, &[], &[]);
-    tour.ended().await;
+    let mut tour = ClientScript::run(&site, script, &[], &[]);
+    tour.wait_for_success().await;
     let found: Vec<_> =
         tour.events("found").iter().map(|event| (event["what"].clone(), event["value"].clone())).collect();
-    let expected: Vec<_> = findings().into_iter().map(|(what, value)| (json!(what), value)).collect();
+    let expected: Vec<_> = expected_results().into_iter().map(|(what, value)| (json!(what), value)).collect();
     assert_eq!(found, expected);
 
     for (listener, subscriber) in listeners.iter_mut().zip(["c8yapi", "pyc8y"]) {
-        listener.until("acked", notifications().len()).await;
+        listener.wait_for("acked", expected_notifications().len()).await;
         listener.stop().await;
         assert_notified(&listener.events("message"), site.url());
         let token = gateway.token("Tour", subscriber).await;
@@ -148,35 +148,35 @@ async fn tour(script: &str, is_secure: bool) {
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
 async fn c8y_api_ingests_and_listens() {
-    tour("c8y_api_tour.py", false).await;
+    run_tour("c8y_api_tour.py", false).await;
 }
 
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
 async fn pyc8y_ingests_and_listens() {
-    tour("pyc8y_tour.py", false).await;
+    run_tour("pyc8y_tour.py", false).await;
 }
 
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
 async fn c8y_client_ingests() {
-    tour("c8y_client_tour.js", false).await;
+    run_tour("c8y_client_tour.js", false).await;
 }
 
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn c8y_api_ingests_and_listens_over_tls_with_a_private_authority() {
-    tour("c8y_api_tour.py", true).await;
+async fn c8y_api_works_over_tls_with_a_private_ca() {
+    run_tour("c8y_api_tour.py", true).await;
 }
 
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn pyc8y_ingests_and_listens_over_tls_with_a_private_authority() {
-    tour("pyc8y_tour.py", true).await;
+async fn pyc8y_works_over_tls_with_a_private_ca() {
+    run_tour("pyc8y_tour.py", true).await;
 }
 
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn c8y_client_ingests_over_tls_with_a_private_authority() {
-    tour("c8y_client_tour.js", true).await;
+async fn c8y_client_works_over_tls_with_a_private_ca() {
+    run_tour("c8y_client_tour.js", true).await;
 }

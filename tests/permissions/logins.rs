@@ -10,7 +10,7 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::harness::{Gateway, Mqtt, PASSWORD, USER, basic, eventually, exchange, in_time};
+use crate::harness::{Gateway, MqttClient, PASSWORD, USER, basic_auth, eventually, raw_request_over, with_timeout};
 
 /// The first eleven failures are not delayed. Each of the other nine waits 50 ms longer than the previous one.
 const FAILURES: usize = 20;
@@ -37,9 +37,10 @@ async fn wrong_http_passwords_are_slowed_and_logged() {
 #[tokio::test]
 async fn wrong_mqtt_passwords_are_slowed_and_logged() {
     let gateway = Gateway::start().await;
-    let mqtt = gateway.listener("mqtt");
-    assert_slowed(&gateway, async |_| assert_eq!(Mqtt::connect(mqtt, "a", USER, "wrong").await.err(), Some(4))).await;
-    Mqtt::connect(mqtt, "a", USER, PASSWORD).await.unwrap();
+    let mqtt = gateway.listener_addr("mqtt");
+    assert_slowed(&gateway, async |_| assert_eq!(MqttClient::connect(mqtt, "a", USER, "wrong").await.err(), Some(4)))
+        .await;
+    MqttClient::connect(mqtt, "a", USER, PASSWORD).await.unwrap();
 }
 
 #[tokio::test]
@@ -50,8 +51,8 @@ async fn wrong_keys_and_tokens_are_slowed_and_logged() {
     // All kinds share one count, so the total delay shows whether each of them is counted.
     assert_slowed(&gateway, async |number| {
         let call = match number % 5 {
-            0 => gateway.ask_rest_token("wrong", &request),
-            1 => gateway.ask_mqtt_token("wrong", &request),
+            0 => gateway.request_rest_token("wrong", &request),
+            1 => gateway.request_mqtt_token("wrong", &request),
             2 => gateway.get("/data/v0/single/tt/weather/a").bearer("wrong"),
             3 => gateway.get("/notification2/consumer?token=wrong").anonymous(),
             _ => gateway.get("/platform").bearer("wrong"),
@@ -59,7 +60,7 @@ async fn wrong_keys_and_tokens_are_slowed_and_logged() {
         call.await.expect(401);
     })
     .await;
-    gateway.ask_rest_token(&key, &request).await.expect(200);
+    gateway.request_rest_token(&key, &request).await.expect(200);
 }
 
 #[tokio::test]
@@ -72,12 +73,12 @@ async fn requests_without_credentials_are_not_slowed() {
 }
 
 fn request(user: &str, password: &str) -> String {
-    let (name, value) = basic(user, password);
+    let (name, value) = basic_auth(user, password);
     format!("GET /platform HTTP/1.1\r\nHost: gateway\r\nConnection: close\r\n{name}: {value}\r\n\r\n")
 }
 
 #[tokio::test]
-async fn a_backlog_of_wrong_passwords_locks_nobody_out() {
+async fn flood_of_wrong_passwords_locks_nobody_out() {
     let gateway = Gateway::start().await;
     gateway.add_user("edge", "ann", "").await;
     let measurement = json!({});
@@ -96,12 +97,13 @@ async fn a_backlog_of_wrong_passwords_locks_nobody_out() {
 
     // Another user at the same address, and the same user on a connection that is already logged in.
     gateway.get("/platform").user("ann", PASSWORD).await.expect(200);
-    assert_eq!(in_time("the producer", producer.post(&measurement, "PERSISTENT")).await.unwrap(), 422);
+    assert_eq!(with_timeout("the producer", producer.post(&measurement, "PERSISTENT")).await.unwrap(), 422);
     // The same user at another address. Only Linux has more than one loopback address by default.
     if cfg!(target_os = "linux") {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind(([127, 0, 0, 2], 0).into()).unwrap();
-        let answer = exchange(socket.connect(gateway.addr).await.unwrap(), request(USER, PASSWORD).as_bytes()).await;
+        let answer =
+            raw_request_over(socket.connect(gateway.addr).await.unwrap(), request(USER, PASSWORD).as_bytes()).await;
         assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
     }
     // On a new connection from the same address, a correct password is queued like a wrong one.
@@ -112,15 +114,15 @@ async fn a_backlog_of_wrong_passwords_locks_nobody_out() {
 }
 
 #[tokio::test]
-async fn an_mqtt_login_that_overlaps_a_password_change_is_refused() {
+async fn mqtt_login_during_a_password_change_is_refused() {
     let gateway = Gateway::start().await;
     gateway.add_user("edge", "ann", "").await;
-    let mqtt = gateway.listener("mqtt");
-    let mut first = Mqtt::connect(mqtt, "pump", "ann", PASSWORD).await.unwrap();
+    let mqtt = gateway.listener_addr("mqtt");
+    let mut first = MqttClient::connect(mqtt, "pump", "ann", PASSWORD).await.unwrap();
     // The second connection is verified, then waits for the client id for as long as the first one keeps sending.
     let mut connect = MqttConnect::new("pump".to_owned(), 0, true);
     (connect.username, connect.password) = (Some("ann".to_owned()), Some(PASSWORD.into()));
-    let mut second = Mqtt::begin(mqtt).await;
+    let mut second = MqttClient::open_socket(mqtt).await;
     second.send(&connect).await;
     let keep_sending = async {
         loop {
@@ -142,11 +144,11 @@ async fn an_mqtt_login_that_overlaps_a_password_change_is_refused() {
 }
 
 #[tokio::test]
-async fn a_request_that_overlaps_a_password_change_cannot_undo_it() {
+async fn request_during_a_password_change_cannot_undo_it() {
     let gateway = Gateway::start().await;
     gateway.add_user("edge", "ann", "").await;
     let body = json!({"password": "third-password"}).to_string();
-    let (name, value) = basic("ann", PASSWORD);
+    let (name, value) = basic_auth("ann", PASSWORD);
     let head = format!(
         "PUT /user/currentUser HTTP/1.1\r\nHost: gateway\r\nConnection: close\r\nExpect: 100-continue\r\n\
          Content-Type: application/json\r\nContent-Length: {}\r\n{name}: {value}\r\n\r\n",
@@ -155,10 +157,10 @@ async fn a_request_that_overlaps_a_password_change_cannot_undo_it() {
     let mut socket = TcpStream::connect(gateway.addr).await.unwrap();
     socket.write_all(head.as_bytes()).await.unwrap();
     let mut proceed = *b"HTTP/1.1 100 Continue\r\n\r\n";
-    in_time("the login", socket.read_exact(&mut proceed)).await.unwrap();
+    with_timeout("the login", socket.read_exact(&mut proceed)).await.unwrap();
 
     gateway.put("/user/edge/users/ann", &json!({"password": "second-password"})).await.expect(200);
-    let answer = exchange(socket, body.as_bytes()).await;
+    let answer = raw_request_over(socket, body.as_bytes()).await;
     assert!(answer.starts_with("HTTP/1.1 401"), "{answer}");
     gateway.get("/platform").user("ann", "second-password").await.expect(200);
 }

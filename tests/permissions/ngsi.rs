@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 use sqlx::Connection as _;
 
-use crate::harness::{Answer, Endpoint, Gateway, PASSWORD, Reply, eventually};
-use crate::ngsi::{PUSHES, SUBSCRIPTION, queued, subscribe};
+use crate::harness::{Gateway, MockEndpoint, MockReply, PASSWORD, TestResponse, eventually};
+use crate::ngsi::{PUSH_CONFIG, SUBSCRIPTION, subscribe, wait_for_queued};
 
 const ENTITIES: &str = "/ngsi-ld/v1/entities";
 const SUBSCRIPTIONS: &str = "/ngsi-ld/v1/subscriptions";
@@ -16,7 +16,7 @@ fn ids(entities: &Value) -> Vec<&str> {
 }
 
 #[tokio::test]
-async fn a_reader_cannot_change_an_attribute_by_calling_it_query() {
+async fn reader_cannot_write_an_attribute_named_query() {
     let gateway = Gateway::start().await;
     gateway.add_user("edge", "reader", "ROLE_INVENTORY_READ").await;
     gateway.post(ENTITIES, &json!({"id": "urn:a:1", "type": "Room", "temperature": 21})).await.expect(201);
@@ -24,7 +24,7 @@ async fn a_reader_cannot_change_an_attribute_by_calling_it_query() {
     let body = json!({"@context": context, "type": "Property", "value": 99}).to_string();
     for method in ["PUT", "PATCH", "DELETE"] {
         let call = gateway.call(method, &format!("{ENTITIES}/urn:a:1/attrs/query")).user("reader", PASSWORD);
-        call.body("application/ld+json", body.clone()).await.error(403, "ROLE_INVENTORY_ADMIN");
+        call.body("application/ld+json", body.clone()).await.expect_error(403, "ROLE_INVENTORY_ADMIN");
     }
     let found = gateway.post(QUERY, &json!({"entities": [{"type": "Room"}]})).user("reader", PASSWORD).await;
     assert_eq!(found.expect(200).json()[0]["temperature"]["value"], 21);
@@ -32,9 +32,9 @@ async fn a_reader_cannot_change_an_attribute_by_calling_it_query() {
 
 #[tokio::test]
 async fn readers_see_no_credentials_in_subscriptions() {
-    let gateway = Gateway::with(PUSHES).await;
+    let gateway = Gateway::with_config(PUSH_CONFIG).await;
     gateway.add_user("edge", "reader", "ROLE_INVENTORY_READ").await;
-    let endpoint = Endpoint::start().await;
+    let endpoint = MockEndpoint::start().await;
     let secrets = json!({
         "notification": {"endpoint": {
             "receiverInfo": [{"key": "Authorization", "value": "Bearer s3cret"}],
@@ -48,32 +48,32 @@ async fn readers_see_no_credentials_in_subscriptions() {
     ] {
         subscribe(&gateway, &uri, &secrets).await;
         for path in [SUBSCRIPTION, SUBSCRIPTIONS] {
-            let shown = gateway.get(path).user("reader", PASSWORD).await.expect(200).text();
-            assert!(!shown.contains("s3cret"), "{shown}");
+            let body = gateway.get(path).user("reader", PASSWORD).await.expect(200).text();
+            assert!(!body.contains("s3cret"), "{body}");
             assert_eq!(gateway.get(path).await.expect(200).text().matches("s3cret").count(), 4);
         }
-        let shown = gateway.get(SUBSCRIPTION).user("reader", PASSWORD).await.json();
-        let shown = &shown["notification"]["endpoint"];
-        assert_eq!(shown["uri"], masked);
-        assert_eq!(shown["receiverInfo"], json!([{"key": "Authorization", "value": "***"}]));
-        assert_eq!(shown["notifierInfo"][0]["value"], "1");
+        let body = gateway.get(SUBSCRIPTION).user("reader", PASSWORD).await.json();
+        let body = &body["notification"]["endpoint"];
+        assert_eq!(body["uri"], masked);
+        assert_eq!(body["receiverInfo"], json!([{"key": "Authorization", "value": "***"}]));
+        assert_eq!(body["notifierInfo"][0]["value"], "1");
         gateway.delete(SUBSCRIPTION).await.expect(204);
     }
 }
 
 #[tokio::test]
-async fn the_context_that_a_notification_links_to_needs_no_login() {
-    let gateway = Gateway::with(PUSHES).await;
-    let keeper = gateway.tenant("plant1").await;
-    let mut endpoint = Endpoint::start().await;
+async fn context_linked_from_a_notification_needs_no_login() {
+    let gateway = Gateway::with_config(PUSH_CONFIG).await;
+    let tenant_admin = gateway.tenant("plant1").await;
+    let mut endpoint = MockEndpoint::start().await;
     let context = json!({"warm": "https://ex.org/warm"});
     let subscription = json!({
         "@context": context, "type": "Subscription", "entities": [{"type": "Room"}],
         "notification": {"endpoint": {"uri": endpoint.url("/")}},
     });
     let create = gateway.call("POST", SUBSCRIPTIONS).body("application/ld+json", subscription.to_string());
-    create.user(&keeper, PASSWORD).await.expect(201);
-    gateway.post(ENTITIES, &json!({"id": "urn:a:1", "type": "Room"})).user(&keeper, PASSWORD).await.expect(201);
+    create.user(&tenant_admin, PASSWORD).await.expect(201);
+    gateway.post(ENTITIES, &json!({"id": "urn:a:1", "type": "Room"})).user(&tenant_admin, PASSWORD).await.expect(201);
     let notification = endpoint.next().await;
     let link = notification.header("link");
     let path = &link[link.find("/ngsi-ld/").unwrap()..link.find('>').unwrap()];
@@ -86,30 +86,30 @@ async fn the_context_that_a_notification_links_to_needs_no_login() {
 }
 
 /// Starts a gateway with the mirror enabled, the user `ann`, and one device each for the administrator and `ann`.
-async fn mirrored_devices(roles: &str) -> (Gateway, [String; 2]) {
-    let gateway = Gateway::with(&format!("{PUSHES}[ngsi]\nmirror = true\n")).await;
+async fn start_with_mirrored_devices(roles: &str) -> (Gateway, [String; 2]) {
+    let gateway = Gateway::with_config(&format!("{PUSH_CONFIG}[ngsi]\nmirror = true\n")).await;
     gateway.add_user("edge", "ann", roles).await;
     let mut devices = Vec::new();
     for owner in ["admin", "ann"] {
         let created = gateway.post("/inventory/managedObjects", &json!({"owner": owner})).await.expect(201).json();
         let device = created["id"].as_str().unwrap().to_owned();
-        report(&gateway, &device, 1).await;
+        mirror_measurement(&gateway, &device, 1).await;
         devices.push(device);
     }
     (gateway, devices.try_into().unwrap())
 }
 
-fn entity(device: &str) -> String {
+fn entity_id(device: &str) -> String {
     format!("urn:ngsi-ld:ManagedObject:{device}")
 }
 
 /// Sends a measurement, and waits until the mirror has it.
-async fn report(gateway: &Gateway, device: &str, value: u64) {
+async fn mirror_measurement(gateway: &Gateway, device: &str, value: u64) {
     let time = "2026-12-01T10:00:00Z";
     let body = json!({"source": {"id": device}, "type": "t", "time": time, "heat": {"T": {"value": value}}});
     gateway.post_measurement(&body).await.expect(201);
     eventually("the value is mirrored", async || {
-        let entity = gateway.get(&format!("{ENTITIES}/{}", entity(device))).await;
+        let entity = gateway.get(&format!("{ENTITIES}/{}", entity_id(device))).await;
         (entity.json()["heat_T"]["value"] == value).then_some(())
     })
     .await;
@@ -120,14 +120,14 @@ async fn set_roles(gateway: &Gateway, roles: &[&str]) {
 }
 
 #[tokio::test]
-async fn the_mirror_shows_only_devices_whose_data_the_user_may_read() {
-    let (mut gateway, devices) = mirrored_devices("ROLE_INVENTORY_READ").await;
-    let [foreign, own] = devices.clone().map(|device| entity(&device));
+async fn mirror_shows_only_devices_the_user_may_read() {
+    let (mut gateway, devices) = start_with_mirrored_devices("ROLE_INVENTORY_READ").await;
+    let [foreign, own] = devices.clone().map(|device| entity_id(&device));
     gateway.post(ENTITIES, &json!({"id": "urn:a:1", "type": "ManagedObject", "heat_T": 1})).await.expect(201);
     let assert_visible = async |gateway: &Gateway, expected: &[&str]| {
-        let check = |answer: Answer| {
-            assert_eq!(ids(&answer.json()), expected);
-            assert_eq!(answer.header("ngsild-results-count"), Some(&*expected.len().to_string()));
+        let check = |response: TestResponse| {
+            assert_eq!(ids(&response.json()), expected);
+            assert_eq!(response.header("ngsild-results-count"), Some(&*expected.len().to_string()));
         };
         for query in ["type=ManagedObject", "q=heat_T==1", "local=true"] {
             check(gateway.get(&format!("{ENTITIES}?{query}&count=true")).user("ann", PASSWORD).await);
@@ -160,53 +160,53 @@ async fn the_mirror_shows_only_devices_whose_data_the_user_may_read() {
 #[tokio::test]
 async fn notifications_contain_only_devices_that_the_subscriber_may_read() {
     let roles = ["ROLE_INVENTORY_READ", "ROLE_INVENTORY_ADMIN"];
-    let (mut gateway, [foreign, own]) = mirrored_devices(&roles.join(",")).await;
-    let (mut changes, mut periodic) = (Endpoint::start().await, Endpoint::start().await);
-    let of_changes = json!({
+    let (mut gateway, [foreign, own]) = start_with_mirrored_devices(&roles.join(",")).await;
+    let (mut changes, mut periodic) = (MockEndpoint::start().await, MockEndpoint::start().await);
+    let change_subscription = json!({
         "type": "Subscription", "entities": [{"type": "ManagedObject"}, {"type": "Room"}],
         "notification": {"endpoint": {"uri": changes.url("/")}, "join": "flat"},
     });
-    let by_the_clock = json!({
+    let periodic_subscription = json!({
         "type": "Subscription", "entities": [{"type": "ManagedObject"}], "timeInterval": 1,
         "notification": {"endpoint": {"uri": periodic.url("/")}},
     });
-    gateway.post(SUBSCRIPTIONS, &of_changes).user("ann", PASSWORD).await.expect(201);
+    gateway.post(SUBSCRIPTIONS, &change_subscription).user("ann", PASSWORD).await.expect(201);
     gateway.restart().await;
-    gateway.post(SUBSCRIPTIONS, &by_the_clock).user("ann", PASSWORD).await.expect(201);
+    gateway.post(SUBSCRIPTIONS, &periodic_subscription).user("ann", PASSWORD).await.expect(201);
 
-    report(&gateway, &foreign, 2).await;
-    report(&gateway, &own, 2).await;
-    assert_eq!(ids(&changes.next().await.json()["data"]), [entity(&own)]);
-    assert_eq!(ids(&periodic.next().await.json()["data"]), [entity(&own)]);
-    let link = |device| json!({"type": "Relationship", "object": entity(device)});
+    mirror_measurement(&gateway, &foreign, 2).await;
+    mirror_measurement(&gateway, &own, 2).await;
+    assert_eq!(ids(&changes.next().await.json()["data"]), [entity_id(&own)]);
+    assert_eq!(ids(&periodic.next().await.json()["data"]), [entity_id(&own)]);
+    let link = |device| json!({"type": "Relationship", "object": entity_id(device)});
     let room = json!({"id": "urn:a:1", "type": "Room", "first": link(&foreign), "second": link(&own)});
     gateway.post(ENTITIES, &room).await.expect(201);
-    assert_eq!(ids(&changes.next().await.json()["data"]), ["urn:a:1", &entity(&own)]);
+    assert_eq!(ids(&changes.next().await.json()["data"]), ["urn:a:1", &entity_id(&own)]);
 
     // The user also cannot redirect the subscription of a user with more permissions.
     subscribe(&gateway, &periodic.url("/"), &json!({})).await;
     let redirect = json!({"notification": {"endpoint": {"uri": changes.url("/")}}});
-    gateway.call("PATCH", SUBSCRIPTION).json(&redirect).user("ann", PASSWORD).await.error(403, "another user");
+    gateway.call("PATCH", SUBSCRIPTION).json(&redirect).user("ann", PASSWORD).await.expect_error(403, "another user");
 
     set_roles(&gateway, &[&roles[..], &DATA_ROLES].concat()).await;
-    report(&gateway, &foreign, 3).await;
-    assert_eq!(ids(&changes.next().await.json()["data"]), [entity(&foreign)]);
+    mirror_measurement(&gateway, &foreign, 3).await;
+    assert_eq!(ids(&changes.next().await.json()["data"]), [entity_id(&foreign)]);
 
     gateway.delete("/user/edge/users/ann").await.expect(204);
-    report(&gateway, &own, 4).await;
+    mirror_measurement(&gateway, &own, 4).await;
     gateway.post(ENTITIES, &json!({"id": "urn:a:2", "type": "Room"})).await.expect(201);
     assert_eq!(ids(&changes.next().await.json()["data"]), ["urn:a:2"]);
 }
 
 /// Creates the tenant `plant1` with an entity, and a subscription that notifies `endpoint` every second.
-async fn tenant_with_periodic_subscription(gateway: &Gateway, endpoint: &mut Endpoint) {
-    let keeper = gateway.tenant("plant1").await;
+async fn tenant_with_periodic_subscription(gateway: &Gateway, endpoint: &mut MockEndpoint) {
+    let tenant_admin = gateway.tenant("plant1").await;
     let subscription = json!({
         "type": "Subscription", "entities": [{"type": "Room"}], "timeInterval": 1,
         "notification": {"endpoint": {"uri": endpoint.url("/")}},
     });
     for (path, body) in [(ENTITIES, json!({"id": "urn:a:1", "type": "Room"})), (SUBSCRIPTIONS, subscription)] {
-        gateway.post(path, &body).user(&keeper, PASSWORD).await.expect(201);
+        gateway.post(path, &body).user(&tenant_admin, PASSWORD).await.expect(201);
     }
     endpoint.next().await;
 }
@@ -219,21 +219,21 @@ async fn stored_subscriptions(gateway: &mut Gateway) -> i64 {
 
 #[tokio::test]
 async fn removing_a_tenant_deletes_its_subscriptions_and_their_queues() {
-    let mut gateway = Gateway::with(PUSHES).await;
-    let mut endpoint = Endpoint::start().await;
-    endpoint.otherwise(Reply::Status(503));
+    let mut gateway = Gateway::with_config(PUSH_CONFIG).await;
+    let mut endpoint = MockEndpoint::start().await;
+    endpoint.set_default(MockReply::Status(503));
     tenant_with_periodic_subscription(&gateway, &mut endpoint).await;
     gateway.delete("/tidegate/v1/tenants/plant1").await.expect(204);
     assert_eq!(stored_subscriptions(&mut gateway).await, 0);
-    gateway.restart_process().await;
-    queued(&gateway, 0).await;
+    gateway.start_process().await;
+    wait_for_queued(&gateway, 0).await;
 }
 
 #[tokio::test]
-async fn an_upgrade_deletes_subscriptions_of_removed_tenants_and_grants_the_stream_role() {
-    let mut gateway = Gateway::with(PUSHES).await;
-    let mut endpoint = Endpoint::start().await;
-    endpoint.otherwise(Reply::Status(503));
+async fn upgrade_deletes_orphaned_subscriptions_and_grants_the_stream_role() {
+    let mut gateway = Gateway::with_config(PUSH_CONFIG).await;
+    let mut endpoint = MockEndpoint::start().await;
+    endpoint.set_default(MockReply::Status(503));
     tenant_with_periodic_subscription(&gateway, &mut endpoint).await;
     let other = gateway.tenant("plant2").await;
     gateway.add_user("edge", "ann", "ROLE_TIDEGATE_STREAM_ADMIN").await;
@@ -251,10 +251,10 @@ async fn an_upgrade_deletes_subscriptions_of_removed_tenants_and_grants_the_stre
     }
     database.close().await.unwrap();
 
-    gateway.restart_process().await;
+    gateway.start_process().await;
     assert_eq!(stored_subscriptions(&mut gateway).await, 0);
-    gateway.restart_process().await;
-    queued(&gateway, 0).await;
+    gateway.start_process().await;
+    wait_for_queued(&gateway, 0).await;
     for (user, status) in [("admin", 200), ("ann", 403), (&other, 403)] {
         gateway.get("/tidegate/v1/streams/weather/records").user(user, PASSWORD).await.expect(status);
     }

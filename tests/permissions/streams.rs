@@ -4,7 +4,9 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::harness::{Gateway, PASSWORD, basic, eventually, exchange, forwarded, in_time, measurement};
+use crate::harness::{
+    Gateway, PASSWORD, basic_auth, eventually, measurement, measurement_subscription, raw_request_over, with_timeout,
+};
 
 const STREAM: &str = "/tidegate/v1/streams/weather";
 const RECORDS: &str = "/tidegate/v1/streams/weather/records";
@@ -35,7 +37,7 @@ async fn only_listed_tenants_use_a_stream() {
         call.await.expect(status);
     }
     for (call, _) in uses() {
-        call.user(&other, PASSWORD).await.error(403, DENIED);
+        call.user(&other, PASSWORD).await.expect_error(403, DENIED);
     }
     assert_eq!(gateway.put(STREAM, &json!({"tenants": null})).await.expect(200).json().get("tenants"), None);
     for (call, status) in uses() {
@@ -43,33 +45,36 @@ async fn only_listed_tenants_use_a_stream() {
     }
 
     gateway.put(STREAM, &json!({"tenants": []})).await.expect(200);
-    gateway.get(RECORDS).await.error(403, "not open to the tenant 'edge'");
-    gateway.put(STREAM, &json!({"tenants": "edge"})).await.error(422, "tenants: must be an array");
-    gateway.put(STREAM, &json!({"tenants": ["edge", "Plant 1"]})).await.error(422, "tenants[1]: must be the name");
-    gateway.put(STREAM, &json!({"tenants": vec!["edge"; 1_001]})).await.error(422, "at most 1000");
+    gateway.get(RECORDS).await.expect_error(403, "not open to the tenant 'edge'");
+    gateway.put(STREAM, &json!({"tenants": "edge"})).await.expect_error(422, "tenants: must be an array");
+    gateway
+        .put(STREAM, &json!({"tenants": ["edge", "Plant 1"]}))
+        .await
+        .expect_error(422, "tenants[1]: must be the name");
+    gateway.put(STREAM, &json!({"tenants": vec!["edge"; 1_001]})).await.expect_error(422, "at most 1000");
 }
 
 #[tokio::test]
-async fn a_new_list_stops_running_readers_and_push_consumers() {
-    let gateway = Gateway::with("[push]\nretry_seconds = 1\n").await;
+async fn changing_the_list_stops_readers_and_push_consumers() {
+    let gateway = Gateway::with_config("[push]\nretry_seconds = 1\n").await;
     let other = gateway.tenant("plant1").await;
     gateway.put(STREAM, &json!({})).await.expect(201);
     let create = async |path: &str, body| gateway.post(path, &body).user(&other, PASSWORD).await.expect(201).json();
     let device = create("/inventory/managedObjects", json!({})).await["id"].as_str().unwrap().to_owned();
-    create("/notification2/subscriptions", forwarded("Pumps", &device)).await;
+    create("/notification2/subscriptions", measurement_subscription("Pumps", &device)).await;
     let push = json!({"subscription": "Pumps", "subscriber": "stream", "push": {"uri": "stream:weather/pushed"}});
     let consumer = format!("{CONSUMERS}/{}", create(CONSUMERS, push).await["id"].as_str().unwrap());
-    let (name, value) = basic(&other, PASSWORD);
+    let (name, value) = basic_auth(&other, PASSWORD);
     let mut follower = TcpStream::connect(gateway.addr).await.unwrap();
     let request = format!("GET {RECORDS}?follow=true HTTP/1.1\r\nHost: gateway\r\n{name}: {value}\r\n\r\n");
     follower.write_all(request.as_bytes()).await.unwrap();
     let mut status = [0; 12];
-    in_time("the response status line", follower.read_exact(&mut status)).await.unwrap();
+    with_timeout("the response status line", follower.read_exact(&mut status)).await.unwrap();
     assert_eq!(&status, b"HTTP/1.1 200");
 
     gateway.put(STREAM, &json!({"tenants": ["edge"]})).await.expect(200);
     gateway.post(RECORDS, &json!({"key": "private", "payload": "1"})).await.expect(201);
-    assert!(!exchange(follower, b"").await.contains("private"));
+    assert!(!raw_request_over(follower, b"").await.contains("private"));
     create("/measurement/measurements", measurement(&device, "t", 1)).await;
     eventually("the push fails", async || {
         gateway.get(&consumer).user(&other, PASSWORD).await.expect(200).text().contains(DENIED).then_some(())
@@ -83,7 +88,7 @@ async fn a_new_list_stops_running_readers_and_push_consumers() {
 }
 
 #[tokio::test]
-async fn the_status_warns_of_a_stream_without_a_list_once_there_is_a_second_tenant() {
+async fn status_warns_of_unrestricted_streams_with_several_tenants() {
     const WARNING: &str = "services of all tenants can read and write weather";
     let gateway = Gateway::start().await;
     let warns = || gateway.run(&["status"], "").1.contains(WARNING);

@@ -7,7 +7,7 @@ use flowsdk::mqtt_serde::control_packet::MqttPacket;
 use futures_util::FutureExt as _;
 use serde_json::Value;
 
-use crate::harness::{Answer, Call, Consumer, Gateway, Mqtt, USER, eventually, in_time};
+use crate::harness::{Consumer, Gateway, MqttClient, TestRequest, TestResponse, USER, eventually, with_timeout};
 
 pub(super) struct Client<'a> {
     pub(super) gateway: &'a Gateway,
@@ -15,19 +15,19 @@ pub(super) struct Client<'a> {
 }
 
 /// Sends a request, and fails unless the status is 2xx.
-pub(super) async fn succeed(call: Call) -> Result<Answer> {
-    let answer = in_time("a response", call.send()).await.map_err(|error| anyhow!(error))?;
-    ensure!((200..300).contains(&answer.status), "status {}: {:.300}", answer.status, answer.text());
-    Ok(answer)
+pub(super) async fn send_ok(call: TestRequest) -> Result<TestResponse> {
+    let response = with_timeout("a response", call.send()).await.map_err(|error| anyhow!(error))?;
+    ensure!((200..300).contains(&response.status), "status {}: {:.300}", response.status, response.text());
+    Ok(response)
 }
 
 /// Turns a panic into an error. The harness panics when a connection fails or a response times out.
-pub(super) async fn without_panic(work: impl Future<Output = Result<()>>) -> Result<()> {
+pub(super) async fn catch_panic(work: impl Future<Output = Result<()>>) -> Result<()> {
     AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|_| Err(anyhow!("panicked; see the test's output")))
 }
 
 /// Publishes with QoS 1, and waits for the PUBACK.
-pub(super) async fn publish(mqtt: &mut Mqtt, topic: &str, payload: String) -> Result<()> {
+pub(super) async fn publish(mqtt: &mut MqttClient, topic: &str, payload: String) -> Result<()> {
     mqtt.try_publish(topic, payload).await;
     match mqtt.next().await {
         Some(MqttPacket::PubAck3(_)) => Ok(()),
@@ -36,15 +36,15 @@ pub(super) async fn publish(mqtt: &mut Mqtt, topic: &str, payload: String) -> Re
 }
 
 /// A string field of a JSON object.
-pub(super) fn text(object: &Value, field: &str) -> Result<String> {
+pub(super) fn string_field(object: &Value, field: &str) -> Result<String> {
     Ok(object[field].as_str().with_context(|| format!("no {field} in {object}"))?.to_owned())
 }
 
 impl Client<'_> {
     /// Returns the response body, or null if it is empty.
-    async fn send(&self, call: Call, path: &str) -> Result<Value> {
-        let answer = succeed(call.user(USER, &self.password)).await.with_context(|| path.to_owned())?;
-        Ok(if answer.body.is_empty() { Value::Null } else { answer.json() })
+    async fn send(&self, call: TestRequest, path: &str) -> Result<Value> {
+        let response = send_ok(call.user(USER, &self.password)).await.with_context(|| path.to_owned())?;
+        Ok(if response.body.is_empty() { Value::Null } else { response.json() })
     }
 
     pub(super) async fn get(&self, path: &str) -> Result<Value> {
@@ -73,17 +73,17 @@ impl Client<'_> {
 
     /// Creates a device, and returns its id.
     pub(super) async fn device(&self) -> Result<String> {
-        text(&self.post("/inventory/managedObjects", &serde_json::json!({"c8y_IsDevice": {}})).await?, "id")
+        string_field(&self.post("/inventory/managedObjects", &serde_json::json!({"c8y_IsDevice": {}})).await?, "id")
     }
 
-    pub(super) async fn mqtt(&self, client_id: &str, password: &str) -> Result<Mqtt> {
-        let connected = Mqtt::connect(self.gateway.listener("mqtt"), client_id, USER, password).await;
+    pub(super) async fn mqtt(&self, client_id: &str, password: &str) -> Result<MqttClient> {
+        let connected = MqttClient::connect(self.gateway.listener_addr("mqtt"), client_id, USER, password).await;
         connected.map_err(|code| anyhow!("the MQTT connection was refused with code {code}"))
     }
 
     /// Connects as soon as the gateway has closed the consumer's previous connection.
     pub(super) async fn consumer(&self, token: &str) -> Result<Consumer> {
-        let connect = async || Some(self.gateway.consumer_with(token).await).filter(|it| !matches!(it, Err(409)));
+        let connect = async || Some(self.gateway.consumer_with_token(token).await).filter(|it| !matches!(it, Err(409)));
         eventually("the consumer connects", connect).await.map_err(|status| anyhow!("the consumer got status {status}"))
     }
 }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::disk::{Damage, Operation, PAGE_BYTES, SECTOR_BYTES};
 use super::history::{Event, History, Phase};
 use super::scenarios::Scenario;
-use crate::harness::Dice;
+use crate::harness::SeededRng;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Cut {
@@ -26,8 +26,8 @@ struct Candidate<'a> {
 }
 
 /// Returns `count` cuts in the order of the history.
-pub(super) fn choose(history: &History, scenario: &Scenario, count: usize, dice: &mut Dice) -> Vec<Cut> {
-    let (candidates, phase_ends) = survey(history);
+pub(super) fn choose(history: &History, scenario: &Scenario, count: usize, rng: &mut SeededRng) -> Vec<Cut> {
+    let (candidates, phase_ends) = find_candidates(history);
     // A cut at the end of each phase that keeps only flushed data reveals a missing flush deterministically.
     let cut_at_end = |(position, phase)| Cut { position, phase, damage: Damage::ONLY_FLUSHED };
     let mut cuts: Vec<_> = phase_ends.into_iter().rev().take(count).map(cut_at_end).collect();
@@ -35,18 +35,18 @@ pub(super) fn choose(history: &History, scenario: &Scenario, count: usize, dice:
         let candidates: Vec<_> = candidates.iter().filter(|candidate| candidate.phase == phase).collect();
         assert!(!candidates.is_empty(), "the recording of {} has no {phase:?}", scenario.name);
         let damage = Damage {
-            survival_percent: *dice.one_of(&[0, 10, 50, 50, 90, 99, 100]),
-            block_bytes: *dice.one_of(&[PAGE_BYTES, SECTOR_BYTES]),
+            survival_percent: *rng.choose(&[0, 10, 50, 50, 90, 99, 100]),
+            block_bytes: *rng.choose(&[PAGE_BYTES, SECTOR_BYTES]),
             garble: scenario.garble,
         };
-        cuts.push(Cut { position: pick(&candidates, scenario.garble, dice), phase, damage });
+        cuts.push(Cut { position: pick(&candidates, scenario.garble, rng), phase, damage });
     }
     cuts.sort_by_key(|cut| cut.position);
     cuts
 }
 
 /// Returns all candidates, and the end position of each phase except the last.
-fn survey(history: &History) -> (Vec<Candidate<'_>>, Vec<(usize, Phase)>) {
+fn find_candidates(history: &History) -> (Vec<Candidate<'_>>, Vec<(usize, Phase)>) {
     let (mut candidates, mut phase_ends) = (Vec::new(), Vec::new());
     let (mut phase, mut database_is_dirty) = (Phase::Start, false);
     for (position, event) in history.events.iter().enumerate() {
@@ -76,10 +76,10 @@ fn survey(history: &History) -> (Vec<Candidate<'_>>, Vec<(usize, Phase)>) {
 
 /// A uniform choice would nearly always hit one of the thousands of writes to the log. Instead, half of the cuts come
 /// at the end of a flush, when the most is at stake. The other half treats each kind of operation on each file alike.
-fn pick(candidates: &[&Candidate<'_>], prefer_flush: bool, dice: &mut Dice) -> usize {
+fn pick(candidates: &[&Candidate<'_>], prefer_flush: bool, rng: &mut SeededRng) -> usize {
     let flushes: Vec<_> = candidates.iter().filter(|it| matches!(it.next, Operation::FlushEnded { .. })).collect();
-    if !flushes.is_empty() && (prefer_flush || dice.one_in(2)) {
-        return dice.one_of(&flushes).position;
+    if !flushes.is_empty() && (prefer_flush || rng.one_in(2)) {
+        return rng.choose(&flushes).position;
     }
     let mut kinds: HashMap<_, Vec<usize>> = HashMap::new();
     for Candidate { position, next, .. } in candidates {
@@ -87,6 +87,6 @@ fn pick(candidates: &[&Candidate<'_>], prefer_flush: bool, dice: &mut Dice) -> u
     }
     let mut kinds: Vec<_> = kinds.into_values().collect();
     kinds.sort();
-    let kind = dice.one_of(&kinds);
-    *dice.one_of(kind)
+    let kind = rng.choose(&kinds);
+    *rng.choose(kind)
 }

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::harness::Dice;
+use crate::harness::SeededRng;
 
 /// The unit in which the kernel caches and writes files.
 pub(super) const PAGE_BYTES: usize = 4096;
@@ -78,8 +78,8 @@ pub(super) struct Damage {
 impl Damage {
     pub(super) const ONLY_FLUSHED: Self = Self { survival_percent: 0, block_bytes: PAGE_BYTES, garble: false };
 
-    fn survives(self, dice: &mut Dice) -> bool {
-        dice.below(100) < self.survival_percent
+    fn survives(self, rng: &mut SeededRng) -> bool {
+        rng.below(100) < self.survival_percent
     }
 }
 
@@ -151,13 +151,13 @@ impl File {
         }
     }
 
-    fn after_cut(&self, damage: Damage, dice: &mut Dice) -> Vec<u8> {
+    fn after_cut(&self, damage: Damage, rng: &mut SeededRng) -> Vec<u8> {
         // The file has one of the lengths that it had since the last flush, regardless of which blocks were written.
         let lengths = self.unflushed.iter().filter(|(_, change)| matches!(change, FileChange::Length(_))).count();
         let mut lengths_left = match damage.survival_percent {
             0 => 0,
-            _ if damage.survives(dice) => lengths,
-            _ => dice.below(lengths as u64 + 1) as usize,
+            _ if damage.survives(rng) => lengths,
+            _ => rng.below(lengths as u64 + 1) as usize,
         };
         let (mut content, mut length, mut pages) = (self.durable.clone(), self.durable.len(), Vec::new());
         for (_, change) in &self.unflushed {
@@ -172,7 +172,7 @@ impl File {
                 FileChange::Page(offset, page) => {
                     pages.push(*offset);
                     for (index, block) in page.chunks(damage.block_bytes).enumerate() {
-                        if damage.survives(dice) {
+                        if damage.survives(rng) {
                             overwrite(&mut content, offset + index * damage.block_bytes, block);
                         }
                     }
@@ -181,8 +181,8 @@ impl File {
         }
         if damage.garble && !pages.is_empty() {
             // In a log, the first page is the one that may also hold flushed data.
-            let offset = if dice.one_in(2) { pages[0] } else { *dice.one_of(&pages) };
-            let noise: Vec<u8> = (0..PAGE_BYTES).map(|_| dice.below(256) as u8).collect();
+            let offset = if rng.one_in(2) { pages[0] } else { *rng.choose(&pages) };
+            let noise: Vec<u8> = (0..PAGE_BYTES).map(|_| rng.below(256) as u8).collect();
             overwrite(&mut content, offset, &noise);
         }
         resize(&mut content, length);
@@ -276,12 +276,12 @@ impl Disk {
     }
 
     /// One of the states in which a power cut at this moment can leave the disk.
-    pub(super) fn after_cut(&self, damage: Damage, dice: &mut Dice) -> Image {
+    pub(super) fn after_cut(&self, damage: Damage, rng: &mut SeededRng) -> Image {
         self.image(&mut |node| match node {
-            Node::File(file) => Content::File(file.after_cut(damage, dice)),
+            Node::File(file) => Content::File(file.after_cut(damage, rng)),
             Node::Directory(directory) => {
                 let mut entries = directory.durable.clone();
-                for (_, change) in directory.unflushed.iter().filter(|_| damage.survives(dice)) {
+                for (_, change) in directory.unflushed.iter().filter(|_| damage.survives(rng)) {
                     change_entries(&mut entries, change);
                 }
                 Content::Directory(entries)
@@ -398,8 +398,8 @@ mod tests {
 
     /// The distinct results of `observe` over enough cuts to hit every possible one.
     fn outcomes<T: Ord>(disk: &Disk, damage: Damage, observe: impl Fn(&Image) -> T) -> Vec<T> {
-        let mut dice = Dice::new("POWER_CUT_SEED");
-        let all: BTreeSet<T> = (0..500).map(|_| observe(&disk.after_cut(damage, &mut dice))).collect();
+        let mut rng = SeededRng::new("POWER_CUT_SEED");
+        let all: BTreeSet<T> = (0..500).map(|_| observe(&disk.after_cut(damage, &mut rng))).collect();
         all.into_iter().collect()
     }
 
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flush_does_not_cover_a_write_that_follows_its_start() {
+    fn flush_does_not_cover_later_writes() {
         let mut disk = disk_with_file(2 * PAGE_BYTES);
         let [started, ended] = flush("f", true);
         apply(&mut disk, [write("f", 0, 2, 1), started, write("f", PAGE_BYTES, 2, 1), ended]);
@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn the_length_of_a_file_survives_independently_of_its_data() {
+    fn file_length_survives_independently_of_data() {
         let mut disk = disk_with_file(PAGE_BYTES);
         disk.apply(&write("f", PAGE_BYTES, 2, 1));
         assert_eq!(outcomes(&disk, HALF, page_starts), [vec![1], vec![1, 0], vec![1, 2]]);
@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_durable_only_after_its_directory_was_flushed() {
+    fn name_is_durable_only_after_a_directory_flush() {
         let mut disk = Disk::new(&Image::new());
         apply(&mut disk, [Operation::CreateDirectory("d".into()), Operation::CreateFile("d/a".into())]);
         apply(&mut disk, flush("d/a", true));
@@ -462,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_of_a_failed_flush_stay_readable_but_reach_the_disk_only_when_written_again() {
+    fn failed_flush_loses_pages_until_they_are_rewritten() {
         let mut disk = disk_with_file(2 * PAGE_BYTES);
         disk.apply(&write("f", 0, 2, 2 * PAGE_BYTES));
         apply(&mut disk, flush("f", false));
@@ -473,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn garbling_destroys_flushed_data_only_in_a_page_that_is_being_written() {
+    fn garbling_affects_only_pages_being_written() {
         let mut disk = disk_with_file(PAGE_BYTES + 100);
         disk.apply(&write("f", PAGE_BYTES + 100, 2, 1));
         let intact = |image: &Image| [0, PAGE_BYTES].map(|page| file(image)[page..page + 100] == [1; 100]);

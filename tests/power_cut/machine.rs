@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::disk::Image;
 use super::scenarios::Scenario;
-use crate::harness::{Gateway, Program, eventually, forwarded};
+use crate::harness::{ChildProcess, Gateway, eventually, measurement_subscription};
 use crate::upgrades::write_old_database;
 
 /// The data directory on the disk. It has two levels, so that a gateway that creates it must flush two parents.
@@ -31,7 +31,7 @@ impl Machine {
     pub(super) async fn new() -> Self {
         let mut gateway = Gateway::start().await;
         // The old databases use this plugin. It is compiled once here, and not for each image.
-        let mut subscription = forwarded("Sub1", &gateway.device("pump").await);
+        let mut subscription = measurement_subscription("Sub1", &gateway.device("pump").await);
         subscription["tidegate"] =
             json!({"filters": [{"plugin": "threshold", "settings": {"value": "/a", "above": 0}}]});
         gateway.subscribe(&subscription).await;
@@ -40,7 +40,7 @@ impl Machine {
     }
 
     fn on_disk(gateway: &Gateway) -> Image {
-        let files = read_image(&gateway.data()).into_iter().filter(|(path, _)| !path.starts_with("plugin-cache"));
+        let files = read_image(&gateway.data_dir()).into_iter().filter(|(path, _)| !path.starts_with("plugin-cache"));
         let mut image = directories(&[DATA]);
         image.extend(files.map(|(path, content)| (Path::new(DATA).join(path), content)));
         image
@@ -77,13 +77,13 @@ impl Machine {
     pub(super) fn link_compiled_plugins(&self) {
         let cache = self.root().join(DATA).join("plugin-cache");
         DirBuilder::new().recursive(true).mode(0o700).create(&cache).unwrap();
-        for name in self.gateway.compiled().into_iter().filter(|name| !cache.join(name).exists()) {
-            fs::hard_link(self.gateway.data().join("plugin-cache").join(&name), cache.join(name)).unwrap();
+        for name in self.gateway.compiled_files().into_iter().filter(|name| !cache.join(name).exists()) {
+            fs::hard_link(self.gateway.data_dir().join("plugin-cache").join(&name), cache.join(name)).unwrap();
         }
     }
 
     /// Starts `tidegate serve` on the disk. `command` is the binary, or strace with the binary as its last argument.
-    pub(super) fn serve(&self, mut command: Command, scenario: &Scenario) -> Program {
+    pub(super) fn serve(&self, mut command: Command, scenario: &Scenario) -> ChildProcess {
         for leftover in ["ready.json", "gateway.err"] {
             let _ = fs::remove_file(self.path(leftover));
         }
@@ -99,13 +99,14 @@ impl Machine {
         if scenario.login_file {
             command.arg("--login-file").arg(self.root().join(LOGIN_FILE));
         }
-        Program::spawn_command(command, &[], &self.path(""), "gateway")
+        ChildProcess::spawn_command(command, &[], &self.path(""), "gateway")
     }
 
-    pub(super) async fn wait_until_ready(&self, program: &mut Program) -> Result<()> {
+    pub(super) async fn wait_until_ready(&self, program: &mut ChildProcess) -> Result<()> {
         let ready = self.path("ready.json");
-        eventually("the gateway is ready", async || (program.exited().is_some() || ready.exists()).then_some(())).await;
-        if let Some(status) = program.exited() {
+        eventually("the gateway is ready", async || (program.exit_status().is_some() || ready.exists()).then_some(()))
+            .await;
+        if let Some(status) = program.exit_status() {
             bail!("the gateway did not start ({status}): {}", program.stderr().trim());
         }
         Ok(())

@@ -19,18 +19,18 @@ use nix::unistd::Pid;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::client::{Client, without_panic};
+use super::client::{Client, catch_panic};
 use super::disk::{Disk, Image, Operation};
 use super::history::{Event, History, Phase};
 use super::machine::{DATA, Machine, find_password, read_image, write_image};
 use super::promises::{PROMISES, Promise};
 use super::scenarios::Scenario;
 use super::strace::{self, Flushes, is_shared_memory};
-use crate::harness::{PASSWORD, Program, binary};
+use crate::harness::{ChildProcess, PASSWORD, binary};
 
 /// A gateway under strace.
 struct Process {
-    strace: Program,
+    strace: ChildProcess,
     trace: PathBuf,
     /// What the clients have observed, each with the length of the trace at that moment.
     observed: RefCell<Vec<(u64, Event)>>,
@@ -49,7 +49,7 @@ impl Process {
     fn signal(&mut self, signal: Signal) -> Option<()> {
         let first_line = BufReader::new(File::open(&self.trace).ok()?).lines().next()?.ok()?;
         let id = Pid::from_raw(first_line.split(' ').next()?.parse().ok()?);
-        self.strace.exited().is_none().then(|| kill(id, signal).ok())?
+        self.strace.exit_status().is_none().then(|| kill(id, signal).ok())?
     }
 }
 
@@ -75,7 +75,7 @@ impl Workload<'_> {
     /// Records a confirmation. Call it as soon as the confirmation has arrived.
     pub(super) fn confirm(&self, fact: impl Serialize) {
         let (promise, fact) = (self.promise.to_owned(), serde_json::to_value(fact).unwrap());
-        let time_ms = self.recorder.began.elapsed().as_millis() as u64;
+        let time_ms = self.recorder.started.elapsed().as_millis() as u64;
         self.recorder.process().observe(Event::Confirmed { promise, fact, time_ms });
         self.recorder.sample_wal_index();
     }
@@ -84,7 +84,7 @@ impl Workload<'_> {
 pub(super) struct Recorder<'a> {
     machine: &'a Machine,
     scenario: &'a Scenario,
-    began: Instant,
+    started: Instant,
     /// The events of processes that have exited.
     events: Vec<Event>,
     /// The disk model after `events`.
@@ -113,7 +113,7 @@ impl<'a> Recorder<'a> {
         Self {
             machine,
             scenario,
-            began: Instant::now(),
+            started: Instant::now(),
             events,
             disk: Disk::new(&image),
             process: None,
@@ -199,7 +199,7 @@ impl<'a> Recorder<'a> {
         let rounds = self.next_round..self.next_round + rounds;
         self.next_round = rounds.end;
         let run = async |promise: &Promise| {
-            without_panic((promise.run)(&self.workload(promise, rounds.clone()))).await.context(promise.name)
+            catch_panic((promise.run)(&self.workload(promise, rounds.clone()))).await.context(promise.name)
         };
         join_all(promises.iter().map(run)).await.into_iter().collect()
     }

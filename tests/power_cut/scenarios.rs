@@ -11,7 +11,7 @@ use super::machine::{DATA, Machine, directories};
 use super::promises::{MESSAGES, PROMISES, UPGRADE, messages};
 use super::recorder::Recorder;
 use super::strace::Flushes;
-use crate::harness::Dice;
+use crate::harness::SeededRng;
 
 pub(super) struct Scenario {
     pub(super) name: &'static str,
@@ -95,7 +95,7 @@ pub(super) static CONTROL: Scenario =
 const FEW_ROUNDS: u64 = 5;
 
 impl Scenario {
-    pub(super) async fn record(&self, machine: &Machine, dice: &mut Dice) -> History {
+    pub(super) async fn record(&self, machine: &Machine, rng: &mut SeededRng) -> History {
         let image = match self.script {
             Script::FirstStart(existing) => directories(existing),
             Script::Upgrade(format) => machine.installed_earlier(format).await,
@@ -136,11 +136,11 @@ impl Scenario {
             Script::FailedFlush | Script::Killed => {
                 recorder.prepare().await;
                 recorder.stop().await;
-                self.crash(&mut recorder, dice).await;
+                self.crash(&mut recorder, rng).await;
                 recorder.end_setup();
                 recorder.start(Flushes::Slow).await;
                 recorder.begin(Redelivery);
-                messages::receive_waiting(&recorder.workload(&MESSAGES, 0..0)).await.unwrap();
+                messages::receive_backlog(&recorder.workload(&MESSAGES, 0..0)).await.unwrap();
                 recorder.begin(Load);
                 recorder.load(FEW_ROUNDS).await;
             }
@@ -150,9 +150,9 @@ impl Scenario {
     }
 
     /// Runs a gateway under load until a flush ends it.
-    async fn crash(&self, recorder: &mut Recorder<'_>, dice: &mut Dice) {
+    async fn crash(&self, recorder: &mut Recorder<'_>, rng: &mut SeededRng) {
         // More flushes than any thread makes during a start, so the chosen flush belongs to a commit.
-        let flush = 25 + dice.below(15);
+        let flush = 25 + rng.below(15);
         let is_killed = matches!(self.script, Script::Killed);
         recorder.start(if is_killed { Flushes::KillAt(flush) } else { Flushes::FailAt(flush) }).await;
         // With only that workload, the unflushed commit has a message, which the next process then delivers.

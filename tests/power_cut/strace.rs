@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_way_to_change_the_disk_is_an_error() {
+    fn unsupported_calls_on_the_disk_are_errors() {
         for call in [
             "copy_file_range(4<{/elsewhere}>, NULL, 3<{/disk/f}>, NULL, 9, 0) = 9",
             r#"link("{/elsewhere}", "{/disk/f}") = 0"#,

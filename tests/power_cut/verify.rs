@@ -9,13 +9,13 @@ use anyhow::{Context as _, Result, ensure};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::client::{Client, without_panic};
+use super::client::{Client, catch_panic};
 use super::disk::Image;
 use super::history::Event;
 use super::machine::{DATA, Machine, find_password, write_image};
 use super::promises::{PROMISES, UPGRADE};
 use super::scenarios::Scenario;
-use crate::harness::{Program, binary};
+use crate::harness::{ChildProcess, binary};
 
 const FALSE_ALARMS: [&str; 2] = ["write-ahead log is damaged", "write-ahead log is missing"];
 
@@ -74,7 +74,7 @@ pub(super) async fn verify(machine: &Machine, scenario: &Scenario, image: &Image
     machine.link_compiled_plugins();
     let mut outcome = Outcome::default();
     let mut gateway = machine.serve(Command::new(binary()), scenario);
-    let result = without_panic(async {
+    let result = catch_panic(async {
         machine.wait_until_ready(&mut gateway).await?;
         let client = log_in(machine, &gateway, events, &mut outcome).await?;
         check_promises(&client, machine, scenario, events, &mut outcome).await;
@@ -107,7 +107,7 @@ pub(super) fn check_database(command: &mut Command) -> Result<()> {
 /// and show a new one. Otherwise the password that it showed before the cut must work.
 async fn log_in<'a>(
     machine: &'a Machine,
-    gateway: &Program,
+    gateway: &ChildProcess,
     events: &[Event],
     outcome: &mut Outcome,
 ) -> Result<Client<'a>> {
@@ -159,7 +159,7 @@ async fn check_promises(
             .collect();
         let data = machine.root().join(DATA);
         let mut check = Check { client, setup, data, confirmations, checked: 0, lost: Vec::new() };
-        if let Err(error) = without_panic((promise.check)(&mut check)).await {
+        if let Err(error) = catch_panic((promise.check)(&mut check)).await {
             outcome.problems.push(format!("{}: {error:#}", promise.name));
         }
         outcome.checked += check.checked;

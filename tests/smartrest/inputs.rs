@@ -2,25 +2,25 @@
 
 use serde_json::{Value, json};
 
-use super::{Device, gateway};
-use crate::harness::{Gateway, Mqtt, PASSWORD, USER};
+use super::{Device, start_gateway};
+use crate::harness::{Gateway, MqttClient, PASSWORD, USER};
 
 const NOTHING: [&str; 0] = [];
 
 /// The value at `pointer` in the response to a GET. `@` in the path stands for the device id.
-async fn read(gateway: &Gateway, device: &Device, path: &str, pointer: &str) -> Value {
-    let answer = gateway.get(&path.replace('@', &device.id)).await.expect(200).json();
-    answer.pointer(pointer).cloned().unwrap_or_default()
+async fn get_field(gateway: &Gateway, device: &Device, path: &str, pointer: &str) -> Value {
+    let response = gateway.get(&path.replace('@', &device.id)).await.expect(200).json();
+    response.pointer(pointer).cloned().unwrap_or_default()
 }
 
 async fn count(gateway: &Gateway, device: &Device, collection: &str) -> Value {
     let path = format!("{collection}?source=@&withTotalElements=true");
-    read(gateway, device, &path, "/statistics/totalElements").await
+    get_field(gateway, device, &path, "/statistics/totalElements").await
 }
 
 /// Publishes rows one by one. Returns each row that does not get exactly one error containing `cause`, with its
 /// replies.
-async fn not_refused(device: &mut Device, rows: &[&str], cause: &str) -> Vec<String> {
+async fn rows_without_error(device: &mut Device, rows: &[&str], cause: &str) -> Vec<String> {
     let mut missed = Vec::new();
     for row in rows {
         let replies = device.publish("s/us", row).await;
@@ -35,16 +35,16 @@ async fn assert_nothing_is_stored(gateway: &Gateway, device: &Device, before: &V
     for collection in ["/measurement/measurements", "/event/events", "/alarm/alarms"] {
         assert_eq!(count(gateway, device, collection).await, 0, "{collection}");
     }
-    assert_eq!(&read(gateway, device, "/inventory/managedObjects/@", "").await, before);
+    assert_eq!(&get_field(gateway, device, "/inventory/managedObjects/@", "").await, before);
 }
 
 #[tokio::test]
-async fn a_control_character_in_a_name_is_refused() {
-    let gateway = gateway().await;
+async fn control_characters_in_names_are_rejected() {
+    let gateway = start_gateway().await;
     let mut device = Device::connect(&gateway).await;
-    let before = read(&gateway, &device, "/inventory/managedObjects/@", "").await;
+    let before = get_field(&gateway, &device, "/inventory/managedObjects/@", "").await;
     let with_nul = ["114,c8y_Restart\0", "301,overheat\0", "301,\"overheat\"\0", "211,5\0", "400,t,x\0", "\0"];
-    assert_eq!(not_refused(&mut device, &with_nul, "control character U+0000").await, NOTHING);
+    assert_eq!(rows_without_error(&mut device, &with_nul, "control character U+0000").await, NOTHING);
     let with_escape = [
         "101,child\x1b1",
         "110,\x1bserial",
@@ -55,7 +55,7 @@ async fn a_control_character_in_a_name_is_refused() {
         "408,,,,a\x1b.b,STRING,x",
         "\x1b211,5",
     ];
-    assert_eq!(not_refused(&mut device, &with_escape, "control character U+001B").await, NOTHING);
+    assert_eq!(rows_without_error(&mut device, &with_escape, "control character U+001B").await, NOTHING);
     let replies = device.publish("s/us/child\x1b", "211,5").await;
     assert!(replies.len() == 1 && replies[0].contains("control character U+001B"), "{replies:?}");
     assert_nothing_is_stored(&gateway, &device, &before).await;
@@ -64,14 +64,14 @@ async fn a_control_character_in_a_name_is_refused() {
     let text = "\x1b[1ma\tb\0\nc";
     let rows = format!("400,t,\"{text}\"\n301,t,\"{text}\"\n113,\"{text}\"\n408,\"{text}\",,,a.b,STRING,\"{text}\"");
     assert_eq!(device.publish("s/us", &rows).await, NOTHING);
-    assert_eq!(read(&gateway, &device, "/event/events?source=@&type=t", "/events/0/text").await, text);
+    assert_eq!(get_field(&gateway, &device, "/event/events?source=@&type=t", "/events/0/text").await, text);
 }
 
 #[tokio::test]
-async fn a_decimal_comma_is_refused() {
-    let gateway = gateway().await;
+async fn decimal_comma_is_rejected() {
+    let gateway = start_gateway().await;
     let mut device = Device::connect(&gateway).await;
-    let before = read(&gateway, &device, "/inventory/managedObjects/@", "").await;
+    let before = get_field(&gateway, &device, "/inventory/managedObjects/@", "").await;
     let rows = [
         "200,c8y_Temperature,T,21,5",
         "200,f,s,-21,05,C",
@@ -92,13 +92,13 @@ async fn a_decimal_comma_is_refused() {
         "117,1,5",
         "408,,,,a.b,NUMBER,21,5",
     ];
-    assert_eq!(not_refused(&mut device, &rows, "a decimal comma; write a decimal point").await, NOTHING);
+    assert_eq!(rows_without_error(&mut device, &rows, "a decimal comma; write a decimal point").await, NOTHING);
     assert_nothing_is_stored(&gateway, &device, &before).await;
 }
 
 #[tokio::test]
 async fn rows_that_only_resemble_a_decimal_comma_are_stored() {
-    let gateway = gateway().await;
+    let gateway = start_gateway().await;
     let mut device = Device::connect(&gateway).await;
     let measurements =
         "200,f,s,21,1/min\n200,f,s,21,100ms\n200,f,s,0.95,1\n200,f,s,21,\"5\"\n200,f,s,21.0,5\n210,-90,5";
@@ -111,33 +111,33 @@ async fn rows_that_only_resemble_a_decimal_comma_are_stored() {
         ("211,21,1767225600000000", "the time of arrival was stored"),
         ("211,21,946684800", "the time of arrival was stored"),
     ] {
-        assert_eq!(not_refused(&mut device, &[row], warning).await, NOTHING);
+        assert_eq!(rows_without_error(&mut device, &[row], warning).await, NOTHING);
     }
     assert_eq!(count(&gateway, &device, "/measurement/measurements").await, 11);
     assert_eq!(count(&gateway, &device, "/event/events").await, 6);
 }
 
 #[tokio::test]
-async fn an_alarm_is_found_by_its_whole_type() {
-    let gateway = gateway().await;
+async fn alarm_is_matched_by_its_exact_type() {
+    let gateway = start_gateway().await;
     let mut device = Device::connect(&gateway).await;
     let rows = "301,\"a,b\"\n301,\" a\"\n301,a\n301,b\n305,\" a\",MINOR\n306,\"a,b\"";
     assert_eq!(device.publish("s/us", rows).await, NOTHING);
-    let alarms = read(&gateway, &device, "/alarm/alarms?source=@", "/alarms").await;
+    let alarms = get_field(&gateway, &device, "/alarm/alarms?source=@", "/alarms").await;
     let summary = |alarm: &Value| ["type", "severity", "status"].map(|field| alarm[field].as_str().unwrap()).join("|");
     let mut alarms: Vec<_> = alarms.as_array().unwrap().iter().map(summary).collect();
     alarms.sort();
     assert_eq!(alarms, [" a|MINOR|ACTIVE", "a,b|CRITICAL|CLEARED", "a|CRITICAL|ACTIVE", "b|CRITICAL|ACTIVE"]);
-    assert_eq!(not_refused(&mut device, &["306,\",\""], "no open alarm of type").await, NOTHING);
+    assert_eq!(rows_without_error(&mut device, &["306,\",\""], "no open alarm of type").await, NOTHING);
 
     gateway.delete(&format!("/alarm/alarms?source={}&exactType=a,b", device.id)).await.expect(204);
     assert_eq!(count(&gateway, &device, "/alarm/alarms").await, 3);
-    gateway.get("/alarm/alarms?exactType=a&type=b").await.error(422, "exactType: cannot be combined with type");
+    gateway.get("/alarm/alarms?exactType=a&type=b").await.expect_error(422, "exactType: cannot be combined with type");
 }
 
 #[tokio::test]
 async fn backslashes_in_plain_csv_are_kept() {
-    let gateway = gateway().await;
+    let gateway = start_gateway().await;
     let mut device = Device::connect(&gateway).await;
     for (kind, field, text) in [
         ("json", r#""{""p"":""a\""b""}""#, r#"{"p":"a\"b"}"#),
@@ -146,13 +146,13 @@ async fn backslashes_in_plain_csv_are_kept() {
     ] {
         assert_eq!(device.publish("s/us", &format!("400,{kind},{field}")).await, NOTHING);
         let path = format!("/event/events?source=@&type={kind}");
-        assert_eq!(read(&gateway, &device, &path, "/events/0/text").await, text);
+        assert_eq!(get_field(&gateway, &device, &path, "/events/0/text").await, text);
     }
 }
 
 #[tokio::test]
-async fn a_quoted_result_can_end_with_a_backslash() {
-    let gateway = gateway().await;
+async fn quoted_result_can_end_with_a_backslash() {
+    let gateway = start_gateway().await;
     let mut device = Device::connect(&gateway).await;
     let command = json!({"deviceId": device.id, "c8y_Command": {"text": "cd"}});
     let operation = gateway.post("/devicecontrol/operations", &command).await.expect(201).json();
@@ -160,29 +160,32 @@ async fn a_quoted_result_can_end_with_a_backslash() {
     let id = operation["id"].as_str().unwrap();
     assert_eq!(device.publish("s/us", &format!("504,{id}\n506,{id},\"a, C:\\\"\n400,t,\"next\"")).await, NOTHING);
     let path = format!("/devicecontrol/operations/{id}");
-    assert_eq!(read(&gateway, &device, &path, "/c8y_Command/result").await, "a, C:\\");
+    assert_eq!(get_field(&gateway, &device, &path, "/c8y_Command/result").await, "a, C:\\");
     assert_eq!(count(&gateway, &device, "/event/events").await, 1);
 }
 
 #[tokio::test]
-async fn a_file_with_hundreds_of_rows_is_stored() {
+async fn file_with_hundreds_of_rows_is_stored() {
     const LIMIT: usize = 128 << 10;
-    let gateway = gateway().await;
+    let gateway = start_gateway().await;
     let mut device = Device::connect(&gateway).await;
     let rows: String =
-        (0..400).map(|at| format!("200,c8y_Temperature,T,{at}.5,C,2026-01-01T00:00:00.000Z\n")).collect();
+        (0..400).map(|index| format!("200,c8y_Temperature,T,{index}.5,C,2026-01-01T00:00:00.000Z\n")).collect();
     assert_eq!(device.publish("s/us", &rows).await, NOTHING);
     assert_eq!(device.publish("s/us", &format!("211,1{}", " ".repeat(LIMIT - 5))).await, NOTHING);
     let too_long = format!("211,1{}", " ".repeat(LIMIT - 4));
-    assert_eq!(not_refused(&mut device, &[&too_long], "longer than 131072 bytes").await, NOTHING);
-    let fragments: String = (0..1_001).map(|at| format!(",f{at},s,1,")).collect();
-    assert_eq!(not_refused(&mut device, &[&format!("201,t,{fragments}")], "at most 1000 fragments").await, NOTHING);
+    assert_eq!(rows_without_error(&mut device, &[&too_long], "longer than 131072 bytes").await, NOTHING);
+    let fragments: String = (0..1_001).map(|index| format!(",f{index},s,1,")).collect();
+    assert_eq!(
+        rows_without_error(&mut device, &[&format!("201,t,{fragments}")], "at most 1000 fragments").await,
+        NOTHING
+    );
     assert_eq!(count(&gateway, &device, "/measurement/measurements").await, 401);
 }
 
 #[tokio::test]
-async fn a_late_row_does_not_replace_newer_values() {
-    let gateway = gateway().await;
+async fn late_row_does_not_replace_newer_values() {
+    let gateway = start_gateway().await;
     let mut device = Device::connect(&gateway).await;
     let rows = |value: u8, time: &str| {
         format!(
@@ -199,7 +202,7 @@ async fn a_late_row_does_not_replace_newer_values() {
         (6, "2025-03-02T10:00:00Z", 5),
     ] {
         assert_eq!(device.publish("s/us", &rows(value, time)).await, NOTHING);
-        let object = read(&gateway, &device, "/inventory/managedObjects/@", "").await;
+        let object = get_field(&gateway, &device, "/inventory/managedObjects/@", "").await;
         assert_eq!(object["c8y_Position"]["lat"], f64::from(expected) + 0.5, "{time}");
         assert_eq!(object["a"]["b"], expected, "{time}");
         assert_eq!(object["a"][format!("c{value}")], 1, "a setting without a newer value is stored");
@@ -209,19 +212,20 @@ async fn a_late_row_does_not_replace_newer_values() {
 }
 
 #[tokio::test]
-async fn a_position_with_a_time_needs_no_right_to_read_events() {
-    let gateway = gateway().await;
+async fn position_with_a_time_needs_no_event_read_role() {
+    let gateway = start_gateway().await;
     let owner = Device::connect(&gateway).await;
     gateway.add_user("edge", "writer", "ROLE_IDENTITY_READ,ROLE_EVENT_ADMIN,ROLE_INVENTORY_ADMIN").await;
-    let mut writer = Mqtt::connect(gateway.listener("mqtt"), "writer", "edge/writer", PASSWORD).await.unwrap();
+    let mut writer =
+        MqttClient::connect(gateway.listener_addr("mqtt"), "writer", "edge/writer", PASSWORD).await.unwrap();
     writer.publish("s/us/dev1", 1, "402,1.5,2.5,,,2025-03-01T10:00:00Z").await;
     writer.next().await;
-    assert_eq!(read(&gateway, &owner, "/inventory/managedObjects/@", "/c8y_Position/lat").await, 1.5);
+    assert_eq!(get_field(&gateway, &owner, "/inventory/managedObjects/@", "/c8y_Position/lat").await, 1.5);
 }
 
 #[tokio::test]
 async fn settings_are_compared_and_stored_with_all_their_digits() {
-    let gateway = gateway().await;
+    let gateway = start_gateway().await;
     let mut device = Device::connect(&gateway).await;
     for (setting, events) in [
         ("sim.iccid,NUMBER,89490200000123456780", 1),
@@ -239,7 +243,7 @@ async fn settings_are_compared_and_stored_with_all_their_digits() {
 #[tokio::test]
 async fn operations_and_csv_exports_keep_all_digits() {
     let gateway = Gateway::start().await;
-    let mut mqtt = Mqtt::connect(gateway.listener("mqtt"), "dev1", USER, PASSWORD).await.unwrap();
+    let mut mqtt = MqttClient::connect(gateway.listener_addr("mqtt"), "dev1", USER, PASSWORD).await.unwrap();
     mqtt.publish("s/us", 1, "200,sim,iccid,89490200000123456781").await;
     mqtt.next().await;
     mqtt.subscribe("devicecontrol/notifications", 0).await;

@@ -1,39 +1,42 @@
 //! Each static template: the notifications that it causes, and what the REST API returns afterwards.
 
 use super::*;
-use crate::harness::{Frame, Witness, alarm, of_tenant};
+use crate::harness::{DeviceObserver, Frame, alarm, tenant_subscription};
 
-const CHANGED: &str = "managedobjects UPDATE";
-const MEASURED: &str = "measurements CREATE";
-const HAPPENED: &str = "events CREATE";
+const DEVICE_UPDATED: &str = "managedobjects UPDATE";
+const MEASUREMENT_CREATED: &str = "measurements CREATE";
+const EVENT_CREATED: &str = "events CREATE";
 
 /// A device, and a consumer of all its notifications.
-struct Scene {
+struct TemplateFixture {
     gateway: Gateway,
     device: Device,
-    witness: Witness,
+    observer: DeviceObserver,
 }
 
-impl Scene {
+impl TemplateFixture {
     async fn new() -> Self {
-        let gateway = gateway().await;
+        let gateway = start_gateway().await;
         let device = Device::connect(&gateway).await;
-        let witness = Witness::of(&gateway, &device.id).await;
-        Self { gateway, device, witness }
+        let observer = DeviceObserver::new(&gateway, &device.id).await;
+        Self { gateway, device, observer }
     }
 
     /// Publishes a row, and asserts that it gets no reply and causes these notifications.
-    async fn send(&mut self, row: &str, heard: &[&str]) -> Vec<Frame> {
+    async fn send(&mut self, row: &str, notifications: &[&str]) -> Vec<Frame> {
         assert_eq!(self.device.publish("s/us", row).await, [""; 0], "{row}");
-        let frames = self.witness.heard(&self.gateway).await;
-        assert_eq!(frames.iter().map(Frame::news).collect::<Vec<_>>(), heard, "{row}");
+        let frames = self.observer.drain(&self.gateway).await;
+        assert_eq!(frames.iter().map(Frame::api_and_action).collect::<Vec<_>>(), notifications, "{row}");
         frames
     }
 
     /// Like [`Self::send`], and also asserts the value at `pointer` in a notification and in its stored object. That
     /// notification is the first one that is not a device update, or else the first of all.
-    async fn check(&mut self, row: &str, heard: &[&str], pointer: &str, expected: Value) {
-        let first = self.send(row, heard).await.remove(heard.iter().position(|news| *news != CHANGED).unwrap_or(0));
+    async fn check(&mut self, row: &str, notifications: &[&str], pointer: &str, expected: Value) {
+        let first = self
+            .send(row, notifications)
+            .await
+            .remove(notifications.iter().position(|summary| *summary != DEVICE_UPDATED).unwrap_or(0));
         let expected = Some(&expected).filter(|expected| !expected.is_null());
         assert_eq!(first.json().pointer(pointer), expected, "{row}: {first:?}");
         let stored = self.gateway.get(&first.path()).await.expect(200).json();
@@ -41,18 +44,18 @@ impl Scene {
     }
 
     /// Creates an operation, and returns its id and the row that the device receives.
-    async fn order(&mut self, mut operation: Value) -> (String, String) {
+    async fn create_operation(&mut self, mut operation: Value) -> (String, String) {
         operation["deviceId"] = json!(self.device.id);
-        let made = self.gateway.post("/devicecontrol/operations", &operation).await.expect(201).json();
-        self.witness.heard(&self.gateway).await;
+        let created = self.gateway.post("/devicecontrol/operations", &operation).await.expect(201).json();
+        self.observer.drain(&self.gateway).await;
         let row = String::from_utf8(self.device.mqtt.message().await.payload).unwrap();
-        (made["id"].as_str().unwrap().to_owned(), row)
+        (created["id"].as_str().unwrap().to_owned(), row)
     }
 }
 
 #[tokio::test]
-async fn a_device_describes_itself() {
-    let mut scene = Scene::new().await;
+async fn inventory_templates_update_the_device() {
+    let mut fixture = TemplateFixture::new().await;
     for (row, pointer, expected) in [
         ("104,up", "/status", json!("up")),
         ("110,1234,m,1.2", "/c8y_Hardware", json!({"serialNumber": "1234", "model": "m", "revision": "1.2"})),
@@ -75,54 +78,61 @@ async fn a_device_describes_itself() {
         ("107,c8y_Hardware", "/c8y_Hardware", Value::Null),
         ("117,60", "/c8y_RequiredAvailability/responseInterval", json!(60)),
     ] {
-        scene.check(row, &[CHANGED], pointer, expected).await;
+        fixture.check(row, &[DEVICE_UPDATED], pointer, expected).await;
     }
     // A heartbeat changes nothing, and row 117 does not overwrite an existing interval.
-    scene.send("125\n117,5", &[]).await;
-    let object = scene.gateway.get(&format!("/inventory/managedObjects/{}", scene.device.id)).await.expect(200).json();
+    fixture.send("125\n117,5", &[]).await;
+    let object =
+        fixture.gateway.get(&format!("/inventory/managedObjects/{}", fixture.device.id)).await.expect(200).json();
     assert_eq!(object["c8y_RequiredAvailability"]["responseInterval"], 60);
 }
 
 #[tokio::test]
-async fn a_device_sends_measurements_alarms_and_events() {
-    let mut scene = Scene::new().await;
-    let (raised, updated) = (&[CHANGED, "alarms CREATE"][..], &[CHANGED, "alarms UPDATE"][..]);
+async fn templates_create_measurements_alarms_and_events() {
+    let mut fixture = TemplateFixture::new().await;
+    let (raised, updated) = (&[DEVICE_UPDATED, "alarms CREATE"][..], &[DEVICE_UPDATED, "alarms UPDATE"][..]);
     let setting = "408,,,true,c8y_Relay.left,BOOLEAN,true";
-    for (row, heard, pointer, expected) in [
-        ("200,f,s,21.50,C", &[MEASURED][..], "/f/s", json!({"value": 21.5, "unit": "C"})),
-        ("201,t,,f,a,1,kWh,g,b,2", &[MEASURED], "/g/b/value", json!(2)),
-        ("210,-90,23", &[MEASURED], "/c8y_SignalStrength/ber/value", json!(23)),
-        ("211,25\n211,26", &[MEASURED, MEASURED], "/c8y_TemperatureMeasurement/T/value", json!(25)),
-        ("212,95", &[MEASURED], "/c8y_Battery/level/value", json!(95)),
+    for (row, notifications, pointer, expected) in [
+        ("200,f,s,21.50,C", &[MEASUREMENT_CREATED][..], "/f/s", json!({"value": 21.5, "unit": "C"})),
+        ("201,t,,f,a,1,kWh,g,b,2", &[MEASUREMENT_CREATED], "/g/b/value", json!(2)),
+        ("210,-90,23", &[MEASUREMENT_CREATED], "/c8y_SignalStrength/ber/value", json!(23)),
+        (
+            "211,25\n211,26",
+            &[MEASUREMENT_CREATED, MEASUREMENT_CREATED],
+            "/c8y_TemperatureMeasurement/T/value",
+            json!(25),
+        ),
+        ("212,95", &[MEASUREMENT_CREATED], "/c8y_Battery/level/value", json!(95)),
         ("301,a", raised, "/severity", json!("CRITICAL")),
         ("302,b,x", raised, "/text", json!("x")),
         ("303,c", raised, "/severity", json!("MINOR")),
         ("304,d,,2013-06-22T17:03:14.000+02:00", raised, "/time", json!("2013-06-22T17:03:14.000+02:00")),
         ("305,a,MINOR", updated, "/severity", json!("MINOR")),
         ("306,a", updated, "/status", json!("CLEARED")),
-        ("400,t,\"a, b\"", &[HAPPENED], "/text", json!("a, b")),
-        ("401,51.5,6.5", &[HAPPENED], "/c8y_Position", json!({"lat": 51.5, "lng": 6.5})),
-        ("402,1.5,2.5", &[HAPPENED, CHANGED], "/c8y_Position", json!({"lat": 1.5, "lng": 2.5})),
-        (setting, &[HAPPENED, CHANGED], "/c8y_Relay/left", json!(true)),
+        ("400,t,\"a, b\"", &[EVENT_CREATED], "/text", json!("a, b")),
+        ("401,51.5,6.5", &[EVENT_CREATED], "/c8y_Position", json!({"lat": 51.5, "lng": 6.5})),
+        ("402,1.5,2.5", &[EVENT_CREATED, DEVICE_UPDATED], "/c8y_Position", json!({"lat": 1.5, "lng": 2.5})),
+        (setting, &[EVENT_CREATED, DEVICE_UPDATED], "/c8y_Relay/left", json!(true)),
         ("407,c8y_ParameterUpdate,c8y_Relay", &["events UPDATE"], "/c8y_Relay", Value::Null),
     ] {
-        scene.check(row, heard, pointer, expected).await;
+        fixture.check(row, notifications, pointer, expected).await;
     }
     // The row asks to store only changes, and the value is unchanged.
-    scene.send(setting, &[]).await;
-    let object = scene.gateway.get(&format!("/inventory/managedObjects/{}", scene.device.id)).await.expect(200).json();
+    fixture.send(setting, &[]).await;
+    let object =
+        fixture.gateway.get(&format!("/inventory/managedObjects/{}", fixture.device.id)).await.expect(200).json();
     assert_eq!((&object["c8y_Position"]["lat"], &object["c8y_Relay"]["left"]), (&json!(1.5), &json!(true)));
 
-    let mut alarm = alarm(&scene.device.id, "e", "MAJOR");
+    let mut alarm = alarm(&fixture.device.id, "e", "MAJOR");
     alarm["detail"] = json!({});
-    scene.gateway.post("/alarm/alarms", &alarm).await.expect(201);
-    scene.witness.heard(&scene.gateway).await;
-    scene.check("307,e,detail", &["alarms UPDATE"], "/detail", Value::Null).await;
+    fixture.gateway.post("/alarm/alarms", &alarm).await.expect(201);
+    fixture.observer.drain(&fixture.gateway).await;
+    fixture.check("307,e,detail", &["alarms UPDATE"], "/detail", Value::Null).await;
 }
 
 #[tokio::test]
-async fn a_device_tells_how_its_operations_go() {
-    let mut scene = Scene::new().await;
+async fn templates_update_the_status_of_operations() {
+    let mut fixture = TemplateFixture::new().await;
     for (begin, end, pointer, expected) in [
         ("501,c8y_Command", "502,c8y_Command,gone", "/failureReason", "gone"),
         ("501,c8y_Command", "503,c8y_Command,done", "/c8y_Command/result", "done"),
@@ -130,15 +140,15 @@ async fn a_device_tells_how_its_operations_go() {
         ("504,@", "506,@", "/status", "SUCCESSFUL"),
         ("504,@", "507", "/status", "FAILED"),
     ] {
-        let (id, _) = scene.order(json!({"c8y_Command": {"text": "ls"}})).await;
-        scene.check(&begin.replace('@', &id), &["operations UPDATE"], "/status", json!("EXECUTING")).await;
-        scene.check(&end.replace('@', &id), &["operations UPDATE"], pointer, json!(expected)).await;
+        let (id, _) = fixture.create_operation(json!({"c8y_Command": {"text": "ls"}})).await;
+        fixture.check(&begin.replace('@', &id), &["operations UPDATE"], "/status", json!("EXECUTING")).await;
+        fixture.check(&end.replace('@', &id), &["operations UPDATE"], pointer, json!(expected)).await;
     }
 }
 
 #[tokio::test]
 async fn operations_reach_the_device_as_rows() {
-    let mut scene = Scene::new().await;
+    let mut fixture = TemplateFixture::new().await;
     let software =
         json!([{"name": "a", "version": "1", "url": "u", "action": "install"}, {"name": "b", "action": "delete"}]);
     let typed = json!([{"name": "a", "version": "1", "softwareType": "apt", "url": "u", "action": "install"}]);
@@ -148,8 +158,8 @@ async fn operations_reach_the_device_as_rows() {
     let log = json!({"logFile": "l", "dateFrom": "f", "dateTo": "t", "searchText": "", "maximumLines": 1000});
     let remote = json!({"hostname": "10.0.0.67", "port": 22, "connectionKey": "k"});
     // An operation without a template sends no row. If it did, that row would arrive before the next expected one.
-    let own = json!({"deviceId": scene.device.id, "my_Operation": {}});
-    scene.gateway.post("/devicecontrol/operations", &own).await.expect(201);
+    let custom = json!({"deviceId": fixture.device.id, "my_Operation": {}});
+    fixture.gateway.post("/devicecontrol/operations", &custom).await.expect(201);
     for (fragment, value, expected) in [
         ("c8y_Restart", json!({}), "510,dev1"),
         ("c8y_Command", json!({"text": "echo \"a\"\necho \"b, c\""}), "511,dev1,\"echo \\\"a\\\"\necho \\\"b, c\\\"\""),
@@ -176,18 +186,18 @@ async fn operations_reach_the_device_as_rows() {
         ("c8y_SoftwareUpdate", typed.clone(), "529,dev1,a,1,apt,u,install"),
         ("c8y_RemoteAccessConnect", remote, "530,dev1,10.0.0.67,22,k"),
     ] {
-        assert_eq!(scene.order(json!({fragment: value})).await.1, expected);
+        assert_eq!(fixture.create_operation(json!({fragment: value})).await.1, expected);
     }
     let parameters = json!({"c8y_ParameterUpdate": {}, "c8y_ParameterUpdate_P": {}, "P": {"on": true}});
-    assert_eq!(scene.order(parameters).await.1, "532,dev1,P.on,b,true");
+    assert_eq!(fixture.create_operation(parameters).await.1, "532,dev1,P.on,b,true");
 }
 
 #[tokio::test]
-async fn a_device_has_children_and_services_and_gets_answers() {
-    let Scene { gateway, mut device, .. } = Scene::new().await;
-    gateway.subscribe(&of_tenant("new", &["managedobjects"])).await;
+async fn templates_create_children_and_services_and_answer_queries() {
+    let TemplateFixture { gateway, mut device, .. } = TemplateFixture::new().await;
+    gateway.subscribe(&tenant_subscription("new", &["managedobjects"])).await;
     let mut consumer = gateway.consumer("new", "me").await;
-    for (rows, collection, member, expected, is_new) in [
+    for (rows, collection, field, expected, is_new) in [
         ("101,c1,child,t", "childDevices", "name", "child", true),
         ("102,s1,systemd,db,up", "childAdditions", "serviceType", "systemd", true),
         ("101,c1\n102,s1,systemd,db,down", "childAdditions", "status", "down", false),
@@ -195,12 +205,12 @@ async fn a_device_has_children_and_services_and_gets_answers() {
         assert_eq!(device.publish("s/us", rows).await, [""; 0], "{rows}");
         let path = format!("/inventory/managedObjects/{}/{collection}", device.id);
         let listed = gateway.get(&path).await.expect(200).json();
-        assert_eq!(listed["references"][0]["managedObject"][member], expected, "{rows}");
+        assert_eq!(listed["references"][0]["managedObject"][field], expected, "{rows}");
         if is_new {
-            assert_eq!(consumer.receive().await.json()[member], expected, "{rows}");
+            assert_eq!(consumer.receive().await.json()[field], expected, "{rows}");
         }
     }
-    let mut other = Mqtt::connect(gateway.listener("mqtt"), "dev2", USER, PASSWORD).await.unwrap();
+    let mut other = MqttClient::connect(gateway.listener_addr("mqtt"), "dev2", USER, PASSWORD).await.unwrap();
     other.publish("s/us", 0, "100,pump,t").await;
     assert_eq!(consumer.receive().await.json()["name"], "pump");
     assert_eq!(
@@ -220,7 +230,7 @@ async fn a_device_has_children_and_services_and_gets_answers() {
 
     // Rows sent to a child's topic apply to the child.
     device.publish("s/us/c1", "400,t,of the child").await;
-    let known = gateway.get("/identity/externalIds/c8y_Serial/c1").await.expect(200).json();
-    let path = format!("/event/events?source={}", known["managedObject"]["id"].as_str().unwrap());
+    let identity = gateway.get("/identity/externalIds/c8y_Serial/c1").await.expect(200).json();
+    let path = format!("/event/events?source={}", identity["managedObject"]["id"].as_str().unwrap());
     assert_eq!(gateway.get(&path).await.expect(200).json()["events"][0]["text"], "of the child");
 }

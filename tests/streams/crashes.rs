@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::harness::{Gateway, in_time};
+use crate::harness::{Gateway, with_timeout};
 
 const RECORDS: &str = "/tidegate/v1/streams/load/records";
 const PRODUCERS: u64 = 8;
@@ -26,18 +26,18 @@ async fn produce(gateway: &Gateway, producer: u64, first: u64) -> Accepted {
             1 => json!({"key": key, "payload": number.to_string()}),
             _ => json!({"key": key, "payload": number.to_string(), "retained": true, "qos": number % 2}),
         };
-        let Ok(answer) = gateway.post(RECORDS, &body).send().await else { break };
-        if answer.status != 201 {
+        let Ok(response) = gateway.post(RECORDS, &body).send().await else { break };
+        if response.status != 201 {
             break;
         }
-        let place = answer.json();
+        let receipt = response.json();
         let payload = body["payload"].as_str().unwrap_or("deleted").to_owned();
-        accepted.insert((place["partition"].as_u64().unwrap(), place["offset"].as_u64().unwrap()), payload);
+        accepted.insert((receipt["partition"].as_u64().unwrap(), receipt["offset"].as_u64().unwrap()), payload);
     }
     accepted
 }
 
-async fn log(gateway: &Gateway) -> Vec<Value> {
+async fn read_log(gateway: &Gateway) -> Vec<Value> {
     let (mut all, mut after) = (Vec::new(), 0);
     loop {
         let page = gateway.get(&format!("{RECORDS}?max=1000&after={after}")).await.expect(200).json();
@@ -48,14 +48,18 @@ async fn log(gateway: &Gateway) -> Vec<Value> {
 }
 
 /// Checks the log against the acknowledged records, and the latest values against the log.
-async fn judge(gateway: &Gateway, accepted: &Accepted) {
-    let log = log(gateway).await;
-    let mut there = Accepted::new();
+async fn assert_consistent(gateway: &Gateway, accepted: &Accepted) {
+    let log = read_log(gateway).await;
+    let mut stored = Accepted::new();
     let mut latest = BTreeMap::new();
     for record in &log {
         let payload = record["payload"].as_str();
-        let place = (record["partition"].as_u64().unwrap(), record["offset"].as_u64().unwrap());
-        assert_eq!(there.insert(place, payload.unwrap_or("deleted").to_owned()), None, "{place:?} was assigned twice");
+        let position = (record["partition"].as_u64().unwrap(), record["offset"].as_u64().unwrap());
+        assert_eq!(
+            stored.insert(position, payload.unwrap_or("deleted").to_owned()),
+            None,
+            "{position:?} was assigned twice"
+        );
         let key = record["key"].as_str().unwrap();
         match payload {
             None => drop(latest.remove(key)),
@@ -63,8 +67,8 @@ async fn judge(gateway: &Gateway, accepted: &Accepted) {
             Some(_) => {}
         }
     }
-    for (place, payload) in accepted {
-        assert_eq!(there.get(place), Some(payload), "{place:?}");
+    for (position, payload) in accepted {
+        assert_eq!(stored.get(position), Some(payload), "{position:?}");
     }
     let found = gateway.get("/tidegate/v1/streams/load/latest").await.expect(200).json();
     let found = found["values"].as_array().unwrap().iter();
@@ -74,7 +78,7 @@ async fn judge(gateway: &Gateway, accepted: &Accepted) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_kill_loses_no_record_and_leaves_latest_values_as_the_log_says() {
+async fn kill_loses_no_record_and_keeps_latest_values_consistent() {
     let mut gateway = Gateway::start().await;
     gateway.put("/tidegate/v1/streams/load", &json!({})).await.expect(201);
     let mut accepted = Accepted::new();
@@ -83,28 +87,28 @@ async fn a_kill_loses_no_record_and_leaves_latest_values_as_the_log_says() {
         if !fault.is_empty() {
             gateway.stop().await;
             gateway.set_env("TIDEGATE_FAULT", &format!("kill-at:{fault}"));
-            gateway.restart_process().await;
+            gateway.start_process().await;
         }
         let producers = (0..PRODUCERS).map(|producer| produce(&gateway, producer, round as u64 * 1_000_000));
         let load = futures_util::future::join_all(producers);
-        let process = nix::unistd::Pid::from_raw(gateway.id().cast_signed());
+        let process = nix::unistd::Pid::from_raw(gateway.pid().cast_signed());
         let kill = async {
             if fault.is_empty() {
                 tokio::time::sleep(Duration::from_millis(1500 + 300 * round as u64)).await;
                 nix::sys::signal::kill(process, nix::sys::signal::Signal::SIGKILL).unwrap();
             }
         };
-        let (written, ()) = in_time("the load ends with the gateway", async { tokio::join!(load, kill) }).await;
+        let (written, ()) = with_timeout("the load ends with the gateway", async { tokio::join!(load, kill) }).await;
         let before = accepted.len();
         accepted.extend(written.into_iter().flatten());
         assert!(accepted.len() > before, "there was no load before {fault}");
         gateway.kill9();
         gateway.set_env("TIDEGATE_FAULT", "");
-        gateway.restart_process().await;
-        judge(&gateway, &accepted).await;
+        gateway.start_process().await;
+        assert_consistent(&gateway, &accepted).await;
     }
     gateway.stop().await;
-    let data = gateway.data().into_os_string().into_string().unwrap();
-    let (sound, printed, said) = crate::storage::check(&gateway, &["--data", &data]).await;
-    assert!(sound, "{printed}{said}");
+    let data = gateway.data_dir().into_os_string().into_string().unwrap();
+    let (is_intact, printed, stderr) = crate::storage::run_check(&gateway, &["--data", &data]).await;
+    assert!(is_intact, "{printed}{stderr}");
 }

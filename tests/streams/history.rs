@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::{Value, json};
 use sqlx::{AssertSqlSafe, Connection as _};
 
-use crate::harness::{Endpoint, Gateway, PASSWORD, eventually};
+use crate::harness::{Gateway, MockEndpoint, PASSWORD, eventually};
 use crate::upgrades::write_old_database;
 
 const STREAM: &str = "/tidegate/v1/streams/weather";
@@ -15,7 +15,7 @@ pub(super) const KEY_ENVELOPE: &str =
     "unhex('0a130a0d0a0465646765120561646d696e1001180112' || printf('%02x', length(topic)) || hex(topic))";
 
 /// Follows the `next` links while `more` is true, and returns the array `field` of each page.
-pub(super) async fn pages(gateway: &Gateway, path: &str, field: &str) -> Vec<Vec<Value>> {
+pub(super) async fn read_pages(gateway: &Gateway, path: &str, field: &str) -> Vec<Vec<Value>> {
     let (mut pages, mut path) = (Vec::new(), path.to_owned());
     loop {
         let mut page = gateway.get(&path).await.expect(200).json();
@@ -31,7 +31,7 @@ fn texts<'a>(records: &'a [Value], field: &str) -> Vec<&'a str> {
     records.iter().map(|record| record[field].as_str().unwrap()).collect()
 }
 
-async fn number(gateway: &Gateway, sql: &'static str) -> i64 {
+async fn query_number(gateway: &Gateway, sql: &'static str) -> i64 {
     let mut database = gateway.database().await;
     let number = sqlx::query_scalar(sql).fetch_one(&mut database).await.unwrap();
     database.close().await.unwrap();
@@ -44,13 +44,13 @@ async fn wait_for_index(gateway: &Gateway) {
                  SELECT (SELECT count(*) FROM stream_record WHERE id < (p.id + 1) << 40 AND id >= ifnull(
                    (SELECT max(id) + 1 FROM stream_key_index WHERE id >> 40 = p.id), p.id << 40)) AS records
                  FROM stream_partition AS p)";
-    eventually("the index catches up", async || (number(gateway, sql).await < 1024).then_some(())).await;
+    eventually("the index catches up", async || (query_number(gateway, sql).await < 1024).then_some(())).await;
 }
 
 /// A gateway that has just upgraded a database of the first release, with 100,000 records of `edge` in one partition.
-async fn upgraded_with_long_log() -> (Gateway, Endpoint) {
+async fn start_with_long_log() -> (Gateway, MockEndpoint) {
     let (mut gateway, endpoint) =
-        (Gateway::with("[push]\nallowed_networks = '127.0.0.1'").await, Endpoint::start().await);
+        (Gateway::with_config("[push]\nallowed_networks = '127.0.0.1'").await, MockEndpoint::start().await);
     gateway.stop().await;
     write_old_database(&gateway, &endpoint.url("/in"), 20).await;
     let mut database = gateway.database().await;
@@ -63,13 +63,13 @@ async fn upgraded_with_long_log() -> (Gateway, Endpoint) {
     );
     sqlx::raw_sql(AssertSqlSafe(sql)).execute(&mut database).await.unwrap();
     database.close().await.unwrap();
-    gateway.restart_process().await;
+    gateway.start_process().await;
     (gateway, endpoint)
 }
 
 #[tokio::test]
-async fn one_request_finds_a_key_in_a_long_log_of_an_earlier_release() {
-    let (gateway, _endpoint) = upgraded_with_long_log().await;
+async fn one_request_finds_a_key_in_a_long_upgraded_log() {
+    let (gateway, _endpoint) = start_with_long_log().await;
     let assert_found = async || {
         for query in [
             "key=site/dev99000/temp",
@@ -98,8 +98,8 @@ async fn one_request_finds_a_key_in_a_long_log_of_an_earlier_release() {
 }
 
 #[tokio::test]
-async fn one_request_finds_the_records_of_an_origin_beside_a_long_log() {
-    let (gateway, _endpoint) = upgraded_with_long_log().await;
+async fn one_request_finds_a_rare_origin_in_a_long_log() {
+    let (gateway, _endpoint) = start_with_long_log().await;
     let other = gateway.tenant("plant1").await;
     gateway.post(RECORDS, &json!({"key": "rare", "payload": "x"})).user(&other, PASSWORD).await.expect(201);
     let page = gateway.get(&format!("{RECORDS}?origin=plant1")).await.expect(200).json();
@@ -107,7 +107,7 @@ async fn one_request_finds_the_records_of_an_origin_beside_a_long_log() {
 }
 
 #[tokio::test]
-async fn an_offset_beyond_any_record_reads_no_other_stream() {
+async fn huge_offset_does_not_read_another_stream() {
     let gateway = Gateway::start().await;
     for stream in ["/tidegate/v1/streams/other", STREAM] {
         gateway.put(stream, &json!({"partitions": 1})).await.expect(201);
@@ -122,7 +122,7 @@ async fn an_offset_beyond_any_record_reads_no_other_stream() {
 }
 
 /// Writes 3,000 records: keys that repeat, wildcard publications, long keys, and envelopes that cannot be read.
-async fn write(gateway: &Gateway, round: usize) {
+async fn write_records(gateway: &Gateway, round: usize) {
     let record = |number: usize| {
         let key = match number % 500 {
             7 => "a/#".to_owned(),
@@ -138,7 +138,7 @@ async fn write(gateway: &Gateway, round: usize) {
 
 /// Compares key searches with a scan of the whole log. Returns the number of records.
 async fn assert_searches_agree(gateway: &Gateway) -> usize {
-    let log = pages(gateway, &format!("{RECORDS}?max=1000"), "records").await.concat();
+    let log = read_pages(gateway, &format!("{RECORDS}?max=1000"), "records").await.concat();
     let long = format!("b/{}/temp", "long".repeat(600));
     let searches: [(&str, &[&str]); 4] = [
         ("a/42/temp", &["a/42/temp", "a/#", "#/temp"]),
@@ -148,7 +148,7 @@ async fn assert_searches_agree(gateway: &Gateway) -> usize {
     ];
     for (filter, keys) in searches {
         let expected = log.iter().filter(|record| keys.iter().any(|key| record["key"] == *key));
-        let found = pages(gateway, &format!("{RECORDS}?key={filter}&max=17"), "records").await.concat();
+        let found = read_pages(gateway, &format!("{RECORDS}?key={filter}&max=17"), "records").await.concat();
         let marks = |record: &Value| record["mark"].as_u64().unwrap();
         assert_eq!(
             found.iter().map(marks).collect::<Vec<_>>(),
@@ -159,56 +159,57 @@ async fn assert_searches_agree(gateway: &Gateway) -> usize {
     log.len()
 }
 
-async fn with_indexed_records() -> Gateway {
+async fn start_with_indexed_records() -> Gateway {
     let gateway = Gateway::start().await;
     gateway.put(STREAM, &json!({"partitions": 2})).await.expect(201);
-    write(&gateway, 0).await;
+    write_records(&gateway, 0).await;
     wait_for_index(&gateway).await;
-    assert!(number(&gateway, "SELECT count(*) FROM stream_key_index").await > 0);
+    assert!(query_number(&gateway, "SELECT count(*) FROM stream_key_index").await > 0);
     gateway
 }
 
 #[tokio::test]
-async fn searches_stay_right_after_retention_and_in_a_new_stream_of_the_same_name() {
-    let mut gateway = with_indexed_records().await;
-    write(&gateway, 1).await;
+async fn searches_are_correct_after_retention_and_stream_recreation() {
+    let mut gateway = start_with_indexed_records().await;
+    write_records(&gateway, 1).await;
     assert_eq!(assert_searches_agree(&gateway).await, 6_000);
     gateway.put(STREAM, &json!({"retention": {"bytes": 150_000}})).await.expect(200);
     let bytes = "SELECT sum(length(key) + length(data)) FROM stream_record";
-    eventually("retention is done", async || (number(&gateway, bytes).await <= 150_000 / 16 * 15).then_some(())).await;
+    eventually("retention is done", async || (query_number(&gateway, bytes).await <= 150_000 / 16 * 15).then_some(()))
+        .await;
     assert!(assert_searches_agree(&gateway).await > 2_000);
     let orphans = "SELECT count(*) FROM stream_key_index WHERE id NOT IN (SELECT id FROM stream_record)";
-    assert_eq!(number(&gateway, orphans).await, 0);
+    assert_eq!(query_number(&gateway, orphans).await, 0);
 
     gateway.delete(STREAM).await.expect(204);
     eventually("the stream is deleted", async || {
-        (number(&gateway, "SELECT count(*) FROM stream").await == 0).then_some(())
+        (query_number(&gateway, "SELECT count(*) FROM stream").await == 0).then_some(())
     })
     .await;
-    assert_eq!(number(&gateway, "SELECT count(*) FROM stream_key_index").await, 0);
+    assert_eq!(query_number(&gateway, "SELECT count(*) FROM stream_key_index").await, 0);
     // After a restart, the new records get the ids of the deleted ones.
     gateway.restart().await;
     gateway.put(STREAM, &json!({"partitions": 2})).await.expect(201);
-    write(&gateway, 2).await;
+    write_records(&gateway, 2).await;
     assert_eq!(assert_searches_agree(&gateway).await, 3_000);
 }
 
 #[tokio::test]
-async fn searches_stay_right_after_a_crash_a_restore_and_a_recovery() {
-    let mut gateway = with_indexed_records().await;
-    let (backup, file) = (gateway.path("backup.db"), gateway.data().join("tidegate.db"));
-    let (done, _, errors) = gateway.run(&["backup", backup.to_str().unwrap()], "");
-    assert!(done, "{errors}");
-    write(&gateway, 1).await;
+async fn searches_are_correct_after_a_crash_a_restore_and_a_recovery() {
+    let mut gateway = start_with_indexed_records().await;
+    let (backup, file) = (gateway.path("backup.db"), gateway.data_dir().join("tidegate.db"));
+    let (succeeded, _, errors) = gateway.run(&["backup", backup.to_str().unwrap()], "");
+    assert!(succeeded, "{errors}");
+    write_records(&gateway, 1).await;
     gateway.kill9();
-    gateway.restart_process().await;
+    gateway.start_process().await;
     assert_eq!(assert_searches_agree(&gateway).await, 6_000);
 
     // The offsets of a restored backup jump, which leaves a gap in each partition.
     gateway.stop().await;
     fs::copy(&backup, &file).unwrap();
-    gateway.restart_process().await;
-    write(&gateway, 2).await;
+    gateway.start_process().await;
+    write_records(&gateway, 2).await;
     wait_for_index(&gateway).await;
     assert_eq!(assert_searches_agree(&gateway).await, 6_000);
 
@@ -222,7 +223,7 @@ async fn searches_stay_right_after_a_crash_a_restore_and_a_recovery() {
     drop(database);
     fs::write(&file, bytes).unwrap();
     crate::recover::recover(&gateway).await;
-    gateway.restart_process().await;
+    gateway.start_process().await;
     wait_for_index(&gateway).await;
     assert!((5_800..6_000).contains(&assert_searches_agree(&gateway).await));
 }

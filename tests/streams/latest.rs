@@ -3,15 +3,15 @@
 use serde_json::{Value, json};
 use sqlx::{AssertSqlSafe, Connection as _};
 
-use super::history::{KEY_ENVELOPE, pages};
+use super::history::{KEY_ENVELOPE, read_pages};
 use crate::harness::Gateway;
 
 const STREAM: &str = "/tidegate/v1/streams/s";
 const RECORDS: &str = "/tidegate/v1/streams/s/records";
 const LATEST: &str = "/tidegate/v1/streams/s/latest";
 
-async fn with_stream(config: &str) -> Gateway {
-    let gateway = Gateway::with(config).await;
+async fn start_with_stream(config: &str) -> Gateway {
+    let gateway = Gateway::with_config(config).await;
     gateway.put(STREAM, &json!({})).await.expect(201);
     gateway
 }
@@ -32,7 +32,7 @@ async fn restart_with_values(gateway: &mut Gateway, count: u64) {
     );
     sqlx::raw_sql(AssertSqlSafe(sql)).execute(&mut database).await.unwrap();
     database.close().await.unwrap();
-    gateway.restart_process().await;
+    gateway.start_process().await;
 }
 
 fn topics(values: &[Value]) -> Vec<&str> {
@@ -40,9 +40,9 @@ fn topics(values: &[Value]) -> Vec<&str> {
 }
 
 #[tokio::test]
-async fn a_small_value_takes_under_300_bytes_and_is_counted_as_it_is_resident() {
+async fn small_value_uses_under_300_bytes_and_is_counted_accurately() {
     const VALUES: u64 = 100_000;
-    let mut gateway = with_stream("[store]\ncache_bytes = 1048576\n").await;
+    let mut gateway = start_with_stream("[store]\ncache_bytes = 1048576\n").await;
     gateway.restart().await;
     let empty_kib = gateway.anonymous_kib();
     restart_with_values(&mut gateway, VALUES).await;
@@ -57,16 +57,16 @@ async fn a_small_value_takes_under_300_bytes_and_is_counted_as_it_is_resident() 
 }
 
 #[tokio::test]
-async fn the_fill_level_shows_before_values_are_refused() {
-    let gateway = with_stream("[dsh]\nlatest_bytes = 10000\n").await;
+async fn status_warns_before_latest_values_are_full() {
+    let gateway = start_with_stream("[dsh]\nlatest_bytes = 10000\n").await;
     let level = async || gateway.get(STREAM).await.expect(200).json()["latest"].clone();
     assert_eq!(level().await, json!({"values": 0, "bytes": 0, "limitBytes": 10_000}));
     for number in 0..7 {
         assert!(gateway.run(&["status"], "").0, "a warning at {}", level().await);
         retain(&gateway, &number.to_string(), &"x".repeat(1000)).await;
     }
-    let (is_well, printed, _) = gateway.run(&["status"], "");
-    assert!(!is_well && printed.contains("for 7 topics") && printed.contains("raise dsh.latest_bytes"), "{printed}");
+    let (is_healthy, printed, _) = gateway.run(&["status"], "");
+    assert!(!is_healthy && printed.contains("for 7 topics") && printed.contains("raise dsh.latest_bytes"), "{printed}");
     assert_eq!(gateway.metric("tidegate_stream_latest_values").await, 7.0);
     assert_eq!(gateway.metric("tidegate_stream_latest_bytes").await, level().await["bytes"].as_f64().unwrap());
     retain(&gateway, "still room", &"x".repeat(1000)).await;
@@ -78,7 +78,7 @@ async fn the_fill_level_shows_before_values_are_refused() {
 
 #[tokio::test]
 async fn pages_have_the_same_values_as_the_whole_list() {
-    let gateway = with_stream("").await;
+    let gateway = start_with_stream("").await;
     for key in ["", "a", "a/", "a/b", "a/b/c", "a-b", "b/b", "ü/b &=?", "#", "a/#", "a/#/s", "b/#", "c/#/b", "c/d/#"] {
         retain(&gateway, key, key).await;
     }
@@ -88,7 +88,7 @@ async fn pages_have_the_same_values_as_the_whole_list() {
         let mut expected = whole["values"].as_array().unwrap().clone();
         expected.sort_by_key(Value::to_string);
         for max in [1, 2, 1000] {
-            let pages = pages(&gateway, &format!("{LATEST}?key={filter}&max={max}"), "values").await;
+            let pages = read_pages(&gateway, &format!("{LATEST}?key={filter}&max={max}"), "values").await;
             assert!(pages.iter().all(|page| page.len() <= max), "{filter}: more than {max} values in {pages:?}");
             let mut found = pages.concat();
             found.sort_by_key(Value::to_string);
@@ -102,13 +102,13 @@ async fn pages_have_the_same_values_as_the_whole_list() {
         ("after=a/b", "after: is not a cursor"),
         ("max=5&offset=5", "offset: is not a parameter; the supported ones are key, after, max"),
     ] {
-        gateway.get(&format!("{LATEST}?{query}")).await.error(422, error);
+        gateway.get(&format!("{LATEST}?{query}")).await.expect_error(422, error);
     }
 }
 
 #[tokio::test]
-async fn a_cursor_outlives_changes_and_a_restart() {
-    let mut gateway = with_stream("").await;
+async fn cursor_survives_changes_and_a_restart() {
+    let mut gateway = start_with_stream("").await;
     for key in ["b", "c", "d", "e"] {
         retain(&gateway, key, "old").await;
     }
@@ -120,42 +120,42 @@ async fn a_cursor_outlives_changes_and_a_restart() {
     }
     gateway.restart().await;
     let (_, query) = first["next"].as_str().unwrap().split_once('?').unwrap();
-    let rest = pages(&gateway, &format!("{LATEST}?{query}"), "values").await.concat();
+    let rest = read_pages(&gateway, &format!("{LATEST}?{query}"), "values").await.concat();
     assert_eq!((topics(&rest), &rest[0]["payload"]), (vec!["d", "e", "f"], &json!("new")));
 }
 
 #[tokio::test]
-async fn a_page_examines_a_bounded_number_of_values() {
-    let mut gateway = with_stream("").await;
+async fn page_examines_a_limited_number_of_values() {
+    let mut gateway = start_with_stream("").await;
     restart_with_values(&mut gateway, 25_000).await;
     retain(&gateway, "site9/last/humidity", "x").await;
     // A named level is a direct lookup. A `+` before it requires a scan.
     for (filter, lengths) in [("%2B/last/%23", &[1][..]), ("%2B/%2B/humidity", &[0, 1])] {
-        let pages = pages(&gateway, &format!("{LATEST}?key={filter}&max=10"), "values").await;
+        let pages = read_pages(&gateway, &format!("{LATEST}?key={filter}&max=10"), "values").await;
         assert_eq!(pages.iter().map(Vec::len).collect::<Vec<_>>(), lengths, "{filter}");
     }
 }
 
 #[tokio::test]
-async fn values_that_are_too_large_for_multi_can_be_read_in_pages() {
-    let gateway = with_stream("").await;
+async fn values_too_large_for_multi_can_be_read_in_pages() {
+    let gateway = start_with_stream("").await;
     for number in 0..17 {
         retain(&gateway, &number.to_string(), &"x".repeat(1_000_000)).await;
     }
     let key = gateway.api_client("plant", &[], &["s/#"]).await;
     let token = gateway.mqtt_token("plant", &key, "screen").await;
-    let message = gateway.get("/data/v0/multi/tt/s/%23").bearer(&token).await.error(413, "/latest?max=1000");
+    let message = gateway.get("/data/v0/multi/tt/s/%23").bearer(&token).await.expect_error(413, "/latest?max=1000");
     assert!(message.contains("subscribe over MQTT"), "{message}");
-    let pages = pages(&gateway, &format!("{LATEST}?max=1000"), "values").await;
+    let pages = read_pages(&gateway, &format!("{LATEST}?max=1000"), "values").await;
     assert_eq!(pages.iter().map(Vec::len).collect::<Vec<_>>(), [5, 5, 5, 2], "a page ends after 4 MiB");
 }
 
 #[tokio::test]
-async fn a_plus_that_is_not_encoded_gets_advice() {
-    let gateway = with_stream("").await;
+async fn unencoded_plus_error_suggests_percent_encoding() {
+    let gateway = start_with_stream("").await;
     retain(&gateway, "site/a/temp", "21").await;
     for path in [LATEST, RECORDS] {
-        gateway.get(&format!("{path}?key=site/+/temp")).await.error(422, "%2B");
+        gateway.get(&format!("{path}?key=site/+/temp")).await.expect_error(422, "%2B");
         assert!(gateway.get(&format!("{path}?key=site/%2B/temp")).await.expect(200).text().contains("site/a/temp"));
     }
 }

@@ -3,13 +3,13 @@
 use flowsdk::mqtt_serde::control_packet::MqttPacket;
 use serde_json::{Value, json};
 
-use super::Edge;
+use super::ThinEdgeDevice;
 use crate::harness::PASSWORD;
 
 const CHILD: &str = "edge1:device:child1";
 
 /// Publishes `500`, and returns the rows and the ids of the JSON operations that are sent in reply.
-async fn pending(edge: &mut Edge, topic: &str) -> (Vec<String>, Vec<Value>) {
+async fn request_pending(edge: &mut ThinEdgeDevice, topic: &str) -> (Vec<String>, Vec<Value>) {
     let (mut rows, mut ids) = (Vec::new(), Vec::new());
     // The second publication is a marker: its PUBACK follows all replies to the first.
     for payload in ["500", ""] {
@@ -27,24 +27,24 @@ async fn pending(edge: &mut Edge, topic: &str) -> (Vec<String>, Vec<Value>) {
 
 #[tokio::test]
 async fn row_500_sends_pending_operations_on_both_topics() {
-    let mut edge = Edge::start().await;
-    let (own_row, own) = edge.order("edge1", "c8y_Restart", json!({})).await;
-    let (child_row, child) = edge.order(CHILD, "c8y_Restart", json!({})).await;
+    let mut edge = ThinEdgeDevice::start().await;
+    let (own_row, own) = edge.create_operation("edge1", "c8y_Restart", json!({})).await;
+    let (child_row, child) = edge.create_operation(CHILD, "c8y_Restart", json!({})).await;
     for _ in 0..2 {
         let all = (vec![own_row.clone(), child_row.clone()], vec![own.clone(), child.clone()]);
-        assert_eq!(pending(&mut edge, "s/us").await, all);
+        assert_eq!(request_pending(&mut edge, "s/us").await, all);
     }
     let only_child = (vec![child_row], vec![child]);
-    assert_eq!(pending(&mut edge, &format!("s/us/{CHILD}")).await, only_child);
+    assert_eq!(request_pending(&mut edge, &format!("s/us/{CHILD}")).await, only_child);
     edge.publish("s/us", "501,c8y_Restart").await;
-    assert_eq!(pending(&mut edge, "s/us").await, only_child);
+    assert_eq!(request_pending(&mut edge, "s/us").await, only_child);
 }
 
 #[tokio::test]
-async fn a_device_unlinks_what_it_may_link() {
-    let edge = Edge::start().await;
+async fn device_can_unlink_the_children_it_may_link() {
+    let edge = ThinEdgeDevice::start().await;
     let gateway = &edge.gateway;
-    let (own, child) = (edge.id("edge1").await, edge.id("edge1:device:child2").await);
+    let (own, child) = (edge.device_id("edge1").await, edge.device_id("edge1:device:child2").await);
     let foreign = gateway.device("foreign").await;
     let reference = |id: &str| json!({"managedObject": {"id": id}});
     for kind in ["childDevices", "childAssets", "childAdditions"] {

@@ -15,19 +15,19 @@ async fn unsupported_and_unknown_paths_get_problem_details() {
         ("GET", "entityMaps/urn:a:1", "entity maps"),
         ("POST", "snapshots", "snapshots"),
     ] {
-        problem(gateway.call(method, &format!("/ngsi-ld/v1/{path}")).await, 422, "OperationNotSupported", cause);
+        assert_problem(gateway.call(method, &format!("/ngsi-ld/v1/{path}")).await, 422, "OperationNotSupported", cause);
     }
     for path in
         ["/ngsi-ld", "/ngsi-ld/v1/", "/ngsi-ld/v2/temporal", "/ngsi-ld/v1/temporally", "/ngsi-ld/v1/entities/a/b"]
     {
-        problem(gateway.get(path).await, 404, "ResourceNotFound", "nothing at this path");
+        assert_problem(gateway.get(path).await, 404, "ResourceNotFound", "nothing at this path");
     }
-    problem(gateway.call("PUT", SUBSCRIPTIONS).await, 405, "InvalidRequest", "GET, POST");
+    assert_problem(gateway.call("PUT", SUBSCRIPTIONS).await, 405, "InvalidRequest", "GET, POST");
     assert_eq!(gateway.get("/ngsi-ldx").await.expect(404).json()["error"], "general/Not Found");
 }
 
 #[tokio::test]
-async fn the_most_specific_range_of_accept_decides() {
+async fn most_specific_accept_range_wins() {
     let gateway = Gateway::start().await;
     for (accept, expected) in [
         ("application/json;q=0, */*", Some("application/ld+json")),
@@ -37,25 +37,25 @@ async fn the_most_specific_range_of_accept_decides() {
         ("text/html, */*;q=0.1", Some("application/json")),
         ("application/*;q=0, */*", None),
     ] {
-        let answer = gateway.get(SUBSCRIPTIONS).header("Accept", accept).await;
+        let response = gateway.get(SUBSCRIPTIONS).header("Accept", accept).await;
         match expected {
-            Some(_) => assert_eq!(answer.expect(200).header("content-type"), expected, "{accept}"),
-            None => drop(answer.expect(406)),
+            Some(_) => assert_eq!(response.expect(200).header("content-type"), expected, "{accept}"),
+            None => drop(response.expect(406)),
         }
     }
 }
 
 #[tokio::test]
 async fn errors_repeat_the_tenant_header() {
-    let gateway = Gateway::with("[ngsi]\nauth = 'none'").await;
+    let gateway = Gateway::with_config("[ngsi]\nauth = 'none'").await;
     for (method, path, status) in [
         ("GET", SUBSCRIPTIONS, 404),
         ("POST", ENTITIES, 400),
         ("PUT", ENTITIES, 405),
         ("GET", "/ngsi-ld/v1/snapshots", 422),
     ] {
-        let answer = gateway.call(method, path).header("NGSILD-Tenant", "farm").await.expect(status);
-        assert_eq!(answer.header("ngsild-tenant"), Some("farm"), "{method} {path}");
+        let response = gateway.call(method, path).header("NGSILD-Tenant", "farm").await.expect(status);
+        assert_eq!(response.header("ngsild-tenant"), Some("farm"), "{method} {path}");
         assert_eq!(gateway.call(method, path).await.header("ngsild-tenant"), None);
     }
 }
@@ -71,8 +71,8 @@ async fn options_lists_the_methods_of_a_path() {
 }
 
 #[tokio::test]
-async fn the_source_identity_is_stable_and_differs_between_tenants() {
-    let gateway = Gateway::with("[ngsi]\nauth = 'none'").await;
+async fn source_identity_is_stable_and_per_tenant() {
+    let gateway = Gateway::with_config("[ngsi]\nauth = 'none'").await;
     let alias = async |tenant: &str| {
         let identity = gateway.get("/ngsi-ld/v1/info/sourceIdentity").header("NGSILD-Tenant", tenant).await;
         let identity = identity.expect(200).json();

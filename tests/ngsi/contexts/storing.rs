@@ -9,12 +9,12 @@ use super::*;
 const ROOMS: &str = "https://models.invalid/rooms.jsonld";
 const ENTITY: &str = "/ngsi-ld/v1/entities/urn:a:1";
 
-fn encoded(url: &str) -> String {
+fn encode_url(url: &str) -> String {
     form_urlencoded::byte_serialize(url.as_bytes()).collect()
 }
 
 fn path_of(url: &str) -> String {
-    format!("{CONTEXTS}/{}", encoded(url))
+    format!("{CONTEXTS}/{}", encode_url(url))
 }
 
 /// A context document that maps `term` to the type of [`ENTITY`].
@@ -22,35 +22,35 @@ fn document(term: &str) -> Value {
     json!({"@context": {term: "https://ex.org/Room"}})
 }
 
-async fn with_entity(config: &str) -> Gateway {
-    let gateway = Gateway::with(config).await;
+async fn start_with_entity(config: &str) -> Gateway {
+    let gateway = Gateway::with_config(config).await;
     gateway.post(ENTITIES, &json!({"id": "urn:a:1", "type": "https://ex.org/Room"})).await.expect(201);
     gateway
 }
 
-async fn store(gateway: &Gateway, urls: &[&str], document: &Value) -> Answer {
-    let query: Vec<_> = urls.iter().map(|url| format!("url={}", encoded(url))).collect();
+async fn store(gateway: &Gateway, urls: &[&str], document: &Value) -> TestResponse {
+    let query: Vec<_> = urls.iter().map(|url| format!("url={}", encode_url(url))).collect();
     gateway.post(&format!("{CONTEXTS}?{}", query.join("&")), document).await
 }
 
-async fn read_in(gateway: &Gateway, url: &str) -> Answer {
-    gateway.get(ENTITY).header("Link", &link(url)).await
+async fn read_with_context(gateway: &Gateway, url: &str) -> TestResponse {
+    gateway.get(ENTITY).header("Link", &context_link(url)).await
 }
 
-async fn type_in(gateway: &Gateway, url: &str) -> Value {
-    read_in(gateway, url).await.expect(200).json()["type"].clone()
+async fn type_with_context(gateway: &Gateway, url: &str) -> Value {
+    read_with_context(gateway, url).await.expect(200).json()["type"].clone()
 }
 
 /// The command and the API path that a 504 response suggests.
-fn advice(refusal: Answer) -> [String; 2] {
+fn suggested_fixes(refusal: TestResponse) -> [String; 2] {
     let detail = refusal.expect(504).json()["detail"].as_str().unwrap().to_owned();
     let quoted: Vec<_> = detail.split('`').skip(1).step_by(2).map(str::to_owned).collect();
     quoted.try_into().unwrap_or_else(|_| panic!("no command and path in: {detail}"))
 }
 
 #[tokio::test]
-async fn the_advice_of_a_504_works_when_pasted() {
-    let gateway = Gateway::with("[ngsi]\nauth = 'none'").await;
+async fn suggested_fixes_in_a_504_work_when_pasted() {
+    let gateway = Gateway::with_config("[ngsi]\nauth = 'none'").await;
     fs::write(gateway.path("FILE"), document("Zimmer").to_string()).unwrap();
     let urls =
         [ROOMS, "https://models.invalid/it's?a=$(false)&b=%20;#c", "http://other.invalid/ngsi-ld/v1/jsonldContexts/1"];
@@ -63,11 +63,11 @@ async fn the_advice_of_a_504_works_when_pasted() {
                     .header("NGSILD-Tenant", tenant)
                     .body("application/ld+json", entity.clone())
             };
-            let [command, path] = advice(create().await);
+            let [command, path] = suggested_fixes(create().await);
             if tenant == "api" {
                 gateway.post(&path, &document("Zimmer")).header("NGSILD-Tenant", tenant).await.expect(201);
             } else {
-                let terminal = gateway.terminal(&[], "");
+                let terminal = gateway.cli_command(&[], "");
                 let output = Command::new("sh")
                     .args(["-c", &format!("tidegate() {{ \"$0\" \"$@\"; }}; {command}"), crate::harness::binary()])
                     .envs(terminal.get_envs().map(|(name, value)| (name, value.unwrap())))
@@ -79,47 +79,52 @@ async fn the_advice_of_a_504_works_when_pasted() {
             create().await.expect(201);
         }
         // Neither copy belongs to the default tenant.
-        read_in(&gateway, url).await.expect(504);
+        read_with_context(&gateway, url).await.expect(504);
     }
 }
 
 #[tokio::test]
-async fn a_stored_context_is_used_at_once_and_after_a_restart() {
-    let mut gateway = with_entity("").await;
-    let spelling = ROOMS.replace("https", "http");
-    let created = store(&gateway, &[ROOMS, &spelling], &document("Zimmer")).await.expect(201);
-    assert_eq!(type_in(&gateway, ROOMS).await, "Zimmer");
+async fn stored_context_applies_immediately_and_persists() {
+    let mut gateway = start_with_entity("").await;
+    let http_url = ROOMS.replace("https", "http");
+    let created = store(&gateway, &[ROOMS, &http_url], &document("Zimmer")).await.expect(201);
+    assert_eq!(type_with_context(&gateway, ROOMS).await, "Zimmer");
     let location = created.header("location").unwrap();
     assert_eq!(gateway.get(location).await.expect(200).json(), document("Zimmer"));
     // The id can be derived from the URL, so access needs authentication.
     gateway.get(location).anonymous().await.expect(401);
-    let stranger = gateway.tenant("plant").await;
-    gateway.get(location).user(&stranger, crate::harness::PASSWORD).await.expect(404);
+    let other_tenant = gateway.tenant("plant").await;
+    gateway.get(location).user(&other_tenant, crate::harness::PASSWORD).await.expect(404);
 
     store(&gateway, &[ROOMS], &document("Salle")).await.expect(201);
-    assert_eq!(type_in(&gateway, ROOMS).await, "Salle");
+    assert_eq!(type_with_context(&gateway, ROOMS).await, "Salle");
     gateway.restart().await;
-    assert_eq!([type_in(&gateway, ROOMS).await, type_in(&gateway, &spelling).await], ["Salle", "Zimmer"]);
+    assert_eq!(
+        [type_with_context(&gateway, ROOMS).await, type_with_context(&gateway, &http_url).await],
+        ["Salle", "Zimmer"]
+    );
     // ngsildclient does not encode the URL.
     gateway.delete(&format!("{CONTEXTS}/{ROOMS}")).await.expect(204);
-    read_in(&gateway, ROOMS).await.expect(504);
+    read_with_context(&gateway, ROOMS).await.expect(504);
 }
 
 #[tokio::test]
-async fn documents_that_refer_to_others_can_be_stored_in_any_order() {
-    let gateway = with_entity("").await;
-    for (number, reference) in [json!([ROOMS, CORE]), json!(ROOMS), json!({"@import": ROOMS})].iter().enumerate() {
+async fn referring_documents_can_be_stored_in_any_order() {
+    let gateway = start_with_entity("").await;
+    for (number, reference) in
+        [json!([ROOMS, CORE_CONTEXT]), json!(ROOMS), json!({"@import": ROOMS})].iter().enumerate()
+    {
         let outer = format!("https://models.invalid/{number}");
         store(&gateway, &[&outer], &json!({"@context": reference})).await.expect(201);
-        problem(read_in(&gateway, &outer).await, 504, "LdContextNotAvailable", ROOMS);
+        assert_problem(read_with_context(&gateway, &outer).await, 504, "LdContextNotAvailable", ROOMS);
         store(&gateway, &[ROOMS], &document("Zimmer")).await.expect(201);
-        assert_eq!(type_in(&gateway, &outer).await, "Zimmer");
+        assert_eq!(type_with_context(&gateway, &outer).await, "Zimmer");
         gateway.delete(&path_of(ROOMS)).await.expect(204);
     }
 }
 
 #[tokio::test]
-async fn a_request_with_a_bad_url_or_document_stores_nothing() {
+async fn invalid_url_or_document_stores_nothing() {
     let gateway = Gateway::start().await;
     let long = |bytes: usize| format!("urn:{}", "a".repeat(bytes - 4));
     let many: Vec<_> = (0..17).map(|number| format!("urn:context:{number}")).collect();
@@ -128,63 +133,73 @@ async fn a_request_with_a_bad_url_or_document_stores_nothing() {
         (&[ROOMS, "rooms.jsonld"][..], "absolute URL"),
         (&[""], "absolute URL"),
         (&[&long(2_049)], "2048 bytes"),
-        (&[CORE], "built in"),
+        (&[CORE_CONTEXT], "built in"),
         (&many, "16 URLs"),
     ] {
-        problem(store(&gateway, urls, &document("A")).await, 400, "BadRequestData", cause);
+        assert_problem(store(&gateway, urls, &document("A")).await, 400, "BadRequestData", cause);
     }
-    problem(store(&gateway, &[ROOMS], &json!({"@context": {"a": 1}})).await, 400, "BadRequestData", "the term 'a'");
-    problem(store(&gateway, &[ROOMS], &json!({"a": "urn:a"})).await, 400, "InvalidRequest", "@context");
-    problem(gateway.post(&format!("{CONTEXTS}?uri=urn:a"), &document("A")).await, 400, "InvalidRequest", "'uri'");
+    assert_problem(
+        store(&gateway, &[ROOMS], &json!({"@context": {"a": 1}})).await,
+        400,
+        "BadRequestData",
+        "the term 'a'",
+    );
+    assert_problem(store(&gateway, &[ROOMS], &json!({"a": "urn:a"})).await, 400, "InvalidRequest", "@context");
+    assert_problem(
+        gateway.post(&format!("{CONTEXTS}?uri=urn:a"), &document("A")).await,
+        400,
+        "InvalidRequest",
+        "'uri'",
+    );
     assert_eq!(gateway.get(CONTEXTS).await.expect(200).json(), json!([LISTED_CORE]));
     store(&gateway, &many[..16], &document("A")).await.expect(201);
     store(&gateway, &[&long(2_048)], &document("A")).await.expect(201);
 }
 
 #[tokio::test]
-async fn urls_count_towards_the_limit_and_a_full_tenant_can_replace_a_context() {
+async fn each_url_counts_toward_the_limit_but_replacing_does_not() {
     let gateway = Gateway::start().await;
     let urls: Vec<_> = (0..1_001).map(|number| format!("urn:context:{number}")).collect();
     let urls: Vec<_> = urls.iter().map(String::as_str).collect();
-    for some in urls[..999].chunks(16) {
-        store(&gateway, some, &document("A")).await.expect(201);
+    for chunk in urls[..999].chunks(16) {
+        store(&gateway, chunk, &document("A")).await.expect(201);
     }
-    problem(store(&gateway, &urls[999..], &document("A")).await, 403, "TooManyResults", "1000 contexts");
+    assert_problem(store(&gateway, &urls[999..], &document("A")).await, 403, "TooManyResults", "1000 contexts");
     store(&gateway, &urls[1_000..], &document("A")).await.expect(201);
     store(&gateway, &urls[..2], &document("B")).await.expect(201);
 }
 
 #[tokio::test]
-async fn preloaded_contexts_and_the_core_context_are_listed_and_served() {
+async fn preloaded_and_core_contexts_are_listed_and_served() {
     let directory = tempfile::tempdir().unwrap();
     fs::write(directory.path().join("index.json"), json!({ROOMS: "rooms.jsonld"}).to_string()).unwrap();
     fs::write(directory.path().join("rooms.jsonld"), document("Zimmer").to_string()).unwrap();
-    let gateway = with_entity(&format!("[ngsi]\ncontexts = '{}'", directory.path().display())).await;
+    let gateway = start_with_entity(&format!("[ngsi]\ncontexts = '{}'", directory.path().display())).await;
     assert_eq!(gateway.get(&format!("{CONTEXTS}?kind=Cached")).await.expect(200).json(), json!([ROOMS, LISTED_CORE]));
     for listed in gateway.get(&format!("{CONTEXTS}?details=true")).await.json().as_array().unwrap() {
         gateway.get(&format!("{CONTEXTS}/{}", listed["localId"].as_str().unwrap())).await.expect(200);
     }
     assert_eq!(gateway.get(&path_of(ROOMS)).await.expect(200).json(), document("Zimmer"));
-    let core = gateway.get(&path_of(&CORE.replace("1.8", "1.6"))).await.expect(200).json();
+    let core = gateway.get(&path_of(&CORE_CONTEXT.replace("1.8", "1.6"))).await.expect(200).json();
     assert_eq!(core["@context"]["value"], "https://uri.etsi.org/ngsi-ld/hasValue");
-    problem(gateway.delete(&path_of(ROOMS)).await, 400, "BadRequestData", "ngsi.contexts");
-    problem(gateway.delete(&path_of(CORE)).await, 400, "BadRequestData", "built in");
+    assert_problem(gateway.delete(&path_of(ROOMS)).await, 400, "BadRequestData", "ngsi.contexts");
+    assert_problem(gateway.delete(&path_of(CORE_CONTEXT)).await, 400, "BadRequestData", "built in");
 
     store(&gateway, &[ROOMS], &document("Salle")).await.expect(201);
-    assert_eq!(type_in(&gateway, ROOMS).await, "Salle");
+    assert_eq!(type_with_context(&gateway, ROOMS).await, "Salle");
     assert_eq!(gateway.get(CONTEXTS).await.json(), json!([ROOMS, LISTED_CORE]));
     gateway.delete(&path_of(ROOMS)).await.expect(204);
-    assert_eq!(type_in(&gateway, ROOMS).await, "Zimmer");
+    assert_eq!(type_with_context(&gateway, ROOMS).await, "Zimmer");
 }
 
 #[tokio::test]
 async fn details_count_every_request_that_uses_a_context() {
-    let gateway = with_entity(&format!("{PUSH_OUTCOMES}[ngsi]\nfetch_contexts = true")).await;
-    let server = Endpoint::start().await;
-    server.otherwise(Reply::Json(document("Zimmer")));
+    let gateway = start_with_entity(&format!("{PUSH_OUTCOMES}[ngsi]\nfetch_contexts = true")).await;
+    let server = MockEndpoint::start().await;
+    server.set_default(MockReply::Json(document("Zimmer")));
     let url = server.url("/c.jsonld");
     for hits in 1..=3 {
-        type_in(&gateway, &url).await;
+        type_with_context(&gateway, &url).await;
         let details = gateway.get(&format!("{}?details=true", path_of(&url))).await.expect(200).json();
         assert_eq!(details["numberOfHits"], hits, "{details}");
         assert!(details["createdAt"].is_string() && details["lastUsage"].is_string(), "{details}");
@@ -193,25 +208,25 @@ async fn details_count_every_request_that_uses_a_context() {
 }
 
 #[tokio::test]
-async fn a_fetched_document_that_is_no_context_gets_400_and_is_not_kept() {
-    let gateway = with_entity(&format!("{PUSH_OUTCOMES}[ngsi]\nfetch_contexts = true")).await;
-    let server = Endpoint::start().await;
+async fn invalid_fetched_context_gets_400_and_is_not_cached() {
+    let gateway = start_with_entity(&format!("{PUSH_OUTCOMES}[ngsi]\nfetch_contexts = true")).await;
+    let server = MockEndpoint::start().await;
     let url = server.url("/c.jsonld");
     for (reply, cause) in [
-        (Reply::Json(json!({})), "has no @context"),
-        (Reply::Status(200), "is not JSON"),
-        (Reply::Json(json!({"@context": {"a": 1}})), "the term 'a'"),
+        (MockReply::Json(json!({})), "has no @context"),
+        (MockReply::Status(200), "is not JSON"),
+        (MockReply::Json(json!({"@context": {"a": 1}})), "the term 'a'"),
     ] {
-        server.otherwise(reply);
-        problem(read_in(&gateway, &url).await, 400, "BadRequestData", cause);
+        server.set_default(reply);
+        assert_problem(read_with_context(&gateway, &url).await, 400, "BadRequestData", cause);
     }
-    server.otherwise(Reply::Json(document("Zimmer")));
-    assert_eq!(type_in(&gateway, &url).await, "Zimmer");
+    server.set_default(MockReply::Json(document("Zimmer")));
+    assert_eq!(type_with_context(&gateway, &url).await, "Zimmer");
 }
 
 #[tokio::test]
-async fn the_command_adds_lists_shows_and_removes_contexts() {
-    let gateway = with_entity("").await;
+async fn context_command_adds_lists_shows_and_removes() {
+    let gateway = start_with_entity("").await;
     let run = |arguments: &[&str], input: &str| {
         let (succeeded, printed, errors) = gateway.run(&[&["context"], arguments].concat(), input);
         assert!(succeeded, "{arguments:?}: {errors}");
@@ -223,7 +238,7 @@ async fn the_command_adds_lists_shows_and_removes_contexts() {
     assert_eq!(serde_json::from_str::<Value>(&shown).unwrap(), document("Zimmer"));
     run(&["add", "-", "urn:rooms:3"], &shown);
     for url in [ROOMS, "urn:rooms:2", "urn:rooms:3"] {
-        assert_eq!(type_in(&gateway, url).await, "Zimmer");
+        assert_eq!(type_with_context(&gateway, url).await, "Zimmer");
     }
     run(&["remove", "urn:rooms:2", "urn:rooms:3"], "");
     let list = run(&["list"], "");

@@ -16,9 +16,9 @@ pub(super) async fn run(load: &Workload<'_>) -> Result<()> {
         // Each entity is created in one round and updated in the next.
         let id = format!("urn:ngsi-ld:Valve:{}", round / 2);
         let entity = json!({"id": id, "type": "Valve", "round": {"type": "Property", "value": round}});
-        let answer = load.client.post("/ngsi-ld/v1/entityOperations/upsert", &json!([entity])).await?;
+        let response = load.client.post("/ngsi-ld/v1/entityOperations/upsert", &json!([entity])).await?;
         // A batch operation reports failures with the status 207.
-        ensure!(answer["errors"].is_null(), "{answer}");
+        ensure!(response["errors"].is_null(), "{response}");
         load.confirm((id, round));
     }
     Ok(())

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::AFTER_CUT;
-use crate::harness::{Frame, forwarded, in_time, measurement, value_of};
-use crate::power_cut::client::{Client, text};
+use crate::harness::{Frame, measurement, measurement_subscription, value_of, with_timeout};
+use crate::power_cut::client::{Client, string_field};
 use crate::power_cut::recorder::Workload;
 use crate::power_cut::verify::Check;
 
@@ -38,16 +38,16 @@ fn id_and_round(frame: &Frame) -> (u64, u64) {
 }
 
 async fn send(client: &Client<'_>, setup: &Value, round: u64) -> Result<Value> {
-    client.post("/measurement/measurements", &measurement(&text(setup, "device")?, "queued", round)).await
+    client.post("/measurement/measurements", &measurement(&string_field(setup, "device")?, "queued", round)).await
 }
 
 pub(super) async fn prepare(client: &Client<'_>) -> Result<Value> {
     let device = client.device().await?;
-    client.post("/notification2/subscriptions", &forwarded(TOPIC, &device)).await?;
+    client.post("/notification2/subscriptions", &measurement_subscription(TOPIC, &device)).await?;
     let mut setup = json!({"device": device});
     for name in CONSUMERS {
         let request = json!({"subscription": TOPIC, "subscriber": name});
-        let token = text(&client.post("/notification2/token", &request).await?, "token")?;
+        let token = string_field(&client.post("/notification2/token", &request).await?, "token")?;
         client.consumer(&token).await?.close().await;
         setup[name] = json!(token);
     }
@@ -55,7 +55,7 @@ pub(super) async fn prepare(client: &Client<'_>) -> Result<Value> {
 }
 
 pub(super) async fn run(load: &Workload<'_>) -> Result<()> {
-    let mut live = load.client.consumer(&text(load.setup, "live")?).await?;
+    let mut live = load.client.consumer(&string_field(load.setup, "live")?).await?;
     for new in load.rounds.clone() {
         let produce = async {
             send(&load.client, load.setup, new).await?;
@@ -64,7 +64,8 @@ pub(super) async fn run(load: &Workload<'_>) -> Result<()> {
         };
         let consume = async {
             loop {
-                let frame = in_time("a message", live.try_next()).await.context("the consumer was disconnected")?;
+                let frame =
+                    with_timeout("a message", live.try_next()).await.context("the consumer was disconnected")?;
                 let (id, round) = id_and_round(&frame);
                 load.confirm(Fact::Delivered { id, round });
                 if round % 4 != 0 {
@@ -84,9 +85,9 @@ pub(super) async fn run(load: &Workload<'_>) -> Result<()> {
 
 /// Receives the backlog without causing a commit. After a crash, the gateway may have read some of it from the kernel's
 /// cache rather than from the disk.
-pub(in crate::power_cut) async fn receive_waiting(load: &Workload<'_>) -> Result<()> {
-    let mut live = load.client.consumer(&text(load.setup, "live")?).await?;
-    for (id, round) in live.rest().await.iter().map(id_and_round) {
+pub(in crate::power_cut) async fn receive_backlog(load: &Workload<'_>) -> Result<()> {
+    let mut live = load.client.consumer(&string_field(load.setup, "live")?).await?;
+    for (id, round) in live.drain().await.iter().map(id_and_round) {
         load.confirm(Fact::Delivered { id, round });
     }
     live.close().await;
@@ -112,8 +113,8 @@ pub(super) async fn check(check: &mut Check<'_>) -> Result<()> {
     let consumers = check.client.list(&format!("/tidegate/v1/topics/persistent/{TOPIC}"), "/consumers").await?;
     ensure!(consumers.len() == CONSUMERS.len(), "only these consumers are left: {consumers:?}");
     send(check.client, check.setup, AFTER_CUT).await?;
-    let away = receive_all(check.client, &text(check.setup, "away")?).await?;
-    let live = receive_all(check.client, &text(check.setup, "live")?).await?;
+    let away = receive_all(check.client, &string_field(check.setup, "away")?).await?;
+    let live = receive_all(check.client, &string_field(check.setup, "live")?).await?;
 
     let confirmations = check.confirmations();
     let (mut acknowledged, mut delivered) = (BTreeSet::new(), Vec::new());

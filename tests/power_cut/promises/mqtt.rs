@@ -3,7 +3,7 @@
 use anyhow::Result;
 use serde_json::{Value, json};
 
-use crate::power_cut::client::{Client, publish, text};
+use crate::power_cut::client::{Client, publish, string_field};
 use crate::power_cut::recorder::Workload;
 use crate::power_cut::verify::Check;
 
@@ -12,7 +12,7 @@ const CLIENT_ID: &str = "d:sensor";
 pub(super) async fn prepare(client: &Client<'_>) -> Result<Value> {
     publish(&mut client.mqtt(CLIENT_ID, &client.password).await?, "s/us", "100,Sensor".to_owned()).await?;
     let identity = client.get("/identity/externalIds/c8y_Serial/sensor").await?;
-    Ok(json!({"device": text(&identity["managedObject"], "id")?}))
+    Ok(json!({"device": string_field(&identity["managedObject"], "id")?}))
 }
 
 pub(super) async fn run(load: &Workload<'_>) -> Result<()> {
@@ -25,7 +25,7 @@ pub(super) async fn run(load: &Workload<'_>) -> Result<()> {
 }
 
 pub(super) async fn check(check: &mut Check<'_>) -> Result<()> {
-    let path = format!("/measurement/measurements?source={}&pageSize=2000", text(check.setup, "device")?);
+    let path = format!("/measurement/measurements?source={}&pageSize=2000", string_field(check.setup, "device")?);
     let stored = check.client.list(&path, "/measurements").await?;
     for round in check.confirmations::<u64>() {
         check.expect(&round, stored.iter().any(|measurement| measurement["mqtt"]["round"]["value"] == round.fact));

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::harness::{alarm, event, measurement};
-use crate::power_cut::client::{Client, text};
+use crate::power_cut::client::{Client, string_field};
 use crate::power_cut::recorder::Workload;
 use crate::power_cut::verify::Check;
 
@@ -39,7 +39,7 @@ pub(super) async fn prepare(client: &Client<'_>) -> Result<Value> {
 }
 
 pub(super) async fn run(load: &Workload<'_>) -> Result<()> {
-    let (client, device) = (&load.client, text(load.setup, "device")?);
+    let (client, device) = (&load.client, string_field(load.setup, "device")?);
     for round in load.rounds.clone() {
         let mut large = measurement(&device, "rest", round);
         large["padding"] = json!("x".repeat(PADDING_BYTES));
@@ -50,12 +50,12 @@ pub(super) async fn run(load: &Workload<'_>) -> Result<()> {
         };
         for (path, mut body) in [(MEASUREMENTS, large), other] {
             body["round"] = json!(round);
-            load.confirm(Fact::Created { id: text(&client.post(path, &body).await?, "id")?, round });
+            load.confirm(Fact::Created { id: string_field(&client.post(path, &body).await?, "id")?, round });
         }
         if round % 4 == 0 {
             client.put(&format!("{INVENTORY}/{device}"), &json!({"round": round})).await?;
             load.confirm(Fact::Updated { round });
-            let id = text(&client.post(EVENTS, &event(&device, "rest", "Temporary")).await?, "id")?;
+            let id = string_field(&client.post(EVENTS, &event(&device, "rest", "Temporary")).await?, "id")?;
             client.delete(&format!("{EVENTS}/{id}")).await?;
             load.confirm(Fact::Deleted { id });
         }
@@ -64,7 +64,7 @@ pub(super) async fn run(load: &Workload<'_>) -> Result<()> {
 }
 
 pub(super) async fn check(check: &mut Check<'_>) -> Result<()> {
-    let (client, device) = (check.client, text(check.setup, "device")?);
+    let (client, device) = (check.client, string_field(check.setup, "device")?);
     let mut stored = HashMap::new();
     for path in [MEASUREMENTS, EVENTS, ALARMS, INVENTORY] {
         let filter = if path == INVENTORY { "type=rest".to_owned() } else { format!("source={device}") };
@@ -72,7 +72,7 @@ pub(super) async fn check(check: &mut Check<'_>) -> Result<()> {
         for object in client.list(&format!("{path}?{filter}&pageSize=2000"), field).await? {
             let is_whole = path != MEASUREMENTS || object["padding"] == "x".repeat(PADDING_BYTES);
             ensure!(is_whole, "measurement {} is damaged", object["id"]);
-            stored.insert(text(&object, "id")?, object["round"].as_u64());
+            stored.insert(string_field(&object, "id")?, object["round"].as_u64());
         }
     }
     let updated = client.get(&format!("{INVENTORY}/{device}")).await?["round"].as_u64();

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::tokens::{create_api_client, mqtt_token, rest_token};
-use crate::power_cut::client::{Client, publish, text};
+use crate::power_cut::client::{Client, publish, string_field};
 use crate::power_cut::recorder::Workload;
 use crate::power_cut::verify::Check;
 
@@ -39,7 +39,7 @@ pub(super) async fn prepare(client: &Client<'_>) -> Result<Value> {
 }
 
 pub(super) async fn run(load: &Workload<'_>) -> Result<()> {
-    let mut mqtt = load.client.mqtt(CLIENT_ID, &text(load.setup, "token")?).await?;
+    let mut mqtt = load.client.mqtt(CLIENT_ID, &string_field(load.setup, "token")?).await?;
     for round in load.rounds.clone() {
         let (key, payload) = (format!("key{}", round % 3), (round % 5 != 0).then(|| round.to_string()));
         let mut body = json!({"key": key, "retained": true, "qos": 1});
@@ -91,5 +91,5 @@ pub(super) async fn check(check: &mut Check<'_>) -> Result<()> {
         ensure!(is_ahead, "offsets went back from {offset} to {new}");
     }
     // The token is from before the cut.
-    check.client.mqtt(CLIENT_ID, &text(check.setup, "token")?).await.map(drop)
+    check.client.mqtt(CLIENT_ID, &string_field(check.setup, "token")?).await.map(drop)
 }

@@ -5,7 +5,7 @@ use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::power_cut::client::{Client, succeed, text};
+use crate::power_cut::client::{Client, send_ok, string_field};
 use crate::power_cut::recorder::Workload;
 use crate::power_cut::verify::Check;
 
@@ -20,15 +20,15 @@ enum Fact {
 pub(super) async fn create_api_client(client: &Client<'_>, id: &str, acl: &Value) -> Result<String> {
     let path = format!("/tidegate/v1/api-clients/{id}");
     client.put(&path, &json!({"acl": acl})).await?;
-    text(&client.post(&format!("{path}/key"), &json!({})).await?, "apikey")
+    string_field(&client.post(&format!("{path}/key"), &json!({})).await?, "apikey")
 }
 
 pub(super) async fn rest_token(client: &Client<'_>, id: &str, key: &str) -> Result<String> {
-    Ok(succeed(client.gateway.ask_rest_token(key, &json!({"tenant": id}))).await?.text())
+    Ok(send_ok(client.gateway.request_rest_token(key, &json!({"tenant": id}))).await?.text())
 }
 
 pub(super) async fn mqtt_token(client: &Client<'_>, id: &str, rest_token: &str, client_id: &str) -> Result<String> {
-    Ok(succeed(client.gateway.ask_mqtt_token(rest_token, &json!({"tenant": id, "id": client_id}))).await?.text())
+    Ok(send_ok(client.gateway.request_mqtt_token(rest_token, &json!({"tenant": id, "id": client_id}))).await?.text())
 }
 
 pub(super) async fn prepare(_: &Client<'_>) -> Result<Value> {
@@ -58,7 +58,7 @@ pub(super) async fn check(check: &mut Check<'_>) -> Result<()> {
     let client = check.client;
     for confirmation in check.confirmations().into_iter().filter(|confirmation| confirmation.must_survive) {
         let works = match &confirmation.fact {
-            Fact::DeviceToken(token) => succeed(client.gateway.get("/user/currentUser").bearer(token)).await.is_ok(),
+            Fact::DeviceToken(token) => send_ok(client.gateway.get("/user/currentUser").bearer(token)).await.is_ok(),
             Fact::ApiKey { id, key } => rest_token(client, id, key).await.is_ok(),
             Fact::RestToken { id, token } => mqtt_token(client, id, token, "reader").await.is_ok(),
         };

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
 
 use crate::harness::{USER, binary};
-use crate::power_cut::client::{succeed, text};
+use crate::power_cut::client::{send_ok, string_field};
 use crate::power_cut::verify::{Check, Confirmation, check_database};
 use crate::upgrades::LATER_ROWS;
 
@@ -27,13 +27,13 @@ pub(super) async fn check(check: &mut Check<'_>) -> Result<()> {
     let (client, format) = (check.client, check.setup["format"].as_i64().context("no format")?);
     let later = LATER_ROWS.iter().filter(|(since, ..)| *since <= format).map(|(_, _, path, part)| (*path, *part));
     for (path, part) in OLDEST_ROWS.into_iter().chain(later) {
-        let answer = succeed(client.gateway.get(path).user(USER, &client.password)).await;
-        let survived = answer.is_ok_and(|answer| answer.text().contains(part));
+        let response = send_ok(client.gateway.get(path).user(USER, &client.password)).await;
+        let survived = response.is_ok_and(|response| response.text().contains(part));
         check.expect(&Confirmation { fact: path, must_survive: true }, survived);
     }
 
     let token = client.post("/notification2/token", &json!({"subscription": "Sub1", "subscriber": "subA"})).await?;
-    let mut consumer = client.consumer(&text(&token, "token")?).await?;
+    let mut consumer = client.consumer(&string_field(&token, "token")?).await?;
     for temperature in [22, 24, 25] {
         let survived = consumer.next().await.json()["c8y_Temperature"]["T"]["value"] == temperature;
         check.expect(&Confirmation { fact: ("waiting message", temperature), must_survive: true }, survived);

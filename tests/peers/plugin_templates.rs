@@ -1,0 +1,169 @@
+//! Builds the projects that `tidegate plugin new` creates with the commands in their READMEs, then uploads and uses the
+//! plugins.
+
+use std::env;
+use std::fs;
+use std::iter;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::json;
+use tempfile::TempDir;
+
+use crate::harness::{ChildProcess, Gateway, MockEndpoint, TIME, measurement_subscription};
+
+const WASM: &str = "application/wasm";
+
+/// Environment for Debian's rustc, on machines where it is the compiler that supports the target. It must build std
+/// itself, and it ships no linker.
+const DEBIAN_RUSTC_ENV: [(&str, &str); 4] = [
+    ("RUSTC", "/usr/bin/rustc"),
+    ("RUSTC_BOOTSTRAP", "1"),
+    ("CARGO_UNSTABLE_BUILD_STD", "std,panic_abort"),
+    ("CARGO_TARGET_WASM32_UNKNOWN_UNKNOWN_RUSTFLAGS", "-Clink-arg=--wasm-ld-path=/usr/bin/wasm-ld-22"),
+];
+const DEBIAN_STD_SOURCE: &str = "/usr/lib/rustlib/src/rust";
+
+/// A generated plugin project in a temporary directory.
+struct PluginProject {
+    name: String,
+    directory: TempDir,
+}
+
+impl PluginProject {
+    async fn new(language: &str, world: &str) -> Self {
+        let (directory, name) = (tempfile::tempdir().unwrap(), format!("my-{world}"));
+        let arguments = ["plugin", "new", "--lang", language, "--world", world, &name];
+        let mut program = ChildProcess::spawn(&arguments, &[], directory.path(), "new");
+        assert!(program.wait().await.success(), "{}", program.stderr());
+        Self { name, directory }
+    }
+
+    fn path(&self) -> PathBuf {
+        self.directory.path().join(&self.name)
+    }
+
+    /// Runs the indented commands that follow `heading` in the project's README.
+    fn run(&self, heading: &str, env: &[(&str, &str)]) {
+        let readme = fs::read_to_string(self.path().join("README.md")).unwrap();
+        let below = readme.lines().skip_while(|line| !line.starts_with(heading)).skip(2);
+        let commands: Vec<_> = below.map_while(|line| line.strip_prefix("    ")).collect();
+        assert!(!commands.is_empty(), "{readme}");
+        let python = PathBuf::from(env::var_os("TIDEGATE_PYTHON").expect("TIDEGATE_PYTHON names a Python"));
+        let path = env::var_os("PATH").unwrap();
+        let tools = iter::once(python.parent().unwrap().to_owned());
+        let path = env::join_paths(tools.chain(env::split_paths(&path))).unwrap();
+        let mut command = Command::new("sh");
+        command.args(["-ec", &commands.join("\n")]).current_dir(self.path());
+        // `.ci/run` sets clippy as the compiler wrapper for the gateway, and clippy does not support this target.
+        command.env_remove("RUSTC_WORKSPACE_WRAPPER");
+        command.env("PATH", path).envs(env.iter().copied());
+        let output = command.output().unwrap();
+        let printed = [output.stdout, output.stderr].concat();
+        assert!(output.status.success(), "{commands:?}: {}", String::from_utf8_lossy(&printed));
+    }
+
+    /// Reads the component at `path` in the project.
+    fn component(&self, path: &str) -> Vec<u8> {
+        let component = fs::read(self.path().join(path)).unwrap();
+        // The version field of the header distinguishes a component from a core module, which has version 1.
+        assert_eq!(component[..8], *b"\0asm\x0d\0\x01\0", "{path} is not a component");
+        component
+    }
+}
+
+/// Uploads a filter and a transform, uses both in a subscription, and checks the delivered messages.
+async fn assert_plugins_work(media_type: &str, filter: Vec<u8>, transform: Vec<u8>) {
+    // The limits that the Python template's README recommends, and extra time for a debug build to compile.
+    let limits = "[plugins]\nmax_bytes = 33554432\nmax_instances = 100\ncompile_seconds = 600\n";
+    let gateway = Gateway::with_config(limits).await;
+    let device = gateway.device("boiler").await;
+    for (world, body) in [("filter", filter), ("transform", transform)] {
+        let world = if media_type == WASM { format!("my-{world}") } else { format!("my-{world}&world={world}") };
+        let upload = gateway.call("POST", &format!("/tidegate/v1/plugins?name={world}")).body(media_type, body);
+        // `send` avoids the usual request timeout, because compiling an interpreter takes longer.
+        upload.send().await.unwrap().expect(201);
+    }
+    let mut subscription = measurement_subscription("Templates", &device);
+    subscription["tidegate"] = json!({
+        "filters": [{"plugin": "my-filter", "settings": {"limit": 20}}],
+        "transforms": [{"plugin": "my-transform", "settings": {"site": "Lyon"}}],
+    });
+    gateway.subscribe(&subscription).await;
+    let mut consumer = gateway.consumer("Templates", "me").await;
+    for degrees in [20.5, 19.5, 21.0] {
+        let series = json!({"T": {"value": degrees, "unit": "C"}});
+        let measurement = json!({"source": {"id": device}, "type": "t", "time": TIME, "c8y_Temperature": series});
+        gateway.post_measurement(&measurement).await.expect(201);
+    }
+    for degrees in [20.5, 21.0] {
+        let body = consumer.receive().await.json();
+        // JavaScript writes 21.0 as 21.
+        assert_eq!(body["c8y_Temperature"]["T"]["value"].as_f64(), Some(degrees));
+        assert_eq!(body["site"], "Lyon");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs programs that .ci/run installs"]
+async fn rust_template_works() {
+    // The projects share a target directory, so that std is built only once.
+    let target = concat!(env!("CARGO_TARGET_TMPDIR"), "/rust-template");
+    let mut env = vec![("CARGO_TARGET_DIR", target)];
+    if Path::new(DEBIAN_STD_SOURCE).exists() {
+        env.extend(DEBIAN_RUSTC_ENV);
+    }
+    let build = async |world| {
+        let project = PluginProject::new("rust", world).await;
+        project.run("Build:", &env);
+        project.component(&format!("{target}/wasm32-unknown-unknown/release/plugin.wasm"))
+    };
+    assert_plugins_work(WASM, build("filter").await, build("transform").await).await;
+    assert_metadata_plugin_works(build("metadata").await).await;
+}
+
+/// Uploads a metadata plugin and checks that its header is sent with a notification.
+async fn assert_metadata_plugin_works(metadata: Vec<u8>) {
+    let gateway =
+        Gateway::with_config("[push]\nallowed_networks = \"127.0.0.0/8\"\n[plugins]\ncompile_seconds = 600\n").await;
+    let upload = gateway.call("POST", "/tidegate/v1/plugins?name=my-metadata").body(WASM, metadata);
+    upload.send().await.unwrap().expect(201);
+    let mut endpoint = MockEndpoint::start().await;
+    let subscription = json!({
+        "type": "Subscription", "entities": [{"type": "Room"}], "notification": {"endpoint": {"uri": endpoint.url("/")}},
+        "tidegate": {"metadata": {"plugin": "my-metadata", "settings": {"site": "Lyon"}}},
+    });
+    gateway.post("/ngsi-ld/v1/subscriptions", &subscription).await.expect(201);
+    gateway.post("/ngsi-ld/v1/entities", &json!({"id": "urn:ngsi-ld:Room:1", "type": "Room"})).await.expect(201);
+    assert_eq!(endpoint.next().await.headers["site"], "Lyon");
+}
+
+#[tokio::test]
+#[ignore = "needs programs that .ci/run installs"]
+async fn c_template_works() {
+    assert_plugins_work(WASM, build_component("c", "filter").await, build_component("c", "transform").await).await;
+}
+
+#[tokio::test]
+#[ignore = "needs programs that .ci/run installs"]
+async fn python_template_works() {
+    assert_plugins_work(WASM, build_component("python", "filter").await, build_component("python", "transform").await)
+        .await;
+}
+
+#[tokio::test]
+#[ignore = "needs programs that .ci/run installs"]
+async fn javascript_template_works() {
+    let source = async |world| {
+        let project = PluginProject::new("js", world).await;
+        fs::read(project.path().join(format!("{}.js", project.name))).unwrap()
+    };
+    assert_plugins_work("text/javascript", source("filter").await, source("transform").await).await;
+}
+
+/// Creates and builds a project whose build puts the component in the project directory, and returns the component.
+async fn build_component(language: &str, world: &str) -> Vec<u8> {
+    let project = PluginProject::new(language, world).await;
+    project.run("Build:", &[]);
+    project.component(&format!("{}.wasm", project.name))
+}

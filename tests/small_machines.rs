@@ -1,0 +1,122 @@
+//! Settings for small machines: the profile with lower limits, delayed group commit, and returning memory to the
+//! system.
+
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use serde_json::json;
+
+use crate::harness::{Gateway, eventually, measurement, with_timeout};
+
+const COMMIT_DELAY: Duration = Duration::from_secs(5);
+
+/// Starts a gateway with a long commit delay, and creates a device.
+async fn start_with_commit_delay() -> (Gateway, String) {
+    let gateway = Gateway::with_config(&format!("[store]\nmax_commit_delay_ms = {}", COMMIT_DELAY.as_millis())).await;
+    let device = with_timeout("a device", gateway.device("pump")).await;
+    (gateway, device)
+}
+
+async fn commit_count(gateway: &Gateway) -> u64 {
+    let metrics = gateway.get("/metrics").await.expect(200).text();
+    let count = metrics.lines().find_map(|line| line.strip_prefix("tidegate_commit_seconds_count "));
+    count.unwrap().parse().unwrap()
+}
+
+/// Sends `count` measurements at short intervals, without waiting for responses. Returns the time of each response
+/// since the start.
+async fn post_staggered(gateway: &Gateway, device: &str, count: u32) -> Vec<Duration> {
+    let start = Instant::now();
+    let post_one = async |number: u32| {
+        tokio::time::sleep(COMMIT_DELAY / 10 / count * number).await;
+        gateway.post_measurement(&measurement(device, "t", number.into())).await.expect(201);
+        start.elapsed()
+    };
+    join_all((0..count).map(post_one)).await
+}
+
+async fn stored_count(gateway: &Gateway) -> usize {
+    let list = gateway.get("/measurement/measurements?pageSize=100").await.expect(200).json();
+    list["measurements"].as_array().unwrap().len()
+}
+
+#[tokio::test]
+async fn small_profile_lowers_limits_that_can_be_overridden() {
+    let large_batch = |device: &str| {
+        let mut one = measurement(device, "t", 1);
+        one["note"] = json!("x".repeat(500_000));
+        json!({"measurements": vec![one; 5]})
+    };
+    for (config, env, status) in [
+        ("", "standard", 201),
+        ("", "small", 413),
+        // The configuration file overrides the profile's defaults.
+        ("[limits]\nbulk_bytes = 4194304", "small", 201),
+    ] {
+        let gateway = Gateway::builder().config(config).env("TIDEGATE_LIMITS__PROFILE", env).start().await;
+        let device = gateway.device("pump").await;
+        let response = gateway.post_measurement(&large_batch(&device)).await;
+        if status == 413 {
+            response.expect_error(413, "2097152");
+        } else {
+            response.expect(status);
+        }
+    }
+}
+
+#[tokio::test]
+async fn single_requests_share_a_commit_within_the_delay() {
+    let (mut gateway, device) = start_with_commit_delay().await;
+    let before = commit_count(&gateway).await;
+    let response_times = post_staggered(&gateway, &device, 8).await;
+    let new_commits = commit_count(&gateway).await - before;
+    assert!((1..=2).contains(&new_commits), "{new_commits} commits for 8 requests");
+    // The last request was sent after a tenth of the delay. The upper bound allows for a slow machine.
+    let (first, last) = (response_times.iter().min().unwrap(), response_times.iter().max().unwrap());
+    assert!(*first >= COMMIT_DELAY && *last < COMMIT_DELAY * 2, "{response_times:?}");
+    // Every accepted measurement is on disk.
+    gateway.kill9();
+    gateway.start_process().await;
+    assert_eq!(stored_count(&gateway).await, 8);
+}
+
+#[tokio::test]
+async fn large_commit_is_not_delayed() {
+    let (gateway, device) = start_with_commit_delay().await;
+    let start = Instant::now();
+    let many: Vec<_> = (0..1000).map(|number| measurement(&device, "t", number)).collect();
+    gateway.post_measurement(&json!({"measurements": many})).await.expect(201);
+    assert!(start.elapsed() < COMMIT_DELAY, "{:?}", start.elapsed());
+}
+
+#[tokio::test]
+async fn updates_of_one_object_do_not_each_wait_for_the_delay() {
+    let (gateway, device) = start_with_commit_delay().await;
+    let (path, start) = (format!("/inventory/managedObjects/{device}"), Instant::now());
+    join_all((0..4).map(async |number| gateway.put(&path, &json!({"n": number})).await.expect(200))).await;
+    assert!(start.elapsed() < COMMIT_DELAY, "{:?}", start.elapsed());
+}
+
+// This includes the binary's own code: most of the code that runs at startup is not needed later.
+#[tokio::test]
+async fn idle_gateway_releases_startup_memory() {
+    let gateway = Gateway::start().await;
+    eventually("a quarter of the memory is free again", async || {
+        (gateway.rss_kib() * 4 < gateway.peak_rss_kib() * 3).then_some(())
+    })
+    .await;
+    let device = gateway.device("pump").await;
+    gateway.measure(&device, "t", 1).await;
+}
+
+// Hashing the first password takes 7 MiB.
+#[tokio::test]
+async fn first_start_retains_little_more_memory_than_a_restart() {
+    let (first, mut later) = (Gateway::start().await, Gateway::start().await);
+    later.restart().await;
+    let usual = later.anonymous_kib();
+    eventually("the first start uses less than 4 MiB more", async || {
+        (first.anonymous_kib() < usual + 4096).then_some(())
+    })
+    .await;
+}
