@@ -9,14 +9,14 @@ use flowsdk::mqtt_serde::control_packet::MqttControlPacket as _;
 use flowsdk::mqtt_serde::mqttv3::publish::MqttPublish;
 
 use crate::Plan;
-use crate::consumer::Consumer;
-use crate::gateway::{Gateway, Program};
-use crate::load::{Load, Posted};
-use crate::measurement::{MOST, Request, SendTimes, TYPES, body, now};
+use crate::gateway::{Gateway, GatewayBinary};
+use crate::load::{Load, LoadResult};
 use crate::mqtt_consumer::log_in;
-use crate::report::{Report, Row, note};
-use crate::scene::Scene;
+use crate::report::{Report, Row, log_progress};
+use crate::requests::{MAX_SEQUENCE_NUMBERS, RequestTemplate, SendTimes, TYPES, body, now};
+use crate::scenario::Scenario;
 use crate::stats::median;
+use crate::websocket_consumer::BackgroundConsumer;
 
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 const ROUND: Duration = Duration::from_secs(1);
@@ -40,28 +40,28 @@ const WORKLOADS: [(Protocol, &str, usize); 6] = [
 
 /// A running gateway with one consumer.
 struct Build {
-    consumer: Consumer,
+    consumer: BackgroundConsumer,
     gateway: Gateway,
     devices: Vec<String>,
     sent: Arc<SendTimes>,
 }
 
 pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
-    let (folder, programs) = (tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?, Program::all()?);
+    let (dir, programs) = (tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?, GatewayBinary::all()?);
     ensure!(programs.len() > 1, "BENCH_BINARIES must name at least two binaries, as in before=PATH,after=PATH");
-    let start = |program: &Program| {
+    let start = |program: &GatewayBinary| {
         let variables = [program.compile_plugins()?, ("TIDEGATE_MQTT__ADDR", "127.0.0.1:0")];
-        let gateway = Gateway::start_program(program, &folder.path().join(&program.name), &variables)?;
-        let Scene { devices, token } = Scene::set_up(gateway.http, plan.devices, None)?;
+        let gateway = Gateway::start_program(program, &dir.path().join(&program.name), &variables)?;
+        let Scenario { devices, token } = Scenario::set_up(gateway.http, plan.devices, None)?;
         let sent = Arc::new(SendTimes::new());
-        Ok(Build { consumer: Consumer::connect(gateway.http, &token, sent.clone())?, gateway, devices, sent })
+        Ok(Build { consumer: BackgroundConsumer::connect(gateway.http, &token, sent.clone())?, gateway, devices, sent })
     };
     let builds = programs.iter().map(start).collect::<Result<Vec<_>>>()?;
     for (protocol, mode, in_flight) in WORKLOADS {
         let name = format!("{} {mode}, {in_flight} in flight", format!("{protocol:?}").to_uppercase());
-        note(&format!("builds: {name}"));
+        log_progress(&format!("builds: {name}"));
         let mut rates = vec![Vec::new(); builds.len()];
-        for round in 0..plan.judged_rounds {
+        for round in 0..plan.target_rounds {
             // Each round starts with another build.
             for at in (0..builds.len()).map(|at| (round + at) % builds.len()) {
                 rates[at].push(builds[at].rate(protocol, mode, in_flight)?);
@@ -70,7 +70,7 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
         let text = |at: usize| format!("{} {:.0}/s", programs[at].name, median(rates[at].iter().copied()));
         for at in 1..builds.len() {
             let ratios = rates[at].iter().zip(&rates[0]).map(|(rate, baseline)| rate / baseline).collect();
-            report.add(Row { figure: name.clone(), measured: text(at), beside: text(0), ratios, target: None });
+            report.add(Row { name: name.clone(), measured: text(at), baseline: text(0), ratios, target: None });
         }
     }
     Ok(())
@@ -88,21 +88,31 @@ impl Build {
         Ok(posted.per_second())
     }
 
-    fn post(&self, mode: &str, in_flight: usize) -> Result<Posted> {
+    fn post(&self, mode: &str, in_flight: usize) -> Result<LoadResult> {
         let time = now();
-        let requests = self.devices.iter().map(|device| Request::single(device, TYPES[0], &time, mode)).collect();
+        let requests =
+            self.devices.iter().map(|device| RequestTemplate::single(device, TYPES[0], &time, mode)).collect();
         let to = self.gateway.http;
-        Load { to, requests: &requests, sent: &self.sent, in_flight, most: MOST, per_second: None, time: ROUND }.run()
+        Load {
+            to,
+            requests: &requests,
+            sent: &self.sent,
+            in_flight,
+            max_messages: MAX_SEQUENCE_NUMBERS,
+            per_second: None,
+            duration: ROUND,
+        }
+        .run()
     }
 
     /// Publishes at QoS 1 on one connection.
-    fn publish(&self, mode: &str, in_flight: usize) -> Result<Posted> {
+    fn publish(&self, mode: &str, in_flight: usize) -> Result<LoadResult> {
         let mut stream = log_in(self.gateway.mqtt.context("the gateway has no MQTT listener")?, "producer")?;
         let topic = format!("{}measurement/measurements/create", if mode == "TRANSIENT" { "t/" } else { "" });
         let payload = body(&self.devices[0], TYPES[0], &now()).into_bytes();
         let packet = |id| {
             let publish = MqttPublish::new(topic.clone(), 1, payload.clone(), Some(id), false, false);
-            publish.to_bytes().map(Request::new).map_err(|error| anyhow!("{error:?}"))
+            publish.to_bytes().map(RequestTemplate::new).map_err(|error| anyhow!("{error:?}"))
         };
         let packets = (1..=u16::try_from(in_flight)?).map(packet).collect::<Result<Vec<_>>>()?;
         let (mut packet, mut batch, mut replies) = (Vec::new(), Vec::new(), vec![0; in_flight * PUBACK_BYTES]);
@@ -117,7 +127,7 @@ impl Build {
                 published += 1;
             }
             if acknowledged == published {
-                return Ok(Posted { created: published as u64, elapsed: started.elapsed() });
+                return Ok(LoadResult { created: published as u64, elapsed: started.elapsed() });
             }
             stream.write_all(&batch)?;
             let read = stream.read(&mut replies)?;

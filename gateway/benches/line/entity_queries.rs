@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 
 use crate::Plan;
 use crate::gateway::{Gateway, USER};
-use crate::http::{Answer, Client, get};
-use crate::report::{Report, Row, Target, note};
+use crate::http_client::{HttpClient, ParsedResponse, get};
+use crate::report::{Report, Row, Target, log_progress};
 use crate::stats::median;
 
 const ENTITIES: &str = "/ngsi-ld/v1/entities?type=Sensor";
@@ -29,46 +29,46 @@ const QUERIES: [Query; 8] = [
     ("type and one id", 3.0, |count| format!("{ENTITIES}&id={}", id(count - 5))),
     ("last page, counted", 3.0, |count| format!("{ENTITIES}&offset={}&count=true", count - 20)),
     ("list of types", 3.0, |_| "/ngsi-ld/v1/types".to_owned()),
-    ("q with one match", 12.0, one_match),
+    ("q with one match", 12.0, one_match_query),
     ("geo-query", 12.0, |_| format!("{ENTITIES}&georel=near;maxDistance==10&geometry=Point&coordinates=%5B8,50%5D")),
     ("list of attributes", 12.0, |_| "/ngsi-ld/v1/attributes".to_owned()),
 ];
 
-fn one_match(count: usize) -> String {
+fn one_match_query(count: usize) -> String {
     format!("{ENTITIES}&q=serial=={}", count - 5)
 }
 
 pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
     let [few, many] = plan.inventory;
-    let few = Site::create(&folder.path().join("few"), few, report)?;
-    let many = Site::create(&folder.path().join("many"), many, report)?;
+    let few = Fixture::create(&dir.path().join("few"), few, report)?;
+    let many = Fixture::create(&dir.path().join("many"), many, report)?;
     for (name, max_ratio, path) in QUERIES {
-        let figure = format!("entities: {name}");
-        let round = || Ok((few.time(&path(few.entities))?, many.time(&path(many.entities))?));
+        let label = format!("entities: {name}");
+        let round = || Ok((few.time_get(&path(few.entities))?, many.time_get(&path(many.entities))?));
         let rounds = (0..plan.rounds).map(|_| round()).collect::<Result<Vec<_>>>();
         let (small, large): (Vec<f64>, Vec<f64>) = match rounds {
             Ok(rounds) => rounds.into_iter().unzip(),
             // An older binary may not support the request, or may time out.
             Err(error) => {
-                report.add(Row { figure, measured: format!("failed: {error}"), ..Row::default() });
+                report.add(Row { name: label, measured: format!("failed: {error}"), ..Row::default() });
                 continue;
             }
         };
         let ratios: Vec<_> = large.iter().zip(&small).map(|(large, small)| large / small).collect();
         report.add(Row {
-            figure,
+            name: label,
             measured: format!("{} entities {:.2} ms", many.entities, median(large)),
-            beside: format!("{} entities {:.2} ms", few.entities, median(small)),
+            baseline: format!("{} entities {:.2} ms", few.entities, median(small)),
             target: Some(Target::at_most(median(ratios.clone()), max_ratio, "")),
             ratios,
         });
     }
-    let (idle, busy) = (many.measurement_list(0)?, many.measurement_list(SCANS)?);
+    let (idle, busy) = (many.time_measurement_list(0)?, many.time_measurement_list(SCANS)?);
     report.add(Row {
-        figure: format!("list of measurements during {SCANS} entity scans"),
+        name: format!("list of measurements during {SCANS} entity scans"),
         measured: format!("{busy:.2} ms"),
-        beside: format!("without scans {idle:.2} ms"),
+        baseline: format!("without scans {idle:.2} ms"),
         ratios: vec![busy / idle],
         target: None,
     });
@@ -76,21 +76,21 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
     many.gateway.stop()
 }
 
-struct Site {
+struct Fixture {
     gateway: Gateway,
     entities: usize,
 }
 
-impl Site {
+impl Fixture {
     fn create(data: &Path, entities: usize, report: &mut Report) -> Result<Self> {
-        note(&format!("queries: creating {entities} entities"));
+        log_progress(&format!("queries: creating {entities} entities"));
         let gateway = Gateway::start(data)?;
-        let (mut client, started) = (Client::connect(gateway.http)?, Instant::now());
+        let (mut client, started) = (HttpClient::connect(gateway.http)?, Instant::now());
         for first in (0..entities).step_by(BATCH) {
             client.create("/ngsi-ld/v1/entityOperations/create", &(first..first + BATCH).map(sensor).collect())?;
         }
         report.add(Row {
-            figure: format!("{entities} entities of {} bytes", sensor(0).to_string().len()),
+            name: format!("{entities} entities of {} bytes", sensor(0).to_string().len()),
             measured: format!("created in {:.1} s", started.elapsed().as_secs_f64()),
             ..Row::default()
         });
@@ -98,26 +98,26 @@ impl Site {
     }
 
     /// The median time of a GET, in milliseconds.
-    fn time(&self, path: &str) -> Result<f64> {
-        let (mut client, request) = (Client::connect(self.gateway.http)?, get(USER, path));
+    fn time_get(&self, path: &str) -> Result<f64> {
+        let (mut client, request) = (HttpClient::connect(self.gateway.http)?, get(USER, path));
         let (started, mut times) = (Instant::now(), Vec::new());
         while started.elapsed() < SAMPLE_TIME {
             let sent = Instant::now();
-            let answer = client.exchange(request.as_bytes())?;
+            let response = client.exchange(request.as_bytes())?;
             times.push(sent.elapsed().as_secs_f64() * 1e3);
-            let status = Answer::parse(&answer)?.context("incomplete response")?.status;
+            let status = ParsedResponse::parse(&response)?.context("incomplete response")?.status;
             ensure!(status == 200, "status {status} with {} entities", self.entities);
         }
         Ok(median(times))
     }
 
     /// The time of a request to another API while `scans` queries read all entities.
-    fn measurement_list(&self, scans: usize) -> Result<f64> {
+    fn time_measurement_list(&self, scans: usize) -> Result<f64> {
         let ended = AtomicBool::new(false);
         let scan = || -> Result<()> {
-            let mut client = Client::connect(self.gateway.http)?;
+            let mut client = HttpClient::connect(self.gateway.http)?;
             while !ended.load(Ordering::Relaxed) {
-                client.exchange(get(USER, &one_match(self.entities)).as_bytes())?;
+                client.exchange(get(USER, &one_match_query(self.entities)).as_bytes())?;
             }
             Ok(())
         };
@@ -125,7 +125,7 @@ impl Site {
             let scans: Vec<_> = (0..scans).map(|_| scope.spawn(scan)).collect();
             // Give the scans time to start.
             std::thread::sleep(SAMPLE_TIME);
-            let time = self.time("/measurement/measurements");
+            let time = self.time_get("/measurement/measurements");
             ended.store(true, Ordering::Relaxed);
             scans.into_iter().try_for_each(|scan| scan.join().map_err(|_| anyhow!("a scan panicked"))?)?;
             time
@@ -139,10 +139,10 @@ fn id(number: usize) -> String {
 
 /// An entity of about 1 KB.
 fn sensor(number: usize) -> Value {
-    let place = json!({"type": "Point", "coordinates": [8.0 + number as f64 / 1e4, 50.0]});
+    let location = json!({"type": "Point", "coordinates": [8.0 + number as f64 / 1e4, 50.0]});
     let mut entity = json!({
         "id": id(number), "type": "Sensor", "serial": {"type": "Property", "value": number},
-        "location": {"type": "GeoProperty", "value": place},
+        "location": {"type": "GeoProperty", "value": location},
     });
     for reading in 0..9 {
         entity[format!("reading{reading}")] =

@@ -7,14 +7,14 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use crate::Plan;
-use crate::consumer::Socket;
 use crate::gateway::{Gateway, USER};
-use crate::http::{Answer, Client, post};
+use crate::http_client::{HttpClient, ParsedResponse, post};
 use crate::load::Load;
-use crate::measurement::{MOST, Request, SendTimes, TYPES, now};
-use crate::report::{Report, Row, note};
-use crate::scene::{SUBSCRIPTIONS, device, token};
+use crate::report::{Report, Row, log_progress};
+use crate::requests::{MAX_SEQUENCE_NUMBERS, RequestTemplate, SendTimes, TYPES, now};
+use crate::scenario::{SUBSCRIPTIONS, create_device, create_token};
 use crate::stats::median;
+use crate::websocket_consumer::ConsumerSocket;
 
 const COUNTS: [usize; 2] = [250, 2_500];
 /// This filter runs for every message: it can read more than the type, so its verdicts cannot be cached.
@@ -38,19 +38,19 @@ const FILTERS: [(&str, SetFilter); 3] = [
 ];
 
 pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
     for (name, filter) in FILTERS {
-        let mut fewest = None;
+        let mut baseline = None;
         for count in COUNTS {
-            note(&format!("filters: {count} {name}"));
-            let data = folder.path().join(format!("{}{count}", name.replace(' ', "-")));
-            let cost = microseconds(plan, &data, count, filter)?;
-            let fewest = *fewest.get_or_insert(cost);
+            log_progress(&format!("filters: {count} {name}"));
+            let data = dir.path().join(format!("{}{count}", name.replace(' ', "-")));
+            let cost = cpu_microseconds_per_post(plan, &data, count, filter)?;
+            let baseline = *baseline.get_or_insert(cost);
             report.add(Row {
-                figure: format!("POST with {count} non-matching {name}"),
+                name: format!("POST with {count} non-matching {name}"),
                 measured: format!("{cost:.0} us CPU"),
-                beside: format!("{} {fewest:.0} us CPU", COUNTS[0]),
-                ratios: vec![cost / fewest],
+                baseline: format!("{} {baseline:.0} us CPU", COUNTS[0]),
+                ratios: vec![cost / baseline],
                 ..Row::default()
             });
         }
@@ -59,13 +59,13 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
 }
 
 /// The gateway's CPU time per POST, with one request in flight.
-fn microseconds(plan: &Plan, data: &Path, count: usize, filter: fn(usize, &mut Value)) -> Result<f64> {
+fn cpu_microseconds_per_post(plan: &Plan, data: &Path, count: usize, filter: fn(usize, &mut Value)) -> Result<f64> {
     let gateway = Gateway::start(data)?;
-    let mut client = Client::connect(gateway.http)?;
+    let mut client = HttpClient::connect(gateway.http)?;
     let upload =
         post(USER, "/tidegate/v1/plugins?name=by-type&world=filter", "Content-Type: text/javascript\r\n", SCRIPT);
-    let answer = Answer::parse(&client.exchange(upload.as_bytes())?)?.context("incomplete response")?;
-    ensure!(answer.status == 201, "the script was refused: {}", answer.status);
+    let response = ParsedResponse::parse(&client.exchange(upload.as_bytes())?)?.context("incomplete response")?;
+    ensure!(response.status == 201, "the script was refused: {}", response.status);
     for number in 0..count {
         let topic = format!("topic{number}");
         let apis = json!({"apis": ["measurements"]});
@@ -73,17 +73,25 @@ fn microseconds(plan: &Plan, data: &Path, count: usize, filter: fn(usize, &mut V
         filter(number, &mut subscription);
         client.create(SUBSCRIPTIONS, &subscription)?;
         // Filters run only for topics that have a consumer.
-        Socket::connect(gateway.http, &token(&mut client, &topic, "once")?)?;
+        ConsumerSocket::connect(gateway.http, &create_token(&mut client, &topic, "once")?)?;
     }
-    let poster = device(&mut client, 0)?;
-    let requests: Arc<[Request]> = [Request::single(&poster, TYPES[0], &now(), "TRANSIENT")].into();
+    let poster = create_device(&mut client, 0)?;
+    let requests: Arc<[RequestTemplate]> = [RequestTemplate::single(&poster, TYPES[0], &now(), "TRANSIENT")].into();
     let sent = Arc::new(SendTimes::new());
     let mut costs = Vec::new();
     // Discard the first round, which includes lazy initialization.
     for _ in 0..=plan.rounds {
         let before = gateway.process.cpu();
-        let (to, time) = (gateway.http, plan.round);
-        let load = Load { to, requests: &requests, sent: &sent, in_flight: 1, most: MOST, per_second: None, time };
+        let (to, duration) = (gateway.http, plan.round_duration);
+        let load = Load {
+            to,
+            requests: &requests,
+            sent: &sent,
+            in_flight: 1,
+            max_messages: MAX_SEQUENCE_NUMBERS,
+            per_second: None,
+            duration,
+        };
         let posted = load.run().context("posting")?;
         costs.push((gateway.process.cpu() - before).as_secs_f64() * 1e6 / posted.created as f64);
     }

@@ -8,40 +8,40 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 
 use crate::Plan;
-use crate::consumer::Socket;
 use crate::gateway::Gateway;
-use crate::http::{Answer, Client};
+use crate::http_client::{HttpClient, ParsedResponse};
 use crate::load::Load;
-use crate::measurement::{Request, SendTimes, type_filter};
-use crate::report::{Report, Row, Target, note};
-use crate::scene::{Scene, device};
+use crate::report::{Report, Row, Target, log_progress};
+use crate::requests::{RequestTemplate, SendTimes, type_filter};
+use crate::scenario::{Scenario, create_device};
+use crate::websocket_consumer::ConsumerSocket;
 
 const BULK: usize = 1_000;
-const LARGE: [usize; 2] = [4, 40];
+const CONCURRENT_LARGE_REQUESTS: [usize; 2] = [4, 40];
 /// The most measurements that one request may have. Together they take about 16 MB.
-const MOST_MEASUREMENTS: usize = 10_000;
+const MAX_MEASUREMENTS: usize = 10_000;
 const MEASUREMENT_BYTES: usize = 1_600;
-const FILLED_WITHIN: Duration = Duration::from_secs(600);
-const FIRST_FRAME_WITHIN: Duration = Duration::from_secs(60);
+const FILL_TIMEOUT: Duration = Duration::from_secs(600);
+const FIRST_FRAME_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
-    large_bodies(folder.path(), report)?;
-    backlog(plan, &folder.path().join("backlog"), report)
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
+    large_bodies(dir.path(), report)?;
+    backlog(plan, &dir.path().join("backlog"), report)
 }
 
 /// Measures peak memory for concurrent requests of the maximum size. Requests that time out waiting for the body budget
 /// are refused, and could be retried.
-fn large_bodies(folder: &Path, report: &mut Report) -> Result<()> {
-    let mut of_few = None;
-    for count in LARGE {
-        note(&format!("footprint: {count} bodies of 16 MB"));
-        let gateway = Gateway::start(&folder.join(format!("large{count}")))?;
-        let source = device(&mut Client::connect(gateway.http)?, 0)?;
-        let request = Request::large(&source, MOST_MEASUREMENTS, MEASUREMENT_BYTES);
+fn large_bodies(dir: &Path, report: &mut Report) -> Result<()> {
+    let mut baseline_peak = None;
+    for count in CONCURRENT_LARGE_REQUESTS {
+        log_progress(&format!("footprint: {count} bodies of 16 MB"));
+        let gateway = Gateway::start(&dir.join(format!("large{count}")))?;
+        let source = create_device(&mut HttpClient::connect(gateway.http)?, 0)?;
+        let request = RequestTemplate::large(&source, MAX_MEASUREMENTS, MEASUREMENT_BYTES);
         let send = || {
-            let answer = Client::connect(gateway.http)?.exchange(&request)?;
-            Ok(Answer::parse(&answer)?.context("incomplete response")?.status)
+            let response = HttpClient::connect(gateway.http)?.exchange(&request)?;
+            Ok(ParsedResponse::parse(&response)?.context("incomplete response")?.status)
         };
         let statuses: Vec<Result<u16>> = thread::scope(|scope| {
             let senders: Vec<_> = (0..count).map(|_| scope.spawn(send)).collect();
@@ -50,12 +50,12 @@ fn large_bodies(folder: &Path, report: &mut Report) -> Result<()> {
         let stored = statuses.iter().filter(|status| matches!(status, Ok(201))).count();
         ensure!(stored > 0, "no large request was stored: {:?}", statuses.first());
         let peak = gateway.process.memory()?.peak;
-        let few = *of_few.get_or_insert(peak);
+        let baseline = *baseline_peak.get_or_insert(peak);
         report.add(Row {
-            figure: format!("{count} bodies of 16 MB at once"),
+            name: format!("{count} bodies of 16 MB at once"),
             measured: format!("peak {peak:.0} MB, {} refused", count - stored),
-            beside: format!("{} bodies: peak {few:.0} MB", LARGE[0]),
-            ratios: vec![peak / few],
+            baseline: format!("{} bodies: peak {baseline:.0} MB", CONCURRENT_LARGE_REQUESTS[0]),
+            ratios: vec![peak / baseline],
             ..Row::default()
         });
         gateway.stop()?;
@@ -65,48 +65,49 @@ fn large_bodies(folder: &Path, report: &mut Report) -> Result<()> {
 
 /// Fills the backlog of a disconnected consumer, then restarts the gateway after a clean stop and after a kill.
 fn backlog(plan: &Plan, data: &Path, report: &mut Report) -> Result<()> {
-    note(&format!("footprint: a backlog of {}", plan.backlog));
+    log_progress(&format!("footprint: a backlog of {}", plan.backlog));
     let gateway = Gateway::start(data)?;
-    let scene = Scene::set_up(gateway.http, BULK, Some(&type_filter()))?;
-    Socket::connect(gateway.http, &scene.token)?.leave()?;
-    fill(plan, &gateway, &scene, report)?;
+    let scenario = Scenario::set_up(gateway.http, BULK, Some(&type_filter()))?;
+    ConsumerSocket::connect(gateway.http, &scenario.token)?.close()?;
+    fill(plan, &gateway, &scenario, report)?;
     gateway.stop()?;
 
     let gateway = Gateway::start(data)?;
-    first_frame(plan, &gateway, &scene, "after a clean stop", report)?;
+    first_frame(plan, &gateway, &scenario, "after a clean stop", report)?;
     drop(gateway);
     let gateway = Gateway::start(data)?;
-    first_frame(plan, &gateway, &scene, "after a kill", report)?;
+    first_frame(plan, &gateway, &scenario, "after a kill", report)?;
     gateway.stop()
 }
 
-fn fill(plan: &Plan, gateway: &Gateway, scene: &Scene, report: &mut Report) -> Result<()> {
+fn fill(plan: &Plan, gateway: &Gateway, scenario: &Scenario, report: &mut Report) -> Result<()> {
     let requests = plan.backlog.div_ceil(BULK as u64);
     let load = Load {
         to: gateway.http,
-        requests: &[Request::bulk(&scene.devices, "TRANSIENT")].into(),
+        requests: &[RequestTemplate::bulk(&scenario.devices, "TRANSIENT")].into(),
         sent: &Arc::new(SendTimes::new()),
         in_flight: 4,
-        most: requests,
+        max_messages: requests,
         per_second: None,
-        time: FILLED_WITHIN,
+        duration: FILL_TIMEOUT,
     };
     let posted = load.run()?;
-    ensure!(posted.created == requests, "only {} of {requests} bulk requests within {FILLED_WITHIN:?}", posted.created);
+    ensure!(posted.created == requests, "only {} of {requests} bulk requests within {FILL_TIMEOUT:?}", posted.created);
     let memory = gateway.process.memory()?;
     report.add(Row {
-        figure: format!("bulk POSTs of {BULK} TRANSIENT, 4 in flight"),
+        name: format!("bulk POSTs of {BULK} TRANSIENT, 4 in flight"),
         measured: format!("{:.0} messages/s, then RSS {:.1} MB", posted.per_second() * BULK as f64, memory.resident),
         ..Row::default()
     });
     Ok(())
 }
 
-fn first_frame(plan: &Plan, gateway: &Gateway, scene: &Scene, how: &str, report: &mut Report) -> Result<()> {
-    let came: Instant = Socket::connect(gateway.http, &scene.token)?.first_notification(FIRST_FRAME_WITHIN)?;
-    let seconds = came.duration_since(gateway.spawned).as_secs_f64();
+fn first_frame(plan: &Plan, gateway: &Gateway, scenario: &Scenario, label: &str, report: &mut Report) -> Result<()> {
+    let arrived: Instant =
+        ConsumerSocket::connect(gateway.http, &scenario.token)?.first_notification(FIRST_FRAME_TIMEOUT)?;
+    let seconds = arrived.duration_since(gateway.spawned).as_secs_f64();
     report.add(Row {
-        figure: format!("first delivery from a backlog of {} {how}", plan.backlog),
+        name: format!("first delivery from a backlog of {} {label}", plan.backlog),
         measured: format!("{seconds:.3} s, ready after {:.3} s", gateway.ready_after.as_secs_f64()),
         target: Some(Target::at_most(seconds, 2.0, " s")),
         ..Row::default()

@@ -5,17 +5,17 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
-use crate::measurement::{SendTimes, number};
+use crate::requests::{SendTimes, sequence_number};
 
 /// How long to wait for surplus messages.
 pub(crate) const LINGER: Duration = Duration::from_millis(100);
 
 /// The messages received since the last [`Inbox::take`].
 #[derive(Default)]
-pub(crate) struct Received {
+pub(crate) struct ReceivedMessages {
     messages: u64,
     /// Messages whose sequence number was never sent or is a duplicate.
-    strange: u64,
+    unexpected: u64,
     /// A bitmap of the sequence numbers received.
     seen: Vec<u64>,
     /// The latency of each message from POST to receipt, in milliseconds.
@@ -23,14 +23,15 @@ pub(crate) struct Received {
     failure: Option<anyhow::Error>,
 }
 
-impl Received {
+impl ReceivedMessages {
     /// Records a message that arrived at `now`.
-    pub(crate) fn note(&mut self, body: &[u8], sent: &SendTimes, now: Instant) {
+    pub(crate) fn record(&mut self, body: &[u8], sent: &SendTimes, now: Instant) {
         self.messages += 1;
-        let delay = number(body).filter(|number| self.is_new(*number)).and_then(|number| sent.since(number, now));
+        let delay =
+            sequence_number(body).filter(|number| self.is_new(*number)).and_then(|number| sent.elapsed(number, now));
         match delay {
             Some(delay) => self.delays.push(delay.as_secs_f64() * 1e3),
-            None => self.strange += 1,
+            None => self.unexpected += 1,
         }
     }
 
@@ -47,21 +48,21 @@ impl Received {
 
 /// Shared between a consumer and the threads that wait for its messages.
 #[derive(Clone, Default)]
-pub(crate) struct Inbox(Arc<Mutex<Received>>);
+pub(crate) struct Inbox(Arc<Mutex<ReceivedMessages>>);
 
 impl Inbox {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Received> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, ReceivedMessages> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records how the consumer ended, so that waiting threads see its error.
-    pub(crate) fn end(&self, outcome: Result<()>) {
+    pub(crate) fn set_outcome(&self, outcome: Result<()>) {
         self.lock().failure = outcome.err();
     }
 
     /// Waits until at least `count` messages have arrived since the last [`Inbox::take`].
-    pub(crate) fn wait(&self, count: u64, patience: Duration) -> Result<()> {
-        let deadline = Instant::now() + patience;
+    pub(crate) fn wait(&self, count: u64, timeout: Duration) -> Result<()> {
+        let deadline = Instant::now() + timeout;
         loop {
             let mut received = self.lock();
             if let Some(failure) = received.failure.take() {
@@ -72,17 +73,17 @@ impl Inbox {
             }
             let messages = received.messages;
             drop(received);
-            ensure!(Instant::now() < deadline, "received {messages} of {count} messages within {patience:?}");
+            ensure!(Instant::now() < deadline, "received {messages} of {count} messages within {timeout:?}");
             std::thread::sleep(Duration::from_millis(1));
         }
     }
 
     /// Takes the messages received since the last call. Fails unless they are exactly `count` distinct messages that
     /// were sent.
-    pub(crate) fn take(&self, count: u64) -> Result<Received> {
+    pub(crate) fn take(&self, count: u64) -> Result<ReceivedMessages> {
         let received = std::mem::take(&mut *self.lock());
         ensure!(received.messages == count, "received {} messages, but {count} were sent", received.messages);
-        ensure!(received.strange == 0, "{} messages were duplicates or never sent", received.strange);
+        ensure!(received.unexpected == 0, "{} messages were duplicates or never sent", received.unexpected);
         Ok(received)
     }
 }

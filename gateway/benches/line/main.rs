@@ -13,33 +13,33 @@
 
 mod builds;
 mod chart;
-mod consumer;
-mod devices;
-mod entities;
+mod entity_notifications;
 mod entity_queries;
 mod filters;
+mod flash_wear;
 mod footprint;
 mod gateway;
-mod http;
+mod http_client;
 mod inbox;
-mod lists;
+mod inventory_lists;
 mod load;
-mod measurement;
 mod measurement_lists;
 mod mqtt_consumer;
-mod noop;
-mod on_a_box;
+mod mqtt_devices;
+mod mqtt_sink;
+mod noop_server;
 mod plugins;
 mod posts;
 mod process;
 mod report;
+mod requests;
 mod scale;
-mod scene;
-mod sink;
+mod scenario;
 mod soak;
+mod startup_and_memory;
 mod stats;
 mod streams;
-mod wear;
+mod websocket_consumer;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -65,16 +65,16 @@ struct Plan {
     rounds: usize,
     /// Rounds for the POST results that have a target. The median of three rounds varies by more than their margin to
     /// the target.
-    judged_rounds: usize,
-    round: Duration,
+    target_rounds: usize,
+    round_duration: Duration,
     starts: usize,
     /// How long disk writes are counted.
-    wear: Duration,
+    wear_duration: Duration,
     backlog: u64,
     /// Numbers of non-matching subscriptions.
     subscriptions: [usize; 2],
     /// Consumers that are connected at the same time.
-    crowd: usize,
+    connected_consumers: usize,
     /// The number of devices, or entities, in the two gateways whose lists are compared.
     inventory: [usize; 2],
     /// The number of measurements in the two gateways whose lists are compared.
@@ -82,7 +82,7 @@ struct Plan {
     /// The number of latest values in the two streams that are compared. Their logs are compared with ten times as many
     /// records.
     latest_values: [usize; 2],
-    soak: Duration,
+    soak_duration: Duration,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -90,7 +90,7 @@ enum Part {
     Posts,
     Plugins,
     Filters,
-    Box,
+    Resources,
     Wear,
     Builds,
     Footprint,
@@ -104,7 +104,7 @@ enum Part {
 }
 
 impl Plan {
-    fn read(args: &[String]) -> Result<Self> {
+    fn from_args(args: &[String]) -> Result<Self> {
         let quick = args.iter().any(|arg| arg == "--quick");
         let mut parts = Vec::new();
         for arg in args {
@@ -112,7 +112,7 @@ impl Plan {
                 "posts" => parts.push(Part::Posts),
                 "plugins" => parts.push(Part::Plugins),
                 "filters" => parts.push(Part::Filters),
-                "box" => parts.push(Part::Box),
+                "box" => parts.push(Part::Resources),
                 "wear" => parts.push(Part::Wear),
                 "builds" => parts.push(Part::Builds),
                 "footprint" => parts.push(Part::Footprint),
@@ -137,7 +137,7 @@ impl Plan {
                 Part::Posts,
                 Part::Plugins,
                 Part::Filters,
-                Part::Box,
+                Part::Resources,
                 Part::Wear,
                 Part::Footprint,
                 Part::Scale,
@@ -148,24 +148,24 @@ impl Plan {
                 Part::Streams,
             ];
         }
-        let minutes: f64 = variable("BENCH_MINUTES")?.unwrap_or(10.0);
+        let minutes: f64 = env_number("BENCH_MINUTES")?.unwrap_or(10.0);
         Ok(Self {
             parts,
             devices: 1_000,
             rows: if quick { 5 } else { 60 },
             in_flight: &[1, 16, 64, 256],
             rounds: 3,
-            judged_rounds: if quick { 3 } else { 21 },
-            round: Duration::from_millis(if quick { 500 } else { 3_000 }),
+            target_rounds: if quick { 3 } else { 21 },
+            round_duration: Duration::from_millis(if quick { 500 } else { 3_000 }),
             starts: if quick { 3 } else { 9 },
-            wear: Duration::from_secs(if quick { 20 } else { 120 }),
-            backlog: variable("BENCH_BACKLOG")?.unwrap_or(if quick { 100_000 } else { 1_000_000 }),
+            wear_duration: Duration::from_secs(if quick { 20 } else { 120 }),
+            backlog: env_number("BENCH_BACKLOG")?.unwrap_or(if quick { 100_000 } else { 1_000_000 }),
             subscriptions: if quick { [100, 1_000] } else { [1_000, 10_000] },
-            crowd: if quick { 100 } else { 1_000 },
+            connected_consumers: if quick { 100 } else { 1_000 },
             measurements: if quick { [10_000, 100_000] } else { [100_000, 1_000_000] },
             inventory: if quick { [1_000, 10_000] } else { [10_000, 100_000] },
             latest_values: if quick { [1_000, 10_000] } else { [10_000, 100_000] },
-            soak: Duration::from_secs_f64(minutes * 60.0),
+            soak_duration: Duration::from_secs_f64(minutes * 60.0),
         })
     }
 
@@ -175,17 +175,17 @@ impl Plan {
                 Part::Posts => posts::measure(self, report)?,
                 Part::Plugins => plugins::measure(self, report)?,
                 Part::Filters => filters::measure(self, report)?,
-                Part::Box => on_a_box::measure(self, report)?,
-                Part::Wear => wear::measure(self, report)?,
+                Part::Resources => startup_and_memory::measure(self, report)?,
+                Part::Wear => flash_wear::measure(self, report)?,
                 Part::Builds => builds::measure(self, report)?,
                 Part::Footprint => footprint::measure(self, report)?,
                 Part::Scale => scale::measure(self, report)?,
                 Part::Lists => {
-                    lists::measure(self, report)?;
+                    inventory_lists::measure(self, report)?;
                     measurement_lists::measure(self, report)?;
                 }
-                Part::Devices => devices::measure(self, report)?,
-                Part::Entities => entities::measure(self, report)?,
+                Part::Devices => mqtt_devices::measure(self, report)?,
+                Part::Entities => entity_notifications::measure(self, report)?,
                 Part::Queries => entity_queries::measure(self, report)?,
                 Part::Streams => streams::measure(self, report)?,
                 Part::Soak => soak::measure(self, report)?,
@@ -196,7 +196,7 @@ impl Plan {
 }
 
 /// Parses an optional number from an environment variable.
-fn variable<T: FromStr>(name: &str) -> Result<Option<T>> {
+fn env_number<T: FromStr>(name: &str) -> Result<Option<T>> {
     let Ok(text) = std::env::var(name) else { return Ok(None) };
     text.parse().map(Some).map_err(|_| anyhow!("{name} is not a number"))
 }
@@ -211,13 +211,13 @@ fn binary() -> &'static Path {
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let outcome = match args.split_first() {
-        Some((first, headers)) if first == noop::ARGUMENT => noop::serve(headers),
+        Some((first, headers)) if first == noop_server::ARGUMENT => noop_server::serve(headers),
         _ => bench(&args),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            report::note(&format!("failed: {error:#}"));
+            report::log_progress(&format!("failed: {error:#}"));
             ExitCode::FAILURE
         }
     }
@@ -225,7 +225,7 @@ fn main() -> ExitCode {
 
 /// Runs the benchmarks. The results so far are printed even if a later part fails.
 fn bench(args: &[String]) -> Result<()> {
-    let plan = Plan::read(args)?;
+    let plan = Plan::from_args(args)?;
     let mut report = Report::default();
     let outcome = plan.run(&mut report);
     report.print()?;

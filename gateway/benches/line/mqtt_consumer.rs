@@ -10,7 +10,7 @@ use flowsdk::mqtt_serde::mqttv3::connect::MqttConnect;
 
 use crate::gateway::{PASSWORD, USER};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const CONNACK: [u8; 4] = [0x20, 2, 0, 0];
 const SUBACK: [u8; 5] = [0x90, 3, 0, 1, 1];
 const PUBLISH: u8 = 0x30;
@@ -30,7 +30,7 @@ impl MqttConsumer {
     }
 
     /// Waits for a message and acknowledges it.
-    pub(crate) fn take(&mut self) -> Result<()> {
+    pub(crate) fn receive(&mut self) -> Result<()> {
         let (kind, packet) = read_packet(&mut self.0)?;
         ensure!(kind & 0xf0 == PUBLISH, "expected PUBLISH, but got packet type {kind:x}");
         let topic = usize::from(u16::from_be_bytes([packet[0], packet[1]]));
@@ -64,9 +64,9 @@ pub(crate) fn log_in(to: SocketAddr, id: &str) -> Result<TcpStream> {
 }
 
 pub(crate) fn log_in_with(to: SocketAddr, id: &str, user: &str, password: &str) -> Result<TcpStream> {
-    let mut stream = TcpStream::connect_timeout(&to, PATIENCE)?;
+    let mut stream = TcpStream::connect_timeout(&to, TIMEOUT)?;
     stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     let mut connect = MqttConnect::new(id.to_owned(), 0, false);
     (connect.username, connect.password) = (Some(user.to_owned()), Some(password.into()));
     stream.write_all(&connect.to_bytes().map_err(|error| anyhow!("{error:?}"))?)?;
@@ -75,8 +75,8 @@ pub(crate) fn log_in_with(to: SocketAddr, id: &str, user: &str, password: &str) 
 }
 
 fn expect<const N: usize>(stream: &mut TcpStream, expected: [u8; N]) -> Result<()> {
-    let mut answer = [0; N];
-    stream.read_exact(&mut answer)?;
-    ensure!(answer == expected, "the reply is {answer:x?}, not {expected:x?}");
+    let mut reply = [0; N];
+    stream.read_exact(&mut reply)?;
+    ensure!(reply == expected, "the reply is {reply:x?}, not {expected:x?}");
     Ok(())
 }

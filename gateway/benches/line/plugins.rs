@@ -22,27 +22,27 @@ use tidegate::plugin::{
 use tokio::runtime::Runtime;
 
 use crate::Plan;
-use crate::measurement::{TYPES, body, now, type_filter};
 use crate::process;
-use crate::report::{Report, Row, Target, note};
+use crate::report::{Report, Row, Target, log_progress};
+use crate::requests::{TYPES, body, now, type_filter};
 use crate::stats::median;
 
 const FRAGMENTS: &str = r#"["c8y_Temperature"]"#;
-const MOST: usize = 256;
+const MAX_BATCH: usize = 256;
 const TENANT: &str = "edge";
 
 /// Pairs of messages per call, and calls submitted to the plugin thread at once.
 const CASES: [(usize, usize); 5] = [(1, 1), (16, 1), (16, 16), (64, 1), (256, 1)];
 
 /// Like [`CASES`], for uploaded and interpreted filters.
-const UPLOADED: [(usize, usize); 2] = [(1, 1), (64, 1)];
+const UPLOADED_CASES: [(usize, usize); 2] = [(1, 1), (64, 1)];
 
 /// A filter that a user could upload, and its native equivalent.
-struct Uploaded {
+struct UploadedFilter {
     name: &'static str,
     source: PluginSource<'static>,
     settings: &'static str,
-    twin: fn(&Message) -> bool,
+    native_fn: fn(&Message) -> bool,
     /// The target in nanoseconds per message, for compiled code and large batches.
     limit: Option<f64>,
 }
@@ -50,26 +50,26 @@ struct Uploaded {
 const THRESHOLD: &[u8] = include_bytes!("../../components/threshold.wasm");
 const THRESHOLD_SETTINGS: &str = r#"{"value":"/c8y_Temperature/inside/value","above":20}"#;
 
-const FILTERS: [Uploaded; 3] = [
-    Uploaded {
+const FILTERS: [UploadedFilter; 3] = [
+    UploadedFilter {
         name: "threshold in Rust, uploaded",
         source: PluginSource::Component(THRESHOLD),
         settings: THRESHOLD_SETTINGS,
-        twin: by_body,
+        native_fn: by_body,
         limit: None,
     },
-    Uploaded {
+    UploadedFilter {
         name: "JavaScript by type",
         source: script("(message) => message.type === 'temperature' || message.type === 'pressure'"),
         settings: "null",
-        twin: by_type,
+        native_fn: by_type,
         limit: Some(5_000.0),
     },
-    Uploaded {
+    UploadedFilter {
         name: "JavaScript by body",
         source: script("(message) => message.body.c8y_Temperature.inside.value > 20"),
         settings: "null",
-        twin: by_body,
+        native_fn: by_body,
         limit: Some(20_000.0),
     },
 ];
@@ -88,24 +88,24 @@ fn by_body(message: &Message) -> bool {
 }
 
 /// Each round is split into this many slices, because the median of many short rounds is steadier on a busy machine.
-const CUTS: usize = 8;
+const SLICES_PER_ROUND: usize = 8;
 
 /// The number of plugins that are loaded to measure their memory.
-const MANY: usize = 100;
+const MEMORY_TEST_PLUGINS: usize = 100;
 
 type Batches = Vec<(PluginInstance, Vec<Arc<Message>>)>;
 
 /// Nanoseconds per message.
 #[derive(Clone, Copy)]
 struct Cost {
-    processor: f64,
+    cpu: f64,
     wall: f64,
 }
 
 /// For each round, the plugin's cost and the baseline's nanoseconds per message.
 type Costs = Vec<(Cost, f64)>;
 
-struct Bench {
+struct PluginBench {
     runtime: Runtime,
     plugins: Plugins,
     filter: PluginInstance,
@@ -116,84 +116,99 @@ struct Bench {
 }
 
 pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
-    note("plugins");
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
-    let rounds = plan.rounds * CUTS;
-    let bench = Bench::set_up(folder.path(), PluginEngine::Cranelift, plan.round / (6 * CUTS as u32))?;
+    log_progress("plugins");
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
+    let rounds = plan.rounds * SLICES_PER_ROUND;
+    let bench =
+        PluginBench::set_up(dir.path(), PluginEngine::Cranelift, plan.round_duration / (6 * SLICES_PER_ROUND as u32))?;
     bench.check()?;
     for (size, calls) in CASES {
         // Warm up, so that the first cases do not pay for lazy initialization.
-        bench.judge(size, calls)?;
-        let costs = (0..rounds).map(|_| Ok((bench.judge(size, calls)?, bench.parse()?))).collect::<Result<_>>()?;
-        let limit = (size >= 16).then_some(Limit::Times(0.2));
+        bench.time_type_filter(size, calls)?;
+        let costs = (0..rounds)
+            .map(|_| Ok((bench.time_type_filter(size, calls)?, bench.time_native_parse()?)))
+            .collect::<Result<_>>()?;
+        let limit = (size >= 16).then_some(CostLimit::Ratio(0.2));
         report.add(row("type-filter", size, calls, costs, "serde_json", limit));
     }
-    let remembered = (0..rounds).map(|_| Ok((bench.recall(16)?, bench.parse()?))).collect::<Result<_>>()?;
-    report.add(row("type-filter with cached verdicts", 16, 1, remembered, "serde_json", None));
+    let cached =
+        (0..rounds).map(|_| Ok((bench.time_cached_filter(16)?, bench.time_native_parse()?))).collect::<Result<_>>()?;
+    report.add(row("type-filter with cached verdicts", 16, 1, cached, "serde_json", None));
     for (size, calls) in CASES {
-        bench.shape(size, calls)?;
-        let costs = (0..rounds).map(|_| Ok((bench.shape(size, calls)?, bench.project()?))).collect::<Result<_>>()?;
-        let limit = (size >= 16).then_some(Limit::Times(4.0));
+        bench.time_transform(size, calls)?;
+        let costs = (0..rounds)
+            .map(|_| Ok((bench.time_transform(size, calls)?, bench.time_native_projection()?)))
+            .collect::<Result<_>>()?;
+        let limit = (size >= 16).then_some(CostLimit::Ratio(4.0));
         report.add(row("fragments-to-copy", size, calls, costs, "native", limit));
     }
-    bench.uploaded("", true, rounds, report)?;
-    bench.as_built_in(FILTERS[0].name, PluginSource::Component(THRESHOLD), THRESHOLD_SETTINGS, 1.1, rounds, report)?;
-    match threshold_in_c(folder.path()) {
+    bench.measure_uploaded("", true, rounds, report)?;
+    bench.compare_with_built_in(
+        FILTERS[0].name,
+        PluginSource::Component(THRESHOLD),
+        THRESHOLD_SETTINGS,
+        1.1,
+        rounds,
+        report,
+    )?;
+    match threshold_in_c(dir.path()) {
         Ok(component) => {
             let source = PluginSource::Component(&component);
-            bench.as_built_in("threshold in C, uploaded", source, r#"{"limit":20}"#, 2.0, rounds, report)?;
+            bench.compare_with_built_in("threshold in C, uploaded", source, r#"{"limit":20}"#, 2.0, rounds, report)?;
         }
-        Err(error) => note(&format!("skipping the C filter: {error:#}")),
+        Err(error) => log_progress(&format!("skipping the C filter: {error:#}")),
     }
-    let limits: Vec<String> = (0..MANY).map(|number| THRESHOLD_SETTINGS.replace("20", &number.to_string())).collect();
+    let limits: Vec<String> =
+        (0..MEMORY_TEST_PLUGINS).map(|number| THRESHOLD_SETTINGS.replace("20", &number.to_string())).collect();
     let threshold = bench.upload("threshold", 2, PluginSource::Component(THRESHOLD), THRESHOLD_SETTINGS)?;
-    bench.weigh("settings of a Rust filter", 15.0, report, |number| {
+    bench.measure_memory("settings of a Rust filter", 15.0, report, |number| {
         bench.configure(threshold.plugin(), &limits[number])
     })?;
     let version =
         |number| bench.upload("threshold", 3 + number as u32, PluginSource::Component(THRESHOLD), THRESHOLD_SETTINGS);
-    bench.weigh("versions of a Rust filter", 15.0, report, version)?;
-    let texts: Vec<String> = (0..MANY).map(|number| format!("(message) => message.type !== 't{number}'")).collect();
-    let of_text = |number: usize| bench.upload("script", 1 + number as u32, script(&texts[number]), "null");
-    bench.weigh("scripts", 80.0, report, of_text)?;
+    bench.measure_memory("versions of a Rust filter", 15.0, report, version)?;
+    let texts: Vec<String> =
+        (0..MEMORY_TEST_PLUGINS).map(|number| format!("(message) => message.type !== 't{number}'")).collect();
+    let upload_script = |number: usize| bench.upload("script", 1 + number as u32, script(&texts[number]), "null");
+    bench.measure_memory("scripts", 80.0, report, upload_script)?;
     bench.plugins.stop();
 
-    let interpreted = Bench::set_up(folder.path(), PluginEngine::Pulley, bench.round)?;
+    let interpreted = PluginBench::set_up(dir.path(), PluginEngine::Pulley, bench.round)?;
     interpreted.check()?;
     let filter = &interpreted.filter;
-    interpreted.beside(filter, by_type, rounds, |size, costs| {
+    interpreted.compare_with_native(filter, by_type, rounds, |size, costs| {
         report.add(row("type-filter, interpreted", size, 1, costs, "native", None));
     })?;
-    interpreted.uploaded(", interpreted", false, rounds, report)?;
+    interpreted.measure_uploaded(", interpreted", false, rounds, report)?;
     interpreted.plugins.stop();
     Ok(())
 }
 
-enum Limit {
+enum CostLimit {
     /// A multiple of the baseline.
-    Times(f64),
+    Ratio(f64),
     Nanoseconds(f64),
 }
 
-fn row(guest: &str, size: usize, calls: usize, costs: Costs, twin: &str, limit: Option<Limit>) -> Row {
-    let (ours, twins): (Vec<Cost>, Vec<f64>) = costs.into_iter().unzip();
-    let ratios: Vec<f64> = ours.iter().zip(&twins).map(|(ours, twin)| ours.processor / twin).collect();
-    let together = if calls > 1 { format!(", {calls} calls at once") } else { String::new() };
+fn row(guest: &str, size: usize, calls: usize, costs: Costs, baseline_name: &str, limit: Option<CostLimit>) -> Row {
+    let (ours, baselines): (Vec<Cost>, Vec<f64>) = costs.into_iter().unzip();
+    let ratios: Vec<f64> = ours.iter().zip(&baselines).map(|(ours, baseline)| ours.cpu / baseline).collect();
+    let concurrency = if calls > 1 { format!(", {calls} calls at once") } else { String::new() };
     let wall = median(ours.iter().map(|cost| cost.wall));
-    let ours = median(ours.iter().map(|cost| cost.processor));
+    let ours = median(ours.iter().map(|cost| cost.cpu));
     Row {
-        figure: format!("{guest}, {size} per call{together}"),
+        name: format!("{guest}, {size} per call{concurrency}"),
         measured: format!("{ours:.0} ns CPU, {wall:.0} ns wall time per message"),
-        beside: format!("{twin} {:.0} ns", median(twins)),
+        baseline: format!("{baseline_name} {:.0} ns", median(baselines)),
         target: limit.map(|limit| match limit {
-            Limit::Times(limit) => Target::at_most(median(ratios.iter().copied()), limit, ""),
-            Limit::Nanoseconds(limit) => Target::at_most(ours, limit, " ns"),
+            CostLimit::Ratio(limit) => Target::at_most(median(ratios.iter().copied()), limit, ""),
+            CostLimit::Nanoseconds(limit) => Target::at_most(ours, limit, " ns"),
         }),
         ratios,
     }
 }
 
-impl Bench {
+impl PluginBench {
     fn set_up(cache: &Path, engine: PluginEngine, round: Duration) -> Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().build()?;
         let limits = PluginLimits { engine, ..PluginLimits::default() };
@@ -205,19 +220,19 @@ impl Bench {
         let filter = configure(BuiltInPlugin::TypeFilter, &type_filter())?;
         let transform = configure(BuiltInPlugin::FragmentsToCopy, FRAGMENTS)?;
         let projection = Projection::parse(FRAGMENTS)?;
-        let messages = (0..MOST).map(|number| Arc::new(message(&tenant, number))).collect();
+        let messages = (0..MAX_BATCH).map(|number| Arc::new(message(&tenant, number))).collect();
         Ok(Self { runtime, plugins, filter, transform, projection, messages, round })
     }
 
     /// Checks that the plugins produce the same results as their native equivalents.
     fn check(&self) -> Result<()> {
-        let verdicts = self.runtime.block_on(self.plugins.filter_uncached(self.batches(&self.filter, MOST, 1)));
+        let verdicts = self.runtime.block_on(self.plugins.filter_uncached(self.batches(&self.filter, MAX_BATCH, 1)));
         ensure!(
             verdicts[0].results.iter().all(|verdict| *verdict == Ok(true)),
             "type-filter does not pass every message"
         );
-        let shaped = self.runtime.block_on(self.plugins.transform(self.batches(&self.transform, MOST, 1)));
-        for (message, body) in self.messages.iter().zip(&shaped[0].results) {
+        let transformed = self.runtime.block_on(self.plugins.transform(self.batches(&self.transform, MAX_BATCH, 1)));
+        for (message, body) in self.messages.iter().zip(&transformed[0].results) {
             let guest = body.as_ref().map_err(PluginFault::clone)?;
             ensure!(*guest == self.projected(message)?, "fragments-to-copy differs from the native code");
             ensure!(guest.len() < message.body.len(), "fragments-to-copy removes nothing");
@@ -226,16 +241,16 @@ impl Bench {
     }
 
     /// Adds the rows for uploaded filters.
-    fn uploaded(&self, how: &str, limited: bool, rounds: usize, report: &mut Report) -> Result<()> {
-        for (version, Uploaded { name, source, settings, twin, limit }) in (1..).zip(&FILTERS) {
+    fn measure_uploaded(&self, suffix: &str, limited: bool, rounds: usize, report: &mut Report) -> Result<()> {
+        for (version, UploadedFilter { name, source, settings, native_fn, limit }) in (1..).zip(&FILTERS) {
             let filter = self.upload("uploaded", version, *source, settings)?;
-            let verdicts = self.runtime.block_on(self.plugins.filter_uncached(self.batches(&filter, MOST, 1)));
+            let verdicts = self.runtime.block_on(self.plugins.filter_uncached(self.batches(&filter, MAX_BATCH, 1)));
             for (message, verdict) in self.messages.iter().zip(&verdicts[0].results) {
-                ensure!(*verdict == Ok(twin(message)), "{name} differs from the native code");
+                ensure!(*verdict == Ok(native_fn(message)), "{name} differs from the native code");
             }
-            self.beside(&filter, *twin, rounds, |size, costs| {
-                let limit = limit.filter(|_| limited && size >= 16).map(Limit::Nanoseconds);
-                report.add(row(&format!("{name}{how}"), size, 1, costs, "native", limit));
+            self.compare_with_native(&filter, *native_fn, rounds, |size, costs| {
+                let limit = limit.filter(|_| limited && size >= 16).map(CostLimit::Nanoseconds);
+                report.add(row(&format!("{name}{suffix}"), size, 1, costs, "native", limit));
             })?;
         }
         Ok(())
@@ -252,7 +267,7 @@ impl Bench {
     }
 
     /// Adds rows that compare an uploaded filter with a built-in one that has the same logic.
-    fn as_built_in(
+    fn compare_with_built_in(
         &self,
         name: &str,
         source: PluginSource<'_>,
@@ -265,37 +280,38 @@ impl Bench {
         let built_in = self.runtime.block_on(self.plugins.load_built_in("threshold"));
         let built_in =
             self.configure(&built_in.context("the built-in threshold filter is missing")??, THRESHOLD_SETTINGS)?;
-        for (size, calls) in UPLOADED {
-            self.ask(&uploaded, size, calls)?;
-            let both = || Ok((self.ask(&uploaded, size, calls)?, self.ask(&built_in, size, calls)?.processor));
+        for (size, calls) in UPLOADED_CASES {
+            self.time_filter(&uploaded, size, calls)?;
+            let both =
+                || Ok((self.time_filter(&uploaded, size, calls)?, self.time_filter(&built_in, size, calls)?.cpu));
             let costs = (0..rounds).map(|_| both()).collect::<Result<_>>()?;
-            let limit = (size >= 16).then_some(Limit::Times(limit));
+            let limit = (size >= 16).then_some(CostLimit::Ratio(limit));
             report.add(row(name, size, calls, costs, "built in", limit));
         }
         Ok(())
     }
 
     /// Measures the memory that [`MEMORY_TEST_PLUGINS`] filters add after each has evaluated one message.
-    fn weigh(
+    fn measure_memory(
         &self,
-        what: &str,
+        label: &str,
         limit: f64,
         report: &mut Report,
         filter: impl Fn(usize) -> Result<PluginInstance>,
     ) -> Result<()> {
         let before = process::memory("self")?;
-        let mut held = Vec::with_capacity(MANY);
-        for number in 0..MANY {
+        let mut held = Vec::with_capacity(MEMORY_TEST_PLUGINS);
+        for number in 0..MEMORY_TEST_PLUGINS {
             let filter = filter(number)?;
             let verdicts = self.runtime.block_on(self.plugins.filter_uncached(self.batches(&filter, 1, 1)));
             ensure!(verdicts[0].results[0].is_ok(), "{filter:?} failed");
             held.push(filter);
         }
-        ensure!(self.plugins.live_instances() >= MANY, "not all {what} are live");
+        ensure!(self.plugins.live_instances() >= MEMORY_TEST_PLUGINS, "not all {label} are live");
         let after = process::memory("self")?;
         let (resident, anonymous) = (after.resident - before.resident, after.anonymous - before.anonymous);
         report.add(Row {
-            figure: format!("{MANY} {what}"),
+            name: format!("{MEMORY_TEST_PLUGINS} {label}"),
             measured: format!("{resident:.1} MB, of which {anonymous:.1} MB anonymous"),
             target: Some(Target::at_most(resident, limit, " MB")),
             ..Row::default()
@@ -304,27 +320,28 @@ impl Bench {
     }
 
     /// Measures a filter and its native equivalent for each call size.
-    fn beside(
+    fn compare_with_native(
         &self,
         filter: &PluginInstance,
-        twin: fn(&Message) -> bool,
+        native_fn: fn(&Message) -> bool,
         rounds: usize,
         mut add: impl FnMut(usize, Costs),
     ) -> Result<()> {
-        for (size, calls) in UPLOADED {
-            self.ask(filter, size, calls)?;
-            let native = || self.native(|message| Ok(twin(message)));
-            let costs = (0..rounds).map(|_| Ok((self.ask(filter, size, calls)?, native()?))).collect::<Result<_>>()?;
+        for (size, calls) in UPLOADED_CASES {
+            self.time_filter(filter, size, calls)?;
+            let native = || self.time_native(|message| Ok(native_fn(message)));
+            let costs =
+                (0..rounds).map(|_| Ok((self.time_filter(filter, size, calls)?, native()?))).collect::<Result<_>>()?;
             add(size, costs);
         }
         Ok(())
     }
 
-    fn judge(&self, size: usize, calls: usize) -> Result<Cost> {
-        self.ask(&self.filter, size, calls)
+    fn time_type_filter(&self, size: usize, calls: usize) -> Result<Cost> {
+        self.time_filter(&self.filter, size, calls)
     }
 
-    fn ask(&self, filter: &PluginInstance, size: usize, calls: usize) -> Result<Cost> {
+    fn time_filter(&self, filter: &PluginInstance, size: usize, calls: usize) -> Result<Cost> {
         self.cost(filter, || {
             let verdicts = self.runtime.block_on(self.plugins.filter_uncached(self.batches(filter, size, calls)));
             ensure!(verdicts.iter().flat_map(|answered| &answered.results).all(Result::is_ok), "{filter:?} failed");
@@ -334,18 +351,18 @@ impl Bench {
 
     /// Like [`PluginBench::time_filter`], but through the verdict cache that the engine uses for types it has seen
     /// before.
-    fn recall(&self, size: usize) -> Result<Cost> {
-        let (before, started) = (processor_time()?, Instant::now());
-        let messages = self.for_a_round(|| {
+    fn time_cached_filter(&self, size: usize) -> Result<Cost> {
+        let (before, started) = (thread_cpu_time()?, Instant::now());
+        let messages = self.repeat_for_round(|| {
             let verdicts = self.runtime.block_on(self.plugins.filter(self.batches(&self.filter, size, 1)));
             ensure!(verdicts[0].results.iter().all(|verdict| *verdict == Ok(true)), "type-filter failed");
             Ok(size)
         })?;
-        let used = processor_time()?.saturating_sub(before);
-        Ok(Cost { wall: each(started.elapsed(), messages), processor: each(used, messages) })
+        let used = thread_cpu_time()?.saturating_sub(before);
+        Ok(Cost { wall: nanos_per_message(started.elapsed(), messages), cpu: nanos_per_message(used, messages) })
     }
 
-    fn shape(&self, size: usize, calls: usize) -> Result<Cost> {
+    fn time_transform(&self, size: usize, calls: usize) -> Result<Cost> {
         self.cost(&self.transform, || {
             let batches = self.batches(&self.transform, size, calls);
             let bodies = self.runtime.block_on(self.plugins.transform(batches));
@@ -357,23 +374,23 @@ impl Bench {
         })
     }
 
-    fn parse(&self) -> Result<f64> {
-        self.native(|message| Ok(serde_json::from_slice::<Value>(&message.body)?))
+    fn time_native_parse(&self) -> Result<f64> {
+        self.time_native(|message| Ok(serde_json::from_slice::<Value>(&message.body)?))
     }
 
-    fn project(&self) -> Result<f64> {
-        self.native(|message| self.projected(message))
+    fn time_native_projection(&self) -> Result<f64> {
+        self.time_native(|message| self.projected(message))
     }
 
-    fn native<T>(&self, work: impl Fn(&Message) -> Result<T>) -> Result<f64> {
-        let before = processor_time()?;
-        let messages = self.for_a_round(|| {
+    fn time_native<T>(&self, work: impl Fn(&Message) -> Result<T>) -> Result<f64> {
+        let before = thread_cpu_time()?;
+        let messages = self.repeat_for_round(|| {
             for message in &self.messages {
                 black_box(work(black_box(message))?);
             }
             Ok(self.messages.len())
         })?;
-        Ok(each(processor_time()?.saturating_sub(before), messages))
+        Ok(nanos_per_message(thread_cpu_time()?.saturating_sub(before), messages))
     }
 
     fn projected(&self, message: &Message) -> Result<Vec<u8>> {
@@ -390,12 +407,15 @@ impl Bench {
     fn cost(&self, instance: &PluginInstance, work: impl FnMut() -> Result<usize>) -> Result<Cost> {
         let used = || self.plugins.usage(instance.tenant(), instance.plugin().id()).cpu_time;
         let (before, started) = (used(), Instant::now());
-        let messages = self.for_a_round(work)?;
-        Ok(Cost { wall: each(started.elapsed(), messages), processor: each(used().saturating_sub(before), messages) })
+        let messages = self.repeat_for_round(work)?;
+        Ok(Cost {
+            wall: nanos_per_message(started.elapsed(), messages),
+            cpu: nanos_per_message(used().saturating_sub(before), messages),
+        })
     }
 
     /// Calls `work` repeatedly for one round, and returns the sum of the message counts that it returns.
-    fn for_a_round(&self, mut work: impl FnMut() -> Result<usize>) -> Result<usize> {
+    fn repeat_for_round(&self, mut work: impl FnMut() -> Result<usize>) -> Result<usize> {
         let until = Instant::now() + self.round;
         let mut messages = 0;
         while Instant::now() < until {
@@ -405,19 +425,19 @@ impl Bench {
     }
 }
 
-fn processor_time() -> Result<Duration> {
+fn thread_cpu_time() -> Result<Duration> {
     Ok(clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID)?.into())
 }
 
-fn each(time: Duration, messages: usize) -> f64 {
+fn nanos_per_message(time: Duration, messages: usize) -> f64 {
     time.as_nanos() as f64 / messages as f64
 }
 
 /// Builds the project that `tidegate plugin new --lang c` generates, as its README describes.
-fn threshold_in_c(folder: &Path) -> Result<Vec<u8>> {
+fn threshold_in_c(dir: &Path) -> Result<Vec<u8>> {
     let new = ["plugin", "new", "--lang", "c", "--world", "filter", "in-c"];
-    run(Command::new(crate::binary()).args(new).current_dir(folder))?;
-    let project = folder.join("in-c");
+    run(Command::new(crate::binary()).args(new).current_dir(dir))?;
+    let project = dir.join("in-c");
     let source = project.join("plugin.c");
     let text = fs::read_to_string(&source)?;
     let adapted = text.replace("/c8y_Temperature/T/value", "/c8y_Temperature/inside/value");
@@ -428,8 +448,8 @@ fn threshold_in_c(folder: &Path) -> Result<Vec<u8>> {
 }
 
 fn run(command: &mut Command) -> Result<()> {
-    let ended = command.output().with_context(|| format!("{command:?}"))?;
-    ensure!(ended.status.success(), "{command:?}: {}", String::from_utf8_lossy(&ended.stderr));
+    let output = command.output().with_context(|| format!("{command:?}"))?;
+    ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
     Ok(())
 }
 

@@ -10,10 +10,10 @@ use crate::stats::median;
 /// One row of the table.
 #[derive(Default)]
 pub(crate) struct Row {
-    pub(crate) figure: String,
+    pub(crate) name: String,
     pub(crate) measured: String,
     /// The result that `measured` is compared with, from the same rounds.
-    pub(crate) beside: String,
+    pub(crate) baseline: String,
     /// The ratio of measured to baseline, for each round.
     pub(crate) ratios: Vec<f64>,
     pub(crate) target: Option<Target>,
@@ -26,12 +26,12 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    pub(crate) fn at_least(value: f64, must: f64, ambition: f64) -> Self {
-        Self { text: format!(">= {must} (goal {ambition})"), met: value >= must }
+    pub(crate) fn at_least(value: f64, limit: f64, goal: f64) -> Self {
+        Self { text: format!(">= {limit} (goal {goal})"), met: value >= limit }
     }
 
-    pub(crate) fn at_most(value: f64, must: f64, unit: &str) -> Self {
-        Self { text: format!("<= {must}{unit}"), met: value <= must }
+    pub(crate) fn at_most(value: f64, limit: f64, unit: &str) -> Self {
+        Self { text: format!("<= {limit}{unit}"), met: value <= limit }
     }
 }
 
@@ -43,7 +43,7 @@ pub(crate) struct Report {
 
 impl Report {
     pub(crate) fn add(&mut self, row: Row) {
-        note(&format!("  {}: {} {}", row.figure, row.measured, ratio(&row.ratios)));
+        log_progress(&format!("  {}: {} {}", row.name, row.measured, format_ratios(&row.ratios)));
         self.rows.push(row);
     }
 
@@ -52,7 +52,7 @@ impl Report {
             vec![["benchmark", "result", "baseline", "ratio (min..max)", "target", "status"].map(String::from)];
         lines.extend(self.rows.iter().map(Row::cells));
         let widths = [0, 1, 2, 3, 4, 5].map(|column| lines.iter().map(|line| line[column].len()).max().unwrap_or(0));
-        let mut text = machine();
+        let mut text = describe_machine();
         for line in &lines {
             for (cell, width) in line.iter().zip(widths) {
                 let _ = write!(text, "{cell:width$}  ");
@@ -72,28 +72,35 @@ impl Row {
             Some(target) => (target.text.clone(), if target.met { "met" } else { "not met" }),
             None => (String::new(), ""),
         };
-        [self.figure.clone(), self.measured.clone(), self.beside.clone(), ratio(&self.ratios), target, verdict.into()]
+        [
+            self.name.clone(),
+            self.measured.clone(),
+            self.baseline.clone(),
+            format_ratios(&self.ratios),
+            target,
+            verdict.into(),
+        ]
     }
 }
 
-pub(crate) fn ratio(ratios: &[f64]) -> String {
-    let least = ratios.iter().copied().fold(f64::INFINITY, f64::min);
-    let most = ratios.iter().copied().fold(0.0, f64::max);
+pub(crate) fn format_ratios(ratios: &[f64]) -> String {
+    let min = ratios.iter().copied().fold(f64::INFINITY, f64::min);
+    let max = ratios.iter().copied().fold(0.0, f64::max);
     match ratios.len() {
         0 => String::new(),
-        _ => format!("{:.2} ({least:.2}..{most:.2})", median(ratios.iter().copied())),
+        _ => format!("{:.2} ({min:.2}..{max:.2})", median(ratios.iter().copied())),
     }
 }
 
 /// Prints a progress line to standard error.
-pub(crate) fn note(text: &str) {
+pub(crate) fn log_progress(text: &str) {
     let _ = writeln!(io::stderr(), "{text}");
 }
 
-pub(crate) fn machine() -> String {
+pub(crate) fn describe_machine() -> String {
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
-    let processors = read("/proc/cpuinfo");
-    let model = processors.lines().find_map(|line| line.strip_prefix("model name")).unwrap_or("unknown");
+    let cpu_info = read("/proc/cpuinfo");
+    let model = cpu_info.lines().find_map(|line| line.strip_prefix("model name")).unwrap_or("unknown");
     let commit = git(&["rev-parse", "--short=12", "HEAD"]);
     let changes = if git(&["status", "--porcelain"]).is_empty() { "" } else { " with changes" };
     format!(

@@ -18,9 +18,9 @@ use serde_json::{Value, json};
 
 use crate::Plan;
 use crate::gateway::{Gateway, USER};
-use crate::http::{Answer, Client, get, post};
+use crate::http_client::{HttpClient, ParsedResponse, get, post};
 use crate::mqtt_consumer::{log_in_with, read_packet};
-use crate::report::{Report, Row, note};
+use crate::report::{Report, Row, log_progress};
 use crate::stats::median;
 
 const STREAM: &str = "/tidegate/v1/streams/s";
@@ -42,8 +42,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 type Metric = (&'static str, &'static str, Option<f64>);
 
 pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
-    let data = |name: &str, count: usize| folder.path().join(format!("{name}-{count}"));
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
+    let data = |name: &str, count: usize| dir.path().join(format!("{name}-{count}"));
     let values = plan.latest_values;
     compare(report, "values", values, |count| latest_values(plan, &data("values", count), count))?;
     compare(report, "records", values.map(|count| 10 * count), |count| records(plan, &data("records", count), count))?;
@@ -57,12 +57,12 @@ fn compare(
     [small, large]: [usize; 2],
     measure: impl Fn(usize) -> Result<Vec<Metric>>,
 ) -> Result<()> {
-    note(&format!("streams: {small} and {large} {noun}"));
+    log_progress(&format!("streams: {small} and {large} {noun}"));
     for ((name, unit, tenth), (_, _, full)) in measure(small)?.into_iter().zip(measure(large)?) {
         report.add(Row {
-            figure: format!("streams, {large} {noun}: {name}"),
-            measured: text(full, unit),
-            beside: format!("{small} {noun}: {}", text(tenth, unit)),
+            name: format!("streams, {large} {noun}: {name}"),
+            measured: format_value(full, unit),
+            baseline: format!("{small} {noun}: {}", format_value(tenth, unit)),
             ratios: full.zip(tenth).map(|(full, tenth)| full / tenth).into_iter().collect(),
             target: None,
         });
@@ -70,7 +70,7 @@ fn compare(
     Ok(())
 }
 
-fn text(value: Option<f64>, unit: &str) -> String {
+fn format_value(value: Option<f64>, unit: &str) -> String {
     value.map_or("missing".to_owned(), |value| format!("{value:.*} {unit}", usize::from(value < 100.0)))
 }
 
@@ -83,17 +83,19 @@ fn latest_values(plan: &Plan, data: &Path, count: usize) -> Result<Vec<Metric>> 
     let per_value =
         |gateway: &Gateway| Ok::<_, anyhow::Error>((gateway.process.memory()?.anonymous - empty) * 1e6 / count as f64);
     publish(&gateway, &token, 0..2, true)?;
-    let has_pages = read(&mut Client::connect(gateway.http)?, &format!("{STREAM}/latest?max=1"))?["more"] == true;
+    let has_pages =
+        get_json(&mut HttpClient::connect(gateway.http)?, &format!("{STREAM}/latest?max=1"))?["more"] == true;
     publish(&gateway, &token, 2..count, true)?;
     wait_until_idle(&gateway)?;
     let written = per_value(&gateway)?;
     gateway.stop()?;
     let gateway = Gateway::start_with(data, &SETTINGS)?;
     let restarted = per_value(&gateway)?;
-    let mut client = Client::connect(gateway.http)?;
-    let counted = read(&mut client, STREAM)?["latest"]["bytes"].as_f64().map(|bytes| bytes / count as f64);
-    let page =
-        has_pages.then(|| walk(&mut client, &format!("{STREAM}/latest?max={BATCH}"), "values", count)).transpose()?;
+    let mut client = HttpClient::connect(gateway.http)?;
+    let counted = get_json(&mut client, STREAM)?["latest"]["bytes"].as_f64().map(|bytes| bytes / count as f64);
+    let page = has_pages
+        .then(|| read_all_pages(&mut client, &format!("{STREAM}/latest?max={BATCH}"), "values", count))
+        .transpose()?;
     let subscribe = (0..plan.rounds).map(|_| subscribe(&gateway, &token, count)).collect::<Result<Vec<_>>>()?;
     Ok(vec![
         ("memory per value, after writing", "B", Some(written)),
@@ -107,18 +109,18 @@ fn latest_values(plan: &Plan, data: &Path, count: usize) -> Result<Vec<Metric>> 
 
 fn records(plan: &Plan, data: &Path, count: usize) -> Result<Vec<Metric>> {
     let (gateway, token) = start(data)?;
-    let (began, cpu, disk) = (Instant::now(), gateway.process.cpu(), gateway.process.written()?);
+    let (began, cpu, disk) = (Instant::now(), gateway.process.cpu(), gateway.process.written_bytes()?);
     publish(&gateway, &token, 0..count, false)?;
     let took = began.elapsed();
     // Indexing is part of what a write costs.
     wait_until_idle(&gateway)?;
-    let (cpu, disk) = (gateway.process.cpu().saturating_sub(cpu), gateway.process.written()? - disk);
-    let mut client = Client::connect(gateway.http)?;
+    let (cpu, disk) = (gateway.process.cpu().saturating_sub(cpu), gateway.process.written_bytes()? - disk);
+    let mut client = HttpClient::connect(gateway.http)?;
     let mut search = |key: &str| -> Result<(f64, f64)> {
         let mut rounds: Vec<Vec<f64>> = Vec::new();
         // A binary without an index is so slow that one round is enough.
         while rounds.len() < plan.rounds && rounds.last().is_none_or(|requests| requests.len() < 3) {
-            rounds.push(walk(&mut client, &format!("{STREAM}/records?key={key}"), "records", 1)?);
+            rounds.push(read_all_pages(&mut client, &format!("{STREAM}/records?key={key}"), "records", 1)?);
         }
         Ok((median(rounds.iter().map(|requests| requests.iter().sum())), rounds[0].len() as f64))
     };
@@ -137,13 +139,13 @@ fn records(plan: &Plan, data: &Path, count: usize) -> Result<Vec<Metric>> {
 /// Records per second on one connection, in bulk and one by one.
 fn posts(plan: &Plan, data: &Path, report: &mut Report) -> Result<()> {
     let (gateway, _) = start(data)?;
-    let mut client = Client::connect(gateway.http)?;
+    let mut client = HttpClient::connect(gateway.http)?;
     let payload = String::from_utf8_lossy(&PAYLOAD);
     let record = |number| json!({"key": topic(number), "payload": payload, "qos": 1});
     let mut rate = |body: Value, records: usize| -> Result<Option<f64>> {
         let request = post(USER, &format!("{STREAM}/records"), "", &body.to_string());
         let (began, mut stored) = (Instant::now(), 0);
-        while began.elapsed() < plan.round {
+        while began.elapsed() < plan.round_duration {
             match exchange(&mut client, &request)? {
                 (400, _) if body.is_array() && stored == 0 => return Ok(None),
                 (status, text) => ensure!(status == 201, "{status}: {text}"),
@@ -158,10 +160,10 @@ fn posts(plan: &Plan, data: &Path, report: &mut Report) -> Result<()> {
         bulk.extend(rate((0..BATCH).map(record).collect(), BATCH)?);
     }
     report.add(Row {
-        figure: format!("streams: POSTs of {BATCH} records"),
+        name: format!("streams: POSTs of {BATCH} records"),
         ratios: bulk.iter().zip(&single).map(|(bulk, single)| bulk / single).collect(),
-        measured: text((!bulk.is_empty()).then(|| median(bulk)), "records/s"),
-        beside: format!("one by one: {}", text(Some(median(single)), "records/s")),
+        measured: format_value((!bulk.is_empty()).then(|| median(bulk)), "records/s"),
+        baseline: format!("one by one: {}", format_value(Some(median(single)), "records/s")),
         target: None,
     });
     Ok(())
@@ -174,20 +176,20 @@ fn topic(number: usize) -> String {
 /// Starts a gateway with the stream, and returns it with an MQTT token for all of the stream's topics.
 fn start(data: &Path) -> Result<(Gateway, String)> {
     let gateway = Gateway::start_with(data, &SETTINGS)?;
-    let mut client = Client::connect(gateway.http)?;
+    let mut client = HttpClient::connect(gateway.http)?;
     let acl = ["publish", "subscribe"].map(|action| json!({"action": action, "stream": "s", "topic": "#"}));
     for (path, body) in [
         (STREAM, json!({"retention": {"bytes": 1_u64 << 30}})),
         ("/tidegate/v1/api-clients/plant", json!({"acl": acl})),
     ] {
-        succeed(&mut client, &post(USER, path, "", &body.to_string()).replacen("POST", "PUT", 1))?;
+        send_expecting_success(&mut client, &post(USER, path, "", &body.to_string()).replacen("POST", "PUT", 1))?;
     }
     let key = client.create("/tidegate/v1/api-clients/plant/key", &json!({}))?;
     let mut token = |path: &str, header: String, body: Value| {
         let body = body.to_string();
         let head =
             format!("POST {path} HTTP/1.1\r\nHost: tidegate.local\r\n{header}\r\nContent-Length: {}", body.len());
-        succeed(&mut client, &format!("{head}\r\n\r\n{body}"))
+        send_expecting_success(&mut client, &format!("{head}\r\n\r\n{body}"))
     };
     let key = key["apikey"].as_str().context("no API key")?;
     let rest = token("/auth/v0/token", format!("apikey: {key}"), json!({"tenant": "plant"}))?;
@@ -195,28 +197,28 @@ fn start(data: &Path) -> Result<(Gateway, String)> {
     Ok((gateway, token("/datastreams/v0/mqtt/token", format!("Authorization: Bearer {rest}"), request)?))
 }
 
-fn exchange(client: &mut Client, request: &str) -> Result<(u16, String)> {
-    let answer = client.exchange(request.as_bytes())?;
-    let Answer { status, body } = Answer::parse(&answer)?.context("incomplete response")?;
-    Ok((status, String::from_utf8_lossy(&answer[body]).into_owned()))
+fn exchange(client: &mut HttpClient, request: &str) -> Result<(u16, String)> {
+    let response = client.exchange(request.as_bytes())?;
+    let ParsedResponse { status, body } = ParsedResponse::parse(&response)?.context("incomplete response")?;
+    Ok((status, String::from_utf8_lossy(&response[body]).into_owned()))
 }
 
-fn succeed(client: &mut Client, request: &str) -> Result<String> {
+fn send_expecting_success(client: &mut HttpClient, request: &str) -> Result<String> {
     let (status, body) = exchange(client, request)?;
     ensure!(matches!(status, 200 | 201), "{}: {status} {body}", request.lines().next().unwrap_or_default());
     Ok(body)
 }
 
-fn read(client: &mut Client, path: &str) -> Result<Value> {
-    Ok(serde_json::from_str(&succeed(client, &get(USER, path))?)?)
+fn get_json(client: &mut HttpClient, path: &str) -> Result<Value> {
+    Ok(serde_json::from_str(&send_expecting_success(client, &get(USER, path))?)?)
 }
 
 /// Reads all pages of a list that has `count` items in `field`. Returns the milliseconds of each request.
-fn walk(client: &mut Client, path: &str, field: &str, count: usize) -> Result<Vec<f64>> {
+fn read_all_pages(client: &mut HttpClient, path: &str, field: &str, count: usize) -> Result<Vec<f64>> {
     let (mut request, mut times, mut found) = (get(USER, path), Vec::new(), 0);
     loop {
         let began = Instant::now();
-        let body = succeed(client, &request)?;
+        let body = send_expecting_success(client, &request)?;
         times.push(began.elapsed().as_secs_f64() * 1e3);
         let page: Value = serde_json::from_str(&body)?;
         found += page[field].as_array().context("no list")?.len();

@@ -15,73 +15,73 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, interval_at, timeout};
 
 use crate::Plan;
-use crate::chart::Curve;
-use crate::consumer::Socket;
+use crate::chart::TimeSeries;
 use crate::gateway::{Gateway, PASSWORD, USER};
-use crate::report::{Report, Row, note};
-use crate::scene::Scene;
-use crate::soak::level;
+use crate::report::{Report, Row, log_progress};
+use crate::scenario::Scenario;
+use crate::soak::growth_row;
 use crate::stats::percentile;
+use crate::websocket_consumer::ConsumerSocket;
 
-const PAUSE: Duration = Duration::from_secs(1);
+const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
 /// The time for all devices to connect, before the first row is sent.
-const CONNECTED_WITHIN: Duration = Duration::from_secs(10);
-const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
-const DRAINED_WITHIN: Duration = Duration::from_secs(30);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// A smaller cache for new messages, because the default would take a minute to fill.
 const TAIL_BYTES: &str = "1048576";
 /// A row's value is its device's number times this constant, plus the row's number.
-const ROWS: usize = 1_000;
+const MAX_ROWS_PER_DEVICE: usize = 1_000;
 
 pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
     let variables = [("TIDEGATE_MQTT__ADDR", "127.0.0.1:0"), ("TIDEGATE_BACKLOG__TAIL_BYTES", TAIL_BYTES)];
-    let gateway = Gateway::start_with(&folder.path().join("data"), &variables)?;
-    let scene = Scene::set_up(gateway.http, 0, None)?;
+    let gateway = Gateway::start_with(&dir.path().join("data"), &variables)?;
+    let scenario = Scenario::set_up(gateway.http, 0, None)?;
     let mqtt = gateway.mqtt.context("the gateway has no MQTT listener")?;
-    note(&format!("devices: {} send {} rows each", plan.devices, plan.rows));
-    let (ending, received) = (AtomicBool::new(false), AtomicU64::new(0));
+    log_progress(&format!("devices: {} send {} rows each", plan.devices, plan.rows));
+    let (stopping, received) = (AtomicBool::new(false), AtomicU64::new(0));
     let (acknowledged, memory) = std::thread::scope(|scope| -> Result<_> {
-        let consumer = scope.spawn(|| consume(&gateway, &scene.token, plan.devices, &received, &ending));
-        let watching = scope.spawn(|| watch(&gateway, &ending));
-        let delays = send(mqtt, plan.devices, plan.rows);
+        let consumer = scope.spawn(|| consume(&gateway, &scenario.token, plan.devices, &received, &stopping));
+        let sampler = scope.spawn(|| sample_memory(&gateway, &stopping));
+        let delays = run_devices(mqtt, plan.devices, plan.rows);
         let expected = delays.as_ref().map_or(0, Vec::len) as u64;
-        let deadline = Instant::now() + DRAINED_WITHIN;
+        let deadline = Instant::now() + DRAIN_TIMEOUT;
         while received.load(Ordering::Relaxed) < expected && Instant::now() < deadline && !consumer.is_finished() {
             std::thread::sleep(Duration::from_millis(10));
         }
         // Unacknowledged rows may have been counted in place of the last acknowledged ones, so wait a little longer.
-        std::thread::sleep(PAUSE);
-        ending.store(true, Ordering::Relaxed);
-        let newest = consumer.join().map_err(|_| anyhow!("the consumer panicked"))??;
-        let memory = watching.join().map_err(|_| anyhow!("the memory sampler panicked"))??;
+        std::thread::sleep(PUBLISH_INTERVAL);
+        stopping.store(true, Ordering::Relaxed);
+        let row_counts = consumer.join().map_err(|_| anyhow!("the consumer panicked"))??;
+        let memory = sampler.join().map_err(|_| anyhow!("the memory sampler panicked"))??;
         let delays = delays?;
-        let missing = newest.iter().filter(|newest| **newest < plan.rows).count();
+        let missing = row_counts.iter().filter(|row_counts| **row_counts < plan.rows).count();
         ensure!(missing == 0, "acknowledged rows of {missing} devices are missing at the consumer");
         Ok((delays, memory))
     })
-    .with_context(|| format!("the gateway's log ends with {}", gateway.last_words()))?;
+    .with_context(|| format!("the gateway's log ends with {}", gateway.log_tail()))?;
     let [p50, p99] = [0.5, 0.99].map(|rank| percentile(acknowledged.clone(), rank));
     report.add(Row {
-        figure: format!("{} MQTT devices, 1 row/s each", plan.devices),
+        name: format!("{} MQTT devices, 1 row/s each", plan.devices),
         measured: format!("{} rows, acknowledged in p50 {p50:.1} ms, p99 {p99:.1} ms", acknowledged.len()),
         ..Row::default()
     });
-    note(&memory.text());
-    report.add(Row { figure: "MQTT devices: resident memory, last third".into(), ..level(&memory) });
+    log_progress(&memory.to_text());
+    report.add(Row { name: "MQTT devices: resident memory, last third".into(), ..growth_row(&memory) });
     gateway.stop()
 }
 
 /// Runs all devices, and returns the latency of each acknowledgement in milliseconds.
-fn send(mqtt: SocketAddr, devices: usize, rows: usize) -> Result<Vec<f64>> {
+fn run_devices(mqtt: SocketAddr, devices: usize, rows: usize) -> Result<Vec<f64>> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let first = Instant::now() + CONNECTED_WITHIN;
+        let first = Instant::now() + CONNECT_TIMEOUT;
         let mut sending = JoinSet::new();
         for number in 0..devices {
             // Spread the devices evenly over the second.
-            let first = first + PAUSE * number as u32 / devices as u32;
+            let first = first + PUBLISH_INTERVAL * number as u32 / devices as u32;
             sending.spawn(async move {
-                device(mqtt, number, rows, first).await.with_context(|| format!("device {number}"))
+                run_device(mqtt, number, rows, first).await.with_context(|| format!("device {number}"))
             });
         }
         let mut delays = Vec::with_capacity(devices * rows);
@@ -92,17 +92,17 @@ fn send(mqtt: SocketAddr, devices: usize, rows: usize) -> Result<Vec<f64>> {
     })
 }
 
-async fn device(mqtt: SocketAddr, number: usize, rows: usize, first: Instant) -> Result<Vec<f64>> {
+async fn run_device(mqtt: SocketAddr, number: usize, rows: usize, first: Instant) -> Result<Vec<f64>> {
     let mut stream = TcpStream::connect(mqtt).await?;
     stream.set_nodelay(true)?;
     let mut connect = MqttConnect::new(format!("device{number}"), 60, true);
     (connect.username, connect.password) = (Some(USER.to_owned()), Some(PASSWORD.into()));
     exchange(&mut stream, &connect, [0x20, 2, 0, 0]).await?;
     ensure!(Instant::now() < first, "the devices took too long to connect");
-    let mut seconds = interval_at(first, PAUSE);
+    let mut seconds = interval_at(first, PUBLISH_INTERVAL);
     let mut delays = Vec::with_capacity(rows);
     let row = |row: usize| {
-        let text = format!("200,c8y_T,T,{},C", number * ROWS + row);
+        let text = format!("200,c8y_T,T,{},C", number * MAX_ROWS_PER_DEVICE + row);
         let id = u16::try_from(row + 1).unwrap_or(u16::MAX);
         (MqttPublish::new("s/us".to_owned(), 1, text.into_bytes(), Some(id), false, false), id.to_be_bytes())
     };
@@ -115,19 +115,19 @@ async fn device(mqtt: SocketAddr, number: usize, rows: usize, first: Instant) ->
     }
     // Drop the connection with the last row in flight. That row may or may not arrive.
     seconds.tick().await;
-    stream.write_all(&bytes(&row(rows).0)?).await?;
+    stream.write_all(&encode(&row(rows).0)?).await?;
     Ok(delays)
 }
 
 async fn exchange(stream: &mut TcpStream, packet: &impl MqttControlPacket, expected: [u8; 4]) -> Result<()> {
-    stream.write_all(&bytes(packet)?).await?;
-    let mut answer = [0; 4];
-    timeout(ANSWERED_WITHIN, stream.read_exact(&mut answer)).await.context("no reply")??;
-    ensure!(answer == expected, "the reply is {answer:?}, not {expected:?}");
+    stream.write_all(&encode(packet)?).await?;
+    let mut reply = [0; 4];
+    timeout(REPLY_TIMEOUT, stream.read_exact(&mut reply)).await.context("no reply")??;
+    ensure!(reply == expected, "the reply is {reply:?}, not {expected:?}");
     Ok(())
 }
 
-fn bytes(packet: &impl MqttControlPacket) -> Result<Vec<u8>> {
+fn encode(packet: &impl MqttControlPacket) -> Result<Vec<u8>> {
     packet.to_bytes().map_err(|error| anyhow!("{error:?}"))
 }
 
@@ -137,38 +137,38 @@ fn consume(
     token: &str,
     devices: usize,
     received: &AtomicU64,
-    ending: &AtomicBool,
+    stopping: &AtomicBool,
 ) -> Result<Vec<usize>> {
-    let mut socket = Socket::connect(gateway.http, token)?;
-    let (mut newest, mut strange) = (vec![0; devices], None);
-    while !ending.load(Ordering::Relaxed) && strange.is_none() {
-        socket.turn(|frame, _| {
-            let value = value(frame).unwrap_or(usize::MAX);
-            match newest.get_mut(value / ROWS) {
-                Some(next) if *next == value % ROWS => *next += 1,
-                _ => strange = Some(String::from_utf8_lossy(frame).into_owned()),
+    let mut socket = ConsumerSocket::connect(gateway.http, token)?;
+    let (mut row_counts, mut unexpected) = (vec![0; devices], None);
+    while !stopping.load(Ordering::Relaxed) && unexpected.is_none() {
+        socket.read_and_ack(|frame, _| {
+            let value = parse_value(frame).unwrap_or(usize::MAX);
+            match row_counts.get_mut(value / MAX_ROWS_PER_DEVICE) {
+                Some(next) if *next == value % MAX_ROWS_PER_DEVICE => *next += 1,
+                _ => unexpected = Some(String::from_utf8_lossy(frame).into_owned()),
             }
             received.fetch_add(1, Ordering::Relaxed);
         })?;
     }
-    match strange {
-        None => Ok(newest),
+    match unexpected {
+        None => Ok(row_counts),
         Some(frame) => Err(anyhow!("a row is out of order or duplicated: {frame}")),
     }
 }
 
-fn value(frame: &[u8]) -> Option<usize> {
+fn parse_value(frame: &[u8]) -> Option<usize> {
     let text = str::from_utf8(frame).ok()?.split_once(r#""value":"#)?.1;
     text.split(|char: char| !char.is_ascii_digit()).next()?.parse().ok()
 }
 
 /// Samples the gateway's memory once a second while the devices publish.
-fn watch(gateway: &Gateway, ending: &AtomicBool) -> Result<Curve> {
-    std::thread::sleep(CONNECTED_WITHIN);
+fn sample_memory(gateway: &Gateway, stopping: &AtomicBool) -> Result<TimeSeries> {
+    std::thread::sleep(CONNECT_TIMEOUT);
     let mut values = Vec::new();
-    while !ending.load(Ordering::Relaxed) {
+    while !stopping.load(Ordering::Relaxed) {
         values.push(gateway.process.memory()?.resident);
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(PUBLISH_INTERVAL);
     }
-    Ok(Curve { name: "resident memory", values })
+    Ok(TimeSeries { name: "resident memory", values })
 }

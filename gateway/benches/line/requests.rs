@@ -5,29 +5,30 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::gateway::USER;
-use crate::http::post;
+use crate::http_client::post;
 
 /// Maximum number of sequence numbers in one round.
-pub(crate) const MOST: u64 = 1 << 20;
+pub(crate) const MAX_SEQUENCE_NUMBERS: u64 = 1 << 20;
 /// The types of all posted measurements. The subscription's type filter passes them.
 pub(crate) const TYPES: [&str; 2] = ["temperature", "pressure"];
 
-const DIGITS: usize = 7;
-const MARK: &[u8] = b"\"#";
+const SEQUENCE_DIGITS: usize = 7;
+const SEQUENCE_MARKER: &[u8] = b"\"#";
 const BATTERY: &str = r#","c8y_Battery":{"T":{"value":87}}}"#;
 const PATH: &str = "/measurement/measurements";
 
 /// A serialized request with placeholders for its sequence numbers.
-pub(crate) struct Request {
+pub(crate) struct RequestTemplate {
     bytes: Vec<u8>,
-    numbers_at: Vec<usize>,
+    sequence_offsets: Vec<usize>,
 }
 
-impl Request {
+impl RequestTemplate {
     /// Wraps a serialized request, and finds the sequence number placeholder of each [`body`] in it.
     pub(crate) fn new(bytes: Vec<u8>) -> Self {
-        let numbers_at = memchr::memmem::find_iter(&bytes, MARK).map(|at| at + MARK.len()).collect();
-        Self { bytes, numbers_at }
+        let sequence_offsets =
+            memchr::memmem::find_iter(&bytes, SEQUENCE_MARKER).map(|at| at + SEQUENCE_MARKER.len()).collect();
+        Self { bytes, sequence_offsets }
     }
 
     /// One measurement of the device `source`.
@@ -57,22 +58,22 @@ impl Request {
     /// A persistent bulk request with `count` measurements of about `bytes` each.
     pub(crate) fn large(source: &str, count: usize, bytes: usize) -> Vec<u8> {
         let one = short_body(source, TYPES[0], &now());
-        let note = "x".repeat(bytes.saturating_sub(one.len()));
-        let one = one.replacen('{', &format!(r#"{{"note":"{note}","#), 1);
+        let padding = "x".repeat(bytes.saturating_sub(one.len()));
+        let one = one.replacen('{', &format!(r#"{{"note":"{padding}","#), 1);
         Self::collection(std::iter::repeat_n(one, count), "PERSISTENT").bytes
     }
 
     /// The number of sequence numbers that the request uses: one per placeholder, and at least one.
-    pub(crate) fn takes(&self) -> u64 {
-        self.numbers_at.len().max(1) as u64
+    pub(crate) fn sequence_count(&self) -> u64 {
+        self.sequence_offsets.len().max(1) as u64
     }
 
     /// Writes the request to `buffer`, with sequence numbers starting at `first`.
     pub(crate) fn write(&self, first: u64, buffer: &mut Vec<u8>) {
         buffer.clear();
         buffer.extend_from_slice(&self.bytes);
-        for (mut number, at) in (first..).zip(&self.numbers_at) {
-            for digit in buffer[*at..at + DIGITS].iter_mut().rev() {
+        for (mut number, at) in (first..).zip(&self.sequence_offsets) {
+            for digit in buffer[*at..at + SEQUENCE_DIGITS].iter_mut().rev() {
                 *digit = b'0' + (number % 10) as u8;
                 number /= 10;
             }
@@ -116,9 +117,9 @@ pub(crate) fn type_filter() -> String {
 }
 
 /// Extracts the sequence number from a body.
-pub(crate) fn number(body: &[u8]) -> Option<u64> {
-    let at = memchr::memmem::find(body, MARK)? + MARK.len();
-    std::str::from_utf8(body.get(at..at + DIGITS)?).ok()?.parse().ok()
+pub(crate) fn sequence_number(body: &[u8]) -> Option<u64> {
+    let at = memchr::memmem::find(body, SEQUENCE_MARKER)? + SEQUENCE_MARKER.len();
+    std::str::from_utf8(body.get(at..at + SEQUENCE_DIGITS)?).ok()?.parse().ok()
 }
 
 /// The send time of each sequence number in a round, shared by the load and the consumers.
@@ -130,7 +131,7 @@ pub(crate) struct SendTimes {
 
 impl SendTimes {
     pub(crate) fn new() -> Self {
-        Self { origin: Instant::now(), nanoseconds: (0..MOST).map(|_| AtomicU64::new(0)).collect() }
+        Self { origin: Instant::now(), nanoseconds: (0..MAX_SEQUENCE_NUMBERS).map(|_| AtomicU64::new(0)).collect() }
     }
 
     pub(crate) fn clear(&self) {
@@ -143,7 +144,7 @@ impl SendTimes {
     }
 
     /// The time since `number` was sent, or `None` if it was not.
-    pub(crate) fn since(&self, number: u64, now: Instant) -> Option<Duration> {
+    pub(crate) fn elapsed(&self, number: u64, now: Instant) -> Option<Duration> {
         let sent = self.nanoseconds.get(number as usize)?.load(Ordering::Relaxed);
         let since = now.duration_since(self.origin).as_nanos() as u64;
         (sent > 0).then(|| Duration::from_nanos(since.saturating_sub(sent)))

@@ -8,23 +8,23 @@ use std::time::Instant;
 use anyhow::Result;
 
 use crate::inbox::Inbox;
-use crate::measurement::SendTimes;
+use crate::requests::SendTimes;
 
 const CONNECT: u8 = 0x10;
 const PUBLISH: u8 = 0x30;
 const PING: u8 = 0xc0;
 
 /// Listens until the benchmark ends.
-pub(crate) struct Sink {
-    pub(crate) at: SocketAddr,
+pub(crate) struct MqttSink {
+    pub(crate) addr: SocketAddr,
     pub(crate) inbox: Inbox,
 }
 
-impl Sink {
+impl MqttSink {
     /// Starts the broker. If `is_silent`, it accepts connections but never responds.
     pub(crate) fn start(sent: &Arc<SendTimes>, is_silent: bool) -> Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
-        let (at, inbox, sent) = (listener.local_addr()?, Inbox::default(), sent.clone());
+        let (addr, inbox, sent) = (listener.local_addr()?, Inbox::default(), sent.clone());
         let shared = inbox.clone();
         std::thread::Builder::new().name("sink".into()).spawn(move || {
             let mut silent = Vec::new();
@@ -37,22 +37,22 @@ impl Sink {
                 }
             }
         })?;
-        Ok(Self { at, inbox })
+        Ok(Self { addr, inbox })
     }
 }
 
 fn serve(mut stream: TcpStream, inbox: &Inbox, sent: &SendTimes) -> Result<()> {
     stream.set_nodelay(true)?;
-    let (mut buffer, mut piece) = (Vec::new(), [0; 1 << 16]);
+    let (mut buffer, mut chunk) = (Vec::new(), [0; 1 << 16]);
     loop {
-        let count = stream.read(&mut piece)?;
+        let count = stream.read(&mut chunk)?;
         if count == 0 {
             return Ok(());
         }
         let now = Instant::now();
-        buffer.extend_from_slice(&piece[..count]);
+        buffer.extend_from_slice(&chunk[..count]);
         let (mut at, mut out) = (0, Vec::new());
-        while let Some((kind, body, end)) = packet(&buffer[at..]) {
+        while let Some((kind, body, end)) = next_packet(&buffer[at..]) {
             let body = &buffer[at..][body..end];
             match kind & 0xf0 {
                 CONNECT => out.extend([0x20, 3, 0, 0, 0]),
@@ -60,7 +60,7 @@ fn serve(mut stream: TcpStream, inbox: &Inbox, sent: &SendTimes) -> Result<()> {
                 PUBLISH => {
                     let topic = usize::from(u16::from_be_bytes([body[0], body[1]]));
                     out.extend([0x40, 2, body[2 + topic], body[3 + topic]]);
-                    inbox.lock().note(body, sent, now);
+                    inbox.lock().record(body, sent, now);
                 }
                 _ => {}
             }
@@ -72,7 +72,7 @@ fn serve(mut stream: TcpStream, inbox: &Inbox, sent: &SendTimes) -> Result<()> {
 }
 
 /// Returns the first packet's type byte and the start and end of its body, or `None` if it is incomplete.
-fn packet(bytes: &[u8]) -> Option<(u8, usize, usize)> {
+fn next_packet(bytes: &[u8]) -> Option<(u8, usize, usize)> {
     let (mut length, mut at) = (0, 1);
     loop {
         let byte = *bytes.get(at)?;

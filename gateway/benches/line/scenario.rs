@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use anyhow::{Context, Result};
 use serde_json::json;
 
-use crate::http::Client;
+use crate::http_client::HttpClient;
 
 /// The path for creating subscriptions.
 pub(crate) const SUBSCRIPTIONS: &str = "/notification2/subscriptions";
@@ -13,16 +13,16 @@ pub(crate) const SUBSCRIPTIONS: &str = "/notification2/subscriptions";
 pub(crate) const SUBSCRIPTION: &str = "line";
 
 /// The devices of a run, and the token of its only consumer.
-pub(crate) struct Scene {
+pub(crate) struct Scenario {
     pub(crate) devices: Vec<String>,
     pub(crate) token: String,
 }
 
-impl Scene {
+impl Scenario {
     /// Creates the devices and the subscription. Without a type filter, all measurements match.
     pub(crate) fn set_up(http: SocketAddr, devices: usize, type_filter: Option<&str>) -> Result<Self> {
-        let mut client = Client::connect(http)?;
-        let devices = (0..devices).map(|number| device(&mut client, number)).collect::<Result<_>>()?;
+        let mut client = HttpClient::connect(http)?;
+        let devices = (0..devices).map(|number| create_device(&mut client, number)).collect::<Result<_>>()?;
         let mut filter = json!({"apis": ["measurements"]});
         if let Some(type_filter) = type_filter {
             filter["typeFilter"] = type_filter.into();
@@ -31,20 +31,20 @@ impl Scene {
             SUBSCRIPTIONS,
             &json!({"context": "tenant", "subscription": SUBSCRIPTION, "subscriptionFilter": filter}),
         )?;
-        let token = token(&mut client, SUBSCRIPTION, "bench")?;
+        let token = create_token(&mut client, SUBSCRIPTION, "bench")?;
         Ok(Self { devices, token })
     }
 }
 
 /// Creates a token for a consumer.
-pub(crate) fn token(client: &mut Client, subscription: &str, subscriber: &str) -> Result<String> {
-    let asked = json!({"subscription": subscription, "subscriber": subscriber});
-    let token = client.create("/notification2/token", &asked)?;
+pub(crate) fn create_token(client: &mut HttpClient, subscription: &str, subscriber: &str) -> Result<String> {
+    let request = json!({"subscription": subscription, "subscriber": subscriber});
+    let token = client.create("/notification2/token", &request)?;
     Ok(token["token"].as_str().context("no token")?.to_owned())
 }
 
 /// Creates a device and returns its id.
-pub(crate) fn device(client: &mut Client, number: usize) -> Result<String> {
+pub(crate) fn create_device(client: &mut HttpClient, number: usize) -> Result<String> {
     let created =
         client.create("/inventory/managedObjects", &json!({"name": format!("Device {number}"), "c8y_IsDevice": {}}))?;
     Ok(created["id"].as_str().context("a managed object without an id")?.to_owned())

@@ -13,16 +13,16 @@ use serde_json::Value;
 use crate::gateway::{PASSWORD, USER};
 
 /// Long, because the first script upload waits for the script engine to compile.
-const PATIENCE: Duration = Duration::from_secs(120);
-const ANSWER_BYTES: usize = 1 << 20;
+const TIMEOUT: Duration = Duration::from_secs(120);
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 /// The status of a complete response, and the position of its body.
-pub(crate) struct Answer {
+pub(crate) struct ParsedResponse {
     pub(crate) status: u16,
     pub(crate) body: Range<usize>,
 }
 
-impl Answer {
+impl ParsedResponse {
     /// Parses the response at the start of `bytes`. Returns `None` while it is incomplete.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Option<Self>> {
         let Some(head) = memchr::memmem::find(bytes, b"\r\n\r\n") else { return Ok(None) };
@@ -62,23 +62,23 @@ fn head(method: &str, user: &str, path: &str) -> String {
 }
 
 /// A blocking client with one connection.
-pub(crate) struct Client(TcpStream);
+pub(crate) struct HttpClient(TcpStream);
 
-impl Client {
+impl HttpClient {
     pub(crate) fn connect(to: SocketAddr) -> Result<Self> {
-        let stream = TcpStream::connect_timeout(&to, PATIENCE)?;
+        let stream = TcpStream::connect_timeout(&to, TIMEOUT)?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        stream.set_write_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        stream.set_write_timeout(Some(TIMEOUT))?;
         Ok(Self(stream))
     }
 
     /// Posts JSON and returns the JSON body of the response, which must be a 200 or 201.
     pub(crate) fn create(&mut self, path: &str, body: &Value) -> Result<Value> {
         let headers = "Accept: application/json\r\nContent-Type: application/json\r\n";
-        let answer = self.exchange(post(USER, path, headers, &body.to_string()).as_bytes())?;
-        let parsed = Answer::parse(&answer)?.context("incomplete response")?;
-        let body = &answer[parsed.body];
+        let response = self.exchange(post(USER, path, headers, &body.to_string()).as_bytes())?;
+        let parsed = ParsedResponse::parse(&response)?.context("incomplete response")?;
+        let body = &response[parsed.body];
         ensure!(matches!(parsed.status, 200 | 201), "{path}: {} {}", parsed.status, String::from_utf8_lossy(body));
         serde_json::from_slice(body).with_context(|| format!("{path}: the response is not JSON"))
     }
@@ -86,16 +86,16 @@ impl Client {
     /// Sends a request and returns the raw response.
     pub(crate) fn exchange(&mut self, request: &[u8]) -> Result<Vec<u8>> {
         self.0.write_all(request)?;
-        let mut answer = Vec::new();
-        let mut piece = [0; 4096];
-        while answer.len() < ANSWER_BYTES {
-            let count = self.0.read(&mut piece)?;
+        let mut response = Vec::new();
+        let mut chunk = [0; 4096];
+        while response.len() < MAX_RESPONSE_BYTES {
+            let count = self.0.read(&mut chunk)?;
             ensure!(count > 0, "the connection closed in the middle of a response");
-            answer.extend_from_slice(&piece[..count]);
-            if Answer::parse(&answer)?.is_some() {
-                return Ok(answer);
+            response.extend_from_slice(&chunk[..count]);
+            if ParsedResponse::parse(&response)?.is_some() {
+                return Ok(response);
             }
         }
-        bail!("a response is longer than {ANSWER_BYTES} bytes")
+        bail!("a response is longer than {MAX_RESPONSE_BYTES} bytes")
     }
 }

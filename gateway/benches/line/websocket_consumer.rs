@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::inbox::{Inbox, LINGER, Received};
-use crate::measurement::SendTimes;
+use crate::inbox::{Inbox, LINGER, ReceivedMessages};
+use crate::requests::SendTimes;
 
 const BUFFER_BYTES: usize = 2 << 20;
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a blocked thread checks whether it should stop.
-const TICK: Duration = Duration::from_millis(50);
+const READ_TIMEOUT: Duration = Duration::from_millis(50);
 
 const TEXT: u8 = 1;
 const CLOSE: u8 = 8;
@@ -23,7 +23,7 @@ const PING: u8 = 9;
 const PONG: u8 = 10;
 
 /// A connected WebSocket.
-pub(crate) struct Socket {
+pub(crate) struct ConsumerSocket {
     stream: TcpStream,
     buffer: Box<[u8]>,
     start: usize,
@@ -35,12 +35,12 @@ struct Frame<'a> {
     payload: &'a [u8],
 }
 
-impl Socket {
+impl ConsumerSocket {
     pub(crate) fn connect(to: SocketAddr, token: &str) -> Result<Self> {
-        let stream = TcpStream::connect_timeout(&to, PATIENCE)?;
+        let stream = TcpStream::connect_timeout(&to, TIMEOUT)?;
         stream.set_nodelay(true)?;
-        stream.set_write_timeout(Some(PATIENCE))?;
-        stream.set_read_timeout(Some(TICK))?;
+        stream.set_write_timeout(Some(TIMEOUT))?;
+        stream.set_read_timeout(Some(READ_TIMEOUT))?;
         let mut socket = Self { stream, buffer: vec![0; BUFFER_BYTES].into(), start: 0, end: 0 };
         socket.upgrade(token)?;
         Ok(socket)
@@ -52,7 +52,7 @@ impl Socket {
             "GET /notification2/consumer/?token={token} HTTP/1.1\r\nHost: tidegate.local\r\nConnection: Upgrade\r\nUpgrade: \
              websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
         )?;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let head = loop {
             self.fill()?;
             if let Some(head) = memchr::memmem::find(&self.buffer[..self.end], b"\r\n\r\n") {
@@ -60,8 +60,8 @@ impl Socket {
             }
             ensure!(Instant::now() < deadline, "no response to the upgrade request");
         };
-        let answer = String::from_utf8_lossy(&self.buffer[..self.end]);
-        ensure!(answer.starts_with("HTTP/1.1 101"), "the upgrade was refused: {answer}");
+        let response = String::from_utf8_lossy(&self.buffer[..self.end]);
+        ensure!(response.starts_with("HTTP/1.1 101"), "the upgrade was refused: {response}");
         self.start = head + 4;
         Ok(())
     }
@@ -82,7 +82,7 @@ impl Socket {
     }
 
     /// Returns the next complete frame in the buffer.
-    fn next(&mut self) -> Result<Option<Frame<'_>>> {
+    fn next_frame(&mut self) -> Result<Option<Frame<'_>>> {
         let bytes = &self.buffer[self.start..self.end];
         let Some((&[first, second], rest)) = bytes.split_first_chunk() else { return Ok(None) };
         ensure!(first & 0xf0 == 0x80 && second & 0x80 == 0, "a fragmented, compressed or masked frame");
@@ -103,39 +103,39 @@ impl Socket {
     }
 
     /// Waits for the first notification and returns its arrival time, without acknowledging it.
-    pub(crate) fn first_notification(mut self, patience: Duration) -> Result<Instant> {
-        self.wait_for(TEXT, patience).context("no notification")
+    pub(crate) fn first_notification(mut self, timeout: Duration) -> Result<Instant> {
+        self.wait_for(TEXT, timeout).context("no notification")
     }
 
     /// Makes sure that the gateway has registered the consumer, then closes the connection.
-    pub(crate) fn leave(mut self) -> Result<()> {
+    pub(crate) fn close(mut self) -> Result<()> {
         // A pong proves that the gateway has begun to serve this consumer.
         self.send(PING, b"")?;
-        self.wait_for(PONG, PATIENCE).context("no pong")?;
+        self.wait_for(PONG, TIMEOUT).context("no pong")?;
         self.send(CLOSE, &1000u16.to_be_bytes())?;
-        self.wait_for(CLOSE, PATIENCE).context("no reply to the close frame")?;
+        self.wait_for(CLOSE, TIMEOUT).context("no reply to the close frame")?;
         Ok(())
     }
 
     /// Makes [`ConsumerSocket::read_and_ack`] return at once if nothing has arrived.
-    pub(crate) fn do_not_wait(&self) -> Result<()> {
+    pub(crate) fn set_nonblocking(&self) -> Result<()> {
         Ok(self.stream.set_nonblocking(true)?)
     }
 
     /// Reads the available notifications, waiting at most [`READ_TIMEOUT`], and acknowledges them in one write.
-    pub(crate) fn turn(&mut self, mut on_notification: impl FnMut(&[u8], Instant)) -> Result<()> {
+    pub(crate) fn read_and_ack(&mut self, mut on_notification: impl FnMut(&[u8], Instant)) -> Result<()> {
         self.fill()?;
         let now = Instant::now();
         let mut out = Vec::new();
-        while let Some(Frame { opcode, payload }) = self.next()? {
+        while let Some(Frame { opcode, payload }) = self.next_frame()? {
             match opcode {
                 TEXT => {
                     let line =
                         memchr::memchr(b'\n', payload).context("a notification without an acknowledgement id")?;
-                    put(&mut out, TEXT, &payload[..line]);
+                    write_frame(&mut out, TEXT, &payload[..line]);
                     on_notification(payload, now);
                 }
-                PING => put(&mut out, PONG, payload),
+                PING => write_frame(&mut out, PONG, payload),
                 PONG => {}
                 other => bail!("unexpected opcode {other}"),
             }
@@ -143,67 +143,67 @@ impl Socket {
         Ok(self.stream.write_all(&out)?)
     }
 
-    fn wait_for(&mut self, opcode: u8, patience: Duration) -> Result<Instant> {
-        let deadline = Instant::now() + patience;
+    fn wait_for(&mut self, opcode: u8, timeout: Duration) -> Result<Instant> {
+        let deadline = Instant::now() + timeout;
         while Instant::now() < deadline {
-            while let Some(frame) = self.next()? {
+            while let Some(frame) = self.next_frame()? {
                 if frame.opcode == opcode {
                     return Ok(Instant::now());
                 }
             }
             self.fill()?;
         }
-        bail!("timed out after {patience:?}")
+        bail!("timed out after {timeout:?}")
     }
 
     fn send(&mut self, opcode: u8, payload: &[u8]) -> Result<()> {
         let mut out = Vec::new();
-        put(&mut out, opcode, payload);
+        write_frame(&mut out, opcode, payload);
         Ok(self.stream.write_all(&out)?)
     }
 }
 
 /// Appends a client frame. Its mask is zero, so the payload needs no masking.
-fn put(out: &mut Vec<u8>, opcode: u8, payload: &[u8]) {
+fn write_frame(out: &mut Vec<u8>, opcode: u8, payload: &[u8]) {
     debug_assert!(payload.len() < 126, "acknowledgements and control frames are short");
     out.extend_from_slice(&[0x80 | opcode, 0x80 | payload.len() as u8, 0, 0, 0, 0]);
     out.extend_from_slice(payload);
 }
 
 /// A consumer on its own thread that acknowledges every message.
-pub(crate) struct Consumer {
+pub(crate) struct BackgroundConsumer {
     thread: Option<JoinHandle<()>>,
     pub(crate) inbox: Inbox,
-    ending: Arc<AtomicBool>,
+    stopping: Arc<AtomicBool>,
 }
 
-impl Consumer {
+impl BackgroundConsumer {
     pub(crate) fn connect(to: SocketAddr, token: &str, sent: Arc<SendTimes>) -> Result<Self> {
-        let mut socket = Socket::connect(to, token)?;
-        let (inbox, ending) = (Inbox::default(), Arc::<AtomicBool>::default());
-        let (shared, flag) = (inbox.clone(), ending.clone());
+        let mut socket = ConsumerSocket::connect(to, token)?;
+        let (inbox, stopping) = (Inbox::default(), Arc::<AtomicBool>::default());
+        let (shared, flag) = (inbox.clone(), stopping.clone());
         let consume = move || {
             let mut outcome = Ok(());
             while outcome.is_ok() && !flag.load(Ordering::Relaxed) {
-                outcome = socket.turn(|frame, now| shared.lock().note(frame, &sent, now));
+                outcome = socket.read_and_ack(|frame, now| shared.lock().record(frame, &sent, now));
             }
-            shared.end(outcome);
+            shared.set_outcome(outcome);
         };
         let thread = std::thread::Builder::new().name("consumer".into()).spawn(consume)?;
-        Ok(Self { thread: Some(thread), inbox, ending })
+        Ok(Self { thread: Some(thread), inbox, stopping })
     }
 
     /// Waits for exactly `count` distinct messages since the last call. Fewer or more are an error.
-    pub(crate) fn take(&self, count: u64, patience: Duration) -> Result<Received> {
-        self.inbox.wait(count, patience)?;
+    pub(crate) fn take(&self, count: u64, timeout: Duration) -> Result<ReceivedMessages> {
+        self.inbox.wait(count, timeout)?;
         std::thread::sleep(LINGER);
         self.inbox.take(count)
     }
 }
 
-impl Drop for Consumer {
+impl Drop for BackgroundConsumer {
     fn drop(&mut self) {
-        self.ending.store(true, Ordering::Relaxed);
+        self.stopping.store(true, Ordering::Relaxed);
         let _ = self.thread.take().map(JoinHandle::join);
     }
 }

@@ -15,24 +15,24 @@ use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 
-use crate::process::Guarded;
+use crate::process::ChildGuard;
 
 /// The first argument that makes this binary run as the server. It is followed by a `name: value` for each response
 /// header.
 pub(crate) const ARGUMENT: &str = "noop-server";
 
 /// The running server.
-pub(crate) struct NoOp {
-    pub(crate) process: Guarded,
+pub(crate) struct NoOpServer {
+    pub(crate) process: ChildGuard,
     pub(crate) http: SocketAddr,
 }
 
-impl NoOp {
+impl NoOpServer {
     /// Starts the server. Its responses have the same headers as `response`, which came from the gateway.
-    pub(crate) fn start(answer: &[u8]) -> Result<Self> {
+    pub(crate) fn start(response: &[u8]) -> Result<Self> {
         let mut command = Command::new(std::env::current_exe()?);
-        command.arg(ARGUMENT).args(headers(answer)).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut process = Guarded::spawn(&mut command)?;
+        command.arg(ARGUMENT).args(copied_headers(response)).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut process = ChildGuard::spawn(&mut command)?;
         let output = process.child().stdout.take().context("invariant: the output is piped")?;
         let mut line = String::new();
         BufReader::new(output).read_line(&mut line)?;
@@ -41,11 +41,11 @@ impl NoOp {
 }
 
 /// The header lines of a response, except those that hyper adds itself.
-fn headers(answer: &[u8]) -> Vec<String> {
-    let text = String::from_utf8_lossy(answer);
+fn copied_headers(response: &[u8]) -> Vec<String> {
+    let text = String::from_utf8_lossy(response);
     let head = text.split("\r\n\r\n").next().unwrap_or_default();
-    let own = ["content-length", "date", "connection"];
-    let is_other = |line: &&str| !own.iter().any(|name| line.to_ascii_lowercase().starts_with(name));
+    let automatic = ["content-length", "date", "connection"];
+    let is_other = |line: &&str| !automatic.iter().any(|name| line.to_ascii_lowercase().starts_with(name));
     head.lines().skip(1).filter(is_other).map(String::from).collect()
 }
 
@@ -68,12 +68,12 @@ async fn accept(listener: tokio::net::TcpListener, headers: Arc<HeaderMap>) {
     while let Ok((stream, _)) = listener.accept().await {
         let _ = stream.set_nodelay(true);
         let headers = headers.clone();
-        let answer = service_fn(move |request| answer(request, headers.clone()));
-        tokio::spawn(hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), answer));
+        let service = service_fn(move |request| respond(request, headers.clone()));
+        tokio::spawn(hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service));
     }
 }
 
-async fn answer(request: Request<Incoming>, headers: Arc<HeaderMap>) -> Result<Response<Empty<Bytes>>, Infallible> {
+async fn respond(request: Request<Incoming>, headers: Arc<HeaderMap>) -> Result<Response<Empty<Bytes>>, Infallible> {
     let _ = request.into_body().collect().await;
     let mut response = Response::new(Empty::new());
     *response.status_mut() = StatusCode::CREATED;

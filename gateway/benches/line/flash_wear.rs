@@ -7,12 +7,12 @@ use std::time::Duration;
 use anyhow::{Result, anyhow, ensure};
 
 use crate::Plan;
-use crate::consumer::Consumer;
-use crate::gateway::{Gateway, Program};
+use crate::gateway::{Gateway, GatewayBinary};
 use crate::load::Load;
-use crate::measurement::{Request, SendTimes, TYPES, now};
-use crate::report::{Report, Row, Target, note};
-use crate::scene::Scene;
+use crate::report::{Report, Row, Target, log_progress};
+use crate::requests::{RequestTemplate, SendTimes, TYPES, now};
+use crate::scenario::Scenario;
+use crate::websocket_consumer::BackgroundConsumer;
 
 const DEVICES: usize = 10;
 /// Time for the gateway to grow its write-ahead log, which it does once after a start.
@@ -44,30 +44,30 @@ const WORKLOADS: [Workload; 7] = [
 
 /// If there are several binaries, each is compared with the first.
 pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
-    let (folder, programs) = (tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?, Program::all()?);
+    let (dir, programs) = (tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?, GatewayBinary::all()?);
     let mut bytes = Vec::new();
     for (column, program) in programs.iter().enumerate() {
-        note(&format!("wear: {} for {} s", program.file().display(), plan.wear.as_secs()));
+        log_progress(&format!("wear: {} for {} s", program.file().display(), plan.wear_duration.as_secs()));
         program.compile_plugins()?;
         // The loads are light, and each process has its own counter, so they can run at the same time.
-        let of_program = std::thread::scope(|scope| {
+        let results = std::thread::scope(|scope| {
             let runs = WORKLOADS.iter().enumerate().map(|(row, workload)| {
-                let data = folder.path().join(format!("{column}-{row}"));
-                scope.spawn(move || workload.bytes_per_message(program, &data, plan.wear))
+                let data = dir.path().join(format!("{column}-{row}"));
+                scope.spawn(move || workload.bytes_per_message(program, &data, plan.wear_duration))
             });
             let runs: Vec<_> = runs.collect();
             runs.into_iter().map(|run| run.join().map_err(|_| anyhow!("a load panicked"))?).collect::<Result<Vec<_>>>()
         });
-        bytes.push(of_program?);
+        bytes.push(results?);
     }
     for (row, workload) in WORKLOADS.iter().enumerate() {
         for (column, program) in programs.iter().enumerate() {
             let (kb, first_kb) = (bytes[column][row] / 1e3, bytes[0][row] / 1e3);
             let terabytes = kb * workload.per_second * SECONDS_PER_YEAR / 1e9;
             report.add(Row {
-                figure: format!("disk writes, {} {}", workload.name(), program.name).trim_end().to_owned(),
+                name: format!("disk writes, {} {}", workload.name(), program.name).trim_end().to_owned(),
                 measured: format!("{kb:.1} KB per message, {terabytes:.2} TB per year"),
-                beside: if column > 0 { format!("{} {first_kb:.1} KB", programs[0].name) } else { String::new() },
+                baseline: if column > 0 { format!("{} {first_kb:.1} KB", programs[0].name) } else { String::new() },
                 ratios: (column > 0).then_some(kb / first_kb).into_iter().collect(),
                 target: workload.max_kb_per_message.map(|max| Target::at_most(kb, max, " KB")),
             });
@@ -86,7 +86,7 @@ impl Workload {
     }
 
     /// Counts until the gateway has stopped, when all messages are acknowledged and in the database file.
-    fn bytes_per_message(&self, program: &Program, data: &Path, time: Duration) -> Result<f64> {
+    fn bytes_per_message(&self, program: &GatewayBinary, data: &Path, time: Duration) -> Result<f64> {
         let delay = self.commit_delay_ms.to_string();
         // Precompile the plugins, or the code that the gateway compiles during the run would count too.
         let variables = [
@@ -95,17 +95,17 @@ impl Workload {
             ("TIDEGATE_STORE__MAX_COMMIT_DELAY_MS", &delay),
         ];
         let gateway = Gateway::start_program(program, data, &variables)?;
-        let scene = Scene::set_up(gateway.http, DEVICES, None)?;
+        let scenario = Scenario::set_up(gateway.http, DEVICES, None)?;
         let sent = Arc::new(SendTimes::new());
-        let connect = || Consumer::connect(gateway.http, &scene.token, sent.clone());
+        let connect = || BackgroundConsumer::connect(gateway.http, &scenario.token, sent.clone());
         let consumer = self.has_consumer.then(connect).transpose()?;
         std::thread::sleep(WARM_UP);
         let timestamp = now();
-        let request = |source: &String| Request::single(source, TYPES[0], &timestamp, "PERSISTENT");
+        let request = |source: &String| RequestTemplate::single(source, TYPES[0], &timestamp, "PERSISTENT");
         let requests = if self.is_bulk {
-            [Request::numbered(&scene.devices, "PERSISTENT")].into()
+            [RequestTemplate::numbered(&scenario.devices, "PERSISTENT")].into()
         } else {
-            scene.devices.iter().map(request).collect()
+            scenario.devices.iter().map(request).collect()
         };
         let messages = (self.per_second * time.as_secs_f64()) as u64;
         let load = Load {
@@ -114,16 +114,16 @@ impl Workload {
             sent: &sent,
             // Enough for the requests that wait for a delayed commit.
             in_flight: 2 * self.per_second as usize,
-            most: messages,
+            max_messages: messages,
             per_second: Some(self.per_second),
-            time: time + DRAIN_TIMEOUT,
+            duration: time + DRAIN_TIMEOUT,
         };
-        let before = gateway.process.written()?;
+        let before = gateway.process.written_bytes()?;
         let created = load.run()?.created;
         ensure!(created == messages, "{created} of {messages} measurements were posted in time");
         if let Some(consumer) = consumer {
             consumer.take(messages, DRAIN_TIMEOUT)?;
         }
-        Ok((gateway.stop_and_tell_written()? - before) as f64 / messages as f64)
+        Ok((gateway.stop_and_count_written_bytes()? - before) as f64 / messages as f64)
     }
 }
