@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 /// See `gateway/ARCHITECTURE.md`.
 const FOLDERS: [&str; 12] =
-    ["base", "store", "access", "plugin", "line", "http", "mqtt", "cumulocity", "dsh", "ngsi", "operate", "cli"];
+    ["base", "store", "access", "plugin", "engine", "http", "mqtt", "cumulocity", "dsh", "ngsi", "admin", "cli"];
 /// Entries at the top, so that a reader takes them in at a glance.
 const MOST_ENTRIES: usize = 14;
 

@@ -1,7 +1,7 @@
 //! Access control. Every operation of the OpenAPI document needs an entry in [`TABLE`], and is tried with each role
 //! alone, with no role, as the administrator of another tenant, and without a login.
 //!
-//! A route cannot be served without being in the document: a unit test in `operate/openapi.rs` compares the document
+//! A route cannot be served without being in the document: a unit test in `admin/openapi.rs` compares the document
 //! with the route tables, and a test here checks that routes come from these tables only.
 
 mod logins;
@@ -387,11 +387,11 @@ fn routes_are_added_only_through_the_route_tables() {
         let text = fs::read_to_string(&path).unwrap_or_default();
         let count: usize = ADDS_ROUTES.iter().map(|call| text.matches(call).count()).sum();
         // The engine's routes are unrelated to HTTP.
-        if count > 0 && !path.starts_with(root.join("line")) {
+        if count > 0 && !path.starts_with(root.join("engine")) {
             found.insert(path.strip_prefix(&root).unwrap().to_str().unwrap().to_owned(), count);
         }
     }
-    let expected = ["cli/serve/mod.rs", "http/routes.rs", "mqtt/websocket.rs", "operate/routes.rs"]
+    let expected = ["cli/serve/mod.rs", "http/routes.rs", "mqtt/websocket.rs", "admin/routes.rs"]
         .map(|file| (file.to_owned(), 1));
-    assert_eq!(found, expected.into(), "add routes to a table of `operate::routes::families`");
+    assert_eq!(found, expected.into(), "add routes to a table of `admin::routes::families`");
 }

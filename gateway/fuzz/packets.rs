@@ -9,8 +9,8 @@ use libfuzzer_sys::fuzz_target;
 mod packets;
 
 #[allow(dead_code, reason = "the target needs a part of it")]
-#[path = "../src/mqtt/connect.rs"]
-mod connect;
+#[path = "../src/mqtt/connect_packet.rs"]
+mod connect_packet;
 
 const PAYLOAD_BYTES: usize = 50;
 
@@ -31,7 +31,7 @@ fn cut(stream: &[u8], piece: usize) -> (Vec<packets::Received>, bool) {
 }
 
 fuzz_target!(|stream: &[u8]| {
-    let _ = connect::read(&mut BytesMut::from(stream));
+    let _ = connect_packet::read(&mut BytesMut::from(stream));
     let whole = cut(stream, stream.len().max(1));
     for piece in [1, 3] {
         assert_eq!(cut(stream, piece), whole);

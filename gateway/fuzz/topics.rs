@@ -7,7 +7,7 @@ use libfuzzer_sys::fuzz_target;
 #[path = "../src/cumulocity/mqtt/topic_names.rs"]
 mod topic_names;
 
-use topic_names::{Action, PERSISTENT, RowTopic, Wanted};
+use topic_names::{JsonTopic, PERSISTENT, RowTopic, TopicAction};
 
 /// The first letter of a processing mode stands for it in topics.
 fn prefix(mode: &str, of_persistent: &str) -> String {
@@ -15,16 +15,16 @@ fn prefix(mode: &str, of_persistent: &str) -> String {
 }
 
 fuzz_target!(|topic: &str| {
-    let (json, rows) = (Wanted::parse(topic), RowTopic::parse(topic));
+    let (json, rows) = (JsonTopic::parse(topic), RowTopic::parse(topic));
     assert!(json.is_none() || rows.is_none());
-    if let Some(Wanted { mode, endpoint, action, id, .. }) = json {
+    if let Some(JsonTopic { mode, endpoint, action, id, .. }) = json {
         let id = id.map(|id| format!("/{id}")).unwrap_or_default();
         let rest = match action {
-            Action::Create => format!("/create{id}"),
-            Action::CreateBulk => format!("/createBulk{id}"),
-            Action::CreateChild => format!("{id}/childDevices/create"),
-            Action::Update => format!("/update{id}"),
-            Action::Delete => format!("/delete{id}"),
+            TopicAction::Create => format!("/create{id}"),
+            TopicAction::CreateBulk => format!("/createBulk{id}"),
+            TopicAction::CreateChild => format!("{id}/childDevices/create"),
+            TopicAction::Update => format!("/update{id}"),
+            TopicAction::Delete => format!("/delete{id}"),
         };
         assert_eq!(topic.strip_prefix('/').unwrap_or(topic), format!("{}{endpoint}{rest}", prefix(mode, "")));
     }

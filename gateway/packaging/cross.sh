@@ -128,5 +128,5 @@ done
 if $measure; then
   step "what each takes"
   BENCH_BINARIES=$(IFS=, && echo "${measured[*]}") BENCH_BINARY=$programs/${builds[0]}/tidegate \
-    cargo bench --locked --profile dev --bench line -- box
+    cargo bench --locked --profile dev --bench suite -- box
 fi

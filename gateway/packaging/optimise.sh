@@ -54,7 +54,7 @@ build counting "'-Cprofile-generate=$place/counts'" -Copt-level=0
 step "the benchmarks"
 (
   export BENCH_BINARY=$place/counting LLVM_PROFILE_FILE=$place/counts/%p.profraw
-  cargo bench --locked --profile dev --bench line -- --quick posts devices entities lists
+  cargo bench --locked --profile dev --bench suite -- --quick posts devices entities lists
   for part in --only-mqtt --only-fanout; do
     cargo run --locked --release --manifest-path gateway/benches/compare/Cargo.toml -- --quick "$part"
   done

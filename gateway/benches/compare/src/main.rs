@@ -18,33 +18,33 @@ mod tidegate;
 mod tidegate_mqtt;
 
 // What the benchmark `line` has already; it uses all of it.
-#[path = "../../line/consumer.rs"]
+#[path = "../../suite/consumer.rs"]
 #[allow(dead_code, reason = "shared")]
 mod consumer;
-#[path = "../../line/gateway.rs"]
+#[path = "../../suite/gateway.rs"]
 #[allow(dead_code, reason = "shared")]
 mod gateway;
-#[path = "../../line/http.rs"]
+#[path = "../../suite/http.rs"]
 #[allow(dead_code, reason = "shared")]
 mod http;
-#[path = "../../line/inbox.rs"]
+#[path = "../../suite/inbox.rs"]
 mod inbox;
-#[path = "../../line/load.rs"]
+#[path = "../../suite/load.rs"]
 #[allow(dead_code, reason = "shared")]
 mod load;
-#[path = "../../line/measurement.rs"]
+#[path = "../../suite/measurement.rs"]
 #[allow(dead_code, reason = "shared")]
 mod measurement;
-#[path = "../../line/process.rs"]
+#[path = "../../suite/process.rs"]
 #[allow(dead_code, reason = "shared")]
 mod process;
-#[path = "../../line/report.rs"]
+#[path = "../../suite/report.rs"]
 #[allow(dead_code, reason = "shared")]
 mod report;
-#[path = "../../line/scene.rs"]
+#[path = "../../suite/scene.rs"]
 #[allow(dead_code, reason = "shared")]
 mod scene;
-#[path = "../../line/stats.rs"]
+#[path = "../../suite/stats.rs"]
 mod stats;
 
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! The gateway's benchmarks. `cargo bench --bench line` measures every published result in one run on one machine.
+//! The gateway's benchmarks. `cargo bench --bench suite` measures every published result in one run on one machine.
 //!
 //! Each measurement alternates with its baseline in interleaved rounds. The table shows each target and whether it was
 //! met.
@@ -9,7 +9,7 @@
 //! - `-- soak` runs only on request, for `BENCH_MINUTES` (default 10). So does `-- builds`, which compares binaries.
 //! - `BENCH_BACKLOG` sets the size of the backlog at the restart (default 1,000,000 messages).
 //! - `BENCH_BINARY` names a binary to measure instead of this build's.
-//! - `cargo bench --profile dist --bench line` measures the binary of the packages.
+//! - `cargo bench --profile dist --bench suite` measures the binary of the packages.
 
 mod builds;
 mod chart;
