@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# Makes the package for Debian and its relatives, and prints its name. It needs cargo-deb: cargo install cargo-deb --locked
+# Builds the Debian package and prints its path. Requires cargo-deb: cargo install cargo-deb --locked
 #
 #   gateway/packaging/build.sh [--profile PROFILE] [--target TRIPLE] [--binary FILE] [--native FILE] [-- OPTION...]
 #
-# The program is built first (profile: dist), unless --binary names one. If it does not run here or has no compiler for plugins, --native
-# names a tidegate that does, built with --features all-processors. OPTIONs go to cargo deb, such as --deb-version.
+# The binary is built first (default profile: dist), unless --binary names an existing one. If the binary cannot run on
+# this machine or has no plugin compiler, use --native to name a tidegate that runs here and was built with
+# --features all-processors. OPTIONs, such as --deb-version, are passed to cargo deb.
 set -euo pipefail
 
 profile=dist target='' binary='' native=''
@@ -27,13 +28,13 @@ if [[ -z $binary ]]; then
 fi
 : "${native:=$binary}"
 if ! "$native" --version >/dev/null; then
-  echo "$native does not run here: name a tidegate that does with --native" >&2
+  echo "$native cannot run on this machine: use --native to name a tidegate binary that can" >&2
   exit 1
 fi
 processor=${target%%-*}
 processor=${processor/x86_64/x86-64}
 
-# Where cargo deb looks for what was built.
+# The directory in which cargo deb looks for build artifacts.
 readonly stage=$products/packaging
 readonly made=$stage/${target:+$target/}release
 rm -rf "$made"
@@ -43,7 +44,7 @@ cp "$binary" "$made/tidegate"
 gzip --best --no-name "$made"/man/*
 for shell in bash zsh fish; do "$native" completions "$shell" >"$made/completions/$shell"; done
 
-# Compiling the built-in plugins takes a while, and gives the same as long as these files are the same.
+# Compiling the built-in plugins is slow, so the result is cached under a hash of its inputs.
 sources=$(find Cargo.lock gateway/components gateway/src/plugin -type f -print0 | sort --zero-terminated | xargs -0 cat | sha256sum)
 readonly compiled=$stage/compiled-$processor-${sources:0:32}
 if [[ ! -d $compiled ]]; then
@@ -53,6 +54,6 @@ if [[ ! -d $compiled ]]; then
 fi
 cp -r "$compiled" "$made/compiled"
 
-# It leaves a copy of the program.
+# cargo deb leaves a copy of the binary behind.
 trap 'rm -rf "$stage/tidegate"' EXIT
 CARGO_TARGET_DIR=$stage cargo deb --no-build --locked --quiet --output "$products/debian/" ${target:+--target "$target"} "$@"

@@ -1,19 +1,20 @@
 #!/usr/bin/env bash
-# Installs, upgrades and removes the package of a program in a Debian of its own, with the lines that docs/installation.md has for that.
+# Packages a tidegate binary, then installs, upgrades and removes the package in a throwaway Debian system. It uses the
+# commands from docs/installation.md.
 #
-#   gateway/packaging/test.sh PROGRAM
+#   gateway/packaging/test.sh BINARY
 #
-# The Debian lives in memory, with its own network and processes, for which the script needs root or sudo. It stays in the cache of
-# .ci/run, packed.
+# The Debian system runs on a tmpfs, in its own network and PID namespaces, so the script needs root or sudo. A tarball
+# of it is kept in the cache of .ci/run.
 set -euo pipefail
-[[ ${1:?the program} == --inside ]] || set -- "$(realpath "$1")"
+[[ ${1:?missing path of the tidegate binary} == --inside ]] || set -- "$(realpath "$1")"
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 as_root() { if [[ $EUID -eq 0 ]]; then "$@"; else sudo "$@"; fi; }
 step() { printf -- '--- %s (%d s)\n' "$*" "$SECONDS"; }
 fail() { echo "$*" >&2 && exit 1; }
 
-# Runs a command in the Debian.
+# Runs a command in the Debian system.
 debian() { chroot "$root" env -i HOME=/root PATH=/usr/sbin:/usr/bin:/sbin:/bin DEBIAN_FRONTEND=noninteractive "$@"; }
 
 # Starts and stops the gateway as systemd would.
@@ -25,13 +26,13 @@ start() {
   env -i PATH="$PATH" "${environment[@]}" chroot --userspec=tidegate:tidegate "$root" "${command[@]}" >>"$root/journal" 2>&1 &
   gateway=$!
   until curl --silent --fail --max-time 5 http://127.0.0.1:8080/health/ready >/dev/null; do
-    kill -0 "$gateway" || fail "the gateway has ended: $(cat "$root/journal")"
+    kill -0 "$gateway" || fail "the gateway exited: $(cat "$root/journal")"
     sleep 0.1
   done
 }
 stop() { kill "$gateway" && wait "$gateway"; }
 
-# In namespaces that end with this.
+# The test itself. It runs in new namespaces, which are removed when it exits.
 inside() {
   local -r package=$1 packed=$2
   local lines said page link
@@ -44,13 +45,13 @@ inside() {
   echo "127.0.0.1 localhost $(uname --nodename)" >"$root/etc/hosts"
   cp "$package" "$root/"
 
-  step "a first notification, by the lines of docs/installation.md"
-  # shellcheck disable=SC2016 # These begin and end code in Markdown.
+  step "install and receive a notification, with the commands from docs/installation.md"
+  # shellcheck disable=SC2016 # The backticks are Markdown code fences.
   mapfile -t lines < <(sed -n '/^```sh$/,/^```$/{/^```$/q;/^```/!p}' docs/installation.md)
-  [[ ${#lines[@]} -eq 6 && ${lines[0]} == 'sudo apt install '* ]] || fail "not the six lines: ${lines[*]}"
+  [[ ${#lines[@]} -eq 6 && ${lines[0]} == 'sudo apt install '* ]] || fail "expected six commands in docs/installation.md, starting with apt install: ${lines[*]}"
   debian bash -c "${lines[0]}"
   while IFS=: read -r page link; do
-    [[ -e ${page%/*}/$link ]] || fail "${page#"$root"} links to $link, which the package does not have"
+    [[ -e ${page%/*}/$link ]] || fail "${page#"$root"} links to $link, which is not in the package"
   done < <(grep --recursive --include='*.md' --only-matching --perl-regexp '\]\(\K[^)#:]+(?=[)#])' "$root/usr/share/doc/tidegate")
   systemd-analyze --root="$root" --man=no verify tidegate.service
   systemd-analyze --root="$root" --offline=true --no-pager security tidegate.service | tail -n 1
@@ -58,16 +59,16 @@ inside() {
   printf '%s\n' "${lines[@]:1}" >"$root/lines"
   said=$(debian bash -e /lines)
   echo "$said"
-  [[ $said == *'"c8y_Temperature"'* && $said != *'"c8y_Pressure"'* ]] || fail "not the one message"
+  [[ $said == *'"c8y_Temperature"'* && $said != *'"c8y_Pressure"'* ]] || fail "expected only the temperature measurement"
   if grep --quiet "$(sed -n 's/^TIDEGATE_PASSWORD=//p' "$root/var/lib/tidegate/admin.env")" "$root/journal"; then
-    fail "the journal has the password"
+    fail "the password appears in the log"
   fi
-  if grep --quiet 'plugin compiled' "$root/journal"; then fail "the compiled plugins of the package were not taken"; fi
+  if grep --quiet 'plugin compiled' "$root/journal"; then fail "the package's precompiled plugins were not used"; fi
 
-  step "an upgrade, with a message that waits and a setting that was changed"
-  # shellcheck disable=SC2016 # That shell has the login.
+  step "upgrade with a queued message and a changed setting"
+  # shellcheck disable=SC2016 # The shell in the Debian system expands this.
   local -r login='export $(cat /var/lib/tidegate/admin.env);'
-  # The first lines have removed their subscription and consumer.
+  # The commands above removed their subscription and consumer, so create them again.
   debian bash -c "$login ${lines[2]}"
   debian bash -c "$login tidegate device send pump1 200,c8y_Temperature,T,99.5,C"
   sed -i 's/^#format = .*/format = "json"/' "$root/etc/tidegate/tidegate.toml"
@@ -77,22 +78,22 @@ inside() {
   debian dpkg --install /newer.deb
   stop
   start
-  grep --quiet '^format = "json"' "$root/etc/tidegate/tidegate.toml" || fail "the setting is lost"
+  grep --quiet '^format = "json"' "$root/etc/tidegate/tidegate.toml" || fail "the upgrade lost the changed setting"
   said=$(debian bash -c "$login ${lines[4]}")
   echo "$said"
-  [[ $said == *99.5* ]] || fail "the message is lost"
+  [[ $said == *99.5* ]] || fail "the upgrade lost the queued message"
 
-  step "removed, then purged"
+  step "remove, then purge"
   stop
   chown root: "$root/var/lib/tidegate/tidegate.db"
   said=$(debian timeout 60 runuser -u tidegate -- tidegate serve --data /var/lib/tidegate 2>&1 || true)
-  [[ $said == *chown* ]] || fail "a database that root has restored is not told: $said"
+  [[ $said == *chown* ]] || fail "no chown hint for a database that is owned by root: $said"
   debian dpkg --remove tidegate
-  [[ -e $root/var/lib/tidegate/tidegate.db && ! -e $root/usr/bin/tidegate ]] || fail "the data is gone, or the program still there"
+  [[ -e $root/var/lib/tidegate/tidegate.db && ! -e $root/usr/bin/tidegate ]] || fail "removing the package must keep the data and delete the binary"
   debian dpkg --purge tidegate
-  [[ ! -e $root/var/lib/tidegate && ! -e $root/etc/tidegate ]] || fail "something is left"
+  [[ ! -e $root/var/lib/tidegate && ! -e $root/etc/tidegate ]] || fail "purging the package left files behind"
 
-  step "the same lines under systemd, which restricts the service"
+  step "run the same commands under systemd, with the service sandboxed"
   cp tests/contract-1.0.0/threshold.wasm "$root/other.wasm"
   {
     printf '%s\n' '#!/bin/bash -ex' "${lines[@]}"
@@ -104,7 +105,7 @@ dpkg --install /newer.deb
 [[ $(systemctl show --property MainPID tidegate) != "$before" ]]
 tidegate status
 if journalctl --unit tidegate --grep 'WARN|ERROR'; then exit 1; fi
-echo all is well
+echo all checks passed
 END
   } >"$root/check"
   chmod +x "$root/check"
@@ -114,8 +115,8 @@ END
   timeout 120 systemd-nspawn --quiet --register=no --keep-unit --directory "$root" --boot \
     systemd.unit=check.service >"$root/console" 2>&1 || fail "$(cat "$root/console")"
   cat "$root/said"
-  [[ $(tail --lines 1 "$root/said") == 'all is well' ]] || fail "the service is not well"
-  grep --quiet 'takes requests: http 127.0.0.1:8080, mqtt 127.0.0.1:1883;' "$root/said" || fail "the status has other listeners"
+  [[ $(tail --lines 1 "$root/said") == 'all checks passed' ]] || fail "the checks under systemd failed"
+  grep --quiet 'takes requests: http 127.0.0.1:8080, mqtt 127.0.0.1:1883;' "$root/said" || fail "tidegate status does not show the expected listeners"
   step "done"
 }
 
@@ -124,16 +125,16 @@ if [[ $1 == --inside ]]; then
   exit
 fi
 
-step "the package"
+step "build the package"
 package=$(gateway/packaging/build.sh --binary "$1" -- --strip --fast)
 
-# shellcheck disable=SC1091 # It tells which Debian this is.
+# shellcheck disable=SC1091 # The file only provides the name of the host's Debian release.
 release=$(. /etc/os-release && echo "$VERSION_CODENAME")
-# What every Debian has but the smallest containers.
+# Packages that every Debian system has, except for minimal containers.
 readonly packages=adduser,ca-certificates,procps,sudo,systemd
 readonly packed=${TIDEGATE_CI_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/tidegate-ci}/debian-$release-$packages.tar
 if [[ ! -e $packed ]]; then
-  step "a Debian"
+  step "bootstrap a Debian system"
   as_root mmdebstrap --quiet --format=tar --variant=apt --include="$packages" "$release" "$packed.new"
   as_root mv "$packed.new" "$packed"
 fi

@@ -1,4 +1,4 @@
-# Cases for `promtool test rules`: at the box `bad` everything is wrong that an alert is for, at the box `good` nothing is.
+# Cases for `promtool test rules`: every alert fires for the instance `bad`, and none for the instance `good`.
 rule_files:
   - ../../gateway/packaging/monitoring/alerts.yml
 evaluation_interval: 1m
@@ -30,7 +30,7 @@ tests:
       - {series: 'tidegate_commit_seconds_bucket{job="tidegate", instance="bad", le="+Inf"}', values: 0+100x90}
       - {series: 'tidegate_commit_seconds_bucket{job="tidegate", instance="good", le="0.5"}', values: 0+100x90}
       - {series: 'tidegate_commit_seconds_bucket{job="tidegate", instance="good", le="+Inf"}', values: 0+100x90}
-      # Bytes: 90 of 100 are used, and the disk has fewer than the other 10; or 50 are free pages, and the disk has enough.
+      # bad: 90 of 100 bytes are used, and the disk has less than 10 free. good: 50 are free pages, and the disk has enough.
       - {series: 'tidegate_database_limit_bytes{job="tidegate", instance="bad"}', values: 100x90}
       - {series: 'tidegate_database_limit_bytes{job="tidegate", instance="good"}', values: 100x90}
       - {series: 'tidegate_database_bytes{job="tidegate", instance="bad"}', values: 90x90}
@@ -39,7 +39,7 @@ tests:
       - {series: 'tidegate_database_free_bytes{job="tidegate", instance="good"}', values: 50x90}
       - {series: 'tidegate_disk_available_bytes{job="tidegate", instance="bad"}', values: 9x90}
       - {series: 'tidegate_disk_available_bytes{job="tidegate", instance="good"}', values: 10x90}
-      # A store that is nearly full matters unless it deletes its oldest data.
+      # A nearly full store fires an alert, unless it deletes its oldest data.
       - {series: 'tidegate_store_used_bytes{job="tidegate", instance="bad"}', values: 90x90}
       - {series: 'tidegate_store_used_bytes{job="tidegate", instance="good"}', values: 90x90}
       - {series: 'tidegate_store_capacity_bytes{job="tidegate", instance="bad"}', values: 99x90}
@@ -62,7 +62,7 @@ tests:
       - {series: 'process_open_fds{job="tidegate", instance="good"}', values: 50x90}
       - {series: 'process_max_fds{job="tidegate", instance="bad"}', values: 100x90}
       - {series: 'process_max_fds{job="tidegate", instance="good"}', values: 100x90}
-      # A topic that is nearly full matters where it refuses messages then.
+      # A nearly full topic fires an alert only if it refuses messages when full.
       - {series: 'tidegate_topic_bytes{job="tidegate", instance="bad", topic="pumps"}', values: 90x90}
       - {series: 'tidegate_topic_bytes{job="tidegate", instance="good", topic="pumps"}', values: 90x90}
       - {series: 'tidegate_topic_quota_bytes{job="tidegate", instance="bad", topic="pumps"}', values: 100x90}
@@ -71,7 +71,7 @@ tests:
       - {series: 'tidegate_topic_refuses_when_full{job="tidegate", instance="good", topic="pumps"}', values: 0x90}
       - {series: 'tidegate_messages_held{job="tidegate", instance="bad", topic="pumps"}', values: 3x90}
       - {series: 'tidegate_messages_held{job="tidegate", instance="good", topic="pumps"}', values: 0x90}
-      # One is far behind, one soon loses messages, and the endpoint of one is down; or all have what they need.
+      # bad: one consumer lags, one has messages about to expire, and one has a failing endpoint. good: all are healthy.
       - {series: 'tidegate_consumer_lag_seconds{job="tidegate", instance="bad", topic="pumps", consumer="slow"}', values: 4000x90}
       - {series: 'tidegate_consumer_lag_seconds{job="tidegate", instance="bad", topic="pumps", consumer="gone"}', values: 100000x90}
       - {series: 'tidegate_consumer_lag_seconds{job="tidegate", instance="good", topic="pumps", consumer="slow"}', values: 60x90}
@@ -119,7 +119,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: tidegate, instance: bad, topic: pumps, consumer: slow, severity: warning}
             exp_annotations:
-              summary: slow of pumps on bad is behind by 1h 6m 40s.
+              summary: Consumer slow of topic pumps on bad is lagging by 1h 6m 40s.
               description: >-
                 `tidegate consumers --topic pumps` shows whether it is connected (CLIENTS). If not, start it, or remove it if nobody needs it any
                 more. If it is, it does not acknowledge: look at its own log.

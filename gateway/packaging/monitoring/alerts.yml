@@ -1,5 +1,6 @@
-# Alert rules of Tidegate for Prometheus. docs/metrics.md shows how to use them; they expect that the scrape job is called `tidegate`.
-# `summary` says what is wrong, `description` what to do. Commands run on the box, as a user who may see its topics.
+# Prometheus alert rules for Tidegate. They expect a scrape job named `tidegate`; see docs/metrics.md.
+# `summary` says what is wrong, and `description` says what to do. Run the commands on the gateway's machine, as a user
+# who may read its topics.
 groups:
   - name: tidegate
     rules:
@@ -8,7 +9,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: Tidegate on {{ $labels.instance }} does not answer.
+          summary: Tidegate on {{ $labels.instance }} is not responding.
           description: >-
             Look at `systemctl status tidegate` and `journalctl -u tidegate -n 50` on the box. If it runs, Prometheus cannot reach it or its
             login is refused; its page of targets says which.
@@ -18,7 +19,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: Tidegate on {{ $labels.instance }} takes no requests.
+          summary: Tidegate on {{ $labels.instance }} is not ready to accept requests.
           description: >-
             `tidegate status` says why. Usually the disk or the database is full: let consumers catch up or remove them, delete objects, or
             raise store.max_bytes.
@@ -27,7 +28,7 @@ groups:
         expr: changes(process_start_time_seconds{job="tidegate"}[1h]) > 2
         labels: {severity: critical}
         annotations:
-          summary: Tidegate on {{ $labels.instance }} has started {{ $value }} times in an hour.
+          summary: Tidegate on {{ $labels.instance }} has restarted {{ $value }} times in the last hour.
           description: >-
             `journalctl -u tidegate --since -1h` has its last words before each end. Without any, the kernel has ended it for want of memory:
             see `journalctl -k --grep oom`.
@@ -36,7 +37,7 @@ groups:
         expr: sum by (job, instance, reason) (increase(tidegate_requests_refused_total{reason=~"quota|full|unwritable|locked|failed"}[10m])) > 0
         labels: {severity: critical}
         annotations:
-          summary: Tidegate on {{ $labels.instance }} refuses messages of devices ({{ $labels.reason }}).
+          summary: Tidegate on {{ $labels.instance }} is refusing messages from devices ({{ $labels.reason }}).
           description: >-
             With the reason quota, `tidegate consumers` shows the consumer whose messages fill the topic: start it or remove it. With any
             other one, `tidegate status` says what is wrong with the disk or the database.
@@ -45,7 +46,7 @@ groups:
         expr: sum by (job, instance, reason) (increase(tidegate_publications_refused_total{reason!="row_warning"}[15m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: Tidegate on {{ $labels.instance }} refuses MQTT publications ({{ $labels.reason }}), and their senders may not notice.
+          summary: Tidegate on {{ $labels.instance }} is refusing MQTT publications ({{ $labels.reason }}). The clients may not notice.
           description: >-
             `tidegate status` shows the client, topic and payload of the latest one, and why it was refused. docs/mqtt.md explains the reasons.
 
@@ -54,7 +55,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The topic {{ $labels.topic }} on {{ $labels.instance }} is {{ $value | humanizePercentage }} full.
+          summary: Topic {{ $labels.topic }} on {{ $labels.instance }} is {{ $value | humanizePercentage }} full.
           description: >-
             When it is full, it refuses messages. `tidegate consumers --topic {{ $labels.topic }}` shows who is behind: start that consumer or
             remove it. `tidegate topics set {{ $labels.topic }}` raises the quota, or drops old messages with `--on-full evict-oldest`.
@@ -65,8 +66,8 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: >-
-            {{ $labels.consumer }} of {{ $labels.topic }} on {{ $labels.instance }} loses messages soon. The oldest waits for
-            {{ $value | humanizeDuration }}.
+            Messages for consumer {{ $labels.consumer }} of topic {{ $labels.topic }} on {{ $labels.instance }}
+            will expire soon. The oldest has been waiting for {{ $value | humanizeDuration }}.
           description: >-
             Start the consumer. If that takes longer, keep messages for longer: `tidegate topics set {{ $labels.topic }} --ttl-seconds N`.
 
@@ -74,7 +75,7 @@ groups:
         expr: sum by (job, instance, reason) (increase(tidegate_messages_dropped_total{reason=~"expired|full|plugin_fault"}[10m])) > 0
         labels: {severity: critical}
         annotations:
-          summary: Consumers of Tidegate on {{ $labels.instance }} will not get some messages ({{ $labels.reason }}).
+          summary: Tidegate on {{ $labels.instance }} has dropped undelivered messages ({{ $labels.reason }}).
           description: >-
             expired, full: `tidegate consumers` shows who is behind; start or remove that consumer. plugin_fault: `tidegate plugin list` shows which
             plugin fails; upload a corrected version.
@@ -85,7 +86,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: >-
-            {{ $labels.consumer }} of {{ $labels.topic }} on {{ $labels.instance }} is behind by {{ $value | humanizeDuration }}.
+            Consumer {{ $labels.consumer }} of topic {{ $labels.topic }} on {{ $labels.instance }} is lagging by
+            {{ $value | humanizeDuration }}.
           description: >-
             `tidegate consumers --topic {{ $labels.topic }}` shows whether it is connected (CLIENTS). If not, start it, or remove it if nobody
             needs it any more. If it is, it does not acknowledge: look at its own log.
@@ -95,7 +97,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: >-
-            {{ $labels.consumer }} of {{ $labels.topic }} on {{ $labels.instance }} skips messages, since the topic was full.
+            Consumer {{ $labels.consumer }} of topic {{ $labels.topic }} on {{ $labels.instance }} is missing
+            messages. It was parked because the topic was full.
           description: Start the consumer; it continues with new messages. Raise the quota of the topic if it may be away for so long.
 
       - alert: TidegateEndpointFails
@@ -104,7 +107,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: >-
-            The endpoint or broker of {{ $labels.consumer }} ({{ $labels.topic }}) on {{ $labels.instance }} takes no messages.
+            The endpoint or broker of consumer {{ $labels.consumer }} (topic {{ $labels.topic }}) on
+            {{ $labels.instance }} is not accepting messages.
           description: >-
             `tidegate status` shows its address and the last error. Start or correct it; the gateway tries again by itself, and messages wait
             until they expire.
@@ -114,7 +118,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} messages for {{ $labels.topic }} on {{ $labels.instance }} wait for a plugin that fails."
+          summary: "{{ $value }} messages for topic {{ $labels.topic }} on {{ $labels.instance }} are held because a plugin is failing."
           description: >-
             `tidegate plugin list` shows which plugin, `tidegate plugin show NAME --version N` the error. Give the subscription a version that
             works: `tidegate plugin roll ID NAME VERSION`.
@@ -123,7 +127,7 @@ groups:
         expr: tidegate_plugin_quarantined > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} plugins on {{ $labels.instance }} have failed too often and are no longer called."
+          summary: "{{ $value }} plugins on {{ $labels.instance }} are quarantined because they failed too often."
           description: >-
             `tidegate plugin list` shows them. Upload a corrected version, or let one out with `tidegate plugin release NAME --version N`.
 
@@ -131,7 +135,7 @@ groups:
         expr: sum by (job, instance, plugin, kind) (increase(tidegate_plugin_faults_total{kind!="stopped"}[10m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: The plugin {{ $labels.plugin }} on {{ $labels.instance }} fails ({{ $labels.kind }}).
+          summary: Plugin {{ $labels.plugin }} on {{ $labels.instance }} is failing ({{ $labels.kind }}).
           description: "`tidegate plugin show {{ $labels.plugin }} --version N` has the last error and the message at fault."
 
       - alert: TidegateCommitsSlow
@@ -139,7 +143,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: The disk of {{ $labels.instance }} takes {{ $value | humanizeDuration }} for a commit.
+          summary: Commits on {{ $labels.instance }} are slow (99th percentile {{ $value | humanizeDuration }}).
           description: >-
             See with `iostat -x 5` whether another program keeps the disk busy. If not, the disk may be about to fail: make a backup, and look
             at `dmesg` and `smartctl -a`.
@@ -148,18 +152,18 @@ groups:
         expr: sum by (job, instance, reason) (increase(tidegate_commit_failures_total[10m])) > 0
         labels: {severity: critical}
         annotations:
-          summary: The database of Tidegate on {{ $labels.instance }} cannot be written ({{ $labels.reason }}).
+          summary: Tidegate on {{ $labels.instance }} cannot write to its database ({{ $labels.reason }}).
           description: >-
             full: make room on the disk or raise store.max_bytes. unwritable: `dmesg` and `mount` show whether the disk is read-only.
             locked: close the program that has the database open. failed: the log has the error.
 
-      # Above 80 %, or above 93 % if the store deletes its oldest data to make room.
+      # Above 80 %, or above 93 % if the store deletes its oldest data to free space.
       - alert: TidegateDatabaseNearlyFull
         expr: tidegate_store_used_bytes / tidegate_store_capacity_bytes > 0.8 + 0.13 * tidegate_store_deletes_oldest
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The database of Tidegate on {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its capacity.
+          summary: The Tidegate database on {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its capacity.
           description: >-
             When it is full, nothing is stored any more. Keep data for fewer days (`retention` in the configuration), let consumers catch up,
             raise store.max_bytes, free space on the disk, or set retention.when_full = "delete-oldest".
@@ -168,7 +172,7 @@ groups:
         expr: tidegate_store_full_in_seconds < 7 * 86400
         labels: {severity: warning}
         annotations:
-          summary: The database of Tidegate on {{ $labels.instance }} will be full in about {{ $value | humanizeDuration }}.
+          summary: The Tidegate database on {{ $labels.instance }} will be full in about {{ $value | humanizeDuration }}.
           description: >-
             Lower retention.measurements_days, raise store.max_bytes, free space on the disk, or set retention.when_full = "delete-oldest".
 
@@ -177,7 +181,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The latest values of the stream {{ $labels.stream }} on {{ $labels.instance }} are {{ $value | humanizePercentage }} full.
+          summary: The latest values of stream {{ $labels.stream }} on {{ $labels.instance }} use {{ $value | humanizePercentage }} of their limit.
           description: When they are full, retained messages for new topics are refused. Clear some latest values, or raise dsh.latest_bytes.
 
       - alert: TidegateDiskNearlyFull
@@ -185,7 +189,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: The disk of {{ $labels.instance }} has {{ $value | humanize1024 }}B left, less than the database may still grow.
+          summary: The disk on {{ $labels.instance }} has {{ $value | humanize1024 }}B free, too little for the database to reach its size limit.
           description: Delete other files (`du -xh / | sort -h | tail` finds large ones), or lower store.max_bytes.
 
       - alert: TidegateMemoryNearlyFull
@@ -193,7 +197,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: Tidegate on {{ $labels.instance }} uses {{ $value | humanizePercentage }} of the memory that it may take.
+          summary: Tidegate on {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory limit.
           description: >-
             The kernel ends it at the limit, and no message is lost then. Lower the limits that take memory, as docs/troubleshooting.md says, or
             give the service more (`MemoryMax=`).
@@ -203,7 +207,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Tidegate on {{ $labels.instance }} can soon accept no more connections.
+          summary: Tidegate on {{ $labels.instance }} is running out of file descriptors for new connections.
           description: Raise `LimitNOFILE=` of the service, or lower limits.connections below it.
 
       - alert: TidegateClockWrong
@@ -211,7 +215,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The clock of {{ $labels.instance }} is wrong by {{ $value | humanizeDuration }}.
+          summary: The clock on {{ $labels.instance }} is off by {{ $value | humanizeDuration }}.
           description: >-
             `timedatectl` shows whether the box synchronizes its time. Objects that arrive without a time get this clock's, and tokens may be
             refused as expired.
@@ -221,6 +225,6 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: Tidegate on {{ $labels.instance }} refuses logins again and again ({{ $labels.reason }}).
+          summary: Tidegate on {{ $labels.instance }} is repeatedly refusing logins ({{ $labels.reason }}).
           description: >-
             A device or program has an old password or token: give it a new one. If all of them get in, somebody is guessing passwords.
