@@ -11,8 +11,8 @@ groups:
         annotations:
           summary: Tidegate on {{ $labels.instance }} is not responding.
           description: >-
-            Look at `systemctl status tidegate` and `journalctl -u tidegate -n 50` on the box. If it runs, Prometheus cannot reach it or its
-            login is refused; its page of targets says which.
+            Check `systemctl status tidegate` and `journalctl -u tidegate -n 50`. If the gateway is running, Prometheus
+            cannot reach it or its login is refused. Prometheus's Targets page shows the error.
 
       - alert: TidegateNotReady
         expr: tidegate_ready == 0
@@ -21,8 +21,8 @@ groups:
         annotations:
           summary: Tidegate on {{ $labels.instance }} is not ready to accept requests.
           description: >-
-            `tidegate status` says why. Usually the disk or the database is full: let consumers catch up or remove them, delete objects, or
-            raise store.max_bytes.
+            `tidegate status` shows the reason. Usually the disk or the database is full: let consumers catch up or
+            remove them, delete objects, or raise store.max_bytes.
 
       - alert: TidegateRestarts
         expr: changes(process_start_time_seconds{job="tidegate"}[1h]) > 2
@@ -30,8 +30,8 @@ groups:
         annotations:
           summary: Tidegate on {{ $labels.instance }} has restarted {{ $value }} times in the last hour.
           description: >-
-            `journalctl -u tidegate --since -1h` has its last words before each end. Without any, the kernel has ended it for want of memory:
-            see `journalctl -k --grep oom`.
+            `journalctl -u tidegate --since -1h` shows the errors before each exit. If there are none, the kernel killed
+            the process because it ran out of memory: see `journalctl -k --grep oom`.
 
       - alert: TidegateRefusesMessages
         expr: sum by (job, instance, reason) (increase(tidegate_requests_refused_total{reason=~"quota|full|unwritable|locked|failed"}[10m])) > 0
@@ -39,8 +39,8 @@ groups:
         annotations:
           summary: Tidegate on {{ $labels.instance }} is refusing messages from devices ({{ $labels.reason }}).
           description: >-
-            With the reason quota, `tidegate consumers` shows the consumer whose messages fill the topic: start it or remove it. With any
-            other one, `tidegate status` says what is wrong with the disk or the database.
+            If the reason is quota, `tidegate consumers` shows the consumer whose backlog fills the topic: start it or
+            remove it. For any other reason, `tidegate status` shows what is wrong with the disk or the database.
 
       - alert: TidegatePublicationsRefused
         expr: sum by (job, instance, reason) (increase(tidegate_publications_refused_total{reason!="row_warning"}[15m])) > 0
@@ -57,8 +57,9 @@ groups:
         annotations:
           summary: Topic {{ $labels.topic }} on {{ $labels.instance }} is {{ $value | humanizePercentage }} full.
           description: >-
-            When it is full, it refuses messages. `tidegate consumers --topic {{ $labels.topic }}` shows who is behind: start that consumer or
-            remove it. `tidegate topics set {{ $labels.topic }}` raises the quota, or drops old messages with `--on-full evict-oldest`.
+            A full topic refuses messages. `tidegate consumers --topic {{ $labels.topic }}` shows which consumer is
+            lagging: start it or remove it. Or use `tidegate topics set {{ $labels.topic }}` to raise the quota, or to
+            drop old messages with `--on-full evict-oldest`.
 
       - alert: TidegateMessagesExpireSoon
         expr: tidegate_consumer_lag_seconds > 3 * tidegate_consumer_expires_in_seconds
@@ -69,7 +70,8 @@ groups:
             Messages for consumer {{ $labels.consumer }} of topic {{ $labels.topic }} on {{ $labels.instance }}
             will expire soon. The oldest has been waiting for {{ $value | humanizeDuration }}.
           description: >-
-            Start the consumer. If that takes longer, keep messages for longer: `tidegate topics set {{ $labels.topic }} --ttl-seconds N`.
+            Start the consumer. If you need more time, raise the time to live: `tidegate topics set {{ $labels.topic }}
+            --ttl-seconds N`.
 
       - alert: TidegateMessagesLost
         expr: sum by (job, instance, reason) (increase(tidegate_messages_dropped_total{reason=~"expired|full|plugin_fault"}[10m])) > 0
@@ -77,8 +79,8 @@ groups:
         annotations:
           summary: Tidegate on {{ $labels.instance }} has dropped undelivered messages ({{ $labels.reason }}).
           description: >-
-            expired, full: `tidegate consumers` shows who is behind; start or remove that consumer. plugin_fault: `tidegate plugin list` shows which
-            plugin fails; upload a corrected version.
+            If the reason is expired or full, `tidegate consumers` shows which consumer is lagging: start it or remove
+            it. If it is plugin_fault, `tidegate plugin list` shows which plugin is failing: upload a fixed version.
 
       - alert: TidegateConsumerLags
         expr: tidegate_consumer_lag_seconds > 3600 unless tidegate_consumer_endpoint_failing == 1
@@ -89,8 +91,9 @@ groups:
             Consumer {{ $labels.consumer }} of topic {{ $labels.topic }} on {{ $labels.instance }} is lagging by
             {{ $value | humanizeDuration }}.
           description: >-
-            `tidegate consumers --topic {{ $labels.topic }}` shows whether it is connected (CLIENTS). If not, start it, or remove it if nobody
-            needs it any more. If it is, it does not acknowledge: look at its own log.
+            `tidegate consumers --topic {{ $labels.topic }}` shows whether the consumer is connected (CLIENTS). If not,
+            start it, or remove it if it is no longer needed. If it is connected, it is not acknowledging messages:
+            check its log.
 
       - alert: TidegateConsumerParked
         expr: tidegate_consumer_parked == 1
@@ -99,7 +102,8 @@ groups:
           summary: >-
             Consumer {{ $labels.consumer }} of topic {{ $labels.topic }} on {{ $labels.instance }} is missing
             messages. It was parked because the topic was full.
-          description: Start the consumer; it continues with new messages. Raise the quota of the topic if it may be away for so long.
+          description: >-
+            Start the consumer, which resumes with new messages. If such outages are expected, raise the topic's quota.
 
       - alert: TidegateEndpointFails
         expr: tidegate_consumer_endpoint_failing == 1
@@ -110,8 +114,8 @@ groups:
             The endpoint or broker of consumer {{ $labels.consumer }} (topic {{ $labels.topic }}) on
             {{ $labels.instance }} is not accepting messages.
           description: >-
-            `tidegate status` shows its address and the last error. Start or correct it; the gateway tries again by itself, and messages wait
-            until they expire.
+            `tidegate status` shows the endpoint's address and last error. Start or fix the endpoint. The gateway
+            retries automatically, and keeps the messages until they expire.
 
       - alert: TidegateMessagesHeld
         expr: tidegate_messages_held > 0
@@ -120,8 +124,8 @@ groups:
         annotations:
           summary: "{{ $value }} messages for topic {{ $labels.topic }} on {{ $labels.instance }} are held because a plugin is failing."
           description: >-
-            `tidegate plugin list` shows which plugin, `tidegate plugin show NAME --version N` the error. Give the subscription a version that
-            works: `tidegate plugin roll ID NAME VERSION`.
+            `tidegate plugin list` shows the failing plugin, and `tidegate plugin show NAME --version N` shows its
+            error. Switch the subscription to a working version: `tidegate plugin roll ID NAME VERSION`.
 
       - alert: TidegatePluginQuarantined
         expr: tidegate_plugin_quarantined > 0
@@ -129,14 +133,16 @@ groups:
         annotations:
           summary: "{{ $value }} plugins on {{ $labels.instance }} are quarantined because they failed too often."
           description: >-
-            `tidegate plugin list` shows them. Upload a corrected version, or let one out with `tidegate plugin release NAME --version N`.
+            Quarantined plugins are not called. `tidegate plugin list` shows them. Upload a fixed version, or lift the
+            quarantine with `tidegate plugin release NAME --version N`.
 
       - alert: TidegatePluginFails
         expr: sum by (job, instance, plugin, kind) (increase(tidegate_plugin_faults_total{kind!="stopped"}[10m])) > 0
         labels: {severity: warning}
         annotations:
           summary: Plugin {{ $labels.plugin }} on {{ $labels.instance }} is failing ({{ $labels.kind }}).
-          description: "`tidegate plugin show {{ $labels.plugin }} --version N` has the last error and the message at fault."
+          description: >-
+            `tidegate plugin show {{ $labels.plugin }} --version N` shows the last error and the message that caused it.
 
       - alert: TidegateCommitsSlow
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(tidegate_commit_seconds_bucket[5m]))) > 0.5
@@ -145,8 +151,8 @@ groups:
         annotations:
           summary: Commits on {{ $labels.instance }} are slow (99th percentile {{ $value | humanizeDuration }}).
           description: >-
-            See with `iostat -x 5` whether another program keeps the disk busy. If not, the disk may be about to fail: make a backup, and look
-            at `dmesg` and `smartctl -a`.
+            Check with `iostat -x 5` whether another program is keeping the disk busy. If not, the disk may be failing:
+            make a backup, and check `dmesg` and `smartctl -a`.
 
       - alert: TidegateCommitsFail
         expr: sum by (job, instance, reason) (increase(tidegate_commit_failures_total[10m])) > 0
@@ -154,8 +160,9 @@ groups:
         annotations:
           summary: Tidegate on {{ $labels.instance }} cannot write to its database ({{ $labels.reason }}).
           description: >-
-            full: make room on the disk or raise store.max_bytes. unwritable: `dmesg` and `mount` show whether the disk is read-only.
-            locked: close the program that has the database open. failed: the log has the error.
+            The fix depends on the reason. full: free disk space or raise store.max_bytes. unwritable: check with
+            `dmesg` and `mount` whether the disk is read-only. locked: close the program that has the database open.
+            failed: see the error in the log.
 
       # Above 80 %, or above 93 % if the store deletes its oldest data to free space.
       - alert: TidegateDatabaseNearlyFull
@@ -165,8 +172,8 @@ groups:
         annotations:
           summary: The Tidegate database on {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its capacity.
           description: >-
-            When it is full, nothing is stored any more. Keep data for fewer days (`retention` in the configuration), let consumers catch up,
-            raise store.max_bytes, free space on the disk, or set retention.when_full = "delete-oldest".
+            A full database accepts no new data. Shorten `retention` in the configuration, let consumers catch up, raise
+            store.max_bytes, free disk space, or set retention.when_full = "delete-oldest".
 
       - alert: TidegateStoreFullSoon
         expr: tidegate_store_full_in_seconds < 7 * 86400
@@ -199,8 +206,8 @@ groups:
         annotations:
           summary: Tidegate on {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory limit.
           description: >-
-            The kernel ends it at the limit, and no message is lost then. Lower the limits that take memory, as docs/troubleshooting.md says, or
-            give the service more (`MemoryMax=`).
+            At the limit, the kernel kills the process. No message is lost. Lower the limits that affect memory (see
+            docs/troubleshooting.md), or raise the service's `MemoryMax=`.
 
       - alert: TidegateOutOfDescriptors
         expr: process_open_fds{job="tidegate"} / process_max_fds{job="tidegate"} > 0.9
@@ -217,8 +224,8 @@ groups:
         annotations:
           summary: The clock on {{ $labels.instance }} is off by {{ $value | humanizeDuration }}.
           description: >-
-            `timedatectl` shows whether the box synchronizes its time. Objects that arrive without a time get this clock's, and tokens may be
-            refused as expired.
+            Check with `timedatectl` whether the clock is synchronized. Objects that arrive without a timestamp get the
+            wrong time, and tokens may be refused as expired.
 
       - alert: TidegateLoginsRefused
         expr: sum by (job, instance, reason) (rate(tidegate_logins_refused_total{reason=~"credentials|token_expired"}[10m])) > 0.1
@@ -227,4 +234,5 @@ groups:
         annotations:
           summary: Tidegate on {{ $labels.instance }} is repeatedly refusing logins ({{ $labels.reason }}).
           description: >-
-            A device or program has an old password or token: give it a new one. If all of them get in, somebody is guessing passwords.
+            A device or program is probably using an old password or token: give it a new one. If all your clients can
+            log in, someone is guessing passwords.
