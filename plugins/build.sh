@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # Builds the components from source.
 #
-#   build.sh            rewrites gateway/components/ with its DIGESTS, and the bindings in gateway/templates/c
-#   build.sh --check    changes nothing there, but compares it with what was built
-#   build.sh --install  first installs what a machine without rustup's target needs; goes with both
+#   build.sh            rebuilds gateway/components/, its DIGESTS, and the bindings in gateway/templates/c
+#   build.sh --check    builds and compares with the committed files, without changing them
+#   build.sh --install  first installs Debian's toolchain, for machines without rustup's target; works with --check
 #
-# See README.md beside this file.
+# See README.md in this directory.
 set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")"
@@ -22,11 +22,13 @@ readonly guests=(
   threshold deadband rate-limit sampling geofence unit-conversion
   ngsi-metadata
 )
-# Built by script-runner/build.sh, never to the same bytes: carried over as it is.
-readonly carried=script-runner.wasm
-readonly faulty=(loop loop-start keeper memory wrong-length trap-third garbage huge shape-trap-third first-alone pointers)
+# Built by script-runner/build.sh. That build is not reproducible, so the committed file is copied unchanged.
+readonly prebuilt=script-runner.wasm
+readonly faulty=(
+  loop loop-start keeper memory wrong-length trap-third garbage huge shape-trap-third first-alone pointers
+)
 
-# Debian's compiler for browsers: goes beside rustup, and brings the source of std instead of a built one.
+# Debian's rustc-web can be installed alongside rustup. It ships the source of std instead of a prebuilt library.
 readonly debian_rustc=/usr/bin/rustc
 readonly debian_linker=wasm-ld-22
 readonly debian_source=/usr/lib/rustlib/src/rust
@@ -36,13 +38,13 @@ fail() {
   exit 1
 }
 
-# Without the recommended packages, no second cargo comes along.
+# Skips the recommended packages, which would install a second cargo.
 install_debian() {
   apt-get update
   DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends rustc-web rust-web-src rust-web-llvm lld-22
 }
 
-# Sets `environment` and `flags` for cargo, and `toolchain`: what the bytes depend on beside the sources.
+# Sets `environment` and `flags` for cargo, and `toolchain` to the compiler and linker versions that affect the output.
 choose_toolchain() {
   local rustc linker sources
   environment=()
@@ -51,7 +53,7 @@ choose_toolchain() {
     rustc=$debian_rustc
     sources=$debian_source
     linker=$("$debian_linker" --version)
-    # Without RUSTC_BOOTSTRAP, a stable cargo takes no -Z.
+    # Stable cargo accepts -Z flags only with RUSTC_BOOTSTRAP.
     environment+=("RUSTC=$rustc" RUSTC_BOOTSTRAP=1 "CARGO_TARGET_WASM32_UNKNOWN_UNKNOWN_LINKER=$debian_linker")
     flags+=(-Zbuild-std=std,panic_abort)
   elif [[ -d $(rustc --print sysroot)/lib/rustlib/$target ]]; then
@@ -59,18 +61,18 @@ choose_toolchain() {
     sources=$(rustc --print sysroot)/lib/rustlib/src/rust
     linker="the compiler's own"
   else
-    fail "no compiler for $target: 'rustup target add $target' or 'plugins/build.sh --install' gets one"
+    fail "no compiler for $target: 'rustup target add $target' or 'plugins/build.sh --install' installs one"
   fi
   toolchain=$(
     "$rustc" -vV | grep -E '^(rustc |commit-hash:|release:|LLVM version:)'
     echo "linker: $linker"
   )
-  environment+=("CARGO_ENCODED_RUSTFLAGS=$(remaps "$sources")")
+  environment+=("CARGO_ENCODED_RUSTFLAGS=$(remap_flags "$sources")")
 }
 
-# Panic messages hold paths of sources: the flags that make them the same on every machine.
-# $1: the sources of the compiler
-remaps() {
+# Prints the flags that make the source paths in panic messages the same on every machine.
+# $1: directory with the compiler's sources
+remap_flags() {
   local registry
   printf -- '--remap-path-prefix=%s=/rust\x1f--remap-path-prefix=%s=/plugins' "$1" "$root"
   for registry in "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*; do
@@ -78,7 +80,7 @@ remaps() {
   done
 }
 
-# $1: folder for the components
+# $1: output directory for the components
 build() {
   local guest
   mkdir -p "$1/faulty"
@@ -90,11 +92,11 @@ build() {
   for guest in "${faulty[@]}"; do
     "$tools/componentize" "$modules/examples/${guest//-/_}.wasm" "$1/faulty/$guest.wasm"
   done
-  cp "$components/$carried" "$1/"
+  cp "$components/$prebuilt" "$1/"
 }
 
-# $1: folder for the bindings of the template for C
-bind() {
+# $1: output directory for the C template's bindings
+generate_bindings() {
   local world
   mkdir -p "$1"
   for world in filter transform; do
@@ -102,12 +104,12 @@ bind() {
   done
 }
 
-# $1: folder with components
+# $1: directory with components
 digests() {
   (cd "$1" && find . -name '*.wasm' -printf '%P\n' | LC_ALL=C sort | xargs sha256sum)
 }
 
-# The toolchain stands in comments, so that sha256sum can check the file.
+# Records the toolchain in comment lines, so that sha256sum can still check the file.
 write_digests() {
   sed 's/^/# /' <<<"$toolchain"
   digests "$components"
@@ -121,25 +123,26 @@ recorded_digests() {
   sed '/^#/d' "$components/DIGESTS"
 }
 
-# The gateway's tests of the built-in plugins take the components from this folder.
-# $1: folder with components
+# Runs the gateway's tests of the built-in plugins against a set of components.
+# $1: directory with components
 run_vectors() {
   local report
-  report=$(TIDEGATE_COMPONENTS=$1 cargo test --manifest-path "$root/../Cargo.toml" --package tidegate --lib its_vectors) &&
-    [[ $report == *"test result: ok. 4 passed"* ]] || fail "$1 does not meet the vectors: $report"
+  report=$(TIDEGATE_COMPONENTS=$1 cargo test --manifest-path "$root/../Cargo.toml" \
+    --package tidegate --lib its_vectors) &&
+    [[ $report == *"test result: ok. 4 passed"* ]] || fail "$1 fails the test vectors: $report"
 }
 
-# $1: folder with what was built
+# $1: directory with the newly built components
 check() {
   if [[ $toolchain == "$(recorded_toolchain)" ]]; then
-    diff <(recorded_digests) <(digests "$1") || fail "what was built differs from components/"
-    echo "components/ is what its sources build, byte for byte"
+    diff <(recorded_digests) <(digests "$1") || fail "the build differs from components/; run plugins/build.sh"
+    echo "components/ is identical to a fresh build"
   else
     diff <(recorded_toolchain) - <<<"$toolchain" || true
     diff <(recorded_digests) <(digests "$1") || true
     run_vectors "$components"
     run_vectors "$1"
-    echo "another toolchain than the recorded one: the components above differ, both meet the vectors"
+    echo "the toolchain is not the recorded one: the components above differ, but both sets pass the test vectors"
   fi
 }
 
@@ -153,18 +156,18 @@ main() {
     esac
   done
   if $checking; then
-    diff <(recorded_digests) <(digests "$components") || fail "components/ is not what its DIGESTS say"
+    diff <(recorded_digests) <(digests "$components") || fail "components/ does not match its DIGESTS"
   fi
 
-  # Unpacks the sources of the dependencies, whose folder the flags name.
+  # Unpack the dependencies first, because remap_flags needs their directory.
   cargo fetch --locked --quiet
   choose_toolchain
   cargo build --locked --quiet --package componentize
-  local built=$target_dir/components bound=$target_dir/bindings
-  rm -rf "$built" "$bound"
-  bind "$bound"
+  local built=$target_dir/components new_bindings=$target_dir/bindings
+  rm -rf "$built" "$new_bindings"
+  generate_bindings "$new_bindings"
   if $checking; then
-    diff -r "$bindings" "$bound" || fail "$bindings is not what ../wit gives"
+    diff -r "$bindings" "$new_bindings" || fail "$bindings does not match ../wit; run plugins/build.sh"
   fi
   build "$built"
   if $checking; then
@@ -172,7 +175,7 @@ main() {
   else
     rm -rf "$components" "$bindings"
     cp -r "$built" "$components"
-    cp -r "$bound" "$bindings"
+    cp -r "$new_bindings" "$bindings"
     write_digests >"$components.new"
     mv "$components.new" "$components/DIGESTS"
   fi

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Builds gateway/components/script-runner.wasm and renews its line in DIGESTS. Needs Node.js and npm.
+# Builds gateway/components/script-runner.wasm and updates its line in DIGESTS. Needs Node.js and npm.
 set -euo pipefail
 
-# It brings QuickJS along.
+# This package includes QuickJS.
 readonly componentize_qjs=componentize-qjs@0.4.5
 
 cd "$(dirname "${BASH_SOURCE[0]}")"

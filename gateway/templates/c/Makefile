@@ -1,8 +1,8 @@
-# clang, lld and wasm-tools.
+# Requires clang, lld and wasm-tools.
 CLANG ?= clang
 WASM_TOOLS ?= wasm-tools
 
-# The names of memcpy and the like must not become calls of themselves.
+# -fno-builtin stops the compiler from turning the bodies of memcpy and similar functions into calls to themselves.
 CFLAGS = --target=wasm32-unknown-unknown -O2 -Wall -ffreestanding -fno-builtin -nostdlib -Ilib -Ibindings
 LDFLAGS = -Wl,--no-entry -Wl,--gc-sections -Wl,--strip-all -Wl,-z,stack-size=65536 -Wl,--stack-first
 

@@ -1,4 +1,4 @@
-// Passes the messages whose temperature is above a limit. Settings: {"limit": 20}.
+// Passes messages whose temperature is above a limit. Settings: {"limit": 20}.
 
 #include "filter.h"
 #include <stdlib.h>
@@ -12,41 +12,42 @@ typedef exports_tidegate_plugin_filtering_list_result_bool_string_t verdicts_t;
 
 static double limit;
 
-// Reads the number behind `"name":`.
+// Parses the number that follows `"name":`. Returns false if there is no such number.
 static bool read_number(const filter_string_t *json, const char *name, double *number) {
-  const char *at = (const char *)json->ptr, *end = at + json->len;
+  const char *cursor = (const char *)json->ptr, *end = cursor + json->len;
   size_t length = strlen(name);
-  while (at + length < end && memcmp(at, name, length) != 0) at++;
-  if (at + length >= end) return false;
-  at += length;
-  while (at < end && (*at == ' ' || *at == ':')) at++;
-  bool negative = at < end && *at == '-';
-  if (negative) at++;
-  if (at == end || *at < '0' || *at > '9') return false;
-  double value = 0, place = 1;
+  while (cursor + length < end && memcmp(cursor, name, length) != 0) cursor++;
+  if (cursor + length >= end) return false;
+  cursor += length;
+  while (cursor < end && (*cursor == ' ' || *cursor == ':')) cursor++;
+  bool negative = cursor < end && *cursor == '-';
+  if (negative) cursor++;
+  if (cursor == end || *cursor < '0' || *cursor > '9') return false;
+  double value = 0, scale = 1;
   bool fraction = false;
-  for (; at < end && ((*at >= '0' && *at <= '9') || (*at == '.' && !fraction)); at++) {
-    if (*at == '.') {
+  for (; cursor < end && ((*cursor >= '0' && *cursor <= '9') || (*cursor == '.' && !fraction)); cursor++) {
+    if (*cursor == '.') {
       fraction = true;
     } else if (fraction) {
-      value += (*at - '0') * (place /= 10);
+      value += (*cursor - '0') * (scale /= 10);
     } else {
-      value = value * 10 + (*at - '0');
+      value = value * 10 + (*cursor - '0');
     }
   }
   *number = negative ? -value : value;
   return true;
 }
 
-// True: `interest` is set. False: `error` is, which is a text for the user.
-bool exports_tidegate_plugin_filtering_configure(filter_string_t *settings, interest_t *interest, filter_string_t *error) {
+// On success, sets `interest` and returns true. Otherwise sets `error` to a message for the user and returns false.
+bool exports_tidegate_plugin_filtering_configure(filter_string_t *settings, interest_t *interest,
+                                                 filter_string_t *error) {
   bool found = read_number(settings, "\"limit\"", &limit);
   filter_string_free(settings);
   if (!found) {
     filter_string_dup(error, "the settings must be like {\"limit\": 20}");
     return false;
   }
-  // Say what you read, and no more: what isn't handed over costs nothing.
+  // Request only the data that you read. The gateway skips the rest, which saves time.
   interest->meta = 0;
   interest->body = TIDEGATE_PLUGIN_TYPES_BODY_FORM_NONE;
   interest->state = TIDEGATE_PLUGIN_TYPES_STATE_NONE;
@@ -57,7 +58,7 @@ bool exports_tidegate_plugin_filtering_configure(filter_string_t *settings, inte
 }
 
 static bool passes(const message_t *message) {
-  // There is one value for each of the pointers.
+  // `values` has one entry for each requested pointer.
   const value_t *temperature = message->values.val.ptr;
   return temperature->tag == TIDEGATE_PLUGIN_TYPES_VALUE_NUMBER && temperature->val.number > limit;
 }

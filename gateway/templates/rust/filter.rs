@@ -1,4 +1,4 @@
-//! Passes the messages whose temperature is above a limit. Settings: `{"limit": 20}`.
+//! Passes messages whose temperature is above a limit. Settings: `{"limit": 20}`.
 
 use std::panic;
 use std::sync::OnceLock;
@@ -21,12 +21,12 @@ struct Plugin;
 
 impl Guest for Plugin {
     fn configure(settings: String) -> Result<Interest, String> {
-        // What a panic says goes into the gateway's log, and to who tries the plugin.
+        // Log panic messages, so that they appear in the gateway's log and when you try the plugin.
         panic::set_hook(Box::new(|panic| log::write(Level::Error, &panic.to_string())));
         let settings = serde_json::from_str(&settings).map_err(|error| error.to_string())?;
         SETTINGS.set(settings).map_err(|_| "configured twice".to_owned())?;
         Ok(Interest {
-            // Say what you read, and no more: what isn't handed over costs nothing.
+            // Request only the data that you read. The gateway skips the rest, which saves time.
             meta: MetaFields::empty(),
             body: BodyForm::None,
             pointers: vec!["/c8y_Temperature/T/value".to_owned()],
@@ -41,7 +41,7 @@ impl Guest for Plugin {
 }
 
 fn passes(message: &Message, settings: &Settings) -> bool {
-    // There is one value for each of the pointers.
+    // `values` has one entry for each requested pointer.
     matches!(message.values.as_deref(), Some([Value::Number(temperature)]) if *temperature > settings.limit)
 }
 

@@ -1,4 +1,4 @@
-//! Adds an entry `Site` to what goes along with notifications. Settings: `{"site": "Lyon"}`.
+//! Adds a `Site` entry to the metadata of each notification. Settings: `{"site": "Lyon"}`.
 
 use std::panic;
 use std::sync::OnceLock;
@@ -21,11 +21,11 @@ struct Plugin;
 
 impl Guest for Plugin {
     fn configure(settings: String) -> Result<Interest, String> {
-        // What a panic says goes into the gateway's log, and to who tries the plugin.
+        // Log panic messages, so that they appear in the gateway's log and when you try the plugin.
         panic::set_hook(Box::new(|panic| log::write(Level::Error, &panic.to_string())));
         let settings = serde_json::from_str(&settings).map_err(|error| error.to_string())?;
         SETTINGS.set(settings).map_err(|_| "configured twice".to_owned())?;
-        // Ask for the notification only if you read it: what isn't handed over costs nothing.
+        // Request the notification body only if you read it. Skipping it saves time.
         Ok(Interest { body: BodyForm::None })
     }
 

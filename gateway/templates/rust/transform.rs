@@ -1,4 +1,4 @@
-//! Adds a member `site` to the bodies. Settings: `{"site": "Lyon"}`.
+//! Adds a `site` field to each message body. Settings: `{"site": "Lyon"}`.
 
 use std::panic;
 use std::sync::OnceLock;
@@ -22,25 +22,25 @@ struct Plugin;
 
 impl Guest for Plugin {
     fn configure(settings: String) -> Result<Interest, String> {
-        // What a panic says goes into the gateway's log, and to who tries the plugin.
+        // Log panic messages, so that they appear in the gateway's log and when you try the plugin.
         panic::set_hook(Box::new(|panic| log::write(Level::Error, &panic.to_string())));
         let settings = serde_json::from_str(&settings).map_err(|error| error.to_string())?;
         SETTINGS.set(settings).map_err(|_| "configured twice".to_owned())?;
-        // Say what you read, and no more: what isn't handed over costs nothing.
+        // Request only the data that you read. The gateway skips the rest, which saves time.
         Ok(Interest { meta: MetaFields::empty(), body: BodyForm::Bytes, state: State::None })
     }
 
     fn apply(batch: Vec<Message>) -> Vec<Result<NewBody, String>> {
         let settings = SETTINGS.get().expect("configured first");
-        batch.iter().map(|message| new_body(message, settings)).collect()
+        batch.iter().map(|message| add_site(message, settings)).collect()
     }
 }
 
-fn new_body(message: &Message, settings: &Settings) -> Result<NewBody, String> {
+fn add_site(message: &Message, settings: &Settings) -> Result<NewBody, String> {
     let Body::Bytes(text) = &message.body else {
         return Ok(NewBody::Unchanged);
     };
-    // An error is a fault of this message alone.
+    // An error affects only this message, not the rest of the batch.
     let mut body: Map<String, Value> = serde_json::from_slice(text).map_err(|error| error.to_string())?;
     body.insert("site".to_owned(), settings.site.as_str().into());
     serde_json::to_vec(&body).map(NewBody::Bytes).map_err(|error| error.to_string())

@@ -1,8 +1,8 @@
-//! The allocator of guests whose calls keep nothing: it hands memory out in one direction and starts over when everything
-//! is free again, which is at the latest when the host has taken the answer of a call.
+//! A bump allocator for plugins that keep no data between calls. It resets once every allocation has been freed, which
+//! happens at the latest when the host has read the result of a call.
 //!
-//! On wasm32 a dependency on this crate makes it the global allocator. What outlives the calls, as settings do, is set
-//! apart by [`keep`].
+//! On wasm32, depending on this crate makes it the global allocator. Use [`keep`] for data that outlives a call, such
+//! as the settings.
 #![allow(unsafe_code, reason = "an allocator")]
 
 use std::alloc::{GlobalAlloc, Layout};
@@ -10,39 +10,39 @@ use std::cell::Cell;
 use std::ops::Range;
 use std::ptr;
 
-/// Where memory comes from.
+/// Provides memory to an [`Arena`].
 pub trait Source {
-    /// At least `bytes` of unused memory, at higher addresses than any before.
+    /// Returns at least `bytes` of unused memory, at a higher address than any earlier range.
     fn grow(&self, bytes: usize) -> Option<Range<*mut u8>>;
 }
 
-/// An allocator for a single thread that frees all at once.
+/// A single-threaded bump allocator that reclaims all of its memory at once.
 #[derive(Debug)]
 pub struct Arena<S> {
     source: S,
-    /// What lies below is kept for good.
+    /// Memory below this address is permanent and is never reused.
     base: Cell<*mut u8>,
     top: Cell<*mut u8>,
     end: Cell<*mut u8>,
-    /// Allocations from `base` on.
+    /// The number of live allocations at or above `base`.
     live: Cell<usize>,
 }
 
 impl<S: Source> Arena<S> {
-    /// Takes nothing from `source` yet.
+    /// Creates an empty arena. It requests memory from `source` on the first allocation.
     pub const fn new(source: S) -> Self {
-        const NOWHERE: *mut u8 = ptr::null_mut();
-        Self { source, base: Cell::new(NOWHERE), top: Cell::new(NOWHERE), end: Cell::new(NOWHERE), live: Cell::new(0) }
+        const NULL: *mut u8 = ptr::null_mut();
+        Self { source, base: Cell::new(NULL), top: Cell::new(NULL), end: Cell::new(NULL), live: Cell::new(0) }
     }
 
-    /// Sets what is allocated now apart from what is freed together: it stays, even if it is freed.
+    /// Makes all current allocations permanent. Their memory is never reused, even if they are freed.
     pub fn keep(&self) {
         self.base.set(self.top.get());
         self.live.set(0);
     }
 
-    /// The address for `layout`, if the memory at hand has room for it.
-    fn fit(&self, layout: Layout) -> Option<*mut u8> {
+    /// Allocates `layout` from the current region. Returns `None` if it does not fit.
+    fn try_bump(&self, layout: Layout) -> Option<*mut u8> {
         let top = self.top.get();
         let padding = top.addr().wrapping_neg() & (layout.align() - 1);
         let needed = padding.checked_add(layout.size())?;
@@ -56,27 +56,30 @@ impl<S: Source> Arena<S> {
 
     #[cold]
     fn grow(&self, layout: Layout) -> Option<()> {
-        let more = self.source.grow(layout.size().checked_add(layout.align())?)?;
-        if more.start != self.end.get() {
-            // Somebody else has memory in between, so that the part so far is given up.
-            self.top.set(more.start);
+        let region = self.source.grow(layout.size().checked_add(layout.align())?)?;
+        if region.start != self.end.get() {
+            // The new range is not contiguous with the current region, so abandon that region.
+            self.top.set(region.start);
             self.keep();
         }
-        self.end.set(more.end);
+        self.end.set(region.end);
         Some(())
     }
 
-    /// Whether the allocation that starts at `start` is the last one, and may still move its end.
+    /// Whether the allocation at `start` is the most recent one and can be resized in place.
     fn is_last(&self, start: *mut u8, size: usize) -> bool {
         start >= self.base.get() && start.wrapping_add(size) == self.top.get()
     }
 }
 
-// SAFETY: memory above `base` is handed out anew only when all allocations in it are freed, and never from below.
+// SAFETY: memory above `base` is reused only after all allocations in it have been freed. Memory below `base` is never
+// reused.
 unsafe impl<S: Source> GlobalAlloc for Arena<S> {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        self.fit(layout).or_else(|| self.grow(layout).and_then(|()| self.fit(layout))).unwrap_or(ptr::null_mut())
+        self.try_bump(layout)
+            .or_else(|| self.grow(layout).and_then(|()| self.try_bump(layout)))
+            .unwrap_or(ptr::null_mut())
     }
 
     #[inline]
@@ -93,20 +96,20 @@ unsafe impl<S: Source> GlobalAlloc for Arena<S> {
 
     #[inline]
     unsafe fn realloc(&self, start: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        let old = layout.size();
-        if self.is_last(start, old) && size <= self.end.get().addr() - start.addr() {
+        let old_size = layout.size();
+        if self.is_last(start, old_size) && size <= self.end.get().addr() - start.addr() {
             self.top.set(start.wrapping_add(size));
             return start;
         }
-        if size <= old {
+        if size <= old_size {
             return start;
         }
-        // SAFETY: as the caller of `realloc` promises, `size` and the alignment make a layout, and `start` was allocated
-        // with `layout`.
+        // SAFETY: the caller of `realloc` guarantees that `size` and the alignment form a valid layout, and that
+        // `start` was allocated with `layout`.
         unsafe {
             let moved = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
             if !moved.is_null() {
-                ptr::copy_nonoverlapping(start, moved, old);
+                ptr::copy_nonoverlapping(start, moved, old_size);
                 self.dealloc(start, layout);
             }
             moved
@@ -125,26 +128,26 @@ mod global {
 
     use super::{Arena, Source};
 
-    const PAGE: usize = 64 << 10;
+    const PAGE_BYTES: usize = 64 << 10;
 
     struct LinearMemory;
 
     impl Source for LinearMemory {
         fn grow(&self, bytes: usize) -> Option<Range<*mut u8>> {
-            let pages = bytes.div_ceil(PAGE);
+            let pages = bytes.div_ceil(PAGE_BYTES);
             let first = memory_grow::<0>(pages);
-            let address = |page: usize| with_exposed_provenance_mut(page * PAGE);
+            let address = |page: usize| with_exposed_provenance_mut(page * PAGE_BYTES);
             (first != usize::MAX).then(|| address(first)..address(first + pages))
         }
     }
 
-    // SAFETY: a guest has one thread.
+    // SAFETY: plugins are single-threaded.
     unsafe impl Sync for Arena<LinearMemory> {}
 
     #[global_allocator]
     static GLOBAL: Arena<LinearMemory> = Arena::new(LinearMemory);
 
-    /// Sets what is allocated now apart: it stays. To be called at the end of `configure`.
+    /// Makes all current allocations permanent. Call this at the end of `configure`.
     pub fn keep() {
         GLOBAL.keep();
     }

@@ -1,12 +1,12 @@
-//! `componentize MODULE COMPONENT`: makes the component that a core module describes in its custom sections, and
-//! refuses one with imports that the gateway does not offer.
+//! `componentize MODULE COMPONENT` wraps a core module in the component that its custom sections describe. It fails if
+//! the component has imports that the gateway does not provide.
 
 use std::{env, error::Error, fs};
 
 use wit_component::{ComponentEncoder, DecodedWasm};
 
-/// What the name of every import must start with.
-const OFFERED: &str = "tidegate:plugin/";
+/// The prefix that every import name must have.
+const ALLOWED_IMPORT_PREFIX: &str = "tidegate:plugin/";
 
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<String> = env::args().skip(1).collect();
@@ -14,13 +14,13 @@ fn main() -> Result<(), Box<dyn Error>> {
         return Err("usage: componentize MODULE COMPONENT".into());
     };
     let encoded = ComponentEncoder::default().validate(true).module(&fs::read(module)?)?.encode()?;
-    if let Some(import) = imports(&encoded)?.iter().find(|import| !import.starts_with(OFFERED)) {
+    if let Some(import) = imports(&encoded)?.iter().find(|import| !import.starts_with(ALLOWED_IMPORT_PREFIX)) {
         return Err(format!("{module} imports {import}").into());
     }
     Ok(fs::write(component, encoded)?)
 }
 
-/// The names of everything that a component imports.
+/// Returns the names of a component's imports.
 fn imports(component: &[u8]) -> Result<Vec<String>, Box<dyn Error>> {
     let DecodedWasm::Component(resolve, world) = wit_component::decode(component)? else {
         return Err("not a component".into());

@@ -1,4 +1,4 @@
-//! The component of the world `filter`.
+//! WebAssembly bindings that export the plugin for the `filter` world.
 #![allow(unsafe_code, missing_docs, reason = "generated bindings")]
 
 use std::cell::RefCell;
@@ -34,7 +34,7 @@ impl Guest for Component {
         FILTER.with_borrow_mut(|filter| {
             let filter = filter.as_mut().expect("invariant: the host configures before it evaluates");
             let passes = |(index, message)| {
-                let fetch = |pointer: &str| json(index, pointer);
+                let fetch = |pointer: &str| fetch_json(index, pointer);
                 Ok(filter.passes(source(message), number(message).map(|rounded| Reading { rounded, fetch: &fetch })))
             };
             (0..).zip(&batch).map(passes).collect()
@@ -46,7 +46,7 @@ fn source(message: &Message) -> &str {
     message.meta.source.as_deref().unwrap_or_default()
 }
 
-/// The value that the pointer finds, if it is a number.
+/// Returns the value at the configured pointer, if it is a number.
 fn number(message: &Message) -> Option<f64> {
     match message.values.as_deref() {
         Some([Value::Number(number)]) => Some(*number),
@@ -54,8 +54,8 @@ fn number(message: &Message) -> Option<f64> {
     }
 }
 
-/// The object or array that a pointer finds in a message of the batch.
-fn json(index: u32, pointer: &str) -> Option<String> {
+/// Returns the JSON text of the object or array at `pointer` in message `index` of the current batch.
+fn fetch_json(index: u32, pointer: &str) -> Option<String> {
     match body_access::get(index, pointer) {
         Value::Json(text) => Some(text),
         _ => None,

@@ -1,6 +1,7 @@
-//! Passes the messages whose value differs by more than the band from the one that passed last, of the same source.
+//! Passes a message if its value differs by more than `band` from the last value that passed for the same source.
 //!
-//! [`Deadband`] is plain Rust that runs natively too; on wasm32 a thin layer makes it a component of the world `filter`.
+//! [`Deadband`] is plain Rust and also runs natively. On wasm32, the `component` module exports it for the `filter`
+//! world.
 
 #[cfg(target_arch = "wasm32")]
 mod component;
@@ -17,20 +18,20 @@ struct Settings {
     missing: Missing,
 }
 
-/// The filter, with what it remembers.
+/// The filter and its per-source state.
 #[derive(Debug)]
 pub struct Deadband {
     settings: Settings,
     band: Number,
-    /// The value that passed last.
+    /// The last value that passed, for each source.
     last: PerSource<Option<Number>>,
 }
 
 impl Deadband {
-    /// Reads the settings: `{"value": pointer, "band": number, "missing": "drop" (default) or "pass"}`.
+    /// Parses the settings: `{"value": pointer, "band": number, "missing": "drop" (default) or "pass"}`.
     ///
     /// # Errors
-    /// What is wrong with them, for their author.
+    /// Returns a message for the user if the settings are invalid.
     pub fn parse(text: &str) -> Result<Self, String> {
         let settings: Settings = kit::settings(text)?;
         if settings.band < 0.0 {
@@ -40,13 +41,13 @@ impl Deadband {
         Ok(Self { settings, band, last: PerSource::default() })
     }
 
-    /// Where in the body the value is.
+    /// The JSON pointer to the value in the message body.
     #[must_use]
     pub fn pointer(&self) -> &str {
         self.settings.value.as_str()
     }
 
-    /// Whether a message passes.
+    /// Returns whether the message passes, and updates the state of its source.
     pub fn passes(&mut self, source: &str, value: Option<Reading<'_>>) -> bool {
         let Some(value) = value else {
             return self.settings.missing.passes();

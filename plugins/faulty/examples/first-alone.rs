@@ -1,7 +1,7 @@
-//! Passes the first message of a batch alone, and of one that begins with the type `short` answers no other.
+//! Passes only the first message of each batch. If that message has the type `short`, returns no verdicts for the rest.
 
 faulty::filter!(|batch: Vec<Message>| {
     let is_short = batch.first().is_some_and(|message| message.meta.type_.as_deref() == Some("short"));
-    let answered = if is_short { 1 } else { batch.len() };
-    (0..answered).map(|at| at == 0).collect()
+    let verdict_count = if is_short { 1 } else { batch.len() };
+    (0..verdict_count).map(|index| index == 0).collect()
 });

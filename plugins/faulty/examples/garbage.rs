@@ -1,3 +1,3 @@
-//! Answers with bytes that are neither UTF-8 nor JSON, newlines among them.
+//! Returns a body that contains newlines and is neither UTF-8 nor JSON.
 
 faulty::transform!(|_body| b"\xff\xfe\n\n{\"not\": JSON\r\n\0".to_vec());

@@ -1,3 +1,3 @@
-//! Answers each message with 64 MiB.
+//! Returns a 64 MiB body for every message.
 
 faulty::transform!(|_body| vec![b' '; 64 << 20]);

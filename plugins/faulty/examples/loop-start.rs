@@ -1,7 +1,7 @@
-//! Never ends its start function.
+//! Loops forever in its start function.
 
 #[cfg(target_arch = "wasm32")]
-#[allow(unsafe_code, reason = "the name is what makes it the start function")]
+#[allow(unsafe_code, reason = "the export name marks the start function")]
 #[unsafe(export_name = "_initialize")]
 extern "C" fn start() {
     loop {

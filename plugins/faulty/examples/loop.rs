@@ -1,4 +1,4 @@
-//! Never answers.
+//! Loops forever in `evaluate`.
 
 faulty::filter!(|_batch| loop {
     std::hint::black_box(());

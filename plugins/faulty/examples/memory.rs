@@ -1,8 +1,8 @@
-//! Allocates without end.
+//! Allocates until it runs out of memory.
 
 faulty::filter!(|_batch| {
-    let mut held = Vec::new();
+    let mut buffers = Vec::new();
     loop {
-        held.push(std::hint::black_box(vec![1_u8; 1 << 16]));
+        buffers.push(std::hint::black_box(vec![1_u8; 1 << 16]));
     }
 });

@@ -1,4 +1,4 @@
-//! Asks for the value at the JSON pointer that its settings are.
+//! Requests the JSON pointer given as its settings, without validating it.
 
 faulty::filter!(
     |settings: String| Interest {

@@ -1,4 +1,4 @@
-//! Passes every body on, but traps at each third message of the instance.
+//! Returns every body unchanged, but traps on every third message that the instance sees.
 
 #[cfg(target_arch = "wasm32")]
 static MESSAGES: faulty::TrapThird = faulty::TrapThird::new();

@@ -1,4 +1,4 @@
-//! Passes everything, but traps at each third message of the instance.
+//! Passes every message, but traps on every third message that the instance sees.
 
 #[cfg(target_arch = "wasm32")]
 static MESSAGES: faulty::TrapThird = faulty::TrapThird::new();

@@ -1,3 +1,3 @@
-//! Answers one verdict too few.
+//! Returns one verdict too few.
 
 faulty::filter!(|batch: Vec<Message>| vec![true; batch.len().saturating_sub(1)]);

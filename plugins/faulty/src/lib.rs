@@ -1,7 +1,7 @@
-//! Guests that misbehave, for the tests of the host: each example is one.
+//! Deliberately misbehaving plugins for the gateway's tests. Each Cargo example is one plugin.
 
-/// Makes the example a filter that evaluates by the given `fn(batch: Vec<Message>) -> Vec<bool>`, and is interested in what the
-/// given `fn(settings: String) -> Interest` says.
+/// Defines a filter plugin from an optional `fn(settings: String) -> Interest` for `configure` and a `fn(batch:
+/// Vec<Message>) -> Vec<bool>` for `evaluate`.
 #[macro_export]
 macro_rules! filter {
     ($evaluate:expr) => {
@@ -41,10 +41,10 @@ macro_rules! filter {
     };
 }
 
-/// Makes the example a transform that makes each body by the given `fn(body: Vec<u8>) -> Vec<u8>`.
+/// Defines a transform plugin that applies a `fn(body: Vec<u8>) -> Vec<u8>` to each body.
 #[macro_export]
 macro_rules! transform {
-    ($reshape:expr) => {
+    ($apply:expr) => {
         #[cfg(target_arch = "wasm32")]
         mod component {
             #![allow(unsafe_code, missing_docs, reason = "generated bindings")]
@@ -62,11 +62,11 @@ macro_rules! transform {
                 }
 
                 fn apply(batch: Vec<Message>) -> Vec<Result<NewBody, String>> {
-                    let reshape = |message: Message| match message.body {
-                        Body::Bytes(body) => Ok(NewBody::Bytes($reshape(body))),
+                    let apply = |message: Message| match message.body {
+                        Body::Bytes(body) => Ok(NewBody::Bytes($apply(body))),
                         other => unreachable!("invariant: the host passes what the interest names, not {other:?}"),
                     };
-                    batch.into_iter().map(reshape).collect()
+                    batch.into_iter().map(apply).collect()
                 }
             }
 
@@ -75,12 +75,12 @@ macro_rules! transform {
     };
 }
 
-/// A counter that traps at each third message of the instance.
+/// A counter that traps on every third message that the instance sees.
 #[derive(Debug, Default)]
 pub struct TrapThird(std::sync::atomic::AtomicU32);
 
 impl TrapThird {
-    /// Starts before the first message.
+    /// Creates a counter at zero.
     #[must_use]
     pub const fn new() -> Self {
         Self(std::sync::atomic::AtomicU32::new(0))
@@ -90,9 +90,9 @@ impl TrapThird {
     ///
     /// # Panics
     ///
-    /// At each third.
+    /// Panics on every third call.
     pub fn count(&self) {
-        let counted = self.0.fetch_add(1, std::sync::atomic::Ordering::Relaxed) + 1;
-        assert!(!counted.is_multiple_of(3), "each third message traps");
+        let count = self.0.fetch_add(1, std::sync::atomic::Ordering::Relaxed) + 1;
+        assert!(!count.is_multiple_of(3), "each third message traps");
     }
 }

@@ -9,8 +9,8 @@ pub(crate) enum Api {
 }
 
 impl Api {
-    /// By the name that subscriptions and notifications use.
-    pub(crate) fn named(name: &str) -> Option<Self> {
+    /// Parses an API name as used in subscriptions and notifications.
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
         Some(match name {
             "managedobjects" => Self::ManagedObjects,
             "measurements" => Self::Measurements,
@@ -21,7 +21,7 @@ impl Api {
         })
     }
 
-    /// Whether `key` is a property that every object of this API may have, rather than a fragment.
+    /// Whether `key` is a standard property of this API's objects, as opposed to a custom fragment.
     pub(crate) fn is_standard(self, key: &[u8]) -> bool {
         match self {
             Self::ManagedObjects => matches!(
@@ -41,9 +41,9 @@ impl Api {
                     | b"additionParents"
             ),
             Self::Measurements => matches!(key, b"id" | b"self" | b"source" | b"time" | b"type"),
-            Self::Events => is_standard_of_events(key),
+            Self::Events => is_standard_event_property(key),
             Self::Alarms => {
-                is_standard_of_events(key)
+                is_standard_event_property(key)
                     || matches!(key, b"severity" | b"status" | b"count" | b"firstOccurrenceTime" | b"history")
             }
             Self::Operations => matches!(
@@ -64,6 +64,6 @@ impl Api {
     }
 }
 
-fn is_standard_of_events(key: &[u8]) -> bool {
+fn is_standard_event_property(key: &[u8]) -> bool {
     matches!(key, b"id" | b"self" | b"source" | b"type" | b"time" | b"text" | b"creationTime" | b"lastUpdated")
 }

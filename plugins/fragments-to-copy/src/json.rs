@@ -1,7 +1,7 @@
-//! Finds the ends of JSON values without building them. Offsets count bytes from 0. Nothing recurses, so that depth
-//! costs no stack.
+//! A JSON scanner that finds where values end without parsing them. Offsets are zero-based byte offsets. It does not
+//! recurse, so deep nesting cannot overflow the stack.
 
-/// The text is not JSON at `offset`.
+/// The text is not valid JSON at `offset`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Malformed {
     pub(crate) offset: usize,
@@ -18,13 +18,13 @@ pub(crate) fn expect(text: &[u8], offset: usize, byte: u8) -> Result<(), Malform
     if text.get(offset) == Some(&byte) { Ok(()) } else { Err(Malformed { offset }) }
 }
 
-/// Holds that nothing but whitespace follows.
+/// Checks that only whitespace follows `at`.
 pub(crate) fn expect_end(text: &[u8], at: usize) -> Result<(), Malformed> {
     let offset = skip_whitespace(text, at);
     if offset == text.len() { Ok(()) } else { Err(Malformed { offset }) }
 }
 
-/// The end of the string that starts at `start`, after its closing quote.
+/// Returns the offset after the closing quote of the string at `start`.
 pub(crate) fn skip_string(text: &[u8], start: usize) -> Result<usize, Malformed> {
     expect(text, start, b'"')?;
     let mut at = start + 1;
@@ -38,11 +38,11 @@ pub(crate) fn skip_string(text: &[u8], start: usize) -> Result<usize, Malformed>
     }
 }
 
-/// The first quote or backslash from `at` on, or the end of the text. Looks at eight bytes at once, since most bytes of
-/// a body stand in strings.
+/// Returns the offset of the first quote or backslash at or after `at`, or the end of the text. Scans eight bytes at a
+/// time, because most bytes of a body are inside strings.
 fn find_quote_or_backslash(text: &[u8], mut at: usize) -> usize {
-    while let Some(&eight) = text.get(at..).and_then(<[u8]>::first_chunk) {
-        let word = u64::from_le_bytes(eight);
+    while let Some(&chunk) = text.get(at..).and_then(<[u8]>::first_chunk) {
+        let word = u64::from_le_bytes(chunk);
         let found = zero_bytes(word ^ repeat(b'"')) | zero_bytes(word ^ repeat(b'\\'));
         if found != 0 {
             return at + (found.trailing_zeros() / 8) as usize;
@@ -59,12 +59,12 @@ const fn repeat(byte: u8) -> u64 {
     u64::from_ne_bytes([byte; 8])
 }
 
-/// Sets the top bit of the lowest byte that is zero, and of none below it.
+/// Sets the top bit of the lowest zero byte in `word`. No lower byte has its top bit set in the result.
 const fn zero_bytes(word: u64) -> u64 {
     word.wrapping_sub(repeat(1)) & !word & repeat(0x80)
 }
 
-/// The end of the value that starts at `start`.
+/// Returns the offset after the value at `start`.
 pub(crate) fn skip_value(text: &[u8], start: usize) -> Result<usize, Malformed> {
     match text.get(start) {
         Some(b'"') => skip_string(text, start),
@@ -73,7 +73,7 @@ pub(crate) fn skip_value(text: &[u8], start: usize) -> Result<usize, Malformed> 
     }
 }
 
-/// The end of the object or array that starts at `start`. Which bracket closes which is not looked at.
+/// Returns the offset after the object or array at `start`. Does not check that the bracket types match.
 fn skip_nested(text: &[u8], start: usize) -> Result<usize, Malformed> {
     let mut depth = 0_usize;
     let mut at = start;
@@ -97,7 +97,7 @@ fn skip_nested(text: &[u8], start: usize) -> Result<usize, Malformed> {
     Err(Malformed { offset: text.len() })
 }
 
-/// The end of the number or literal that starts at `start`.
+/// Returns the offset after the number or literal at `start`.
 fn skip_scalar(text: &[u8], start: usize) -> Result<usize, Malformed> {
     let mut at = start;
     while matches!(text.get(at), Some(b'0'..=b'9' | b'a'..=b'z' | b'E' | b'-' | b'+' | b'.')) {
@@ -106,7 +106,8 @@ fn skip_scalar(text: &[u8], start: usize) -> Result<usize, Malformed> {
     if at == start { Err(Malformed { offset: start }) } else { Ok(at) }
 }
 
-/// The content of a string given with its quotes; nothing for one that is not valid, a lone surrogate included.
+/// Decodes a JSON string, given with its quotes. Returns `None` if it is invalid, for example if it has a lone
+/// surrogate.
 pub(crate) fn decode_string(quoted: &[u8]) -> Option<String> {
     let raw = quoted.strip_prefix(b"\"")?.strip_suffix(b"\"")?;
     let mut rest = std::str::from_utf8(raw).ok()?.chars();
@@ -121,7 +122,7 @@ pub(crate) fn decode_string(quoted: &[u8]) -> Option<String> {
     Some(decoded)
 }
 
-/// Reads what stands after a backslash.
+/// Decodes the escape sequence that follows a backslash.
 fn decode_escape(rest: &mut std::str::Chars<'_>) -> Option<char> {
     Some(match rest.next()? {
         plain @ ('"' | '\\' | '/') => plain,
@@ -158,15 +159,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_quote_or_backslash_is_found_anywhere() {
-        for other in [0, b'!', b'#', b'[', b']', 0x80, 0xA2, 0xDC, 0xFF] {
+    fn finds_quote_or_backslash_at_any_offset() {
+        for filler in [0, b'!', b'#', b'[', b']', 0x80, 0xA2, 0xDC, 0xFF] {
             for length in 0..20 {
                 for at in 0..=length {
-                    assert_eq!(find_quote_or_backslash(&vec![other; length], at), length);
-                    for wanted in [b'"', b'\\'] {
-                        let mut text = vec![wanted; length];
-                        text[..at].fill(other);
-                        assert_eq!(find_quote_or_backslash(&text, 0), at, "{other:#x} {length}");
+                    assert_eq!(find_quote_or_backslash(&vec![filler; length], at), length);
+                    for needle in [b'"', b'\\'] {
+                        let mut text = vec![needle; length];
+                        text[..at].fill(filler);
+                        assert_eq!(find_quote_or_backslash(&text, 0), at, "{filler:#x} {length}");
                     }
                 }
             }

@@ -1,8 +1,8 @@
-//! The `fragmentsToCopy` of a Cumulocity subscription: of each body, the standard properties of its API and the
-//! listed fragments remain.
+//! Implements the `fragmentsToCopy` of a Cumulocity subscription: reduces each body to the standard properties of its
+//! API and the listed fragments.
 //!
-//! [`Projection`] is plain Rust that runs natively too; on wasm32 a thin layer makes it a component of the world
-//! `transform`.
+//! [`Projection`] is plain Rust and also runs natively. On wasm32, the `component` module exports it for the
+//! `transform` world.
 
 mod api;
 mod json;
@@ -25,61 +25,62 @@ pub struct Projection {
 }
 
 impl Projection {
-    /// Parses a JSON array of names; none at all leaves the standard properties alone.
+    /// Parses a JSON array of fragment names. An empty array keeps only the standard properties.
     ///
     /// # Errors
     ///
-    /// [`SettingsError`], whose text is for the author of the subscription, when the text is anything but an array of
-    /// at most [`MAX_FRAGMENTS`] non-empty strings of at most [`MAX_FRAGMENT_CHARACTERS`] each.
+    /// Returns a [`SettingsError`], with a message for the user, unless the text is an array of at most
+    /// [`MAX_FRAGMENTS`] non-empty strings of at most [`MAX_FRAGMENT_CHARACTERS`] characters each.
     pub fn parse(settings: &str) -> Result<Self, SettingsError> {
-        let mut fragments = settings::fragments(settings)?;
+        let mut fragments = settings::parse_fragments(settings)?;
         fragments.sort_unstable();
         fragments.dedup();
         Ok(Self { fragments })
     }
 
-    /// Cuts `body`, a message of `api` ("measurements", "managedobjects", …), down in place. What remains is byte for
-    /// byte as it was, in its order; only what stood between a member that goes and its neighbours goes with it.
+    /// Removes the unwanted fields from `body` in place. `api` is the message's API, such as "measurements" or
+    /// "managedobjects". The remaining fields keep their order and their exact bytes. The separators and whitespace
+    /// around a removed field are removed with it.
     ///
-    /// `body` is taken to be valid JSON: of the members only as much is looked at as is needed to find their ends.
+    /// `body` is assumed to be valid JSON. Fields are scanned only as far as needed to find where they end.
     ///
     /// # Errors
     ///
-    /// [`BodyError`] when the API is unknown or the body is not a JSON object; the content of `body` is then
+    /// Returns a [`BodyError`] if the API is unknown or the body is not a JSON object. The content of `body` is then
     /// unspecified.
     pub fn project(&self, api: &str, body: &mut Vec<u8>) -> Result<(), BodyError> {
-        let api = Api::named(api).ok_or(BodyError::UnknownApi)?;
+        let api = Api::from_name(api).ok_or(BodyError::UnknownApi)?;
         let open = json::skip_whitespace(body, 0);
         if body.get(open) != Some(&b'{') {
             return Err(BodyError::NotAnObject);
         }
-        let mut kept = Kept::new(body);
+        let mut writer = InPlaceWriter::new(body);
         let mut at = json::skip_whitespace(body, open + 1);
-        let mut more = body.get(at) != Some(&b'}');
-        while more {
+        let mut has_next = body.get(at) != Some(&b'}');
+        while has_next {
             let start = at;
             let key_end = json::skip_string(body, start)?;
             let colon = json::skip_whitespace(body, key_end);
             json::expect(body, colon, b':')?;
             let end = json::skip_value(body, json::skip_whitespace(body, colon + 1))?;
             if self.keeps(api, &body[start..key_end]) {
-                kept.extend(start, end);
+                writer.extend(start, end);
             } else {
-                kept.flush(body);
+                writer.flush(body);
             }
             at = json::skip_whitespace(body, end);
-            more = body.get(at) == Some(&b',');
-            if more {
+            has_next = body.get(at) == Some(&b',');
+            if has_next {
                 at = json::skip_whitespace(body, at + 1);
             }
         }
         json::expect(body, at, b'}')?;
         json::expect_end(body, at + 1)?;
-        kept.close(body);
+        writer.finish(body);
         Ok(())
     }
 
-    /// Whether the member with this key, given with its quotes, remains.
+    /// Whether to keep the field with this key, which is given with its quotes.
     fn keeps(&self, api: Api, quoted: &[u8]) -> bool {
         let raw = &quoted[1..quoted.len() - 1];
         if !raw.contains(&b'\\') {
@@ -93,52 +94,52 @@ impl Projection {
     }
 }
 
-/// The object that grows at the start of the body, always behind the place that is read.
-struct Kept {
-    /// Where the object ends so far.
+/// Writes the output object over the start of the body. The write position never overtakes the read position.
+struct InPlaceWriter {
+    /// The end of the output so far.
     end: usize,
-    /// The members last kept, not yet moved: neighbours move together.
-    run: std::ops::Range<usize>,
+    /// Adjacent fields that are kept but not yet moved. They are moved in a single copy.
+    pending: std::ops::Range<usize>,
 }
 
-impl Kept {
-    /// `body` holds at least one byte.
+impl InPlaceWriter {
+    /// `body` must not be empty.
     fn new(body: &mut [u8]) -> Self {
         body[0] = b'{';
-        Self { end: 1, run: 0..0 }
+        Self { end: 1, pending: 0..0 }
     }
 
     fn extend(&mut self, start: usize, end: usize) {
-        if self.run.is_empty() {
-            self.run.start = start;
+        if self.pending.is_empty() {
+            self.pending.start = start;
         }
-        self.run.end = end;
+        self.pending.end = end;
     }
 
     fn flush(&mut self, body: &mut [u8]) {
-        let run = std::mem::take(&mut self.run);
-        if run.is_empty() {
+        let pending = std::mem::take(&mut self.pending);
+        if pending.is_empty() {
             return;
         }
         if self.end > 1 {
             body[self.end] = b',';
             self.end += 1;
         }
-        let length = run.len();
-        if run.start != self.end {
-            body.copy_within(run, self.end);
+        let length = pending.len();
+        if pending.start != self.end {
+            body.copy_within(pending, self.end);
         }
         self.end += length;
     }
 
-    fn close(mut self, body: &mut Vec<u8>) {
+    fn finish(mut self, body: &mut Vec<u8>) {
         self.flush(body);
         body[self.end] = b'}';
         body.truncate(self.end + 1);
     }
 }
 
-/// Why a body could not be cut down.
+/// The reason why a body could not be projected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum BodyError {
@@ -146,9 +147,9 @@ pub enum BodyError {
     UnknownApi,
     /// The body starts with something other than `{`.
     NotAnObject,
-    /// The body is not JSON.
+    /// The body is not valid JSON.
     Malformed {
-        /// Where, in bytes from 0.
+        /// The zero-based byte offset of the error.
         offset: usize,
     },
 }

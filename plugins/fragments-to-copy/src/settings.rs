@@ -2,34 +2,34 @@ use std::fmt;
 
 use crate::json;
 
-/// The most entries of `fragmentsToCopy`.
+/// The maximum number of entries in `fragmentsToCopy`.
 pub const MAX_FRAGMENTS: usize = 200;
 
-/// The longest entry, in characters.
+/// The maximum length of an entry, in characters.
 pub const MAX_FRAGMENT_CHARACTERS: usize = 256;
 
-/// Why a text is no `fragmentsToCopy`. Entries count from 1.
+/// The reason why a `fragmentsToCopy` is invalid. Entry positions start at 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SettingsError {
-    /// Not a JSON array.
+    /// The text is not a JSON array.
     NotAnArray,
-    /// An entry that is not a JSON string.
+    /// An entry is not a JSON string.
     NotAString {
-        /// Which one.
+        /// The entry's position in the array.
         entry: usize,
     },
-    /// An empty entry.
+    /// An entry is empty.
     Empty {
-        /// Which one.
+        /// The entry's position in the array.
         entry: usize,
     },
-    /// An entry of more than [`MAX_FRAGMENT_CHARACTERS`].
+    /// An entry is longer than [`MAX_FRAGMENT_CHARACTERS`].
     TooLong {
-        /// Which one.
+        /// The entry's position in the array.
         entry: usize,
     },
-    /// More than [`MAX_FRAGMENTS`].
+    /// The array has more than [`MAX_FRAGMENTS`] entries.
     TooMany,
 }
 
@@ -50,8 +50,8 @@ impl fmt::Display for SettingsError {
 
 impl std::error::Error for SettingsError {}
 
-/// The entries, in the order of the text.
-pub(crate) fn fragments(settings: &str) -> Result<Vec<String>, SettingsError> {
+/// Parses the fragment names and returns them in their original order.
+pub(crate) fn parse_fragments(settings: &str) -> Result<Vec<String>, SettingsError> {
     let text = settings.as_bytes();
     let mut fragments = Vec::new();
     let malformed = |_| SettingsError::NotAnArray;
@@ -59,16 +59,16 @@ pub(crate) fn fragments(settings: &str) -> Result<Vec<String>, SettingsError> {
     let open = json::skip_whitespace(text, 0);
     json::expect(text, open, b'[').map_err(malformed)?;
     let mut at = json::skip_whitespace(text, open + 1);
-    let mut more = text.get(at) != Some(&b']');
-    while more {
+    let mut has_next = text.get(at) != Some(&b']');
+    while has_next {
         let entry = fragments.len() + 1;
         let end = json::skip_string(text, at).map_err(|_| SettingsError::NotAString { entry })?;
         let fragment = json::decode_string(&text[at..end]).ok_or(SettingsError::NotAString { entry })?;
-        check(&fragment, entry)?;
+        validate_entry(&fragment, entry)?;
         fragments.push(fragment);
         at = json::skip_whitespace(text, end);
-        more = text.get(at) == Some(&b',');
-        if more {
+        has_next = text.get(at) == Some(&b',');
+        if has_next {
             at = json::skip_whitespace(text, at + 1);
         }
     }
@@ -77,7 +77,7 @@ pub(crate) fn fragments(settings: &str) -> Result<Vec<String>, SettingsError> {
     Ok(fragments)
 }
 
-fn check(fragment: &str, entry: usize) -> Result<(), SettingsError> {
+fn validate_entry(fragment: &str, entry: usize) -> Result<(), SettingsError> {
     if entry > MAX_FRAGMENTS {
         Err(SettingsError::TooMany)
     } else if fragment.is_empty() {

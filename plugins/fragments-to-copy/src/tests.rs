@@ -35,7 +35,7 @@ fn vectors() {
     for Vector { name, settings, error, messages } in vectors {
         let projection = Projection::parse(&settings);
         assert_eq!(projection.as_ref().err().map(ToString::to_string), error, "{name}");
-        assert!(error.is_some() || !messages.is_empty(), "{name}: tests nothing");
+        assert!(error.is_some() || !messages.is_empty(), "{name}: the case has neither an error nor messages");
         for Message { api, body, expected, error } in messages {
             let expected = expected.ok_or_else(|| error.unwrap());
             let projected = project(projection.as_ref().unwrap(), &api, &body);
@@ -46,21 +46,21 @@ fn vectors() {
 
 #[test]
 fn entries_are_limited() {
-    let most = vec![r#""a""#; MAX_FRAGMENTS].join(",");
-    assert_eq!(Projection::parse(&format!("[{most}]")), Projection::parse(r#"["a"]"#));
-    assert_eq!(Projection::parse(&format!(r#"[{most},"a"]"#)), Err(SettingsError::TooMany));
+    let max_entries = vec![r#""a""#; MAX_FRAGMENTS].join(",");
+    assert_eq!(Projection::parse(&format!("[{max_entries}]")), Projection::parse(r#"["a"]"#));
+    assert_eq!(Projection::parse(&format!(r#"[{max_entries},"a"]"#)), Err(SettingsError::TooMany));
 }
 
 #[test]
-fn length_of_an_entry_is_limited_in_characters() {
-    let longest = "ä".repeat(MAX_FRAGMENT_CHARACTERS);
-    assert!(Projection::parse(&format!(r#"["{longest}"]"#)).is_ok());
-    let error = Projection::parse(&format!(r#"["a","{longest}a"]"#)).unwrap_err();
+fn entry_length_is_limited_in_characters() {
+    let max_entry = "ä".repeat(MAX_FRAGMENT_CHARACTERS);
+    assert!(Projection::parse(&format!(r#"["{max_entry}"]"#)).is_ok());
+    let error = Projection::parse(&format!(r#"["a","{max_entry}a"]"#)).unwrap_err();
     assert_eq!(error, SettingsError::TooLong { entry: 2 });
 }
 
 #[test]
-fn depth_costs_no_stack() {
+fn deep_nesting_does_not_overflow_the_stack() {
     let nested = "[".repeat(1 << 20) + &"]".repeat(1 << 20);
     let projection = Projection::parse("[]").unwrap();
     let body = format!(r#"{{"deep":{nested},"id":"1"}}"#);
@@ -68,7 +68,7 @@ fn depth_costs_no_stack() {
 }
 
 #[test]
-fn every_prefix_of_a_body_is_an_error() {
+fn truncated_bodies_are_rejected() {
     let body = r#"{"id":"1","a":{"b":["\"",1.5e3]},"time":null}"#;
     let projection = Projection::parse(r#"["a"]"#).unwrap();
     assert!(project(&projection, "events", body).is_ok());
@@ -77,27 +77,27 @@ fn every_prefix_of_a_body_is_an_error() {
     }
 }
 
-/// Keeps what a parser of JSON keeps, whatever the members look like.
+/// Compares the projection of random objects with the result from `serde_json`.
 #[test]
-fn agrees_with_a_parser() {
+fn agrees_with_serde_json() {
     let projection = Projection::parse(r#"["a","\u00e4\"b","c{}"]"#).unwrap();
-    let mut random = Random(1);
+    let mut generator = JsonGenerator(1);
     for _ in 0..2000 {
-        let body = random.object(3);
-        let expected: Vec<_> = members(&body)
+        let body = generator.object(3);
+        let expected: Vec<_> = fields(&body)
             .into_iter()
             .filter(|(key, _)| ["a", "ä\"b", "c{}", "id", "time"].contains(&key.as_str()))
             .collect();
         let projected = project(&projection, "measurements", &body).unwrap();
-        assert_eq!(members(&projected), expected, "{body}");
+        assert_eq!(fields(&projected), expected, "{body}");
     }
 }
 
-/// The members of an object, in order: the decoded key and the text of the value.
-fn members(object: &str) -> Vec<(String, String)> {
-    struct Members;
+/// Returns the fields of an object in order, each as its decoded key and its raw value.
+fn fields(object: &str) -> Vec<(String, String)> {
+    struct FieldsVisitor;
 
-    impl<'de> serde::de::Visitor<'de> for Members {
+    impl<'de> serde::de::Visitor<'de> for FieldsVisitor {
         type Value = Vec<(String, String)>;
 
         fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -105,24 +105,24 @@ fn members(object: &str) -> Vec<(String, String)> {
         }
 
         fn visit_map<A: serde::de::MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-            let mut members = Vec::new();
+            let mut fields = Vec::new();
             while let Some((key, value)) = map.next_entry::<String, &RawValue>()? {
-                members.push((key, value.get().to_owned()));
+                fields.push((key, value.get().to_owned()));
             }
-            Ok(members)
+            Ok(fields)
         }
     }
 
     let mut deserializer = serde_json::Deserializer::from_str(object);
-    let members = serde::Deserializer::deserialize_map(&mut deserializer, Members).unwrap();
+    let fields = serde::Deserializer::deserialize_map(&mut deserializer, FieldsVisitor).unwrap();
     deserializer.end().unwrap();
-    members
+    fields
 }
 
-/// Writes random JSON; xorshift, so that a failure repeats.
-struct Random(u64);
+/// Generates random JSON. Uses xorshift with a fixed seed, so that failures are reproducible.
+struct JsonGenerator(u64);
 
-impl Random {
+impl JsonGenerator {
     fn below(&mut self, limit: usize) -> usize {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -134,7 +134,7 @@ impl Random {
         choices[self.below(choices.len())]
     }
 
-    fn blank(&mut self) -> &'static str {
+    fn whitespace(&mut self) -> &'static str {
         self.pick(&["", "", "", " ", "\n\t", "\r\n  "])
     }
 
@@ -157,15 +157,18 @@ impl Random {
     }
 
     fn object(&mut self, depth: usize) -> String {
-        let members: Vec<String> = (0..self.below(6))
-            .map(|_| [self.blank(), self.string(), self.blank(), ":", &self.value(depth), self.blank()].concat())
+        let fields: Vec<String> = (0..self.below(6))
+            .map(|_| {
+                [self.whitespace(), self.string(), self.whitespace(), ":", &self.value(depth), self.whitespace()]
+                    .concat()
+            })
             .collect();
-        [self.blank(), "{", &members.join(","), self.blank(), "}", self.blank()].concat()
+        [self.whitespace(), "{", &fields.join(","), self.whitespace(), "}", self.whitespace()].concat()
     }
 
     fn array(&mut self, depth: usize) -> String {
         let items: Vec<String> = (0..self.below(4)).map(|_| self.value(depth)).collect();
-        ["[", &items.join(","), self.blank(), "]"].concat()
+        ["[", &items.join(","), self.whitespace(), "]"].concat()
     }
 
     fn value(&mut self, depth: usize) -> String {
@@ -176,6 +179,6 @@ impl Random {
             3 => self.object(depth - 1),
             _ => self.array(depth - 1),
         };
-        [self.blank(), &value].concat()
+        [self.whitespace(), &value].concat()
     }
 }

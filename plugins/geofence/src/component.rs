@@ -1,4 +1,4 @@
-//! The component of the world `filter`.
+//! WebAssembly bindings that export the plugin for the `filter` world.
 #![allow(unsafe_code, missing_docs, reason = "generated bindings")]
 
 use std::cell::RefCell;
@@ -40,7 +40,7 @@ fn source(message: &Message) -> &str {
     message.meta.source.as_deref().unwrap_or_default()
 }
 
-/// The position, if both of its numbers are there.
+/// Returns the position if the message has both a numeric latitude and a numeric longitude.
 fn position(message: &Message) -> Option<Position> {
     match message.values.as_deref() {
         Some(&[Value::Number(lat), Value::Number(lng)]) => Some(Position { lat, lng }),

@@ -1,14 +1,14 @@
-//! Places on the earth, in degrees, and what encloses them.
+//! Geographic positions, and circular and polygonal fences.
 
 use serde::Deserialize;
 
-/// The most vertices of a polygon.
+/// The maximum number of vertices in a polygon.
 pub const MAX_VERTICES: usize = 1000;
 
 /// The mean radius of the earth.
-const EARTH_METERS: f64 = 6_371_008.8;
+const EARTH_RADIUS_METERS: f64 = 6_371_008.8;
 
-/// A place, in degrees (WGS 84).
+/// A geographic position, in degrees (WGS 84).
 #[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Position {
@@ -32,11 +32,11 @@ pub(crate) enum Fence {
         center: Position,
         meters: f64,
     },
-    /// Its edges are straight lines on a map with a grid of equal degrees. Longitudes go on beyond 180 degrees where an edge
-    /// crosses the antimeridian: it takes the shorter way round.
+    /// Edges are straight lines in the equirectangular projection and take the shorter way around the earth. If an edge
+    /// crosses the antimeridian, longitudes continue past 180 degrees.
     Polygon {
         vertices: Vec<Position>,
-        /// The least longitude.
+        /// The minimum longitude of the vertices.
         west: f64,
     },
 }
@@ -48,7 +48,7 @@ impl Fence {
                 if meters <= 0.0 {
                     return Err("`circle`: `meters` must be more than 0".to_owned());
                 }
-                let center = Position { lat, lng }.checked().map_err(|error| format!("`circle`: {error}"))?;
+                let center = Position { lat, lng }.validate().map_err(|error| format!("`circle`: {error}"))?;
                 Ok(Self::Circle { center, meters })
             }
             (None, Some(vertices)) => {
@@ -56,7 +56,7 @@ impl Fence {
                     return Err(format!("`polygon`: it must have from 3 to {MAX_VERTICES} vertices"));
                 }
                 for (index, vertex) in vertices.iter().enumerate() {
-                    vertex.checked().map_err(|error| format!("`polygon`: vertex {}: {error}", index + 1))?;
+                    vertex.validate().map_err(|error| format!("`polygon`: vertex {}: {error}", index + 1))?;
                 }
                 Ok(Self::polygon(vertices))
             }
@@ -67,8 +67,8 @@ impl Fence {
 
     fn polygon(mut vertices: Vec<Position>) -> Self {
         for next in 1..vertices.len() {
-            let before = vertices[next - 1].lng;
-            vertices[next].lng = before + (vertices[next].lng - before + 180.0).rem_euclid(360.0) - 180.0;
+            let previous_lng = vertices[next - 1].lng;
+            vertices[next].lng = previous_lng + (vertices[next].lng - previous_lng + 180.0).rem_euclid(360.0) - 180.0;
         }
         let west = vertices.iter().map(|vertex| vertex.lng).fold(f64::INFINITY, f64::min);
         Self::Polygon { vertices, west }
@@ -87,7 +87,7 @@ impl Fence {
 }
 
 impl Position {
-    fn checked(self) -> Result<Self, &'static str> {
+    fn validate(self) -> Result<Self, &'static str> {
         if self.lat.abs() > 90.0 {
             Err("`lat` must be from -90 to 90")
         } else if self.lng.abs() > 180.0 {
@@ -97,18 +97,18 @@ impl Position {
         }
     }
 
-    /// Along the great circle (haversine formula).
+    /// Returns the great-circle distance in meters (haversine formula).
     fn meters_to(self, other: Self) -> f64 {
-        let half_chord = |from: f64, to: f64| ((to - from).to_radians() / 2.0).sin().powi(2);
-        let a = half_chord(self.lat, other.lat)
-            + self.lat.to_radians().cos() * other.lat.to_radians().cos() * half_chord(self.lng, other.lng);
-        2.0 * EARTH_METERS * a.sqrt().min(1.0).asin()
+        let haversine = |from: f64, to: f64| ((to - from).to_radians() / 2.0).sin().powi(2);
+        let a = haversine(self.lat, other.lat)
+            + self.lat.to_radians().cos() * other.lat.to_radians().cos() * haversine(self.lng, other.lng);
+        2.0 * EARTH_RADIUS_METERS * a.sqrt().min(1.0).asin()
     }
 
-    /// Whether the way from here to the east meets the edge.
+    /// Whether a ray cast east from this position crosses the edge between `from` and `to`.
     fn is_west_of(self, from: Self, to: Self) -> bool {
-        let along = (self.lat - from.lat) / (to.lat - from.lat);
-        (from.lat > self.lat) != (to.lat > self.lat) && from.lng + along * (to.lng - from.lng) > self.lng
+        let fraction = (self.lat - from.lat) / (to.lat - from.lat);
+        (from.lat > self.lat) != (to.lat > self.lat) && from.lng + fraction * (to.lng - from.lng) > self.lng
     }
 }
 
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn distances_are_those_of_the_earth() {
+    fn distances_match_known_values() {
         // Paris to London, and a quarter of a meridian.
         assert!((at(48.8566, 2.3522).meters_to(at(51.5074, -0.1278)) - 343_556.0).abs() < 100.0);
         assert!((at(0.0, 0.0).meters_to(at(90.0, 0.0)) - 10_007_557.0).abs() < 1.0);
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_polygon_may_lie_anywhere() {
+    fn polygons_work_at_any_longitude() {
         for west in [-179.0, -1.0, 0.0, 178.0, 179.5] {
             let corner = |lat, east: f64| at(lat, (west + east + 180.0).rem_euclid(360.0) - 180.0);
             let square = Fence::polygon(vec![corner(0.0, 0.0), corner(0.0, 2.0), corner(2.0, 2.0), corner(2.0, 0.0)]);
@@ -148,9 +148,9 @@ mod tests {
     }
 
     #[test]
-    fn a_polygon_may_have_dents() {
-        let dented = Fence::polygon(vec![at(0.0, 0.0), at(0.0, 4.0), at(4.0, 4.0), at(1.0, 2.0), at(4.0, 0.0)]);
-        assert!(dented.contains(at(2.0, 0.5)) && dented.contains(at(2.0, 3.5)));
-        assert!(!dented.contains(at(2.0, 2.0)));
+    fn polygons_may_be_concave() {
+        let concave = Fence::polygon(vec![at(0.0, 0.0), at(0.0, 4.0), at(4.0, 4.0), at(1.0, 2.0), at(4.0, 0.0)]);
+        assert!(concave.contains(at(2.0, 0.5)) && concave.contains(at(2.0, 3.5)));
+        assert!(!concave.contains(at(2.0, 2.0)));
     }
 }

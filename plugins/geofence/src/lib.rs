@@ -1,6 +1,7 @@
-//! Passes the messages whose position is inside or outside of a fence, or those with which a source enters or leaves it.
+//! Passes messages whose position is inside or outside a fence, or messages in which a source enters or leaves it.
 //!
-//! [`Geofence`] is plain Rust that runs natively too; on wasm32 a thin layer makes it a component of the world `filter`.
+//! [`Geofence`] is plain Rust and also runs natively. On wasm32, the `component` module exports it for the `filter`
+//! world.
 
 #[cfg(target_arch = "wasm32")]
 mod component;
@@ -27,55 +28,58 @@ struct Settings {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Pass {
-    /// Every message from inside.
+    /// Every message with a position inside the fence.
     Inside,
-    /// Every message from outside.
+    /// Every message with a position outside the fence.
     Outside,
-    /// The first message from inside after one from outside, and the first of all if it is from inside.
+    /// A message inside the fence, if the source's previous position was outside or unknown.
     Enter,
-    /// The first message from outside after one from inside, and the first of all if it is from outside.
+    /// A message outside the fence, if the source's previous position was inside or unknown.
     Leave,
-    /// Those of both.
+    /// The messages that either `Enter` or `Leave` would pass.
     Crossings,
 }
 
-/// The filter, with what it remembers.
+/// The filter and its per-source state.
 #[derive(Debug)]
 pub struct Geofence {
     position: Pointer,
     fence: Fence,
     pass: Pass,
     missing: Missing,
-    /// On which side each source was; `None` before its first message.
+    /// Whether each source was last inside the fence. `None` before its first message.
     inside: PerSource<Option<bool>>,
 }
 
 impl Geofence {
-    /// Reads the settings: `{"position": pointer of an object with lat and lng, "circle": {"lat", "lng", "meters"} or
-    /// "polygon": [{"lat", "lng"}, …], "pass": "inside", "outside", "enter", "leave" or "crossings",
-    /// "missing": "drop" (default) or "pass"}`.
+    /// Parses the settings, a JSON object with these fields:
+    ///
+    /// - `position`: the JSON pointer to an object with `lat` and `lng`.
+    /// - Either `circle`, as `{"lat", "lng", "meters"}`, or `polygon`, as `[{"lat", "lng"}, …]`.
+    /// - `pass`: `"inside"`, `"outside"`, `"enter"`, `"leave"` or `"crossings"`.
+    /// - `missing`: `"drop"` (default) or `"pass"`.
     ///
     /// # Errors
-    /// What is wrong with them, for their author.
+    /// Returns a message for the user if the settings are invalid.
     pub fn parse(settings: &str) -> Result<Self, String> {
         let Settings { position, circle, polygon, pass, missing } = kit::settings(settings)?;
         let fence = Fence::new(circle, polygon)?;
         Ok(Self { position, fence, pass, missing, inside: PerSource::default() })
     }
 
-    /// Where in the body latitude and longitude are.
+    /// The JSON pointers to the latitude and the longitude in the message body.
     #[must_use]
     pub fn pointers(&self) -> [String; 2] {
         ["lat", "lng"].map(|name| self.position.member(name))
     }
 
-    /// Whether something is kept for each source.
+    /// Whether these settings require per-source state.
     #[must_use]
     pub fn keeps_state(&self) -> bool {
         !matches!(self.pass, Pass::Inside | Pass::Outside)
     }
 
-    /// Whether a message passes.
+    /// Returns whether the message passes, and updates the state of its source.
     pub fn passes(&mut self, source: &str, position: Option<Position>) -> bool {
         let Some(position) = position else {
             return self.missing.passes();
@@ -84,14 +88,14 @@ impl Geofence {
         match self.pass {
             Pass::Inside => inside,
             Pass::Outside => !inside,
-            Pass::Enter => self.crosses(source, inside) && inside,
-            Pass::Leave => self.crosses(source, inside) && !inside,
-            Pass::Crossings => self.crosses(source, inside),
+            Pass::Enter => self.update_side(source, inside) && inside,
+            Pass::Leave => self.update_side(source, inside) && !inside,
+            Pass::Crossings => self.update_side(source, inside),
         }
     }
 
-    /// Whether the source was not on this side before.
-    fn crosses(&mut self, source: &str, inside: bool) -> bool {
+    /// Records the source's side of the fence. Returns true if the side changed or was unknown.
+    fn update_side(&mut self, source: &str, inside: bool) -> bool {
         self.inside.of(source).replace(inside) != Some(inside)
     }
 }

@@ -1,4 +1,4 @@
-//! The vectors, natively.
+//! Runs the test vectors natively.
 
 use geofence::{Geofence, Position};
 

@@ -1,11 +1,12 @@
-//! Numbers as they are written, so that 36.6 × 1.8 + 32 is 97.88 and not 97.88000000000001.
+//! Exact decimal arithmetic, so that 36.6 × 1.8 + 32 is 97.88 and not 97.88000000000001.
 
 use std::cmp::Ordering;
 
-/// Digits that every 64-bit float keeps, and so what factors like 0.5555555555555556 are good for.
+/// The number of significant digits that an `f64` always preserves. Factors such as 0.5555555555555556 are only
+/// accurate to this many digits.
 const FLOAT_DIGITS: u32 = 15;
 
-/// `digits` × 10^`exponent`.
+/// A decimal number with the value `digits` × 10^`exponent`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Decimal {
     digits: i128,
@@ -15,7 +16,7 @@ pub struct Decimal {
 impl Decimal {
     pub(crate) const ZERO: Self = Self { digits: 0, exponent: 0 };
 
-    /// A JSON number; `None` if it has too many digits.
+    /// Parses a JSON number. Returns `None` if it has too many digits.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
@@ -25,13 +26,13 @@ impl Decimal {
         Some(Self { digits, exponent: exponent.checked_sub(i32::try_from(fraction.len()).ok()?)? })
     }
 
-    /// The shortest text of a float is what somebody has written.
+    /// Converts a float through its shortest decimal representation, which is assumed to be what the user wrote.
     #[must_use]
     pub fn of(float: f64) -> Option<Self> {
         Self::parse(&format!("{float:e}"))
     }
 
-    /// The product; `None` if it has too many digits.
+    /// Multiplies two numbers. Returns `None` if the product has too many digits.
     #[must_use]
     pub fn times(self, other: Self) -> Option<Self> {
         let digits = self.digits.checked_mul(other.digits)?;
@@ -42,12 +43,12 @@ impl Decimal {
         Some(Self { digits: self.digits.checked_neg()?, ..self })
     }
 
-    /// How it compares with zero.
+    /// Compares the number with zero.
     pub(crate) fn sign(self) -> Ordering {
         self.digits.cmp(&0)
     }
 
-    /// The sum; `None` if it has too many digits.
+    /// Adds two numbers. Returns `None` if the sum has too many digits.
     #[must_use]
     pub fn plus(self, other: Self) -> Option<Self> {
         if other.digits == 0 {
@@ -58,7 +59,7 @@ impl Decimal {
         Some(Self { digits, exponent })
     }
 
-    /// Its digits where the last one counts 10^`exponent`, which is not above its own.
+    /// Returns the digits rescaled to `exponent`, which must not exceed `self.exponent`.
     fn digits_at(self, exponent: i32) -> Option<i128> {
         if self.digits == 0 {
             return Some(0);
@@ -67,14 +68,15 @@ impl Decimal {
         self.digits.checked_mul(10_i128.checked_pow(zeros)?)
     }
 
-    /// As text with so many decimals, halves away from zero; `None` if that takes too many digits.
+    /// Formats the number with `decimals` decimal places, rounding half away from zero. Returns `None` if the result
+    /// has too many digits.
     #[must_use]
     pub fn with_decimals(self, decimals: usize) -> Option<String> {
-        let last = -i32::try_from(decimals).ok()?;
-        let digits = if self.exponent >= last {
-            self.digits_at(last)?
+        let target_exponent = -i32::try_from(decimals).ok()?;
+        let digits = if self.exponent >= target_exponent {
+            self.digits_at(target_exponent)?
         } else {
-            self.without(self.exponent.abs_diff(last)).digits
+            self.round_off(self.exponent.abs_diff(target_exponent)).digits
         };
         let sign = if digits < 0 { "-" } else { "" };
         let text = format!("{:0>width$}", digits.unsigned_abs(), width = decimals + 1);
@@ -83,17 +85,18 @@ impl Decimal {
         Some(format!("{sign}{whole}{point}{fraction}"))
     }
 
-    /// As text with as many digits as it needs, but no more than a float keeps or `like` has.
+    /// Formats the number with as few digits as possible. It is first rounded to the precision of an `f64` or of
+    /// `like`, whichever is higher.
     #[must_use]
     pub fn shortest(self, like: Self) -> String {
-        let most = like.count().max(FLOAT_DIGITS);
-        let mut rounded = self.without(self.count().saturating_sub(most));
+        let max_digits = like.digit_count().max(FLOAT_DIGITS);
+        let mut rounded = self.round_off(self.digit_count().saturating_sub(max_digits));
         while rounded.digits != 0 && rounded.digits % 10 == 0 {
             rounded = Self { digits: rounded.digits / 10, exponent: rounded.exponent + 1 };
         }
         let text = format!("{}e{}", rounded.digits, rounded.exponent);
         match text.parse::<f64>() {
-            Ok(float) if rounded.count() <= FLOAT_DIGITS => serde_json::Value::from(float).to_string(),
+            Ok(float) if rounded.digit_count() <= FLOAT_DIGITS => serde_json::Value::from(float).to_string(),
             _ if rounded.exponent <= 0 => {
                 rounded.with_decimals(rounded.exponent.unsigned_abs() as usize).unwrap_or(text)
             }
@@ -101,16 +104,16 @@ impl Decimal {
         }
     }
 
-    fn count(self) -> u32 {
+    fn digit_count(self) -> u32 {
         self.digits.unsigned_abs().checked_ilog10().map_or(1, |log| log + 1)
     }
 
-    /// Rounded by so many digits at its end.
-    fn without(self, digits: u32) -> Self {
+    /// Removes the last `digits` digits and rounds the result.
+    fn round_off(self, digits: u32) -> Self {
         let exponent = self.exponent.saturating_add_unsigned(digits);
         let Some(unit) = 10_i128.checked_pow(digits) else { return Self { digits: 0, exponent } };
         let half = unit / 2 * self.digits.signum();
-        // Halves go away from zero; with so few digits too many, nothing overflows.
+        // Round half away from zero. `unit` fits in an `i128` here, and the addition saturates.
         Self { digits: self.digits.saturating_add(half) / unit, exponent }
     }
 }
@@ -128,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn decimals_give_decimals() {
+    fn arithmetic_is_exact() {
         for (value, factor, offset, expected) in [
             ("36.6", 1.8, 32.0, "97.88"),
             ("37.8", 1.8, 32.0, "100.04"),
@@ -147,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn decimals_are_as_many_as_are_asked_for() {
+    fn formats_the_requested_decimal_places() {
         for (value, decimals, expected) in [
             ("101.325", 2, "101.33"),
             ("-0.125", 2, "-0.13"),

@@ -1,4 +1,4 @@
-//! What the example plugins share: reading settings, exact numbers, and state for each source.
+//! Code shared by the example plugins: settings parsing, exact numbers and per-source state.
 
 mod decimal;
 mod number;
@@ -12,36 +12,36 @@ use serde::de::DeserializeOwned;
 pub use self::decimal::Decimal;
 pub use self::number::{Number, Reading};
 
-/// The most sources that a plugin remembers.
+/// The maximum number of sources for which a plugin keeps state.
 pub const MAX_SOURCES: usize = 10_000;
 
-/// Reads settings.
+/// Parses JSON settings.
 ///
 /// # Errors
-/// What is wrong and where, for the author of the settings.
+/// Returns a message for the user that describes the error and its position.
 pub fn settings<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     serde_json::from_str(text).map_err(|error| error.to_string())
 }
 
-/// A JSON pointer (RFC 6901) in settings: where in the body a value is.
+/// A JSON pointer (RFC 6901) in the settings, which locates a value in the message body.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct Pointer(String);
 
 impl Pointer {
-    /// As it was written.
+    /// Returns the pointer as written in the settings.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// The pointer of a member of the object that this one points to. The name must not need to be escaped.
+    /// Returns the pointer to the field `name` of the object at this pointer. `name` must not need escaping.
     #[must_use]
     pub fn member(&self, name: &str) -> String {
         format!("{}/{name}", self.0)
     }
 
-    /// The pointer of the enclosing object or array, and the unescaped name or index within it.
+    /// Splits the pointer into the pointer to the parent and the unescaped field name or index.
     fn split_last(&self) -> (&str, String) {
         let (parent, name) = self.0.rsplit_once('/').unwrap_or_default();
         (parent, name.replace("~1", "/").replace("~0", "~"))
@@ -60,31 +60,31 @@ impl TryFrom<String> for Pointer {
     }
 }
 
-/// What a setting says of the messages that don't have the value.
+/// How a filter handles messages that lack the value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Missing {
-    /// They don't pass.
+    /// Drop the message.
     #[default]
     Drop,
-    /// They pass.
+    /// Pass the message.
     Pass,
 }
 
 impl Missing {
-    /// Whether they pass.
+    /// Whether a message without the value passes.
     #[must_use]
     pub fn passes(self) -> bool {
         self == Self::Pass
     }
 }
 
-/// What a plugin keeps for each source. The one that was asked about longest ago is forgotten beyond [`MAX_SOURCES`].
+/// Per-source state. Beyond [`MAX_SOURCES`] sources, the least recently used one is evicted.
 #[derive(Debug)]
 pub struct PerSource<T>(LruCache<String, T>);
 
 impl<T: Default> PerSource<T> {
-    /// What is kept for the source; the default for one that is new or forgotten.
+    /// Returns the state of `source`. A new or evicted source starts with the default value.
     pub fn of(&mut self, source: &str) -> &mut T {
         self.0.get_or_insert_mut_ref(source, T::default)
     }
@@ -102,20 +102,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_source_of_the_longest_ago_is_forgotten() {
+    fn least_recently_used_source_is_evicted() {
         let mut seen = PerSource::<bool>::default();
         for source in 0..MAX_SOURCES {
             *seen.of(&source.to_string()) = true;
         }
-        assert!(*seen.of("0"), "all of them are known, and this is the latest");
+        assert!(*seen.of("0"), "no source should be evicted yet");
         *seen.of("new") = true;
         assert!(*seen.of("0"));
         assert!(*seen.of("2"));
-        assert!(!*seen.of("1"), "it made room for the new one");
+        assert!(!*seen.of("1"), "the least recently used source should be evicted");
     }
 
     #[test]
-    fn a_pointer_starts_with_a_slash() {
+    fn pointer_must_start_with_a_slash() {
         assert_eq!(settings::<Pointer>(r#""/a/b""#).map(|pointer| pointer.member("c")), Ok("/a/b/c".to_owned()));
         assert_eq!(
             settings::<Pointer>(r#""a/b""#),

@@ -1,4 +1,4 @@
-//! Compares numbers as they were written, although the gateway passes them to plugins as `f64`.
+//! Compares numbers by their exact decimal value, although the gateway passes them to plugins as `f64`.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -8,7 +8,7 @@ use serde_json::value::RawValue;
 
 use crate::{Decimal, Pointer};
 
-/// A number with its exact value.
+/// A number, as both an `f64` and an exact decimal.
 #[derive(Clone, Copy, Debug)]
 pub struct Number {
     rounded: f64,
@@ -20,7 +20,7 @@ impl Number {
     /// Zero.
     pub const ZERO: Self = Self { rounded: 0.0, exact: Some(Decimal::ZERO) };
 
-    /// The number `rounded`, with the digits that the field `name` has in the JSON object or array `parent`.
+    /// Creates a number from `rounded` and the exact digits of the field `name` in the JSON object or array `parent`.
     #[must_use]
     pub fn in_field(rounded: f64, parent: &str, name: &str) -> Self {
         Self { rounded, exact: field(parent, name).map_or_else(|| Decimal::of(rounded), Decimal::parse) }
@@ -35,31 +35,32 @@ impl Neg for Number {
     }
 }
 
-/// A number in a message. Its digits cost a call to the gateway, so they are only read when they are needed.
+/// A number in a message. Fetching its exact digits costs a host call, so they are fetched only when needed.
 #[derive(Clone, Copy)]
 pub struct Reading<'a> {
-    /// The value that the gateway has passed.
+    /// The value as passed by the gateway.
     pub rounded: f64,
-    /// Returns the JSON text of the object or array that a pointer finds in the message.
+    /// Returns the JSON text of the object or array at a pointer in the message.
     pub fetch: &'a dyn Fn(&str) -> Option<String>,
 }
 
 impl Reading<'_> {
-    /// The number with its digits. `pointer` is where it was found.
+    /// Fetches the exact value. `pointer` is the number's location in the message.
     #[must_use]
     pub fn exact(self, pointer: &Pointer) -> Number {
         let (parent, name) = pointer.split_last();
         Number::in_field(self.rounded, &(self.fetch)(parent).unwrap_or_default(), &name)
     }
 
-    /// Compares the number with `base + offset`. The result is exact if the three numbers together span at most 38 decimal places.
+    /// Compares the number with `base + offset`. The result is exact if the three numbers together span at most 38
+    /// decimal places.
     #[must_use]
     pub fn compare(self, pointer: &Pointer, base: Number, offset: Number) -> Ordering {
         let difference = self.rounded - base.rounded - offset.rounded;
         let rounded = difference.partial_cmp(&0.0).unwrap_or(Ordering::Equal);
-        // Three conversions and two subtractions cannot be further off than this.
-        let error = (self.rounded.abs() + base.rounded.abs() + offset.rounded.abs()) * 4.0 * f64::EPSILON;
-        if difference.abs() > error + f64::MIN_POSITIVE {
+        // An upper bound on the rounding error of three conversions and two subtractions.
+        let max_error = (self.rounded.abs() + base.rounded.abs() + offset.rounded.abs()) * 4.0 * f64::EPSILON;
+        if difference.abs() > max_error + f64::MIN_POSITIVE {
             return rounded;
         }
         let exact = || {
@@ -70,7 +71,7 @@ impl Reading<'_> {
     }
 }
 
-/// The JSON text of a field of an object, or of an element of an array. Of fields with the same name, the last counts.
+/// Returns the JSON text of an object's field or an array's element. If a key is duplicated, the last one wins.
 fn field<'a>(parent: &'a str, name: &str) -> Option<&'a str> {
     let value = if parent.starts_with('[') {
         *serde_json::from_str::<Vec<&RawValue>>(parent).ok()?.get(name.parse::<usize>().ok()?)?
@@ -88,7 +89,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns the order, and whether the digits were fetched.
+    /// Returns the ordering, and whether the exact digits were fetched.
     fn compare(value: &str, base: &str, offset: &str) -> (Ordering, bool) {
         let number = |text: &str| Number::in_field(text.parse().unwrap(), &format!("[{text}]"), "0");
         let fetched = Cell::new(false);

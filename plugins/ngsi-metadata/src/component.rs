@@ -1,4 +1,4 @@
-//! The component of the world `metadata`.
+//! WebAssembly bindings that export the plugin for the `metadata` world.
 #![allow(unsafe_code, missing_docs, reason = "generated bindings")]
 
 use std::sync::OnceLock;

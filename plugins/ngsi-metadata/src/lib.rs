@@ -1,6 +1,8 @@
-//! Says what goes along with NGSI-LD notifications: what the gateway proposes, without some of it and with more.
+//! Provides the metadata of NGSI-LD notifications, by removing entries from those that the gateway proposes and by
+//! adding others.
 //!
-//! [`Metadata`] is plain Rust that runs natively too; on wasm32 a thin layer makes it a component of the world `metadata`.
+//! [`Metadata`] is plain Rust and also runs natively. On wasm32, the `component` module exports it for the `metadata`
+//! world.
 
 #[cfg(target_arch = "wasm32")]
 mod component;
@@ -36,40 +38,44 @@ struct FromBody {
 }
 
 impl Metadata {
-    /// Reads the settings: `{"remove": [name], "set": {name: text, or {"from": pointer of a value in the notification}}}`.
+    /// Parses the settings, a JSON object with these optional fields:
+    ///
+    /// - `remove`: an array of entry names.
+    /// - `set`: an object that maps each entry name to a string, or to `{"from": pointer}` for a value in the
+    ///   notification.
     ///
     /// # Errors
-    /// What is wrong with them, for their author.
+    /// Returns a message for the user if the settings are invalid.
     pub fn parse(settings: &str) -> Result<Self, String> {
         kit::settings(settings)
     }
 
-    /// Whether a notification has to be looked into.
+    /// Whether any entry takes its value from the notification body.
     #[must_use]
     pub fn reads_body(&self) -> bool {
         self.set.values().any(|source| matches!(source, Source::Body(_)))
     }
 
-    /// What goes along with a notification. Names are compared without their case, as HTTP does. What the notification does not have
-    /// is left out.
+    /// Returns the metadata entries for a notification. Names are case-insensitive, as in HTTP. An entry is omitted if
+    /// its pointer matches nothing in the body.
     ///
     /// # Errors
-    /// If the body is no JSON.
+    /// Fails if the body is needed and is not valid JSON.
     pub fn describe(&self, proposed: Vec<(String, String)>, body: &str) -> Result<Vec<(String, String)>, String> {
         let body: Value = if self.reads_body() {
             serde_json::from_str(body).map_err(|error| error.to_string())?
         } else {
             Value::Null
         };
-        let goes = |name: &str| {
-            let mut gone = self.remove.iter().chain(self.set.keys());
-            gone.any(|gone| gone.eq_ignore_ascii_case(name))
+        let is_removed = |name: &str| {
+            let mut removed = self.remove.iter().chain(self.set.keys());
+            removed.any(|removed| removed.eq_ignore_ascii_case(name))
         };
-        let mut entries: Vec<_> = proposed.into_iter().filter(|(name, _)| !goes(name)).collect();
+        let mut entries: Vec<_> = proposed.into_iter().filter(|(name, _)| !is_removed(name)).collect();
         for (name, source) in &self.set {
             let value = match source {
                 Source::Text(text) => Some(text.clone()),
-                Source::Body(FromBody { from }) => body.pointer(from.as_str()).map(text),
+                Source::Body(FromBody { from }) => body.pointer(from.as_str()).map(value_to_string),
             };
             entries.extend(value.map(|value| (name.clone(), value)));
         }
@@ -77,7 +83,7 @@ impl Metadata {
     }
 }
 
-fn text(value: &Value) -> String {
+fn value_to_string(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
@@ -87,7 +93,7 @@ mod tests {
 
     use super::*;
 
-    fn described(settings: &str) -> Vec<(String, String)> {
+    fn describe(settings: &str) -> Vec<(String, String)> {
         let proposed = [("Link", "<c>"), ("NGSILD-Tenant", "t1")].map(|(name, value)| (name.into(), value.into()));
         let body = r#"{"data":[{"id":"urn:a:1","floor":3}]}"#;
         Metadata::parse(settings).unwrap().describe(proposed.into(), body).unwrap()
@@ -99,24 +105,24 @@ mod tests {
 
     #[test]
     fn entries_are_removed_set_and_read_from_the_notification() {
-        assert_eq!(described("{}"), pairs(&[("Link", "<c>"), ("NGSILD-Tenant", "t1")]));
+        assert_eq!(describe("{}"), pairs(&[("Link", "<c>"), ("NGSILD-Tenant", "t1")]));
         let settings = r#"{
             "remove": ["link"],
             "set": {"Entity": {"from": "/data/0/id"}, "Floor": {"from": "/data/0/floor"}, "None": {"from": "/x"}, "ngsild-tenant": "t2"}
         }"#;
-        assert_eq!(described(settings), pairs(&[("Entity", "urn:a:1"), ("Floor", "3"), ("ngsild-tenant", "t2")]));
+        assert_eq!(describe(settings), pairs(&[("Entity", "urn:a:1"), ("Floor", "3"), ("ngsild-tenant", "t2")]));
     }
 
     #[test]
-    fn wrong_settings_are_named() {
-        for (settings, said) in [
+    fn errors_describe_invalid_settings() {
+        for (settings, expected) in [
             (r#"{"add": {}}"#, "unknown field `add`"),
             (r#"{"set": {"a": 1}}"#, "a text, or"),
             (r#"{"remove": "Link"}"#, "a sequence"),
             ("1", "a JSON object"),
         ] {
             let error = Metadata::parse(settings).unwrap_err();
-            assert!(error.contains(said), "{settings}: {error}");
+            assert!(error.contains(expected), "{settings}: {error}");
         }
     }
 }

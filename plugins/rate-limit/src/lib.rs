@@ -1,8 +1,10 @@
-//! Passes a message of a source when enough time lies between it and the one of the source that passed last.
+//! Passes a message if enough time separates it from the last message that passed for the same source.
 //!
-//! The clock is the time that the messages carry: the same messages always get the same verdicts. Messages without a time pass.
+//! The filter uses the timestamps in the messages, not a clock, so the same messages always get the same verdicts.
+//! Messages without a timestamp pass.
 //!
-//! [`RateLimit`] is plain Rust that runs natively too; on wasm32 a thin layer makes it a component of the world `filter`.
+//! [`RateLimit`] is plain Rust and also runs natively. On wasm32, the `component` module exports it for the `filter`
+//! world.
 
 #[cfg(target_arch = "wasm32")]
 mod component;
@@ -11,7 +13,7 @@ mod time;
 use kit::PerSource;
 use serde::Deserialize;
 
-/// The longest time between two messages, in seconds: a year.
+/// The maximum interval, in seconds: one year.
 const MAX_SECONDS: f64 = 366.0 * 86400.0;
 
 #[derive(Debug, Deserialize)]
@@ -20,35 +22,35 @@ struct Settings {
     seconds: f64,
 }
 
-/// The filter, with what it remembers.
+/// The filter and its per-source state.
 #[derive(Debug)]
 pub struct RateLimit {
-    pause_ms: i64,
-    /// The time of the message that passed last.
+    interval_ms: i64,
+    /// The timestamp of the last message that passed, for each source.
     last: PerSource<Option<i64>>,
 }
 
 impl RateLimit {
-    /// Reads the settings: `{"seconds": number}`.
+    /// Parses the settings: `{"seconds": number}`.
     ///
     /// # Errors
-    /// What is wrong with them, for their author.
+    /// Returns a message for the user if the settings are invalid.
     pub fn parse(settings: &str) -> Result<Self, String> {
         let Settings { seconds } = kit::settings(settings)?;
         if !(seconds > 0.0 && seconds <= MAX_SECONDS) {
             return Err(format!("`seconds` must be more than 0 and at most {MAX_SECONDS}"));
         }
-        Ok(Self { pause_ms: (seconds * 1000.0) as i64, last: PerSource::default() })
+        Ok(Self { interval_ms: (seconds * 1000.0) as i64, last: PerSource::default() })
     }
 
-    /// Whether a message passes.
+    /// Returns whether the message passes, and updates the state of its source.
     pub fn passes(&mut self, source: &str, time: Option<&str>) -> bool {
         let Some(time) = time.and_then(time::parse) else {
             return true;
         };
         let last = self.last.of(source);
-        // A clock that was put back must not silence its device until it has caught up.
-        let passes = last.is_none_or(|last| (time - last).abs() >= self.pause_ms);
+        // Use the absolute difference, so that a device whose clock was set back is not blocked until it catches up.
+        let passes = last.is_none_or(|last| (time - last).abs() >= self.interval_ms);
         if passes {
             *last = Some(time);
         }

@@ -1,4 +1,4 @@
-//! The component of the world `filter`.
+//! WebAssembly bindings that export the plugin for the `filter` world.
 #![allow(unsafe_code, missing_docs, reason = "generated bindings")]
 
 use std::cell::RefCell;

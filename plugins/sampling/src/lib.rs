@@ -1,6 +1,7 @@
-//! Passes every n-th message of each source, or all messages of a share of the sources.
+//! Passes every n-th message of each source, or all messages from a fraction of the sources.
 //!
-//! [`Sampling`] is plain Rust that runs natively too; on wasm32 a thin layer makes it a component of the world `filter`.
+//! [`Sampling`] is plain Rust and also runs natively. On wasm32, the `component` module exports it for the `filter`
+//! world.
 
 #[cfg(target_arch = "wasm32")]
 mod component;
@@ -15,25 +16,25 @@ struct Settings {
     share: Option<f64>,
 }
 
-/// The filter, with what it remembers.
+/// The filter and its per-source state.
 #[derive(Debug)]
 pub enum Sampling {
-    /// One of so many messages of each source, the first among them.
+    /// Passes every n-th message of each source, starting with the first.
     Every {
-        /// How many.
+        /// The sampling interval, in messages.
         every: u32,
-        /// How many more don't pass.
+        /// The number of messages to drop before the next one passes, for each source.
         left: PerSource<u32>,
     },
-    /// All messages of the sources whose hash is below the share.
+    /// Passes all messages from the sources whose hash, scaled to `0..1`, is below this fraction.
     Share(f64),
 }
 
 impl Sampling {
-    /// Reads the settings: `{"every": whole number}` or `{"share": number from 0 to 1}`.
+    /// Parses the settings: `{"every": whole number}` or `{"share": number from 0 to 1}`.
     ///
     /// # Errors
-    /// What is wrong with them, for their author.
+    /// Returns a message for the user if the settings are invalid.
     pub fn parse(settings: &str) -> Result<Self, String> {
         let Settings { every, share } = kit::settings(settings)?;
         match (every, share) {
@@ -46,13 +47,13 @@ impl Sampling {
         }
     }
 
-    /// Whether something is kept for each source.
+    /// Whether these settings require per-source state.
     #[must_use]
     pub fn keeps_state(&self) -> bool {
         matches!(self, Self::Every { .. })
     }
 
-    /// Whether a message passes.
+    /// Returns whether the message passes, and updates the state of its source.
     pub fn passes(&mut self, source: &str) -> bool {
         match self {
             Self::Every { every, left } => {
@@ -61,14 +62,14 @@ impl Sampling {
                 *left = if passes { *every } else { *left } - 1;
                 passes
             }
-            Self::Share(share) => place(source) < *share,
+            Self::Share(share) => hash_to_fraction(source) < *share,
         }
     }
 }
 
-/// The place of a source among all, from 0 to below 1; the same in every gateway, and at every time.
-fn place(source: &str) -> f64 {
-    // FNV-1a, and the finalizer of MurmurHash3, without which short ids differ in the low bits only.
+/// Hashes a source id to a number in `0..1`. The result is the same on every gateway and in every run.
+fn hash_to_fraction(source: &str) -> f64 {
+    // FNV-1a, followed by the MurmurHash3 finalizer. Without the finalizer, short ids differ only in the low bits.
     let hash = source
         .bytes()
         .fold(0xCBF2_9CE4_8422_2325, |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01B3));
@@ -82,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_share_of_the_sources_passes() {
+    fn share_selects_that_fraction_of_sources() {
         let passing = |share| {
             let mut sampling = Sampling::Share(share);
             (0..10_000).filter(|source: &u32| sampling.passes(&source.to_string())).count()
@@ -95,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_larger_share_holds_the_smaller_one() {
+    fn larger_share_includes_smaller_share() {
         let passing = |share| -> Vec<u32> {
             let mut sampling = Sampling::Share(share);
             (0..1000).filter(|source| sampling.passes(&source.to_string())).collect()

@@ -1,7 +1,8 @@
-//! Passes the messages whose value lies beyond a limit, or those that cross it. With hysteresis, a value that trembles about
-//! the limit does not cross it again and again.
+//! Passes messages whose value is beyond a limit, or messages in which the value crosses it. Hysteresis keeps a value
+//! that fluctuates around the limit from crossing it repeatedly.
 //!
-//! [`Threshold`] is plain Rust that runs natively too; on wasm32 a thin layer makes it a component of the world `filter`.
+//! [`Threshold`] is plain Rust and also runs natively. On wasm32, the `component` module exports it for the `filter`
+//! world.
 
 #[cfg(target_arch = "wasm32")]
 mod component;
@@ -29,7 +30,7 @@ enum Pass {
     /// Every message while the value is beyond the limit.
     #[default]
     Beyond,
-    /// The message with which a source goes beyond the limit or comes back, and its first one.
+    /// The first message of a source, and every message in which its value crosses the limit in either direction.
     Crossings,
 }
 
@@ -40,32 +41,38 @@ enum Limit {
 }
 
 impl Limit {
-    /// A value that has been beyond the limit has to come back by more than `hysteresis`.
-    fn is_beyond(self, value: Reading<'_>, pointer: &Pointer, has_been: bool, hysteresis: Number) -> bool {
-        let slack = if has_been { hysteresis } else { Number::ZERO };
+    /// Whether `value` is beyond the limit. If the previous value was beyond it, the limit is moved back by
+    /// `hysteresis`.
+    fn is_beyond(self, value: Reading<'_>, pointer: &Pointer, was_beyond: bool, hysteresis: Number) -> bool {
+        let margin = if was_beyond { hysteresis } else { Number::ZERO };
         match self {
-            Self::Above(limit) => value.compare(pointer, limit, -slack).is_gt(),
-            Self::Below(limit) => value.compare(pointer, limit, slack).is_lt(),
+            Self::Above(limit) => value.compare(pointer, limit, -margin).is_gt(),
+            Self::Below(limit) => value.compare(pointer, limit, margin).is_lt(),
         }
     }
 }
 
-/// The filter, with what it remembers.
+/// The filter and its per-source state.
 #[derive(Debug)]
 pub struct Threshold {
     settings: Settings,
     limit: Limit,
     hysteresis: Number,
-    /// On which side each source was; `None` before its first message.
+    /// Whether each source was last beyond the limit. `None` before its first message.
     beyond: PerSource<Option<bool>>,
 }
 
 impl Threshold {
-    /// Reads the settings: `{"value": pointer, "above" or "below": number, "hysteresis": number (0),
-    /// "pass": "beyond" (default) or "crossings", "missing": "drop" (default) or "pass"}`.
+    /// Parses the settings, a JSON object with these fields:
+    ///
+    /// - `value`: the JSON pointer to the value.
+    /// - Either `above` or `below`: the limit.
+    /// - `hysteresis`: a number, 0 by default.
+    /// - `pass`: `"beyond"` (default) or `"crossings"`.
+    /// - `missing`: `"drop"` (default) or `"pass"`.
     ///
     /// # Errors
-    /// What is wrong with them, for their author.
+    /// Returns a message for the user if the settings are invalid.
     pub fn parse(text: &str) -> Result<Self, String> {
         let settings: Settings = kit::settings(text)?;
         let limit = match (settings.above, settings.below) {
@@ -81,24 +88,24 @@ impl Threshold {
         Ok(Self { settings, limit, hysteresis, beyond: PerSource::default() })
     }
 
-    /// Where in the body the value is.
+    /// The JSON pointer to the value in the message body.
     #[must_use]
     pub fn pointer(&self) -> &str {
         self.settings.value.as_str()
     }
 
-    /// Whether a message passes.
+    /// Returns whether the message passes, and updates the state of its source.
     pub fn passes(&mut self, source: &str, value: Option<Reading<'_>>) -> bool {
         let Some(value) = value else {
             return self.settings.missing.passes();
         };
         let side = self.beyond.of(source);
-        let before = *side;
-        let now = self.limit.is_beyond(value, &self.settings.value, before == Some(true), self.hysteresis);
-        *side = Some(now);
+        let previous = *side;
+        let current = self.limit.is_beyond(value, &self.settings.value, previous == Some(true), self.hysteresis);
+        *side = Some(current);
         match self.settings.pass {
-            Pass::Beyond => now,
-            Pass::Crossings => before != Some(now),
+            Pass::Beyond => current,
+            Pass::Crossings => previous != Some(current),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The component of the world `filter`.
+//! WebAssembly bindings that export the plugin for the `filter` world.
 #![allow(unsafe_code, missing_docs, reason = "generated bindings")]
 
 use std::sync::OnceLock;
@@ -23,7 +23,7 @@ impl Guest for Component {
 
     fn evaluate(batch: Vec<Message>) -> Vec<Result<bool, String>> {
         let filter = FILTER.get().expect("invariant: the host configures before it evaluates");
-        batch.iter().map(|message| Ok(message.meta.type_.as_deref().is_some_and(|of| filter.matches(of)))).collect()
+        batch.iter().map(|message| Ok(message.meta.type_.as_deref().is_some_and(|name| filter.matches(name)))).collect()
     }
 }
 

@@ -1,50 +1,50 @@
 use std::fmt;
 
-/// The longest `typeFilter`, in characters.
+/// The maximum length of a `typeFilter`, in characters.
 pub const MAX_CHARACTERS: usize = 4096;
 
-/// The most terms that `or` may join.
+/// The maximum number of terms joined by `or`.
 pub const MAX_TERMS: usize = 200;
 
-/// Why a text is no `typeFilter`. Positions count characters from 1.
+/// The reason why a `typeFilter` is invalid. Positions are in characters and start at 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ParseError {
-    /// Nothing but blanks.
+    /// The text is empty or contains only whitespace.
     Empty,
-    /// More than [`MAX_CHARACTERS`].
+    /// The text is longer than [`MAX_CHARACTERS`].
     TooLong {
         /// Length of the text in characters.
         characters: usize,
     },
-    /// More than [`MAX_TERMS`].
+    /// The filter has more than [`MAX_TERMS`] terms.
     TooManyTerms {
-        /// Where the first term too many starts.
+        /// The position of the first term over the limit.
         position: usize,
     },
-    /// A quote that is never closed.
+    /// A quote is never closed.
     Unbalanced {
-        /// Where the quote was opened.
+        /// The position of the opening quote.
         position: usize,
     },
-    /// `''`: no message has an empty type.
+    /// A type is empty (`''`), so it can never match.
     EmptyType {
-        /// Where its first quote stands.
+        /// The position of the opening quote.
         position: usize,
     },
-    /// Something other than a quoted type where a term must stand.
+    /// A quoted type was expected.
     TermExpected {
-        /// Where the term must stand.
+        /// The position at which the type was expected.
         position: usize,
     },
-    /// Two terms joined by `and`, which no message can meet.
+    /// Two terms are joined by `and`, which no message can satisfy.
     And {
-        /// Where the `and` stands.
+        /// The position of the `and`.
         position: usize,
     },
-    /// Something other than `or` after a term.
+    /// A term is followed by something other than `or`.
     OrExpected {
-        /// Where the `or` must stand.
+        /// The position at which `or` was expected.
         position: usize,
     },
 }
@@ -73,25 +73,25 @@ impl fmt::Display for ParseError {
 
 impl std::error::Error for ParseError {}
 
-/// The listed types, in the order of the text.
-pub(crate) fn types(text: &str) -> Result<Vec<String>, ParseError> {
+/// Parses a filter and returns its types in their original order.
+pub(crate) fn parse_types(text: &str) -> Result<Vec<String>, ParseError> {
     let characters = text.chars().count();
     if characters > MAX_CHARACTERS {
         return Err(ParseError::TooLong { characters });
     }
     let mut rest = Cursor { text, offset: 0 };
-    rest.skip_blanks();
+    rest.skip_whitespace();
     if rest.is_at_end() {
         return Err(ParseError::Empty);
     }
-    if rest.peek() != Some('\'') && !rest.skip_long_form() {
+    if rest.peek() != Some('\'') && !rest.skip_type_eq() {
         return Ok(vec![text.to_owned()]);
     }
-    let mut types = vec![rest.quoted()?];
+    let mut types = vec![rest.read_quoted()?];
     while rest.skip_or()? {
         let position = rest.position();
-        rest.skip_long_form();
-        let next = rest.quoted()?;
+        rest.skip_type_eq();
+        let next = rest.read_quoted()?;
         if types.len() == MAX_TERMS {
             return Err(ParseError::TooManyTerms { position });
         }
@@ -100,10 +100,10 @@ pub(crate) fn types(text: &str) -> Result<Vec<String>, ParseError> {
     Ok(types)
 }
 
-/// A place in the text.
+/// The parser's position in the text.
 struct Cursor<'a> {
     text: &'a str,
-    /// In bytes, on a character boundary.
+    /// A byte offset, always on a character boundary.
     offset: usize,
 }
 
@@ -120,17 +120,17 @@ impl Cursor<'_> {
         self.rest().is_empty()
     }
 
-    /// In characters from 1.
+    /// The current position in characters, starting at 1.
     fn position(&self) -> usize {
         self.text[..self.offset].chars().count() + 1
     }
 
-    fn skip_blanks(&mut self) {
+    fn skip_whitespace(&mut self) {
         let rest = self.rest();
         self.offset += rest.len() - rest.trim_ascii_start().len();
     }
 
-    /// Skips `word` in any case, unless more letters follow it.
+    /// Skips `word`, ignoring case, unless it is only the prefix of a longer word. Returns whether it was skipped.
     fn skip_word(&mut self, word: &str) -> bool {
         let rest = self.rest().as_bytes();
         let found = rest.get(..word.len()).is_some_and(|start| start.eq_ignore_ascii_case(word.as_bytes()))
@@ -141,13 +141,13 @@ impl Cursor<'_> {
         found
     }
 
-    /// Skips `type eq` and the blanks after it, or nothing.
-    fn skip_long_form(&mut self) -> bool {
+    /// Skips `type eq` and the whitespace after it, if present. Returns whether it was skipped.
+    fn skip_type_eq(&mut self) -> bool {
         let start = self.offset;
         if self.skip_word("type") {
-            self.skip_blanks();
+            self.skip_whitespace();
             if self.skip_word("eq") {
-                self.skip_blanks();
+                self.skip_whitespace();
                 return true;
             }
         }
@@ -155,15 +155,15 @@ impl Cursor<'_> {
         false
     }
 
-    /// Skips `or` and the blanks around it; false at the end of the text.
+    /// Skips `or` and the whitespace around it. Returns false at the end of the text.
     fn skip_or(&mut self) -> Result<bool, ParseError> {
-        self.skip_blanks();
+        self.skip_whitespace();
         if self.is_at_end() {
             return Ok(false);
         }
         let position = self.position();
         if self.skip_word("or") {
-            self.skip_blanks();
+            self.skip_whitespace();
             Ok(true)
         } else if self.skip_word("and") {
             Err(ParseError::And { position })
@@ -172,8 +172,8 @@ impl Cursor<'_> {
         }
     }
 
-    /// Reads a quoted type, in which a doubled quote stands for one.
-    fn quoted(&mut self) -> Result<String, ParseError> {
+    /// Reads a quoted type, in which `''` is an escaped quote.
+    fn read_quoted(&mut self) -> Result<String, ParseError> {
         let position = self.position();
         if self.peek() != Some('\'') {
             return Err(ParseError::TermExpected { position });

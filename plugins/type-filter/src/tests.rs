@@ -26,7 +26,7 @@ fn vectors() {
     for Vector { name, settings, error, messages } in vectors {
         let filter = TypeFilter::parse(&settings);
         assert_eq!(filter.as_ref().err().map(ToString::to_string), error, "{name}");
-        assert!(error.is_some() || !messages.is_empty(), "{name}: tests nothing");
+        assert!(error.is_some() || !messages.is_empty(), "{name}: the case has neither an error nor messages");
         for message in messages {
             let passes = filter.as_ref().unwrap().matches(&message.message_type);
             assert_eq!(passes, message.passes, "{name}: {}", message.message_type);
@@ -36,17 +36,17 @@ fn vectors() {
 
 #[test]
 fn length_is_limited_in_characters() {
-    let longest = "ä".repeat(MAX_CHARACTERS);
-    assert!(TypeFilter::parse(&longest).unwrap().matches(&longest));
-    let error = TypeFilter::parse(&format!("{longest}a")).unwrap_err();
+    let max_text = "ä".repeat(MAX_CHARACTERS);
+    assert!(TypeFilter::parse(&max_text).unwrap().matches(&max_text));
+    let error = TypeFilter::parse(&format!("{max_text}a")).unwrap_err();
     assert_eq!(error.to_string(), "typeFilter: 4097 characters are too many, at most 4096 are allowed");
 }
 
 #[test]
 fn terms_are_limited() {
-    let most = vec!["'a'"; MAX_TERMS].join(" or ");
-    assert_eq!(TypeFilter::parse(&most).unwrap(), TypeFilter::parse("'a'").unwrap());
-    let error = TypeFilter::parse(&format!("{most} or 'b'")).unwrap_err();
+    let max_terms = vec!["'a'"; MAX_TERMS].join(" or ");
+    assert_eq!(TypeFilter::parse(&max_terms).unwrap(), TypeFilter::parse("'a'").unwrap());
+    let error = TypeFilter::parse(&format!("{max_terms} or 'b'")).unwrap_err();
     assert_eq!(error.to_string(), "typeFilter: more than 200 types, the first too many is at character 1401");
 }
 

@@ -1,7 +1,7 @@
-//! Converts a value of a body to another unit. The rest of the text stays as it is.
+//! Converts one value in the message body to another unit. The rest of the JSON text is unchanged.
 //!
-//! [`UnitConversion`] is plain Rust that runs natively too; on wasm32 a thin layer makes it a component of the world
-//! `transform`.
+//! [`UnitConversion`] is plain Rust and also runs natively. On wasm32, the `component` module exports it for the
+//! `transform` world.
 
 #[cfg(target_arch = "wasm32")]
 mod component;
@@ -11,14 +11,14 @@ use kit::{Decimal, Pointer};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-/// The most decimals that can be asked for.
+/// The maximum value of the `decimals` setting.
 pub const MAX_DECIMALS: usize = 15;
 
 /// A parsed conversion.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a JSON object")]
 pub struct UnitConversion {
-    /// Where the series is: an object with a number `value`, and perhaps a `unit`.
+    /// The pointer to the series, which is an object with a numeric `value` and an optional `unit`.
     series: Pointer,
     factor: f64,
     #[serde(default)]
@@ -27,15 +27,20 @@ pub struct UnitConversion {
     decimals: Option<usize>,
 }
 
-/// A part of the body that is replaced.
+/// A slice of the body and its replacement.
 type Edit<'a> = (&'a RawValue, String);
 
 impl UnitConversion {
-    /// Reads the settings: `{"series": pointer of an object with value and unit, "factor": number, "offset": number (0),
-    /// "unit": text, "decimals": number (as many as are needed)}`. What comes out is `value * factor + offset`.
+    /// Parses the settings. The converted value is `value * factor + offset`.
+    ///
+    /// - `series`: the JSON pointer to an object with `value` and `unit`.
+    /// - `factor`: a number.
+    /// - `offset`: a number, 0 by default.
+    /// - `unit`: the new unit.
+    /// - `decimals`: the number of decimal places. By default, as many as needed.
     ///
     /// # Errors
-    /// What is wrong with them, for their author.
+    /// Returns a message for the user if the settings are invalid.
     pub fn parse(settings: &str) -> Result<Self, String> {
         let conversion: Self = kit::settings(settings)?;
         if conversion.decimals.is_some_and(|decimals| decimals > MAX_DECIMALS) {
@@ -44,15 +49,15 @@ impl UnitConversion {
         Ok(conversion)
     }
 
-    /// The new body; `None`: it has no such value, and stays as it is.
+    /// Returns the converted body, or `None` if the body has no such value and stays unchanged.
     ///
     /// # Errors
-    /// If the result is too large for a number.
+    /// Fails if the result overflows an `f64`.
     pub fn apply(&self, body: &str) -> Result<Option<String>, String> {
-        let Some(series) = find::pointed(body, self.series.as_str()) else {
+        let Some(series) = find::by_pointer(body, self.series.as_str()) else {
             return Ok(None);
         };
-        let Some(old) = find::pointed(series.get(), "/value") else {
+        let Some(old) = find::by_pointer(series.get(), "/value") else {
             return Ok(None);
         };
         let Ok(number) = serde_json::from_str(old.get()) else {
@@ -60,26 +65,26 @@ impl UnitConversion {
         };
         let new = self.convert(old.get(), number).ok_or_else(|| format!("{old} is too large to be converted"))?;
         let unit = serde_json::to_string(&self.unit).map_err(|error| error.to_string())?;
-        let edits = match find::pointed(series.get(), "/unit") {
+        let edits = match find::by_pointer(series.get(), "/unit") {
             Some(old_unit) => vec![(old, new), (old_unit, unit)],
             None => vec![(old, format!("{new},\"unit\":{unit}"))],
         };
-        Ok(Some(edit(body, edits)))
+        Ok(Some(apply_edits(body, edits)))
     }
 
-    /// `None` if the result is too large for a number. `text` is how the number is written.
+    /// Converts `number`, whose JSON text is `text`. Returns `None` if the result overflows an `f64`.
     fn convert(&self, text: &str, number: f64) -> Option<String> {
         let result = number * self.factor + self.offset;
         result.is_finite().then(|| {
-            self.exactly(text).unwrap_or_else(|| match self.decimals {
+            self.convert_exact(text).unwrap_or_else(|| match self.decimals {
                 Some(decimals) => format!("{result:.decimals$}"),
                 None => serde_json::Value::from(result).to_string(),
             })
         })
     }
 
-    /// `None` if there are too many digits to reckon with.
-    fn exactly(&self, text: &str) -> Option<String> {
+    /// Converts with exact decimal arithmetic. Returns `None` if the numbers have too many digits.
+    fn convert_exact(&self, text: &str) -> Option<String> {
         let value = Decimal::parse(text)?;
         let result = value.times(Decimal::of(self.factor)?)?.plus(Decimal::of(self.offset)?)?;
         match self.decimals {
@@ -89,17 +94,17 @@ impl UnitConversion {
     }
 }
 
-/// Replaces parts of the body, each of which must be a slice of it.
-fn edit(body: &str, mut edits: Vec<Edit<'_>>) -> String {
+/// Applies the edits. Each one must refer to a slice of `body`.
+fn apply_edits(body: &str, mut edits: Vec<Edit<'_>>) -> String {
     let offset = |part: &RawValue| part.get().as_ptr().addr() - body.as_ptr().addr();
     edits.sort_by_key(|(part, _)| offset(part));
     let mut edited = String::with_capacity(body.len() + 32);
-    let mut done = 0;
+    let mut copied_to = 0;
     for (part, new) in edits {
-        edited.push_str(&body[done..offset(part)]);
+        edited.push_str(&body[copied_to..offset(part)]);
         edited.push_str(&new);
-        done = offset(part) + part.get().len();
+        copied_to = offset(part) + part.get().len();
     }
-    edited.push_str(&body[done..]);
+    edited.push_str(&body[copied_to..]);
     edited
 }

@@ -1,4 +1,5 @@
-//! Holds the example plugins against the files in `tests/vectors`, natively. The gateway does the same with the components.
+//! Runs the test cases in `tests/vectors` against native builds of the example plugins. The gateway's tests run the
+//! same cases against the components.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::fs;
@@ -9,7 +10,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 
 #[derive(Deserialize)]
-struct Case<M> {
+struct TestCase<M> {
     name: String,
     settings: Box<RawValue>,
     error: Option<String>,
@@ -17,13 +18,13 @@ struct Case<M> {
     messages: Vec<M>,
 }
 
-/// A message that a filter is asked about.
+/// An input message in a filter's test case.
 #[derive(Debug, Deserialize)]
 pub struct Message {
-    /// The id of its source.
+    /// The id of the message's source.
     #[serde(default)]
     pub source: String,
-    /// Its time, if it has one.
+    /// The message's timestamp, if it has one.
     pub time: Option<String>,
     #[serde(default)]
     body: Value,
@@ -31,13 +32,13 @@ pub struct Message {
 }
 
 impl Message {
-    /// The number that the pointer finds, as the gateway passes it.
+    /// Returns the number at `pointer`, as the gateway would pass it.
     #[must_use]
     pub fn number(&self, pointer: &str) -> Option<f64> {
         self.body.pointer(pointer)?.as_f64()
     }
 
-    /// The JSON text that the pointer finds.
+    /// Returns the JSON text at `pointer`.
     #[must_use]
     pub fn json(&self, pointer: &str) -> Option<String> {
         self.body.pointer(pointer).map(Value::to_string)
@@ -45,46 +46,46 @@ impl Message {
 }
 
 #[derive(Deserialize)]
-struct Bodies {
+struct TransformMessage {
     body: String,
     expected: Option<String>,
     error: Option<String>,
 }
 
-/// Runs the cases of a filter. Each has a new one, and its messages are judged in order.
+/// Runs a filter's test cases. Each case creates a new filter and evaluates its messages in order.
 ///
 /// # Panics
-/// If one is not met.
+/// Panics if a case fails.
 pub fn filter<F>(name: &str, parse: impl Fn(&str) -> Result<F, String>, passes: impl Fn(&mut F, &Message) -> bool) {
-    each(name, parse, |case, filter, message: &Message| {
+    run_cases(name, parse, |case, filter, message: &Message| {
         assert_eq!(passes(filter, message), message.passes, "{case}: {message:?}");
     });
 }
 
-/// Runs the cases of a transform.
+/// Runs a transform's test cases.
 ///
 /// # Panics
-/// If one is not met.
+/// Panics if a case fails.
 pub fn transform<T>(
     name: &str,
     parse: impl Fn(&str) -> Result<T, String>,
     apply: impl Fn(&mut T, &str) -> Result<String, String>,
 ) {
-    each(name, parse, |case, transform, Bodies { body, expected, error }| {
+    run_cases(name, parse, |case, transform, TransformMessage { body, expected, error }| {
         let expected = expected.clone().ok_or_else(|| error.clone().unwrap());
         assert_eq!(apply(transform, body), expected, "{case}: {body}");
     });
 }
 
-fn each<M: DeserializeOwned, P>(
+fn run_cases<M: DeserializeOwned, P>(
     name: &str,
     parse: impl Fn(&str) -> Result<P, String>,
     check: impl Fn(&str, &mut P, &M),
 ) {
     let file = format!("{}/../../tests/vectors/{name}.json", env!("CARGO_MANIFEST_DIR"));
-    let cases: Vec<Case<M>> = serde_json::from_slice(&fs::read(file).unwrap()).unwrap();
-    for Case { name, settings, error, messages } in cases {
-        assert!(error.is_some() || !messages.is_empty(), "{name}: tests nothing");
+    let cases: Vec<TestCase<M>> = serde_json::from_slice(&fs::read(file).unwrap()).unwrap();
+    for TestCase { name, settings, error, messages } in cases {
+        assert!(error.is_some() || !messages.is_empty(), "{name}: the case has neither an error nor messages");
         match parse(settings.get()) {
             Ok(mut plugin) => {
                 assert_eq!(None, error, "{name}");

@@ -19,24 +19,26 @@ typedef struct {
   filter_string_t val;
 } filter_option_string_t;
 
-// What the gateway knows of a message without looking into its body. Each field is `none` unless the plugin's
-// `interest` names it: what isn't handed over costs nothing.
+// Message metadata, which is available without parsing the body. A field is `none` unless the plugin requests it in
+// its `interest`, so unused fields cost nothing.
 typedef struct tidegate_plugin_types_meta_t {
-  // Whose message it is.
+  // The tenant that the message belongs to.
   filter_option_string_t   tenant;
-  // "measurements", "events", "alarms", "operations", "managedobjects": a string, so that a new API breaks no plugin.
+  // "measurements", "events", "alarms", "operations" or "managedobjects". This is a string rather than an enum, so
+  // that adding an API does not break existing plugins.
   filter_option_string_t   api;
-  // Id of the object that the message came from or is about.
+  // The id of the object that the message came from or refers to.
   filter_option_string_t   source;
-  // The `type` of the message; `none` also when it has none.
+  // The message's `type`. Also `none` if the message has no type.
   filter_option_string_t   type;
   // "CREATE", "UPDATE" or "DELETE".
   filter_option_string_t   action;
-  // The date and time of the message with its zone (ISO 8601), as its producer wrote it; `none` also when it has none.
+  // The message's timestamp (ISO 8601, with a time zone), as its producer wrote it. Also `none` if the message has
+  // no timestamp.
   filter_option_string_t   time;
 } tidegate_plugin_types_meta_t;
 
-// The parts of `meta` that a plugin reads.
+// The fields of `meta` that a plugin reads.
 typedef uint8_t tidegate_plugin_types_meta_fields_t;
 
 #define TIDEGATE_PLUGIN_TYPES_META_FIELDS_TENANT (1 << 0)
@@ -46,26 +48,28 @@ typedef uint8_t tidegate_plugin_types_meta_fields_t;
 #define TIDEGATE_PLUGIN_TYPES_META_FIELDS_ACTION (1 << 4)
 #define TIDEGATE_PLUGIN_TYPES_META_FIELDS_TIME (1 << 5)
 
-// How a plugin wants to see bodies.
+// The form in which a plugin receives message bodies.
 typedef uint8_t tidegate_plugin_types_body_form_t;
 
-// Not at all.
+// The plugin does not receive the body.
 #define TIDEGATE_PLUGIN_TYPES_BODY_FORM_NONE 0
-// The JSON text as bytes: best for Rust and C.
+// The JSON text as bytes. Best for Rust and C.
 #define TIDEGATE_PLUGIN_TYPES_BODY_FORM_BYTES 1
-// The JSON text as a string: best for JavaScript and Python.
+// The JSON text as a string. Best for JavaScript and Python.
 #define TIDEGATE_PLUGIN_TYPES_BODY_FORM_TEXT 2
 
-// What a plugin keeps in memory between messages.
+// The state that a plugin keeps in memory between messages.
 typedef uint8_t tidegate_plugin_types_state_t;
 
-// Nothing that matters: one instance may serve every subscription with equal settings, and be made anew at any time.
+// The plugin is stateless. The gateway may share one instance among all subscriptions with the same settings, and
+// may recreate it at any time.
 #define TIDEGATE_PLUGIN_TYPES_STATE_NONE 0
-// Something for each source: an instance belongs to one subscription, and sees the messages of a source in their order. It begins
-// anew after a restart of the gateway, after a fault, and with another version of the plugin.
+// The plugin keeps state for each source. An instance belongs to one subscription and receives the messages of
+// each source in order. The state is lost when the gateway restarts, after a fault, and when the plugin's version
+// changes.
 #define TIDEGATE_PLUGIN_TYPES_STATE_PER_SOURCE 1
 
-// What a JSON pointer finds in a body.
+// The value at a JSON pointer in a message body.
 typedef struct tidegate_plugin_types_value_t {
   uint8_t tag;
   union {
@@ -76,17 +80,17 @@ typedef struct tidegate_plugin_types_value_t {
   } val;
 } tidegate_plugin_types_value_t;
 
-// Nothing.
+// The pointer matches nothing.
 #define TIDEGATE_PLUGIN_TYPES_VALUE_MISSING 0
 // `null`.
 #define TIDEGATE_PLUGIN_TYPES_VALUE_NULL 1
 // `true` or `false`.
 #define TIDEGATE_PLUGIN_TYPES_VALUE_BOOLEAN 2
-// A number, as near as 64 bits come.
+// A number, rounded to the nearest 64-bit float.
 #define TIDEGATE_PLUGIN_TYPES_VALUE_NUMBER 3
-// A string, without quotes and escapes.
+// A string, unquoted and unescaped.
 #define TIDEGATE_PLUGIN_TYPES_VALUE_TEXT 4
-// An object or an array, as its JSON text.
+// An object or an array, as JSON text.
 #define TIDEGATE_PLUGIN_TYPES_VALUE_JSON 5
 
 typedef struct {
@@ -94,7 +98,7 @@ typedef struct {
   size_t len;
 } filter_list_u8_t;
 
-// A body, in the form that the plugin asked for.
+// A message body, in the form that the plugin requested.
 typedef struct tidegate_plugin_types_body_t {
   uint8_t tag;
   union {
@@ -103,14 +107,14 @@ typedef struct tidegate_plugin_types_body_t {
   } val;
 } tidegate_plugin_types_body_t;
 
-// It did not ask.
+// The plugin did not request the body.
 #define TIDEGATE_PLUGIN_TYPES_BODY_NONE 0
 #define TIDEGATE_PLUGIN_TYPES_BODY_BYTES 1
 #define TIDEGATE_PLUGIN_TYPES_BODY_TEXT 2
 
 typedef tidegate_plugin_types_value_t tidegate_plugin_body_access_value_t;
 
-// How important it is.
+// The severity of a log line.
 typedef uint8_t tidegate_plugin_log_level_t;
 
 #define TIDEGATE_PLUGIN_LOG_LEVEL_DEBUG 0
@@ -135,12 +139,12 @@ typedef struct {
   size_t len;
 } filter_list_string_t;
 
-// Said once by `configure`, so that the host passes no more than is read.
+// The data that the plugin needs. `configure` returns it once, and the gateway passes only this data.
 typedef struct exports_tidegate_plugin_filtering_interest_t {
   exports_tidegate_plugin_filtering_meta_fields_t   meta;
   exports_tidegate_plugin_filtering_body_form_t   body;
-  // Up to 32 JSON pointers (RFC 6901) whose values the host passes with each message: cheaper than a body, if a few
-  // values are all that is needed.
+  // Up to 32 JSON pointers (RFC 6901) whose values the gateway passes with each message. This is cheaper than
+  // receiving the body if the plugin needs only a few values.
   filter_list_string_t   pointers;
   exports_tidegate_plugin_filtering_state_t   state;
 } exports_tidegate_plugin_filtering_interest_t;
@@ -155,11 +159,11 @@ typedef struct {
   exports_tidegate_plugin_filtering_list_value_t val;
 } exports_tidegate_plugin_filtering_option_list_value_t;
 
-// A message to be judged.
+// A message to evaluate.
 typedef struct exports_tidegate_plugin_filtering_message_t {
   exports_tidegate_plugin_filtering_meta_t   meta;
   exports_tidegate_plugin_filtering_body_t   body;
-  // One for each of `interest.pointers`, in that order; `none` when it names none.
+  // One value for each of `interest.pointers`, in the same order. `none` if no pointers were requested.
   exports_tidegate_plugin_filtering_option_list_value_t   values;
 } exports_tidegate_plugin_filtering_message_t;
 
@@ -190,7 +194,8 @@ typedef struct {
 } exports_tidegate_plugin_filtering_list_result_bool_string_t;
 
 // Imported Functions from `tidegate:plugin/body-access@1.1.0`
-// What the JSON pointer (RFC 6901) finds in message `index` of the running call; `missing` outside of a call.
+// Returns the value at a JSON pointer (RFC 6901) in message `index` of the current batch. Returns `missing` if no
+// batch is being evaluated.
 extern void tidegate_plugin_body_access_get(uint32_t index, filter_string_t *pointer, tidegate_plugin_body_access_value_t *ret);
 
 // Imported Functions from `tidegate:plugin/log@1.1.0`

@@ -14,7 +14,7 @@ typedef struct transform_string_t {
   size_t len;
 } transform_string_t;
 
-// How important it is.
+// The severity of a log line.
 typedef uint8_t tidegate_plugin_log_level_t;
 
 #define TIDEGATE_PLUGIN_LOG_LEVEL_DEBUG 0
@@ -27,24 +27,26 @@ typedef struct {
   transform_string_t val;
 } transform_option_string_t;
 
-// What the gateway knows of a message without looking into its body. Each field is `none` unless the plugin's
-// `interest` names it: what isn't handed over costs nothing.
+// Message metadata, which is available without parsing the body. A field is `none` unless the plugin requests it in
+// its `interest`, so unused fields cost nothing.
 typedef struct tidegate_plugin_types_meta_t {
-  // Whose message it is.
+  // The tenant that the message belongs to.
   transform_option_string_t   tenant;
-  // "measurements", "events", "alarms", "operations", "managedobjects": a string, so that a new API breaks no plugin.
+  // "measurements", "events", "alarms", "operations" or "managedobjects". This is a string rather than an enum, so
+  // that adding an API does not break existing plugins.
   transform_option_string_t   api;
-  // Id of the object that the message came from or is about.
+  // The id of the object that the message came from or refers to.
   transform_option_string_t   source;
-  // The `type` of the message; `none` also when it has none.
+  // The message's `type`. Also `none` if the message has no type.
   transform_option_string_t   type;
   // "CREATE", "UPDATE" or "DELETE".
   transform_option_string_t   action;
-  // The date and time of the message with its zone (ISO 8601), as its producer wrote it; `none` also when it has none.
+  // The message's timestamp (ISO 8601, with a time zone), as its producer wrote it. Also `none` if the message has
+  // no timestamp.
   transform_option_string_t   time;
 } tidegate_plugin_types_meta_t;
 
-// The parts of `meta` that a plugin reads.
+// The fields of `meta` that a plugin reads.
 typedef uint8_t tidegate_plugin_types_meta_fields_t;
 
 #define TIDEGATE_PLUGIN_TYPES_META_FIELDS_TENANT (1 << 0)
@@ -54,26 +56,28 @@ typedef uint8_t tidegate_plugin_types_meta_fields_t;
 #define TIDEGATE_PLUGIN_TYPES_META_FIELDS_ACTION (1 << 4)
 #define TIDEGATE_PLUGIN_TYPES_META_FIELDS_TIME (1 << 5)
 
-// How a plugin wants to see bodies.
+// The form in which a plugin receives message bodies.
 typedef uint8_t tidegate_plugin_types_body_form_t;
 
-// Not at all.
+// The plugin does not receive the body.
 #define TIDEGATE_PLUGIN_TYPES_BODY_FORM_NONE 0
-// The JSON text as bytes: best for Rust and C.
+// The JSON text as bytes. Best for Rust and C.
 #define TIDEGATE_PLUGIN_TYPES_BODY_FORM_BYTES 1
-// The JSON text as a string: best for JavaScript and Python.
+// The JSON text as a string. Best for JavaScript and Python.
 #define TIDEGATE_PLUGIN_TYPES_BODY_FORM_TEXT 2
 
-// What a plugin keeps in memory between messages.
+// The state that a plugin keeps in memory between messages.
 typedef uint8_t tidegate_plugin_types_state_t;
 
-// Nothing that matters: one instance may serve every subscription with equal settings, and be made anew at any time.
+// The plugin is stateless. The gateway may share one instance among all subscriptions with the same settings, and
+// may recreate it at any time.
 #define TIDEGATE_PLUGIN_TYPES_STATE_NONE 0
-// Something for each source: an instance belongs to one subscription, and sees the messages of a source in their order. It begins
-// anew after a restart of the gateway, after a fault, and with another version of the plugin.
+// The plugin keeps state for each source. An instance belongs to one subscription and receives the messages of
+// each source in order. The state is lost when the gateway restarts, after a fault, and when the plugin's version
+// changes.
 #define TIDEGATE_PLUGIN_TYPES_STATE_PER_SOURCE 1
 
-// What a JSON pointer finds in a body.
+// The value at a JSON pointer in a message body.
 typedef struct tidegate_plugin_types_value_t {
   uint8_t tag;
   union {
@@ -84,17 +88,17 @@ typedef struct tidegate_plugin_types_value_t {
   } val;
 } tidegate_plugin_types_value_t;
 
-// Nothing.
+// The pointer matches nothing.
 #define TIDEGATE_PLUGIN_TYPES_VALUE_MISSING 0
 // `null`.
 #define TIDEGATE_PLUGIN_TYPES_VALUE_NULL 1
 // `true` or `false`.
 #define TIDEGATE_PLUGIN_TYPES_VALUE_BOOLEAN 2
-// A number, as near as 64 bits come.
+// A number, rounded to the nearest 64-bit float.
 #define TIDEGATE_PLUGIN_TYPES_VALUE_NUMBER 3
-// A string, without quotes and escapes.
+// A string, unquoted and unescaped.
 #define TIDEGATE_PLUGIN_TYPES_VALUE_TEXT 4
-// An object or an array, as its JSON text.
+// An object or an array, as JSON text.
 #define TIDEGATE_PLUGIN_TYPES_VALUE_JSON 5
 
 typedef struct {
@@ -102,7 +106,7 @@ typedef struct {
   size_t len;
 } transform_list_u8_t;
 
-// A body, in the form that the plugin asked for.
+// A message body, in the form that the plugin requested.
 typedef struct tidegate_plugin_types_body_t {
   uint8_t tag;
   union {
@@ -111,7 +115,7 @@ typedef struct tidegate_plugin_types_body_t {
   } val;
 } tidegate_plugin_types_body_t;
 
-// It did not ask.
+// The plugin did not request the body.
 #define TIDEGATE_PLUGIN_TYPES_BODY_NONE 0
 #define TIDEGATE_PLUGIN_TYPES_BODY_BYTES 1
 #define TIDEGATE_PLUGIN_TYPES_BODY_TEXT 2
@@ -126,20 +130,20 @@ typedef tidegate_plugin_types_state_t exports_tidegate_plugin_transforming_state
 
 typedef tidegate_plugin_types_body_t exports_tidegate_plugin_transforming_body_t;
 
-// Said once by `configure`, so that the host passes no more than is read.
+// The data that the plugin needs. `configure` returns it once, and the gateway passes only this data.
 typedef struct exports_tidegate_plugin_transforming_interest_t {
   exports_tidegate_plugin_transforming_meta_fields_t   meta;
   exports_tidegate_plugin_transforming_body_form_t   body;
   exports_tidegate_plugin_transforming_state_t   state;
 } exports_tidegate_plugin_transforming_interest_t;
 
-// A message to be reshaped.
+// A message to transform.
 typedef struct exports_tidegate_plugin_transforming_message_t {
   exports_tidegate_plugin_transforming_meta_t   meta;
   exports_tidegate_plugin_transforming_body_t   body;
 } exports_tidegate_plugin_transforming_message_t;
 
-// What becomes of a body.
+// The result of transforming a body.
 typedef struct exports_tidegate_plugin_transforming_new_body_t {
   uint8_t tag;
   union {
@@ -148,11 +152,11 @@ typedef struct exports_tidegate_plugin_transforming_new_body_t {
   } val;
 } exports_tidegate_plugin_transforming_new_body_t;
 
-// It stays as it is.
+// Keeps the original body.
 #define EXPORTS_TIDEGATE_PLUGIN_TRANSFORMING_NEW_BODY_UNCHANGED 0
-// Anything, JSON or not.
+// Replaces the body with these bytes, which need not be JSON.
 #define EXPORTS_TIDEGATE_PLUGIN_TRANSFORMING_NEW_BODY_BYTES 1
-// The same, of text.
+// Replaces the body with this text, which need not be JSON.
 #define EXPORTS_TIDEGATE_PLUGIN_TRANSFORMING_NEW_BODY_TEXT 2
 
 typedef struct {

@@ -1,48 +1,49 @@
-// What the bindings need of a C library.
+// The minimal C library that the bindings need.
 //
-// Memory is handed out in one direction, and again from the beginning when all of it is free, which is after each call. What has
-// to outlive a call belongs into static variables.
+// `malloc` is a bump allocator. It resets once every allocation has been freed, which happens after each call. Keep
+// data that must outlive a call in static variables.
 
 #include <stdint.h>
 #include <stdlib.h>
 #include <string.h>
 
 #define ALIGN 16
-#define PAGE 65536
+#define PAGE_SIZE 65536
 
 extern unsigned char __heap_base;
 
 static uintptr_t top;
-static size_t live;
+static size_t live_allocations;
 
 _Noreturn void abort(void) { __builtin_trap(); }
 
-// The size stands in front.
-static size_t *size_of(void *memory) { return (size_t *)memory - 1; }
+// Each allocation is preceded by its size.
+static size_t *size_header(void *memory) { return (size_t *)memory - 1; }
 
 void *malloc(size_t size) {
   if (size == 0) return NULL;
-  if (live == 0) top = (uintptr_t)&__heap_base;
+  if (live_allocations == 0) top = (uintptr_t)&__heap_base;
   uintptr_t start = (top + sizeof size + ALIGN - 1) / ALIGN * ALIGN;
   uintptr_t end = start + size;
-  uintptr_t held = __builtin_wasm_memory_size(0) * PAGE;
+  uintptr_t memory_size = __builtin_wasm_memory_size(0) * PAGE_SIZE;
   if (end < start) abort();
-  if (end > held && __builtin_wasm_memory_grow(0, (end - held + PAGE - 1) / PAGE) == SIZE_MAX) abort();
-  live++;
+  if (end > memory_size && __builtin_wasm_memory_grow(0, (end - memory_size + PAGE_SIZE - 1) / PAGE_SIZE) == SIZE_MAX)
+    abort();
+  live_allocations++;
   top = end;
-  *size_of((void *)start) = size;
+  *size_header((void *)start) = size;
   return (void *)start;
 }
 
 void free(void *memory) {
-  if (memory != NULL) live--;
+  if (memory != NULL) live_allocations--;
 }
 
 void *realloc(void *memory, size_t size) {
   void *moved = malloc(size);
   if (memory != NULL) {
-    size_t old = *size_of(memory);
-    memcpy(moved, memory, old < size ? old : size);
+    size_t old_size = *size_header(memory);
+    memcpy(moved, memory, old_size < size ? old_size : size);
     free(memory);
   }
   return moved;
