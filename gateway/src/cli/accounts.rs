@@ -48,7 +48,7 @@ pub(crate) struct TargetArgs {
 #[derive(Args, Debug)]
 pub(crate) struct UserArgs {
     #[command(flatten)]
-    place: TargetArgs,
+    target: TargetArgs,
     /// Tenant to manage (default: the logged-in user's tenant with a URL, otherwise edge)
     #[arg(long, global = true, value_name = "NAME")]
     tenant: Option<String>,
@@ -140,7 +140,7 @@ fn warn_if_no_roles(name: &str, roles: &[String]) {
 #[derive(Args, Debug)]
 pub(crate) struct TenantArgs {
     #[command(flatten)]
-    place: TargetArgs,
+    target: TargetArgs,
     #[command(subcommand)]
     command: TenantCommand,
 }
@@ -173,7 +173,7 @@ enum TenantCommand {
 /// # Errors
 /// Fails if the change is refused, or if the gateway or the data directory is not accessible.
 pub(crate) async fn run_user(args: UserArgs) -> anyhow::Result<()> {
-    match args.place.open().await? {
+    match args.target.open().await? {
         OpenTarget::Gateway(client, caller_tenant) => {
             let tenant = args.tenant.unwrap_or(caller_tenant);
             let path = format!("/user/{}/users", encode_path_segment(&tenant));
@@ -192,7 +192,7 @@ pub(crate) async fn run_user(args: UserArgs) -> anyhow::Result<()> {
 /// # Errors
 /// The same as for [`run_user`].
 pub(crate) async fn run_tenant(args: TenantArgs) -> anyhow::Result<()> {
-    match args.place.open().await? {
+    match args.target.open().await? {
         OpenTarget::Gateway(client, _) => tenants_via_rest(&client, &args.command).await,
         OpenTarget::Directory(directory) => {
             let change = tenants_offline(&directory, &args.command).await;

@@ -21,7 +21,7 @@ const GATEWAY_RUNNING: &str = "the gateway is running: stop it, or make a backup
 #[derive(Args, Debug)]
 pub(crate) struct BackupArgs {
     #[command(flatten)]
-    place: TargetArgs,
+    target: TargetArgs,
     /// Backup file to create; it must not exist
     file: PathBuf,
 }
@@ -58,7 +58,7 @@ pub(crate) async fn backup(args: BackupArgs) -> anyhow::Result<()> {
     let write_error = || format!("{} cannot be written", file.display());
     // Created with mode 0600, and deleted on drop.
     let mut temp_file = NamedTempFile::new_in(parent_dir).with_context(write_error)?;
-    match args.place.resolve()? {
+    match args.target.resolve()? {
         ResolvedTarget::Gateway(client, _) => {
             let copy = temp_file.as_file_mut();
             client.download(Method::POST, "/tidegate/v1/backup", Bytes::new(), copy).await?;

@@ -23,7 +23,7 @@ pub(super) struct InputSample {
     pub(super) line: usize,
     /// The 1-based position in that list.
     pub(super) element: Option<usize>,
-    /// The input for [`crate::operate::plugins::samples::parse_message_or_body`].
+    /// The input for [`crate::admin::plugins::samples::parse_message_or_body`].
     pub(super) text: String,
 }
 
