@@ -7,7 +7,6 @@ mod backup;
 mod checkpoint;
 mod disk_space;
 mod integrity;
-mod joined_writes;
 mod long_reads;
 mod measurement_index;
 mod measurement_series;

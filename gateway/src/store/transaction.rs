@@ -4,7 +4,7 @@ use bytes::Bytes;
 use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, ToSql, params_from_iter};
 
-use super::{PAGE_BYTES, joined_writes, measurement_index, measurement_series};
+use super::{PAGE_BYTES, measurement_index, measurement_series};
 
 /// Allowance for the scattered pages of indexes and other tables that a transaction changes.
 const INDEX_OVERHEAD_BYTES: u64 = 256 << 10;
@@ -171,8 +171,8 @@ impl Transaction {
     /// open.
     ///
     /// `new_series` lists the measurements whose series may be new for their source. With `must_index`, all unindexed
-    /// measurements are indexed. Returns the number of pages in the WAL, like [`joined_writes::commit`].
-    pub(super) fn run(&self, connection: &Connection, new_series: &[u64], must_index: bool) -> rusqlite::Result<u64> {
+    /// measurements are indexed.
+    pub(super) fn run(&self, connection: &Connection, new_series: &[u64], must_index: bool) -> rusqlite::Result<()> {
         let now_ms = self.now_ms;
         connection.prepare_cached("BEGIN IMMEDIATE")?.execute([])?;
         // Delete first, so that a full store has space for the inserts.
@@ -218,7 +218,7 @@ impl Transaction {
             let holes = serde_json::to_string(holes).expect("invariant: numbers always serialize");
             update.execute((hi.cast_signed(), holes, acknowledged_ms, consumer))?;
         }
-        joined_writes::commit(connection)
+        connection.prepare_cached("COMMIT")?.execute([]).map(drop)
     }
 }
 

@@ -71,7 +71,8 @@ pub struct WriteConnection {
     indexer: MeasurementIndexer,
     series: SeriesCache,
     checkpointer: BackgroundCheckpointer,
-    pending_maintenance: Option<PendingMaintenance>,
+    /// Set by a commit until `maintain_wal` has run: the number of pages, not yet checkpointed, that starts a checkpoint.
+    pending_maintenance: Option<u64>,
     /// Earliest retry after a failed checkpoint.
     next_checkpoint_retry: Option<Instant>,
     /// Consecutive failed checkpoints.
@@ -82,13 +83,6 @@ pub struct WriteConnection {
     waits_for_locks: bool,
     /// The error message, once the disk has failed.
     disk_failed: Option<String>,
-}
-
-/// The state of the WAL after the last commit, until `maintain_wal` has handled it.
-struct PendingMaintenance {
-    pages: u64,
-    /// Start a checkpoint once this many pages have not been checkpointed.
-    checkpoint_threshold: u64,
 }
 
 /// State of the once-a-second flush.
@@ -190,7 +184,7 @@ impl WriteConnection {
             result = self.try_commit(transaction).await;
             self.limit_pages(self.max_pages).await?;
         }
-        let pages = result?;
+        result?;
         fault_points::point("after-commit");
         self.indexer.add(transaction.measurements.len());
         if let Some(periodic_flush) = &mut self.periodic_flush {
@@ -201,7 +195,7 @@ impl WriteConnection {
         } else {
             BACKGROUND_CHECKPOINT_PAGES
         };
-        self.pending_maintenance = Some(PendingMaintenance { pages, checkpoint_threshold });
+        self.pending_maintenance = Some(checkpoint_threshold);
         Ok(())
     }
 
@@ -211,10 +205,8 @@ impl WriteConnection {
         if self.has_failed_checkpoints() {
             self.checkpoint_if_due(BACKGROUND_CHECKPOINT_PAGES);
         }
-        let Some(PendingMaintenance { pages, checkpoint_threshold }) = self.pending_maintenance.take() else { return };
-        if pages >= checkpoint_threshold || self.disk_is_low {
-            self.checkpoint_if_due(checkpoint_threshold);
-        }
+        let Some(checkpoint_threshold) = self.pending_maintenance.take() else { return };
+        self.checkpoint_if_due(checkpoint_threshold);
         self.enforce_wal_limit().await;
     }
 
@@ -279,7 +271,7 @@ impl WriteConnection {
         Ok(())
     }
 
-    async fn try_commit(&mut self, transaction: &Transaction) -> Result<u64, StoreError> {
+    async fn try_commit(&mut self, transaction: &Transaction) -> Result<(), StoreError> {
         let new_series = self.series.record(&transaction.measurements);
         let must_index = self.indexer.must_index(transaction.measurements.len());
         let committed =
