@@ -101,8 +101,12 @@ async fn updates_of_one_object_do_not_each_wait_for_the_delay() {
 #[tokio::test]
 async fn idle_gateway_releases_startup_memory() {
     let gateway = Gateway::start().await;
-    eventually("a quarter of the memory is free again", async || {
-        (gateway.rss_kib() * 4 < gateway.peak_rss_kib() * 3).then_some(())
+    eventually("a quarter of the heap at its peak is released", async || {
+        let file_backed = gateway.metric("process_file_backed_memory_bytes").await;
+        let anonymous = gateway.metric("process_anonymous_memory_bytes").await;
+        assert!(file_backed > 1e6 && anonymous > 1e6, "{file_backed} and {anonymous} bytes");
+        let peak_anonymous = gateway.peak_rss_kib() as f64 * 1024.0 - file_backed;
+        (anonymous < peak_anonymous * 0.75).then_some(())
     })
     .await;
     let device = gateway.device("pump").await;

@@ -23,8 +23,15 @@ pub(super) fn observe() {
         let seconds = usage.user_time().tv_sec() + usage.system_time().tv_sec();
         counter!("process_cpu_seconds_total").absolute(u64::try_from(seconds).unwrap_or_default());
     }
-    if let Some(bytes) = resident_bytes() {
-        gauge!("process_resident_memory_bytes").set(bytes as f64);
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    for (metric, field) in [
+        ("process_resident_memory_bytes", "VmRSS:"),
+        ("process_anonymous_memory_bytes", "RssAnon:"),
+        ("process_file_backed_memory_bytes", "RssFile:"),
+    ] {
+        if let Some(bytes) = status_bytes(&status, field) {
+            gauge!(metric).set(bytes as f64);
+        }
     }
     if let Ok(open) = fs::read_dir("/proc/self/fd") {
         // One of the descriptors is the open directory itself.
@@ -35,8 +42,8 @@ pub(super) fn observe() {
     }
 }
 
-fn resident_bytes() -> Option<u64> {
-    let status = fs::read_to_string("/proc/self/status").ok()?;
-    let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?.trim().strip_suffix("kB")?;
+/// Reads a size from the text of `/proc/self/status`.
+fn status_bytes(status: &str, field: &str) -> Option<u64> {
+    let kib = status.lines().find_map(|line| line.strip_prefix(field))?.trim().strip_suffix("kB")?;
     kib.trim().parse::<u64>().ok().map(|kib| kib * 1024)
 }

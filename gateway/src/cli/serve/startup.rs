@@ -244,7 +244,7 @@ async fn compile_ahead(plugins: Plugins, stopping: CancellationToken) {
         if let Err(error) = plugins.compile_ahead().await {
             tracing::info!(%error, "could not precompile the built-in plugins");
         }
-        memory::rest();
+        memory::release_while_idle();
     };
     stopping.run_until_cancelled(work).await;
 }

@@ -295,7 +295,7 @@ impl CommitLoop {
                 self.warn_on_error(deleted.map(drop), "cannot delete unneeded messages");
             } else if rest.is_some_and(|at| at <= now) {
                 self.maintenance.release_memory_at = None;
-                memory::rest();
+                memory::release_while_idle();
             } else if maintenance.is_some_and(|at| at <= now) {
                 self.run_idle_maintenance().await;
             }
@@ -488,7 +488,7 @@ impl CommitLoop {
                 if !staged.transaction.is_empty() {
                     self.maintenance.vacuumed = false;
                     self.maintenance.release_memory_at = Some(Instant::now() + MEMORY_RELEASE_DELAY);
-                    memory::work();
+                    memory::retain_freed();
                     self.record_success(staged.transaction.proves_free_space());
                     count_commit(&staged.transaction, commands, started.elapsed());
                 }
