@@ -16,11 +16,12 @@ pub(crate) use injected::{answer_before_commit, clock_offset_ms};
 
 #[cfg(debug_assertions)]
 mod injected {
+    use std::sync::LazyLock;
     use std::sync::atomic::{AtomicU64, Ordering};
-    use std::sync::{LazyLock, Mutex, PoisonError};
     use std::time::{Duration, Instant};
 
     use nix::sys::signal::{Signal, raise};
+    use parking_lot::Mutex;
 
     /// The injected delay, which is longer than a few requests take.
     const SLOW_DELAY: Duration = Duration::from_millis(100);
@@ -77,7 +78,7 @@ mod injected {
         const REREAD_INTERVAL: Duration = Duration::from_millis(50);
         static CACHED: Mutex<Option<(Instant, i64)>> = Mutex::new(None);
         let Some(file) = std::env::var_os("TIDEGATE_FAULT_CLOCK") else { return 0 };
-        let mut cached = CACHED.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = CACHED.lock();
         if let Some((read_at, ms)) = *cached
             && read_at.elapsed() < REREAD_INTERVAL
         {

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::Hash;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
 /// One async mutex per key. A mutex exists only while it is held or awaited.
@@ -46,7 +47,7 @@ impl<K: Eq + Hash> KeyedLocks<K> {
     }
 
     fn mutex_for(&self, key: K) -> Arc<tokio::sync::Mutex<()>> {
-        let mut locks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut locks = self.0.lock();
         if locks.by_key.len() >= locks.sweep_threshold {
             locks.by_key.retain(|_, lock| lock.strong_count() > 0);
             locks.sweep_threshold = MIN_SWEEP_THRESHOLD.max(2 * locks.by_key.len());
@@ -91,7 +92,7 @@ impl<K: Eq + Hash + Clone> KeyedSemaphore<K> {
     /// Takes a permit for `key`, or returns `None` if either limit is reached.
     #[must_use]
     pub fn try_acquire(&self, key: &K) -> Option<KeyedPermit<'_, K>> {
-        let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut taken = self.taken.lock();
         let total: usize = taken.values().sum();
         let key_count = taken.get(key).copied().unwrap_or_default();
         if total >= self.max_total || key_count >= self.max_per_key {
@@ -104,7 +105,7 @@ impl<K: Eq + Hash + Clone> KeyedSemaphore<K> {
 
 impl<K: Eq + Hash + Clone> Drop for KeyedPermit<'_, K> {
     fn drop(&mut self) {
-        let mut taken = self.semaphore.taken.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut taken = self.semaphore.taken.lock();
         if let Some(key_count) = taken.get_mut(&self.key) {
             *key_count -= 1;
         }
@@ -130,7 +131,7 @@ mod tests {
             "each permit was released at once"
         );
         drop(held);
-        assert!(semaphore.taken.lock().unwrap().is_empty());
+        assert!(semaphore.taken.lock().is_empty());
     }
 
     #[tokio::test]
@@ -143,7 +144,7 @@ mod tests {
         for key in 10_000..20_000 {
             drop(locks.lock(key).await);
         }
-        let left = locks.0.lock().unwrap_or_else(PoisonError::into_inner).by_key.len();
+        let left = locks.0.lock().by_key.len();
         assert!(left <= 8192, "{left} unused locks remain");
     }
 

@@ -4,9 +4,10 @@
 //! aws-lc-rs is the only crypto provider. It is passed explicitly, so no process-wide default has to be installed.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
+use parking_lot::RwLock;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::CryptoProvider;
@@ -49,14 +50,14 @@ impl ServerCertificate {
     /// As for [`ServerCertificate::load`]. The current certificate then stays active.
     pub fn reload(&self) -> anyhow::Result<()> {
         let new = Arc::new(certified_key(&self.cert, &self.key)?);
-        *self.current.write().unwrap_or_else(PoisonError::into_inner) = new;
+        *self.current.write() = new;
         Ok(())
     }
 }
 
 impl ResolvesServerCert for ServerCertificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.current.read().unwrap_or_else(PoisonError::into_inner).clone())
+        Some(self.current.read().clone())
     }
 }
 
@@ -312,7 +313,7 @@ mod tests {
         let read = |dir: &tempfile::TempDir| fs::read_to_string(dir.path().join("cert.pem")).unwrap();
         let (own, ca) = (read(&one), read(&other));
         fs::write(one.path().join("cert.pem"), format!("{}{ca}", own.trim_end())).unwrap();
-        assert_eq!(load(one.path()).unwrap().current.read().unwrap().cert.len(), 2, "joined without a line feed");
+        assert_eq!(load(one.path()).unwrap().current.read().cert.len(), 2, "joined without a line feed");
         fs::write(one.path().join("cert.pem"), format!("{ca}{own}")).unwrap();
         let line = ca.lines().count() + 1;
         let message = load_error(one.path());
@@ -357,7 +358,7 @@ mod tests {
     fn failed_reload_keeps_the_old_certificate() {
         let (dir, other) = (cert_dir(), cert_dir());
         let certificate = load(dir.path()).unwrap();
-        let presented = || certificate.current.read().unwrap().cert[0].clone();
+        let presented = || certificate.current.read().cert[0].clone();
         let first = presented();
         fs::copy(other.path().join("cert.pem"), dir.path().join("cert.pem")).unwrap();
         assert!(certificate.reload().is_err());

@@ -4,8 +4,9 @@
 //! Both versions evaluate the canary's messages. This module compares their results and picks the one to use. The
 //! current version keeps getting every message, so that its state is complete after a rollback.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use super::consumer::Slot;
 use super::subscription_extension::{CanarySpec, PluginPosition, PluginRef, PluginSettings, SubscriptionExtension};
@@ -162,14 +163,14 @@ impl ActiveCanary {
         current: TimedResult<T>,
         canary: TimedResult<T>,
     ) -> Result<T, PluginFault> {
-        self.statistics.lock().unwrap_or_else(PoisonError::into_inner).compare(&current, &canary);
+        self.statistics.lock().compare(&current, &canary);
         canary.0.or(current.0)
     }
 
     /// The comparison so far.
     #[must_use]
     pub fn statistics(&self) -> CanaryStatistics {
-        self.statistics.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.statistics.lock().clone()
     }
 
     /// When the comparison started.

@@ -1,7 +1,7 @@
 //! Allocates object ids from one counter for all types and tenants. Ids are reserved on disk in blocks, so none is ever
 //! reused.
 
-use std::sync::{Mutex, PoisonError};
+use parking_lot::Mutex;
 
 use super::writer::{WriteError, Writer};
 use crate::store::{Statement, StoreError, Value};
@@ -40,18 +40,18 @@ impl ObjectIds {
         if let Some(first) = self.try_allocate(count) {
             return Ok(first);
         }
-        let start = self.block.lock().unwrap_or_else(PoisonError::into_inner).end;
+        let start = self.block.lock().end;
         let end = start + count + BLOCK_SIZE;
         let values = vec![Value::Int(end.cast_signed())];
         let statement = Statement { sql: "UPDATE meta SET v = ? WHERE k = 'object_id'", values };
         // Boxed to keep the future of every request small.
         Box::pin(writer.commit_bookkeeping(vec![statement])).await?;
-        *self.block.lock().unwrap_or_else(PoisonError::into_inner) = IdBlock { next: start + count, end };
+        *self.block.lock() = IdBlock { next: start + count, end };
         Ok(start)
     }
 
     fn try_allocate(&self, count: u64) -> Option<u64> {
-        let mut block = self.block.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut block = self.block.lock();
         let first = block.next;
         if first + count > block.end {
             return None;

@@ -5,9 +5,9 @@
 //! once for all of its users, and stays in memory as long as any of them holds it.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use serde::de::IgnoredAny;
 use sqlx::SqlitePool;
 
@@ -488,7 +488,7 @@ impl PluginRegistry {
     }
 
     fn lock_loaded(&self) -> MutexGuard<'_, HashMap<PluginId, WeakPlugin>> {
-        self.loaded.lock().unwrap_or_else(PoisonError::into_inner)
+        self.loaded.lock()
     }
 }
 

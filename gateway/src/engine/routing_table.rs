@@ -1,7 +1,9 @@
 //! The routing table: the active subscriptions of all protocol families, by tenant and id.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::backlog::TopicKey;
 use super::canary::ActiveCanary;
@@ -231,11 +233,11 @@ impl RoutingTable {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, FastHashMap<Tenant, TenantRoutes>> {
-        self.tenants.read().unwrap_or_else(PoisonError::into_inner)
+        self.tenants.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, FastHashMap<Tenant, TenantRoutes>> {
-        self.tenants.write().unwrap_or_else(PoisonError::into_inner)
+        self.tenants.write()
     }
 }
 

@@ -1,9 +1,10 @@
 //! Tracks which connection holds each client id. A newer connection takes over from an older one.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -39,7 +40,7 @@ impl ClientIds {
         let acquire = async {
             loop {
                 let signals = {
-                    let mut ids = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut ids = self.0.lock();
                     match ids.get(id) {
                         Some(signals) => signals.clone(),
                         None => {
@@ -69,7 +70,7 @@ impl ClientIdLease {
 
 impl Drop for ClientIdLease {
     fn drop(&mut self) {
-        self.ids.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.id);
+        self.ids.0.lock().remove(&self.id);
         self.signals.released.cancel();
     }
 }
@@ -92,6 +93,6 @@ mod tests {
         assert!(!second.is_finished(), "the second connection waits for the first to release the id");
         drop(first);
         second.await.unwrap().unwrap();
-        assert_eq!(ids.0.lock().unwrap().len(), 1, "released ids are removed");
+        assert_eq!(ids.0.lock().len(), 1, "released ids are removed");
     }
 }

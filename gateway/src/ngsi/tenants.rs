@@ -2,9 +2,10 @@
 //! tenant.
 
 use std::collections::HashSet;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::RwLock;
 use sqlx::SqlitePool;
 
 use super::entities::EntityStore;
@@ -41,21 +42,20 @@ impl HeaderTenants {
     }
 
     pub(crate) fn exists(&self, tenant: &Tenant) -> bool {
-        header_tenant_name(tenant).is_none()
-            || self.known.read().unwrap_or_else(PoisonError::into_inner).contains(tenant)
+        header_tenant_name(tenant).is_none() || self.known.read().contains(tenant)
     }
 
     /// Creates the tenant unless it exists. Called for its first entity, subscription or context.
     pub(crate) async fn create(&self, tenant: &Tenant) -> Result<(), Error> {
         let Some(name) = header_tenant_name(tenant).filter(|_| !self.exists(tenant)) else { return Ok(()) };
         let _creating = self.creating.lock().await;
-        if !self.exists(tenant) && self.known.read().unwrap_or_else(PoisonError::into_inner).len() >= self.limit {
+        if !self.exists(tenant) && self.known.read().len() >= self.limit {
             let reason = format!("there are {} tenants, and no more are allowed (ngsi.tenants)", self.limit);
             return Err(Error::new(ErrorKind::OperationNotSupported, reason));
         }
         let sql = "INSERT OR IGNORE INTO ngsi_tenant(name) VALUES (?)";
         self.writer.commit_rows(vec![Statement { sql, values: vec![Value::Text(name.to_owned())] }]).await?;
-        self.known.write().unwrap_or_else(PoisonError::into_inner).insert(tenant.clone());
+        self.known.write().insert(tenant.clone());
         Ok(())
     }
 }

@@ -3,9 +3,10 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::hash::{Hash, Hasher};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use metrics::Histogram;
+use parking_lot::Mutex;
 use wasmtime::component::{Component, HasSelf, Linker};
 use wasmtime::{Engine, Store};
 
@@ -318,13 +319,13 @@ impl LoadedPlugin {
     }
 
     pub(super) fn tenant_usage(&self, tenant: &Tenant) -> Arc<TenantUsage> {
-        let mut usages = self.usages.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut usages = self.usages.lock();
         Arc::clone(usages.entry(tenant.clone()).or_default())
     }
 
     /// The usage by one tenant, or by all tenants.
     pub(super) fn usage(&self, tenant: Option<&Tenant>) -> PluginUsage {
-        let usages = self.usages.lock().unwrap_or_else(PoisonError::into_inner);
+        let usages = self.usages.lock();
         let selected = usages.iter().filter(|(owner, _)| tenant.is_none_or(|tenant| tenant == *owner));
         let mut sum = PluginUsage::default();
         selected.for_each(|(_, tenant_usage)| sum.add(&tenant_usage.snapshot()));

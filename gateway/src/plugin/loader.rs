@@ -4,8 +4,9 @@ use std::borrow::Cow;
 use std::collections::HashSet;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use wasmtime::Engine;
 use wasmtime::component::Component;
@@ -145,14 +146,14 @@ impl PluginLoader {
     }
 
     fn track(&self, plugin: &Plugin) {
-        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut loaded = self.loaded.lock();
         loaded.retain(|plugin| plugin.strong_count() > 0);
         loaded.push(Arc::downgrade(&plugin.0));
     }
 
     /// The plugins that are still in use.
     pub(super) fn loaded_plugins(&self) -> Vec<Plugin> {
-        let loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        let loaded = self.loaded.lock();
         loaded.iter().filter_map(Weak::upgrade).map(Plugin).collect()
     }
 

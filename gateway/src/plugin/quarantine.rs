@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::host::truncate;
@@ -78,7 +78,7 @@ impl Quarantine {
 
     /// Takes the receiver of all changes since startup, for persisting them. Later calls return `None`.
     pub fn take_changes(&self) -> Option<UnboundedReceiver<QuarantineChange>> {
-        self.change_receiver.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.change_receiver.lock().take()
     }
 
     pub(super) fn impose(&self, instance: &PluginInstance, fault: &PluginFault) {
@@ -108,6 +108,6 @@ impl Quarantine {
     }
 
     fn entries(&self) -> MutexGuard<'_, HashMap<(Tenant, PluginId), QuarantineEntry>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries.lock()
     }
 }

@@ -2,8 +2,9 @@
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::host::truncate;
 use super::{PluginFault, PluginLimits};
@@ -179,7 +180,7 @@ impl TenantUsage {
 
     /// Permanently marks an instance as having hit the time or memory limit.
     pub(super) fn record_limit_exceeded(&self, instance: u64) {
-        let mut hashes = self.exceeded_limits.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut hashes = self.exceeded_limits.lock();
         if hashes.len() < MAX_TRACKED_OFFENDERS {
             hashes.insert(instance);
         }
@@ -188,7 +189,7 @@ impl TenantUsage {
 
     pub(super) fn has_exceeded_limits(&self, instance: u64) -> bool {
         self.any_exceeded.load(Relaxed) && {
-            let hashes = self.exceeded_limits.lock().unwrap_or_else(PoisonError::into_inner);
+            let hashes = self.exceeded_limits.lock();
             hashes.contains(&instance) || hashes.len() >= MAX_TRACKED_OFFENDERS
         }
     }
@@ -204,16 +205,16 @@ impl TenantUsage {
     }
 
     fn last_fault(&self) -> MutexGuard<'_, Option<LastFault>> {
-        self.last_fault.lock().unwrap_or_else(PoisonError::into_inner)
+        self.last_fault.lock()
     }
 
     /// Counts a failed call. Returns true if there have been too many.
     pub(super) fn record_failed_call(&self, limits: &PluginLimits, now: Instant) -> bool {
-        self.failures.lock().unwrap_or_else(PoisonError::into_inner).record(limits, now)
+        self.failures.lock().record(limits, now)
     }
 
     pub(super) fn refusals(&self) -> MutexGuard<'_, RefusalTracker> {
-        self.refusals.lock().unwrap_or_else(PoisonError::into_inner)
+        self.refusals.lock()
     }
 
     pub(super) fn snapshot(&self) -> PluginUsage {

@@ -5,9 +5,10 @@
 //! a message needs one lookup however many filters it has to pass.
 
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use lru::LruCache;
+use parking_lot::Mutex;
 
 use super::{PluginFault, PluginInstance};
 use crate::base::fast_hash::FastHashMap;
@@ -57,7 +58,7 @@ impl VerdictCache {
 
     pub(super) fn lookup(&self, message: &Message) -> CachedVerdicts {
         let kind = self.kind_hash(message);
-        CachedVerdicts(self.kinds.lock().unwrap_or_else(PoisonError::into_inner).by_hash.get(&kind).cloned())
+        CachedVerdicts(self.kinds.lock().by_hash.get(&kind).cloned())
     }
 
     /// Caches the verdicts of those instances that are cacheable.
@@ -65,7 +66,7 @@ impl VerdictCache {
         &self,
         results: impl Iterator<Item = (&'a PluginInstance, &'a Message, &'a Result<bool, PluginFault>)>,
     ) {
-        let mut kinds = self.kinds.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kinds = self.kinds.lock();
         for (instance, message, verdict) in results {
             if let Ok(passes) = verdict
                 && instance.0.is_cacheable

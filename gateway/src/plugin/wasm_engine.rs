@@ -2,11 +2,12 @@
 
 use std::env::consts::ARCH;
 use std::num::NonZeroUsize;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle, Thread};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use wasmtime::{Config, Engine, EngineWeak};
 
 use super::{PluginError, PluginLimits};
@@ -102,7 +103,7 @@ impl EpochTicker {
     pub(super) fn stop(&self) {
         self.state.stopped.store(true, SeqCst);
         self.ticker.unpark();
-        let handle = self.handle.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let handle = self.handle.lock().take();
         let _ = handle.map(JoinHandle::join);
     }
 

@@ -15,8 +15,8 @@ use std::collections::HashMap;
 use std::hash::{Hash as _, Hasher as _};
 use std::net::IpAddr;
 use std::num::NonZeroUsize;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use argon2::password_hash::phc::PasswordHash;
@@ -24,6 +24,7 @@ use base64::Engine as _;
 use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use lru::LruCache;
+use parking_lot::{Mutex, MutexGuard};
 use siphasher::sip128::SipHasher24;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
@@ -278,7 +279,7 @@ impl Authenticator {
 impl AuthenticatorInner {
     fn state(&self) -> MutexGuard<'_, AuthState> {
         // No code that can panic runs between two changes that belong together.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn fingerprint(&self, header: &[u8]) -> Fingerprint {

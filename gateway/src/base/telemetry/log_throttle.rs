@@ -1,7 +1,8 @@
 //! Rate limiting for log lines that clients can trigger.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 const WINDOW: Duration = Duration::from_secs(1);
 
@@ -26,7 +27,7 @@ impl LogThrottle {
     /// Returns `None` if this line must be suppressed. Otherwise returns how many lines were suppressed since the last
     /// allowed one.
     pub(crate) fn try_pass(&self, now: Instant) -> Option<u64> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         if now.saturating_duration_since(state.started_at) >= WINDOW {
             (state.started_at, state.passed) = (now, 0);
         }

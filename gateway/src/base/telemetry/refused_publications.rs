@@ -4,10 +4,11 @@
 //! size is bounded: one entry per tenant and reason, with texts of limited length.
 
 use std::collections::HashMap;
-use std::sync::{LazyLock, Mutex, PoisonError};
+use std::sync::LazyLock;
 use std::time::Instant;
 
 use metrics::{Counter, counter};
+use parking_lot::Mutex;
 
 use super::log_escaping::escape;
 use crate::base::message::Tenant;
@@ -101,7 +102,7 @@ impl RefusedPublication<'_> {
     pub(crate) fn record(&self, count: u64) {
         let (tenant, reason, example) = (self.tenant.cloned(), self.reason, self.example());
         reason.counter().increment(count);
-        let mut summaries = SUMMARIES.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut summaries = SUMMARIES.lock();
         let key = (tenant.clone(), reason);
         let count = count + summaries.get(&key).map_or(0, |earlier| earlier.count);
         summaries.insert(key, RefusalSummary { tenant, reason, count, latest_at: Instant::now(), example });
@@ -129,7 +130,7 @@ impl RefusedPublication<'_> {
 
 /// All refusal summaries since startup, in no particular order.
 pub(crate) fn refusal_summaries() -> Vec<RefusalSummary> {
-    SUMMARIES.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+    SUMMARIES.lock().values().cloned().collect()
 }
 
 /// The offset from which `text` may hold a secret.

@@ -3,10 +3,10 @@
 
 use std::future::ready;
 use std::io;
-use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 use futures_util::{SinkExt as _, StreamExt as _};
+use parking_lot::Mutex;
 use rumqttc_v4::{
     AckMode, AsyncClient, ConnectReturnCode, ConnectionError, Event, EventLoop, MqttOptions, Packet, Publish,
     PublishOptions, QoS, StateError, SubscribeReasonCode,
@@ -51,7 +51,7 @@ impl MqttClient {
         let stream = Mutex::new(Some(stream));
         let mut options = MqttOptions::new(id, (client.peer.host.clone(), client.peer.port));
         options.set_socket_connector(move |_, _| {
-            let stream = stream.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let stream = stream.lock().take();
             // The stream can be used only once, so reconnecting fails.
             ready(stream.ok_or_else(|| io::ErrorKind::NotConnected.into()))
         });

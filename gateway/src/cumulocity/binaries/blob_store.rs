@@ -5,10 +5,11 @@
 //! deleted or replaced files.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use sqlx::SqlitePool;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
@@ -112,7 +113,7 @@ impl BlobStore {
     }
 
     fn in_use(&self) -> MutexGuard<'_, HashMap<u64, usize>> {
-        self.in_use.lock().unwrap_or_else(PoisonError::into_inner)
+        self.in_use.lock()
     }
 
     /// Periodically deletes blobs without an owner, until `stop` is cancelled.

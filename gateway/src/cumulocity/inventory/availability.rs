@@ -8,10 +8,10 @@ pub(crate) mod silence;
 
 use std::borrow::Cow;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use sqlx::{Row as _, SqlitePool};
 
 use crate::base::clock::Clock;
@@ -293,11 +293,11 @@ impl AvailabilityMonitor {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, FastHashMap<u64, MonitoredDevice>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        self.0.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, FastHashMap<u64, MonitoredDevice>> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner)
+        self.0.write()
     }
 }
 

@@ -5,7 +5,9 @@
 //! visited objects and has a limit.
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
+
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::relation::{LinkKind, LinkSide, Relation};
 use crate::base::fast_hash::FastHashMap;
@@ -246,11 +248,11 @@ impl InventoryIndex {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, IndexState> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        self.0.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, IndexState> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner)
+        self.0.write()
     }
 }
 

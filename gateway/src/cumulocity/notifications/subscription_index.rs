@@ -6,8 +6,10 @@
 
 use std::collections::BTreeMap;
 use std::hash::Hash;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::subscription::Subscription;
 use crate::base::fast_hash::FastHashMap;
@@ -127,11 +129,11 @@ impl SubscriptionIndex {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, FastHashMap<Tenant, TenantSubscriptions>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        self.0.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, FastHashMap<Tenant, TenantSubscriptions>> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner)
+        self.0.write()
     }
 }
 

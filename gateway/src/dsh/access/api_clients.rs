@@ -1,10 +1,11 @@
 //! API clients: the accounts that may request Messaging API tokens, and their topic permissions.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 
 use aws_lc_rs::{constant_time, digest};
 use bytes::Bytes;
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use sqlx::{Row as _, SqlitePool};
 use tokio::sync::Mutex;
 
@@ -193,11 +194,11 @@ impl ApiClients {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, BTreeMap<Arc<str>, Arc<ApiClient>>> {
-        self.by_id.read().unwrap_or_else(PoisonError::into_inner)
+        self.by_id.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, BTreeMap<Arc<str>, Arc<ApiClient>>> {
-        self.by_id.write().unwrap_or_else(PoisonError::into_inner)
+        self.by_id.write()
     }
 }
 

@@ -1,8 +1,9 @@
 //! The per-client publish rate limit, shared between MQTT and HTTP.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use super::tokens::MqttClaims;
 
@@ -43,7 +44,7 @@ impl PublishRateLimiter {
     }
 
     fn try_acquire_at(&self, tenant: &str, client_id: &str, now: Instant) -> Result<(), Duration> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         let Buckets { full_at, key, prune_threshold } = &mut *state;
         if full_at.len() >= *prune_threshold {
             full_at.retain(|_, full_at| *full_at > now);
@@ -104,7 +105,7 @@ mod tests {
             let at = start + Duration::from_millis(10 * client as u64);
             assert!(limiter.try_acquire_at("t", &client.to_string(), at).is_ok());
         }
-        let state = limiter.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = limiter.state.lock();
         assert!(state.full_at.len() <= MIN_PRUNE_THRESHOLD, "{}", state.full_at.len());
     }
 }

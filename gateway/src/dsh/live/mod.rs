@@ -7,9 +7,10 @@ mod value_set;
 mod wildcards;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 pub use self::latest_values::ScanCursor;
 use self::latest_values::{LatestMatch, LatestValueStore};
@@ -73,7 +74,7 @@ impl LiveStream {
     }
 
     fn state(&self) -> MutexGuard<'_, LiveState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Delivers a publication to its subscribers and updates the latest value. Never blocks.

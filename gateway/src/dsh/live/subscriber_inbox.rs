@@ -2,11 +2,12 @@
 //! packets.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures_util::task::AtomicWaker;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::latest_values::ScanCursor;
 use super::topic_tree::TopicTree;
@@ -85,7 +86,7 @@ pub fn may_be_dropped(publication: &StreamPublication) -> bool {
 
 impl SubscriberInbox {
     fn queue(&self) -> MutexGuard<'_, InboxQueue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 
     /// Queues a message. Returns `false` if it is dropped.

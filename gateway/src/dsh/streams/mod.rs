@@ -6,8 +6,9 @@ mod publishing;
 mod settings;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use sqlx::{Row as _, SqlitePool};
 use tokio_util::sync::CancellationToken;
 
@@ -81,7 +82,7 @@ impl Stream {
     /// Returns the current settings.
     #[must_use]
     pub fn settings(&self) -> StreamSettings {
-        self.settings.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.settings.read().clone()
     }
 
     /// Checks that the services of `tenant` may read and write this stream.
@@ -152,13 +153,13 @@ impl StreamRegistry {
     /// Looks up a stream by name.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<Arc<Stream>> {
-        self.by_name.read().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
+        self.by_name.read().get(name).cloned()
     }
 
     /// Returns all streams, sorted by name.
     #[must_use]
     pub fn list(&self) -> Vec<Arc<Stream>> {
-        self.by_name.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        self.by_name.read().values().cloned().collect()
     }
 
     /// The names of the streams that have no list of tenants, and so are open to the services of all tenants.
@@ -188,7 +189,7 @@ impl StreamRegistry {
             settings: settings.into(),
         };
         let stream = Arc::new(stream);
-        self.by_name.write().unwrap_or_else(PoisonError::into_inner).insert(name, stream.clone());
+        self.by_name.write().insert(name, stream.clone());
         Ok(stream)
     }
 
@@ -208,7 +209,7 @@ impl StreamRegistry {
     async fn update_settings(&self, stream: &Stream, settings: StreamSettings) -> Result<(), WriteError> {
         let values = vec![Value::Text(settings.to_json().to_string()), Value::Int(stream.row)];
         self.writer.commit_rows(vec![Statement { sql: "UPDATE stream SET body = ? WHERE id = ?", values }]).await?;
-        *stream.settings.write().unwrap_or_else(PoisonError::into_inner) = settings;
+        *stream.settings.write() = settings;
         Ok(())
     }
 
@@ -217,7 +218,7 @@ impl StreamRegistry {
         stream.log.close().await;
         let values = vec![Value::Int(stream.row)];
         self.writer.delete_rows(vec![Statement { sql: "UPDATE stream SET name = NULL WHERE id = ?", values }]).await?;
-        self.by_name.write().unwrap_or_else(PoisonError::into_inner).remove(&stream.name);
+        self.by_name.write().remove(&stream.name);
         stream.deleted.cancel();
         stream.live.mark_deleted();
         Ok(())

@@ -1,8 +1,9 @@
 //! Reads message bodies: the newest from a cache in memory, the others from disk.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use sqlx::{Row as _, SqlitePool};
 
 use super::HeldMetadata;
@@ -38,7 +39,7 @@ impl BodyCache {
 
     /// Caches newly committed bodies. Call this before consumers are notified.
     pub(super) fn push(&self, bodies: impl Iterator<Item = (u64, Bytes)>) {
-        let mut tail = self.tail.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tail = self.tail.lock();
         for (id, body) in bodies {
             tail.bytes += ENTRY_BYTES + body.len();
             tail.bodies.insert(id, Some(body));
@@ -48,7 +49,7 @@ impl BodyCache {
 
     /// Frees the bodies of deleted messages, so that new ones can reuse the memory while it is still in the CPU cache.
     pub(super) fn remove(&self, ids: &[u64]) {
-        let mut tail = self.tail.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tail = self.tail.lock();
         for id in ids {
             let body = tail.bodies.get_mut(*id).and_then(Option::take);
             tail.bytes -= body.map_or(0, |body| body.len());
@@ -88,7 +89,7 @@ impl BodyCache {
     }
 
     fn read_cached(&self, first: u64, ids: &[u64]) -> Option<Vec<(u64, Bytes)>> {
-        let tail = self.tail.lock().unwrap_or_else(PoisonError::into_inner);
+        let tail = self.tail.lock();
         if first < tail.floor {
             return None;
         }
@@ -128,6 +129,6 @@ mod tests {
         assert_eq!(bodies.read_cached(1, &[1, 2, 99]), Some(vec![(1, body.clone())]));
         (100..1000).for_each(push_and_remove);
         assert_eq!(bodies.read_cached(1, &[1]), None, "entries of deleted messages also take space");
-        assert_eq!(bodies.tail.lock().unwrap().bytes, 0);
+        assert_eq!(bodies.tail.lock().bytes, 0);
     }
 }

@@ -1,7 +1,7 @@
 //! One connection of a consumer. It claims messages, reads their bodies and acknowledges them. When it is dropped, its
 //! unacknowledged messages are reassigned to the other connections.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -233,7 +233,7 @@ impl ConsumerConnection {
 impl Drop for ConsumerConnection {
     fn drop(&mut self) {
         // Lock the topic list, so that no client connects to a non-persistent topic while its last consumer removes it.
-        let mut topics = self.topics.0.list.write().unwrap_or_else(PoisonError::into_inner);
+        let mut topics = self.topics.0.list.write();
         let mut log = self.topic.log();
         if self.unsubscribed.is_cancelled() {
             return;

@@ -1,7 +1,9 @@
 //! The error for a full topic, and the lists through which full topics are reported to operators and producers.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::{ConsumerStatistics, TopicKey, TopicRegistry, TopicStatistics};
 use crate::base::timestamps::format_duration;
@@ -103,12 +105,12 @@ pub struct FullTopics(Arc<Mutex<HashMap<Arc<TopicKey>, QuotaExceeded>>>);
 impl FullTopics {
     /// Records that a topic has rejected a request's messages.
     pub(crate) fn record(&self, rejection: &QuotaExceeded) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(rejection.topic.clone(), rejection.clone());
+        self.0.lock().insert(rejection.topic.clone(), rejection.clone());
     }
 
     /// Removes and returns all recorded rejections.
     pub fn take(&self) -> Vec<QuotaExceeded> {
-        let mut rejections = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rejections = self.0.lock();
         rejections.drain().map(|(_, rejection)| rejection).collect()
     }
 }
@@ -129,12 +131,12 @@ impl MissedTopics {
     }
 
     pub(super) fn push(&self, rejected: QuotaExceeded) {
-        self.list.lock().unwrap_or_else(PoisonError::into_inner).push((self.index, rejected));
+        self.list.lock().push((self.index, rejected));
     }
 
     /// Empties the list. Each entry has the index of its request.
     #[must_use]
     pub fn take(&self) -> Vec<(usize, QuotaExceeded)> {
-        std::mem::take(&mut self.list.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.list.lock())
     }
 }

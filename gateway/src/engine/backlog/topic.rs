@@ -1,10 +1,11 @@
 //! A topic in memory: its message ids, its consumers' cursors, and their connections.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::held_messages::HeldQueues;
@@ -61,7 +62,7 @@ impl Topic {
     }
 
     pub(super) fn log(&self) -> MutexGuard<'_, TopicLog> {
-        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+        self.log.lock()
     }
 
     pub(super) fn notify_consumers(&self, newest: u64) {

@@ -1,6 +1,8 @@
 //! The registry of all topics, with their settings and the clock by which messages expire.
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use super::backlog_clock::{BacklogClock, BacklogTimeCheckpoint, TimeSample};
 use super::gap_messages::Gap;
@@ -60,7 +62,7 @@ impl TopicRegistry {
     /// Returns the topic, if it has a consumer.
     #[must_use]
     pub fn get(&self, key: &TopicKey) -> Option<Arc<Topic>> {
-        self.0.list.read().unwrap_or_else(PoisonError::into_inner).get(key).cloned()
+        self.0.list.read().get(key).cloned()
     }
 
     /// Returns the topic if it has a consumer, or if it is non-persistent and a consumer may still reconnect.
@@ -73,26 +75,26 @@ impl TopicRegistry {
     /// Whether the topic exists, which means that it has a consumer.
     #[must_use]
     pub fn contains(&self, key: &TopicKey) -> bool {
-        self.0.list.read().unwrap_or_else(PoisonError::into_inner).contains_key(key)
+        self.0.list.read().contains_key(key)
     }
 
     /// How many topics the tenant has.
     #[must_use]
     pub fn count(&self, tenant: &Tenant) -> usize {
-        self.0.list.read().unwrap_or_else(PoisonError::into_inner).keys().filter(|key| key.tenant == *tenant).count()
+        self.0.list.read().keys().filter(|key| key.tenant == *tenant).count()
     }
 
     /// The topics of the tenant.
     #[must_use]
     pub fn keys(&self, tenant: &Tenant) -> Vec<Arc<TopicKey>> {
-        let topics = self.0.list.read().unwrap_or_else(PoisonError::into_inner);
+        let topics = self.0.list.read();
         topics.keys().filter(|key| key.tenant == *tenant).cloned().collect()
     }
 
     /// The tenant's topics that have settings of their own.
     #[must_use]
     pub fn with_settings(&self, tenant: &Tenant) -> Vec<Arc<TopicKey>> {
-        self.0.settings.read().unwrap_or_else(PoisonError::into_inner).topics(tenant)
+        self.0.settings.read().topics(tenant)
     }
 
     /// The topics with held messages, each with the subscriptions that those messages belong to.
@@ -106,7 +108,7 @@ impl TopicRegistry {
     }
 
     pub(super) fn all(&self) -> Vec<Arc<Topic>> {
-        self.0.list.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        self.0.list.read().values().cloned().collect()
     }
 
     /// The effective settings of a topic, which need not exist.
@@ -118,7 +120,7 @@ impl TopicRegistry {
 
     /// The effective settings, ignoring subscriptions that request gap messages.
     pub(super) fn configured_policy(&self, key: &TopicKey) -> TopicPolicy {
-        self.0.settings.read().unwrap_or_else(PoisonError::into_inner).policy(key)
+        self.0.settings.read().policy(key)
     }
 
     /// Sets the callback that says whether a subscription requests gap messages for a topic, regardless of its
@@ -134,25 +136,25 @@ impl TopicRegistry {
     /// A topic's own settings. The topic need not exist.
     #[must_use]
     pub fn topic_settings(&self, key: &TopicKey) -> TopicSettings {
-        self.0.settings.read().unwrap_or_else(PoisonError::into_inner).topic(key)
+        self.0.settings.read().topic(key)
     }
 
     /// A tenant's default settings for its topics.
     #[must_use]
     pub fn tenant_settings(&self, tenant: &Tenant) -> TopicSettings {
-        self.0.settings.read().unwrap_or_else(PoisonError::into_inner).tenant(tenant)
+        self.0.settings.read().tenant(tenant)
     }
 
     /// Activates settings, and updates the policy of every topic.
     pub(super) fn apply_settings(&self, scope: SettingsScope, settings: TopicSettings) {
-        self.0.settings.write().unwrap_or_else(PoisonError::into_inner).set(scope, settings);
+        self.0.settings.write().set(scope, settings);
         for topic in self.all() {
             topic.log().policy = self.configured_policy(&topic.key);
         }
     }
 
     pub(super) fn times(&self) -> MutexGuard<'_, MessageTimes> {
-        self.0.times.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.times.lock()
     }
 
     /// Wall time in ms since the epoch.
@@ -162,7 +164,7 @@ impl TopicRegistry {
 
     /// Returns the current backlog time and the locked clock.
     pub(super) fn backlog_clock(&self) -> (i64, MutexGuard<'_, BacklogClock>) {
-        let mut backlog_clock = self.0.backlog_clock.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut backlog_clock = self.0.backlog_clock.lock();
         (backlog_clock.now(TimeSample::from_clock(&self.0.clock)), backlog_clock)
     }
 
@@ -184,15 +186,15 @@ impl TopicRegistry {
     }
 
     pub(super) fn insert(&self, topic: Arc<Topic>) {
-        self.0.list.write().unwrap_or_else(PoisonError::into_inner).insert(topic.key.clone(), topic);
+        self.0.list.write().insert(topic.key.clone(), topic);
     }
 
     pub(super) fn remove(&self, key: &TopicKey) {
-        self.0.list.write().unwrap_or_else(PoisonError::into_inner).remove(key);
+        self.0.list.write().remove(key);
     }
 
     fn idle(&self) -> MutexGuard<'_, IdleTopics> {
-        self.0.idle.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.idle.lock()
     }
 
     /// Keeps the newest message of a non-persistent topic that was removed from the list because its last consumer
@@ -221,7 +223,7 @@ impl TopicRegistry {
     /// Adds a consumer to a non-persistent topic, creating the topic if necessary. `next` is the id of the next
     /// message.
     pub(super) fn add_volatile(&self, key: &Arc<TopicKey>, consumer: &str, next: u64) {
-        let mut topics = self.0.list.write().unwrap_or_else(PoisonError::into_inner);
+        let mut topics = self.0.list.write();
         let new = || Arc::new(Topic::new(0, key.clone(), self.configured_policy(key)));
         let topic = topics.entry(key.clone()).or_insert_with(|| self.reactivate(key).unwrap_or_else(new));
         let mut log = topic.log();
@@ -232,7 +234,7 @@ impl TopicRegistry {
     /// Removes a consumer from a non-persistent topic, and the topic with its last consumer. Returns false if the
     /// consumer does not exist.
     pub(super) fn remove_volatile(&self, key: &TopicKey, consumer: &str) -> bool {
-        let mut topics = self.0.list.write().unwrap_or_else(PoisonError::into_inner);
+        let mut topics = self.0.list.write();
         let Some(topic) = topics.get(key) else { return false };
         let mut log = topic.log();
         let Some(consumer) = log.consumers.remove(consumer) else { return false };

@@ -18,9 +18,10 @@ use std::collections::HashSet;
 use std::future::ready;
 use std::ops::Deref;
 use std::ptr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use plugin_calls::PluginCalls;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
@@ -221,25 +222,25 @@ impl Pipeline {
     /// Number of queued requests of each tenant.
     #[must_use]
     pub fn queue_lengths(&self) -> Vec<(Tenant, usize)> {
-        let queues = self.0.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        let queues = self.0.queues.lock();
         let queue_len = |TenantQueue { requests, .. }: &TenantQueue| requests.max_capacity() - requests.capacity();
         queues.iter().map(|(tenant, queue)| (tenant.clone(), queue_len(queue))).collect()
     }
 
     /// Closes the queue of a removed tenant. Requests that are already queued are still processed.
     pub fn remove(&self, tenant: &Tenant) {
-        self.0.queues.lock().unwrap_or_else(PoisonError::into_inner).remove(tenant);
+        self.0.queues.lock().remove(tenant);
     }
 
     /// Stops accepting requests, and waits until the queued ones have been passed to the writer.
     pub async fn drain(&self) {
-        self.0.queues.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.0.queues.lock().clear();
         self.0.tasks.close();
         self.0.tasks.wait().await;
     }
 
     fn queue(&self, tenant: &Tenant) -> Arc<TenantQueue> {
-        let mut queues = self.0.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queues = self.0.queues.lock();
         if let Some(queue) = queues.get(tenant) {
             return queue.clone();
         }

@@ -5,12 +5,13 @@
 //! messages from the oldest unacknowledged one are sent again in order, with exponential backoff.
 
 use std::future::ready;
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::stream::FuturesOrdered;
 use futures_util::{FutureExt as _, StreamExt as _};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -56,7 +57,7 @@ impl PushStatus {
     }
 
     fn lock(&self) -> MutexGuard<'_, FailureStreak> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

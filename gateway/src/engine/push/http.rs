@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime};
 
@@ -17,6 +17,7 @@ use hyper::header::{ACCEPT, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, RET
 use hyper::{HeaderMap, Request, Response, StatusCode, Uri};
 use hyper_util::client::legacy;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tower_service::Service;
@@ -93,7 +94,7 @@ impl HttpPushClient {
         headers: &[(Box<str>, HeaderValue)],
         timeout: Option<Duration>,
     ) -> Arc<dyn PushTransport> {
-        let mut by_endpoint = self.0.permits.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_endpoint = self.0.permits.lock();
         let endpoint = PushEndpoint::from_uri(&uri);
         let permits = by_endpoint.get(&endpoint).and_then(Weak::upgrade).unwrap_or_else(|| {
             by_endpoint.retain(|_, permits| permits.strong_count() > 0);

@@ -14,11 +14,12 @@ mod topic_notifier;
 pub(crate) mod transport;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Uri;
+use parking_lot::{Mutex, MutexGuard};
 use sqlx::{Row as _, SqlitePool};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -307,7 +308,7 @@ impl PushManager {
     }
 
     fn consumers(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<PushConsumer>>> {
-        self.0.consumers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.consumers.lock()
     }
 }
 

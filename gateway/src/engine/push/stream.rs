@@ -1,10 +1,11 @@
 //! Push into a stream of this gateway. The topic is a template such as `stream:NAME/{source}/{api}`.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use hyper::header::HeaderValue;
+use parking_lot::Mutex;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use tokio::sync::oneshot;
 
@@ -146,7 +147,7 @@ impl PushTransport for StreamTransport {
             may_be_dropped: self.address.qos == 0,
         };
         let (queued, next) = oneshot::channel();
-        let previous_queued = self.previous_queued.lock().unwrap_or_else(PoisonError::into_inner).replace(next);
+        let previous_queued = self.previous_queued.lock().replace(next);
         let streams = self.streams.clone();
         Box::pin(async move {
             if let Some(previous_queued) = previous_queued {

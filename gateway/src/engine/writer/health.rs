@@ -1,8 +1,9 @@
 //! The writer's health: whether it makes progress, and whether the disk accepts its writes.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::WriteError;
@@ -38,7 +39,7 @@ struct HealthState {
 
 impl WriterHealth {
     fn state(&self) -> MutexGuard<'_, HealthState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(super) fn mark_busy(&self, now: Instant) {

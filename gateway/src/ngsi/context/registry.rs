@@ -4,11 +4,12 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::num::NonZeroUsize;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use anyhow::Context as _;
 use lru::LruCache;
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use serde_json::{Map, Value};
 use sqlx::{Row as _, SqlitePool};
 
@@ -110,7 +111,7 @@ impl ContextDocument {
 
     /// The time of the last request that used it, and the number of such requests. `None` for shared contexts.
     pub(crate) fn usage(&self) -> Option<(Option<i64>, u64)> {
-        (self.source == ContextSource::Stored).then(|| *self.used.lock().unwrap_or_else(PoisonError::into_inner))
+        (self.source == ContextSource::Stored).then(|| *self.used.lock())
     }
 }
 
@@ -386,7 +387,7 @@ impl ContextRegistry {
     fn count_use(&self, documents: &[Arc<ContextDocument>]) {
         for document in documents.iter().filter(|document| document.source == ContextSource::Stored) {
             let now_ms = self.clock.now_ms();
-            let mut used = document.used.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut used = document.used.lock();
             *used = (Some(now_ms), used.1 + 1);
         }
     }
@@ -397,15 +398,15 @@ impl ContextRegistry {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Documents> {
-        self.documents.read().unwrap_or_else(PoisonError::into_inner)
+        self.documents.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, Documents> {
-        self.documents.write().unwrap_or_else(PoisonError::into_inner)
+        self.documents.write()
     }
 
     fn compiled(&self) -> MutexGuard<'_, CompiledCache> {
-        self.compiled.lock().unwrap_or_else(PoisonError::into_inner)
+        self.compiled.lock()
     }
 }
 

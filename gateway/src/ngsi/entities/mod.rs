@@ -15,9 +15,10 @@ mod type_index;
 
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use lru::LruCache;
+use parking_lot::{Mutex, MutexGuard};
 use sqlx::{Row as _, SqlitePool};
 use tokio::sync::{OwnedMutexGuard, Semaphore};
 
@@ -112,7 +113,7 @@ impl EntityStore {
     }
 
     fn cache(&self) -> MutexGuard<'_, LruCache<EntityKey, StoredEntity>> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cache.lock()
     }
 }
 

@@ -1,7 +1,9 @@
 //! Indexes subscriptions by entity id and type, so that a change without subscribers is cheap.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
+
+use parking_lot::RwLock;
 
 use super::{NgsiSubscription, SubscriptionSettings};
 use crate::base::message::Tenant;
@@ -53,7 +55,7 @@ impl IndexKeys {
 impl NgsiSubscriptionIndex {
     /// Adds a subscription. Returns false if its id is already in use.
     pub(crate) fn insert(&self, subscription: Arc<NgsiSubscription>) -> bool {
-        let mut tenants = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut tenants = self.0.write();
         let tenant = tenants.entry(subscription.topic.tenant.clone()).or_default();
         if tenant.by_id.contains_key(&subscription.id) {
             return false;
@@ -66,7 +68,7 @@ impl NgsiSubscriptionIndex {
 
     /// Replaces the settings of a subscription and reindexes it.
     pub(crate) fn update(&self, subscription: &NgsiSubscription, settings: SubscriptionSettings) {
-        let mut tenants = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut tenants = self.0.write();
         let tenant = tenants.entry(subscription.topic.tenant.clone()).or_default();
         tenant.remove_keys(subscription.row, &subscription.settings());
         tenant.add_keys(subscription.row, &settings);
@@ -74,7 +76,7 @@ impl NgsiSubscriptionIndex {
     }
 
     pub(crate) fn remove(&self, subscription: &NgsiSubscription) {
-        let mut tenants = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut tenants = self.0.write();
         if let Some(tenant) = tenants.get_mut(&subscription.topic.tenant) {
             tenant.remove_keys(subscription.row, &subscription.settings());
             tenant.by_id.remove(&subscription.id);
@@ -84,36 +86,36 @@ impl NgsiSubscriptionIndex {
 
     /// Removes all subscriptions of a tenant.
     pub(crate) fn remove_all(&self, tenant: &Tenant) {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).remove(tenant);
+        self.0.write().remove(tenant);
     }
 
     /// Finds a subscription by its URI.
     pub(crate) fn get(&self, tenant: &Tenant, id: &str) -> Option<Arc<NgsiSubscription>> {
-        let tenants = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let tenants = self.0.read();
         let tenant = tenants.get(tenant)?;
         tenant.by_row.get(tenant.by_id.get(id)?).cloned()
     }
 
     /// The subscriptions of a tenant, oldest first.
     pub(crate) fn list(&self, tenant: &Tenant) -> Vec<Arc<NgsiSubscription>> {
-        let tenants = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let tenants = self.0.read();
         tenants.get(tenant).map_or_else(Vec::new, |tenant| tenant.by_row.values().cloned().collect())
     }
 
     pub(crate) fn count(&self, tenant: &Tenant) -> usize {
-        let tenants = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let tenants = self.0.read();
         tenants.get(tenant).map_or(0, |tenant| tenant.by_row.len())
     }
 
     /// The subscriptions of all tenants.
     pub(crate) fn all(&self) -> Vec<Arc<NgsiSubscription>> {
-        let tenants = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let tenants = self.0.read();
         tenants.values().flat_map(|tenant| tenant.by_row.values().cloned()).collect()
     }
 
     /// The subscriptions that may match an entity, oldest first.
     pub(crate) fn candidates_for(&self, tenant: &Tenant, entity: &Entity) -> Vec<Arc<NgsiSubscription>> {
-        let tenants = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let tenants = self.0.read();
         let Some(tenant) = tenants.get(tenant) else { return Vec::new() };
         let types = entity.types.iter().map(|name| &**name).chain([""]);
         let mut rows: Vec<u64> = types.filter_map(|name| tenant.by_type.get(name)).flatten().copied().collect();

@@ -11,9 +11,10 @@ pub(crate) mod status;
 pub(crate) mod timers;
 mod unsupported;
 
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use serde_json::{Map, Value};
 use tokio::sync::Notify;
 
@@ -125,17 +126,17 @@ impl NgsiSubscription {
 
     /// The current settings.
     pub(crate) fn settings(&self) -> Arc<SubscriptionSettings> {
-        self.settings.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.settings.read().clone()
     }
 
     /// Replaces the settings. The new ones also apply to the delivery of queued notifications.
     pub(crate) fn set_settings(&self, settings: SubscriptionSettings) {
-        *self.settings.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(settings);
+        *self.settings.write() = Arc::new(settings);
         self.changed.notify_one();
     }
 
     pub(crate) fn status(&self) -> MutexGuard<'_, DeliveryStatus> {
-        self.status.lock().unwrap_or_else(PoisonError::into_inner)
+        self.status.lock()
     }
 
     /// Counts notifications that will never be sent, and logs why.
@@ -153,7 +154,7 @@ impl NgsiSubscription {
     }
 
     pub(crate) fn schedule(&self) -> MutexGuard<'_, NotificationSchedule> {
-        self.schedule.lock().unwrap_or_else(PoisonError::into_inner)
+        self.schedule.lock()
     }
 }
 

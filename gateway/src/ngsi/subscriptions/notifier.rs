@@ -1,12 +1,13 @@
 //! Builds notifications from the messages in a subscription's topic, and delivers them with the subscription's current
 //! settings.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::endpoint::{EndpointAddress, MediaType, NotificationEndpoint, check_header};
@@ -181,7 +182,7 @@ impl SubscriptionNotifier {
 impl PushNotifier for SubscriptionNotifier {
     fn options(&self) -> Option<transport::DeliveryOptions> {
         let settings = self.subscription.settings();
-        let mut delivery = self.delivery.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut delivery = self.delivery.lock();
         // The queue of an expired subscription is still drained, without sending anything.
         if !settings.spec.is_active && !settings.spec.is_expired(self.clock.now_ms()) {
             *delivery = None;

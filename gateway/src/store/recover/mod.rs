@@ -21,9 +21,10 @@ mod tables;
 
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use sqlx::{ConnectOptions as _, Connection as _};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, interval_at};
@@ -89,11 +90,11 @@ struct RecoveryProgress(Mutex<String>);
 
 impl RecoveryProgress {
     fn set(&self, step: impl Into<String>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = step.into();
+        *self.0.lock() = step.into();
     }
 
     fn get(&self) -> String {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 }
 

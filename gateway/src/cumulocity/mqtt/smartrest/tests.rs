@@ -1,8 +1,7 @@
 //! Tests each template, down to the requests that it sends.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
-use std::sync::Mutex;
-
+use parking_lot::Mutex;
 use serde_json::json;
 
 use super::*;
@@ -50,7 +49,7 @@ impl RowBackend for MockApi {
         }
         let response = self.responses.iter().find(|(prefix, _)| text.starts_with(prefix));
         let response = response.map_or(Ok(Value::Null), |(_, response)| response.clone());
-        self.seen.lock().unwrap().push(text);
+        self.seen.lock().push(text);
         response.map_err(|status| RequestFailure { status, error: "x/Refused".to_owned(), message: "no".to_owned() })
     }
 }
@@ -60,7 +59,7 @@ impl MockApi {
     async fn publish(&self, payload: &str) -> Vec<String> {
         let device = TargetDevice { id: "7".to_owned(), serial: "dev1".to_owned(), is_new: false };
         let replies = RowExecutor::new(self, "PERSISTENT").execute(&device, NOW, &[Some(payload.into())]).await.replies;
-        let mut all: Vec<String> = std::mem::take(&mut *self.seen.lock().unwrap());
+        let mut all: Vec<String> = std::mem::take(&mut *self.seen.lock());
         all.extend(replies.into_iter().map(|reply| format!("{}: {}", reply.topic, reply.text)));
         all
     }
@@ -239,7 +238,7 @@ impl RowBackend for SwitchingApi {
     fn warn(&self, _: &str, _: &[u8]) {}
 
     async fn send(&self, mode: &str, call: ApiCall) -> Result<Value, RequestFailure> {
-        let has_switched = self.0.seen.lock().unwrap().iter().any(|call| !call.starts_with("GET"));
+        let has_switched = self.0.seen.lock().iter().any(|call| !call.starts_with("GET"));
         if has_switched { &self.1 } else { &self.0 }.send(mode, call).await
     }
 
@@ -266,7 +265,7 @@ async fn concurrently_created_child_is_linked() {
     let api = SwitchingApi(before(), MockApi { responses: created, ..MockApi::default() });
     let replies = RowExecutor::new(&api, "PERSISTENT").execute(&device, NOW, &[Some("101,c1".into())]).await.replies;
     assert_eq!(replies, []);
-    assert_eq!(*api.1.seen.lock().unwrap(), [look_up, link]);
+    assert_eq!(*api.1.seen.lock(), [look_up, link]);
 
     // A persistent conflict is reported.
     let refused = before().publish("101,c1").await;

@@ -44,11 +44,12 @@ mod startup;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, ready};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use sqlx::SqlitePool;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
@@ -390,10 +391,10 @@ impl StreamLog {
     /// Returns a partition, creating it on first use.
     fn partition(&self, origin: &Arc<str>, number: u32) -> Arc<Partition> {
         let key = (origin.clone(), number);
-        if let Some(partition) = self.partitions.read().unwrap_or_else(PoisonError::into_inner).get(&key) {
+        if let Some(partition) = self.partitions.read().get(&key) {
             return partition.clone();
         }
-        let mut partitions = self.partitions.write().unwrap_or_else(PoisonError::into_inner);
+        let mut partitions = self.partitions.write();
         let partition = partitions.entry(key).or_insert_with(|| {
             let row = self.shared.next_partition.fetch_add(1, Ordering::Relaxed);
             Arc::new(Partition::new(row, origin.clone(), number, self.shared.first_offset, false))
@@ -408,7 +409,7 @@ impl StreamLog {
     }
 
     fn partitions(&self) -> Vec<Arc<Partition>> {
-        self.partitions.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        self.partitions.read().values().cloned().collect()
     }
 }
 
@@ -439,7 +440,7 @@ impl Partition {
     }
 
     fn order(&self) -> MutexGuard<'_, PartitionOrder> {
-        self.order.lock().unwrap_or_else(PoisonError::into_inner)
+        self.order.lock()
     }
 
     fn location(&self, offset: u64) -> RecordLocation {
@@ -476,10 +477,10 @@ impl SharedLogState {
     }
 
     fn queue(&self) -> MutexGuard<'_, CommitQueue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 
     fn unsaved(&self) -> MutexGuard<'_, PendingCheckpoint> {
-        self.unsaved.lock().unwrap_or_else(PoisonError::into_inner)
+        self.unsaved.lock()
     }
 }

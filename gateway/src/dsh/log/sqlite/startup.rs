@@ -1,10 +1,11 @@
 //! Opens logs at startup: loads partitions and checkpointed latest values, then replays newer records.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, RwLock};
 
 use futures_util::TryStreamExt as _;
+use parking_lot::{Mutex, RwLock};
 use sqlx::sqlite::SqliteRow;
 use sqlx::{Row as _, SqlitePool};
 use tokio::sync::{Semaphore, watch};

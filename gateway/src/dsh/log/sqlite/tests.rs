@@ -26,7 +26,7 @@ struct RecordingSink(Mutex<Vec<StreamPublication>>);
 
 impl PublicationSink for RecordingSink {
     fn forward(&self, publication: StreamPublication) {
-        self.0.lock().unwrap().push(publication);
+        self.0.lock().push(publication);
     }
 
     fn first_over_limit(&self, _: &[(&str, Option<usize>)]) -> Option<usize> {
@@ -36,7 +36,7 @@ impl PublicationSink for RecordingSink {
 
 impl RecordingSink {
     fn keys(&self) -> Vec<String> {
-        self.0.lock().unwrap().iter().map(|publication| publication.key.to_string()).collect()
+        self.0.lock().iter().map(|publication| publication.key.to_string()).collect()
     }
 }
 
@@ -71,7 +71,7 @@ impl TestLog {
         let logs = SqliteLogs::open(readers, writer, clock.clone(), 1 << 20, stop).await.unwrap();
         let client = Arc::<RecordingSink>::default();
         let log = logs.open_stream(1, true, client.clone()).await.unwrap();
-        let loaded = std::mem::take(&mut *client.0.lock().unwrap());
+        let loaded = std::mem::take(&mut *client.0.lock());
         let latest: BTreeMap<_, _> = loaded.into_iter().map(|one| (one.key.clone(), one)).collect();
         let latest = latest.into_values().filter(|one| one.payload.is_some()).collect();
         Self { logs, log, client, latest, writer_task, clock }

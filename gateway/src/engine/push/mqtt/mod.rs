@@ -20,11 +20,12 @@ mod v5;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use hyper::header::HeaderValue;
+use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio_util::task::TaskTracker;
@@ -94,7 +95,7 @@ impl BrokerPool {
         address: MqttAddress,
         headers: Vec<(Box<str>, HeaderValue)>,
     ) -> Arc<dyn PushTransport> {
-        let mut logins = self.0.logins.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logins = self.0.logins.lock();
         let connections = logins.get(&address.login).and_then(Weak::upgrade).unwrap_or_else(|| {
             logins.retain(|_, connections| connections.strong_count() > 0);
             let qos_0_permits = Arc::new(Semaphore::new(MAX_QOS_0_CONNECTIONS));
