@@ -256,12 +256,12 @@ async fn cors_allows_only_configured_origins() {
         gateway.get("/ngsi-ld/v1/entities?type=Room&count=true").header("Origin", origin_allowed).await.expect(200);
     let exposed = page.header("access-control-expose-headers").unwrap().to_ascii_lowercase();
     for name in ["link", "ngsild-results-count", "ngsild-tenant", "retry-after", "location"] {
-        assert!(exposed.split(", ").any(|exposed| exposed == name), "{name} is not in {exposed}");
+        assert!(exposed.split(',').any(|exposed| exposed.trim() == name), "{name} is not in {exposed}");
     }
     let created =
         gateway.post("/inventory/managedObjects", &json!({})).header("Origin", origin_allowed).await.expect(201);
     assert_eq!(created.header("access-control-allow-origin"), Some(origin_allowed));
-    assert_eq!(created.header("vary"), Some("Origin"));
+    assert_eq!(created.header("vary"), Some("origin"));
     let refused = gateway.get("/notification2").anonymous().header("Origin", origin_allowed).await.expect(401);
     assert_eq!(refused.header("access-control-allow-origin"), Some(origin_allowed), "the page can read the error");
     for path in ["/measurement/measurements", "/event/events"] {

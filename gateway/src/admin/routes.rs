@@ -63,7 +63,7 @@ pub fn router(app: &Arc<AdminState>) -> Router {
     if app.config.http.cors_origins.is_none() {
         return router;
     }
-    router.layer(middleware::from_fn_with_state(Arc::new(app.config.http.clone()), cors::answer))
+    router.layer(middleware::from_fn_with_state(Arc::new(app.config.http.clone()), cors::apply))
 }
 
 /// The 404 fallback. Clients check the error identifier to detect whether a microservice is installed.
