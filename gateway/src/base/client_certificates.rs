@@ -11,7 +11,7 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
-use super::tls::{CA_USED_AS_END_ENTITY, provider, read_ca_file};
+use super::tls::{is_ca_used_as_end_entity, provider, read_ca_file, webpki_error};
 
 /// Verifies client certificates against the CAs in `mqtt.client_ca`, which can be reloaded at run time. A client
 /// certificate is optional.
@@ -78,7 +78,7 @@ impl ClientCertVerifier for ClientCaVerifier {
         match trusted.chain_verifier.verify_client_cert(certificate, intermediates, now) {
             // `tedge cert create` marks its self-signed certificate as a CA, which webpki refuses for a client. webpki has
             // checked the validity period before that, and the handshake proves that the client has the key.
-            Err(error) if error.to_string().contains(CA_USED_AS_END_ENTITY) && trusted.listed.contains(certificate) => {
+            Err(error) if is_ca_used_as_end_entity(&error) && trusted.listed.contains(certificate) => {
                 Ok(ClientCertVerified::assertion())
             }
             verified => verified,
@@ -111,19 +111,19 @@ impl ClientCertVerifier for ClientCaVerifier {
 /// Explains what is wrong with the client's certificate, if that is why the handshake failed.
 #[must_use]
 pub fn rejection_reason(error: &io::Error) -> Option<String> {
-    let Some(Error::InvalidCertificate(reason)) = error.get_ref()?.downcast_ref::<Error>() else { return None };
-    let text = reason.to_string();
+    let error = error.get_ref()?.downcast_ref::<Error>()?;
+    let Error::InvalidCertificate(reason) = error else { return None };
     Some(match reason {
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             "it was not issued by a CA in mqtt.client_ca".to_owned()
         }
-        _ if text.contains("UnsupportedCertVersion") => {
+        _ if matches!(webpki_error(error), Some(webpki::Error::UnsupportedCertVersion)) => {
             "it is an X.509 version 1 certificate; add an extension to it, as shown in docs/mqtt.md".to_owned()
         }
-        _ if text.contains(CA_USED_AS_END_ENTITY) => {
+        _ if is_ca_used_as_end_entity(error) => {
             "it is marked as a CA, as self-signed certificates often are, and is not listed in mqtt.client_ca"
                 .to_owned()
         }
-        _ => text,
+        _ => reason.to_string(),
     })
 }

@@ -5,6 +5,7 @@ pub mod client_certificates;
 pub mod clock;
 pub mod common_name;
 pub mod config;
+pub(crate) mod connection_errors;
 pub(crate) mod current_process;
 pub(crate) mod data_dir;
 pub(crate) mod fast_hash;

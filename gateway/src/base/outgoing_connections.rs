@@ -15,8 +15,6 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio_rustls::TlsConnector;
 
-use super::tls::CA_USED_AS_END_ENTITY;
-
 /// Limits concurrent DNS lookups. Each may occupy a blocking thread for a long time, and other work needs those threads
 /// too.
 static DNS_LOOKUP_PERMITS: Semaphore = Semaphore::const_new(64);
@@ -164,47 +162,11 @@ async fn lookup(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     .await?
 }
 
-/// Whether `error` or any error in its chain has the type `E`.
-#[must_use]
-pub fn is_caused_by<E: Error + 'static>(error: &(dyn Error + 'static)) -> bool {
-    let mut next = Some(error);
-    while let Some(error) = next {
-        let inside = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
-        if error.is::<E>() || inside.is_some_and(<dyn Error + Send + Sync>::is::<E>) {
-            return true;
-        }
-        next = error.source();
-    }
-    false
-}
-
-/// Describes the innermost cause of `error`, since the outer errors of an HTTP client only say that something failed.
-#[must_use]
-pub fn root_cause(error: &(dyn Error + 'static)) -> String {
-    let mut cause = error;
-    while let Some(inner) = cause.source() {
-        cause = inner;
-    }
-    let text = cause.to_string();
-    let explanations = [
-        ("InvalidContentType", NO_TLS_MESSAGE),
-        ("invalid HTTP version", NO_PLAIN_HTTP_MESSAGE),
-        (CA_USED_AS_END_ENTITY, "the server's certificate is self-signed, and is not among the trusted certificates"),
-        ("UnknownIssuer", "the CA of the server's certificate is not trusted (UnknownIssuer)"),
-        ("not valid for any names", "the server's certificate names no host: it needs a subjectAltName"),
-    ];
-    explanations.into_iter().find(|(known, _)| text.contains(known)).map_or(text.clone(), |(_, plain)| plain.to_owned())
-}
-
-/// The text of [`root_cause`] when an `https://` URL points to a plain HTTP port.
-pub const NO_TLS_MESSAGE: &str = "the port does not speak TLS; is it a plain HTTP port?";
-/// The text of [`root_cause`] when an `http://` URL points to an HTTPS port.
-pub const NO_PLAIN_HTTP_MESSAGE: &str = "the port does not speak plain HTTP; is it an HTTPS port?";
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
+    use crate::base::connection_errors::is_caused_by;
 
     fn is_allowed(policy: &AddressPolicy, address: &str) -> bool {
         policy.check(address.parse().unwrap()).is_ok()

@@ -156,7 +156,7 @@ impl ServerCertVerifier for ServerCaVerifier {
     ) -> Result<ServerCertVerified, Error> {
         match self.chain_verifier.verify_server_cert(certificate, intermediates, server, ocsp, now) {
             // The certificate has not expired, because webpki checks that first.
-            Err(error) if error.to_string().contains(CA_USED_AS_END_ENTITY) && self.listed.contains(certificate) => {
+            Err(error) if is_ca_used_as_end_entity(&error) && self.listed.contains(certificate) => {
                 verify_server_name(&ParsedCertificate::try_from(certificate)?, server)?;
                 Ok(ServerCertVerified::assertion())
             }
@@ -187,8 +187,16 @@ impl ServerCertVerifier for ServerCaVerifier {
     }
 }
 
-/// webpki's name for the error; rustls has no variant for it.
-pub(super) const CA_USED_AS_END_ENTITY: &str = "CaUsedAsEndEntity";
+/// The webpki error behind a certificate error for which rustls has no variant.
+pub(super) fn webpki_error(error: &Error) -> Option<&webpki::Error> {
+    let Error::InvalidCertificate(CertificateError::Other(other)) = error else { return None };
+    other.0.downcast_ref()
+}
+
+/// Whether a peer's certificate was refused because it is marked as a CA.
+pub(super) fn is_ca_used_as_end_entity(error: &Error) -> bool {
+    matches!(webpki_error(error), Some(webpki::Error::CaUsedAsEndEntity))
+}
 
 pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(default_provider())
@@ -205,7 +213,7 @@ fn is_ca(certificate: &CertificateDer<'_>) -> bool {
     let verified = ParsedCertificate::try_from(certificate).and_then(|parsed| {
         verify_server_cert_signed_by_trust_anchor(&parsed, &RootCertStore::empty(), &[], UnixTime::now(), algorithms)
     });
-    verified.is_err_and(|error| error.to_string().contains(CA_USED_AS_END_ENTITY))
+    verified.is_err_and(|error| is_ca_used_as_end_entity(&error))
 }
 
 fn certified_key(cert: &Path, key: &Path) -> anyhow::Result<CertifiedKey> {
@@ -225,7 +233,7 @@ fn certified_key(cert: &Path, key: &Path) -> anyhow::Result<CertifiedKey> {
         Ok(certified) => {
             if certified.cert.first().is_some_and(is_ca) {
                 tracing::warn!(
-                    "{} is marked as a CA, so clients that use rustls refuse it ({CA_USED_AS_END_ENTITY}); create it with \
+                    "{} is marked as a CA, so clients that use rustls refuse it (CaUsedAsEndEntity); create it with \
                      -addext basicConstraints=critical,CA:FALSE",
                     cert_context()
                 );
@@ -351,7 +359,7 @@ mod tests {
         assert_eq!(verified("valid", &valid, "localhost"), Ok(()));
         assert!(verified("valid", &valid, "elsewhere").unwrap_err().contains("not valid for name"));
         assert!(verified("expired", &expired, "localhost").unwrap_err().contains("expired"));
-        assert!(verified("valid", &foreign, "localhost").unwrap_err().contains(CA_USED_AS_END_ENTITY));
+        assert!(verified("valid", &foreign, "localhost").unwrap_err().contains("CaUsedAsEndEntity"));
     }
 
     #[test]

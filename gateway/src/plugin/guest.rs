@@ -503,6 +503,7 @@ pub(super) fn fault_from_error(store: &Store<HostState>, error: &wasmtime::Error
         }
         _ => {
             let text = error.root_cause().to_string();
+            // wasmtime has no public type for these two errors.
             if text.contains("fuel allocated for hostcalls") {
                 return PluginFault::Output("more than the gateway copies".into());
             }

@@ -32,9 +32,8 @@ use tokio_tungstenite::{WebSocketStream, client_async_with_config};
 
 use self::retry::ConnectError;
 use crate::access::DEFAULT_TENANT;
-use crate::base::outgoing_connections::{
-    AddressPolicy, NO_PLAIN_HTTP_MESSAGE, NO_TLS_MESSAGE, OutgoingStream, RemoteHost, is_caused_by, root_cause,
-};
+use crate::base::connection_errors::{Misconfiguration, is_caused_by, root_cause};
+use crate::base::outgoing_connections::{AddressPolicy, OutgoingStream, RemoteHost};
 use crate::base::tls;
 
 pub(crate) mod consumer;
@@ -254,15 +253,17 @@ impl GatewayClient {
             if !is_caused_by::<rustls::Error>(&error) {
                 return Error::Unreachable(format!("{cause}, at {} port {}", self.peer.host, self.peer.port));
             }
-            match &self.ca {
-                _ if cause == NO_TLS_MESSAGE => {
+            match (Misconfiguration::detect(&error), &self.ca) {
+                (Some(Misconfiguration::NoTls), _) => {
                     Error::InvalidUrl("the port does not speak TLS: use an http:// URL, or the HTTPS port")
                 }
-                _ if !cause.contains("trusted") => Error::Untrusted(cause),
-                Some(file) => {
-                    Error::Untrusted(format!("{cause}; {} does not contain its CA certificate", file.display()))
+                (Some(Misconfiguration::SelfSigned | Misconfiguration::UnknownIssuer), ca) => {
+                    Error::Untrusted(match ca {
+                        Some(file) => format!("{cause}; {} does not contain its CA certificate", file.display()),
+                        None => format!("{cause}; pass the CA certificate with --ca FILE or TIDEGATE_CA"),
+                    })
                 }
-                None => Error::Untrusted(format!("{cause}; pass the CA certificate with --ca FILE or TIDEGATE_CA")),
+                _ => Error::Untrusted(cause),
             }
         })
     }
@@ -462,11 +463,11 @@ impl HttpConnection {
 
 #[allow(clippy::needless_pass_by_value, reason = "passed to map_err")]
 fn transport_error(error: hyper::Error) -> Error {
-    match root_cause(&error) {
-        cause if cause == NO_PLAIN_HTTP_MESSAGE => {
+    match Misconfiguration::detect(&error) {
+        Some(Misconfiguration::NoPlainHttp) => {
             Error::InvalidUrl("the port does not speak plain HTTP: use an https:// URL, or the HTTP port")
         }
-        cause => Error::Unreachable(cause),
+        _ => Error::Unreachable(root_cause(&error)),
     }
 }
 

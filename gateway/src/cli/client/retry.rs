@@ -6,7 +6,7 @@ use hyper::StatusCode;
 use tokio_tungstenite::tungstenite;
 use tokio_tungstenite::tungstenite::error::ProtocolError;
 
-use crate::base::outgoing_connections::root_cause;
+use crate::base::connection_errors::root_cause;
 use crate::base::random::random_fraction;
 
 /// The delay after the first failure. Each further failure multiplies it by 1.5.

@@ -10,10 +10,9 @@ use tokio_rustls::TlsConnector;
 
 use super::endpoint::PushEndpoint;
 use super::transport::{PushFailure, PushFailureKind};
+use crate::base::connection_errors::{is_caused_by, root_cause};
 use crate::base::json::InvalidInput;
-use crate::base::outgoing_connections::{
-    AddressPolicy, ForbiddenAddress, Networks, OutgoingStream, RemoteHost, is_caused_by, root_cause,
-};
+use crate::base::outgoing_connections::{AddressPolicy, ForbiddenAddress, Networks, OutgoingStream, RemoteHost};
 use crate::base::{config, tls};
 
 /// Opens connections according to the `push` settings. Cheap to clone.

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
 use super::broker_uri::BrokerLogin;
+use crate::base::connection_errors::Misconfiguration;
 use crate::engine::push::connector::PushConnector;
 use crate::engine::push::endpoint::PushEndpoint;
 use crate::engine::push::transport::{PushFailure, PushFailureKind};
@@ -64,8 +65,9 @@ pub(super) fn connection_failure(
     endpoint: &PushEndpoint,
 ) -> PushFailure {
     let mut failure = connector.to_failure(error, endpoint);
-    let cause = failure.reason.rsplit("IO: ").next().unwrap_or_default();
-    failure.reason = cause.replace("plain HTTP", "plain MQTT");
+    if Misconfiguration::detect(error) == Some(Misconfiguration::NoTls) {
+        failure.reason = "the port does not speak TLS; is it a plain MQTT port?".into();
+    }
     failure
 }
 
