@@ -6,7 +6,8 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use crate::harness::{
-    Gateway, GatewayBuilder, PASSWORD, component, eventually, measurement, measurement_subscription, typed_subscription,
+    Gateway, GatewayBuilder, MqttClient, PASSWORD, USER, component, eventually, measurement, measurement_subscription,
+    typed_subscription,
 };
 use crate::plugin_registry::upload;
 
@@ -307,6 +308,17 @@ async fn log_has_fields_for_consumer_connects_and_disconnects() {
     for event in ["serving", "stopping", "stopped"] {
         assert!(all.contains(&json!(event)), "{event} is not in {all:?}");
     }
+}
+
+// The span must also be there if the filter hides everything below warnings.
+#[tokio::test]
+async fn log_lines_of_an_mqtt_connection_name_the_client_in_a_span() {
+    let gateway = Gateway::with_config("[log]\nformat = 'json'\nfilter = 'warn'").await;
+    let mut client = MqttClient::connect(gateway.listener("mqtt"), "d:pump7", USER, PASSWORD).await.unwrap();
+    client.subscribe("no/such/topic", 0).await;
+    let is_refusal = |line: &Value| line["fields"]["message"] == "an MQTT subscription was refused";
+    let line = eventually("the refusal is logged", async || json_log(&gateway).into_iter().find(is_refusal)).await;
+    assert_eq!(line["span"], json!({"name": "mqtt", "client": "d:pump7"}));
 }
 
 #[tokio::test]

@@ -16,6 +16,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message};
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument as _;
 
 use super::backlog::TopicKey;
 use super::delivery::{Delivery, ParsedAck};
@@ -113,32 +114,32 @@ where
     let mut outgoing =
         SocketWriter { sink, outbox: VecDeque::new(), flushed: true, last_sent: Instant::now(), max_sent_bytes: 0 };
     let started = Instant::now();
-    log_throttled(
-        &CONNECTION_LOG_THROTTLE,
-        &delivery,
-        |TopicKey { tenant, name, non_persistent }, consumer, suppressed| {
-            tracing::info!(%tenant, topic = name, non_persistent, consumer, suppressed, "consumer connected");
-        },
-    );
-    let end = run_connection(&mut outgoing, &mut incoming, &mut delivery, &writer, &options).await;
-    log_throttled(
-        &CONNECTION_LOG_THROTTLE,
-        &delivery,
-        |TopicKey { tenant, name, non_persistent }, consumer, suppressed| {
-            let seconds = started.elapsed().as_secs();
-            tracing::info!(%tenant, topic = name, non_persistent, consumer, reason = %end, seconds, suppressed, "consumer disconnected");
-        },
-    );
+    let TopicKey { tenant, name: topic, non_persistent } = TopicKey::clone(delivery.connection.topic().key());
+    let consumer = delivery.connection.consumer().to_owned();
+    // The span has the highest level, so that it is enabled whenever one of its log lines is.
+    let span = tracing::error_span!("websocket", %tenant, topic, consumer);
+    if let Some(suppressed) = CONNECTION_LOG_THROTTLE.try_pass(std::time::Instant::now()) {
+        tracing::info!(%tenant, topic, non_persistent, consumer, suppressed, "consumer connected");
+    }
+    let end =
+        run_connection(&mut outgoing, &mut incoming, &mut delivery, &writer, &options).instrument(span.clone()).await;
+    if let Some(suppressed) = CONNECTION_LOG_THROTTLE.try_pass(std::time::Instant::now()) {
+        let seconds = started.elapsed().as_secs();
+        tracing::info!(
+            %tenant, topic, non_persistent, consumer, reason = %end, seconds, suppressed,
+            "consumer disconnected"
+        );
+    }
     let (code, reason) = match end {
         WebSocketCloseReason::ClosedByPeer(Some(CloseCode::Size)) => {
             delivery.connection.report_oversized(outgoing.max_sent_bytes as u64);
-            log_throttled(&OVERSIZED_LOG_THROTTLE, &delivery, |TopicKey { tenant, name, .. }, consumer, suppressed| {
+            if let Some(suppressed) = OVERSIZED_LOG_THROTTLE.try_pass(std::time::Instant::now()) {
                 tracing::warn!(
-                    %tenant, topic = name, consumer, bytes = outgoing.max_sent_bytes, suppressed,
+                    %tenant, topic, consumer, bytes = outgoing.max_sent_bytes, suppressed,
                     "a consumer's client rejects a message of this size, and will get it again on every \
                      connection; raise the limit of the client to limits.frame_bytes"
                 );
-            });
+            }
             return;
         }
         WebSocketCloseReason::ClosedByPeer(_) | WebSocketCloseReason::ConnectionLost(_) => return,
@@ -146,7 +147,7 @@ where
         WebSocketCloseReason::Unsubscribe => {
             let topic = delivery.connection.topic().key().clone();
             if let Err(error) = writer.unsubscribe(topic, delivery.connection.consumer()).await {
-                tracing::warn!(%error, "in-band unsubscribe failed");
+                tracing::warn!(parent: &span, %error, "in-band unsubscribe failed");
             }
             (CloseCode::Normal, "unsubscribed")
         }
@@ -246,13 +247,6 @@ where
         }
     }
     None
-}
-
-/// Calls `log` with the topic, consumer and number of suppressed lines, unless the rate limit is reached.
-fn log_throttled(throttle: &LogThrottle, delivery: &Delivery, log: impl FnOnce(&TopicKey, &str, u64)) {
-    if let Some(suppressed) = throttle.try_pass(std::time::Instant::now()) {
-        log(delivery.connection.topic().key(), delivery.connection.consumer(), suppressed);
-    }
 }
 
 async fn acknowledge(writer: &Writer, delivery: &Delivery, ids: Vec<u64>) {

@@ -11,6 +11,7 @@ use std::time::Duration;
 use flowsdk::mqtt_serde::control_packet::MqttPacket;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tracing::Instrument as _;
 
 use super::MqttServer;
 use super::client_ids::ClientIdLease;
@@ -179,7 +180,9 @@ where
     };
     // MQTT allows one and a half times the keep-alive interval.
     let keep_alive_timeout = (connect.keep_alive > 0).then(|| Duration::from_secs(connect.keep_alive.into()) * 3 / 2);
-    let end = connection.run(server, &lease, keep_alive_timeout).await;
+    // The span has the highest level, so that it is enabled whenever one of its log lines is.
+    let span = tracing::error_span!("mqtt", client = connection.client);
+    let end = connection.run(server, &lease, keep_alive_timeout).instrument(span.clone()).await;
     if let Some(suppressed) = DISCONNECT_LOG_THROTTLE.try_pass(std::time::Instant::now()) {
         let seconds = connected_at.elapsed().as_secs();
         tracing::info!(client = connection.client, reason = %end, seconds, suppressed, "an MQTT client disconnected");
@@ -190,9 +193,12 @@ where
     let will = will.filter(|_| !matches!(end, MqttDisconnectReason::Disconnected | MqttDisconnectReason::Stopping));
     if connection.session.is_throttled() {
         let has_unread = matches!(end, MqttDisconnectReason::TakenOver { has_unread: true });
-        connection.drain(will, DrainContext { lease, stopping: server.stopping().clone(), has_unread }).await;
+        connection
+            .drain(will, DrainContext { lease, stopping: server.stopping().clone(), has_unread })
+            .instrument(span)
+            .await;
     } else {
-        connection.finish(will).await;
+        connection.finish(will).instrument(span).await;
         drop(lease);
     }
 }

@@ -12,6 +12,7 @@ use hyper::{Method, StatusCode};
 use serde_json::json;
 use tokio::select;
 use tokio_util::task::AbortOnDropHandle;
+use tracing::Instrument as _;
 
 use super::device_identity::DeviceIdentity;
 use super::json_topics::{self, CachedSource};
@@ -97,13 +98,13 @@ impl PublicationQueue {
             if self.starting.is_none()
                 && let Some(first) = self.queued.pop_front_if(|next| may_start(next, self.in_flight.len()))
             {
-                self.starting = Some(AbortOnDropHandle::new(tokio::spawn(self.start_batch(first))));
+                self.starting = Some(AbortOnDropHandle::new(tokio::spawn(self.start_batch(first).in_current_span())));
             }
             let outcome = select! {
                 started = OptionFuture::from(self.starting.as_mut()), if self.starting.is_some() => {
                     self.starting = None;
                     started.expect("invariant: the branch is only enabled if there is a task").map(|commit| {
-                        self.in_flight.push_back(AbortOnDropHandle::new(tokio::spawn(commit.0)));
+                        self.in_flight.push_back(AbortOnDropHandle::new(tokio::spawn(commit.0.in_current_span())));
                     })
                 }
                 completed = OptionFuture::from(self.in_flight.front_mut()), if !self.in_flight.is_empty() => {
