@@ -1,5 +1,5 @@
-//! The source is laid out in one order: each folder of `gateway/src` uses only itself and those before it, and no files use each
-//! other in a circle.
+//! The layering of the source: each folder of `gateway/src` uses only itself and earlier folders, no protocol family
+//! uses another, and modules have no import cycles.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -8,35 +8,37 @@ use std::path::{Path, PathBuf};
 /// See `gateway/ARCHITECTURE.md`.
 const FOLDERS: [&str; 12] =
     ["base", "store", "access", "plugin", "engine", "http", "mqtt", "cumulocity", "dsh", "ngsi", "admin", "cli"];
-/// Entries at the top, so that a reader takes them in at a glance.
-const MOST_ENTRIES: usize = 14;
+/// Each protocol family must work without the others.
+const PROTOCOL_FAMILIES: [&str; 3] = ["cumulocity", "dsh", "ngsi"];
+/// Keeps the top level small enough to read at a glance.
+const MAX_TOP_LEVEL_ENTRIES: usize = 18;
 
 fn source() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("gateway/src")
 }
 
-/// The Rust files below `folder`, by their module paths, without those of unit tests.
-fn modules(folder: &Path, path: &[String], found: &mut BTreeMap<Vec<String>, String>) {
+/// Collects the Rust files below `folder` by module path, except unit tests.
+fn collect_modules(folder: &Path, path: &[String], found: &mut BTreeMap<Vec<String>, String>) {
     for entry in fs::read_dir(folder).unwrap() {
         let entry = entry.unwrap().path();
         let name = entry.file_stem().unwrap().to_str().unwrap().to_owned();
         let inner = if name == "mod" { path.to_vec() } else { [path, std::slice::from_ref(&name)].concat() };
         if entry.is_dir() {
-            modules(&entry, &inner, found);
-        } else if !["tests", "model", "lib", "main"].contains(&&*name) && !path.contains(&"tests".to_owned()) {
+            collect_modules(&entry, &inner, found);
+        } else if !["tests", "model_tests", "lib", "main"].contains(&&*name) && !path.contains(&"tests".to_owned()) {
             found.insert(inner, fs::read_to_string(&entry).unwrap());
         }
     }
 }
 
-/// The code alone: no comments, no unit tests.
-fn code(text: &str) -> String {
+/// Removes comments and unit tests.
+fn strip_to_code(text: &str) -> String {
     let text = text.split("\n#[cfg(test)]\nmod tests {").next().unwrap();
     text.lines().map(|line| line.split("//").next().unwrap()).collect::<Vec<_>>().join("\n")
 }
 
-/// The paths that a `use` names, with its braces taken apart.
-fn expanded(path: &str) -> Vec<String> {
+/// Expands the braces of a `use` path.
+fn expand_braces(path: &str) -> Vec<String> {
     let Some(open) = path.find('{') else { return vec![path.split(" as ").next().unwrap().trim().to_owned()] };
     let inner = &path[open + 1..path.rfind('}').unwrap()];
     let (mut parts, mut depth) = (vec![String::new()], 0);
@@ -45,12 +47,12 @@ fn expanded(path: &str) -> Vec<String> {
         if char == ',' && depth == 0 { parts.push(String::new()) } else { parts.last_mut().unwrap().push(char) }
     }
     let parts = parts.iter().map(|part| part.trim()).filter(|part| !part.is_empty());
-    parts.flat_map(|part| expanded(&format!("{}{part}", &path[..open]))).collect()
+    parts.flat_map(|part| expand_braces(&format!("{}{part}", &path[..open]))).collect()
 }
 
 /// The modules that the code of `module` imports from.
 fn imports(module: &[String], text: &str, known: &BTreeMap<Vec<String>, String>) -> BTreeSet<Vec<String>> {
-    let code = code(text);
+    let code = strip_to_code(text);
     let statements = code.split(';').filter_map(|statement| {
         let (before, path) = statement.split_once("use ")?;
         let line = before.rsplit('\n').next().unwrap().trim();
@@ -58,7 +60,7 @@ fn imports(module: &[String], text: &str, known: &BTreeMap<Vec<String>, String>)
         let is_path = path.split_once("::").is_some_and(|(first, _)| !first.contains(char::is_whitespace));
         (is_path && (line.is_empty() || line.starts_with("pub"))).then_some(path)
     });
-    let paths = statements.flat_map(expanded).filter_map(|path| {
+    let paths = statements.flat_map(expand_braces).filter_map(|path| {
         let mut segments: Vec<String> = path.split("::").map(|segment| segment.trim().to_owned()).collect();
         let mut base = module.to_vec();
         match segments.remove(0).as_str() {
@@ -82,47 +84,66 @@ fn imports(module: &[String], text: &str, known: &BTreeMap<Vec<String>, String>)
     paths.collect()
 }
 
+/// The top-level folders that `module` imports from, or names in a `crate::` path.
+fn used_folders(module: &[String], text: &str, known: &BTreeMap<Vec<String>, String>) -> BTreeSet<String> {
+    let first_segment = |path: &str| path.chars().take_while(|char| char.is_alphanumeric() || *char == '_').collect();
+    let imported = imports(module, text, known).into_iter().map(|mut path| path.remove(0));
+    strip_to_code(text).split("crate::").skip(1).map(first_segment).chain(imported).collect()
+}
+
 #[test]
-fn each_folder_uses_only_those_before_it() {
+fn each_folder_uses_only_earlier_folders() {
     let entries: BTreeSet<_> =
         fs::read_dir(source()).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
-    assert!(entries.len() <= MOST_ENTRIES, "{entries:?}");
+    assert!(entries.len() <= MAX_TOP_LEVEL_ENTRIES, "{entries:?}");
     let known: BTreeSet<String> = FOLDERS.iter().map(|name| (*name).to_owned()).collect();
     let files: BTreeSet<String> = ["lib.rs", "main.rs"].map(str::to_owned).into();
-    assert_eq!(entries, &known | &files, "a new folder has its place in the order");
+    assert_eq!(entries, &known | &files, "add a new folder to FOLDERS");
     let mut all = BTreeMap::new();
-    modules(&source(), &[], &mut all);
-    let place = |name: &str| FOLDERS.iter().position(|folder| *folder == name);
+    collect_modules(&source(), &[], &mut all);
+    let position = |name: &str| FOLDERS.iter().position(|folder| *folder == name);
     for (module, text) in &all {
-        for used in code(text).split("crate::").skip(1) {
-            let name: String = used.chars().take_while(|char| char.is_ascii_alphanumeric() || *char == '_').collect();
-            assert!(place(&name) <= place(&module[0]), "{} uses crate::{name}, which comes later", module.join("::"));
+        for name in used_folders(module, text, &all) {
+            assert!(position(&name) <= position(&module[0]), "{} uses {name}, which comes later", module.join("::"));
         }
     }
 }
 
 #[test]
-fn no_files_use_each_other_in_a_circle() {
+fn no_protocol_family_uses_another() {
     let mut all = BTreeMap::new();
-    modules(&source(), &[], &mut all);
-    // A folder's `mod.rs` hands on the names of its files, which use each other by way of it.
-    let is_face =
+    collect_modules(&source(), &[], &mut all);
+    for (module, text) in all.iter().filter(|(module, _)| PROTOCOL_FAMILIES.contains(&&*module[0])) {
+        for name in used_folders(module, text, &all) {
+            assert!(name == module[0] || !PROTOCOL_FAMILIES.contains(&&*name), "{} uses {name}", module.join("::"));
+        }
+    }
+}
+
+#[test]
+fn modules_have_no_import_cycles() {
+    let mut all = BTreeMap::new();
+    collect_modules(&source(), &[], &mut all);
+    // A folder's `mod.rs` re-exports its files' items, which they import through it. That is not a cycle.
+    let is_parent =
         |module: &Vec<String>| all.keys().any(|other| other.len() > module.len() && other.starts_with(module));
-    let mut left: BTreeMap<_, BTreeSet<_>> = all
+    let mut remaining: BTreeMap<_, BTreeSet<_>> = all
         .iter()
-        .filter(|(module, _)| !is_face(module))
-        .map(|(module, text)| (module, imports(module, text, &all).into_iter().filter(|used| !is_face(used)).collect()))
+        .filter(|(module, _)| !is_parent(module))
+        .map(|(module, text)| {
+            (module, imports(module, text, &all).into_iter().filter(|used| !is_parent(used)).collect())
+        })
         .collect();
-    // What uses nothing that is left is in no circle.
-    while let Some(module) = left.iter().find(|(_, used)| used.iter().all(|used| !left.contains_key(used))) {
+    // A module that imports no remaining module is not in a cycle.
+    while let Some(module) = remaining.iter().find(|(_, used)| used.iter().all(|used| !remaining.contains_key(used))) {
         let module = *module.0;
-        left.remove(module);
+        remaining.remove(module);
     }
-    // What nothing uses that is left only leads to one.
-    while let Some(module) = left.keys().find(|module| !left.values().any(|used| used.contains(**module))) {
+    // Nor is a module that no remaining module imports.
+    while let Some(module) = remaining.keys().find(|module| !remaining.values().any(|used| used.contains(**module))) {
         let module = *module;
-        left.remove(module);
+        remaining.remove(module);
     }
-    let circle: Vec<_> = left.keys().map(|module| module.join("::")).collect();
-    assert!(circle.is_empty(), "in circles: {}", circle.join(", "));
+    let cycle: Vec<_> = remaining.keys().map(|module| module.join("::")).collect();
+    assert!(cycle.is_empty(), "modules in import cycles: {}", cycle.join(", "));
 }
