@@ -63,8 +63,8 @@ async fn send_and_receive(
     }
 }
 
-// Notifications 2.0, "Message backlog quota": "no new messages can be added to the backlog until some older messages have been
-// delivered".
+// Notifications 2.0, "Message backlog quota": "no new messages can be added to the backlog until some older messages
+// have been delivered".
 #[tokio::test]
 async fn quota_is_exact_across_restarts() {
     let (mut gateway, device) = start_with_topic(&format!("[backlog]\nquota_bytes = {QUOTA}")).await;
@@ -139,8 +139,8 @@ async fn parked_consumer_resumes_at_the_newest_message() {
     assert_eq!(values(&[away.receive().await]), [144]);
 }
 
-// Notifications 2.0, "Message time-to-live": "Any undelivered messages will be automatically deleted if they have been on the
-// backlog for longer than the TTL limit."
+// Notifications 2.0, "Message time-to-live": "Any undelivered messages will be automatically deleted if they have been
+// on the backlog for longer than the TTL limit."
 #[tokio::test]
 async fn expired_messages_are_deleted_even_if_unacknowledged() {
     let (gateway, device) = start_with_topic("[backlog]\nttl_seconds = 2").await;

@@ -141,8 +141,8 @@ async fn type_filters_pass_matching_types() {
     }
 }
 
-// Notifications 2.0, "Subscription filters": typeFilter looks at "the original message's type". Objects without one do not
-// match, and do not make the request fail.
+// Notifications 2.0, "Subscription filters": typeFilter looks at "the original message's type". Objects without one do
+// not match, and do not make the request fail.
 #[tokio::test]
 async fn objects_without_a_type_match_no_type_filter() {
     let gateway = Gateway::start().await;

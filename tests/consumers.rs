@@ -69,7 +69,8 @@ async fn an_exclusive_consumer_has_one_connection() {
     gateway.reconnect("Sub1", "subA").await;
 }
 
-// Notifications 2.0, "Notification acknowledgments": the flow stops until some of the unacknowledged messages are acknowledged.
+// Notifications 2.0, "Notification acknowledgments": the flow stops until some of the unacknowledged messages are
+// acknowledged.
 #[tokio::test]
 async fn delivery_pauses_when_the_window_is_full() {
     let (gateway, device) = start_with_topic("[consumer]\nwindow = 3").await;

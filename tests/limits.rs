@@ -39,8 +39,8 @@ async fn consumer_over_the_limit_gets_503() {
     assert_eq!(connect(&gateway, "Sub3", "subA").await.err(), Some(503), "topics_per_tenant");
     let token = gateway.token("Sub3", "subA").await;
     let handshake = format!(
-        "GET /notification2/consumer/?token={token} HTTP/1.1\r\nHost: x\r\nConnection: Upgrade, close\r\nUpgrade: websocket\r\n\
-         Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
+        "GET /notification2/consumer/?token={token} HTTP/1.1\r\nHost: x\r\nConnection: Upgrade, close\r\nUpgrade: \
+         websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
     );
     let response = raw_request(gateway.addr, handshake.as_bytes()).await;
     let message = "the tenant has 2 topics with consumers, which is the maximum (limits.topics_per_tenant)";
@@ -152,7 +152,8 @@ async fn slow_requests_time_out() {
         assert!(response.is_empty() || response.starts_with("HTTP/1.1 408 "), "{response}");
     }
     let request = format!(
-        "POST {MEASUREMENTS} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n{ADMIN_AUTH_HEADER}Content-Length: 1000\r\n\r\n{{"
+        "POST {MEASUREMENTS} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n{ADMIN_AUTH_HEADER}Content-Length: \
+         1000\r\n\r\n{{"
     );
     let response = raw_request(gateway.addr, request.as_bytes()).await;
     assert!(response.starts_with("HTTP/1.1 408 ") && response.contains("general/requestTimeout"), "{response}");

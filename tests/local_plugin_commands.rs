@@ -157,7 +157,8 @@ fn script_is_tried_from_its_source_file() {
         run(command.stdin(fs::File::open(directory.path().join("input")).unwrap()))
     };
     let (succeeded, out, error) = script(
-        "export default function filter(message, settings) {\n  console.log('hot?');\n  return message.body.t > settings.limit;\n}\n",
+        "export default function filter(message, settings) {\n  console.log('hot?');\n  return message.body.t > \
+         settings.limit;\n}\n",
         "{\"t\":20.5}\n{\"t\":19.5}\n",
     );
     assert!(succeeded, "{error}");

@@ -264,7 +264,8 @@ async fn status_is_fast_with_10000_lagging_consumers() {
     gateway.stop().await;
     let mut database = gateway.database().await;
     for sql in [
-        "CREATE TEMP TABLE n AS WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n WHERE n < 10000) SELECT n FROM n",
+        "CREATE TEMP TABLE n AS WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n WHERE n < 10000) SELECT \
+         n FROM n",
         "INSERT INTO topic(id, tenant, name) SELECT n, 'edge', 'Topic' || n FROM n",
         "INSERT INTO consumer(id, topic, name, created) SELECT n, n, 'logger', 0 FROM n",
         "INSERT INTO cursor(consumer, hi, holes) SELECT n, 1, '[]' FROM n",

@@ -80,9 +80,9 @@ async fn messages_reach_connected_consumers_and_are_not_stored() {
     assert_eq!(stored_row_counts(&mut gateway).await, [0, 0, 0]);
 }
 
-// Notifications 2.0, "Persistent and non-persistent subscriptions": "They will start receiving notifications from the most
-// recent message of the subscription, missing all other notifications that occurred during the connection outage […] even if
-// other consumers are still receiving older messages".
+// Notifications 2.0, "Persistent and non-persistent subscriptions": "They will start receiving notifications from the
+// most recent message of the subscription, missing all other notifications that occurred during the connection outage
+// […] even if other consumers are still receiving older messages".
 #[tokio::test]
 async fn returning_consumer_resumes_with_the_newest_message() {
     let (gateway, device) = start_gateway("").await;

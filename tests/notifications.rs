@@ -335,9 +335,9 @@ async fn notifications_keep_the_order_of_each_device() {
     assert!(seen.values().all(|numbers| *numbers == [&once[..], &once].concat()), "{seen:?}");
 }
 
-// Notifications 2.0, "Message backlog quota": one backlog for each topic, "shared by all consumers using the same topic". While
-// it is full, "any API request […] that would be published onto that topic will receive HTTP response code 500", "the
-// Cumulocity operational store will still be updated", and blind retries lead to duplicates there.
+// Notifications 2.0, "Message backlog quota": one backlog for each topic, "shared by all consumers using the same
+// topic". While it is full, "any API request […] that would be published onto that topic will receive HTTP response
+// code 500", "the Cumulocity operational store will still be updated", and blind retries lead to duplicates there.
 #[tokio::test]
 async fn full_topic_fails_only_requests_that_publish_to_it() {
     let gateway = Gateway::with_config("[backlog]\nquota_bytes = 5000").await;

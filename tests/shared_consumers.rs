@@ -1,4 +1,5 @@
-//! Shared consumers: clients that divide the messages of a topic by their source (Notifications 2.0, "Shared consumer tokens").
+//! Shared consumers: clients that divide the messages of a topic by their source (Notifications 2.0, "Shared consumer
+//! tokens").
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant};
@@ -70,8 +71,8 @@ fn by_source(frames: &[Frame]) -> BTreeMap<String, Vec<u64>> {
 const DEVICES: usize = 12;
 
 // Notifications 2.0, "Shared consumer tokens": "Each consumer client receives a non-overlapping subset (share) of the
-// notifications […] Collectively, the set receives all." "All notifications for a given id are delivered to the same consumer."
-// "They all operate independently."
+// notifications […] Collectively, the set receives all." "All notifications for a given id are delivered to the same
+// consumer." "They all operate independently."
 #[tokio::test]
 async fn members_divide_the_sources_and_other_consumers_get_all() {
     let fixture = SharedConsumerFixture::new(DEVICES, "").await;
@@ -177,8 +178,8 @@ async fn source_moves_to_a_new_member_once_nothing_is_in_flight() {
     assert_eq!(b.drain().await, []);
 }
 
-// Notifications 2.0, "Shared consumer tokens": "To keep the messages from a given set of source ids 'sticky' to a specific
-// consumer client".
+// Notifications 2.0, "Shared consumer tokens": "To keep the messages from a given set of source ids 'sticky' to a
+// specific consumer client".
 #[tokio::test]
 async fn member_name_keeps_its_sources_across_reconnects_and_restarts() {
     let mut fixture = SharedConsumerFixture::new(DEVICES, "").await;
@@ -302,8 +303,8 @@ async fn shared_and_exclusive_clients_exclude_each_other() {
     assert_eq!(value_of(&shared.next().await.json()), 2);
 }
 
-// Notifications 2.0, "Shared consumer tokens": they are "a single logical consumer"; "Consumer lifecycle": it ends when it is
-// unsubscribed.
+// Notifications 2.0, "Shared consumer tokens": they are "a single logical consumer"; "Consumer lifecycle": it ends when
+// it is unsubscribed.
 #[tokio::test]
 async fn one_client_unsubscribes_for_all() {
     let fixture = SharedConsumerFixture::new(DEVICES, "").await;

@@ -54,8 +54,8 @@ async fn forgotten_consumer_fills_its_topic_until_unsubscribed() {
     for part in [
         "topic 'Sub1' leaves no room",
         "of 65536 bytes are used",
-        " s for consumer 'subA'; let it consume and acknowledge, unsubscribe it (tidegate consumers remove --topic Sub1 subA), \
-         or raise the quota",
+        " s for consumer 'subA'; let it consume and acknowledge, unsubscribe it (tidegate consumers remove --topic \
+         Sub1 subA), or raise the quota",
         "PUT /tidegate/v1/topics/persistent/Sub1",
     ] {
         assert!(error.contains(part), "{part:?} is not in {error}");

@@ -104,8 +104,8 @@ async fn notification_is_dropped_after_three_endpoint_refusals() {
     wait_for_log(&gateway, &["dropped a message", "410 Gone"]).await;
 }
 
-// MQTT 5, section 2.4: 0x95 is "packet too large", 0x99 "payload format invalid", 0x97 "quota exceeded", and 0x10 "no matching
-// subscribers", which is a success.
+// MQTT 5, section 2.4: 0x95 is "packet too large", 0x99 "payload format invalid", 0x97 "quota exceeded", and 0x10 "no
+// matching subscribers", which is a success.
 #[tokio::test]
 async fn notification_is_dropped_after_three_broker_refusals() {
     let gateway = Gateway::with_config(PUSH_CONFIG).await;

@@ -35,8 +35,8 @@ async fn curl_and_mosquitto_use_the_messaging_api() {
     let (http, mqtt) = (gateway.addr, gateway.listener_addr("mqtt"));
     let tokens = format!(
         "token() {{ rest=$(curl -sf http://{http}/auth/v0/token -H 'apikey: {key}' -d '{{\"tenant\":\"plant\"}}') && \
-         curl -sf http://{http}/datastreams/v0/mqtt/token -H \"Authorization: Bearer $rest\" -d '{{\"id\":\"'$1'\"}}'; }}; \
-         login() {{ echo -h {} -p {} -u any -P $(token $1); }}; ",
+         curl -sf http://{http}/datastreams/v0/mqtt/token -H \"Authorization: Bearer $rest\" -d '{{\"id\":\"'$1'\"}}'; \
+         }}; login() {{ echo -h {} -p {} -u any -P $(token $1); }}; ",
         mqtt.ip(),
         mqtt.port()
     );

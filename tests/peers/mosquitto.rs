@@ -44,8 +44,9 @@ impl Mosquitto {
         let [plain, secure] = [plain, secure].map(|listener| listener.local_addr().unwrap().port());
         let [ca, cert, key] = ["ca.pem", "cert.pem", "key.pem"].map(|name| test_ca.file(name).display().to_string());
         let config = format!(
-            "{settings}user root\nallow_anonymous false\npassword_file passwords\nacl_file acl\nlog_dest stderr\nlog_type all\n\
-             listener {plain} 127.0.0.1\nlistener {secure} 127.0.0.1\ncafile {ca}\ncertfile {cert}\nkeyfile {key}\n"
+            "{settings}user root\nallow_anonymous false\npassword_file passwords\nacl_file acl\nlog_dest \
+             stderr\nlog_type all\nlistener {plain} 127.0.0.1\nlistener {secure} 127.0.0.1\ncafile {ca}\ncertfile \
+             {cert}\nkeyfile {key}\n"
         );
         fs::write(gateway.path("mosquitto.conf"), config).unwrap();
         let broker = Self { program: spawn_shell(gateway, "mosquitto", "mosquitto -c mosquitto.conf"), plain, secure };

@@ -4,7 +4,8 @@ use serde_json::{Value, json};
 
 use crate::harness::{Gateway, TIME, measurement_subscription};
 
-/// Sends measurements with these values through a filter, and returns the indices of those that pass. The last one has to pass.
+/// Sends measurements with these values through a filter, and returns the indices of those that pass. The last one has
+/// to pass.
 async fn passing_indices(plugin: &str, settings: Value, values: &[&str]) -> Vec<u64> {
     let gateway = Gateway::start().await;
     let device = gateway.device("modem").await;

@@ -102,7 +102,8 @@ impl TopicInbox {
             let index = index.unwrap_or(actual.len().min(expected.len()));
             assert!(
                 actual.len() == expected.len() && index == actual.len(),
-                "seed {seed}: topic {}/{}, device {device}, message {index} of {} expected and {} received:\n{:#?}\n{:#?}",
+                "seed {seed}: topic {}/{}, device {device}, message {index} of {} expected and {} \
+                 received:\n{:#?}\n{:#?}",
                 self.tenant,
                 self.name,
                 expected.len(),

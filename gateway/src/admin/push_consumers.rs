@@ -32,8 +32,8 @@ use crate::http::request::{PathParams, json_limits, query, read_body};
 const ROLE: Role = Role::Notification2Admin;
 const PATH: &str = "/tidegate/v1/consumers";
 
-/// POST `{"subscription", "subscriber", "nonPersistent", "push"}`: creates a push consumer. See [`PushTarget::parse`] for
-/// `push`. The consumer receives all later messages, and any that are already pending for a consumer of that name.
+/// POST `{"subscription", "subscriber", "nonPersistent", "push"}`: creates a push consumer. See [`PushTarget::parse`]
+/// for `push`. The consumer receives all later messages, and any that are already pending for a consumer of that name.
 pub(crate) async fn create(
     State(app): AdminStateExtractor,
     caller: Caller,

@@ -215,7 +215,8 @@ fn check_streams(mut used: Vec<(Arc<str>, LatestUsage)>, limit: u64) -> (String,
     let share = |usage: &LatestUsage| percent(usage.bytes as u64, limit);
     let to_problem = |(name, usage): &(Arc<str>, LatestUsage)| {
         let about = format!(
-            "the latest values of {name} use {} % of {} for {}; when full, it refuses new topics: clear some, or raise dsh.latest_bytes",
+            "the latest values of {name} use {} % of {} for {}; when full, it refuses new topics: clear some, or raise \
+             dsh.latest_bytes",
             share(usage),
             format_bytes(limit),
             pluralize(usage.values, "topic")

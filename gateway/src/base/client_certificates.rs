@@ -76,8 +76,8 @@ impl ClientCertVerifier for ClientCaVerifier {
     ) -> Result<ClientCertVerified, Error> {
         let trusted = self.current();
         match trusted.chain_verifier.verify_client_cert(certificate, intermediates, now) {
-            // `tedge cert create` marks its self-signed certificate as a CA, which webpki refuses for a client. webpki has
-            // checked the validity period before that, and the handshake proves that the client has the key.
+            // `tedge cert create` marks its self-signed certificate as a CA, which webpki refuses for a client. webpki
+            // has checked the validity period before that, and the handshake proves that the client has the key.
             Err(error) if is_ca_used_as_end_entity(&error) && trusted.listed.contains(certificate) => {
                 Ok(ClientCertVerified::assertion())
             }

@@ -19,8 +19,8 @@ pub(crate) fn retain_freed() {
     mi_option_set(PURGE_DELAY, 100);
 }
 
-/// Releases all freed memory, and releases it immediately from now on. mimalloc runs a delayed purge only during a later
-/// allocation, which an idle gateway may never make.
+/// Releases all freed memory, and releases it immediately from now on. mimalloc runs a delayed purge only during a
+/// later allocation, which an idle gateway may never make.
 pub(crate) fn release_while_idle() {
     // Purge first: once the delay is zero, mimalloc ignores the purges that it has already postponed.
     purge();

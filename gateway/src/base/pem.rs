@@ -47,7 +47,8 @@ pub(super) fn read_certificates(file: &Path) -> anyhow::Result<Vec<PemCertificat
             }
             "TRUSTED CERTIFICATE" => {
                 bail!(
-                    "line {line}: a '{label}' cannot be read; 'openssl x509 -in FILE -out NEW' converts it to a plain certificate"
+                    "line {line}: a '{label}' cannot be read; 'openssl x509 -in FILE -out NEW' converts it to a plain \
+                     certificate"
                 )
             }
             _ => {}

@@ -131,7 +131,8 @@ fn format_roles(roles: &[String]) -> String {
 fn warn_if_no_roles(name: &str, roles: &[String]) {
     if roles.is_empty() {
         eprint(&format!(
-            "{name} has no roles, so nearly every request will be refused with 403; grant some with 'tidegate user roles {name} --add ROLE,…'"
+            "{name} has no roles, so nearly every request will be refused with 403; grant some with 'tidegate user \
+             roles {name} --add ROLE,…'"
         ));
     }
 }
@@ -468,8 +469,8 @@ pub(super) fn lock_database(data: &Path, if_running: &'static str) -> anyhow::Re
     // Opening the database would destroy the evidence, and the commits that a recovery can still save.
     if has_damaged_log(data) {
         bail!(
-            "the write-ahead log is damaged or cut short: run `tidegate recover` to save what is left of it, or start the \
-             gateway to continue without its last commits"
+            "the write-ahead log is damaged or cut short: run `tidegate recover` to save what is left of it, or start \
+             the gateway to continue without its last commits"
         );
     }
     Ok(lock)

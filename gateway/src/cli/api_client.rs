@@ -108,7 +108,8 @@ pub(crate) async fn run(args: ApiClientArgs) -> anyhow::Result<()> {
         ApiClientCommand::Add { id, topics } => {
             if exists(&client, &path(&id)).await? {
                 bail!(
-                    "{id} exists already: use `api-client allow` to change its permissions, or `api-client key` for a new key"
+                    "{id} exists already: use `api-client allow` to change its permissions, or `api-client key` for a \
+                     new key"
                 );
             }
             set_permissions(&client, &id, &topics).await?;

@@ -1,4 +1,5 @@
-//! Cumulocity: the ingest APIs with their operational store, and Notifications 2.0 with its subscriptions and consumers.
+//! Cumulocity: the ingest APIs with their operational store, and Notifications 2.0 with its subscriptions and
+//! consumers.
 
 pub mod alarms;
 pub mod api;

@@ -287,7 +287,8 @@ impl From<StoreError> for Problem {
     fn from(error: StoreError) -> Self {
         if matches!(error, StoreError::Interrupted) {
             return Self::unavailable(
-                "The list took too long to read; narrow it by source, type or time, or try again when the gateway is less busy.",
+                "The list took too long to read; narrow it by source, type or time, or try again when the gateway is \
+                 less busy.",
             );
         }
         if let StoreError::Database(cause) = &error

@@ -16,8 +16,8 @@ use crate::store::StoreError;
 pub(super) const MIRRORED_ID_PREFIX: &str = "urn:ngsi-ld:ManagedObject:";
 
 /// The error message for an entity that the caller may not read.
-pub(super) const ACCESS_DENIED_MESSAGE: &str = "Access is denied. The entity of a device is shown to its owner, and to users with \
-                                 ROLE_MEASUREMENT_READ, ROLE_EVENT_READ and ROLE_ALARM_READ.";
+pub(super) const ACCESS_DENIED_MESSAGE: &str = "Access is denied. The entity of a device is shown to its owner, and to \
+    users with ROLE_MEASUREMENT_READ, ROLE_EVENT_READ and ROLE_ALARM_READ.";
 
 const DEVICE_READ_ROLES: [Role; 4] = [Role::InventoryRead, Role::MeasurementRead, Role::EventRead, Role::AlarmRead];
 

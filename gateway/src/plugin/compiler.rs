@@ -94,9 +94,9 @@ pub(super) fn precompile(engine: &Engine, _wasm: &[u8]) -> Result<Vec<u8>, Strin
 /// Explains how to get compiled code for a build that has no compiler.
 fn no_compiler_message(engine: &Engine) -> String {
     format!(
-        "this build of tidegate has no compiler, and there is no compiled code for it. With a build that has one, run 'tidegate \
-         plugin compile --built-in --for {} --out DIR', adding the files of your own plugins. Copy DIR here, name it in \
-         plugins.compiled_dir, and start again",
+        "this build of tidegate has no compiler, and there is no compiled code for it. With a build that has one, run \
+         'tidegate plugin compile --built-in --for {} --out DIR', adding the files of your own plugins. Copy DIR here, \
+         name it in plugins.compiled_dir, and start again",
         CompileTarget::from_engine(engine).name()
     )
 }

@@ -188,16 +188,14 @@ pub(super) fn check_preamble(wasm: &[u8]) -> Result<(), &'static str> {
     if wasm.starts_with(COMPONENT_PREAMBLE) {
         Ok(())
     } else if wasm.starts_with(MODULE_PREAMBLE) && memchr::memmem::find(wasm, BROWSER_IMPORT.as_bytes()).is_some() {
-        Err(
-            "it imports __wbindgen_placeholder__, which only browsers have. One of its crates was built for JavaScript, as chrono is \
-             with its default features: give that crate 'default-features = false' in Cargo.toml",
-        )
+        Err("it imports __wbindgen_placeholder__, which only browsers have. One of its crates was built for \
+             JavaScript, as chrono is with its default features: give that crate 'default-features = false' in \
+             Cargo.toml")
     } else if wasm.starts_with(MODULE_PREAMBLE) {
         Err("it is a core module; 'wasm-tools component new' makes a component of it")
     } else {
-        Err(
-            "it is not a WebAssembly component; to upload a script, use a file name that ends in .js, or the type text/javascript over HTTP",
-        )
+        Err("it is not a WebAssembly component; to upload a script, use a file name that ends in .js, or the type \
+             text/javascript over HTTP")
     }
 }
 
@@ -210,8 +208,8 @@ fn detect_world(engine: &Engine, component: &Component) -> Result<World, String>
     let Some((world, version)) = worlds.next() else {
         let [filter, transform, metadata] = World::ALL.map(World::exported_interface);
         return Err(format!(
-            "it exports neither {PACKAGE}{filter} nor {PACKAGE}{transform} nor {PACKAGE}{metadata}: build it for one of the worlds of \
-             wit/plugin.wit"
+            "it exports neither {PACKAGE}{filter} nor {PACKAGE}{transform} nor {PACKAGE}{metadata}: build it for one \
+             of the worlds of wit/plugin.wit"
         ));
     };
     if worlds.next().is_some() {
@@ -227,7 +225,8 @@ fn detect_world(engine: &Engine, component: &Component) -> Result<World, String>
             }
             _ if name.starts_with("wasi:") => {
                 return Err(format!(
-                    "it imports {name}, but plugins have no access to the system: build it for wasm32-unknown-unknown, or with --stub-wasi"
+                    "it imports {name}, but plugins have no access to the system: build it for wasm32-unknown-unknown, \
+                     or with --stub-wasi"
                 ));
             }
             _ => {
@@ -251,7 +250,7 @@ fn check_version(interface: &str, version: &str, verb: &str) -> Result<(), Strin
         return Ok(());
     }
     Err(format!(
-        "it {verb} {PACKAGE}{interface}@{version}, and this gateway has version {VERSION}: build it with the wit/plugin.wit of \
-         this gateway"
+        "it {verb} {PACKAGE}{interface}@{version}, and this gateway has version {VERSION}: build it with the \
+         wit/plugin.wit of this gateway"
     ))
 }

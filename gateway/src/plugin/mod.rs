@@ -269,7 +269,8 @@ impl Plugins {
         let stateful_limit = self.0.pool.stateful_limit();
         if let Some(taken) = stateful_limit.count_if_exceeded() {
             tracing::warn!(
-                "{taken} plugins keep state for subscriptions, but the limit is {}: the least recently used one loses its state to the next; raise plugins.instances to {taken}",
+                "{taken} plugins keep state for subscriptions, but the limit is {}: the least recently used one loses \
+                 its state to the next; raise plugins.instances to {taken}",
                 stateful_limit.max()
             );
         }

@@ -165,7 +165,8 @@ pub enum PluginError {
     },
     /// The plugin keeps state, and the limit on stateful instances is reached.
     #[error(
-        "it keeps state for the subscription, but at most {0} such plugins are allowed (plugins.instances); raise that limit, or use the plugin in one subscription for many devices"
+        "it keeps state for the subscription, but at most {0} such plugins are allowed (plugins.instances); raise that \
+         limit, or use the plugin in one subscription for many devices"
     )]
     TooManyStatefulInstances(usize),
     /// The wasmtime engine or a thread could not be started.

@@ -29,8 +29,8 @@ pub fn compile_to_dir(wasm: &[u8], target: Option<CompileTarget>, dir: &Path) ->
     };
     let engine = create_engine_for(Some(target.triple()), stack_bytes).map_err(|_| {
         format!(
-            "this build of tidegate cannot compile for {}: run the command on such a machine, or build tidegate with --features \
-             all-processors",
+            "this build of tidegate cannot compile for {}: run the command on such a machine, or build tidegate with \
+             --features all-processors",
             target.name()
         )
     })?;

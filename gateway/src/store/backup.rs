@@ -41,7 +41,8 @@ pub enum BackupError {
     Busy,
     /// The backup was aborted so that the write-ahead log could be reset.
     #[error(
-        "the write-ahead log exceeded store.wal_bytes during the backup; try again under lower load, or raise that setting"
+        "the write-ahead log exceeded store.wal_bytes during the backup; try again under lower load, or raise that \
+         setting"
     )]
     Interrupted,
     /// A database error.

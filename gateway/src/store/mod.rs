@@ -85,7 +85,8 @@ pub enum StoreError {
     Foreign,
     /// The database file is missing or empty, although the key files show that it existed.
     #[error(
-        "{FILE_NAME} is empty or gone, but its key files exist; restore a backup, or move the directory away; if `tidegate recover` was interrupted, run it again"
+        "{FILE_NAME} is empty or gone, but its key files exist; restore a backup, or move the directory away; if \
+         `tidegate recover` was interrupted, run it again"
     )]
     Lost,
     /// The file is corrupt.
@@ -98,7 +99,8 @@ pub enum StoreError {
     Locked,
     /// The backup that `store.backup_before_upgrade` requires has failed.
     #[error(
-        "the database is from an earlier version and was not upgraded, because it could not be copied first: {0}; fix that, or set store.backup_before_upgrade = false"
+        "the database is from an earlier version and was not upgraded, because it could not be copied first: {0}; fix \
+         that, or set store.backup_before_upgrade = false"
     )]
     UpgradeBackupFailed(String),
     /// File permissions deny access, for example after root has restored a backup.

@@ -1,4 +1,5 @@
-//! The file format of SQLite's write-ahead log (sqlite.org/fileformat2.html#walformat): a header, then frames of one page each.
+//! The file format of SQLite's write-ahead log (sqlite.org/fileformat2.html#walformat): a header, then frames of one
+//! page each.
 
 use super::PAGE_BYTES;
 

@@ -71,7 +71,8 @@ pub struct WriteConnection {
     indexer: MeasurementIndexer,
     series: SeriesCache,
     checkpointer: BackgroundCheckpointer,
-    /// Set by a commit until `maintain_wal` has run: the number of pages, not yet checkpointed, that starts a checkpoint.
+    /// Set by a commit until `maintain_wal` has run: the number of pages, not yet checkpointed, that starts a
+    /// checkpoint.
     pending_maintenance: Option<u64>,
     /// Earliest retry after a failed checkpoint.
     next_checkpoint_retry: Option<Instant>,
@@ -107,8 +108,8 @@ impl WriteConnection {
         };
         let handle = connection.lock_handle().await?.as_raw_handle();
         #[allow(unsafe_code, reason = "the only way to commit without a thread switch per statement")]
-        // SAFETY: the handle stays open for as long as `connection` exists, which is dropped after `direct`. The connection is
-        // in serialized mode, in which SQLite lets any thread use it at any time.
+        // SAFETY: the handle stays open for as long as `connection` exists, which is dropped after `direct`. The
+        // connection is in serialized mode, in which SQLite lets any thread use it at any time.
         let direct = unsafe { rusqlite::Connection::from_handle(handle.as_ptr()) }?;
         direct.set_prepared_statement_cache_capacity(STATEMENT_CACHE_CAPACITY);
         let mut writer = Self {
@@ -496,7 +497,8 @@ impl WriteConnection {
             Ok(true) => None,
             Ok(false) => {
                 tracing::warn!(
-                    "the write-ahead log is longer than store.wal_bytes, and a reader or another checkpoint prevents truncating it"
+                    "the write-ahead log is longer than store.wal_bytes, and a reader or another checkpoint prevents \
+                     truncating it"
                 );
                 Some(now + TRUNCATE_RETRY_INTERVAL)
             }

@@ -38,8 +38,8 @@ const MAX_MESSAGES: u32 = 1000;
 const DEFAULT_LAST: u32 = 100;
 /// Wall-clock limit for one request. At least one message is always tried.
 const TIME_LIMIT: Duration = Duration::from_secs(10);
-/// Limits on concurrent requests. Each holds up to about [`MAX_PAGE_BYTES`] of messages in memory, and as much again for its
-/// response.
+/// Limits on concurrent requests. Each holds up to about [`MAX_PAGE_BYTES`] of messages in memory, and as much again
+/// for its response.
 const MAX_CONCURRENT_TRIALS: usize = 4;
 const MAX_CONCURRENT_TRIALS_PER_TENANT: usize = 2;
 

@@ -53,7 +53,8 @@ impl ClockJumps {
 
     /// The total of the forward jumps since the clock showed `then_ms`.
     pub(super) fn forward_since_ms(&self, then_ms: i64) -> i64 {
-        // `at_ms` includes this jump and all later ones. Without them, it is what the clock showed just before the jump.
+        // `at_ms` includes this jump and all later ones. Without them, it is what the clock showed just before the
+        // jump.
         let mut total_ms: i64 = 0;
         for jump in self.0.iter().rev() {
             let with_jump_ms = total_ms.saturating_add(jump.by_ms);

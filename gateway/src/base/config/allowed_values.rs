@@ -231,11 +231,12 @@ impl fmt::Display for ValueRule {
                 f.write_str("an http or https URL without query and fragment, as in https://gateway.example:8443/edge1")
             }
             Self::Origins => f.write_str(
-                "http or https origins, in a list or separated by commas, as in https://a.example,https://b.example:8443",
+                "http or https origins, in a list or separated by commas, as in \
+                 https://a.example,https://b.example:8443",
             ),
-            Self::Networks => {
-                f.write_str("networks or IP addresses, in a list or separated by commas, as in 10.0.0.0/8,fd00::/8,192.168.1.7")
-            }
+            Self::Networks => f.write_str(
+                "networks or IP addresses, in a list or separated by commas, as in 10.0.0.0/8,fd00::/8,192.168.1.7",
+            ),
             Self::Path => f.write_str("a path"),
             Self::Tenant => f.write_str("the name of a tenant: lower-case letters and digits"),
             Self::Filter => f.write_str("a log filter, as in info or warn,tidegate=debug"),

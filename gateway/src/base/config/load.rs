@@ -378,7 +378,8 @@ mod tests {
         }
         assert_eq!(
             env_error("TIDEGATE_CONSUMER__WINDOWS", "5"),
-            "the environment variable TIDEGATE_CONSUMER__WINDOWS: there is no key \"consumer.windows\"; did you mean \"consumer.window\"?"
+            "the environment variable TIDEGATE_CONSUMER__WINDOWS: there is no key \"consumer.windows\"; did you mean \
+             \"consumer.window\"?"
         );
         assert!(env_error("TIDEGATE_A__B__C", "").contains("there is no key \"a.b.c\""));
         assert!(env_error("TIDEGATE_ARR[0]__X", "").contains("there is no key"));
@@ -388,7 +389,8 @@ mod tests {
     fn variable_with_a_missing_underscore_is_rejected() {
         assert_eq!(
             env_error("TIDEGATE_LIMITS_BODY_BYTES", "5"),
-            "the environment: there is no key \"TIDEGATE_LIMITS_BODY_BYTES\"; did you mean \"TIDEGATE_LIMITS__BODY_BYTES\"?"
+            "the environment: there is no key \"TIDEGATE_LIMITS_BODY_BYTES\"; did you mean \
+             \"TIDEGATE_LIMITS__BODY_BYTES\"?"
         );
     }
 

@@ -2,10 +2,11 @@
 
 use std::cmp::Ordering;
 
-/// Compares two JSON numbers by their exact values: `1.0` equals `1` and `10e-1`, `-0` equals `0`, and every digit counts.
+/// Compares two JSON numbers by their exact values: `1.0` equals `1` and `10e-1`, `-0` equals `0`, and every digit
+/// counts.
 ///
-/// A leading `+`, leading zeros, and a point without digits on one side are accepted too, as query languages allow them. The order
-/// of texts that are not numbers is unspecified.
+/// A leading `+`, leading zeros, and a point without digits on one side are accepted too, as query languages allow
+/// them. The order of texts that are not numbers is unspecified.
 pub(crate) fn compare_numbers(a: &str, b: &str) -> Ordering {
     let (a, b) = (Decimal::parse(a), Decimal::parse(b));
     if a.sign != b.sign || a.sign == 0 {

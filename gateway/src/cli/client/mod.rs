@@ -156,7 +156,8 @@ impl ClientArgs {
     /// Fails if that variable is not set, or if [`GatewayClient::new`] fails.
     pub(crate) fn client(&self) -> anyhow::Result<GatewayClient> {
         let password = std::env::var("TIDEGATE_PASSWORD").ok().context(
-            "TIDEGATE_PASSWORD is not set; with the Debian package, run: export $(sudo cat /var/lib/tidegate/admin.env)",
+            "TIDEGATE_PASSWORD is not set; with the Debian package, run: export $(sudo cat \
+             /var/lib/tidegate/admin.env)",
         )?;
         Ok(GatewayClient::new(self, &password)?)
     }

@@ -289,7 +289,8 @@ fn print_summary(tally: &Tally, elapsed: Duration) -> anyhow::Result<()> {
     #[allow(clippy::cast_precision_loss, reason = "only displayed")]
     let rate = tally.total_accepted() as f64 / elapsed.as_secs_f64();
     print_line(&format!(
-        "\nThe devices sent {} messages, {rate:.0} a second. {} were accepted.\n{} requests got no response while the gateway was down, and were retried.\n",
+        "\nThe devices sent {} messages, {rate:.0} a second. {} were accepted.\n{} requests got no response while the \
+         gateway was down, and were retried.\n",
         tally.total_sent(),
         tally.total_accepted(),
         tally.unanswered,

@@ -74,7 +74,8 @@ pub(super) async fn run(client: &GatewayClient, args: &RegisterArgs) -> anyhow::
         )]);
     }
     eprint(&format!(
-        "created a registration request for {serial}; waiting until the device asks for credentials (or use --credentials to print them here)"
+        "created a registration request for {serial}; waiting until the device asks for credentials (or use \
+         --credentials to print them here)"
     ));
     wait_and_accept(client, serial, &path, args.security_token.as_deref()).await?;
     let user = device_user(serial);

@@ -93,7 +93,8 @@ pub(super) async fn run_try(args: TryArgs) -> anyhow::Result<()> {
     }
     ensure!(
         args.version.is_none() && args.subscription.is_none(),
-        "--version and --subscription are for plugins of the gateway: upload the file and pass its name; the upload alone affects no subscription"
+        "--version and --subscription are for plugins of the gateway: upload the file and pass its name; the upload \
+         alone affects no subscription"
     );
     let sandbox = LocalSandbox::open(&args.bench).await?;
     let mut trials = sandbox.configure(args.bench.settings.as_deref().map_or(EMPTY_SETTINGS, RawValue::get)).await?;

@@ -97,7 +97,8 @@ impl Listeners {
             (None, None, Some(_)) => "MQTT is off, except over WebSocket".to_owned(),
             (None, None, None) => {
                 format!(
-                    "MQTT IS OFF: {DEFAULT_MQTT_ADDR} is in use by another program. Choose another port: serve --mqtt 127.0.0.1:1884"
+                    "MQTT IS OFF: {DEFAULT_MQTT_ADDR} is in use by another program. Choose another port: serve --mqtt \
+                     127.0.0.1:1884"
                 )
             }
         }
@@ -217,7 +218,8 @@ fn check_plaintext_allowed(section: &str, addr: SocketAddr, allowed: bool, alter
     let name = section.to_uppercase();
     if !allowed {
         bail!(
-            "{section}.addr {addr} is not on loopback, and plain {name} exposes passwords to the network: {alternative}, or set {section}.allow_plain = true"
+            "{section}.addr {addr} is not on loopback, and plain {name} exposes passwords to the network: \
+             {alternative}, or set {section}.allow_plain = true"
         );
     }
     tracing::warn!(%addr, "plain {name} off loopback exposes passwords and tokens to the network");

@@ -189,7 +189,8 @@ fn check_unauthenticated_ngsi(config: &Config) -> anyhow::Result<()> {
     let is_local = addresses.into_iter().all(|addr| addr.ip().to_canonical().is_loopback());
     if config.ngsi.auth == NgsiAuth::None && !is_local && !config.ngsi.allow_open {
         bail!(
-            "with ngsi.auth = \"none\", anyone on the network could read and change entities: listen on loopback, use \"basic\", or set ngsi.allow_open = true"
+            "with ngsi.auth = \"none\", anyone on the network could read and change entities: listen on loopback, use \
+             \"basic\", or set ngsi.allow_open = true"
         );
     }
     Ok(())

@@ -204,7 +204,8 @@ impl ObjectApi {
         let filter = self.update_filter(app, query)?;
         if self.api != Api::Operations && filter.source.is_none() && !filter.has_range() {
             return Err(self.unprocessable(
-                "A source or a range of time is needed to select what to delete; dateFrom=1970-01-01 selects everything.",
+                "A source or a range of time is needed to select what to delete; dateFrom=1970-01-01 selects \
+                 everything.",
             ));
         }
         Ok(filter)

@@ -135,7 +135,8 @@ impl<'w> Chart<'w> {
             Some((last, statistics)) if *last == bucket => statistics.add(point.value),
             _ if self.cells == MAX_CELLS => {
                 let reason = format!(
-                    "the response would have more than {MAX_CELLS} values; ask for fewer series, less time or a longer interval"
+                    "the response would have more than {MAX_CELLS} values; ask for fewer series, less time or a longer \
+                     interval"
                 );
                 return Err(InvalidInput::new("", reason));
             }
@@ -167,7 +168,8 @@ impl<'w> Chart<'w> {
             out.push(b',');
             if out.len() > max_bytes {
                 let reason = format!(
-                    "the response would have more than {max_bytes} bytes; ask for fewer series, less time or a longer interval"
+                    "the response would have more than {max_bytes} bytes; ask for fewer series, less time or a longer \
+                     interval"
                 );
                 return Err(InvalidInput::new("", reason));
             }

@@ -280,7 +280,8 @@ impl RestClient {
         app.login_tokens.issue(&self.login, host.unwrap_or_default(), app.clock.now_ms())
     }
 
-    /// Ends the connection without any further acknowledgement. Never returns, so later publications cannot overtake this one.
+    /// Ends the connection without any further acknowledgement. Never returns, so later publications cannot overtake
+    /// this one.
     async fn abort<T>(&self, reason: impl Into<Cow<'static, str>>) -> T {
         let _ = self.abort_signal.reason.set(reason.into());
         self.abort_signal.cancelled.cancel();

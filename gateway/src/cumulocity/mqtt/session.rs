@@ -86,8 +86,8 @@ impl ClientSession {
             Ok(id.clone())
         } else {
             Err(format!(
-                "without a clean session the client id names the consumer, so it can have at most {MAX_CONSUMER_NAME_CHARS} letters, \
-                 digits and - _ . : @"
+                "without a clean session the client id names the consumer, so it can have at most \
+                 {MAX_CONSUMER_NAME_CHARS} letters, digits and - _ . : @"
             )
             .into())
         }

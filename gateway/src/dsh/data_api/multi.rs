@@ -108,9 +108,9 @@ fn latest_values_response(
         body.push(b'}');
         if body.len() > MAX_RESPONSE_BYTES {
             let message = format!(
-                "The values have more than {MAX_RESPONSE_BYTES} bytes. Use narrower filters, or subscribe over MQTT, which \
-                 has no such limit. A user with ROLE_TIDEGATE_STREAM_DATA can read them in pages: \
-                 GET /tidegate/v1/streams/STREAM/latest?max=1000."
+                "The values have more than {MAX_RESPONSE_BYTES} bytes. Use narrower filters, or subscribe over MQTT, \
+                 which has no such limit. A user with ROLE_TIDEGATE_STREAM_DATA can read them in pages: GET \
+                 /tidegate/v1/streams/STREAM/latest?max=1000."
             );
             return Err(Problem::too_large(message).into());
         }

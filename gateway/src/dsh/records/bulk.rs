@@ -23,7 +23,8 @@ pub(super) enum BulkFormat {
 }
 
 impl BulkFormat {
-    /// `None` for a single record. Detects the format from the body where possible, because tools often send a default `Content-Type`.
+    /// `None` for a single record. Detects the format from the body where possible, because tools often send a default
+    /// `Content-Type`.
     pub(super) fn detect(headers: &HeaderMap, body: &[u8]) -> Option<Self> {
         if body.trim_ascii_start().first()? == &b'[' {
             return Some(Self::Array);

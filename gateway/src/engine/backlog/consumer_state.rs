@@ -47,7 +47,8 @@ pub(super) struct ConnectedGroup {
     pub(super) unsubscribed: CancellationToken,
     /// Wakes the members when a change by one of them may let another claim messages.
     pub(super) group_changed: watch::Sender<()>,
-    /// Gaps that the group does not have yet. Offering one before the group reaches its id would send it ahead of older messages.
+    /// Gaps that the group does not have yet. Offering one before the group reaches its id would send it ahead of older
+    /// messages.
     pub(super) pending_gaps: BTreeSet<u64>,
 }
 

@@ -86,8 +86,8 @@ impl FullTopicCause {
     fn advice(&self, topic: &str) -> String {
         match self {
             Self::Consumer { name, age_ms } => format!(
-                "its oldest message has waited {} for consumer '{name}'; let it consume and acknowledge, unsubscribe it \
-                 (tidegate consumers remove --topic {topic} {name}), or ",
+                "its oldest message has waited {} for consumer '{name}'; let it consume and acknowledge, unsubscribe \
+                 it (tidegate consumers remove --topic {topic} {name}), or ",
                 format_duration(age_ms / 1000)
             ),
             Self::Subscription { id, messages } => format!(

@@ -206,7 +206,8 @@ impl StagedBatch {
             let is_only_skipped = missed.is_empty() && !is_parked;
             let withdrawn_gap = consumer.withdraw_gap();
             let id = if is_only_skipped {
-                // The gap follows the backlog. It keeps its id as it grows, or a topic that stays full would never send it.
+                // The gap follows the backlog. It keeps its id as it grows, or a topic that stays full would never send
+                // it.
                 let existing_id = withdrawn_gap.filter(|id| moved.is_none_or(|moved| moved.gaps.contains(*id)));
                 existing_id.unwrap_or_else(|| *self.gap_id.insert(next_id))
             } else {

@@ -21,8 +21,8 @@
 //! # What is written, and when it is durable
 //!
 //! A batch is one SQLite transaction. It holds the callers' statements, rows of `measurement` and `event`, and the
-//! backlog's changes to `msg`, `cursor`, `gap` and `meta` (see [`crate::engine::backlog`] for that format). Messages get
-//! their ids when they are staged, and the sequence advances only if the commit succeeds.
+//! backlog's changes to `msg`, `cursor`, `gap` and `meta` (see [`crate::engine::backlog`] for that format). Messages
+//! get their ids when they are staged, and the sequence advances only if the commit succeeds.
 //!
 //! - A change is durable when its reply is sent. With `store.durability = "second"` it survives a crash of the process,
 //!   but a power failure can lose the last second.
@@ -251,7 +251,8 @@ impl Writer {
         let _ = self.commit(Change::default()).await;
     }
 
-    /// Commits delayed acknowledgements, so that a backlog that is read next reflects them. Gives up if the disk is slow.
+    /// Commits delayed acknowledgements, so that a backlog that is read next reflects them. Gives up if the disk is
+    /// slow.
     pub async fn flush_acknowledgements(&self) {
         let _ = timeout(FLUSH_TIMEOUT, self.wait_until_written()).await;
     }

@@ -391,7 +391,8 @@ impl ModelTest {
             };
             let row = gateway.topics.get(&topic_key(index)).unwrap().row_id();
             let sql = format!(
-                "SELECT coalesce(json_group_array(id), '[]'), coalesce(sum(length(body)), 0) FROM msg WHERE topic = {row}"
+                "SELECT coalesce(json_group_array(id), '[]'), coalesce(sum(length(body)), 0) FROM msg WHERE topic = \
+                 {row}"
             );
             let (ids, bytes): (String, i64) =
                 sqlx::query_as(sqlx::AssertSqlSafe(sql)).fetch_one(&gateway.store).await.unwrap();

@@ -25,20 +25,23 @@ pub(crate) const DEFAULT_URL: &str = "https://uri.etsi.org/ngsi-ld/v1/ngsi-ld-co
 pub(super) const LISTED_URL: &str = "https://uri.etsi.org/ngsi-ld/v1/ngsi-ld-core-context.jsonld";
 
 /// Terms whose IRI is the NGSI-LD namespace followed by the term.
-const NGSI_LD_TERMS: &str = "Attribute AttributeList ContextSourceIdentity ContextSourceNotification ContextSourceRegistration Date DateTime \
-    EntityType EntityTypeInfo EntityTypeList ExecutionResultDetails GeoProperty JsonProperty LanguageProperty ListProperty \
-    ListRelationship Notification Property Relationship Snapshot SnapshotNotification Subscription TemporalProperty Time VocabProperty \
-    accept aggrMethods aggrParams aggrPeriodDuration attributeList attributeName attributeNames attributeTypes attributes attrs avg \
-    cacheDuration collation contextSourceAlias contextSourceExtras contextSourceInfo contextSourceTimeAt contextSourceUptime cooldown \
-    createdAt csf data datasetId deletedAt detail distinctCount endAt endTimeAt endpoint entities entity entityCount entityId entityList \
-    error errors expandValues expiresAt format geoQ geoproperty georel idPattern information instanceId isActive join jsonKeys jsons lang \
-    lastFailure lastNotification lastSuccess lastUsedAt linkedMaps localOnly location management managementInterval max min mode \
-    modifiedAt ngsildproof notUpdated notification notificationTrigger notifiedAt notifierInfo observationInterval observationSpace \
-    observedAt omit operationSpace operations orderBy ordering pick problemDetails propertyNames q reason receiverInfo refreshRate \
-    registrationId registrationName relationshipNames resultStatus scope scopeQ showChanges snapshotId snapshotLifetime snapshotPriority \
-    snapshotQueries snapshotQueriesDetails snapshotStatus snapshotTemporalQueries snapshotTemporalQueriesDetails startAt status stddev \
-    subscriptionId subscriptionName success sum sumsq sysAttrs temporalQ tenant throttling timeAt timeInterval timeout timeproperty \
-    timerel timesFailed timesSent totalCount triggerReason typeList typeName typeNames unchanged unitCode updated uri watchedAttributes";
+const NGSI_LD_TERMS: &str = "Attribute AttributeList ContextSourceIdentity ContextSourceNotification \
+    ContextSourceRegistration Date DateTime EntityType EntityTypeInfo EntityTypeList ExecutionResultDetails \
+    GeoProperty JsonProperty LanguageProperty ListProperty ListRelationship Notification Property Relationship \
+    Snapshot SnapshotNotification Subscription TemporalProperty Time VocabProperty accept aggrMethods aggrParams \
+    aggrPeriodDuration attributeList attributeName attributeNames attributeTypes attributes attrs avg cacheDuration \
+    collation contextSourceAlias contextSourceExtras contextSourceInfo contextSourceTimeAt contextSourceUptime \
+    cooldown createdAt csf data datasetId deletedAt detail distinctCount endAt endTimeAt endpoint entities entity \
+    entityCount entityId entityList error errors expandValues expiresAt format geoQ geoproperty georel idPattern \
+    information instanceId isActive join jsonKeys jsons lang lastFailure lastNotification lastSuccess lastUsedAt \
+    linkedMaps localOnly location management managementInterval max min mode modifiedAt ngsildproof notUpdated \
+    notification notificationTrigger notifiedAt notifierInfo observationInterval observationSpace observedAt omit \
+    operationSpace operations orderBy ordering pick problemDetails propertyNames q reason receiverInfo refreshRate \
+    registrationId registrationName relationshipNames resultStatus scope scopeQ showChanges snapshotId \
+    snapshotLifetime snapshotPriority snapshotQueries snapshotQueriesDetails snapshotStatus snapshotTemporalQueries \
+    snapshotTemporalQueriesDetails startAt status stddev subscriptionId subscriptionName success sum sumsq sysAttrs \
+    temporalQ tenant throttling timeAt timeInterval timeout timeproperty timerel timesFailed timesSent totalCount \
+    triggerReason typeList typeName typeNames unchanged unitCode updated uri watchedAttributes";
 
 /// Terms that have a different name in the NGSI-LD namespace.
 const RENAMED_TERMS: &[(&str, &str)] = &[
@@ -71,8 +74,8 @@ const RENAMED_TERMS: &[(&str, &str)] = &[
     ("vocabs", "hasVocabs"),
 ];
 
-const GEOJSON_TERMS: &str = "Feature FeatureCollection GeometryCollection LineString MultiLineString MultiPoint MultiPolygon Point Polygon \
-    bbox coordinates features geometry properties";
+const GEOJSON_TERMS: &str = "Feature FeatureCollection GeometryCollection LineString MultiLineString MultiPoint \
+    MultiPolygon Point Polygon bbox coordinates features geometry properties";
 
 const EXTERNAL_TERMS: &[(&str, &str)] = &[
     ("description", "http://purl.org/dc/terms/description"),

@@ -206,7 +206,8 @@ impl EntitySummary {
             }
             if self.pairs > MAX_PAIRS {
                 let reason = format!(
-                    "the entities have more than {MAX_PAIRS} combinations of a type and an attribute; ask for types/{{type}}"
+                    "the entities have more than {MAX_PAIRS} combinations of a type and an attribute; ask for \
+                     types/{{type}}"
                 );
                 return Err(Error::new(ErrorKind::TooManyResults, reason));
             }

@@ -20,8 +20,8 @@ pub(crate) struct EntityPageRequest {
 #[derive(Debug, Default)]
 pub(crate) struct EntityPage {
     pub(crate) entities: Vec<StoredEntity>,
-    /// The length of the whole list. Unless [`EntityPageRequest::with_count`] is set, it only shows whether there is a next
-    /// page.
+    /// The length of the whole list. Unless [`EntityPageRequest::with_count`] is set, it only shows whether there is a
+    /// next page.
     pub(crate) total: usize,
     bytes: usize,
 }

@@ -81,7 +81,8 @@ impl EntitySelection {
         };
         if types.is_none() && !is_local && !selection.is_narrow_enough() {
             return Err(Error::bad_request(
-                "the request needs one of type, attrs, q, georel and local=true; a q on system attributes alone does not count",
+                "the request needs one of type, attrs, q, georel and local=true; a q on system attributes alone does \
+                 not count",
             ));
         }
         selection.finish(|name| Ok(parameters.get(name)), context)

@@ -52,7 +52,8 @@ impl FieldHistory {
         updated_ms: i64,
         now_ms: i64,
     ) -> Vec<&'a str> {
-        // Older versions are redelivered after a crash. A recorded time in the future means that the clock was set back.
+        // Older versions are redelivered after a crash. A recorded time in the future means that the clock was set
+        // back.
         if updated_ms < self.updated_ms && self.updated_ms <= now_ms {
             return Vec::new();
         }

@@ -416,7 +416,8 @@ pub(crate) fn parse_selectors(entities: &Value, context: &JsonLdContext) -> Resu
 }
 
 fn parse_triggers(fields: &Map<String, Value>) -> Result<NotificationTriggers, InvalidInput> {
-    const RULE: &str = "must be an array of entityCreated, entityUpdated, entityDeleted, attributeCreated, attributeUpdated and attributeDeleted";
+    const RULE: &str = "must be an array of entityCreated, entityUpdated, entityDeleted, attributeCreated, \
+        attributeUpdated and attributeDeleted";
     let Some(list) = fields.get("notificationTrigger") else { return Ok(NotificationTriggers::default()) };
     let invalid = || InvalidInput::new("notificationTrigger", RULE);
     let names = string_array(list).filter(|names| !names.is_empty()).ok_or_else(invalid)?;

@@ -154,7 +154,8 @@ async fn any_thrown_or_returned_value_fails_only_its_message() {
         (World::Transform, "return { toJSON() { throw 1 } }"),
     ] {
         let text = format!(
-            "let calls = 0;\nexport default ({{ body }}, settings) => {{ calls++; if (body.bad) {{ {text} }} return calls > 1 ? body : null }}"
+            "let calls = 0;\nexport default ({{ body }}, settings) => {{ calls++; if (body.bad) {{ {text} }} return \
+             calls > 1 ? body : null }}"
         );
         let script = script(&plugins, world, &text).await.unwrap();
         let configured = configure(&plugins, &script, r#"{"limit":0}"#).await;

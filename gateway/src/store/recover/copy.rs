@@ -144,7 +144,8 @@ struct ColumnInfo {
 impl TargetTable {
     fn all(database: &Connection, schema: &RecoveredSchema) -> rusqlite::Result<Vec<Self>> {
         let mut tables = database.prepare(
-            "SELECT name, NOT wr FROM pragma_table_list WHERE schema = 'main' AND type = 'table' AND name NOT GLOB 'sqlite_*'",
+            "SELECT name, NOT wr FROM pragma_table_list WHERE schema = 'main' AND type = 'table' AND name NOT GLOB \
+             'sqlite_*'",
         )?;
         let mut targets = Vec::new();
         for table in tables.query_map([], |row| Ok((row.get::<_, String>(0)?, row.get(1)?)))? {

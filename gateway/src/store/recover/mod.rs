@@ -1,7 +1,7 @@
 //! Recovery: copies every readable row of a damaged database into a new one.
 //!
-//! SQLite stops at the first damaged page, and its recovery extension is not part of the bundled library. So the damaged
-//! files are read page by page here, and only the new database is written through SQLite.
+//! SQLite stops at the first damaged page, and its recovery extension is not part of the bundled library. So the
+//! damaged files are read page by page here, and only the new database is written through SQLite.
 //!
 //! Invariants:
 //! - The damaged files are renamed, but never changed or deleted.

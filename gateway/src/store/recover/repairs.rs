@@ -95,7 +95,8 @@ const REPAIRS: &[Repair] = &[
     repair(
         9,
         "held messages removed because their subscription is unreadable",
-        "DELETE FROM msg WHERE held IS NOT NULL AND iif(json_valid(held), json_type(held, '$.subscription'), NULL) IS NOT 'integer'",
+        "DELETE FROM msg WHERE held IS NOT NULL AND iif(json_valid(held), json_type(held, '$.subscription'), NULL) IS \
+         NOT 'integer'",
     ),
     // Inventory.
     repair(
@@ -106,7 +107,8 @@ const REPAIRS: &[Repair] = &[
     repair(
         2,
         "child references removed because a managed object is lost",
-        "DELETE FROM link WHERE parent NOT IN (SELECT id FROM managed_object) OR child NOT IN (SELECT id FROM managed_object)",
+        "DELETE FROM link WHERE parent NOT IN (SELECT id FROM managed_object) OR child NOT IN (SELECT id FROM \
+         managed_object)",
     ),
     repair(
         14,

@@ -86,7 +86,8 @@ impl RecoverySummary {
         let mut notes = Vec::new();
         if self.missing_pages > 0 {
             notes.push(format!(
-                "The file is cut short by {} pages of 4 KiB. Their rows are lost, and may be missing from the counts above.",
+                "The file is cut short by {} pages of 4 KiB. Their rows are lost, and may be missing from the counts \
+                 above.",
                 self.missing_pages
             ));
         }
@@ -98,13 +99,16 @@ impl RecoverySummary {
         }
         if self.damaged_frames > 0 {
             notes.push(format!(
-                "Damaged pages in the write-ahead log: {}. Recent changes to them may be lost, and are not counted above.",
+                "Damaged pages in the write-ahead log: {}. Recent changes to them may be lost, and are not counted \
+                 above.",
                 self.damaged_frames
             ));
         }
         if self.has_unreadable_log {
             notes.push(
-                "The write-ahead log is unreadable or cut short. Its recent changes are lost, and are not counted above.".to_owned(),
+                "The write-ahead log is unreadable or cut short. Its recent changes are lost, and are not counted \
+                 above."
+                    .to_owned(),
             );
         }
         if notes.is_empty() && !self.tables.iter().any(TableOutcome::has_losses) {

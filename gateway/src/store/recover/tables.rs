@@ -225,7 +225,8 @@ pub(super) const FALLBACKS: [FallbackIndex; 8] = [
                json_object('tenants', json_array('edge'), 'retention', json_object('seconds', 86400, 'bytes', 104857600)))",
         )
     },
-    // Latest values are saved at least every 8 MiB, so the next start finds the unsaved ones by reading that much again.
+    // Latest values are saved at least every 8 MiB, so the next start finds the unsaved ones by reading that much
+    // again.
     index(
         "stream_partition",
         "sqlite_autoindex_stream_partition_1",

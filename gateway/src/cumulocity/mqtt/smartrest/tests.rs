@@ -496,7 +496,8 @@ async fn rows_fail_independently_and_errors_name_the_row() {
             ]),
             ("400,t,x,2022-03-04 13:41:41.0 +05:30:00", &[
                 r#"POST /event/events {$:"t","time":"NOW","text":"x"}"#,
-                "s/e: 41,400,\"'2022-03-04 13:41:41.0 +05:30:00' is not an ISO 8601 time, so the time of arrival was stored\"",
+                "s/e: 41,400,\"'2022-03-04 13:41:41.0 +05:30:00' is not an ISO 8601 time, so the time of arrival was \
+                 stored\"",
             ]),
             ("104,up,and away", &[
                 r#"PUT @ {"status":"up"}"#,

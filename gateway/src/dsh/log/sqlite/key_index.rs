@@ -103,8 +103,8 @@ impl SharedLogState {
         Ok(blocks)
     }
 
-    /// Searches the start of a range of ids in one partition. Returns up to `max` ids of records that may match, and the
-    /// last id that was searched; `None` if the range has no records.
+    /// Searches the start of a range of ids in one partition. Returns up to `max` ids of records that may match, and
+    /// the last id that was searched; `None` if the range has no records.
     pub(super) async fn find_candidates(
         &self,
         ids: Range<i64>,
