@@ -63,12 +63,12 @@ fn failing_push(push: &PushConsumer) -> Option<FailingEndpoint> {
     Some(FailingEndpoint { topic: push.topic.clone(), consumer: push.consumer.clone(), description })
 }
 
-/// Reduces a URI to its scheme, host and port, which contain no secrets: `mqtts://broker:8883`.
+/// Reduces a URI to its scheme, host and port, which contain no secrets: `mqtts://broker:8883`, or `stream:NAME`.
 fn redact_uri(uri: &str) -> String {
-    let (scheme, rest) = uri.split_once("://").unwrap_or(("", uri));
+    let (scheme, rest) = uri.split_at(uri.find("://").map_or(0, |at| at + "://".len()));
     let authority = rest.split(['/', '?']).next().unwrap_or_default();
     let host = authority.rsplit('@').next().unwrap_or_default();
-    format!("{scheme}://{host}")
+    format!("{scheme}{host}")
 }
 
 fn failing_subscription(subscription: &NgsiSubscription, now_ms: i64) -> Option<FailingEndpoint> {
@@ -100,5 +100,16 @@ mod tests {
         ] {
             assert_eq!(redact_uri(uri), expected);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn redacted_uri_names_only_the_endpoint() {
+        assert_eq!(redact_uri("mqtts://user:secret@broker:8883/topic?key=secret"), "mqtts://broker:8883");
+        assert_eq!(redact_uri("stream:weather/{source}"), "stream:weather");
     }
 }
