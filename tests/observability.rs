@@ -314,7 +314,7 @@ async fn log_has_fields_for_consumer_connects_and_disconnects() {
 #[tokio::test]
 async fn log_lines_of_an_mqtt_connection_name_the_client_in_a_span() {
     let gateway = Gateway::with_config("[log]\nformat = 'json'\nfilter = 'warn'").await;
-    let mut client = MqttClient::connect(gateway.listener("mqtt"), "d:pump7", USER, PASSWORD).await.unwrap();
+    let mut client = MqttClient::connect(gateway.listener_addr("mqtt"), "d:pump7", USER, PASSWORD).await.unwrap();
     client.subscribe("no/such/topic", 0).await;
     let is_refusal = |line: &Value| line["fields"]["message"] == "an MQTT subscription was refused";
     let line = eventually("the refusal is logged", async || json_log(&gateway).into_iter().find(is_refusal)).await;

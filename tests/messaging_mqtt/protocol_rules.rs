@@ -275,7 +275,8 @@ async fn deleting_a_stream_disconnects_its_subscribers() {
 
 #[tokio::test]
 async fn latest_values_of_new_topics_are_limited_in_bytes() {
-    let fixture = MqttFixture::from_builder(Gateway::builder().config(&format!("{QUICK}latest_bytes = 10000\n"))).await;
+    let fixture =
+        MqttFixture::from_builder(Gateway::builder().config(&format!("{HIGH_RATE_LIMIT}latest_bytes = 10000\n"))).await;
     let mut client = fixture.client("one").await;
     let value = "x".repeat(6_000);
     publish(&mut client, "/tt/s/a", &value, true).await;

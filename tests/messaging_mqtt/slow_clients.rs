@@ -79,7 +79,8 @@ async fn slow_client_gets_mqtt_and_rest_writes_in_order() {
 
 #[tokio::test]
 async fn stalled_client_is_disconnected() {
-    let fixture = MqttFixture::from_builder(Gateway::builder().config(&format!("{QUICK}stalled_seconds = 1\n"))).await;
+    let fixture =
+        MqttFixture::from_builder(Gateway::builder().config(&format!("{HIGH_RATE_LIMIT}stalled_seconds = 1\n"))).await;
     let (_slow, mut sender) = (slow_client(&fixture).await, fixture.client("sender").await);
     let mut number = 0;
     eventually("the disconnect is logged", async || {

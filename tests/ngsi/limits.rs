@@ -118,7 +118,7 @@ async fn tenants_are_isolated_and_bounded_under_concurrency() {
 
 #[tokio::test]
 async fn context_limits_apply_to_every_source() {
-    let gateway = Gateway::with_config(&format!("{PUSH_OUTCOMES}[ngsi]\nauth = 'none'\nfetch_contexts = true")).await;
+    let gateway = Gateway::with_config(&format!("{PUSH_CONFIG}[ngsi]\nauth = 'none'\nfetch_contexts = true")).await;
     let server = MockEndpoint::start().await;
     server.set_default(MockReply::Json(json!({"@context": {}})));
     let host = |context: Value| gateway.post(CONTEXTS, &json!({"@context": context})).into_future();

@@ -77,8 +77,7 @@ impl VectorRunner {
         write("b.jsonld", &json!({"@context": {"Zimmer": room, "temp": temperature}}));
         let (ca, dir) = (test_ca.file("ca.pem"), contexts.path());
         let gateway =
-            Gateway::with_config(&format!("{PUSH_OUTCOMES}ca = {ca:?}\n[ngsi]\nauth = 'none'\ncontexts = {dir:?}"))
-                .await;
+            Gateway::with_config(&format!("{PUSH_CONFIG}ca = {ca:?}\n[ngsi]\nauth = 'none'\ncontexts = {dir:?}")).await;
         let mut tap = BrokerTap::start(&gateway, broker).await;
         tap.listen_everywhere(&test_ca).await;
         Self { gateway, tap }

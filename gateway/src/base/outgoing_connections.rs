@@ -3,7 +3,6 @@
 //! The host name is resolved for every connection, and the policy is applied to the very addresses that are then
 //! connected to. This defeats DNS rebinding.
 
-use std::error::Error;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 

@@ -109,7 +109,7 @@ enum SubscriptionsCommand {
 /// # Errors
 /// Fails if the gateway is unreachable or refuses the request.
 pub(crate) async fn run_topics(args: TopicsArgs) -> anyhow::Result<()> {
-    let TopicsArgs { common: common, command } = args;
+    let TopicsArgs { common, command } = args;
     let client = common.gateway.client()?;
     let Some(TopicsCommand::Set { name, quota_bytes, ttl_seconds, on_full, gap_messages }) = command else {
         let topics = common.fetch_topics(&client).await?;
@@ -129,7 +129,7 @@ pub(crate) async fn run_topics(args: TopicsArgs) -> anyhow::Result<()> {
 /// # Errors
 /// The same as for [`run_topics`].
 pub(crate) async fn run_consumers(args: ConsumersArgs) -> anyhow::Result<()> {
-    let ConsumersArgs { common: common, topic, command } = args;
+    let ConsumersArgs { common, topic, command } = args;
     let client = common.gateway.client()?;
     if let Some(ConsumersCommand::Remove { non_persistent, name }) = command {
         let topic = topic.context("--topic is required: name the topic of the consumer")?;

@@ -194,7 +194,7 @@ async fn preloaded_and_core_contexts_are_listed_and_served() {
 
 #[tokio::test]
 async fn details_count_every_request_that_uses_a_context() {
-    let gateway = start_with_entity(&format!("{PUSH_OUTCOMES}[ngsi]\nfetch_contexts = true")).await;
+    let gateway = start_with_entity(&format!("{PUSH_CONFIG}[ngsi]\nfetch_contexts = true")).await;
     let server = MockEndpoint::start().await;
     server.set_default(MockReply::Json(document("Zimmer")));
     let url = server.url("/c.jsonld");
@@ -209,7 +209,7 @@ async fn details_count_every_request_that_uses_a_context() {
 
 #[tokio::test]
 async fn invalid_fetched_context_gets_400_and_is_not_cached() {
-    let gateway = start_with_entity(&format!("{PUSH_OUTCOMES}[ngsi]\nfetch_contexts = true")).await;
+    let gateway = start_with_entity(&format!("{PUSH_CONFIG}[ngsi]\nfetch_contexts = true")).await;
     let server = MockEndpoint::start().await;
     let url = server.url("/c.jsonld");
     for (reply, cause) in [
