@@ -348,7 +348,10 @@ mod tests {
         #[test]
         fn share_maps_to_slots(share in 1e-9..=1.0_f64, larger in 0.0..=1.0_f64) {
             let slot_count = f64::from(share_to_slots(share));
-            prop_assert!((1.0..=SLOT_COUNT).contains(&slot_count) && (slot_count - share * SLOT_COUNT).abs() < 1.0, "{slot_count}");
+            prop_assert!(
+                (1.0..=SLOT_COUNT).contains(&slot_count) && (slot_count - share * SLOT_COUNT).abs() < 1.0,
+                "{slot_count}"
+            );
             prop_assert!(share_to_slots(share.max(larger)) >= share_to_slots(share));
         }
     }

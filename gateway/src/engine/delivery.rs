@@ -25,8 +25,8 @@ const MAX_PAGE_MESSAGES: usize = 256;
 /// message may exceed it.
 const MAX_PAGE_BYTES: usize = 128 << 10;
 
-/// Reconstructs a held message, and the type in its description line, from its stored form. Returns `None` if that is
-/// corrupt.
+/// Reconstructs a held message, and the type in its description line, from the stored form. Returns `None` if the
+/// stored form is corrupt.
 #[must_use]
 pub fn decode_held(tenant: &Tenant, stored: &Bytes, held: &HeldMetadata) -> Option<(Message, String)> {
     let ParsedNotification { description, action, body, .. } = ParsedNotification::parse(stored);

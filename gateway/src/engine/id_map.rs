@@ -91,7 +91,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn behaves_like_a_btree_map(steps in vec((any::<bool>(), prop_oneof![9 => 0..24_u64, 1 => Just(u64::MAX)]), 0..100)) {
+        fn behaves_like_a_btree_map(
+            steps in vec((any::<bool>(), prop_oneof![9 => 0..24_u64, 1 => Just(u64::MAX)]), 0..100),
+        ) {
             let (mut map, mut tree) = (IdMap::new(), BTreeMap::new());
             for (step, (is_insert, id)) in steps.into_iter().enumerate() {
                 prop_assert_eq!(map.get(id), tree.get(&id));

@@ -55,7 +55,7 @@ impl SubscriptionPluginLoader<'_> {
         self.load(load_canary.place.world, &mut load_canary.named, subscription, "canary").await
     }
 
-    /// Loads each plugin in `list`. `field` is the list's name in errors.
+    /// Loads each plugin in `plugin_refs`. `field` is the list's name in errors.
     ///
     /// # Errors
     /// See [`SubscriptionPluginLoader::load`].
@@ -126,7 +126,10 @@ impl SubscriptionPluginLoader<'_> {
         };
         let error = match configured {
             Err(error) if self.mode != LoadMode::Strict => {
-                tracing::error!(tenant = %self.tenant, subscription, ?plugin, %error, "a plugin no longer accepts its settings");
+                tracing::error!(
+                    tenant = %self.tenant, subscription, ?plugin, %error,
+                    "a plugin no longer accepts its settings"
+                );
                 let unavailable = Plugin::unavailable(plugin.id().clone(), plugin.world(), &error.to_string());
                 return Ok(plugins.configure_existing(self.tenant, &unavailable, settings, subscription).await?);
             }

@@ -134,7 +134,10 @@ pub struct UploadResult {
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryError {
     /// The tenant has no such plugin or version.
-    #[error("There is no plugin '{name}'{}.", version.map(|version| format!(" in version {version}")).unwrap_or_default())]
+    #[error(
+        "There is no plugin '{name}'{}.",
+        version.map(|version| format!(" in version {version}")).unwrap_or_default()
+    )]
     Missing {
         /// The plugin's name.
         name: String,
@@ -179,7 +182,7 @@ pub struct PluginRegistry {
 }
 
 impl PluginRegistry {
-    /// Creates a registry for the plugins in `store`.
+    /// Creates a registry for the plugins in the database.
     #[must_use]
     pub fn new(store: SqlitePool, writer: Writer, plugins: Plugins, limits: RegistryLimits) -> Self {
         Self {
@@ -258,7 +261,7 @@ impl PluginRegistry {
                 .bind(tenant.as_str())
                 .fetch_one(&self.store)
                 .await?;
-        let advice = "delete some that are not used";
+        let advice = "delete unused versions";
         if count.cast_unsigned() >= max_versions {
             let text = format!(
                 "A tenant may have at most {max_versions} versions of plugins (plugins.versions_per_tenant); {advice}."
@@ -322,7 +325,7 @@ impl PluginRegistry {
                 let text = match settings {
                     None => format!(
                         "configure failed on the settings {EMPTY_SETTINGS}: {fault}. It must return an error text for \
-                         settings that it cannot use; the parameter 'settings' names others to try"
+                         settings that it cannot use; use the parameter 'settings' to try other settings"
                     ),
                     Some(_) => format!("configure failed on these settings: {fault}"),
                 };

@@ -43,7 +43,8 @@ fn statement((tenant, plugin, quarantined): QuarantineChange) -> Statement {
     ];
     match quarantined {
         Some(QuarantineEntry { since_ms, reason }) => Statement {
-            sql: "REPLACE INTO plugin_quarantine(tenant, owner, plugin, version, since, reason) VALUES (?, ?, ?, ?, ?, ?)",
+            sql: "REPLACE INTO plugin_quarantine(tenant, owner, plugin, version, since, reason) \
+                  VALUES (?, ?, ?, ?, ?, ?)",
             values: key.into_iter().chain([Value::Int(since_ms), Value::Text(reason.into())]).collect(),
         },
         None => Statement {

@@ -176,7 +176,7 @@ impl RoutingTable {
         ids.into_iter().filter_map(|(id, value)| Some((routes.by_id.get(&id)?.clone(), value))).collect()
     }
 
-    /// Also appends every message of every tenant to this topic.
+    /// Sets a topic that gets every message of every tenant, in addition to the subscriptions' topics.
     pub(crate) fn send_everything_to(&self, topic: Arc<TopicKey>) {
         self.catch_all.get_or_init(|| {
             let (extension, filters, transforms) = (SubscriptionExtension::default(), Vec::new(), Vec::new());

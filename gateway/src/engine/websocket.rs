@@ -82,7 +82,7 @@ impl fmt::Display for WebSocketCloseReason {
                 f.write_str("closed by the client")
             }
             Self::ClosedByPeer(Some(CloseCode::Size)) => {
-                f.write_str("closed by the client (1009): a message is too long for it")
+                f.write_str("closed by the client (1009): a message exceeds the client's size limit")
             }
             Self::ClosedByPeer(Some(code)) => write!(f, "closed by the client ({code})"),
             Self::ConnectionLost(error) => error.fmt(f),
@@ -193,7 +193,9 @@ where
             first = incoming.next() => {
                 let first = match first {
                     Some(Ok(first)) => first,
-                    Some(Err(Error::Capacity(_))) => return WebSocketCloseReason::CloseWith(CloseCode::Size, "the message is too large"),
+                    Some(Err(Error::Capacity(_))) => {
+                        return WebSocketCloseReason::CloseWith(CloseCode::Size, "the message is too large")
+                    }
                     Some(Err(error)) => return WebSocketCloseReason::ConnectionLost(error),
                     None => return WebSocketCloseReason::ClosedByPeer(None),
                 };
@@ -214,7 +216,9 @@ where
             }
             sent = outgoing.drain(), if !outgoing.outbox.is_empty() || !outgoing.flushed => {
                 if let Err(error) = sent {
-                    return read_remaining(incoming, delivery, writer).await.unwrap_or(WebSocketCloseReason::ConnectionLost(error));
+                    return read_remaining(incoming, delivery, writer)
+                        .await
+                        .unwrap_or(WebSocketCloseReason::ConnectionLost(error));
                 }
             }
             changed = delivery.connection.changed(), if !may_have_more => may_have_more = changed,

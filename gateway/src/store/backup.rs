@@ -135,8 +135,8 @@ async fn copy_into(connection: &mut SqliteConnection, target: &Path) -> Result<(
     Ok(copy.close().await?)
 }
 
-/// Marks a copy as cleanly stopped and advances its counters. A gateway restored from it must not reuse ids that were
-/// assigned after the copy was made, because consumers would drop a new message with a known id as a duplicate.
+/// Marks a copy as cleanly stopped and advances its counters. A gateway restored from the copy must not reuse ids that
+/// were assigned after the backup, because consumers would drop a new message with a known id as a duplicate.
 pub(super) async fn detach_copy(copy: &mut SqliteConnection) -> Result<(), StoreError> {
     unclean_stop::skip_message_ids(copy, MESSAGE_ID_JUMP).await?;
     unclean_stop::skip_object_ids_and_offsets(copy, OTHER_ID_JUMP).await?;

@@ -51,14 +51,16 @@ const RULES: [ConsistencyRule; 19] = [
     ConsistencyRule {
         since_migration: 1,
         violation: "a cursor whose unacknowledged messages are not ascending ids below its end",
-        query: "SELECT 'row ' || consumer FROM cursor WHERE NOT json_valid(holes) OR json_type(holes) <> 'array' OR EXISTS (
-                  SELECT 1 FROM (SELECT value AS id, lag(value, 1, 0) OVER (ORDER BY key) AS before, type FROM json_each(holes))
+        query: "SELECT 'row ' || consumer FROM cursor \
+                WHERE NOT json_valid(holes) OR json_type(holes) <> 'array' OR EXISTS (
+                  SELECT 1 FROM (SELECT value AS id, lag(value, 1, 0) OVER (ORDER BY key) AS before, type \
+                    FROM json_each(holes))
                   WHERE type <> 'integer' OR id <= before OR id >= hi)",
     },
     ConsistencyRule {
         since_migration: 1,
         violation: "a counter that is missing",
-        query: "SELECT column1 FROM (VALUES ('object_id'), ('message_id')) WHERE column1 NOT IN (SELECT k FROM meta)"
+        query: "SELECT column1 FROM (VALUES ('object_id'), ('message_id')) WHERE column1 NOT IN (SELECT k FROM meta)",
     },
     ConsistencyRule {
         since_migration: 3,
@@ -74,7 +76,8 @@ const RULES: [ConsistencyRule; 19] = [
         since_migration: 12,
         violation: "a measurement that is missing or duplicated in the index by source",
         query: "SELECT 'measurement ' || id FROM measurement AS m WHERE 1 <> (
-                  SELECT count(*) FROM measurement_place AS p WHERE p.source = m.source AND p.time = m.time AND p.id = m.id)",
+                  SELECT count(*) FROM measurement_place AS p \
+                    WHERE p.source = m.source AND p.time = m.time AND p.id = m.id)",
     },
     ConsistencyRule {
         since_migration: 12,
@@ -85,8 +88,10 @@ const RULES: [ConsistencyRule; 19] = [
         since_migration: 22,
         violation: "a measurement that does not match the index by tenant",
         query: "SELECT 'measurement ' || id FROM measurement AS m WHERE 1 <> (
-                  SELECT count(*) FROM measurement_of_tenant AS i WHERE i.tenant = m.tenant AND i.time = m.time AND i.id = m.id)
-                UNION ALL SELECT 'measurement ' || id FROM measurement_by_tenant WHERE id NOT IN (SELECT id FROM measurement)",
+                  SELECT count(*) FROM measurement_of_tenant AS i \
+                    WHERE i.tenant = m.tenant AND i.time = m.time AND i.id = m.id)
+                UNION ALL SELECT 'measurement ' || id FROM measurement_by_tenant \
+                  WHERE id NOT IN (SELECT id FROM measurement)",
     },
     ConsistencyRule {
         since_migration: 24,
@@ -121,19 +126,22 @@ const RULES: [ConsistencyRule; 19] = [
         since_migration: 18,
         violation: "a partition or a latest value of a stream that does not exist",
         query: "SELECT 'partition ' || id FROM stream_partition WHERE stream NOT IN (SELECT id FROM stream)
-                UNION ALL SELECT 'latest value ' || rowid FROM stream_latest WHERE stream NOT IN (SELECT id FROM stream)",
+                UNION ALL SELECT 'latest value ' || rowid FROM stream_latest \
+                  WHERE stream NOT IN (SELECT id FROM stream)",
     },
     ConsistencyRule {
         since_migration: 18,
         violation: "records of a partition that does not exist",
-        query: "SELECT DISTINCT 'partition ' || (id >> 40) FROM stream_record WHERE id >> 40 NOT IN (SELECT id FROM stream_partition)",
+        query: "SELECT DISTINCT 'partition ' || (id >> 40) FROM stream_record \
+                WHERE id >> 40 NOT IN (SELECT id FROM stream_partition)",
     },
     ConsistencyRule {
         since_migration: 18,
         violation: "a partition whose recorded size is wrong",
         query: "SELECT 'partition ' || id FROM stream_partition AS p
                 WHERE stream IN (SELECT id FROM stream WHERE name IS NOT NULL) AND bytes <> (
-                  SELECT ifnull(sum(length(key) + length(data)), 0) FROM stream_record WHERE id BETWEEN p.id << 40 AND (p.id << 40) + p.saved - 1)",
+                  SELECT ifnull(sum(length(key) + length(data)), 0) FROM stream_record \
+                    WHERE id BETWEEN p.id << 40 AND (p.id << 40) + p.saved - 1)",
     },
     ConsistencyRule {
         since_migration: 18,
@@ -146,7 +154,8 @@ const RULES: [ConsistencyRule; 19] = [
         since_migration: 13,
         violation: "a managed object that does not match the search index",
         query: "SELECT 'managed object ' || now.id FROM managed_object_key_now AS now
-                LEFT JOIN managed_object_key AS key USING (tenant, id) LEFT JOIN managed_object_shape AS shape ON shape.id = key.shape
+                LEFT JOIN managed_object_key AS key USING (tenant, id) \
+                  LEFT JOIN managed_object_shape AS shape ON shape.id = key.shape
                 WHERE (now.name, now.type, now.owner, now.names) IS NOT (key.name, key.type, key.owner, shape.names)",
     },
 ];

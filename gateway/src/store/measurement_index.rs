@@ -73,7 +73,8 @@ impl MeasurementIndexer {
     pub(super) fn next_move(&mut self, connection: &Connection) -> rusqlite::Result<Transaction> {
         let mut last = connection.prepare_cached(
             "SELECT max(source) FROM (
-               SELECT source FROM measurement_recent WHERE source >= ?1 AND (id + id / ?2) % ?2 = 0 ORDER BY source LIMIT ?3)",
+               SELECT source FROM measurement_recent WHERE source >= ?1 AND (id + id / ?2) % ?2 = 0 \
+                 ORDER BY source LIMIT ?3)",
         )?;
         let sample =
             (self.next_source, SAMPLE_INTERVAL.cast_signed(), (MOVE_BATCH_ROWS / SAMPLE_INTERVAL).cast_signed());

@@ -11,7 +11,7 @@ use super::ObjectRow;
 const SLOTS: usize = 1 << SLOT_BITS;
 const SLOT_BITS: u32 = 17;
 
-/// A direct-mapped cache of what the table already contains.
+/// A direct-mapped cache of the series that the table already contains.
 pub(super) struct SeriesCache(Vec<u64>);
 
 impl Default for SeriesCache {
@@ -46,7 +46,8 @@ pub(super) fn add(connection: &Connection, measurements: &[u64]) -> rusqlite::Re
          FROM measurement, json_each('{' || body || '}') AS fragment,
            json_each(CASE fragment.type WHEN 'object' THEN fragment.value ELSE '{}' END) AS series
          WHERE measurement.id = ?
-           AND json_type(CASE series.type WHEN 'object' THEN series.value ELSE '{}' END, '$.value') IN ('integer', 'real')
+           AND json_type(CASE series.type WHEN 'object' THEN series.value ELSE '{}' END, '$.value') \
+             IN ('integer', 'real')
          ON CONFLICT DO UPDATE SET measurement = excluded.measurement
          WHERE NOT EXISTS (SELECT 1 FROM measurement WHERE id = measurement_series.measurement)",
     )?;

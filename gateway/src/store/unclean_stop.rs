@@ -88,7 +88,8 @@ pub async fn has_missing_log(dir: &Path) -> bool {
 
 /// Sets the next message id to `distance` above the highest one in the database.
 pub(super) async fn skip_message_ids(connection: &mut SqliteConnection, distance: i64) -> Result<(), StoreError> {
-    let sql = "UPDATE meta SET v = ? + max(v, ifnull((SELECT max(id) + 1 FROM msg), 0), ifnull((SELECT max(hi) FROM cursor), 0))
+    let sql = "UPDATE meta SET v = ? + max(v, ifnull((SELECT max(id) + 1 FROM msg), 0), \
+               ifnull((SELECT max(hi) FROM cursor), 0))
                WHERE k = 'message_id'";
     sqlx::query(sql).bind(distance).execute(connection).await?;
     Ok(())

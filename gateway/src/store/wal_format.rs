@@ -9,10 +9,10 @@ pub(super) const FRAME_BYTES: u64 = FRAME_HEADER_BYTES as u64 + PAGE_BYTES;
 /// With the lowest bit set, checksums read the data as big-endian words.
 const MAGIC: u32 = 0x377f_0682;
 
-/// Changes whenever the log restarts, which distinguishes current frames from stale ones.
+/// Changes whenever the WAL restarts, which distinguishes current frames from stale ones.
 pub(super) type Salt = [u8; 8];
 
-/// Validates the frames of a log in order.
+/// Validates the frames of a WAL in order.
 pub(super) struct FrameValidator {
     pub(super) salt: Salt,
     big_endian: bool,
@@ -21,7 +21,7 @@ pub(super) struct FrameValidator {
 }
 
 impl FrameValidator {
-    /// Returns `None` if the log header is damaged.
+    /// Returns `None` if the WAL header is damaged.
     pub(super) fn new(header: &[u8; LOG_HEADER_BYTES]) -> Option<Self> {
         let magic = u32_at(header, 0);
         let validator =

@@ -1,7 +1,7 @@
 //! Inspects the write-ahead log left by an unclean stop, before SQLite opens it.
 //!
-//! SQLite replays the log up to the first frame with a wrong checksum and silently ignores the rest. That is right for
-//! a commit that a power cut interrupted, but it also hides damage. The formats of the log and of its index (`-shm`)
+//! SQLite replays the WAL up to the first frame with a wrong checksum and silently ignores the rest. That is right for
+//! a commit that a power cut interrupted, but it also hides damage. The formats of the WAL and of its index (`-shm`)
 //! are described at sqlite.org/walformat.html.
 
 use std::fs::{File, OpenOptions};
@@ -15,7 +15,7 @@ use super::wal_format::{
 };
 use super::{FILE_NAME, wal_path, with_suffix};
 
-/// A commit ends with its commit frame and at most one copy of it, which pads the log to the next sector.
+/// A commit ends with its commit frame and at most one copy of it, which pads the WAL to the next sector.
 const COMMIT_FRAMES_PER_COMMIT: usize = 2;
 /// The index starts with two copies of its header.
 const INDEX_HEADER_BYTES: usize = 48;
@@ -30,7 +30,7 @@ pub(super) struct WalInspection {
 }
 
 impl WalInspection {
-    /// Inspects the log of `database`; `None` if there is no log.
+    /// Inspects the WAL of `database`; `None` if there is no WAL.
     ///
     /// This process must not have the database open: closing the index file would release SQLite's locks on it.
     pub(super) fn inspect(database: &Path) -> io::Result<Option<Self>> {
@@ -39,7 +39,7 @@ impl WalInspection {
             log => log?,
         };
         let (mut inspection, salt) = Self::read(BufReader::with_capacity(1 << 16, log))?;
-        // The index records the length of the log, which reveals truncation. The last commit's padding frame is not
+        // The index records the length of the WAL, which reveals truncation. The last commit's padding frame is not
         // flushed, so a power cut may lose that one frame.
         let indexed = indexed_frames(&with_suffix(database, "-shm"), salt).unwrap_or(0);
         inspection.has_lost_commits |= indexed > inspection.commit_ends[0] + 1;
@@ -81,10 +81,10 @@ impl WalInspection {
         self.commit_ends[0] > 0
     }
 
-    /// Rewrites the last commit, or all commits, in place and syncs the log.
+    /// Rewrites the last commit, or all commits, in place and syncs the WAL.
     ///
     /// After a failed fsync, Linux keeps the pages in its cache but marks them clean, so no later fsync writes them.
-    /// The log then looks complete but has a hole on disk, and a power cut would lose every commit after the hole.
+    /// The WAL then looks complete but has a hole on disk, and a power cut would lose every commit after the hole.
     pub(super) fn rewrite(&self, database: &Path, only_last_commit: bool) -> io::Result<()> {
         let log = OpenOptions::new().read(true).write(true).open(wal_path(database))?;
         let mut frame = vec![0; FRAME_BYTES as usize];
@@ -109,7 +109,7 @@ pub fn has_damaged_log(dir: &Path) -> bool {
     WalInspection::inspect(&dir.join(FILE_NAME)).is_ok_and(|log| log.is_some_and(|log| log.has_lost_commits))
 }
 
-/// The number of frames in the WAL index, provided that the index is intact, belongs to this log, and has frames not
+/// The number of frames in the WAL index, provided that the index is intact, belongs to this WAL, and has frames not
 /// yet checkpointed. SQLite never syncs the index, so none of this is guaranteed after a power cut.
 fn indexed_frames(index: &Path, salt: Option<Salt>) -> Option<u64> {
     let mut start = [0; 2 * INDEX_HEADER_BYTES + 4];
@@ -141,7 +141,7 @@ mod tests {
 
     const FRAME: usize = FRAME_BYTES as usize;
 
-    /// A log that SQLite wrote with padding, and its length after each commit.
+    /// A WAL that SQLite wrote with padding, and its length after each commit.
     static LOG: LazyLock<(Vec<u8>, Vec<usize>)> = LazyLock::new(|| {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("db");

@@ -229,7 +229,7 @@ impl WriteConnection {
         let result = self.checkpointer.wait().and_then(|()| WalStatus::checkpoint(&self.direct));
         result.map_err(|error| self.checkpoint_failed(error))?;
         if std::mem::take(&mut self.failed_checkpoints) > 0 {
-            tracing::info!("the write-ahead log is moved into the database again");
+            tracing::info!("checkpoints of the write-ahead log succeed again");
         }
         self.next_checkpoint_retry = None;
         Ok(())
@@ -237,7 +237,7 @@ impl WriteConnection {
 
     fn checkpoint_failed(&mut self, error: StoreError) -> StoreError {
         if !self.has_failed_checkpoints() {
-            tracing::warn!(%error, cause = ?error, "the write-ahead log could not be moved into the database; retrying");
+            tracing::warn!(%error, cause = ?error, "cannot checkpoint the write-ahead log; retrying");
         }
         self.failed_checkpoints = self.failed_checkpoints.saturating_add(1);
         self.next_checkpoint_retry = Some(Instant::now() + CHECKPOINT_RETRY_INTERVAL);
@@ -391,7 +391,8 @@ impl WriteConnection {
             .execute(format!(
                 "BEGIN IMMEDIATE; CREATE TABLE warm_up(b BLOB);
                  INSERT INTO warm_up
-                 WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n WHERE i < 96) SELECT zeroblob(65536) FROM n;
+                 WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n WHERE i < 96) \
+                   SELECT zeroblob(65536) FROM n;
                  DROP TABLE warm_up; COMMIT; PRAGMA incremental_vacuum({WARM_UP_PAGES}); PRAGMA wal_checkpoint(RESTART);
                  PRAGMA shrink_memory",
             ))
@@ -412,7 +413,9 @@ impl WriteConnection {
         let (busy, _, _): (bool, i64, i64) =
             sqlx::query_as("PRAGMA wal_checkpoint(TRUNCATE)").fetch_one(&mut connection).await?;
         if busy {
-            tracing::warn!("another program reads the database, so the write-ahead log is kept until the next start");
+            tracing::warn!(
+                "another program is reading the database, so the write-ahead log is kept until the next start"
+            );
         }
         connection.close().await?;
         create_start_reserve(&directory);

@@ -12,7 +12,7 @@ use crate::store::{Statement, StoreError, Value, WriteConnection};
 const JUMP_THRESHOLD_MS: i64 = 5_000;
 /// 2020-01-01T00:00:00Z. An earlier wall clock has not been set yet and is ignored.
 const MIN_VALID_WALL_MS: i64 = 1_577_836_800_000;
-/// The most backlog time that a power cut can lose while no commit stores a timestamp.
+/// The maximum backlog time that a power cut can lose while no commit stores a timestamp.
 const CHECKPOINT_INTERVAL_MS: i64 = 600_000;
 
 /// The wall clock and the monotonic clock, read together.

@@ -30,7 +30,7 @@ struct CachedBodies {
 }
 
 impl BodyCache {
-    /// Caches at most `tail_bytes`. `floor` is the id of the next message.
+    /// Caches at most `cache_bytes`. `lowest_cached_id` is the id of the next message.
     #[must_use]
     pub fn new(readers: SqlitePool, tail_bytes: usize, floor: u64) -> Self {
         let tail = CachedBodies { bodies: IdMap::new(), bytes: 0, max_bytes: tail_bytes, floor };

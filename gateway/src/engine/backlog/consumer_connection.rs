@@ -232,7 +232,7 @@ impl ConsumerConnection {
 
 impl Drop for ConsumerConnection {
     fn drop(&mut self) {
-        // Lock the topic list, so that no client connects to a non-persistent topic while its last consumer removes it.
+        // Lock the topic map, so that no client connects to a non-persistent topic while its last consumer removes it.
         let mut topics = self.topics.0.list.write();
         let mut log = self.topic.log();
         if self.unsubscribed.is_cancelled() {

@@ -192,7 +192,8 @@ mod tests {
             (
                 ids[1],
                 Bytes::from_static(
-                    b"/t/gap/sub\nCREATE\n\n{\"missed\":3,\"from\":\"2021-09-03T12:29:01.664Z\",\"to\":\"2021-09-03T12:30:00.000Z\",\"reason\":\"expired\"}"
+                    b"/t/gap/sub\nCREATE\n\n{\"missed\":3,\"from\":\"2021-09-03T12:29:01.664Z\",\
+                      \"to\":\"2021-09-03T12:30:00.000Z\",\"reason\":\"expired\"}"
                 )
             )
         );

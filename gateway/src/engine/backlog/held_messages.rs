@@ -197,8 +197,8 @@ impl HeldQueues {
         self.entries.range(..ids_below).map(|(id, _)| *id).collect()
     }
 
-    /// What consumers miss if the messages in `from..below` are dropped, if anything. The byte count is 0, because held
-    /// messages are not in any consumer's backlog.
+    /// The messages that consumers miss if those in `from..below` are dropped, or `None` if there are none. The byte
+    /// count is 0, because held messages are not in any consumer's backlog.
     pub(super) fn missed(&self, from: u64, below: u64, reason: MissReason) -> Option<MissedMessages> {
         let mut gone = self.entries.range(from..below.max(from)).map(|(id, _)| *id);
         let first = gone.next()?;

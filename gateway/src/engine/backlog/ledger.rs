@@ -126,10 +126,10 @@ impl Ledger {
         }
     }
 
-    /// Stages all of a request's records, or none of them if one topic is full. With `skip_full` or
+    /// Stages all of a request's messages, or none of them if one topic is full. With `skip_full` or
     /// [`TopicMessage::missed`], only the full topics miss them. Any eviction or parking is staged in the same batch.
     ///
-    /// Records are not stored for topics that have no consumer, or only parked ones. Non-persistent topics are never
+    /// Messages are not stored for topics that have no consumer, or only parked ones. Non-persistent topics are never
     /// full.
     pub fn append(
         &self,
@@ -137,7 +137,7 @@ impl Ledger {
         records: &[TopicMessage],
         skip_full: bool,
     ) -> Result<(), StageError> {
-        // Fast path without allocations: most requests have a single record that fits.
+        // Fast path without allocations: most requests have a single message that fits.
         if let [TopicMessage { topic, slot, body, held, .. }] = records
             && !topic.non_persistent
             && let Some(topic) = self.topics.get(topic)
@@ -491,7 +491,7 @@ impl Ledger {
             log.parked -= usize::from(consumer.parked);
             consumer.disconnect();
         }
-        // Lock order: the topic list comes before a topic's log.
+        // Lock order: the topic map comes before a topic's log.
         drop(log);
         if is_last {
             self.topics.remove(key);
@@ -500,7 +500,7 @@ impl Ledger {
     }
 }
 
-/// Records that all ids below `next_id` are used, since there may be no row left to show it.
+/// Records that all ids below `next_id` are used, because the rows that had those ids may all be deleted.
 fn id_watermark_statement(next_id: u64) -> Statement {
     Statement { sql: "UPDATE meta SET v = ? WHERE k = 'message_id'", values: vec![Value::Int(next_id.cast_signed())] }
 }

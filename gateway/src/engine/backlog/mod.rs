@@ -82,7 +82,8 @@ pub struct TopicMessage {
     pub body: Bytes,
     /// Set if the message is held for later evaluation.
     pub held: Option<HeldMetadata>,
-    /// If set and the topic is full, only that topic misses the message, and is reported here.
+    /// If set, a full topic does not fail the request. That topic skips the message, and its error is added to this
+    /// list.
     pub missed: Option<MissedTopics>,
 }
 

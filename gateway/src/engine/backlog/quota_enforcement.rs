@@ -24,7 +24,7 @@ pub(super) enum ReclaimError {
     NeedsNewBatch,
 }
 
-/// Whether `needed` bytes fit without evicting or parking.
+/// Whether `needed_bytes` fit without evicting or parking.
 pub(super) fn fits_quota(log: &TopicLog, update: Option<&TopicUpdate>, needed: u64) -> bool {
     used_bytes(log, update) + needed <= log.policy.quota_bytes
 }
@@ -34,7 +34,7 @@ fn used_bytes(log: &TopicLog, update: Option<&TopicUpdate>) -> u64 {
     update.map_or(log.bytes, |update| log.bytes - update.freed + update.bytes)
 }
 
-/// Plans how to free space for a request of `needed` bytes. `update` holds the changes that the batch has staged so
+/// Plans how to free space for a request of `needed_bytes`. `update` holds the changes that the batch has staged so
 /// far.
 pub(super) fn plan_reclaim(
     log: &TopicLog,
@@ -67,8 +67,8 @@ pub(super) fn plan_reclaim(
     Err(ReclaimError::Full { used, quota })
 }
 
-/// Selects just enough of the oldest messages, starting at `evicted_below`. Returns `None` if even all of them are not
-/// enough.
+/// Selects just enough of the oldest messages, starting at `evicted_below`. Returns `None` if evicting all of them is
+/// not enough.
 fn plan_eviction(log: &TopicLog, evicted_below: u64, shortfall: u64) -> Option<ReclaimPlan> {
     let mut freed = 0;
     let last = log.stored_messages().skip_while(|(id, _)| *id < evicted_below).find(|(_, len)| {
@@ -78,8 +78,8 @@ fn plan_eviction(log: &TopicLog, evicted_below: u64, shortfall: u64) -> Option<R
     Some(ReclaimPlan { below: last?.0 + 1, freed, parked: Vec::new() })
 }
 
-/// Selects the slowest consumers until the messages that only they need free enough space. Returns `None` if even all
-/// of them are not enough, because held messages take the rest.
+/// Selects the slowest consumers until the messages that only they need free enough space. Returns `None` if parking
+/// all consumers is not enough, because held messages fill the rest of the quota.
 fn plan_parking(log: &TopicLog, shortfall: u64) -> Option<ReclaimPlan> {
     let lagging =
         log.consumers.iter().filter_map(|(name, consumer)| Some((log.oldest_needed_by(consumer)?, name, consumer)));

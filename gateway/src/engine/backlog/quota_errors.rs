@@ -1,4 +1,4 @@
-//! The error for a full topic, and the lists through which full topics are reported to operators and producers.
+//! The quota error, and collectors that report full topics to operators and producers.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use crate::base::timestamps::format_duration;
 /// A request's messages were rejected because a topic's backlog has reached its quota.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the backlog quota of topic '{}' leaves no room ({}): {}raise the quota (PUT /tidegate/v1/topics/persistent/{})",
+    "the backlog quota of topic '{}' would be exceeded ({}): {}raise the quota (PUT /tidegate/v1/topics/persistent/{})",
     topic.name,
     self.shortage(),
     cause.as_ref().map_or_else(String::new, |cause| cause.advice(&topic.name)),
@@ -40,7 +40,8 @@ pub enum FullTopicCause {
         /// Age of that message.
         age_ms: u64,
     },
-    /// A subscription whose held messages take at least half of the backlog's bytes.
+    /// A subscription whose held messages (held back because a plugin failed) make up at least half of the backlog's
+    /// bytes.
     Subscription {
         /// The subscription's id.
         id: u64,
@@ -86,13 +87,12 @@ impl FullTopicCause {
     fn advice(&self, topic: &str) -> String {
         match self {
             Self::Consumer { name, age_ms } => format!(
-                "its oldest message has waited {} for consumer '{name}'; let it consume and acknowledge, unsubscribe \
+                "the oldest message has waited {} for consumer '{name}'; start that consumer, remove \
                  it (tidegate consumers remove --topic {topic} {name}), or ",
                 format_duration(age_ms / 1000)
             ),
             Self::Subscription { id, messages } => format!(
-                "{messages} messages are held because a plugin of subscription '{id}' failed on them or on \
-                 earlier messages of their sources; fix the plugin, delete the subscription, or "
+                "{messages} messages are held because a plugin of subscription '{id}' failed; fix the plugin, delete the subscription, or "
             ),
         }
     }
@@ -115,8 +115,10 @@ impl FullTopics {
     }
 }
 
-/// Attached to a request that must not fail because of a full topic. Topics with free space get its messages, and the
-/// full ones are reported here before the request gets its reply. Clones share the list.
+/// Collects the full topics that a request skipped. Used for requests that must not fail on a full topic.
+///
+/// Topics with free space still get the request's messages. The list is complete before the request gets its reply.
+/// Clones share the list.
 #[derive(Clone, Debug, Default)]
 pub struct MissedTopics {
     list: Arc<Mutex<Vec<(usize, QuotaExceeded)>>>,
@@ -134,7 +136,7 @@ impl MissedTopics {
         self.list.lock().push((self.index, rejected));
     }
 
-    /// Empties the list. Each entry has the index of its request.
+    /// Removes and returns the rejections, each with the index of its request.
     #[must_use]
     pub fn take(&self) -> Vec<(usize, QuotaExceeded)> {
         std::mem::take(&mut self.list.lock())

@@ -38,7 +38,7 @@ pub struct StagedBatch {
     /// How many messages each full topic misses, by its row id. Separate from `topic_updates` until the batch is
     /// sealed, because a request that needs space in an updated topic may have to start a new batch.
     pub(super) skipped: FastHashMap<i64, (Arc<Topic>, u64)>,
-    /// What to report to producers once the batch is committed.
+    /// The full topics to report to producers once the batch is committed.
     pub(super) reports: Vec<(MissedTopics, QuotaExceeded)>,
     /// The message id that the batch uses up for gaps of skipped messages, which never had an id.
     pub(super) gap_id: Option<u64>,

@@ -15,8 +15,8 @@ pub struct TopicKey {
 
 impl TopicKey {
     /// Whether the topic belongs to a single subscription of a protocol family, and is named like `ngsi-ld:1234`. Such
-    /// a topic never rejects a message, because the change that it reports has already happened. Its consumer gets gap
-    /// messages instead.
+    /// a topic never rejects a message, because the change that the message reports has already happened. The topic's
+    /// consumer gets gap messages instead.
     #[must_use]
     pub fn is_subscription_owned(&self) -> bool {
         self.name.contains(':')

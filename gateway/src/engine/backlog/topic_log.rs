@@ -130,7 +130,8 @@ impl TopicLog {
         deliverable.into_iter().chain(held).min()
     }
 
-    /// What a consumer at `cursor` misses if all messages below `below` are dropped, if anything.
+    /// The messages that a consumer at `cursor` misses if all those below `below` are dropped, or `None` if there are
+    /// none.
     pub(super) fn missed(&self, cursor: &Cursor, below: u64, reason: MissReason) -> Option<MissedMessages> {
         let holes = cursor.holes.iter().copied().take_while(|id| *id < below);
         let lens = holes.chain(self.ids_between(cursor.hi, below)).filter_map(|id| self.position(id));

@@ -18,8 +18,8 @@ use crate::base::message::Tenant;
 use crate::engine::backlog::topic_key::TopicKey;
 use crate::engine::consumer::Cursor;
 
-/// All topics that have a consumer. Only the writer adds topics, and only it removes persistent ones. A non-persistent
-/// topic is removed when its last connection closes.
+/// All topics that have a consumer. Only the writer adds topics and removes persistent ones. A non-persistent topic is
+/// removed when its last connection closes.
 #[derive(Clone)]
 pub struct TopicRegistry(pub(super) Arc<RegistryState>);
 
@@ -197,7 +197,7 @@ impl TopicRegistry {
         self.0.idle.lock()
     }
 
-    /// Keeps the newest message of a non-persistent topic that was removed from the list because its last consumer
+    /// Keeps the newest message of a non-persistent topic that was removed from the map because its last consumer
     /// left.
     pub(super) fn make_idle(&self, topic: Arc<Topic>) {
         let now_ms = self.now_ms();

@@ -81,9 +81,10 @@ pub struct PipelineRequest {
     /// Messages addressed to one subscription each, which bypass the selector. Consecutive ones for the same
     /// subscription are merged into one message, with their bodies separated by commas.
     pub notifications: Vec<(u64, Arc<Message>)>,
-    /// The rows of the objects. The pipeline adds the records.
+    /// The rows of the objects. The pipeline adds the topic messages.
     pub change: Change,
-    /// If set, a full topic does not fail the request: only that topic misses its messages, and is reported here.
+    /// If set, a full topic does not fail the request. That topic skips its messages, and its error is added to this
+    /// list.
     pub missed: Option<MissedTopics>,
 }
 
@@ -104,7 +105,7 @@ struct PipelineState {
     stop_releases: CancellationToken,
 }
 
-/// The future replies to queued requests.
+/// The pending replies to queued requests.
 pub struct PendingReplies(Vec<oneshot::Receiver<Result<(), WriteError>>>);
 
 impl PendingReplies {
@@ -157,7 +158,7 @@ struct RoutedMessage {
     /// Number of filters that the message has passed.
     step: usize,
     outcome: RouteOutcome,
-    /// Whether it may be merged with the previous message for the same subscription.
+    /// Whether this is a notification, which may be merged with the previous one for the same subscription.
     is_notification: bool,
 }
 

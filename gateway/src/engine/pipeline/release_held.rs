@@ -193,8 +193,9 @@ impl PipelineState {
         Ok(())
     }
 
-    /// Reads held messages, ready to resume at the filter that they had reached. Their `request` is their index in
-    /// `ids`. Also returns releases that drop the ones that are unreadable or whose subscription was deleted.
+    /// Reads held messages, ready to resume at the filter that each had reached. Each message's `request_index` is its
+    /// index in `ids`. Also returns releases that drop the messages that are unreadable or whose subscription was
+    /// deleted.
     async fn load_held(
         &self,
         topic: &TopicKey,

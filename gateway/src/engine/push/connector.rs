@@ -58,7 +58,7 @@ impl PushConnector {
                 let (scheme, host) = (endpoint.scheme, &endpoint.host);
                 format!(
                     "plain {scheme} is for push.allowed_networks only: add the address of {host} there, or set \
-                     push.allow_plain if that is a public one"
+                     push.allow_plain if that address is public"
                 )
             }),
         };

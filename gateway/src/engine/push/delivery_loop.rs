@@ -92,8 +92,8 @@ pub(super) struct PushSender<'a> {
 struct RefusalCounter {
     id: u64,
     count: u32,
-    /// Whether any message was refused. The rest are then sent one by one, so that it is clear which one a refusal is
-    /// about.
+    /// Whether any message was refused. The remaining messages are then sent one by one, so that each refusal can be
+    /// attributed to a message.
     any_refused: bool,
 }
 
@@ -152,7 +152,9 @@ impl PushSender<'_> {
                     let next = if refusals.any_refused { &stored[..1] } else { &stored[..] };
                     let attempt = tokio::select! {
                         attempt = self.attempt(&options, next) => attempt,
-                        () = async { self.stopping.cancelled().await; sleep(SHUTDOWN_GRACE).await } => return Err(PushExit::Stopping),
+                        () = async { self.stopping.cancelled().await; sleep(SHUTDOWN_GRACE).await } => {
+                            return Err(PushExit::Stopping)
+                        }
                     };
                     match attempt {
                         Ok(()) if next.len() == stored.len() => return Ok(()),
@@ -226,7 +228,10 @@ impl PushSender<'_> {
         if before.since_ms.is_some() {
             self.log_throttled(options, |TopicKey { tenant, name, non_persistent }, consumer, endpoint, suppressed| {
                 let failures = before.attempts;
-                tracing::info!(%tenant, topic = name, non_persistent, consumer, %endpoint, failures, suppressed, "push delivery recovered");
+                tracing::info!(
+                    %tenant, topic = name, non_persistent, consumer, %endpoint, failures, suppressed,
+                    "push delivery recovered"
+                );
             });
         }
     }
@@ -234,7 +239,10 @@ impl PushSender<'_> {
     async fn drop_refused(&self, id: u64, failure: &PushFailure, options: &DeliveryOptions) {
         self.log_throttled(options, |TopicKey { tenant, name, .. }, consumer, endpoint, suppressed| {
             let reason = &failure.reason;
-            tracing::warn!(%tenant, topic = name, consumer, %endpoint, reason, suppressed, "dropped a message that the endpoint keeps refusing");
+            tracing::warn!(
+                %tenant, topic = name, consumer, %endpoint, reason, suppressed,
+                "dropped a message that the endpoint keeps refusing"
+            );
         });
         self.acknowledge(vec![id]).await;
     }
@@ -259,7 +267,10 @@ impl PushSender<'_> {
             streak.since_ms = Some(self.clock.now_ms());
             self.log_throttled(options, |TopicKey { tenant, name, non_persistent }, consumer, endpoint, suppressed| {
                 let reason = &failure.reason;
-                tracing::warn!(%tenant, topic = name, non_persistent, consumer, %endpoint, reason, suppressed, "push delivery is failing");
+                tracing::warn!(
+                    %tenant, topic = name, non_persistent, consumer, %endpoint, reason, suppressed,
+                    "push delivery is failing"
+                );
             });
         }
         failure.backoff(streak.attempts, self.max_backoff, random_fraction())

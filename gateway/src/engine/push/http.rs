@@ -168,7 +168,7 @@ impl HttpPushClient {
     }
 }
 
-/// The target of a redirect. `BodyLocation` may be relative to the URI of the request (RFC 9110, section 10.2.2).
+/// The target of a redirect. `Location` may be relative to the URI of the request (RFC 9110, section 10.2.2).
 fn resolve_redirect(base: &Uri, location: &str) -> Option<Uri> {
     Url::parse(&base.to_string()).ok()?.join(location).ok()?.as_str().parse().ok()
 }

@@ -127,7 +127,8 @@ impl PushManager {
         })))
     }
 
-    /// Restarts the stored push consumers. Call this before clients can connect and take their consumers.
+    /// Restarts the stored push consumers. Call this before clients can connect, so that no client attaches to one of
+    /// them first.
     pub async fn resume(&self, store: &SqlitePool) -> anyhow::Result<()> {
         let rows = sqlx::query("SELECT id, tenant, topic, non_persistent, consumer, created, target FROM push");
         for row in rows.fetch_all(store).await? {

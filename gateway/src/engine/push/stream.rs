@@ -1,4 +1,5 @@
-//! Push into a stream of this gateway. The topic is a template such as `stream:NAME/{source}/{api}`.
+//! Push into a stream of this gateway. The URI has the form `stream:NAME/TOPIC`, where `TOPIC` may contain `{source}`
+//! and `{api}`.
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use crate::base::message::Tenant;
 
 const SCHEME: &str = "stream:";
 const PLACEHOLDERS: [&str; 2] = ["{source}", "{api}"];
-/// Limit on records that wait for their commit.
+/// Limit on messages that wait for their commit.
 const WINDOW: usize = 256;
 /// Characters that are percent-encoded in a placeholder's value, so that it cannot add a topic level or a wildcard.
 const TOPIC_LEVEL_ESCAPES: &AsciiSet = &CONTROLS.add(b'/').add(b'+').add(b'#').add(b'%');
@@ -53,7 +54,7 @@ pub struct StreamMessage {
     pub stream: Box<str>,
     /// The tenant that publishes the message.
     pub tenant: Tenant,
-    /// The name of the consumer.
+    /// The push consumer's name, recorded as the publisher.
     pub publisher: Box<str>,
     /// The topic within the stream.
     pub topic: String,
@@ -109,7 +110,7 @@ impl StreamAddress {
         format!("{SCHEME}{}/{}", self.stream, self.topic)
     }
 
-    /// Fills in the template from a description such as `/edge/measurements/1001`.
+    /// Fills in the template from a notification path such as `/edge/measurements/1001`.
     fn topic_for(&self, notification: &str) -> String {
         let mut parts = notification.splitn(4, '/').skip(2);
         let (api, source) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());

@@ -71,7 +71,7 @@ impl PushTarget {
             .map_or(Ok(Vec::new()), |raw| parse_headers(raw, limits).map_err(|error| error.within("headers")))?;
         let is_stream = stream::StreamAddress::matches_scheme(&uri);
         if !is_stream && fields.get(RETAINED_FIELD).is_some() {
-            return Err(InvalidInput::new(RETAINED_FIELD, "is for streams of this gateway only, with stream:"));
+            return Err(InvalidInput::new(RETAINED_FIELD, "only applies to targets with a stream: URI"));
         }
         let address = if is_stream {
             if fields.get("mqttVersion").is_some() {

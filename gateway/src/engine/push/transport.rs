@@ -1,5 +1,6 @@
-//! What push consumers of all protocols share. A [`PushNotifier`] renders a stored message as an [`OutgoingMessage`], a
-//! [`PushTransport`] sends it, and a [`PushFailure`] determines the backoff before the next attempt.
+//! The interfaces that push consumers of all protocols share. A [`PushNotifier`] renders a stored message as an
+//! [`OutgoingMessage`], a [`PushTransport`] sends it, and a [`PushFailure`] determines the backoff before the next
+//! attempt.
 
 use std::borrow::Cow;
 use std::future::pending;

@@ -268,7 +268,8 @@ impl CommitLoop {
                 .next_cleanup_in()
                 .map(|rest| self.maintenance.next_run_at.max(now + rest.max(CLEANUP_IDLE_TIME)));
             let failed_acks = (!self.failed_acks.is_empty()).then_some(self.ack_retry_at);
-            // Poll the lock, because a gateway that is not ready may get no request that shows that it was released.
+            // Poll the lock. A gateway that is not ready may get no requests, so no commit would reveal that the lock
+            // was released.
             let lock = self.health.is_locked().then(|| now + RETRY_INTERVAL);
             let rest = self.maintenance.release_memory_at;
             let checkpoint = self.writing.has_failed_checkpoints().then(|| now + RETRY_INTERVAL);
@@ -305,7 +306,7 @@ impl CommitLoop {
     async fn maintain_wal(&mut self) {
         self.writing.maintain_wal().await;
         if self.health.set_checkpoints_fail(self.writing.checkpoints_keep_failing()) {
-            // Producers may have been refused because the log was too long.
+            // Producers may have been refused because the WAL was too long.
             self.record_success(false);
         }
     }
@@ -418,7 +419,10 @@ impl CommitLoop {
                     }
                 }
                 Err(error) if batch.len() > 1 && !error.affects_all_commits() => {
-                    tracing::debug!(%error, cause = ?error, commands = batch.len(), "a batch failed, trying its commands one at a time");
+                    tracing::debug!(
+                        %error, cause = ?error, commands = batch.len(),
+                        "a batch failed, trying its commands one at a time"
+                    );
                     for item in batch {
                         match self.try_commit(std::slice::from_ref(&item)).await {
                             Ok(outcomes) => item.reply(outcomes.into_iter().next().unwrap_or(Ok(()))),

@@ -13,7 +13,8 @@ use super::AckBatch;
 const MAX_DELAY: Duration = Duration::from_secs(1);
 /// Acknowledgements join a commit once the oldest has waited this long.
 const JOIN_AFTER: Duration = Duration::from_millis(200);
-/// They also join once this many are waiting. More acknowledged messages would no longer fit into one page.
+/// Acknowledgements also join a commit once this many are waiting. More acknowledged messages would no longer fit into
+/// one page.
 const JOIN_COUNT: usize = 4;
 /// This many acknowledgements get their own commit, as when a consumer catches up on a backlog.
 const BUSY_COUNT: usize = 256;

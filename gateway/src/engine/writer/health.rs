@@ -69,7 +69,7 @@ impl WriterHealth {
             && self.state().store_error.replace(error).is_none()
     }
 
-    /// Records whether checkpoints keep failing. Returns whether that has just ended.
+    /// Records whether checkpoints keep failing. Returns true if they have just recovered.
     pub(super) fn set_checkpoints_fail(&self, fail: bool) -> bool {
         std::mem::replace(&mut self.state().checkpoints_fail, fail) && !fail
     }

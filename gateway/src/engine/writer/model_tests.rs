@@ -15,7 +15,7 @@ const TTL_MS: i64 = super::tests::TTL.cast_signed() * 1_000;
 
 #[derive(Clone, Debug)]
 enum ModelStep {
-    /// Requests that are queued together. Each record is (topic, length, held).
+    /// Requests that are queued together. Each message is (topic, length, held).
     Append(Vec<Vec<(usize, usize, bool)>>),
     /// Releases the oldest held messages with these new lengths. `None` drops one.
     Release(usize, Vec<Option<usize>>),
@@ -40,7 +40,8 @@ fn step() -> impl Strategy<Value = ModelStep> {
         4 => (topic.clone(), releases).prop_map(|(t, releases)| ModelStep::Release(t, releases)),
         5 => (topic.clone(), consumer.clone()).prop_map(|(t, c)| ModelStep::Connect(t, c)),
         2 => (topic.clone(), consumer.clone()).prop_map(|(t, c)| ModelStep::Disconnect(t, c)),
-        14 => (topic.clone(), consumer.clone(), 0usize..3, 0usize..60).prop_map(|(t, c, n, i)| ModelStep::Claim(t, c, n, i)),
+        14 => (topic.clone(), consumer.clone(), 0usize..3, 0usize..60)
+            .prop_map(|(t, c, n, i)| ModelStep::Claim(t, c, n, i)),
         1 => (topic.clone(), consumer).prop_map(|(t, c)| ModelStep::Unsubscribe(t, c)),
         3 => (topic, on_full, 50u64..400).prop_map(|(t, on_full, quota)| ModelStep::Policy(t, on_full, quota)),
         3 => (1i64..60).prop_map(|seconds| ModelStep::AdvanceClock(seconds * 1_000)),
@@ -435,7 +436,7 @@ proptest! {
     }
 }
 
-// A held message that is dropped, with no message after it, leaves no row that shows its id.
+// If the newest message is held and then dropped, no row records its id. The id must not be reused after a restart.
 #[tokio::test]
 async fn id_of_a_dropped_held_message_is_not_reused() {
     let append = |held| ModelStep::Append(vec![vec![(1, 1, held)]]);
@@ -449,7 +450,8 @@ async fn id_of_a_dropped_held_message_is_not_reused() {
     ModelTest::new().await.run(steps).await.unwrap();
 }
 
-// A held message is older than the gap in flight. Later losses merge into its gap, in the same commit or a later one.
+// Dropping a held message creates a gap older than the one in flight. Later losses must merge into that older gap, in
+// the same commit or a later one.
 #[tokio::test]
 async fn gap_older_than_one_in_flight_still_grows() {
     let append = |len, held| ModelStep::Append(vec![vec![(0, len, held)]]);

@@ -103,7 +103,7 @@ async fn one_failing_command_does_not_fail_its_batch() {
     gateway.writer.submit(changes, None).await;
     for (n, reply) in replies.into_iter().enumerate() {
         let expected = if n == 40 { Err(WriteError::Failed) } else { Ok(()) };
-        assert_eq!(reply.await.unwrap(), expected, "command {n}");
+        assert_eq!(reply.await.unwrap(), expected, "change {n}");
     }
     assert_eq!(gateway.count("SELECT count(*) FROM user").await, 64);
     gateway.close().await;
@@ -164,7 +164,7 @@ async fn consumers_and_topics_are_bounded() {
         rejection(gateway.attach(&key("one"), "d").await).unwrap().split(',').next(),
         Some("the topic has 3 consumers")
     );
-    assert_eq!(rejection(gateway.attach(&key("one"), "a").await).unwrap(), "the consumer is connected already");
+    assert_eq!(rejection(gateway.attach(&key("one"), "a").await).unwrap(), "the consumer is already connected");
     for topic in ["two", "three"] {
         held.push(gateway.attach(&key(topic), "a").await.unwrap());
     }
@@ -277,7 +277,7 @@ async fn statistics_are_kept_per_consumer() {
     assert_eq!((fast.clients, fast.backlog_messages, fast.backlog_bytes), (0, 0, 0));
     assert_eq!((slow.clients, slow.backlog_messages, slow.backlog_bytes), (0, 2, 40));
     let before = slow_now.last_ack_ms.unwrap();
-    assert!((before..before + 60_000).contains(&slow.last_ack_ms.unwrap()), "the time of the commit");
+    assert!((before..before + 60_000).contains(&slow.last_ack_ms.unwrap()), "last_ack_ms should be the commit time");
     assert!(gateway.topics.statistics(Some(&"other".into())).is_empty());
     gateway.close().await;
 }
@@ -466,8 +466,8 @@ async fn park_drops_the_slowest_consumer_until_it_connects() {
     append(&gateway, &topic, 1).await;
     assert_eq!(backlog(&gateway, &topic), [(5, false), (1, false)]);
     assert_eq!(slow.claim(9, 1000).len(), 1);
-    // Now `live` lags most, and is parked for the first append. The second one also drops the backlog of `slow`, which
-    // is connected and continues at once.
+    // Now `live` lags most, so the first append parks it. The second append also drops the backlog of `slow`, which is
+    // connected and continues at once.
     append(&gateway, &topic, 7).await;
     assert_eq!(backlog(&gateway, &topic), [(0, true), (8, false)]);
     append(&gateway, &topic, 9).await;

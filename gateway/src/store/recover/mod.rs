@@ -49,7 +49,7 @@ const OVERHEAD_BYTES: u64 = 1 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
     /// There is no database file.
-    #[error("there is no {FILE_NAME} to recover; name another directory, or restore a backup")]
+    #[error("there is no {FILE_NAME} to recover; specify another directory, or restore a backup")]
     Missing,
     /// Not a single row can be read.
     #[error(

@@ -72,8 +72,8 @@ impl<'a> PageUsage<'a> {
         self.free_pages
     }
 
-    /// Whether the page is free according to the freelist and to the pointer map. `None` means that the source is too
-    /// damaged to say.
+    /// Whether the page is free, according to the freelist and to the pointer map. An element is `None` if its source
+    /// is too damaged to tell.
     pub(super) fn is_free(&self, page: u32) -> [Option<bool>; 2] {
         let listed = self.on_freelist.get(page as usize) == Some(&true);
         let by_map = self.use_of(page).map(|used| used == PageUse::Free);

@@ -59,7 +59,7 @@ impl PageReader {
         header.map_or(0, |page| u32_at(&page, 28).saturating_sub(self.count))
     }
 
-    /// Whether SQLite would ignore commits in the WAL.
+    /// Whether the WAL has lost commits or damaged frames.
     pub(super) fn has_damaged_log(&self) -> bool {
         self.has_lost_commits || self.damaged_frames() > 0
     }
@@ -113,7 +113,7 @@ impl WalIndex {
                 is_complete = false;
                 continue;
             }
-            // SQLite may pad a commit with a copy of its last frame, which says nothing about the frames before.
+            // SQLite may pad a commit with a copy of its last frame. Skip the copy: it must not count as a commit.
             let is_padding = last_commit.get(..8) == Some(&frame[..8])
                 && last_commit[FRAME_HEADER_BYTES..] == frame[FRAME_HEADER_BYTES..];
             last_commit.clear();

@@ -52,7 +52,8 @@ const REPAIRS: &[Repair] = &[
         "",
         "UPDATE meta SET v = max(v, (SELECT ifnull(max(id), 0) + 1 FROM (
            SELECT max(id) AS id FROM managed_object UNION ALL SELECT max(id) FROM measurement
-           UNION ALL SELECT max(id) FROM event UNION ALL SELECT max(id) FROM alarm UNION ALL SELECT max(id) FROM operation
+           UNION ALL SELECT max(id) FROM event UNION ALL SELECT max(id) FROM alarm \
+             UNION ALL SELECT max(id) FROM operation
            UNION ALL SELECT max(id) FROM subscription UNION ALL SELECT max(id) FROM push)))
          WHERE k = 'object_id'",
     ),
@@ -75,7 +76,11 @@ const REPAIRS: &[Repair] = &[
         "UPDATE meta SET v = (SELECT ifnull(max(id), 0) FROM measurement) WHERE k = 'indexed_measurement'",
     ),
     // Topics and consumers.
-    repair(1, "consumers removed because their topic is lost", "DELETE FROM consumer WHERE topic NOT IN (SELECT id FROM topic)"),
+    repair(
+        1,
+        "consumers removed because their topic is lost",
+        "DELETE FROM consumer WHERE topic NOT IN (SELECT id FROM topic)",
+    ),
     repair(1, "", "DELETE FROM cursor WHERE consumer NOT IN (SELECT id FROM consumer)"),
     repair(6, "", "DELETE FROM gap WHERE consumer NOT IN (SELECT id FROM consumer)"),
     repair(
@@ -90,8 +95,16 @@ const REPAIRS: &[Repair] = &[
         "consumers that restart at the oldest waiting message, and may get some messages twice",
         "INSERT OR IGNORE INTO cursor(consumer, hi, holes) SELECT id, 1, '[]' FROM consumer",
     ),
-    repair(1, "topics removed because their consumers are lost", "DELETE FROM topic WHERE id NOT IN (SELECT topic FROM consumer)"),
-    repair(1, "waiting messages removed because their topic is gone", "DELETE FROM msg WHERE topic NOT IN (SELECT id FROM topic)"),
+    repair(
+        1,
+        "topics removed because their consumers are lost",
+        "DELETE FROM topic WHERE id NOT IN (SELECT topic FROM consumer)",
+    ),
+    repair(
+        1,
+        "waiting messages removed because their topic is gone",
+        "DELETE FROM msg WHERE topic NOT IN (SELECT id FROM topic)",
+    ),
     repair(
         9,
         "held messages removed because their subscription is unreadable",
@@ -127,7 +140,8 @@ const REPAIRS: &[Repair] = &[
          SELECT measurement.source, fragment.key, series.key, measurement.id
          FROM measurement, json_each('{' || body || '}') AS fragment,
            json_each(CASE fragment.type WHEN 'object' THEN fragment.value ELSE '{}' END) AS series
-         WHERE json_type(CASE series.type WHEN 'object' THEN series.value ELSE '{}' END, '$.value') IN ('integer', 'real')
+         WHERE json_type(CASE series.type WHEN 'object' THEN series.value ELSE '{}' END, '$.value') \
+           IN ('integer', 'real')
          ON CONFLICT DO UPDATE SET measurement = max(measurement, excluded.measurement)",
     ),
     // Streams.
@@ -148,13 +162,15 @@ const REPAIRS: &[Repair] = &[
         18,
         OUT_OF_ORDER,
         "DELETE FROM stream_record AS record WHERE seq >= (
-           SELECT seq FROM stream_record WHERE id > record.id AND id < ((record.id >> 40) + 1) << 40 ORDER BY id LIMIT 1)",
+           SELECT seq FROM stream_record WHERE id > record.id AND id < ((record.id >> 40) + 1) << 40 \
+             ORDER BY id LIMIT 1)",
     ),
     repair(
         18,
         OUT_OF_ORDER,
         "DELETE FROM stream_record WHERE id IN (SELECT id FROM (
-           SELECT id, seq, max(seq) OVER (PARTITION BY id >> 40 ORDER BY id ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS highest
+           SELECT id, seq, max(seq) OVER (PARTITION BY id >> 40 ORDER BY id \
+             ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS highest
            FROM stream_record) WHERE seq <= ifnull(highest, 0))",
     ),
     repair(
@@ -171,7 +187,8 @@ const REPAIRS: &[Repair] = &[
         20,
         "",
         "INSERT OR IGNORE INTO ngsi_type(tenant, type, entity)
-         SELECT entity.tenant, kind.value, entity.id FROM ngsi_entity AS entity, json_each(entity.body, '$.type') AS kind",
+         SELECT entity.tenant, kind.value, entity.id \
+           FROM ngsi_entity AS entity, json_each(entity.body, '$.type') AS kind",
     ),
     repair(24, "", "INSERT OR IGNORE INTO ngsi_type(tenant, type, entity) SELECT tenant, '', id FROM ngsi_entity"),
     repair(
@@ -184,7 +201,8 @@ const REPAIRS: &[Repair] = &[
         20,
         "",
         "INSERT OR IGNORE INTO ngsi_tenant(name) SELECT substr(tenant, length('ngsi-ld:') + 1)
-         FROM (SELECT tenant FROM ngsi_entity UNION SELECT tenant FROM ngsi_subscription) WHERE tenant GLOB 'ngsi-ld:*'",
+         FROM (SELECT tenant FROM ngsi_entity UNION SELECT tenant FROM ngsi_subscription) \
+           WHERE tenant GLOB 'ngsi-ld:*'",
     ),
 ];
 

@@ -208,10 +208,13 @@ pub(super) const FALLBACKS: [FallbackIndex; 8] = [
             "managed_object_key",
             &[Text, Integer, Text, Text, Text, Integer],
             "INSERT OR IGNORE INTO managed_object(tenant, id, type, created, updated, body)
-             SELECT ?1, ?2, ?4, unixepoch() * 1000, unixepoch() * 1000, CAST(substr(fields, 2, length(fields) - 2) AS BLOB)
+             SELECT ?1, ?2, ?4, unixepoch() * 1000, unixepoch() * 1000, \
+               CAST(substr(fields, 2, length(fields) - 2) AS BLOB)
              FROM (SELECT json_patch(
-               (SELECT json_group_object(name.value, json('{}')) FROM temp.old_shape AS shape, json_each(shape.names) AS name
-                WHERE shape.id = ?6 AND name.value IN ('c8y_IsDevice', 'c8y_IsDeviceGroup', 'com_cumulocity_model_Agent')),
+               (SELECT json_group_object(name.value, json('{}')) \
+                 FROM temp.old_shape AS shape, json_each(shape.names) AS name
+                WHERE shape.id = ?6 \
+                  AND name.value IN ('c8y_IsDevice', 'c8y_IsDeviceGroup', 'com_cumulocity_model_Agent')),
                json_object('name', ?3, 'type', ?4, 'owner', ?5)) AS fields)",
         )
     },
@@ -222,7 +225,8 @@ pub(super) const FALLBACKS: [FallbackIndex; 8] = [
             "sqlite_autoindex_stream_1",
             &[Text, Integer],
             "INSERT OR IGNORE INTO stream(name, id, created, body) VALUES (?, ?, unixepoch() * 1000,
-               json_object('tenants', json_array('edge'), 'retention', json_object('seconds', 86400, 'bytes', 104857600)))",
+               json_object('tenants', json_array('edge'), \
+                 'retention', json_object('seconds', 86400, 'bytes', 104857600)))",
         )
     },
     // Latest values are saved at least every 8 MiB, so the next start finds the unsaved ones by reading that much

@@ -46,13 +46,13 @@ pub struct GroupLimits {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JoinError {
     /// The exclusive consumer already has a connection.
-    #[error("the consumer is connected already")]
+    #[error("the consumer is already connected")]
     Exclusive,
     /// Shared and exclusive connections cannot be mixed.
-    #[error("clients are connected with tokens of the other kind, shared or exclusive")]
+    #[error("shared and exclusive clients cannot connect to the same consumer")]
     KindMismatch,
     /// Another member has the same name.
-    #[error("a client of this name is connected already")]
+    #[error("a client with this name is already connected")]
     DuplicateName,
     /// The group has reached its member limit.
     #[error("the consumer has reached its maximum number of clients (limits.clients_per_consumer)")]
@@ -109,7 +109,7 @@ struct Member {
 struct OpenMessage {
     slot: Slot,
     len: u32,
-    /// The member at which the message is in flight.
+    /// The member to which the message is in flight.
     delivered_to: Option<MemberId>,
 }
 
@@ -119,7 +119,7 @@ struct InFlightSlot {
     member: MemberId,
     /// Number of messages in flight. At least 1.
     count: usize,
-    /// Messages of this slot for its new member, sent once the old one has acknowledged.
+    /// Messages of this slot for its new member. They are sent once the old member has acknowledged its messages.
     waiting: IdMap<()>,
 }
 

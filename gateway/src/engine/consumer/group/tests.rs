@@ -413,7 +413,8 @@ proptest! {
         let connect = |cursor: &Cursor| {
             let holes = cursor.holes.iter().map(|id| topic[usize::try_from(*id).unwrap() - 1]);
             let limits = GroupLimits { window, max_members: 1 };
-            let mut group = ConsumerGroup::new(ConsumerKind::Exclusive, limits, cursor.hi, holes.collect::<Vec<_>>().into_iter());
+            let mut group =
+                ConsumerGroup::new(ConsumerKind::Exclusive, limits, cursor.hi, holes.collect::<Vec<_>>().into_iter());
             let member = group.join(ConsumerKind::Exclusive, "").unwrap();
             (group, member)
         };

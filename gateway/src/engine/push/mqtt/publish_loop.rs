@@ -67,7 +67,7 @@ pub(super) struct BrokerPublisher {
     client_id: String,
 }
 
-/// After a failed connection attempt, no new one is made before `until`.
+/// After a failed connection attempt, the next attempt waits until `until`.
 struct BrokerBackoff {
     until: Instant,
     failure: PushFailure,
@@ -174,7 +174,9 @@ impl BrokerPublisher {
                 failure = &mut connection.driver => break failure,
                 Some((_, outcome, reply)) = in_flight.next() => {
                     last_progress = Instant::now();
-                    let lost = || PublishOutcome::Failed(PushFailure::new(PushFailureKind::Unreachable, "the connection broke"));
+                    let lost = || {
+                        PublishOutcome::Failed(PushFailure::new(PushFailureKind::Unreachable, "the connection broke"))
+                    };
                     let _ = reply.send(outcome.map_or_else(lost, PublishOutcome::from));
                 }
                 publication = queue.recv() => match publication {
@@ -185,7 +187,9 @@ impl BrokerPublisher {
                         return;
                     }
                 },
-                () = sleep_until(last_progress + self.timeout), if !in_flight.is_empty() => break PushFailure::timed_out(self.timeout),
+                () = sleep_until(last_progress + self.timeout), if !in_flight.is_empty() => {
+                    break PushFailure::timed_out(self.timeout)
+                }
             }
         };
         // Closing the connection resolves the futures of all unacknowledged publications.
@@ -195,7 +199,10 @@ impl BrokerPublisher {
             && let Some(suppressed) = QOS_0_WARNINGS.try_pass(Instant::now().into_std())
         {
             let (endpoint, reason) = (&self.login.endpoint, &failure.reason);
-            tracing::warn!(%endpoint, topic, reason, suppressed, "the connection to a broker broke; QoS 0 messages may be lost");
+            tracing::warn!(
+                %endpoint, topic, reason, suppressed,
+                "the connection to a broker broke; QoS 0 messages may be lost"
+            );
         }
         let mut unacknowledged = Vec::new();
         while let Some((sequence, outcome, reply)) = in_flight.next().await {

@@ -123,8 +123,8 @@ impl BrokerClient for AsyncClient {
     }
 }
 
-/// Whether this is how a broker without MQTT 5 responds to CONNECT. Its CONNACK is not a valid MQTT 5 packet, and some
-/// brokers just close the connection.
+/// Whether the error is typical of a broker without MQTT 5. Such a broker sends a CONNACK that is not a valid MQTT 5
+/// packet, or just closes the connection.
 fn may_lack_version_5(error: &ConnectionError) -> bool {
     use ConnectReturnCode::{RefusedProtocolVersion, UnsupportedProtocolVersion};
     match error {
