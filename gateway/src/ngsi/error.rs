@@ -51,7 +51,7 @@ impl ErrorKind {
     fn title(self) -> &'static str {
         match self {
             Self::InvalidRequest => "The request cannot be read",
-            Self::BadRequestData => "The request contains data that is not valid",
+            Self::BadRequestData => "The request contains invalid data",
             Self::ResourceNotFound => "There is no such resource",
             Self::NonexistentTenant => "There is no such tenant",
             Self::AlreadyExists => "The resource already exists",

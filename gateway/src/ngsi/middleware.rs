@@ -10,7 +10,7 @@ use super::tenants::TENANT_HEADER;
 
 const PATCH_TYPES: &str = "application/json, application/ld+json, application/merge-patch+json";
 
-/// Runs the handler and completes its response.
+/// Runs the handler, turns the router's 405 for `OPTIONS` into a 200, and adds the tenant header to errors.
 pub(super) async fn complete_response(request: Request, next: Next) -> Response {
     let (is_options, tenant) = (request.method() == Method::OPTIONS, request.headers().get(TENANT_HEADER).cloned());
     let mut response = next.run(request).await;
@@ -22,7 +22,8 @@ pub(super) async fn complete_response(request: Request, next: Next) -> Response 
     echo_tenant(tenant, response)
 }
 
-/// Repeats the tenant of the request on an error (GS CIM 009, 6.3.14). Handlers set it on their other responses.
+/// Copies the request's tenant header to an error response (GS CIM 009, 6.3.14). Handlers set the header on successful
+/// responses.
 pub(super) fn echo_tenant(tenant: Option<HeaderValue>, mut response: Response) -> Response {
     if let Some(tenant) = tenant.filter(|_| !response.status().is_success()) {
         response.headers_mut().insert(TENANT_HEADER, tenant);

@@ -38,7 +38,7 @@ pub struct NgsiApp {
     pub(crate) tenants: HeaderTenants,
     pub(crate) entities: Arc<EntityStore>,
     pub(crate) subscriptions: Arc<NgsiSubscriptionIndex>,
-    /// Notified when a periodic or throttled notification may have become due earlier.
+    /// Wakes the timer task when its next deadline may have moved earlier.
     pub(crate) timer_wakeup: Notify,
 }
 

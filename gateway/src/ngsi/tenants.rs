@@ -50,7 +50,7 @@ impl HeaderTenants {
         let Some(name) = header_tenant_name(tenant).filter(|_| !self.exists(tenant)) else { return Ok(()) };
         let _creating = self.creating.lock().await;
         if !self.exists(tenant) && self.known.read().len() >= self.limit {
-            let reason = format!("there are {} tenants, and no more are allowed (ngsi.tenants)", self.limit);
+            let reason = format!("the limit of {} tenants is reached (ngsi.tenants)", self.limit);
             return Err(Error::new(ErrorKind::OperationNotSupported, reason));
         }
         let sql = "INSERT OR IGNORE INTO ngsi_tenant(name) VALUES (?)";
@@ -76,7 +76,8 @@ impl NgsiTenantData {
         Self { entities, subscriptions: Arc::default(), store, writer }
     }
 
-    /// Deletes the entities, subscriptions and contexts of a tenant. Its topics are deleted with all its other topics.
+    /// Deletes the entities, subscriptions and contexts of a tenant. The subscriptions' topics are deleted separately,
+    /// along with the tenant's other topics.
     ///
     /// # Errors
     /// If the deletion cannot be finished now.

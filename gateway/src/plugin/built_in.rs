@@ -69,7 +69,7 @@ pub(super) fn recorded_digest(name: &str) -> Option<&'static str> {
 }
 
 pub(super) fn read_replacement(name: &str, dir: &Path, limit: u64) -> Result<Option<Vec<u8>>, String> {
-    let unreadable = |error: std::io::Error| format!("its replacement can't be read: {error}");
+    let unreadable = |error: std::io::Error| format!("its replacement cannot be read: {error}");
     let path = dir.join(name).with_extension("wasm");
     if !path.try_exists().map_err(unreadable)? {
         return Ok(None);

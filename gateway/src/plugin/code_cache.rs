@@ -43,12 +43,15 @@ impl CodeCache {
     /// deleted and recreated.
     pub(super) fn open(dir: &Path, precompiled_dir: Option<&Path>) -> Self {
         let created = create_private_dir(dir).or_else(|error| {
-            tracing::warn!(%error, "the directory for compiled plugins cannot be used as it is; recreating it");
+            tracing::warn!(%error, "the plugin cache directory is unusable; recreating it");
             fs::remove_dir_all(dir).and_then(|()| create_private_dir(dir))
         });
         if let Err(error) = &created {
             let dir = dir.display();
-            tracing::warn!(%error, "compiled plugins cannot be cached in {dir} and are compiled at every start; delete it to fix that");
+            tracing::warn!(
+                %error,
+                "cannot cache compiled plugins in {dir}, so they are compiled at every start; delete the directory"
+            );
         }
         let precompiled_dir = precompiled_dir.filter(|dir| match permission_problem(dir) {
             Ok(None) => true,
@@ -93,8 +96,8 @@ impl CodeCache {
         self.delete_matching(|digest| digest == component);
     }
 
-    /// Deletes all code except that of the components with these digests. Old releases and replaced builds leave files
-    /// behind.
+    /// Deletes all compiled code except for the components with these digests. Old releases and replaced builds leave
+    /// files behind.
     pub(super) fn retain(&self, components: &HashSet<String>) {
         self.delete_matching(|digest| !components.contains(digest));
     }
@@ -129,7 +132,7 @@ fn load(engine: &Engine, dir: &Path, name: &str) -> Option<Component> {
         File::open(&path).is_ok_and(|file| is_intact(name, file, metadata.len())).then(|| map_file(engine, &path))
     };
     let Some(loaded) = loaded else {
-        tracing::warn!("a file of compiled plugin code is damaged or foreign, and not used: {}", path.display());
+        tracing::warn!("ignoring a corrupt or unrecognized file of compiled plugin code: {}", path.display());
         return None;
     };
     loaded
@@ -196,7 +199,7 @@ pub(super) fn precompiled_file_name(wasm: &[u8], target: &str) -> String {
     format!("{}{PRECOMPILED_SEPARATOR}{target}.cwasm", digest(wasm))
 }
 
-/// Includes the name, so that one file cannot pass for another.
+/// The checksum covers the file name too, so that a renamed file is rejected.
 fn checksum(name: &str, code: impl io::Read) -> io::Result<Checksum> {
     let mut context = Sha256Hasher(Context::new(&SHA256));
     context.0.update(name.as_bytes());

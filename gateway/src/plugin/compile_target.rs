@@ -38,7 +38,7 @@ impl CompileTarget {
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
 
-    /// The name in file names.
+    /// The target's name as it appears in the names of compiled files.
     pub(super) fn file_name(self) -> &'static str {
         match self {
             Self::X86 => "x86_64",

@@ -83,7 +83,7 @@ pub(super) fn compilation_counter(plugin: &str) -> Counter {
 
 #[cfg(feature = "compiler")]
 pub(super) fn precompile(engine: &Engine, wasm: &[u8]) -> Result<Vec<u8>, String> {
-    engine.precompile_component(wasm).map_err(|error| format!("it can't be compiled: {error:#}"))
+    engine.precompile_component(wasm).map_err(|error| format!("compilation failed: {error:#}"))
 }
 
 #[cfg(not(feature = "compiler"))]
@@ -94,9 +94,9 @@ pub(super) fn precompile(engine: &Engine, _wasm: &[u8]) -> Result<Vec<u8>, Strin
 /// Explains how to get compiled code for a build that has no compiler.
 fn no_compiler_message(engine: &Engine) -> String {
     format!(
-        "this build of tidegate has no compiler, and there is no compiled code for it. With a build that has one, run \
-         'tidegate plugin compile --built-in --for {} --out DIR', adding the files of your own plugins. Copy DIR here, \
-         name it in plugins.compiled_dir, and start again",
+        "this build of tidegate has no compiler, and this plugin is not precompiled. With a build that has a compiler, \
+         run 'tidegate plugin compile --built-in --for {} --out DIR', adding the files of your own plugins. \
+         Copy DIR to this machine, set plugins.compiled_dir to it, and restart",
         CompileTarget::from_engine(engine).name()
     )
 }
@@ -133,7 +133,7 @@ fn compile_in_child(executable: &PathBuf, limits: &PluginLimits, wasm: &[u8]) ->
 fn limit_exceeded_message(status: ExitStatus, limits: &PluginLimits) -> String {
     let PluginLimits { compile_seconds, compile_bytes, .. } = limits;
     format!(
-        "the compiler gave up on it ({status}): it may use {compile_seconds} s (plugins.compile_seconds) and \
+        "the compiler was terminated ({status}); its limits are {compile_seconds} s (plugins.compile_seconds) and \
          {compile_bytes} bytes (plugins.compile_bytes)"
     )
 }
@@ -162,7 +162,7 @@ pub fn run_child(args: &CompilerArgs) -> Result<(), String> {
 
 /// Lowers the priority of this thread, and of the threads that it starts later.
 pub(super) fn lower_priority() -> io::Result<()> {
-    #[allow(unsafe_code, reason = "no crate at hand wraps it")]
+    #[allow(unsafe_code, reason = "no dependency wraps nice(2)")]
     // SAFETY: `nice` takes a number and touches no memory. On Linux each thread has its own priority; see
     // setpriority(2), "BUGS".
     let priority = unsafe { libc::nice(NICE) };

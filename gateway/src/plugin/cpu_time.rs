@@ -78,7 +78,7 @@ fn read_and_cache(now: Instant) -> Duration {
 fn thread_cpu_time() -> Duration {
     clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID)
         .map(Duration::from)
-        .expect("invariant: every thread has a clock of its own")
+        .expect("invariant: every thread has a CPU clock")
 }
 
 /// The CPU time that a call may use.

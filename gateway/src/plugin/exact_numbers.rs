@@ -10,8 +10,7 @@ use crate::base::json::{NumberToken, compare_numbers, find_numbers};
 /// The number of digits that JavaScript always preserves.
 const EXACT_DIGITS: usize = 15;
 
-/// Restores rounded numbers in a script's output `after` from its input `before`. The error names a number that cannot
-/// be restored.
+/// Restores rounded numbers in a script's `output` from its `input`. The error names a number that cannot be restored.
 pub(super) fn restore_digits(before: &str, after: String) -> Result<String, String> {
     if !may_be_rounded(before) {
         return Ok(after);
@@ -43,7 +42,7 @@ pub(super) fn restore_digits(before: &str, after: String) -> Result<String, Stri
     }
 }
 
-/// Picks the original among numbers that JavaScript cannot tell apart, by its path if they differ.
+/// Picks the original among numbers that are equal in JavaScript. If the candidates differ, picks the one at `path`.
 fn find_original<'a>(candidates: &[&NumberToken<'a>], path: u64) -> Result<&'a str, String> {
     let first = candidates[0];
     if candidates.iter().all(|number| compare_numbers(number.text, first.text).is_eq()) {
@@ -54,7 +53,7 @@ fn find_original<'a>(candidates: &[&NumberToken<'a>], path: u64) -> Result<&'a s
 }
 
 fn precision_error(number: &str) -> String {
-    format!("{number} has more digits than numbers in JavaScript, and would not be passed on as it is")
+    format!("{number} has more digits than numbers in JavaScript, and the script would round it")
 }
 
 /// Whether the output has the rounded number inside a string, or has `null` for a number that is too large.

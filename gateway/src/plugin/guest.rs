@@ -86,7 +86,7 @@ impl Drop for InstanceCountGuard {
 }
 
 impl LiveInstance {
-    /// Instantiates and configures a plugin within `time`. `PluginFault::Refused` means that the guest rejected the
+    /// Instantiates and configures a plugin within `timeout`. `PluginFault::Refused` means that the guest rejected the
     /// settings.
     pub(super) fn new(
         instance: &PluginInstance,
@@ -131,7 +131,10 @@ impl LiveInstance {
 
     pub(super) fn traits(&self) -> InstanceTraits {
         InstanceTraits {
-            is_cacheable: matches!(&self.guest, Guest::Filter(_, interest, _) if !self.has_imports && depends_only_on_kind(interest)),
+            is_cacheable: matches!(
+                &self.guest,
+                Guest::Filter(_, interest, _) if !self.has_imports && depends_only_on_kind(interest)
+            ),
             keeps_state: self.guest.state() == State::PerSource,
             slow: self.slow,
         }
@@ -165,7 +168,7 @@ impl LiveInstance {
         std::mem::take(&mut self.store.data_mut().log_lines)
     }
 
-    /// Calls the guest with a batch. The call is interrupted when `watch` reaches `time`.
+    /// Calls the guest with a batch. The call is interrupted when `stopwatch` reaches `timeout`.
     pub(super) fn call<W: PluginCall>(
         &mut self,
         batch: &CallBatch,
@@ -190,7 +193,7 @@ pub(super) struct InstanceTraits {
     pub(super) is_cacheable: bool,
     /// Whether the plugin keeps state for each source.
     pub(super) keeps_state: bool,
-    /// Whether configuring it may take longer than the time limit of a call.
+    /// Whether configuration may take longer than the time limit of a call.
     pub(super) slow: bool,
 }
 
@@ -242,7 +245,7 @@ pub(super) trait PluginCall: 'static {
     /// Whether the result drops the message.
     fn is_drop(answer: &Self::Output) -> bool;
 
-    /// After an outer error, the instance is unusable.
+    /// Calls the guest. If the whole call fails (the outer error), the instance is unusable.
     fn call(
         live: &mut LiveInstance,
         messages: &[Arc<Message>],
@@ -480,7 +483,7 @@ fn json_to_one_line(body: Vec<u8>) -> Bytes {
     body.into()
 }
 
-/// Interrupts the next call when `watch` reaches `time`.
+/// Interrupts the next call when `stopwatch` reaches `timeout`.
 fn set_deadline(store: &mut Store<HostState>, watch: CpuStopwatch, time: Duration) {
     store.data_mut().budget = CpuBudget::new(watch, time);
     store.set_epoch_deadline(EpochTicker::ticks_for(time));
@@ -499,20 +502,21 @@ pub(super) fn fault_from_error(store: &Store<HostState>, error: &wasmtime::Error
     match error.downcast_ref::<Trap>() {
         Some(Trap::Interrupt) => PluginFault::Deadline,
         Some(Trap::StackOverflow | Trap::MemoryOutOfBounds) => {
-            PluginFault::Trap("too deep recursion or a wild pointer".into())
+            PluginFault::Trap("stack overflow or out-of-bounds memory access".into())
         }
         _ => {
             let text = error.root_cause().to_string();
             // wasmtime has no public type for these two errors.
             if text.contains("fuel allocated for hostcalls") {
-                return PluginFault::Output("more than the gateway copies".into());
+                return PluginFault::Output("more data than plugins.copy_bytes allows".into());
             }
             if text.contains("instance count too high") {
-                return PluginFault::Trap("it has more core instances than it may (plugins.max_instances)".into());
+                return PluginFault::Trap("too many core instances (plugins.max_instances)".into());
             }
             // A panic hook logs the message, which the trap itself does not carry.
             let last_error = store.data().log_lines.last().filter(|line| line.level == "error");
-            let text = last_error.map_or(text.clone(), |last_error| format!("{text}; it wrote: {}", last_error.text));
+            let text =
+                last_error.map_or(text.clone(), |last_error| format!("{text}; last logged error: {}", last_error.text));
             PluginFault::Trap(truncate(&text).into())
         }
     }

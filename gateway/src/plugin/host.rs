@@ -78,7 +78,7 @@ pub(super) struct HostState {
     /// The lines logged since the last call began, or during configuration.
     pub(super) log_lines: Vec<LogLine>,
     log_throttle: Arc<LogThrottle>,
-    // Holding the instance itself would keep its reference count up, so it would never look unused.
+    // The plugin id and tenant are copied: holding the `PluginInstance` would keep it from ever looking unused.
     plugin: PluginId,
     tenant: Tenant,
 }

@@ -35,7 +35,7 @@ pub(super) struct InstanceKey {
     pub(super) own_usage: TenantUsage,
     /// Whether the verdict depends only on the API, action and type of a message.
     pub(super) is_cacheable: bool,
-    /// Whether configuring it may take longer than the time limit of a call.
+    /// Whether configuration may take longer than the time limit of a call.
     pub(super) slow: bool,
 }
 

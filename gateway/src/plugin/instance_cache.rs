@@ -16,8 +16,8 @@ use super::guest::LiveInstance;
 use super::{Plugin, PluginInstance};
 use crate::base::message::Tenant;
 
-/// When the cache is full and the largest tenant adds an instance, only one in this many replaces its least recently
-/// used one.
+/// When the cache is full and the tenant with the most instances adds another, only one in this many is admitted. It
+/// replaces that tenant's least recently used instance.
 const ADMIT_ONE_IN: usize = 8;
 /// The number of scripts for which an evicted instance is kept, to be reused with other settings.
 const MAX_SPARES: NonZeroUsize = NonZeroUsize::new(8).expect("not zero");

@@ -101,7 +101,7 @@ pub(super) fn check(pointer: &str) -> Result<(), &'static str> {
     }
     match pointer.split('~').skip(1).all(|rest| rest.starts_with(['0', '1'])) {
         true => Ok(()),
-        false => Err("in it, `~` is written `~0`, and a slash in a name `~1`"),
+        false => Err("`~` must be escaped as `~0`, and a slash in a name as `~1`"),
     }
 }
 

@@ -1,11 +1,12 @@
-//! Resource limits for plugins.
+//! Engine settings and resource limits for plugins.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::base::config::{Config, PluginEngine};
 
-/// Resource limits for plugins. Unless noted otherwise, exceeding one ends the call with a [`PluginFault`].
+/// Engine settings and resource limits for plugins. Unless noted otherwise, exceeding a limit ends the call with a
+/// [`PluginFault`].
 #[derive(Clone, Debug)]
 pub struct PluginLimits {
     /// The backend that runs WebAssembly.
@@ -25,14 +26,14 @@ pub struct PluginLimits {
     pub configure_ms: u64,
     /// The size of one body that a transform returns. Exceeding it is [`PluginFault::Output`].
     pub output_bytes: usize,
-    /// The size of the frame with that body. Exceeding it is [`PluginFault::Output`].
+    /// Maximum size of a transformed notification, including its headers. Exceeding it is [`PluginFault::Output`].
     pub frame_bytes: usize,
     /// How much the gateway copies out of a guest in one call. Exceeding it is [`PluginFault::Output`].
     pub copy_bytes: usize,
     /// The size of the settings text. Longer settings are rejected with [`PluginError::Settings`].
     pub settings_bytes: usize,
-    /// The core instances of one component. Most have one or three; Python's have more than 20. Exceeding it is
-    /// [`PluginFault::Trap`].
+    /// Maximum core instances per component. Most components need one or three; those built from Python need more than
+    /// 20. Exceeding it is [`PluginFault::Trap`].
     pub core_instances: usize,
     /// The size of a component that is loaded or replaces a built-in one. Exceeding it is [`PluginError::Component`].
     pub component_bytes: u64,
@@ -45,9 +46,10 @@ pub struct PluginLimits {
     pub quarantine_faults: u32,
     /// The time window for `quarantine_faults`.
     pub quarantine_seconds: u64,
-    /// The limit on stateful instances, about 100 KiB each; a subscription that would exceed it is rejected. The same
-    /// number of stateless instances may be live. Beyond that, the new one or one of the tenant with the most is
-    /// dropped, and recreated when needed.
+    /// The limit on stateful instances, about 100 KiB each. A subscription that would exceed it is rejected.
+    ///
+    /// Also limits the cached stateless instances. Above the limit, either the new instance or an instance of the
+    /// tenant with the most instances is evicted, and recreated when needed.
     pub instances: usize,
     /// Seconds after which an unused live instance is dropped.
     pub idle_seconds: u64,

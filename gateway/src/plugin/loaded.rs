@@ -82,7 +82,7 @@ enum PluginCode {
     Metadata(MetadataPre<HostState>),
     /// The script runner, with the script's world and text.
     Script(ScriptRunnerPre<HostState>, World, Box<str>),
-    /// There is no code. Every call fails with this fault.
+    /// A plugin without code. Every call fails with this fault.
     None(World, PluginFault),
 }
 
@@ -148,8 +148,8 @@ impl fmt::Display for PluginId {
 }
 
 impl Plugin {
-    /// Links a component to the imports of its world. With `script`, the component must be the script runner. The error
-    /// names the missing import or export.
+    /// Links a component to the imports of its world. If `script` is given, the component must be the script runner.
+    /// The error names the missing import or export.
     pub(super) fn new(
         engine: &Engine,
         id: PluginId,

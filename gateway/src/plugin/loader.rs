@@ -121,7 +121,7 @@ impl PluginLoader {
             Err(join_error) if join_error.is_cancelled() => {
                 Err(PluginError::Fault { plugin: id.clone(), fault: PluginFault::Stopped })
             }
-            Err(panicked) => Err(component_error(id, format!("loading it failed: {panicked}"))),
+            Err(panicked) => Err(component_error(id, format!("failed to load: {panicked}"))),
         }
     }
 
@@ -163,7 +163,7 @@ impl PluginLoader {
         let _ = tokio::task::spawn_blocking(move || loader.cache.remove(&component)).await;
     }
 
-    /// Deletes all compiled code except that of the components with these digests.
+    /// Deletes all compiled code except for the components with these digests.
     pub(super) async fn retain_cached(self: &Arc<Self>, components: HashSet<String>) {
         let loader = Arc::clone(self);
         let _ = tokio::task::spawn_blocking(move || loader.cache.retain(&components)).await;
@@ -192,7 +192,7 @@ pub(super) fn check_preamble(wasm: &[u8]) -> Result<(), &'static str> {
              JavaScript, as chrono is with its default features: give that crate 'default-features = false' in \
              Cargo.toml")
     } else if wasm.starts_with(MODULE_PREAMBLE) {
-        Err("it is a core module; 'wasm-tools component new' makes a component of it")
+        Err("it is a core module; convert it to a component with 'wasm-tools component new'")
     } else {
         Err("it is not a WebAssembly component; to upload a script, use a file name that ends in .js, or the type \
              text/javascript over HTTP")

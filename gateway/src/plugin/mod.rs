@@ -65,8 +65,8 @@ use self::worker_pool::WorkerPool;
 use crate::base::message::{Message, Tenant};
 
 const MAX_SCRIPT_BYTES: usize = 256 << 10;
-/// How often to try to acquire a permit for a stateful instance, and the delay in between. A subscription that was just
-/// deleted holds its permit until its last in-flight message is done.
+/// How many times to try to acquire a permit for a stateful instance, and the delay between attempts. A subscription
+/// that was just deleted holds its permit until its last in-flight message is done.
 const PERMIT_ATTEMPTS: usize = 10;
 const PERMIT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -104,7 +104,7 @@ struct PluginsInner {
 impl Plugins {
     /// Loads the plugins of [`BuiltInPlugin`], compiling those that are not in `cache_dir`, and starts the worker
     /// threads: one for each core but one, one for slow instances, and one for trials. A file `<name>.wasm` in
-    /// `replace_dir` replaces the built-in component of that name, and runs in the same sandbox.
+    /// `replacement_dir` replaces the built-in component of that name, and runs in the same sandbox.
     ///
     /// # Errors
     /// [`PluginError::Component`] if a replacement is unreadable, too long, of the wrong world, or has an import that
@@ -131,7 +131,7 @@ impl Plugins {
                 .loader
                 .load_blocking(&PluginId::built_in(plugin.name()), &inner.built_in_wasm(plugin as usize)?)?;
             plugin.check_world(&loaded)?;
-            inner.built_in[plugin as usize].set(loaded).expect("invariant: each is loaded once");
+            inner.built_in[plugin as usize].set(loaded).expect("invariant: each plugin is loaded once");
         }
         Ok(Self(Arc::new(inner)))
     }
@@ -139,7 +139,7 @@ impl Plugins {
     /// Returns a plugin that implements a property of subscriptions.
     #[must_use]
     pub fn built_in(&self, plugin: BuiltInPlugin) -> &Plugin {
-        self.0.built_in[plugin as usize].get().expect("invariant: these are loaded at the start")
+        self.0.built_in[plugin as usize].get().expect("invariant: these plugins are loaded at startup")
     }
 
     /// Returns a built-in plugin by name, loading it on first use. `None` if there is no such plugin.
@@ -214,7 +214,7 @@ impl Plugins {
         }
     }
 
-    /// Deletes all compiled code except that of built-in components and of those whose [`digest`] is in `registered`.
+    /// Deletes all compiled code except for built-in components and components whose [`digest`] is in `registered`.
     pub async fn prune_compiled(&self, mut registered: HashSet<String>) {
         registered.extend(self.0.built_in_digests());
         self.0.loader.retain_cached(registered).await;
@@ -269,14 +269,15 @@ impl Plugins {
         let stateful_limit = self.0.pool.stateful_limit();
         if let Some(taken) = stateful_limit.count_if_exceeded() {
             tracing::warn!(
-                "{taken} plugins keep state for subscriptions, but the limit is {}: the least recently used one loses \
-                 its state to the next; raise plugins.instances to {taken}",
+                "subscriptions need {taken} stateful plugin instances, but the limit is {}, so the least recently \
+                 used instances lose their state; raise plugins.instances to {taken}",
                 stateful_limit.max()
             );
         }
     }
 
-    /// Has the guest check the settings. Returns the key of the instance, and whether it keeps state.
+    /// Passes the settings to the guest for validation. Returns the instance's key, and whether the instance keeps
+    /// state.
     async fn validate_settings(
         &self,
         tenant: &Tenant,

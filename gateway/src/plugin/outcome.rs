@@ -21,7 +21,7 @@ pub enum PluginFault {
     #[error("the plugin exceeded its memory limit")]
     Memory,
     /// The number of results differs from the number of messages.
-    #[error("the plugin gave {answers} answers to {messages} messages")]
+    #[error("the plugin returned {results} results for {messages} messages")]
     WrongLength {
         /// The number of messages passed in.
         messages: usize,

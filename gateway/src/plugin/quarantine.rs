@@ -64,7 +64,7 @@ impl Quarantine {
     pub fn lift(&self, tenant: &Tenant, plugin: &PluginId) -> bool {
         let lifted = self.set(tenant, plugin, None);
         if lifted {
-            tracing::info!(%plugin, %tenant, "plugin out of quarantine");
+            tracing::info!(%plugin, %tenant, "plugin released from quarantine");
         }
         lifted
     }
@@ -83,7 +83,7 @@ impl Quarantine {
 
     pub(super) fn impose(&self, instance: &PluginInstance, fault: &PluginFault) {
         let (plugin, tenant, reason) = (instance.plugin().id(), instance.tenant(), truncate(&fault.to_string()).into());
-        tracing::error!(%plugin, %tenant, ?reason, "plugin put into quarantine: it has failed too often");
+        tracing::error!(%plugin, %tenant, ?reason, "plugin quarantined after too many failures");
         self.set(tenant, plugin, Some(QuarantineEntry { since_ms: Clock::system().now_ms(), reason }));
     }
 

@@ -66,13 +66,14 @@ impl TrialRunner {
     /// Runs one message. After a fault the instance is recreated and loses its state.
     ///
     /// # Errors
-    /// [`PluginError::PluginFault`] if the gateway is stopping.
+    /// [`PluginError::Fault`] if the gateway is stopping.
     pub async fn run(&mut self, message: Arc<Message>) -> Result<TrialResult, PluginError> {
         let live = self.live.take();
         let (TrialCall { results, cpu_time, memory_bytes, log }, surviving) =
             self.call(live, vec![message.clone()]).await?;
         self.live = surviving;
-        let outcome = results.and_then(|results| results.into_iter().next().expect("invariant: one for each message"));
+        let outcome =
+            results.and_then(|results| results.into_iter().next().expect("invariant: one result per message"));
         self.add_to_batch_check(message, &outcome).await?;
         Ok(TrialResult { outcome, cpu_time, memory_bytes, log })
     }
@@ -80,7 +81,7 @@ impl TrialRunner {
     /// Describes how the results in batches differed from the single results, if they did.
     ///
     /// # Errors
-    /// [`PluginError::PluginFault`] if the gateway is stopping.
+    /// [`PluginError::Fault`] if the gateway is stopping.
     pub async fn finish(mut self) -> Result<Option<String>, PluginError> {
         // A batch of one message would only repeat the single call.
         if self.batch_check.compared + self.batch_check.batch.len() > 1 {
@@ -137,7 +138,7 @@ impl TrialRunner {
             Ok(together) => first_difference(&alone, &together).map(|index| {
                 let (number, alone, together) =
                     (*compared + index + 1, describe_outcome(&alone[index]), describe_outcome(&together[index]));
-                format!("message {number} is answered with {together} in a batch, with {alone} by itself")
+                format!("message {number} gives {together} in a batch, but {alone} on its own")
             }),
         };
         *compared += alone.len();

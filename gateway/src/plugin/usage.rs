@@ -11,7 +11,7 @@ use super::{PluginFault, PluginLimits};
 use crate::base::clock::Clock;
 use crate::base::message::SourceId;
 
-/// What the instances of a plugin have used since it was loaded.
+/// The resources that a plugin's instances have used since the plugin was loaded.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct PluginUsage {
     /// Calls, including failed ones and their retries.
@@ -120,8 +120,9 @@ impl RefusalTracker {
         self.successful_sources.add(source);
     }
 
-    /// Returns true if there have been too many consecutive refusals. Refusals of a single source do not count if the
-    /// plugin has succeeded for another source, since one bad device may send, or have held, any number of messages.
+    /// Returns true if there have been too many consecutive refusals. Refusals from a single source do not count if the
+    /// plugin has succeeded for another source, since one faulty device can account for any number of new or held
+    /// messages.
     pub(super) fn record_refusal(&mut self, source: &SourceId, limits: &PluginLimits, now: Instant) -> bool {
         self.refused_sources.add(source);
         !self.refused_sources.is_single_and_differs_from(&self.successful_sources) && self.window.record(limits, now)

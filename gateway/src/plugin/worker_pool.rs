@@ -62,7 +62,7 @@ impl CallLimits {
     }
 }
 
-/// The outcome of one call on the trial thread.
+/// The outcome of one call with sample messages (see `WorkerPool::trial_queue`).
 pub(super) struct TrialCall {
     pub(super) results: Result<Vec<Result<Verdict, PluginFault>>, PluginFault>,
     /// Includes instantiation, if a new instance was needed.
@@ -94,10 +94,11 @@ enum WorkerCommand {
 /// The worker threads.
 pub(super) struct WorkerPool {
     shared: Arc<PoolShared>,
-    /// The last worker runs instances that have hit the time or memory limit, or are slow to configure, so that they
-    /// cannot delay the others.
+    /// One queue per worker. The last worker is the isolation worker. It runs instances that have hit the time or
+    /// memory limit, or are slow to configure, so that they cannot delay the others.
     queues: Vec<WorkerQueue>,
-    /// Validates settings and runs samples, so that a guest that hangs there does not delay live messages.
+    /// The queue of the trial thread, which validates settings and runs samples. A guest that hangs there does not
+    /// delay live messages.
     trials: WorkerQueue,
     /// Shares the trial thread fairly between tenants.
     trial_lock: TenantFairLock,
@@ -280,7 +281,7 @@ impl WorkerPool {
         for thread in threads {
             let _ = thread.join();
         }
-        // Stop the ticker last, because it interrupts the workers' running calls.
+        // Stop the ticker last: running calls need it to time out.
         self.shared.ticker.stop();
     }
 }
@@ -368,8 +369,8 @@ impl Worker {
         batch_results
     }
 
-    /// Processes messages until `end`, but at least one. Stops early if the instance has to move to the worker for slow
-    /// instances.
+    /// Processes messages until `deadline`, but at least one. Stops early if the instance has to move to the isolation
+    /// worker.
     fn run_batch<W: PluginCall>(
         &mut self,
         instance: &PluginInstance,
@@ -420,7 +421,8 @@ impl PoolShared {
     /// Creates and configures a new instance.
     fn configure(&self, instance: &PluginInstance) -> Result<LiveInstance, PluginFault> {
         self.instantiate(instance, self.limits.configure_timeout()).inspect_err(|fault| match fault {
-            PluginFault::Refused(_) => {} // the user's mistake, not the plugin's
+            // Rejected settings are the user's mistake, not a plugin fault.
+            PluginFault::Refused(_) => {}
             fault => self.report_fault(instance, fault),
         })
     }
@@ -460,8 +462,8 @@ impl PoolShared {
     /// Makes one call. If it fails, retries each message on a fresh instance, so that only the messages that cause the
     /// failure get a fault. A stateful instance is instead kept between the retries, which run in order.
     ///
-    /// May return results for only the first messages: retries stop at `end`, since other work is waiting for the
-    /// thread, and when the instance has to move to the worker for slow instances.
+    /// May return results for only the first messages: retries stop at `deadline`, since other work is waiting for the
+    /// thread, and when the instance has to move to the isolation worker.
     fn call_with_retry<W: PluginCall>(
         &self,
         instance: &PluginInstance,
@@ -591,7 +593,7 @@ impl PoolShared {
         instance.0.usage.record_fault(fault, 1);
         if let Some(suppressed) = instance.plugin().0.fault_log_throttle.try_pass(Instant::now()) {
             let (plugin, tenant, kind) = (instance.plugin().id(), instance.tenant(), fault.kind());
-            // Log with `Debug` formatting, so that a guest cannot forge log lines.
+            // Log the text with `?`, which escapes newlines, so that a guest cannot forge log lines.
             let fault = fault.to_string();
             tracing::warn!(%plugin, %tenant, kind, ?fault, suppressed, "plugin fault");
         }

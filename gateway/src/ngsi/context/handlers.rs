@@ -20,7 +20,7 @@ use crate::ngsi::request::{NgsiCaller, ReadAccess, WriteAccess, read_json_body};
 use crate::ngsi::tenants::{TENANT_HEADER, header_tenant_name};
 use crate::ngsi::{AppState, NgsiApp};
 
-/// The limit on URLs under which one request stores a context.
+/// Maximum number of `url` parameters per request.
 const MAX_URLS: usize = 16;
 
 /// POST: hosts a context under a new URL or, with `url`, stores it as a copy of the document at that URL.
@@ -36,7 +36,7 @@ pub(crate) async fn create(
     let context =
         fields.get("@context").ok_or_else(|| Error::new(ErrorKind::InvalidRequest, "@context: is missing"))?;
     let context: Value = serde_json::from_str(context).map_err(|error| Error::bad_request(error.to_string()))?;
-    // A copied document may also consist of a single reference.
+    // With the `url` parameter, `@context` may also be a single URL.
     if !(context.is_object() || context.is_array() || context.is_string() && !urls.is_empty()) {
         return Err(Error::bad_request("@context: must be an object of terms, or an array of objects and URLs"));
     }
@@ -77,7 +77,7 @@ fn original_urls(uri: &Uri) -> Result<Vec<String>, Error> {
         }
         if urls.len() > MAX_URLS {
             return Err(Error::bad_request(format!(
-                "url: a request can have at most {MAX_URLS} URLs; send the others in a second one"
+                "url: a request can have at most {MAX_URLS} URLs; send the rest in another request"
             )));
         }
     }
@@ -105,8 +105,9 @@ pub(crate) async fn list(State(app): AppState, ReadAccess(caller): ReadAccess, u
 
 /// GET: returns one context.
 ///
-/// Notifications link to hosted contexts, and their receivers have no credentials. So the plain URL of a hosted context
-/// needs no authentication; its id has 128 bits and is listed only to users.
+/// Notifications link to hosted contexts, and their receivers have no credentials. A GET of a hosted context without
+/// query parameters or a tenant header therefore needs no authentication. The context's id has 128 bits and is only
+/// listed to authorized users.
 pub(crate) async fn get(
     State(app): AppState,
     PathParams(id): PathParams<String>,
@@ -157,7 +158,7 @@ async fn reload(app: &NgsiApp, caller: &NgsiCaller, id: &str) -> Result<(), Erro
         // ETSI publishes a new version under a new URL, so the built-in copy is never out of date.
         Some((ContextSource::BuiltIn, _)) => Ok(()),
         Some((_, url)) => app.contexts.fetch(&caller.tenant, url).await.map(drop),
-        None => Err(Error::bad_request(format!("reload: there is no context '{id}' of the kind Cached"))),
+        None => Err(Error::bad_request(format!("reload: there is no cached context '{id}'"))),
     }
 }
 
@@ -165,7 +166,7 @@ fn find_or_404(app: &NgsiApp, caller: &NgsiCaller, id: &str) -> Result<std::sync
     find(app, caller.existing_tenant(app)?, id).ok_or_else(|| Error::not_found(format!("there is no context '{id}'")))
 }
 
-/// Also finds a URL that the client did not percent-encode, whose `//` the listener has reduced to `/`.
+/// Looks up a context by id or URL. Restores the `//` that path normalization collapses in an unencoded URL.
 fn find(app: &NgsiApp, tenant: &Tenant, id: &str) -> Option<std::sync::Arc<ContextDocument>> {
     app.contexts.get(tenant, id).or_else(|| app.contexts.get(tenant, &id.replacen(":/", "://", 1)))
 }

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use aws_lc_rs::digest::{SHA256, digest};
 
-/// A compiled context. Terms of the core context take precedence over its own.
+/// A compiled context. Terms of the core context take precedence over the terms defined here.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct JsonLdContext {
     /// Empty for the plain core context and for inline contexts.

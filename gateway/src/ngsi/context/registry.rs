@@ -34,7 +34,7 @@ const COMPILED_CACHE_SIZE: NonZeroUsize = NonZeroUsize::new(256).expect("invaria
 /// The limit on documents that one context references, directly or indirectly.
 const MAX_REFERENCED_DOCUMENTS: usize = 64;
 
-/// Counts contexts of all kinds.
+/// Maximum number of contexts per tenant, counting all kinds.
 const MAX_CONTEXTS_PER_TENANT: usize = 1_000;
 /// The maximum length of a URL under which a client can store a context.
 const MAX_URL_BYTES: usize = 2_048;
@@ -109,7 +109,8 @@ impl ContextDocument {
         Arc::new(Self { id, url, kind: ContextKind::Cached, source, body, created_ms, used: Mutex::default() })
     }
 
-    /// The time of the last request that used it, and the number of such requests. `None` for shared contexts.
+    /// The time of the last request that used this context, and the number of such requests. `None` for shared
+    /// contexts.
     pub(crate) fn usage(&self) -> Option<(Option<i64>, u64)> {
         (self.source == ContextSource::Stored).then(|| *self.used.lock())
     }
@@ -242,7 +243,7 @@ impl ContextRegistry {
         self.add(tenant, names.collect(), ContextKind::Cached, body).await
     }
 
-    /// Adds or replaces one context for each id and URL in `names`.
+    /// Adds or replaces one context for each entry of `ids_and_urls`.
     async fn add(
         &self,
         tenant: &Tenant,
@@ -300,14 +301,14 @@ impl ContextRegistry {
     /// Fetches the document at `url` and stores it for the tenant, replacing an earlier copy.
     pub(crate) async fn fetch(&self, tenant: &Tenant, url: &str) -> Result<Arc<ContextDocument>, Error> {
         let Some(fetcher) = &self.fetcher else {
-            return Err(unavailable_error(tenant, url, "this context is not here, and ngsi.fetch_contexts is off"));
+            return Err(unavailable_error(tenant, url, "this context is not stored, and ngsi.fetch_contexts is off"));
         };
         let text = fetcher.fetch(url, "application/ld+json, application/json;q=0.9").await;
         let text = text.map_err(|reason| unavailable_error(tenant, url, &reason))?;
         let invalid =
             |reason: &str| Error::bad_request(format!("@context: the document at {url} is invalid: {reason}"));
         let body = extract_context(&text).map_err(|reason| invalid(&format!("it {reason}")))?;
-        // A stored copy that cannot be used would hide a corrected original.
+        // Validate before storing: an invalid copy would keep being used after the original is fixed.
         check_terms(&body).map_err(|error| invalid(error.detail()))?;
         Ok(self.store_copies(tenant, &[url], body).await?.remove(0))
     }
@@ -345,7 +346,8 @@ impl ContextRegistry {
             .collect()
     }
 
-    /// Adds the terms of a context and of those that it refers to; returns the documents that were read.
+    /// Adds the terms of a context, including those of the documents it references. Returns the documents that were
+    /// read.
     async fn collect_terms(
         &self,
         tenant: &Tenant,

@@ -242,7 +242,7 @@ fn apply_operation(
     };
     let existing = match (operation, before) {
         (BatchOperation::Create, Some(_)) => {
-            return Err(Error::new(ErrorKind::AlreadyExists, "there is such an entity already"));
+            return Err(Error::new(ErrorKind::AlreadyExists, "the entity already exists"));
         }
         (BatchOperation::Create | BatchOperation::Upsert(_), None) => {
             return Ok((Some(create_entity(fragment, now_ms)?), 0));

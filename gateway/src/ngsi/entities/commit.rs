@@ -28,7 +28,7 @@ pub(crate) struct PreparedChanges {
     pub(crate) request: PipelineRequest,
     /// To be applied to the entity cache after the commit.
     pub(crate) cache_updates: Vec<CacheUpdate>,
-    /// Notifications for throttled subscriptions, to be settled after the commit.
+    /// Notifications for throttled subscriptions. Pass them to [`settle_throttled`] after the commit.
     pub(crate) throttled: Vec<ThrottledMessages>,
 }
 

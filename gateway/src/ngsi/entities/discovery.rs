@@ -68,7 +68,10 @@ pub(crate) async fn get_type(
     let summary = summary.types.get(&*name);
     let summary = summary.ok_or_else(|| Error::not_found(format!("no entity has the type {raw_name}")))?;
     let details = summary.attributes.iter().map(|(name, kinds)| {
-        json!({"id": name, "type": "Attribute", "attributeName": request.context.compact(name), "attributeTypes": kinds})
+        json!({
+            "id": name, "type": "Attribute", "attributeName": request.context.compact(name),
+            "attributeTypes": kinds
+        })
     });
     Ok(request.respond(json!({
         "id": name, "type": "EntityTypeInfo", "typeName": request.context.compact(&name),

@@ -34,7 +34,7 @@ const PATH_SEGMENT_ESCAPES: &AsciiSet =
 /// Addressed like an attribute in URLs, but stored as a field of the entity.
 const SCOPE: &str = "scope";
 
-/// The `BodyLocation` header value for a newly created resource.
+/// The `Location` header value for a newly created resource.
 pub(crate) fn resource_location(path: &str, id: &str) -> String {
     format!("{path}/{}", utf8_percent_encode(id, PATH_SEGMENT_ESCAPES))
 }

@@ -29,7 +29,7 @@ use crate::base::message::Tenant;
 use crate::engine::writer::{BackgroundJobError, Writer};
 use crate::store::{Statement, StoreError, Value};
 
-/// The number of entities in the cache.
+/// Maximum number of entities in the cache.
 const CACHE_CAPACITY: NonZeroUsize = NonZeroUsize::new(4_096).expect("invariant: the capacity is not 0");
 const MAX_CACHED_ENTITY_BYTES: usize = 8 << 10;
 

@@ -18,7 +18,7 @@ const COUNT_HEADER: &str = "NGSILD-Results-Count";
 const LIST_PARAMETERS: [&str; 11] =
     ["id", "type", "attrs", "pick", "omit", "options", "datasetId", "drop", "keep", "expandValues", "jsonKeys"];
 
-/// Parameters of the standard that Tidegate does not have. They can also be fields of a query's body.
+/// Parameters that NGSI-LD defines but the gateway does not support. They can also appear in a query's body.
 pub(super) const UNSUPPORTED: [&str; 16] = [
     "join",
     "joinLevel",

@@ -48,7 +48,7 @@ impl QueryBody {
     }
 
     pub(super) fn text(&self, name: &str) -> Result<Option<&str>, InvalidInput> {
-        let invalid = || InvalidInput::new(name, "must be a string that is not empty");
+        let invalid = || InvalidInput::new(name, "must be a non-empty string");
         self.get(name).map(|value| value.as_str().filter(|text| !text.is_empty()).ok_or_else(invalid)).transpose()
     }
 

@@ -66,9 +66,9 @@ pub(super) struct ScanMatch {
 pub(super) struct EntityScan<'a> {
     app: &'a NgsiApp,
     search: &'a EntitySearch,
-    /// The last row that was examined.
+    /// The id of the last row that was examined.
     after: i64,
-    /// The rows of [`Candidates::Ids`], once they are looked up.
+    /// The row ids for [`Candidates::Ids`], once they are looked up.
     rows_of_ids: Option<Vec<i64>>,
     /// How many more candidates to examine. Only set for scans that are known to be short.
     remaining: Option<usize>,
@@ -85,12 +85,12 @@ impl<'a> EntityScan<'a> {
         Self { app, search, after: 0, rows_of_ids: None, remaining, deadline }
     }
 
-    /// Examines only `count` candidates, starting at row `first`.
+    /// Examines only `count` candidates, starting at `first_row_id`.
     pub(super) fn range(self, first: i64, count: usize) -> Self {
         Self { after: first - 1, remaining: Some(count), ..self }
     }
 
-    /// For work that must not stop halfway.
+    /// Removes the time limit, for work that must not stop halfway.
     pub(super) fn without_deadline(self) -> Self {
         Self { deadline: None, ..self }
     }

@@ -35,7 +35,7 @@ pub(crate) struct EntitySelection {
 }
 
 impl EntitySelection {
-    /// [`EntitySelection::from_parameters`] also reads `attrs`.
+    /// The parameters that select entities, except `attrs`, which [`EntitySelection::from_parameters`] also reads.
     pub(super) const PARAMETERS: &'static [&'static str] = &[
         "type",
         "id",

@@ -4,7 +4,7 @@ use super::json::{elements, field, fields};
 use super::parse::NONE;
 use super::render::ObjectBuilder;
 
-/// Turns a rendered entity into a feature whose geometry is the attribute `property`.
+/// Converts a rendered entity to a feature whose geometry is the attribute `property`.
 pub(crate) fn to_feature(entity: &str, property: &str) -> String {
     let (mut feature, mut properties, mut geometry) = (ObjectBuilder::default(), ObjectBuilder::default(), None);
     for (name, value) in fields(entity) {

@@ -1,4 +1,4 @@
-//! Chooses one text of a LanguageProperty by the parameter `lang`.
+//! Selects the translation of a LanguageProperty that the `lang` query parameter asks for.
 
 use std::borrow::Cow;
 

@@ -19,7 +19,7 @@ const DETAIL_FIELDS: [&str; 7] =
 const RESERVED_NAMES: [&str; 4] = ["datasetId", "instanceId", "observedAt", "unitCode"];
 /// Attributes that must be GeoProperties.
 const GEO_PROPERTIES: [&str; 3] = ["location", "observationSpace", "operationSpace"];
-/// The attribute that holds a proof, which names the entity that it is about.
+/// The attribute that holds an integrity proof. Only this attribute may have `entityIdSealed` and `entityTypeSealed`.
 const PROOF: &str = "ngsildproof";
 /// The nesting limit for sub-attributes.
 const MAX_ATTRIBUTE_DEPTH: usize = 16;

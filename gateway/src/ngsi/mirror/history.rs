@@ -1,8 +1,8 @@
 //! Tracks which fields of a managed object changed, and when.
 //!
-//! A notification of a managed object has all its fields, even if only one changed or the gateway merely counted an
-//! alarm. Applying them all would replace newer values, such as a position from an event, with old ones. The fields
-//! have no timestamps either, so the history records when each one changed.
+//! A notification about a managed object contains all fields, even if only one changed or the gateway merely counted an
+//! alarm. Applying every field would overwrite newer values, such as a position from an event. Fields have no
+//! timestamps either, so the history records when each one changed.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ pub(super) struct FieldHistory {
     fields: BTreeMap<Box<str>, TimedDigest>,
 }
 
-/// The digest of a value, and a time in ms since the epoch.
+/// A value's digest, and when the value last changed (milliseconds since the epoch).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct TimedDigest(u64, i64);
 
@@ -35,8 +35,8 @@ impl FieldHistory {
         Ok(body.and_then(|body| serde_json::from_str(&body).ok()).unwrap_or_default())
     }
 
-    /// The statement that stores the history. It does nothing if the object has been deleted in the meantime, since a
-    /// trigger deletes the history with the object.
+    /// Builds the statement that stores the history. The statement does nothing if the object has been deleted in the
+    /// meantime, since a trigger deletes the history along with the object.
     pub(super) fn upsert_statement(&self, object: i64) -> Statement {
         let body = serde_json::to_string(self).expect("invariant: a history serializes");
         Statement {
@@ -52,8 +52,8 @@ impl FieldHistory {
         updated_ms: i64,
         now_ms: i64,
     ) -> Vec<&'a str> {
-        // Older versions are redelivered after a crash. A recorded time in the future means that the clock was set
-        // back.
+        // Ignore older versions, which are redelivered after a crash, unless the clock was set back (the recorded time
+        // is then in the future).
         if updated_ms < self.updated_ms && self.updated_ms <= now_ms {
             return Vec::new();
         }

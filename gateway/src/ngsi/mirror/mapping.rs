@@ -19,8 +19,8 @@ use crate::ngsi::visibility::MIRRORED_ID_PREFIX as ID;
 /// The type that every mirrored entity has.
 const BASE_TYPE: &str = "ManagedObject";
 const POSITION: &str = "c8y_Position";
-/// Fields of a managed object that do not become plain attributes: those that the gateway sets, and those mapped
-/// otherwise.
+/// Fields of a managed object that do not become plain attributes, because the gateway sets them or they have a special
+/// mapping.
 const SKIPPED_FIELDS: [&str; 13] = [
     "id",
     "self",
@@ -351,15 +351,18 @@ mod tests {
     fn maps_each_message_kind_to_attributes() {
         let time = "2026-12-01T10:00:00+01:00";
         let object = json!({
-            "id": "17", "self": "http://g/17", "type": "thin-edge.io", "name": "Pump", "owner": "a", "childDevices": {"references": []},
+            "id": "17", "self": "http://g/17", "type": "thin-edge.io", "name": "Pump", "owner": "a",
+            "childDevices": {"references": []},
             "c8y_IsDevice": {}, "c8y_Position": {"lat": 52.5, "lng": 13.40}, "location": "hall 3", "serial": null,
         });
         let measurement = json!({
             "id": "18", "source": {"id": "17"}, "type": "t", "time": time,
-            "c8y_Temperature": {"T": {"value": 21.50, "unit": "C"}, "state": "ok"}, "note": "x", "flow rate": {"1": {"value": 3, "unit": "l/s"}},
+            "c8y_Temperature": {"T": {"value": 21.50, "unit": "C"}, "state": "ok"}, "note": "x",
+            "flow rate": {"1": {"value": 3, "unit": "l/s"}},
         });
         let alarm = json!({
-            "id": "19", "source": {"id": "17"}, "type": "c8y_Hot", "time": time, "text": "too hot", "severity": "MAJOR", "status": "ACTIVE",
+            "id": "19", "source": {"id": "17"}, "type": "c8y_Hot", "time": time, "text": "too hot",
+            "severity": "MAJOR", "status": "ACTIVE",
         });
         let mut entity = None;
         for (api, body) in [("managedobjects", object), ("measurements", measurement), ("alarms", alarm)] {

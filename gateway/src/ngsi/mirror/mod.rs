@@ -174,7 +174,7 @@ async fn backfill(app: &NgsiApp, include_existing: bool) -> Result<(), Error> {
     }
 }
 
-/// Loads the managed object that `report` is about, as a report of its own.
+/// Loads the managed object that `report` refers to, and converts it to a separate report.
 async fn load_object_report(app: &NgsiApp, report: &DeviceReport) -> Result<Option<DeviceReport>, Error> {
     let Some(id) = report.object_id() else { return Ok(None) };
     let sql = "SELECT body, updated FROM managed_object WHERE id = ? AND tenant = ?";

@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 use crate::base::json::InvalidInput;
 use crate::ngsi::entity::{AttributeKind, Entity};
 
-/// At the mean radius of the earth.
+/// The length of one degree of latitude, at the mean radius of the earth.
 const METRES_PER_DEGREE: f64 = 111_195.08;
-/// The limit for one geometry.
+/// Maximum number of points in one geometry.
 const MAX_POINTS: usize = 10_000;
 
 /// A spatial condition on entities.
@@ -107,7 +107,7 @@ impl GeoRelation {
         Ok(match name {
             "near" if is_plain => return invalid("near needs maxDistance== or minDistance=="),
             "near" => Self::Near { max_distance: near.0, min_distance: near.1 },
-            _ if !is_plain => return invalid("has a distance, which is for near only"),
+            _ if !is_plain => return invalid("can only have a distance with near"),
             "within" => Self::Within,
             "contains" => Self::Contains,
             "overlaps" => Self::Overlaps,

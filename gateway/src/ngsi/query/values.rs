@@ -516,7 +516,10 @@ pub(crate) fn refuse_double_repetition(pattern: &str) -> Result<(), InvalidInput
             '\\' => drop(chars.next()),
             '[' | ']' => in_class = char == '[',
             '*' if after_repetition => {
-                return Err(InvalidInput::new("", format!("'{pattern}' repeats a repetition; write .* for any text")));
+                return Err(InvalidInput::new(
+                    "",
+                    format!("'{pattern}' has * directly after a quantifier; use .* to match any text"),
+                ));
             }
             _ => {}
         }

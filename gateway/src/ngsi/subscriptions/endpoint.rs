@@ -16,7 +16,7 @@ const RESERVED_HEADERS: [&str; 8] =
     ["connection", "content-length", "date", "host", "keep-alive", "ngsild-tenant", "transfer-encoding", "upgrade"];
 /// An entry of `receiverInfo` or `notifierInfo`.
 type KeyValuePair = (Box<str>, Box<str>);
-/// The limit for each of the two lists.
+/// Maximum number of entries in `receiverInfo`, and in `notifierInfo`.
 const MAX_PAIRS: usize = 64;
 
 /// The media type of a notification or response.

@@ -88,14 +88,13 @@ pub(crate) async fn create(
     loading.ensure_not_deleted(route.extension.plugins()).await?;
     let limit = app.config.limits.subscriptions_per_tenant;
     if app.subscriptions.count(&caller.tenant) >= limit {
-        let reason =
-            format!("there are {limit} subscriptions, and no more are allowed (limits.subscriptions_per_tenant)");
+        let reason = format!("the limit of {limit} subscriptions is reached (limits.subscriptions_per_tenant)");
         return Err(Error::new(ErrorKind::OperationNotSupported, reason));
     }
     if app.subscriptions.get(&caller.tenant, &id).is_some() {
         return Err(Error::new(ErrorKind::AlreadyExists, format!("the subscription {id} already exists")));
     }
-    // Host the context only after all checks, so that a rejected subscription leaves none behind.
+    // Host the context only after all checks, so that a rejected subscription leaves no orphaned context.
     if let Some(id) = implicit_context_id.filter(|id| app.contexts.get(&caller.tenant, id).is_none()) {
         app.contexts.host(&caller.tenant, &id, registry::ContextKind::ImplicitlyCreated, document.context_json).await?;
     }
@@ -288,7 +287,8 @@ pub(crate) async fn delete(
 
 /// Loads and activates the stored subscriptions at startup.
 pub(crate) async fn resume(app: &Arc<NgsiApp>) -> anyhow::Result<()> {
-    let sql = "SELECT id, tenant, name, context, body, plugins, status, created, subscriber FROM ngsi_subscription ORDER BY id";
+    let sql = "SELECT id, tenant, name, context, body, plugins, status, created, subscriber \
+               FROM ngsi_subscription ORDER BY id";
     let mut with_plugins = Vec::new();
     let mut cache = StoredContexts::load(app).await?;
     for row in sqlx::query(sql).fetch_all(&app.store).await? {
@@ -389,7 +389,12 @@ async fn load_plugins(app: Arc<NgsiApp>, with_plugins: Vec<Arc<NgsiSubscription>
                 app.pipeline.release(tenant, [subscription.row]).await;
             }
             Some(Err(error)) => {
-                tracing::error!(%tenant, subscription = %subscription.id, %error, "the subscription's plugins cannot be loaded");
+                tracing::error!(
+                    %tenant,
+                    subscription = %subscription.id,
+                    %error,
+                    "the subscription's plugins cannot be loaded"
+                );
             }
         }
     }

@@ -72,7 +72,7 @@ pub(crate) struct NgsiSubscription {
     settings: RwLock<Arc<SubscriptionSettings>>,
     /// Notified when the settings change.
     pub(crate) changed: Notify,
-    /// Delivery statistics.
+    /// The outcome of delivery attempts so far.
     pub(crate) status: Mutex<DeliveryStatus>,
     /// The state of throttled and periodic notifications.
     pub(crate) schedule: Mutex<NotificationSchedule>,
@@ -148,7 +148,7 @@ impl NgsiSubscription {
         self.status().record_loss(count, now_ms);
     }
 
-    /// The statement that stores the delivery statistics.
+    /// Builds the statement that stores the delivery status.
     pub(crate) fn status_statement(&self) -> Statement {
         self.status().update_statement(self.row)
     }

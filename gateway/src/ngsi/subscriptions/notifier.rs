@@ -30,7 +30,7 @@ use crate::ngsi::tenants;
 use crate::plugin::{PluginFault, PluginInstance, Plugins};
 use crate::store::Statement;
 
-/// How often to try a notification that the endpoint refuses.
+/// Maximum number of attempts for a notification that the endpoint refuses.
 const MAX_REFUSALS: u32 = 3;
 /// The parameters that follow the URL in a context link.
 const LINK_PARAMETERS: &str = "rel=\"http://www.w3.org/ns/json-ld#context\"; type=\"application/ld+json\"";
@@ -114,7 +114,7 @@ impl SubscriptionNotifier {
                 if let Err(reason) = check_header(&entry.name, &value)
                     && !is_tenant_header
                 {
-                    tracing::warn!(subscription = %self.subscription.id, "tidegate.metadata {reason}; it is left out");
+                    tracing::warn!(subscription = %self.subscription.id, "tidegate.metadata {reason}; header omitted");
                     return Ok(None);
                 }
                 Ok(Some((entry.name.to_string().into(), value)))

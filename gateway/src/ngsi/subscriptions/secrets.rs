@@ -1,4 +1,4 @@
-//! Hides the parts of a subscription that can hold credentials from users who may only read it.
+//! Masks the parts of a subscription that can hold credentials, for users with read-only access.
 
 use serde_json::{Map, Value, json};
 
@@ -42,7 +42,7 @@ fn masked_uri(uri: &str) -> String {
     }
 }
 
-/// Masks the settings of all plugins. Those of a metadata plugin, for example, can set an `Authorization` header.
+/// Masks the settings of all plugins. For example, a metadata plugin's settings can contain an `Authorization` header.
 fn hide_settings(value: &mut Value) {
     match value {
         Value::Array(elements) => elements.iter_mut().for_each(hide_settings),

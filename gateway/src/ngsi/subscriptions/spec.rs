@@ -281,7 +281,7 @@ impl NotificationOptions {
         let core_fields = ["id", "type", "scope"];
         let attributes = names_field(fields, "attributes", context)?;
         if attributes.as_ref().is_some_and(|names| names.iter().any(|name| core_fields.contains(&&**name))) {
-            return Err(InvalidInput::new("attributes", "must name attributes; pick takes id, type and scope, too"));
+            return Err(InvalidInput::new("attributes", "must name attributes; use pick for id, type and scope"));
         }
         let (pick, omit) = (names_field(fields, "pick", context)?, names_field(fields, "omit", context)?);
         let projection = match (attributes, pick, omit) {
@@ -564,7 +564,8 @@ mod tests {
             context(&[("Zimmer", "https://ex.org/Room")]),
         );
         let fields = json!({
-            "entities": [{"type": "(Room;Hall)|Door"}], "watchedAttributes": ["t"], "notification": {"pick": ["id", "t"]},
+            "entities": [{"type": "(Room;Hall)|Door"}], "watchedAttributes": ["t"],
+            "notification": {"pick": ["id", "t"]},
         });
         let translated = translate_fields(fields.as_object().unwrap(), &from, &Arc::new(to));
         let expected = json!({

@@ -1,4 +1,4 @@
-//! The delivery statistics of a subscription. They are stored with each acknowledgement, so they survive a restart.
+//! The delivery status of a subscription. It is stored with each acknowledgement, so it survives a restart.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -6,14 +6,20 @@ use serde_json::{Map, Value, json};
 use crate::base::timestamps;
 use crate::store::{Statement, Value as Column};
 
-/// Counts and times of delivery attempts. Times are in milliseconds since the epoch.
+/// Counts and times of delivery attempts. Times are in milliseconds since the epoch. The field names are stored in the
+/// database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct DeliveryStatus {
+    /// The number of attempts, including lost notifications.
     sent: u64,
+    /// The number of failed attempts, including lost notifications.
     failed: u64,
+    /// The time of the last attempt.
     last: Option<i64>,
+    /// The time of the last successful attempt.
     succeeded: Option<i64>,
+    /// The time of the last failed attempt.
     failed_at: Option<i64>,
     /// Whether the last attempt failed.
     fails: bool,
@@ -44,8 +50,8 @@ impl DeliveryStatus {
         self.last
     }
 
-    /// The statement that stores this status for the subscription `row`. It does nothing if a newer status is already
-    /// stored.
+    /// Builds the statement that stores this status for a subscription. The statement does nothing if a newer status is
+    /// already stored.
     pub(crate) fn update_statement(&self, row: u64) -> Statement {
         let status = serde_json::to_string(self).expect("invariant: numbers serialize");
         Statement {
@@ -54,7 +60,7 @@ impl DeliveryStatus {
         }
     }
 
-    /// Adds the statistics to the subscription's `notification` object.
+    /// Adds the status fields to the subscription's `notification` object.
     pub(crate) fn write_fields(&self, notification: &mut Map<String, Value>) {
         let Some(last) = self.last else { return };
         notification.insert("status".to_owned(), if self.fails { "failed" } else { "ok" }.into());

@@ -80,7 +80,7 @@ async fn huge_bodies_are_faults() {
     let transform = instance(&large, TRANSFORM, "").await;
     assert_eq!(
         run_transform(&large, &transform, messages(1)).await,
-        [Err(PluginFault::Output("more than the gateway copies".into()))]
+        [Err(PluginFault::Output("more data than plugins.copy_bytes allows".into()))]
     );
 }
 

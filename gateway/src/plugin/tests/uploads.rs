@@ -52,9 +52,9 @@ async fn errors_say_what_to_change() {
     let cases: [(&[u8], &str); 9] = [
         (b"not wasm", "it is not a WebAssembly component"),
         (b"", "it is not a WebAssembly component"),
-        (b"\0asm\x01\0\0\0", "it is a core module; 'wasm-tools component new' makes a component of it"),
+        (b"\0asm\x01\0\0\0", "it is a core module; convert it to a component with 'wasm-tools component new'"),
         (for_browsers, "give that crate 'default-features = false' in Cargo.toml"),
-        (&filter[..filter.len() / 2], "it can't be compiled: failed to parse"),
+        (&filter[..filter.len() / 2], "compilation failed: failed to parse"),
         (&longer, "it is longer than 1048576 bytes (plugins.max_bytes)"),
         (
             &importing("wasi:cli/environment@0.2.0"),
