@@ -59,7 +59,7 @@ impl ClientConnection {
     }
 }
 
-/// The IP address.
+/// Displays the client's IP address.
 impl fmt::Display for ClientConnection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.address.fmt(f)

@@ -90,8 +90,8 @@ pub struct ConsumerTokens {
 }
 
 impl ConsumerTokens {
-    /// Takes the key of [`super::KeyKind::Consumer`]. A forward jump of `clock` does not shorten the lifetime of a
-    /// token.
+    /// Creates the issuer from the [`super::KeyKind::Consumer`] key. A forward jump of `clock` does not shorten the
+    /// lifetime of a token.
     #[must_use]
     pub fn new(key: &SigningKey, clock: Clock) -> Self {
         Self { codec: JwtCodec::new(key), clock }

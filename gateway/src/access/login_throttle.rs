@@ -67,7 +67,7 @@ impl<K: Hash + Eq> LoginThrottle<K> {
         LoginAttempt { entry, is_failure: true, lock: None }
     }
 
-    /// Whether `key` has used up its free failures, counting attempts that may still fail.
+    /// Whether `key` has exceeded the tolerated failures, counting attempts that may still fail.
     pub(super) fn is_throttled(&self, key: &K) -> bool {
         lock(&self.0).get(key).is_some_and(|entry| {
             let counts = lock(&entry.counts);
@@ -81,7 +81,7 @@ impl LoginAttempt {
     pub(crate) async fn wait(&mut self, peer: &ClientConnection) -> bool {
         let wait = async {
             self.lock = Some(self.entry.queue.clone().lock_owned().await);
-            // Read once, so that failures counted meanwhile cannot hold this attempt back for ever.
+            // Read once, so that failures counted meanwhile cannot hold this attempt back forever.
             let deadline = lock(&self.entry.counts).backoff_end();
             if let Some(deadline) = deadline {
                 sleep_until(deadline).await;

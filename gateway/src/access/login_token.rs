@@ -35,7 +35,8 @@ pub struct LoginTokens {
 }
 
 impl LoginTokens {
-    /// Takes the key of [`super::KeyKind::Login`]. A forward jump of `clock` does not shorten the lifetime of a token.
+    /// Creates the issuer from the [`super::KeyKind::Login`] key. A forward jump of `clock` does not shorten the
+    /// lifetime of a token.
     #[must_use]
     pub fn new(key: &SigningKey, clock: Clock) -> Self {
         Self { codec: JwtCodec::new(key), password_key: hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes()), clock }

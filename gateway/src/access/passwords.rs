@@ -23,7 +23,7 @@ const PARAMS: Params = match Params::new(7 * 1024, 5, 1, None) {
     Err(_) => panic!("valid parameters"),
 };
 
-/// Without look-alikes: no 0, 1, I, O, i, l, o.
+/// The characters of generated passwords. Look-alikes (0, 1, I, O, i, l, o) are excluded.
 const ALPHABET: &[u8; 55] = b"23456789abcdefghjkmnpqrstuvwxyzABCDEFGHJKLMNPQRSTUVWXYZ";
 const GENERATED_CHARS: usize = 24;
 
@@ -40,8 +40,8 @@ pub fn hash_password(password: &str) -> Result<String, AuthError> {
     let hash = hasher(PARAMS)
         .hash_password_with_salt(password.as_bytes(), &random::<16>())
         .expect("invariant: the parameters and the salt's length are valid");
-    // Release the 7 MiB now. Otherwise later allocations of a first start would be scattered over them and keep them
-    // resident.
+    // Release the 7 MiB now. Otherwise later allocations during the first start would be scattered over that memory and
+    // keep it resident.
     memory::purge();
     Ok(hash.to_string())
 }
@@ -57,7 +57,7 @@ pub(super) fn dummy_hash() -> PasswordHash {
     PasswordHash::new(hash).expect("invariant: a valid PHC string")
 }
 
-/// A random hash that matches no known password, for a user who has none.
+/// Returns a random hash that matches no known password, for a user without a password.
 #[must_use]
 pub fn unusable_password_hash() -> String {
     let (salt, hash) = (STANDARD_NO_PAD.encode(random::<16>()), STANDARD_NO_PAD.encode(random::<32>()));

@@ -71,8 +71,11 @@ roles! {
     TidegatePluginAdmin = "ROLE_TIDEGATE_PLUGIN_ADMIN", "install and remove plugins.";
     TidegateStreamAdmin = "ROLE_TIDEGATE_STREAM_ADMIN", "manage streams; exists in tenant `edge`.";
     TidegateStreamData = "ROLE_TIDEGATE_STREAM_DATA", "write and read the records of streams.";
-    TidegateMetricsRead = "ROLE_TIDEGATE_METRICS_READ", "read metrics, the status, and topic and consumer statistics; exists in tenant `edge`.";
-    TidegateOperator = "ROLE_TIDEGATE_OPERATOR", "read metrics, create backups, and read and change the topic settings of all tenants; exists in tenant `edge`.";
+    TidegateMetricsRead = "ROLE_TIDEGATE_METRICS_READ",
+        "read metrics, the status, and topic and consumer statistics; exists in tenant `edge`.";
+    TidegateOperator = "ROLE_TIDEGATE_OPERATOR",
+        "read metrics, create backups, and read and change the topic settings of all tenants; exists in tenant \
+         `edge`.";
 }
 
 /// The error for an unknown role name.

@@ -44,7 +44,7 @@ impl KeyKind {
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
     /// A file system operation failed.
-    #[error("the key file {} cannot be read or created: {source}", path.display())]
+    #[error("cannot read or create the key file {}: {source}", path.display())]
     Io {
         /// The key file.
         path: PathBuf,
@@ -62,7 +62,11 @@ pub enum KeyError {
         path: PathBuf,
     },
     /// Users other than the owner can read or write the file.
-    #[error("the key file {} is open to other users (mode {mode:03o}); run: chmod 600 {}", path.display(), path.display())]
+    #[error(
+        "the key file {} is open to other users (mode {mode:03o}); run: chmod 600 {}",
+        path.display(),
+        path.display()
+    )]
     InsecurePermissions {
         /// The key file.
         path: PathBuf,
@@ -86,7 +90,7 @@ impl SigningKey {
         }
     }
 
-    /// Reads `<data>/keys/<kind>.key`, and creates it with mode 0600 if it is missing. The caller must hold the lock of
+    /// Reads `<data_dir>/keys/<kind>.key`, and creates it with mode 0600 if it is missing. The caller must hold the lock of
     /// the data directory. A crash leaves either no key or a complete one.
     ///
     /// # Errors
@@ -220,6 +224,6 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         fs::write(data.path().join("keys"), b"a file").unwrap();
         let error = open(data.path()).err().unwrap();
-        assert!(error.to_string().contains("consumer.key cannot be read or created"), "{error}");
+        assert!(error.to_string().contains("consumer.key: "), "{error}");
     }
 }

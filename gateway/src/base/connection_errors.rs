@@ -23,7 +23,7 @@ pub(crate) enum Misconfiguration {
 }
 
 impl Misconfiguration {
-    /// The mistake behind `error`, if it is one of the common ones.
+    /// Returns the misconfiguration that caused `error`, if it is a known one.
     pub(crate) fn detect(error: &(dyn Error + 'static)) -> Option<Self> {
         let Some(tls_error) = find_cause::<rustls::Error>(error) else {
             let is_not_http =

@@ -16,22 +16,22 @@ pub(crate) const KEYS_DIR: &str = "keys";
 /// Locks the data directory for this process, creating it if necessary. Returns `None` if another process holds the
 /// lock.
 pub(crate) fn lock(data: &Path) -> anyhow::Result<Option<File>> {
-    create_private_dir(data).with_context(|| format!("{} could not be created", describe_data_dir(data)))?;
+    create_private_dir(data).with_context(|| format!("cannot create {}", describe_data_dir(data)))?;
     // Only warn: an error would break containers, whose volumes often belong to another user.
     if let Ok(Some(problem)) = permission_problem(data) {
         let data = describe_data_dir(data);
         tracing::warn!(
-            "{data} {problem}, who can read and change messages, users and keys: make the gateway's user its owner, \
-             with mode 700"
+            "{data} {problem}, who can read and change messages, users and keys: make the gateway's user its \
+             owner, with mode 700"
         );
     }
     let file =
-        File::create(data.join("lock")).with_context(|| format!("{} cannot be written", describe_data_dir(data)))?;
+        File::create(data.join("lock")).with_context(|| format!("cannot write to {}", describe_data_dir(data)))?;
     match file.try_lock() {
         Ok(()) => Ok(Some(file)),
         Err(TryLockError::WouldBlock) => Ok(None),
         Err(TryLockError::Error(error)) => {
-            Err(error).with_context(|| format!("{} cannot be locked", describe_data_dir(data)))
+            Err(error).with_context(|| format!("cannot lock {}", describe_data_dir(data)))
         }
     }
 }

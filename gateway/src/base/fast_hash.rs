@@ -1,5 +1,5 @@
 //! A hash map for per-message lookups. Its hash is fast but not collision-resistant, so keys must be numbers that the
 //! gateway chose, or names that only authenticated users can add in limited numbers.
 
-/// Create one with `default`.
+/// A `HashMap` with a fast hasher. Create it with `FastHashMap::default()`.
 pub(crate) type FastHashMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;

@@ -23,7 +23,7 @@ mod injected {
     use nix::sys::signal::{Signal, raise};
     use parking_lot::Mutex;
 
-    /// The injected delay, which is longer than a few requests take.
+    /// The injected delay. It is long enough for several requests to complete.
     const SLOW_DELAY: Duration = Duration::from_millis(100);
 
     pub(super) fn fail_at(name: &str) {

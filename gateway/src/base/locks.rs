@@ -128,7 +128,7 @@ mod tests {
         held.remove(0);
         assert!(
             semaphore.try_acquire(&3).is_some() && semaphore.try_acquire(&1).is_some(),
-            "each permit was released at once"
+            "the temporary permits should be released immediately"
         );
         drop(held);
         assert!(semaphore.taken.lock().is_empty());

@@ -14,13 +14,14 @@ unsafe extern "C" {
     safe fn mi_collect(force: bool);
 }
 
-/// Keeps freed memory for reuse under load. Requesting it from the system for every batch costs 10 % of the CPU time.
+/// Keeps freed memory for reuse under load. Requesting memory from the system for every batch costs 10 % of the CPU
+/// time.
 pub(crate) fn retain_freed() {
     mi_option_set(PURGE_DELAY, 100);
 }
 
-/// Releases all freed memory, and releases it immediately from now on. mimalloc runs a delayed purge only during a
-/// later allocation, which an idle gateway may never make.
+/// Releases all freed memory, and disables the purge delay. mimalloc runs a delayed purge only during a later
+/// allocation, which an idle gateway may never make.
 pub(crate) fn release_while_idle() {
     // Purge first: once the delay is zero, mimalloc ignores the purges that it has already postponed.
     purge();

@@ -11,7 +11,8 @@ use serde::de::IgnoredAny;
 
 use super::message::{Action, Message, Tenant};
 
-/// The maximum that a delivery adds to a stored frame: the acknowledgement line and the `message-id` line.
+/// The maximum number of bytes that a delivery adds to a stored frame: the acknowledgement line and the `message-id`
+/// line.
 pub const MAX_DELIVERY_HEADER_BYTES: usize = 25 + "message-id:".len() + 19 + 1;
 
 /// The header line that marks a Base64-encoded body. Other bodies have no such line.

@@ -1,6 +1,6 @@
 //! Outgoing TCP and TLS connections, restricted by an address policy.
 //!
-//! The host name is resolved for every connection, and the policy is applied to the very addresses that are then
+//! The host name is resolved for every connection, and the policy is applied to exactly the addresses that are then
 //! connected to. This defeats DNS rebinding.
 
 use std::io;
@@ -250,7 +250,7 @@ mod tests {
         assert!(!AddressPolicy::Within(networks).is_empty() && !AddressPolicy::Public(Networks::default()).is_empty());
     }
 
-    // The resolved address counts, however the host is written.
+    // The policy checks the resolved address, regardless of how the host is written.
     #[tokio::test]
     async fn policy_applies_to_resolved_addresses() {
         for host in ["localhost", "127.0.0.1", "::1", "2130706433", "0x7f.1"] {

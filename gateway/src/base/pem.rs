@@ -60,7 +60,7 @@ pub(super) fn read_certificates(file: &Path) -> anyhow::Result<Vec<PemCertificat
         } else {
             ""
         };
-        bail!("the file holds no certificate in PEM form{hint}");
+        bail!("the file contains no PEM certificate{hint}");
     }
     Ok(certificates)
 }
@@ -75,7 +75,7 @@ pub(super) fn read_private_key(file: &Path) -> anyhow::Result<PrivateKeyDer<'sta
         bail!("the key is encrypted; 'openssl pkey -in FILE -out NEW' writes it without a password");
     }
     let key = parse_sections(&text)?.into_iter().find(|section| section.label.ends_with("PRIVATE KEY"));
-    let PemSection { line, label, body } = key.context("the file holds no private key in PEM form")?;
+    let PemSection { line, label, body } = key.context("the file contains no PEM private key")?;
     // Discard the library's error, because it may quote parts of the key.
     let key = PrivateKeyDer::from_pem_slice(normalize_section(label, body).as_bytes()).ok();
     key.with_context(|| format!("line {line}: the '{label}' that begins here is damaged or of an unknown type"))
@@ -87,7 +87,7 @@ const DER_SEQUENCE_TAG: u8 = 0x30;
 fn read(file: &Path) -> anyhow::Result<String> {
     let mut bytes = Vec::new();
     File::open(file)?.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
-    ensure!(bytes.len() as u64 <= MAX_FILE_BYTES, "the file is longer than 1 MiB");
+    ensure!(bytes.len() as u64 <= MAX_FILE_BYTES, "the file is larger than 1 MiB");
     // Comments between the certificates may be in any encoding.
     let text = decode(bytes).unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned());
     // Concatenated files can have a byte order mark in the middle.
@@ -107,7 +107,8 @@ fn parse_sections(text: &str) -> anyhow::Result<Vec<PemSection<'_>>> {
         let head = begun.split_once("-----").filter(|(label, _)| is_valid_label(label));
         let (label, after) = head.with_context(|| format!("line {line}: '-----BEGIN …-----' is damaged"))?;
         let body = after.split_once(&format!("-----END {label}-----")).filter(|(body, _)| !body.contains(BEGIN));
-        let (body, after) = body.with_context(|| format!("line {line}: the '{label}' that begins here has no end"))?;
+        let (body, after) =
+            body.with_context(|| format!("line {line}: the '{label}' that begins here has no END line"))?;
         sections.push(PemSection { line, label, body });
         line += count_line_feeds(&rest[at..rest.len() - after.len()]);
         rest = after;
@@ -121,7 +122,7 @@ fn reject_stray_markers(between: &str, line: usize) -> anyhow::Result<()> {
     let stray = ["BEGIN CERTIFICATE", "END CERTIFICATE"].into_iter().find_map(|mark| between.find(mark));
     match stray {
         Some(at) => {
-            bail!("line {}: a certificate whose first line is damaged", line + count_line_feeds(&between[..at]))
+            bail!("line {}: a certificate has a damaged BEGIN line", line + count_line_feeds(&between[..at]))
         }
         None => Ok(()),
     }
@@ -186,9 +187,15 @@ mod tests {
         let next = first.lines().count() + 1;
         let cut = |text: &str| text[..text.len() / 2].to_owned();
         for (text, reason) in [
-            (format!("{first}{}", cut(&second)), format!("line {next}: the 'CERTIFICATE' that begins here has no end")),
-            (format!("{}\n{second}", cut(&first)), "line 1: the 'CERTIFICATE' that begins here has no end".to_owned()),
-            (format!("{first}{}", &second[1..]), format!("line {next}: a certificate whose first line is damaged")),
+            (
+                format!("{first}{}", cut(&second)),
+                format!("line {next}: the 'CERTIFICATE' that begins here has no END line"),
+            ),
+            (
+                format!("{}\n{second}", cut(&first)),
+                "line 1: the 'CERTIFICATE' that begins here has no END line".to_owned(),
+            ),
+            (format!("{first}{}", &second[1..]), format!("line {next}: a certificate has a damaged BEGIN line")),
             (
                 format!("{first}{}", second.replacen("MII", "M I?", 1)),
                 format!("line {next}: the certificate that begins"),
@@ -198,7 +205,7 @@ mod tests {
                 format!("line {next}: a 'TRUSTED CERTIFICATE'"),
             ),
             (format!("{first}-----BEGIN \u{1}\n"), format!("line {next}: '-----BEGIN …-----' is damaged")),
-            ("0\0\u{1}".to_owned(), "the file holds no certificate in PEM form; 'openssl x509 -inform DER".to_owned()),
+            ("0\0\u{1}".to_owned(), "the file contains no PEM certificate; 'openssl x509 -inform DER".to_owned()),
         ] {
             let error = format!("{:#}", read_all(text.as_bytes()).unwrap_err());
             assert!(error.starts_with(&reason), "{error}");

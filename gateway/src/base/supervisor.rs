@@ -1,6 +1,6 @@
 //! Ends the process when a long-running task panics.
 //!
-//! Without such a task the gateway would keep answering health checks while part of its work is never done. Exiting is
+//! If such a task died, the gateway would keep passing health checks while part of its work is never done. Exiting is
 //! as safe as `kill -9`, and the service manager starts a new process. Tasks that serve a single request or connection
 //! are not supervised: their panic only fails that client.
 
@@ -18,7 +18,7 @@ pub(crate) fn supervised_thread<T>(name: &'static str, body: impl FnOnce() -> T)
     catch_unwind(AssertUnwindSafe(body)).unwrap_or_else(|_| exit(name))
 }
 
-/// The panic hook has already printed the message and its location.
+/// Logs the task's name and exits. The panic hook has already printed the panic message and its location.
 fn exit(task: &'static str) -> ! {
     tracing::error!(task, "a background task panicked; the gateway exits so that it can be restarted");
     std::process::exit(1)

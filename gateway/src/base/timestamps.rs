@@ -13,7 +13,7 @@ pub enum TimeError {
     #[error("must be a date and time with a zone in ISO 8601, such as 2021-09-03T12:29:01.664Z")]
     Syntax,
     /// The time is outside the supported years.
-    #[error("must lie in the years 1970 to 2261")]
+    #[error("must be in the years 1970 to 2261")]
     Range,
 }
 

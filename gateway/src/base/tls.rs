@@ -129,7 +129,8 @@ pub(super) fn read_ca_file(option: &str, file: &Path) -> anyhow::Result<(RootCer
     let (mut roots, mut listed) = (RootCertStore::empty(), Vec::new());
     let failed = || format!("{option} {}", file.display());
     for pem::PemCertificate { line, der } in pem::read_certificates(file).with_context(failed)? {
-        let added = roots.add(der.clone()).with_context(|| format!("line {line}: the certificate that begins here"));
+        let added =
+            roots.add(der.clone()).with_context(|| format!("line {line}: the certificate cannot be used as a CA"));
         added.with_context(failed)?;
         listed.push(der);
     }
@@ -303,11 +304,11 @@ mod tests {
         }
 
         fs::copy(other.path().join("cert.pem"), one.path().join("key.pem")).unwrap();
-        assert!(load_error(one.path()).ends_with("key.pem: the file holds no private key in PEM form"));
+        assert!(load_error(one.path()).ends_with("key.pem: the file contains no PEM private key"));
         fs::write(one.path().join("key.pem"), vec![b'x'; 1024 * 1024 + 1]).unwrap();
-        assert!(load_error(one.path()).ends_with("key.pem: the file is longer than 1 MiB"));
+        assert!(load_error(one.path()).ends_with("key.pem: the file is larger than 1 MiB"));
         fs::write(one.path().join("cert.pem"), "hello").unwrap();
-        assert!(load_error(one.path()).ends_with("cert.pem: the file holds no certificate in PEM form"));
+        assert!(load_error(one.path()).ends_with("cert.pem: the file contains no PEM certificate"));
         fs::write(one.path().join("cert.pem"), "-----BEGIN CERTIFICATE-----\n!\n-----END CERTIFICATE-----\n").unwrap();
         assert!(load_error(one.path()).starts_with("http.tls_cert "));
         fs::remove_file(one.path().join("cert.pem")).unwrap();
@@ -381,6 +382,6 @@ mod tests {
         let dir = cert_dir();
         assert!(connector("--ca", Some(&dir.path().join("cert.pem"))).is_ok());
         let error = format!("{:#}", connector("--ca", Some(&dir.path().join("key.pem"))).err().unwrap());
-        assert!(error.starts_with("--ca ") && error.ends_with("the file holds no certificate in PEM form"), "{error}");
+        assert!(error.starts_with("--ca ") && error.ends_with("the file contains no PEM certificate"), "{error}");
     }
 }

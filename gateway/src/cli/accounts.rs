@@ -462,11 +462,11 @@ impl NewPassword {
 
 /// Locks the data directory of a stopped gateway. `if_running` is the error message if the gateway is running.
 pub(super) fn lock_database(data: &Path, if_running: &'static str) -> anyhow::Result<File> {
-    if !data.join(FILE_NAME).try_exists().with_context(|| format!("{} cannot be read", data.display()))? {
-        bail!("{} holds no database: name another directory with --data, or start the gateway once", data.display());
+    if !data.join(FILE_NAME).try_exists().with_context(|| format!("cannot read {}", data.display()))? {
+        bail!("{} contains no database: pass another directory with --data, or start the gateway once", data.display());
     }
     let lock = lock(data)?.context(if_running)?;
-    // Opening the database would destroy the evidence, and the commits that a recovery can still save.
+    // Opening the database would destroy the damaged WAL, and with it the commits that a recovery can still save.
     if has_damaged_log(data) {
         bail!(
             "the write-ahead log is damaged or cut short: run `tidegate recover` to save what is left of it, or start \

@@ -93,7 +93,13 @@ impl PermissionArgs {
     fn to_json(&self) -> Value {
         let publish = self.publish.iter().map(|topic| ("publish", topic));
         let subscribe = self.subscribe.iter().map(|topic| ("subscribe", topic));
-        let entry = |(action, topic): (&str, &TopicPattern)| json!({"action": action, "stream": topic.stream, "topic": topic.pattern});
+        let entry = |(action, topic): (&str, &TopicPattern)| {
+            json!({
+                "action": action,
+                "stream": topic.stream,
+                "topic": topic.pattern,
+            })
+        };
         json!({"acl": publish.chain(subscribe).map(entry).collect::<Value>()})
     }
 }
@@ -108,7 +114,7 @@ pub(crate) async fn run(args: ApiClientArgs) -> anyhow::Result<()> {
         ApiClientCommand::Add { id, topics } => {
             if exists(&client, &path(&id)).await? {
                 bail!(
-                    "{id} exists already: use `api-client allow` to change its permissions, or `api-client key` for a \
+                    "{id} already exists: use `api-client allow` to change its permissions, or `api-client key` for a \
                      new key"
                 );
             }
@@ -131,7 +137,8 @@ pub(crate) async fn run(args: ApiClientArgs) -> anyhow::Result<()> {
     }
 }
 
-/// Warns about unknown streams: they can be created later, but a typo is more likely.
+/// Replaces the client's permissions. Warns about unknown streams: they can be created later, but a typo is more
+/// likely.
 async fn set_permissions(client: &GatewayClient, id: &str, topics: &PermissionArgs) -> anyhow::Result<()> {
     client.put(&path(id), &topics.to_json()).await?;
     let streams: BTreeSet<_> = topics.publish.iter().chain(&topics.subscribe).map(|topic| &topic.stream).collect();
@@ -152,7 +159,7 @@ async fn exists(client: &GatewayClient, path: &str) -> anyhow::Result<bool> {
     }
 }
 
-/// Prints only the key to standard output, so that scripts can capture it.
+/// Generates a new API key. Only the key goes to standard output, so that scripts can capture it.
 async fn rotate_key(client: &GatewayClient, id: &str) -> anyhow::Result<()> {
     let response = client.post(&format!("{}/key", path(id)), &json!({})).await?;
     eprint(&format!("{id} has a new API key (it is not shown again)"));

@@ -51,7 +51,7 @@ enum ContextCommand {
         #[arg(value_name = "URL")]
         context: String,
     },
-    /// Remove stored contexts; existing subscriptions keep their terms
+    /// Remove stored contexts; existing subscriptions are not affected
     Remove {
         /// URLs or ids of the contexts
         #[arg(required = true, value_name = "URL")]
@@ -84,7 +84,7 @@ pub(crate) async fn run(args: ContextArgs) -> anyhow::Result<()> {
 }
 
 async fn add(client: &GatewayClient, file: &Path, urls: &[String]) -> anyhow::Result<()> {
-    let document = read(file).with_context(|| format!("{} cannot be read", file.display()))?;
+    let document = read(file).with_context(|| format!("cannot read {}", file.display()))?;
     let query: Vec<_> = urls.iter().map(|url| format!("url={}", encode_path_segment(url))).collect();
     client.upload(&format!("{PATH}?{}", query.join("&")), "application/json", document.into()).await?;
     print(&urls.iter().map(|url| format!("stored {url}")).collect::<Vec<_>>())
@@ -113,7 +113,7 @@ async fn list(client: &GatewayClient, json: bool) -> anyhow::Result<()> {
     print(&table(&["URL", "KIND", "SOURCE", "USES"], 3, contexts.as_array().into_iter().flatten().map(row)))
 }
 
-/// Contexts and their list can exceed the size limit of [`GatewayClient::get`].
+/// Fetches JSON without the size limit of [`GatewayClient::get`], which contexts and their list can exceed.
 async fn download(client: &GatewayClient, path: &str) -> anyhow::Result<Value> {
     let mut body = Vec::new();
     client.download(Method::GET, path, Bytes::new(), &mut body).await?;

@@ -52,10 +52,10 @@ pub(crate) struct RecoverArgs {
 pub(crate) async fn backup(args: BackupArgs) -> anyhow::Result<()> {
     let file = args.file;
     if file.exists() {
-        bail!("{} exists already; choose another file name", file.display());
+        bail!("{} already exists; choose another file name", file.display());
     }
     let parent_dir = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let write_error = || format!("{} cannot be written", file.display());
+    let write_error = || format!("cannot write {}", file.display());
     // Created with mode 0600, and deleted on drop.
     let mut temp_file = NamedTempFile::new_in(parent_dir).with_context(write_error)?;
     match args.target.resolve()? {
@@ -102,14 +102,18 @@ pub(crate) async fn check(args: CheckArgs) -> anyhow::Result<()> {
     }
     // SQLite would accept an empty file as an empty database.
     if file.metadata()?.len() == 0 {
-        bail!("{} is empty: it holds no database", file.display());
+        bail!("{} is empty: it contains no database", file.display());
     }
-    findings.extend(store::check(&file).await.with_context(|| format!("{} is not sound", file.display()))?);
+    findings
+        .extend(store::check(&file).await.with_context(|| format!("{} failed the integrity check", file.display()))?);
     if findings.is_empty() {
-        return print(&[format!("{} is sound", file.display())]);
+        return print(&[format!("{} passed the integrity check", file.display())]);
     }
     print(&findings)?;
-    bail!("{} is not sound; restore a backup, or save its readable rows with `tidegate recover`", file.display())
+    bail!(
+        "{} failed the integrity check; restore a backup, or save its readable rows with `tidegate recover`",
+        file.display()
+    )
 }
 
 /// Runs `tidegate recover` and prints what was saved and what was lost.

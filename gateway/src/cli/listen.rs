@@ -80,8 +80,8 @@ pub(crate) struct ListenArgs {
 pub(crate) async fn run(args: ListenArgs) -> anyhow::Result<()> {
     let stop = stop_token()?;
     let client = args.gateway.client()?;
-    // The client id is random, or two processes would keep taking the consumer over from each other. It is stable
-    // within this process, so that a reconnect replaces the old connection.
+    // The client id is random; otherwise two processes would keep taking the consumer over from each other. It is
+    // stable within this process, so that a reconnect replaces the old connection.
     let mqtt_client_id = args.mqtt.then(|| format!("tidegate{:08x}", u32::from_be_bytes(random())));
     let (backoff, last_notice) = (ClientBackoff::default(), String::new());
     let mut listener = TopicListener {
@@ -186,7 +186,7 @@ impl TopicListener {
             // An abandoned consumer would accumulate a backlog once the topic gets messages.
             let cleanup_hint = (!non_persistent && !self.args.unsubscribe).then(|| {
                 let subscriber = &self.args.subscriber;
-                format!("; 'tidegate consumers remove --topic {subscription} {subscriber}' removes the consumer that now exists")
+                format!("; 'tidegate consumers remove --topic {subscription} {subscriber}' removes the new consumer")
             });
             self.notify(format!(
                 "no subscription of the tenant sends to the {kind} topic {subscription} yet{}{}",
@@ -217,7 +217,8 @@ impl TopicListener {
                 let id = created["id"].as_str().unwrap_or_default();
                 self.notify(format!("subscription {} created, with the id {id}", self.args.subscription));
                 if self.args.source.is_none() && self.args.apis.iter().all(|api| api == "*") {
-                    let warning = "a tenant subscription gets no measurements unless you list them, as in --apis measurements,events";
+                    let warning = "a tenant subscription gets no measurements unless you list them, as in --apis \
+                                   measurements,events";
                     self.notify(warning.to_owned());
                 }
                 if let Some(type_filter) = self.args.type_filter.as_deref().filter(|filter| looks_like_a_list(filter)) {
@@ -229,7 +230,7 @@ impl TopicListener {
             }
             Err(error) if error.status() == Some(hyper::StatusCode::CONFLICT) => {
                 self.notify(format!(
-                    "subscription {} exists already and is left unchanged; the filter options are ignored",
+                    "subscription {} already exists and was left unchanged; the filter options are ignored",
                     self.args.subscription
                 ));
             }
@@ -262,7 +263,7 @@ impl TopicListener {
             Ok(()) => Ok(true),
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
             Err(error) => {
-                Err(ConnectError::Fatal(anyhow::Error::new(error).context("standard output cannot be written")))
+                Err(ConnectError::Fatal(anyhow::Error::new(error).context("cannot write to standard output")))
             }
         }
     }

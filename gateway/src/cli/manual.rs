@@ -13,7 +13,7 @@ const FOOTER: &str = concat!(env!("CARGO_PKG_NAME"), " ", env!("CARGO_PKG_VERSIO
 /// The roff sections appended to the main page.
 const EXTRA_SECTIONS: &str = include_str!("manual.roff");
 
-/// Completions would otherwise offer the hidden commands.
+/// Returns the command without its hidden subcommands, which completions would otherwise offer.
 fn without_hidden_commands(cli: &Command) -> Command {
     let public = Command::new(env!("CARGO_PKG_NAME")).version(env!("CARGO_PKG_VERSION"));
     let commands = cli.get_subcommands().filter(|command| !command.is_hide_set()).cloned();
@@ -39,7 +39,7 @@ pub(super) fn write_pages(cli: &Command, directory: &Path) -> anyhow::Result<()>
     public.build();
     fs::create_dir_all(directory)
         .and_then(|()| write_page(&mut public, directory, EXTRA_SECTIONS))
-        .with_context(|| format!("the manual pages could not be written into {}", directory.display()))
+        .with_context(|| format!("cannot write the manual pages to {}", directory.display()))
 }
 
 /// Writes the page of `command` with `trailer` appended, and the pages of its subcommands.

@@ -106,7 +106,7 @@ enum Command {
 #[must_use]
 pub fn main() -> ExitCode {
     let result = match Cli::parse().command {
-        // No runtime: its threads could run into the child's resource limits.
+        // Run without a tokio runtime, whose threads could exceed the child's resource limits.
         Some(Command::CompilePlugin(args)) => compiler::run_child(&args).map_err(anyhow::Error::msg),
         None => run(serve::run(ServeArgs::default())),
         Some(Command::Serve(args)) => run(serve::run(args)),

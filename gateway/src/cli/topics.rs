@@ -142,7 +142,7 @@ pub(crate) async fn run_consumers(args: ConsumersArgs) -> anyhow::Result<()> {
             encode_path_segment(&name)
         );
         client.delete(&path).await?;
-        return print(&[format!("{name} is unsubscribed from {topic}")]);
+        return print(&[format!("unsubscribed {name} from {topic}")]);
     }
     let mut topics = common.fetch_topics(&client).await?;
     if let Some(topic) = &topic {
@@ -175,7 +175,7 @@ pub(crate) async fn run_subscriptions(args: SubscriptionsArgs) -> anyhow::Result
         }
         for id in subscriptions.iter().map(|entry| text(&entry["id"])) {
             client.delete(&format!("/notification2/subscriptions/{}", encode_path_segment(id))).await?;
-            print(&[format!("subscription {id} of {topic} is deleted")])?;
+            print(&[format!("deleted subscription {id} of topic {topic}")])?;
         }
         return Ok(());
     }
@@ -196,10 +196,10 @@ impl CommonArgs {
         Ok(client.get_all_pages(&self.path_with_tenant(TOPICS_PATH), "topics").await?)
     }
 
-    fn path_with_tenant(&self, path_with_tenant: &str) -> String {
+    fn path_with_tenant(&self, path: &str) -> String {
         match &self.tenant {
-            Some(tenant) => format!("{path_with_tenant}?tenant={}", encode_path_segment(tenant)),
-            None => path_with_tenant.to_owned(),
+            Some(tenant) => format!("{path}?tenant={}", encode_path_segment(tenant)),
+            None => path.to_owned(),
         }
     }
 }
@@ -213,7 +213,7 @@ fn print_result(json: bool, response: Value, table: &[String], empty_notice: &st
     if table.len() > 1 {
         return print(table);
     }
-    writeln!(io::stderr(), "{empty_notice}").context("standard error cannot be written")
+    writeln!(io::stderr(), "{empty_notice}").context("cannot write to standard error")
 }
 
 /// Converts a command-line value to JSON. The gateway validates it.
@@ -330,10 +330,10 @@ fn explicit_plugins(subscription: &Value) -> impl Iterator<Item = &Value> {
         .flat_map(|list| subscription["tidegate"][list].as_array().into_iter().flatten())
 }
 
-fn canary_cell(canary_cell: &Value) -> String {
-    let (current, rolled_back) = (&canary_cell["plugin"], &canary_cell["rolledBack"]);
+fn canary_cell(canary: &Value) -> String {
+    let (current, rolled_back) = (&canary["plugin"], &canary["rolledBack"]);
     match (current.is_null(), rolled_back.is_null()) {
-        (false, _) => format!("{} on {}", plugin_name(canary_cell), canary_cell["share"]),
+        (false, _) => format!("{} on {}", plugin_name(canary), canary["share"]),
         (true, false) => format!("{} was rolled back", plugin_name(rolled_back)),
         (true, true) => "-".to_owned(),
     }

@@ -77,7 +77,7 @@ impl TenantTable<'_> {
     pub async fn add(&self, name: &Tenant, admin: &Account, now_ms: i64) -> Result<Vec<Statement>, AccountError> {
         check_name(name.as_str())?;
         match self.removal_time(name).await? {
-            Some(None) => return Err(AccountError::NameTaken(format!("Tenant '{name}' exists already."))),
+            Some(None) => return Err(AccountError::NameTaken(format!("Tenant '{name}' already exists."))),
             Some(Some(_)) => {
                 let message =
                     format!("Tenant '{name}' was removed, and the name of a removed tenant cannot be reused.");
@@ -107,7 +107,7 @@ impl TenantTable<'_> {
         if name.as_str() == DEFAULT_TENANT {
             return Err(InvalidInput::new(
                 "",
-                format!("Tenant '{DEFAULT_TENANT}' is the gateway's own and cannot be removed."),
+                format!("Tenant '{DEFAULT_TENANT}' is the default tenant and cannot be removed."),
             )
             .into());
         }
@@ -180,7 +180,7 @@ impl TenantTable<'_> {
     }
 }
 
-/// `roles` would collide with the paths of a tenant's users, and `dsh` with the origin of stream records.
+/// `roles` would collide with the REST paths of a tenant's users, and `dsh` with the origin of stream records.
 const RESERVED_NAMES: [&str; 2] = ["roles", "dsh"];
 
 /// Validates a tenant name. As in Cumulocity, it is a lowercase letter followed by lowercase letters and digits.

@@ -23,8 +23,8 @@ const SELECT_USERS: &str = "SELECT tenant, name, hash, roles, profile FROM user 
 
 const DEVICE_USER_PREFIX: &str = "device_";
 
-/// The status, in the table `new_device`, of a device whose user was removed. It keeps the device's certificate from
-/// creating a new user.
+/// The `new_device` status of a device whose user was removed. It prevents the device from getting a new user by
+/// logging in with its certificate.
 pub const LOCKED_OUT: &str = "LOCKED_OUT";
 
 /// The user name of the device with this id.
@@ -41,7 +41,7 @@ const NAME_HAS_PREFIX: &str = "instr(lower(name), lower(?)) = 1";
 pub struct Account {
     /// The fields that authentication needs.
     pub row: UserRow,
-    /// Those of [`PROFILE_FIELDS`] that are set.
+    /// The [`PROFILE_FIELDS`] that are set.
     pub profile: BTreeMap<String, String>,
 }
 
@@ -60,8 +60,8 @@ pub struct UserFields {
 
 impl UserFields {
     /// Parses the body of a request about a user of `tenant`: `userName`, `password`, `roles` (an array of names, or
-    /// Cumulocity's `{"references":[{"role":{"id":…}}]}`), `displayName`, `email`, `firstName`, `lastName` and `phone`.
-    /// `enabled` must be true, and the flags for password reset and two-factor authentication must be false.
+    /// Cumulocity's `{"references":[{"role":{"id":…}}]}`), `displayName`, `email`, `firstName`, `lastName` and
+    /// `phone`. `enabled` must be true, and the flags for password reset and two-factor authentication must be false.
     ///
     /// # Errors
     /// Names the field that is unknown or invalid.
@@ -80,11 +80,11 @@ impl UserFields {
                     return Err(InvalidInput::new(name, "must be true: users are removed, not disabled"));
                 }
                 "shouldResetPassword" if json::boolean(raw, name)? => {
-                    return Err(InvalidInput::new(name, "must be false: passwords are not reset by mail"));
+                    return Err(InvalidInput::new(name, "must be false: passwords are not reset by email"));
                 }
                 // c8y_api sends `sendPasswordResetEmail: false` for every new user.
                 "sendPasswordResetEmail" | "twoFactorAuthenticationEnabled" if json::boolean(raw, name)? => {
-                    return Err(InvalidInput::new(name, "must be false: users log in with a password alone"));
+                    return Err(InvalidInput::new(name, "must be false: users log in with only a password"));
                 }
                 "enabled" | "shouldResetPassword" | "sendPasswordResetEmail" | "twoFactorAuthenticationEnabled" => {}
                 _ if PROFILE_FIELDS.contains(&name) => fields.profile.push((name.to_owned(), text()?)),
@@ -114,7 +114,7 @@ impl UserTable<'_> {
     pub async fn add(&self, account: &Account) -> Result<Vec<Statement>, AccountError> {
         TenantTable { store: self.store, limit: 0 }.get(self.tenant).await?;
         if self.find(&account.row.name).await?.is_some() {
-            return Err(AccountError::NameTaken(format!("User '{}' exists already.", account.row.name)));
+            return Err(AccountError::NameTaken(format!("User '{}' already exists.", account.row.name)));
         }
         if self.count("").await? >= self.limit as u64 {
             return Err(AccountError::TooMany {
@@ -361,7 +361,7 @@ mod tests {
             (r#"{"userName":5}"#, "userName: must be a string"),
             (r#"{"password":[]}"#, "password: must be a string"),
             (r#"{"enabled":false}"#, "enabled: must be true: users are removed, not disabled"),
-            (r#"{"shouldResetPassword":true}"#, "shouldResetPassword: must be false: passwords are not reset by mail"),
+            (r#"{"shouldResetPassword":true}"#, "shouldResetPassword: must be false: passwords are not reset by email"),
         ] {
             assert_eq!(parse(body).unwrap_err().to_string(), reason);
         }

@@ -1,10 +1,10 @@
 //! Basic authentication, with argon2 kept off the hot path.
 //!
-//! An argon2id run takes megabytes and tens of milliseconds. So only one runs at a time, behind a bounded queue.
+//! An argon2id run takes megabytes and tens of milliseconds, so only one runs at a time, behind a bounded queue.
 //! Requests with the same header share one run, and its outcome is cached for a minute under a keyed hash of the
 //! header.
 //!
-//! A password that has to be checked passes two [`LoginThrottle`] queues: one for its user name at the client's
+//! An uncached login waits in two [`LoginThrottle`] queues: first one for its user name at the client's
 //! address, then one for the address. Each name has at most one attempt in the second queue, so guessing one user's
 //! password hardly delays other users behind the same address.
 
@@ -133,7 +133,7 @@ impl Authenticator {
     ///
     /// # Errors
     /// [`AuthError::Missing`], [`AuthError::BadCredentials`], or [`AuthError::Busy`] if 64 verifications are already
-    /// queued.
+    /// queued or the client disconnects while its login is throttled.
     pub async fn verify_basic(&self, header: Option<&[u8]>, peer: &ClientConnection) -> Result<Principal, AuthError> {
         let header = header.ok_or(AuthError::Missing)?;
         if header.len() > MAX_HEADER_BYTES {
@@ -146,13 +146,13 @@ impl Authenticator {
             if peer.has_accepted(fingerprint) {
                 return Ok(principal);
             }
-            // While the name is throttled, a reply from the cache would confirm a guess without the wait in the queue.
+            // Bypass the cache while the name is throttled; otherwise a fast reply would reveal a correct guess.
             if !self.0.by_name.is_throttled(&self.0.name_key(peer, &principal.tenant, &principal.user)) {
                 peer.set_accepted(fingerprint);
                 return Ok(principal);
             }
         }
-        // Boxed, to keep it out of the future of every request.
+        // Box the slow path so that every request's future stays small.
         let principal = Box::pin(self.verify_throttled(header, fingerprint, peer)).await?;
         peer.set_accepted(fingerprint);
         Ok(principal)
@@ -259,7 +259,7 @@ impl Authenticator {
         self.0.state().users.tenant_count() > 1
     }
 
-    /// Hashes a new password. It is queued with the logins, since it costs as much as one.
+    /// Hashes a new password. The job shares the login queue, because it costs as much as a login.
     ///
     /// # Errors
     /// [`AuthError::Password`], or [`AuthError::Busy`] if 64 jobs are already queued.
@@ -269,7 +269,7 @@ impl Authenticator {
         tokio::task::spawn_blocking(move || hash_password(&password)).await.unwrap_or(Err(AuthError::Busy))
     }
 
-    /// How many times argon2 has run.
+    /// The number of password verifications so far.
     #[must_use]
     pub fn verifications(&self) -> u64 {
         self.0.verifications.load(Ordering::Relaxed)
@@ -278,7 +278,6 @@ impl Authenticator {
 
 impl AuthenticatorInner {
     fn state(&self) -> MutexGuard<'_, AuthState> {
-        // No code that can panic runs between two changes that belong together.
         self.state.lock()
     }
 
@@ -311,7 +310,7 @@ impl AuthenticatorInner {
         Ok(CacheLookup::InFlight(pending))
     }
 
-    /// Runs in its own task, so that it outlives the request that started it.
+    /// Runs in its own task, so that the verification outlives the request that started it.
     async fn run(self: Arc<Self>, job: VerificationJob) {
         let argon2_permit = self.argon2_permit.acquire().await.expect("invariant: never closed");
         self.verifications.fetch_add(1, Ordering::Relaxed);
@@ -327,8 +326,8 @@ impl AuthenticatorInner {
 
 impl AuthState {
     fn cached_outcome(&mut self, fingerprint: &Fingerprint, now: Instant) -> Option<AuthOutcome> {
-        // Renewing keeps an active client cached, so it never queues behind other verifications. Changes to its user
-        // still invalidate it.
+        // Renewing keeps an active client cached, so the client never queues behind other verifications. Changing the
+        // user still invalidates the entry.
         self.accepted.get_and_renew(fingerprint, now).or_else(|| self.refused.get(fingerprint, now))
     }
 

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Above this number, the oldest jumps are merged.
+/// Maximum number of recorded jumps. Above it, the oldest jumps are merged.
 const MAX_JUMPS: usize = 500;
 
 /// A forward jump of the wall clock.
@@ -53,8 +53,8 @@ impl ClockJumps {
 
     /// The total of the forward jumps since the clock showed `then_ms`.
     pub(super) fn forward_since_ms(&self, then_ms: i64) -> i64 {
-        // `at_ms` includes this jump and all later ones. Without them, it is what the clock showed just before the
-        // jump.
+        // `at_ms` includes this jump and all later ones. Subtracting them gives the time that the clock showed just
+        // before this jump.
         let mut total_ms: i64 = 0;
         for jump in self.0.iter().rev() {
             let with_jump_ms = total_ms.saturating_add(jump.by_ms);

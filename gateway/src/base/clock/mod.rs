@@ -200,7 +200,7 @@ impl Clock {
                 (last_modified, saved_ms) = (modified_time(), self.running_ms());
                 let (clock, data) = (self.clone(), data.clone());
                 if let Ok(Err(error)) = tokio::task::spawn_blocking(move || clock.save_checkpoint(&data)).await {
-                    tracing::warn!(%error, "{FILE_NAME} could not be written, trying again later");
+                    tracing::warn!(%error, "cannot write {FILE_NAME}; will retry");
                 }
             }
             if is_last {

@@ -1,5 +1,5 @@
-//! The times that the system clock showed while it was not set. Other programs on the device read the same clock and
-//! used it to timestamp their messages, so these timestamps must not count as old.
+//! The times that the system clock showed while it was not set. Other programs on the device timestamp their messages
+//! with the same clock, so these timestamps must not count as old.
 
 use std::ops::Range;
 

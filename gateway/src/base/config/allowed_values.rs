@@ -46,8 +46,8 @@ const KIB: u64 = 1_024;
 const MIB: u64 = 1_024 * KIB;
 const GIB: u64 = 1_024 * MIB;
 
-/// All keys. Byte ranges end where a larger value would no longer limit anything on a gateway with a few gigabytes of
-/// memory.
+/// All keys. The upper bound of a byte range is the point where the value stops limiting anything on a gateway with a
+/// few gigabytes of memory.
 pub(super) const KEYS: &[(&str, ValueRule)] = &[
     ("http.addr", ValueRule::Address),
     ("http.https_addr", ValueRule::Address),
@@ -66,9 +66,9 @@ pub(super) const KEYS: &[(&str, ValueRule)] = &[
     ("limits.bulk_bytes", ValueRule::Number(1..=256 * MIB)),
     ("limits.binary_bytes", ValueRule::Number(1..=GIB)),
     ("limits.frame_bytes", ValueRule::Number(256..=64 * MIB)),
-    // serde_json stops at 128 levels.
     ("limits.fan_out_messages", ValueRule::Number(1..=10_000_000)),
     ("limits.fan_out_bytes", ValueRule::Number(1_024..=268_435_456)),
+    // serde_json stops at 128 levels.
     ("limits.json_depth", ValueRule::Number(1..=127)),
     ("limits.bulk_count", ValueRule::Number(1..=1_000_000)),
     ("limits.connections", ValueRule::Number(1..=1_000_000)),

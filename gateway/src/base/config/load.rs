@@ -20,7 +20,7 @@ const SEPARATOR: &str = "__";
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The file cannot be read.
-    #[error("{origin} cannot be read: {reason}")]
+    #[error("cannot read {origin}: {reason}")]
     Read {
         /// The file.
         origin: String,
@@ -45,14 +45,14 @@ pub enum ConfigError {
         /// The most similar known key, or its variable name if the source is the environment.
         nearest: String,
     },
-    /// The key does not exist, but what it describes can be set another way.
+    /// The key does not exist, but the setting can be changed in another way.
     #[error("{origin}: there is no key {key:?}; {elsewhere}")]
     MisplacedKey {
         /// The file or the variable.
         origin: String,
         /// The key as it was written.
         key: String,
-        /// How to set it instead.
+        /// Explains how to change the setting instead.
         elsewhere: &'static str,
     },
     /// A value has the wrong type or is out of range.
@@ -148,9 +148,9 @@ fn read(path: &Path, origin: &str) -> Result<String, ConfigError> {
     let mut text = Vec::new();
     File::open(path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut text)).map_err(failed)?;
     if text.len() as u64 > MAX_FILE_BYTES {
-        return Err(failed(io::Error::new(io::ErrorKind::FileTooLarge, "it is longer than 1 MiB")));
+        return Err(failed(io::Error::new(io::ErrorKind::FileTooLarge, "the file is larger than 1 MiB")));
     }
-    decode(text).map_err(|_| failed(io::Error::new(io::ErrorKind::InvalidData, "it is not UTF-8")))
+    decode(text).map_err(|_| failed(io::Error::new(io::ErrorKind::InvalidData, "the file is not UTF-8")))
 }
 
 /// Selects the environment variables that are configuration keys.
@@ -548,10 +548,10 @@ mod tests {
     #[test]
     fn missing_oversized_or_binary_file_is_rejected() {
         let error = Config::load(Some(Path::new("no/such/tidegate.toml")), pairs(&[])).unwrap_err().to_string();
-        assert!(error.starts_with("no/such/tidegate.toml cannot be read"), "{error}");
+        assert!(error.starts_with("cannot read no/such/tidegate.toml: "), "{error}");
         let long = "#".repeat(usize::try_from(MAX_FILE_BYTES).unwrap());
         assert!(from_file(&long).is_ok());
-        assert!(file_error(&format!("{long}#")).contains("longer than 1 MiB"));
+        assert!(file_error(&format!("{long}#")).contains("larger than 1 MiB"));
         let mut file = tempfile::NamedTempFile::new().unwrap();
         file.write_all(b"# M\xfcller").unwrap();
         assert!(matches!(Config::load(Some(file.path()), pairs(&[])), Err(ConfigError::Read { .. })));

@@ -40,7 +40,7 @@ impl Config {
         config.backlog.tail_bytes = MIB;
         config.plugins.instances = 100;
         config.plugins.script_memory_bytes = 8 * MIB;
-        // Compiling the script engine allocates 160 MiB, of which half is used.
+        // Compiling the JavaScript engine allocates 160 MiB, of which half is used.
         config.plugins.compile_bytes = 192 * MIB as u64;
         config.dsh.latest_bytes = 4 * MIB;
         config.store.cache_bytes = 512 * KIB as u64;

@@ -177,8 +177,8 @@ pub struct LimitsConfig {
     pub links_per_tenant: usize,
     /// Maximum children per managed object, of all kinds together (422 if exceeded).
     pub children_per_object: usize,
-    /// Maximum ancestors per managed object. Adding a child that would have more gets 422. So does a message from an
-    /// object that has more, if a subscription includes children.
+    /// Maximum ancestors per managed object. Adding a child that would exceed it gets 422. If a subscription includes
+    /// children, data from an object above the limit also gets 422.
     pub ancestors: usize,
     /// Maximum external ids per managed object (422 if exceeded).
     pub external_ids_per_object: usize,
@@ -198,7 +198,7 @@ pub struct LimitsConfig {
     pub push_consumers: usize,
     /// Maximum queued requests per tenant. Further requests wait until the queue has capacity.
     pub admission: usize,
-    /// Timeout for receiving the request head (the connection is closed), and then again for the body (408).
+    /// Timeout for receiving the request headers (the connection is closed), and separately for the body (408).
     pub request_seconds: u64,
     /// Memory budget for responses larger than 64 KiB that clients have not read yet. A response that does not fit is
     /// replaced by 503.
@@ -239,7 +239,7 @@ pub struct ConsumerConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PushConfig {
-    /// Comma-separated non-public networks and addresses that endpoints may be in. Plain HTTP is allowed for them.
+    /// Comma-separated private networks and addresses to which pushes are allowed, including over plain HTTP.
     pub allowed_networks: Option<String>,
     /// Whether to allow plain HTTP to the public internet, where others can read the messages.
     pub allow_plain: bool,
@@ -277,8 +277,8 @@ pub struct PluginsConfig {
     pub output_bytes: usize,
     /// Maximum bytes that the gateway copies out of a plugin per call; exceeding it is a fault.
     pub copy_bytes: usize,
-    /// Maximum stateful plugins across all subscriptions; a subscription that would exceed it is refused. The same
-    /// number of stateless instances is kept running.
+    /// Maximum stateful instances across all subscriptions; a subscription that would exceed it is refused. Also limits
+    /// the number of cached stateless instances.
     pub instances: usize,
     /// An instance is dropped after being unused for this long.
     pub idle_seconds: u64,
@@ -290,7 +290,7 @@ pub struct PluginsConfig {
     pub compile_seconds: u64,
     /// Maximum memory of the compiler; if it needs more, the component is refused.
     pub compile_bytes: u64,
-    /// Number of messages that a canary must process before it can be rolled back.
+    /// Minimum number of messages that a canary must process before it is rolled back automatically.
     pub canary_messages: u64,
     /// A canary is rolled back if it fails on more than this percentage of messages.
     pub canary_fault_percent: u64,
@@ -367,9 +367,9 @@ pub struct DshConfig {
     pub api_clients: usize,
     /// Publish rate limit per external client. Over HTTP, a message above the limit gets 429.
     pub messages_per_second: u32,
-    /// The port at which clients reach `mqtt.mqtts_addr`, if it differs from the listener's port.
+    /// The port at which clients reach `mqtt.mqtts_addr`. 0 uses the listener's port.
     pub mqtts_port: u16,
-    /// An MQTT client is disconnected if it reads nothing of its pending data for this long.
+    /// An MQTT client is disconnected if it does not read any pending data for this long.
     pub stalled_seconds: u64,
     /// Maximum size of a record, including its envelopes; a larger one gets 413.
     pub record_bytes: usize,
@@ -418,7 +418,7 @@ pub struct StoreConfig {
     pub wal_bytes: u64,
     /// Timeout for reading a list; a slower read is aborted with 503.
     pub read_seconds: u64,
-    /// Page cache size of the writing connection, up to 2 MiB. Each reading connection gets half of this setting.
+    /// Page cache size. The write connection uses at most 2 MiB; each read connection uses half of this value.
     pub cache_bytes: u64,
     /// When a commit is flushed to the disk.
     pub durability: Durability,

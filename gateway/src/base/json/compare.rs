@@ -53,7 +53,8 @@ impl<'a> Decimal<'a> {
 
     /// Compares `exponent + shift` of two numbers, by subtracting the exponents digit by digit.
     fn compare_scale(&self, other: &Self) -> Ordering {
-        // Shifts are smaller than the length of a text, so a difference this large decides, whatever digits follow.
+        // A shift is smaller than the length of the text, so a difference this large decides the order, whatever digits
+        // follow.
         const DECISIVE: i128 = 1 << 70;
         let mut difference = 0;
         for power in (0..self.exponent.len().max(other.exponent.len())).rev() {

@@ -103,6 +103,6 @@ fn number_end(bytes: &[u8], at: usize) -> Option<usize> {
 }
 
 #[inline]
-fn expect_byte(bytes: &[u8], at: usize, expect_byte: u8) -> Option<usize> {
-    (bytes.get(at) == Some(&expect_byte)).then_some(at + 1)
+fn expect_byte(bytes: &[u8], at: usize, expected: u8) -> Option<usize> {
+    (bytes.get(at) == Some(&expected)).then_some(at + 1)
 }

@@ -115,8 +115,8 @@ impl<'m, 'a> IntoIterator for &'m JsonFields<'a> {
     }
 }
 
-/// Finds the first repeated name. A few names are compared pairwise; many go through a set, so that a hostile body
-/// cannot cost quadratic time.
+/// Finds the first repeated name. A short list is compared pairwise. A long list uses a hash set, so that a hostile
+/// body cannot cause quadratic work.
 pub(super) fn first_duplicate<'m>(fields: &'m [JsonField<'_>]) -> Option<&'m str> {
     const MAX_LINEAR_SCAN: usize = 16;
     let names = || fields.iter().map(|field| &*field.name);

@@ -191,7 +191,7 @@ pub(super) fn check_nesting_and_strings(text: &str, max_depth: usize) -> Result<
 pub(super) fn check_escapes(literal: &str) -> Result<(), InvalidInput> {
     // Once the syntax is valid, only an unpaired surrogate can make decoding fail.
     if memchr(b'\\', literal.as_bytes()).is_some() && serde_json::from_str::<String>(literal).is_err() {
-        return Err(InvalidInput::new("", "a string holds half of a surrogate pair"));
+        return Err(InvalidInput::new("", "a string contains an unpaired surrogate"));
     }
     Ok(())
 }

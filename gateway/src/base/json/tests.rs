@@ -53,8 +53,8 @@ fn invalid_bodies_are_rejected_with_a_position() {
         ("{\"a\":1}{}", "trailing characters"),
         ("{\"a\":\n01}", "line 2 column 2"),
         ("{\"a\":\"\x0b\"}", "control character"),
-        ("{\"a\":[{\"b\":\"\\ud800\"}]}", "half of a surrogate pair"),
-        ("{\"a\":{\"\\udc00\":1}}", "half of a surrogate pair"),
+        ("{\"a\":[{\"b\":\"\\ud800\"}]}", "unpaired surrogate"),
+        ("{\"a\":{\"\\udc00\":1}}", "unpaired surrogate"),
         ("{\"a\":1,\"\\u0061\":2}", "a: occurs twice"),
     ] {
         let error = parse_error(body);
@@ -230,7 +230,9 @@ proptest! {
     /// Replacing one character makes most texts invalid, so this covers both outcomes.
     #[test]
     fn fast_path_agrees_with_slow_path(
-        raw in json_text(), at in any::<prop::sample::Index>(), other in prop::option::of("[\\[\\]{}:,\" .eE+0-9x\\n\\x01-]"),
+        raw in json_text(),
+        at in any::<prop::sample::Index>(),
+        other in prop::option::of("[\\[\\]{}:,\" .eE+0-9x\\n\\x01-]"),
     ) {
         let mut text: Vec<char> = format!("{{\"plain\":{raw}}}").chars().collect();
         if let Some(other) = other {

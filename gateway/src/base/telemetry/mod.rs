@@ -44,7 +44,7 @@ const HISTOGRAM_DRAIN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Starts logging to stderr and collecting metrics. Call it once per process, from within the runtime.
 pub fn start(log: &LogConfig) -> anyhow::Result<MetricsExporter> {
-    let filter: Targets = log.filter.parse().with_context(|| format!("log.filter '{}' is not a filter", log.filter))?;
+    let filter: Targets = log.filter.parse().with_context(|| format!("log.filter '{}' is not valid", log.filter))?;
     log_escaping::escape_panics();
     let layer = tracing_subscriber::fmt::layer();
     let started = match log.format {
@@ -57,8 +57,8 @@ pub fn start(log: &LogConfig) -> anyhow::Result<MetricsExporter> {
             tracing_subscriber::registry().with(filter).with(layer.json().with_writer(|| EscapedJson)).try_init()
         }
     };
-    started.map_err(|error| anyhow::anyhow!("the log could not be started: {error}"))?;
-    MetricsExporter::start().context("metrics could not be started")
+    started.map_err(|error| anyhow::anyhow!("cannot initialize logging: {error}"))?;
+    MetricsExporter::start().context("cannot initialize metrics")
 }
 
 /// Renders the metrics of the process.

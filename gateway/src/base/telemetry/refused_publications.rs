@@ -93,7 +93,7 @@ pub(crate) struct RefusalSummary {
     pub(crate) reason: RefusalReason,
     pub(crate) count: u64,
     pub(crate) latest_at: Instant,
-    /// One line, escaped and without secrets. It is still the tenant's data.
+    /// A description of the latest refusal: one line, escaped and without secrets. It still contains the tenant's data.
     pub(crate) example: String,
 }
 
@@ -163,8 +163,8 @@ mod tests {
     #[test]
     fn example_is_one_short_line() {
         let row = "200,c8y_TemperatureMeasurement,T,warm";
-        let expected = format!(r"client 'pump\n1', topic 's/us', payload '{row}': 'warm' is no number");
-        assert_eq!(example("s/us", row, "'warm' is no number"), expected);
+        let expected = format!(r"client 'pump\n1', topic 's/us', payload '{row}': 'warm' is not a number");
+        assert_eq!(example("s/us", row, "'warm' is not a number"), expected);
         let long = "ä\x1b".repeat(10_000);
         let shown = example(&long, &long, &long);
         assert!(shown.len() < 2_500 && !shown.contains(char::is_control), "{shown}");
@@ -181,7 +181,7 @@ mod tests {
             ("s/us", "71,eyJhunter2"),
             ("s/us", "999,a1b2hunter2c3d4e5f6"),
         ] {
-            let shown = example(topic, payload, "value: 'hunter2' is no number");
+            let shown = example(topic, payload, "value: 'hunter2' is not a number");
             assert!(!shown.contains("hunter2") && shown.ends_with("value: …"), "{shown}");
         }
     }

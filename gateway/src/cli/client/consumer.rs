@@ -118,7 +118,10 @@ impl Consumer {
                     biased;
                     _ = pings.tick() => {
                         if *awaiting_pong {
-                            return Err(ConnectError::Transient(format!("no response to a ping for {} s", PING_INTERVAL.as_secs())));
+                            return Err(ConnectError::Transient(format!(
+                                "no response to a ping for {} s",
+                                PING_INTERVAL.as_secs()
+                            )));
                         }
                         *awaiting_pong = true;
                         send(socket, Message::Ping(Default::default())).await?;
@@ -140,7 +143,7 @@ impl Consumer {
                     }
                     Some(Ok(_)) => {}
                     Some(Err(error)) => return Err(error.into()),
-                    None => return Err(ConnectError::Transient("the connection is lost".to_owned())),
+                    None => return Err(ConnectError::Transient("connection lost".to_owned())),
                 }
             },
             Transport::Mqtt(mqtt, _) => loop {

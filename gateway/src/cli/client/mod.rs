@@ -43,7 +43,7 @@ pub(crate) mod retry;
 /// Time allowed for one request, from connecting to the last byte of the response.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A larger response fails with [`Error::InvalidResponse`].
+/// Maximum size of a response. A larger one fails with [`Error::InvalidResponse`].
 pub(crate) const MAX_RESPONSE_BYTES: usize = 1024 * 1024;
 
 /// Four times the largest WebSocket message that the gateway sends. A larger one closes the connection.
@@ -53,7 +53,8 @@ const MAX_FRAME_BYTES: usize = 4 * 1024 * 1024;
 pub(crate) const GATEWAY_HEADING: &str = "Gateway";
 /// The default media type of requests and responses.
 const JSON: &str = "application/json";
-/// Small enough that a page fits in [`MAX_RESPONSE_BYTES`], even if its elements include settings.
+/// Elements per page. It is small enough that a page fits in [`MAX_RESPONSE_BYTES`], even if its elements include
+/// settings.
 const PAGE_SIZE: usize = 100;
 
 /// A WebSocket to the gateway.
@@ -139,7 +140,13 @@ pub(crate) fn is_transient(status: StatusCode) -> bool {
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct ClientArgs {
     /// Base URL of the gateway
-    #[arg(long, global = true, help_heading = GATEWAY_HEADING, env = "TIDEGATE_URL", default_value = "http://127.0.0.1:8080")]
+    #[arg(
+        long,
+        global = true,
+        help_heading = GATEWAY_HEADING,
+        env = "TIDEGATE_URL",
+        default_value = "http://127.0.0.1:8080"
+    )]
     pub(crate) url: String,
     /// User to log in as; the password is read from TIDEGATE_PASSWORD
     #[arg(long, global = true, help_heading = GATEWAY_HEADING, env = "TIDEGATE_USER", value_name = "TENANT/USER")]
@@ -508,7 +515,7 @@ fn parse_json(request: String, body: &[u8]) -> Result<Value, Error> {
 }
 
 /// Extracts the message from the gateway's error response. For other bodies, such as a proxy's error page, returns the
-/// start.
+/// beginning of the body.
 fn error_message(body: &[u8]) -> String {
     const MAX_CHARS: usize = 200;
     if let Ok(Value::Object(error)) = serde_json::from_slice(body)

@@ -143,11 +143,11 @@ impl MqttClient {
 async fn with_timeout<T>(future: impl Future<Output = T>) -> Result<T, ConnectError> {
     timeout(REQUEST_TIMEOUT, future)
         .await
-        .map_err(|_| ConnectError::Transient("the gateway does not respond".to_owned()))
+        .map_err(|_| ConnectError::Transient("timed out waiting for the gateway".to_owned()))
 }
 
-/// Classifies a CONNACK error code. The token was just issued, so a gateway that rejects it has changed its key since,
-/// and a retry can succeed.
+/// Classifies a CONNACK error code. The token was just issued, so a rejection means that the gateway has changed its
+/// signing key, and a retry can succeed.
 fn connack_error(code: ConnectReturnCode, has_token: bool) -> ConnectError {
     let reason = match code {
         ConnectReturnCode::BadUserNamePassword if has_token => "the gateway rejected the token; requesting a new one",
@@ -169,14 +169,14 @@ fn connection_lost(error: &ConnectionError) -> ConnectError {
         ConnectionError::MqttState(StateError::AwaitPingResp) => {
             format!("no response to a ping for {KEEP_ALIVE_SECS} s")
         }
-        error => format!("the connection is lost: {}", root_cause(error)),
+        error => format!("connection lost: {}", root_cause(error)),
     })
 }
 
-/// The event loop accepts no more requests.
+/// Converts the error for an event loop that no longer accepts requests.
 #[allow(clippy::needless_pass_by_value, reason = "passed to map_err")]
 fn request_error(error: rumqttc_v4::ClientError) -> ConnectError {
-    ConnectError::Transient(format!("the connection is lost: {error}"))
+    ConnectError::Transient(format!("connection lost: {error}"))
 }
 
 #[cfg(test)]

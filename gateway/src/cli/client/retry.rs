@@ -33,9 +33,9 @@ impl From<tungstenite::Error> for ConnectError {
         match error {
             tungstenite::Error::Http(response) => upgrade_error(response.status()),
             tungstenite::Error::Protocol(ProtocolError::HandshakeIncomplete) => Self::Transient(
-                "the connection was closed without a response; does the URL name the port for HTTP?".to_owned(),
+                "the connection was closed without a response; check that the URL uses the HTTP port".to_owned(),
             ),
-            error => Self::Transient(format!("the connection is lost: {}", root_cause(&error))),
+            error => Self::Transient(format!("connection lost: {}", root_cause(&error))),
         }
     }
 }
@@ -69,15 +69,16 @@ impl ClientBackoff {
     }
 }
 
-/// Jitter shortens the delay by up to half, so that many clients do not reconnect at the same moment.
+/// Computes the delay after `failures` failures. Jitter shortens it by up to half, so that many clients do not
+/// reconnect at the same moment.
 fn backoff_delay(failures: u32, jitter: f64) -> Duration {
     const MAX_EXPONENT: u32 = 20; // INITIAL_BACKOFF * 1.5^20 already exceeds MAX_BACKOFF.
     let factor = 1.5_f64.powi(failures.min(MAX_EXPONENT).cast_signed());
     INITIAL_BACKOFF.mul_f64(factor).min(MAX_BACKOFF).mul_f64(1.0 - jitter / 2.0)
 }
 
-/// Classifies a refused WebSocket upgrade. The token was just issued, so 401 means that the gateway has changed its key
-/// since.
+/// Classifies a refused WebSocket upgrade. The token was just issued, so 401 means that the gateway has changed its
+/// signing key.
 fn upgrade_error(status: StatusCode) -> ConnectError {
     match status.as_u16() {
         401 => ConnectError::Transient("the gateway rejected the token (401); requesting a new one".to_owned()),

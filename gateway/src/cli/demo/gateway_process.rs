@@ -17,7 +17,7 @@ use crate::access::generate_password;
 use crate::base::current_process::{environment, executable_path};
 use crate::cli::client::{ClientArgs, GatewayClient};
 
-/// Generous, because the first start compiles the plugins.
+/// The timeout is generous, because the first start compiles the plugins.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// How often to check for the ready file.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -59,10 +59,10 @@ impl GatewayProcess {
             .arg(&ready)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
-            .stderr(File::options().create(true).append(true).open(&log).context("the log cannot be written")?)
+            .stderr(File::options().create(true).append(true).open(&log).context("cannot open the log file")?)
             // Keep Ctrl-C from reaching the child: the demo still needs it to finish.
             .process_group(0);
-        let process = self.process.insert(command.spawn().context("the gateway cannot be started")?);
+        let process = self.process.insert(command.spawn().context("cannot start the gateway")?);
         let deadline = Instant::now() + START_TIMEOUT;
         while !ready.exists() {
             if let Some(status) = process.try_wait()? {
@@ -102,7 +102,7 @@ impl PrivateTempDir {
     fn new() -> anyhow::Result<Self> {
         let name = format!("tidegate-demo-{:016x}", RandomState::new().hash_one(std::process::id()));
         let path = std::env::temp_dir().join(name);
-        DirBuilder::new().mode(0o700).create(&path).with_context(|| format!("{} cannot be created", path.display()))?;
+        DirBuilder::new().mode(0o700).create(&path).with_context(|| format!("cannot create {}", path.display()))?;
         Ok(Self(path))
     }
 }
@@ -112,7 +112,7 @@ impl Drop for PrivateTempDir {
         if let Err(error) = fs::remove_dir_all(&self.0)
             && error.kind() != io::ErrorKind::NotFound
         {
-            tracing::warn!(%error, "{} could not be removed", self.0.display());
+            tracing::warn!(%error, "cannot remove {}", self.0.display());
         }
     }
 }

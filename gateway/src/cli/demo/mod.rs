@@ -131,7 +131,7 @@ impl DemoTasks {
         for &(topic, name) in &all {
             let connected = connected.clone();
             let connected = move || {
-                // The channel only fills up on reconnects, when nothing is waiting on it.
+                // The channel only fills up on reconnects, when nothing reads it any more.
                 let _ = connected.try_send(());
             };
             self.consumers.spawn(traffic.clone().run_consumer(topic, name, connected));

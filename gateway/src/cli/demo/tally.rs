@@ -247,8 +247,8 @@ impl Tally {
         violations
     }
 
-    pub(super) fn process_counts(&self, process_counts: usize) -> ProcessCounts {
-        self.generations[process_counts]
+    pub(super) fn process_counts(&self, generation: usize) -> ProcessCounts {
+        self.generations[generation]
     }
 }
 

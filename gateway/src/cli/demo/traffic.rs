@@ -224,7 +224,10 @@ pub(super) fn subscription(topic: DemoTopic) -> Value {
         DemoTopic::Temperatures => json!({
             "context": "tenant",
             "subscription": topic.name(),
-            "subscriptionFilter": {"apis": ["measurements"], "typeFilter": format!("'{}'", type_name(MessageKind::Temperature))},
+            "subscriptionFilter": {
+                "apis": ["measurements"],
+                "typeFilter": format!("'{}'", type_name(MessageKind::Temperature)),
+            },
             "fragmentsToCopy": [TEMPERATURE_FRAGMENT],
         }),
         DemoTopic::Watch => json!({
@@ -235,7 +238,10 @@ pub(super) fn subscription(topic: DemoTopic) -> Value {
         DemoTopic::Levels => json!({
             "context": "tenant",
             "subscription": topic.name(),
-            "subscriptionFilter": {"apis": ["measurements"], "typeFilter": format!("'{}'", type_name(MessageKind::Level))},
+            "subscriptionFilter": {
+                "apis": ["measurements"],
+                "typeFilter": format!("'{}'", type_name(MessageKind::Level)),
+            },
         }),
     }
 }

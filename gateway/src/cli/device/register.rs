@@ -80,7 +80,7 @@ pub(super) async fn run(client: &GatewayClient, args: &RegisterArgs) -> anyhow::
     wait_and_accept(client, serial, &path, args.security_token.as_deref()).await?;
     let user = device_user(serial);
     set_owner_or_warn(client, serial, &user).await;
-    print(&[format!("{serial} is accepted and gets the user {user}")])
+    print(&[format!("accepted {serial}; its user is {user}")])
 }
 
 /// Requests credentials as the device would, accepts the request, and returns the user and password.
@@ -88,7 +88,7 @@ async fn bootstrap_credentials(client: &GatewayClient, serial: &str, path: &str)
     let request_credentials = async || client.post("/devicecontrol/deviceCredentials", &json!({"id": serial})).await;
     match request_credentials().await {
         Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => {}
-        // Unless this is an error, the request had already been accepted.
+        // A success here means that the request had already been accepted.
         result => {
             return result.context(
                 "fetching credentials needs ROLE_DEVICE_BOOTSTRAP, and the device's user name must be available",
@@ -107,7 +107,7 @@ async fn wait_and_accept(client: &GatewayClient, serial: &str, path: &str, token
             Ok(request) if request["status"] == "ACCEPTED" => return Ok(()),
             Ok(_) => {}
             Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => {
-                bail!("the request for {serial} is gone: another user has accepted or deleted it");
+                bail!("the request for {serial} no longer exists: another user has accepted or deleted it");
             }
             // The gateway may be restarting.
             Err(error) if error.is_transient() => {}
@@ -139,7 +139,7 @@ async fn set_owner(client: &GatewayClient, serial: &str, user: &str) -> Result<O
     Ok(Some(id))
 }
 
-/// The registration has already succeeded, so a failure here is only a warning.
+/// Like [`set_owner`], but only warns on failure, because the registration has already succeeded.
 async fn set_owner_or_warn(client: &GatewayClient, serial: &str, user: &str) {
     if let Err(error) = set_owner(client, serial, user).await {
         eprint(&format!(

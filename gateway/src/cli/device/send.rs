@@ -133,7 +133,7 @@ impl<'a> DeviceClient<'a> {
                     self.print_response(&message, &prefix).map_err(ConnectError::Fatal)?
                 }
                 Ok(Err(failure)) => return Err(failure),
-                Err(_) => return Err(ConnectError::Transient("the gateway does not respond".to_owned())),
+                Err(_) => return Err(ConnectError::Transient("timed out waiting for the gateway".to_owned())),
             }
         }
         // Operations that a row requested can arrive after its PUBACK. Subscribing again is a barrier: they arrive
@@ -188,7 +188,7 @@ async fn read_lines(lines: mpsc::Sender<InputRow>) -> anyhow::Result<()> {
     for number in 1.. {
         let mut text = Vec::new();
         let bytes = (&mut input).take(MAX_LINE_BYTES).read_until(b'\n', &mut text).await;
-        if bytes.context("standard input cannot be read")? == 0 {
+        if bytes.context("cannot read standard input")? == 0 {
             break;
         }
         if text.len() as u64 == MAX_LINE_BYTES {

@@ -46,7 +46,7 @@ pub(super) fn run(args: &CompileArgs) -> anyhow::Result<()> {
             "{}: scripts are not compiled; use --built-in to compile the JavaScript engine",
             file.display()
         );
-        let wasm = fs::read(file).with_context(|| format!("{} cannot be read", file.display()))?;
+        let wasm = fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
         compile_one(&file.display().to_string(), &wasm)
     })
 }

@@ -132,7 +132,7 @@ pub(crate) struct SubscriptionArgs {
     topic: Option<String>,
 }
 
-/// Each subscription takes a request. If more than this match, the user must narrow the selection.
+/// Maximum subscriptions to explain, since each takes a request. If more match, the user must narrow the selection.
 const MAX_SUBSCRIPTIONS: usize = 50;
 
 impl SubscriptionArgs {
@@ -150,7 +150,7 @@ impl SubscriptionArgs {
         );
         ensure!(
             subscriptions.len() <= MAX_SUBSCRIPTIONS,
-            "{} subscriptions are too many to explain: pass an id or --topic; 'tidegate subscriptions' lists them",
+            "too many subscriptions to explain ({}): pass an id or --topic; 'tidegate subscriptions' lists them",
             subscriptions.len()
         );
         let heading = |subscription: &Value| {
@@ -257,19 +257,14 @@ impl ExplainResponse {
     }
 }
 
-fn step_line(step_line: &Value) -> String {
-    let reason = step_line["fault"]["reason"].as_str().map(|reason| format!(", {reason}")).unwrap_or_default();
-    let (world, verdict, cpu_micros) =
-        (text(&step_line["world"]), text(&step_line["verdict"]), &step_line["processorMicroseconds"]);
-    let settings_note = step_line["settings"].as_str().map(|settings| match text(&step_line["plugin"]) {
-        "type-filter" => format!(", since it wants the type {settings}"),
-        _ => format!(", by its settings {settings}"),
+fn step_line(step: &Value) -> String {
+    let reason = step["fault"]["reason"].as_str().map(|reason| format!(", {reason}")).unwrap_or_default();
+    let (world, verdict, cpu_micros) = (text(&step["world"]), text(&step["verdict"]), &step["processorMicroseconds"]);
+    let settings_note = step["settings"].as_str().map(|settings| match text(&step["plugin"]) {
+        "type-filter" => format!(", because it requires the type {settings}"),
+        _ => format!(", with the settings {settings}"),
     });
-    format!(
-        "{world} {}: {verdict}{reason} ({cpu_micros} µs){}",
-        plugin_name(step_line),
-        settings_note.unwrap_or_default()
-    )
+    format!("{world} {}: {verdict}{reason} ({cpu_micros} µs){}", plugin_name(step), settings_note.unwrap_or_default())
 }
 
 /// Fetches the usage statistics of a subscription's plugins.

@@ -213,7 +213,7 @@ async fn upload(
     world: Option<World>,
     settings: Option<Box<RawValue>>,
 ) -> anyhow::Result<Value> {
-    let body = fs::read(file).with_context(|| format!("{} cannot be read", file.display()))?;
+    let body = fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
     let stem = || file.file_stem().unwrap_or_default().to_string_lossy().replace('_', "-");
     let world = world.map(|world| world.name().to_owned());
     let settings = settings.map(|settings| settings.get().to_owned());
@@ -230,14 +230,14 @@ async fn download(client: &GatewayClient, name: &str, version: &str, out: Option
     let extension = if text(&version["language"]) == PluginLanguage::JavaScript.name() { "js" } else { "wasm" };
     let out = out.unwrap_or_else(|| format!("{name}.{extension}").into());
     if out.exists() {
-        bail!("{} exists already; choose another file with --out", out.display());
+        bail!("{} already exists; choose another file with --out", out.display());
     }
     let mut body = Vec::new();
     // Use the version number, because `latest` may have changed since the first request.
     let path = format!("{}/wasm", plugin_path(name, Some(&cell(&version["version"]))));
     client.download(Method::GET, &path, Bytes::new(), &mut body).await?;
     let written = File::create_new(&out).and_then(|mut file| file.write_all(&body));
-    written.with_context(|| format!("{} cannot be written", out.display()))
+    written.with_context(|| format!("cannot write {}", out.display()))
 }
 
 /// One row per version, or a single row for a built-in plugin, which has no versions.
@@ -285,8 +285,10 @@ mod tests {
 
     #[test]
     fn built_in_plugins_are_listed_without_a_version() {
-        let version = json!({"version": 2, "language": "wasm", "size": 7, "subscriptions": 0, "heldMessages": 3, "author": "ann",
-            "creationTime": "2026-11-30T00:00:00.000Z", "quarantine": {"reason": "it failed"}});
+        let version = json!({
+            "version": 2, "language": "wasm", "size": 7, "subscriptions": 0, "heldMessages": 3, "author": "ann",
+            "creationTime": "2026-11-30T00:00:00.000Z", "quarantine": {"reason": "it failed"},
+        });
         let lines = plugin_table(&[
             json!({"name": "deadband", "world": "filter", "versions": [], "subscriptions": 4, "heldMessages": 1}),
             json!({"name": "mine", "world": "transform", "versions": [version]}),

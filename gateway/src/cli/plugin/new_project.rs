@@ -63,8 +63,8 @@ pub(crate) fn is_valid_name(name: &str) -> bool {
 
 fn write_project(directory: &Path, name: &str, language: TemplateLanguage, world: World) -> anyhow::Result<()> {
     fs::create_dir(directory).map_err(|error| match error.kind() {
-        ErrorKind::AlreadyExists => anyhow::anyhow!("{name} exists already"),
-        _ => anyhow::Error::new(error).context(format!("{name} cannot be created")),
+        ErrorKind::AlreadyExists => anyhow::anyhow!("{name} already exists"),
+        _ => anyhow::Error::new(error).context(format!("cannot create {name}")),
     })?;
     let fill = |text: &str| {
         let reference = format!("{{\"plugin\": \"{name}\", \"settings\": {}}}", example_settings(world));
@@ -79,7 +79,7 @@ fn write_project(directory: &Path, name: &str, language: TemplateLanguage, world
     for (path, text) in template_files(language, world) {
         let path: PathBuf = directory.join(fill(path));
         let written = path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(&path, fill(text)));
-        written.with_context(|| format!("{} cannot be written", path.display()))?;
+        written.with_context(|| format!("cannot write {}", path.display()))?;
     }
     Ok(())
 }

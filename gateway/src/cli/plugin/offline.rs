@@ -130,7 +130,7 @@ pub(crate) fn print_summary(tally: &VerdictCounts, batch: Option<BatchFault>) ->
     }
 }
 
-/// Runs `tidegate plugin check`. Returns the plugin's properties and the interest that it declares.
+/// Runs `tidegate plugin check`. Returns the plugin's properties, including the `interest` that it declares.
 ///
 /// # Errors
 /// Fails if a gateway would refuse the plugin, or if the plugin rejects the given settings.
@@ -168,7 +168,7 @@ impl LocalSandbox {
     async fn open(args: &PluginFileArgs) -> anyhow::Result<Self> {
         let PluginFileArgs { file, world, config, .. } = args;
         let config = Config::load(config.as_deref(), env::vars())?;
-        let body = fs::read(file).with_context(|| format!("{} cannot be read", file.display()))?;
+        let body = fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
         let source = plugin_source(detect_language(file), *world, &body)?;
         let (cache, temporary) = match user_cache_dir() {
             Some(cache) => (cache, None),

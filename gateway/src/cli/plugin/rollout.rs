@@ -76,7 +76,9 @@ pub(crate) async fn run(
             let created = client.put(&canary_path(subscription), &canary).await?;
             let (new, old) = (plugin_name(&created), plugin_name(&created["current"]));
             let line = match share {
-                Some(share) => format!("subscription {subscription} tries {new} on a share of {share} (else {old})"),
+                Some(share) => {
+                    format!("subscription {subscription} uses {new} for {share} of its sources, {old} for the rest")
+                }
                 None => {
                     promote(client, subscription).await?;
                     format!("subscription {subscription} uses {new} (was {old})")

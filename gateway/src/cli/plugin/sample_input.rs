@@ -69,8 +69,8 @@ impl<R: BufRead> Iterator for SampleReader<R> {
     }
 }
 
-/// Splits an array, or a response such as `{"measurements": […], "statistics": …}`, into messages. Returns `None` for
-/// anything else.
+/// Splits an array, or a list response such as `{"measurements": [...]}`, into messages. Returns `None` for anything
+/// else.
 fn list_elements(text: &str) -> Option<Vec<String>> {
     let text = text.trim();
     // Syntax errors are reported later, when the text is parsed as a message.
@@ -122,7 +122,7 @@ impl<R: BufRead> JsonSplitter<R> {
             Some(decoded) => decoded.read_until(b'\n', &mut line),
             None => self.input.read_until(b'\n', &mut line),
         }
-        .context("standard input cannot be read")?;
+        .context("cannot read standard input")?;
         if self.line_number > 1 {
             return String::from_utf8(line).with_context(|| format!("line {} is not UTF-8", self.line_number));
         }
@@ -130,11 +130,7 @@ impl<R: BufRead> JsonSplitter<R> {
             return decode(line).context("line 1 is not UTF-8");
         }
         // UTF-16, as PowerShell writes it.
-        self.input
-            .by_ref()
-            .take(MAX_TEXT_BYTES as u64)
-            .read_to_end(&mut line)
-            .context("standard input cannot be read")?;
+        self.input.by_ref().take(MAX_TEXT_BYTES as u64).read_to_end(&mut line).context("cannot read standard input")?;
         ensure!(
             line.len() < MAX_TEXT_BYTES,
             "standard input is in UTF-16 and longer than {} MiB",

@@ -40,7 +40,7 @@ pub(super) async fn open(data: &Path, config: &config::StoreConfig) -> anyhow::R
     Ok(store)
 }
 
-/// Returns false if the database turns out to be intact, for example after a transient read error.
+/// Recovers the database. Returns `false` if it turns out to be intact, for example after a transient read error.
 async fn recover(data: &Path) -> anyhow::Result<bool> {
     let report = store::recover(data, |step| tracing::info!("recovery: {step}")).await;
     let report = report.context("it is damaged and could not be recovered")?;
@@ -73,5 +73,5 @@ pub(super) fn after_failed_start(error: anyhow::Error, data: &Path, recover_at_s
 
 fn request_recovery(data: &Path) -> bool {
     let created = File::create(data.join(DAMAGE_MARKER));
-    created.inspect_err(|error| tracing::error!(%error, "the damaged database cannot be marked for recovery")).is_ok()
+    created.inspect_err(|error| tracing::error!(%error, "cannot mark the damaged database for recovery")).is_ok()
 }

@@ -54,7 +54,7 @@ pub(super) fn write_login_file(file: &Path, url: &str, password: &str) -> anyhow
         temp_file.persist(file)?;
         File::open(directory)?.sync_all()
     };
-    write().with_context(|| format!("the login file {} could not be written", file.display()))
+    write().with_context(|| format!("cannot write the login file {}", file.display()))
 }
 
 /// Prints the gateway's addresses and, on the first start, the quickstart commands. The output may stay in a log for

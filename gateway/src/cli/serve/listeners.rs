@@ -111,8 +111,8 @@ impl Listeners {
 
     /// Lists the listeners as in `http 127.0.0.1:8080`, and notes if the default MQTT port was taken.
     pub(super) fn summary(&self, configured: Option<ListenAddr>) -> String {
-        let missing = (self.mqtt.is_none() && configured.is_none())
-            .then(|| format!("no mqtt: another program had {DEFAULT_MQTT_ADDR}"));
+        let missing =
+            (self.mqtt.is_none() && configured.is_none()).then(|| format!("no mqtt: {DEFAULT_MQTT_ADDR} was in use"));
         self.addresses().map(|(name, addr)| format!("{name} {addr}")).chain(missing).collect::<Vec<_>>().join(", ")
     }
 
@@ -192,13 +192,13 @@ fn load_certificate(settings: &config::HttpConfig, reason: &str) -> anyhow::Resu
     Ok(Arc::new(ServerCertificate::load(cert, key)?))
 }
 
-/// If no address is configured, failing to bind the default port is only a warning.
+/// Binds the plain MQTT listener. If no address is configured, failing to bind the default port is only a warning.
 async fn bind_plain_mqtt(settings: &config::MqttConfig) -> anyhow::Result<Option<MqttListener>> {
     let Some(configured) = settings.addr else {
         return Ok(match MqttListener::bind(DEFAULT_MQTT_ADDR, None).await {
             Ok(listener) => Some(listener),
             Err(error) => {
-                tracing::warn!(%error, "no MQTT: {DEFAULT_MQTT_ADDR} cannot be used; set mqtt.addr or serve --mqtt");
+                tracing::warn!(%error, "MQTT is off: cannot listen on {DEFAULT_MQTT_ADDR}; set mqtt.addr or use --mqtt");
                 None
             }
         });
@@ -210,7 +210,7 @@ async fn bind_plain_mqtt(settings: &config::MqttConfig) -> anyhow::Result<Option
     Ok(Some(bound.map_err(|error| listen_error(addr, "mqtt.addr or serve --mqtt", &error))?))
 }
 
-/// Outside loopback, plaintext needs an explicit opt-in, because it exposes passwords.
+/// Fails if plaintext is served on a non-loopback address without an explicit opt-in, because it exposes passwords.
 fn check_plaintext_allowed(section: &str, addr: SocketAddr, allowed: bool, alternative: &str) -> anyhow::Result<()> {
     if addr.ip().to_canonical().is_loopback() {
         return Ok(());
@@ -222,7 +222,7 @@ fn check_plaintext_allowed(section: &str, addr: SocketAddr, allowed: bool, alter
              {alternative}, or set {section}.allow_plain = true"
         );
     }
-    tracing::warn!(%addr, "plain {name} off loopback exposes passwords and tokens to the network");
+    tracing::warn!(%addr, "plain {name} on a non-loopback address exposes passwords and tokens to the network");
     Ok(())
 }
 
@@ -251,7 +251,7 @@ async fn reload_certificates(certificate: Arc<ServerCertificate>, client_cas: Op
         }
     });
     if let Err(error) = read.await {
-        tracing::error!(%error, "the certificates could not be reloaded");
+        tracing::error!(%error, "cannot reload the certificates");
     }
 }
 
@@ -284,6 +284,6 @@ mod tests {
         let listeners = Listeners::bind(&config.http, &config.mqtt).await.unwrap();
         let http = format!("http {}", listeners.http.as_ref().unwrap().addr);
         assert_eq!(listeners.summary(Some(ListenAddr::Off)), http);
-        assert_eq!(listeners.summary(None), format!("{http}, no mqtt: another program had 127.0.0.1:1883"));
+        assert_eq!(listeners.summary(None), format!("{http}, no mqtt: 127.0.0.1:1883 was in use"));
     }
 }

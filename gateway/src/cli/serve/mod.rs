@@ -131,7 +131,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
         write_login_file(file, &url, password)?;
     }
     print_banner(&url, &mqtt, &args.data, password, args.login_file.as_deref())
-        .context("standard output cannot be written")?;
+        .context("cannot write to standard output")?;
     if let Some(admin) = first_admin {
         store_admin(&app, admin.account).await?;
     }
@@ -176,14 +176,14 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     stop.cancel();
     let stopped = tokio::select! {
         stopped = shut_down(&app, serving, mqtt, writer) => stopped,
-        () = signals.wait() => bail!("stopped at once by a second signal"),
+        () = signals.wait() => bail!("shutdown was aborted by a second signal"),
     };
     stopped?;
     tracing::info!("stopped");
     Ok(())
 }
 
-/// Outside loopback, NGSI-LD without authentication needs an explicit opt-in.
+/// Fails if NGSI-LD is served without authentication on a non-loopback address, unless `ngsi.allow_open` is set.
 fn check_unauthenticated_ngsi(config: &Config) -> anyhow::Result<()> {
     let addresses = [config.http.addr.socket_addr(), config.http.https_addr.socket_addr()].into_iter().flatten();
     let is_local = addresses.into_iter().all(|addr| addr.ip().to_canonical().is_loopback());
@@ -217,7 +217,7 @@ async fn shut_down(
     app.writer.stop().await;
     app.store.close().await;
     app.long_reads.close().await;
-    writer.await?.context("the database could not be closed")?;
+    writer.await?.context("cannot close the database")?;
     app.plugins.stop();
     Ok(())
 }
@@ -229,7 +229,7 @@ fn write_ready_file(file: &Path, ready: &serde_json::Value) -> anyhow::Result<()
     let temp_path = PathBuf::from(name);
     fs::write(&temp_path, format!("{ready}\n"))
         .and_then(|()| fs::rename(&temp_path, file))
-        .with_context(|| format!("the ready file {} could not be written", file.display()))
+        .with_context(|| format!("cannot write the ready file {}", file.display()))
 }
 
 /// Raises the soft limit to the hard limit. Each connection needs a file descriptor, and the default soft limit is
@@ -240,7 +240,7 @@ fn raise_open_file_limit() {
     let raised = getrlimit(Resource::RLIMIT_NOFILE)
         .and_then(|(_, hard_limit)| setrlimit(Resource::RLIMIT_NOFILE, hard_limit, hard_limit));
     if let Err(error) = raised {
-        tracing::warn!(%error, "the limit of open files could not be raised");
+        tracing::warn!(%error, "cannot raise the open file limit");
     }
 }
 
