@@ -81,7 +81,7 @@ pub(crate) async fn create(
 
     let _guard = app.account_locks.lock(tenant.clone()).await;
     if find(&app, tenant, &id).await?.is_some() {
-        let message = format!("id: there is a request for the device '{id}' already");
+        let message = format!("id: there is already a request for the device '{id}'");
         return Err(ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, "devicecontrol/Non Unique Result", message));
     }
     // Each request becomes a user, so the user limit applies.
@@ -180,7 +180,7 @@ pub(crate) async fn accept(
         return Err(ApiError::not_found("devicecontrol", message));
     }
     if device.token.is_some() && device.token != token {
-        return Err(InvalidInput::new("securityToken", "is not the one that the device has sent").into());
+        return Err(InvalidInput::new("securityToken", "does not match the token that the device sent").into());
     }
     ACCEPTED.clone_into(&mut device.status);
     set_status(&app, tenant, &device).await?;
@@ -288,7 +288,7 @@ const DELETE_REQUEST_SQL: &str = "DELETE FROM new_device WHERE tenant = ? AND id
 fn check_id(id: &str) -> Result<(), InvalidInput> {
     let is_forbidden = |char: char| char.is_whitespace() || r"/\+$:".contains(char);
     if id.is_empty() || id.contains(is_forbidden) || check_user_name(&device_user(id)).is_err() {
-        return Err(InvalidInput::new("id", r"must be short, without whitespace and any of / \ + $ :"));
+        return Err(InvalidInput::new("id", r"must be short, without whitespace or any of / \ + $ :"));
     }
     Ok(())
 }
@@ -300,7 +300,7 @@ impl DeviceRegistrar for AdminState {
             let _guard = self.account_locks.lock(tenant.clone()).await;
             if find_any(self, tenant, id).await?.is_some_and(|device| device.status == LOCKED_OUT) {
                 let message =
-                    format!("The user of the device '{id}' was removed. Announce the device again to let it in.");
+                    format!("The user of the device '{id}' was removed. Register the device again to readmit it.");
                 return Err(ApiError::new(StatusCode::FORBIDDEN, "security/Forbidden", message));
             }
             let account =
@@ -335,8 +335,8 @@ fn request_not_found() -> ApiError {
     ApiError::not_found("devicecontrol", "There is no request for this device.")
 }
 
-fn text(text: &str) -> Bound {
-    Bound::Text(text.to_owned())
+fn text(value: &str) -> Bound {
+    Bound::Text(value.to_owned())
 }
 
 async fn commit(app: &AdminState, sql: &'static str, values: Vec<Bound>) -> Result<(), ApiError> {
@@ -354,7 +354,7 @@ async fn find(app: &AdminState, tenant: &Tenant, id: &str) -> Result<Option<NewD
     Ok(find_any(app, tenant, id).await?.filter(|device| device.status != LOCKED_OUT))
 }
 
-/// Like `find`, but includes locked-out devices.
+/// Like `find_request`, but includes locked-out devices.
 async fn find_any(app: &AdminState, tenant: &Tenant, id: &str) -> Result<Option<NewDeviceRequest>, ApiError> {
     let find =
         sqlx::query("SELECT id, status, token, owner, created, body FROM new_device WHERE tenant = ? AND id = ?");

@@ -14,7 +14,6 @@ use crate::ngsi::subscriptions::{CONSUMER, NgsiSubscription};
 
 /// A snapshot of the delivery state of external destinations.
 pub(super) struct EndpointHealth {
-    /// The number of push consumers.
     pub(super) push_count: usize,
     /// NGSI-LD subscriptions, by topic.
     pub(super) subscriptions: HashMap<Arc<TopicKey>, Arc<NgsiSubscription>>,
@@ -31,8 +30,7 @@ pub(super) struct FailingEndpoint {
 }
 
 impl EndpointHealth {
-    /// Collects the state for the tenants in `topics`, which lists all topics with consumers of one tenant or of all
-    /// tenants.
+    /// Collects the state of each tenant that appears in `topics`.
     pub(super) fn collect(app: &AdminState, topics: &[TopicStatistics]) -> Self {
         let tenants: HashSet<&Tenant> = topics.iter().map(|topic| &topic.key.tenant).collect();
         let pushes: Vec<_> = tenants.iter().flat_map(|tenant| app.pushes.list(tenant)).collect();
@@ -79,7 +77,7 @@ fn failing_subscription(subscription: &NgsiSubscription, now_ms: i64) -> Option<
         status_fields.get("status").is_some_and(|status| status == "failed") && settings.spec.is_active_at(now_ms);
     let last = status_fields.get("lastFailure").and_then(|time| time.as_str()).unwrap_or_default();
     let description = format!(
-        "{}, last tried at {last}; the log says why, under {}",
+        "{}, last failed at {last}; search the log for {} to see the cause",
         settings.spec.endpoint.push_endpoint(),
         subscription.topic.name
     );
@@ -101,11 +99,6 @@ mod tests {
             assert_eq!(redact_uri(uri), expected);
         }
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
 
     #[test]
     fn redacted_uri_names_only_the_endpoint() {

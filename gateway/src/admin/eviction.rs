@@ -51,7 +51,7 @@ impl Eviction {
                     Ok(true) => {}
                     Ok(false) => drop(timeout(MAX_INTERVAL, self.writer.wait_for_growth()).await),
                     Err(error) => {
-                        tracing::warn!(%error, cause = ?error, "the oldest history could not be deleted");
+                        tracing::warn!(%error, cause = ?error, "failed to delete the oldest measurements and events");
                         sleep(MAX_INTERVAL).await;
                     }
                 }

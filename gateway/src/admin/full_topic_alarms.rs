@@ -36,7 +36,7 @@ const ALARM_TYPE_PREFIX: &str = "tidegate_BacklogQuota_";
 /// Runs until the gateway stops. `base_url` is the prefix of links in the objects that it creates.
 pub(crate) async fn run(app: Arc<App>, base_url: String) {
     let states = load_open_alarms(&app.store).await.unwrap_or_else(|error| {
-        tracing::warn!(%error, "the open alarms of full topics could not be read, and will not be cleared");
+        tracing::warn!(%error, "failed to load the open alarms of full topics; they will not be cleared");
         HashMap::new()
     });
     let stopping = app.stopping.clone();
@@ -104,7 +104,12 @@ impl FullTopicMonitor {
         }
         let state = self.states.entry(topic.clone()).or_default();
         if state.last_refusal.replace((Instant::now(), needed_bytes)).is_none() {
-            tracing::warn!(tenant = %topic.tenant, topic = %topic.name, reason = %refusal, "a topic refuses messages");
+            tracing::warn!(
+                tenant = %topic.tenant,
+                topic = %topic.name,
+                reason = %refusal,
+                "a full topic is refusing messages"
+            );
         }
         state.unreported = Some(refusal);
     }

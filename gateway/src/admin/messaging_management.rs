@@ -138,7 +138,7 @@ pub(crate) async fn unsubscribe(
     let key = topic_key(&tenant, &persistence, &topic)?;
     if key.is_subscription_owned() && app.topics.get(&key).is_some() {
         let message =
-            "This consumer is a part of the gateway: delete its NGSI-LD subscription, or switch ngsi.mirror off.";
+            "This consumer is managed by the gateway. Delete its NGSI-LD subscription or disable ngsi.mirror.";
         return Err(ApiError::unprocessable(message));
     }
     if app.writer.unsubscribe(key, &name).await? {
@@ -186,7 +186,9 @@ fn render_topic(app: &AdminState, key: &Arc<TopicKey>) -> Value {
         "msgRateIn": round_to_hundredths(float_stat(|topic| topic.rate_in)),
         "msgRateOut": round_to_hundredths(float_stat(|topic| topic.rate_out)),
         "subscribers": int_stat(|topic| topic.consumers.len() as u64),
-        "activeSubscribers": int_stat(|topic| topic.consumers.iter().filter(|consumer| consumer.clients > 0).count() as u64),
+        "activeSubscribers": int_stat(|topic| {
+            topic.consumers.iter().filter(|consumer| consumer.clients > 0).count() as u64
+        }),
         "backlogSize": int_stat(|topic| topic.bytes),
         "backlogUsagePercentage": float_stat(|topic| percentage(topic.bytes, topic.policy.quota_bytes)),
         "unackMsgBacklog": int_stat(|topic| topic.consumers.iter().map(|consumer| consumer.backlog_messages).sum()),

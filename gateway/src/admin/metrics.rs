@@ -39,8 +39,8 @@ pub(crate) async fn get(State(app): AdminStateExtractor, request: Request) -> Re
     // Rendering thousands of series takes milliseconds, so keep it off the async runtime.
     let render = move || app.metrics.render(|| observe(&app, usage));
     let text = tokio::task::spawn_blocking(render).await.map_err(|error| {
-        tracing::error!(%error, "the metrics could not be rendered");
-        Problem::internal("the metrics could not be rendered")
+        tracing::error!(%error, "failed to render the metrics");
+        Problem::internal("failed to render the metrics")
     })?;
     Ok(([(CONTENT_TYPE, TEXT_FORMAT)], text).into_response())
 }

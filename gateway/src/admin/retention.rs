@@ -131,7 +131,7 @@ impl RetentionTask {
         let runs = async {
             loop {
                 if let Err(error) = self.run_once().await {
-                    tracing::warn!(%error, cause = ?error, "old objects could not be deleted, trying again later");
+                    tracing::warn!(%error, cause = ?error, "failed to delete expired objects; retrying later");
                 }
                 tokio::time::sleep(CHECK_INTERVAL).await;
             }
@@ -178,7 +178,8 @@ impl RetentionTask {
                 }
                 emptied.extend(is_old.then_some(source.cast_unsigned()));
             }
-            // Delete only the tombstones that we emptied. Deleting any other would make its objects visible again.
+            // Delete only the tombstones whose objects we deleted. Without its tombstone, a source's objects become
+            // visible again.
             self.delete("DELETE FROM gone WHERE source IN (SELECT value FROM json_each(?))", Vec::new(), &emptied)
                 .await?;
         }

@@ -33,13 +33,14 @@ use crate::plugin::{PluginId, QuarantineEntry};
 /// The number of problems listed per section. The rest are only counted, so that the report fits on a screen.
 const MAX_LISTED: usize = 5;
 const NEARLY_FULL_PERCENT: u64 = 80;
-/// The threshold for a store that evicts from 90 % on. It only gets this full if there is nothing left to delete.
+/// The warning threshold with `delete-oldest`. Eviction starts at 90 %, so this level means that nothing is left to
+/// delete.
 const EVICTION_FAILING_PERCENT: u64 = 93;
 /// Report a store that will be full within this time, which leaves operators time to react after a weekend.
 const FULL_SOON: Duration = Duration::from_secs(7 * 86_400);
 /// How long a refused publication counts as a problem: long enough for a check that runs every few minutes to see it.
 const RECENT_REFUSAL: Duration = Duration::from_secs(15 * 60);
-/// A consumer is behind when its oldest message is this old, or a quarter of its TTL if that is shorter.
+/// A consumer is behind when its oldest message is older than this, or than a quarter of the topic's TTL.
 const BEHIND_MS: u64 = 3_600_000;
 /// How long after startup a data loss counts as a problem. It cannot be repaired, so the warning has to expire.
 const DATA_LOSS_SHOWN_MS: i64 = 24 * 3_600_000;
@@ -70,8 +71,8 @@ pub(crate) async fn get(State(app): AdminStateExtractor, caller: Caller) -> Resu
     // With thousands of topics this takes milliseconds, so keep it off the async runtime.
     let collect = move || collect_status(&app, &caller.principal, sees_all, usage);
     let lines = tokio::task::spawn_blocking(collect).await.map_err(|error| {
-        tracing::error!(%error, "the status could not be determined");
-        Problem::internal("the status could not be determined")
+        tracing::error!(%error, "failed to collect the status");
+        Problem::internal("failed to collect the status")
     })?;
     let render = |line: &StatusLine| json!({"part": line.section, "state": line.state, "about": line.description});
     Ok(ok(&json!({
@@ -91,27 +92,27 @@ fn collect_status(
     let topic_stats = app.topics.statistics(tenant_filter);
     let endpoints = EndpointHealth::collect(app, &topic_stats);
     let names = DisplayNames { own_tenant, subscriptions: &endpoints.subscriptions };
-    let mut lines = section("gateway", check_gateway(app, sees_all));
+    let mut lines = section_lines("gateway", check_gateway(app, sees_all));
     let mut refused = refusal_summaries();
     refused.retain(|summary| sees_all || summary.tenant.as_ref() == Some(own_tenant));
-    lines.extend(section("publications", check_publications(refused, principal, &names, Instant::now())));
-    lines.extend(section("topics", check_topics(&topic_stats, &names)));
-    lines.extend(section("consumers", check_consumers(&topic_stats, &endpoints.failing_consumers(), &names)));
-    lines.extend(section("endpoints", check_endpoints(&endpoints, &names)));
-    lines.extend(section("plugins", check_plugins(&app.plugins.quarantine().list(tenant_filter), &names)));
+    lines.extend(section_lines("publications", check_publications(refused, principal, &names, Instant::now())));
+    lines.extend(section_lines("topics", check_topics(&topic_stats, &names)));
+    lines.extend(section_lines("consumers", check_consumers(&topic_stats, &endpoints.failing_consumers(), &names)));
+    lines.extend(section_lines("endpoints", check_endpoints(&endpoints, &names)));
+    lines.extend(section_lines("plugins", check_plugins(&app.plugins.quarantine().list(tenant_filter), &names)));
     if sees_all {
         let used =
             app.dsh.streams.list().iter().map(|stream| (stream.name.clone(), stream.live.latest_usage())).collect();
         let (summary, mut problems) = check_streams(used, app.config.dsh.latest_bytes as u64);
         problems.extend(check_open_streams(app));
-        lines.extend(section("streams", (summary, problems)));
-        lines.extend(section("disk", check_disk(usage, &app.config, objects_evicted())));
+        lines.extend(section_lines("streams", (summary, problems)));
+        lines.extend(section_lines("disk", check_disk(usage, &app.config, objects_evicted())));
     }
     lines
 }
 
 /// Returns a section's problems, or its summary if it has none. A healthy section with an empty summary is omitted.
-fn section(section: &'static str, (summary, mut problems): (String, StatusProblems)) -> Vec<StatusLine> {
+fn section_lines(section: &'static str, (summary, mut problems): (String, StatusProblems)) -> Vec<StatusLine> {
     if problems.is_empty() {
         let summary = Some(summary).filter(|summary| !summary.is_empty());
         return summary.map(|description| StatusLine { section, state: OK, description }).into_iter().collect();
@@ -157,7 +158,7 @@ fn check_gateway(app: &AdminState, sees_all: bool) -> (String, StatusProblems) {
     if let Some(loss) = app.data_loss.as_ref().filter(|_| app.clock.running_ms() < DATA_LOSS_SHOWN_MS) {
         problems.push(("lost", loss.to_string()));
     }
-    let summary = "takes requests".to_owned();
+    let summary = "accepting requests".to_owned();
     if !sees_all {
         return (summary, problems);
     }
@@ -187,7 +188,7 @@ fn check_publications(
         // The example contains message data, which the metrics and statistics roles may not read.
         let reads_messages =
             summary.tenant.as_ref() == Some(names.own_tenant) && principal.allows(Role::Notification2Admin);
-        let ago = format!("the latest {} ago", format_duration(age(summary).as_secs()));
+        let ago = format!("most recently {} ago", format_duration(age(summary).as_secs()));
         if reads_messages || principal.allows(Role::TidegateOperator) {
             format!("{ago}: {}", summary.example)
         } else {
@@ -198,10 +199,10 @@ fn check_publications(
     let is_problem =
         |summary: &&RefusalSummary| age(summary) < RECENT_REFUSAL && summary.reason != RefusalReason::RowWarning;
     let to_problem =
-        |summary: &RefusalSummary| ("refused", format!("{} since the start; {}", label(summary), latest(summary)));
+        |summary: &RefusalSummary| ("refused", format!("{} since startup, {}", label(summary), latest(summary)));
     let summary = all.first().map(|newest| {
         let counts: Vec<_> = all.iter().map(label).collect();
-        format!("{} since the start; {}", abbreviate_list(&counts), latest(newest))
+        format!("{} since startup, {}", abbreviate_list(&counts), latest(newest))
     });
     (summary.unwrap_or_default(), all.iter().filter(is_problem).map(to_problem).collect())
 }
@@ -215,8 +216,8 @@ fn check_streams(mut used: Vec<(Arc<str>, LatestUsage)>, limit: u64) -> (String,
     let share = |usage: &LatestUsage| percent(usage.bytes as u64, limit);
     let to_problem = |(name, usage): &(Arc<str>, LatestUsage)| {
         let about = format!(
-            "the latest values of {name} use {} % of {} for {}; when full, it refuses new topics: clear some, or raise \
-             dsh.latest_bytes",
+            "stream {name} uses {} % of its latest-value limit of {} ({}); new topics are refused at the limit: \
+             clear some values, or raise dsh.latest_bytes",
             share(usage),
             format_bytes(limit),
             pluralize(usage.values, "topic")
@@ -224,7 +225,8 @@ fn check_streams(mut used: Vec<(Arc<str>, LatestUsage)>, limit: u64) -> (String,
         ("filling", about)
     };
     let shares: Vec<_> = used.iter().map(|(name, usage)| format!("{name} {} %", share(usage))).collect();
-    let summary = format!("latest values, of {} each: {}", format_bytes(limit), abbreviate_list(&shares));
+    let summary =
+        format!("latest-value memory (limit {} per stream): {}", format_bytes(limit), abbreviate_list(&shares));
     (summary, used.iter().filter(|(_, usage)| share(usage) >= NEARLY_FULL_PERCENT).map(to_problem).collect())
 }
 
@@ -232,16 +234,16 @@ fn check_topics(all: &[TopicStatistics], names: &DisplayNames<'_>) -> (String, S
     let mut problems = Vec::new();
     for topic in all {
         let percent = percent(topic.bytes, topic.policy.quota_bytes);
-        // Other topics free space by themselves.
+        // Topics with other policies, and non-persistent topics, drop old messages instead of refusing new ones.
         let refuses = topic.policy.on_full == OnFull::Reject && !topic.key.non_persistent;
         if percent >= NEARLY_FULL_PERCENT && refuses {
             let about =
-                format!("{} uses {percent} % of its quota; when full, it refuses messages", names.topic(&topic.key));
+                format!("{} uses {percent} % of its quota; new messages are refused at 100 %", names.topic(&topic.key));
             problems.push((Reverse(percent), "filling", about));
         }
         let held: u64 = topic.held.values().map(|held| held.messages).sum();
         if held > 0 {
-            let about = format!("{}: {} for a plugin that fails", names.topic(&topic.key), format_pending(held));
+            let about = format!("{}: {} because a plugin is failing", names.topic(&topic.key), format_pending(held));
             problems.push((Reverse(0), "held", about));
         }
     }
@@ -285,13 +287,13 @@ fn check_consumers(
 /// The kinds of consumer lag, most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum ConsumerLag {
-    /// Its messages will expire soon.
+    /// The consumer's messages will expire soon.
     Expiring,
-    /// Its client rejects a message as too large.
+    /// The consumer's client rejects a message as too large.
     Refusing,
-    /// It skipped messages because the topic was full.
+    /// The consumer skipped messages because the topic was full.
     Parked,
-    /// It has not acknowledged messages for a long time.
+    /// The consumer has not acknowledged messages for a long time.
     Behind,
 }
 
@@ -314,15 +316,15 @@ impl ConsumerLag {
                 format_pending(*backlog_messages),
                 format_ms(consumer.oldest_age_ms),
                 format_ms(consumer.expires_in_ms),
-                if *clients == 0 { "it is not connected" } else { "it is connected" }
+                if *clients == 0 { "no client is connected" } else { "a client is connected" }
             ),
             Self::Refusing => {
                 format!(
-                    "its client closes the connection at a message of {} bytes",
+                    "the client disconnects when it is sent a message of {} bytes",
                     oversized_bytes.unwrap_or_default()
                 )
             }
-            Self::Parked => "the topic was full, so it has skipped messages".to_owned(),
+            Self::Parked => "messages were skipped because the topic was full".to_owned(),
         }
     }
 }
@@ -371,10 +373,11 @@ fn check_plugins(
             ),
         )
     };
-    ("none is in quarantine".to_owned(), quarantined.iter().map(to_problem).collect())
+    ("no plugins quarantined".to_owned(), quarantined.iter().map(to_problem).collect())
 }
 
-/// Once there is a second tenant, its services can use every stream that has no list of tenants.
+/// Reports streams without a list of tenants. Once there are several tenants, each tenant's services can use those
+/// streams.
 fn check_open_streams(app: &AdminState) -> Option<(&'static str, String)> {
     let open: Vec<_> = app.dsh.streams.open_to_all_tenants().iter().map(ToString::to_string).collect();
     (!open.is_empty() && app.auth.has_several_tenants()).then(|| {
@@ -388,7 +391,7 @@ fn check_open_streams(app: &AdminState) -> Option<(&'static str, String)> {
     })
 }
 
-/// `evicted` is the number of objects deleted early to free space.
+/// Reports the store's usage. `evicted` is the number of objects deleted early to free space.
 fn check_disk(usage: Option<StoreUsage>, config: &Config, evicted: u64) -> (String, StatusProblems) {
     let Some(StoreUsage { size, used, capacity, full_in }) = usage else {
         return (String::new(), vec![("silent", "the database did not report its size in time".to_owned())]);
@@ -403,7 +406,7 @@ fn check_disk(usage: Option<StoreUsage>, config: &Config, evicted: u64) -> (Stri
         about += &format!(", and full in about {} at the current growth", format_duration(time.as_secs()));
     }
     if evicted > 0 {
-        about += &format!("; {evicted} of the oldest measurements and events were deleted to make room");
+        about += &format!("; {evicted} of the oldest measurements and events were deleted to free space");
     }
     let add_capacity = if capacity < limit { "free space on the disk" } else { "raise store.max_bytes" };
     let mut problems = Vec::new();
@@ -411,13 +414,17 @@ fn check_disk(usage: Option<StoreUsage>, config: &Config, evicted: u64) -> (Stri
         if percent >= EVICTION_FAILING_PERCENT {
             problems.push((
                 "filling",
-                format!("{about}: deleting the oldest data does not make enough room; remove forgotten consumers, or {add_capacity}"),
+                format!(
+                    "{about}: deleting the oldest data does not free enough space; remove abandoned consumers, or \
+                     {add_capacity}"
+                ),
             ));
         }
         return (about, problems);
     }
     if size.available.is_some_and(|available| available < limit.saturating_sub(size.database)) {
-        problems.push(("scarce", format!("{about}: the disk has less than the database may still grow")));
+        problems
+            .push(("scarce", format!("{about}: the disk will fill up before the database reaches store.max_bytes")));
     }
     if percent >= NEARLY_FULL_PERCENT || full_in.is_some_and(|time| time <= FULL_SOON) {
         let remedies = "lower retention.measurements_days, or set retention.when_full = \"delete-oldest\"";
@@ -453,7 +460,7 @@ fn pluralize(count: usize, noun: &str) -> String {
 }
 
 fn format_pending(messages: u64) -> String {
-    if messages == 1 { "1 message waits".to_owned() } else { format!("{messages} messages wait") }
+    if messages == 1 { "1 message pending".to_owned() } else { format!("{messages} messages pending") }
 }
 
 #[cfg(test)]
@@ -530,7 +537,7 @@ mod tests {
         assert_eq!(states(&failing), ["expiring gone", "refusing small", "parked left"]);
         let (_, problems) = check_consumers(&topics, &HashSet::new(), &names());
         let expected =
-            "gone of pumps: 5 messages wait; the oldest is 1 d 3 h old and expires in 9 h; it is not connected";
+            "gone of pumps: 5 messages pending; the oldest is 1 d 3 h old and expires in 9 h; no client is connected";
         assert_eq!(problems[0].1, expected);
     }
 
@@ -543,11 +550,11 @@ mod tests {
         let all =
             [holding, topic("full", OnFull::Reject, Vec::new()), topic("ring", OnFull::EvictOldest, Vec::new()), less];
         let (summary, problems) = check_topics(&all, &names());
-        assert_eq!(summary, "4 topics, 0 consumers, 20 messages wait (2.3 KiB)");
+        assert_eq!(summary, "4 topics, 0 consumers, 20 messages pending (2.3 KiB)");
         assert!(check_topics(&all[..1], &names()).0.starts_with("1 topic, "));
         let expected = [
-            ("filling", "full uses 80 % of its quota; when full, it refuses messages".to_owned()),
-            ("held", "held: 7 messages wait for a plugin that fails".to_owned()),
+            ("filling", "full uses 80 % of its quota; new messages are refused at 100 %".to_owned()),
+            ("held", "held: 7 messages pending because a plugin is failing".to_owned()),
         ];
         assert_eq!(problems, expected);
     }
@@ -555,9 +562,9 @@ mod tests {
     #[test]
     fn long_problem_lists_are_truncated() {
         let problems = (0..100).map(|at| ("behind", at.to_string())).collect();
-        let lines = section("consumers", (String::new(), problems));
+        let lines = section_lines("consumers", (String::new(), problems));
         assert_eq!((lines.len(), &*lines[5].description), (6, "and 95 more"));
-        assert_eq!(section("consumers", (String::new(), Vec::new())), []);
+        assert_eq!(section_lines("consumers", (String::new(), Vec::new())), []);
     }
 
     #[test]
@@ -595,7 +602,7 @@ mod tests {
             let summary = RefusalSummary { tenant, reason, count: 3, latest_at: start, example };
             check_publications(vec![summary], &principal, &names(), start + after)
         };
-        let about = "3 invalid_row since the start; the latest 5 s ago: example".to_owned();
+        let about = "3 invalid_row since startup, most recently 5 s ago: example".to_owned();
         assert_eq!(status_after(RefusalReason::InvalidRow, Duration::from_secs(5)).1, [("refused", about)]);
         let (summary, problems) = status_after(RefusalReason::InvalidRow, RECENT_REFUSAL);
         assert!(

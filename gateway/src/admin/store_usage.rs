@@ -153,7 +153,7 @@ pub(crate) async fn record_growth(app: Arc<App>) {
                 app.writer.commit_bookkeeping(vec![partial.statement()]).await.map_err(BackgroundJobError::from)
             };
             if let Err(error) = stored {
-                tracing::debug!(%error, "the growth of the store could not be recorded");
+                tracing::debug!(%error, "failed to record the store's growth");
             }
         }
     };

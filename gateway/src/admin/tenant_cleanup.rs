@@ -57,7 +57,7 @@ impl TenantCleanup {
         while stop.run_until_cancelled(tokio::time::sleep(delay)).await.is_some() {
             delay = match stop.run_until_cancelled(self.clean_up_all()).await {
                 Some(Err(error)) => {
-                    tracing::warn!(%error, cause = ?error, "the data of removed tenants could not be deleted");
+                    tracing::warn!(%error, cause = ?error, "failed to delete the data of removed tenants");
                     RETRY_INTERVAL
                 }
                 _ => CHECK_INTERVAL,

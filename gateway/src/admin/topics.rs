@@ -218,7 +218,12 @@ pub(crate) fn topic_key(tenant: &Tenant, persistence: &str, name: &str) -> Resul
     let non_persistent = match persistence {
         "persistent" => false,
         "non-persistent" => true,
-        _ => return Err(ApiError::not_found("reliable-notification", "A topic is 'persistent' or 'non-persistent'.")),
+        _ => {
+            return Err(ApiError::not_found(
+                "reliable-notification",
+                "The topic type must be 'persistent' or 'non-persistent'.",
+            ));
+        }
     };
     Ok(Arc::new(TopicKey { tenant: tenant.clone(), name: name.into(), non_persistent }))
 }

@@ -54,7 +54,7 @@ impl Acceptor {
             let ((stream, address), permit) = match accepted.await {
                 Ok(accepted) => accepted,
                 Err(error) => {
-                    tracing::warn!(%error, "a connection could not be accepted");
+                    tracing::warn!(%error, "failed to accept a connection");
                     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 }
@@ -75,7 +75,7 @@ pub(crate) async fn bind(addr: SocketAddr) -> io::Result<(TcpListener, SocketAdd
     Ok((listener, addr))
 }
 
-/// Completes the TLS handshake within `timeout`, and counts a failure.
+/// Completes the TLS handshake within `timeout`. Failures are counted in the metrics.
 pub(crate) async fn handshake(
     tls: &TlsAcceptor,
     socket: MonitoredSocket,

@@ -10,7 +10,7 @@ pub(crate) fn ok(body: &Value) -> Response {
     ([(CONTENT_TYPE, "application/json")], body.to_string()).into_response()
 }
 
-/// A 201 response whose `BodyLocation` is the body's `self` link.
+/// A 201 response whose `Location` header is the body's `self` link.
 pub(crate) fn created(body: &Value) -> Response {
     let location = body["self"].as_str().unwrap_or_default().to_owned();
     (StatusCode::CREATED, [(LOCATION, location)], ok(body)).into_response()

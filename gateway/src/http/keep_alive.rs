@@ -147,7 +147,7 @@ impl<S> KeepAliveStream<S> {
             let WaitingFor::Request(since) = self.waiting else {
                 return Poll::Ready(Err(io::Error::new(
                     io::ErrorKind::TimedOut,
-                    "the head of a request did not arrive",
+                    "timed out waiting for the request head",
                 )));
             };
             if since.elapsed() >= IDLE_TIMEOUT || self.options.connection_permits.available_permits() == 0 {

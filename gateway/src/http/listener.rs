@@ -116,7 +116,7 @@ impl HttpListener {
         drop(acceptor);
         connections.close();
         if tokio::time::timeout(DRAIN_TIMEOUT, connections.wait()).await.is_err() {
-            tracing::warn!("some requests were not finished in time");
+            tracing::warn!("some requests did not finish in time");
         }
     }
 }

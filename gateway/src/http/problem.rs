@@ -152,7 +152,7 @@ impl Problem {
     /// Creates the 415 for a compressed body (RFC 9110, 12.5.3 and 15.5.16).
     #[must_use]
     pub fn unsupported_encoding() -> Self {
-        let message = "The body must be sent as it is, without a Content-Encoding.";
+        let message = "The body must be sent uncompressed, without a Content-Encoding.";
         let header = Some(("accept-encoding", "identity"));
         Self { header, ..Self::new(ProblemKind::UnsupportedMediaType, message) }
     }
@@ -310,7 +310,7 @@ impl From<BackupError> for Problem {
             BackupError::Busy | BackupError::Interrupted => Self::unavailable(error.to_string()),
             BackupError::Store(error) => error.into(),
             BackupError::Io(ref cause) => {
-                tracing::error!(%cause, "a backup could not be created");
+                tracing::error!(%cause, "failed to create a backup");
                 Self::internal(error.to_string())
             }
         }
@@ -320,7 +320,7 @@ impl From<BackupError> for Problem {
 impl From<sqlx::Error> for Problem {
     fn from(error: sqlx::Error) -> Self {
         if matches!(error, sqlx::Error::PoolTimedOut) {
-            return Self::unavailable("Too many lists are being read.");
+            return Self::unavailable("Too many list queries are running.");
         }
         StoreError::from(error).into()
     }

@@ -28,7 +28,7 @@ pub(crate) fn route<S>(
     HttpRoute { path: path.into(), allowed, methods }
 }
 
-/// Builds the router of a protocol family. The `mutating` routes take locks or change in-memory state, so they always
+/// Builds the router of a protocol family. The `stateful` routes take locks or change in-memory state, so they always
 /// run to completion.
 pub(crate) fn router<S: HandlerState>(
     stateful: impl Iterator<Item = HttpRoute<S>>,

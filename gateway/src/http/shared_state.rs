@@ -65,7 +65,7 @@ pub struct SharedState {
     pub pushes: PushManager,
     /// Cancelled when consumers must close for shutdown.
     pub stopping: CancellationToken,
-    /// The tasks of connected consumers and push consumers.
+    /// The tasks of connected consumers and push consumers, and the NGSI-LD timer task.
     pub consumers: TaskTracker,
     /// The memory budget for large request bodies.
     pub body_budget: BodyBudget,

@@ -94,7 +94,7 @@ impl MonitoredSocket {
         self.upgraded.clone()
     }
 
-    /// Returns `pending`, or an error if the peer is dead or too slow.
+    /// Returns `poll`, or an error if the peer is dead or too slow.
     fn check_peer<T>(&mut self, context: &mut Context<'_>, pending: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if pending.is_ready() {
             return pending;

@@ -31,8 +31,8 @@ pub struct ClientIdLease {
 }
 
 impl ClientIds {
-    /// Acquires `id`, first disconnecting its current holder. The protocol family qualifies the id with its scope, such
-    /// as the tenant.
+    /// Acquires `id`, first disconnecting its current holder. The caller must prefix `id` with its scope, such as the
+    /// tenant.
     ///
     /// # Errors
     /// Fails if the current holder does not release the id in time.

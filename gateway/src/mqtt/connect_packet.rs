@@ -25,7 +25,7 @@ const USER: u8 = 0x80;
 pub(super) struct ConnectPacket {
     pub(super) version: ProtocolVersion,
     pub(super) clean_session: bool,
-    /// In seconds; 0 disables the keep-alive.
+    /// 0 disables the keep-alive.
     pub(super) keep_alive: u16,
     pub(super) client_id: String,
     pub(super) will: Option<LastWill>,
@@ -58,17 +58,17 @@ pub(super) fn read(input: &mut BytesMut) -> Result<Option<ConnectPacket>, Connec
     let first_byte = match input[..] {
         [] => return Ok(None),
         [0x16, 0x03, ..] => {
-            return Err(malformed("it starts a TLS handshake, which needs the port of mqtt.mqtts_addr"));
+            return Err(malformed("the client started a TLS handshake; TLS needs the port of mqtt.mqtts_addr"));
         }
         [first_byte, ..] if first_byte & 0xF0 == CONNECT => first_byte,
         [b'G', b'E', b'T', b' ', ..] => {
-            return Err(malformed("it sends HTTP; MQTT over WebSocket is at the path /mqtt of the HTTP port"));
+            return Err(malformed("the client sent HTTP; MQTT over WebSocket is at the path /mqtt of the HTTP port"));
         }
         _ => return Err(malformed("the first packet is not a CONNECT")),
     };
     let Some((header, length)) = fixed_header(input)? else { return Ok(None) };
     if length > MAX_CONNECT_BYTES {
-        return Err(malformed(format!("its CONNECT has {length} bytes, at most {MAX_CONNECT_BYTES} are allowed")));
+        return Err(malformed(format!("the CONNECT has {length} bytes, at most {MAX_CONNECT_BYTES} are allowed")));
     }
     if input.len() < header + length {
         return Ok(None);
@@ -90,7 +90,7 @@ fn parse(first_byte: u8, mut fields: ConnectFieldReader<'_>) -> Result<ConnectPa
     let [flags] = fields.array("connect flags")?;
     // MQTT 3.1 ignores these bits.
     if version == ProtocolVersion::V3_1_1 && (first_byte != CONNECT || flags & RESERVED != 0) {
-        return Err(malformed("its CONNECT has a reserved flag set"));
+        return Err(malformed("the CONNECT has a reserved flag set"));
     }
     let keep_alive = u16::from_be_bytes(fields.array("keep-alive time")?);
     let client_id = fields.text("client id")?;
@@ -104,7 +104,7 @@ fn parse(first_byte: u8, mut fields: ConnectFieldReader<'_>) -> Result<ConnectPa
     let user = if has(USER, &fields) { fields.text("user name")? } else { String::new() };
     let password = if has(PASSWORD, &fields) { fields.bytes("password")? } else { &[] };
     if !fields.0.is_empty() {
-        return Err(malformed(format!("its CONNECT has {} bytes more than its flags announce", fields.0.len())));
+        return Err(malformed(format!("the CONNECT has {} bytes more than its flags announce", fields.0.len())));
     }
     Ok(ConnectPacket {
         version,
@@ -121,10 +121,10 @@ fn parse(first_byte: u8, mut fields: ConnectFieldReader<'_>) -> Result<ConnectPa
 fn parse_will(flags: u8, fields: &mut ConnectFieldReader<'_>) -> Result<Option<LastWill>, ConnectPacketError> {
     let (topic, message) = (fields.text("will topic")?, fields.bytes("will message")?.to_vec());
     if flags & WILL_QOS == WILL_QOS {
-        return Err(malformed("its will has QoS 3"));
+        return Err(malformed("the will has QoS 3"));
     }
     if topic.contains(['+', '#']) {
-        return Err(malformed("its will topic has a wildcard"));
+        return Err(malformed("the will topic has a wildcard"));
     }
     Ok((!topic.is_empty()).then_some(LastWill { topic, message }))
 }
@@ -146,9 +146,9 @@ impl<'a> ConnectFieldReader<'a> {
 
     fn text(&mut self, field: &str) -> Result<String, ConnectPacketError> {
         match str::from_utf8(self.bytes(field)?) {
-            Ok(text) if text.contains('\0') => Err(malformed(format!("its {field} contains a NUL character"))),
+            Ok(text) if text.contains('\0') => Err(malformed(format!("the {field} contains a NUL character"))),
             Ok(text) => Ok(text.to_owned()),
-            Err(_) => Err(malformed(format!("its {field} is not UTF-8"))),
+            Err(_) => Err(malformed(format!("the {field} is not UTF-8"))),
         }
     }
 }
@@ -158,7 +158,7 @@ fn malformed(reason: impl Into<String>) -> ConnectPacketError {
 }
 
 fn too_short(field: &str) -> ConnectPacketError {
-    malformed(format!("its CONNECT is too short for the {field}"))
+    malformed(format!("the CONNECT is too short for the {field}"))
 }
 
 fn unsupported(protocol: &str) -> ConnectPacketError {
@@ -183,7 +183,8 @@ mod tests {
             keep_alive: u16,
         ) {
             let mut sent = MqttConnect::new(client_id, keep_alive, true);
-            sent.will = will.clone().map(|(topic, message)| flowsdk_connect::Will { retain: true, qos: 1, topic, message });
+            sent.will =
+                will.clone().map(|(topic, message)| flowsdk_connect::Will { retain: true, qos: 1, topic, message });
             (sent.username, sent.password) = login.unzip();
             let bytes = sent.to_bytes().unwrap();
             for end in 0..bytes.len() {
@@ -200,7 +201,9 @@ mod tests {
         }
 
         #[test]
-        fn complete_packet_is_accepted_or_rejected(rest in prop::collection::vec(prop_oneof![0..3u8, any::<u8>()], 0..40)) {
+        fn complete_packet_is_accepted_or_rejected(
+            rest in prop::collection::vec(prop_oneof![0..3u8, any::<u8>()], 0..40),
+        ) {
             let header = [CONNECT, u8::try_from(7 + rest.len()).unwrap()];
             let packet = [&header[..], b"\x00\x04MQTT\x04", &rest].concat();
             prop_assert!(!matches!(read(&mut BytesMut::from(&packet[..])), Ok(None)));

@@ -81,7 +81,7 @@ impl fmt::Display for MqttDisconnectReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Disconnected => f.write_str("closed by the client"),
-            Self::ClosedWithoutDisconnect => f.write_str("the client has closed the connection without DISCONNECT"),
+            Self::ClosedWithoutDisconnect => f.write_str("the client closed the connection without DISCONNECT"),
             Self::Io(error) => error.fmt(f),
             Self::ProtocolViolation(violation) => violation.fmt(f),
             Self::KeepAliveTimeout => f.write_str("no packet was received within the keep-alive time"),
@@ -251,7 +251,7 @@ async fn read_connect<S: AsyncRead>(
             Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => error.to_string(),
             _ if incoming.buffer.is_empty() => return Err(OpenError::Empty),
             Ok(_) => "the connection ended in the middle of its CONNECT".to_owned(),
-            Err(_) => "its CONNECT was not complete within limits.request_seconds".to_owned(),
+            Err(_) => "the CONNECT was not complete within limits.request_seconds".to_owned(),
         };
         return Err(OpenError::Malformed(reason));
     }
@@ -321,10 +321,12 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
                         return end;
                     }
                 }
-                () = &mut keep_alive, if keep_alive_timeout.is_some() => match last_read_at + keep_alive_timeout.unwrap_or_default() {
-                    due if due <= Instant::now() => return MqttDisconnectReason::KeepAliveTimeout,
-                    due => keep_alive.as_mut().reset(due),
-                },
+                () = &mut keep_alive, if keep_alive_timeout.is_some() => {
+                    match last_read_at + keep_alive_timeout.unwrap_or_default() {
+                        due if due <= Instant::now() => return MqttDisconnectReason::KeepAliveTimeout,
+                        due => keep_alive.as_mut().reset(due),
+                    }
+                }
             }
         }
     }
@@ -450,7 +452,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
             MqttPacket::PingReq3(_) => put_pingresp(out),
             MqttPacket::Disconnect3(_) => return Some(MqttDisconnectReason::Disconnected),
             other => {
-                let violation = format!("a server does not expect {:?} here", other.packet_type());
+                let violation = format!("unexpected {:?} packet", other.packet_type());
                 return Some(MqttDisconnectReason::ProtocolViolation(ProtocolViolation(violation)));
             }
         }

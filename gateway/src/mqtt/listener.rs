@@ -67,14 +67,14 @@ impl MqttListener {
 /// Describes a failed TLS handshake. Returns `None` if the peer just disconnected or sent nothing, as health checks do.
 fn handshake_failure(error: &io::Error) -> Option<String> {
     if let Some(reason) = rejection_reason(error) {
-        return Some(format!("its certificate is not accepted: {reason}"));
+        return Some(format!("the client's certificate is not accepted: {reason}"));
     }
     Some(match error.get_ref()?.downcast_ref::<rustls::Error>()? {
         rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType) => {
-            "it does not use TLS, which this port requires".to_owned()
+            "the client does not use TLS, which this port requires".to_owned()
         }
         rustls::Error::AlertReceived(alert) => {
-            format!("it has aborted the TLS handshake ({alert:?}); check that it trusts the gateway's certificate")
+            format!("the client aborted the TLS handshake ({alert:?}); check that it trusts the gateway's certificate")
         }
         other => format!("the TLS handshake failed: {other}"),
     })

@@ -8,7 +8,7 @@ use super::session::DeliveryTag;
 /// message.
 const REUSE_DISTANCE: usize = 256;
 
-/// Maps the ids in use, starting at 1, to their receipts. It grows to the peak number in use and does not shrink.
+/// Maps the ids in use, starting at 1, to their delivery tags. It grows to the peak number in use and does not shrink.
 #[derive(Default)]
 pub(super) struct PacketIds {
     receipts: Vec<Option<DeliveryTag>>,
@@ -34,7 +34,7 @@ impl PacketIds {
         next
     }
 
-    /// Frees an acknowledged id and returns its receipt, or `None` if the id is not in use.
+    /// Frees an acknowledged id and returns its delivery tag, or `None` if the id is not in use.
     pub(super) fn release(&mut self, id: u16) -> Option<DeliveryTag> {
         let receipt = self.receipts.get_mut(usize::from(id).checked_sub(1)?)?.take()?;
         self.free.push_back(id);

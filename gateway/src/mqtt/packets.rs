@@ -29,7 +29,7 @@ pub(super) struct ProtocolViolation(pub(super) String);
 
 impl fmt::Display for ProtocolViolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the client violates MQTT: {}", self.0)
+        write!(f, "MQTT protocol violation: {}", self.0)
     }
 }
 
@@ -131,7 +131,7 @@ impl PacketDecoder {
         put_length(&mut short, variable_header_len);
         short.extend_from_slice(&buffer[header_len..header_len + variable_header_len]);
         let ParseOk::Packet(MqttPacket::Publish3(publish), _) = MqttPacket::from_bytes_v3(&short)? else {
-            return Err(ProtocolViolation("a PUBLISH cannot be read".to_owned()));
+            return Err(ProtocolViolation("malformed PUBLISH".to_owned()));
         };
         buffer.advance(header_len + variable_header_len);
         self.skip = length - variable_header_len;
@@ -247,7 +247,7 @@ mod tests {
         out
     }
 
-    /// Decodes a byte stream that arrives in chunks of `piece` bytes.
+    /// Decodes a byte stream that arrives in chunks of `chunk_size` bytes.
     fn decode_in_chunks(
         stream: &[u8],
         piece: usize,

@@ -30,7 +30,8 @@ struct Inner {
 }
 
 impl MqttServer {
-    /// Creates a server with one session factory per protocol family. Clients must connect within `connect_timeout`.
+    /// Creates a server with one session factory per protocol family. Clients must send CONNECT within
+    /// `connect_timeout`.
     #[must_use]
     pub fn new(session_factories: Vec<Box<dyn SessionFactory>>, connect_timeout: Duration) -> Self {
         let (clients, stopping, connections) = (ClientIds::default(), CancellationToken::new(), TaskTracker::new());
@@ -57,10 +58,12 @@ impl MqttServer {
             }
         }
         let reason = match (&login.user, &login.password) {
-            (None, None) => "it has sent no user name, password or certificate",
-            (None, Some(_)) => "it has sent no user name, and its password is not a token of this gateway",
-            (Some(_), None) => "it has sent a user name but no password",
-            (Some(_), Some(_)) => "no such user, a wrong password, or a token that this gateway did not issue",
+            (None, None) => "the client sent no user name, password or certificate",
+            (None, Some(_)) => "the client sent no user name, and its password is not a token of this gateway",
+            (Some(_), None) => "the client sent a user name but no password",
+            (Some(_), Some(_)) => {
+                "the client sent an unknown user, a wrong password, or a token not issued by this gateway"
+            }
         };
         Err(ConnectRefusal::new(RefusalCode::Credentials, reason))
     }

@@ -110,7 +110,7 @@ pub enum SessionEvent {
     End(Cow<'static, str>),
 }
 
-/// What a session needs to finish its publications after its connection has ended.
+/// The state that a session needs to finish its publications after its connection has ended.
 pub struct DrainContext {
     /// The next connection with this client id waits until this is dropped.
     pub lease: ClientIdLease,

@@ -24,7 +24,7 @@ pub(super) struct BufferedReader<S> {
 /// The write half of a connection.
 pub(super) struct BufferedWriter<S> {
     half: WriteHalf<S>,
-    /// Bytes to write. The first `sent` of them have been written already.
+    /// Bytes to write. The first `sent_bytes` of them have been written already.
     pub(super) buffer: Vec<u8>,
     sent: usize,
     /// When writing last stopped making progress.

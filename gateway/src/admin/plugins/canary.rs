@@ -137,7 +137,7 @@ async fn roll_back(app: &AdminState, failing: &Arc<SubscriptionRoute>, reason: S
             canaries_rolled_back().increment(1);
             tracing::error!(%tenant, subscription = failing.id, plugin, version, reason, "canary rolled back");
         }
-        Err(error) => tracing::warn!(%error, "the canary stays active until its rollback can be stored"),
+        Err(error) => tracing::warn!(%error, "failed to store the rollback; the canary stays active"),
     }
 }
 

@@ -174,7 +174,7 @@ const FORWARDED: &str = "forwarded";
 
 /// The state of a message during the dry run.
 struct DryRun {
-    /// The message with the transforms so far applied.
+    /// The message after the transforms that have run so far.
     message: Arc<Message>,
     steps: Vec<PluginStep>,
     outcome: &'static str,

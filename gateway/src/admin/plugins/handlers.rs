@@ -254,7 +254,7 @@ pub(crate) async fn usage_of_subscription(
     Ok(ok(&body))
 }
 
-/// Returns the caller's tenant if the caller may view plugins, as plugin administrators and subscription administrators
+/// Returns the caller's tenant if the caller may view plugins. Plugin administrators and subscription administrators
 /// may.
 fn require_read_access(caller: &Caller) -> Result<&Tenant, ApiError> {
     let principal = &caller.principal;
@@ -292,7 +292,7 @@ pub(crate) fn parse_version(text: &str) -> Result<Option<u32>, ApiError> {
         "latest" => Ok(None),
         number => match number.parse() {
             Ok(number) => Ok(Some(number)),
-            Err(_) => Err(ApiError::not_found("plugin", "A version is a number, or 'latest'.")),
+            Err(_) => Err(ApiError::not_found("plugin", "The version must be a number or 'latest'.")),
         },
     }
 }

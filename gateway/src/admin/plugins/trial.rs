@@ -81,8 +81,8 @@ struct TrialReportEntry<'a> {
     outcome: TrialOutcome,
 }
 
-/// POST `{"settings","messages":[…]}` or `{"settings","subscription","last"}`. The version may be `latest`, which also
-/// works for built-in plugins.
+/// POST `{"settings","messages":[…]}` or `{"settings","subscription","last"}`. The version may be `latest`, which
+/// also works for built-in plugins.
 pub(crate) async fn try_plugin(
     State(app): AdminStateExtractor,
     caller: Caller,
@@ -131,7 +131,9 @@ async fn load_messages(
     }
     match (fields.get("messages"), fields.get("subscription")) {
         (Some(_), Some(_)) => Err(InvalidInput::new("messages", "cannot be combined with 'subscription'").into()),
-        (None, None) => Err(InvalidInput::new("messages", "is missing, and so is 'subscription'").into()),
+        (None, None) => {
+            Err(InvalidInput::new("messages", "is missing; set either 'messages' or 'subscription'").into())
+        }
         (Some(array), None) if fields.get("last").is_none() => {
             Ok(parse_samples(&caller.principal.tenant, array, &json_limits(&app.config))?)
         }
@@ -204,8 +206,10 @@ async fn run_trials(
         bytes += report.results[report.tried - 1].get().len();
         report.truncated = match messages.is_empty() {
             true => None,
-            false if started.elapsed() >= TIME_LIMIT => Some(format!("it took {} s", TIME_LIMIT.as_secs())),
-            false if bytes >= MAX_PAGE_BYTES => Some(format!("the results have {MAX_PAGE_BYTES} bytes")),
+            false if started.elapsed() >= TIME_LIMIT => {
+                Some(format!("the time limit of {} s was reached", TIME_LIMIT.as_secs()))
+            }
+            false if bytes >= MAX_PAGE_BYTES => Some(format!("the size limit of {MAX_PAGE_BYTES} bytes was reached")),
             false => None,
         };
         if report.truncated.is_some() {

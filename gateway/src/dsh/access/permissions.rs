@@ -144,7 +144,13 @@ impl Permissions {
     /// Serializes to the format that [`Permissions::parse_entries`] accepts.
     #[must_use]
     pub fn to_entries(&self) -> Value {
-        let entry = |permission: &Permission| json!({"action": permission.action.as_str(), "stream": permission.stream, "topic": permission.pattern.as_str()});
+        let entry = |permission: &Permission| {
+            json!({
+                "action": permission.action.as_str(),
+                "stream": permission.stream,
+                "topic": permission.pattern.as_str(),
+            })
+        };
         self.0.iter().map(entry).collect()
     }
 
@@ -241,7 +247,8 @@ mod tests {
         let read = permissions(&claims).unwrap();
         assert_eq!(serde_json::to_value(&read).unwrap(), claims);
         let entries = json!([
-            {"action": "publish", "stream": "s", "topic": "a/+"}, {"action": "subscribe", "stream": "s", "topic": "a/#"},
+            {"action": "publish", "stream": "s", "topic": "a/+"},
+            {"action": "subscribe", "stream": "s", "topic": "a/#"},
         ]);
         assert_eq!(read.to_entries(), entries);
         assert_eq!(Permissions::parse_entries(&entries.to_string(), "acl").unwrap(), read);

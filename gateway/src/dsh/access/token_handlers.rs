@@ -60,7 +60,7 @@ pub(crate) async fn create_rest_token(
     if let Some(index) =
         claims.restriction.claims.as_ref().and_then(|requested| requested.first_exceeding(&claims.client.acl))
     {
-        let message = format!("claims.{MQTT_TOKEN_ENDPOINT}.claims[{index}]: is more than the API client may do");
+        let message = format!("claims.{MQTT_TOKEN_ENDPOINT}.claims[{index}]: exceeds the API client's permissions");
         return Err(Problem::new(ProblemKind::Forbidden, message).into());
     }
     token_response(app.access.tokens.issue_rest(claims, &app.access.endpoint(&base_url), now))
@@ -72,7 +72,7 @@ fn parse_rest_claims(fields: &JsonFields<'_>, client: Arc<ApiClient>, now: i64) 
     let exp =
         seconds_field(fields, "exp")?.map_or(now + MAX_REST_TOKEN_SECONDS, |exp| exp.min(now + MAX_REST_TOKEN_SECONDS));
     if exp <= now {
-        return Err(InvalidInput::new("exp", "has passed; it is a time in seconds since 1970"));
+        return Err(InvalidInput::new("exp", "is in the past; it must be in seconds since 1970"));
     }
     let mut restriction = TokenRestriction::default();
     if let Some(endpoints) = fields.get("claims") {

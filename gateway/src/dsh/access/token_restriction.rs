@@ -115,7 +115,7 @@ impl TokenRestriction {
                 for limits in limits.iter().chain([acl]) {
                     if let Some(index) = requested.first_exceeding(limits) {
                         return Err(RestrictionViolation(format!(
-                            "claims[{index}]: is more than the REST token or its API client allows"
+                            "claims[{index}]: exceeds the permissions of the REST token or its API client"
                         )));
                     }
                 }

@@ -55,7 +55,7 @@ pub struct MqttClaims {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MessagingTokenError {
     /// The token was issued by another gateway or for another API.
-    #[error("This is not a token of the Messaging API, or another gateway has issued it.")]
+    #[error("This is not a Messaging API token, or it was issued by another gateway.")]
     Unrecognized,
     /// A REST token was sent where an MQTT token is required.
     #[error("This is a REST token. Get an MQTT token with it: POST /datastreams/v0/mqtt/token.")]
@@ -67,7 +67,7 @@ pub enum MessagingTokenError {
     #[error("The token has expired.")]
     Expired,
     /// The API client has been deleted.
-    #[error("The API client of the token was deleted.")]
+    #[error("The token's API client was deleted.")]
     Revoked,
 }
 

@@ -98,7 +98,7 @@ async fn write(
     let (stream, key) = find_stream(app, topic)?;
     if app.access.rate_limiter.try_acquire(client).is_err() {
         let limit = app.config.dsh.messages_per_second;
-        let message = format!("A client publishes at most {limit} messages a second (dsh.messages_per_second).");
+        let message = format!("A client may publish at most {limit} messages per second (dsh.messages_per_second).");
         return Err(Problem {
             header: Some(("retry-after", "1")),
             ..Problem::new(ProblemKind::TooManyRequests, message)

@@ -39,7 +39,7 @@ impl ScanCursor {
     }
 }
 
-/// Whether a value of `new` bytes fits when `used` bytes are taken. Replacements may use twice the limit, so that
+/// Whether a value of `new_bytes` fits when `used_bytes` are taken. Replacements may use twice the limit, so that
 /// existing topics keep working in a full stream.
 fn fits(used: usize, old: Option<usize>, new: usize, limit: usize) -> bool {
     match old {

@@ -3,9 +3,9 @@
 
 use super::topic_tree::TopicTree;
 
-/// Applies to keys and filters.
+/// Maximum number of levels in a key or filter.
 const MAX_LEVELS: usize = 128;
-/// Applies to keys and filters, so that a topic combined from both still fits MQTT's length limit.
+/// Maximum length of a key or filter, so that a topic combined from both still fits MQTT's length limit.
 const MAX_NAME_BYTES: usize = 16 << 10;
 
 /// The key of a publication.
@@ -51,8 +51,8 @@ pub fn check_filter(filter: &str) -> Result<(), &'static str> {
     TopicFilter::parse(filter).map(|_| ())
 }
 
-/// Clients may disconnect when a topic contains such a character (MQTT 3.1.1, 1.5.3), and Mosquitto's do. A latest
-/// value with one would lock them out.
+/// Clients may disconnect when a topic contains such a character (MQTT 3.1.1, 1.5.3), and Mosquitto's clients do. A
+/// latest value on such a topic would disconnect them at every subscription.
 fn is_forbidden_char(char: char) -> bool {
     char.is_control() || matches!(char, '\u{fdd0}'..='\u{fdef}') || u32::from(char) & 0xfffe == 0xfffe
 }
@@ -101,7 +101,7 @@ impl<'a> TopicFilter<'a> {
             levels.pop();
         }
         if levels.iter().any(|level| level.contains('#') || (level.contains('+') && *level != "+")) {
-            return Err("a + has to be a whole level, and a # the last one");
+            return Err("+ must be a whole level, and # must be the whole last level");
         }
         Ok(Self { levels, ends_with_hash })
     }
@@ -308,7 +308,10 @@ mod tests {
                 prop_assert!(topic.iter().all(|level| !level.contains(['+', '#'])));
                 prop_assert!(matches(&filter, topic));
                 prop_assert!(stands_for(topic));
-                prop_assert_eq!(topic.len(), filter.levels.len() + usize::from(suffix.is_some() && filter.ends_with_hash));
+                prop_assert_eq!(
+                    topic.len(),
+                    filter.levels.len() + usize::from(suffix.is_some() && filter.ends_with_hash)
+                );
                 if suffix.is_none() {
                     for shorter in 0..prefix.len() {
                         prop_assert!(expand(&prefix[..shorter], None, &filter).is_some());
@@ -351,7 +354,9 @@ mod tests {
                 expected.extend(topic.map(|topic| (name, full_topic(&topic))));
             }
             let mut found = BTreeMap::new();
-            for_each_match(&tree, &key, &mut |topic, name| assert!(found.insert(name.clone(), full_topic(topic)).is_none(), "found twice"));
+            for_each_match(&tree, &key, &mut |topic, name| {
+                assert!(found.insert(name.clone(), full_topic(topic)).is_none(), "found twice");
+            });
             prop_assert_eq!(found.into_iter().collect::<BTreeSet<_>>(), expected);
         }
     }

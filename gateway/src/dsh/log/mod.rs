@@ -155,9 +155,9 @@ impl AppendReceipt {
         (sender, Self { outcome: receipt, commit_signal: None })
     }
 
-    fn failure(failure: RecordAppendError) -> Self {
+    fn failure(cause: RecordAppendError) -> Self {
         let (sender, receipt) = Self::new();
-        let _ = sender.send(Err(failure));
+        let _ = sender.send(Err(cause));
         receipt
     }
 
@@ -194,7 +194,7 @@ pub enum RecordAppendError {
         limit: usize,
     },
     /// The latest values would exceed `dsh.latest_bytes`.
-    #[error("the latest values of the stream have no room for this one; clear some, or raise dsh.latest_bytes")]
+    #[error("the latest values of the stream are at their memory limit; clear some, or raise dsh.latest_bytes")]
     LatestFull,
     /// The write failed.
     #[error(transparent)]

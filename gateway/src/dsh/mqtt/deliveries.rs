@@ -57,7 +57,9 @@ impl ClientSubscriptions {
                 return Err(format!("a client can have at most {MAX_SUBSCRIPTIONS} subscriptions"));
             }
             if self.filter_bytes + bytes > MAX_FILTER_BYTES {
-                return Err("the client's filters have too many levels in all; use fewer, with wildcards".to_owned());
+                return Err(
+                    "the client's filters have too many levels in total; use fewer filters, with wildcards".to_owned()
+                );
             }
             self.filter_bytes += bytes;
         }

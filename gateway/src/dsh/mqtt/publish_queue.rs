@@ -126,7 +126,7 @@ impl PublishQueue {
 
     /// Drops the remaining throttled publications and counts them as lost, since the client will not resend them.
     pub(super) fn discard_waiting(&mut self) {
-        let explanation = self.failure.as_deref().unwrap_or("its API client was deleted");
+        let explanation = self.failure.as_deref().unwrap_or("the API client was deleted");
         let mut lost = self.throttled.drain(..);
         let Some((stream, publication)) = lost.next() else { return };
         let (topic, payload) = (
@@ -147,7 +147,7 @@ impl PublishQueue {
     /// Reports that the connection ended with an unknown number of publications unread.
     pub(super) fn count_unread(&self) {
         let explanation =
-            "it connected again while its queue for the rate limit was full; publications beyond the queue are lost";
+            "the client reconnected while its rate limit queue was full; its unread publications are lost";
         let reason = RefusalReason::Interrupted;
         RefusedPublication { reason, tenant: None, client: &self.client, topic: "", payload: &[], explanation }
             .record(1);

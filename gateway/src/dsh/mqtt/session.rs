@@ -40,23 +40,23 @@ impl DshSession {
     /// A connection stays open after its token expires, but not after its API client is deleted.
     fn check_client(&self) -> Result<(), Cow<'static, str>> {
         let client = self.app.access.clients.get_generation(&self.claims.tenant, self.claims.generation);
-        client.map(drop).ok_or("its API client was deleted".into())
+        client.map(drop).ok_or("the API client was deleted".into())
     }
 
     fn validate_publication(&self, publication: IncomingPublication) -> Result<RoutedPublication, Cow<'static, str>> {
         let IncomingPublication { mut topic, payload, qos, retained, .. } = publication;
         if qos > 1 {
-            return Err("it has published with quality of service 2, which the Messaging API does not support".into());
+            return Err("the client published with QoS 2, which the Messaging API does not support".into());
         }
         if !self.claims.permissions.may_publish(&topic) {
-            return Err(format!("its token does not allow it to publish to {topic:?}").into());
+            return Err(format!("the token does not allow publishing to {topic:?}").into());
         }
         let Some(payload) = payload else {
-            return Err(format!("it has published a message of more than {MAX_PAYLOAD_BYTES} bytes").into());
+            return Err(format!("the client published a message of more than {MAX_PAYLOAD_BYTES} bytes").into());
         };
         let found = split_topic(&topic).and_then(|(stream, key)| Some((self.app.streams.get(stream)?, key)));
         let Some((stream, key)) = found else { return Err(format!("there is no stream for {topic:?}").into()) };
-        check_key(key).map_err(|error| format!("it has published to an invalid topic: {error}"))?;
+        check_key(key).map_err(|error| format!("the client published to an invalid topic: {error}"))?;
         // A retained message without a payload clears the latest value.
         let payload = Some(payload).filter(|payload| !(retained && payload.is_empty())).map(Into::into);
         let qos = if qos == 0 { Qos::BestEffort } else { Qos::Reliable };
@@ -133,7 +133,7 @@ impl Session for DshSession {
         async move {
             self.check_client().map_err(SubscribeError::Connection)?;
             if !self.claims.permissions.may_subscribe(filter) {
-                let reason = format!("its token does not allow it to subscribe to {filter:?}");
+                let reason = format!("the token does not allow subscribing to {filter:?}");
                 return Err(SubscribeError::Connection(reason.into()));
             }
             let (stream, relative_filter) = split_topic(filter).ok_or("the filter does not name a stream")?;
@@ -173,11 +173,11 @@ impl Session for DshSession {
             let mut events: Vec<_> = std::iter::repeat_with(|| SessionEvent::Published).take(completed).collect();
             match self.deliveries.next_packets().await {
                 Ok(packets) => events.extend(packets.into_iter().map(SessionEvent::Packets)),
-                Err(error) => end = Some(format!("missed messages could not be read from the log: {error}").into()),
+                Err(error) => end = Some(format!("failed to read missed messages from the log: {error}").into()),
             }
             if self.deliveries.take_stream_deleted() {
                 // When the client resubscribes, it finds out which streams still exist.
-                end = Some("a stream that it has subscribed to was deleted".into());
+                end = Some("a subscribed stream was deleted".into());
             }
             events.extend(end.map(SessionEvent::End));
             events

@@ -215,7 +215,7 @@ impl RecordFollower {
     }
 
     fn log_read_error(&self, error: &StoreError) -> Option<Bytes> {
-        tracing::warn!(%error, cause = ?error, stream = &*self.stream.name, "records could not be read");
+        tracing::warn!(%error, cause = ?error, stream = &*self.stream.name, "failed to read records");
         None
     }
 }

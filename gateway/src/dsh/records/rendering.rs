@@ -11,17 +11,17 @@ use crate::dsh::log::envelope::{DataEnvelope, KeyEnvelope};
 use crate::dsh::log::{LogRecord, Qos, RecordFault, RecordLocation};
 
 /// Renders a record with its raw envelopes, plus their decoded fields in the format that services send.
-pub(super) fn record_json(record_json: &LogRecord) -> Value {
+pub(super) fn record_json(record: &LogRecord) -> Value {
     let mut body = json!({
-        "origin": &*record_json.location.origin,
-        "partition": record_json.location.partition,
-        "offset": record_json.location.offset,
-        "mark": record_json.mark.0,
-        "time": timestamps::format_ms(record_json.time_ms),
-        "keyEnvelope": STANDARD.encode(&record_json.key_envelope),
-        "dataEnvelope": STANDARD.encode(&record_json.data_envelope),
+        "origin": &*record.location.origin,
+        "partition": record.location.partition,
+        "offset": record.location.offset,
+        "mark": record.mark.0,
+        "time": timestamps::format_ms(record.time_ms),
+        "keyEnvelope": STANDARD.encode(&record.key_envelope),
+        "dataEnvelope": STANDARD.encode(&record.data_envelope),
     });
-    if let Ok(KeyEnvelope { header, key }) = KeyEnvelope::decode(record_json.key_envelope.clone()) {
+    if let Ok(KeyEnvelope { header, key }) = KeyEnvelope::decode(record.key_envelope.clone()) {
         let header = header.unwrap_or_default();
         let identity = header.identifier.unwrap_or_default();
         body["key"] = key.into();
@@ -30,13 +30,13 @@ pub(super) fn record_json(record_json: &LogRecord) -> Value {
         body["retained"] = header.retained.into();
         body["qos"] = i32::from(header.qos > 0).into();
     }
-    if let Ok(DataEnvelope { payload, tracing }) = DataEnvelope::decode(record_json.data_envelope.clone()) {
+    if let Ok(DataEnvelope { payload, tracing }) = DataEnvelope::decode(record.data_envelope.clone()) {
         set_payload(&mut body, payload.as_deref());
         if !tracing.is_empty() {
             body["tracing"] = json!(tracing);
         }
     }
-    if let Err(fault) = record_json.publication() {
+    if let Err(fault) = record.publication() {
         body["fault"] = fault.to_string().into();
     }
     body

@@ -34,7 +34,7 @@ impl stream::StreamSink for StreamRegistry {
             qos: if may_be_dropped { Qos::BestEffort } else { Qos::Reliable },
             ..NewPublication::default()
         };
-        let to_outcome = |to_outcome| match to_outcome {
+        let to_outcome = |result| match result {
             Ok(_) => Ok(()),
             Err(error) => {
                 let is_permanent = matches!(error, RecordAppendError::TooLarge { .. } | RecordAppendError::Deleted);

@@ -57,7 +57,7 @@ pub(super) async fn run(shared: Arc<SharedLogState>, stop: CancellationToken) {
         match stop.run_until_cancelled(shared.index_new_records()).await {
             None | Some(Ok(()) | Err(BackgroundJobError::Write(WriteError::StoreFull | WriteError::Stopping))) => {}
             Some(Err(error)) => {
-                tracing::warn!(%error, cause = ?error, "the keys of stream records could not be indexed");
+                tracing::warn!(%error, cause = ?error, "failed to index stream record keys");
             }
         }
     }
@@ -77,7 +77,8 @@ impl SharedLogState {
         let unindexed = sqlx::query_as(
             "SELECT first, last FROM (
                SELECT (SELECT min(id) FROM stream_record WHERE id < high
-                       AND id >= ifnull((SELECT max(id) + 1 FROM stream_key_index WHERE id >= low AND id < high), low)) AS first,
+                       AND id >= ifnull((SELECT max(id) + 1 FROM stream_key_index \
+                                         WHERE id >= low AND id < high), low)) AS first,
                       (SELECT max(id) FROM stream_record WHERE id >= low AND id < high) AS last
                FROM (SELECT id << ?1 AS low, (id + 1) << ?1 AS high FROM stream_partition
                      WHERE stream IN (SELECT id FROM stream WHERE name IS NOT NULL)))

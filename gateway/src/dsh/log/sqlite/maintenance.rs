@@ -20,8 +20,8 @@ const CHECKPOINT_BYTES: usize = 8 << 20;
 /// Limits on the records deleted in one commit.
 const MAX_DELETE_RECORDS: i64 = 1000;
 const MAX_DELETE_BYTES: i64 = 4 << 20;
-/// Records may outlive their retention by 1/16, and a full stream shrinks to 1/16 below its size limit. Each commit
-/// then deletes many records, which reduces disk wear.
+/// Hysteresis: records are deleted only once they are 1/16 past the retention time, and a full stream is trimmed to
+/// 15/16 of its limit. Each commit then deletes many records, which reduces disk wear.
 const SLACK_DIVISOR: i64 = 16;
 
 pub(super) async fn run(shared: Arc<SharedLogState>, stop: CancellationToken) {
@@ -29,7 +29,7 @@ pub(super) async fn run(shared: Arc<SharedLogState>, stop: CancellationToken) {
     while stop.run_until_cancelled(tokio::time::sleep(delay)).await.is_some() {
         delay = match stop.run_until_cancelled(shared.run_maintenance()).await {
             Some(Err(error)) => {
-                tracing::warn!(%error, cause = ?error, "old records of streams could not be deleted");
+                tracing::warn!(%error, cause = ?error, "stream maintenance failed");
                 RETRY_INTERVAL
             }
             _ => MAINTENANCE_INTERVAL,
@@ -92,8 +92,8 @@ impl SharedLogState {
 
     /// Saves latest values and partition offsets, after which the covered records may be deleted.
     pub(super) async fn checkpoint(self: &Arc<Self>) -> Result<(), BackgroundJobError> {
-        // Spawned for cancellation safety. If dropped halfway, it would lose the changes it took, and the next
-        // checkpoint would advance `saved` past them.
+        // Spawned for cancellation safety. A cancelled checkpoint would lose the changes taken from
+        // `pending_checkpoint`, and the next checkpoint would advance `saved` past them.
         tokio::spawn(self.clone().write_checkpoint()).await.unwrap_or(Err(WriteError::Stopping.into()))
     }
 
@@ -127,7 +127,8 @@ impl SharedLogState {
                     stream.body ->> '$.retention.seconds', stream.body ->> '$.retention.bytes'
              FROM stream JOIN stream_partition AS partition ON partition.stream = stream.id
              LEFT JOIN stream_record AS record ON record.id =
-               (SELECT min(id) FROM stream_record WHERE id BETWEEN partition.id << ?1 AND ((partition.id + 1) << ?1) - 1)
+               (SELECT min(id) FROM stream_record \
+                WHERE id BETWEEN partition.id << ?1 AND ((partition.id + 1) << ?1) - 1)
              WHERE stream.name IS NOT NULL ORDER BY stream.id",
         );
         let rows = rows.bind(OFFSET_BITS).fetch_all(&self.store).await?;
@@ -148,8 +149,8 @@ impl SharedLogState {
         rows.iter().map(parse_row).collect()
     }
 
-    /// Deletes a stream's oldest records until it fits its size limit. Each step deletes a slice from the partition
-    /// with the oldest record.
+    /// Deletes a stream's oldest records until it fits its size limit. Each step deletes from the partition with the
+    /// oldest record.
     async fn enforce_size_limit(&self, stream: i64) -> Result<(), BackgroundJobError> {
         let mut slice = None;
         loop {

@@ -24,7 +24,7 @@
 //!   order. Offsets can have gaps, for example after a failed commit. A committed offset is never reused.
 //! - A batch from `append_all` is committed atomically.
 //! - Subscribers receive each partition's records in offset order, after the commit. But a best-effort record that
-//!   changes no latest value is forwarded at once, unless an earlier record of its partition is held back.
+//!   changes no latest value is forwarded at once, unless its partition has a record still to be forwarded.
 //! - Only records below `saved` are deleted, so retention never loses a latest value or the next offset.
 //!
 //! # Durability
@@ -149,7 +149,8 @@ struct Partition {
 
 struct PartitionOrder {
     next_offset: u64,
-    /// The number of publications held back until their commit. While it is above 0, no record may be forwarded early.
+    /// The number of publications that are waiting for their commit. While it is above 0, no record may be forwarded
+    /// early.
     held_back: usize,
 }
 

@@ -106,7 +106,8 @@ impl SharedLogState {
         let rows = sqlx::query(
             "SELECT id, origin, number, max(next, saved),
                     (SELECT seq FROM stream_record AS record
-                     WHERE record.id BETWEEN partition.id << ?1 AND ((partition.id + 1) << ?1) - 1 ORDER BY record.id DESC LIMIT 1)
+                     WHERE record.id BETWEEN partition.id << ?1 AND ((partition.id + 1) << ?1) - 1 \
+                     ORDER BY record.id DESC LIMIT 1)
              FROM stream_partition AS partition WHERE stream = ?2",
         );
         let rows = rows.bind(OFFSET_BITS).bind(stream).fetch_all(&self.store).await?;

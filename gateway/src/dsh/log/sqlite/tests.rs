@@ -367,13 +367,19 @@ proptest! {
                     TestStep::Restart => {
                         run.stop().await;
                         run = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
-                        assert_eq!(run.latest.iter().map(key_and_payload).collect::<std::collections::BTreeMap<_, _>>(), expected);
+                        assert_eq!(
+                            run.latest.iter().map(key_and_payload).collect::<std::collections::BTreeMap<_, _>>(),
+                            expected
+                        );
                     }
                 }
             }
             run.stop().await;
             let run = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
-            assert_eq!(run.latest.iter().map(key_and_payload).collect::<std::collections::BTreeMap<_, _>>(), expected);
+            assert_eq!(
+                run.latest.iter().map(key_and_payload).collect::<std::collections::BTreeMap<_, _>>(),
+                expected
+            );
             run.stop().await;
         });
     }
