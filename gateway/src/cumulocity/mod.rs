@@ -40,7 +40,7 @@ use crate::base::message::Tenant;
 use crate::engine::routing_table::SubscriptionRoute;
 use crate::http::shared_state::{HandlerState, SharedState};
 
-/// The state of the Cumulocity APIs. It dereferences to the shared core.
+/// The state of the Cumulocity APIs. It dereferences to [`SharedState`].
 pub struct App {
     /// The state that all protocol families share.
     pub core: Arc<SharedState>,

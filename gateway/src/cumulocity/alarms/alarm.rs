@@ -63,7 +63,7 @@ const RULES: UpdateRules = UpdateRules {
 /// An alarm as a client sent it.
 #[derive(Clone, Debug)]
 pub struct NewAlarm {
-    /// The fields common to all object types. `rest` also contains `status` and `severity`.
+    /// The fields common to all object types. `body` also contains `status` and `severity`.
     pub object: NewObject,
     status: &'static str,
     severity: &'static str,
@@ -92,7 +92,7 @@ pub struct Alarm {
     pub status: Box<str>,
     /// CRITICAL, MAJOR, MINOR or WARNING.
     pub severity: Box<str>,
-    /// The JSON fields, in the format of [`NewObject::rest`].
+    /// The JSON fields, in the format of [`NewObject::body`].
     pub body: Bytes,
 }
 
@@ -191,7 +191,7 @@ pub fn parse_bulk_status(body: &[u8], limits: &JsonLimits) -> Result<&'static st
         ["dateFrom", "dateTo", "createdFrom", "createdTo", "lastUpdatedFrom", "lastUpdatedTo"];
     let members = JsonFields::parse(body, limits)?;
     if let Some(name) = TIME_FILTERS.into_iter().find(|name| members.get(name).is_some()) {
-        return Err(InvalidInput::new(name, "selects alarms only as a parameter of the URL, not in the body"));
+        return Err(InvalidInput::new(name, "must be a query parameter, not a field of the body"));
     }
     members.get("status").map_or_else(|| Err(missing_fields(&[("status", false)])), parse_status_value)
 }
@@ -253,7 +253,7 @@ impl Alarm {
     /// Applies the `patch` of a PUT. Returns `None` if nothing changes.
     ///
     /// # Errors
-    /// Names the invalid or immutable field. Also fails if the alarm would exceed `limits.members` or `max_bytes`.
+    /// Names the invalid or immutable field. Also fails if the alarm would exceed `limits.fields` or `max_bytes`.
     pub fn merge(
         &self,
         patch: &[u8],
@@ -340,7 +340,7 @@ impl Alarm {
         object::push_object_end(&self.body, out);
     }
 
-    /// The alarm as a row for [`REPLACE`].
+    /// The alarm as a row for [`REPLACE_SQL`].
     #[must_use]
     pub fn to_row(&self, tenant: &str) -> serde_json::Value {
         serde_json::json!([
@@ -361,9 +361,10 @@ impl Alarm {
 }
 
 /// Inserts or updates alarms. Its only parameter is a JSON array of [`Alarm::to_row`] values.
-pub const REPLACE: &str = "INSERT OR REPLACE INTO alarm(id, tenant, source, type, time, first, count, created, updated, status, \
-     severity, body)
-     SELECT value->>0, value->>1, value->>2, value->>3, value->>4, value->>5, value->>6, value->>7, value->>8, value->>9,
+pub const REPLACE: &str = "INSERT OR REPLACE INTO alarm(id, tenant, source, type, time, first, count, \
+     created, updated, status, severity, body)
+     SELECT value->>0, value->>1, value->>2, value->>3, value->>4, value->>5, value->>6, value->>7, \
+     value->>8, value->>9,
      value->>10, CAST(value->>11 AS BLOB) FROM json_each(?)";
 
 impl StoredObject for Alarm {

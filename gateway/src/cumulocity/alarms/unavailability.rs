@@ -32,7 +32,7 @@ pub(crate) async fn watch(app: Arc<App>, base_url: String) {
                 updates.buffer_unordered(MAX_CONCURRENT_UPDATES).fold(None, async |last, one| one.err().or(last)).await;
             interval = if failure.is_some() { RETRY_INTERVAL } else { CHECK_INTERVAL };
             if let Some(error) = failure {
-                tracing::warn!(?error, "the availability of some devices could not be stored");
+                tracing::warn!(?error, "failed to store the availability of some devices");
             }
         }
     };

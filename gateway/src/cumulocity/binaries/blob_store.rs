@@ -24,7 +24,7 @@ use crate::store::{Statement, Value};
 pub(super) const CHUNK_BYTES: usize = 64 << 10;
 /// Maximum number of concurrent uploads and downloads. Each holds one or two chunks in memory.
 const MAX_TRANSFERS: usize = 256;
-/// How long a further transfer waits for a permit.
+/// How long a transfer waits for a permit before it is rejected.
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between two scans for blobs without an owner.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(5);
@@ -149,7 +149,8 @@ impl BlobStore {
 
     /// Deletes an unused blob, last chunks first, unless it was attached to an owner before its lease ended.
     async fn delete(&self, id: i64) -> anyhow::Result<()> {
-        let last_chunk_sql = "SELECT (SELECT max(number) FROM binary_piece WHERE binary = id) FROM binary WHERE id = ? AND owner IS NULL";
+        let last_chunk_sql = "SELECT (SELECT max(number) FROM binary_piece WHERE binary = id) \
+                              FROM binary WHERE id = ? AND owner IS NULL";
         while let Some(last) =
             sqlx::query_scalar::<_, Option<i64>>(last_chunk_sql).bind(id).fetch_optional(&self.store).await?
         {

@@ -99,7 +99,7 @@ async fn store(
 /// An event has at most one attachment, and only a PUT may replace it.
 async fn reject_duplicate(app: &App, event: u64, may_replace: bool) -> Result<(), ApiError> {
     if !may_replace && app.binaries.exists(event).await? {
-        let message = "The event has an attachment already; PUT replaces it.";
+        let message = "The event already has an attachment; PUT replaces it.";
         return Err(ApiError::new(StatusCode::CONFLICT, "event/Duplicate", message));
     }
     Ok(())

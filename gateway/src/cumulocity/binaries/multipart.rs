@@ -5,7 +5,7 @@ use memchr::memmem::{Finder, find};
 
 /// Maximum size of the headers of one part.
 const MAX_HEADER_BYTES: usize = 16 << 10;
-/// The standard allows only 70.
+/// RFC 2046 allows only 70 bytes, but longer boundaries are accepted.
 const MAX_BOUNDARY_BYTES: usize = 200;
 
 /// An event that the parser emits.
@@ -108,7 +108,7 @@ impl MultipartParser {
         self.state = ParserState::Data;
         let mut lines = text.split("\r\n");
         if lines.next().is_some_and(|line| !line.trim().is_empty()) {
-            return Err(MultipartError("something follows a boundary"));
+            return Err(MultipartError("unexpected text after a boundary"));
         }
         let mut headers = PartHeaders::default();
         for (name, value) in lines.filter_map(|line| line.split_once(':')) {
@@ -162,7 +162,8 @@ mod tests {
 
     #[test]
     fn splits_parts() {
-        let body = b"preamble\r\n--x-y  \r\ncontent-TYPE: text/plain\r\nContent-Disposition:form-data; name=a\r\n\r\n1\r\n--x-\r\n\
+        let body = b"preamble\r\n--x-y  \r\ncontent-TYPE: text/plain\r\n\
+                     Content-Disposition:form-data; name=a\r\n\r\n1\r\n--x-\r\n\
                      --x-y\r\n\r\n\r\n--x-y\r\nX: y\r\n\r\n2\r\n\r\n--x-y--\r\nepilogue";
         let expected = vec![
             (headers("form-data; name=a", Some("text/plain")), b"1\r\n--x-".to_vec()),
@@ -178,7 +179,7 @@ mod tests {
     #[test]
     fn malformed_bodies_fail_or_stay_incomplete() {
         assert_eq!(parse_in_chunks(b"{}", &[1]), Ok((Vec::new(), false)));
-        assert_eq!(parse_in_chunks(b"--x-yz\r\n\r\n", &[1]), Err(MultipartError("something follows a boundary")));
+        assert_eq!(parse_in_chunks(b"--x-yz\r\n\r\n", &[1]), Err(MultipartError("unexpected text after a boundary")));
         let long = [b"--x-y\r\nA: ".to_vec(), vec![b'a'; MAX_HEADER_BYTES]].concat();
         assert_eq!(parse_in_chunks(&long, &[4096]), Err(MultipartError("the headers of a part are too long")));
         assert!(MultipartParser::new("").is_err() && MultipartParser::new(&"x".repeat(201)).is_err());
@@ -188,10 +189,15 @@ mod tests {
         #[test]
         fn contents_round_trip_for_any_chunking(
             // Biased towards the bytes of a delimiter.
-            contents in vec(vec(prop_oneof![Just(b'\r'), Just(b'\n'), Just(b'-'), Just(b'x'), any::<u8>()], 0..200), 0..4),
+            contents in vec(
+                vec(prop_oneof![Just(b'\r'), Just(b'\n'), Just(b'-'), Just(b'x'), any::<u8>()], 0..200),
+                0..4,
+            ),
             lengths in vec(1usize..90, 1..5),
         ) {
-            prop_assume!(contents.iter().all(|content| find(&[b"\r\n", &content[..]].concat(), b"\r\n--x-y").is_none()));
+            prop_assume!(
+                contents.iter().all(|content| find(&[b"\r\n", &content[..]].concat(), b"\r\n--x-y").is_none())
+            );
             let mut body = Vec::new();
             for content in &contents {
                 body.extend_from_slice(b"--x-y\r\nContent-Disposition: d\r\n\r\n");
@@ -205,7 +211,10 @@ mod tests {
 
         #[test]
         fn arbitrary_input_does_not_panic(
-            body in vec(prop_oneof![Just(b"\r\n--x-y".to_vec()), Just(b"\r\n\r\n".to_vec()), vec(any::<u8>(), 0..9)], 0..20),
+            body in vec(
+                prop_oneof![Just(b"\r\n--x-y".to_vec()), Just(b"\r\n\r\n".to_vec()), vec(any::<u8>(), 0..9)],
+                0..20,
+            ),
             length in 1usize..40,
         ) {
             let _ = parse_in_chunks(&body.concat(), &[length]);

@@ -74,7 +74,7 @@ impl UploadBody {
         let timeout = Duration::from_secs(app.config.limits.request_seconds);
         let expects_continue = headers.contains_key(EXPECT);
         let limit =
-            BodyLimit { bytes: max_form_bytes(app), setting: Some("limits.binary_bytes, plus room for a form") };
+            BodyLimit { bytes: max_form_bytes(app), setting: Some("limits.binary_bytes, plus the form overhead") };
         Self { body: Some(body), timeout, time_left: timeout, bytes: 0, limit, expects_continue }
     }
 
@@ -116,7 +116,7 @@ async fn create_blob(app: &App) -> Result<BlobWriter, ApiError> {
     Ok(app.binaries.create(id, app.config.limits.binary_bytes).await?)
 }
 
-/// Reads a body that is either the file or a form that contains it. `api` is the prefix of error identifiers.
+/// Reads a body that is either the file or a form that contains it.
 pub(super) async fn read(app: &App, headers: &HeaderMap, body: UploadBody, api: &str) -> Result<Upload, ApiError> {
     match boundary(headers) {
         Some(boundary) => read_form(app, &boundary, body, api).await,
@@ -134,8 +134,7 @@ async fn read_raw(app: &App, headers: &HeaderMap, mut body: UploadBody) -> Resul
     Ok(Upload { content, object: None, name, media_type })
 }
 
-/// Reads a form with the parts `file` and `object`, in any order. Other parts are ignored. `api` is the prefix of error
-/// identifiers.
+/// Reads a form with the parts `file` and `object`, in any order. Other parts are ignored.
 pub(super) async fn read_form(app: &App, boundary: &str, mut body: UploadBody, api: &str) -> Result<Upload, ApiError> {
     enum PartKind {
         File,

@@ -101,7 +101,7 @@ impl ObjectFilter {
         filter.revert &= filter.has_range();
         for (name, kinds) in DESCENDANT_PARAMETERS.iter().filter(|(name, _)| flag(query, name)) {
             if filter.source.is_none() {
-                return Err(InvalidInput::new(name, "is only for requests with source").into());
+                return Err(InvalidInput::new(name, "requires the parameter source").into());
             }
             filter.child_kinds.extend_from_slice(kinds);
         }
@@ -130,7 +130,7 @@ impl ObjectFilter {
             && !self.child_kinds.is_empty()
         {
             let too_many = |TraversalLimitExceeded| {
-                InvalidInput::new("", format!("more than {max_descendants} objects are below object '{source}'"))
+                InvalidInput::new("", format!("object '{source}' has more than {max_descendants} descendants"))
             };
             self.descendants =
                 inventory.descendant_ids(source, &self.child_kinds, max_descendants).map_err(too_many)?;
@@ -177,7 +177,7 @@ pub(crate) fn reject_empty_parameters(query: &QueryParameters<'_>) -> Result<(),
     }
 }
 
-/// Rejects parameters that are not in `known`, so that a misspelt filter cannot turn a bulk change into an unfiltered
+/// Rejects parameters that are not in `allowed`, so that a misspelt filter cannot turn a bulk change into an unfiltered
 /// one.
 ///
 /// # Errors

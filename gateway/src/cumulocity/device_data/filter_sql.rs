@@ -1,4 +1,4 @@
-//! Translates a [`ObjectFilter`] to SQL.
+//! Translates an [`ObjectFilter`] to SQL.
 
 use sqlx::{QueryBuilder, Sqlite};
 
@@ -96,7 +96,8 @@ impl ObjectFilter {
             // Only CASE guarantees that values other than objects never reach the JSON functions.
             sql.push(
                 ", json_each(CASE fragment.type WHEN 'object' THEN fragment.value ELSE '{}' END) AS series
-                 WHERE json_type(CASE series.type WHEN 'object' THEN series.value ELSE '{}' END, '$.value') IN ('integer', 'real')",
+                 WHERE json_type(CASE series.type WHEN 'object' THEN series.value ELSE '{}' END, '$.value') \
+                 IN ('integer', 'real')",
             );
         } else {
             sql.push(" WHERE true");

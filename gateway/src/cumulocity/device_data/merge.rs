@@ -18,7 +18,7 @@ pub(crate) type FieldUpdate<'m> = (&'m str, Cow<'m, str>);
 /// `check` validates every field of the result.
 ///
 /// # Errors
-/// If `check` fails, or the object would exceed `limits.members` or `max_bytes`.
+/// If `check` fails, or the object would exceed `limits.fields` or `max_bytes`.
 pub(crate) fn merge(
     stored: &[u8],
     patch: &[FieldUpdate<'_>],

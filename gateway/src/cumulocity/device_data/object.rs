@@ -40,7 +40,7 @@ pub struct NewObject {
     /// All fields except `source` and those that the gateway sets: one line of JSON in the client's order, without the
     /// braces.
     pub rest: Bytes,
-    /// A number that identifies the series names of a measurement. 0 if the object has no series.
+    /// A hash of a measurement's series names. 0 if the object has no series.
     pub series: u64,
 }
 

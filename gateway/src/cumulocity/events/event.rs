@@ -58,7 +58,7 @@ pub struct Event {
     pub created_ms: i64,
     /// Time of the last change.
     pub updated_ms: i64,
-    /// The JSON fields, in the format of [`NewObject::rest`].
+    /// The JSON fields, in the format of [`NewObject::body`].
     pub body: Bytes,
 }
 
@@ -83,7 +83,7 @@ pub fn parse_filter(query: &QueryParameters<'_>) -> Result<ObjectFilter, ApiErro
         ..ObjectFilter::parse_with_children(query)?
     };
     if filter.fragment_value.is_some() && filter.fragment.is_none() {
-        return Err(InvalidInput::new("fragmentValue", "is only for requests with fragmentType").into());
+        return Err(InvalidInput::new("fragmentValue", "requires the parameter fragmentType").into());
     }
     Ok(filter)
 }
@@ -100,7 +100,7 @@ impl Event {
     /// current source.
     ///
     /// # Errors
-    /// Names the invalid or immutable field. Also fails if the event would exceed `limits.members` or `max_bytes`.
+    /// Names the invalid or immutable field. Also fails if the event would exceed `limits.fields` or `max_bytes`.
     pub fn merge(
         &self,
         patch: &[u8],

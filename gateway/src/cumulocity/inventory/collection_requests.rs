@@ -108,8 +108,8 @@ pub(crate) async fn update(State(app): AppState, caller: Caller, request: Reques
     Ok(collection_response(&app, &caller, &headers, objects))
 }
 
-/// Whether a body is a collection, by its media type or by its structure. Without the second check, several objects
-/// could be stored as a fragment of one.
+/// Whether a body is a collection, by its media type or by its structure. Without the structural check, a collection
+/// sent as plain JSON would be stored as a single object with a `managedObjects` fragment.
 fn is_collection(content_type: Option<&str>, members: &JsonFields<'_>) -> bool {
     content_type.is_some_and(|media_type| media_type.to_ascii_lowercase().contains("managedobjectcollection"))
         || (members.get(ARRAY_FIELD).is_some()

@@ -116,7 +116,7 @@ impl ExternalId {
         push_segment(&self.value, out);
     }
 
-    /// Appends the JSON of this external id of `object`. `base_url` has no trailing slash.
+    /// Appends the JSON of this external id, which is bound to `object_id`. `base_url` has no trailing slash.
     pub fn render(&self, object: u64, base_url: &str, out: &mut Vec<u8>) {
         out.extend_from_slice(b"{\"externalId\":");
         json::write_string(&self.value, out);
@@ -133,7 +133,7 @@ impl ExternalId {
     }
 }
 
-/// Appends the JSON collection of the external ids of `object`.
+/// Appends the JSON collection of an object's external ids.
 pub fn render_all(ids: &[ExternalId], object: u64, base_url: &str, out: &mut Vec<u8>) {
     out.push(b'{');
     push_array(ids.iter().map(|id| (id, object)), base_url, out);

@@ -126,8 +126,8 @@ pub(crate) async fn get(
     Ok(read_response(&headers, "externalid", body))
 }
 
-/// Waits until these objects are in the in-memory index, which other requests consult. A new object reaches the store
-/// slightly earlier, and its creator holds the locks of its external ids until it is indexed.
+/// Waits until these objects are in the in-memory index, which other requests consult. A new object is stored slightly
+/// before it is indexed. The request that creates it holds the locks of its external ids until then.
 async fn wait_until_indexed(app: &App, tenant: &Tenant, found: impl IntoIterator<Item = (&ExternalId, u64)>) {
     let new = found.into_iter().filter(|(_, object)| !app.inventory.exists(tenant, *object));
     let pending: BTreeSet<_> = new.map(|(id, _)| (tenant.clone(), id.clone())).collect();

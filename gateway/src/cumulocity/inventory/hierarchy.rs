@@ -475,8 +475,14 @@ mod tests {
                 }
                 prop_assert_eq!(inventory.counts(&"t".into()), InventoryCounts { objects: 8, links: links.len() });
                 for id in 1..=8 {
-                    prop_assert_eq!(inventory.ancestor_ids(id, 8).map(sorted), Ok(closure(&links, id, true)));
-                    prop_assert_eq!(inventory.descendant_ids(id, &LinkKind::ALL, 8).map(sorted), Ok(closure(&links, id, false)));
+                    prop_assert_eq!(
+                        inventory.ancestor_ids(id, 8).map(sorted),
+                        Ok(closure(&links, id, true))
+                    );
+                    prop_assert_eq!(
+                        inventory.descendant_ids(id, &LinkKind::ALL, 8).map(sorted),
+                        Ok(closure(&links, id, false))
+                    );
                 }
             }
         }

@@ -24,7 +24,7 @@ use crate::store::{Statement, Value};
 
 /// Standard string fields. Null does not remove them.
 const STRING_FIELDS: [&str; 3] = ["name", "type", "owner"];
-/// Maximum length of those fields.
+/// Maximum length of the [`STRING_FIELDS`].
 const MAX_TEXT_CHARS: usize = 1000;
 
 /// A managed object as a client sent it.
@@ -146,7 +146,7 @@ impl ManagedObject {
     /// replaced as a whole. A patch that repeats the current values counts as a change.
     ///
     /// # Errors
-    /// Names the invalid field. Also fails if the object would exceed `limits.members` or `max_bytes`.
+    /// Names the invalid field. Also fails if the object would exceed `limits.fields` or `max_bytes`.
     pub fn merge(
         &self,
         patch: &[u8],
@@ -465,7 +465,8 @@ mod tests {
         let text = body(&out);
         let head = "{\"id\":\"7\",\"self\":\"http://gate:8080/inventory/managedObjects/7\",\
             \"creationTime\":\"2021-09-03T12:29:01.664Z\",\"lastUpdated\":\"2021-09-03T12:29:01.664Z\",\
-            \"childDevices\":{\"self\":\"http://gate:8080/inventory/managedObjects/7/childDevices\",\"references\":[]},";
+            \"childDevices\":{\"self\":\"http://gate:8080/inventory/managedObjects/7/childDevices\",\
+            \"references\":[]},";
         assert!(text.starts_with(head), "{text}");
         assert!(text.ends_with(r#","name":"One","c8y_IsDevice":{},"owner":"admin"}"#), "{text}");
         let parsed: Value = serde_json::from_str(text).unwrap();
@@ -537,7 +538,8 @@ mod tests {
     proptest! {
         #[test]
         fn merge_matches_a_json_tree_merge(stored in arbitrary_fields(false), patch in arbitrary_fields(true)) {
-            let merged = merged(&serde_json::to_string(&stored).unwrap(), &serde_json::to_string(&patch).unwrap()).unwrap();
+            let merged =
+                merged(&serde_json::to_string(&stored).unwrap(), &serde_json::to_string(&patch).unwrap()).unwrap();
             let mut expected = stored;
             prop_assert_eq!(merged.is_none(), patch.is_empty());
             for (name, value) in patch {

@@ -43,7 +43,7 @@ use crate::http::request::{json_limits, query, read_body};
 use crate::store::{Statement, Value};
 
 pub(crate) const PATH: &str = "/inventory/managedObjects";
-/// How often a delete retries if the hierarchy changes concurrently.
+/// Maximum number of attempts of a delete while the hierarchy changes concurrently.
 const MAX_DELETE_ATTEMPTS: usize = 8;
 
 /// Builds the response to the POST of an object, which has no references yet.
@@ -53,7 +53,7 @@ pub(crate) fn created_response(caller: &Caller, object: &ManagedObject, headers:
         .respond(headers, || render(object, caller).to_vec())
 }
 
-/// Stores and publishes a new object according to `mode`. `extra` adds statements to the commit.
+/// Stores and publishes a new object according to `mode`. `extra_statements` adds statements to the commit.
 pub(crate) async fn create_object(
     app: &App,
     caller: &Caller,
@@ -66,8 +66,8 @@ pub(crate) async fn create_object(
     Ok((objects.swap_remove(0), outcome))
 }
 
-/// Atomically stores and publishes new objects and binds their external ids, according to `mode`. `extra` gets the
-/// first id and adds statements to the commit.
+/// Atomically stores and publishes new objects and binds their external ids, according to `mode`. `extra_statements`
+/// gets the first id and adds statements to the commit.
 pub(crate) async fn create_objects(
     app: &App,
     caller: &Caller,
@@ -349,8 +349,11 @@ async fn collect_deletions(
 ) -> Result<BTreeSet<u64>, ApiError> {
     let object = load(app, tenant, Some(id)).await?;
     let limit = app.config.limits.bulk_count;
-    let too_many =
-        || ApiError::unprocessable(format!("More than {limit} objects would be deleted; delete parts first."));
+    let too_many = || {
+        ApiError::unprocessable(format!(
+            "More than {limit} objects would be deleted; delete some of the descendants first."
+        ))
+    };
     let mut to_delete = BTreeSet::from([id]);
     if options.force || (options.cascade && (object.is_device() || object.is_group())) {
         to_delete.extend(

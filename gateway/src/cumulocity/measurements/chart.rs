@@ -103,7 +103,7 @@ impl<'w> Chart<'w> {
         if self.columns.len() == MAX_SERIES {
             return Err(InvalidInput::new(
                 "series",
-                format!("there are more than {MAX_SERIES}; name those that you want"),
+                format!("there are more than {MAX_SERIES} series; list the ones you need"),
             ));
         }
         let column = self.columns.len();
@@ -344,7 +344,7 @@ mod tests {
             json!({"f": all}).to_string()
         };
         let error_text = |result: Result<bool, InvalidInput>| result.unwrap_err().to_string();
-        assert!(error_text(Chart::new(&spec).add(0, &body(0..MAX_SERIES + 1))).contains("name those that you want"));
+        assert!(error_text(Chart::new(&spec).add(0, &body(0..MAX_SERIES + 1))).contains("list the ones you need"));
         let (mut chart, all_series) = (Chart::new(&spec), body(0..MAX_SERIES));
         for time in 0..MAX_CELLS / MAX_SERIES {
             assert!(chart.add(-(time as i64), &all_series).unwrap());
@@ -367,15 +367,24 @@ mod tests {
         ) {
             const FRAGMENTS: [&str; 3] = ["a", "a.b", "c"];
             const SERIES: [&str; 2] = ["b.c", "c"];
-            let interval = [AggregationInterval::Instant, AggregationInterval::parse("1s").unwrap(), AggregationInterval::parse("7s").unwrap(), AggregationInterval::parse("1m").unwrap()][interval];
+            let interval = [
+                AggregationInterval::Instant,
+                AggregationInterval::parse("1s").unwrap(),
+                AggregationInterval::parse("7s").unwrap(),
+                AggregationInterval::parse("1m").unwrap(),
+            ][interval];
             let name = |f: usize, s: usize| format!("{}.{}", FRAGMENTS[f], SERIES[s]);
             let names: Vec<String> = named.iter().map(|number| name(number / 2, number % 2)).collect();
             let spec = spec(interval, &ALL, &names.iter().map(String::as_str).collect::<Vec<_>>());
-            let bodies = points.iter().map(|(time, f, s, value)| (*time, json!({FRAGMENTS[*f]: {SERIES[*s]: {"value": value}}})));
+            let bodies = points
+                .iter()
+                .map(|(time, f, s, value)| (*time, json!({FRAGMENTS[*f]: {SERIES[*s]: {"value": value}}})));
             let actual = chart(&spec, bodies.collect());
 
             let mut cells: BTreeMap<(i64, usize, usize), Vec<f64>> = BTreeMap::new();
-            for (time, f, s, value) in points.iter().filter(|(_, f, s, _)| names.is_empty() || names.contains(&name(*f, *s))) {
+            for (time, f, s, value) in
+                points.iter().filter(|(_, f, s, _)| names.is_empty() || names.contains(&name(*f, *s)))
+            {
                 cells.entry((interval.bucket_start(*time), *f, *s)).or_default().push(*value);
             }
             let times: BTreeSet<_> = cells.keys().map(|(time, ..)| timestamps::format_ms(*time)).collect();
@@ -385,7 +394,10 @@ mod tests {
             let found: BTreeSet<_> = cells.keys().map(|(_, f, s)| (*f, *s)).collect();
             prop_assert_eq!(columns.len(), found.len());
             for (time, f, s) in cells.keys().flat_map(|(time, ..)| found.iter().map(move |(f, s)| (*time, *f, *s))) {
-                let column = columns.iter().position(|one| one["type"] == FRAGMENTS[f] && one["name"] == SERIES[s]).unwrap();
+                let column = columns
+                    .iter()
+                    .position(|one| one["type"] == FRAGMENTS[f] && one["name"] == SERIES[s])
+                    .unwrap();
                 let cell = &actual["values"][timestamps::format_ms(time)][column];
                 let values = cells.get(&(time, f, s)).map_or(&[][..], Vec::as_slice);
                 let (count, sum) = (values.len() as f64, values.iter().sum::<f64>());
@@ -402,7 +414,9 @@ mod tests {
                     ("stdDevSamp", if_any((squares / (count - 1.0)).sqrt()).filter(|_| count > 1.0)),
                 ] {
                     match (cell[name].as_f64(), expected) {
-                        (Some(actual), Some(expected)) => prop_assert!((actual - expected).abs() < 1e-9, "{name}: {actual} {expected}"),
+                        (Some(actual), Some(expected)) => {
+                            prop_assert!((actual - expected).abs() < 1e-9, "{name}: {actual} {expected}");
+                        }
                         (actual, expected) => prop_assert_eq!(actual, expected, "{}", name),
                     }
                 }

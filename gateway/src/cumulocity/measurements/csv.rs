@@ -10,7 +10,7 @@ use crate::base::json::InvalidInput;
 
 const HEADER_ROW: &str = "time,source,device_name,fragment.series,value,unit\n";
 
-/// Renders the CSV table. `name` looks up the name of a device.
+/// Renders the CSV table. `device_name` looks up the name of a device.
 ///
 /// # Errors
 /// If the table would exceed `max_bytes`.

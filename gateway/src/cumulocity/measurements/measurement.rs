@@ -80,8 +80,9 @@ fn is_object(raw: &str) -> bool {
     raw.starts_with('{')
 }
 
-/// Parses the filter parameters. The first of a repeated parameter wins, and unknown parameters are ignored. Deletes
-/// name the fragment `fragmentType` and lists `valueFragmentType`, and both names are accepted.
+/// Parses the filter parameters. The first of a repeated parameter wins, and unknown parameters are ignored. The
+/// fragment parameter is `fragmentType` in delete requests and `valueFragmentType` in list requests. Both names are
+/// accepted in either.
 ///
 /// # Errors
 /// Names the parameter with an invalid value.
@@ -116,7 +117,7 @@ pub struct Measurement {
     pub source: u64,
     /// `type`. It is also in the body.
     pub kind: Box<str>,
-    /// The JSON fields, in the format of [`NewObject::rest`].
+    /// The JSON fields, in the format of [`NewObject::body`].
     pub body: Bytes,
 }
 

@@ -75,7 +75,7 @@ fn parse_spec(query: &QueryParameters<'_>) -> Result<ChartSpec, ApiError> {
     let (bad, invalid) = (StatusCode::BAD_REQUEST, StatusCode::UNPROCESSABLE_ENTITY);
     let all = |name: &'static str| query.iter().filter(move |(other, _)| other == name).map(|(_, value)| &**value);
     let interval = if let Some(text) = parameter(query, "aggregationInterval") {
-        let reason = "must be a number from 1 to 999 and one of the units s, m, h, d, w, M, q and y, as 15m";
+        let reason = "must be a number from 1 to 999 followed by a unit (s, m, h, d, w, M, q or y), such as 15m";
         AggregationInterval::parse(text)
             .ok_or_else(|| parameter_error(invalid, INVALID, "aggregationInterval", reason))?
     } else if let Some(name) = parameter(query, "aggregationType") {
@@ -103,7 +103,7 @@ fn parse_spec(query: &QueryParameters<'_>) -> Result<ChartSpec, ApiError> {
     let series: Vec<Box<str>> = all("series").map(Box::from).collect();
     // Names may contain dots, so only the measurements themselves show where the fragment name ends.
     if series.iter().any(|name| !name.trim_matches('.').contains('.')) {
-        let reason = "must be the names of a fragment and of a series in it, as c8y_Temperature.T";
+        let reason = "must have the form fragment.series, such as c8y_Temperature.T";
         return Err(parameter_error(invalid, "measurement/Unprocessable Entity", "series", reason));
     }
     Ok(ChartSpec { interval, functions, series, oldest_units: !flag_or(query, "revert", true) })

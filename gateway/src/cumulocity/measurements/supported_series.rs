@@ -2,8 +2,8 @@
 //! measurements for.
 //!
 //! The table `measurement_series` points to one measurement for each series. If that measurement was deleted, the next
-//! request scans for another, newest first. Each request scans a limited number and saves a cursor for the next. The
-//! series is listed until the scan is complete.
+//! request scans for another, newest first. Each request scans a limited number of measurements and saves a cursor for
+//! the next request. The series stays listed until the scan is complete.
 
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};

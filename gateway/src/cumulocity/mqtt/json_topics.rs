@@ -62,7 +62,7 @@ impl JsonTopic {
         device.requests.send_ignoring_body(self.mode, method, &path, body).await
     }
 
-    /// Parses the objects of a publication into `new`. `cached` is reused across publications.
+    /// Parses the objects of a publication into `batch`. `cached` is reused across publications.
     pub(super) async fn parse_into(
         &self,
         app: &Arc<App>,

@@ -83,7 +83,7 @@ impl SessionFactory for CumulocitySessionFactory {
                     let serial = serial_from_client_id(&login.client_id);
                     if serial.is_empty() || is_too_long(serial) {
                         let reason =
-                            format!("the client id has to name a device with 1 to {MAX_NAME_CHARS} characters");
+                            format!("the client id must contain a device id of 1 to {MAX_NAME_CHARS} characters");
                         return Err(ConnectRefusal::new(RefusalCode::ClientId, reason));
                     }
                     format!("user/{tenant}/{user}/{serial}")
@@ -106,7 +106,7 @@ impl SessionFactory for CumulocitySessionFactory {
 }
 
 impl CumulocitySessionFactory {
-    /// Creates the factory. `api` is the router of the REST API of `app`.
+    /// Creates the factory. `router` serves the REST API of `app`.
     #[must_use]
     pub fn new(app: Arc<App>, registrar: Arc<dyn DeviceRegistrar>, api: Router, base_url: String) -> Self {
         Self { app, registrar, api, base_url }

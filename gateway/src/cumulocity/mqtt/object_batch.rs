@@ -1,5 +1,5 @@
-//! Measurements, events and alarms from devices. They are most of the traffic, so they bypass the REST router. The
-//! result is the same.
+//! Measurements, events and alarms from devices. They make up most of the traffic, so they bypass the REST router. The
+//! result is the same as that of a REST request.
 
 use std::future::ready;
 use std::sync::Arc;

@@ -80,7 +80,9 @@ impl OperationTopic {
                     Err(RecvError::Lagged(_)) => self.needs_read = true,
                     Err(RecvError::Closed) => std::future::pending().await,
                 },
-                () = sleep_until(self.next_poll.unwrap_or_else(Instant::now)), if self.next_poll.is_some() => self.needs_read = true,
+                () = sleep_until(self.next_poll.unwrap_or_else(Instant::now)), if self.next_poll.is_some() => {
+                    self.needs_read = true;
+                }
             }
         }
     }

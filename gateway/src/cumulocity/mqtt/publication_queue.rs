@@ -47,7 +47,7 @@ pub(super) struct DeviceReply {
     pub(super) payload: Vec<u8>,
 }
 
-/// The result of the oldest publications.
+/// The result of processing one batch of publications.
 #[derive(Default)]
 pub(super) struct BatchResult {
     /// The number of completed publications.
@@ -109,7 +109,9 @@ impl PublicationQueue {
                 }
                 completed = OptionFuture::from(self.in_flight.front_mut()), if !self.in_flight.is_empty() => {
                     self.in_flight.pop_front();
-                    completed.expect("invariant: the branch is only enabled if there is a task").map(|completed| self.completed = completed)
+                    completed
+                        .expect("invariant: the branch is only enabled if there is a task")
+                        .map(|completed| self.completed = completed)
                 }
                 else => return pending().await,
             };
@@ -166,7 +168,11 @@ impl Drop for PublicationQueue {
     fn drop(&mut self) {
         let lost = self.unfinished.iter().skip(self.completed.publications).filter(|is_qos0| **is_qos0).count();
         if lost > 0 {
-            let reason = self.device.requests.abort_reason().unwrap_or("the connection ended first".into());
+            let reason = self
+                .device
+                .requests
+                .abort_reason()
+                .unwrap_or("the connection closed before the publication was processed".into());
             let example = self.queued.iter().rfind(|publication| publication.qos == 0);
             let (topic, payload) = example.map_or(("", &[][..]), |one| (&*one.topic, payload_of(one)));
             let example = RefusalExample { client: &self.device.serial, topic, payload };
@@ -230,7 +236,7 @@ async fn ingest_batch(
     batch: Vec<IncomingPublication>,
 ) -> PendingCommit {
     let (publications, mut replies) = (batch.len(), Vec::new());
-    // The publications of the objects in `new`.
+    // The publications whose objects are in `objects`.
     let mut valid = Vec::with_capacity(publications);
     let mut cached = CachedSource::default();
     for publication in batch {
@@ -251,8 +257,8 @@ async fn ingest_batch(
     }
     let stored = device.requests.queue_each(json_topic.mode, new).await;
     if cached.is_stale(&device) {
-        // The device was deleted while it was sending. Retrying the late publications creates it again, and nothing may
-        // overtake them.
+        // The device was deleted while it was sending. Retrying the failed publications creates the device again. Wait
+        // for them here, so that later publications cannot overtake them.
         for (publication, outcome) in valid.iter().zip(stored.await) {
             replies.extend(match outcome {
                 Ok(()) => None,

@@ -51,7 +51,7 @@ pub(super) struct RestClient {
     pub(super) tenant: Option<Tenant>,
     base_url: String,
     abort_signal: Arc<AbortSignal>,
-    /// The full topics that missed messages since the last call of [`RestClient::take_missed`].
+    /// The full topics that missed messages since the last call of [`RestClient::take_missed_failure`].
     missed: MissedTopics,
 }
 
@@ -81,7 +81,7 @@ pub(super) struct RequestFailure {
 }
 
 impl RequestFailure {
-    /// The API returned a response that it never should.
+    /// The error for a response that the API should never return.
     pub(super) fn unexpected() -> Self {
         let message = "The request failed.".to_owned();
         Self { status: StatusCode::INTERNAL_SERVER_ERROR, error: "general/internalError".to_owned(), message }
@@ -96,8 +96,8 @@ impl RequestFailure {
         Self { status: kind.status(), error: kind.identifier().to_owned(), message: message.into() }
     }
 
-    /// Returns the reason to record if the publication can be acknowledged despite this failure. `invalid` is the
-    /// reason for bad input.
+    /// Returns the reason to record if the publication can be acknowledged despite this failure. `invalid_reason` is
+    /// the reason for bad input.
     ///
     /// This is an allowlist. Anything else may be the gateway's fault, so it returns `None` and must not be
     /// acknowledged.
@@ -152,7 +152,7 @@ impl RestClient {
     /// Sends a request. `mode` is the value of `X-Cumulocity-Processing-Mode`. An empty response is returned as `null`.
     ///
     /// Never returns if the user was removed. The connection is then closed, see [`RestClient::abort_reason`]. A full
-    /// topic does not fail the request, see [`RestClient::take_missed`].
+    /// topic does not fail the request, see [`RestClient::take_missed_failure`].
     pub(super) async fn send(
         &self,
         mode: &str,
@@ -248,8 +248,8 @@ impl RestClient {
         Err(RequestFailure { status, error: text("error"), message: text("message") })
     }
 
-    /// Records a failure as the refusal of `count` publications or rows, which can then be acknowledged. `invalid` is
-    /// the reason for bad input.
+    /// Records a failure as the refusal of `count` publications or rows, which can then be acknowledged.
+    /// `invalid_reason` is the reason for bad input.
     ///
     /// Every failed publication passes through here before the client gets a reply. Unless the failure is known to be
     /// the client's fault or a full topic, this closes the connection and never returns.

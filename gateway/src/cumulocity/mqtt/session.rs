@@ -93,7 +93,8 @@ impl ClientSession {
         }
     }
 
-    /// A clean session discards the durable consumer that the client id had on this topic, unless that is in use.
+    /// Deletes the durable consumer named after the client id on this topic, as a clean session requires. A consumer
+    /// that is in use is kept.
     async fn discard_durable_consumer(&mut self, topic: &Arc<TopicKey>) -> Result<(), Cow<'static, str>> {
         let consumers = self.app.topics.topic_statistics(topic).map(|topic| topic.consumers).unwrap_or_default();
         if consumers.iter().any(|consumer| consumer.name == self.client_id && consumer.clients == 0) {
@@ -163,9 +164,7 @@ impl Session for ClientSession {
                 requests.tenant.as_ref(),
                 "the client id names the device, so set one, as with mosquitto_pub -i d:pump1",
             ),
-            ClientRole::Consumer(claims) => {
-                (Some(&claims.tenant), "the client has published a message, which consumers cannot do")
-            }
+            ClientRole::Consumer(claims) => (Some(&claims.tenant), "consumers cannot publish messages"),
         };
         // The connection ends, but a client that publishes with QoS 0 does not notice that.
         let (client, topic) = (&*self.client_id, &*publication.topic);
@@ -188,7 +187,7 @@ impl Session for ClientSession {
             let Some(name) = filter.strip_prefix(NOTIFICATION_TOPIC_PREFIX) else {
                 let devices = "s/ds, s/e, error or another topic for devices";
                 return Err(format!(
-                    "it has to be {NOTIFICATION_TOPIC_PREFIX}SUBSCRIPTION, {devices}, without wildcards.{}",
+                    "the topic must be {NOTIFICATION_TOPIC_PREFIX}SUBSCRIPTION, {devices}, without wildcards.{}",
                     topic_hint(filter)
                 )
                 .into());
@@ -214,7 +213,7 @@ impl Session for ClientSession {
     }
 
     fn unsubscribe(&mut self, filter: &str) {
-        // A durable consumer stays: what the client has not acknowledged is redelivered when it resubscribes.
+        // A durable consumer is kept. Unacknowledged messages are redelivered when the client resubscribes.
         self.consumers.retain(|consumer| &*consumer.topic != filter);
         if let ClientRole::User(_, Some(device)) = &mut self.role {
             device.unsubscribe(filter);
@@ -271,7 +270,7 @@ impl Session for ClientSession {
                 match consumer.take_messages().await {
                     Ok(messages) => events.extend(messages.into_iter().map(SessionEvent::Message)),
                     Err(error) => {
-                        tracing::error!(%error, cause = ?error, "reading the backlog failed");
+                        tracing::error!(%error, cause = ?error, "failed to read the backlog");
                         self.close_reason = Some("the backlog cannot be read".into());
                     }
                 }

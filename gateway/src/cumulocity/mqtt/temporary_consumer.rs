@@ -1,8 +1,8 @@
 //! Consumers that are removed when their MQTT client disconnects, because it asked for a clean session.
 //!
 //! They are ordinary consumers of a persistent topic, so a slow client misses nothing while it is connected. Their
-//! names contain [`MARK`], which other consumer names cannot. At startup, this identifies those that a crash left
-//! behind.
+//! names contain [`TEMPORARY_MARKER`], which other consumer names cannot. At startup, the marker identifies the
+//! consumers that a crash left behind.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,7 +71,7 @@ pub async fn remove_temporary_consumers(app: &App) {
 }
 
 async fn remove(writer: Writer, topic: Arc<TopicKey>, name: Box<str>) {
-    // If the gateway is stopping, the next start removes it.
+    // If the gateway is stopping, the consumer is removed at the next startup.
     while !matches!(writer.unsubscribe(topic.clone(), &name).await, Ok(_) | Err(WriteError::Stopping)) {
         tokio::time::sleep(RETRY_INTERVAL).await;
     }

@@ -88,9 +88,9 @@ impl RowTopic {
 /// Returns a hint for an unsupported topic whose purpose is recognisable. It is appended to a sentence.
 pub(super) fn topic_hint(topic: &str) -> &'static str {
     if topic.starts_with("/tt/") {
-        " Topics of streams need an MQTT token of the Messaging API as the password."
+        " Stream topics need an MQTT token of the Messaging API as the password."
     } else if topic.starts_with("devicecontrol/operations") {
-        " The rows 501 to 507 on s/us change the status of operations."
+        " Use the templates 501 to 507 on s/us to change the status of operations."
     } else {
         ""
     }
@@ -155,7 +155,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_topics_do_not_panic(topic in "\\PC{0,30}|[stqcu/é]{0,8}|[tqc]?/?(event|alarm)/(events|alarms)/[a-zA-Z/]{0,12}") {
+        fn arbitrary_topics_do_not_panic(
+            topic in "\\PC{0,30}|[stqcu/é]{0,8}|[tqc]?/?(event|alarm)/(events|alarms)/[a-zA-Z/]{0,12}",
+        ) {
             let _ = (JsonTopic::parse(&topic), RowTopic::parse(&topic));
         }
 

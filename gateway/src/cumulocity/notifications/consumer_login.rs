@@ -7,7 +7,7 @@ use crate::cumulocity::App;
 use crate::engine::backlog::{AttachRequest, TopicKey};
 use crate::engine::consumer::ConsumerKind;
 
-/// Builds the request to attach a client to the token's consumer under the name `member`, or returns why it may not
+/// Builds the request to attach a client to the token's consumer under `member_name`, or returns why the client may not
 /// connect.
 pub(crate) fn attach_request(
     app: &App,

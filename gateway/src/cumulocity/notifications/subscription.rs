@@ -503,7 +503,8 @@ mod tests {
             (Api::Alarms, Action::Update),
             (Api::Operations, Action::Create),
         ];
-        let everything = "- managedobjects managedobjects measurements events+eventsWithChildren alarms+alarmsWithChildren operations";
+        let everything = "- managedobjects managedobjects measurements events+eventsWithChildren \
+                          alarms+alarmsWithChildren operations";
         for (context, apis, is_own_source, expected) in [
             ("mo", r#"["*"]"#, true, everything),
             ("mo", "null", true, everything),

@@ -37,7 +37,7 @@ struct TenantSubscriptions {
 /// Tenant-wide subscriptions with the same API and type filter.
 #[derive(Default)]
 struct TypeFilterGroup {
-    /// Each subscription, with the value of `dropped` when it was added.
+    /// Each subscription, with the value of `dropped_count` when it was added.
     members: Vec<(Arc<Subscription>, u64)>,
     /// The number of messages that were dropped for the whole group.
     dropped: AtomicU64,
@@ -46,8 +46,8 @@ struct TypeFilterGroup {
 impl SubscriptionIndex {
     /// Returns the id and frame type of each subscription that matches `message`, before filters run.
     ///
-    /// `drops` gets one subscription of a group and the group's size, and returns whether its type filter is known to
-    /// drop the message. Such groups are skipped.
+    /// `filter_drops` gets one subscription of a group and the group's size, and returns whether its type filter is
+    /// known to drop the message. Such groups are skipped.
     ///
     /// `ancestors` returns the ids of all ancestors of the message's source, without duplicates and without the source
     /// itself. It is only called if a subscription follows children and the API supports that.
@@ -371,7 +371,10 @@ mod tests {
                 let apis = if subscribed_source.is_none() && matches!(apis, 2 | 3) { APIS[1] } else { APIS[apis] };
                 let subscription = subscription(id, subscribed_source, apis);
                 let own = subscribed_source.is_none_or(|subscribed_source| subscribed_source == source);
-                if !removed.contains(&id) && (own || subscribed_source.is_some_and(|subscribed_source| ancestors.contains(&subscribed_source))) {
+                if !removed.contains(&id)
+                    && (own
+                        || subscribed_source.is_some_and(|subscribed_source| ancestors.contains(&subscribed_source)))
+                {
                     expected.extend(subscription.frame_types(api, Action::Create, own).map(|kind| (id, kind)));
                 }
                 index.insert(&"t".into(), subscription);

@@ -157,7 +157,7 @@ pub(crate) async fn delete_by_query(State(app): AppState, caller: Caller, uri: U
     let context = *selector.context.get_or_insert(SubscriptionContext::Mo);
     match (context, selector.source) {
         (SubscriptionContext::Mo, None) => {
-            Err(ApiError::unprocessable("source: is needed unless 'context' is 'tenant'"))
+            Err(ApiError::unprocessable("source: is required unless 'context' is 'tenant'"))
         }
         (SubscriptionContext::Tenant, Some(_)) => Err(ApiError::unprocessable("source: is only for the context 'mo'")),
         _ => {

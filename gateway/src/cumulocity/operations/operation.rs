@@ -100,7 +100,7 @@ impl Operation {
     /// stored `failureReason` is removed when the status is not FAILED.
     ///
     /// # Errors
-    /// Names the missing, invalid or immutable field. Also fails if the operation would exceed `limits.members` or
+    /// Names the missing, invalid or immutable field. Also fails if the operation would exceed `limits.fields` or
     /// `max_bytes`.
     pub fn merge(&self, patch: &[u8], limits: &JsonLimits, max_bytes: usize) -> Result<Self, InvalidInput> {
         const REASON: &str = "failureReason";

@@ -1,10 +1,10 @@
-//! Adds up a device's silence across restarts, so that it gets its alarm on a box that restarts more often than the
-//! device's interval.
+//! Adds up a device's silence across restarts, so that its alarm is raised even if the gateway restarts more often than
+//! the device's interval.
 //!
-//! Only running time counts, since the gateway receives nothing while it is off. The table `meta` has that time as one
-//! counter, and for each silent device the counter's value when its silence began. Only devices that have sent nothing
-//! since the start are recorded: a message causes no write, and the task ends once each device has sent one or has
-//! its alarm.
+//! Only running time counts, since the gateway receives nothing while it is off. The table `meta` stores the total
+//! running time as a counter, and for each silent device the counter's value when its silence began. Only devices that
+//! have sent nothing since startup are recorded, so a message causes no write. The task ends once every device has sent
+//! a message or has an alarm.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -18,18 +18,19 @@ use crate::cumulocity::App;
 use crate::engine::writer::WriteError;
 use crate::store::{Statement, Value};
 
-/// How often devices that have sent a message are removed from the record.
+/// How often to save changes, such as removing the rows of devices that have sent a message.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
-/// A device is recorded after an eighth of its interval, or after this time. One that sends sooner causes no write.
+/// A silent device is recorded after an eighth of its interval, or after this time if that is shorter. A device that
+/// sends sooner causes no write.
 const MAX_RECORD_DELAY_MS: i64 = 60_000;
 
-/// The stored counter and devices, and how much of this run is saved.
+/// The stored counter and silent devices, and how much of the current run has been saved.
 struct SilenceState {
     /// [`crate::base::clock::Clock::running_ms`] before the listeners opened.
     started_ms: i64,
-    /// The counter at that moment.
+    /// The counter's value at `started_ms`.
     base_ms: i64,
-    /// The devices that have a row.
+    /// The devices that have a row in `meta`.
     devices: HashSet<u64>,
     /// How much of this run the stored counter includes.
     saved_ms: i64,
@@ -114,7 +115,7 @@ impl AvailabilityMonitor {
         silent.filter_map(|(id, device)| Some((*id, device.interval_ms.filter(|ms| *ms > 0)?))).collect()
     }
 
-    /// Moves a device's last message back by `earlier_ms`, unless one has arrived since `started_ms`.
+    /// Moves the time of a device's last message back by `silence_ms`, unless a message has arrived since `started_ms`.
     fn extend_silence(&self, id: u64, earlier_ms: i64, started_ms: i64) {
         if let Some(device) = self.read().get(&id) {
             let earlier = |last_seen_ms: i64| {

@@ -104,7 +104,7 @@ pub(crate) fn parse_ids(text: &str) -> Result<BTreeSet<u64>, InvalidInput> {
                 .ok_or_else(|| InvalidInput::new("ids", "must be ids of decimal digits, separated by commas"))?,
         );
         if ids.len() > MAX_IDS {
-            return Err(InvalidInput::new("ids", format!("names more than {MAX_IDS} objects")));
+            return Err(InvalidInput::new("ids", format!("has more than {MAX_IDS} ids")));
         }
     }
     Ok(ids)
@@ -121,7 +121,7 @@ mod tests {
         let ids = (0..=MAX_IDS).map(|id| id.to_string()).collect::<Vec<_>>().join(",");
         for (query, reason) in [
             ("ids=1,x", "ids: must be ids of decimal digits, separated by commas"),
-            (&format!("ids={ids}"), "ids: names more than 2000 objects"),
+            (&format!("ids={ids}"), "ids: has more than 2000 ids"),
             ("type=", "type: must not be empty"),
             ("text=", "text: must not be empty"),
             ("childAssetId=x", "childAssetId: must be an id of decimal digits"),

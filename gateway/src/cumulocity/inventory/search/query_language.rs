@@ -607,7 +607,9 @@ mod tests {
         }
 
         #[test]
-        fn arbitrary_input_does_not_panic(text in "[()'$a-z =é]{0,40}|(\\(|not |and |or |id eq 1|has\\(x\\)|\\)|'|\\$orderby=a| ){0,12}") {
+        fn arbitrary_input_does_not_panic(
+            text in "[()'$a-z =é]{0,40}|(\\(|not |and |or |id eq 1|has\\(x\\)|\\)|'|\\$orderby=a| ){0,12}",
+        ) {
             let _ = parse(&text);
         }
     }

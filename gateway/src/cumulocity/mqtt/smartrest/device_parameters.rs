@@ -68,7 +68,8 @@ pub(super) fn update(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
 fn parse_setting(row: &mut RowParameters<'_>) -> Result<Setting, String> {
     let [path, kind, text] = std::array::from_fn(|_| row.text().unwrap_or_default());
     let names = split_path(path)?;
-    let type_mismatch = || format!("{path}: {} does not fit the type {}", quoted_excerpt(text), quoted_excerpt(kind));
+    let type_mismatch =
+        || format!("{path}: {} is not a valid value of type {}", quoted_excerpt(text), quoted_excerpt(kind));
     let value = match (kind.to_ascii_uppercase().as_str(), text) {
         (_, "") => "null".to_owned(),
         ("BOOLEAN", _) => text.parse::<bool>().map_err(|_| type_mismatch())?.to_string(),
@@ -87,7 +88,7 @@ fn split_path(path: &str) -> Result<Vec<String>, String> {
     const MAX: usize = 10;
     let names: Vec<String> = path.split('.').map(str::to_owned).collect();
     if names.len() > MAX || names.iter().any(String::is_empty) {
-        return Err(format!("path: {} must be names with dots between them, at most {MAX}", quoted_excerpt(path)));
+        return Err(format!("path: {} must be at most {MAX} names separated by dots", quoted_excerpt(path)));
     }
     Ok(names)
 }

@@ -72,7 +72,7 @@ fn create_or_link(
     })
 }
 
-/// Replies with the serials of the device's children. `found` holds those from the pages before `page`.
+/// Replies with the serials of the device's children. `serials` holds those from the pages before `page`.
 pub(super) fn list_children(device: String, page: usize, mut found: Vec<String>) -> RowTask {
     let (size, number) = (MAX_PAGE_SIZE.to_string(), page.to_string());
     let parameters = [("pageSize", &*size), ("currentPage", &*number)];

@@ -44,7 +44,8 @@ use crate::http::problem::ProblemKind;
 /// The topic on which devices receive operations and replies as rows.
 pub(in crate::cumulocity::mqtt) const DOWNSTREAM_TOPIC: &str = "s/ds";
 pub(in crate::cumulocity::mqtt) const ERROR_TOPIC: &str = "s/e";
-/// Maximum number of error rows for one batch. A batch with more publications than this gets one per publication.
+/// Maximum number of error rows for one batch. If the batch has more publications than this, the limit is the number of
+/// publications.
 const MAX_ERRORS: usize = 100;
 /// Maximum number and total size of reply rows for one batch of publications.
 const MAX_REPLIES: usize = 4_096;

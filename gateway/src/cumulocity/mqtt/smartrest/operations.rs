@@ -96,7 +96,7 @@ pub(super) fn set_profile(row: &mut RowParameters<'_>) -> Result<RowTask, String
         let current = operation["profileId"].as_str();
         let id = given.as_deref().or(current);
         if id.is_none() && operation.is_null() {
-            return Err("no device profile is being applied, so the row has to name one".to_owned());
+            return Err("no device profile is being applied, so the row must specify a profile id".to_owned());
         }
         // Not every operation names the profile that it was created from.
         let name = operation["profileName"].as_str().filter(|_| current == id);

@@ -68,7 +68,7 @@ impl<'r> RowParameters<'r> {
         self.now
     }
 
-    /// Like [`RowParameters::time`], directly after the number `name`.
+    /// Like [`RowParameters::next_time`], directly after the number `name`.
     pub(super) fn time_after(&mut self, name: &str) -> Result<&'r str, String> {
         match self.split_number() {
             Some(split) if !split.ends_with_timestamp() => Err(split.error(name)),
@@ -138,8 +138,7 @@ impl<'r> RowParameters<'r> {
             format!("the template has no parameter for {}; a text with a comma needs quotes", quoted_excerpt(extra))
         });
         let unit = self.ambiguous_unit.map(|_| {
-            "'1' was stored as the unit; if it is one, put it in quotes; a value needs a decimal point, not a comma"
-                .to_owned()
+            "'1' was stored as the unit; quote it if that is intended, or use a decimal point, not a comma".to_owned()
         });
         unit.into_iter().chain(invalid_time).chain(unread).collect()
     }

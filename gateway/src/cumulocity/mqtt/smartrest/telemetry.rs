@@ -13,7 +13,8 @@ use crate::base::json::JsonLimits;
 use crate::base::timestamps;
 use crate::cumulocity::device_data::object::SERVER_FIELDS;
 
-/// A time further in the future comes from a wrong clock, and must not keep later reports from being stored.
+/// How far a device's clock may be ahead. A time further in the future comes from a wrong clock, and must not keep
+/// later reports from being stored.
 const MAX_CLOCK_LEAD_MS: i64 = 3_600_000;
 
 /// Starts a measurement, event or alarm with its source, type and time.
@@ -89,13 +90,13 @@ pub(super) fn signal_strength(row: &mut RowParameters<'_>) -> Result<RowTask, St
         }
     }
     if series.is_empty() {
-        return Err("one of the parameters 'rssi' and 'ber' is needed".to_owned());
+        return Err("either the parameter 'rssi' or 'ber' is required".to_owned());
     }
     let time = row.time_after("ber")?;
     Ok(RowTask::Create(IngestCollection::Measurements, base_object(row, NAME, time).value(NAME, series)))
 }
 
-/// A measurement with one series, whose fragment and series names are fixed by the template.
+/// Creates a measurement with one series, whose fragment and series names are fixed by the template.
 pub(super) fn sensor(
     row: &mut RowParameters<'_>,
     parameter: &str,
@@ -135,7 +136,7 @@ pub(super) fn event(row: &mut RowParameters<'_>, kind: &str, text: &str) -> Json
     base_object(row, kind, time).text("text", text)
 }
 
-/// `c8y_Position`
+/// Reads the fields of `c8y_Position`.
 pub(super) fn position(row: &mut RowParameters<'_>) -> Result<JsonBuilder, String> {
     if let Some(split) = SplitNumber::in_position(row.unread()) {
         return Err(split.error("lat"));
@@ -149,8 +150,8 @@ pub(super) fn position(row: &mut RowParameters<'_>) -> Result<JsonBuilder, Strin
     Ok(position)
 }
 
-/// A location event. With `update_device`, the position is also stored in the device, unless it has reported a later
-/// one.
+/// Creates a location event. If `update_device` is set, the position is also stored in the managed object, unless the
+/// device has reported a later position.
 pub(super) fn location(row: &mut RowParameters<'_>, update_device: bool) -> Result<RowTask, String> {
     const KIND: &str = "c8y_LocationUpdate";
     let position = JsonBuilder::default().value("c8y_Position", position(row)?);
@@ -176,8 +177,8 @@ pub(super) fn superseding_times(row: &RowParameters<'_>, time: &str) -> Option<R
     Some(ms(time)? + 1..ms(row.now)? + MAX_CLOCK_LEAD_MS).filter(|range| !range.is_empty())
 }
 
-/// Calls `then` with up to `count` events of this type that supersede a row at `time`. Devices buffer what they cannot
-/// send at once, so rows can arrive late. The list is empty for a user who may not read events.
+/// Calls `continuation` with up to `max_events` events of this type that supersede a row at `time`. Devices buffer what
+/// they cannot send at once, so rows can arrive late. The list is empty for a user who may not read events.
 pub(super) fn with_later_events(
     row: &RowParameters<'_>,
     kind: &str,

@@ -136,22 +136,32 @@ async fn read_modify_write_templates() {
         &api,
         &[
             ("117,60", &["GET @ "]),
-            ("141,b,2,apt,u", &["GET @ ", concat!(
-                r#"PUT @ {"c8y_SoftwareList":[{"name":"a","version":"1"},"#,
-                r#"{"name":"b","softwareType":"apt","url":"u","version":"2"}]}"#
-            )]),
+            (
+                "141,b,2,apt,u",
+                &[
+                    "GET @ ",
+                    concat!(
+                        r#"PUT @ {"c8y_SoftwareList":[{"name":"a","version":"1"},"#,
+                        r#"{"name":"b","softwareType":"apt","url":"u","version":"2"}]}"#
+                    ),
+                ],
+            ),
             ("142,a,1,b,7", &["GET @ ", r#"PUT @ {"c8y_SoftwareList":[{"name":"b","version":"2"}]}"#]),
             ("408,,,true,c8y_Relay.left,BOOLEAN,true", &["GET @ "]),
-            ("408,,,true,c8y_Relay.left,BOOLEAN,false,c8y_Relay.note,STRING,n,x,NUMBER,5", &[
-                "GET @ ",
-                concat!(
-                    r#"POST /event/events {$:"c8y_ParameterUpdate","time":"NOW","text":"Parameter 'c8y_Relay' was updated","#,
-                    r#""c8y_Relay":{"left":false},"x":5}"#
-                ),
-                r#"PUT @ {"c8y_Relay":{"left":false,"note":"n"},"x":5}"#,
-            ]),
-            ("408,t,,,a..b,BOOLEAN,true", &["s/e: 41,408,\"path: 'a..b' must be names with dots between them, at most 10\""]),
-            ("408,t,,,a.b,BOOLEAN,5", &["s/e: 41,408,a.b: '5' does not fit the type 'BOOLEAN'"]),
+            (
+                "408,,,true,c8y_Relay.left,BOOLEAN,false,c8y_Relay.note,STRING,n,x,NUMBER,5",
+                &[
+                    "GET @ ",
+                    concat!(
+                        r#"POST /event/events {$:"c8y_ParameterUpdate","time":"NOW","#,
+                        r#""text":"Parameter 'c8y_Relay' was updated","#,
+                        r#""c8y_Relay":{"left":false},"x":5}"#
+                    ),
+                    r#"PUT @ {"c8y_Relay":{"left":false,"note":"n"},"x":5}"#,
+                ],
+            ),
+            ("408,t,,,a..b,BOOLEAN,true", &["s/e: 41,408,path: 'a..b' must be at most 10 names separated by dots"]),
+            ("408,t,,,a.b,BOOLEAN,5", &["s/e: 41,408,a.b: '5' is not a valid value of type 'BOOLEAN'"]),
         ],
     )
     .await;
@@ -308,7 +318,7 @@ async fn measurement_templates() {
                 "s/e: 41,201,1: '' is not a number; expected a time or an empty field instead of 'f'",
             ]),
             ("200;f;s;1", &["s/e: 41,200;f;s;1,the fields need commas between them"]),
-            ("210", &["s/e: 41,210,one of the parameters 'rssi' and 'ber' is needed"]),
+            ("210", &["s/e: 41,210,either the parameter 'rssi' or 'ber' is required"]),
         ],
     )
     .await;
@@ -381,9 +391,11 @@ async fn operation_templates() {
     let responses = vec![
         (
             "GET /devicecontrol/operations?agentId=7",
-            Ok(
-                json!({"operations": [operation("3", "c8y_Command", json!({"text": "ls"})), child_operation, {"id": "6", "x": {}}]}),
-            ),
+            Ok(json!({"operations": [
+                operation("3", "c8y_Command", json!({"text": "ls"})),
+                child_operation,
+                {"id": "6", "x": {}},
+            ]})),
         ),
         (
             "GET /devicecontrol/operations?deviceId=7&status=PENDING&fragmentType=c8y_Restart",
@@ -442,7 +454,10 @@ async fn operation_templates() {
                 "GET /devicecontrol/operations/11 ",
                 r#"PUT /devicecontrol/operations/11 {"status":"EXECUTING"}"#,
             ]),
-            ("505,11", &["GET /devicecontrol/operations/11 ", r#"PUT /devicecontrol/operations/11 {"status":"FAILED"}"#]),
+            ("505,11", &[
+                "GET /devicecontrol/operations/11 ",
+                r#"PUT /devicecontrol/operations/11 {"status":"FAILED"}"#,
+            ]),
             ("506,11", &[
                 "GET /devicecontrol/operations/11 ",
                 r#"PUT @ {"c8y_ConfigurationDump":{"id":"9","time":"NOW"}}"#,
