@@ -1,4 +1,5 @@
-//! Throughput of several builds side by side, to see what a change costs. `BENCH_BINARIES` names them, the baseline first.
+//! Compares the throughput of several builds, to show what a change costs. `BENCH_BINARIES` lists the binaries,
+//! starting with the baseline.
 
 use std::io::{Read as _, Write as _};
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use crate::stats::median;
 use crate::websocket_consumer::BackgroundConsumer;
 
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
-const ROUND: Duration = Duration::from_secs(1);
+const ROUND_DURATION: Duration = Duration::from_secs(1);
 const PUBACK_BYTES: usize = 4;
 
 #[derive(Clone, Copy, Debug)]
@@ -39,7 +40,7 @@ const WORKLOADS: [(Protocol, &str, usize); 6] = [
 ];
 
 /// A running gateway with one consumer.
-struct Build {
+struct RunningBuild {
     consumer: BackgroundConsumer,
     gateway: Gateway,
     devices: Vec<String>,
@@ -47,36 +48,47 @@ struct Build {
 }
 
 pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
-    let (dir, programs) = (tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?, GatewayBinary::all()?);
-    ensure!(programs.len() > 1, "BENCH_BINARIES must name at least two binaries, as in before=PATH,after=PATH");
-    let start = |program: &GatewayBinary| {
-        let variables = [program.compile_plugins()?, ("TIDEGATE_MQTT__ADDR", "127.0.0.1:0")];
-        let gateway = Gateway::start_program(program, &dir.path().join(&program.name), &variables)?;
+    let (dir, binaries) = (tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?, GatewayBinary::all()?);
+    ensure!(binaries.len() > 1, "BENCH_BINARIES must name at least two binaries, as in before=PATH,after=PATH");
+    let start = |binary: &GatewayBinary| {
+        let variables = [binary.compile_plugins()?, ("TIDEGATE_MQTT__ADDR", "127.0.0.1:0")];
+        let gateway = Gateway::start_program(binary, &dir.path().join(&binary.name), &variables)?;
         let Scenario { devices, token } = Scenario::set_up(gateway.http, plan.devices, None)?;
         let sent = Arc::new(SendTimes::new());
-        Ok(Build { consumer: BackgroundConsumer::connect(gateway.http, &token, sent.clone())?, gateway, devices, sent })
+        Ok(RunningBuild {
+            consumer: BackgroundConsumer::connect(gateway.http, &token, sent.clone())?,
+            gateway,
+            devices,
+            sent,
+        })
     };
-    let builds = programs.iter().map(start).collect::<Result<Vec<_>>>()?;
+    let builds = binaries.iter().map(start).collect::<Result<Vec<_>>>()?;
     for (protocol, mode, in_flight) in WORKLOADS {
         let name = format!("{} {mode}, {in_flight} in flight", format!("{protocol:?}").to_uppercase());
         log_progress(&format!("builds: {name}"));
         let mut rates = vec![Vec::new(); builds.len()];
         for round in 0..plan.target_rounds {
-            // Each round starts with another build.
-            for at in (0..builds.len()).map(|at| (round + at) % builds.len()) {
-                rates[at].push(builds[at].rate(protocol, mode, in_flight)?);
+            // Rotate the order, so that no build always runs first.
+            for index in (0..builds.len()).map(|index| (round + index) % builds.len()) {
+                rates[index].push(builds[index].rate(protocol, mode, in_flight)?);
             }
         }
-        let text = |at: usize| format!("{} {:.0}/s", programs[at].name, median(rates[at].iter().copied()));
-        for at in 1..builds.len() {
-            let ratios = rates[at].iter().zip(&rates[0]).map(|(rate, baseline)| rate / baseline).collect();
-            report.add(Row { name: name.clone(), measured: text(at), baseline: text(0), ratios, target: None });
+        let describe = |index: usize| format!("{} {:.0}/s", binaries[index].name, median(rates[index].iter().copied()));
+        for index in 1..builds.len() {
+            let ratios = rates[index].iter().zip(&rates[0]).map(|(rate, baseline)| rate / baseline).collect();
+            report.add(Row {
+                name: name.clone(),
+                measured: describe(index),
+                baseline: describe(0),
+                ratios,
+                target: None,
+            });
         }
     }
     Ok(())
 }
 
-impl Build {
+impl RunningBuild {
     /// Confirmed messages per second in one round. All of them must reach the consumer.
     fn rate(&self, protocol: Protocol, mode: &str, in_flight: usize) -> Result<f64> {
         self.sent.clear();
@@ -100,7 +112,7 @@ impl Build {
             in_flight,
             max_messages: MAX_SEQUENCE_NUMBERS,
             per_second: None,
-            duration: ROUND,
+            duration: ROUND_DURATION,
         }
         .run()
     }
@@ -120,7 +132,7 @@ impl Build {
         loop {
             let (now, acknowledged) = (Instant::now(), reply_bytes / PUBACK_BYTES);
             batch.clear();
-            while now - started < ROUND && published < acknowledged + in_flight {
+            while now - started < ROUND_DURATION && published < acknowledged + in_flight {
                 packets[published % in_flight].write(published as u64, &mut packet);
                 self.sent.stamp(published as u64, now);
                 batch.extend_from_slice(&packet);

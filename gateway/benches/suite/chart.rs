@@ -67,7 +67,8 @@ impl TimeSeries {
 pub(crate) fn svg(title: &str, all_series: &[TimeSeries]) -> String {
     let (width, height) = (WIDTH + 2.0 * MARGIN, MARGIN + all_series.len() as f64 * (HEIGHT + MARGIN));
     let mut svg_text = format!(
-        r##"<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" font-family="sans-serif" font-size="13" fill="none">
+        r##"<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}"
+  font-family="sans-serif" font-size="13" fill="none">
 <style>text {{ fill: #888 }}</style>
 <text x="{MARGIN}" y="20">{title}</text>
 "##

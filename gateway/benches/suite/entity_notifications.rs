@@ -43,7 +43,7 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
     let sent = Arc::new(SendTimes::new());
     log_progress("entities: setting up");
-    let measurements = Gateway::start(&dir.path().join("line"))?;
+    let measurements = Gateway::start(&dir.path().join("measurements"))?;
     let scenario = Scenario::set_up(measurements.http, 1, None)?;
     let consumer = BackgroundConsumer::connect(measurements.http, &scenario.token, sent.clone())?;
     let requests = [RequestTemplate::single(&scenario.devices[0], TYPES[0], &now(), "PERSISTENT")].into();
@@ -80,10 +80,10 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
             fixture.rates.iter().zip(&baseline.rates).map(|(rate, baseline)| rate / baseline).collect();
         let (rate, p99) = (median(fixture.rates.clone()), median(fixture.p99.clone()));
         report.add(Row {
-            name: format!("entity updates to MQTT, {count} subscriptions"),
+            name: format!("entity updates to MQTT, {count} subscription{}", if count == 1 { "" } else { "s" }),
             measured: format!("{rate:.0}/s, p99 {p99:.1} ms"),
             baseline: format!("{name} {:.0}/s", median(baseline.rates.clone())),
-            target: Some(Target::at_least(median(ratios.clone()), min_ratio, 1.0)),
+            target: Some(Target::at_least(median(ratios.clone()), min_ratio)),
             ratios,
         });
     }
@@ -173,7 +173,10 @@ fn start_with_entities(data: &Path, count: usize) -> Result<(Gateway, Arc<[Reque
     let mut requests = Vec::new();
     for number in 0..count {
         create(&mut client, "entities", &json!({"id": entity_id(number), "type": "Room"}))?;
-        let body = r##"{"temperature":{"type":"Property","value":21.5,"unitCode":"#0000000","observedAt":"2026-12-01T10:00:00Z"},"pressure":{"type":"Property","value":1013.25,"unitCode":"A97"}}"##;
+        let body = concat!(
+            r##"{"temperature":{"type":"Property","value":21.5,"unitCode":"#0000000","##,
+            r#""observedAt":"2026-12-01T10:00:00Z"},"pressure":{"type":"Property","value":1013.25,"unitCode":"A97"}}"#,
+        );
         let path = format!("/ngsi-ld/v1/entities/{}/attrs", entity_id(number));
         requests.push(RequestTemplate::new(post(USER, &path, JSON, body).into_bytes()));
     }

@@ -20,19 +20,25 @@ const SAMPLE_TIME: Duration = Duration::from_millis(300);
 /// The number of entity scans that run while another API is measured.
 const SCANS: usize = 4;
 
-/// A name, the maximum slowdown for ten times the entities, and a function from the entity count to the request path.
-type Query = (&'static str, f64, fn(usize) -> String);
+/// A name, and a function from the entity count to the request path.
+type Query = (&'static str, fn(usize) -> String);
 
-const QUERIES: [Query; 8] = [
-    ("first page", 3.0, |_| ENTITIES.to_owned()),
-    ("count", 3.0, |_| format!("{ENTITIES}&limit=0&count=true")),
-    ("type and one id", 3.0, |count| format!("{ENTITIES}&id={}", id(count - 5))),
-    ("last page, counted", 3.0, |count| format!("{ENTITIES}&offset={}&count=true", count - 20)),
-    ("list of types", 3.0, |_| "/ngsi-ld/v1/types".to_owned()),
-    ("q with one match", 12.0, one_match_query),
-    ("geo-query", 12.0, |_| format!("{ENTITIES}&georel=near;maxDistance==10&geometry=Point&coordinates=%5B8,50%5D")),
-    ("list of attributes", 12.0, |_| "/ngsi-ld/v1/attributes".to_owned()),
+const INDEXED_QUERIES: [Query; 5] = [
+    ("first page", |_| ENTITIES.to_owned()),
+    ("count", |_| format!("{ENTITIES}&limit=0&count=true")),
+    ("type and one id", |count| format!("{ENTITIES}&id={}", id(count - 5))),
+    ("last page, counted", |count| format!("{ENTITIES}&offset={}&count=true", count - 20)),
+    ("list of types", |_| "/ngsi-ld/v1/types".to_owned()),
 ];
+/// Queries that read every entity.
+const SCAN_QUERIES: [Query; 3] = [
+    ("q with one match", one_match_query),
+    ("geo-query", |_| format!("{ENTITIES}&georel=near;maxDistance==10&geometry=Point&coordinates=%5B8,50%5D")),
+    ("list of attributes", |_| "/ngsi-ld/v1/attributes".to_owned()),
+];
+/// The targets for the slowdown with ten times as many entities.
+const MAX_INDEXED_RATIO: f64 = 3.0;
+const MAX_SCAN_RATIO: f64 = 12.0;
 
 fn one_match_query(count: usize) -> String {
     format!("{ENTITIES}&q=serial=={}", count - 5)
@@ -43,10 +49,12 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
     let [few, many] = plan.inventory;
     let few = Fixture::create(&dir.path().join("few"), few, report)?;
     let many = Fixture::create(&dir.path().join("many"), many, report)?;
-    for (name, max_ratio, path) in QUERIES {
+    let indexed = INDEXED_QUERIES.map(|query| (query, MAX_INDEXED_RATIO, plan.rounds));
+    let scans = SCAN_QUERIES.map(|query| (query, MAX_SCAN_RATIO, plan.scan_rounds));
+    for ((name, path), max_ratio, rounds) in indexed.into_iter().chain(scans) {
         let label = format!("entities: {name}");
         let round = || Ok((few.time_get(&path(few.entities))?, many.time_get(&path(many.entities))?));
-        let rounds = (0..plan.rounds).map(|_| round()).collect::<Result<Vec<_>>>();
+        let rounds = (0..rounds).map(|_| round()).collect::<Result<Vec<_>>>();
         let (small, large): (Vec<f64>, Vec<f64>) = match rounds {
             Ok(rounds) => rounds.into_iter().unzip(),
             // An older binary may not support the request, or may time out.

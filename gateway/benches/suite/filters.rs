@@ -48,8 +48,8 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
             let baseline = *baseline.get_or_insert(cost);
             report.add(Row {
                 name: format!("POST with {count} non-matching {name}"),
-                measured: format!("{cost:.0} us CPU"),
-                baseline: format!("{} {baseline:.0} us CPU", COUNTS[0]),
+                measured: format!("{cost:.0} µs CPU"),
+                baseline: format!("{} {baseline:.0} µs CPU", COUNTS[0]),
                 ratios: vec![cost / baseline],
                 ..Row::default()
             });

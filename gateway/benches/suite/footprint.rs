@@ -96,7 +96,7 @@ fn fill(plan: &Plan, gateway: &Gateway, scenario: &Scenario, report: &mut Report
     let memory = gateway.process.memory()?;
     report.add(Row {
         name: format!("bulk POSTs of {BULK} TRANSIENT, 4 in flight"),
-        measured: format!("{:.0} messages/s, then RSS {:.1} MB", posted.per_second() * BULK as f64, memory.resident),
+        measured: format!("{:.0} messages/s, then {memory}", posted.per_second() * BULK as f64),
         ..Row::default()
     });
     Ok(())

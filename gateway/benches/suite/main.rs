@@ -1,15 +1,15 @@
-//! The gateway's benchmarks. `cargo bench --bench suite` measures every published result in one run on one machine.
+//! The gateway's benchmarks: `cargo bench --bench suite`. `docs/benchmarks.md` describes the method.
 //!
 //! Each measurement alternates with its baseline in interleaved rounds. The table shows each target and whether it was
 //! met.
 //!
-//! - `-- --quick` takes only a few minutes.
-//! - `-- PART` runs one of `posts`, `plugins`, `filters`, `box`, `wear`, `footprint`, `scale`, `lists`, `devices`,
-//!   `entities`, `queries` and `streams`.
-//! - `-- soak` runs only on request, for `BENCH_MINUTES` (default 10). So does `-- builds`, which compares binaries.
+//! - `-- PART...` runs only the named [`PARTS`]. `wear`, `builds` and `soak` run only when they are named.
+//! - `-- --quick` uses short rounds and less data, and takes only a few minutes.
+//! - `-- --publish` uses the rounds that `docs/benchmarks.md` states, and prints the rows as JSON. The `compare` crate
+//!   runs the suite in this way to write that page.
+//! - `BENCH_MINUTES` sets the duration of `soak` (default 10).
 //! - `BENCH_BACKLOG` sets the size of the backlog at the restart (default 1,000,000 messages).
 //! - `BENCH_BINARY` names a binary to measure instead of this build's.
-//! - `cargo bench --profile dist --bench suite` measures the binary of the packages.
 
 mod builds;
 mod chart;
@@ -47,9 +47,9 @@ use std::str::FromStr;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Result, anyhow, bail, ensure};
 
-use report::Report;
+use report::{Report, log_progress};
 
 /// The gateway's allocator, because plugins are measured in this process.
 #[global_allocator]
@@ -58,6 +58,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// The parts to run, and the sizes, durations and repetitions of the measurements.
 struct Plan {
     parts: Vec<Part>,
+    prints_json: bool,
     devices: usize,
     /// Rows that each device sends over MQTT, one per second.
     rows: usize,
@@ -66,6 +67,8 @@ struct Plan {
     /// Rounds for the POST results that have a target. The median of three rounds varies by more than their margin to
     /// the target.
     target_rounds: usize,
+    /// Rounds for the NGSI-LD queries that read every entity, which take seconds each.
+    scan_rounds: usize,
     round_duration: Duration,
     starts: usize,
     /// How long disk writes are counted.
@@ -85,77 +88,64 @@ struct Plan {
     soak_duration: Duration,
 }
 
-#[derive(Clone, Copy, PartialEq)]
-enum Part {
-    Posts,
-    Plugins,
-    Filters,
-    Resources,
-    Wear,
-    Builds,
-    Footprint,
-    Scale,
-    Lists,
-    Devices,
-    Entities,
-    Queries,
-    Streams,
-    Soak,
+/// The name of a part on the command line, and the function that measures it.
+type Part = (&'static str, fn(&Plan, &mut Report) -> Result<()>);
+
+const PARTS: [Part; 14] = [
+    ("posts", posts::measure),
+    ("plugins", plugins::measure),
+    ("filters", filters::measure),
+    ("box", startup_and_memory::measure),
+    ("footprint", footprint::measure),
+    ("scale", scale::measure),
+    ("lists", measure_lists),
+    ("devices", mqtt_devices::measure),
+    ("entities", entity_notifications::measure),
+    ("queries", entity_queries::measure),
+    ("streams", streams::measure),
+    ("wear", flash_wear::measure),
+    ("builds", builds::measure),
+    ("soak", soak::measure),
+];
+/// Parts that run only when they are named.
+const OPT_IN_PARTS: [&str; 3] = ["wear", "builds", "soak"];
+
+fn measure_lists(plan: &Plan, report: &mut Report) -> Result<()> {
+    inventory_lists::measure(plan, report)?;
+    measurement_lists::measure(plan, report)
 }
 
 impl Plan {
     fn from_args(args: &[String]) -> Result<Self> {
-        let quick = args.iter().any(|arg| arg == "--quick");
-        let mut parts = Vec::new();
+        let (mut quick, mut publish, mut parts) = (false, false, Vec::new());
         for arg in args {
             match arg.as_str() {
-                "posts" => parts.push(Part::Posts),
-                "plugins" => parts.push(Part::Plugins),
-                "filters" => parts.push(Part::Filters),
-                "box" => parts.push(Part::Resources),
-                "wear" => parts.push(Part::Wear),
-                "builds" => parts.push(Part::Builds),
-                "footprint" => parts.push(Part::Footprint),
-                "scale" => parts.push(Part::Scale),
-                "lists" => parts.push(Part::Lists),
-                "devices" => parts.push(Part::Devices),
-                "entities" => parts.push(Part::Entities),
-                "queries" => parts.push(Part::Queries),
-                "streams" => parts.push(Part::Streams),
-                "soak" => parts.push(Part::Soak),
+                "--quick" => quick = true,
+                "--publish" => publish = true,
                 // Cargo adds `--bench`.
-                "--quick" | "--bench" => {}
-                other => {
-                    bail!(
-                        "unknown argument {other:?}: --quick, posts, plugins, filters, box, wear, builds, footprint, scale, lists, devices, entities, queries, streams, soak"
-                    )
-                }
+                "--bench" => {}
+                other => match PARTS.into_iter().find(|(name, _)| *name == other) {
+                    Some(part) => parts.push(part),
+                    None => {
+                        let names = PARTS.map(|(name, _)| name).join(", ");
+                        bail!("unknown argument {other:?}; expected --quick, --publish, {names}")
+                    }
+                },
             }
         }
         if parts.is_empty() {
-            parts = vec![
-                Part::Posts,
-                Part::Plugins,
-                Part::Filters,
-                Part::Resources,
-                Part::Wear,
-                Part::Footprint,
-                Part::Scale,
-                Part::Lists,
-                Part::Devices,
-                Part::Entities,
-                Part::Queries,
-                Part::Streams,
-            ];
+            parts.extend(PARTS.into_iter().filter(|(name, _)| !OPT_IN_PARTS.contains(name)));
         }
         let minutes: f64 = env_number("BENCH_MINUTES")?.unwrap_or(10.0);
-        Ok(Self {
+        let plan = Self {
             parts,
+            prints_json: publish,
             devices: 1_000,
             rows: if quick { 5 } else { 60 },
             in_flight: &[1, 16, 64, 256],
             rounds: 3,
             target_rounds: if quick { 3 } else { 21 },
+            scan_rounds: 3,
             round_duration: Duration::from_millis(if quick { 500 } else { 3_000 }),
             starts: if quick { 3 } else { 9 },
             wear_duration: Duration::from_secs(if quick { 20 } else { 120 }),
@@ -166,32 +156,20 @@ impl Plan {
             inventory: if quick { [1_000, 10_000] } else { [10_000, 100_000] },
             latest_values: if quick { [1_000, 10_000] } else { [10_000, 100_000] },
             soak_duration: Duration::from_secs_f64(minutes * 60.0),
-        })
+        };
+        Ok(if publish && !quick { plan.shortened_for_publishing() } else { plan })
     }
 
-    fn run(&self, report: &mut Report) -> Result<()> {
-        for part in &self.parts {
-            match part {
-                Part::Posts => posts::measure(self, report)?,
-                Part::Plugins => plugins::measure(self, report)?,
-                Part::Filters => filters::measure(self, report)?,
-                Part::Resources => startup_and_memory::measure(self, report)?,
-                Part::Wear => flash_wear::measure(self, report)?,
-                Part::Builds => builds::measure(self, report)?,
-                Part::Footprint => footprint::measure(self, report)?,
-                Part::Scale => scale::measure(self, report)?,
-                Part::Lists => {
-                    inventory_lists::measure(self, report)?;
-                    measurement_lists::measure(self, report)?;
-                }
-                Part::Devices => mqtt_devices::measure(self, report)?,
-                Part::Entities => entity_notifications::measure(self, report)?,
-                Part::Queries => entity_queries::measure(self, report)?,
-                Part::Streams => streams::measure(self, report)?,
-                Part::Soak => soak::measure(self, report)?,
-            }
+    /// Keeps the data sizes, but uses fewer and shorter rounds. `docs/benchmarks.md` states these numbers.
+    fn shortened_for_publishing(self) -> Self {
+        Self {
+            in_flight: &[1, 64, 256],
+            target_rounds: 11,
+            scan_rounds: 1,
+            round_duration: Duration::from_secs(1),
+            starts: 5,
+            ..self
         }
-        Ok(())
     }
 }
 
@@ -217,17 +195,23 @@ fn main() -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            report::log_progress(&format!("failed: {error:#}"));
+            log_progress(&format!("failed: {error:#}"));
             ExitCode::FAILURE
         }
     }
 }
 
-/// Runs the benchmarks. The results so far are printed even if a later part fails.
+/// Runs the benchmarks. A part that fails does not stop the others.
 fn bench(args: &[String]) -> Result<()> {
     let plan = Plan::from_args(args)?;
-    let mut report = Report::default();
-    let outcome = plan.run(&mut report);
+    std::fs::create_dir_all(env!("CARGO_TARGET_TMPDIR"))?;
+    let (mut report, mut failures) = (Report::new(plan.prints_json), Vec::new());
+    for (name, measure) in &plan.parts {
+        if let Err(error) = measure(&plan, &mut report) {
+            failures.push(format!("{name}: {error:#}"));
+        }
+    }
     report.print()?;
-    outcome
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
+    Ok(())
 }

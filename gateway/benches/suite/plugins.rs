@@ -286,7 +286,7 @@ impl PluginBench {
                 || Ok((self.time_filter(&uploaded, size, calls)?, self.time_filter(&built_in, size, calls)?.cpu));
             let costs = (0..rounds).map(|_| both()).collect::<Result<_>>()?;
             let limit = (size >= 16).then_some(CostLimit::Ratio(limit));
-            report.add(row(name, size, calls, costs, "built in", limit));
+            report.add(row(&format!("{name}, against built-in"), size, calls, costs, "built-in", limit));
         }
         Ok(())
     }
@@ -312,7 +312,7 @@ impl PluginBench {
         let (resident, anonymous) = (after.resident - before.resident, after.anonymous - before.anonymous);
         report.add(Row {
             name: format!("{MEMORY_TEST_PLUGINS} {label}"),
-            measured: format!("{resident:.1} MB, of which {anonymous:.1} MB anonymous"),
+            measured: format!("{resident:.1} MB ({anonymous:.1} anonymous, {:.1} file-backed)", resident - anonymous),
             target: Some(Target::at_most(resident, limit, " MB")),
             ..Row::default()
         });

@@ -24,17 +24,14 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of requests in flight at which the targets apply.
 const TARGET_IN_FLIGHT: usize = 64;
 
-/// A processing mode and its targets at [`TARGET_IN_FLIGHT`], as fractions of the no-op server's rate.
+/// A processing mode and its target at [`TARGET_IN_FLIGHT`], as a fraction of the no-op server's rate.
 struct ProcessingMode {
     name: &'static str,
     min_ratio: f64,
-    goal_ratio: f64,
 }
 
-const MODES: [ProcessingMode; 2] = [
-    ProcessingMode { name: "TRANSIENT", min_ratio: 0.45, goal_ratio: 0.50 },
-    ProcessingMode { name: "PERSISTENT", min_ratio: 0.30, goal_ratio: 0.40 },
-];
+const MODES: [ProcessingMode; 2] =
+    [ProcessingMode { name: "TRANSIENT", min_ratio: 0.45 }, ProcessingMode { name: "PERSISTENT", min_ratio: 0.30 }];
 
 /// The result of one load against one server.
 struct RoundResult {
@@ -70,8 +67,8 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
     }
     let memory = bench.gateway.process.memory()?;
     report.add(Row {
-        name: "RSS under load".into(),
-        measured: format!("peak {:.1} MB, at the end {:.1} MB", memory.peak, memory.resident),
+        name: "memory after these POSTs".into(),
+        measured: format!("{memory}, peak {:.1} MB", memory.peak),
         ..Row::default()
     });
     drop(bench.consumer);
@@ -102,10 +99,9 @@ impl PostBench<'_> {
         (0..rounds).map(|_| round()).collect()
     }
 
-    fn run_mode(&mut self, run_mode: usize, in_flight: usize) -> Result<RoundResult> {
-        let (created, round) =
-            self.load(&self.gateway.process, self.gateway.http, &self.requests[run_mode], in_flight)?;
-        let received = self.consumer.take(created, DRAIN_TIMEOUT).context(MODES[run_mode].name)?;
+    fn run_mode(&mut self, mode: usize, in_flight: usize) -> Result<RoundResult> {
+        let (created, round) = self.load(&self.gateway.process, self.gateway.http, &self.requests[mode], in_flight)?;
+        let received = self.consumer.take(created, DRAIN_TIMEOUT).context(MODES[mode].name)?;
         Ok(RoundResult { delays: received.delays, ..round })
     }
 
@@ -152,8 +148,8 @@ impl ProcessingMode {
     ) {
         let (noops, ours): (Vec<_>, Vec<_>) = rounds.unzip();
         let ratios: Vec<f64> = ours.iter().zip(&noops).map(|(ours, noop)| ours.rate / noop.rate).collect();
-        let target = (in_flight == TARGET_IN_FLIGHT)
-            .then(|| Target::at_least(median(ratios.iter().copied()), self.min_ratio, self.goal_ratio));
+        let target =
+            (in_flight == TARGET_IN_FLIGHT).then(|| Target::at_least(median(ratios.iter().copied()), self.min_ratio));
         report.add(Row {
             name: format!("POST {}, {in_flight} in flight", self.name),
             measured: describe_rate(&ours),
@@ -173,5 +169,5 @@ impl ProcessingMode {
 fn describe_rate(rounds: &[&RoundResult]) -> String {
     let rate = median(rounds.iter().map(|round| round.rate));
     let cpu = median(rounds.iter().map(|round| round.cpu));
-    format!("{rate:.0}/s, {cpu:.1} us CPU")
+    format!("{rate:.0}/s, {cpu:.1} µs CPU")
 }

@@ -1,5 +1,6 @@
 //! Child processes that never outlive the run, and their statistics from procfs.
 
+use std::fmt;
 use std::path::Path;
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
@@ -15,6 +16,13 @@ pub(crate) struct MemoryUsage {
     /// The part of `resident` that is not file-backed.
     pub(crate) anonymous: f64,
     pub(crate) peak: f64,
+}
+
+impl fmt::Display for MemoryUsage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { resident, anonymous, .. } = self;
+        write!(f, "{resident:.1} MB ({anonymous:.1} anonymous, {:.1} file-backed)", resident - anonymous)
+    }
 }
 
 impl ChildGuard {
@@ -68,10 +76,6 @@ impl ChildGuard {
 
     /// Sends SIGTERM and waits for a successful exit.
     pub(crate) fn terminate(mut self, timeout: Duration) -> Result<()> {
-        self.end(timeout)
-    }
-
-    fn end(&mut self, timeout: Duration) -> Result<()> {
         self.send_sigterm()?;
         let deadline = Instant::now() + timeout;
         loop {
@@ -87,10 +91,6 @@ impl ChildGuard {
 
 impl Drop for ChildGuard {
     fn drop(&mut self) {
-        // A binary that is instrumented for profile-guided optimisation writes its profile only on a normal exit.
-        if std::env::var_os("LLVM_PROFILE_FILE").is_some() && matches!(self.0.try_wait(), Ok(None)) {
-            let _ = self.end(Duration::from_secs(60));
-        }
         let _ = self.0.kill();
         let _ = self.0.wait();
     }

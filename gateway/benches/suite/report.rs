@@ -26,8 +26,8 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    pub(crate) fn at_least(value: f64, limit: f64, goal: f64) -> Self {
-        Self { text: format!(">= {limit} (goal {goal})"), met: value >= limit }
+    pub(crate) fn at_least(value: f64, limit: f64) -> Self {
+        Self { text: format!(">= {limit}"), met: value >= limit }
     }
 
     pub(crate) fn at_most(value: f64, limit: f64, unit: &str) -> Self {
@@ -36,23 +36,47 @@ impl Target {
 }
 
 /// The rows measured so far.
-#[derive(Default)]
 pub(crate) struct Report {
     rows: Vec<Row>,
+    prints_json: bool,
 }
 
+/// The text of a row: name, result, baseline, ratio, target and status.
+pub(crate) type Cells = [String; 6];
+
+/// The status of a row that does not meet its target.
+pub(crate) const NOT_MET: &str = "not met";
+
 impl Report {
+    /// With `prints_json`, each row is printed at once as a JSON array of its [`Cells`], so that a later crash does not
+    /// lose it.
+    pub(crate) fn new(prints_json: bool) -> Self {
+        Self { rows: Vec::new(), prints_json }
+    }
+
+    pub(crate) fn cells(&self) -> impl Iterator<Item = Cells> {
+        self.rows.iter().map(Row::cells)
+    }
+
     pub(crate) fn add(&mut self, row: Row) {
         log_progress(&format!("  {}: {} {}", row.name, row.measured, format_ratios(&row.ratios)));
+        if self.prints_json {
+            let _ = writeln!(io::stdout(), "{}", serde_json::json!(row.cells()));
+        }
         self.rows.push(row);
     }
 
+    /// Prints the table, unless the rows have been printed as JSON.
     pub(crate) fn print(&self) -> io::Result<()> {
+        if self.prints_json {
+            return Ok(());
+        }
         let mut lines =
             vec![["benchmark", "result", "baseline", "ratio (min..max)", "target", "status"].map(String::from)];
-        lines.extend(self.rows.iter().map(Row::cells));
-        let widths = [0, 1, 2, 3, 4, 5].map(|column| lines.iter().map(|line| line[column].len()).max().unwrap_or(0));
-        let mut text = describe_machine();
+        lines.extend(self.cells());
+        let widths =
+            [0, 1, 2, 3, 4, 5].map(|column| lines.iter().map(|line| line[column].chars().count()).max().unwrap_or(0));
+        let mut text = describe_machine() + "\n";
         for line in &lines {
             for (cell, width) in line.iter().zip(widths) {
                 let _ = write!(text, "{cell:width$}  ");
@@ -60,16 +84,16 @@ impl Report {
             text.truncate(text.trim_end().len());
             text.push('\n');
         }
-        let missed = self.rows.iter().filter(|row| row.target.as_ref().is_some_and(|target| !target.met)).count();
-        let _ = writeln!(text, "\n{missed} targets not met");
+        let not_met = self.rows.iter().filter(|row| row.target.as_ref().is_some_and(|target| !target.met)).count();
+        let _ = writeln!(text, "\n{not_met} targets not met");
         io::stdout().lock().write_all(text.as_bytes())
     }
 }
 
 impl Row {
-    fn cells(&self) -> [String; 6] {
+    fn cells(&self) -> Cells {
         let (target, verdict) = match &self.target {
-            Some(target) => (target.text.clone(), if target.met { "met" } else { "not met" }),
+            Some(target) => (target.text.clone(), if target.met { "met" } else { NOT_MET }),
             None => (String::new(), ""),
         };
         [
@@ -88,6 +112,7 @@ pub(crate) fn format_ratios(ratios: &[f64]) -> String {
     let max = ratios.iter().copied().fold(0.0, f64::max);
     match ratios.len() {
         0 => String::new(),
+        1 => format!("{min:.2}"),
         _ => format!("{:.2} ({min:.2}..{max:.2})", median(ratios.iter().copied())),
     }
 }
@@ -102,9 +127,11 @@ pub(crate) fn describe_machine() -> String {
     let cpu_info = read("/proc/cpuinfo");
     let model = cpu_info.lines().find_map(|line| line.strip_prefix("model name")).unwrap_or("unknown");
     let commit = git(&["rev-parse", "--short=12", "HEAD"]);
-    let changes = if git(&["status", "--porcelain"]).is_empty() { "" } else { " with changes" };
+    // The results of an earlier run do not count as a change.
+    let status = git(&["--no-optional-locks", "status", "--porcelain", ":/", ":/!docs/benchmarks.md"]);
+    let changes = if status.is_empty() { "" } else { " with changes" };
     format!(
-        "machine  {cores} cores, {}, Linux {}, load {}\ncommit   {}{changes}, profile {}\ndate     {:.0}\n\n",
+        "machine  {cores} cores, {}, Linux {}, load {}\ncommit   {}{changes}, profile {}\ndate     {:.0}\n",
         model.trim_start_matches([' ', '\t', ':']),
         read("/proc/sys/kernel/osrelease").trim(),
         read("/proc/loadavg").split(' ').next().unwrap_or_default(),

@@ -144,7 +144,7 @@ impl Fixture {
 
     fn summary(&self) -> String {
         let median = |values: &[f64]| median(values.iter().copied());
-        format!("{:.0}/s, {:.1} us CPU", median(&self.rates), median(&self.cpu))
+        format!("{:.0}/s, {:.1} µs CPU", median(&self.rates), median(&self.cpu))
     }
 }
 
@@ -203,7 +203,7 @@ fn measure_consumers(plan: &Plan, fixture: Fixture, data: &Path, report: &mut Re
     let memory = gateway.process.memory()?;
     report.add(Row {
         name: format!("{label}: round-robin delivery"),
-        measured: format!("{:.0}/s, {:.1} us CPU, RSS {:.1} MB", median(rates), median(cpu), memory.resident),
+        measured: format!("{:.0}/s, {:.1} µs CPU, {memory}", median(rates), median(cpu)),
         ..Row::default()
     });
     drop(sockets);

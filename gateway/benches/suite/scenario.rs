@@ -10,7 +10,7 @@ use crate::http_client::HttpClient;
 /// The path for creating subscriptions.
 pub(crate) const SUBSCRIPTIONS: &str = "/notification2/subscriptions";
 /// The name of a scenario's only subscription.
-pub(crate) const SUBSCRIPTION: &str = "line";
+pub(crate) const SUBSCRIPTION: &str = "bench";
 
 /// The devices of a run, and the token of its only consumer.
 pub(crate) struct Scenario {

@@ -39,7 +39,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum ratio of the last third of the run to the middle third.
 const MAX_GROWTH: f64 = 1.1;
-const CHART_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/soak.svg");
+const CHART_PATH: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/soak.svg");
 
 /// The state that the load and the consumers share.
 struct Soak {
@@ -126,7 +126,7 @@ impl Soak {
             report.add(growth_row(series));
         }
         std::fs::write(CHART_PATH, chart::svg(&title, &samples))?;
-        log_progress("wrote the chart to docs/soak.svg");
+        log_progress(&format!("wrote the chart to {CHART_PATH}"));
         Ok(())
     }
 

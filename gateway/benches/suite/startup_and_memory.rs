@@ -54,7 +54,7 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
         let max_mb = if program.precompiled_dir().is_some() { MAX_BINARY_MB_WITHOUT_COMPILER } else { MAX_BINARY_MB };
         columns.push((
             program.name.clone(),
-            vec![reading("binary", format!("{size:.1} MB"), Some(Target::at_most(size, max_mb, " MB")))],
+            vec![reading("binary size", format!("{size:.1} MB"), Some(Target::at_most(size, max_mb, " MB")))],
         ));
         // The profiles differ only in memory use, which cannot be measured under an emulator.
         let profiles = if program.is_emulated() { &PROFILES[..1] } else { &PROFILES };
@@ -145,8 +145,8 @@ impl Fixture<'_> {
                 quiet_since = Instant::now();
             }
         }
-        let resident = gateway.process.memory()?.resident;
-        Ok(Some(reading(name, describe_memory(gateway)?, Some(Target::at_most(resident, self.max_memory, " MB")))))
+        let memory = gateway.process.memory()?;
+        Ok(Some(reading(name, memory.to_string(), Some(Target::at_most(memory.resident, self.max_memory, " MB")))))
     }
 
     /// Measures memory with many subscriptions, each with its own topic. The first topics have a connected consumer
@@ -181,7 +181,7 @@ impl Fixture<'_> {
         clients.iter_mut().try_for_each(MqttConsumer::receive)?;
         std::thread::sleep(SETTLE_TIME);
         let name = format!("{CONSUMERS} WebSocket and {CONSUMERS} MQTT consumers, {SUBSCRIPTION_COUNT} subscriptions");
-        let connected = reading(name, describe_memory(&gateway)?, None);
+        let connected = reading(name, gateway.process.memory()?.to_string(), None);
         let before = gateway.process.memory()?.anonymous;
         let idle = (2 * CONSUMERS..).take(IDLE_CLIENTS).map(over_mqtt).collect::<Result<Vec<_>>>()?;
         let kb_per_client = (gateway.process.memory()?.anonymous - before) * 1e3 / IDLE_CLIENTS as f64;
@@ -194,11 +194,6 @@ impl Fixture<'_> {
 
 fn topic(number: usize) -> String {
     format!("topic{number}")
-}
-
-fn describe_memory(gateway: &Gateway) -> Result<String> {
-    let memory = gateway.process.memory()?;
-    Ok(format!("{:.1} MB, of which {:.1} MB anonymous", memory.resident, memory.anonymous))
 }
 
 fn post(gateway: &Gateway, requests: &Arc<[RequestTemplate]>, count: u64) -> Result<()> {

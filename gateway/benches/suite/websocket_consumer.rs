@@ -49,8 +49,8 @@ impl ConsumerSocket {
     fn upgrade(&mut self, token: &str) -> Result<()> {
         write!(
             self.stream,
-            "GET /notification2/consumer/?token={token} HTTP/1.1\r\nHost: tidegate.local\r\nConnection: Upgrade\r\nUpgrade: \
-             websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
+            "GET /notification2/consumer/?token={token} HTTP/1.1\r\nHost: tidegate.local\r\nConnection: Upgrade\r\n\
+             Upgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
         )?;
         let deadline = Instant::now() + TIMEOUT;
         let head = loop {

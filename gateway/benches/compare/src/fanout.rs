@@ -1,100 +1,98 @@
-//! Messages with QoS 0 that reach many clients at once, over the Messaging API and over Mosquitto, from one load generator: `-- --only-fanout`.
+//! Fan-out of QoS 0 messages: the Messaging API and Mosquitto under the same load generator.
 //!
-//! A publisher has only so many messages on their way, and each counts once all subscribers have it.
+//! Each publisher has a limited number of messages in flight. A message is in flight until all subscribers have it.
 
 mod clients;
 mod tidegate;
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use tokio::runtime;
 
-use self::clients::{Credentials, Round, Shape};
-use crate::binary::binary;
-use crate::broker;
-use crate::process::Guarded;
-use crate::report::{Report, Row, Target, note};
+use self::clients::{Credentials, FanoutResult, MAX_CLIENTS, Workload};
+use crate::executables::data_dir;
+use crate::mqtt_brokers::mosquitto_config;
+use crate::peer::MOSQUITTO;
+use crate::process::ChildGuard;
+use crate::report::{Report, Row, Target, log_progress};
 use crate::stats::median;
 
-/// What is measured, and how much of Mosquitto's processor time it may take.
-const SHAPES: [(Shape, f64); 5] = [
-    (Shape { publishers: 1, subscribers: 1, window: 1 }, 1.0),
-    (Shape { publishers: 1, subscribers: 1, window: 16 }, 1.0),
-    (Shape { publishers: 1, subscribers: 50, window: 16 }, 0.33),
-    (Shape { publishers: 1, subscribers: 50, window: 256 }, 0.33),
-    (Shape { publishers: 50, subscribers: 50, window: 16 }, 0.33),
+/// Each workload, and the target for its CPU time as a fraction of Mosquitto's.
+const WORKLOADS: [(Workload, f64); 5] = [
+    (Workload { publishers: 1, subscribers: 1, in_flight: 1 }, 1.0),
+    (Workload { publishers: 1, subscribers: 1, in_flight: 16 }, 1.0),
+    (Workload { publishers: 1, subscribers: 50, in_flight: 16 }, 0.33),
+    (Workload { publishers: 1, subscribers: 50, in_flight: 256 }, 0.33),
+    (Workload { publishers: 50, subscribers: 50, in_flight: 16 }, 0.33),
 ];
+/// `docs/benchmarks.md` states the number and the duration of the rounds.
 const ROUNDS: usize = 3;
-/// Of one message at a time: the median of three varies by more than the systems differ.
-const PING_PONG_ROUNDS: usize = 21;
+/// Rounds with one message in flight, where the median of three varies by more than the systems differ.
+const PING_PONG_ROUNDS: usize = 9;
+const ROUND_DURATION: Duration = Duration::from_secs(1);
+const QUICK_ROUND_DURATION: Duration = Duration::from_millis(200);
 
-/// A server that is measured.
-struct System {
-    server: Guarded,
+/// A running server.
+struct Server {
+    process: ChildGuard,
     address: SocketAddr,
-    /// One for each client.
+    /// One entry per client.
     credentials: Vec<Credentials>,
 }
 
-pub(crate) fn run(quick: bool) -> Result<()> {
-    let time = Duration::from_millis(if quick { 500 } else { 2_000 });
-    // One thread makes the load, so that it is the same for both.
+pub(crate) fn measure(quick: bool, report: &mut Report) -> Result<()> {
+    log_progress("fanout: setting up");
+    // A single thread generates the load, so that it is the same for both servers.
     let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
-    let folder = tempfile::tempdir_in(binary().parent().context("the binary has no folder")?)?;
-    let systems = [tidegate::start(&folder.path().join("tidegate"))?, mosquitto(&folder.path().join("mosquitto"))?];
-    let mut report = Report::default();
-    for (shape, most) in SHAPES {
-        let mut rounds = [Vec::new(), Vec::new()];
-        let count = if shape.window == 1 && !quick { PING_PONG_ROUNDS } else { ROUNDS };
-        for number in 0..=count {
-            for at in [number % 2, (number + 1) % 2] {
-                let System { server, address, credentials } = &systems[at];
-                let round = runtime.block_on(clients::round(*address, credentials, shape, time, || server.cpu()))?;
-                // The first one warms up.
-                if number > 0 {
-                    rounds[at].push(round);
+    let dir = data_dir()?;
+    let servers = [tidegate::start(&dir.path().join("tidegate"))?, start_mosquitto(&dir.path().join("mosquitto"))?];
+    for (workload, max_ratio) in WORKLOADS {
+        let (rounds, duration) = match workload.in_flight {
+            _ if quick => (1, QUICK_ROUND_DURATION),
+            1 => (PING_PONG_ROUNDS, ROUND_DURATION),
+            _ => (ROUNDS, ROUND_DURATION),
+        };
+        let mut results = [Vec::new(), Vec::new()];
+        for round in 0..=rounds {
+            for index in [round % 2, (round + 1) % 2] {
+                let Server { process, address, credentials } = &servers[index];
+                let run = clients::run_round(*address, credentials, workload, duration, || process.cpu());
+                let result = runtime.block_on(run)?;
+                // The first round is a warm-up.
+                if round > 0 {
+                    results[index].push(result);
                 }
             }
         }
-        report.add(row(shape, most, &rounds));
+        report.add(row(workload, max_ratio, &results));
     }
-    for (system, name) in systems.iter().zip(["Tidegate", "Mosquitto"]) {
-        note(&format!("{name}: {:.0} MB", system.server.memory()?.resident));
+    for (server, name) in servers.iter().zip(["Tidegate", "Mosquitto"]) {
+        log_progress(&format!("  {name}: {}", server.process.memory()?));
     }
-    report.print()?;
     Ok(())
 }
 
-fn row(shape: Shape, most: f64, [tidegate, mosquitto]: &[Vec<Round>; 2]) -> Row {
-    let cell = |rounds: &[Round]| {
-        let of = |figure: fn(&Round) -> f64| median(rounds.iter().map(figure));
-        format!("{:.2} us CPU, {:.0}/s", of(|round| round.cpu), of(|round| round.rate))
+fn row(workload: Workload, max_ratio: f64, [tidegate, mosquitto]: &[Vec<FanoutResult>; 2]) -> Row {
+    let describe = |rounds: &[FanoutResult]| {
+        let cpu = median(rounds.iter().map(|round| round.cpu));
+        format!("{cpu:.2} µs CPU, {:.0}/s", median(rounds.iter().map(|round| round.rate)))
     };
     let ratios: Vec<_> = tidegate.iter().zip(mosquitto).map(|(ours, theirs)| ours.cpu / theirs.cpu).collect();
-    let Shape { publishers, subscribers, window } = shape;
+    let Workload { publishers, subscribers, in_flight } = workload;
     Row {
-        figure: format!("{publishers} to {subscribers}, {window} on their way"),
-        measured: cell(tidegate),
-        beside: cell(mosquitto),
-        target: Some(Target::at_most(median(ratios.iter().copied()), most, "")),
+        name: format!("{publishers} to {subscribers}, {in_flight} in flight"),
+        measured: describe(tidegate),
+        baseline: format!("Mosquitto {}", describe(mosquitto)),
+        target: Some(Target::at_most(median(ratios.iter().copied()), max_ratio, "")),
         ratios,
     }
 }
 
-fn mosquitto(folder: &Path) -> Result<System> {
-    std::fs::create_dir(folder)?;
-    let address = broker::free_address()?;
-    let file = folder.join("mosquitto.conf");
-    let config = format!(
-        "listener {} 127.0.0.1\nallow_anonymous true\nset_tcp_nodelay true\nmax_queued_messages 0\nuser root\n",
-        address.port()
-    );
-    std::fs::write(&file, config)?;
-    let server = broker::start(Command::new("mosquitto").arg("-c").arg(&file), folder, address)?;
-    let credentials = (0..clients::MOST).map(|number| Credentials { id: format!("c{number}"), password: None });
-    Ok(System { server, address, credentials: credentials.collect() })
+fn start_mosquitto(dir: &Path) -> Result<Server> {
+    let (process, address) = MOSQUITTO.start(dir, mosquitto_config)?;
+    let credentials = (0..MAX_CLIENTS).map(|number| Credentials { id: format!("c{number}"), password: None });
+    Ok(Server { process, address, credentials: credentials.collect() })
 }

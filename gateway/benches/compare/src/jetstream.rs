@@ -1,9 +1,6 @@
-//! NATS JetStream: a stream in a file, durable pull consumers with explicit acknowledgements, a connection for each.
-//!
-//! Its publications are acknowledged before they are flushed to the disk, which is its default.
+//! NATS JetStream: a file-backed stream, and durable pull consumers with explicit acknowledgements. Each client has its
+//! own connection.
 
-use std::path::Path;
-use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -13,34 +10,43 @@ use async_nats::jetstream::stream::{self, StorageType};
 use async_nats::jetstream::{self, Context};
 use bytes::Bytes;
 use futures_util::StreamExt;
-use tokio::runtime::Runtime;
+use tokio::runtime::Handle;
 
-use crate::broker;
 use crate::inbox::Inbox;
-use crate::measurement::{Request, SendTimes};
-use crate::process::Guarded;
-use crate::system::{self, System};
+use crate::peer::NATS;
+use crate::process::ChildGuard;
+use crate::requests::{RequestTemplate, SendTimes};
+use crate::system::{self, Setup, System};
 
-const PROGRAM: &str = "nats-server";
 const STREAM: &str = "measurements";
 
-/// A server with one stream.
-pub(crate) struct JetStream<'a> {
-    version: String,
-    server: Guarded,
-    runtime: &'a Runtime,
-    publisher: Context,
-    inboxes: Vec<Inbox>,
-    payloads: Arc<[Request]>,
+/// When the server flushes the stream to disk.
+#[derive(Clone, Copy)]
+pub(crate) enum FlushPolicy {
+    /// Every two minutes, so messages are acknowledged before they are flushed.
+    Default,
+    /// Before each acknowledgement.
+    Always,
 }
 
-impl<'a> JetStream<'a> {
-    pub(crate) fn start(folder: &Path, consumers: usize, sent: &Arc<SendTimes>, runtime: &'a Runtime) -> Result<Self> {
-        std::fs::create_dir(folder)?;
-        let address = broker::free_address()?;
-        let mut command = Command::new(PROGRAM);
-        command.args(["-a", "127.0.0.1", "-p", &address.port().to_string(), "-js", "-sd"]).arg(folder);
-        let server = broker::start(&mut command, folder, address)?;
+/// A server with one stream, its publisher and its consumers.
+pub(crate) struct JetStream {
+    server: ChildGuard,
+    runtime: Handle,
+    publisher: Context,
+    inboxes: Vec<Inbox>,
+    payloads: Arc<[RequestTemplate]>,
+}
+
+impl JetStream {
+    pub(crate) fn start(&Setup { dir, consumers, sent, runtime }: &Setup<'_>, flush: FlushPolicy) -> Result<Self> {
+        let sync_setting = match flush {
+            FlushPolicy::Default => "",
+            FlushPolicy::Always => "sync_interval: always\n",
+        };
+        let (server, address) = NATS.start(dir, |address| {
+            format!("listen: \"{address}\"\njetstream {{\nstore_dir: \"{}\"\n{sync_setting}}}\n", dir.display())
+        })?;
         let url = format!("nats://{address}");
         let inboxes: Vec<Inbox> = (0..consumers).map(|_| Inbox::default()).collect();
         let publisher = runtime.block_on(async {
@@ -52,12 +58,11 @@ impl<'a> JetStream<'a> {
             }
             anyhow::Ok(publisher)
         })?;
-        let version = broker::version(PROGRAM, "--version")?;
-        Ok(Self { version, server, runtime, publisher, inboxes, payloads: system::payloads() })
+        Ok(Self { server, runtime: runtime.clone(), publisher, inboxes, payloads: system::payloads() })
     }
 }
 
-/// Creates a consumer, which reads, records and acknowledges from then on.
+/// Creates a consumer, and spawns a task that records and acknowledges its messages.
 async fn consume(url: &str, number: usize, inbox: Inbox, sent: Arc<SendTimes>) -> Result<()> {
     let stream = jetstream::new(async_nats::connect(url).await?).get_stream(STREAM).await?;
     let config = pull::Config {
@@ -70,23 +75,19 @@ async fn consume(url: &str, number: usize, inbox: Inbox, sent: Arc<SendTimes>) -
         let outcome: Result<()> = async {
             while let Some(message) = messages.next().await {
                 let message = message?;
-                inbox.lock().note(&message.payload, &sent, Instant::now());
+                inbox.lock().record(&message.payload, &sent, Instant::now());
                 message.ack().await.map_err(|error| anyhow!(error))?;
             }
             Ok(())
         }
         .await;
-        inbox.end(outcome);
+        inbox.set_outcome(outcome);
     });
     Ok(())
 }
 
-impl System for JetStream<'_> {
-    fn name(&self) -> String {
-        format!("NATS JetStream {}", self.version)
-    }
-
-    fn server(&self) -> &Guarded {
+impl System for JetStream {
+    fn server(&self) -> &ChildGuard {
         &self.server
     }
 
@@ -94,7 +95,7 @@ impl System for JetStream<'_> {
         self.inboxes.iter().collect()
     }
 
-    fn publish(&self, sent: &Arc<SendTimes>, time: Duration) -> Result<u64> {
+    fn publish(&self, sent: &Arc<SendTimes>, duration: Duration) -> Result<u64> {
         let publisher = self.publisher.clone();
         let send = move |payload: Bytes| {
             let publisher = publisher.clone();
@@ -103,6 +104,6 @@ impl System for JetStream<'_> {
                 Ok(())
             }
         };
-        self.runtime.block_on(system::publish(self.payloads.clone(), sent.clone(), time, send))
+        self.runtime.block_on(system::publish(self.payloads.clone(), sent.clone(), duration, send))
     }
 }

@@ -1,158 +1,109 @@
-//! Tidegate beside NATS JetStream and Mosquitto, in interleaved rounds on one machine:
-//! `cargo run --release --manifest-path gateway/benches/compare/Cargo.toml`.
+//! Compares Tidegate with other brokers, runs the benchmark suite, and writes all results to `docs/benchmarks.md`:
+//! `cargo run --release --manifest-path gateway/benches/compare/Cargo.toml`. That page describes the method and how to
+//! install the peers.
 //!
-//! `nats-server` and `mosquitto` have to be installed; the gateway is built first. A run replaces the table in `docs/benchmarks.md`;
-//! `-- --quick` takes about two minutes besides the build and only prints it. `-- --profile NAME` measures the binary of another Cargo profile
-//! than `dist`, and the variable `BENCH_BINARY` names another binary. `-- --only-mqtt` shows the rounds of Tidegate over MQTT alone,
-//! `-- --only-fanout` how the Messaging API brings messages to many clients.
+//! - `-- brokers` or `-- fanout` runs one comparison and only prints its results.
+//! - `-- --quick` uses short rounds and less data, and only prints the results.
+//! - `BENCH_BINARY` names the gateway to measure. By default, `cargo build --release` builds it.
+//! - `BENCH_SUITE` names the suite's executable. By default, `cargo bench --bench suite --no-run` builds it.
 
-mod binary;
-mod broker;
+mod comparison;
+mod executables;
 mod fanout;
 mod jetstream;
-mod mosquitto;
-mod mqtt;
+mod mqtt_brokers;
+mod mqtt_clients;
+mod page;
+mod peer;
+mod publish;
 mod system;
-mod table;
-mod tidegate;
+mod tidegate_http;
 mod tidegate_mqtt;
 
-// What the benchmark `line` has already; it uses all of it.
-#[path = "../../suite/consumer.rs"]
-#[allow(dead_code, reason = "shared")]
-mod consumer;
+// Modules of the suite. This crate uses only some of their items.
 #[path = "../../suite/gateway.rs"]
-#[allow(dead_code, reason = "shared")]
+#[allow(dead_code, reason = "used by the suite")]
 mod gateway;
-#[path = "../../suite/http.rs"]
-#[allow(dead_code, reason = "shared")]
-mod http;
+#[path = "../../suite/http_client.rs"]
+#[allow(dead_code, reason = "used by the suite")]
+mod http_client;
 #[path = "../../suite/inbox.rs"]
 mod inbox;
 #[path = "../../suite/load.rs"]
-#[allow(dead_code, reason = "shared")]
+#[allow(dead_code, reason = "used by the suite")]
 mod load;
-#[path = "../../suite/measurement.rs"]
-#[allow(dead_code, reason = "shared")]
-mod measurement;
 #[path = "../../suite/process.rs"]
-#[allow(dead_code, reason = "shared")]
+#[allow(dead_code, reason = "used by the suite")]
 mod process;
 #[path = "../../suite/report.rs"]
-#[allow(dead_code, reason = "shared")]
+#[allow(dead_code, reason = "used by the suite")]
 mod report;
-#[path = "../../suite/scene.rs"]
-#[allow(dead_code, reason = "shared")]
-mod scene;
+#[path = "../../suite/requests.rs"]
+#[allow(dead_code, reason = "used by the suite")]
+mod requests;
+#[path = "../../suite/scenario.rs"]
+#[allow(dead_code, reason = "used by the suite")]
+mod scenario;
 #[path = "../../suite/stats.rs"]
 mod stats;
+#[path = "../../suite/websocket_consumer.rs"]
+#[allow(dead_code, reason = "used by the suite")]
+mod websocket_consumer;
 
-use std::path::Path;
+use std::io::{self, Write as _};
 use std::process::ExitCode;
-use std::sync::Arc;
-use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
-use tokio::runtime::{self, Runtime};
+use anyhow::{Result, bail};
 
-use binary::binary;
-use jetstream::JetStream;
-use measurement::SendTimes;
-use mosquitto::Mosquitto;
-use report::note;
-use system::{Round, System};
-use table::{Cell, Table};
-use tidegate::{How, Tidegate};
-use tidegate_mqtt::TidegateMqtt;
+use comparison::Comparison;
+use executables::binary;
+use report::{Report, describe_machine, log_progress};
 
-/// How many consumers get each message.
-const CONSUMERS: [usize; 3] = [1, 4, 16];
-const ROUNDS: usize = 3;
-/// With one consumer: the median of three varies by more than the systems differ.
-const CLOSE_ROUNDS: usize = 11;
+/// The errors of a run. They are collected so that one failure does not lose the other results.
+#[derive(Default)]
+struct Failures(Vec<String>);
+
+impl Failures {
+    /// Returns the value, or logs and records the error.
+    fn check<T>(&mut self, label: &str, result: Result<T>) -> Option<T> {
+        let record = |error| {
+            let text = format!("{label}: {error:#}");
+            log_progress(&format!("error: {text}"));
+            self.0.push(text);
+        };
+        result.map_err(record).ok()
+    }
+}
 
 fn main() -> ExitCode {
+    let mut failures = Failures::default();
+    if let Err(error) = run(&mut failures) {
+        failures.0.push(format!("{error:#}"));
+    }
+    failures.0.iter().for_each(|failure| log_progress(&format!("failed: {failure}")));
+    if failures.0.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn run(failures: &mut Failures) -> Result<()> {
     let args: Vec<String> = std::env::args().skip(1).collect();
-    match run(&args) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            note(&format!("failed: {error:#}"));
-            ExitCode::FAILURE
+    let (flags, parts): (Vec<&str>, Vec<&str>) = args.iter().map(String::as_str).partition(|arg| *arg == "--quick");
+    let quick = !flags.is_empty();
+    match parts[..] {
+        [] => publish::run(quick, failures),
+        ["brokers"] => {
+            let systems = comparison::installed(&comparison::ALL_SYSTEMS, failures);
+            executables::build_gateway()?;
+            let machine = describe_machine();
+            let comparison = Comparison::measure(&systems, quick, failures);
+            Ok(write!(io::stdout(), "{machine}\n{}\n{}", comparison.summary(), comparison.details())?)
         }
-    }
-}
-
-fn run(args: &[String]) -> Result<()> {
-    let (mut quick, mut only_mqtt, mut only_fanout, mut profile) = (false, false, false, "dist");
-    let mut args = args.iter();
-    while let Some(arg) = args.next() {
-        match arg.as_str() {
-            "--quick" => quick = true,
-            "--only-mqtt" => only_mqtt = true,
-            "--only-fanout" => only_fanout = true,
-            "--profile" => profile = args.next().context("--profile needs the name of a Cargo profile")?,
-            other => bail!("unknown argument {other:?}: --quick, --only-mqtt, --only-fanout, --profile NAME"),
+        ["fanout"] => {
+            peer::MOSQUITTO.version()?;
+            executables::build_gateway()?;
+            let mut report = Report::new(false);
+            failures.check("fanout", fanout::measure(quick, &mut report));
+            Ok(report.print()?)
         }
+        _ => bail!("usage: compare [--quick] [brokers | fanout]"),
     }
-    binary::build(profile)?;
-    if only_fanout {
-        return fanout::run(quick);
-    }
-    let time = Duration::from_millis(if quick { 700 } else { 4_000 });
-    let mut table = Table::default();
-    for consumers in CONSUMERS {
-        note(&format!("{consumers} consumers"));
-        // On the disk of the build: a temporary folder may be memory.
-        let folder = tempfile::tempdir_in(binary().parent().context("the binary has no folder")?)?;
-        let count = if consumers == 1 && !quick { CLOSE_ROUNDS } else { ROUNDS };
-        table.add(consumers, measure(folder.path(), consumers, count, time, only_mqtt)?);
-    }
-    if only_mqtt {
-        return Ok(());
-    }
-    let text = table.render();
-    if quick { table::print(&text) } else { table::replace(&text) }
-}
-
-/// All systems with so many consumers each, or the first alone, one after the other, for `count` rounds.
-fn measure(folder: &Path, consumers: usize, count: usize, time: Duration, only_mqtt: bool) -> Result<Vec<Cell>> {
-    let runtime = runtime::Builder::new_multi_thread().enable_all().build()?;
-    let sent = Arc::new(SendTimes::new());
-    let mut systems: Vec<Box<dyn System>> =
-        vec![Box::new(TidegateMqtt::start(&folder.join("mqtt"), consumers, &sent, &runtime)?)];
-    if !only_mqtt {
-        systems.extend(others(folder, consumers, &sent, &runtime)?);
-    }
-    for system in &systems {
-        system::round(system.as_ref(), &sent, time / 2).context(system.name())?;
-    }
-    let mut rounds: Vec<Vec<Round>> = systems.iter().map(|_| Vec::new()).collect();
-    for first in 0..count {
-        // Each time another one begins.
-        for at in (0..systems.len()).map(|at| (first + at) % systems.len()) {
-            let system = systems[at].as_ref();
-            let round = system::round(system, &sent, time).context(system.name())?;
-            note(&format!("  {}: {round}", system.name()));
-            rounds[at].push(round);
-        }
-    }
-    let cell = |(system, rounds): (Box<dyn System>, Vec<Round>)| {
-        Ok(Cell { name: system.name(), resident: system.server().memory()?.resident, rounds })
-    };
-    systems.into_iter().zip(rounds).map(cell).collect()
-}
-
-fn others<'a>(
-    folder: &Path,
-    consumers: usize,
-    sent: &Arc<SendTimes>,
-    runtime: &'a Runtime,
-) -> Result<[Box<dyn System + 'a>; 5]> {
-    Ok([
-        Box::new(Tidegate::start(&folder.join("singly"), consumers, sent, How::Singly)?),
-        Box::new(Tidegate::start(&folder.join("together"), consumers, sent, How::Together)?),
-        Box::new(Tidegate::start(&folder.join("filtered"), consumers, sent, How::Filtered)?),
-        Box::new(JetStream::start(&folder.join("jetstream"), consumers, sent, runtime)?),
-        Box::new(Mosquitto::start(&folder.join("mosquitto"), consumers, sent, runtime)?),
-    ])
 }

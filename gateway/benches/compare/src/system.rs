@@ -1,109 +1,126 @@
-//! What all systems are asked to do, and what it costs them.
+//! The workload that every system runs, and the measurement of one round.
 
 use std::fmt;
 use std::future::Future;
+use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
+use tokio::runtime::Handle;
 use tokio::task::JoinSet;
+use tokio::time::timeout_at;
 
 use crate::inbox::{Inbox, LINGER};
-use crate::load::Turn;
-use crate::measurement::{MOST, Request, SendTimes, TYPES, body, now};
-use crate::process::{self, Guarded};
+use crate::load::Schedule;
+use crate::process::{self, ChildGuard};
+use crate::requests::{MAX_SEQUENCE_NUMBERS, RequestTemplate, SendTimes, TYPES, body, now};
 use crate::stats::percentile;
 
-/// Publications that are not yet acknowledged, for every system.
+/// The number of unacknowledged publications, which is the same for every system.
 pub(crate) const IN_FLIGHT: usize = 256;
-/// Devices that the measurements come from.
+/// The number of devices that the measurements come from.
 pub(crate) const DEVICES: usize = 1_000;
 
-/// How long the consumers may need for what was published.
-const DRAINED_WITHIN: Duration = Duration::from_secs(60);
+/// How long the consumers may take to receive everything that was published.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The parameters for starting a system.
+pub(crate) struct Setup<'a> {
+    /// The server's data directory, which does not exist yet.
+    pub(crate) dir: &'a Path,
+    pub(crate) consumers: usize,
+    pub(crate) sent: &'a Arc<SendTimes>,
+    /// The runtime for asynchronous clients.
+    pub(crate) runtime: &'a Handle,
+}
 
 /// A server with its connected consumers.
 pub(crate) trait System {
-    fn name(&self) -> String;
-    fn server(&self) -> &Guarded;
-    /// One for each consumer; a consumer acknowledges what it notes there.
+    fn server(&self) -> &ChildGuard;
+    /// One inbox per consumer. A consumer acknowledges each message that it records.
     fn inboxes(&self) -> Vec<&Inbox>;
-    /// Publishes for `time` and returns how many publications there were; each was acknowledged.
-    fn publish(&self, sent: &Arc<SendTimes>, time: Duration) -> Result<u64>;
+    /// Publishes for `duration`, and returns the number of publications. All of them have been acknowledged.
+    fn publish(&self, sent: &Arc<SendTimes>, duration: Duration) -> Result<u64>;
 }
 
-/// What one round came to.
-pub(crate) struct Round {
-    /// Messages each second, from the first publication until the last consumer has the last message.
+pub(crate) struct RoundResult {
+    /// Messages per second, from the first publication until the last consumer has the last message.
     pub(crate) rate: f64,
     /// The 99th percentile from publication to reception, in milliseconds.
     pub(crate) p99: f64,
-    /// CPU time of the server for each message, in microseconds.
-    pub(crate) server: f64,
-    /// The same of this process, publisher and consumers.
-    pub(crate) client: f64,
+    /// The server's CPU time per message, in microseconds.
+    pub(crate) server_cpu: f64,
+    /// The CPU time per message of this process, which runs the publisher and the consumers.
+    pub(crate) client_cpu: f64,
 }
 
-impl fmt::Display for Round {
+impl fmt::Display for RoundResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { rate, p99, server, client } = self;
-        write!(f, "{rate:.0}/s, p99 {p99:.1} ms, server {server:.1} us, client {client:.1} us")
+        let Self { rate, p99, server_cpu, client_cpu } = self;
+        write!(f, "{rate:.0}/s, p99 {p99:.1} ms, server {server_cpu:.1} µs, clients {client_cpu:.1} µs")
     }
 }
 
-/// Publishes for `time`, and waits until every consumer has everything exactly once.
-pub(crate) fn round(system: &dyn System, sent: &Arc<SendTimes>, time: Duration) -> Result<Round> {
-    // What others have left to the kernel to write would be on the way of who flushes.
-    ensure!(Command::new("sync").status()?.success(), "the disk cannot be flushed");
+/// Publishes for `duration`, and waits until every consumer has received every message exactly once.
+pub(crate) fn run_round(system: &dyn System, sent: &Arc<SendTimes>, duration: Duration) -> Result<RoundResult> {
+    // Dirty pages from another system's round would slow down a system that flushes.
+    ensure!(Command::new("sync").status()?.success(), "`sync` failed");
     sent.clear();
-    let (server, client) = (system.server().cpu(), process::cpu(OWN));
+    let (server, client) = (system.server().cpu(), process::cpu(OWN_THREADS));
     let started = Instant::now();
-    let count = system.publish(sent, time)?;
+    let count = system.publish(sent, duration)?;
     for inbox in system.inboxes() {
-        inbox.wait(count, DRAINED_WITHIN)?;
+        inbox.wait(count, DRAIN_TIMEOUT)?;
     }
     let elapsed = started.elapsed();
     std::thread::sleep(LINGER);
-    let each = |spent: Duration| spent.as_secs_f64() * 1e6 / count as f64;
-    let (server, client) = (each(system.server().cpu() - server), each(process::cpu(OWN) - client));
+    let per_message = |cpu: Duration| cpu.as_secs_f64() * 1e6 / count as f64;
+    let (server_cpu, client_cpu) =
+        (per_message(system.server().cpu() - server), per_message(process::cpu(OWN_THREADS) - client));
     let mut delays = Vec::new();
     for inbox in system.inboxes() {
         delays.extend(inbox.take(count)?.delays);
     }
-    Ok(Round { rate: count as f64 / elapsed.as_secs_f64(), p99: percentile(delays, 0.99), server, client })
+    Ok(RoundResult {
+        rate: count as f64 / elapsed.as_secs_f64(),
+        p99: percentile(delays, 0.99),
+        server_cpu,
+        client_cpu,
+    })
 }
 
 /// The threads of this process.
-const OWN: &str = "/proc/self/task";
+const OWN_THREADS: &str = "/proc/self/task";
 
-/// What brokers get: the bodies that the gateway gets in its POSTs.
-pub(crate) fn payloads() -> Arc<[Request]> {
+/// The message payloads, which are the same as the bodies of the POSTs to the gateway.
+pub(crate) fn payloads() -> Arc<[RequestTemplate]> {
     let time = now();
     let payload =
-        |(device, type_): (usize, &&str)| Request::new(body(&(1000 + device).to_string(), type_, &time).into());
+        |(device, type_): (usize, &&str)| RequestTemplate::new(body(&(1000 + device).to_string(), type_, &time).into());
     (0..DEVICES).zip(TYPES.iter().cycle()).map(payload).collect()
 }
 
-/// Publishes with `send`, which waits for the acknowledgement.
+/// Publishes from [`IN_FLIGHT`] tasks. `send` publishes one message and waits for its acknowledgement.
 pub(crate) async fn publish<F, A>(
-    payloads: Arc<[Request]>,
+    payloads: Arc<[RequestTemplate]>,
     sent: Arc<SendTimes>,
-    time: Duration,
+    duration: Duration,
     send: F,
 ) -> Result<u64>
 where
     F: Fn(Bytes) -> A + Clone + Send + 'static,
     A: Future<Output = Result<()>> + Send + 'static,
 {
-    let turn = Arc::new(Turn::new(sent, MOST, None, time));
-    let mut lanes: JoinSet<Result<u64>> = JoinSet::new();
+    let schedule = Arc::new(Schedule::new(sent, MAX_SEQUENCE_NUMBERS, None, duration));
+    let mut tasks: JoinSet<Result<u64>> = JoinSet::new();
     for _ in 0..IN_FLIGHT {
-        let (turn, payloads, send) = (turn.clone(), payloads.clone(), send.clone());
-        lanes.spawn(async move {
+        let (schedule, payloads, send) = (schedule.clone(), payloads.clone(), send.clone());
+        tasks.spawn(async move {
             let mut count = 0;
-            while let Some(number) = turn.next(1).await {
+            while let Some(number) = schedule.next(1).await {
                 let mut payload = Vec::new();
                 payloads[number as usize % payloads.len()].write(number, &mut payload);
                 send(payload.into()).await?;
@@ -113,8 +130,10 @@ where
         });
     }
     let mut count = 0;
-    while let Some(lane) = lanes.join_next().await {
-        count += lane??;
+    // A server that stops acknowledging must not block the rest of the run.
+    let deadline = tokio::time::Instant::now() + duration + DRAIN_TIMEOUT;
+    while let Some(task) = timeout_at(deadline, tasks.join_next()).await.context("acknowledgements are missing")? {
+        count += task??;
     }
     Ok(count)
 }

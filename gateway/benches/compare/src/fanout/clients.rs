@@ -1,4 +1,4 @@
-//! The load generator: clients that send and read many packets at a time, as far as there are many.
+//! The load generator: minimal MQTT clients that batch their reads and writes.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,22 +10,23 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
+use tokio::time::timeout_at;
 
-/// Clients that are connected and do nothing.
-const IDLE: usize = 500;
-/// All clients of a round.
-pub(super) const MOST: usize = IDLE + 50 + 50;
-const PAYLOAD: usize = 128;
-/// How long the subscribers may need for the last messages.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// The number of clients that are connected and subscribed, but receive nothing.
+const IDLE_CLIENTS: usize = 500;
+/// The number of clients in the largest workload.
+pub(super) const MAX_CLIENTS: usize = IDLE_CLIENTS + 50 + 50;
+const PAYLOAD_BYTES: usize = 128;
+/// How long the subscribers may take to receive the last messages.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Who sends how much to whom. All subscribers get all messages.
+/// The clients of a round. Every subscriber receives every message.
 #[derive(Clone, Copy)]
-pub(super) struct Shape {
+pub(super) struct Workload {
     pub(super) publishers: usize,
     pub(super) subscribers: usize,
-    /// Messages of each publisher that not all subscribers have yet.
-    pub(super) window: usize,
+    /// The maximum number of messages per publisher that have not reached all subscribers.
+    pub(super) in_flight: usize,
 }
 
 pub(super) struct Credentials {
@@ -33,79 +34,81 @@ pub(super) struct Credentials {
     pub(super) password: Option<String>,
 }
 
-/// What one round came to.
-pub(super) struct Round {
-    /// Messages that arrived, each second.
+pub(super) struct FanoutResult {
+    /// Deliveries per second.
     pub(super) rate: f64,
-    /// Processor time of the server for each of them, in microseconds.
+    /// The server's CPU time per delivery, in microseconds.
     pub(super) cpu: f64,
 }
 
-/// What a publisher has on its way.
+/// Tracks a publisher's messages in flight.
 struct Window {
     free: Semaphore,
-    /// By number modulo the window, how many subscribers have the message.
+    /// How many subscribers have received each message, indexed by its number modulo the window size.
     arrived: Box<[AtomicUsize]>,
 }
 
-/// Connects the clients, publishes for `time`, and waits until everything has arrived.
-pub(super) async fn round(
+/// Connects the clients, publishes for `duration`, and waits until everything has arrived.
+pub(super) async fn run_round(
     server: SocketAddr,
     credentials: &[Credentials],
-    shape: Shape,
-    time: Duration,
+    workload: Workload,
+    duration: Duration,
     cpu: impl Fn() -> Duration,
-) -> Result<Round> {
+) -> Result<FanoutResult> {
     let mut credentials = credentials.iter();
     let mut connect = async || connect(server, credentials.next().context("too few clients")?).await;
     let mut idle = Vec::new();
-    for number in 0..IDLE {
+    for number in 0..IDLE_CLIENTS {
         let mut client = connect().await?;
         subscribe(&mut client, &format!("/tt/s/idle/{number}")).await?;
         idle.push(client);
     }
     let window = || Window {
-        free: Semaphore::new(shape.window),
-        arrived: (0..shape.window).map(|_| AtomicUsize::new(0)).collect(),
+        free: Semaphore::new(workload.in_flight),
+        arrived: (0..workload.in_flight).map(|_| AtomicUsize::new(0)).collect(),
     };
-    let windows: Arc<[Window]> = (0..shape.publishers).map(|_| window()).collect();
+    let windows: Arc<[Window]> = (0..workload.publishers).map(|_| window()).collect();
     let mut subscribers = JoinSet::new();
-    for _ in 0..shape.subscribers {
+    for _ in 0..workload.subscribers {
         let mut client = connect().await?;
         subscribe(&mut client, "/tt/s/load/+").await?;
-        subscribers.spawn(receive(client, windows.clone(), shape.subscribers));
+        subscribers.spawn(receive(client, windows.clone(), workload.subscribers));
     }
     let mut streams = Vec::new();
-    for _ in 0..shape.publishers {
+    for _ in 0..workload.publishers {
         streams.push(connect().await?);
     }
-    let (began, spent) = (Instant::now(), cpu());
+    let (started, cpu_before) = (Instant::now(), cpu());
     let mut publishers = JoinSet::new();
     for (number, stream) in streams.into_iter().enumerate() {
-        publishers.spawn(publish(stream, windows.clone(), number, began + time));
+        publishers.spawn(publish(stream, windows.clone(), number, started + duration));
     }
     let mut messages = 0;
-    while let Some(sent) = publishers.join_next().await {
+    let deadline = (started + duration + DRAIN_TIMEOUT).into();
+    while let Some(sent) = timeout_at(deadline, publishers.join_next()).await.context("messages are missing")? {
         messages += sent??;
     }
     for window in windows.iter() {
-        let all = u32::try_from(shape.window)?;
+        let all = u32::try_from(workload.in_flight)?;
         tokio::select! {
-            arrived = tokio::time::timeout(PATIENCE, window.free.acquire_many(all)) => drop(arrived.context("messages are missing")??),
+            permits = timeout_at(deadline, window.free.acquire_many(all)) => {
+                drop(permits.context("messages are missing")??);
+            }
             Some(ended) = subscribers.join_next() => ended??,
         }
     }
-    let (elapsed, spent) = (began.elapsed(), cpu() - spent);
-    let deliveries = (messages * shape.subscribers) as f64;
-    Ok(Round { rate: deliveries / elapsed.as_secs_f64(), cpu: spent.as_secs_f64() * 1e6 / deliveries })
+    let (elapsed, cpu_used) = (started.elapsed(), cpu() - cpu_before);
+    let deliveries = (messages * workload.subscribers) as f64;
+    Ok(FanoutResult { rate: deliveries / elapsed.as_secs_f64(), cpu: cpu_used.as_secs_f64() * 1e6 / deliveries })
 }
 
-fn put_text(packet: &mut Vec<u8>, text: &str) {
+fn put_string(packet: &mut Vec<u8>, text: &str) {
     packet.extend((text.len() as u16).to_be_bytes());
     packet.extend(text.bytes());
 }
 
-/// A packet of this kind, with its length before it.
+/// Encodes a packet with its fixed header.
 fn packet(kind: u8, body: &[u8]) -> Vec<u8> {
     let (mut packet, mut length) = (vec![kind], body.len());
     while length >= 0x80 {
@@ -122,34 +125,34 @@ async fn connect(server: SocketAddr, Credentials { id, password }: &Credentials)
     stream.set_nodelay(true)?;
     let mut body = b"\0\x04MQTT\x04".to_vec();
     body.extend([if password.is_some() { 0xC2 } else { 0x02 }, 0, 0]);
-    put_text(&mut body, id);
+    put_string(&mut body, id);
     if let Some(password) = password {
-        put_text(&mut body, id);
-        put_text(&mut body, password);
+        put_string(&mut body, id);
+        put_string(&mut body, password);
     }
     stream.write_all(&packet(0x10, &body)).await?;
-    let mut answer = [0; 4];
-    stream.read_exact(&mut answer).await?;
-    ensure!(answer == [0x20, 2, 0, 0], "a client was refused: {answer:?}");
+    let mut reply = [0; 4];
+    stream.read_exact(&mut reply).await?;
+    ensure!(reply == [0x20, 2, 0, 0], "a client was refused: {reply:?}");
     Ok(stream)
 }
 
 async fn subscribe(stream: &mut TcpStream, filter: &str) -> Result<()> {
     let mut body = vec![0, 1];
-    put_text(&mut body, filter);
+    put_string(&mut body, filter);
     body.push(0);
     stream.write_all(&packet(0x82, &body)).await?;
-    let mut answer = [0; 5];
-    stream.read_exact(&mut answer).await?;
-    ensure!(answer == [0x90, 3, 0, 1, 0], "no subscription: {answer:?}");
+    let mut reply = [0; 5];
+    stream.read_exact(&mut reply).await?;
+    ensure!(reply == [0x90, 3, 0, 1, 0], "a subscription was refused: {reply:?}");
     Ok(())
 }
 
-/// A message, which ends with its publisher and its number. All have the same length.
+/// Encodes a PUBLISH that ends with the publisher's number and a sequence number. All have the same length.
 fn message(publisher: usize, number: usize) -> Vec<u8> {
     let mut body = Vec::new();
-    put_text(&mut body, &format!("/tt/s/load/{publisher:02}"));
-    body.resize(body.len() + PAYLOAD - 16, b'x');
+    put_string(&mut body, &format!("/tt/s/load/{publisher:02}"));
+    body.resize(body.len() + PAYLOAD_BYTES - 16, b'x');
     body.extend((publisher as u64).to_be_bytes());
     body.extend((number as u64).to_be_bytes());
     packet(0x30, &body)
@@ -168,12 +171,12 @@ async fn publish(mut stream: TcpStream, windows: Arc<[Window]>, publisher: usize
         }
         stream.write_all(&packets).await?;
     }
-    // It stays connected until all has arrived.
+    // Keep the connection open until all messages have been delivered.
     tokio::spawn(async move { stream.read_u8().await });
     Ok(number)
 }
 
-/// Reads what comes, which has to be every message of each publisher, in order.
+/// Receives messages, and checks that each publisher's messages are complete and in order.
 async fn receive(mut stream: TcpStream, windows: Arc<[Window]>, subscribers: usize) -> Result<()> {
     let length = message(0, 0).len();
     let mut next = vec![0; windows.len()];
@@ -182,11 +185,11 @@ async fn receive(mut stream: TcpStream, windows: Arc<[Window]>, subscribers: usi
         let bytes = stream.read(&mut read[start..]).await?;
         ensure!(bytes > 0, "the server has closed the connection");
         let end = start + bytes;
-        let whole = end / length * length;
-        for message in read[..whole].chunks(length) {
+        let complete = end / length * length;
+        for message in read[..complete].chunks(length) {
             let last = |from: usize| message[length - from..][..8].try_into().map(u64::from_be_bytes);
             let (publisher, number) = (last(16)? as usize, last(8)? as usize);
-            ensure!(next[publisher] == number, "message {number} came instead of {}", next[publisher]);
+            ensure!(next[publisher] == number, "message {number} arrived instead of {}", next[publisher]);
             next[publisher] += 1;
             let window = &windows[publisher];
             let arrived = &window.arrived[number % window.arrived.len()];
@@ -195,7 +198,7 @@ async fn receive(mut stream: TcpStream, windows: Arc<[Window]>, subscribers: usi
                 window.free.add_permits(1);
             }
         }
-        read.copy_within(whole..end, 0);
-        start = end - whole;
+        read.copy_within(complete..end, 0);
+        start = end - complete;
     }
 }

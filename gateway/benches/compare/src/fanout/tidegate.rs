@@ -1,19 +1,19 @@
-//! The Messaging API with a token for each client.
+//! Starts a gateway with one stream, and creates a Messaging API token for each client.
 
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 
-use super::System;
-use super::clients::{Credentials, MOST};
+use super::Server;
+use super::clients::{Credentials, MAX_CLIENTS};
 use crate::gateway::Gateway;
-use crate::http::{Answer, Client};
+use crate::http_client::{HttpClient, ParsedResponse};
 
-pub(super) fn start(data: &Path) -> Result<System> {
+pub(super) fn start(data: &Path) -> Result<Server> {
     let variables = [("TIDEGATE_MQTT__ADDR", "127.0.0.1:0"), ("TIDEGATE_DSH__MESSAGES_PER_SECOND", "1000000")];
     let gateway = Gateway::start_with(data, &variables)?;
-    let mut client = Client::connect(gateway.http)?;
+    let mut client = HttpClient::connect(gateway.http)?;
     put(&mut client, "/tidegate/v1/streams/s", &json!({}))?;
     let entry = |action: &str| json!({"action": action, "stream": "s", "topic": "#"});
     put(&mut client, "/tidegate/v1/api-clients/bench", &json!({"acl": [entry("publish"), entry("subscribe")]}))?;
@@ -21,26 +21,26 @@ pub(super) fn start(data: &Path) -> Result<System> {
     let key = key["apikey"].as_str().context("no API key")?;
     let rest = token(&mut client, "/auth/v0/token", &format!("apikey: {key}"), &json!({"tenant": "bench"}))?;
     let mut credentials = Vec::new();
-    for number in 0..MOST {
+    for number in 0..MAX_CLIENTS {
         let id = format!("c{number}");
-        let asked = json!({"tenant": "bench", "id": id});
+        let request = json!({"tenant": "bench", "id": id});
         let password =
-            token(&mut client, "/datastreams/v0/mqtt/token", &format!("Authorization: Bearer {rest}"), &asked)?;
+            token(&mut client, "/datastreams/v0/mqtt/token", &format!("Authorization: Bearer {rest}"), &request)?;
         credentials.push(Credentials { id, password: Some(password) });
     }
     let address = gateway.mqtt.context("the gateway has no MQTT listener")?;
-    Ok(System { server: gateway.process, address, credentials })
+    Ok(Server { process: gateway.process, address, credentials })
 }
 
 /// Sends JSON as the administrator.
-fn put(client: &mut Client, path: &str, body: &Value) -> Result<()> {
+fn put(client: &mut HttpClient, path: &str, body: &Value) -> Result<()> {
     let request =
-        crate::http::post(crate::gateway::USER, path, "Content-Type: application/json\r\n", &body.to_string());
+        crate::http_client::post(crate::gateway::USER, path, "Content-Type: application/json\r\n", &body.to_string());
     exchange(client, &request.replacen("POST", "PUT", 1)).map(drop).context(path.to_owned())
 }
 
-/// Asks for a token, which is the whole answer.
-fn token(client: &mut Client, path: &str, authorization: &str, body: &Value) -> Result<String> {
+/// Requests a token, which is the whole response body.
+fn token(client: &mut HttpClient, path: &str, authorization: &str, body: &Value) -> Result<String> {
     let body = body.to_string();
     let length = body.len();
     let request = format!(
@@ -49,10 +49,10 @@ fn token(client: &mut Client, path: &str, authorization: &str, body: &Value) -> 
     exchange(client, &request).context(path.to_owned())
 }
 
-fn exchange(client: &mut Client, request: &str) -> Result<String> {
-    let answer = client.exchange(request.as_bytes())?;
-    let parsed = Answer::parse(&answer)?.context("incomplete answer")?;
-    let body = String::from_utf8_lossy(&answer[parsed.body]).into_owned();
+fn exchange(client: &mut HttpClient, request: &str) -> Result<String> {
+    let response = client.exchange(request.as_bytes())?;
+    let parsed = ParsedResponse::parse(&response)?.context("incomplete response")?;
+    let body = String::from_utf8_lossy(&response[parsed.body]).into_owned();
     ensure!(matches!(parsed.status, 200 | 201), "{} {body}", parsed.status);
     Ok(body)
 }

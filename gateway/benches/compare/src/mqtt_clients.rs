@@ -1,4 +1,4 @@
-//! Clients over MQTT 3.1.1, QoS 1 in and out: one that publishes, and consumers that acknowledge each message.
+//! MQTT 3.1.1 clients with QoS 1: one publisher, and consumers that acknowledge each message.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -7,51 +7,63 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use bytes::Bytes;
 use rumqttc::{AsyncClient, Event, EventLoop, Incoming, MqttOptions, NetworkOptions, PublishOptions, QoS};
-use tokio::runtime::Runtime;
+use tokio::runtime::Handle;
 
 use crate::inbox::Inbox;
-use crate::measurement::{Request, SendTimes};
-use crate::system::{self, IN_FLIGHT};
+use crate::process::ChildGuard;
+use crate::requests::{RequestTemplate, SendTimes};
+use crate::system::{self, IN_FLIGHT, Setup, System};
 
-/// How a client logs in.
 pub(crate) struct Login {
     pub(crate) client_id: String,
-    pub(crate) user_and_password: Option<(String, String)>,
+    /// The user name and the password.
+    pub(crate) credentials: Option<(String, String)>,
 }
 
-/// The publisher and the consumers of a server.
-pub(crate) struct Clients<'a> {
-    runtime: &'a Runtime,
+/// An MQTT server with its publisher and consumers.
+pub(crate) struct MqttSystem {
+    server: ChildGuard,
+    runtime: Handle,
     publisher: AsyncClient,
     topic: &'static str,
-    payloads: Arc<[Request]>,
-    pub(crate) inboxes: Vec<Inbox>,
+    payloads: Arc<[RequestTemplate]>,
+    inboxes: Vec<Inbox>,
 }
 
-impl<'a> Clients<'a> {
-    /// Connects them. What the publisher sends to `topic` comes to consumers on `consumed`.
+impl MqttSystem {
+    /// Connects a publisher for `topic`, and consumers that subscribe to `filter`.
     pub(crate) fn connect(
-        server: SocketAddr,
+        server: ChildGuard,
+        address: SocketAddr,
         (publisher, topic): (Login, &'static str),
-        (consumers, consumed): (impl Iterator<Item = Login>, &str),
-        sent: &Arc<SendTimes>,
-        runtime: &'a Runtime,
+        (consumers, filter): (Vec<Login>, &str),
+        setup: &Setup<'_>,
     ) -> Result<Self> {
-        runtime.block_on(async {
+        setup.runtime.block_on(async {
             let mut inboxes = Vec::new();
             for login in consumers {
                 let inbox = Inbox::default();
-                consume(server, login, consumed, inbox.clone(), sent.clone()).await?;
+                consume(address, login, filter, inbox.clone(), setup.sent.clone()).await?;
                 inboxes.push(inbox);
             }
-            let (publisher, mut events) = client(server, publisher);
+            let (publisher, mut events) = client(address, publisher);
             tokio::spawn(async move { while events.poll().await.is_ok() {} });
-            Ok(Self { runtime, publisher, topic, payloads: system::payloads(), inboxes })
+            let runtime = setup.runtime.clone();
+            Ok(Self { server, runtime, publisher, topic, payloads: system::payloads(), inboxes })
         })
     }
+}
 
-    /// Publishes for `time` and returns how many publications there were; each was acknowledged.
-    pub(crate) fn publish(&self, sent: &Arc<SendTimes>, time: Duration) -> Result<u64> {
+impl System for MqttSystem {
+    fn server(&self) -> &ChildGuard {
+        &self.server
+    }
+
+    fn inboxes(&self) -> Vec<&Inbox> {
+        self.inboxes.iter().collect()
+    }
+
+    fn publish(&self, sent: &Arc<SendTimes>, duration: Duration) -> Result<u64> {
         let (publisher, topic) = (self.publisher.clone(), self.topic);
         let send = move |payload: Bytes| {
             let publisher = publisher.clone();
@@ -61,43 +73,43 @@ impl<'a> Clients<'a> {
                 Ok(())
             }
         };
-        self.runtime.block_on(system::publish(self.payloads.clone(), sent.clone(), time, send))
+        self.runtime.block_on(system::publish(self.payloads.clone(), sent.clone(), duration, send))
     }
 }
 
 fn client(server: SocketAddr, login: Login) -> (AsyncClient, EventLoop) {
     let mut options = MqttOptions::new(login.client_id, (server.ip().to_string(), server.port()));
     options.set_clean_session(false).set_inflight(IN_FLIGHT as u16);
-    // What is ready goes in one write, as the client of JetStream does it; by default each publication is flushed by itself.
+    // Batch pending publications into one write, as the NATS client does. By default each is written separately.
     options.set_max_request_batch(IN_FLIGHT);
-    if let Some((user, password)) = login.user_and_password {
+    if let Some((user, password)) = login.credentials {
         options.set_credentials(user, password);
     }
     let (client, mut events) = AsyncClient::builder(options).capacity(IN_FLIGHT).build();
-    // As the client of JetStream has it.
+    // The NATS client disables Nagle's algorithm too.
     let mut network = NetworkOptions::new();
     network.set_tcp_nodelay(true);
     events.set_network_options(network);
     (client, events)
 }
 
-/// Subscribes; the client reads, records and acknowledges from then on.
+/// Subscribes, and spawns a task that records and acknowledges the messages.
 async fn consume(server: SocketAddr, login: Login, topic: &str, inbox: Inbox, sent: Arc<SendTimes>) -> Result<()> {
     let (client, mut events) = client(server, login);
     client.subscribe(topic, QoS::AtLeastOnce).await?;
     while !matches!(events.poll().await?, Event::Incoming(Incoming::SubAck(_))) {}
     tokio::spawn(async move {
-        // Without the client the events end.
+        // Dropping the client would end the event loop.
         let _client = client;
         let outcome: Result<()> = async {
             loop {
                 if let Event::Incoming(Incoming::Publish(message)) = events.poll().await? {
-                    inbox.lock().note(&message.payload, &sent, Instant::now());
+                    inbox.lock().record(&message.payload, &sent, Instant::now());
                 }
             }
         }
         .await;
-        inbox.end(outcome);
+        inbox.set_outcome(outcome);
     });
     Ok(())
 }

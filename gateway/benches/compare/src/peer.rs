@@ -1,0 +1,103 @@
+//! Finds the other brokers in `PATH`, and starts them on a free loopback port.
+
+use std::ffi::OsStr;
+use std::fs::File;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+
+use crate::process::ChildGuard;
+
+const READY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A broker that Tidegate is compared with.
+pub(crate) struct Peer {
+    program: &'static str,
+    /// The option that precedes the path of the configuration file.
+    config_option: Option<&'static str>,
+    version: VersionSource,
+    install_command: &'static str,
+}
+
+enum VersionSource {
+    /// The last word of the first line that the program prints for this option.
+    Option(&'static str),
+    /// The `Cargo.lock` that the program is built from.
+    LockFile(&'static str),
+}
+
+pub(crate) const NATS: Peer = Peer {
+    program: "nats-server",
+    config_option: Some("-c"),
+    version: VersionSource::Option("--version"),
+    install_command: "GOBIN=~/.local/bin go install github.com/nats-io/nats-server/v2@v2.15.3",
+};
+
+pub(crate) const MOSQUITTO: Peer = Peer {
+    program: "mosquitto",
+    config_option: Some("-c"),
+    version: VersionSource::Option("-h"),
+    install_command: "apt-get install mosquitto",
+};
+
+pub(crate) const RUMQTTD: Peer = Peer {
+    program: "rumqttd",
+    config_option: None,
+    version: VersionSource::LockFile(include_str!("../../../../tests/peers/rumqttd/Cargo.lock")),
+    install_command: "cargo install --locked --path tests/peers/rumqttd",
+};
+
+impl Peer {
+    /// The peer's version. If the peer is missing, the error says how to install it.
+    pub(crate) fn version(&self) -> Result<String> {
+        let Self { program, install_command, .. } = self;
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        ensure!(
+            std::env::split_paths(&path).any(|dir| dir.join(program).is_file()),
+            "{program} is not in PATH; install it with `{install_command}` and add its directory to PATH"
+        );
+        let version = match self.version {
+            VersionSource::Option(option) => {
+                let output = Command::new(program).arg(option).output()?;
+                let text = String::from_utf8_lossy(&output.stdout);
+                let word = text.lines().next().and_then(|line| line.split(' ').next_back());
+                word.map(|word| word.trim_start_matches('v').to_owned())
+            }
+            VersionSource::LockFile(text) => text
+                .split_once(&format!("name = \"{program}\"\nversion = \""))
+                .and_then(|(_, rest)| Some(rest.split_once('"')?.0.to_owned())),
+        };
+        version.with_context(|| format!("cannot determine the version of {program}"))
+    }
+
+    /// Starts the server in the new directory `dir`, and waits until it accepts connections. `config` returns the
+    /// configuration file for a listen address.
+    pub(crate) fn start(
+        &self,
+        dir: &Path,
+        config: impl FnOnce(SocketAddr) -> String,
+    ) -> Result<(ChildGuard, SocketAddr)> {
+        std::fs::create_dir(dir)?;
+        let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
+        let (config_path, log_path) = (dir.join("config"), dir.join("log"));
+        std::fs::write(&config_path, config(address))?;
+        let log = File::create(&log_path)?;
+        let mut command = Command::new(self.program);
+        command.args(self.config_option.map(OsStr::new)).arg(config_path);
+        let mut server = ChildGuard::spawn(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log))?;
+        let deadline = Instant::now() + READY_TIMEOUT;
+        while TcpStream::connect(address).is_err() {
+            ensure!(
+                server.child().try_wait()?.is_none() && Instant::now() < deadline,
+                "{} did not start: {}",
+                self.program,
+                std::fs::read_to_string(&log_path).unwrap_or_default()
+            );
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        Ok((server, address))
+    }
+}
