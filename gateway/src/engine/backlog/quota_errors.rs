@@ -92,7 +92,8 @@ impl FullTopicCause {
                 format_duration(age_ms / 1000)
             ),
             Self::Subscription { id, messages } => format!(
-                "{messages} messages are held because a plugin of subscription '{id}' failed; fix the plugin, delete the subscription, or "
+                "{messages} messages are held because a plugin of subscription '{id}' failed; fix the plugin, \
+                 delete the subscription, or "
             ),
         }
     }
