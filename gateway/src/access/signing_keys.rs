@@ -90,8 +90,8 @@ impl SigningKey {
         }
     }
 
-    /// Reads `<data_dir>/keys/<kind>.key`, and creates it with mode 0600 if it is missing. The caller must hold the lock of
-    /// the data directory. A crash leaves either no key or a complete one.
+    /// Reads `<data_dir>/keys/<kind>.key`, and creates it with mode 0600 if it is missing. The caller must hold the
+    /// lock of the data directory. A crash leaves either no key or a complete one.
     ///
     /// # Errors
     /// [`KeyError`].

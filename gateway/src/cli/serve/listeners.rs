@@ -198,7 +198,7 @@ async fn bind_plain_mqtt(settings: &config::MqttConfig) -> anyhow::Result<Option
         return Ok(match MqttListener::bind(DEFAULT_MQTT_ADDR, None).await {
             Ok(listener) => Some(listener),
             Err(error) => {
-                tracing::warn!(%error, "MQTT is off: cannot listen on {DEFAULT_MQTT_ADDR}; set mqtt.addr or use --mqtt");
+                tracing::warn!(%error, "MQTT is off: cannot bind {DEFAULT_MQTT_ADDR}; set mqtt.addr or use --mqtt");
                 None
             }
         });
