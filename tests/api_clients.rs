@@ -186,7 +186,7 @@ async fn invalid_token_request_errors_name_the_field() {
         (json!([]), 400, "object"),
         (json!({}), 400, "tenant: is required"),
         (json!({"tenant": 1}), 400, "tenant: must be a string"),
-        (json!({"tenant": "plant", "exp": 1}), 400, "exp: has passed"),
+        (json!({"tenant": "plant", "exp": 1}), 400, "exp: is in the past"),
         (json!({"tenant": "plant", "relexp": 60}), 400, "relexp: "),
         (json!({"tenant": "plant", "claims": {"x/v0": {}}}), 400, MQTT_TOKENS),
         (json!({"tenant": "plant", "claims": {MQTT_TOKENS: {"relExp": 60}}}), 400, "relExp: is not a known field"),
@@ -215,10 +215,7 @@ async fn invalid_token_request_errors_name_the_field() {
         .await
         .expect_error(401, "REST token");
     for wrong in ["x", &format!("{rest_token}x"), &rest_token[1..]] {
-        gateway
-            .request_mqtt_token(wrong, &json!({"id": "x"}))
-            .await
-            .expect_error(401, "not a token of the Messaging API");
+        gateway.request_mqtt_token(wrong, &json!({"id": "x"})).await.expect_error(401, "not a Messaging API token");
     }
     gateway.request_mqtt_token(&mqtt, &json!({"id": "x"})).await.expect_error(401, "This is an MQTT token");
     for (request, status, message) in [
@@ -276,7 +273,7 @@ async fn cli_manages_api_clients() {
         rows,
         [vec!["ID", "KEY", "PUBLISH", "SUBSCRIBE"], vec!["plant", "yes", "weather/a/#", "weather/#", "news/+/#"]]
     );
-    assert!(run(&[&["add", "plant"], &topics[..]].concat()).2.contains("exists already"));
+    assert!(run(&[&["add", "plant"], &topics[..]].concat()).2.contains("already exists"));
 
     assert!(run(&["allow", "plant", "--nothing"]).0);
     assert_eq!(gateway.get(&format!("{CLIENTS}/plant")).await.expect(200).json()["acl"], json!([]));

@@ -143,7 +143,7 @@ async fn failed_backup_reports_the_cause_and_leaves_no_files() {
     let file = gateway.path("backup.db");
     fs::write(&file, "precious").unwrap();
     let (succeeded, stderr) = backup_as(&gateway, USER, &file).await;
-    assert!(!succeeded && stderr.contains("backup.db exists already; choose another file name"), "{stderr}");
+    assert!(!succeeded && stderr.contains("backup.db already exists; choose another file name"), "{stderr}");
     assert_eq!(fs::read(&file).unwrap(), b"precious");
     fs::remove_file(&file).unwrap();
 
@@ -153,7 +153,7 @@ async fn failed_backup_reports_the_cause_and_leaves_no_files() {
     let (succeeded, stderr) = backup_as(&gateway, "edge/reader", &file).await;
     assert!(!succeeded && stderr.contains("403 Forbidden: Access is denied."), "{stderr}");
     let (succeeded, stderr) = backup_as(&gateway, USER, &gateway.path("nowhere/backup.db")).await;
-    assert!(!succeeded && stderr.contains("nowhere/backup.db cannot be written: No such file"), "{stderr}");
+    assert!(!succeeded && stderr.contains("nowhere/backup.db: No such file"), "{stderr}");
 
     // Only one backup runs at a time. The leftovers of a crashed backup are deleted at the next start.
     fs::create_dir(gateway.data_dir().join("backup.tmp")).unwrap();

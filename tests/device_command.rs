@@ -159,7 +159,7 @@ async fn register_accepts_a_device_when_it_requests_credentials() {
         request_credentials().await.expect(404);
         assert_eq!(process.wait().await.success(), accepted, "{}", process.stderr());
         if accepted {
-            assert_eq!(process.stdout(), format!("{serial} is accepted and gets the user device_{serial}\n"));
+            assert_eq!(process.stdout(), format!("accepted {serial}; its user is device_{serial}\n"));
             request_credentials().await.expect(201);
         } else {
             assert!(process.stderr().contains("--security-token must match the token that the device sent"));

@@ -177,7 +177,10 @@ async fn explain_command_prints_each_step() {
     assert!(out.contains("filter hot 1: drop (") && out.ends_with("outcome: dropped\n"), "{out}");
     let (succeeded, out, _) = gateway.run(&["explain"], &measurement(&device, "u", 21).to_string());
     assert!(succeeded && out.starts_with(&format!("subscription {id} to the topic Sub1:\nmessage: ")), "{out}");
-    assert!(out.contains("filter type-filter: drop (") && out.contains(", since it wants the type 't'\n"), "{out}");
+    assert!(
+        out.contains("filter type-filter: drop (") && out.contains(", because it requires the type 't'\n"),
+        "{out}"
+    );
     let (succeeded, _, error) = gateway.run(&["explain", "--topic", "Sub2"], "{}");
     assert!(!succeeded && error.contains("no subscription could forward the message"), "{error}");
     let (succeeded, _, error) = gateway.run(&["explain", id], "{\"body\":5}");

@@ -279,5 +279,5 @@ async fn shutdown_does_not_wait_for_refused_clients() {
     with_timeout("the refusal", socket.read_to_end(&mut Vec::new())).await.unwrap();
     gateway.stop().await;
     let log = std::fs::read_to_string(gateway.path("serve.err")).unwrap();
-    assert!(!log.contains("not finished in time"), "{log}");
+    assert!(!log.contains("did not finish in time"), "{log}");
 }

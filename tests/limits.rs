@@ -294,7 +294,7 @@ async fn plugin_memory_and_stack_limits_apply() {
         ("", None, None),
         ("memory_bytes = 65536", Some(MEMORY), None),
         ("script_memory_bytes = 65536", None, Some(MEMORY)),
-        ("stack_bytes = 16384", None, Some("too deep recursion")),
+        ("stack_bytes = 16384", None, Some("stack overflow")),
     ] {
         let gateway = Gateway::with_config(&format!("[plugins]\n{setting}\n")).await;
         let script = gateway.call("POST", &format!("{PATH}?name=script&world=filter"));
@@ -316,7 +316,7 @@ async fn plugin_memory_and_stack_limits_apply() {
 async fn plugin_output_limits_apply() {
     for (setting, text) in [
         ("output_bytes", "above the limit of 1000 (plugins.output_bytes)"),
-        ("copy_bytes", "more than the gateway copies"),
+        ("copy_bytes", "more data than plugins.copy_bytes allows"),
     ] {
         let gateway = Gateway::with_config(&format!("[plugins]\n{setting} = 1000\n")).await;
         let script = gateway.call("POST", &format!("{PATH}?name=long&world=transform"));

@@ -103,7 +103,7 @@ async fn subscribe_flag_creates_the_subscription_once() {
     assert!(process.stdout().contains("\"value\":2"), "{}", process.stdout());
 
     let process = start_listening(&gateway, "second", &["--subscribe", "--source", &device]).await;
-    assert!(process.stderr().contains("exists already"), "{}", process.stderr());
+    assert!(process.stderr().contains("already exists"), "{}", process.stderr());
     assert_eq!(gateway.get("/notification2/subscriptions").await.expect(200).json(), list);
 }
 
@@ -165,7 +165,7 @@ async fn topic_without_subscriptions_gets_one_warning() {
     gateway.subscribe(&measurement_subscription("sub11", &device)).await;
     let process = start_listening(&gateway, "deleted", &[]).await;
     assert_eq!(warnings(&process, "persistent"), 1, "{}", process.stderr());
-    let hint = "yet (did you mean sub11?); 'tidegate consumers remove --topic Sub1 subA' removes the consumer that now";
+    let hint = "yet (did you mean sub11?); 'tidegate consumers remove --topic Sub1 subA' removes the new consumer";
     assert!(process.stderr().contains(hint), "{}", process.stderr());
     drop(process);
     // With 100 subscriptions for the non-persistent topic, the command cannot be sure and does not warn.
@@ -199,7 +199,7 @@ async fn raw_flag_prints_whole_frames() {
 #[tokio::test]
 async fn listen_reconnects_and_exits_on_sigterm() {
     let stderr = run_across_restarts(&[]).await;
-    assert!(stderr.contains("1001") && stderr.contains("the connection is lost"), "the reason is printed: {stderr}");
+    assert!(stderr.contains("1001") && stderr.contains("connection lost"), "the reason is printed: {stderr}");
 }
 
 #[tokio::test]

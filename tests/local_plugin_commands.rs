@@ -67,7 +67,7 @@ fn errors_are_reported_with_their_cause() {
         ["pass", "pass", "fault", "pass"]
     );
     let (succeeded, out, error) = faulty("first-alone");
-    assert!(!succeeded && error.contains("in a batch: message 2 is answered with drop"), "{error}");
+    assert!(!succeeded && error.contains("in a batch: message 2 gives drop"), "{error}");
     assert!(json_lines(&out).iter().all(|line| line["verdict"] == "pass"), "{out}");
     let (succeeded, out, _) = faulty("loop");
     assert!(!succeeded && json_lines(&out).iter().all(|line| line["fault"]["kind"] == "deadline"), "{out}");
@@ -92,9 +92,9 @@ fn errors_are_reported_with_their_cause() {
         ),
         (&["try", "mine.wasm", "--world", "transform"], "type-filter", "the component is for the world 'filter'"),
         (&["try", "input"], "type-filter", "The plugin cannot be used: it is not a WebAssembly component"),
-        (&["try", "none.wasm"], "type-filter", "none.wasm cannot be read"),
+        (&["try", "none.wasm"], "type-filter", "cannot read none.wasm"),
         (&["try", "none", "--world", "filter"], "type-filter", "there is no file 'none', and no plugin of that name"),
-        (&["check", "script.js"], "type-filter", "script.js cannot be read"),
+        (&["check", "script.js"], "type-filter", "cannot read script.js"),
         (
             &["try", "mine.wasm", "--subscription", "7"],
             "type-filter",

@@ -191,10 +191,11 @@ async fn status_shows_listeners_and_free_space() {
     // After a restart, the gateway is configured with its actual port instead of port 0.
     gateway.restart().await;
     let (is_healthy, output) = run_status(&gateway);
-    let listeners = format!("takes requests: http {}, mqtt {}; version", gateway.addr, gateway.listener_addr("mqtt"));
+    let listeners =
+        format!("accepting requests: http {}, mqtt {}; version", gateway.addr, gateway.listener_addr("mqtt"));
     assert!(is_healthy && output.contains(&listeners), "{listeners}: {output}");
     assert!(
-        output.contains("0 topics, 0 consumers, 0 messages wait") && output.contains(" of 2.0 GiB, the disk has "),
+        output.contains("0 topics, 0 consumers, 0 messages pending") && output.contains(" of 2.0 GiB, the disk has "),
         "{output}"
     );
     let (_, json, _) = gateway.run(&["status", "--json"], "");
@@ -241,7 +242,7 @@ async fn status_lists_failing_endpoints_topics_and_plugins() {
     gateway.put("/tidegate/v1/topics/persistent/Pumps", &setting).await.expect(200);
     let expected = [
         "Pumps uses 100 % of its quota",
-        "Motors: 5 messages wait for a plugin that fails",
+        "Motors: 5 messages pending because a plugin is failing",
         "broken version 1 since 20",
         "hook of Pumps: http://127.0.0.1:",
         "urn:ngsi-ld:Subscription:S: mqtt://127.0.0.1:",

@@ -51,7 +51,7 @@ async fn refused_logins_get_the_right_return_code() {
     let no_id = MqttClient::connect_packet(V3_1_1, 0xC0, &["", USER, PASSWORD]);
     assert_eq!(MqttClient::connect_with_bytes(addr, &no_id).await.err(), Some(2));
     eventually("the reason is logged", async || {
-        gateway.stderr().contains("no such user, a wrong password").then_some(())
+        gateway.stderr().contains("an unknown user, a wrong password").then_some(())
     })
     .await;
 

@@ -305,7 +305,7 @@ async fn rejections_are_counted_by_reason_and_shown_in_status() {
         ("forbidden", 1, "payload '211,3': Access is denied"),
     ] {
         assert_eq!(rejected_count(&gateway, reason).await, f64::from(count), "{reason}");
-        let start = format!(" {count} {reason} since the start; the latest ");
+        let start = format!(" {count} {reason} since startup, most recently ");
         assert!(printed.lines().any(|line| line.contains(&start) && line.contains(example)), "{reason}: {printed}");
     }
 }
@@ -337,7 +337,7 @@ async fn status_shows_full_latest_values_and_their_rejections() {
     let gateway = Gateway::with_config("[dsh]\nmessages_per_second = 1000000\nlatest_bytes = 1048576\n").await;
     let token = stream_token(&gateway).await;
     let (is_healthy, printed) = run_status(&gateway);
-    assert!(is_healthy && printed.contains("latest values, of 1.0 MiB each: s 0 %"), "{printed}");
+    assert!(is_healthy && printed.contains("latest-value memory (limit 1.0 MiB per stream): s 0 %"), "{printed}");
     let mut client = stream_client(&gateway, &token).await;
     let retained = |key, qos, id| MqttPublish::new(format!("/tt/s/{key}"), qos, vec![b'x'; 100_000], id, true, false);
     for key in 0..10 {
@@ -349,7 +349,7 @@ async fn status_shows_full_latest_values_and_their_rejections() {
     assert_eq!(rejected_count(&gateway, "latest_full").await, 1.0);
     assert!(metric_value(&gateway, r#"tidegate_stream_latest_bytes{stream="s"}"#).await > 1_000_000.0);
     let (is_healthy, printed) = run_status(&gateway);
-    assert!(!is_healthy && printed.contains("the latest values of s use 9"), "{printed}");
+    assert!(!is_healthy && printed.contains("stream s uses 9"), "{printed}");
     assert!(printed.contains("client 'plant/sensor', topic '/tt/s/10', payload 'xxx"), "{printed}");
 }
 

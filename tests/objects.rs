@@ -438,7 +438,7 @@ async fn response_has_no_body_without_accept() {
         let bare = gateway.call("POST", path).header("Accept", "").json(&new).await.expect(201);
         assert!(bare.body.is_empty(), "POST {path}: {}", bare.text());
         let object_path = bare.header("location").unwrap().strip_prefix(&format!("http://{}", gateway.addr)).unwrap();
-        // Clients read the id from the `BodyLocation` header.
+        // Clients read the id from the `Location` header.
         let created = gateway.get(object_path).await.expect(200).json();
         assert_eq!(object_path, format!("{path}/{}", id(&created)));
         if !patch.is_null() {

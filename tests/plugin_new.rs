@@ -84,7 +84,7 @@ async fn existing_directory_and_invalid_names_are_rejected() {
     let directory = tempfile::tempdir().unwrap();
     fs::create_dir(directory.path().join("mine")).unwrap();
     let (succeeded, _, error) = plugin_new(directory.path(), &["--lang", "c", "mine"]).await;
-    assert!(!succeeded && error.contains("mine exists already"), "{error}");
+    assert!(!succeeded && error.contains("mine already exists"), "{error}");
     let long = "a".repeat(65);
     for name in ["", "Mine", "1st", "a_b", "a/b", "../a", "a.b", "ä", &long] {
         let (succeeded, _, error) = plugin_new(directory.path(), &["--lang", "c", "--", name]).await;

@@ -521,10 +521,10 @@ async fn compiler_time_and_memory_are_limited() {
         ("compile_bytes = 134217728", busywork_component(1, 100_000)),
     ] {
         let gateway = Gateway::with_config(&format!("[plugins]\n{limit}\n")).await;
-        let text = upload(&gateway, "mine", &large).await.expect_error(422, "the compiler gave up on it");
+        let text = upload(&gateway, "mine", &large).await.expect_error(422, "the compiler was terminated");
         assert!(text.contains("plugins.compile_seconds") && text.contains("plugins.compile_bytes"), "{limit}: {text}");
         let text = upload(&gateway, "mine", &small).await.expect_error(422, "The plugin cannot be used");
-        assert!(!text.contains("gave up"), "{limit}: {text}");
+        assert!(!text.contains("was terminated"), "{limit}: {text}");
         upload(&gateway, "mine", &valid).await.expect(201);
     }
 }
@@ -536,7 +536,7 @@ async fn core_instances_per_component_are_limited() {
     // A script includes its interpreter, which needs one more instance.
     let script =
         gateway.call("POST", &format!("{PATH}?name=script&world=filter")).body("text/javascript", "() => true");
-    script.await.expect_error(422, "more core instances than it may (plugins.max_instances)");
+    script.await.expect_error(422, "too many core instances (plugins.max_instances)");
 }
 
 // Settings are checked outside the lock that guards the creation of subscriptions, so an infinite loop blocks no other
@@ -592,7 +592,7 @@ async fn plugins_are_managed_from_the_cli() {
     let (succeeded, _, error) = run("download hot-pumps").await;
     assert!(succeeded && fs::read(file("hot-pumps.wasm")).unwrap() == wasm, "{error}");
     let (succeeded, _, error) = run("download hot-pumps").await;
-    assert!(!succeeded && error.contains("exists already"), "{error}");
+    assert!(!succeeded && error.contains("already exists"), "{error}");
     assert!(run("upload hot_pumps.wasm").await.0);
     let (_, out, error) = run("show hot-pumps --version latest").await;
     assert!(out.contains("version: 2\n"), "{out}{error}");

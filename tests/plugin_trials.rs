@@ -220,12 +220,12 @@ async fn verdicts_that_differ_in_a_batch_are_reported() {
     };
     let short = try_types("first", &["short", "t", "t"]).await;
     assert_eq!(short["verdicts"], json!({"pass": 3, "drop": 0, "fault": 0}), "each message passes on its own");
-    assert_eq!(short["batch"]["fault"], "the plugin gave 1 answers to 3 messages");
+    assert_eq!(short["batch"]["fault"], "the plugin returned 1 results for 3 messages");
     let other = try_types("first", &["t", "t", "t"]).await;
-    assert_eq!(other["batch"]["fault"], "message 2 is answered with drop in a batch, with pass by itself");
+    assert_eq!(other["batch"]["fault"], "message 2 gives drop in a batch, but pass on its own");
     // The trial splits batches as the gateway does, at 256 messages per call.
     let many = try_types("first", &["t"; 257]).await;
-    assert_eq!(many["batch"]["fault"], "message 2 is answered with drop in a batch, with pass by itself");
+    assert_eq!(many["batch"]["fault"], "message 2 gives drop in a batch, but pass on its own");
     assert_eq!(try_types("first", &["t"]).await.get("batch"), None, "a single message is not tried as a batch");
     // A stateful plugin starts afresh for the batch run. A fault that kills the instance is reported only for its
     // message.
@@ -382,7 +382,7 @@ async fn faulty_plugins_are_tried_without_harm() {
         assert!(!ended.get(), "other requests waited for the looping trial");
     };
     let (report, ()) = tokio::join!(trial, others);
-    assert_eq!(report["truncated"], "it took 10 s");
+    assert_eq!(report["truncated"], "the time limit of 10 s was reached");
     let tried = report["tried"].as_u64().unwrap();
     assert!((1..1000).contains(&tried) && verdicts(&report).len() as u64 == tried, "{tried}");
 }
@@ -417,10 +417,13 @@ async fn trial_results_and_inputs_are_limited_in_size() {
     // On a busy machine, the trial may hit its time limit first.
     let report = eventually("a trial that hits the size limit", async || {
         let report = try_plugin(&gateway, "long", &json!({"messages": vec![json!({"body": {}}); 100]})).await;
-        Some(report.expect(200).json()).filter(|report| report["truncated"] != "it took 10 s")
+        Some(report.expect(200).json()).filter(|report| report["truncated"] != "the time limit of 10 s was reached")
     })
     .await;
-    assert_eq!((&report["truncated"], &report["tried"]), (&json!("the results have 16777216 bytes"), &json!(17)));
+    assert_eq!(
+        (&report["truncated"], &report["tried"]),
+        (&json!("the size limit of 16777216 bytes was reached"), &json!(17))
+    );
 
     upload(&gateway, "by-type", &component("type-filter")).await.expect(201);
     let mut large = measurement(&device, "1", 1);

@@ -87,7 +87,7 @@ fn compile_errors_are_reported() {
     let (succeeded, _, error) = compile(dir.path(), &[], &["script.js"]);
     assert!(!succeeded && error.starts_with("tidegate: script.js: scripts are not compiled"), "{error}");
     let (succeeded, _, error) = compile(dir.path(), &[], &["missing.wasm"]);
-    assert!(!succeeded && error.starts_with("tidegate: missing.wasm cannot be read: "), "{error}");
+    assert!(!succeeded && error.starts_with("tidegate: cannot read missing.wasm: "), "{error}");
     let (succeeded, _, error) = compile(dir.path(), &[], &[]);
     assert!(!succeeded && error.contains("<FILES"), "{error}");
     fs::write(dir.path().join("compiled"), "a file").unwrap();

@@ -68,7 +68,7 @@ async fn plugin_that_keeps_failing_is_quarantined_again() {
     // The fault that triggers the quarantine is counted slightly later.
     let is_counted = |plugin: &Value| plugin["usage"]["faults"]["wrong_length"].as_u64() >= Some(3);
     let first = eventually("the quarantine, after three faults", async || quarantined().await.filter(is_counted)).await;
-    assert!(first["quarantine"]["reason"].as_str().unwrap().contains("answers to"), "{first}");
+    assert!(first["quarantine"]["reason"].as_str().unwrap().contains("results for"), "{first}");
     assert_eq!((&first["heldMessages"], &first["subscriptions"]), (&json!(5), &json!(1)), "{first}");
     let usage = &first["usage"];
     for field in ["calls", "messages", "processorMicroseconds", "memoryBytes"] {
@@ -81,7 +81,7 @@ async fn plugin_that_keeps_failing_is_quarantined_again() {
         assert_eq!(released[field], value, "{field} of {released}");
     }
     assert!(
-        released["quarantine"]["reason"].as_str().unwrap().contains("answers to"),
+        released["quarantine"]["reason"].as_str().unwrap().contains("results for"),
         "the plugin is quarantined again: {released}"
     );
     let fault = &released["lastFault"];

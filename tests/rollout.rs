@@ -261,7 +261,7 @@ async fn faulty_canary_falls_back_and_is_rolled_back() {
     fixture.assert_receives(&[60]).await;
     let comparison = fixture.canary().await["comparison"].clone();
     assert_eq!((&comparison["messages"], &comparison["canary"]["faults"]), (&json!(2), &json!(2)), "{comparison}");
-    assert!(comparison["lastFault"].as_str().unwrap().contains("answers"), "{comparison}");
+    assert!(comparison["lastFault"].as_str().unwrap().contains("results for"), "{comparison}");
     fixture.measure(100..120).await;
     fixture.assert_receives(&(100..120).collect::<Vec<_>>()).await;
     let canary_state = fixture.wait_for_rollback().await;
@@ -474,7 +474,7 @@ async fn versions_are_rolled_out_from_the_cli() {
         fixture.gateway.command(&arguments, &env, "plugin").await
     };
     let (succeeded, out, error) = run("roll", &["hot", "2", "--share", "0.1"]).await;
-    let line = format!("subscription {} tries hot 2 on a share of 0.1 (else hot 1)\n", fixture.subscription);
+    let line = format!("subscription {} uses hot 2 for 0.1 of its sources, hot 1 for the rest\n", fixture.subscription);
     assert!(succeeded && out == line, "{out}{error}");
     let (succeeded, out, error) = run("canary", &["--json"]).await;
     assert!(succeeded && out.contains("\"share\":0.1"), "{out}{error}");

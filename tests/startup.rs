@@ -143,7 +143,12 @@ async fn check_during_startup_reports_no_false_damage() {
             while program.exit_status().is_none() {
                 gateway.post("/measurement/measurements", &many).await.expect(201);
             }
-            assert!(program.stdout().ends_with("is sound\n"), "{}{}", program.stdout(), program.stderr());
+            assert!(
+                program.stdout().ends_with("passed the integrity check\n"),
+                "{}{}",
+                program.stdout(),
+                program.stderr()
+            );
         }
     }
 }

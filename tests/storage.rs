@@ -494,7 +494,10 @@ async fn uncreatable_data_directory_is_refused() {
     let arguments = ["serve", "--http", "127.0.0.1:0", "--data", below_a_file.to_str().unwrap()];
     let (succeeded, _, stderr) = stopped.gateway.command(&arguments, &[], "nowhere").await;
     assert!(!succeeded && stderr.trim_end().lines().count() == 1, "{stderr}");
-    assert!(stderr.contains("could not be created") && stderr.contains(below_a_file.to_str().unwrap()), "{stderr}");
+    assert!(
+        stderr.contains("cannot create the data directory") && stderr.contains(below_a_file.to_str().unwrap()),
+        "{stderr}"
+    );
 }
 
 // --- tidegate check ---
@@ -519,21 +522,21 @@ async fn check_distinguishes_intact_and_damaged_databases() {
     assert!(!is_intact && stderr.contains("the gateway is running: stop it, or make a backup with --url"), "{stderr}");
     gateway.stop().await;
     let (is_intact, printed, stderr) = run_check(&gateway, &["--data", &data]).await;
-    assert!(is_intact && printed.ends_with("is sound\n") && stderr.is_empty(), "{printed}{stderr}");
+    assert!(is_intact && printed.ends_with("passed the integrity check\n") && stderr.is_empty(), "{printed}{stderr}");
 
     let copy = gateway.path("copy.db");
     let name = copy.to_str().unwrap();
     let mut content = fs::read(gateway.data_dir().join("tidegate.db")).unwrap();
     fs::write(&copy, &content).unwrap();
     let (is_intact, printed, _) = run_check(&gateway, &[name]).await;
-    assert!(is_intact && printed.ends_with("copy.db is sound\n"), "{printed}");
+    assert!(is_intact && printed.ends_with("copy.db passed the integrity check\n"), "{printed}");
     assert!(!gateway.path("copy.db-wal").exists() && !gateway.path("copy.db-shm").exists(), "it left files behind");
     let last = content.len() - PAGE_BYTES;
     content[last..].fill(0xa5);
     fs::write(&copy, &content).unwrap();
     let (is_intact, printed, stderr) = run_check(&gateway, &[name]).await;
     assert!(
-        !is_intact && !printed.is_empty() && stderr.contains("copy.db is not sound; restore a backup"),
+        !is_intact && !printed.is_empty() && stderr.contains("copy.db failed the integrity check; restore a backup"),
         "{printed}{stderr}"
     );
     assert!(fs::read(&copy).unwrap() == content, "the check modified the file");
@@ -541,7 +544,7 @@ async fn check_distinguishes_intact_and_damaged_databases() {
     assert!(!is_intact && stderr.contains(&format!("is a directory: use --data {data} to check")), "{stderr}");
     fs::write(&copy, "").unwrap();
     let (is_intact, _, stderr) = run_check(&gateway, &[name]).await;
-    assert!(!is_intact && stderr.contains("copy.db is empty: it holds no database"), "{stderr}");
+    assert!(!is_intact && stderr.contains("copy.db is empty: it contains no database"), "{stderr}");
     let (is_intact, _, stderr) = run_check(&gateway, &["nowhere.db"]).await;
     assert!(!is_intact && stderr.contains("there is no file nowhere.db"), "{stderr}");
 }
@@ -581,7 +584,7 @@ async fn check_finds_inconsistent_rows() {
     database.close().await.unwrap();
     let data = gateway.data_dir().into_os_string().into_string().unwrap();
     let (is_intact, printed, stderr) = run_check(&gateway, &["--data", &data]).await;
-    assert!(!is_intact && stderr.contains("is not sound; restore a backup"), "{stderr}");
+    assert!(!is_intact && stderr.contains("failed the integrity check; restore a backup"), "{stderr}");
     for found in [
         "a consumer without its topic: ofSub1 (row ",
         "a consumer without its cursor: ofSub2 (row ",

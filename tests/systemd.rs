@@ -175,11 +175,7 @@ async fn no_user_is_created_if_the_login_file_cannot_be_written() {
         let arguments = [&gateway.serve_arguments()[..], &["--login-file".into(), file.into()]].concat();
         let mut program = ChildProcess::spawn(&arguments, &[], &gateway.path("."), "first");
         assert!(!program.wait().await.success());
-        assert!(
-            program.stderr().contains(&format!("the login file {file} could not be written")),
-            "{}",
-            program.stderr()
-        );
+        assert!(program.stderr().contains(&format!("cannot write the login file {file}")), "{}", program.stderr());
     }
     let users: i64 =
         sqlx::query_scalar("SELECT count(*) FROM user").fetch_one(&mut gateway.database().await).await.unwrap();

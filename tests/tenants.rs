@@ -58,7 +58,7 @@ async fn invalid_tenant_requests_are_rejected() {
     ] {
         gateway.post(TENANTS, &body).await.expect_error(422, error);
     }
-    gateway.post(TENANTS, &json!({"id": "edge"})).await.expect_error(409, "exists already");
+    gateway.post(TENANTS, &json!({"id": "edge"})).await.expect_error(409, "already exists");
     gateway.delete(&format!("{TENANTS}/edge")).await.expect_error(422, "cannot be removed");
     gateway.get(&format!("{TENANTS}/plant1")).await.expect_error(404, "no such tenant");
     gateway.delete(&format!("{TENANTS}/plant1")).await.expect_error(404, "no such tenant");

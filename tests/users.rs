@@ -125,7 +125,7 @@ async fn validation_errors_name_the_field() {
         gateway.post(USERS, &body).await.expect_error(422, error);
     }
     gateway.post(USERS, &good).await.expect(201);
-    gateway.post(USERS, &good).await.expect_error(409, "exists already");
+    gateway.post(USERS, &good).await.expect_error(409, "already exists");
     gateway.put("/user/edge/users/ann", &json!({"userName": "bob"})).await.expect_error(422, "userName");
     gateway.call("POST", USERS).body("application/json", "{").await.expect_error(400, "");
     gateway.call("PATCH", USERS).await.expect_error(405, "GET, POST");
@@ -267,7 +267,7 @@ async fn user_command_works_offline_and_over_rest() {
         "{stderr}"
     );
     let (succeeded, _, stderr) = run_user_command(&gateway, &["add", "ann"], &rest_env, "twice").await;
-    assert!(!succeeded && stderr.contains("exists already"), "{stderr}");
+    assert!(!succeeded && stderr.contains("already exists"), "{stderr}");
 
     gateway.stop().await;
     let (succeeded, _, stderr) =
@@ -287,7 +287,10 @@ async fn user_command_works_offline_and_over_rest() {
     let lines: Vec<_> = list.lines().map(|line| line.split('\t').next().unwrap()).collect();
     assert_eq!(lines, ["admin", "bob"]);
     let (succeeded, _, stderr) = run_user_command(&gateway, &["--data", "nothing-here", "list"], &[], "nothing").await;
-    assert!(!succeeded && stderr.contains("holds no database") && !gateway.path("nothing-here").exists(), "{stderr}");
+    assert!(
+        !succeeded && stderr.contains("contains no database") && !gateway.path("nothing-here").exists(),
+        "{stderr}"
+    );
 
     gateway.start_process().await;
     gateway.get("/metrics").user("edge/bob", "correct horse").await.expect(200);

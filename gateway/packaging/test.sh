@@ -116,7 +116,7 @@ END
     systemd.unit=check.service >"$root/console" 2>&1 || fail "$(cat "$root/console")"
   cat "$root/said"
   [[ $(tail --lines 1 "$root/said") == 'all checks passed' ]] || fail "the checks under systemd failed"
-  grep --quiet 'takes requests: http 127.0.0.1:8080, mqtt 127.0.0.1:1883;' "$root/said" || fail "tidegate status does not show the expected listeners"
+  grep --quiet 'accepting requests: http 127.0.0.1:8080, mqtt 127.0.0.1:1883;' "$root/said" || fail "tidegate status does not show the expected listeners"
   step "done"
 }
 

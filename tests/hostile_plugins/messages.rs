@@ -259,7 +259,7 @@ async fn settings_that_break_configure_are_refused() {
     let device = attacker.device("Sound", extension("")).await;
     let mut consumer = attacker.consumer("Sound").await;
     let mut subscription = measurement_subscription("Hostile", &device);
-    for (settings, reason) in [("loop", "exceeded its time limit"), ("deep", "too deep recursion")] {
+    for (settings, reason) in [("loop", "exceeded its time limit"), ("deep", "stack overflow")] {
         subscription["tidegate"] = extension(settings);
         let subscribe =
             || attacker.authenticate(gateway.post("/notification2/subscriptions", &subscription)).into_future();

@@ -45,7 +45,7 @@ async fn hostile_components_are_refused_without_leftovers() {
     let truncated = |eighths: usize| valid[..valid.len() * eighths / 8].to_vec();
     for (name, query, body, text) in [
         ("an endless start function", "a", component("faulty/loop-start"), "exceeded its time limit"),
-        ("a module that is slow to compile", "a", slow_to_compile(4_000, 4_000), "the compiler gave up on it"),
+        ("a module that is slow to compile", "a", slow_to_compile(4_000, 4_000), "the compiler was terminated"),
         ("a component for another world", "a&world=transform", valid.clone(), "is for the world 'filter'"),
         ("a core module", "a", b"\0asm\x01\0\0\0".to_vec(), "core module"),
         ("an eighth of a component", "a", truncated(1), "The plugin cannot be used: "),
@@ -210,11 +210,7 @@ async fn scripts_that_fail_to_load_are_refused() {
     attacker.script("sound&world=filter", "() => true").await.expect(201);
     for (name, text, refusal) in [
         ("a script that never ends", "export default (() => { for (;;); })()", "exceeded its time limit"),
-        (
-            "a script of deep recursion",
-            "export default (function deep() { return deep() + 1 })()",
-            "too deep recursion",
-        ),
+        ("a script of deep recursion", "export default (function deep() { return deep() + 1 })()", "stack overflow"),
         (
             "a script that is an array bomb",
             "const all = []; for (;;) all.push(new Array(1e5).fill(0));\nexport default all",

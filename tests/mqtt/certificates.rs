@@ -156,7 +156,7 @@ async fn deleting_a_device_user_locks_it_out_until_reregistered() {
     assert_eq!(device.next().await, None);
     gateway.restart().await;
     assert_eq!(connect(&gateway, &authority, &certificate, "pump-17").await.err(), Some(5));
-    let reason = "The user of the device 'pump-17' was removed. Announce the device again";
+    let reason = "The user of the device 'pump-17' was removed. Register the device again";
     eventually(reason, async || gateway.stderr().contains(reason).then_some(())).await;
     assert_eq!(gateway.get(REQUESTS).await.expect(200).json()["newDeviceRequests"], json!([]));
     gateway.get(&format!("{REQUESTS}/pump-17")).await.expect(404);
@@ -203,7 +203,10 @@ async fn invalid_client_ca_file_stops_startup() {
         [("TIDEGATE_HTTP__TLS_CERT", &*cert), ("TIDEGATE_HTTP__TLS_KEY", &key), ("TIDEGATE_MQTT__CLIENT_CA", &key)];
     let arguments = ["serve", "--data", "other", "--http", "127.0.0.1:0", "--mqtts", "127.0.0.1:0"];
     let (succeeded, _, stderr) = gateway.command(&arguments, &env, "other").await;
-    assert!(!succeeded && stderr.contains("mqtt.client_ca ") && stderr.contains("holds no certificate"), "{stderr}");
+    assert!(
+        !succeeded && stderr.contains("mqtt.client_ca ") && stderr.contains("contains no PEM certificate"),
+        "{stderr}"
+    );
 }
 
 #[tokio::test]

@@ -62,8 +62,8 @@ async fn a_malformed_first_packet_is_closed_at_once_and_logged() {
         (connect(0x1E, &["a", "s/us", ""]), "will has QoS 3"),
         (b"\x10\xff\xff\x7f".to_vec(), "at most 81920 are allowed"),
         (b"\xc0\x00".to_vec(), "the first packet is not a CONNECT"),
-        (b"\x16\x03\x01\x02\x00".to_vec(), "it starts a TLS handshake"),
-        (b"GET /mqtt HTTP/1.1\r\n".to_vec(), "it sends HTTP"),
+        (b"\x16\x03\x01\x02\x00".to_vec(), "the client started a TLS handshake"),
+        (b"GET /mqtt HTTP/1.1\r\n".to_vec(), "the client sent HTTP"),
     ] {
         let (mut client, started) = (MqttClient::open_socket(gateway.listener_addr("mqtt")).await, Instant::now());
         client.send_bytes(&packet).await;
@@ -93,7 +93,7 @@ async fn a_failed_tls_handshake_is_logged_with_its_cause() {
     let addr = gateway.listener_addr("mqtts");
     let mut plain = MqttClient::open_socket(addr).await;
     plain.send_bytes(&MqttClient::connect_packet(V3_1_1, 0xC2, &["a", USER, PASSWORD])).await;
-    wait_for_log(&gateway, "it does not use TLS").await;
+    wait_for_log(&gateway, "the client does not use TLS").await;
     assert!(TestCa::new().connect(addr, &[]).await.is_err());
     wait_for_log(&gateway, "check that it trusts the gateway's certificate").await;
 }

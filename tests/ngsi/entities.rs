@@ -120,7 +120,7 @@ async fn entities_are_compacted_with_hosted_contexts() {
     let expanded = json!({"id": "urn:a:1", "type": "https://ex.org/Room", "https://ex.org/t": 5});
     assert_eq!(gateway.get(&path).await.expect(200).json(), expanded);
     gateway.delete(&location).await.expect(204);
-    assert_problem(gateway.get(&path).header("Link", &link).await, 504, "LdContextNotAvailable", "is not here");
+    assert_problem(gateway.get(&path).header("Link", &link).await, 504, "LdContextNotAvailable", "is not stored");
 }
 
 /// An attribute with `depth` levels of nested sub-attributes.

@@ -87,7 +87,7 @@ async fn query_body_works_like_parameters() {
         assert_eq!(query("", fields).await.expect(200).json(), json!([expected]));
     }
     for (parameters, fields, cause) in [
-        ("", json!({"q": 42}), "q: must be a string"),
+        ("", json!({"q": 42}), "q: must be a non-empty string"),
         ("", json!({"attrs": []}), "attrs: must be an array"),
         ("", json!({"pick": "t"}), "pick: must be an array"),
         ("", json!({"type": "A"}), "type: must be Query"),

@@ -99,7 +99,7 @@ async fn with_source_parameters_include_children_by_kind() {
                 let refused = gateway.get(&format!("{path}?source={unknown}&{name}=true")).await;
                 refused.expect_error(404, "there is no such managed object");
             }
-            gateway.get(&format!("{path}?{name}=true")).await.expect_error(422, &format!("{name}: is only for"));
+            gateway.get(&format!("{path}?{name}=true")).await.expect_error(422, &format!("{name}: requires"));
         }
     }
     let clear = json!({"status": "CLEARED"});

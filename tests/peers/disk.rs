@@ -234,7 +234,10 @@ async fn startup_fails_on_a_read_only_disk() {
         .await;
     // The mount is world-writable so that any user can run this test, which causes a warning.
     assert!(!succeeded && stderr.lines().filter(|line| !line.contains(" WARN ")).count() == 1, "{stderr}");
-    assert!(stderr.contains("cannot be written") && stderr.contains("Read-only file system"), "{stderr}");
+    assert!(
+        stderr.contains("cannot write to the data directory") && stderr.contains("Read-only file system"),
+        "{stderr}"
+    );
 }
 
 #[tokio::test]

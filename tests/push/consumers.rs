@@ -101,7 +101,7 @@ async fn push_consumer_takes_over_a_disconnected_consumer_and_its_backlog() {
     for index in [0, 2] {
         consumer.ack(&frames[index]).await;
     }
-    gateway.post(PATH, &consumer_request("subA", &endpoint.url("/"))).await.expect_error(409, "connected already");
+    gateway.post(PATH, &consumer_request("subA", &endpoint.url("/"))).await.expect_error(409, "already connected");
     consumer.close().await;
     eventually("the WebSocket consumer has disconnected", async || {
         match gateway.post(PATH, &consumer_request("subA", &endpoint.url("/"))).await.status {
@@ -129,7 +129,7 @@ async fn push_consumer_blocks_other_clients_until_deleted() {
         gateway
             .post(PATH, &consumer_request("subA", &endpoint.url("/other")))
             .await
-            .expect_error(409, "connected already");
+            .expect_error(409, "already connected");
         gateway.restart().await;
     }
     // Leave a message unacknowledged in the push consumer's backlog.

@@ -85,8 +85,8 @@ impl LongReads {
     }
 
     /// While set, reads are interrupted once they have run for [`WAL_PRESSURE_TIMEOUT`].
-    pub(super) fn set_wal_pressure(&self, set_wal_pressure: bool) {
-        self.wal_pressure.store(set_wal_pressure, Ordering::Relaxed);
+    pub(super) fn set_wal_pressure(&self, has_pressure: bool) {
+        self.wal_pressure.store(has_pressure, Ordering::Relaxed);
     }
 
     /// The database file.

@@ -247,7 +247,7 @@ async fn context_command_adds_lists_shows_and_removes() {
     assert_eq!(serde_json::from_str::<Value>(&run(&["list", "--json"], "")).unwrap()[0]["URL"], ROOMS);
 
     for (arguments, input, cause) in [
-        (&["context", "add", "missing.jsonld", ROOMS][..], "", "missing.jsonld cannot be read"),
+        (&["context", "add", "missing.jsonld", ROOMS][..], "", "cannot read missing.jsonld"),
         (&["context", "add", "-", ROOMS], "{}", "400 Bad Request: @context: is missing"),
         (&["context", "show", "urn:rooms:2"], "", "404 Not Found: there is no context"),
     ] {

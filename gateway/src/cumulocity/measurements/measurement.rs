@@ -242,7 +242,7 @@ mod tests {
             (r#"{"source":{"id":"seven"}}"#, "source.id: must be an id of decimal digits"),
             (r#"{"type":{}}"#, "type: must be a string"),
             (r#"{"time":[]}"#, "time: must be a string"),
-            (r#"{"time":"1969-01-01T00:00:00Z"}"#, "time: must lie in the years 1970 to 2261"),
+            (r#"{"time":"1969-01-01T00:00:00Z"}"#, "time: must be in the years 1970 to 2261"),
         ] {
             assert_eq!(error_text(body), text);
         }

@@ -193,8 +193,8 @@ impl HeldQueues {
     }
 
     /// The messages below `below`, oldest first.
-    pub(super) fn ids_below(&self, ids_below: u64) -> Vec<u64> {
-        self.entries.range(..ids_below).map(|(id, _)| *id).collect()
+    pub(super) fn ids_below(&self, below: u64) -> Vec<u64> {
+        self.entries.range(..below).map(|(id, _)| *id).collect()
     }
 
     /// The messages that consumers miss if those in `from..below` are dropped, or `None` if there are none. The byte

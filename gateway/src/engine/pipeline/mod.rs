@@ -315,8 +315,8 @@ async fn collect_and_process_batch(
 }
 
 impl PipelineState {
-    async fn process_batch(&self, process_batch: Vec<QueuedRequest>, mut permit: Option<OwnedSemaphorePermit>) {
-        let mut rest = process_batch.into_iter();
+    async fn process_batch(&self, batch: Vec<QueuedRequest>, mut permit: Option<OwnedSemaphorePermit>) {
+        let mut rest = batch.into_iter();
         while rest.len() > 0 {
             let (part, mut routed) = self.route(&mut rest);
             self.run_filters(&mut routed).await;

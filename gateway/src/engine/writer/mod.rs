@@ -163,13 +163,13 @@ impl Writer {
 
     /// Queues a batch of changes, in order. Returns once they are queued; the replies are sent after the commit.
     /// `permit` is released after the commit.
-    pub async fn submit(&self, submit: Vec<(Change, CommitReply)>, permit: Option<OwnedSemaphorePermit>) {
-        if submit.is_empty() {
+    pub async fn submit(&self, batch: Vec<(Change, CommitReply)>, permit: Option<OwnedSemaphorePermit>) {
+        if batch.is_empty() {
             // No commit will follow, so release the permit now.
             return;
         }
         if let Err(mpsc::error::SendError(WriterCommand::Changes { changes, .. })) =
-            self.commands.send(WriterCommand::Changes { changes: submit, permit }).await
+            self.commands.send(WriterCommand::Changes { changes: batch, permit }).await
         {
             for (_, reply) in changes {
                 let _ = reply.send(Err(WriteError::Stopping));
