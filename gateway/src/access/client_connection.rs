@@ -14,7 +14,7 @@ pub struct ClientConnection(Arc<ConnectionState>);
 struct ConnectionState {
     address: IpAddr,
     /// Part of the fingerprint of the credentials that were last accepted on this connection.
-    accepted: AtomicU64,
+    accepted_fingerprint: AtomicU64,
     closed: CancellationToken,
 }
 
@@ -24,7 +24,11 @@ impl ClientConnection {
     pub fn new(address: IpAddr) -> Self {
         // A dual-stack listener reports IPv4 clients as ::ffff:a.b.c.d, which all lie in one /64.
         let address = address.to_canonical();
-        Self(Arc::new(ConnectionState { address, accepted: AtomicU64::new(0), closed: CancellationToken::new() }))
+        Self(Arc::new(ConnectionState {
+            address,
+            accepted_fingerprint: AtomicU64::new(0),
+            closed: CancellationToken::new(),
+        }))
     }
 
     /// Returns the state for the connection that continues this one after a protocol upgrade.
@@ -51,11 +55,11 @@ impl ClientConnection {
     }
 
     pub(super) fn set_accepted(&self, fingerprint: u128) {
-        self.0.accepted.store(fingerprint as u64, Ordering::Relaxed);
+        self.0.accepted_fingerprint.store(fingerprint as u64, Ordering::Relaxed);
     }
 
     pub(super) fn has_accepted(&self, fingerprint: u128) -> bool {
-        self.0.accepted.load(Ordering::Relaxed) == fingerprint as u64
+        self.0.accepted_fingerprint.load(Ordering::Relaxed) == fingerprint as u64
     }
 }
 

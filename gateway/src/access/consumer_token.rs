@@ -107,16 +107,17 @@ impl ConsumerTokens {
         if !claims.are_valid() {
             return Err(ConsumerTokenError::Malformed);
         }
-        let now = now_ms.div_euclid(1_000);
-        let lifetime = i64::try_from(minutes.min(MAX_TOKEN_MINUTES)).expect("invariant: far below the limit") * 60;
+        let now_seconds = now_ms.div_euclid(1_000);
+        let lifetime_seconds =
+            i64::try_from(minutes.min(MAX_TOKEN_MINUTES)).expect("invariant: far below the limit") * 60;
         let payload = ConsumerTokenPayload {
             sub: claims.subscriber.clone(),
             shared: claims.shared.then_some(TrueFlag::True),
             topic: format!("{}/{TOPIC_KIND}/{}", claims.tenant, claims.subscription),
             volatile: claims.non_persistent.then_some(TrueFlag::True),
             jti: random_jti(),
-            iat: now,
-            exp: now.saturating_add(lifetime),
+            iat: now_seconds,
+            exp: now_seconds.saturating_add(lifetime_seconds),
         };
         let token = self.codec.sign(&payload);
         if token.len() > MAX_TOKEN_BYTES { Err(ConsumerTokenError::Malformed) } else { Ok(token) }
@@ -157,11 +158,11 @@ impl ConsumerTokens {
 impl ConsumerClaims {
     /// Whether the names keep the topic unambiguous and the base64 payload free of `-` and `_`.
     fn are_valid(&self) -> bool {
-        let is_word = |name: &str| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric());
+        let is_alphanumeric = |name: &str| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric());
         let tenant = self.tenant.as_str();
         let is_tenant_byte = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
-        is_word(&self.subscriber)
-            && is_word(&self.subscription)
+        is_alphanumeric(&self.subscriber)
+            && is_alphanumeric(&self.subscription)
             && !tenant.is_empty()
             && tenant.bytes().all(is_tenant_byte)
     }
@@ -241,7 +242,7 @@ mod tests {
     fn sign(tokens: &ConsumerTokens, header: &str, payload: &str) -> String {
         let message = format!("{}.{}", URL_SAFE_NO_PAD.encode(header), URL_SAFE_NO_PAD.encode(payload));
         let signature =
-            jsonwebtoken::crypto::sign(message.as_bytes(), &tokens.codec.encoding, Algorithm::HS256).unwrap();
+            jsonwebtoken::crypto::sign(message.as_bytes(), &tokens.codec.encoding_key, Algorithm::HS256).unwrap();
         format!("{message}.{signature}")
     }
 
@@ -272,11 +273,11 @@ mod tests {
 
     #[test]
     fn jti_is_a_random_uuid() {
-        let (one, two) = (random_jti(), random_jti());
-        assert_ne!(one, two);
-        let groups: Vec<_> = one.split('-').collect();
+        let (first, second) = (random_jti(), random_jti());
+        assert_ne!(first, second);
+        let groups: Vec<_> = first.split('-').collect();
         assert_eq!(groups.iter().map(|group| group.len()).collect::<Vec<_>>(), [8, 4, 4, 4, 12]);
-        assert!(groups[2].starts_with('4') && groups[3].starts_with(['8', '9', 'a', 'b']), "{one}");
+        assert!(groups[2].starts_with('4') && groups[3].starts_with(['8', '9', 'a', 'b']), "{first}");
         assert!(groups.concat().bytes().all(|byte| byte.is_ascii_hexdigit()));
     }
 
@@ -299,20 +300,20 @@ mod tests {
         const YEAR_MS: i64 = 365 * 86_400_000;
         let tokens = tokens();
         let token = tokens.mint(&claims(), 1, NOW_MS).unwrap();
-        let is_alive = || tokens.verify(&token, tokens.clock.now_ms()).is_ok();
+        let is_valid = || tokens.verify(&token, tokens.clock.now_ms()).is_ok();
         tokens.clock.jump(YEAR_MS);
         tokens.clock.advance(59_000);
-        assert!(is_alive());
+        assert!(is_valid());
         tokens.clock.advance(2_000);
-        assert!(!is_alive());
+        assert!(!is_valid());
     }
 
     #[test]
     fn expired_token_needs_a_valid_signature() {
-        let (tokens, others) = (tokens(), tokens());
-        let token = others.mint(&claims(), 1, 0).unwrap();
+        let (tokens, other_tokens) = (tokens(), tokens());
+        let token = other_tokens.mint(&claims(), 1, 0).unwrap();
         assert_eq!(tokens.verify(&token, NOW_MS), Err(ConsumerTokenError::BadSignature));
-        assert!(matches!(others.verify(&token, NOW_MS), Err(ConsumerTokenError::Expired { .. })));
+        assert!(matches!(other_tokens.verify(&token, NOW_MS), Err(ConsumerTokenError::Expired { .. })));
     }
 
     #[test]
@@ -471,9 +472,9 @@ mod tests {
     #[test]
     fn duplicate_claims_are_rejected() {
         let tokens = tokens();
-        let twice = payload().to_string().replacen('{', r#"{"sub":"other","#, 1);
+        let duplicated = payload().to_string().replacen('{', r#"{"sub":"other","#, 1);
         assert_eq!(
-            tokens.verify(&sign(&tokens, r#"{"alg":"HS256"}"#, &twice), NOW_MS),
+            tokens.verify(&sign(&tokens, r#"{"alg":"HS256"}"#, &duplicated), NOW_MS),
             Err(ConsumerTokenError::Malformed)
         );
     }

@@ -21,7 +21,7 @@ const TYPED_HEADER: &str = "eyJ0eXAiOiJKV1QiLCJhbGciOiJIUzI1NiJ9";
 /// `clock` does not shorten the token's lifetime.
 pub(crate) fn is_unexpired(iat: i64, exp: i64, now_ms: i64, clock: &Clock) -> bool {
     let lifetime_ms = exp.saturating_sub(iat).saturating_mul(1_000);
-    now_ms.saturating_sub(clock.forward_ms(lifetime_ms)).div_euclid(1_000) < exp
+    now_ms.saturating_sub(clock.forward_jump_ms(lifetime_ms)).div_euclid(1_000) < exp
 }
 
 /// Why a JWT was rejected.
@@ -34,10 +34,10 @@ pub(crate) enum JwtError {
 
 /// Signs and verifies one kind of token.
 pub(crate) struct JwtCodec {
-    pub(super) encoding: EncodingKey,
-    decoding: DecodingKey,
+    pub(super) encoding_key: EncodingKey,
+    decoding_key: DecodingKey,
     validation: Validation,
-    is_typed: bool,
+    has_typ_header: bool,
     max_bytes: usize,
 }
 
@@ -49,36 +49,36 @@ impl JwtCodec {
         validation.validate_aud = false;
         validation.required_spec_claims.clear();
         Self {
-            encoding: EncodingKey::from_secret(key.as_bytes()).expect("invariant: the key is not empty"),
-            decoding: DecodingKey::from_secret(key.as_bytes()).expect("invariant: the key is not empty"),
+            encoding_key: EncodingKey::from_secret(key.as_bytes()).expect("invariant: the key is not empty"),
+            decoding_key: DecodingKey::from_secret(key.as_bytes()).expect("invariant: the key is not empty"),
             validation,
-            is_typed: false,
+            has_typ_header: false,
             max_bytes: MAX_TOKEN_BYTES,
         }
     }
 
     /// Creates a codec for tokens of at most `max_bytes` that have the usual `"typ":"JWT"` in their header.
     pub(crate) fn with_typ_header(key: &SigningKey, max_bytes: usize) -> Self {
-        Self { is_typed: true, max_bytes, ..Self::new(key) }
+        Self { has_typ_header: true, max_bytes, ..Self::new(key) }
     }
 
     pub(crate) fn sign(&self, claims: &impl Serialize) -> String {
         let mut header = Header::new(Algorithm::HS256);
-        if !self.is_typed {
+        if !self.has_typ_header {
             header.typ = None;
         }
-        let token = jsonwebtoken::encode(&header, claims, &self.encoding);
+        let token = jsonwebtoken::encode(&header, claims, &self.encoding_key);
         token.expect("invariant: plain values serialize and HS256 signs with any key")
     }
 
     /// Verifies the signature and returns the claims. Does not check expiry.
     pub(crate) fn verify<T: DeserializeOwned>(&self, token: &str) -> Result<T, JwtError> {
-        let header = if self.is_typed { TYPED_HEADER } else { HEADER };
-        let is_ours = token.strip_prefix(header).is_some_and(|rest| rest.starts_with('.'));
-        if !is_ours || token.len() > self.max_bytes {
+        let header = if self.has_typ_header { TYPED_HEADER } else { HEADER };
+        let has_expected_header = token.strip_prefix(header).is_some_and(|rest| rest.starts_with('.'));
+        if !has_expected_header || token.len() > self.max_bytes {
             return Err(JwtError::Malformed);
         }
-        match jsonwebtoken::decode(token, &self.decoding, &self.validation) {
+        match jsonwebtoken::decode(token, &self.decoding_key, &self.validation) {
             Ok(decoded) => Ok(decoded.claims),
             Err(error) if matches!(error.kind(), ErrorKind::InvalidSignature) => Err(JwtError::BadSignature),
             Err(_) => Err(JwtError::Malformed),

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep_until};
 use super::ClientConnection;
 
 /// The number of failures that cause no delay, to allow for typos.
-const FREE_FAILURES: u32 = 10;
+const TOLERATED_FAILURES: u32 = 10;
 /// Each further failure adds this much to the delay, up to [`MAX_DELAY`].
 const DELAY_STEP: Duration = Duration::from_millis(50);
 /// Kept short, because legitimate clients behind the same address share the queue.
@@ -46,13 +46,13 @@ struct FailureCounts {
     pending: u32,
 }
 
-/// One login attempt. Dropping it counts as a failure unless [`LoginAttempt::forgive`] was called, so a client cannot
+/// One login attempt. Dropping it counts as a failure unless [`LoginAttempt::record_success`] was called, so a client cannot
 /// avoid the count by disconnecting as soon as it can tell the outcome.
 pub(crate) struct LoginAttempt {
     entry: Arc<ThrottleEntry>,
     is_failure: bool,
     /// Released after the failure is counted, so that the next attempt sees it.
-    lock: Option<OwnedMutexGuard<()>>,
+    queue_guard: Option<OwnedMutexGuard<()>>,
 }
 
 impl<K: Hash + Eq> LoginThrottle<K> {
@@ -64,14 +64,14 @@ impl<K: Hash + Eq> LoginThrottle<K> {
     pub(crate) fn begin(&self, key: K) -> LoginAttempt {
         let entry = lock(&self.0).get_or_insert(key, Arc::default).clone();
         lock(&entry.counts).pending += 1;
-        LoginAttempt { entry, is_failure: true, lock: None }
+        LoginAttempt { entry, is_failure: true, queue_guard: None }
     }
 
     /// Whether `key` has exceeded the tolerated failures, counting attempts that may still fail.
     pub(super) fn is_throttled(&self, key: &K) -> bool {
         lock(&self.0).get(key).is_some_and(|entry| {
             let counts = lock(&entry.counts);
-            counts.recent_failures().saturating_add(counts.pending) > FREE_FAILURES
+            counts.recent_failures().saturating_add(counts.pending) > TOLERATED_FAILURES
         })
     }
 }
@@ -80,7 +80,7 @@ impl LoginAttempt {
     /// Waits for earlier attempts and for the backoff. Returns false if the client disconnects meanwhile.
     pub(crate) async fn wait(&mut self, peer: &ClientConnection) -> bool {
         let wait = async {
-            self.lock = Some(self.entry.queue.clone().lock_owned().await);
+            self.queue_guard = Some(self.entry.queue.clone().lock_owned().await);
             // Read once, so that failures counted meanwhile cannot hold this attempt back forever.
             let deadline = lock(&self.entry.counts).backoff_end();
             if let Some(deadline) = deadline {
@@ -95,13 +95,13 @@ impl LoginAttempt {
     }
 
     /// Ends the attempt without counting a failure.
-    pub(super) fn forgive(mut self) {
+    pub(super) fn record_success(mut self) {
         self.is_failure = false;
     }
 
     /// The key's failure count, if it is high enough to delay this attempt.
     pub(crate) fn excess_failures(&self) -> Option<u32> {
-        Some(lock(&self.entry.counts).recent_failures()).filter(|failures| *failures > FREE_FAILURES)
+        Some(lock(&self.entry.counts).recent_failures()).filter(|failures| *failures > TOLERATED_FAILURES)
     }
 }
 
@@ -122,7 +122,7 @@ impl FailureCounts {
     }
 
     fn backoff_end(&self) -> Option<Instant> {
-        let steps = self.recent_failures().checked_sub(FREE_FAILURES).filter(|steps| *steps > 0)?;
+        let steps = self.recent_failures().checked_sub(TOLERATED_FAILURES).filter(|steps| *steps > 0)?;
         Some(self.last_failure? + DELAY_STEP.saturating_mul(steps).min(MAX_DELAY))
     }
 }
@@ -148,8 +148,8 @@ mod tests {
         let delay = |failures, last: Instant| {
             FailureCounts { failures, last_failure: Some(last), pending: 0 }.backoff_end().map(|end| end - last)
         };
-        assert_eq!(delay(FREE_FAILURES, now), None);
-        assert_eq!(delay(FREE_FAILURES + 2, now), Some(2 * DELAY_STEP));
+        assert_eq!(delay(TOLERATED_FAILURES, now), None);
+        assert_eq!(delay(TOLERATED_FAILURES + 2, now), Some(2 * DELAY_STEP));
         assert_eq!(delay(u32::MAX, now), Some(MAX_DELAY));
         assert_eq!(delay(u32::MAX, now.checked_sub(RESET_AFTER).unwrap()), None);
     }
@@ -157,13 +157,13 @@ mod tests {
     #[test]
     fn only_pending_and_abandoned_attempts_count() {
         let throttle = LoginThrottle::new();
-        let begin_many = || (0..=FREE_FAILURES).map(|_| throttle.begin(1)).collect::<Vec<_>>();
+        let begin_many = || (0..=TOLERATED_FAILURES).map(|_| throttle.begin(1)).collect::<Vec<_>>();
         let pending = begin_many();
         assert!(throttle.is_throttled(&1) && !throttle.is_throttled(&2));
-        pending.into_iter().for_each(LoginAttempt::forgive);
+        pending.into_iter().for_each(LoginAttempt::record_success);
         assert!(!throttle.is_throttled(&1));
         drop(begin_many());
-        throttle.begin(1).forgive();
+        throttle.begin(1).record_success();
         assert!(throttle.is_throttled(&1));
     }
 

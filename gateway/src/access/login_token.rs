@@ -55,16 +55,16 @@ impl LoginTokens {
     #[must_use]
     pub fn issue(&self, login: &SessionLogin, authority: &str, now_ms: i64) -> Option<String> {
         let Principal { tenant, user, .. } = login.principal()?;
-        let now = now_ms.div_euclid(1_000);
+        let now_seconds = now_ms.div_euclid(1_000);
         let has_port = |(_, port): &(&str, &str)| port.parse::<u16>().is_ok();
         let host = authority.rsplit_once(':').filter(has_port).map_or(authority, |(host, _)| host);
         Some(self.codec.sign(&LoginClaims {
             iss: host.to_owned(),
             sub: user.to_string(),
             ten: tenant.to_string(),
-            pwd: self.password_tag(&login.hash),
-            iat: now,
-            exp: now + LIFETIME_SECONDS,
+            pwd: self.password_tag(&login.password_hash),
+            iat: now_seconds,
+            exp: now_seconds + LIFETIME_SECONDS,
         }))
     }
 
@@ -82,7 +82,7 @@ impl LoginTokens {
         let tenant = ten.as_str().into();
         match auth.user(&tenant, &sub) {
             Some(user) if self.password_tag(&user.hash) == pwd => {
-                Ok(Principal { tenant, user: sub.into(), roles: user.roles, password: user.password })
+                Ok(Principal { tenant, user: sub.into(), roles: user.roles, password_version: user.password_version })
             }
             _ => Err(AuthError::RevokedToken),
         }
@@ -119,16 +119,16 @@ mod tests {
         let verify = |token: &str, now_ms| tokens.verify(token.as_bytes(), &auth, now_ms);
 
         let roles = Roles::NONE.with(Role::AlarmRead);
-        auth.put(row("edge", "ann", &hash, roles)).unwrap();
+        auth.put_user(row("edge", "ann", &hash, roles)).unwrap();
         let ann = Principal { roles, ..auth.principal(&"edge".into(), "ann").unwrap() };
         let end_ms = (NOW_MS / 1_000 + LIFETIME_SECONDS) * 1_000;
         assert_eq!(verify(&token, end_ms - 1), Ok(ann), "the token has the user's current roles");
         assert_eq!(verify(&token, end_ms), Err(AuthError::ExpiredToken));
 
         // Any new hash revokes the token, even a hash of the same password.
-        auth.put(row("edge", "ann", &cheap_hash("y"), roles)).unwrap();
+        auth.put_user(row("edge", "ann", &cheap_hash("y"), roles)).unwrap();
         assert_eq!(verify(&token, NOW_MS), Err(AuthError::RevokedToken));
-        auth.remove(&"edge".into(), "ann");
+        auth.remove_user(&"edge".into(), "ann");
         assert_eq!(verify(&token, NOW_MS), Err(AuthError::RevokedToken));
     }
 
@@ -147,8 +147,8 @@ mod tests {
             non_persistent: false,
         };
         // Rejected even though it is signed with the same key.
-        let consumers = ConsumerTokens::new(&key, Clock::manual(NOW_MS)).mint(&claims, 60, NOW_MS).unwrap();
-        for token in [&*foreign, &consumers, "", "a.b.c", &"x".repeat(100_000), "\u{e4}"] {
+        let consumer_token = ConsumerTokens::new(&key, Clock::manual(NOW_MS)).mint(&claims, 60, NOW_MS).unwrap();
+        for token in [&*foreign, &consumer_token, "", "a.b.c", &"x".repeat(100_000), "\u{e4}"] {
             assert_eq!(tokens.verify(token.as_bytes(), &auth, NOW_MS), Err(AuthError::ForeignToken), "{token:.99}");
         }
         assert_eq!(tokens.verify(b"\xff", &auth, NOW_MS), Err(AuthError::ForeignToken));
@@ -157,10 +157,11 @@ mod tests {
     #[tokio::test]
     async fn longest_names_fit_in_a_token() {
         let tokens = LoginTokens::new(&SigningKey::ephemeral(), Clock::manual(NOW_MS));
-        let long = "\u{1f4a7}".repeat(MAX_USER_CHARS);
-        let auth = Authenticator::new(UserMap::load([row(&long, &long, &cheap_hash("x"), Roles::NONE)]).unwrap());
-        let token = tokens.issue(&login(&auth, &long, &long), &"h".repeat(255), NOW_MS).unwrap();
-        assert_eq!(*tokens.verify(token.as_bytes(), &auth, NOW_MS).unwrap().user, *long);
+        let long_name = "\u{1f4a7}".repeat(MAX_USER_CHARS);
+        let auth =
+            Authenticator::new(UserMap::load([row(&long_name, &long_name, &cheap_hash("x"), Roles::NONE)]).unwrap());
+        let token = tokens.issue(&login(&auth, &long_name, &long_name), &"h".repeat(255), NOW_MS).unwrap();
+        assert_eq!(*tokens.verify(token.as_bytes(), &auth, NOW_MS).unwrap().user, *long_name);
     }
 
     #[test]

@@ -40,7 +40,7 @@ pub struct Principal {
     /// The user's roles.
     pub roles: Roles,
     /// The version of the user's password at the time of verification.
-    pub password: PasswordVersion,
+    pub password_version: PasswordVersion,
 }
 
 impl Principal {
@@ -88,7 +88,7 @@ pub enum AuthError {
     OtherTenant,
     /// A new password is shorter than [`MIN_PASSWORD_CHARS`] or longer than [`MAX_PASSWORD_BYTES`].
     #[error("password must have at least {MIN_PASSWORD_CHARS} characters and at most {MAX_PASSWORD_BYTES} bytes.")]
-    Password,
+    InvalidPasswordLength,
 }
 
 /// The end of the error message for a role that exists only in the default tenant; otherwise empty.
@@ -112,7 +112,7 @@ impl AuthError {
             Self::ForeignToken | Self::RevokedToken => "token",
             Self::ExpiredToken => "token_expired",
             Self::NotAllowed(_) | Self::OtherTenant => "role",
-            Self::Password => "password",
+            Self::InvalidPasswordLength => "password",
             Self::Busy => "busy",
         }
     }
@@ -129,15 +129,15 @@ mod tests {
             tenant: "edge".into(),
             user: "ann".into(),
             roles: [Role::MeasurementAdmin].into_iter().collect(),
-            password: PasswordVersion::default(),
+            password_version: PasswordVersion::default(),
         };
         assert!(principal.allows(Role::MeasurementAdmin));
         assert_eq!(principal.require(Role::MeasurementAdmin), Ok(()));
-        let refused = principal.require(Role::MeasurementRead).unwrap_err();
-        assert_eq!(refused.to_string(), "Access is denied. This needs the role ROLE_MEASUREMENT_READ.");
-        let refused = principal.require(Role::TidegateOperator).unwrap_err();
+        let error = principal.require(Role::MeasurementRead).unwrap_err();
+        assert_eq!(error.to_string(), "Access is denied. This needs the role ROLE_MEASUREMENT_READ.");
+        let error = principal.require(Role::TidegateOperator).unwrap_err();
         assert!(
-            refused.to_string().ends_with("the role ROLE_TIDEGATE_OPERATOR, which exists only in the tenant 'edge'.")
+            error.to_string().ends_with("the role ROLE_TIDEGATE_OPERATOR, which exists only in the tenant 'edge'.")
         );
     }
 }

@@ -31,11 +31,11 @@ const GENERATED_CHARS: usize = 24;
 /// so call it only where blocking is allowed.
 ///
 /// # Errors
-/// [`AuthError::Password`] when the password is shorter than [`MIN_PASSWORD_CHARS`] or longer than
+/// [`AuthError::InvalidPasswordLength`] when the password is shorter than [`MIN_PASSWORD_CHARS`] or longer than
 /// [`MAX_PASSWORD_BYTES`].
 pub fn hash_password(password: &str) -> Result<String, AuthError> {
     if password.chars().count() < MIN_PASSWORD_CHARS || password.len() > MAX_PASSWORD_BYTES {
-        return Err(AuthError::Password);
+        return Err(AuthError::InvalidPasswordLength);
     }
     let hash = hasher(PARAMS)
         .hash_password_with_salt(password.as_bytes(), &random::<16>())
@@ -123,8 +123,8 @@ mod tests {
 
     #[test]
     fn unusable_hashes_are_valid_and_unique() {
-        let [one, other] = [(); 2].map(|()| unusable_password_hash());
-        assert!(parse_hash(&one).is_some() && one != other, "{one}");
+        let [first, second] = [(); 2].map(|()| unusable_password_hash());
+        assert!(parse_hash(&first).is_some() && first != second, "{first}");
     }
 
     #[test]
@@ -135,10 +135,10 @@ mod tests {
     #[test]
     fn password_length_is_limited() {
         for short in ["", "1234567", "äöüäöüä"] {
-            assert_eq!(hash_password(short), Err(AuthError::Password), "{short}");
+            assert_eq!(hash_password(short), Err(AuthError::InvalidPasswordLength), "{short}");
         }
         assert!(hash_password("äöüäöüäö").is_ok());
-        assert_eq!(hash_password(&"x".repeat(MAX_PASSWORD_BYTES + 1)), Err(AuthError::Password));
+        assert_eq!(hash_password(&"x".repeat(MAX_PASSWORD_BYTES + 1)), Err(AuthError::InvalidPasswordLength));
         assert!(hash_password(&"x".repeat(MAX_PASSWORD_BYTES)).is_ok());
     }
 
@@ -160,23 +160,23 @@ mod tests {
 
     #[test]
     fn dummy_hash_costs_as_much_as_a_real_one() {
-        let new = parse_hash(&hash_password("12345678").unwrap()).unwrap();
-        assert_eq!(dummy_hash().params, new.params);
-        assert_eq!(dummy_hash().version, new.version);
-        assert_eq!(dummy_hash().hash.unwrap().len(), new.hash.unwrap().len());
+        let real_hash = parse_hash(&hash_password("12345678").unwrap()).unwrap();
+        assert_eq!(dummy_hash().params, real_hash.params);
+        assert_eq!(dummy_hash().version, real_hash.version);
+        assert_eq!(dummy_hash().hash.unwrap().len(), real_hash.hash.unwrap().len());
     }
 
     #[test]
     fn generated_passwords_are_unique_and_easy_to_paste() {
-        let mut seen = HashSet::new();
-        let mut used = HashSet::new();
+        let mut passwords = HashSet::new();
+        let mut used_chars = HashSet::new();
         for _ in 0..500 {
             let password = generate_password();
             assert_eq!(password.len(), GENERATED_CHARS);
             assert!(password.bytes().all(|byte| ALPHABET.contains(&byte)));
-            used.extend(password.bytes());
-            assert!(seen.insert(password));
+            used_chars.extend(password.bytes());
+            assert!(passwords.insert(password));
         }
-        assert_eq!(used.len(), ALPHABET.len(), "every character is used");
+        assert_eq!(used_chars.len(), ALPHABET.len(), "every character is used");
     }
 }

@@ -87,8 +87,8 @@ impl FromStr for Role {
     type Err = UnknownRole;
 
     fn from_str(name: &str) -> Result<Self, UnknownRole> {
-        let known = Self::ALL.iter().copied().find(|role| role.as_str() == name);
-        known.ok_or_else(|| UnknownRole(name.chars().take(64).collect()))
+        let role = Self::ALL.iter().copied().find(|role| role.as_str() == name);
+        role.ok_or_else(|| UnknownRole(name.chars().take(64).collect()))
     }
 }
 
@@ -185,11 +185,11 @@ mod tests {
             .filter(|line| line.starts_with("| `ROLE_"))
             .map(|line| line.trim_matches('|').split('|').map(str::trim).take(2).collect::<Vec<_>>())
             .collect();
-        let known = Role::ALL.iter().map(|role| {
-            let everywhere = role.exists_in(&"plant1".into());
-            [format!("`{role}`"), if everywhere { "all" } else { "edge" }.to_owned()]
+        let expected = Role::ALL.iter().map(|role| {
+            let in_all_tenants = role.exists_in(&"plant1".into());
+            [format!("`{role}`"), if in_all_tenants { "all" } else { "edge" }.to_owned()]
         });
-        assert_eq!(documented, known.collect::<Vec<_>>());
+        assert_eq!(documented, expected.collect::<Vec<_>>());
     }
 
     #[test]

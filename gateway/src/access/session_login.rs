@@ -13,7 +13,7 @@ pub struct SessionLogin {
     auth: Authenticator,
     principal: Principal,
     /// The user's password hash at the time of the login.
-    pub(super) hash: Arc<PasswordHash>,
+    pub(super) password_hash: Arc<PasswordHash>,
 }
 
 impl SessionLogin {
@@ -21,7 +21,11 @@ impl SessionLogin {
     #[must_use]
     pub fn new(auth: &Authenticator, principal: Principal) -> Option<Self> {
         let user = auth.user(&principal.tenant, &principal.user)?;
-        (user.password == principal.password).then(|| Self { auth: auth.clone(), principal, hash: user.hash })
+        (user.password_version == principal.password_version).then(|| Self {
+            auth: auth.clone(),
+            principal,
+            password_hash: user.hash,
+        })
     }
 
     /// Returns the user with the current roles, or `None` if the user was removed or has a new password.
@@ -47,12 +51,12 @@ mod tests {
         let login = SessionLogin::new(&auth, principal.clone()).unwrap();
         assert_eq!(login.principal(), Some(principal.clone()));
         let roles = Roles::NONE.with(Role::AlarmRead);
-        auth.put(row(&first, roles)).unwrap();
+        auth.put_user(row(&first, roles)).unwrap();
         assert_eq!(login.principal().unwrap().roles, roles);
-        auth.put(row(&second, roles)).unwrap();
+        auth.put_user(row(&second, roles)).unwrap();
         assert_eq!(login.principal(), None, "the password has changed");
         assert!(SessionLogin::new(&auth, principal).is_none(), "it was verified against the old password");
-        auth.remove(&"edge".into(), "ann");
+        auth.remove_user(&"edge".into(), "ann");
         assert_eq!(login.principal(), None);
     }
 }

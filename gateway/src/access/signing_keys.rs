@@ -83,8 +83,8 @@ impl SigningKey {
     ///
     /// # Errors
     /// [`KeyError`].
-    pub fn check(data: &Path, kind: KeyKind) -> Result<(), KeyError> {
-        match read(&key_path(data, kind)) {
+    pub fn check(data_dir: &Path, kind: KeyKind) -> Result<(), KeyError> {
+        match read_key(&key_path(data_dir, kind)) {
             Err(KeyError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(()),
             result => result.map(drop),
         }
@@ -95,12 +95,12 @@ impl SigningKey {
     ///
     /// # Errors
     /// [`KeyError`].
-    pub fn open(data: &Path, kind: KeyKind) -> Result<Self, KeyError> {
-        let path = key_path(data, kind);
-        match read(&path) {
+    pub fn open(data_dir: &Path, kind: KeyKind) -> Result<Self, KeyError> {
+        let path = key_path(data_dir, kind);
+        match read_key(&path) {
             Err(KeyError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
-                create(&path).map_err(|source| KeyError::Io { path: path.clone(), source })?;
-                read(&path)
+                create_key(&path).map_err(|source| KeyError::Io { path: path.clone(), source })?;
+                read_key(&path)
             }
             result => result,
         }
@@ -117,24 +117,24 @@ impl SigningKey {
     }
 }
 
-fn key_path(data: &Path, kind: KeyKind) -> PathBuf {
-    data.join(KEYS_DIR).join(kind.as_str()).with_extension("key")
+fn key_path(data_dir: &Path, kind: KeyKind) -> PathBuf {
+    data_dir.join(KEYS_DIR).join(kind.as_str()).with_extension("key")
 }
 
-fn read(path: &Path) -> Result<SigningKey, KeyError> {
-    let io = |source| KeyError::Io { path: path.to_owned(), source };
-    let file = File::open(path).map_err(io)?;
-    let mode = file.metadata().map_err(io)?.permissions().mode() & 0o777;
+fn read_key(path: &Path) -> Result<SigningKey, KeyError> {
+    let io_error = |source| KeyError::Io { path: path.to_owned(), source };
+    let file = File::open(path).map_err(io_error)?;
+    let mode = file.metadata().map_err(io_error)?.permissions().mode() & 0o777;
     if mode & 0o077 != 0 {
         return Err(KeyError::InsecurePermissions { path: path.to_owned(), mode });
     }
     let mut bytes = Vec::with_capacity(KEY_BYTES + 1);
-    file.take(KEY_BYTES as u64 + 1).read_to_end(&mut bytes).map_err(io)?;
+    file.take(KEY_BYTES as u64 + 1).read_to_end(&mut bytes).map_err(io_error)?;
     let bytes = bytes.try_into().map_err(|_| KeyError::Damaged { path: path.to_owned() })?;
     Ok(SigningKey(bytes))
 }
 
-fn create(path: &Path) -> io::Result<()> {
+fn create_key(path: &Path) -> io::Result<()> {
     let directory = path.parent().expect("invariant: a key path has a parent directory");
     create_private_dir(directory)?;
     let temp_path = path.with_extension("key.new");
@@ -155,8 +155,8 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
 
-    fn open(data: &Path) -> Result<SigningKey, KeyError> {
-        SigningKey::open(data, KeyKind::Consumer)
+    fn open(data_dir: &Path) -> Result<SigningKey, KeyError> {
+        SigningKey::open(data_dir, KeyKind::Consumer)
     }
 
     fn mode(path: &Path) -> u32 {
@@ -165,30 +165,30 @@ mod tests {
 
     #[test]
     fn key_is_created_once_with_private_mode() {
-        let data = tempfile::tempdir().unwrap();
-        let key = open(data.path()).unwrap();
-        let path = data.path().join("keys/consumer.key");
+        let data_dir = tempfile::tempdir().unwrap();
+        let key = open(data_dir.path()).unwrap();
+        let path = data_dir.path().join("keys/consumer.key");
         assert_eq!(mode(&path), 0o600);
-        assert_eq!(mode(&data.path().join("keys")), 0o700);
+        assert_eq!(mode(&data_dir.path().join("keys")), 0o700);
         assert_eq!(fs::read(&path).unwrap(), key.as_bytes());
-        assert_eq!(open(data.path()).unwrap().as_bytes(), key.as_bytes());
-        assert_eq!(fs::read_dir(data.path().join("keys")).unwrap().count(), 1, "no temporary file remains");
+        assert_eq!(open(data_dir.path()).unwrap().as_bytes(), key.as_bytes());
+        assert_eq!(fs::read_dir(data_dir.path().join("keys")).unwrap().count(), 1, "no temporary file remains");
     }
 
     #[test]
     fn data_directories_get_different_keys() {
-        let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        assert_ne!(open(one.path()).unwrap().as_bytes(), open(two.path()).unwrap().as_bytes());
+        let (first, second) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        assert_ne!(open(first.path()).unwrap().as_bytes(), open(second.path()).unwrap().as_bytes());
     }
 
     #[test]
     fn key_of_wrong_length_is_damaged() {
         for length in [0, 31, 33, 4_096] {
-            let data = tempfile::tempdir().unwrap();
-            open(data.path()).unwrap();
-            let path = data.path().join("keys/consumer.key");
+            let data_dir = tempfile::tempdir().unwrap();
+            open(data_dir.path()).unwrap();
+            let path = data_dir.path().join("keys/consumer.key");
             fs::write(&path, vec![7; length]).unwrap();
-            let error = open(data.path()).err().unwrap();
+            let error = open(data_dir.path()).err().unwrap();
             assert!(matches!(error, KeyError::Damaged { .. }), "{length}");
             assert!(error.to_string().contains("exactly 32 bytes"), "{error}");
             assert_eq!(fs::read(&path).unwrap().len(), length, "the file is unchanged");
@@ -197,33 +197,33 @@ mod tests {
 
     #[test]
     fn key_readable_by_others_is_rejected() {
-        let data = tempfile::tempdir().unwrap();
-        open(data.path()).unwrap();
-        let path = data.path().join("keys/consumer.key");
+        let data_dir = tempfile::tempdir().unwrap();
+        open(data_dir.path()).unwrap();
+        let path = data_dir.path().join("keys/consumer.key");
         for mode in [0o640, 0o604, 0o620, 0o644] {
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
-            let error = open(data.path()).err().unwrap();
+            let error = open(data_dir.path()).err().unwrap();
             assert!(error.to_string().contains(&format!("mode {mode:03o}")), "{error}");
             assert!(error.to_string().contains("chmod 600"), "{error}");
         }
         fs::set_permissions(&path, fs::Permissions::from_mode(0o400)).unwrap();
-        assert!(open(data.path()).is_ok());
+        assert!(open(data_dir.path()).is_ok());
     }
 
     #[test]
     fn leftover_temporary_file_is_replaced() {
-        let data = tempfile::tempdir().unwrap();
-        fs::create_dir(data.path().join("keys")).unwrap();
-        fs::write(data.path().join("keys/consumer.key.new"), b"half").unwrap();
-        assert!(open(data.path()).is_ok());
-        assert!(!data.path().join("keys/consumer.key.new").exists());
+        let data_dir = tempfile::tempdir().unwrap();
+        fs::create_dir(data_dir.path().join("keys")).unwrap();
+        fs::write(data_dir.path().join("keys/consumer.key.new"), b"half").unwrap();
+        assert!(open(data_dir.path()).is_ok());
+        assert!(!data_dir.path().join("keys/consumer.key.new").exists());
     }
 
     #[test]
     fn io_error_names_the_key_file() {
-        let data = tempfile::tempdir().unwrap();
-        fs::write(data.path().join("keys"), b"a file").unwrap();
-        let error = open(data.path()).err().unwrap();
+        let data_dir = tempfile::tempdir().unwrap();
+        fs::write(data_dir.path().join("keys"), b"a file").unwrap();
+        let error = open(data_dir.path()).err().unwrap();
         assert!(error.to_string().contains("consumer.key: "), "{error}");
     }
 }

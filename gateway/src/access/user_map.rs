@@ -31,10 +31,10 @@ pub struct UserRow {
 pub enum UserError {
     /// The named field is empty, too long, or contains a character that Basic credentials cannot carry.
     #[error("{0} must have 1 to {MAX_USER_CHARS} characters and no slash, colon or control character")]
-    Name(&'static str),
+    InvalidName(&'static str),
     /// The stored hash is damaged or not argon2id.
     #[error("the password hash of user {0:?} is damaged; set a new password")]
-    Hash(String),
+    InvalidHash(String),
 }
 
 /// Changes whenever a user's password is set, even to the same text. The default value matches no user.
@@ -45,7 +45,7 @@ pub struct PasswordVersion(u64);
 #[derive(Clone)]
 pub(super) struct UserRecord {
     pub(super) hash: Arc<PasswordHash>,
-    pub(super) password: PasswordVersion,
+    pub(super) password_version: PasswordVersion,
     pub(super) roles: Roles,
 }
 
@@ -74,11 +74,11 @@ impl UserMap {
         check_field("tenant", row.tenant.as_str())?;
         check_name(&row.name)?;
         let Some(hash) = parse_hash(&row.hash) else {
-            return Err(UserError::Hash(row.name));
+            return Err(UserError::InvalidHash(row.name));
         };
         // The stored hash contains a random salt, so each new hash gives a different version.
-        let password = PasswordVersion(SipHasher24::new().hash(row.hash.as_bytes()));
-        let user = UserRecord { hash: Arc::new(hash), password, roles: row.roles };
+        let password_version = PasswordVersion(SipHasher24::new().hash(row.hash.as_bytes()));
+        let user = UserRecord { hash: Arc::new(hash), password_version, roles: row.roles };
         self.0.entry(row.tenant).or_default().insert(row.name.into(), user);
         Ok(())
     }
@@ -119,7 +119,7 @@ impl UserMap {
 /// Validates a user name.
 ///
 /// # Errors
-/// [`UserError::Name`].
+/// [`UserError::InvalidName`].
 pub fn check_name(name: &str) -> Result<(), UserError> {
     check_field("userName", name)
 }
@@ -128,7 +128,7 @@ fn check_field(field: &'static str, name: &str) -> Result<(), UserError> {
     let is_valid = !name.is_empty()
         && name.chars().count() <= MAX_USER_CHARS
         && !name.contains(|c: char| matches!(c, '/' | ':') || c.is_control());
-    if is_valid { Ok(()) } else { Err(UserError::Name(field)) }
+    if is_valid { Ok(()) } else { Err(UserError::InvalidName(field)) }
 }
 
 #[cfg(test)]
@@ -168,11 +168,15 @@ mod tests {
     #[test]
     fn invalid_names_are_rejected() {
         let hash = cheap_hash("x");
-        let long = "é".repeat(MAX_USER_CHARS);
-        assert!(UserMap::load([row(&long, &long, &hash)]).is_ok());
+        let long_name = "é".repeat(MAX_USER_CHARS);
+        assert!(UserMap::load([row(&long_name, &long_name, &hash)]).is_ok());
         for bad in ["", "a/b", "a:b", "a\nb", &"é".repeat(MAX_USER_CHARS + 1)] {
-            assert_eq!(UserMap::load([row("a", bad, &hash)]).err(), Some(UserError::Name("userName")), "{bad:?}");
-            assert_eq!(UserMap::load([row(bad, "a", &hash)]).err(), Some(UserError::Name("tenant")), "{bad:?}");
+            assert_eq!(
+                UserMap::load([row("a", bad, &hash)]).err(),
+                Some(UserError::InvalidName("userName")),
+                "{bad:?}"
+            );
+            assert_eq!(UserMap::load([row(bad, "a", &hash)]).err(), Some(UserError::InvalidName("tenant")), "{bad:?}");
         }
     }
 

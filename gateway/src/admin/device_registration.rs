@@ -21,7 +21,7 @@ use sqlx::sqlite::SqliteRow;
 
 use super::users::{store_and_activate, user_table};
 use super::{AdminState, AdminStateExtractor};
-use crate::access::accounts::{Account, AccountError, LOCKED_OUT, device_user};
+use crate::access::accounts::{Account, AccountError, LOCKED_OUT, device_user_name};
 use crate::access::{Role, Roles, check_user_name, generate_password, unusable_password_hash};
 use crate::base::json::{InvalidInput, JsonFields};
 use crate::base::message::Tenant;
@@ -73,20 +73,20 @@ pub(crate) async fn create(
     let mut stored_body = Vec::new();
     for name in ["type", "groupId"] {
         if let Some(raw) = fields.get(name) {
-            json::push_string_field(name, &scalar_text(raw, name)?, &mut stored_body);
+            json::write_string_field(name, &scalar_text(raw, name)?, &mut stored_body);
         }
     }
-    json::push_field("customProperties", fields.get("customProperties").unwrap_or("{}"), &mut stored_body);
+    json::write_field("customProperties", fields.get("customProperties").unwrap_or("{}"), &mut stored_body);
     let stored_body = format!("{{{}}}", String::from_utf8_lossy(&stored_body));
 
     let _guard = app.account_locks.lock(tenant.clone()).await;
-    if find(&app, tenant, &id).await?.is_some() {
+    if find_request(&app, tenant, &id).await?.is_some() {
         let message = format!("id: there is already a request for the device '{id}'");
         return Err(ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, "devicecontrol/Non Unique Result", message));
     }
     // Each request becomes a user, so the user limit applies.
     let limit = app.config.limits.users_per_tenant;
-    if count(&app, tenant).await? >= limit as u64 {
+    if count_requests(&app, tenant).await? >= limit as u64 {
         let what = "new devices at a time in a tenant";
         return Err(AccountError::TooMany { what, key: "limits.users_per_tenant", limit }.into());
     }
@@ -110,12 +110,12 @@ pub(crate) async fn create(
         created_ms,
         body: serde_json::from_str(&stored_body).unwrap_or_default(),
     };
-    let reply = WriteResponse {
+    let write_response = WriteResponse {
         status: StatusCode::CREATED,
         location: Some(self_link(&caller, &device.id)),
-        media: "newdevicerequest",
+        media_name: "newdevicerequest",
     };
-    Ok(reply.respond(&headers, || render(&caller, &device).to_string().into_bytes()))
+    Ok(write_response.respond(&headers, || render(&caller, &device).to_string().into_bytes()))
 }
 
 /// GET: lists a page of requests, newest first.
@@ -141,7 +141,7 @@ pub(crate) async fn list(
     let devices = rows.iter().map(NewDeviceRequest::from_row).collect::<sqlx::Result<Vec<_>>>()?;
     let rendered = devices.iter().map(|device| render(&caller, device)).collect();
     let url = format!("{}{PATH}", caller.base_url);
-    let body = render_json_page(&url, &query, "newDeviceRequests", page, rendered, count(&app, tenant).await?);
+    let body = render_json_page(&url, &query, "newDeviceRequests", page, rendered, count_requests(&app, tenant).await?);
     Ok(read_response(&headers, "newdevicerequestcollection", body))
 }
 
@@ -153,7 +153,7 @@ pub(crate) async fn get(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::DeviceControlRead)?.tenant;
-    let device = find(&app, tenant, &id).await?.ok_or_else(request_not_found)?;
+    let device = find_request(&app, tenant, &id).await?.ok_or_else(request_not_found)?;
     Ok(read_response(&headers, "newdevicerequest", render(&caller, &device).to_string().into_bytes()))
 }
 
@@ -174,7 +174,7 @@ pub(crate) async fn accept(
     }
     let token = optional_field(&fields, "securityToken")?;
     let _guard = app.account_locks.lock(tenant.clone()).await;
-    let mut device = find(&app, tenant, &id).await?.ok_or_else(request_not_found)?;
+    let mut device = find_request(&app, tenant, &id).await?.ok_or_else(request_not_found)?;
     if device.status != PENDING {
         let message = format!("The device cannot be accepted while its status is {}, only {PENDING}.", device.status);
         return Err(ApiError::not_found("devicecontrol", message));
@@ -184,8 +184,8 @@ pub(crate) async fn accept(
     }
     ACCEPTED.clone_into(&mut device.status);
     set_status(&app, tenant, &device).await?;
-    let reply = WriteResponse { status: StatusCode::OK, location: None, media: "newdevicerequest" };
-    Ok(reply.respond(&headers, || render(&caller, &device).to_string().into_bytes()))
+    let write_response = WriteResponse { status: StatusCode::OK, location: None, media_name: "newdevicerequest" };
+    Ok(write_response.respond(&headers, || render(&caller, &device).to_string().into_bytes()))
 }
 
 /// POST `…/acceptAll`: accepts all pending devices, except those that need a security token.
@@ -200,15 +200,15 @@ pub(crate) async fn accept_all(State(app): AdminStateExtractor, caller: Caller) 
             .await?;
     let sql = "UPDATE new_device SET status = ? WHERE tenant = ? AND status = ? AND token IS NULL";
     commit(&app, sql, vec![text(ACCEPTED), text(tenant.as_str()), text(PENDING)]).await?;
-    let outcome = |(id, token): (String, Option<String>)| match token {
+    let render_outcome = |(id, token): (String, Option<String>)| match token {
         None => json!({"id": id, "successful": true}),
         Some(_) => json!({"id": id, "successful": false, "error": "The device has sent a security token."}),
     };
-    Ok(ok(&pending.into_iter().map(outcome).collect()))
+    Ok(ok(&pending.into_iter().map(render_outcome).collect()))
 }
 
 /// GET `…/limit`: whether the tenant has reached its user limit.
-pub(crate) async fn limit(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
+pub(crate) async fn get_limit(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::DeviceControlRead)?.tenant;
     let is_reached = user_table(&app, tenant).count("").await? >= app.config.limits.users_per_tenant as u64;
     Ok(ok(&json!({"isReached": is_reached})))
@@ -222,7 +222,7 @@ pub(crate) async fn delete(
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::DeviceControlAdmin)?.tenant;
     let _guard = app.account_locks.lock(tenant.clone()).await;
-    let device = find(&app, tenant, &id).await?.ok_or_else(request_not_found)?;
+    let device = find_request(&app, tenant, &id).await?.ok_or_else(request_not_found)?;
     let values = vec![text(tenant.as_str()), text(&device.id)];
     app.writer.delete_rows(vec![Statement { sql: DELETE_REQUEST_SQL, values }]).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
@@ -241,23 +241,23 @@ pub(crate) async fn request_credentials(
     let fields = JsonFields::parse(&body, &limits)?;
     let (id, token) = (required_field(&fields, "id")?, optional_field(&fields, "securityToken")?);
     let no_credentials = || ApiError::not_found("devicecontrol", "There are no credentials for this device yet.");
-    let device = find(&app, tenant, &id).await?.ok_or_else(no_credentials)?;
+    let device = find_request(&app, tenant, &id).await?.ok_or_else(no_credentials)?;
     let is_accepted = |device: &NewDeviceRequest| device.status == ACCEPTED && device.token == token;
     if !is_accepted(&device) {
         if device.status == WAITING || device.status == PENDING && device.token != token {
             let _guard = app.account_locks.lock(tenant.clone()).await;
             // The request may have been accepted or deleted before we got the lock.
-            if let Some(device) = find(&app, tenant, &id).await?.filter(|device| device.status != ACCEPTED) {
+            if let Some(device) = find_request(&app, tenant, &id).await?.filter(|device| device.status != ACCEPTED) {
                 set_status(&app, tenant, &NewDeviceRequest { status: PENDING.to_owned(), token, ..device }).await?;
             }
         }
         return Err(no_credentials());
     }
     let password = generate_password();
-    let hash = app.auth.hash(password.clone()).await?;
+    let hash = app.auth.hash_new_password(password.clone()).await?;
     let _guard = app.account_locks.lock(tenant.clone()).await;
-    let device = find(&app, tenant, &id).await?.filter(is_accepted).ok_or_else(no_credentials)?;
-    let (users, name) = (user_table(&app, tenant), device_user(&device.id));
+    let device = find_request(&app, tenant, &id).await?.filter(is_accepted).ok_or_else(no_credentials)?;
+    let (users, name) = (user_table(&app, tenant), device_user_name(&device.id));
     let roles: Roles = DEVICE_ROLES.into_iter().collect();
     let (account, mut statements) = match users.get(&name).await {
         // The device was registered before and has lost its password.
@@ -287,7 +287,7 @@ const DELETE_REQUEST_SQL: &str = "DELETE FROM new_device WHERE tenant = ? AND id
 
 fn check_id(id: &str) -> Result<(), InvalidInput> {
     let is_forbidden = |char: char| char.is_whitespace() || r"/\+$:".contains(char);
-    if id.is_empty() || id.contains(is_forbidden) || check_user_name(&device_user(id)).is_err() {
+    if id.is_empty() || id.contains(is_forbidden) || check_user_name(&device_user_name(id)).is_err() {
         return Err(InvalidInput::new("id", r"must be short, without whitespace or any of / \ + $ :"));
     }
     Ok(())
@@ -298,17 +298,21 @@ impl DeviceRegistrar for AdminState {
         async move {
             check_id(id)?;
             let _guard = self.account_locks.lock(tenant.clone()).await;
-            if find_any(self, tenant, id).await?.is_some_and(|device| device.status == LOCKED_OUT) {
+            if find_including_locked_out(self, tenant, id).await?.is_some_and(|device| device.status == LOCKED_OUT) {
                 let message =
                     format!("The user of the device '{id}' was removed. Register the device again to readmit it.");
                 return Err(ApiError::new(StatusCode::FORBIDDEN, "security/Forbidden", message));
             }
-            let account =
-                Account::new(tenant, device_user(id), unusable_password_hash(), DEVICE_ROLES.into_iter().collect())?;
+            let account = Account::new(
+                tenant,
+                device_user_name(id),
+                unusable_password_hash(),
+                DEVICE_ROLES.into_iter().collect(),
+            )?;
             let mut statements = match user_table(self, tenant).add(&account).await {
                 // Another connection created the user first.
                 Err(AccountError::NameTaken(_)) => return Ok(()),
-                added => added?,
+                result => result?,
             };
             statements.push(Statement { sql: DELETE_REQUEST_SQL, values: vec![text(tenant.as_str()), text(id)] });
             store_and_activate(self, account, statements).await
@@ -350,21 +354,25 @@ async fn set_status(app: &AdminState, tenant: &Tenant, device: &NewDeviceRequest
     commit(app, "UPDATE new_device SET status = ?, token = ? WHERE tenant = ? AND id = ?", values).await
 }
 
-async fn find(app: &AdminState, tenant: &Tenant, id: &str) -> Result<Option<NewDeviceRequest>, ApiError> {
-    Ok(find_any(app, tenant, id).await?.filter(|device| device.status != LOCKED_OUT))
+async fn find_request(app: &AdminState, tenant: &Tenant, id: &str) -> Result<Option<NewDeviceRequest>, ApiError> {
+    Ok(find_including_locked_out(app, tenant, id).await?.filter(|device| device.status != LOCKED_OUT))
 }
 
 /// Like `find_request`, but includes locked-out devices.
-async fn find_any(app: &AdminState, tenant: &Tenant, id: &str) -> Result<Option<NewDeviceRequest>, ApiError> {
-    let find =
+async fn find_including_locked_out(
+    app: &AdminState,
+    tenant: &Tenant,
+    id: &str,
+) -> Result<Option<NewDeviceRequest>, ApiError> {
+    let query =
         sqlx::query("SELECT id, status, token, owner, created, body FROM new_device WHERE tenant = ? AND id = ?");
-    let row = find.bind(tenant.as_str()).bind(id).fetch_optional(&app.store).await?;
+    let row = query.bind(tenant.as_str()).bind(id).fetch_optional(&app.store).await?;
     Ok(row.as_ref().map(NewDeviceRequest::from_row).transpose()?)
 }
 
-async fn count(app: &AdminState, tenant: &Tenant) -> Result<u64, ApiError> {
-    let count = sqlx::query_scalar::<_, i64>("SELECT count(*) FROM new_device WHERE tenant = ? AND status <> ?");
-    Ok(count.bind(tenant.as_str()).bind(LOCKED_OUT).fetch_one(&app.store).await?.cast_unsigned())
+async fn count_requests(app: &AdminState, tenant: &Tenant) -> Result<u64, ApiError> {
+    let query = sqlx::query_scalar::<_, i64>("SELECT count(*) FROM new_device WHERE tenant = ? AND status <> ?");
+    Ok(query.bind(tenant.as_str()).bind(LOCKED_OUT).fetch_one(&app.store).await?.cast_unsigned())
 }
 
 fn self_link(caller: &Caller, id: &str) -> String {

@@ -14,7 +14,7 @@ use crate::ngsi::subscriptions::{CONSUMER, NgsiSubscription};
 
 /// A snapshot of the delivery state of external destinations.
 pub(super) struct EndpointHealth {
-    pub(super) push_count: usize,
+    pub(super) push_consumer_count: usize,
     /// NGSI-LD subscriptions, by topic.
     pub(super) subscriptions: HashMap<Arc<TopicKey>, Arc<NgsiSubscription>>,
     /// The destinations whose last delivery attempt failed.
@@ -33,15 +33,15 @@ impl EndpointHealth {
     /// Collects the state of each tenant that appears in `topics`.
     pub(super) fn collect(app: &AdminState, topics: &[TopicStatistics]) -> Self {
         let tenants: HashSet<&Tenant> = topics.iter().map(|topic| &topic.key.tenant).collect();
-        let pushes: Vec<_> = tenants.iter().flat_map(|tenant| app.pushes.list(tenant)).collect();
+        let push_consumers: Vec<_> = tenants.iter().flat_map(|tenant| app.push_manager.list(tenant)).collect();
         let subscriptions = tenants.iter().flat_map(|tenant| app.ngsi.subscriptions.list(tenant));
         let subscriptions: HashMap<_, _> =
             subscriptions.map(|subscription| (subscription.topic.clone(), subscription)).collect();
         let now_ms = app.clock.now_ms();
-        let failing = pushes.iter().filter_map(|push| failing_push(push));
+        let failing = push_consumers.iter().filter_map(|push_consumer| failing_push_consumer(push_consumer));
         let failing =
             failing.chain(subscriptions.values().filter_map(|subscription| failing_subscription(subscription, now_ms)));
-        Self { failing: failing.collect(), push_count: pushes.len(), subscriptions }
+        Self { failing: failing.collect(), push_consumer_count: push_consumers.len(), subscriptions }
     }
 
     /// Returns the topic and name of each failing consumer.
@@ -50,20 +50,20 @@ impl EndpointHealth {
     }
 }
 
-fn failing_push(push: &PushConsumer) -> Option<FailingEndpoint> {
-    let failure = push.status.failures();
-    let address = redact_uri(push.target.to_redacted_json()["uri"].as_str().unwrap_or_default());
+fn failing_push_consumer(push_consumer: &PushConsumer) -> Option<FailingEndpoint> {
+    let failures = push_consumer.status.failures();
+    let address = redact_uri(push_consumer.target.to_redacted_json()["uri"].as_str().unwrap_or_default());
     let description = format!(
         "{address} since {}: {}",
-        timestamps::format_ms(failure.since_ms?),
-        failure.last_error.unwrap_or_default()
+        timestamps::format_ms(failures.since_ms?),
+        failures.last_error.unwrap_or_default()
     );
-    Some(FailingEndpoint { topic: push.topic.clone(), consumer: push.consumer.clone(), description })
+    Some(FailingEndpoint { topic: push_consumer.topic.clone(), consumer: push_consumer.consumer.clone(), description })
 }
 
 /// Reduces a URI to its scheme, host and port, which contain no secrets: `mqtts://broker:8883`, or `stream:NAME`.
 fn redact_uri(uri: &str) -> String {
-    let (scheme, rest) = uri.split_at(uri.find("://").map_or(0, |at| at + "://".len()));
+    let (scheme, rest) = uri.split_at(uri.find("://").map_or(0, |index| index + "://".len()));
     let authority = rest.split(['/', '?']).next().unwrap_or_default();
     let host = authority.rsplit('@').next().unwrap_or_default();
     format!("{scheme}{host}")
@@ -75,9 +75,9 @@ fn failing_subscription(subscription: &NgsiSubscription, now_ms: i64) -> Option<
     subscription.status().write_fields(&mut status_fields);
     let is_failing =
         status_fields.get("status").is_some_and(|status| status == "failed") && settings.spec.is_active_at(now_ms);
-    let last = status_fields.get("lastFailure").and_then(|time| time.as_str()).unwrap_or_default();
+    let last_failure = status_fields.get("lastFailure").and_then(|time| time.as_str()).unwrap_or_default();
     let description = format!(
-        "{}, last failed at {last}; search the log for {} to see the cause",
+        "{}, last failed at {last_failure}; search the log for {} to see the cause",
         settings.spec.endpoint.push_endpoint(),
         subscription.topic.name
     );

@@ -44,7 +44,7 @@ impl Eviction {
         let checks = async {
             loop {
                 match self.evict_batch().await {
-                    Ok(true) if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) => {
+                    Ok(true) if logged_at.is_none_or(|time| time.elapsed() >= LOG_INTERVAL) => {
                         logged_at = Some(Instant::now());
                         tracing::warn!("the store is nearly full; deleting the oldest measurements and events");
                     }
@@ -66,10 +66,10 @@ impl Eviction {
         let size = DatabaseSize::measure(&self.store).await?;
         let capacity = size.capacity(&self.limits);
         // Deleted attachments are removed in the background; their space must not be freed a second time.
-        let pending = sqlx::query_scalar("SELECT ifnull(sum(length), 0) FROM binary WHERE owner IS NULL");
-        let pending: i64 = pending.fetch_one(&self.store).await?;
-        let limit = capacity / 100 * HIGH_WATERMARK_PERCENT + pending.unsigned_abs();
-        let Some(excess) = size.used().checked_sub(limit) else { return Ok(false) };
+        let query = sqlx::query_scalar("SELECT ifnull(sum(length), 0) FROM binary WHERE owner IS NULL");
+        let pending_bytes: i64 = query.fetch_one(&self.store).await?;
+        let watermark_bytes = capacity / 100 * HIGH_WATERMARK_PERCENT + pending_bytes.unsigned_abs();
+        let Some(excess) = size.used().checked_sub(watermark_bytes) else { return Ok(false) };
         // One percent more than necessary, so that the next message does not cause the next deletion.
         let ids = self.oldest_ids((excess + capacity / 100).min(MAX_BYTES)).await?;
         let Some(last_id) = ids.last() else { return Ok(false) };

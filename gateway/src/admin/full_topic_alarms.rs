@@ -14,11 +14,11 @@ use tokio::time::Instant;
 
 use crate::base::message::{Action, Tenant};
 use crate::cumulocity::App;
-use crate::cumulocity::alarms::requests as alarms;
+use crate::cumulocity::alarms::handlers as alarms;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::inventory::external_id::{ExternalId, find};
+use crate::cumulocity::inventory::handlers as inventory;
 use crate::cumulocity::inventory::managed_object::parse;
-use crate::cumulocity::inventory::requests as inventory;
 use crate::engine::backlog::{OnFull, QuotaExceeded, TopicKey, TopicPolicy};
 use crate::engine::pipeline::PipelineRequest;
 use crate::engine::writer::Change;
@@ -71,7 +71,9 @@ impl TopicAlarmState {
 
     /// The free space required to clear the alarm: the size of the last refusal if it is recent, and 0 otherwise.
     fn needed_bytes(&self) -> u64 {
-        self.last_refusal.filter(|(at, _)| at.elapsed() < REPEAT_INTERVAL).map_or(0, |(_, needed_bytes)| needed_bytes)
+        self.last_refusal
+            .filter(|(refused_at, _)| refused_at.elapsed() < REPEAT_INTERVAL)
+            .map_or(0, |(_, needed_bytes)| needed_bytes)
     }
 }
 
@@ -127,7 +129,7 @@ impl FullTopicMonitor {
     async fn raise(&self, refusal: &QuotaExceeded) -> Result<(), ApiError> {
         let topic = &refusal.topic;
         let caller = Caller::internal(&topic.tenant, &self.base_url);
-        let source = self.gateway_object_id(&caller).await?;
+        let source = self.find_or_create_gateway_object(&caller).await?;
         alarms::raise_internal(&self.app, &caller, source, &alarm_type(topic), &refusal.to_string()).await
     }
 
@@ -140,17 +142,17 @@ impl FullTopicMonitor {
     }
 
     /// Returns the id of the managed object that represents the gateway, creating it if necessary.
-    async fn gateway_object_id(&self, caller: &Caller) -> Result<u64, ApiError> {
+    async fn find_or_create_gateway_object(&self, caller: &Caller) -> Result<u64, ApiError> {
         let (app, tenant, id) = (&*self.app, &caller.principal.tenant, external_id());
-        let _id = app.external_id_locks.lock((tenant.clone(), id.clone())).await;
+        let _guard = app.external_id_locks.lock((tenant.clone(), id.clone())).await;
         if let Some(object) = find(&app.store, tenant.as_str(), &id).await? {
             return Ok(object);
         }
         let body = json!({"name": "Tidegate", "type": "tidegate_Gateway"}).to_string();
-        let new = parse(body.as_bytes(), &caller.principal.user, &json_limits(&app.config))?;
-        let object = new.into_stored(app.ids.allocate(1, &app.writer).await?, app.clock.now_ms());
+        let new_object = parse(body.as_bytes(), &caller.principal.user, &json_limits(&app.config))?;
+        let object = new_object.into_stored(app.ids.allocate(1, &app.writer).await?, app.clock.now_ms());
         let statements = vec![inventory::insert_statement(tenant, &object), id.bind_statement(tenant, object.id)];
-        let created = inventory::message(tenant, &object, Action::Create, inventory::render(&object, caller));
+        let created = inventory::build_message(tenant, &object, Action::Create, inventory::render(&object, caller));
         let change = Change { statements, skip_full: true, ..Change::default() };
         app.pipeline
             .submit(tenant, PipelineRequest { messages: vec![created], change, ..PipelineRequest::default() })
@@ -185,10 +187,10 @@ async fn load_open_alarms(store: &SqlitePool) -> sqlx::Result<HashMap<Arc<TopicK
     .bind(&*value)
     .fetch_all(store)
     .await?;
-    let topic = |(tenant, kind): &(String, String)| {
+    let parse_topic_key = |(tenant, kind): &(String, String)| {
         let name = kind.strip_prefix(ALARM_TYPE_PREFIX)?.into();
         Some(Arc::new(TopicKey { tenant: tenant.as_str().into(), name, non_persistent: false }))
     };
     let open_state = || TopicAlarmState { is_open: true, ..TopicAlarmState::default() };
-    Ok(rows.iter().filter_map(topic).map(|topic| (topic, open_state())).collect())
+    Ok(rows.iter().filter_map(parse_topic_key).map(|topic| (topic, open_state())).collect())
 }

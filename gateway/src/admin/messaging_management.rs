@@ -28,7 +28,7 @@ use crate::http::request::{PathParams, parameter, query};
 const NAMESPACE: &str = "relnotif";
 
 /// GET: lists the namespaces.
-pub(crate) async fn namespaces(
+pub(crate) async fn list_namespaces(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(tenant): PathParams<String>,
@@ -38,7 +38,7 @@ pub(crate) async fn namespaces(
 }
 
 /// GET: returns a namespace's counts. Each topic with subscriptions has one publisher, the gateway.
-pub(crate) async fn namespace(
+pub(crate) async fn get_namespace(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams((tenant, namespace)): PathParams<(String, String)>,
@@ -55,7 +55,7 @@ pub(crate) async fn namespace(
 }
 
 /// GET: returns the default policy for topics without their own settings.
-pub(crate) async fn policies(
+pub(crate) async fn get_policies(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams((tenant, namespace)): PathParams<(String, String)>,
@@ -66,7 +66,7 @@ pub(crate) async fn policies(
 }
 
 /// GET: lists a page of the topics whose name contains `name`.
-pub(crate) async fn topics(
+pub(crate) async fn list_namespace_topics(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams((tenant, namespace)): PathParams<(String, String)>,
@@ -81,25 +81,25 @@ pub(crate) async fn topics(
 }
 
 /// GET: returns one topic.
-pub(crate) async fn get(
+pub(crate) async fn get_topic(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams((tenant, namespace, name, persistence)): PathParams<(String, String, String, String)>,
 ) -> Result<Response, ApiError> {
     let tenant = authorize_namespace(&app, &caller, &tenant, &namespace).await?;
-    let key = existing_topic(&app, &tenant, &persistence, &name)?;
+    let key = find_topic(&app, &tenant, &persistence, &name)?;
     Ok(ok(&render_topic(&app, &key)))
 }
 
 /// GET: lists a page of a topic's subscribers whose name contains `name`.
-pub(crate) async fn subscribers(
+pub(crate) async fn list_subscribers(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams((tenant, namespace, topic, persistence)): PathParams<(String, String, String, String)>,
     uri: Uri,
 ) -> Result<Response, ApiError> {
     let tenant = authorize_namespace(&app, &caller, &tenant, &namespace).await?;
-    let key = existing_topic(&app, &tenant, &persistence, &topic)?;
+    let key = find_topic(&app, &tenant, &persistence, &topic)?;
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
     let name = parameter(&query, "name").unwrap_or_default();
@@ -169,7 +169,7 @@ fn check_namespace(namespace: &str) -> Result<(), ApiError> {
 }
 
 /// Resolves a path to a topic. Returns 404 unless the topic has subscriptions or consumers.
-fn existing_topic(app: &AdminState, tenant: &Tenant, persistence: &str, name: &str) -> Result<Arc<TopicKey>, ApiError> {
+fn find_topic(app: &AdminState, tenant: &Tenant, persistence: &str, name: &str) -> Result<Arc<TopicKey>, ApiError> {
     let key = topic_key(tenant, persistence, name)?;
     if app.topics.contains(&key) || !subscriptions_for(app, &key).is_empty() {
         return Ok(key);

@@ -11,7 +11,7 @@ use hyper::header::CONTENT_TYPE;
 use metrics::{counter, gauge};
 
 use super::endpoint_health::EndpointHealth;
-use super::store_usage::StoreUsage;
+use super::store_forecast::StoreUsage;
 use super::{AdminState, AdminStateExtractor, health};
 use crate::access::Role;
 use crate::base::config::FullStorePolicy;
@@ -80,7 +80,7 @@ fn observe(app: &AdminState, usage: Option<StoreUsage>) {
     }
     let topics = app.topics.statistics(None);
     let endpoints = EndpointHealth::collect(app, &topics);
-    gauge!("tidegate_endpoints").set((endpoints.push_count + endpoints.subscriptions.len()) as f64);
+    gauge!("tidegate_endpoints").set((endpoints.push_consumer_count + endpoints.subscriptions.len()) as f64);
     gauge!("tidegate_endpoints_failing").set(endpoints.failing.len() as f64);
     let failing = endpoints.failing_consumers();
     observe_backlogs(&topics, &failing, app.config.metrics.topics, app.config.metrics.consumers);
@@ -143,10 +143,11 @@ fn observe_backlogs(
     gauge!("tidegate_consumers").set(consumers.len() as f64);
     gauge!("tidegate_consumers_left_out").set(consumers.len().saturating_sub(max_consumers) as f64);
     // Break ties by name, so that the selection is deterministic.
-    let name = |key: &TopicKey| (key.tenant.as_str().to_owned(), key.name.clone(), key.non_persistent);
+    let sort_name = |key: &TopicKey| (key.tenant.as_str().to_owned(), key.name.clone(), key.non_persistent);
     let mut topics: Vec<_> = topics.iter().collect();
-    topics.sort_by_cached_key(|topic| (Reverse(topic.bytes), name(&topic.key)));
-    consumers.sort_by_cached_key(|(key, consumer)| (Reverse(consumer.backlog_bytes), name(key), consumer.name.clone()));
+    topics.sort_by_cached_key(|topic| (Reverse(topic.bytes), sort_name(&topic.key)));
+    consumers
+        .sort_by_cached_key(|(key, consumer)| (Reverse(consumer.backlog_bytes), sort_name(key), consumer.name.clone()));
     topics.into_iter().take(max_topics).for_each(observe_topic);
     for (key, consumer) in consumers.into_iter().take(max_consumers) {
         observe_consumer(key, consumer, failing.contains(&(key, &*consumer.name)));
@@ -159,11 +160,11 @@ fn observe_topic(topic: &TopicStatistics) {
     gauge!("tidegate_topic_bytes", &labels).set(topic.bytes as f64);
     gauge!("tidegate_messages_held", &labels).set(topic.held.values().map(|held| held.messages).sum::<u64>() as f64);
     gauge!("tidegate_topic_quota_bytes", &labels).set(topic.policy.quota_bytes as f64);
-    let refuses = topic.policy.on_full == OnFull::Reject && !topic.key.non_persistent;
-    gauge!("tidegate_topic_refuses_when_full", &labels).set(f64::from(u8::from(refuses)));
-    gauge!("tidegate_topic_oldest_seconds", &labels).set(seconds(topic.oldest_age_ms.unwrap_or_default()));
+    let refuses_when_full = topic.policy.on_full == OnFull::Reject && !topic.key.non_persistent;
+    gauge!("tidegate_topic_refuses_when_full", &labels).set(f64::from(u8::from(refuses_when_full)));
+    gauge!("tidegate_topic_oldest_seconds", &labels).set(ms_to_seconds(topic.oldest_age_ms.unwrap_or_default()));
     if let Some(ms) = topic.expires_in_ms.filter(|_| !topic.key.non_persistent) {
-        gauge!("tidegate_topic_expires_in_seconds", &labels).set(seconds(ms));
+        gauge!("tidegate_topic_expires_in_seconds", &labels).set(ms_to_seconds(ms));
     }
     counter!("tidegate_topic_appended_total", &labels).absolute(topic.appended);
     counter!("tidegate_topic_delivered_total", &labels).absolute(topic.delivered);
@@ -175,9 +176,9 @@ fn observe_consumer(key: &TopicKey, consumer: &ConsumerStatistics, is_failing: b
     gauge!("tidegate_consumer_clients", &labels).set(consumer.clients as f64);
     gauge!("tidegate_consumer_lag_messages", &labels).set(consumer.backlog_messages as f64);
     gauge!("tidegate_consumer_lag_bytes", &labels).set(consumer.backlog_bytes as f64);
-    gauge!("tidegate_consumer_lag_seconds", &labels).set(seconds(consumer.oldest_age_ms.unwrap_or_default()));
+    gauge!("tidegate_consumer_lag_seconds", &labels).set(ms_to_seconds(consumer.oldest_age_ms.unwrap_or_default()));
     if let Some(ms) = consumer.expires_in_ms.filter(|_| !key.non_persistent) {
-        gauge!("tidegate_consumer_expires_in_seconds", &labels).set(seconds(ms));
+        gauge!("tidegate_consumer_expires_in_seconds", &labels).set(ms_to_seconds(ms));
     }
     counter!("tidegate_consumer_delivered_total", &labels).absolute(consumer.delivered);
     counter!("tidegate_consumer_redelivered_total", &labels).absolute(consumer.redelivered);
@@ -194,7 +195,7 @@ fn labels(TopicKey { tenant, name, non_persistent }: &TopicKey) -> Labels {
     vec![("tenant", escape_label(tenant.as_str())), ("topic", escape_label(name)), ("persistent", persistent)]
 }
 
-fn seconds(ms: u64) -> f64 {
+fn ms_to_seconds(ms: u64) -> f64 {
     ms as f64 / 1e3
 }
 
@@ -248,27 +249,33 @@ mod tests {
         ];
         let failing = [(&*topics[1].key, "b")].into();
         let text = render_snapshot(|| observe_backlogs(&topics, &failing, 3, 2));
-        let has = |line: &str| assert!(text.lines().any(|known| known == line), "{line} is not in\n{text}");
-        let names = |family: &str| text.lines().filter(|line| line.starts_with(family)).count();
-        has("tidegate_backlog_bytes 50");
-        has("tidegate_topics 4");
-        has("tidegate_topics_left_out 1");
-        has("tidegate_consumers 5");
-        has("tidegate_consumers_left_out 3");
-        assert_eq!((names("tidegate_topic_bytes{"), names("tidegate_consumer_lag_bytes{")), (3, 2));
-        has(r#"tidegate_topic_bytes{tenant="edge",topic="A",persistent="true"} 0"#);
-        has(r#"tidegate_topic_bytes{tenant="edge",topic="LiveC",persistent="false"} 30"#);
-        has(r#"tidegate_messages_held{tenant="edge",topic="B",persistent="true"} 1"#);
-        has(r#"tidegate_topic_appended_total{tenant="edge",topic="B",persistent="true"} 7"#);
-        has(r#"tidegate_consumer_lag_messages{tenant="edge",topic="B",persistent="true",consumer="b"} 2"#);
-        has(r#"tidegate_consumer_endpoint_failing{tenant="edge",topic="B",persistent="true",consumer="b"} 1"#);
-        has(r#"tidegate_consumer_endpoint_failing{tenant="edge",topic="LiveC",persistent="false",consumer="a"} 0"#);
-        has(r#"tidegate_consumer_lag_seconds{tenant="edge",topic="LiveC",persistent="false",consumer="a"} 1.5"#);
+        let assert_line = |line: &str| assert!(text.lines().any(|actual| actual == line), "{line} is not in\n{text}");
+        let count_series = |family: &str| text.lines().filter(|line| line.starts_with(family)).count();
+        assert_line("tidegate_backlog_bytes 50");
+        assert_line("tidegate_topics 4");
+        assert_line("tidegate_topics_left_out 1");
+        assert_line("tidegate_consumers 5");
+        assert_line("tidegate_consumers_left_out 3");
+        assert_eq!((count_series("tidegate_topic_bytes{"), count_series("tidegate_consumer_lag_bytes{")), (3, 2));
+        assert_line(r#"tidegate_topic_bytes{tenant="edge",topic="A",persistent="true"} 0"#);
+        assert_line(r#"tidegate_topic_bytes{tenant="edge",topic="LiveC",persistent="false"} 30"#);
+        assert_line(r#"tidegate_messages_held{tenant="edge",topic="B",persistent="true"} 1"#);
+        assert_line(r#"tidegate_topic_appended_total{tenant="edge",topic="B",persistent="true"} 7"#);
+        assert_line(r#"tidegate_consumer_lag_messages{tenant="edge",topic="B",persistent="true",consumer="b"} 2"#);
+        assert_line(r#"tidegate_consumer_endpoint_failing{tenant="edge",topic="B",persistent="true",consumer="b"} 1"#);
+        assert_line(
+            r#"tidegate_consumer_endpoint_failing{tenant="edge",topic="LiveC",persistent="false",consumer="a"} 0"#,
+        );
+        assert_line(
+            r#"tidegate_consumer_lag_seconds{tenant="edge",topic="LiveC",persistent="false",consumer="a"} 1.5"#,
+        );
         // Only persistent topics with pending messages have an expiry time.
         assert_eq!(
-            (names("tidegate_topic_expires_in_seconds{"), names("tidegate_consumer_expires_in_seconds{")),
+            (count_series("tidegate_topic_expires_in_seconds{"), count_series("tidegate_consumer_expires_in_seconds{")),
             (1, 1)
         );
-        has(r#"tidegate_consumer_expires_in_seconds{tenant="edge",topic="B",persistent="true",consumer="b"} 2.5"#);
+        assert_line(
+            r#"tidegate_consumer_expires_in_seconds{tenant="edge",topic="B",persistent="true",consumer="b"} 2.5"#,
+        );
     }
 }

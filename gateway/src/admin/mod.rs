@@ -15,8 +15,8 @@ pub mod plugins;
 mod push_consumers;
 pub mod retention;
 pub mod routes;
-mod status;
-pub(crate) mod store_usage;
+mod status_checks;
+pub(crate) mod store_forecast;
 pub mod tenant_cleanup;
 pub(crate) mod tenants;
 mod topics;
@@ -70,6 +70,6 @@ impl HandlerState for Arc<AdminState> {
     type Error = ApiError;
 
     fn shared(&self) -> &SharedState {
-        &self.cumulocity.core
+        &self.cumulocity.shared
     }
 }

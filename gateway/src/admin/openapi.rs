@@ -105,17 +105,17 @@ mod tests {
     #[test]
     fn documented_query_parameters_match_the_filters() {
         let document = parse_document();
-        for (path, known) in [
+        for (path, implemented) in [
             ("/measurement/measurements", measurement::PARAMETERS),
             ("/event/events", event::PARAMETERS),
             ("/alarm/alarms", alarm::PARAMETERS),
             ("/devicecontrol/operations", operation::PARAMETERS),
         ] {
             let item = &document["paths"][path];
-            assert_eq!(query_parameters(&document, &item["delete"]), known, "{path}");
-            let listed = query_parameters(&document, &item["get"]);
-            let page = ["currentPage", "pageSize", "withTotalPages", "withTotalElements"];
-            assert_eq!(listed, [known, &page].concat(), "{path}");
+            assert_eq!(query_parameters(&document, &item["delete"]), implemented, "{path}");
+            let list_parameters = query_parameters(&document, &item["get"]);
+            let page_parameters = ["currentPage", "pageSize", "withTotalPages", "withTotalElements"];
+            assert_eq!(list_parameters, [implemented, &page_parameters].concat(), "{path}");
         }
         assert_eq!(query_parameters(&document, &document["paths"]["/alarm/alarms"]["put"]), alarm::PARAMETERS);
         assert_eq!(query_parameters(&document, &document["paths"]["/alarm/alarms/count"]["get"]), alarm::PARAMETERS);
@@ -125,7 +125,7 @@ mod tests {
     fn assert_unique_names(raw: &str) {
         let limits = JsonLimits { fields: usize::MAX, ..JsonLimits::default() };
         if raw.starts_with('{') {
-            JsonFields::from_validated(raw, &limits).unwrap().iter().for_each(|member| assert_unique_names(member.raw));
+            JsonFields::from_validated(raw, &limits).unwrap().iter().for_each(|field| assert_unique_names(field.raw));
         } else if raw.starts_with('[') {
             json::for_each_element(raw, |element| {
                 assert_unique_names(element);
@@ -143,9 +143,9 @@ mod tests {
     fn collect_refs<'d>(value: &'d Value, out: &mut BTreeSet<&'d str>) {
         match value {
             Value::Array(elements) => elements.iter().for_each(|element| collect_refs(element, out)),
-            Value::Object(members) => {
-                out.extend(members.get("$ref").and_then(Value::as_str));
-                members.values().for_each(|member| collect_refs(member, out));
+            Value::Object(fields) => {
+                out.extend(fields.get("$ref").and_then(Value::as_str));
+                fields.values().for_each(|field| collect_refs(field, out));
             }
             _ => {}
         }
@@ -157,13 +157,13 @@ mod tests {
         let mut used = BTreeSet::new();
         collect_refs(&document, &mut used);
         let kinds = document["components"].as_object().unwrap().iter().filter(|(kind, _)| *kind != "securitySchemes");
-        let known: BTreeSet<_> = kinds
-            .flat_map(|(kind, of_kind)| {
-                of_kind.as_object().unwrap().keys().map(move |name| format!("#/components/{kind}/{name}"))
+        let defined: BTreeSet<_> = kinds
+            .flat_map(|(kind, components)| {
+                components.as_object().unwrap().keys().map(move |name| format!("#/components/{kind}/{name}"))
             })
             .collect();
-        let known = known.iter().map(String::as_str).collect();
-        let mismatched: Vec<_> = used.symmetric_difference(&known).collect();
+        let defined = defined.iter().map(String::as_str).collect();
+        let mismatched: Vec<_> = used.symmetric_difference(&defined).collect();
         assert!(mismatched.is_empty(), "{mismatched:?}");
     }
 

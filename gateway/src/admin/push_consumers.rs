@@ -23,7 +23,7 @@ use crate::cumulocity::response::read_response;
 use crate::dsh::streams::Stream;
 use crate::engine::backlog::TopicKey;
 use crate::engine::push::PushConsumer;
-use crate::engine::push::target::PushTarget;
+use crate::engine::push::target_options::PushTarget;
 use crate::http::caller::Caller;
 use crate::http::json_response::created;
 use crate::http::problem::Problem;
@@ -50,14 +50,14 @@ pub(crate) async fn create(
             stream.check_tenant(tenant).map_err(Problem::from)?;
         }
     }
-    let _subscribing = app.subscription_lock.lock().await;
+    let _subscription_guard = app.subscription_lock.lock().await;
     // The tenant may have been removed since the caller authenticated.
     if !app.auth.has_tenant(tenant) {
         return Err(AuthError::BadCredentials.into());
     }
     let id = app.ids.allocate(1, &app.writer).await?;
-    let push = app.pushes.create(id, topic, consumer, target).await?;
-    Ok(created(&render(&caller, &push)))
+    let push_consumer = app.push_manager.create(id, topic, consumer, target).await?;
+    Ok(created(&render(&caller, &push_consumer)))
 }
 
 /// GET: lists a page of push consumers.
@@ -70,10 +70,10 @@ pub(crate) async fn list(
     let tenant = &caller.require(ROLE)?.tenant;
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
-    let pushes = app.pushes.list(tenant);
-    let rendered = paginate(&pushes, page).map(|push| render(&caller, push)).collect();
+    let push_consumers = app.push_manager.list(tenant);
+    let rendered = paginate(&push_consumers, page).map(|push_consumer| render(&caller, push_consumer)).collect();
     let url = format!("{}{PATH}", caller.base_url);
-    let body = render_json_page(&url, &query, "consumers", page, rendered, pushes.len() as u64);
+    let body = render_json_page(&url, &query, "consumers", page, rendered, push_consumers.len() as u64);
     Ok(read_response(&headers, "consumercollection", body))
 }
 
@@ -84,8 +84,8 @@ pub(crate) async fn get(
     PathParams(id): PathParams<String>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let push = find(&app, &caller, &id)?;
-    Ok(read_response(&headers, "consumer", render(&caller, &push).to_string().into_bytes()))
+    let push_consumer = find(&app, &caller, &id)?;
+    Ok(read_response(&headers, "consumer", render(&caller, &push_consumer).to_string().into_bytes()))
 }
 
 /// DELETE: unsubscribes the consumer, deletes its backlog and abandons any request in flight.
@@ -94,8 +94,8 @@ pub(crate) async fn delete(
     caller: Caller,
     PathParams(id): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    let push = find(&app, &caller, &id)?;
-    app.writer.unsubscribe(push.topic.clone(), &push.consumer).await?;
+    let push_consumer = find(&app, &caller, &id)?;
+    app.writer.unsubscribe(push_consumer.topic.clone(), &push_consumer.consumer).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -108,8 +108,8 @@ fn target_stream(app: &AdminState, target: &PushTarget) -> Option<Arc<Stream>> {
 
 fn find(app: &AdminState, caller: &Caller, id: &str) -> Result<Arc<PushConsumer>, ApiError> {
     let tenant = &caller.require(ROLE)?.tenant;
-    let push = parse_id(id).and_then(|id| app.pushes.get(tenant, id));
-    push.ok_or_else(|| ApiError::not_found("reliable-notification", "There is no such push consumer."))
+    let push_consumer = parse_id(id).and_then(|id| app.push_manager.get(tenant, id));
+    push_consumer.ok_or_else(|| ApiError::not_found("reliable-notification", "There is no such push consumer."))
 }
 
 /// The body of a request to create a push consumer.
@@ -123,7 +123,7 @@ impl PushConsumerRequest {
     fn parse(body: &[u8], tenant: &Tenant, limits: &JsonLimits) -> Result<Self, InvalidInput> {
         let fields = JsonFields::parse(body, limits)?;
         const KNOWN_FIELDS: [&str; 4] = ["subscription", "subscriber", "nonPersistent", "push"];
-        if let Some(unknown) = fields.iter().find(|entry| !KNOWN_FIELDS.contains(&&*entry.name)) {
+        if let Some(unknown) = fields.iter().find(|field| !KNOWN_FIELDS.contains(&&*field.name)) {
             return Err(InvalidInput::new(&unknown.name, "is not a known field of a push consumer"));
         }
         let mandatory = |field: &str| {
@@ -144,21 +144,21 @@ impl PushConsumerRequest {
     }
 }
 
-fn render(caller: &Caller, push: &PushConsumer) -> Value {
-    let failure = push.status.failures();
+fn render(caller: &Caller, push_consumer: &PushConsumer) -> Value {
+    let failures = push_consumer.status.failures();
     let mut body = json!({
-        "id": push.id.to_string(),
-        "self": format!("{}{PATH}/{}", caller.base_url, push.id),
-        "subscription": push.topic.name,
-        "subscriber": push.consumer,
-        "nonPersistent": push.topic.non_persistent,
-        "creationTime": timestamps::format_ms(push.created_ms),
-        "push": push.target.to_redacted_json(),
-        "attempts": failure.attempts,
+        "id": push_consumer.id.to_string(),
+        "self": format!("{}{PATH}/{}", caller.base_url, push_consumer.id),
+        "subscription": push_consumer.topic.name,
+        "subscriber": push_consumer.consumer,
+        "nonPersistent": push_consumer.topic.non_persistent,
+        "creationTime": timestamps::format_ms(push_consumer.created_ms),
+        "push": push_consumer.target.to_redacted_json(),
+        "attempts": failures.attempts,
     });
-    if let Some(since_ms) = failure.since_ms {
+    if let Some(since_ms) = failures.since_ms {
         body["failingSince"] = timestamps::format_ms(since_ms).into();
-        body["lastError"] = failure.last_error.into();
+        body["lastError"] = failures.last_error.into();
     }
     body
 }

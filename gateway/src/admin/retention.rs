@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::base::clock::Clock;
 use crate::base::config;
-use crate::cumulocity::device_data::stored::id_list;
+use crate::cumulocity::device_data::table_mapping::id_list;
 use crate::engine::writer::{BackgroundJobError, WriteError, Writer};
 use crate::store::{Statement, Value};
 
@@ -157,18 +157,18 @@ impl RetentionTask {
 
     /// Deletes the objects of deleted managed objects. Their tombstones have hidden them from queries so far.
     async fn delete_orphans(&self) -> Result<(), BackgroundJobError> {
-        let mut after = 0;
+        let mut last_source = 0;
         loop {
             // `abs`, because SQLite uses the system clock, which may have gone back.
-            let page = "SELECT source, abs(unixepoch() - since) > ? FROM gone WHERE source > ? ORDER BY source LIMIT ?";
-            let tombstones: Vec<(i64, bool)> = sqlx::query_as(page)
+            let sql = "SELECT source, abs(unixepoch() - since) > ? FROM gone WHERE source > ? ORDER BY source LIMIT ?";
+            let tombstones: Vec<(i64, bool)> = sqlx::query_as(sql)
                 .bind(TOMBSTONE_SECONDS)
-                .bind(after)
+                .bind(last_source)
                 .bind(TOMBSTONES_PER_READ)
                 .fetch_all(&self.store)
                 .await?;
             let Some((last, _)) = tombstones.last() else { return Ok(()) };
-            after = *last;
+            last_source = *last;
             let mut emptied = Vec::new();
             for (source, is_old) in tombstones {
                 for table in &TABLES {
@@ -193,8 +193,8 @@ impl RetentionTask {
         tenant: &str,
         retention_ms: i64,
     ) -> Result<bool, BackgroundJobError> {
-        for older in self.clock.expired_ranges(retention_ms) {
-            let values = vec![Value::Text(tenant.to_owned()), Value::Int(older.start), Value::Int(older.end)];
+        for range in self.clock.expired_ranges(retention_ms) {
+            let values = vec![Value::Text(tenant.to_owned()), Value::Int(range.start), Value::Int(range.end)];
             if self.delete_chunk(&table.expired, values).await? {
                 return Ok(true);
             }
@@ -252,20 +252,21 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let Store { mut writer, readers, .. } =
                 Store::open(dir.path(), &crate::base::config::StoreConfig::default()).await.unwrap();
-            let backlog = BacklogLimits { quota_bytes: 1 << 20, ttl_seconds: 1, tail_bytes: 0, volatile_bytes: 0 };
+            let backlog =
+                BacklogLimits { quota_bytes: 1 << 20, ttl_seconds: 1, cache_bytes: 0, non_persistent_quota_bytes: 0 };
             let clock = Clock::manual(now_ms);
             let ledger = Ledger::load(&mut writer, readers.clone(), backlog, clock.clone()).await.unwrap();
             let limits =
                 ConsumerLimits { max_topics: 1, max_consumers: 1, group: GroupLimits { window: 1, max_members: 1 } };
             let (writer, _) = Writer::spawn(writer, ledger, clock.clone(), limits);
-            let days = config::RetentionConfig {
+            let config = config::RetentionConfig {
                 measurements_days: 1,
                 events_days: 2,
                 alarms_days: 1,
                 operations_days: 1,
                 ..Default::default()
             };
-            Self { _dir: dir, retention: RetentionTask::new(&days, readers, writer, clock) }
+            Self { _dir: dir, retention: RetentionTask::new(&config, readers, writer, clock) }
         }
 
         async fn write(&self, change: Change) {
@@ -412,8 +413,8 @@ mod tests {
         let fixture = Fixture::new(0).await;
         for deletion in TABLES.iter().flat_map(|table| [&table.expired, &table.orphaned]) {
             let plan = sqlx::query_as(sqlx::AssertSqlSafe(format!("EXPLAIN QUERY PLAN {}", deletion.delete)));
-            let (.., first): (i64, i64, i64, String) = plan.fetch_one(&fixture.retention.store).await.unwrap();
-            assert_eq!(first, format!("SEARCH {} USING INTEGER PRIMARY KEY (rowid=?)", deletion.table));
+            let (.., first_step): (i64, i64, i64, String) = plan.fetch_one(&fixture.retention.store).await.unwrap();
+            assert_eq!(first_step, format!("SEARCH {} USING INTEGER PRIMARY KEY (rowid=?)", deletion.table));
         }
     }
 }

@@ -10,7 +10,7 @@ use hyper::{HeaderMap, Uri};
 use super::plugins::{canary, explain, handlers as plugins, trial};
 use super::{
     AdminState, backup, device_registration as devices, health, messaging_management as messaging, metrics, openapi,
-    push_consumers as push, status, tenants, topics, users,
+    push_consumers as push, status_checks, tenants, topics, users,
 };
 use crate::cumulocity::error::ApiError;
 use crate::http::routes::{HttpRoute, route};
@@ -90,7 +90,7 @@ fn subscription_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
             get(canary::get).put(canary::update).delete(canary::delete),
         ),
         route("/tidegate/v1/subscriptions/{id}/canary/promote", "POST", post(canary::promote)),
-        route("/tidegate/v1/subscriptions/{id}/usage", "GET", get(plugins::usage_of_subscription)),
+        route("/tidegate/v1/subscriptions/{id}/usage", "GET", get(plugins::get_subscription_usage)),
         route("/tidegate/v1/consumers", "GET, POST", get(push::list).post(push::create)),
         route("/tidegate/v1/consumers/{id}", "GET, DELETE", get(push::get).delete(push::delete)),
     ]
@@ -100,7 +100,7 @@ fn subscription_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
 /// Users, tenants and device registration.
 fn account_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
     [
-        route("/user/currentUser", "GET, PUT", get(users::current).put(users::update_current)),
+        route("/user/currentUser", "GET, PUT", get(users::get_current).put(users::update_current)),
         route("/user/currentUser/password", "PUT", put(users::update_own_password)),
         route("/user/{tenant}/users", "GET, POST", get(users::list).post(users::create)),
         route(
@@ -111,7 +111,7 @@ fn account_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
         route("/user/{tenant}/users/{id}/password", "PUT", put(users::update_password)),
         route("/devicecontrol/newDeviceRequests", "GET, POST", get(devices::list).post(devices::create)),
         route("/devicecontrol/newDeviceRequests/acceptAll", "POST", post(devices::accept_all)),
-        route("/devicecontrol/newDeviceRequests/limit", "GET", get(devices::limit)),
+        route("/devicecontrol/newDeviceRequests/limit", "GET", get(devices::get_limit)),
         route(
             "/devicecontrol/newDeviceRequests/{id}",
             "GET, PUT, DELETE",
@@ -141,12 +141,12 @@ fn topic_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
             "GET, PUT, DELETE",
             get(topics::get_defaults).put(topics::update_defaults).delete(topics::delete_defaults),
         ),
-        messaging("", "GET", get(messaging::namespaces)),
-        messaging("/{namespace}", "GET", get(messaging::namespace)),
-        messaging("/{namespace}/policies", "GET", get(messaging::policies)),
-        messaging("/{namespace}/topics", "GET", get(messaging::topics)),
-        messaging(&format!("/{TOPIC}"), "GET", get(messaging::get)),
-        messaging(&format!("/{TOPIC}/subscribers"), "GET", get(messaging::subscribers)),
+        messaging("", "GET", get(messaging::list_namespaces)),
+        messaging("/{namespace}", "GET", get(messaging::get_namespace)),
+        messaging("/{namespace}/policies", "GET", get(messaging::get_policies)),
+        messaging("/{namespace}/topics", "GET", get(messaging::list_namespace_topics)),
+        messaging(&format!("/{TOPIC}"), "GET", get(messaging::get_topic)),
+        messaging(&format!("/{TOPIC}/subscribers"), "GET", get(messaging::list_subscribers)),
         messaging(&format!("/{TOPIC}/subscribers/{{subscriber}}"), "DELETE", delete(messaging::unsubscribe)),
     ]
     .into_iter()
@@ -171,13 +171,13 @@ fn stateless_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
     [
         route("/tidegate/v1/subscriptions/{id}/explain", "POST", post(explain::explain)),
         route("/tidegate/v1/plugins/{name}/versions/{version}/try", "POST", post(trial::try_plugin)),
-        route("/user/roles", "GET", get(users::roles)),
-        route("/user/roles/{id}", "GET", get(users::role)),
+        route("/user/roles", "GET", get(users::list_roles)),
+        route("/user/roles/{id}", "GET", get(users::get_role)),
         route("/user/{tenant}/userByName/{id}", "GET", get(users::get)),
         route("/health/live", "GET", get(health::live)),
         route("/health/ready", "GET", get(health::ready)),
         route("/metrics", "GET", get(metrics::get)),
-        route("/tidegate/v1/status", "GET", get(status::get)),
+        route("/tidegate/v1/status", "GET", get(status_checks::get)),
         route("/openapi.json", "GET", get(openapi::document)),
     ]
     .into_iter()

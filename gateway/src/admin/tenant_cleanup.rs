@@ -41,7 +41,7 @@ pub struct TenantCleanup {
     /// The topics that have consumers.
     pub topics: TopicRegistry,
     /// The in-memory index of managed objects.
-    pub sources: Arc<InventoryIndex>,
+    pub inventory_index: Arc<InventoryIndex>,
     /// The streams of the gateway.
     pub streams: Arc<StreamRegistry>,
     /// NGSI-LD entities and subscriptions.
@@ -75,7 +75,8 @@ impl TenantCleanup {
     async fn clean_up_tenant(&self, tenant: &RemovedTenant) -> Result<(), BackgroundJobError> {
         let now_ms = self.clock.now_ms();
         // If the clock has gone back past the removal, count from the gateway's start instead.
-        let removed_ms = if tenant.removed_ms > now_ms { now_ms - self.clock.running_ms() } else { tenant.removed_ms };
+        let removed_ms =
+            if tenant.removed_ms > now_ms { now_ms - self.clock.monotonic_ms() } else { tenant.removed_ms };
         let has_elapsed = |ms| removed_ms < self.clock.expiry_cutoff_ms(ms);
         let topics = self.topics.statistics(Some(&tenant.name));
         for topic in &topics {
@@ -112,15 +113,15 @@ impl TenantCleanup {
             return Ok(false);
         }
         self.writer.delete_rows(inventory::delete_statements(&ids)).await?;
-        ids.iter().for_each(|id| self.sources.remove(*id));
+        ids.iter().for_each(|id| self.inventory_index.remove(*id));
         Ok(true)
     }
 
     async fn finish_removal(&self, tenant: &RemovedTenant) -> Result<(), BackgroundJobError> {
-        for key in self.topics.with_settings(&tenant.name) {
-            self.writer.set_topic(key, TopicSettings::default()).await?;
+        for key in self.topics.keys_with_settings(&tenant.name) {
+            self.writer.set_topic_settings(key, TopicSettings::default()).await?;
         }
-        self.writer.set_tenant(tenant.name.clone(), TopicSettings::default()).await?;
+        self.writer.set_tenant_settings(tenant.name.clone(), TopicSettings::default()).await?;
         Ok(self.writer.commit_bookkeeping(vec![tenant.mark_cleaned_up()]).await?)
     }
 }
@@ -140,35 +141,35 @@ mod tests {
     const OBJECTS: u64 = 1_500;
 
     /// Sets up a newly removed tenant with objects and settings, and a second tenant.
-    async fn set_up(dir: &std::path::Path, rest: &'static str) -> TenantCleanup {
+    async fn set_up(dir: &std::path::Path, setup_sql: &'static str) -> TenantCleanup {
         let Store { mut writer, readers, .. } =
             Store::open(dir, &crate::base::config::StoreConfig::default()).await.unwrap();
         let clock = Clock::manual(REMOVED_MS);
-        let limits = BacklogLimits { quota_bytes: 1, ttl_seconds: 1, tail_bytes: 0, volatile_bytes: 0 };
+        let limits = BacklogLimits { quota_bytes: 1, ttl_seconds: 1, cache_bytes: 0, non_persistent_quota_bytes: 0 };
         let ledger = Ledger::load(&mut writer, readers.clone(), limits, clock.clone()).await.unwrap();
         let topics = ledger.topics();
         let limits =
             ConsumerLimits { max_topics: 1, max_consumers: 1, group: GroupLimits { window: 1, max_members: 1 } };
         let (writer, _) = Writer::spawn(writer, ledger, clock.clone(), limits);
-        let sources = Arc::new(InventoryIndex::default());
+        let inventory_index = Arc::new(InventoryIndex::default());
         let stop = CancellationToken::new();
         let logs = SqliteLogs::open(readers.clone(), writer.clone(), clock.clone(), 1 << 20, stop).await.unwrap();
         let streams = Arc::new(StreamRegistry::load(&readers, writer.clone(), logs, 1 << 20).await.unwrap());
         let ngsi = Arc::new(NgsiTenantData::new(readers.clone(), writer.clone()));
-        let cleanup = TenantCleanup { store: readers, writer, topics, sources, streams, ngsi, clock };
+        let cleanup = TenantCleanup { store: readers, writer, topics, inventory_index, streams, ngsi, clock };
         cleanup.sql("INSERT INTO tenant(name, created, removed) VALUES ('gone', 0, 1000000)").await;
-        cleanup.sql(rest).await;
+        cleanup.sql(setup_sql).await;
         cleanup
             .sql(
                 "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n WHERE i < 1600)
                  INSERT INTO managed_object SELECT i, iif(i > 1500, 'other', 'gone'), NULL, 0, 0, x'' FROM n",
             )
             .await;
-        (1..=OBJECTS).for_each(|id| cleanup.sources.insert(&"gone".into(), id, None));
+        (1..=OBJECTS).for_each(|id| cleanup.inventory_index.insert(&"gone".into(), id, None));
         let key = TopicKey { tenant: "gone".into(), name: "s".into(), non_persistent: false };
         let settings = TopicSettings { quota_bytes: Some(7), ..TopicSettings::default() };
-        cleanup.writer.set_topic(Arc::new(key), settings).await.unwrap();
-        cleanup.writer.set_tenant("gone".into(), settings).await.unwrap();
+        cleanup.writer.set_topic_settings(Arc::new(key), settings).await.unwrap();
+        cleanup.writer.set_tenant_settings("gone".into(), settings).await.unwrap();
         cleanup
     }
 
@@ -192,7 +193,7 @@ mod tests {
         assert_eq!(cleanup.query_number("SELECT count(*) FROM managed_object WHERE tenant = 'gone'").await, 500);
         cleanup.clean_up_all().await.unwrap();
         assert_eq!(cleanup.query_number("SELECT count(*) FROM managed_object").await, 100);
-        assert_eq!(cleanup.sources.counts(&"gone".into()).objects, 0);
+        assert_eq!(cleanup.inventory_index.counts(&"gone".into()).objects, 0);
         assert_eq!(cleanup.query_number("SELECT count(*) FROM gone").await, 1_500, "their data is queued for deletion");
     }
 
@@ -202,10 +203,10 @@ mod tests {
         let cleanup = set_up(dir.path(), "UPDATE tenant SET rest = 1 WHERE name = 'gone'").await;
         cleanup.clock.advance(REQUEST_GRACE_MS);
         cleanup.clean_up_all().await.unwrap();
-        assert_eq!(cleanup.topics.with_settings(&"gone".into()).len(), 1);
+        assert_eq!(cleanup.topics.keys_with_settings(&"gone".into()).len(), 1);
         cleanup.clock.advance(1);
         cleanup.clean_up_all().await.unwrap();
-        assert_eq!(cleanup.topics.with_settings(&"gone".into()), []);
+        assert_eq!(cleanup.topics.keys_with_settings(&"gone".into()), []);
         assert_eq!(cleanup.topics.tenant_settings(&"gone".into()), TopicSettings::default());
         assert!(accounts::pending_tenant_cleanups(&cleanup.store).await.unwrap().is_empty());
         assert_eq!(cleanup.query_number("SELECT count(*) FROM managed_object").await, 1_600, "objects stay");

@@ -15,7 +15,7 @@ use crate::admin::{AdminState, AdminStateExtractor};
 use crate::base::json::{InvalidInput, JsonFields};
 use crate::base::message::Tenant;
 use crate::base::{json, timestamps};
-use crate::cumulocity::device_data::filter::reject_unknown_parameters;
+use crate::cumulocity::device_data::list_parameters::reject_unknown_parameters;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::paging::{PageRequest, parameter};
 use crate::cumulocity::request::render_json_page;
@@ -42,19 +42,19 @@ pub(crate) async fn create(
     require_password_login(&headers)?;
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let NewTenantRequest { tenant, admin, password } = NewTenantRequest::parse(&body, &json_limits(&app.config))?;
-    let generated = if password.is_none() { Some(generate_password()) } else { None };
-    let hash = app.auth.hash(password.or_else(|| generated.clone()).unwrap_or_default()).await?;
+    let generated_password = if password.is_none() { Some(generate_password()) } else { None };
+    let hash = app.auth.hash_new_password(password.or_else(|| generated_password.clone()).unwrap_or_default()).await?;
     let account = Account::new(&tenant, admin, hash, Roles::all_for_tenant(&tenant))?;
     // The default tenant's lock guards the tenant count.
     let _guard = app.account_locks.lock(DEFAULT_TENANT.into()).await;
     let now_ms = app.clock.now_ms();
     let statements = tenant_table(&app).add(&tenant, &account, now_ms).await?;
     app.writer.commit_rows(statements).await?;
-    app.auth.put(account.row.clone()).expect("invariant: the name was checked and the hash is fresh");
+    app.auth.put_user(account.row.clone()).expect("invariant: the name was checked and the hash is fresh");
     let row = TenantRow { name: tenant, created_ms: now_ms };
     let mut body = render(&caller, &row);
     body["adminName"] = account.row.name.into();
-    if let Some(password) = generated {
+    if let Some(password) = generated_password {
         body["adminPassword"] = password.into();
     }
     Ok(([(CACHE_CONTROL, "no-store")], created(&body)).into_response())
@@ -109,7 +109,7 @@ pub(crate) async fn delete(
     };
     let tenant = Tenant::from(name.as_str());
     let _guard = app.account_locks.lock(tenant.clone()).await;
-    let _subscribing = app.subscription_lock.lock().await;
+    let _subscription_guard = app.subscription_lock.lock().await;
     let statements = tenant_table(&app).remove(&tenant, purge, app.clock.now_ms()).await?;
     let plugins = app.registry.list(&tenant).await?;
     app.writer.delete_rows(statements).await?;

@@ -18,7 +18,7 @@ use crate::admin::{AdminState, AdminStateExtractor};
 use crate::base::json::{InvalidInput, JsonField, JsonFields};
 use crate::base::message::Tenant;
 use crate::base::{config, json, timestamps};
-use crate::cumulocity::device_data::filter::reject_unknown_parameters;
+use crate::cumulocity::device_data::list_parameters::reject_unknown_parameters;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::notifications::subscription::check_name;
 use crate::cumulocity::paging::PageRequest;
@@ -45,7 +45,7 @@ pub(crate) async fn list(
     let tenant = authorize_read(&app, &caller, parameter(&query, "tenant")).await?;
     let page = PageRequest::parse(&query)?;
     let mut topics = list_topics(&app, &tenant, parameter(&query, "name").unwrap_or_default());
-    for key in app.topics.with_settings(&tenant) {
+    for key in app.topics.keys_with_settings(&tenant) {
         topics.entry(key).or_default();
     }
     let rendered_topics =
@@ -89,19 +89,19 @@ pub(crate) async fn update(
     }
     let fields = JsonFields::parse(&body, &json_limits(&app.config))?;
     if key.non_persistent
-        && let Some(set) = fields.iter().find(|member| !json::is_null(member.raw))
+        && let Some(field) = fields.iter().find(|field| !json::is_null(field.raw))
     {
-        return Err(InvalidInput::new(&set.name, "is only for persistent topics").into());
+        return Err(InvalidInput::new(&field.name, "is only for persistent topics").into());
     }
     let _guard = app.account_locks.lock(tenant.clone()).await;
     let settings = apply_settings(app.topics.topic_settings(&key), &fields)?;
-    let others = app.topics.with_settings(&tenant).into_iter().filter(|other| *other != key).count();
+    let other_count = app.topics.keys_with_settings(&tenant).into_iter().filter(|other| *other != key).count();
     let limit = app.config.limits.topics_per_tenant;
-    if settings != TopicSettings::default() && others >= limit {
+    if settings != TopicSettings::default() && other_count >= limit {
         let message = format!("A tenant may have settings for at most {limit} topics (limits.topics_per_tenant).");
         return Err(ApiError::unprocessable(message));
     }
-    app.writer.set_topic(key.clone(), settings).await?;
+    app.writer.set_topic_settings(key.clone(), settings).await?;
     Ok(ok(&render_with_consumers(&app, &caller, &key)))
 }
 
@@ -117,7 +117,7 @@ pub(crate) async fn delete(
     let tenant = authorize_write(&app, &caller, parameter(&query, "tenant")).await?;
     let key = topic_key(&tenant, &names.0, &names.1)?;
     let _guard = app.account_locks.lock(tenant).await;
-    app.writer.set_topic(key, TopicSettings::default()).await?;
+    app.writer.set_topic_settings(key, TopicSettings::default()).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -144,7 +144,7 @@ pub(crate) async fn update_defaults(
     let fields = JsonFields::parse(&body, &json_limits(&app.config))?;
     let _guard = app.account_locks.lock(tenant.clone()).await;
     let settings = apply_settings(app.topics.tenant_settings(&tenant), &fields)?;
-    app.writer.set_tenant(tenant.clone(), settings).await?;
+    app.writer.set_tenant_settings(tenant.clone(), settings).await?;
     Ok(ok(&render_defaults(&app, &caller, &tenant)))
 }
 
@@ -156,7 +156,7 @@ pub(crate) async fn delete_defaults(
 ) -> Result<Response, ApiError> {
     let tenant = authorize_write(&app, &caller, Some(&tenant)).await?;
     let _guard = app.account_locks.lock(tenant.clone()).await;
-    app.writer.set_tenant(tenant, TopicSettings::default()).await?;
+    app.writer.set_tenant_settings(tenant, TopicSettings::default()).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -191,9 +191,9 @@ pub(crate) async fn resolve_tenant(
     caller: &Caller,
     requested: Option<&str>,
 ) -> Result<Tenant, ApiError> {
-    let own = &caller.principal.tenant;
-    match requested.map(Tenant::from).filter(|requested| requested != own) {
-        None => Ok(own.clone()),
+    let own_tenant = &caller.principal.tenant;
+    match requested.map(Tenant::from).filter(|requested| requested != own_tenant) {
+        None => Ok(own_tenant.clone()),
         Some(other) if tenant_table(app).ever_existed(&other).await? => Ok(other),
         Some(_) => Err(ApiError::not_found("tenant", "There is no such tenant.")),
     }
@@ -281,9 +281,9 @@ pub(crate) fn render_with_consumers(app: &AdminState, caller: &Caller, key: &Arc
     let mut topic = render(app, caller, key, subscriptions_for(app, key).len());
     let (consumers, held) =
         app.topics.topic_statistics(key).map(|stats| (stats.consumers, stats.held)).unwrap_or_default();
-    let pushes = app.pushes.list(&key.tenant);
+    let push_consumers = app.push_manager.list(&key.tenant);
     let is_push = |name: &str| {
-        key.is_subscription_owned() || pushes.iter().any(|push| push.topic == *key && *push.consumer == *name)
+        key.is_subscription_owned() || push_consumers.iter().any(|push| push.topic == *key && *push.consumer == *name)
     };
     topic["held"] = held.iter().map(|(subscription, held)| render_held(*subscription, held)).collect();
     topic["consumers"] = consumers.iter().map(|consumer| render_consumer(consumer, is_push(&consumer.name))).collect();
@@ -320,8 +320,8 @@ fn render_settings(settings: TopicSettings) -> Value {
         ("onFull", on_full.map(|on_full| on_full.as_str().into())),
         ("gapMessages", gap_messages.map(Value::from)),
     ];
-    let set = fields.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
-    Value::Object(set.collect())
+    let present_fields = fields.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
+    Value::Object(present_fields.collect())
 }
 
 fn render_policy(policy: TopicPolicy) -> Value {
@@ -357,7 +357,7 @@ fn render_held(subscription: u64, held: &HeldStatistics) -> Value {
     body
 }
 
-fn render_consumer(consumer: &ConsumerStatistics, push: bool) -> Value {
+fn render_consumer(consumer: &ConsumerStatistics, is_push: bool) -> Value {
     let mut body = json!({
         "name": consumer.name,
         "clients": consumer.clients,
@@ -368,7 +368,7 @@ fn render_consumer(consumer: &ConsumerStatistics, push: bool) -> Value {
         "acknowledged": consumer.acknowledged,
         "ackRate": round_to_hundredths(consumer.ack_rate),
         "parked": consumer.parked,
-        "push": push,
+        "push": is_push,
     });
     if let Some(ms) = consumer.last_ack_ms {
         body["lastAcknowledged"] = timestamps::format_ms(ms).into();

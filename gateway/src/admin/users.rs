@@ -41,14 +41,15 @@ pub(crate) async fn create(
         let message = format!("Following mandatory fields should be included: {}", missing.join(","));
         return Err(InvalidInput::new("", message).into());
     };
-    let account = Account::new(tenant, name, app.auth.hash(password).await?, Roles::NONE)?.with_fields(fields);
+    let account =
+        Account::new(tenant, name, app.auth.hash_new_password(password).await?, Roles::NONE)?.with_fields(fields);
     let _guard = app.account_locks.lock(tenant.clone()).await;
     check_login(&app, &caller.principal)?;
     let statements = user_table(&app, tenant).add(&account).await?;
     store_and_activate(&app, account.clone(), statements).await?;
     let location = Some(self_link(&caller, &account));
-    let reply = WriteResponse { status: StatusCode::CREATED, location, media: "user" };
-    Ok(reply.respond(&headers, || render(&caller, &account).to_string().into_bytes()))
+    let write_response = WriteResponse { status: StatusCode::CREATED, location, media_name: "user" };
+    Ok(write_response.respond(&headers, || render(&caller, &account).to_string().into_bytes()))
 }
 
 /// GET `/user/{tenant}/users`: lists a page of users.
@@ -94,8 +95,8 @@ pub(crate) async fn update(
     let tenant = require_user_admin(&caller, &tenant)?;
     let (headers, fields) = read_user_fields(&app, tenant, request).await?;
     let account = update_user(&app, &caller.principal, &name, fields).await?;
-    let reply = WriteResponse { status: StatusCode::OK, location: None, media: "user" };
-    Ok(reply.respond(&headers, || render(&caller, &account).to_string().into_bytes()))
+    let write_response = WriteResponse { status: StatusCode::OK, location: None, media_name: "user" };
+    Ok(write_response.respond(&headers, || render(&caller, &account).to_string().into_bytes()))
 }
 
 /// DELETE `/user/{tenant}/users/{id}`.
@@ -108,12 +109,12 @@ pub(crate) async fn delete(
     let _guard = app.account_locks.lock(tenant.clone()).await;
     let statements = user_table(&app, tenant).remove(&name).await?;
     app.writer.delete_rows(statements).await?;
-    app.auth.remove(tenant, &name);
+    app.auth.remove_user(tenant, &name);
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 /// GET `/user/currentUser`: returns the caller with their effective roles.
-pub(crate) async fn current(
+pub(crate) async fn get_current(
     State(app): AdminStateExtractor,
     caller: Caller,
     headers: HeaderMap,
@@ -135,8 +136,8 @@ pub(crate) async fn update_current(
         return Err(InvalidInput::new("roles", "cannot be changed here").into());
     }
     let account = update_user(&app, principal, &principal.user, fields).await?;
-    let (media, body) = render_current(&caller, &headers, &account);
-    Ok(WriteResponse { status: StatusCode::OK, location: None, media }.respond(&headers, || body))
+    let (media_name, body) = render_current(&caller, &headers, &account);
+    Ok(WriteResponse { status: StatusCode::OK, location: None, media_name }.respond(&headers, || body))
 }
 
 /// PUT `/user/currentUser/password`.
@@ -189,7 +190,7 @@ async fn change_password(
 }
 
 /// GET `/user/roles`: lists the roles that the caller's tenant can grant, on a single page.
-pub(crate) async fn roles(caller: Caller, uri: Uri, headers: HeaderMap) -> Result<Response, ApiError> {
+pub(crate) async fn list_roles(caller: Caller, uri: Uri, headers: HeaderMap) -> Result<Response, ApiError> {
     let query = query(&uri);
     let page = PageRequest { size: crate::cumulocity::paging::MAX_PAGE_SIZE, ..PageRequest::parse(&query)? };
     let roles = Roles::all_for_tenant(&caller.principal.tenant);
@@ -201,7 +202,7 @@ pub(crate) async fn roles(caller: Caller, uri: Uri, headers: HeaderMap) -> Resul
 }
 
 /// GET `/user/roles/{id}`.
-pub(crate) async fn role(
+pub(crate) async fn get_role(
     caller: Caller,
     PathParams(name): PathParams<String>,
     headers: HeaderMap,
@@ -212,8 +213,8 @@ pub(crate) async fn role(
 
 /// Checks that `tenant` is the caller's and that the caller may manage its users.
 fn require_user_admin<'a>(caller: &'a Caller, tenant: &str) -> Result<&'a Tenant, ApiError> {
-    let own = &caller.require(ROLE)?.tenant;
-    if own.as_str() == tenant { Ok(own) } else { Err(AuthError::OtherTenant.into()) }
+    let own_tenant = &caller.require(ROLE)?.tenant;
+    if own_tenant.as_str() == tenant { Ok(own_tenant) } else { Err(AuthError::OtherTenant.into()) }
 }
 
 pub(super) fn user_table<'a>(app: &'a AdminState, tenant: &'a Tenant) -> UserTable<'a> {
@@ -248,11 +249,11 @@ async fn update_user(
     mut fields: UserFields,
 ) -> Result<Account, ApiError> {
     let tenant = &caller.tenant;
-    if fields.name.as_deref().is_some_and(|new| new != name) {
+    if fields.name.as_deref().is_some_and(|new_name| new_name != name) {
         return Err(InvalidInput::new("userName", "cannot be changed").into());
     }
     let hash = match fields.password.take() {
-        Some(password) => Some(app.auth.hash(password).await?),
+        Some(password) => Some(app.auth.hash_new_password(password).await?),
         None => None,
     };
     let _guard = app.account_locks.lock(tenant.clone()).await;
@@ -272,7 +273,7 @@ pub(super) async fn store_and_activate(
     statements: Vec<Statement>,
 ) -> Result<(), ApiError> {
     app.writer.commit_rows(statements).await?;
-    app.auth.put(account.row).expect("invariant: the name was checked and the hash is fresh or was loaded");
+    app.auth.put_user(account.row).expect("invariant: the name was checked and the hash is fresh or was loaded");
     Ok(())
 }
 

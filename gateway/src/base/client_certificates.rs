@@ -25,7 +25,7 @@ pub struct ClientCaVerifier {
 struct TrustedCas {
     chain_verifier: Arc<dyn ClientCertVerifier>,
     /// The certificates in the file. A client may also present one of them as its own certificate.
-    listed: Vec<CertificateDer<'static>>,
+    certificates: Vec<CertificateDer<'static>>,
 }
 
 impl ClientCaVerifier {
@@ -34,7 +34,7 @@ impl ClientCaVerifier {
     /// # Errors
     /// If the file contains no CA certificate. The message is meant for the operator.
     pub fn load(file: &Path) -> anyhow::Result<Self> {
-        Ok(Self { file: file.to_owned(), current: RwLock::new(read(file)?) })
+        Ok(Self { file: file.to_owned(), current: RwLock::new(read_trusted_cas(file)?) })
     }
 
     /// Reloads the file. The new CAs apply to new connections.
@@ -42,8 +42,8 @@ impl ClientCaVerifier {
     /// # Errors
     /// As for [`ClientCaVerifier::load`]. The current CAs then stay active.
     pub fn reload(&self) -> anyhow::Result<()> {
-        let new = read(&self.file)?;
-        *self.current.write() = new;
+        let trusted = read_trusted_cas(&self.file)?;
+        *self.current.write() = trusted;
         Ok(())
     }
 
@@ -52,10 +52,10 @@ impl ClientCaVerifier {
     }
 }
 
-fn read(file: &Path) -> anyhow::Result<Arc<TrustedCas>> {
-    let (roots, listed) = read_ca_file("mqtt.client_ca", file)?;
+fn read_trusted_cas(file: &Path) -> anyhow::Result<Arc<TrustedCas>> {
+    let (roots, certificates) = read_ca_file("mqtt.client_ca", file)?;
     let chain_verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider()).build()?;
-    Ok(Arc::new(TrustedCas { chain_verifier, listed }))
+    Ok(Arc::new(TrustedCas { chain_verifier, certificates }))
 }
 
 impl ClientCertVerifier for ClientCaVerifier {
@@ -78,10 +78,10 @@ impl ClientCertVerifier for ClientCaVerifier {
         match trusted.chain_verifier.verify_client_cert(certificate, intermediates, now) {
             // `tedge cert create` marks its self-signed certificate as a CA, which webpki refuses for a client. webpki
             // has checked the validity period before that, and the handshake proves that the client has the key.
-            Err(error) if is_ca_used_as_end_entity(&error) && trusted.listed.contains(certificate) => {
+            Err(error) if is_ca_used_as_end_entity(&error) && trusted.certificates.contains(certificate) => {
                 Ok(ClientCertVerified::assertion())
             }
-            verified => verified,
+            result => result,
         }
     }
 

@@ -49,7 +49,7 @@ pub(crate) fn is_caused_by<E: Error + 'static>(error: &(dyn Error + 'static)) ->
 /// Describes the innermost cause of `error`, since the outer errors of an HTTP client only say that something failed.
 pub(crate) fn root_cause(error: &(dyn Error + 'static)) -> String {
     match Misconfiguration::detect(error) {
-        Some(mistake) => mistake.to_string(),
+        Some(misconfiguration) => misconfiguration.to_string(),
         None => causes(error).last().unwrap_or(error).to_string(),
     }
 }

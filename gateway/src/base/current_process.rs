@@ -10,6 +10,6 @@ pub(crate) fn environment() -> impl Iterator<Item = (String, String)> {
 
 /// A path to the running executable, which stays valid even if an upgrade has replaced the file.
 pub(crate) fn executable_path() -> io::Result<PathBuf> {
-    let running = PathBuf::from("/proc/self/exe");
-    if running.exists() { Ok(running) } else { std::env::current_exe() }
+    let proc_path = PathBuf::from("/proc/self/exe");
+    if proc_path.exists() { Ok(proc_path) } else { std::env::current_exe() }
 }

@@ -15,23 +15,23 @@ pub(crate) const KEYS_DIR: &str = "keys";
 
 /// Locks the data directory for this process, creating it if necessary. Returns `None` if another process holds the
 /// lock.
-pub(crate) fn lock(data: &Path) -> anyhow::Result<Option<File>> {
-    create_private_dir(data).with_context(|| format!("cannot create {}", describe_data_dir(data)))?;
+pub(crate) fn lock(data_dir: &Path) -> anyhow::Result<Option<File>> {
+    create_private_dir(data_dir).with_context(|| format!("cannot create {}", describe_data_dir(data_dir)))?;
     // Only warn: an error would break containers, whose volumes often belong to another user.
-    if let Ok(Some(problem)) = permission_problem(data) {
-        let data = describe_data_dir(data);
+    if let Ok(Some(problem)) = permission_problem(data_dir) {
+        let description = describe_data_dir(data_dir);
         tracing::warn!(
-            "{data} {problem}, who can read and change messages, users and keys: make the gateway's user its \
+            "{description} {problem}, who can read and change messages, users and keys: make the gateway's user its \
              owner, with mode 700"
         );
     }
-    let file =
-        File::create(data.join("lock")).with_context(|| format!("cannot write to {}", describe_data_dir(data)))?;
+    let file = File::create(data_dir.join("lock"))
+        .with_context(|| format!("cannot write to {}", describe_data_dir(data_dir)))?;
     match file.try_lock() {
         Ok(()) => Ok(Some(file)),
         Err(TryLockError::WouldBlock) => Ok(None),
         Err(TryLockError::Error(error)) => {
-            Err(error).with_context(|| format!("cannot lock {}", describe_data_dir(data)))
+            Err(error).with_context(|| format!("cannot lock {}", describe_data_dir(data_dir)))
         }
     }
 }
@@ -41,15 +41,15 @@ pub(crate) fn lock(data: &Path) -> anyhow::Result<Option<File>> {
 /// flushed inside it.
 pub(crate) fn create_private_dir(path: &Path) -> io::Result<()> {
     let path = std::path::absolute(path)?;
-    let missing = path.ancestors().take_while(|ancestor| !ancestor.exists()).count();
+    let missing_count = path.ancestors().take_while(|ancestor| !ancestor.exists()).count();
     DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
-    let mut flushes = path.ancestors().skip(1).map(|parent| File::open(parent)?.sync_all());
-    if missing == 0 {
+    let mut parent_syncs = path.ancestors().skip(1).map(|parent| File::open(parent)?.sync_all());
+    if missing_count == 0 {
         // A killed process may have created the directory without syncing its parent. Ignore errors, since this user
         // may not be able to read the parent.
-        let _ = flushes.next();
+        let _ = parent_syncs.next();
     }
-    flushes.take(missing).collect()
+    parent_syncs.take(missing_count).collect()
 }
 
 /// Describes why someone other than this user and root can write to `path`, such as "belongs to the user 1000". Returns
@@ -66,8 +66,8 @@ pub(crate) fn permission_problem(path: &Path) -> io::Result<Option<String>> {
     })
 }
 
-pub(crate) fn describe_data_dir(data: &Path) -> String {
-    format!("the data directory {}", data.display())
+pub(crate) fn describe_data_dir(data_dir: &Path) -> String {
+    format!("the data directory {}", data_dir.display())
 }
 
 #[cfg(test)]
@@ -81,9 +81,9 @@ mod tests {
     #[test]
     fn detects_unsafe_mode_and_owner() {
         let dir = tempfile::tempdir().unwrap();
-        for (mode, is_open) in [(0o700, false), (0o755, false), (0o775, true), (0o777, true), (0o1777, true)] {
+        for (mode, is_unsafe) in [(0o700, false), (0o755, false), (0o775, true), (0o777, true), (0o1777, true)] {
             fs::set_permissions(dir.path(), fs::Permissions::from_mode(mode)).unwrap();
-            assert_eq!(permission_problem(dir.path()).unwrap().is_some(), is_open, "{mode:o}");
+            assert_eq!(permission_problem(dir.path()).unwrap().is_some(), is_unsafe, "{mode:o}");
         }
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o700)).unwrap();
         // Only root can change the owner.

@@ -34,11 +34,11 @@ mod injected {
         }
         static FAULT: LazyLock<Option<FaultSpec>> = LazyLock::new(|| {
             let fault = std::env::var("TIDEGATE_FAULT").ok()?;
-            let (action, at) =
+            let (action, target) =
                 fault.split_once("-at:").filter(|(action, _)| matches!(*action, "kill" | "panic" | "stop" | "slow"))?;
-            let (point, times) = at.split_once(':').unwrap_or((at, "1"));
-            let times = times.parse().expect("TIDEGATE_FAULT=kill-at:<name>:<n>");
-            Some(FaultSpec { point: point.to_owned(), remaining: AtomicU64::new(times), action: action.to_owned() })
+            let (point, count) = target.split_once(':').unwrap_or((target, "1"));
+            let count = count.parse().expect("TIDEGATE_FAULT=kill-at:<name>:<n>");
+            Some(FaultSpec { point: point.to_owned(), remaining: AtomicU64::new(count), action: action.to_owned() })
         });
         if let Some(FaultSpec { point, remaining, action }) = &*FAULT
             && point == name
@@ -59,12 +59,12 @@ mod injected {
     pub(crate) async fn answer_before_commit<I>(
         batch: Vec<I>,
         has_messages: fn(&I) -> bool,
-        answer: impl Fn(I) -> I,
+        reply: impl Fn(I) -> I,
     ) -> Vec<I> {
         if std::env::var("TIDEGATE_FAULT").is_ok_and(|fault| fault == "answer-before-commit")
             && batch.iter().any(has_messages)
         {
-            let batch = batch.into_iter().map(answer).collect();
+            let batch = batch.into_iter().map(reply).collect();
             tokio::time::sleep(SLOW_DELAY).await;
             batch
         } else {

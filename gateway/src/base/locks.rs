@@ -39,11 +39,11 @@ impl<K: Eq + Hash> KeyedLocks<K> {
     where
         K: Ord,
     {
-        let mut held = Vec::with_capacity(keys.len());
+        let mut guards = Vec::with_capacity(keys.len());
         for key in keys {
-            held.push(self.lock(key).await);
+            guards.push(self.lock(key).await);
         }
-        held
+        guards
     }
 
     fn mutex_for(&self, key: K) -> Arc<tokio::sync::Mutex<()>> {
@@ -72,7 +72,7 @@ impl<K: Eq + Hash> Default for KeyedLocks<K> {
 pub struct KeyedSemaphore<K> {
     max_total: usize,
     max_per_key: usize,
-    taken: Mutex<HashMap<K, usize>>,
+    permit_counts: Mutex<HashMap<K, usize>>,
 }
 
 /// A permit of a [`KeyedSemaphore`], released on drop.
@@ -86,30 +86,30 @@ impl<K: Eq + Hash + Clone> KeyedSemaphore<K> {
     /// Allows `max_total` permits in all, and at most `max_per_key` for one key.
     #[must_use]
     pub fn new(max_total: usize, max_per_key: usize) -> Self {
-        Self { max_total, max_per_key, taken: Mutex::default() }
+        Self { max_total, max_per_key, permit_counts: Mutex::default() }
     }
 
     /// Takes a permit for `key`, or returns `None` if either limit is reached.
     #[must_use]
     pub fn try_acquire(&self, key: &K) -> Option<KeyedPermit<'_, K>> {
-        let mut taken = self.taken.lock();
-        let total: usize = taken.values().sum();
-        let key_count = taken.get(key).copied().unwrap_or_default();
+        let mut permit_counts = self.permit_counts.lock();
+        let total: usize = permit_counts.values().sum();
+        let key_count = permit_counts.get(key).copied().unwrap_or_default();
         if total >= self.max_total || key_count >= self.max_per_key {
             return None;
         }
-        taken.insert(key.clone(), key_count + 1);
+        permit_counts.insert(key.clone(), key_count + 1);
         Some(KeyedPermit { semaphore: self, key: key.clone() })
     }
 }
 
 impl<K: Eq + Hash + Clone> Drop for KeyedPermit<'_, K> {
     fn drop(&mut self) {
-        let mut taken = self.semaphore.taken.lock();
-        if let Some(key_count) = taken.get_mut(&self.key) {
+        let mut permit_counts = self.semaphore.permit_counts.lock();
+        if let Some(key_count) = permit_counts.get_mut(&self.key) {
             *key_count -= 1;
         }
-        taken.retain(|_, key_count| *key_count > 0);
+        permit_counts.retain(|_, key_count| *key_count > 0);
     }
 }
 
@@ -121,31 +121,31 @@ mod tests {
     #[test]
     fn one_key_cannot_take_all_permits() {
         let semaphore = KeyedSemaphore::new(8, 4);
-        let mut held: Vec<_> = (0..4).map(|_| semaphore.try_acquire(&1).unwrap()).collect();
+        let mut permits: Vec<_> = (0..4).map(|_| semaphore.try_acquire(&1).unwrap()).collect();
         assert!(semaphore.try_acquire(&1).is_none());
-        held.extend((0..4).map(|_| semaphore.try_acquire(&2).unwrap()));
+        permits.extend((0..4).map(|_| semaphore.try_acquire(&2).unwrap()));
         assert!(semaphore.try_acquire(&3).is_none());
-        held.remove(0);
+        permits.remove(0);
         assert!(
             semaphore.try_acquire(&3).is_some() && semaphore.try_acquire(&1).is_some(),
             "the temporary permits should be released immediately"
         );
-        drop(held);
-        assert!(semaphore.taken.lock().is_empty());
+        drop(permits);
+        assert!(semaphore.permit_counts.lock().is_empty());
     }
 
     #[tokio::test]
     async fn sweep_removes_only_unused_locks() {
         let locks = KeyedLocks::new();
-        let held = locks.lock_all((0..3000).collect()).await;
+        let guards = locks.lock_all((0..3000).collect()).await;
         assert!(locks.mutex_for(7).try_lock().is_err());
-        drop(held);
+        drop(guards);
         assert!(locks.mutex_for(7).try_lock().is_ok());
         for key in 10_000..20_000 {
             drop(locks.lock(key).await);
         }
-        let left = locks.0.lock().by_key.len();
-        assert!(left <= 8192, "{left} unused locks remain");
+        let remaining = locks.0.lock().by_key.len();
+        assert!(remaining <= 8192, "{remaining} unused locks remain");
     }
 
     #[tokio::test]
@@ -155,7 +155,7 @@ mod tests {
             let locks = locks.clone();
             tokio::spawn(async move {
                 for _ in 0..200 {
-                    let _held = locks.lock_all(BTreeSet::from(keys)).await;
+                    let _guards = locks.lock_all(BTreeSet::from(keys)).await;
                     tokio::task::yield_now().await;
                 }
             })

@@ -35,20 +35,20 @@ pub fn encode_message(message: &Message, kind: &str, body: &[u8]) -> Bytes {
 /// The size of the delivered frame for `message` with this body, assuming the longest type name that it can have.
 #[must_use]
 pub fn frame_bytes(message: &Message, body: &[u8]) -> usize {
-    let encoded = || BASE64_HEADER.len() + 1 + base64::encoded_len(body.len(), true).unwrap_or(usize::MAX / 2);
-    let body = str::from_utf8(body).map_or_else(|_| encoded(), str::len);
-    let head = head_parts(&message.tenant, "", message.source.as_str(), message.action, "");
-    let head: usize = head.iter().map(|part| part.len()).sum();
-    MAX_DELIVERY_HEADER_BYTES + head + message.api.max_type_bytes() + body
+    let base64_bytes = || BASE64_HEADER.len() + 1 + base64::encoded_len(body.len(), true).unwrap_or(usize::MAX / 2);
+    let body_bytes = str::from_utf8(body).map_or_else(|_| base64_bytes(), str::len);
+    let parts = header_parts(&message.tenant, "", message.source.as_str(), message.action, "");
+    let header_bytes: usize = parts.iter().map(|part| part.len()).sum();
+    MAX_DELIVERY_HEADER_BYTES + header_bytes + message.api.max_type_bytes() + body_bytes
 }
 
 /// Builds a stored frame: description line, action line, `headers` (complete lines), blank line, `body`. The
 /// description is `/<tenant>/<kind>/<source>`.
 #[must_use]
 pub fn encode_frame(tenant: &Tenant, kind: &str, source: &str, action: Action, headers: &str, body: &[u8]) -> Bytes {
-    let head = head_parts(tenant, kind, source, action, headers);
-    let mut frame = Vec::with_capacity(head.iter().map(|part| part.len()).sum::<usize>() + body.len());
-    for part in head {
+    let parts = header_parts(tenant, kind, source, action, headers);
+    let mut frame = Vec::with_capacity(parts.iter().map(|part| part.len()).sum::<usize>() + body.len());
+    for part in parts {
         frame.extend_from_slice(part.as_bytes());
     }
     frame.extend_from_slice(body);
@@ -58,19 +58,19 @@ pub fn encode_frame(tenant: &Tenant, kind: &str, source: &str, action: Action, h
 /// Returns the range from the end of a stored frame's header lines to the start of its body.
 #[must_use]
 pub fn find_blank_line(stored: &[u8]) -> Range<usize> {
-    let end = memchr::memchr_iter(b'\n', stored).find(|at| stored.get(at + 1) == Some(&b'\n'));
+    let end = memchr::memchr_iter(b'\n', stored).find(|index| stored.get(index + 1) == Some(&b'\n'));
     end.map_or(stored.len()..stored.len(), |end| end..end + 2)
 }
 
-type FrameHead<'a> = [&'a str; 11];
+type FrameHeaderParts<'a> = [&'a str; 11];
 
-fn head_parts<'a>(
+fn header_parts<'a>(
     tenant: &'a Tenant,
     kind: &'a str,
     source: &'a str,
     action: Action,
     headers: &'a str,
-) -> FrameHead<'a> {
+) -> FrameHeaderParts<'a> {
     ["/", tenant.as_str(), "/", kind, "/", source, "\n", action.as_str(), "\n", headers, "\n"]
 }
 
@@ -91,10 +91,10 @@ impl ParsedNotification {
     /// Splits a stored frame into its parts, and decodes a Base64 body.
     #[must_use]
     pub fn parse(stored: &Bytes) -> Self {
-        let blank = find_blank_line(stored);
-        let mut lines = stored[..blank.start].split(|byte| *byte == b'\n').map(|line| stored.slice_ref(line));
+        let blank_line = find_blank_line(stored);
+        let mut lines = stored[..blank_line.start].split(|byte| *byte == b'\n').map(|line| stored.slice_ref(line));
         let (description, action) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
-        let mut body = stored.slice(blank.end..);
+        let mut body = stored.slice(blank_line.end..);
         let mut media_type = "application/octet-stream";
         if lines.any(|line| line == BASE64_HEADER) {
             // A body that was corrupted on disk is passed on undecoded.

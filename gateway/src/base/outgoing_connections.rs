@@ -37,9 +37,9 @@ impl Networks {
     /// Parses comma-separated networks (`10.0.0.0/8`) and addresses. Returns `None` if any item is invalid.
     #[must_use]
     pub fn parse(list: &str) -> Option<Self> {
-        let network =
+        let parse_network =
             |text: &str| text.parse().ok().or_else(|| text.parse().map(|address: IpAddr| address.into()).ok());
-        list.split(',').map(|text| network(text.trim())).collect::<Option<_>>().map(Self)
+        list.split(',').map(|text| parse_network(text.trim())).collect::<Option<_>>().map(Self)
     }
 
     fn contains(&self, address: IpAddr) -> bool {
@@ -109,8 +109,8 @@ fn is_public(address: IpAddr) -> bool {
         }
         IpAddr::V6(address) => {
             let [a, b, ..] = address.segments();
-            let special = matches!((a, b), (0x2001, 0..=0x1ff | 0xdb8) | (0x2002, _) | (0x3fff, 0..=0xfff));
-            a >> 13 == 1 && !special
+            let is_special = matches!((a, b), (0x2001, 0..=0x1ff | 0xdb8) | (0x2002, _) | (0x3fff, 0..=0xfff));
+            a >> 13 == 1 && !is_special
         }
     }
 }
@@ -133,10 +133,10 @@ impl RemoteHost {
     /// The error wraps [`ForbiddenAddress`] if no address is allowed, and [`rustls::Error`] if TLS fails.
     pub async fn connect(&self, policy: &AddressPolicy) -> io::Result<Box<dyn OutgoingStream>> {
         let mut addresses = lookup(&self.host, self.port).await?;
-        let mut refused = None;
-        addresses.retain(|address| policy.check(address.ip()).map_err(|error| refused = Some(error)).is_ok());
-        if let (true, Some(refused)) = (addresses.is_empty(), refused) {
-            return Err(io::Error::other(refused));
+        let mut forbidden = None;
+        addresses.retain(|address| policy.check(address.ip()).map_err(|error| forbidden = Some(error)).is_ok());
+        if let (true, Some(forbidden)) = (addresses.is_empty(), forbidden) {
+            return Err(io::Error::other(forbidden));
         }
         let stream = TcpStream::connect(&*addresses).await?;
         stream.set_nodelay(true)?;

@@ -35,7 +35,7 @@ struct PemSection<'a> {
 /// # Errors
 /// If the file has no certificate, or has content that cannot be parsed.
 pub(super) fn read_certificates(file: &Path) -> anyhow::Result<Vec<PemCertificate>> {
-    let text = read(file)?;
+    let text = read_text(file)?;
     let mut certificates = Vec::new();
     for PemSection { line, label, body } in parse_sections(&text)? {
         match label {
@@ -70,7 +70,7 @@ pub(super) fn read_certificates(file: &Path) -> anyhow::Result<Vec<PemCertificat
 /// # Errors
 /// If the file has no key, or the key is encrypted or cannot be parsed.
 pub(super) fn read_private_key(file: &Path) -> anyhow::Result<PrivateKeyDer<'static>> {
-    let text = read(file)?;
+    let text = read_text(file)?;
     if text.contains("ENCRYPTED") {
         bail!("the key is encrypted; 'openssl pkey -in FILE -out NEW' writes it without a password");
     }
@@ -84,7 +84,7 @@ pub(super) fn read_private_key(file: &Path) -> anyhow::Result<PrivateKeyDer<'sta
 /// The first byte of every certificate: the tag of an ASN.1 sequence.
 const DER_SEQUENCE_TAG: u8 = 0x30;
 
-fn read(file: &Path) -> anyhow::Result<String> {
+fn read_text(file: &Path) -> anyhow::Result<String> {
     let mut bytes = Vec::new();
     File::open(file)?.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
     ensure!(bytes.len() as u64 <= MAX_FILE_BYTES, "the file is larger than 1 MiB");
@@ -97,20 +97,20 @@ fn read(file: &Path) -> anyhow::Result<String> {
 /// Splits a text into its sections, which may begin anywhere in a line.
 fn parse_sections(text: &str) -> anyhow::Result<Vec<PemSection<'_>>> {
     let (mut sections, mut rest, mut line) = (Vec::new(), text, 1);
-    while let Some(at) = rest.find(BEGIN) {
-        reject_stray_markers(&rest[..at], line)?;
-        line += count_line_feeds(&rest[..at]);
-        let begun = &rest[at + BEGIN.len()..];
+    while let Some(offset) = rest.find(BEGIN) {
+        reject_stray_markers(&rest[..offset], line)?;
+        line += count_line_feeds(&rest[..offset]);
+        let after_begin = &rest[offset + BEGIN.len()..];
         let is_valid_label = |label: &str| {
             label.len() <= MAX_LABEL_BYTES && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b' ')
         };
-        let head = begun.split_once("-----").filter(|(label, _)| is_valid_label(label));
-        let (label, after) = head.with_context(|| format!("line {line}: '-----BEGIN …-----' is damaged"))?;
+        let label_and_rest = after_begin.split_once("-----").filter(|(label, _)| is_valid_label(label));
+        let (label, after) = label_and_rest.with_context(|| format!("line {line}: '-----BEGIN …-----' is damaged"))?;
         let body = after.split_once(&format!("-----END {label}-----")).filter(|(body, _)| !body.contains(BEGIN));
         let (body, after) =
             body.with_context(|| format!("line {line}: the '{label}' that begins here has no END line"))?;
         sections.push(PemSection { line, label, body });
-        line += count_line_feeds(&rest[at..rest.len() - after.len()]);
+        line += count_line_feeds(&rest[offset..rest.len() - after.len()]);
         rest = after;
     }
     reject_stray_markers(rest, line)?;
@@ -119,10 +119,10 @@ fn parse_sections(text: &str) -> anyhow::Result<Vec<PemSection<'_>>> {
 
 /// Rejects text between sections that contains the remains of a certificate with a damaged first or last line.
 fn reject_stray_markers(between: &str, line: usize) -> anyhow::Result<()> {
-    let stray = ["BEGIN CERTIFICATE", "END CERTIFICATE"].into_iter().find_map(|mark| between.find(mark));
+    let stray = ["BEGIN CERTIFICATE", "END CERTIFICATE"].into_iter().find_map(|marker| between.find(marker));
     match stray {
-        Some(at) => {
-            bail!("line {}: a certificate has a damaged BEGIN line", line + count_line_feeds(&between[..at]))
+        Some(offset) => {
+            bail!("line {}: a certificate has a damaged BEGIN line", line + count_line_feeds(&between[..offset]))
         }
         None => Ok(()),
     }
@@ -184,27 +184,27 @@ mod tests {
     #[test]
     fn damaged_content_is_rejected_with_its_line() {
         let (first, second) = (certificate(), certificate());
-        let next = first.lines().count() + 1;
-        let cut = |text: &str| text[..text.len() / 2].to_owned();
+        let next_line = first.lines().count() + 1;
+        let truncate = |text: &str| text[..text.len() / 2].to_owned();
         for (text, reason) in [
             (
-                format!("{first}{}", cut(&second)),
-                format!("line {next}: the 'CERTIFICATE' that begins here has no END line"),
+                format!("{first}{}", truncate(&second)),
+                format!("line {next_line}: the 'CERTIFICATE' that begins here has no END line"),
             ),
             (
-                format!("{}\n{second}", cut(&first)),
+                format!("{}\n{second}", truncate(&first)),
                 "line 1: the 'CERTIFICATE' that begins here has no END line".to_owned(),
             ),
-            (format!("{first}{}", &second[1..]), format!("line {next}: a certificate has a damaged BEGIN line")),
+            (format!("{first}{}", &second[1..]), format!("line {next_line}: a certificate has a damaged BEGIN line")),
             (
                 format!("{first}{}", second.replacen("MII", "M I?", 1)),
-                format!("line {next}: the certificate that begins"),
+                format!("line {next_line}: the certificate that begins"),
             ),
             (
                 format!("{first}{}", second.replace("CERT", "TRUSTED CERT")),
-                format!("line {next}: a 'TRUSTED CERTIFICATE'"),
+                format!("line {next_line}: a 'TRUSTED CERTIFICATE'"),
             ),
-            (format!("{first}-----BEGIN \u{1}\n"), format!("line {next}: '-----BEGIN …-----' is damaged")),
+            (format!("{first}-----BEGIN \u{1}\n"), format!("line {next_line}: '-----BEGIN …-----' is damaged")),
             ("0\0\u{1}".to_owned(), "the file contains no PEM certificate; 'openssl x509 -inform DER".to_owned()),
         ] {
             let error = format!("{:#}", read_all(text.as_bytes()).unwrap_err());

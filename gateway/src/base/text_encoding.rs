@@ -7,13 +7,14 @@ use std::string::FromUtf8Error;
 /// # Errors
 /// If the bytes are in another encoding.
 pub fn decode(bytes: Vec<u8>) -> Result<String, FromUtf8Error> {
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes[2..].chunks(2).map(|pair| unit([pair[0], *pair.get(1).unwrap_or(&0)])).collect();
+    let decode_utf16 = |from_bytes: fn([u8; 2]) -> u16| {
+        let units: Vec<u16> =
+            bytes[2..].chunks(2).map(|pair| from_bytes([pair[0], *pair.get(1).unwrap_or(&0)])).collect();
         String::from_utf16_lossy(&units)
     };
     match bytes.as_slice() {
-        [0xff, 0xfe, ..] => Ok(utf16(u16::from_le_bytes)),
-        [0xfe, 0xff, ..] => Ok(utf16(u16::from_be_bytes)),
+        [0xff, 0xfe, ..] => Ok(decode_utf16(u16::from_le_bytes)),
+        [0xfe, 0xff, ..] => Ok(decode_utf16(u16::from_be_bytes)),
         _ => {
             let mut text = String::from_utf8(bytes)?;
             if text.starts_with(BYTE_ORDER_MARK) {

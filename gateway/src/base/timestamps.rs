@@ -53,8 +53,8 @@ pub fn parse_partial(text: &str) -> Result<(i64, Cow<'_, str>), TimeError> {
         7 => "-01",
         _ => "",
     };
-    let full = format!("{text}{first_day}");
-    let pieces = Pieces::parse(&full).map_err(|_| TimeError::Syntax)?;
+    let completed = format!("{text}{first_day}");
+    let pieces = Pieces::parse(&completed).map_err(|_| TimeError::Syntax)?;
     let local = pieces.date().to_datetime(pieces.time().unwrap_or(Time::midnight()));
     let offset = match pieces.offset() {
         Some(PiecesOffset::Numeric(offset)) => Some(offset.offset()),
@@ -96,29 +96,29 @@ pub fn parse_parameter(text: &str) -> Result<i64, TimeError> {
     if text.len() > MAX_TEXT_BYTES {
         return Err(TimeError::Syntax);
     }
-    let mut full = pad_single_digits(text);
-    if full.len() == DATE_LEN {
-        full.push_str("T00:00:00Z");
-    } else if let Some(blank) = full.rfind(' ').filter(|at| *at > DATE_LEN) {
-        full.replace_range(blank..=blank, "+");
+    let mut padded = pad_single_digits(text);
+    if padded.len() == DATE_LEN {
+        padded.push_str("T00:00:00Z");
+    } else if let Some(space) = padded.rfind(' ').filter(|index| *index > DATE_LEN) {
+        padded.replace_range(space..=space, "+");
     }
-    parse(&full)
+    parse(&padded)
 }
 
 /// Pads each single-digit number with a zero, except in a fraction.
 fn pad_single_digits(text: &str) -> String {
-    let mut full = String::with_capacity(text.len() + 5);
+    let mut padded = String::with_capacity(text.len() + 5);
     let mut previous = None;
     let mut chars = text.chars().peekable();
     while let Some(char) = chars.next() {
         let is_digit = |char: Option<char>| char.is_some_and(|char| char.is_ascii_digit());
         if is_digit(Some(char)) && !is_digit(previous) && previous != Some('.') && !is_digit(chars.peek().copied()) {
-            full.push('0');
+            padded.push('0');
         }
-        full.push(char);
+        padded.push(char);
         previous = Some(char);
     }
-    full
+    padded
 }
 
 fn to_checked_ms(time: Timestamp) -> Result<i64, TimeError> {
@@ -147,9 +147,9 @@ pub fn format_ms(ms: i64) -> String {
 #[must_use]
 pub fn format_duration(seconds: u64) -> String {
     const UNITS: [(u64, &str); 4] = [(86_400, "d"), (3_600, "h"), (60, "min"), (1, "s")];
-    let at = UNITS.iter().position(|(unit, _)| seconds >= *unit).unwrap_or(UNITS.len() - 1);
-    let (unit, name) = UNITS[at];
-    match UNITS.get(at + 1) {
+    let index = UNITS.iter().position(|(unit, _)| seconds >= *unit).unwrap_or(UNITS.len() - 1);
+    let (unit, name) = UNITS[index];
+    match UNITS.get(index + 1) {
         Some((next, next_name)) if seconds % unit >= *next => {
             format!("{} {name} {} {next_name}", seconds / unit, seconds % unit / next)
         }

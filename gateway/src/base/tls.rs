@@ -40,7 +40,7 @@ impl ServerCertificate {
     /// If a file is missing or invalid, or the key does not match the certificate. The message is meant for the
     /// operator.
     pub fn load(cert: &Path, key: &Path) -> anyhow::Result<Self> {
-        let current = RwLock::new(Arc::new(certified_key(cert, key)?));
+        let current = RwLock::new(Arc::new(load_certified_key(cert, key)?));
         Ok(Self { cert: cert.to_owned(), key: key.to_owned(), current })
     }
 
@@ -49,8 +49,8 @@ impl ServerCertificate {
     /// # Errors
     /// As for [`ServerCertificate::load`]. The current certificate then stays active.
     pub fn reload(&self) -> anyhow::Result<()> {
-        let new = Arc::new(certified_key(&self.cert, &self.key)?);
-        *self.current.write() = new;
+        let certified = Arc::new(load_certified_key(&self.cert, &self.key)?);
+        *self.current.write() = certified;
         Ok(())
     }
 }
@@ -72,22 +72,25 @@ pub fn acceptor(certificate: Arc<ServerCertificate>) -> TlsAcceptor {
 /// Creates an acceptor for MQTT over TLS. It does not use ALPN, because clients send all kinds of protocol names. If
 /// `clients` is given, it verifies optional client certificates.
 #[must_use]
-pub fn mqtt_acceptor(certificate: Arc<ServerCertificate>, clients: Option<Arc<dyn ClientCertVerifier>>) -> TlsAcceptor {
-    let Some(clients) = clients else {
+pub fn mqtt_acceptor(
+    certificate: Arc<ServerCertificate>,
+    client_verifier: Option<Arc<dyn ClientCertVerifier>>,
+) -> TlsAcceptor {
+    let Some(client_verifier) = client_verifier else {
         return TlsAcceptor::from(Arc::new(server_config(certificate, WebPkiClientVerifier::no_client_auth())));
     };
-    let mut config = server_config(certificate, clients);
+    let mut config = server_config(certificate, client_verifier);
     // A resumed session skips the verifier, so it would outlive both the client's certificate and its CA.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     TlsAcceptor::from(Arc::new(config))
 }
 
-fn server_config(certificate: Arc<ServerCertificate>, clients: Arc<dyn ClientCertVerifier>) -> ServerConfig {
+fn server_config(certificate: Arc<ServerCertificate>, client_verifier: Arc<dyn ClientCertVerifier>) -> ServerConfig {
     ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .expect("invariant: the provider knows the default versions")
-        .with_client_cert_verifier(clients)
+        .with_client_cert_verifier(client_verifier)
         .with_cert_resolver(certificate)
 }
 
@@ -109,32 +112,32 @@ pub fn connector(option: &str, ca: Option<&Path>) -> anyhow::Result<TlsConnector
 }
 
 fn server_verifier(option: &str, ca: Option<&Path>) -> anyhow::Result<ServerCaVerifier> {
-    let (roots, listed) = match ca {
+    let (roots, certificates) = match ca {
         Some(file) => read_ca_file(option, file)?,
         None => {
             let mut roots = RootCertStore::empty();
-            let (read, _) = roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-            if read == 0 {
+            let (added_count, _) = roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+            if added_count == 0 {
                 bail!("this system has no list of trusted certificates; use {option} or set SSL_CERT_FILE");
             }
             (roots, Vec::new())
         }
     };
     let chain_verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build()?;
-    Ok(ServerCaVerifier { chain_verifier, listed })
+    Ok(ServerCaVerifier { chain_verifier, certificates })
 }
 
 /// Reads the certificates in a PEM file, both as a root store and as a list.
 pub(super) fn read_ca_file(option: &str, file: &Path) -> anyhow::Result<(RootCertStore, Vec<CertificateDer<'static>>)> {
-    let (mut roots, mut listed) = (RootCertStore::empty(), Vec::new());
-    let failed = || format!("{option} {}", file.display());
-    for pem::PemCertificate { line, der } in pem::read_certificates(file).with_context(failed)? {
-        let added =
+    let (mut roots, mut certificates) = (RootCertStore::empty(), Vec::new());
+    let error_context = || format!("{option} {}", file.display());
+    for pem::PemCertificate { line, der } in pem::read_certificates(file).with_context(error_context)? {
+        let result =
             roots.add(der.clone()).with_context(|| format!("line {line}: the certificate cannot be used as a CA"));
-        added.with_context(failed)?;
-        listed.push(der);
+        result.with_context(error_context)?;
+        certificates.push(der);
     }
-    Ok((roots, listed))
+    Ok((roots, certificates))
 }
 
 /// Verifies server certificates. `openssl req -x509` marks its certificate as a CA, and webpki rejects a CA as a server
@@ -143,7 +146,7 @@ pub(super) fn read_ca_file(option: &str, file: &Path) -> anyhow::Result<(RootCer
 struct ServerCaVerifier {
     chain_verifier: Arc<WebPkiServerVerifier>,
     /// The certificates in the `ca` file.
-    listed: Vec<CertificateDer<'static>>,
+    certificates: Vec<CertificateDer<'static>>,
 }
 
 impl ServerCertVerifier for ServerCaVerifier {
@@ -157,11 +160,11 @@ impl ServerCertVerifier for ServerCaVerifier {
     ) -> Result<ServerCertVerified, Error> {
         match self.chain_verifier.verify_server_cert(certificate, intermediates, server, ocsp, now) {
             // The certificate has not expired, because webpki checks that first.
-            Err(error) if is_ca_used_as_end_entity(&error) && self.listed.contains(certificate) => {
+            Err(error) if is_ca_used_as_end_entity(&error) && self.certificates.contains(certificate) => {
                 verify_server_name(&ParsedCertificate::try_from(certificate)?, server)?;
                 Ok(ServerCertVerified::assertion())
             }
-            verified => verified,
+            result => result,
         }
     }
 
@@ -211,18 +214,19 @@ fn alpn() -> Vec<Vec<u8>> {
 fn is_ca(certificate: &CertificateDer<'_>) -> bool {
     let algorithms = provider().signature_verification_algorithms.all;
     // webpki checks the certificate itself before it looks for an issuer, so no roots are needed.
-    let verified = ParsedCertificate::try_from(certificate).and_then(|parsed| {
+    let result = ParsedCertificate::try_from(certificate).and_then(|parsed| {
         verify_server_cert_signed_by_trust_anchor(&parsed, &RootCertStore::empty(), &[], UnixTime::now(), algorithms)
     });
-    verified.is_err_and(|error| is_ca_used_as_end_entity(&error))
+    result.is_err_and(|error| is_ca_used_as_end_entity(&error))
 }
 
-fn certified_key(cert: &Path, key: &Path) -> anyhow::Result<CertifiedKey> {
+fn load_certified_key(cert: &Path, key: &Path) -> anyhow::Result<CertifiedKey> {
     let cert_context = || format!("http.tls_cert {}", cert.display());
     let chain = pem::read_certificates(cert).with_context(cert_context)?;
-    let private = pem::read_private_key(key).with_context(|| format!("http.tls_key {}", key.display()))?;
-    let certify =
-        |chain: Vec<CertificateDer<'static>>| CertifiedKey::from_der(chain, private.clone_key(), &default_provider());
+    let private_key = pem::read_private_key(key).with_context(|| format!("http.tls_key {}", key.display()))?;
+    let certify = |chain: Vec<CertificateDer<'static>>| {
+        CertifiedKey::from_der(chain, private_key.clone_key(), &default_provider())
+    };
     // Detect damaged certificates now, instead of letting every client fail on them.
     let is_damaged = |entry: &&pem::PemCertificate| {
         matches!(ParsedCertificate::try_from(&entry.der), Err(Error::InvalidCertificate(CertificateError::BadEncoding)))
@@ -242,12 +246,12 @@ fn certified_key(cert: &Path, key: &Path) -> anyhow::Result<CertifiedKey> {
             Ok(certified)
         }
         Err(Error::InconsistentKeys(_)) => {
-            if let Some(own) = chain.iter().skip(1).find(|entry| certify(vec![entry.der.clone()]).is_ok()) {
+            if let Some(own_entry) = chain.iter().skip(1).find(|entry| certify(vec![entry.der.clone()]).is_ok()) {
                 bail!(
                     "{}: the certificates are in the wrong order: the gateway's certificate, in line {}, must come \
                      first, followed by its CAs",
                     cert_context(),
-                    own.line
+                    own_entry.line
                 );
             }
             bail!("http.tls_key {} is not the key of the certificate in {}", key.display(), cert_context())
@@ -289,53 +293,55 @@ mod tests {
 
     #[test]
     fn errors_name_the_file_and_the_cause() {
-        let (one, other) = (cert_dir(), cert_dir());
-        assert!(load(one.path()).is_ok());
-        fs::copy(other.path().join("key.pem"), one.path().join("key.pem")).unwrap();
-        let message = load_error(one.path());
+        let (dir, other_dir) = (cert_dir(), cert_dir());
+        assert!(load(dir.path()).is_ok());
+        fs::copy(other_dir.path().join("key.pem"), dir.path().join("key.pem")).unwrap();
+        let message = load_error(dir.path());
         assert!(
             message.starts_with("http.tls_key ") && message.contains("is not the key of the certificate"),
             "{message}"
         );
 
         for encrypted in ["-----BEGIN ENCRYPTED PRIVATE KEY-----", "Proc-Type: 4,ENCRYPTED"] {
-            fs::write(one.path().join("key.pem"), encrypted).unwrap();
-            assert!(load_error(one.path()).contains("key.pem: the key is encrypted; "));
+            fs::write(dir.path().join("key.pem"), encrypted).unwrap();
+            assert!(load_error(dir.path()).contains("key.pem: the key is encrypted; "));
         }
 
-        fs::copy(other.path().join("cert.pem"), one.path().join("key.pem")).unwrap();
-        assert!(load_error(one.path()).ends_with("key.pem: the file contains no PEM private key"));
-        fs::write(one.path().join("key.pem"), vec![b'x'; 1024 * 1024 + 1]).unwrap();
-        assert!(load_error(one.path()).ends_with("key.pem: the file is larger than 1 MiB"));
-        fs::write(one.path().join("cert.pem"), "hello").unwrap();
-        assert!(load_error(one.path()).ends_with("cert.pem: the file contains no PEM certificate"));
-        fs::write(one.path().join("cert.pem"), "-----BEGIN CERTIFICATE-----\n!\n-----END CERTIFICATE-----\n").unwrap();
-        assert!(load_error(one.path()).starts_with("http.tls_cert "));
-        fs::remove_file(one.path().join("cert.pem")).unwrap();
-        let message = load_error(one.path());
+        fs::copy(other_dir.path().join("cert.pem"), dir.path().join("key.pem")).unwrap();
+        assert!(load_error(dir.path()).ends_with("key.pem: the file contains no PEM private key"));
+        fs::write(dir.path().join("key.pem"), vec![b'x'; 1024 * 1024 + 1]).unwrap();
+        assert!(load_error(dir.path()).ends_with("key.pem: the file is larger than 1 MiB"));
+        fs::write(dir.path().join("cert.pem"), "hello").unwrap();
+        assert!(load_error(dir.path()).ends_with("cert.pem: the file contains no PEM certificate"));
+        fs::write(dir.path().join("cert.pem"), "-----BEGIN CERTIFICATE-----\n!\n-----END CERTIFICATE-----\n").unwrap();
+        assert!(load_error(dir.path()).starts_with("http.tls_cert "));
+        fs::remove_file(dir.path().join("cert.pem")).unwrap();
+        let message = load_error(dir.path());
         assert!(message.starts_with("http.tls_cert ") && message.contains("No such file"), "{message}");
     }
 
     #[test]
-    fn own_certificate_must_come_first() {
-        let (one, other) = (cert_dir(), cert_dir());
+    fn gateway_certificate_must_come_first() {
+        let (dir, other_dir) = (cert_dir(), cert_dir());
         let read = |dir: &tempfile::TempDir| fs::read_to_string(dir.path().join("cert.pem")).unwrap();
-        let (own, ca) = (read(&one), read(&other));
-        fs::write(one.path().join("cert.pem"), format!("{}{ca}", own.trim_end())).unwrap();
-        assert_eq!(load(one.path()).unwrap().current.read().cert.len(), 2, "joined without a line feed");
-        fs::write(one.path().join("cert.pem"), format!("{ca}{own}")).unwrap();
-        let line = ca.lines().count() + 1;
-        let message = load_error(one.path());
+        let (own_pem, ca_pem) = (read(&dir), read(&other_dir));
+        fs::write(dir.path().join("cert.pem"), format!("{}{ca_pem}", own_pem.trim_end())).unwrap();
+        assert_eq!(load(dir.path()).unwrap().current.read().cert.len(), 2, "joined without a line feed");
+        fs::write(dir.path().join("cert.pem"), format!("{ca_pem}{own_pem}")).unwrap();
+        let line = ca_pem.lines().count() + 1;
+        let message = load_error(dir.path());
         assert!(
             message.contains(&format!("in the wrong order: the gateway's certificate, in line {line}, must come")),
             "{message}"
         );
         let damaged = "-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n";
-        fs::write(one.path().join("cert.pem"), format!("{own}{damaged}")).unwrap();
-        let message = load_error(one.path());
+        fs::write(dir.path().join("cert.pem"), format!("{own_pem}{damaged}")).unwrap();
+        let message = load_error(dir.path());
         assert!(
-            message
-                .ends_with(&format!("line {}: the certificate that begins here is damaged", own.lines().count() + 1))
+            message.ends_with(&format!(
+                "line {}: the certificate that begins here is damaged",
+                own_pem.lines().count() + 1
+            ))
         );
     }
 
@@ -343,7 +349,7 @@ mod tests {
     #[test]
     fn listed_self_signed_ca_is_accepted_as_server() {
         let dir = tempfile::tempdir().unwrap();
-        let create = |name: &str, last_year: i32| {
+        let create_ca = |name: &str, last_year: i32| {
             let mut params = CertificateParams::new(["localhost".to_owned()]).unwrap();
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
             params.not_after = date_time_ymd(last_year, 1, 1);
@@ -351,28 +357,29 @@ mod tests {
             fs::write(dir.path().join(name), certificate.pem()).unwrap();
             certificate.der().clone()
         };
-        let (valid, expired, foreign) = (create("valid", 4000), create("expired", 2000), create("foreign", 4000));
-        let verified = |ca: &str, presented: &CertificateDer<'_>, server: &'static str| {
-            let trust = server_verifier("--ca", Some(&dir.path().join(ca))).unwrap();
-            let verified = trust.verify_server_cert(presented, &[], &server.try_into().unwrap(), &[], UnixTime::now());
-            verified.map(drop).map_err(|error| error.to_string())
+        let (valid, expired, foreign) =
+            (create_ca("valid", 4000), create_ca("expired", 2000), create_ca("foreign", 4000));
+        let verify = |ca: &str, presented: &CertificateDer<'_>, server: &'static str| {
+            let verifier = server_verifier("--ca", Some(&dir.path().join(ca))).unwrap();
+            let result = verifier.verify_server_cert(presented, &[], &server.try_into().unwrap(), &[], UnixTime::now());
+            result.map(drop).map_err(|error| error.to_string())
         };
-        assert_eq!(verified("valid", &valid, "localhost"), Ok(()));
-        assert!(verified("valid", &valid, "elsewhere").unwrap_err().contains("not valid for name"));
-        assert!(verified("expired", &expired, "localhost").unwrap_err().contains("expired"));
-        assert!(verified("valid", &foreign, "localhost").unwrap_err().contains("CaUsedAsEndEntity"));
+        assert_eq!(verify("valid", &valid, "localhost"), Ok(()));
+        assert!(verify("valid", &valid, "elsewhere").unwrap_err().contains("not valid for name"));
+        assert!(verify("expired", &expired, "localhost").unwrap_err().contains("expired"));
+        assert!(verify("valid", &foreign, "localhost").unwrap_err().contains("CaUsedAsEndEntity"));
     }
 
     #[test]
     fn failed_reload_keeps_the_old_certificate() {
-        let (dir, other) = (cert_dir(), cert_dir());
+        let (dir, other_dir) = (cert_dir(), cert_dir());
         let certificate = load(dir.path()).unwrap();
         let presented = || certificate.current.read().cert[0].clone();
         let first = presented();
-        fs::copy(other.path().join("cert.pem"), dir.path().join("cert.pem")).unwrap();
+        fs::copy(other_dir.path().join("cert.pem"), dir.path().join("cert.pem")).unwrap();
         assert!(certificate.reload().is_err());
         assert_eq!(presented(), first);
-        fs::copy(other.path().join("key.pem"), dir.path().join("key.pem")).unwrap();
+        fs::copy(other_dir.path().join("key.pem"), dir.path().join("key.pem")).unwrap();
         certificate.reload().unwrap();
         assert_ne!(presented(), first);
     }

@@ -22,7 +22,7 @@ use crate::base::json;
 use crate::base::message::Tenant;
 use crate::cli::output::{eprint, print};
 use crate::http::request::encode_path_segment;
-use crate::store::{FILE_NAME, Statement, Store, Transaction, WriteEffect, has_damaged_log};
+use crate::store::{FILE_NAME, Statement, Store, Transaction, WriteEffect, has_damaged_wal};
 
 /// Options that select either a running gateway or the data directory of a stopped one.
 #[derive(Args, Debug)]
@@ -104,10 +104,10 @@ struct RoleChange {
 
 impl RoleChange {
     /// Applies the change to `roles`, expanding `all`. New roles are validated later, when they are stored.
-    fn apply(&self, mut roles: Vec<String>, all: &[String]) -> anyhow::Result<Vec<String>> {
+    fn apply(&self, mut roles: Vec<String>, all_roles: &[String]) -> anyhow::Result<Vec<String>> {
         let expand = |names: &[String]| -> Vec<String> {
             let names = names.iter().filter(|name| !name.is_empty());
-            names.flat_map(|name| if name == "all" { all.to_vec() } else { vec![name.clone()] }).collect()
+            names.flat_map(|name| if name == "all" { all_roles.to_vec() } else { vec![name.clone()] }).collect()
         };
         if let Some(set) = &self.set {
             return Ok(expand(set));
@@ -178,11 +178,11 @@ pub(crate) async fn run_user(args: UserArgs) -> anyhow::Result<()> {
         OpenTarget::Gateway(client, caller_tenant) => {
             let tenant = args.tenant.unwrap_or(caller_tenant);
             let path = format!("/user/{}/users", encode_path_segment(&tenant));
-            users_via_rest(&client, &path, &args.command).await
+            run_user_via_rest(&client, &path, &args.command).await
         }
         OpenTarget::Directory(directory) => {
             let tenant = Tenant::from(args.tenant.as_deref().unwrap_or(DEFAULT_TENANT));
-            let change = users_offline(&directory, &tenant, &args.command).await;
+            let change = prepare_user_change(&directory, &tenant, &args.command).await;
             directory.commit_and_close(change).await
         }
     }
@@ -194,29 +194,29 @@ pub(crate) async fn run_user(args: UserArgs) -> anyhow::Result<()> {
 /// The same as for [`run_user`].
 pub(crate) async fn run_tenant(args: TenantArgs) -> anyhow::Result<()> {
     match args.target.open().await? {
-        OpenTarget::Gateway(client, _) => tenants_via_rest(&client, &args.command).await,
+        OpenTarget::Gateway(client, _) => run_tenant_via_rest(&client, &args.command).await,
         OpenTarget::Directory(directory) => {
-            let change = tenants_offline(&directory, &args.command).await;
+            let change = prepare_tenant_change(&directory, &args.command).await;
             directory.commit_and_close(change).await
         }
     }
 }
 
-async fn users_via_rest(client: &GatewayClient, path: &str, command: &UserCommand) -> anyhow::Result<()> {
+async fn run_user_via_rest(client: &GatewayClient, path: &str, command: &UserCommand) -> anyhow::Result<()> {
     let user_path = |name: &str| format!("{path}/{}", encode_path_segment(name));
     match command {
         UserCommand::Add { name, roles } => {
             let password = NewPassword::from_env_or_generate();
-            let roles = if roles == &["all"] { all_roles(client).await? } else { roles.clone() };
+            let roles = if roles == &["all"] { fetch_all_roles(client).await? } else { roles.clone() };
             let body = json!({"userName": name, "password": password.text, "roles": roles});
             client.post(path, &body).await?;
             warn_if_no_roles(name, &roles);
             password.print_if_generated(name)
         }
         UserCommand::Roles { name, change } => {
-            let before = roles_of(&client.get(&user_path(name)).await?);
-            let roles = change.apply(before.clone(), &all_roles(client).await?)?;
-            if roles != before {
+            let current_roles = roles_of(&client.get(&user_path(name)).await?);
+            let roles = change.apply(current_roles.clone(), &fetch_all_roles(client).await?)?;
+            if roles != current_roles {
                 client.put(&user_path(name), &json!({"roles": roles})).await?;
             }
             warn_if_no_roles(name, &roles);
@@ -230,15 +230,15 @@ async fn users_via_rest(client: &GatewayClient, path: &str, command: &UserComman
         }
         UserCommand::List => {
             let users = client.get_all_pages(path, "users").await?;
-            let line = |user: &Value| {
+            let format_line = |user: &Value| {
                 format!("{}\t{}", user["userName"].as_str().unwrap_or_default(), roles_of(user).join(","))
             };
-            print(&users.iter().map(line).collect::<Vec<_>>())
+            print(&users.iter().map(format_line).collect::<Vec<_>>())
         }
     }
 }
 
-async fn tenants_via_rest(client: &GatewayClient, command: &TenantCommand) -> anyhow::Result<()> {
+async fn run_tenant_via_rest(client: &GatewayClient, command: &TenantCommand) -> anyhow::Result<()> {
     const PATH: &str = "/tidegate/v1/tenants";
     match command {
         TenantCommand::Add { name, admin } => {
@@ -265,13 +265,13 @@ fn roles_of(user: &Value) -> Vec<String> {
 }
 
 /// Fetches all roles available to the caller's tenant.
-async fn all_roles(client: &GatewayClient) -> anyhow::Result<Vec<String>> {
+async fn fetch_all_roles(client: &GatewayClient) -> anyhow::Result<Vec<String>> {
     let roles = client.get("/user/roles").await?;
     let names = roles["roles"].as_array().into_iter().flatten().filter_map(|role| role["id"].as_str());
     Ok(names.map(str::to_owned).collect())
 }
 
-async fn users_offline(
+async fn prepare_user_change(
     directory: &OfflineStore,
     tenant: &Tenant,
     command: &UserCommand,
@@ -321,7 +321,7 @@ fn role_fields(roles: &[String], tenant: &Tenant) -> anyhow::Result<UserFields> 
     Ok(UserFields::parse(body.as_bytes(), tenant, &json::JsonLimits::default())?)
 }
 
-async fn tenants_offline(directory: &OfflineStore, command: &TenantCommand) -> anyhow::Result<PendingChange> {
+async fn prepare_tenant_change(directory: &OfflineStore, command: &TenantCommand) -> anyhow::Result<PendingChange> {
     let tenants = TenantTable { store: &directory.store.readers, limit: directory.limits.tenants };
     let now_ms = Clock::system().now_ms();
     match command {
@@ -386,10 +386,10 @@ struct OfflineStore {
 }
 
 impl OfflineStore {
-    async fn open(data: &Path, config: Option<&Path>) -> anyhow::Result<Self> {
+    async fn open(data_dir: &Path, config: Option<&Path>) -> anyhow::Result<Self> {
         let Config { limits, store, .. } = Config::load(config, environment())?;
-        let lock = lock_database(data, "the gateway is running, use --url")?;
-        let store = Store::open(data, &store).await.context("cannot open the database")?;
+        let lock = lock_database(data_dir, "the gateway is running, use --url")?;
+        let store = Store::open(data_dir, &store).await.context("cannot open the database")?;
         if let Some(loss) = &store.data_loss {
             crate::cli::output::eprint(&format!("tidegate: {loss}"));
         }
@@ -460,14 +460,17 @@ impl NewPassword {
     }
 }
 
-/// Locks the data directory of a stopped gateway. `if_running` is the error message if the gateway is running.
-pub(super) fn lock_database(data: &Path, if_running: &'static str) -> anyhow::Result<File> {
-    if !data.join(FILE_NAME).try_exists().with_context(|| format!("cannot read {}", data.display()))? {
-        bail!("{} contains no database: pass another directory with --data, or start the gateway once", data.display());
+/// Locks the data directory of a stopped gateway. `running_message` is the error message if the gateway is running.
+pub(super) fn lock_database(data_dir: &Path, running_message: &'static str) -> anyhow::Result<File> {
+    if !data_dir.join(FILE_NAME).try_exists().with_context(|| format!("cannot read {}", data_dir.display()))? {
+        bail!(
+            "{} contains no database: pass another directory with --data, or start the gateway once",
+            data_dir.display()
+        );
     }
-    let lock = lock(data)?.context(if_running)?;
+    let lock = lock(data_dir)?.context(running_message)?;
     // Opening the database would destroy the damaged WAL, and with it the commits that a recovery can still save.
-    if has_damaged_log(data) {
+    if has_damaged_wal(data_dir) {
         bail!(
             "the write-ahead log is damaged or cut short: run `tidegate recover` to save what is left of it, or start \
              the gateway to continue without its last commits"

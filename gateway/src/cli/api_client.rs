@@ -12,7 +12,7 @@ use super::client::{ClientArgs, GatewayClient};
 use crate::cli::output::{cell, eprint, print, table, text};
 use crate::http::request::encode_path_segment;
 
-const PATH: &str = "/tidegate/v1/api-clients";
+const API_CLIENTS_PATH: &str = "/tidegate/v1/api-clients";
 
 /// `tidegate api-client`
 #[derive(Args, Debug)]
@@ -93,14 +93,14 @@ impl PermissionArgs {
     fn to_json(&self) -> Value {
         let publish = self.publish.iter().map(|topic| ("publish", topic));
         let subscribe = self.subscribe.iter().map(|topic| ("subscribe", topic));
-        let entry = |(action, topic): (&str, &TopicPattern)| {
+        let to_entry = |(action, topic): (&str, &TopicPattern)| {
             json!({
                 "action": action,
                 "stream": topic.stream,
                 "topic": topic.pattern,
             })
         };
-        json!({"acl": publish.chain(subscribe).map(entry).collect::<Value>()})
+        json!({"acl": publish.chain(subscribe).map(to_entry).collect::<Value>()})
     }
 }
 
@@ -112,7 +112,7 @@ pub(crate) async fn run(args: ApiClientArgs) -> anyhow::Result<()> {
     let client = args.gateway.client()?;
     match args.command {
         ApiClientCommand::Add { id, topics } => {
-            if exists(&client, &path(&id)).await? {
+            if exists(&client, &client_path(&id)).await? {
                 bail!(
                     "{id} already exists: use `api-client allow` to change its permissions, or `api-client key` for a \
                      new key"
@@ -122,7 +122,7 @@ pub(crate) async fn run(args: ApiClientArgs) -> anyhow::Result<()> {
             rotate_key(&client, &id).await
         }
         ApiClientCommand::Allow { id, topics } => {
-            if !exists(&client, &path(&id)).await? {
+            if !exists(&client, &client_path(&id)).await? {
                 bail!("there is no API client {id}; create it with `api-client add`");
             }
             set_permissions(&client, &id, &topics).await?;
@@ -130,7 +130,7 @@ pub(crate) async fn run(args: ApiClientArgs) -> anyhow::Result<()> {
         }
         ApiClientCommand::Key { id } => rotate_key(&client, &id).await,
         ApiClientCommand::Remove { id } => {
-            client.delete(&path(&id)).await?;
+            client.delete(&client_path(&id)).await?;
             print(&[format!("removed {id}")])
         }
         ApiClientCommand::List { json } => list(&client, json).await,
@@ -140,7 +140,7 @@ pub(crate) async fn run(args: ApiClientArgs) -> anyhow::Result<()> {
 /// Replaces the client's permissions. Warns about unknown streams: they can be created later, but a typo is more
 /// likely.
 async fn set_permissions(client: &GatewayClient, id: &str, topics: &PermissionArgs) -> anyhow::Result<()> {
-    client.put(&path(id), &topics.to_json()).await?;
+    client.put(&client_path(id), &topics.to_json()).await?;
     let streams: BTreeSet<_> = topics.publish.iter().chain(&topics.subscribe).map(|topic| &topic.stream).collect();
     for stream in streams {
         let path = format!("/tidegate/v1/streams/{}", encode_path_segment(stream));
@@ -161,7 +161,7 @@ async fn exists(client: &GatewayClient, path: &str) -> anyhow::Result<bool> {
 
 /// Generates a new API key. Only the key goes to standard output, so that scripts can capture it.
 async fn rotate_key(client: &GatewayClient, id: &str) -> anyhow::Result<()> {
-    let response = client.post(&format!("{}/key", path(id)), &json!({})).await?;
+    let response = client.post(&format!("{}/key", client_path(id)), &json!({})).await?;
     eprint(&format!("{id} has a new API key (it is not shown again)"));
     print(&[text(&response["apikey"])])
 }
@@ -169,7 +169,7 @@ async fn rotate_key(client: &GatewayClient, id: &str) -> anyhow::Result<()> {
 async fn list(client: &GatewayClient, json: bool) -> anyhow::Result<()> {
     // With many permissions, the list can exceed the size limit of `GatewayClient::get`.
     let mut response = Vec::new();
-    client.download(Method::GET, PATH, Bytes::new(), &mut response).await?;
+    client.download(Method::GET, API_CLIENTS_PATH, Bytes::new(), &mut response).await?;
     let response: Value = serde_json::from_slice(&response).context("the gateway's response is not JSON")?;
     if json {
         return print(&[response]);
@@ -192,8 +192,8 @@ async fn list(client: &GatewayClient, json: bool) -> anyhow::Result<()> {
     print(&table(&["ID", "KEY", "PUBLISH", "SUBSCRIBE"], 4, rows))
 }
 
-fn path(id: &str) -> String {
-    format!("{PATH}/{}", encode_path_segment(id))
+fn client_path(id: &str) -> String {
+    format!("{API_CLIENTS_PATH}/{}", encode_path_segment(id))
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use crate::cli::output::{cell, print, table};
 use crate::http::request::encode_path_segment;
 use crate::ngsi::tenants::TENANT_HEADER;
 
-const PATH: &str = "/ngsi-ld/v1/jsonldContexts";
+const CONTEXTS_PATH: &str = "/ngsi-ld/v1/jsonldContexts";
 
 /// `tidegate context`
 #[derive(Args, Debug)]
@@ -72,10 +72,12 @@ pub(crate) async fn run(args: ContextArgs) -> anyhow::Result<()> {
     match args.command {
         ContextCommand::Add { file, urls } => add(&client, &file, &urls).await,
         ContextCommand::List { json } => list(&client, json).await,
-        ContextCommand::Show { context } => print(&[format!("{:#}", download(&client, &path(&context)).await?)]),
+        ContextCommand::Show { context } => {
+            print(&[format!("{:#}", fetch_json(&client, &context_path(&context)).await?)])
+        }
         ContextCommand::Remove { contexts } => {
             for context in contexts {
-                client.delete(&path(&context)).await?;
+                client.delete(&context_path(&context)).await?;
                 print(&[format!("removed {context}")])?;
             }
             Ok(())
@@ -84,14 +86,14 @@ pub(crate) async fn run(args: ContextArgs) -> anyhow::Result<()> {
 }
 
 async fn add(client: &GatewayClient, file: &Path, urls: &[String]) -> anyhow::Result<()> {
-    let document = read(file).with_context(|| format!("cannot read {}", file.display()))?;
+    let document = read_document(file).with_context(|| format!("cannot read {}", file.display()))?;
     let query: Vec<_> = urls.iter().map(|url| format!("url={}", encode_path_segment(url))).collect();
-    client.upload(&format!("{PATH}?{}", query.join("&")), "application/json", document.into()).await?;
+    client.upload(&format!("{CONTEXTS_PATH}?{}", query.join("&")), "application/json", document.into()).await?;
     print(&urls.iter().map(|url| format!("stored {url}")).collect::<Vec<_>>())
 }
 
 /// Reads a file, or standard input for `-`, and converts the text to UTF-8.
-fn read(file: &Path) -> anyhow::Result<String> {
+fn read_document(file: &Path) -> anyhow::Result<String> {
     let mut bytes = Vec::new();
     if file == Path::new("-") {
         std::io::stdin().read_to_end(&mut bytes)?;
@@ -102,7 +104,7 @@ fn read(file: &Path) -> anyhow::Result<String> {
 }
 
 async fn list(client: &GatewayClient, json: bool) -> anyhow::Result<()> {
-    let contexts = download(client, &format!("{PATH}?details=true")).await?;
+    let contexts = fetch_json(client, &format!("{CONTEXTS_PATH}?details=true")).await?;
     if json {
         return print(&[contexts]);
     }
@@ -114,12 +116,12 @@ async fn list(client: &GatewayClient, json: bool) -> anyhow::Result<()> {
 }
 
 /// Fetches JSON without the size limit of [`GatewayClient::get`], which contexts and their list can exceed.
-async fn download(client: &GatewayClient, path: &str) -> anyhow::Result<Value> {
+async fn fetch_json(client: &GatewayClient, path: &str) -> anyhow::Result<Value> {
     let mut body = Vec::new();
     client.download(Method::GET, path, Bytes::new(), &mut body).await?;
     serde_json::from_slice(&body).context("the gateway's response is not JSON")
 }
 
-fn path(context: &str) -> String {
-    format!("{PATH}/{}", encode_path_segment(context))
+fn context_path(context: &str) -> String {
+    format!("{CONTEXTS_PATH}/{}", encode_path_segment(context))
 }

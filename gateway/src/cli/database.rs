@@ -60,8 +60,8 @@ pub(crate) async fn backup(args: BackupArgs) -> anyhow::Result<()> {
     let mut temp_file = NamedTempFile::new_in(parent_dir).with_context(write_error)?;
     match args.target.resolve()? {
         ResolvedTarget::Gateway(client, _) => {
-            let copy = temp_file.as_file_mut();
-            client.download(Method::POST, "/tidegate/v1/backup", Bytes::new(), copy).await?;
+            let backup_file = temp_file.as_file_mut();
+            client.download(Method::POST, "/tidegate/v1/backup", Bytes::new(), backup_file).await?;
         }
         ResolvedTarget::Directory(data) => {
             let _lock = lock_database(&data, GATEWAY_RUNNING)?;
@@ -71,8 +71,8 @@ pub(crate) async fn backup(args: BackupArgs) -> anyhow::Result<()> {
     temp_file.as_file().sync_all().with_context(write_error)?;
     temp_file.persist_noclobber(&file).map_err(|error| error.error).with_context(write_error)?;
     File::open(parent_dir).and_then(|directory| directory.sync_all()).with_context(write_error)?;
-    let bytes = file.metadata().with_context(write_error)?.len();
-    print(&[format!("wrote the backup to {} ({bytes} bytes)", file.display())])
+    let size = file.metadata().with_context(write_error)?.len();
+    print(&[format!("wrote the backup to {} ({size} bytes)", file.display())])
 }
 
 /// Runs `tidegate check` and prints the problems found.
@@ -86,7 +86,7 @@ pub(crate) async fn check(args: CheckArgs) -> anyhow::Result<()> {
         (None, data) => {
             let data = data.context("specify a backup file or --data")?;
             let lock = lock_database(&data, GATEWAY_RUNNING)?;
-            if store::has_missing_log(&data).await {
+            if store::has_missing_wal(&data).await {
                 findings.push(
                     "the write-ahead log is missing after an unclean stop, so the last commits may be lost".into(),
                 );

@@ -89,8 +89,8 @@ pub(crate) async fn run(args: ListenArgs) -> anyhow::Result<()> {
         args,
         stop,
         mqtt_client_id,
-        checked_subscriptions: false,
-        printed: 0,
+        has_checked_subscriptions: false,
+        printed_count: 0,
         backoff,
         last_notice,
     };
@@ -107,9 +107,9 @@ struct TopicListener {
     stop: CancellationToken,
     mqtt_client_id: Option<String>,
     /// Whether we have checked that a subscription feeds the topic.
-    checked_subscriptions: bool,
+    has_checked_subscriptions: bool,
     /// Messages printed and acknowledged.
-    printed: u64,
+    printed_count: u64,
     /// Reset whenever a message arrives.
     backoff: ClientBackoff,
     /// The last message written to standard error.
@@ -130,13 +130,13 @@ impl TopicListener {
 
     async fn listen(&mut self) -> anyhow::Result<()> {
         loop {
-            let opened = Instant::now();
+            let started_at = Instant::now();
             match self.run_session().await {
                 Ok(()) => return Ok(()),
                 Err(ConnectError::Fatal(error)) => return Err(error),
                 Err(ConnectError::Transient(reason)) => self.notify(format!("{reason}; trying again")),
             }
-            if opened.elapsed() > MAX_BACKOFF {
+            if started_at.elapsed() > MAX_BACKOFF {
                 self.backoff = ClientBackoff::default();
             }
             if unless_stopped(&self.stop, sleep(self.backoff.next_delay())).await.is_none() {
@@ -162,8 +162,8 @@ impl TopicListener {
             self.args.subscribe = false;
         }
         let consumer = self.consumer_spec().open(&self.client).await?;
-        if !self.checked_subscriptions {
-            self.checked_subscriptions = true;
+        if !self.has_checked_subscriptions {
+            self.has_checked_subscriptions = true;
             self.warn_if_no_subscription().await;
         }
         Ok(consumer)
@@ -182,7 +182,7 @@ impl TopicListener {
             && matching.iter().all(|entry| entry["nonPersistent"] != *non_persistent)
         {
             let kind = if *non_persistent { "non-persistent" } else { "persistent" };
-            let similar = self.similar_topic().await.map(|name| format!(" (did you mean {name}?)"));
+            let suggestion = self.similar_topic().await.map(|name| format!(" (did you mean {name}?)"));
             // An abandoned consumer would accumulate a backlog once the topic gets messages.
             let cleanup_hint = (!non_persistent && !self.args.unsubscribe).then(|| {
                 let subscriber = &self.args.subscriber;
@@ -190,7 +190,7 @@ impl TopicListener {
             });
             self.notify(format!(
                 "no subscription of the tenant sends to the {kind} topic {subscription} yet{}{}",
-                similar.unwrap_or_default(),
+                suggestion.unwrap_or_default(),
                 cleanup_hint.unwrap_or_default()
             ));
         }
@@ -199,15 +199,16 @@ impl TopicListener {
     /// Finds the subscribed topic whose name is closest to the requested one, if it is close enough to be a typo.
     async fn similar_topic(&self) -> Option<String> {
         let topic = &self.args.subscription;
-        let all = self
+        let page = self
             .client
             .get(&format!("/notification2/subscriptions?pageSize={MAX_SUBSCRIPTIONS_CHECKED}"))
             .await
             .ok()?;
-        let known =
-            all["subscriptions"].as_array()?.iter().filter(|entry| entry["nonPersistent"] == self.args.non_persistent);
+        let candidates =
+            page["subscriptions"].as_array()?.iter().filter(|entry| entry["nonPersistent"] == self.args.non_persistent);
         let distance = |name: &str| strsim::damerau_levenshtein(&name.to_lowercase(), &topic.to_lowercase());
-        let nearest = known.filter_map(|entry| entry["subscription"].as_str()).min_by_key(|name| distance(name))?;
+        let nearest =
+            candidates.filter_map(|entry| entry["subscription"].as_str()).min_by_key(|name| distance(name))?;
         (distance(nearest) <= topic.len() / 3).then(|| nearest.to_owned())
     }
 
@@ -242,7 +243,7 @@ impl TopicListener {
     /// Prints and acknowledges messages until the command is done (`Ok`) or the connection is lost.
     async fn receive(&mut self, consumer: &mut Consumer) -> Result<(), ConnectError> {
         let stop = self.stop.clone();
-        while self.args.count != Some(self.printed) {
+        while self.args.count != Some(self.printed_count) {
             let Some(notification) = unless_stopped(&stop, consumer.next()).await else { return Ok(()) };
             let notification = notification?;
             self.backoff = ClientBackoff::default();
@@ -250,7 +251,7 @@ impl TopicListener {
                 return Ok(());
             }
             consumer.acknowledge(&notification).await?;
-            self.printed += 1;
+            self.printed_count += 1;
         }
         Ok(())
     }

@@ -24,7 +24,7 @@ fn without_hidden_commands(cli: &Command) -> Command {
 ///
 /// # Errors
 /// Fails if writing to standard output fails.
-pub(super) fn completions(cli: &Command, shell: clap_complete::Shell) -> anyhow::Result<()> {
+pub(super) fn print_completions(cli: &Command, shell: clap_complete::Shell) -> anyhow::Result<()> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut without_hidden_commands(cli), env!("CARGO_PKG_NAME"), &mut script);
     print(&[String::from_utf8_lossy(&script).trim_end()])

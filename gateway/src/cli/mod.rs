@@ -126,7 +126,7 @@ pub fn main() -> ExitCode {
         Some(Command::Backup(args)) => run(database::backup(args)),
         Some(Command::Check(args)) => run(database::check(args)),
         Some(Command::Recover(args)) => run(database::recover(args)),
-        Some(Command::Completions { shell }) => manual::completions(&Cli::command(), shell),
+        Some(Command::Completions { shell }) => manual::print_completions(&Cli::command(), shell),
         Some(Command::ManPages { directory }) => manual::write_pages(&Cli::command(), &directory),
     };
     match result {

@@ -20,7 +20,7 @@ pub(crate) fn print(lines: &[impl std::fmt::Display]) -> anyhow::Result<()> {
     let mut out = io::stdout().lock();
     match lines.iter().try_for_each(|line| writeln!(out, "{line}")) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(StdoutClosed.into()),
-        written => written.context("cannot write to standard output"),
+        result => result.context("cannot write to standard output"),
     }
 }
 
@@ -53,13 +53,13 @@ pub(crate) fn table(headers: &[&str], left_aligned: usize, rows: impl Iterator<I
         std::iter::once(headers.iter().map(|&name| name.to_owned()).collect()).chain(rows.map(sanitize_row)).collect();
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or_default();
     let widths: Vec<_> = (0..headers.len()).map(width).collect();
-    let line = |row: &Vec<String>| {
+    let format_row = |row: &Vec<String>| {
         let cells = row.iter().zip(&widths).enumerate().map(|(column, (cell, width))| {
             if column < left_aligned { format!("{cell:<width$}") } else { format!("{cell:>width$}") }
         });
         cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
     };
-    rows.iter().map(line).collect()
+    rows.iter().map(format_row).collect()
 }
 
 fn sanitize_row(row: Vec<String>) -> Vec<String> {

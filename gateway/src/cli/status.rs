@@ -24,9 +24,9 @@ pub(crate) struct StatusArgs {
 /// Fails if the gateway is unreachable, or if any part of it needs attention.
 pub(crate) async fn run(args: StatusArgs) -> anyhow::Result<()> {
     let response = args.gateway.client()?.get("/tidegate/v1/status").await;
-    let is_unknown = matches!(&response, Err(error) if error.status() == Some(StatusCode::NOT_FOUND));
+    let is_not_found = matches!(&response, Err(error) if error.status() == Some(StatusCode::NOT_FOUND));
     let wrong_server = "the server is not Tidegate, or older than this command: check TIDEGATE_URL";
-    let status = if is_unknown { response.context(wrong_server)? } else { response? };
+    let status = if is_not_found { response.context(wrong_server)? } else { response? };
     let parts = status["parts"].as_array().context(wrong_server)?;
     if args.json {
         print(&[&status])?;

@@ -15,7 +15,7 @@ use crate::http::caller::{BaseUrl, Caller};
 struct ApiResource {
     /// The field name in `/platform`.
     name: &'static str,
-    media: &'static str,
+    media_name: &'static str,
     path: &'static str,
     /// The collection under `path`, and the field that holds its elements.
     collection: Option<(&'static str, &'static str)>,
@@ -26,7 +26,7 @@ struct ApiResource {
 const RESOURCES: [ApiResource; 8] = [
     ApiResource {
         name: "inventory",
-        media: "inventoryapi",
+        media_name: "inventoryapi",
         path: "/inventory",
         collection: Some(("managedObjects", "references")),
         links: &[
@@ -38,7 +38,7 @@ const RESOURCES: [ApiResource; 8] = [
     },
     ApiResource {
         name: "identity",
-        media: "identityapi",
+        media_name: "identityapi",
         path: "/identity",
         collection: None,
         links: &[
@@ -48,7 +48,7 @@ const RESOURCES: [ApiResource; 8] = [
     },
     ApiResource {
         name: "measurement",
-        media: "measurementapi",
+        media_name: "measurementapi",
         path: "/measurement",
         collection: Some(("measurements", "measurements")),
         links: &[
@@ -61,7 +61,7 @@ const RESOURCES: [ApiResource; 8] = [
     },
     ApiResource {
         name: "event",
-        media: "eventapi",
+        media_name: "eventapi",
         path: "/event",
         collection: Some(("events", "events")),
         links: &[
@@ -74,7 +74,7 @@ const RESOURCES: [ApiResource; 8] = [
     },
     ApiResource {
         name: "alarm",
-        media: "alarmapi",
+        media_name: "alarmapi",
         path: "/alarm",
         collection: Some(("alarms", "alarms")),
         links: &[
@@ -92,7 +92,7 @@ const RESOURCES: [ApiResource; 8] = [
     },
     ApiResource {
         name: "deviceControl",
-        media: "devicecontrolapi",
+        media_name: "devicecontrolapi",
         path: "/devicecontrol",
         collection: Some(("operations", "operations")),
         links: &[
@@ -105,14 +105,14 @@ const RESOURCES: [ApiResource; 8] = [
     },
     ApiResource {
         name: "tenant",
-        media: "tenantapi",
+        media_name: "tenantapi",
         path: "/tenant",
         collection: None,
         links: &[("currentTenant", "/currentTenant"), ("loginOptions", "/loginOptions")],
     },
     ApiResource {
         name: "user",
-        media: "userapi",
+        media_name: "userapi",
         path: "/user",
         collection: None,
         links: &[
@@ -125,15 +125,17 @@ const RESOURCES: [ApiResource; 8] = [
 ];
 
 impl ApiResource {
-    fn render(&self, base: &str) -> Value {
-        let self_url = format!("{base}{}", self.path);
+    fn render(&self, base_url: &str) -> Value {
+        let self_url = format!("{base_url}{}", self.path);
         let links = self.links.iter().map(|(name, rest)| ((*name).to_owned(), format!("{self_url}{rest}").into()));
         let mut resource: Map<_, _> = links.collect();
-        if let Some((collection, elements)) = self.collection {
+        if let Some((collection, elements_field)) = self.collection {
             // Cumulocity returns no elements here. One client requires an array for `references`.
-            let empty = if elements == "references" { json!([]) } else { Value::Null };
-            resource
-                .insert(collection.to_owned(), json!({"self": format!("{self_url}/{collection}"), elements: empty}));
+            let empty = if elements_field == "references" { json!([]) } else { Value::Null };
+            resource.insert(
+                collection.to_owned(),
+                json!({"self": format!("{self_url}/{collection}"), elements_field: empty}),
+            );
         }
         resource.insert("self".to_owned(), self_url.into());
         resource.into()
@@ -142,10 +144,10 @@ impl ApiResource {
 
 /// GET `/platform`.
 pub(crate) async fn platform(caller: Caller, headers: HeaderMap) -> Response {
-    let base = &caller.base_url;
+    let base_url = &caller.base_url;
     let mut platform: Map<_, _> =
-        RESOURCES.iter().map(|resource| (resource.name.to_owned(), resource.render(base))).collect();
-    platform.insert("self".to_owned(), format!("{base}/platform").into());
+        RESOURCES.iter().map(|resource| (resource.name.to_owned(), resource.render(base_url))).collect();
+    platform.insert("self".to_owned(), format!("{base_url}/platform").into());
     read_response(&headers, "platformapi", Value::from(platform).to_string().into_bytes())
 }
 
@@ -153,7 +155,7 @@ pub(crate) async fn platform(caller: Caller, headers: HeaderMap) -> Response {
 pub(crate) async fn resource(caller: Caller, uri: Uri, headers: HeaderMap) -> Result<Response, ApiError> {
     let resource = RESOURCES.iter().find(|resource| resource.path == uri.path());
     let resource = resource.ok_or_else(|| ApiError::not_found("general", "There is nothing at this path."))?;
-    Ok(read_response(&headers, resource.media, resource.render(&caller.base_url).to_string().into_bytes()))
+    Ok(read_response(&headers, resource.media_name, resource.render(&caller.base_url).to_string().into_bytes()))
 }
 
 /// The paths that [`resource`] serves.
@@ -163,22 +165,22 @@ pub(crate) fn resource_paths() -> impl Iterator<Item = &'static str> {
 
 /// GET `/tenant/currentTenant`.
 pub(crate) async fn tenant(caller: Caller, headers: HeaderMap) -> Response {
-    let base = &caller.base_url;
-    let domain = base.split_once("://").map_or("", |(_, rest)| rest).split(['/', ':']).next();
+    let base_url = &caller.base_url;
+    let domain = base_url.split_once("://").map_or("", |(_, rest)| rest).split(['/', ':']).next();
     let body = json!({
         "name": caller.principal.tenant.as_str(),
         "domainName": domain,
         "allowCreateTenants": false,
         "customProperties": {},
         "applications": {"references": []},
-        "self": format!("{base}/tenant/currentTenant"),
+        "self": format!("{base_url}/tenant/currentTenant"),
     });
     read_response(&headers, "currenttenant", body.to_string().into_bytes())
 }
 
 /// GET `/tenant/loginOptions`, without authentication. Basic is the only login method. Devices get tokens over MQTT.
-pub(crate) async fn login_options(State(_): AppState, BaseUrl(base): BaseUrl, headers: HeaderMap) -> Response {
-    let self_url = format!("{base}/tenant/loginOptions");
+pub(crate) async fn login_options(State(_): AppState, BaseUrl(base_url): BaseUrl, headers: HeaderMap) -> Response {
+    let self_url = format!("{base_url}/tenant/loginOptions");
     let option = json!({
         "self": format!("{self_url}/BASIC"),
         "type": "BASIC",

@@ -18,7 +18,7 @@ const MEDIA_TYPE: &str = "application/vnd.com.nsn.cumulocity.error+json";
 #[derive(Debug, PartialEq, Eq)]
 pub struct ApiError {
     pub(super) status: StatusCode,
-    pub(super) error: Cow<'static, str>,
+    pub(super) identifier: Cow<'static, str>,
     pub(super) message: Cow<'static, str>,
     header: Option<(&'static str, &'static str)>,
     /// The index of the object that failed in a bulk request.
@@ -28,7 +28,7 @@ pub struct ApiError {
 impl ApiError {
     /// Creates an error from a Cumulocity error identifier and a message.
     pub fn new(status: StatusCode, error: impl Into<Cow<'static, str>>, message: impl Into<Cow<'static, str>>) -> Self {
-        Self { status, error: error.into(), message: message.into(), header: None, failed_index: None }
+        Self { status, identifier: error.into(), message: message.into(), header: None, failed_index: None }
     }
 
     /// Whether the same request may succeed later.
@@ -73,7 +73,7 @@ impl fmt::Display for ApiError {
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        let mut body = serde_json::json!({"error": self.error, "message": self.message, "info": INFO_URL});
+        let mut body = serde_json::json!({"error": self.identifier, "message": self.message, "info": INFO_URL});
         if let Some(index) = self.failed_index {
             body["bulkRequest"] = serde_json::json!({"failedIndex": index});
         }
@@ -88,6 +88,6 @@ impl IntoResponse for ApiError {
 impl<E: Into<Problem>> From<E> for ApiError {
     fn from(error: E) -> Self {
         let Problem { kind, message, header } = error.into();
-        Self { status: kind.status(), error: kind.identifier().into(), message, header, failed_index: None }
+        Self { status: kind.status(), identifier: kind.identifier().into(), message, header, failed_index: None }
     }
 }

@@ -12,8 +12,8 @@ pub(crate) const MANAGED_OBJECT_PATH: &str = "/inventory/managedObjects/";
 /// Parses an id in a path or parameter: decimal digits, at most 2^63 - 1.
 #[must_use]
 pub fn parse_id(text: &str) -> Option<u64> {
-    let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    let id: i64 = text.parse().ok().filter(|_| digits)?;
+    let is_decimal = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    let id: i64 = text.parse().ok().filter(|_| is_decimal)?;
     Some(id.cast_unsigned())
 }
 
@@ -44,9 +44,9 @@ pub(crate) fn scalar_text<'a>(raw: &'a str, field: &str) -> Result<Cow<'a, str>,
 /// Appends the string field `name`. `text` is the result of [`scalar_text`] for `raw`.
 pub(crate) fn push_text(name: &str, raw: &str, text: &str, out: &mut Vec<u8>) {
     if raw.starts_with('"') {
-        json::push_field(name, raw, out);
+        json::write_field(name, raw, out);
     } else {
-        json::push_string_field(name, text, out);
+        json::write_string_field(name, text, out);
     }
 }
 
@@ -63,7 +63,7 @@ pub(crate) fn check_name(name: &str) -> Result<(), InvalidInput> {
 
 /// Builds one error for all missing mandatory fields, in Cumulocity's wording. `fields` pairs each name with whether it
 /// is present.
-pub(crate) fn missing_fields(fields: &[(&str, bool)]) -> InvalidInput {
+pub(crate) fn missing_fields_error(fields: &[(&str, bool)]) -> InvalidInput {
     let names: Vec<_> = fields.iter().filter(|(_, present)| !present).map(|(name, _)| *name).collect();
     InvalidInput::new("", format!("Following mandatory fields should be included: {}", names.join(",")))
 }
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn all_missing_fields_are_named() {
-        let error = missing_fields(&[("source", false), ("type", true), ("time", false)]);
+        let error = missing_fields_error(&[("source", false), ("type", true), ("time", false)]);
         assert_eq!(error.to_string(), "Following mandatory fields should be included: source,time");
     }
 

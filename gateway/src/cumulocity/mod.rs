@@ -43,7 +43,7 @@ use crate::http::shared_state::{HandlerState, SharedState};
 /// The state of the Cumulocity APIs. It dereferences to [`SharedState`].
 pub struct App {
     /// The state that all protocol families share.
-    pub core: Arc<SharedState>,
+    pub shared: Arc<SharedState>,
     /// The in-memory index of managed objects.
     pub inventory: Arc<InventoryIndex>,
     /// The availability of monitored devices.
@@ -83,7 +83,7 @@ impl Deref for App {
     type Target = SharedState;
 
     fn deref(&self) -> &SharedState {
-        &self.core
+        &self.shared
     }
 }
 
@@ -91,6 +91,6 @@ impl HandlerState for Arc<App> {
     type Error = ApiError;
 
     fn shared(&self) -> &SharedState {
-        &self.core
+        &self.shared
     }
 }

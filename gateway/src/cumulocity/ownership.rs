@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::App;
-use super::device_data::stored::id_list;
+use super::device_data::table_mapping::id_list;
 use super::error::ApiError;
 use crate::access::{Principal, Role};
 use crate::http::caller::Caller;
@@ -23,7 +23,7 @@ pub(crate) async fn require<'a>(
     };
     let principal = &caller.principal;
     let objects: BTreeSet<u64> = objects.into_iter().collect();
-    let owned = sqlx::query_scalar(
+    let owned_count_query = sqlx::query_scalar(
         "SELECT count(*) FROM managed_object
          WHERE id IN (SELECT value FROM json_each(?)) AND tenant = ? AND '{' || body || '}' ->> '$.owner' = ?",
     )
@@ -32,8 +32,8 @@ pub(crate) async fn require<'a>(
     .bind(&*principal.user)
     .fetch_one(&app.store);
     // Boxed to keep this large future out of every request's state.
-    let owned: i64 = Box::pin(owned).await?;
-    if objects.is_empty() || owned.cast_unsigned() < objects.len() as u64 {
+    let owned_count: i64 = Box::pin(owned_count_query).await?;
+    if objects.is_empty() || owned_count.cast_unsigned() < objects.len() as u64 {
         return Err(denied.into());
     }
     Ok(principal)

@@ -10,13 +10,13 @@ pub struct ProcessingOptions {
     pub(crate) mode: ProcessingMode,
     /// Set for MQTT publications. They are acknowledged even if a topic is full, so the other topics must still get
     /// their messages.
-    pub(crate) missed: Option<MissedTopics>,
+    pub(crate) missed_topics: Option<MissedTopics>,
 }
 
 impl ProcessingOptions {
     /// The options of an HTTP request without the header.
     pub(crate) fn persistent() -> Self {
-        Self { mode: ProcessingMode::Persistent, missed: None }
+        Self { mode: ProcessingMode::Persistent, missed_topics: None }
     }
 
     /// Whether the object is kept in the operational store.
@@ -26,12 +26,15 @@ impl ProcessingOptions {
 
     /// Returns the options for the object at `index` in a batch whose objects succeed or fail independently.
     pub(crate) fn for_object(&self, index: usize) -> Self {
-        Self { mode: self.mode, missed: self.missed.as_ref().map(|missed| missed.for_request(index)) }
+        Self {
+            mode: self.mode,
+            missed_topics: self.missed_topics.as_ref().map(|missed_topics| missed_topics.for_request(index)),
+        }
     }
 
     /// Creates an empty pipeline request.
     pub(crate) fn into_request(self) -> PipelineRequest {
-        PipelineRequest { missed: self.missed, ..PipelineRequest::default() }
+        PipelineRequest { missed: self.missed_topics, ..PipelineRequest::default() }
     }
 }
 

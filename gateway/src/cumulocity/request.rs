@@ -10,7 +10,7 @@ use hyper::http::request::Parts;
 use serde_json::Value;
 
 use super::error::ApiError;
-use super::fields::{missing_fields, parse_id};
+use super::fields::{missing_fields_error, parse_id};
 use super::paging::{PageEnvelope, PageRequest, QueryParameters};
 use super::processing_mode::{ProcessingMode, ProcessingOptions};
 use crate::base::json;
@@ -58,13 +58,13 @@ pub(crate) fn render_json_page(
 
 /// Parses up to `max_elements` objects of a collection. An error includes the index of the invalid object.
 pub(crate) fn parse_elements<'a, T>(
-    members: &JsonFields<'a>,
+    fields: &JsonFields<'a>,
     array_name: &str,
     max_elements: usize,
     limits: &JsonLimits,
     parse: impl Fn(JsonFields<'a>) -> Result<T, InvalidInput>,
 ) -> Result<Vec<T>, ApiError> {
-    let array = members.get(array_name).ok_or_else(|| missing_fields(&[(array_name, false)]))?;
+    let array = fields.get(array_name).ok_or_else(|| missing_fields_error(&[(array_name, false)]))?;
     let mut elements = Vec::new();
     json::for_each_element(array, |raw| {
         if elements.len() == max_elements {
@@ -82,8 +82,11 @@ pub(crate) fn parse_elements<'a, T>(
 }
 
 /// Returns a request's processing options. Only requests for MQTT publications have the extension `MissedTopics`.
-pub(crate) fn processing_mode(headers: &HeaderMap, extensions: &Extensions) -> Result<ProcessingOptions, ApiError> {
+pub(crate) fn parse_processing_options(
+    headers: &HeaderMap,
+    extensions: &Extensions,
+) -> Result<ProcessingOptions, ApiError> {
     static HEADER: HeaderName = HeaderName::from_static("x-cumulocity-processing-mode");
     let mode = ProcessingMode::from_header(headers.get(&HEADER).map(HeaderValue::as_bytes))?;
-    Ok(ProcessingOptions { mode, missed: extensions.get().cloned() })
+    Ok(ProcessingOptions { mode, missed_topics: extensions.get().cloned() })
 }

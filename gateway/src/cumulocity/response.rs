@@ -10,7 +10,7 @@ pub(crate) struct WriteResponse {
     pub(crate) status: StatusCode,
     pub(crate) location: Option<String>,
     /// The vendor media type without its prefix, such as `measurement`.
-    pub(crate) media: &'static str,
+    pub(crate) media_name: &'static str,
 }
 
 impl WriteResponse {
@@ -23,7 +23,7 @@ impl WriteResponse {
         let body = match accept {
             None => Body::empty(),
             Some(accept) => {
-                response = response.header(CONTENT_TYPE, media_type(accept, self.media));
+                response = response.header(CONTENT_TYPE, media_type(accept, self.media_name));
                 body().into()
             }
         };
@@ -32,9 +32,9 @@ impl WriteResponse {
 }
 
 /// Returns the vendor type if the client asks for one, otherwise plain JSON. There is never a 406.
-fn media_type(accept: &[u8], media: &str) -> HeaderValue {
+fn media_type(accept: &[u8], media_name: &str) -> HeaderValue {
     if memchr::memmem::find(accept, b"vnd.com.nsn.cumulocity").is_some() {
-        let vendor = ["application/vnd.com.nsn.cumulocity.", media, "+json;charset=UTF-8;ver=0.9"].concat();
+        let vendor = ["application/vnd.com.nsn.cumulocity.", media_name, "+json;charset=UTF-8;ver=0.9"].concat();
         vendor.try_into().expect("invariant: media type names are valid in a header")
     } else {
         HeaderValue::from_static("application/json")
@@ -42,7 +42,7 @@ fn media_type(accept: &[u8], media: &str) -> HeaderValue {
 }
 
 /// Builds the response to a GET of an object or a collection.
-pub(crate) fn read_response(headers: &HeaderMap, media: &'static str, body: Vec<u8>) -> Response {
+pub(crate) fn read_response(headers: &HeaderMap, media_name: &'static str, body: Vec<u8>) -> Response {
     let accept = headers.get(ACCEPT).map_or(&b""[..], |accept| accept.as_bytes());
-    ([(CONTENT_TYPE, media_type(accept, media))], body).into_response()
+    ([(CONTENT_TYPE, media_type(accept, media_name))], body).into_response()
 }

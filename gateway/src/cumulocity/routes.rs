@@ -5,23 +5,23 @@ use std::sync::Arc;
 use axum::routing::{get, post};
 
 use super::alarms::alarm::Alarm;
-use super::alarms::requests as alarms;
-use super::binaries::{event_requests as attachments, inventory_requests as files};
+use super::alarms::handlers as alarms;
+use super::binaries::{event_handlers as attachments, inventory_handlers as files};
 use super::device_data::{handlers, ingest};
 use super::events::event::Event;
-use super::events::requests as events;
+use super::events::handlers as events;
 use super::inventory::relation::LinkKind;
 use super::inventory::{
-    child_requests as children, collection_requests as collection, external_id_requests as identity,
-    requests as inventory,
+    child_handlers as children, collection_handlers as collection, external_id_handlers as identity,
+    handlers as inventory,
 };
 use super::measurements::measurement::Measurement;
-use super::measurements::{series_requests, supported_series};
+use super::measurements::{series_handlers, supported_series};
 use super::notifications::{
-    subscription_requests as subscriptions, token_requests as tokens, websocket_upgrade as consumer,
+    subscription_handlers as subscriptions, token_handlers as tokens, websocket_upgrade as consumer,
 };
+use super::operations::handlers as operations;
 use super::operations::operation::Operation;
-use super::operations::requests as operations;
 use super::{App, discovery};
 use crate::http::router_bypass::FastRoute;
 use crate::http::routes::{HttpRoute, route};
@@ -34,14 +34,14 @@ pub(crate) fn stateful_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
 fn inventory_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
     let children = LinkKind::ALL.into_iter().flat_map(|kind| {
         let collection = format!("/inventory/managedObjects/{{id}}/{}", kind.collection_name());
-        let one = format!("{collection}/{{child}}");
+        let child_path = format!("{collection}/{{child}}");
         [
             route(
                 collection,
                 "GET, POST, DELETE",
                 get(children::list).post(children::create).delete(children::delete_many),
             ),
-            route(one, "GET, DELETE", get(children::get).delete(children::delete)),
+            route(child_path, "GET, DELETE", get(children::get).delete(children::delete)),
         ]
     });
     children.chain([
@@ -124,7 +124,7 @@ fn subscription_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
 }
 
 /// Fast paths for the most frequent of the [`stateless_routes`].
-pub(crate) fn shortcuts(app: &Arc<App>) -> [FastRoute; 2] {
+pub(crate) fn fast_routes(app: &Arc<App>) -> [FastRoute; 2] {
     [
         FastRoute::post("/measurement/measurements", ingest::create::<Measurement>, app.clone()),
         FastRoute::post("/event/events", ingest::create::<Event>, app.clone()),
@@ -142,7 +142,7 @@ pub(crate) fn stateless_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
                 .post(ingest::create::<Measurement>)
                 .delete(handlers::delete_all::<Measurement>),
         ),
-        route("/measurement/measurements/series", "GET", get(series_requests::series)),
+        route("/measurement/measurements/series", "GET", get(series_handlers::series)),
         route("/inventory/managedObjects/{id}/supportedSeries", "GET", get(supported_series::series)),
         route("/inventory/managedObjects/{id}/supportedMeasurements", "GET", get(supported_series::fragments)),
         route(

@@ -33,7 +33,7 @@ pub(crate) fn stateless_routes() -> impl Iterator<Item = HttpRoute<Arc<DshState>
     [
         route("/tidegate/v1/streams", "GET", get(streams::list)),
         route("/tidegate/v1/streams/{name}/records", "GET, POST", get(records::list).post(records::create)),
-        route("/tidegate/v1/streams/{name}/latest", "GET", get(records::latest)),
+        route("/tidegate/v1/streams/{name}/latest", "GET", get(records::list_latest)),
         route("/tidegate/v1/api-clients", "GET", get(clients::list)),
         route("/auth/v0/token", "POST", post(tokens::create_rest_token)),
         route("/datastreams/v0/mqtt/token", "POST", post(tokens::create_mqtt_token)),

@@ -64,14 +64,14 @@ impl StartCanaryRequest {
         let current = subscription
             .plugin_at(position)
             .ok_or_else(|| InvalidInput::new("place", format!("the subscription has no plugin at {position}")))?;
-        let fragments = BuiltInPlugin::FragmentsToCopy.name();
-        if [current.plugin.as_str(), &self.plugin].contains(&fragments) {
-            let text = format!("'{fragments}' implements 'fragmentsToCopy' and has no versions");
+        let fragments_plugin = BuiltInPlugin::FragmentsToCopy.name();
+        if [current.plugin.as_str(), &self.plugin].contains(&fragments_plugin) {
+            let text = format!("'{fragments_plugin}' implements 'fragmentsToCopy' and has no versions");
             return Err(InvalidInput::new("plugin", text));
         }
         let settings = self.settings.unwrap_or_else(|| current.settings.clone());
-        let plugin_use = PluginRef { plugin: self.plugin, version: self.version, settings };
-        Ok(CanarySpec { place: position, named: plugin_use, share: self.share, since_ms })
+        let plugin_ref = PluginRef { plugin: self.plugin, version: self.version, settings };
+        Ok(CanarySpec { place: position, named: plugin_ref, share: self.share, since_ms })
     }
 }
 
@@ -93,8 +93,8 @@ pub struct ActiveCanary {
     pub(super) world: World,
     pub(super) step: usize,
     /// The canary handles the slots below this number.
-    slots: u32,
-    since: Instant,
+    slot_count: u32,
+    started_at: Instant,
     statistics: Mutex<CanaryStatistics>,
 }
 
@@ -145,8 +145,8 @@ impl ActiveCanary {
             instance,
             world,
             step,
-            slots: share_to_slots(share),
-            since: Instant::now(),
+            slot_count: share_to_slots(share),
+            started_at: Instant::now(),
             statistics: Mutex::default(),
         }
     }
@@ -154,7 +154,7 @@ impl ActiveCanary {
     /// Whether the canary handles the sources in this slot. A larger share includes all slots of a smaller one.
     #[must_use]
     pub fn covers(&self, slot: Slot) -> bool {
-        u32::from(slot) < self.slots
+        u32::from(slot) < self.slot_count
     }
 
     /// Records the comparison, and returns the canary's result. If the canary failed, returns the current version's.
@@ -175,8 +175,8 @@ impl ActiveCanary {
 
     /// When the comparison started.
     #[must_use]
-    pub fn since(&self) -> Instant {
-        self.since
+    pub fn started_at(&self) -> Instant {
+        self.started_at
     }
 }
 
@@ -207,12 +207,12 @@ impl CanaryStatistics {
     #[must_use]
     pub fn rollback_reason(&self, limits: CanaryLimits) -> Option<String> {
         let Self { messages, last_fault, .. } = self;
-        let last = last_fault.as_ref()?;
+        let fault = last_fault.as_ref()?;
         let (current_faults, canary_faults) = (self.current.faults, self.canary.faults);
-        let is_permanent = matches!(last, PluginFault::Quarantined(_) | PluginFault::Unavailable(_));
+        let is_permanent = matches!(fault, PluginFault::Quarantined(_) | PluginFault::Unavailable(_));
         let too_often = *messages >= limits.min_messages && canary_faults * 100 > limits.max_fault_percent * messages;
         (canary_faults > current_faults && (is_permanent || too_often))
-            .then(|| format!("it failed on {canary_faults} of {messages} messages, most recently with: {last}"))
+            .then(|| format!("it failed on {canary_faults} of {messages} messages, most recently with: {fault}"))
     }
 }
 
@@ -277,10 +277,10 @@ mod tests {
 
     #[test]
     fn failing_canary_is_rolled_back() {
-        let side = |faults| VersionStatistics { faults, ..VersionStatistics::default() };
+        let version_statistics = |faults| VersionStatistics { faults, ..VersionStatistics::default() };
         let failure = |messages, current, canary| {
             let last_fault = (canary > 0).then(fault);
-            let (current, canary) = (side(current), side(canary));
+            let (current, canary) = (version_statistics(current), version_statistics(canary));
             CanaryStatistics { messages, current, canary, last_fault, ..CanaryStatistics::default() }
                 .rollback_reason(LIMITS)
         };
@@ -296,7 +296,7 @@ mod tests {
         );
         let quarantined = CanaryStatistics {
             messages: 1,
-            canary: side(1),
+            canary: version_statistics(1),
             last_fault: Some(PluginFault::Quarantined("it traps".into())),
             ..CanaryStatistics::default()
         };

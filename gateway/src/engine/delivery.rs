@@ -32,8 +32,8 @@ pub fn decode_held(tenant: &Tenant, stored: &Bytes, held: &HeldMetadata) -> Opti
     let ParsedNotification { description, action, body, .. } = ParsedNotification::parse(stored);
     let path = str::from_utf8(&description).ok()?.strip_prefix('/')?.strip_prefix(tenant.as_str())?;
     let (kind, source) = path.strip_prefix('/')?.split_once('/')?;
-    let action = Action::ALL.into_iter().find(|known| known.as_str().as_bytes() == action)?;
-    let HeldMetadata { api, kind: type_, time, .. } = held;
+    let action = Action::ALL.into_iter().find(|candidate| candidate.as_str().as_bytes() == action)?;
+    let HeldMetadata { api, kind: message_type, time, .. } = held;
     let (tenant, source) = (tenant.clone(), source.into());
     Some((
         Message {
@@ -41,7 +41,7 @@ pub fn decode_held(tenant: &Tenant, stored: &Bytes, held: &HeldMetadata) -> Opti
             api: api.clone().with_type(kind),
             action,
             source,
-            kind: type_.clone(),
+            kind: message_type.clone(),
             time: time.clone(),
             body,
         },
@@ -59,12 +59,12 @@ fn render_frame(epoch: u64, id: u64, stored: &str) -> String {
 
 /// Appends the stored form to `frame`, inserting the `message-id` line.
 fn append_with_id(mut frame: String, id: u64, stored: &str) -> String {
-    let blank = find_blank_line(stored.as_bytes());
-    frame.push_str(&stored[..blank.start]);
+    let blank_line = find_blank_line(stored.as_bytes());
+    frame.push_str(&stored[..blank_line.start]);
     frame.push_str("\nmessage-id:");
     frame.push_str(itoa::Buffer::new().format(backlog::message_id(id)));
     frame.push_str("\n\n");
-    frame.push_str(&stored[blank.end..]);
+    frame.push_str(&stored[blank_line.end..]);
     frame
 }
 

@@ -50,12 +50,12 @@ impl HeldRetrier {
 
     /// `retry_tasks` has a task for each subscription whose message is at the head of a queue, by subscription id.
     async fn scan(&self, retry_tasks: &mut HashMap<u64, AbortOnDropHandle<()>>) {
-        let mut leading = BTreeMap::new();
+        let mut queue_leaders = BTreeMap::new();
         for (topic, subscriptions) in self.topics.with_held_messages() {
             let tenant = &topic.key().tenant;
             let (existing, deleted): (Vec<_>, Vec<_>) =
                 subscriptions.into_iter().partition(|holder| self.routes.get(tenant, holder.subscription).is_some());
-            leading.extend(
+            queue_leaders.extend(
                 existing
                     .iter()
                     .filter(|holder| holder.leads_a_queue)
@@ -64,8 +64,8 @@ impl HeldRetrier {
             self.drop_orphaned(&topic, deleted.iter().map(|holder| holder.subscription).collect()).await;
         }
         // Abort the other tasks, so that a subscription's backoff starts over if it fails again.
-        retry_tasks.retain(|subscription, _| leading.contains_key(subscription));
-        for (subscription, tenant) in leading {
+        retry_tasks.retain(|subscription, _| queue_leaders.contains_key(subscription));
+        for (subscription, tenant) in queue_leaders {
             retry_tasks.entry(subscription).or_insert_with(|| {
                 let task = retry(self.pipeline.clone(), tenant, subscription, self.max_backoff);
                 AbortOnDropHandle::new(tokio::spawn(supervised("held messages", task)))
@@ -81,7 +81,7 @@ impl HeldRetrier {
                 .flat_map(|id| topic.oldest_held_by_subscription(*id, DELETE_BATCH_SIZE))
                 .take(DELETE_BATCH_SIZE)
                 .collect();
-            let missed = ids.len() * topic.active_consumers();
+            let missed = ids.len() * topic.active_consumer_count();
             if ids.is_empty() {
                 return;
             }

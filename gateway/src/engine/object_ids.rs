@@ -13,7 +13,7 @@ const BLOCK_SIZE: u64 = 1 << 16;
 pub struct ObjectIds {
     block: Mutex<IdBlock>,
     /// Held while a block is being reserved.
-    reserving: tokio::sync::Mutex<()>,
+    reservation_lock: tokio::sync::Mutex<()>,
 }
 
 #[derive(Clone, Copy)]
@@ -24,10 +24,10 @@ struct IdBlock {
 
 impl ObjectIds {
     /// Starts at the first id that has not been reserved.
-    pub async fn load(store: &sqlx::SqlitePool) -> Result<Self, StoreError> {
-        let next: i64 = sqlx::query_scalar("SELECT v FROM meta WHERE k = 'object_id'").fetch_one(store).await?;
+    pub async fn load(readers: &sqlx::SqlitePool) -> Result<Self, StoreError> {
+        let next: i64 = sqlx::query_scalar("SELECT v FROM meta WHERE k = 'object_id'").fetch_one(readers).await?;
         let next = next.cast_unsigned();
-        Ok(Self { block: Mutex::new(IdBlock { next, end: next }), reserving: tokio::sync::Mutex::new(()) })
+        Ok(Self { block: Mutex::new(IdBlock { next, end: next }), reservation_lock: tokio::sync::Mutex::new(()) })
     }
 
     /// Allocates `count` consecutive ids and returns the first. Waits for a commit if the block is used up.
@@ -35,7 +35,7 @@ impl ObjectIds {
         if let Some(first) = self.try_allocate(count) {
             return Ok(first);
         }
-        let _reserving = self.reserving.lock().await;
+        let _guard = self.reservation_lock.lock().await;
         // Another request may have reserved a block while this one waited.
         if let Some(first) = self.try_allocate(count) {
             return Ok(first);

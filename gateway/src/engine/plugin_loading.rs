@@ -50,9 +50,9 @@ impl SubscriptionPluginLoader<'_> {
     pub async fn load_canary(
         &self,
         subscription: u64,
-        load_canary: &mut CanarySpec,
+        canary: &mut CanarySpec,
     ) -> Result<PluginInstance, PluginLoadError> {
-        self.load(load_canary.place.world, &mut load_canary.named, subscription, "canary").await
+        self.load(canary.place.world, &mut canary.named, subscription, "canary").await
     }
 
     /// Loads each plugin in `plugin_refs`. `field` is the list's name in errors.
@@ -62,13 +62,13 @@ impl SubscriptionPluginLoader<'_> {
     pub async fn load_list(
         &self,
         world: World,
-        list: &mut [PluginRef],
+        plugin_refs: &mut [PluginRef],
         subscription: u64,
         field: &str,
     ) -> Result<Vec<PluginInstance>, PluginLoadError> {
-        let mut instances = Vec::with_capacity(list.len());
-        for (index, plugin_use) in list.iter_mut().enumerate() {
-            instances.push(self.load(world, plugin_use, subscription, &format!("{field}[{index}]")).await?);
+        let mut instances = Vec::with_capacity(plugin_refs.len());
+        for (index, plugin_ref) in plugin_refs.iter_mut().enumerate() {
+            instances.push(self.load(world, plugin_ref, subscription, &format!("{field}[{index}]")).await?);
         }
         Ok(instances)
     }
@@ -80,29 +80,29 @@ impl SubscriptionPluginLoader<'_> {
     pub async fn load(
         &self,
         world: World,
-        plugin_use: &mut PluginRef,
+        plugin_ref: &mut PluginRef,
         subscription: u64,
         field: &str,
     ) -> Result<PluginInstance, PluginLoadError> {
         let plugin = match self.mode {
-            LoadMode::Placeholder => Plugin::loading(self.plugin_id(plugin_use), world),
+            LoadMode::Placeholder => Plugin::loading(self.plugin_id(plugin_ref), world),
             LoadMode::Lenient => self
-                .find(plugin_use, field)
+                .find(plugin_ref, field)
                 .await
-                .unwrap_or_else(|error| self.unavailable_placeholder(world, plugin_use, &error)),
-            LoadMode::Strict => self.find(plugin_use, field).await?,
+                .unwrap_or_else(|error| self.unavailable_placeholder(world, plugin_ref, &error)),
+            LoadMode::Strict => self.find(plugin_ref, field).await?,
         };
         if plugin.world() != world {
             let text = format!(
                 "'{}' is a {}, but a {} is required here",
-                plugin_use.plugin,
+                plugin_ref.plugin,
                 plugin.world().name(),
                 world.name()
             );
             return Err(InvalidInput::new(&format!("{field}.plugin"), text).into());
         }
-        plugin_use.version = plugin.id().tenant.as_ref().map(|_| plugin.id().version);
-        self.configure(&plugin, plugin_use.settings.as_str(), subscription, field).await
+        plugin_ref.version = plugin.id().tenant.as_ref().map(|_| plugin.id().version);
+        self.configure(&plugin, plugin_ref.settings.as_str(), subscription, field).await
     }
 
     /// Configures an instance of a plugin. `field` is its path in errors, or empty if the plugin's own errors name the
@@ -155,8 +155,8 @@ impl SubscriptionPluginLoader<'_> {
         &self,
         plugins: impl IntoIterator<Item = &PluginRef>,
     ) -> Result<(), PluginLoadError> {
-        for plugin_use in plugins.into_iter().filter(|plugin_use| plugin_use.version.is_some()) {
-            match self.registry.version(self.tenant, &plugin_use.plugin, plugin_use.version).await {
+        for plugin_ref in plugins.into_iter().filter(|plugin_ref| plugin_ref.version.is_some()) {
+            match self.registry.version(self.tenant, &plugin_ref.plugin, plugin_ref.version).await {
                 Err(missing @ RegistryError::Missing { .. }) => {
                     return Err(InvalidInput::new("", missing.to_string()).into());
                 }
@@ -197,10 +197,10 @@ impl SubscriptionPluginLoader<'_> {
         }
     }
 
-    fn unavailable_placeholder(&self, world: World, plugin_use: &PluginRef, error: &PluginLoadError) -> Plugin {
-        let PluginRef { plugin, version, .. } = plugin_use;
+    fn unavailable_placeholder(&self, world: World, plugin_ref: &PluginRef, error: &PluginLoadError) -> Plugin {
+        let PluginRef { plugin, version, .. } = plugin_ref;
         tracing::error!(tenant = %self.tenant, plugin, version, %error, "cannot load a plugin of a subscription");
-        Plugin::unavailable(self.plugin_id(plugin_use), world, &error.to_string())
+        Plugin::unavailable(self.plugin_id(plugin_ref), world, &error.to_string())
     }
 
     /// The id of a plugin in a stored subscription.

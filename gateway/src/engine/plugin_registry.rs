@@ -169,30 +169,30 @@ impl From<sqlx::Error> for RegistryError {
 
 /// Stores and loads the uploaded plugins of all tenants.
 pub struct PluginRegistry {
-    store: SqlitePool,
+    readers: SqlitePool,
     writer: Writer,
     plugins: Plugins,
     limits: RegistryLimits,
     /// Limits concurrent uploads.
-    uploads: KeyedSemaphore<Tenant>,
+    upload_permits: KeyedSemaphore<Tenant>,
     /// Serializes a tenant's uploads, because each checks the limits on versions and bytes.
-    uploading: KeyedLocks<Tenant>,
-    loading: KeyedLocks<PluginId>,
+    upload_locks: KeyedLocks<Tenant>,
+    load_locks: KeyedLocks<PluginId>,
     loaded: Mutex<HashMap<PluginId, WeakPlugin>>,
 }
 
 impl PluginRegistry {
     /// Creates a registry for the plugins in the database.
     #[must_use]
-    pub fn new(store: SqlitePool, writer: Writer, plugins: Plugins, limits: RegistryLimits) -> Self {
+    pub fn new(readers: SqlitePool, writer: Writer, plugins: Plugins, limits: RegistryLimits) -> Self {
         Self {
-            store,
+            readers,
             writer,
             plugins,
             limits,
-            uploads: KeyedSemaphore::new(MAX_CONCURRENT_UPLOADS, MAX_CONCURRENT_UPLOADS_PER_TENANT),
-            uploading: KeyedLocks::new(),
-            loading: KeyedLocks::new(),
+            upload_permits: KeyedSemaphore::new(MAX_CONCURRENT_UPLOADS, MAX_CONCURRENT_UPLOADS_PER_TENANT),
+            upload_locks: KeyedLocks::new(),
+            load_locks: KeyedLocks::new(),
             loaded: Mutex::default(),
         }
     }
@@ -218,8 +218,8 @@ impl PluginRegistry {
             return Err(InvalidInput::new("settings", format!("must be JSON text: {error}")).into());
         }
         let source = plugin_source(upload.language, upload.world, &upload.body)?;
-        let _permit = self.uploads.try_acquire(tenant).ok_or(RegistryError::Busy)?;
-        let _uploading = self.uploading.lock(tenant.clone()).await;
+        let _permit = self.upload_permits.try_acquire(tenant).ok_or(RegistryError::Busy)?;
+        let _upload_guard = self.upload_locks.lock(tenant.clone()).await;
         let version = self.next_version(tenant, &upload).await?;
         let id = PluginId { tenant: Some(tenant.clone()), name: upload.name.as_str().into(), version };
         let plugin = self.plugins.load(id, source).await.map_err(|error| match error {
@@ -256,10 +256,10 @@ impl PluginRegistry {
     /// Checks the tenant's limits, and returns the next version number.
     async fn next_version(&self, tenant: &Tenant, upload: &PluginUpload) -> Result<u32, RegistryError> {
         let RegistryLimits { max_versions, max_bytes } = self.limits;
-        let (count, sum): (i64, i64) =
+        let (count, total_bytes): (i64, i64) =
             sqlx::query_as("SELECT count(*), ifnull(sum(size), 0) FROM plugin WHERE tenant = ?")
                 .bind(tenant.as_str())
-                .fetch_one(&self.store)
+                .fetch_one(&self.readers)
                 .await?;
         let advice = "delete unused versions";
         if count.cast_unsigned() >= max_versions {
@@ -268,29 +268,30 @@ impl PluginRegistry {
             );
             return Err(InvalidInput::new("", text).into());
         }
-        if sum.cast_unsigned() + upload.body.len() as u64 > max_bytes {
+        if total_bytes.cast_unsigned() + upload.body.len() as u64 > max_bytes {
             let text =
                 format!("The plugins of a tenant may have at most {max_bytes} bytes (plugins.tenant_bytes); {advice}.");
             return Err(InvalidInput::new("", text).into());
         }
-        let last: Option<u32> = sqlx::query_scalar("SELECT version FROM plugin_name WHERE tenant = ? AND name = ?")
-            .bind(tenant.as_str())
-            .bind(&upload.name)
-            .fetch_optional(&self.store)
-            .await?;
-        if last.is_none() {
-            let names: i64 = sqlx::query_scalar("SELECT count(*) FROM plugin_name WHERE tenant = ?")
+        let last_version: Option<u32> =
+            sqlx::query_scalar("SELECT version FROM plugin_name WHERE tenant = ? AND name = ?")
                 .bind(tenant.as_str())
-                .fetch_one(&self.store)
+                .bind(&upload.name)
+                .fetch_optional(&self.readers)
                 .await?;
-            if names >= MAX_NAMES_PER_TENANT {
+        if last_version.is_none() {
+            let name_count: i64 = sqlx::query_scalar("SELECT count(*) FROM plugin_name WHERE tenant = ?")
+                .bind(tenant.as_str())
+                .fetch_one(&self.readers)
+                .await?;
+            if name_count >= MAX_NAMES_PER_TENANT {
                 let text = format!(
                     "must be a name that was used before: a tenant may use at most {MAX_NAMES_PER_TENANT} names"
                 );
                 return Err(InvalidInput::new("name", text).into());
             }
         }
-        Ok(last.unwrap_or_default() + 1)
+        Ok(last_version.unwrap_or_default() + 1)
     }
 
     /// Checks the plugin's world, and that it accepts the given settings. If none were given, returns the plugin's
@@ -346,7 +347,7 @@ impl PluginRegistry {
         }
         let row = self.version(tenant, name, version).await?;
         let id = id(row.version);
-        let _loading = self.loading.lock(id.clone()).await;
+        let _load_guard = self.load_locks.lock(id.clone()).await;
         if let Some(plugin) = self.get_loaded(&id) {
             return Ok(plugin);
         }
@@ -385,7 +386,7 @@ impl PluginRegistry {
                 .bind(tenant.as_str())
                 .bind(name)
                 .bind(version)
-                .fetch_optional(&self.store)
+                .fetch_optional(&self.readers)
                 .await?;
         body.map(Bytes::from).ok_or_else(|| RegistryError::Missing { name: name.clone(), version: Some(*version) })
     }
@@ -396,7 +397,7 @@ impl PluginRegistry {
     /// Fails if the database cannot be read.
     pub async fn list(&self, tenant: &Tenant) -> Result<BTreeMap<String, Vec<PluginVersion>>, RegistryError> {
         let mut plugins: BTreeMap<String, Vec<PluginVersion>> = BTreeMap::new();
-        for version in self.rows(tenant, None).await? {
+        for version in self.query_versions(tenant, None).await? {
             plugins.entry(version.name.clone()).or_default().push(version);
         }
         Ok(plugins)
@@ -407,17 +408,17 @@ impl PluginRegistry {
     /// # Errors
     /// Fails if the database cannot be read.
     pub async fn versions_of(&self, tenant: &Tenant, name: &str) -> Result<Vec<PluginVersion>, RegistryError> {
-        self.rows(tenant, Some(name)).await
+        self.query_versions(tenant, Some(name)).await
     }
 
-    async fn rows(&self, tenant: &Tenant, name: Option<&str>) -> Result<Vec<PluginVersion>, RegistryError> {
+    async fn query_versions(&self, tenant: &Tenant, name: Option<&str>) -> Result<Vec<PluginVersion>, RegistryError> {
         let rows: Vec<VersionRow> = sqlx::query_as(
             "SELECT name, version, world, language, digest, size, author, created FROM plugin
              WHERE tenant = ? AND name = ifnull(?, name) ORDER BY name, version",
         )
         .bind(tenant.as_str())
         .bind(name)
-        .fetch_all(&self.store)
+        .fetch_all(&self.readers)
         .await?;
         rows.into_iter().map(PluginVersion::from_row).collect()
     }
@@ -464,17 +465,17 @@ impl PluginRegistry {
     /// Fails if the database cannot be read.
     pub async fn prune_compiled_code(&self) -> Result<(), RegistryError> {
         let digests: Vec<String> =
-            sqlx::query_scalar("SELECT DISTINCT digest FROM plugin").fetch_all(&self.store).await?;
+            sqlx::query_scalar("SELECT DISTINCT digest FROM plugin").fetch_all(&self.readers).await?;
         self.plugins.prune_compiled(digests.into_iter().collect::<HashSet<_>>()).await;
         Ok(())
     }
 
     async fn delete_compiled_code_if_unused(&self, digest: &str) -> Result<(), RegistryError> {
-        let used: bool = sqlx::query_scalar("SELECT EXISTS (SELECT 1 FROM plugin WHERE digest = ?)")
+        let is_used: bool = sqlx::query_scalar("SELECT EXISTS (SELECT 1 FROM plugin WHERE digest = ?)")
             .bind(digest)
-            .fetch_one(&self.store)
+            .fetch_one(&self.readers)
             .await?;
-        if !used {
+        if !is_used {
             self.plugins.remove_compiled(digest).await;
         }
         Ok(())
@@ -501,14 +502,14 @@ impl PluginVersion {
     fn from_row(
         (name, version, world, language, digest, size, author, created_ms): VersionRow,
     ) -> Result<Self, RegistryError> {
-        let unknown = |what: &str| StoreError::Damaged(format!("plugin '{name}' has an unknown {what}"));
+        let unknown_value = |column: &str| StoreError::Damaged(format!("plugin '{name}' has an unknown {column}"));
         let name_of = |language: &PluginLanguage| language.name();
         Ok(Self {
-            world: World::from_name(&world).ok_or_else(|| unknown("world"))?,
+            world: World::from_name(&world).ok_or_else(|| unknown_value("world"))?,
             language: PluginLanguage::ALL
                 .into_iter()
-                .find(|known| name_of(known) == language)
-                .ok_or_else(|| unknown("language"))?,
+                .find(|candidate| name_of(candidate) == language)
+                .ok_or_else(|| unknown_value("language"))?,
             version,
             digest,
             size: size.cast_unsigned(),

@@ -12,13 +12,13 @@ use crate::store::{Statement, Value};
 ///
 /// # Errors
 /// Fails if the database cannot be read.
-pub async fn load(store: &SqlitePool, plugins: &Plugins) -> Result<(), sqlx::Error> {
+pub async fn load(readers: &SqlitePool, plugins: &Plugins) -> Result<(), sqlx::Error> {
     let rows = sqlx::query("SELECT tenant, owner, plugin, version, since, reason FROM plugin_quarantine");
-    for row in rows.fetch_all(store).await? {
+    for row in rows.fetch_all(readers).await? {
         let owner = Some(row.try_get::<&str, _>(1)?).filter(|owner| !owner.is_empty()).map(Tenant::from);
         let plugin = PluginId { tenant: owner, name: row.try_get::<&str, _>(2)?.into(), version: row.try_get(3)? };
-        let quarantined = QuarantineEntry { since_ms: row.try_get(4)?, reason: row.try_get::<&str, _>(5)?.into() };
-        plugins.quarantine().restore(row.try_get::<&str, _>(0)?.into(), plugin, quarantined);
+        let entry = QuarantineEntry { since_ms: row.try_get(4)?, reason: row.try_get::<&str, _>(5)?.into() };
+        plugins.quarantine().restore(row.try_get::<&str, _>(0)?.into(), plugin, entry);
     }
     Ok(())
 }
@@ -27,13 +27,13 @@ pub async fn load(store: &SqlitePool, plugins: &Plugins) -> Result<(), sqlx::Err
 pub async fn persist_changes(plugins: Plugins, writer: Writer, stopping: CancellationToken) {
     let Some(mut changes) = plugins.quarantine().take_changes() else { return };
     while let Some(Some(change)) = stopping.run_until_cancelled(changes.recv()).await {
-        if let Err(error) = writer.commit_bookkeeping(vec![statement(change)]).await {
+        if let Err(error) = writer.commit_bookkeeping(vec![change_statement(change)]).await {
             tracing::warn!(%error, "cannot store a change of a plugin's quarantine; it will be lost on restart");
         }
     }
 }
 
-fn statement((tenant, plugin, quarantined): QuarantineChange) -> Statement {
+fn change_statement((tenant, plugin, entry): QuarantineChange) -> Statement {
     let owner = plugin.tenant.as_ref().map(ToString::to_string).unwrap_or_default();
     let key = [
         Value::Text(tenant.to_string()),
@@ -41,7 +41,7 @@ fn statement((tenant, plugin, quarantined): QuarantineChange) -> Statement {
         Value::Text(plugin.name.to_string()),
         Value::Int(plugin.version.into()),
     ];
-    match quarantined {
+    match entry {
         Some(QuarantineEntry { since_ms, reason }) => Statement {
             sql: "REPLACE INTO plugin_quarantine(tenant, owner, plugin, version, since, reason) \
                   VALUES (?, ?, ?, ?, ?, ?)",

@@ -177,7 +177,7 @@ impl RoutingTable {
     }
 
     /// Sets a topic that gets every message of every tenant, in addition to the subscriptions' topics.
-    pub(crate) fn send_everything_to(&self, topic: Arc<TopicKey>) {
+    pub(crate) fn set_catch_all_topic(&self, topic: Arc<TopicKey>) {
         self.catch_all.get_or_init(|| {
             let (extension, filters, transforms) = (SubscriptionExtension::default(), Vec::new(), Vec::new());
             Arc::new(SubscriptionRoute {
@@ -214,7 +214,7 @@ impl RoutingTable {
 
     /// The subscriptions of all tenants that have a canary.
     #[must_use]
-    pub fn with_canaries(&self) -> Vec<Arc<SubscriptionRoute>> {
+    pub fn routes_with_canaries(&self) -> Vec<Arc<SubscriptionRoute>> {
         let tenants = self.read();
         let routes = tenants.values().flat_map(|routes| routes.by_id.values());
         routes.filter(|route| route.canary.is_some()).cloned().collect()

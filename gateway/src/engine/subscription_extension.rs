@@ -119,9 +119,9 @@ impl FromStr for PluginPosition {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let parse = || {
-            let (list, at) = text.strip_suffix(']')?.split_once('[')?;
+            let (list, index) = text.strip_suffix(']')?.split_once('[')?;
             let world = World::from_name(list.strip_suffix('s')?).filter(|world| *world != World::Metadata)?;
-            Some(Self { world, at: at.parse().ok()? })
+            Some(Self { world, at: index.parse().ok()? })
         };
         parse().ok_or("must be like 'filters[0]' or 'transforms[0]'")
     }
@@ -221,8 +221,8 @@ impl SubscriptionExtension {
     /// Finds the position of a plugin, which must occur exactly once.
     pub(super) fn position_of(&self, plugin: &str) -> Result<PluginPosition, InvalidInput> {
         let positions = |world, list: &[PluginRef]| {
-            let named = list.iter().enumerate().filter(|(_, named)| named.plugin == plugin);
-            named.map(|(at, _)| PluginPosition { world, at }).collect::<Vec<_>>()
+            let plugin_ref = list.iter().enumerate().filter(|(_, plugin_ref)| plugin_ref.plugin == plugin);
+            plugin_ref.map(|(index, _)| PluginPosition { world, at: index }).collect::<Vec<_>>()
         };
         match [positions(World::Filter, &self.filters), positions(World::Transform, &self.transforms)].concat()[..] {
             [position] => Ok(position),
@@ -247,8 +247,8 @@ impl SubscriptionExtension {
             World::Transform => &mut self.transforms,
             World::Metadata => self.metadata.as_mut_slice(),
         };
-        if let Some(position) = list.get_mut(position.at) {
-            *position = named;
+        if let Some(current) = list.get_mut(position.at) {
+            *current = named;
         }
     }
 

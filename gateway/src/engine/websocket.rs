@@ -115,22 +115,22 @@ where
         SocketWriter { sink, outbox: VecDeque::new(), flushed: true, last_sent: Instant::now(), max_sent_bytes: 0 };
     let started = Instant::now();
     let TopicKey { tenant, name: topic, non_persistent } = TopicKey::clone(delivery.connection.topic().key());
-    let consumer = delivery.connection.consumer().to_owned();
+    let consumer = delivery.connection.consumer_name().to_owned();
     // The span has the highest level, so that it is enabled whenever one of its log lines is.
     let span = tracing::error_span!("websocket", %tenant, topic, consumer);
     if let Some(suppressed) = CONNECTION_LOG_THROTTLE.try_pass(std::time::Instant::now()) {
         tracing::info!(%tenant, topic, non_persistent, consumer, suppressed, "consumer connected");
     }
-    let end =
+    let close_reason =
         run_connection(&mut outgoing, &mut incoming, &mut delivery, &writer, &options).instrument(span.clone()).await;
     if let Some(suppressed) = CONNECTION_LOG_THROTTLE.try_pass(std::time::Instant::now()) {
         let seconds = started.elapsed().as_secs();
         tracing::info!(
-            %tenant, topic, non_persistent, consumer, reason = %end, seconds, suppressed,
+            %tenant, topic, non_persistent, consumer, reason = %close_reason, seconds, suppressed,
             "consumer disconnected"
         );
     }
-    let (code, reason) = match end {
+    let (code, reason) = match close_reason {
         WebSocketCloseReason::ClosedByPeer(Some(CloseCode::Size)) => {
             delivery.connection.report_oversized(outgoing.max_sent_bytes as u64);
             if let Some(suppressed) = OVERSIZED_LOG_THROTTLE.try_pass(std::time::Instant::now()) {
@@ -146,7 +146,7 @@ where
         WebSocketCloseReason::CloseWith(code, reason) => (code, reason),
         WebSocketCloseReason::Unsubscribe => {
             let topic = delivery.connection.topic().key().clone();
-            if let Err(error) = writer.unsubscribe(topic, delivery.connection.consumer()).await {
+            if let Err(error) = writer.unsubscribe(topic, delivery.connection.consumer_name()).await {
                 tracing::warn!(parent: &span, %error, "in-band unsubscribe failed");
             }
             (CloseCode::Normal, "unsubscribed")
@@ -255,8 +255,8 @@ where
 
 async fn acknowledge(writer: &Writer, delivery: &Delivery, ids: Vec<u64>) {
     if !ids.is_empty() {
-        let attached = &delivery.connection;
-        writer.acknowledge(attached.topic().clone(), attached.consumer().into(), ids).await;
+        let connection = &delivery.connection;
+        writer.acknowledge(connection.topic().clone(), connection.consumer_name().into(), ids).await;
     }
 }
 

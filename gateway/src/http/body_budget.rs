@@ -49,7 +49,7 @@ impl BodyBudget {
                 biased;
                 Ok(chunk) = self.chunks.clone().acquire_owned() => match &mut reservation.chunks {
                     Some(chunks) => chunks.merge(chunk),
-                    none => *none = Some(chunk),
+                    empty_slot => *empty_slot = Some(chunk),
                 },
                 Ok(permit) = self.overdraft.clone().acquire_owned() => reservation.overdraft = Some(permit),
                 () = tokio::time::sleep(self.timeout) => {
@@ -110,8 +110,8 @@ mod tests {
         budget.reserve(&mut second, 9 * CHUNK).await.unwrap();
         budget.reserve(&mut third, CHUNK).await.unwrap();
         assert!(third.is_empty(), "small bodies need no reservation");
-        let refused = budget.reserve(&mut third, CHUNK + 1).await.unwrap_err();
-        assert_eq!(refused.header, Some(("retry-after", "1")));
+        let problem = budget.reserve(&mut third, CHUNK + 1).await.unwrap_err();
+        assert_eq!(problem.header, Some(("retry-after", "1")));
         drop(first);
         budget.reserve(&mut third, CHUNK + 1).await.unwrap();
     }

@@ -31,8 +31,9 @@ pub struct Caller {
 impl Caller {
     /// The gateway itself, as the caller for objects that it creates on its own. Links start with `base_url`.
     pub(crate) fn internal(tenant: &Tenant, base_url: &str) -> Self {
-        let password = PasswordVersion::default();
-        let principal = Principal { tenant: tenant.clone(), user: "tidegate".into(), roles: Roles::NONE, password };
+        let password_version = PasswordVersion::default();
+        let principal =
+            Principal { tenant: tenant.clone(), user: "tidegate".into(), roles: Roles::NONE, password_version };
         Self { principal, base_url: base_url.to_owned() }
     }
 

@@ -98,7 +98,7 @@ enum WaitingFor {
     /// The next request. The connection has been idle since this instant.
     Request(Instant),
     /// The rest of a request head. The timer is set only once a read has to wait.
-    Head { timed: bool },
+    Head { is_timer_set: bool },
 }
 
 impl<S> KeepAliveStream<S> {
@@ -108,7 +108,7 @@ impl<S> KeepAliveStream<S> {
             stream,
             phase,
             seen_phase: 0,
-            waiting: WaitingFor::Head { timed: true },
+            waiting: WaitingFor::Head { is_timer_set: true },
             timer,
             linger: LINGER_TIMEOUT,
             is_half_closed: false,
@@ -118,12 +118,12 @@ impl<S> KeepAliveStream<S> {
 
     /// Whether a request is being handled, or the connection has been upgraded.
     fn is_busy(&mut self) -> bool {
-        let state = self.phase.0.load(Ordering::Relaxed);
-        if state != self.seen_phase {
-            self.seen_phase = state;
+        let phase = self.phase.0.load(Ordering::Relaxed);
+        if phase != self.seen_phase {
+            self.seen_phase = phase;
             self.waiting = WaitingFor::Nothing;
         }
-        state % 2 == 1 || self.options.upgraded.load(Ordering::Relaxed)
+        phase % 2 == 1 || self.options.upgraded.load(Ordering::Relaxed)
     }
 
     /// Resolves when the client has timed out: with end of stream if it is idle, and with an error if a request head is
@@ -137,8 +137,8 @@ impl<S> KeepAliveStream<S> {
                     self.waiting = WaitingFor::Request(since);
                     self.timer.as_mut().reset(since + self.options.head_timeout);
                 }
-                WaitingFor::Head { timed: false } => {
-                    self.waiting = WaitingFor::Head { timed: true };
+                WaitingFor::Head { is_timer_set: false } => {
+                    self.waiting = WaitingFor::Head { is_timer_set: true };
                     self.timer.as_mut().reset(now() + self.options.head_timeout);
                 }
                 _ => {}
@@ -161,19 +161,19 @@ impl<S> KeepAliveStream<S> {
 impl<S: AsyncRead + Unpin> AsyncRead for KeepAliveStream<S> {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        let before = buffer.filled().len();
+        let filled_before = buffer.filled().len();
         let read = Pin::new(&mut this.stream).poll_read(context, buffer);
         if this.is_busy() {
             return read;
         }
         if read.is_pending() {
-            let ended = ready!(this.poll_timeout(context));
+            let result = ready!(this.poll_timeout(context));
             // The client has already timed out, so do not linger.
             this.linger = Duration::ZERO;
-            return Poll::Ready(ended);
+            return Poll::Ready(result);
         }
-        if buffer.filled().len() > before && !matches!(this.waiting, WaitingFor::Head { .. }) {
-            this.waiting = WaitingFor::Head { timed: false };
+        if buffer.filled().len() > filled_before && !matches!(this.waiting, WaitingFor::Head { .. }) {
+            this.waiting = WaitingFor::Head { is_timer_set: false };
         }
         read
     }

@@ -98,9 +98,9 @@ impl HttpListener {
                 upgraded: socket.upgraded_flag(),
                 stop: stop.child_token(),
             };
-            let connected = ConnectionGuard::new(if is_secure { "https" } else { "http" });
+            let connection_guard = ConnectionGuard::new(if is_secure { "https" } else { "http" });
             connections.spawn(async move {
-                let _connected = connected;
+                let _connection_guard = connection_guard;
                 match tls {
                     None => serve_connection(socket, peer, service, options).await,
                     Some(tls) => {
@@ -131,7 +131,7 @@ where
     let mut server = http1::Builder::new();
     server.timer(NoopTimer).header_read_timeout(IDLE_TIMEOUT).max_buf_size(MAX_HEAD_BYTES);
     let stream = KeepAliveStream::new(stream, phase.clone(), options);
-    let closing = peer.close_on_drop();
+    let close_guard = peer.close_on_drop();
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(peer.clone());
         phase.toggle();
@@ -152,7 +152,7 @@ where
             connection.await
         }
     };
-    drop(closing);
+    drop(close_guard);
     // If the socket is still in use now, it is a WebSocket.
     upgraded.store(true, Ordering::Relaxed);
     if let Err(error) = result {

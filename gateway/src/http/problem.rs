@@ -190,7 +190,7 @@ impl From<AuthError> for Problem {
             | AuthError::ExpiredToken
             | AuthError::RevokedToken => ProblemKind::Unauthorized,
             AuthError::NotAllowed(_) | AuthError::OtherTenant => ProblemKind::Forbidden,
-            AuthError::Password => ProblemKind::Invalid,
+            AuthError::InvalidPasswordLength => ProblemKind::Invalid,
             AuthError::Busy => ProblemKind::Busy,
         };
         Self::new(kind, error.to_string())
@@ -204,9 +204,9 @@ impl From<ConsumerTokenError> for Problem {
 }
 
 impl From<WriteError> for Problem {
-    fn from(refused: WriteError) -> Self {
-        let message = refused.to_string();
-        match refused {
+    fn from(error: WriteError) -> Self {
+        let message = error.to_string();
+        match error {
             WriteError::Rejected(_) => Self::new(ProblemKind::BacklogQuota, message),
             WriteError::SelectionFailed { .. } => Self::new(ProblemKind::Invalid, message),
             WriteError::FrameTooLarge { .. } | WriteError::FanOut { .. } => Self::too_large(message),
@@ -229,7 +229,7 @@ impl From<AttachError> for Problem {
                 Self::new(ProblemKind::Unavailable, error.to_string())
             }
             AttachError::Busy(_) => Self::new(ProblemKind::ConsumerBusy, error.to_string()),
-            AttachError::Refused(refused) => refused.into(),
+            AttachError::Refused(error) => error.into(),
         }
     }
 }
@@ -240,7 +240,7 @@ impl From<CreatePushError> for Problem {
             CreatePushError::Target(invalid) => invalid.into(),
             CreatePushError::TooMany(_) => Self::new(ProblemKind::Invalid, error.to_string()),
             CreatePushError::Attach(error) => error.into(),
-            CreatePushError::Refused(refused) => refused.into(),
+            CreatePushError::Refused(error) => error.into(),
         }
     }
 }
@@ -253,7 +253,7 @@ impl From<RegistryError> for Problem {
             RegistryError::Plugin(error) => error.into(),
             RegistryError::Busy => Self::unavailable(error.to_string()),
             RegistryError::Store(error) => error.into(),
-            RegistryError::Refused(refused) => refused.into(),
+            RegistryError::Refused(error) => error.into(),
         }
     }
 }

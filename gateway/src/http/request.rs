@@ -54,8 +54,12 @@ pub(crate) fn check_content_length(headers: &HeaderMap, limit: BodyLimit) -> Res
     if headers.get_all(CONTENT_ENCODING).iter().any(|coding| !coding.as_bytes().eq_ignore_ascii_case(b"identity")) {
         return Err(Problem::unsupported_encoding());
     }
-    let declared = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
-    if declared.is_some_and(|length: usize| length > limit.bytes) { Err(too_large(limit)) } else { Ok(declared) }
+    let declared_bytes = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
+    if declared_bytes.is_some_and(|length: usize| length > limit.bytes) {
+        Err(too_large(limit))
+    } else {
+        Ok(declared_bytes)
+    }
 }
 
 /// The 413 for a body that exceeds `limit`.
@@ -141,24 +145,24 @@ async fn read_within_limits(
     body: Body,
     limit: BodyLimit,
 ) -> Result<(Bytes, BodyReservation), Problem> {
-    let declared = check_content_length(headers, limit)?;
+    let declared_bytes = check_content_length(headers, limit)?;
     let read = async {
         let mut body = body;
-        let mut read = BytesMut::with_capacity(declared.unwrap_or_default().min(SMALL_BODY_BYTES));
+        let mut buffer = BytesMut::with_capacity(declared_bytes.unwrap_or_default().min(SMALL_BODY_BYTES));
         let mut reservation = BodyReservation::default();
         while let Some(data) = next_data(&mut body).await? {
-            if read.len() + data.len() > limit.bytes {
+            if buffer.len() + data.len() > limit.bytes {
                 return Err(too_large(limit));
             }
-            app.body_budget.reserve(&mut reservation, read.len() + data.len()).await?;
-            read.extend_from_slice(&data);
+            app.body_budget.reserve(&mut reservation, buffer.len() + data.len()).await?;
+            buffer.extend_from_slice(&data);
         }
-        Ok((read.freeze(), reservation))
+        Ok((buffer.freeze(), reservation))
     };
     let mut read = pin!(read);
     // Most bodies arrive together with the request head, and need no timer.
-    if let Some(read) = poll_immediate(&mut read).await {
-        return read;
+    if let Some(result) = poll_immediate(&mut read).await {
+        return result;
     }
     let timeout = Duration::from_secs(app.config.limits.request_seconds);
     tokio::time::timeout(timeout, read).await.unwrap_or_else(|_| Err(body_timeout()))

@@ -101,8 +101,8 @@ impl hyper::body::Body for ReservedResponseBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        let rest = self.body.size_hint().exact().unwrap_or_default();
-        SizeHint::with_exact(rest + self.chunk.len() as u64)
+        let remaining_bytes = self.body.size_hint().exact().unwrap_or_default();
+        SizeHint::with_exact(remaining_bytes + self.chunk.len() as u64)
     }
 }
 
@@ -129,16 +129,16 @@ mod tests {
         let budget = ResponseBudget::new(200 << 10, render_problem);
         let mut held = budget.reserve(response(150 << 10), true).into_body();
         assert_eq!(held.size_hint().exact(), Some(150 << 10));
-        let mut taken = 0;
+        let mut read_bytes = 0;
         while let Some(frame) = held.frame().await {
             let bytes = frame.unwrap().into_data().unwrap().len();
             assert!(bytes <= CHUNK_BYTES);
-            taken += bytes;
-            assert_eq!(held.size_hint().exact(), Some((150 << 10) - taken as u64));
+            read_bytes += bytes;
+            assert_eq!(held.size_hint().exact(), Some((150 << 10) - read_bytes as u64));
             assert_eq!(budget.permits.available_permits(), 50);
         }
         assert!(held.is_end_stream());
-        assert_eq!(taken, 150 << 10);
+        assert_eq!(read_bytes, 150 << 10);
         drop(held);
         assert_eq!(budget.permits.available_permits(), 200);
     }
@@ -152,17 +152,17 @@ mod tests {
             StatusCode::CREATED,
             "small responses need no reservation"
         );
-        let refused = budget.reserve(response(100 << 10), true);
+        let rejected = budget.reserve(response(100 << 10), true);
         assert_eq!(
-            (refused.status(), &refused.headers()["retry-after"]),
+            (rejected.status(), &rejected.headers()["retry-after"]),
             (StatusCode::SERVICE_UNAVAILABLE, &"1".parse().unwrap())
         );
         let mut retryable = response(100 << 10);
         retryable.extensions_mut().insert(SafeToRetry);
         assert_eq!(budget.reserve(retryable, false).status(), StatusCode::SERVICE_UNAVAILABLE);
-        let done = budget.reserve(response(100 << 10), false);
-        assert_eq!((done.status(), done.headers().len()), (StatusCode::CREATED, 0));
-        assert_eq!(done.into_body().collect().await.unwrap().to_bytes().len(), 0);
+        let bodyless = budget.reserve(response(100 << 10), false);
+        assert_eq!((bodyless.status(), bodyless.headers().len()), (StatusCode::CREATED, 0));
+        assert_eq!(bodyless.into_body().collect().await.unwrap().to_bytes().len(), 0);
     }
 
     #[test]

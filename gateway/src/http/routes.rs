@@ -35,12 +35,12 @@ pub(crate) fn router<S: HandlerState>(
     stateless: impl Iterator<Item = HttpRoute<S>>,
     state: S,
 ) -> Router {
-    let add = |router: Router<S>, HttpRoute { path, allowed, methods }: HttpRoute<S>| {
-        let refuse = move || async move { S::Error::from(Problem::method_not_allowed(allowed)) };
-        router.route(&path, methods.fallback(refuse))
+    let add_route = |router: Router<S>, HttpRoute { path, allowed, methods }: HttpRoute<S>| {
+        let method_not_allowed = move || async move { S::Error::from(Problem::method_not_allowed(allowed)) };
+        router.route(&path, methods.fallback(method_not_allowed))
     };
-    let stateful = stateful.fold(Router::new(), add);
-    let stateless = stateless.fold(Router::new(), add);
+    let stateful = stateful.fold(Router::new(), add_route);
+    let stateless = stateless.fold(Router::new(), add_route);
     S::add_middleware(
         stateless.merge(stateful.route_layer(middleware::from_fn(run_to_completion::<S>))).with_state(state),
     )
@@ -49,9 +49,9 @@ pub(crate) fn router<S: HandlerState>(
 /// Runs a request in its own task, because hyper drops the future when the client disconnects. In-memory state must be
 /// updated after the commit, and locks must be held until then.
 async fn run_to_completion<S: HandlerState>(request: Request, next: Next) -> Result<Response, S::Error> {
-    let done = tokio::spawn(next.run(request)).await.map_err(|error| {
+    let result = tokio::spawn(next.run(request)).await.map_err(|error| {
         tracing::error!(%error, "a request's task failed");
         Problem::internal("the request failed")
     });
-    Ok(done?)
+    Ok(result?)
 }

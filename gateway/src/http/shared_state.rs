@@ -62,11 +62,11 @@ pub struct SharedState {
     /// Issues the epochs that distinguish consumer connections.
     pub epochs: ConnectionEpochs,
     /// The push consumers.
-    pub pushes: PushManager,
+    pub push_manager: PushManager,
     /// Cancelled when consumers must close for shutdown.
     pub stopping: CancellationToken,
     /// The tasks of connected consumers and push consumers, and the NGSI-LD timer task.
-    pub consumers: TaskTracker,
+    pub tasks: TaskTracker,
     /// The memory budget for large request bodies.
     pub body_budget: BodyBudget,
 }

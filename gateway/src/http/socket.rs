@@ -39,7 +39,7 @@ struct LivenessCheck {
     interval: Duration,
     max_silence: Duration,
     timer: Pin<Box<Sleep>>,
-    suspect: bool,
+    is_suspect: bool,
 }
 
 /// Measures how fast a peer reads. Only time spent blocked on a write counts, so gaps between responses and short
@@ -74,9 +74,11 @@ impl MonitoredSocket {
     ) -> io::Result<Self> {
         stream.set_nodelay(true)?;
         let socket = SockRef::from(&stream);
-        let third = (dead_peer_timeout / 3).max(Duration::from_secs(1));
+        let probe_interval = (dead_peer_timeout / 3).max(Duration::from_secs(1));
         // On an idle connection, keep-alive probes give the peer something to acknowledge.
-        socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(third).with_interval(third).with_retries(2))?;
+        socket.set_tcp_keepalive(
+            &TcpKeepalive::new().with_time(probe_interval).with_interval(probe_interval).with_retries(2),
+        )?;
         #[cfg(target_os = "linux")]
         socket.set_tcp_notsent_lowat(MAX_UNSENT_BYTES)?;
         let interval = dead_peer_timeout / 6;
@@ -84,7 +86,7 @@ impl MonitoredSocket {
             interval,
             max_silence: dead_peer_timeout * 2 / 3,
             timer: Box::pin(sleep(interval)),
-            suspect: false,
+            is_suspect: false,
         };
         Ok(Self { stream, liveness, read_rate, upgraded: Arc::default(), _permit: permit })
     }
@@ -95,9 +97,9 @@ impl MonitoredSocket {
     }
 
     /// Returns `poll`, or an error if the peer is dead or too slow.
-    fn check_peer<T>(&mut self, context: &mut Context<'_>, pending: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
-        if pending.is_ready() {
-            return pending;
+    fn check_peer<T>(&mut self, context: &mut Context<'_>, poll: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        if poll.is_ready() {
+            return poll;
         }
         loop {
             ready!(self.liveness.timer.as_mut().poll(context));
@@ -140,10 +142,10 @@ impl ReadRateCheck {
         if blocked_for < self.period {
             return false;
         }
-        let slow = self.written_bytes < self.min_bytes;
+        let is_slow = self.written_bytes < self.min_bytes;
         (self.written_bytes, self.blocked_for) = (0, Duration::ZERO);
         self.blocked_since = self.blocked_since.map(|_| Instant::now());
-        slow
+        is_slow
     }
 }
 
@@ -151,8 +153,8 @@ impl LivenessCheck {
     /// A peer is dead if, in two consecutive samples, an ACK is pending and the peer has been silent for too long. One
     /// sample is not enough: the data may have been sent a moment ago, after a long idle period.
     fn is_dead(&mut self, PeerActivity { ack_pending, silent_for }: PeerActivity) -> bool {
-        let suspect = ack_pending && silent_for >= self.max_silence;
-        std::mem::replace(&mut self.suspect, suspect) && suspect
+        let is_suspect = ack_pending && silent_for >= self.max_silence;
+        std::mem::replace(&mut self.is_suspect, is_suspect) && is_suspect
     }
 }
 
@@ -167,10 +169,10 @@ fn peer_activity(stream: &TcpStream) -> io::Result<PeerActivity> {
     let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
     let mut len = libc::socklen_t::try_from(size_of_val(&info)).expect("invariant: a small struct");
     // SAFETY: the descriptor is open, and the kernel writes at most `len` bytes to `info`.
-    let failed = unsafe {
+    let status = unsafe {
         libc::getsockopt(stream.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_INFO, (&raw mut info).cast(), &raw mut len)
     };
-    if failed != 0 {
+    if status != 0 {
         return Err(io::Error::last_os_error());
     }
     // A peer with a full receive window still acknowledges each retransmission, although these become ever rarer.
@@ -290,8 +292,8 @@ mod tests {
             (activity(true, 21), false),
             (activity(true, 26), true),
         ];
-        for (activity, gone) in samples {
-            assert_eq!(liveness.is_dead(activity), gone, "{activity:?}");
+        for (activity, is_dead) in samples {
+            assert_eq!(liveness.is_dead(activity), is_dead, "{activity:?}");
         }
     }
 
@@ -314,11 +316,8 @@ mod tests {
     async fn slow_reader_is_disconnected_unless_upgraded() {
         let sent = vec![b'x'; 20 << 20];
         let (mut monitored, _peer) = pair_with_period(Duration::from_secs(1), Duration::from_millis(500)).await;
-        let refused = monitored.write_all(&sent).await.unwrap_err();
-        assert_eq!(
-            (refused.kind(), refused.to_string().as_str()),
-            (io::ErrorKind::TimedOut, "the peer reads too slowly")
-        );
+        let error = monitored.write_all(&sent).await.unwrap_err();
+        assert_eq!((error.kind(), error.to_string().as_str()), (io::ErrorKind::TimedOut, "the peer reads too slowly"));
         let (mut monitored, _peer) = pair_with_period(Duration::from_secs(1), Duration::from_millis(500)).await;
         monitored.upgraded_flag().store(true, Ordering::Relaxed);
         let waiting = tokio::time::timeout(Duration::from_secs(2), monitored.write_all(&sent)).await;

@@ -26,7 +26,7 @@ pub(super) struct ConnectPacket {
     pub(super) version: ProtocolVersion,
     pub(super) clean_session: bool,
     /// 0 disables the keep-alive.
-    pub(super) keep_alive: u16,
+    pub(super) keep_alive_seconds: u16,
     pub(super) client_id: String,
     pub(super) will: Option<LastWill>,
     pub(super) user: Option<String>,
@@ -66,15 +66,15 @@ pub(super) fn read(input: &mut BytesMut) -> Result<Option<ConnectPacket>, Connec
         }
         _ => return Err(malformed("the first packet is not a CONNECT")),
     };
-    let Some((header, length)) = fixed_header(input)? else { return Ok(None) };
+    let Some((header_len, length)) = fixed_header(input)? else { return Ok(None) };
     if length > MAX_CONNECT_BYTES {
         return Err(malformed(format!("the CONNECT has {length} bytes, at most {MAX_CONNECT_BYTES} are allowed")));
     }
-    if input.len() < header + length {
+    if input.len() < header_len + length {
         return Ok(None);
     }
-    let packet = input.split_to(header + length);
-    parse(first_byte, ConnectFieldReader(&packet[header..])).map(Some)
+    let packet = input.split_to(header_len + length);
+    parse(first_byte, ConnectFieldReader(&packet[header_len..])).map(Some)
 }
 
 fn parse(first_byte: u8, mut fields: ConnectFieldReader<'_>) -> Result<ConnectPacket, ConnectPacketError> {
@@ -92,24 +92,24 @@ fn parse(first_byte: u8, mut fields: ConnectFieldReader<'_>) -> Result<ConnectPa
     if version == ProtocolVersion::V3_1_1 && (first_byte != CONNECT || flags & RESERVED != 0) {
         return Err(malformed("the CONNECT has a reserved flag set"));
     }
-    let keep_alive = u16::from_be_bytes(fields.array("keep-alive time")?);
+    let keep_alive_seconds = u16::from_be_bytes(fields.array("keep-alive time")?);
     let client_id = fields.text("client id")?;
     // Some embedded clients set the will's QoS and retain bits even without a will.
     let will = if flags & WILL == 0 { None } else { parse_will(flags, &mut fields)? };
     // MQTT 3.1 allows a flag without its field. We also accept a password without the user name flag, as MQTT 5 does:
     // rumqttc sends that for an empty user name, for example in KPN's SDK.
-    let has = |flag: u8, fields: &ConnectFieldReader<'_>| {
+    let has_field = |flag: u8, fields: &ConnectFieldReader<'_>| {
         flags & flag != 0 && !(version == ProtocolVersion::V3_1 && fields.0.is_empty())
     };
-    let user = if has(USER, &fields) { fields.text("user name")? } else { String::new() };
-    let password = if has(PASSWORD, &fields) { fields.bytes("password")? } else { &[] };
+    let user = if has_field(USER, &fields) { fields.text("user name")? } else { String::new() };
+    let password = if has_field(PASSWORD, &fields) { fields.bytes("password")? } else { &[] };
     if !fields.0.is_empty() {
         return Err(malformed(format!("the CONNECT has {} bytes more than its flags announce", fields.0.len())));
     }
     Ok(ConnectPacket {
         version,
         clean_session: flags & CLEAN_SESSION != 0,
-        keep_alive,
+        keep_alive_seconds,
         client_id,
         will,
         user: (!user.is_empty()).then_some(user),
@@ -195,7 +195,7 @@ mod tests {
             prop_assert_eq!(&input[..], b"\xc0\x00");
             prop_assert_eq!(connect.will.map(|will| (will.topic, will.message)), will);
             prop_assert_eq!(
-                (connect.client_id, connect.keep_alive, connect.user, connect.password),
+                (connect.client_id, connect.keep_alive_seconds, connect.user, connect.password),
                 (sent.client_id, keep_alive, sent.username, sent.password)
             );
         }

@@ -32,7 +32,7 @@ use crate::base::telemetry::LogThrottle;
 
 /// We stop reading from the client when this many publications, or bytes of their topics and payloads, are pending in
 /// the session.
-const MAX_PENDING: usize = 1_024;
+const MAX_PENDING_PUBLICATIONS: usize = 1_024;
 const MAX_PENDING_BYTES: usize = 256 << 10;
 /// We stop polling the session when the write buffer reaches this size. If responses alone reach it, we also stop
 /// reading from the client.
@@ -122,7 +122,7 @@ struct Connection<S> {
     version: ProtocolVersion,
     session: Box<dyn Session>,
     /// The client id, for logging.
-    client: String,
+    client_id: String,
     /// Oldest first.
     pending: VecDeque<PendingPublication>,
     /// The size of the pending publications' topics and payloads.
@@ -132,7 +132,7 @@ struct Connection<S> {
     /// Bytes of responses to the client's packets that have not been written to the socket yet.
     response_bytes: usize,
     /// Packet ids of QoS 2 publications that are waiting for PUBREL.
-    unreleased: HashSet<u16>,
+    awaiting_pubrel: HashSet<u16>,
     /// Messages that are waiting for the client's PUBACK.
     unacknowledged: PacketIds,
     /// QoS 0 messages that have not been written to the socket yet.
@@ -140,19 +140,19 @@ struct Connection<S> {
 }
 
 /// Serves a client until either side disconnects, then completes its pending publications.
-pub(super) async fn serve<S>(stream: S, peer: ClientConnection, certificate: Option<String>, server: &MqttServer)
+pub(super) async fn serve<S>(stream: S, peer: ClientConnection, certificate_name: Option<String>, server: &MqttServer)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send,
 {
     let (mut incoming, mut outgoing) = split(stream);
     let opened = tokio::select! {
         () = server.stopping().cancelled() => return,
-        opened = open(&mut incoming, &peer, certificate, server) => opened,
+        opened = open(&mut incoming, &peer, certificate_name, server) => opened,
     };
     let (connect, session, lease) = match opened {
         Ok(opened) => opened,
-        Err(OpenError::Refused(client, ConnectRefusal { code, reason })) => {
-            log_refusal(&client, &peer, &reason);
+        Err(OpenError::Refused(client_id, ConnectRefusal { code, reason })) => {
+            log_refusal(&client_id, &peer, &reason);
             put_connack(&mut outgoing.buffer, code as u8);
             let _ = timeout(CLOSE_TIMEOUT, outgoing.close()).await;
             return;
@@ -168,31 +168,32 @@ where
         outgoing,
         decoder: PacketDecoder::new(connect.version),
         version: connect.version,
-        client: session.client_id().map_or(connect.client_id, str::to_owned),
+        client_id: session.client_id().map_or(connect.client_id, str::to_owned),
         session,
         pending: VecDeque::new(),
         pending_bytes: 0,
         is_paused: false,
         response_bytes: 0,
-        unreleased: HashSet::new(),
+        awaiting_pubrel: HashSet::new(),
         unacknowledged: PacketIds::default(),
         unsent: Vec::new(),
     };
     // MQTT allows one and a half times the keep-alive interval.
-    let keep_alive_timeout = (connect.keep_alive > 0).then(|| Duration::from_secs(connect.keep_alive.into()) * 3 / 2);
+    let keep_alive_timeout =
+        (connect.keep_alive_seconds > 0).then(|| Duration::from_secs(connect.keep_alive_seconds.into()) * 3 / 2);
     // The span has the highest level, so that it is enabled whenever one of its log lines is.
-    let span = tracing::error_span!("mqtt", client = connection.client);
-    let end = connection.run(server, &lease, keep_alive_timeout).instrument(span.clone()).await;
+    let span = tracing::error_span!("mqtt", client = connection.client_id);
+    let reason = connection.run(server, &lease, keep_alive_timeout).instrument(span.clone()).await;
     if let Some(suppressed) = DISCONNECT_LOG_THROTTLE.try_pass(std::time::Instant::now()) {
         let seconds = connected_at.elapsed().as_secs();
-        tracing::info!(client = connection.client, reason = %end, seconds, suppressed, "an MQTT client disconnected");
+        tracing::info!(client = connection.client_id, reason = %reason, seconds, suppressed, "an MQTT client disconnected");
     }
-    if matches!(end, MqttDisconnectReason::Stalled) {
+    if matches!(reason, MqttDisconnectReason::Stalled) {
         connection.session.on_write_timeout();
     }
-    let will = will.filter(|_| !matches!(end, MqttDisconnectReason::Disconnected | MqttDisconnectReason::Stopping));
+    let will = will.filter(|_| !matches!(reason, MqttDisconnectReason::Disconnected | MqttDisconnectReason::Stopping));
     if connection.session.is_throttled() {
-        let has_unread = matches!(end, MqttDisconnectReason::TakenOver { has_unread: true });
+        let has_unread = matches!(reason, MqttDisconnectReason::TakenOver { has_unread: true });
         connection
             .drain(will, DrainContext { lease, stopping: server.stopping().clone(), has_unread })
             .instrument(span)
@@ -207,7 +208,7 @@ where
 async fn open<S: AsyncRead>(
     incoming: &mut BufferedReader<S>,
     peer: &ClientConnection,
-    certificate: Option<String>,
+    certificate_name: Option<String>,
     server: &MqttServer,
 ) -> Result<(ConnectPacket, Box<dyn Session>, ClientIdLease), OpenError> {
     let deadline = Instant::now() + server.connect_timeout();
@@ -223,7 +224,7 @@ async fn open<S: AsyncRead>(
         clean_session: connect.clean_session,
         user: connect.user.take(),
         password: connect.password.take(),
-        certificate,
+        certificate_name,
     };
     let on_timeout =
         |_| Err(ConnectRefusal::new(RefusalCode::Unavailable, "the login took longer than limits.request_seconds"));
@@ -266,8 +267,8 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
     ) -> MqttDisconnectReason {
         let mut last_read_at = Instant::now();
         // Handle packets that arrived together with the CONNECT.
-        if let Some(end) = self.handle_packets().await {
-            return end;
+        if let Some(reason) = self.handle_packets().await {
+            return reason;
         }
         // Create these once, with a child token. Otherwise each packet would take locks that all connections share.
         let (mut stopping, mut taken_over) =
@@ -304,8 +305,8 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
                 filled = incoming.fill(), if can_read => match filled {
                     Ok(true) => {
                         last_read_at = Instant::now();
-                        if let Some(end) = self.handle_packets().await {
-                            return end;
+                        if let Some(reason) = self.handle_packets().await {
+                            return reason;
                         }
                     }
                     Ok(false) => return MqttDisconnectReason::ClosedWithoutDisconnect,
@@ -317,8 +318,8 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
                     Err(error) => return MqttDisconnectReason::Io(error),
                 },
                 () = session.ready(), if can_poll_session => {
-                    if let Some(end) = self.handle_session_events().await {
-                        return end;
+                    if let Some(reason) = self.handle_session_events().await {
+                        return reason;
                     }
                 }
                 () = &mut keep_alive, if keep_alive_timeout.is_some() => {
@@ -334,7 +335,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
     /// Whether to read more from the client. Returning `false` applies backpressure.
     fn has_read_capacity(&self) -> bool {
         !self.is_paused
-            && self.pending.len() < MAX_PENDING
+            && self.pending.len() < MAX_PENDING_PUBLICATIONS
             && self.pending_bytes < MAX_PENDING_BYTES
             && self.response_bytes < MAX_WRITE_BUFFER_BYTES
     }
@@ -357,8 +358,8 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
             {
                 break;
             }
-            if let Some(end) = self.handle_packets().await {
-                return end;
+            if let Some(reason) = self.handle_packets().await {
+                return reason;
             }
         }
         MqttDisconnectReason::TakenOver { has_unread: true }
@@ -368,7 +369,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
     async fn handle_packets(&mut self) -> Option<MqttDisconnectReason> {
         let mut acknowledged = Vec::new();
         let buffered_before = self.outgoing.buffer.len();
-        let end = loop {
+        let reason = loop {
             self.is_paused = self.session.is_busy();
             if self.is_paused {
                 break None;
@@ -376,8 +377,8 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
             match self.decoder.decode(&mut self.incoming.buffer, self.session.max_payload_bytes()) {
                 Ok(None) => break None,
                 Ok(Some(received)) => {
-                    if let Some(end) = self.handle_packet(received, &mut acknowledged).await {
-                        break Some(end);
+                    if let Some(reason) = self.handle_packet(received, &mut acknowledged).await {
+                        break Some(reason);
                     }
                 }
                 Err(violation) => break Some(MqttDisconnectReason::ProtocolViolation(violation)),
@@ -387,7 +388,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
         if !acknowledged.is_empty() {
             self.session.acknowledge(acknowledged).await;
         }
-        end
+        reason
     }
 
     async fn handle_packet(
@@ -417,7 +418,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
                 });
             }
             MqttPacket::PubRel3(packet) => {
-                self.unreleased.remove(&packet.message_id);
+                self.awaiting_pubrel.remove(&packet.message_id);
                 put_ack(out, AckType::PubComp, packet.message_id);
             }
             MqttPacket::Subscribe3(packet) => {
@@ -428,8 +429,8 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
                         Err(SubscribeError::Connection(reason)) => return Some(MqttDisconnectReason::Session(reason)),
                         Err(SubscribeError::Topic(reason)) => {
                             if let Some(suppressed) = REFUSAL_LOG_THROTTLE.try_pass(std::time::Instant::now()) {
-                                let (client, topic) = (&self.client, &subscription.topic_filter);
-                                tracing::warn!(client, topic, %reason, suppressed, "an MQTT subscription was refused");
+                                let (client_id, topic) = (&self.client_id, &subscription.topic_filter);
+                                tracing::warn!(client = client_id, topic, %reason, suppressed, "an MQTT subscription was refused");
                             }
                             match self.version {
                                 // MQTT 3.1 has no failure code, and prescribes a positive response instead.
@@ -463,7 +464,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
         let ack = match (publication.qos, publication.packet_id) {
             (1, Some(id)) => Some((AckType::PubAck, id)),
             (2, Some(id)) => {
-                if !self.unreleased.insert(id) {
+                if !self.awaiting_pubrel.insert(id) {
                     // A duplicate. Do not process it again, but repeat the PUBREC if the original has completed.
                     if !self.pending.iter().any(|pending| pending.ack.is_some_and(|(_, pending)| pending == id)) {
                         put_ack(&mut self.outgoing.buffer, AckType::PubRec, id);
@@ -493,26 +494,26 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
     /// Takes the session's events and writes the resulting packets.
     async fn handle_session_events(&mut self) -> Option<MqttDisconnectReason> {
         let events = self.session.take_events().await;
-        let bytes = |event: &SessionEvent| match event {
+        let event_bytes = |event: &SessionEvent| match event {
             SessionEvent::Message(message) => MAX_PUBLISH_OVERHEAD + message.topic.len() + message.payload.len(),
             SessionEvent::Packets(packets) => packets.len(),
             SessionEvent::Published | SessionEvent::End(_) => 0,
         };
         // Reserve once, to avoid repeated reallocation.
-        self.outgoing.buffer.reserve(events.iter().map(bytes).sum());
+        self.outgoing.buffer.reserve(events.iter().map(event_bytes).sum());
         let mut out_of_packet_ids = false;
         for event in events {
             match event {
                 SessionEvent::Message(_) if out_of_packet_ids => {}
                 SessionEvent::Message(message) => {
-                    let packet_id = message.needs_ack.then(|| self.unacknowledged.allocate(message.receipt)).flatten();
+                    let packet_id = message.needs_ack.then(|| self.unacknowledged.allocate(message.tag)).flatten();
                     out_of_packet_ids = message.needs_ack && packet_id.is_none();
                     if out_of_packet_ids {
                         continue;
                     }
                     put_publish(&mut self.outgoing.buffer, &message.topic, packet_id, &message.payload);
                     if packet_id.is_none() {
-                        self.unsent.push(message.receipt);
+                        self.unsent.push(message.tag);
                     }
                 }
                 SessionEvent::Packets(packets) => self.outgoing.buffer.extend_from_slice(&packets),
@@ -545,13 +546,13 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
 
     /// Acknowledges the oldest publication, and the ignored ones that follow it.
     fn complete_oldest(&mut self) {
-        let mut done = self.pending.pop_front();
-        while let Some(PendingPublication { ack, bytes, .. }) = done {
+        let mut completed = self.pending.pop_front();
+        while let Some(PendingPublication { ack, bytes, .. }) = completed {
             self.pending_bytes -= bytes;
             if let Some((ack, id)) = ack {
                 put_ack(&mut self.outgoing.buffer, ack, id);
             }
-            done = self.pending.pop_front_if(|next| next.is_ignored);
+            completed = self.pending.pop_front_if(|next| next.is_ignored);
         }
     }
 
@@ -602,7 +603,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
         };
         if timeout(FINISH_TIMEOUT, complete_all).await.is_err() {
             tracing::warn!(
-                client = self.client,
+                client = self.client_id,
                 "the last publications of a disconnected MQTT client did not complete in time"
             );
         }

@@ -34,8 +34,8 @@ impl MqttListener {
 
     /// Passes accepted connections to `server` until `stop` is cancelled.
     pub async fn serve(self, server: MqttServer, limits: ConnectionLimits, stop: CancellationToken) {
-        let accept = Acceptor::new(self.listener, limits);
-        while let Some((socket, peer)) = stop.run_until_cancelled(accept.next()).await {
+        let acceptor = Acceptor::new(self.listener, limits);
+        while let Some((socket, peer)) = stop.run_until_cancelled(acceptor.next()).await {
             // Mark the socket as long-lived. A consumer may take a long time over one message, so only the MQTT
             // keep-alive limits idleness.
             socket.upgraded_flag().store(true, Ordering::Relaxed);
@@ -47,12 +47,12 @@ impl MqttListener {
                         match accept::handshake(&tls, socket, limits.head_timeout).await {
                             Ok(stream) => {
                                 let peer_certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-                                let certificate = peer_certificate
+                                let certificate_name = peer_certificate
                                     .map(|peer_certificate| common_name(peer_certificate).unwrap_or_default());
-                                server.spawn_connection(stream, peer, certificate);
+                                server.spawn_connection(stream, peer, certificate_name);
                             }
                             Err(error) => {
-                                if let Some(reason) = handshake_failure(&error) {
+                                if let Some(reason) = describe_handshake_failure(&error) {
                                     log_refusal("", &peer, &reason);
                                 }
                             }
@@ -65,7 +65,7 @@ impl MqttListener {
 }
 
 /// Describes a failed TLS handshake. Returns `None` if the peer just disconnected or sent nothing, as health checks do.
-fn handshake_failure(error: &io::Error) -> Option<String> {
+fn describe_handshake_failure(error: &io::Error) -> Option<String> {
     if let Some(reason) = rejection_reason(error) {
         return Some(format!("the client's certificate is not accepted: {reason}"));
     }

@@ -11,7 +11,7 @@ const REUSE_DISTANCE: usize = 256;
 /// Maps the ids in use, starting at 1, to their delivery tags. It grows to the peak number in use and does not shrink.
 #[derive(Default)]
 pub(super) struct PacketIds {
-    receipts: Vec<Option<DeliveryTag>>,
+    tags: Vec<Option<DeliveryTag>>,
     /// Free ids, least recently used first.
     free: VecDeque<u16>,
 }
@@ -19,26 +19,26 @@ pub(super) struct PacketIds {
 impl PacketIds {
     /// The number of ids in use.
     pub(super) fn len(&self) -> usize {
-        self.receipts.len() - self.free.len()
+        self.tags.len() - self.free.len()
     }
 
     /// Allocates an id for a message. Returns `None` if all are in use.
-    pub(super) fn allocate(&mut self, receipt: DeliveryTag) -> Option<u16> {
-        let next = u16::try_from(self.receipts.len() + 1).ok();
+    pub(super) fn allocate(&mut self, tag: DeliveryTag) -> Option<u16> {
+        let next = u16::try_from(self.tags.len() + 1).ok();
         if self.free.len() > REUSE_DISTANCE || next.is_none() {
             let id = self.free.pop_front()?;
-            self.receipts[usize::from(id) - 1] = Some(receipt);
+            self.tags[usize::from(id) - 1] = Some(tag);
             return Some(id);
         }
-        self.receipts.push(Some(receipt));
+        self.tags.push(Some(tag));
         next
     }
 
     /// Frees an acknowledged id and returns its delivery tag, or `None` if the id is not in use.
     pub(super) fn release(&mut self, id: u16) -> Option<DeliveryTag> {
-        let receipt = self.receipts.get_mut(usize::from(id).checked_sub(1)?)?.take()?;
+        let tag = self.tags.get_mut(usize::from(id).checked_sub(1)?)?.take()?;
         self.free.push_back(id);
-        Some(receipt)
+        Some(tag)
     }
 }
 
@@ -57,16 +57,16 @@ mod tests {
             let id = ids.allocate((0, number)).unwrap();
             assert_eq!(ids.release(id), Some((0, number)));
         }
-        assert_eq!((ids.len(), ids.receipts.len()), (2, 2 + REUSE_DISTANCE + 1));
+        assert_eq!((ids.len(), ids.tags.len()), (2, 2 + REUSE_DISTANCE + 1));
     }
 
     #[test]
     fn all_ids_can_be_allocated_without_duplicates() {
         let mut ids = PacketIds::default();
-        let mut taken: Vec<u16> = (0..u64::from(u16::MAX)).filter_map(|number| ids.allocate((0, number))).collect();
-        taken.sort_unstable();
-        taken.dedup();
-        assert_eq!((taken.len(), taken.first(), taken.last()), (65_535, Some(&1), Some(&u16::MAX)));
+        let mut allocated: Vec<u16> = (0..u64::from(u16::MAX)).filter_map(|number| ids.allocate((0, number))).collect();
+        allocated.sort_unstable();
+        allocated.dedup();
+        assert_eq!((allocated.len(), allocated.first(), allocated.last()), (65_535, Some(&1), Some(&u16::MAX)));
         assert_eq!(ids.allocate((1, 0)), None);
         assert_eq!(ids.release(700), Some((0, 699)));
         assert_eq!(ids.allocate((1, 1)), Some(700));

@@ -58,13 +58,13 @@ pub(super) enum DecodedPacket {
 #[derive(Default)]
 pub(super) struct PacketDecoder {
     /// The remaining bytes of an oversized payload to discard.
-    skip: usize,
+    bytes_to_skip: usize,
     version: ProtocolVersion,
 }
 
 impl PacketDecoder {
     pub(super) fn new(version: ProtocolVersion) -> Self {
-        Self { skip: 0, version }
+        Self { bytes_to_skip: 0, version }
     }
 
     /// Decodes the next complete packet in `buffer`. A payload over `max_payload_bytes` is skipped instead of closing
@@ -74,10 +74,10 @@ impl PacketDecoder {
         buffer: &mut BytesMut,
         max_payload_bytes: usize,
     ) -> Result<Option<DecodedPacket>, ProtocolViolation> {
-        let skipped = self.skip.min(buffer.len());
+        let skipped = self.bytes_to_skip.min(buffer.len());
         buffer.advance(skipped);
-        self.skip -= skipped;
-        if self.skip > 0 || buffer.len() < 2 {
+        self.bytes_to_skip -= skipped;
+        if self.bytes_to_skip > 0 || buffer.len() < 2 {
             return Ok(None);
         }
         if self.version == ProtocolVersion::V3_1 {
@@ -127,14 +127,14 @@ impl PacketDecoder {
             return Ok(None);
         }
         // Rebuild the packet without a payload, so that the codec validates it.
-        let mut short = vec![buffer[0]];
-        put_length(&mut short, variable_header_len);
-        short.extend_from_slice(&buffer[header_len..header_len + variable_header_len]);
-        let ParseOk::Packet(MqttPacket::Publish3(publish), _) = MqttPacket::from_bytes_v3(&short)? else {
+        let mut header_only = vec![buffer[0]];
+        put_length(&mut header_only, variable_header_len);
+        header_only.extend_from_slice(&buffer[header_len..header_len + variable_header_len]);
+        let ParseOk::Packet(MqttPacket::Publish3(publish), _) = MqttPacket::from_bytes_v3(&header_only)? else {
             return Err(ProtocolViolation("malformed PUBLISH".to_owned()));
         };
         buffer.advance(header_len + variable_header_len);
-        self.skip = length - variable_header_len;
+        self.bytes_to_skip = length - variable_header_len;
         Ok(Some(DecodedPacket::OversizedPublish {
             topic: publish.topic_name,
             qos: publish.qos,
@@ -169,10 +169,10 @@ fn without_unused_flags(first: u8) -> u8 {
 
 fn put_length(out: &mut Vec<u8>, mut length: usize) {
     loop {
-        let more = length >= 0x80;
-        out.push((length & 0x7F) as u8 | if more { 0x80 } else { 0 });
+        let has_more = length >= 0x80;
+        out.push((length & 0x7F) as u8 | if has_more { 0x80 } else { 0 });
         length >>= 7;
-        if !more {
+        if !has_more {
             return;
         }
     }
@@ -250,17 +250,17 @@ mod tests {
     /// Decodes a byte stream that arrives in chunks of `chunk_size` bytes.
     fn decode_in_chunks(
         stream: &[u8],
-        piece: usize,
+        chunk_size: usize,
         max_payload_bytes: usize,
     ) -> Result<Vec<DecodedPacket>, ProtocolViolation> {
-        let (mut decoder, mut read, mut packets) = (PacketDecoder::default(), BytesMut::new(), Vec::new());
-        for piece in stream.chunks(piece) {
-            read.extend_from_slice(piece);
-            while let Some(packet) = decoder.decode(&mut read, max_payload_bytes)? {
+        let (mut decoder, mut buffer, mut packets) = (PacketDecoder::default(), BytesMut::new(), Vec::new());
+        for chunk in stream.chunks(chunk_size) {
+            buffer.extend_from_slice(chunk);
+            while let Some(packet) = decoder.decode(&mut buffer, max_payload_bytes)? {
                 packets.push(packet);
             }
         }
-        assert!(read.is_empty(), "all input is consumed");
+        assert!(buffer.is_empty(), "all input is consumed");
         Ok(packets)
     }
 
@@ -277,9 +277,9 @@ mod tests {
 
     #[test]
     fn puback_needs_a_valid_packet_id() {
-        for piece in [1, 3, 8] {
-            let read = decode_in_chunks(b"\x40\x02\x00\x07\x40\x02\xff\xff", piece, 0);
-            assert_eq!(read, Ok(vec![DecodedPacket::PubAck(7), DecodedPacket::PubAck(0xFFFF)]));
+        for chunk_size in [1, 3, 8] {
+            let decoded = decode_in_chunks(b"\x40\x02\x00\x07\x40\x02\xff\xff", chunk_size, 0);
+            assert_eq!(decoded, Ok(vec![DecodedPacket::PubAck(7), DecodedPacket::PubAck(0xFFFF)]));
         }
         for invalid in [&b"\x40\x02\x00\x00"[..], b"\x40\x03\x00\x07\x00", b"\x41\x02\x00\x07"] {
             assert!(decode_in_chunks(invalid, invalid.len(), 0).is_err(), "{invalid:?}");
@@ -289,12 +289,12 @@ mod tests {
     #[test]
     fn oversized_payload_is_skipped() {
         let stream = [publish(17_000, Some(7)), publish(16_000, Some(8)), publish(20_000, None)].concat();
-        for piece in [1, 7, 5_000, stream.len()] {
-            let packets = decode_in_chunks(&stream, piece, 16_000).unwrap();
+        for chunk_size in [1, 7, 5_000, stream.len()] {
+            let packets = decode_in_chunks(&stream, chunk_size, 16_000).unwrap();
             let topic = || "s/us".to_owned();
             assert_eq!(packets[0], DecodedPacket::OversizedPublish { topic: topic(), qos: 1, packet_id: Some(7) });
             assert!(
-                matches!(&packets[1], DecodedPacket::Packet(MqttPacket::Publish3(one)) if one.payload.len() == 16_000)
+                matches!(&packets[1], DecodedPacket::Packet(MqttPacket::Publish3(packet)) if packet.payload.len() == 16_000)
             );
             assert_eq!(packets[2], DecodedPacket::OversizedPublish { topic: topic(), qos: 0, packet_id: None });
             assert_eq!(packets.len(), 3);
@@ -312,20 +312,20 @@ mod tests {
         #[test]
         fn decoding_does_not_depend_on_chunk_size(
             payloads in prop::collection::vec((0usize..600, prop::option::of(1u16..)), 1..8),
-            piece in 1usize..700,
+            chunk_size in 1usize..700,
             max_payload in 0usize..400,
         ) {
             let stream: Vec<u8> = payloads.iter().flat_map(|(payload, id)| publish(*payload, *id)).collect();
             let whole = decode_in_chunks(&stream, stream.len(), max_payload).unwrap();
             prop_assert_eq!(whole.len(), payloads.len());
-            prop_assert_eq!(decode_in_chunks(&stream, piece, max_payload).unwrap(), whole);
+            prop_assert_eq!(decode_in_chunks(&stream, chunk_size, max_payload).unwrap(), whole);
         }
 
         #[test]
         fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-            let mut read = BytesMut::from(&bytes[..]);
+            let mut buffer = BytesMut::from(&bytes[..]);
             let mut decoder = PacketDecoder::default();
-            while let Ok(Some(_)) = decoder.decode(&mut read, 50) {}
+            while let Ok(Some(_)) = decoder.decode(&mut buffer, 50) {}
         }
     }
 }

@@ -23,7 +23,7 @@ pub struct MqttServer(Arc<Inner>);
 
 struct Inner {
     session_factories: Vec<Box<dyn SessionFactory>>,
-    clients: ClientIds,
+    client_ids: ClientIds,
     connect_timeout: Duration,
     stopping: CancellationToken,
     connections: TaskTracker,
@@ -34,26 +34,26 @@ impl MqttServer {
     /// `connect_timeout`.
     #[must_use]
     pub fn new(session_factories: Vec<Box<dyn SessionFactory>>, connect_timeout: Duration) -> Self {
-        let (clients, stopping, connections) = (ClientIds::default(), CancellationToken::new(), TaskTracker::new());
-        Self(Arc::new(Inner { session_factories, clients, connect_timeout, stopping, connections }))
+        let (client_ids, stopping, connections) = (ClientIds::default(), CancellationToken::new(), TaskTracker::new());
+        Self(Arc::new(Inner { session_factories, client_ids, connect_timeout, stopping, connections }))
     }
 
     /// Serves a connection in a new task. See [`MqttLogin`] for `certificate`.
-    pub(super) fn spawn_connection<S>(&self, stream: S, peer: ClientConnection, certificate: Option<String>)
+    pub(super) fn spawn_connection<S>(&self, stream: S, peer: ClientConnection, certificate_name: Option<String>)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let server = self.clone();
         self.0.connections.spawn(async move {
-            let _connected = ConnectionGuard::new("mqtt");
-            connection::serve(stream, peer, certificate, &server).await;
+            let _connection_guard = ConnectionGuard::new("mqtt");
+            connection::serve(stream, peer, certificate_name, &server).await;
         });
     }
 
     /// Opens a session with the first protocol family that recognizes the client.
     pub(super) async fn open_session(&self, login: &MqttLogin) -> Result<OpenedSession, ConnectRefusal> {
         for factory in &self.0.session_factories {
-            if let Some(opened) = factory.open(login, &self.0.clients).await? {
+            if let Some(opened) = factory.open(login, &self.0.client_ids).await? {
                 return Ok(opened);
             }
         }

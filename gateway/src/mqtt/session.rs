@@ -27,7 +27,7 @@ pub struct MqttLogin {
     /// The password, unless it is missing or empty.
     pub password: Option<Vec<u8>>,
     /// The common name in the client's certificate, if it presented one. Empty if the certificate has no common name.
-    pub certificate: Option<String>,
+    pub certificate_name: Option<String>,
 }
 
 impl MqttLogin {
@@ -49,7 +49,7 @@ pub trait SessionFactory: Send + Sync {
     fn open<'a>(
         &'a self,
         login: &'a MqttLogin,
-        clients: &'a ClientIds,
+        client_ids: &'a ClientIds,
     ) -> BoxFuture<'a, Result<Option<OpenedSession>, ConnectRefusal>>;
 }
 
@@ -75,7 +75,7 @@ pub struct OutgoingPublication {
     /// The payload.
     pub payload: Vec<u8>,
     /// Passed to [`Session::acknowledge`] once the client has acknowledged the message or, with QoS 0, once it is sent.
-    pub receipt: DeliveryTag,
+    pub tag: DeliveryTag,
     /// Whether to send the message with QoS 1 instead of QoS 0.
     pub needs_ack: bool,
 }
@@ -174,7 +174,7 @@ pub trait Session: Send {
     fn unsubscribe(&mut self, filter: &str);
 
     /// Reports that these messages were delivered.
-    fn acknowledge(&mut self, receipts: Vec<DeliveryTag>) -> BoxFuture<'_, ()>;
+    fn acknowledge(&mut self, tags: Vec<DeliveryTag>) -> BoxFuture<'_, ()>;
 
     /// Waits until [`Session::take_events`] may have events. Cancel safe.
     fn ready(&mut self) -> BoxFuture<'_, ()>;

@@ -18,7 +18,7 @@ pub(super) struct BufferedReader<S> {
     half: ReadHalf<S>,
     /// Bytes that have been read but not yet decoded.
     pub(super) buffer: BytesMut,
-    chunk: usize,
+    chunk_bytes: usize,
 }
 
 /// The write half of a connection.
@@ -26,30 +26,30 @@ pub(super) struct BufferedWriter<S> {
     half: WriteHalf<S>,
     /// Bytes to write. The first `sent_bytes` of them have been written already.
     pub(super) buffer: Vec<u8>,
-    sent: usize,
+    sent_bytes: usize,
     /// When writing last stopped making progress.
     stalled_since: Option<Instant>,
 }
 
 /// Splits a stream into its buffered halves.
 pub(super) fn split<S: AsyncRead + AsyncWrite>(stream: S) -> (BufferedReader<S>, BufferedWriter<S>) {
-    let (reading, writing) = tokio::io::split(stream);
-    let incoming = BufferedReader { half: reading, buffer: BytesMut::new(), chunk: *READ_CHUNK_BYTES.start() };
-    (incoming, BufferedWriter { half: writing, buffer: Vec::new(), sent: 0, stalled_since: None })
+    let (read_half, write_half) = tokio::io::split(stream);
+    let incoming = BufferedReader { half: read_half, buffer: BytesMut::new(), chunk_bytes: *READ_CHUNK_BYTES.start() };
+    (incoming, BufferedWriter { half: write_half, buffer: Vec::new(), sent_bytes: 0, stalled_since: None })
 }
 
 impl<S: AsyncRead> BufferedReader<S> {
     /// Reads more bytes into the buffer. Returns `false` at the end of the stream.
     pub(super) async fn fill(&mut self) -> io::Result<bool> {
-        if self.buffer.is_empty() && self.buffer.capacity() > 2 * self.chunk {
+        if self.buffer.is_empty() && self.buffer.capacity() > 2 * self.chunk_bytes {
             self.buffer = BytesMut::new();
         }
-        self.buffer.reserve(self.chunk);
+        self.buffer.reserve(self.chunk_bytes);
         let bytes = self.half.read_buf(&mut self.buffer).await?;
-        if bytes >= self.chunk {
-            self.chunk = (2 * self.chunk).min(*READ_CHUNK_BYTES.end());
-        } else if bytes < self.chunk / 4 {
-            self.chunk = (self.chunk / 2).max(*READ_CHUNK_BYTES.start());
+        if bytes >= self.chunk_bytes {
+            self.chunk_bytes = (2 * self.chunk_bytes).min(*READ_CHUNK_BYTES.end());
+        } else if bytes < self.chunk_bytes / 4 {
+            self.chunk_bytes = (self.chunk_bytes / 2).max(*READ_CHUNK_BYTES.start());
         }
         Ok(bytes > 0)
     }
@@ -65,27 +65,27 @@ impl<S: AsyncWrite> BufferedWriter<S> {
     pub(super) async fn send_with_timeout(&mut self, write_timeout: Option<Duration>) -> io::Result<bool> {
         let Some(write_timeout) = write_timeout else { return self.send().await.map(|()| true) };
         loop {
-            let (before, since) = (self.sent, *self.stalled_since.get_or_insert_with(Instant::now));
+            let (sent_before, since) = (self.sent_bytes, *self.stalled_since.get_or_insert_with(Instant::now));
             match timeout_at(since + write_timeout, self.send()).await {
                 Ok(sent) => return sent.map(|()| true),
-                Err(_) if self.sent == before => return Ok(false),
+                Err(_) if self.sent_bytes == sent_before => return Ok(false),
                 Err(_) => {}
             }
         }
     }
 
     async fn send(&mut self) -> io::Result<()> {
-        while self.sent < self.buffer.len() {
-            let written = self.half.write(&self.buffer[self.sent..]).await?;
+        while self.sent_bytes < self.buffer.len() {
+            let written = self.half.write(&self.buffer[self.sent_bytes..]).await?;
             if written == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
-            self.sent += written;
+            self.sent_bytes += written;
             self.stalled_since = None;
         }
         self.half.flush().await?;
         self.stalled_since = None;
-        self.sent = 0;
+        self.sent_bytes = 0;
         self.buffer.clear();
         self.buffer.shrink_to(IDLE_WRITE_BUFFER_BYTES);
         Ok(())

@@ -139,7 +139,7 @@ impl IntoResponse for Error {
 }
 
 /// Implements `From` for errors that convert to a [`Problem`].
-macro_rules! problems {
+macro_rules! impl_from_via_problem {
     ($($error:ty),+) => {$(
         impl From<$error> for Error {
             fn from(error: $error) -> Self {
@@ -149,7 +149,7 @@ macro_rules! problems {
     )+};
 }
 
-problems!(
+impl_from_via_problem!(
     crate::access::AuthError,
     crate::engine::plugin_loading::PluginLoadError,
     crate::engine::writer::AttachError,

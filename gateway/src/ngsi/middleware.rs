@@ -11,7 +11,7 @@ use super::tenants::TENANT_HEADER;
 const PATCH_TYPES: &str = "application/json, application/ld+json, application/merge-patch+json";
 
 /// Runs the handler, turns the router's 405 for `OPTIONS` into a 200, and adds the tenant header to errors.
-pub(super) async fn complete_response(request: Request, next: Next) -> Response {
+pub(super) async fn handle_options_and_echo_tenant(request: Request, next: Next) -> Response {
     let (is_options, tenant) = (request.method() == Method::OPTIONS, request.headers().get(TENANT_HEADER).cloned());
     let mut response = next.run(request).await;
     // No route has a handler for OPTIONS, and the router's 405 already lists the methods of the path.

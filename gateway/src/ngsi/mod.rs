@@ -33,7 +33,7 @@ use crate::http::shared_state::{HandlerState, SharedState};
 /// The shared state of the NGSI-LD handlers.
 pub struct NgsiApp {
     /// The state that all protocol families share.
-    pub core: Arc<SharedState>,
+    pub shared: Arc<SharedState>,
     pub(crate) contexts: ContextRegistry,
     pub(crate) tenants: HeaderTenants,
     pub(crate) entities: Arc<EntityStore>,
@@ -47,17 +47,17 @@ impl NgsiApp {
     ///
     /// # Errors
     /// If the stored state or the preloaded contexts cannot be read.
-    pub async fn load(core: Arc<SharedState>, tenant_data: &NgsiTenantData) -> anyhow::Result<Arc<Self>> {
-        let config = &core.config.ngsi;
-        let fetcher = config.fetch_contexts.then(|| core.pushes.clone());
-        let (store, writer, clock) = (&core.store, core.writer.clone(), core.clock.clone());
+    pub async fn load(shared: Arc<SharedState>, tenant_data: &NgsiTenantData) -> anyhow::Result<Arc<Self>> {
+        let config = &shared.config.ngsi;
+        let fetcher = config.fetch_contexts.then(|| shared.push_manager.clone());
+        let (store, writer, clock) = (&shared.store, shared.writer.clone(), shared.clock.clone());
         let app = Self {
             contexts: ContextRegistry::load(store, writer.clone(), clock, fetcher, config.contexts.as_deref()).await?,
             tenants: HeaderTenants::load(store, writer, config.tenants).await?,
             entities: tenant_data.entities.clone(),
             subscriptions: tenant_data.subscriptions.clone(),
             timer_wakeup: Notify::new(),
-            core,
+            shared,
         };
         let app = Arc::new(app);
         subscriptions::handlers::resume(&app).await?;
@@ -72,17 +72,17 @@ impl NgsiApp {
 
     /// Starts the task that sends periodic and throttled notifications.
     pub fn start(self: &Arc<Self>) {
-        self.consumers.spawn(supervised("NGSI-LD timers", subscriptions::timers::run(self.clone())));
+        self.tasks.spawn(supervised("NGSI-LD timers", subscriptions::timers::run(self.clone())));
     }
 }
 
-pub(crate) type AppState = State<Arc<NgsiApp>>;
+pub(crate) type NgsiAppExtractor = State<Arc<NgsiApp>>;
 
 impl Deref for NgsiApp {
     type Target = SharedState;
 
     fn deref(&self) -> &SharedState {
-        &self.core
+        &self.shared
     }
 }
 
@@ -90,10 +90,10 @@ impl HandlerState for Arc<NgsiApp> {
     type Error = Error;
 
     fn shared(&self) -> &SharedState {
-        &self.core
+        &self.shared
     }
 
     fn add_middleware(router: axum::Router) -> axum::Router {
-        router.route_layer(axum::middleware::from_fn(middleware::complete_response))
+        router.route_layer(axum::middleware::from_fn(middleware::handle_options_and_echo_tenant))
     }
 }

@@ -101,8 +101,8 @@ impl NgsiCaller {
     }
 
     /// Adds the tenant header to a response.
-    pub(crate) fn respond(&self, respond: impl IntoResponse) -> Response {
-        let mut response = respond.into_response();
+    pub(crate) fn response(&self, response: impl IntoResponse) -> Response {
+        let mut response = response.into_response();
         if let Some(name) = header_value(&self.tenant).and_then(|name| HeaderValue::from_bytes(name.as_bytes()).ok()) {
             response.headers_mut().insert(TENANT_HEADER, name);
         }
@@ -184,7 +184,7 @@ pub(crate) fn context_for_body(
 
 /// Returns the context URL from the `Link` headers.
 fn context_link_url(headers: &HeaderMap) -> Result<Option<String>, Error> {
-    let mut found = None;
+    let mut context_url = None;
     for value in headers.get_all(LINK) {
         let value = String::from_utf8_lossy(value.as_bytes());
         for part in value.split(",<").flat_map(|part| part.split(", <")) {
@@ -197,16 +197,16 @@ fn context_link_url(headers: &HeaderMap) -> Result<Option<String>, Error> {
                 name.trim().eq_ignore_ascii_case("rel").then(|| value.trim().trim_matches('"'))
             });
             match relation {
-                Some(CONTEXT_LINK_REL) if found.is_some() => {
+                Some(CONTEXT_LINK_REL) if context_url.is_some() => {
                     return Err(Error::bad_request("Link: names more than one context"));
                 }
-                Some(CONTEXT_LINK_REL) => found = Some(url.to_owned()),
+                Some(CONTEXT_LINK_REL) => context_url = Some(url.to_owned()),
                 Some(_) => {}
                 None => return Err(Error::bad_request(format!("Link: needs rel=\"{CONTEXT_LINK_REL}\""))),
             }
         }
     }
-    Ok(found)
+    Ok(context_url)
 }
 
 /// Resolves the context of a request without a body.
@@ -242,7 +242,7 @@ pub(crate) fn negotiate_media_type(headers: &HeaderMap, allow_geojson: bool) -> 
     let acceptable =
         available.filter_map(|(name, accept)| Some((accept, weight(name).filter(|weight| *weight > 0.0)?)));
     // `max_by` returns the last of equal weights, and the standard prefers the first.
-    let best = acceptable.rev().max_by(|(_, one), (_, other)| one.total_cmp(other));
+    let best = acceptable.rev().max_by(|(_, a), (_, b)| a.total_cmp(b));
     let reason = "Accept: application/json and application/ld+json are available.";
     best.map(|(accept, _)| accept).ok_or_else(|| Problem::new(Common::NotAcceptable, reason).into())
 }

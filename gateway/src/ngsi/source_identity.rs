@@ -5,9 +5,9 @@ use axum::response::Response;
 use hyper::{HeaderMap, Uri};
 use serde_json::json;
 
-use super::AppState;
+use super::NgsiAppExtractor;
 use super::context::hash_id;
-use super::entities::parameters::QueryParameters;
+use super::entities::query_parameters::QueryParameters;
 use super::error::Error;
 use super::request::{ReadAccess, context_from_headers, negotiate_media_type, ok_response};
 use super::subscriptions::endpoint::MediaType;
@@ -15,7 +15,7 @@ use crate::base::timestamps;
 
 /// GET (GS CIM 009, 5.15.1).
 pub(super) async fn get(
-    State(app): AppState,
+    State(app): NgsiAppExtractor,
     ReadAccess(caller): ReadAccess,
     uri: Uri,
     headers: HeaderMap,
@@ -29,11 +29,11 @@ pub(super) async fn get(
         "id": format!("urn:ngsi-ld:ContextSourceIdentity:{alias}"),
         "type": "ContextSourceIdentity",
         "contextSourceAlias": alias,
-        "contextSourceUptime": format!("PT{}S", app.clock.running_ms() / 1_000),
+        "contextSourceUptime": format!("PT{}S", app.clock.monotonic_ms() / 1_000),
         "contextSourceTimeAt": timestamps::format_ms(app.clock.now_ms()),
     });
     if accept == MediaType::JsonLd {
         identity["@context"] = context.reference().into();
     }
-    Ok(caller.respond(ok_response(accept, &context, identity.to_string())))
+    Ok(caller.response(ok_response(accept, &context, identity.to_string())))
 }

@@ -26,9 +26,9 @@ const MAX_NAME_BYTES: usize = 256;
 
 /// The tenants that were created through the tenant header.
 pub(crate) struct HeaderTenants {
-    known: RwLock<HashSet<Tenant>>,
+    tenants: RwLock<HashSet<Tenant>>,
     /// Held while a tenant is created, so that concurrent requests cannot exceed the limit.
-    creating: tokio::sync::Mutex<()>,
+    create_lock: tokio::sync::Mutex<()>,
     writer: Writer,
     /// `ngsi.tenants`
     limit: usize,
@@ -37,25 +37,25 @@ pub(crate) struct HeaderTenants {
 impl HeaderTenants {
     pub(crate) async fn load(store: &SqlitePool, writer: Writer, limit: usize) -> Result<Self, sqlx::Error> {
         let names: Vec<String> = sqlx::query_scalar("SELECT name FROM ngsi_tenant").fetch_all(store).await?;
-        let known = names.iter().map(|name| prefixed_tenant(name)).collect();
-        Ok(Self { known: RwLock::new(known), creating: tokio::sync::Mutex::default(), writer, limit })
+        let tenants = names.iter().map(|name| prefixed_tenant(name)).collect();
+        Ok(Self { tenants: RwLock::new(tenants), create_lock: tokio::sync::Mutex::default(), writer, limit })
     }
 
     pub(crate) fn exists(&self, tenant: &Tenant) -> bool {
-        header_tenant_name(tenant).is_none() || self.known.read().contains(tenant)
+        header_tenant_name(tenant).is_none() || self.tenants.read().contains(tenant)
     }
 
     /// Creates the tenant unless it exists. Called for its first entity, subscription or context.
     pub(crate) async fn create(&self, tenant: &Tenant) -> Result<(), Error> {
         let Some(name) = header_tenant_name(tenant).filter(|_| !self.exists(tenant)) else { return Ok(()) };
-        let _creating = self.creating.lock().await;
-        if !self.exists(tenant) && self.known.read().len() >= self.limit {
+        let _guard = self.create_lock.lock().await;
+        if !self.exists(tenant) && self.tenants.read().len() >= self.limit {
             let reason = format!("the limit of {} tenants is reached (ngsi.tenants)", self.limit);
             return Err(Error::new(ErrorKind::OperationNotSupported, reason));
         }
         let sql = "INSERT OR IGNORE INTO ngsi_tenant(name) VALUES (?)";
         self.writer.commit_rows(vec![Statement { sql, values: vec![Value::Text(name.to_owned())] }]).await?;
-        self.known.write().insert(tenant.clone());
+        self.tenants.write().insert(tenant.clone());
         Ok(())
     }
 }

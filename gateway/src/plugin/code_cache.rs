@@ -102,12 +102,12 @@ impl CodeCache {
         self.delete_matching(|digest| !components.contains(digest));
     }
 
-    fn delete_matching(&self, unwanted: impl Fn(&str) -> bool) {
+    fn delete_matching(&self, should_delete: impl Fn(&str) -> bool) {
         let entries = self.dir.as_ref().and_then(|dir| fs::read_dir(dir).ok());
         for entry in entries.into_iter().flatten().flatten() {
             let name = entry.file_name();
             let digest = name.to_str().and_then(|name| name.split(['-', PRECOMPILED_SEPARATOR]).next());
-            if !name.to_str().is_some_and(is_precompiled) && digest.is_none_or(&unwanted) {
+            if !name.to_str().is_some_and(is_precompiled) && digest.is_none_or(&should_delete) {
                 let _ = fs::remove_file(entry.path());
             }
         }
@@ -156,7 +156,7 @@ pub(super) fn write_atomically(name: &str, path: &Path, code: &[u8], mode: u32) 
     static SERIAL: AtomicU64 = AtomicU64::new(0);
     let serial = SERIAL.fetch_add(1, Ordering::Relaxed);
     let temp_path = path.with_file_name(format!("{name}.{}-{serial}.tmp", process::id()));
-    let written = OpenOptions::new()
+    let write_result = OpenOptions::new()
         .write(true)
         .create_new(true)
         .mode(mode)
@@ -167,10 +167,10 @@ pub(super) fn write_atomically(name: &str, path: &Path, code: &[u8], mode: u32) 
             file.sync_all()
         })
         .and_then(|()| fs::rename(&temp_path, path));
-    if written.is_err() {
+    if write_result.is_err() {
         let _ = fs::remove_file(&temp_path);
     }
-    written
+    write_result
 }
 
 /// The SHA-256 hash of a component in lowercase hex, which identifies it in the cache.
@@ -201,11 +201,11 @@ pub(super) fn precompiled_file_name(wasm: &[u8], target: &str) -> String {
 
 /// The checksum covers the file name too, so that a renamed file is rejected.
 fn checksum(name: &str, code: impl io::Read) -> io::Result<Checksum> {
-    let mut context = Sha256Hasher(Context::new(&SHA256));
-    context.0.update(name.as_bytes());
-    io::copy(&mut { code }, &mut context)?;
+    let mut hasher = Sha256Hasher(Context::new(&SHA256));
+    hasher.0.update(name.as_bytes());
+    io::copy(&mut { code }, &mut hasher)?;
     let mut digest = [0; SHA256_OUTPUT_LEN];
-    digest.copy_from_slice(context.0.finish().as_ref());
+    digest.copy_from_slice(hasher.0.finish().as_ref());
     Ok(digest)
 }
 

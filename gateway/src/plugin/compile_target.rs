@@ -28,8 +28,8 @@ impl CompileTarget {
     /// The target of an engine. Architectures that are not listed have no compiler backend and use the interpreter.
     pub(super) fn from_engine(engine: &Engine) -> Self {
         let name = target_file_name(engine);
-        let known = Self::value_variants().iter().copied().find(|one| one.file_name() == name);
-        known.unwrap_or(Self::Interpreter64)
+        let listed = Self::value_variants().iter().copied().find(|target| target.file_name() == name);
+        listed.unwrap_or(Self::Interpreter64)
     }
 
     /// The name on the command line.

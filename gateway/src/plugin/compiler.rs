@@ -151,13 +151,13 @@ pub fn run_child(args: &CompilerArgs) -> Result<(), String> {
     lower_priority().map_err(|error| error.to_string())?;
     // Exit when the gateway does.
     set_pdeathsig(Signal::SIGKILL).map_err(|error| error.to_string())?;
-    let text = |error: io::Error| error.to_string();
+    let to_message = |error: io::Error| error.to_string();
     let mut wasm = Vec::new();
-    io::stdin().read_to_end(&mut wasm).map_err(text)?;
+    io::stdin().read_to_end(&mut wasm).map_err(to_message)?;
     let CompilerArgs { stack_bytes, engine: backend, .. } = *args;
     let engine = create_engine(&PluginLimits { stack_bytes, engine: backend, ..PluginLimits::default() })
         .map_err(|error: PluginError| error.to_string())?;
-    io::stdout().write_all(&precompile(&engine, &wasm)?).map_err(text)
+    io::stdout().write_all(&precompile(&engine, &wasm)?).map_err(to_message)
 }
 
 /// Lowers the priority of this thread, and of the threads that it starts later.

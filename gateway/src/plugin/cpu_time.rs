@@ -41,7 +41,7 @@ impl CpuStopwatch {
     /// wall time.
     pub(super) fn start_cached() -> Self {
         let started = Instant::now();
-        let last = LAST_READING.get().filter(|(time, _)| started.duration_since(*time) < MAX_READING_AGE);
+        let last = LAST_READING.get().filter(|(read_at, _)| started.duration_since(*read_at) < MAX_READING_AGE);
         Self { started, cpu_time: last.map_or_else(|| read_and_cache(started), |(_, cpu_time)| cpu_time) }
     }
 
@@ -53,8 +53,8 @@ impl CpuStopwatch {
     /// Returns the CPU time up to `now`, and makes sure that it is not charged to the next stopwatch too.
     pub(super) fn stop(self, now: Instant) -> Duration {
         let measured = self.elapsed_at(now);
-        if let Some((time, cpu_time)) = LAST_READING.get().filter(|(time, _)| *time <= self.started) {
-            LAST_READING.set(Some((time, cpu_time + measured)));
+        if let Some((read_at, cpu_time)) = LAST_READING.get().filter(|(read_at, _)| *read_at <= self.started) {
+            LAST_READING.set(Some((read_at, cpu_time + measured)));
         }
         measured
     }
@@ -83,18 +83,18 @@ fn thread_cpu_time() -> Duration {
 
 /// The CPU time that a call may use.
 pub(super) struct CpuBudget {
-    watch: CpuStopwatch,
-    time: Duration,
+    stopwatch: CpuStopwatch,
+    limit: Duration,
 }
 
 impl CpuBudget {
-    pub(super) fn new(watch: CpuStopwatch, time: Duration) -> Self {
-        Self { watch, time: time + MAX_READING_AGE }
+    pub(super) fn new(stopwatch: CpuStopwatch, limit: Duration) -> Self {
+        Self { stopwatch, limit: limit + MAX_READING_AGE }
     }
 
     /// Returns `None` once the budget is used up.
     pub(super) fn remaining(&self) -> Option<Duration> {
-        self.time.checked_sub(self.watch.elapsed()).filter(|left| !left.is_zero())
+        self.limit.checked_sub(self.stopwatch.elapsed()).filter(|left| !left.is_zero())
     }
 }
 
@@ -111,34 +111,37 @@ mod tests {
 
     #[test]
     fn only_cpu_time_counts() {
-        let (watch, budget) =
+        let (stopwatch, budget) =
             (CpuStopwatch::start(), CpuBudget::new(CpuStopwatch::start_cached(), Duration::from_millis(10)));
         thread::sleep(Duration::from_millis(30));
-        let measured = watch.elapsed();
+        let measured = stopwatch.elapsed();
         assert!(measured < Duration::from_millis(5), "{measured:?}");
         assert!(budget.remaining() > Some(Duration::from_millis(5)));
         burn_cpu(Duration::from_millis(12));
-        let measured = watch.elapsed();
+        let measured = stopwatch.elapsed();
         assert!(measured >= Duration::from_millis(12), "{measured:?}");
         assert_eq!(budget.remaining(), None);
     }
 
     #[test]
     fn short_spans_count_wall_time() {
-        let watch = CpuStopwatch::start_cached();
-        let at = |wall_time| watch.elapsed_at(watch.started + wall_time);
-        assert_eq!([at(Duration::ZERO), at(WALL_CLOCK_THRESHOLD / 2)], [Duration::ZERO, WALL_CLOCK_THRESHOLD / 2]);
+        let stopwatch = CpuStopwatch::start_cached();
+        let elapsed_after = |wall_time| stopwatch.elapsed_at(stopwatch.started + wall_time);
+        assert_eq!(
+            [elapsed_after(Duration::ZERO), elapsed_after(WALL_CLOCK_THRESHOLD / 2)],
+            [Duration::ZERO, WALL_CLOCK_THRESHOLD / 2]
+        );
         // A long span is charged its CPU time, not its wall time.
-        assert!(at(Duration::from_secs(3600)) < Duration::from_secs(1));
+        assert!(elapsed_after(Duration::from_secs(3600)) < Duration::from_secs(1));
     }
 
     #[test]
     fn start_is_exact_or_cached() {
-        let same = || CpuStopwatch::start().cpu_time == CpuStopwatch::start_cached().cpu_time;
-        assert!((0..1000).any(|_| same()), "a cached start never reused the reading");
-        let watch = CpuStopwatch::start();
+        let reuses_reading = || CpuStopwatch::start().cpu_time == CpuStopwatch::start_cached().cpu_time;
+        assert!((0..1000).any(|_| reuses_reading()), "a cached start never reused the reading");
+        let stopwatch = CpuStopwatch::start();
         burn_cpu(WALL_CLOCK_THRESHOLD);
-        assert!(CpuStopwatch::start().cpu_time >= watch.cpu_time + WALL_CLOCK_THRESHOLD);
+        assert!(CpuStopwatch::start().cpu_time >= stopwatch.cpu_time + WALL_CLOCK_THRESHOLD);
     }
 
     #[test]
@@ -146,15 +149,15 @@ mod tests {
         for before in [MAX_READING_AGE / 4, MAX_READING_AGE * 4] {
             CpuStopwatch::start();
             burn_cpu(before);
-            let watch = CpuStopwatch::start_cached();
+            let stopwatch = CpuStopwatch::start_cached();
             burn_cpu(WALL_CLOCK_THRESHOLD * 2);
-            let measured = watch.elapsed();
+            let measured = stopwatch.elapsed();
             assert!(
-                measured >= WALL_CLOCK_THRESHOLD * 2 && measured <= watch.started.elapsed(),
+                measured >= WALL_CLOCK_THRESHOLD * 2 && measured <= stopwatch.started.elapsed(),
                 "{measured:?} after {before:?}"
             );
             thread::sleep(MAX_READING_AGE * 8);
-            let measured = watch.elapsed();
+            let measured = stopwatch.elapsed();
             assert!(measured < MAX_READING_AGE * 3, "{measured:?} after {before:?}");
         }
     }
@@ -163,13 +166,13 @@ mod tests {
     fn nothing_counts_twice() {
         CpuStopwatch::start();
         for _ in 0..10 {
-            let watch = CpuStopwatch::start_cached();
+            let stopwatch = CpuStopwatch::start_cached();
             burn_cpu(WALL_CLOCK_THRESHOLD / 2);
-            watch.stop(Instant::now());
+            stopwatch.stop(Instant::now());
         }
-        let watch = CpuStopwatch::start_cached();
+        let stopwatch = CpuStopwatch::start_cached();
         thread::sleep(MAX_READING_AGE * 2);
-        let measured = watch.elapsed();
+        let measured = stopwatch.elapsed();
         assert!(measured < WALL_CLOCK_THRESHOLD * 3, "{measured:?}");
     }
 }

@@ -11,32 +11,35 @@ use crate::base::json::{NumberToken, compare_numbers, find_numbers};
 const EXACT_DIGITS: usize = 15;
 
 /// Restores rounded numbers in a script's `output` from its `input`. The error names a number that cannot be restored.
-pub(super) fn restore_digits(before: &str, after: String) -> Result<String, String> {
-    if !may_be_rounded(before) {
-        return Ok(after);
+pub(super) fn restore_digits(input: &str, output: String) -> Result<String, String> {
+    if !may_be_rounded(input) {
+        return Ok(output);
     }
-    let all = find_numbers(before);
+    let input_numbers = find_numbers(input);
     // Group the input numbers by `f64` value, for each value that at least one number was rounded to.
-    let mut rounded: HashMap<u64, Vec<&NumberToken<'_>>> =
-        all.iter().filter(|number| is_rounded(number.text)).map(|number| (bits(number.text), Vec::new())).collect();
+    let mut rounded: HashMap<u64, Vec<&NumberToken<'_>>> = input_numbers
+        .iter()
+        .filter(|number| is_rounded(number.text))
+        .map(|number| (float_bits(number.text), Vec::new()))
+        .collect();
     if rounded.is_empty() {
-        return Ok(after);
+        return Ok(output);
     }
-    for number in &all {
-        if let Some(candidates) = rounded.get_mut(&bits(number.text)) {
+    for number in &input_numbers {
+        if let Some(candidates) = rounded.get_mut(&float_bits(number.text)) {
             candidates.push(number);
         }
     }
-    let (mut restored, mut copied) = (String::with_capacity(after.len()), 0);
-    for number in find_numbers(&after) {
-        if let Some(candidates) = rounded.get(&bits(number.text)) {
-            restored.push_str(&after[copied..number.range.start]);
+    let (mut restored, mut copied) = (String::with_capacity(output.len()), 0);
+    for number in find_numbers(&output) {
+        if let Some(candidates) = rounded.get(&float_bits(number.text)) {
+            restored.push_str(&output[copied..number.range.start]);
             restored.push_str(find_original(candidates, number.path)?);
             copied = number.range.end;
         }
     }
-    restored.push_str(&after[copied..]);
-    match rounded.into_values().flatten().find(|number| appears_rounded(number.text, &restored, before)) {
+    restored.push_str(&output[copied..]);
+    match rounded.into_values().flatten().find(|number| appears_rounded(number.text, &restored, input)) {
         Some(NumberToken { text, .. }) => Err(precision_error(text)),
         None => Ok(restored),
     }
@@ -57,12 +60,12 @@ fn precision_error(number: &str) -> String {
 }
 
 /// Whether the output has the rounded number inside a string, or has `null` for a number that is too large.
-fn appears_rounded(number: &str, after: &str, before: &str) -> bool {
+fn appears_rounded(number: &str, output: &str, input: &str) -> bool {
     let float: f64 = number.parse().unwrap_or_default();
     let text = if float.is_finite() { float.to_string() } else { "null".to_owned() };
     // Shorter texts may occur by coincidence.
     let is_distinctive = !float.is_finite() || (text.len() > EXACT_DIGITS && !text.contains('.'));
-    is_distinctive && after.contains(&text) && !before.contains(&text)
+    is_distinctive && output.contains(&text) && !input.contains(&text)
 }
 
 /// A fast check that rules out most bodies.
@@ -88,7 +91,7 @@ fn is_rounded(number: &str) -> bool {
     float != 0.0 && (float.is_infinite() || compare_numbers(&format!("{float:e}"), number).is_ne())
 }
 
-fn bits(number: &str) -> u64 {
+fn float_bits(number: &str) -> u64 {
     number.parse().map_or(0, f64::to_bits)
 }
 
@@ -100,7 +103,7 @@ mod tests {
 
     #[test]
     fn passed_through_numbers_keep_their_digits() {
-        for (before, after, expected) in [
+        for (input, output, expected) in [
             (r#"{"a":8949020000012345678}"#, r#"{"b":[8949020000012345000]}"#, r#"{"b":[8949020000012345678]}"#),
             (
                 r#"{"a":-1234567890.1234567890}"#,
@@ -119,19 +122,19 @@ mod tests {
             (r#"{"a":1e400}"#, r#"{"b":1}"#, r#"{"b":1}"#),
             (r#"{"a":1e3,"b":100000000000000000000}"#, r#"{"a":1000}"#, r#"{"a":1000}"#),
         ] {
-            assert_eq!(restore_digits(before, after.to_owned()).as_deref(), Ok(expected), "{before}");
+            assert_eq!(restore_digits(input, output.to_owned()).as_deref(), Ok(expected), "{input}");
         }
     }
 
     #[test]
     fn unrecoverable_numbers_are_errors() {
-        for (before, after) in [
+        for (input, output) in [
             (r#"{"a":8949020000012345678,"b":8949020000012345679}"#, r#"{"c":8949020000012345000}"#),
             (r#"{"a":8949020000012345678}"#, r#"{"a":"ICCID 8949020000012345000"}"#),
             (r#"{"a":1e400}"#, r#"{"a":null}"#),
         ] {
-            let error = restore_digits(before, after.to_owned()).unwrap_err();
-            assert!(error.contains("has more digits than numbers in JavaScript"), "{before}: {error}");
+            let error = restore_digits(input, output.to_owned()).unwrap_err();
+            assert!(error.contains("has more digits than numbers in JavaScript"), "{input}: {error}");
         }
     }
 }

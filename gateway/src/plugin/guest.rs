@@ -20,7 +20,7 @@ use super::bindings::transform::Transform;
 use super::bindings::transform::exports::tidegate::plugin::transforming;
 use super::bindings::transform::exports::tidegate::plugin::transforming::NewBody;
 use super::cpu_time::{CpuBudget, CpuStopwatch};
-use super::host::{CallBatch, HostState, LogLine, truncate};
+use super::host_functions::{CallBatch, HostState, LogLine, truncate};
 use super::json_pointer::{PointerSet, PointerValue};
 use super::wasm_engine::EpochTicker;
 use super::{
@@ -48,7 +48,7 @@ pub(super) struct LiveInstance {
     pub(super) guest: Guest,
     has_imports: bool,
     pub(super) output_limits: OutputLimits,
-    slow: bool,
+    is_slow_to_configure: bool,
     /// When the last call began.
     pub(super) last_used: Instant,
     _count_guard: InstanceCountGuard,
@@ -92,10 +92,10 @@ impl LiveInstance {
         instance: &PluginInstance,
         limits: &PluginLimits,
         count: &Arc<AtomicUsize>,
-        time: Duration,
+        timeout: Duration,
     ) -> Result<Self, PluginFault> {
         let loaded = &instance.plugin().0;
-        let host = HostState::new(&loaded.log_throttle, instance, limits);
+        let host = HostState::new(&loaded.guest_log_throttle, instance, limits);
         let mut store = loaded.new_store(host)?;
         store.limiter(|host| &mut host.limiter);
         store.set_hostcall_fuel(limits.copy_bytes);
@@ -105,8 +105,8 @@ impl LiveInstance {
             None => Err(Trap::Interrupt.into()),
         });
         // Instantiation runs guest code, so set the deadline first.
-        let watch = CpuStopwatch::start();
-        set_deadline(&mut store, watch, time);
+        let stopwatch = CpuStopwatch::start();
+        set_deadline(&mut store, stopwatch, timeout);
         let guest = match loaded.configure(&mut store, instance.settings()) {
             Ok(Ok(guest)) => guest,
             Ok(Err(text)) => return Err(refusal_fault(&text)),
@@ -114,29 +114,37 @@ impl LiveInstance {
         };
         guest.check()?;
         // Allow for configuration taking twice as long next time.
-        let slow = watch.elapsed() > limits.call_timeout() / 2;
-        let (last_used, _count_guard) = (watch.started, InstanceCountGuard::new(count));
+        let is_slow_to_configure = stopwatch.elapsed() > limits.call_timeout() / 2;
+        let (last_used, _count_guard) = (stopwatch.started, InstanceCountGuard::new(count));
         let output_limits = OutputLimits { body_bytes: limits.output_bytes, frame_bytes: limits.frame_bytes };
-        Ok(Self { store, guest, has_imports: loaded.has_imports, output_limits, slow, last_used, _count_guard })
+        Ok(Self {
+            store,
+            guest,
+            has_imports: loaded.has_imports,
+            output_limits,
+            is_slow_to_configure,
+            last_used,
+            _count_guard,
+        })
     }
 
     /// Reuses a stateless script instance for the settings of another instance. Returns false if the script rejects
     /// them.
-    pub(super) fn reconfigure(&mut self, instance: &PluginInstance, time: Duration) -> bool {
+    pub(super) fn reconfigure(&mut self, instance: &PluginInstance, timeout: Duration) -> bool {
         let (Guest::Script(runner, ..), Some(text)) = (&self.guest, instance.plugin().0.script()) else { return false };
-        set_deadline(&mut self.store, CpuStopwatch::start(), time);
+        set_deadline(&mut self.store, CpuStopwatch::start(), timeout);
         let scripting = runner.tidegate_script_runner_scripting();
         matches!(scripting.call_configure(&mut self.store, text, Some(instance.settings())), Ok(Ok(false)))
     }
 
-    pub(super) fn traits(&self) -> InstanceTraits {
-        InstanceTraits {
+    pub(super) fn properties(&self) -> InstanceProperties {
+        InstanceProperties {
             is_cacheable: matches!(
                 &self.guest,
                 Guest::Filter(_, interest, _) if !self.has_imports && depends_only_on_kind(interest)
             ),
             keeps_state: self.guest.state() == State::PerSource,
-            slow: self.slow,
+            is_slow_to_configure: self.is_slow_to_configure,
         }
     }
 
@@ -155,7 +163,7 @@ impl LiveInstance {
             BodyForm::Bytes => "bytes",
             BodyForm::Text => "text",
         };
-        Interest { meta, body, pointers, keeps_state: self.traits().keeps_state }
+        Interest { meta, body, pointers, keeps_state: self.properties().keeps_state }
     }
 
     /// The size of the instance's linear memory, which never shrinks.
@@ -169,32 +177,32 @@ impl LiveInstance {
     }
 
     /// Calls the guest with a batch. The call is interrupted when `stopwatch` reaches `timeout`.
-    pub(super) fn call<W: PluginCall>(
+    pub(super) fn call<C: PluginCall>(
         &mut self,
         batch: &CallBatch,
-        watch: CpuStopwatch,
-        time: Duration,
-    ) -> Result<Vec<Result<W::Output, PluginFault>>, PluginFault> {
-        set_deadline(&mut self.store, watch, time);
+        stopwatch: CpuStopwatch,
+        timeout: Duration,
+    ) -> Result<Vec<Result<C::Output, PluginFault>>, PluginFault> {
+        set_deadline(&mut self.store, stopwatch, timeout);
         self.store.data_mut().batch = Some(batch.clone());
         self.store.data_mut().log_lines.clear();
-        let results = W::call(self, batch.messages())?;
+        let results = C::call(self, batch.messages())?;
         self.store.data_mut().batch = None;
-        self.last_used = watch.started;
+        self.last_used = stopwatch.started;
         Ok(results)
     }
 }
 
 /// Properties of a configured plugin that affect how it is run.
 #[derive(Clone, Copy)]
-pub(super) struct InstanceTraits {
+pub(super) struct InstanceProperties {
     /// Whether this is a filter that sees only the API, action and type of a message, so that its verdicts can be
     /// cached.
     pub(super) is_cacheable: bool,
     /// Whether the plugin keeps state for each source.
     pub(super) keeps_state: bool,
     /// Whether configuration may take longer than the time limit of a call.
-    pub(super) slow: bool,
+    pub(super) is_slow_to_configure: bool,
 }
 
 fn depends_only_on_kind(interest: &filtering::Interest) -> bool {
@@ -243,7 +251,7 @@ pub(super) trait PluginCall: 'static {
     type Output: Into<Verdict> + Send + 'static;
 
     /// Whether the result drops the message.
-    fn is_drop(answer: &Self::Output) -> bool;
+    fn is_drop(output: &Self::Output) -> bool;
 
     /// Calls the guest. If the whole call fails (the outer error), the instance is unusable.
     fn call(
@@ -267,19 +275,19 @@ impl PluginCall for FilterCall {
             Guest::Script(runner, World::Filter, _) => return filter_with_script(runner, &mut live.store, messages),
             _ => return Err(PluginFault::Refused("it is not a filter".into())),
         };
-        let width = pointers.len();
-        let mut found: Vec<PointerValue<'_>> = Vec::with_capacity(messages.len() * width);
-        if width > 0 {
-            messages.iter().for_each(|message| pointers.find(&message.body, &mut found));
+        let pointer_count = pointers.len();
+        let mut pointer_values: Vec<PointerValue<'_>> = Vec::with_capacity(messages.len() * pointer_count);
+        if pointer_count > 0 {
+            messages.iter().for_each(|message| pointers.find(&message.body, &mut pointer_values));
         }
-        let values: Vec<ValueParam<'_>> = found.iter().map(value).collect();
+        let values: Vec<ValueParam<'_>> = pointer_values.iter().map(to_value_param).collect();
         let batch: Vec<filtering::Message<'_>> = messages
             .iter()
             .enumerate()
             .map(|(i, message)| filtering::Message {
                 meta: meta(message, interest.meta),
                 body: body(message, interest.body),
-                values: (width > 0).then(|| &values[i * width..][..width]),
+                values: (pointer_count > 0).then(|| &values[i * pointer_count..][..pointer_count]),
             })
             .collect();
         let verdicts = filter.tidegate_plugin_filtering().call_evaluate(&mut live.store, &batch);
@@ -403,7 +411,7 @@ pub(super) fn check_result_count<T>(results: Vec<T>, messages: &[Arc<Message>]) 
     if results.len() == messages.len() {
         Ok(results)
     } else {
-        Err(PluginFault::WrongLength { messages: messages.len(), answers: results.len() })
+        Err(PluginFault::WrongLength { messages: messages.len(), results: results.len() })
     }
 }
 
@@ -445,7 +453,7 @@ fn body(message: &Message, form: BodyForm) -> Body<'_> {
     }
 }
 
-fn value<'a>(found: &'a PointerValue<'_>) -> ValueParam<'a> {
+fn to_value_param<'a>(found: &'a PointerValue<'_>) -> ValueParam<'a> {
     match found {
         PointerValue::Missing => ValueParam::Missing,
         PointerValue::Null => ValueParam::Null,
@@ -484,9 +492,9 @@ fn json_to_one_line(body: Vec<u8>) -> Bytes {
 }
 
 /// Interrupts the next call when `stopwatch` reaches `timeout`.
-fn set_deadline(store: &mut Store<HostState>, watch: CpuStopwatch, time: Duration) {
-    store.data_mut().budget = CpuBudget::new(watch, time);
-    store.set_epoch_deadline(EpochTicker::ticks_for(time));
+fn set_deadline(store: &mut Store<HostState>, stopwatch: CpuStopwatch, timeout: Duration) {
+    store.data_mut().budget = CpuBudget::new(stopwatch, timeout);
+    store.set_epoch_deadline(EpochTicker::ticks_for(timeout));
 }
 
 /// Wraps an error text from the guest.
@@ -496,7 +504,7 @@ pub(super) fn refusal_fault(text: &str) -> PluginFault {
 
 /// Converts a wasmtime error to a fault for the plugin's user. Omits the backtrace, whose names may contain file paths.
 pub(super) fn fault_from_error(store: &Store<HostState>, error: &wasmtime::Error) -> PluginFault {
-    if store.data().limiter.denied {
+    if store.data().limiter.is_exceeded {
         return PluginFault::Memory;
     }
     match error.downcast_ref::<Trap>() {
@@ -604,10 +612,10 @@ mod tests {
         assert_eq!(check(&[b'x'; 21]).unwrap_err(), too_long);
         // A binary body is sent as Base64.
         assert!(check(&[0xff; 18]).is_ok());
-        let found = check(&[0xff; 19]).unwrap_err();
+        let error = check(&[0xff; 19]).unwrap_err();
         let limit = output_limits.frame_bytes;
         let too_large =
             format!("makes a notification of {} bytes, above the limit of {limit} (limits.frame_bytes)", limit + 4);
-        assert!(found.ends_with(&too_large), "{found}");
+        assert!(error.ends_with(&too_large), "{error}");
     }
 }

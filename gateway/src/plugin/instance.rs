@@ -32,11 +32,11 @@ pub(super) struct InstanceKey {
     pub(super) usage: Arc<TenantUsage>,
     /// The usage by the subscription that this handle was configured for. Equal instances of other subscriptions have
     /// their own.
-    pub(super) own_usage: TenantUsage,
+    pub(super) subscription_usage: TenantUsage,
     /// Whether the verdict depends only on the API, action and type of a message.
     pub(super) is_cacheable: bool,
     /// Whether configuration may take longer than the time limit of a call.
-    pub(super) slow: bool,
+    pub(super) is_slow_to_configure: bool,
 }
 
 impl PluginInstance {
@@ -75,11 +75,11 @@ impl PluginInstance {
     /// Records a result for this handle's subscription, with its share of the call's CPU time.
     pub fn record_result<T: Clone + Into<Verdict>>(&self, result: &Result<T, PluginFault>, cpu_time: Duration) {
         let dropped = result.clone().is_ok_and(|result| result.into() == Verdict::Drop);
-        self.0.own_usage.record_messages(1, usize::from(dropped));
+        self.0.subscription_usage.record_messages(1, usize::from(dropped));
         if let Err(fault) = result {
-            self.0.own_usage.record_fault(fault, 1);
+            self.0.subscription_usage.record_fault(fault, 1);
         }
-        self.0.own_usage.record_cpu_time(cpu_time);
+        self.0.subscription_usage.record_cpu_time(cpu_time);
     }
 
     /// Adds a result to the plugin's usage once more, because one call served several subscriptions.
@@ -93,7 +93,7 @@ impl PluginInstance {
 
     /// Records a verdict that came from the cache, for a message from `source`.
     pub fn record_cached_verdict(&self, passes: bool, source: &SourceId) {
-        self.0.own_usage.record_messages(1, usize::from(!passes));
+        self.0.subscription_usage.record_messages(1, usize::from(!passes));
         self.0.usage.record_messages(1, usize::from(!passes));
         self.0.usage.refusals().record_success(source);
     }
@@ -107,8 +107,8 @@ impl PluginInstance {
 
     /// The usage by this handle's subscription. Excludes calls and memory, which equal instances share.
     #[must_use]
-    pub fn own_usage(&self) -> PluginUsage {
-        self.0.own_usage.snapshot()
+    pub fn subscription_usage(&self) -> PluginUsage {
+        self.0.subscription_usage.snapshot()
     }
 
     pub(super) fn keeps_state(&self) -> bool {
@@ -131,9 +131,9 @@ impl InstanceKey {
             settings: settings.into(),
             owner,
             usage: plugin.0.tenant_usage(tenant),
-            own_usage: TenantUsage::default(),
+            subscription_usage: TenantUsage::default(),
             is_cacheable: false,
-            slow: false,
+            is_slow_to_configure: false,
         }
     }
 }

@@ -24,7 +24,7 @@ const MAX_SPARES: NonZeroUsize = NonZeroUsize::new(8).expect("not zero");
 
 /// Limits the stateful instances across all threads and tenants.
 pub(super) struct StatefulLimit {
-    taken: AtomicUsize,
+    in_use: AtomicUsize,
     max: usize,
 }
 
@@ -34,23 +34,23 @@ pub(super) struct StatefulPermit(Arc<StatefulLimit>);
 
 impl StatefulLimit {
     pub(super) fn new(max: usize) -> Arc<Self> {
-        Arc::new(Self { taken: AtomicUsize::new(0), max })
+        Arc::new(Self { in_use: AtomicUsize::new(0), max })
     }
 
     pub(super) fn try_acquire(self: &Arc<Self>) -> Option<StatefulPermit> {
-        let one_more = |taken| (taken < self.max).then_some(taken + 1);
-        self.taken.fetch_update(Relaxed, Relaxed, one_more).ok().map(|_| StatefulPermit(Arc::clone(self)))
+        let increment = |in_use| (in_use < self.max).then_some(in_use + 1);
+        self.in_use.fetch_update(Relaxed, Relaxed, increment).ok().map(|_| StatefulPermit(Arc::clone(self)))
     }
 
     /// Acquires a permit even above the limit, for subscriptions that existed before the limit was set.
     pub(super) fn force_acquire(self: &Arc<Self>) -> StatefulPermit {
-        self.taken.fetch_add(1, Relaxed);
+        self.in_use.fetch_add(1, Relaxed);
         StatefulPermit(Arc::clone(self))
     }
 
     /// The number of permits in use, if it is above the limit.
     pub(super) fn count_if_exceeded(&self) -> Option<usize> {
-        Some(self.taken.load(Relaxed)).filter(|taken| *taken > self.max)
+        Some(self.in_use.load(Relaxed)).filter(|in_use| *in_use > self.max)
     }
 
     pub(super) fn max(&self) -> usize {
@@ -60,7 +60,7 @@ impl StatefulLimit {
 
 impl Drop for StatefulPermit {
     fn drop(&mut self) {
-        self.0.taken.fetch_sub(1, Relaxed);
+        self.0.in_use.fetch_sub(1, Relaxed);
     }
 }
 
@@ -163,7 +163,7 @@ impl InstanceCache {
     }
 
     /// The time until the next instance becomes idle.
-    pub(super) fn next_expiry(&self) -> Option<Duration> {
+    pub(super) fn time_until_expiry(&self) -> Option<Duration> {
         let instances = self.stateless.tenants.values().chain(self.stateful.tenants.values());
         let oldest = instances.filter_map(LruCache::peek_lru).map(|(_, live)| live);
         oldest

@@ -40,13 +40,13 @@ struct PointerNode {
 impl PointerSet {
     pub(super) fn new(pointers: &[impl AsRef<str>]) -> Self {
         let mut root = PointerNode::default();
-        for (number, pointer) in pointers.iter().enumerate() {
+        for (index, pointer) in pointers.iter().enumerate() {
             let mut tokens = pointer.as_ref().split('/');
             // An invalid pointer matches nothing.
             if tokens.next() == Some("") {
                 let end =
                     tokens.fold(&mut root, |node, token| node.child(&token.replace("~1", "/").replace("~0", "~")));
-                end.pointer_indices.push(number);
+                end.pointer_indices.push(index);
             }
         }
         Self { count: pointers.len(), root }
@@ -89,7 +89,7 @@ impl PointerNode {
 
     /// Discards the results from an earlier field with the same name.
     fn clear_results(&self, found: &mut [PointerValue<'_>]) {
-        self.pointer_indices.iter().for_each(|number| found[*number] = PointerValue::Missing);
+        self.pointer_indices.iter().for_each(|index| found[*index] = PointerValue::Missing);
         self.children.iter().for_each(|(_, node)| node.clear_results(found));
     }
 }
@@ -131,12 +131,12 @@ impl<'de> DeserializeSeed<'de> for LookupVisitor<'_, '_, 'de> {
             return deserializer.deserialize_any(LookupVisitor { node, found });
         }
         let text = <&RawValue>::deserialize(deserializer)?.get();
-        node.pointer_indices.iter().for_each(|number| found[*number] = classify(text));
+        node.pointer_indices.iter().for_each(|index| found[*index] = classify(text));
         if node.children.is_empty() {
             return Ok(());
         }
-        let below = LookupVisitor { node, found };
-        serde_json::Deserializer::from_str(text).deserialize_any(below).map_err(D::Error::custom)
+        let visitor = LookupVisitor { node, found };
+        serde_json::Deserializer::from_str(text).deserialize_any(visitor).map_err(D::Error::custom)
     }
 }
 
@@ -164,11 +164,11 @@ impl<'de> Visitor<'de> for LookupVisitor<'_, '_, 'de> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<(), A::Error> {
         for position in 0.. {
-            let more = match self.node.child_by_index(position) {
+            let has_more = match self.node.child_by_index(position) {
                 None => items.next_element::<IgnoredAny>()?.is_some(),
                 Some(node) => items.next_element_seed(LookupVisitor { node, found: &mut *self.found })?.is_some(),
             };
-            if !more {
+            if !has_more {
                 break;
             }
         }
@@ -297,8 +297,8 @@ mod tests {
         let mut found = vec![PointerValue::Null];
         PointerSet::new(&pointers).find(json, &mut found);
         assert_eq!(found.remove(0), PointerValue::Null, "earlier results are kept");
-        let alone: Vec<PointerValue<'_>> = pointers.iter().map(|pointer| find(json, pointer)).collect();
-        assert_eq!(found, alone);
+        let individual: Vec<PointerValue<'_>> = pointers.iter().map(|pointer| find(json, pointer)).collect();
+        assert_eq!(found, individual);
         assert_eq!(found[1], PointerValue::Text("x".into()));
         found.clear();
         PointerSet::new(&pointers).find(&json[..json.len() - 1], &mut found);

@@ -54,9 +54,9 @@ pub struct PluginLimits {
     /// Seconds after which an unused live instance is dropped.
     pub idle_seconds: u64,
     /// The queue length of each worker thread, from 1 to 4096. Callers wait while the queue is full.
-    pub queue: usize,
+    pub queue_length: usize,
     /// The log lines that one plugin may write per second. Further lines are counted and dropped.
-    pub log_lines: u32,
+    pub log_lines_per_second: u32,
 }
 
 impl From<&Config> for PluginLimits {
@@ -82,8 +82,8 @@ impl From<&Config> for PluginLimits {
             quarantine_seconds: settings.quarantine_seconds,
             instances: settings.instances,
             idle_seconds: settings.idle_seconds,
-            queue: 64,
-            log_lines: 10,
+            queue_length: 64,
+            log_lines_per_second: 10,
         }
     }
 }

@@ -17,7 +17,7 @@ use super::bindings::script::{ScriptRunner, ScriptRunnerPre};
 use super::bindings::transform::{Transform, TransformPre};
 use super::compiler::compilation_counter;
 use super::guest::Guest;
-use super::host::HostState;
+use super::host_functions::HostState;
 use super::usage::{PluginUsage, TenantUsage};
 use crate::base::message::Tenant;
 use crate::base::telemetry::LogThrottle;
@@ -73,7 +73,7 @@ pub(super) struct LoadedPlugin {
     /// Keeps faults from flooding the log.
     pub(super) fault_log_throttle: LogThrottle,
     /// Keeps the guest's own lines from flooding the log.
-    pub(super) log_throttle: Arc<LogThrottle>,
+    pub(super) guest_log_throttle: Arc<LogThrottle>,
 }
 
 enum PluginCode {
@@ -83,7 +83,7 @@ enum PluginCode {
     /// The script runner, with the script's world and text.
     Script(ScriptRunnerPre<HostState>, World, Box<str>),
     /// A plugin without code. Every call fails with this fault.
-    None(World, PluginFault),
+    Placeholder(World, PluginFault),
 }
 
 impl World {
@@ -156,27 +156,27 @@ impl Plugin {
         world: World,
         component: &Component,
         script: Option<&str>,
-        max_log_lines: u32,
+        log_lines_per_second: u32,
     ) -> Result<Self, String> {
         let code = PluginCode::new(engine, world, component, script).map_err(|error| format!("{error:#}"))?;
         let is_types = |name: &str| name.starts_with("tidegate:plugin/types@");
         let has_imports = component.component_type().imports(engine).any(|(name, _)| !is_types(name));
-        Ok(Self::from_code(id, code, has_imports, max_log_lines))
+        Ok(Self::from_code(id, code, has_imports, log_lines_per_second))
     }
 
     /// A placeholder for a plugin that could not be loaded. Every call fails with [`PluginFault::Unavailable`].
     #[must_use]
     pub fn unavailable(id: PluginId, world: World, reason: &str) -> Self {
-        Self::from_code(id, PluginCode::None(world, PluginFault::Unavailable(reason.into())), false, 0)
+        Self::from_code(id, PluginCode::Placeholder(world, PluginFault::Unavailable(reason.into())), false, 0)
     }
 
     /// A placeholder for a plugin that is not loaded yet. Every call fails with [`PluginFault::Loading`].
     #[must_use]
     pub fn loading(id: PluginId, world: World) -> Self {
-        Self::from_code(id, PluginCode::None(world, PluginFault::Loading), false, 0)
+        Self::from_code(id, PluginCode::Placeholder(world, PluginFault::Loading), false, 0)
     }
 
-    fn from_code(id: PluginId, code: PluginCode, has_imports: bool, max_log_lines: u32) -> Self {
+    fn from_code(id: PluginId, code: PluginCode, has_imports: bool, log_lines_per_second: u32) -> Self {
         compilation_counter(id.metric_label()).increment(0);
         Self(Arc::new(LoadedPlugin {
             usages: Mutex::default(),
@@ -185,7 +185,7 @@ impl Plugin {
             code,
             has_imports,
             fault_log_throttle: LogThrottle::new(1),
-            log_throttle: Arc::new(LogThrottle::new(max_log_lines)),
+            guest_log_throttle: Arc::new(LogThrottle::new(log_lines_per_second)),
         }))
     }
 
@@ -208,7 +208,7 @@ impl Plugin {
             PluginCode::Filter(_) => World::Filter,
             PluginCode::Transform(_) => World::Transform,
             PluginCode::Metadata(_) => World::Metadata,
-            PluginCode::Script(_, world, _) | PluginCode::None(world, _) => world,
+            PluginCode::Script(_, world, _) | PluginCode::Placeholder(world, _) => world,
         }
     }
 
@@ -220,7 +220,7 @@ impl Plugin {
             PluginCode::Transform(pre) => (pre.engine(), pre.instance_pre().component()),
             PluginCode::Metadata(pre) => (pre.engine(), pre.instance_pre().component()),
             PluginCode::Script(pre, ..) => (pre.engine(), pre.instance_pre().component()),
-            PluginCode::None(..) => return Vec::new(),
+            PluginCode::Placeholder(..) => return Vec::new(),
         };
         component.component_type().imports(engine).map(|(name, _)| name.to_owned()).collect()
     }
@@ -228,7 +228,7 @@ impl Plugin {
     /// The fault of a placeholder, or `None` if the plugin can be called.
     pub(super) fn load_fault(&self) -> Option<&PluginFault> {
         match &self.0.code {
-            PluginCode::None(_, fault) => Some(fault),
+            PluginCode::Placeholder(_, fault) => Some(fault),
             PluginCode::Filter(_) | PluginCode::Transform(_) | PluginCode::Metadata(_) | PluginCode::Script(..) => None,
         }
     }
@@ -262,7 +262,7 @@ impl LoadedPlugin {
             PluginCode::Transform(pre) => Ok(Store::new(pre.engine(), host)),
             PluginCode::Metadata(pre) => Ok(Store::new(pre.engine(), host)),
             PluginCode::Script(pre, ..) => Ok(Store::new(pre.engine(), host)),
-            PluginCode::None(_, fault) => Err(fault.clone()),
+            PluginCode::Placeholder(_, fault) => Err(fault.clone()),
         }
     }
 
@@ -282,7 +282,7 @@ impl LoadedPlugin {
             PluginCode::Transform(pre) => pre.engine().is_pulley(),
             PluginCode::Metadata(pre) => pre.engine().is_pulley(),
             PluginCode::Script(pre, ..) => pre.engine().is_pulley(),
-            PluginCode::None(..) => false,
+            PluginCode::Placeholder(..) => false,
         }
     }
 
@@ -314,7 +314,7 @@ impl LoadedPlugin {
                 let stateful = runner.tidegate_script_runner_scripting().call_configure(store, text, settings)?;
                 stateful.map(|stateful| Guest::script(runner, *world, stateful))
             }
-            PluginCode::None(_, fault) => wasmtime::bail!("{fault}"),
+            PluginCode::Placeholder(_, fault) => wasmtime::bail!("{fault}"),
         })
     }
 
@@ -326,7 +326,7 @@ impl LoadedPlugin {
     /// The usage by one tenant, or by all tenants.
     pub(super) fn usage(&self, tenant: Option<&Tenant>) -> PluginUsage {
         let usages = self.usages.lock();
-        let selected = usages.iter().filter(|(owner, _)| tenant.is_none_or(|tenant| tenant == *owner));
+        let selected = usages.iter().filter(|(using_tenant, _)| tenant.is_none_or(|tenant| tenant == *using_tenant));
         let mut sum = PluginUsage::default();
         selected.for_each(|(_, tenant_usage)| sum.add(&tenant_usage.snapshot()));
         sum

@@ -86,7 +86,7 @@ impl PluginLoader {
         let runner = PluginId::built_in(SCRIPT_RUNNER_NAME);
         let wasm = Arc::new(WasmBytes::Borrowed(SCRIPT_RUNNER));
         let component = self.script_runner.get_or_try_init(|| self.find_or_compile(&runner, &wasm)).await?;
-        Plugin::new(&self.engine, id, world, component, Some(text), self.limits.log_lines)
+        Plugin::new(&self.engine, id, world, component, Some(text), self.limits.log_lines_per_second)
             .inspect(|plugin| self.track(plugin))
             .map_err(|reason| component_error(&runner, reason))
     }
@@ -140,7 +140,9 @@ impl PluginLoader {
     /// If linking fails, the compiled code is removed from the cache.
     fn link(&self, id: &PluginId, wasm: &[u8], component: &Component) -> Result<Plugin, String> {
         detect_world(&self.engine, component)
-            .and_then(|world| Plugin::new(&self.engine, id.clone(), world, component, None, self.limits.log_lines))
+            .and_then(|world| {
+                Plugin::new(&self.engine, id.clone(), world, component, None, self.limits.log_lines_per_second)
+            })
             .inspect(|plugin| self.track(plugin))
             .inspect_err(|_| self.cache.remove(&cache::digest(wasm)))
     }
@@ -230,8 +232,8 @@ fn detect_world(engine: &Engine, component: &Component) -> Result<World, String>
                 ));
             }
             _ => {
-                let offered = world.allowed_imports().join(", ");
-                return Err(format!("it imports {name}; a {} may only import {PACKAGE}{{{offered}}}", world.name()));
+                let allowed = world.allowed_imports().join(", ");
+                return Err(format!("it imports {name}; a {} may only import {PACKAGE}{{{allowed}}}", world.name()));
             }
         }
     }

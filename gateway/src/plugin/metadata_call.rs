@@ -11,7 +11,7 @@ use super::PluginFault;
 use super::bindings::filter::tidegate::plugin::types::{Body, BodyForm};
 use super::bindings::metadata::exports::tidegate::plugin::describing::{EntryParam, EntryResult, Notification};
 use super::guest::{Guest, LiveInstance, PluginCall, check_result_count, fault_from_error, refusal_fault};
-use crate::base::json::{InvalidInput, JsonFields, JsonLimits, push_string_field, string};
+use crate::base::json::{InvalidInput, JsonFields, JsonLimits, string, write_string_field};
 use crate::base::message::Message;
 
 pub(super) struct MetadataCall;
@@ -56,7 +56,7 @@ impl PluginCall for MetadataCall {
             .map_err(|error| PluginFault::Refused(format!("the message is not a notification: {error}").into()))?;
         let proposed: Vec<Vec<EntryParam<'_>>> = notifications
             .iter()
-            .map(|sent| sent.proposed.iter().map(|(name, value)| EntryParam { name, value }).collect())
+            .map(|notification| notification.proposed.iter().map(|(name, value)| EntryParam { name, value }).collect())
             .collect();
         let body = |text| match interest.body {
             BodyForm::None => Body::None,
@@ -66,7 +66,7 @@ impl PluginCall for MetadataCall {
         let batch: Vec<_> = notifications
             .iter()
             .zip(&proposed)
-            .map(|(sent, proposed)| Notification { body: body(sent.body), proposed })
+            .map(|(notification, proposed)| Notification { body: body(notification.body), proposed })
             .collect();
         let results = metadata.tidegate_plugin_describing().call_describe(&mut live.store, &batch);
         let results = check_result_count(results.map_err(|error| fault_from_error(&live.store, &error))?, messages)?;
@@ -74,7 +74,7 @@ impl PluginCall for MetadataCall {
         let object = |entries: Result<Vec<EntryResult>, String>| {
             let mut fields = Vec::new();
             for entry in entries.map_err(|text| refusal_fault(&text))? {
-                push_string_field(&entry.name, &entry.value, &mut fields);
+                write_string_field(&entry.name, &entry.value, &mut fields);
             }
             if fields.len() > limit {
                 let reason =

@@ -13,7 +13,7 @@ mod cpu_time;
 mod exact_numbers;
 mod fair_lock;
 mod guest;
-mod host;
+mod host_functions;
 mod instance;
 mod instance_cache;
 mod json_pointer;
@@ -46,8 +46,8 @@ pub use self::built_in::{BuiltInPlugin, built_ins};
 use self::built_in::{COMPONENTS, read_replacement, recorded_digest};
 pub use self::code_cache::digest;
 use self::compiler::Compiler;
-use self::guest::{FilterCall, InstanceTraits, TransformCall};
-pub use self::host::LogLine;
+use self::guest::{FilterCall, InstanceProperties, TransformCall};
+pub use self::host_functions::LogLine;
 use self::instance::InstanceKey;
 pub use self::instance::PluginInstance;
 pub use self::limits::PluginLimits;
@@ -98,7 +98,7 @@ struct PluginsInner {
     component_bytes: u64,
     /// One for each of [`COMPONENTS`].
     built_in: Vec<OnceCell<Plugin>>,
-    replace_dir: Option<PathBuf>,
+    replacement_dir: Option<PathBuf>,
 }
 
 impl Plugins {
@@ -113,7 +113,7 @@ impl Plugins {
         limits: &PluginLimits,
         compiler: &Compiler,
         cache_dir: &Path,
-        replace_dir: Option<&Path>,
+        replacement_dir: Option<&Path>,
     ) -> Result<Self, PluginError> {
         let engine = wasm_engine::create_engine(limits)?;
         let inner = PluginsInner {
@@ -124,7 +124,7 @@ impl Plugins {
             settings_bytes: limits.settings_bytes,
             component_bytes: limits.component_bytes,
             built_in: COMPONENTS.iter().map(|_| OnceCell::new()).collect(),
-            replace_dir: replace_dir.map(Path::to_owned),
+            replacement_dir: replacement_dir.map(Path::to_owned),
         };
         for plugin in BuiltInPlugin::ALL {
             let loaded = inner
@@ -144,7 +144,7 @@ impl Plugins {
 
     /// Returns a built-in plugin by name, loading it on first use. `None` if there is no such plugin.
     pub async fn load_built_in(&self, name: &str) -> Option<Result<Plugin, PluginError>> {
-        let index = COMPONENTS.iter().position(|(known, ..)| *known == name)?;
+        let index = COMPONENTS.iter().position(|(built_in_name, ..)| *built_in_name == name)?;
         let load = || async {
             let wasm = self.0.built_in_wasm(index)?;
             self.0.loader.load(PluginId::built_in(name), wasm).await
@@ -267,10 +267,10 @@ impl Plugins {
     /// Logs a warning if there are more stateful instances than `plugins.instances` allows.
     pub fn warn_if_over_stateful_limit(&self) {
         let stateful_limit = self.0.pool.stateful_limit();
-        if let Some(taken) = stateful_limit.count_if_exceeded() {
+        if let Some(in_use) = stateful_limit.count_if_exceeded() {
             tracing::warn!(
-                "subscriptions need {taken} stateful plugin instances, but the limit is {}, so the least recently \
-                 used instances lose their state; raise plugins.instances to {taken}",
+                "subscriptions need {in_use} stateful plugin instances, but the limit is {}, so the least recently \
+                 used instances lose their state; raise plugins.instances to {in_use}",
                 stateful_limit.max()
             );
         }
@@ -290,10 +290,13 @@ impl Plugins {
         if plugin.load_fault().is_some() {
             return Ok((key(None), false));
         }
-        let traits =
+        let properties =
             self.0.pool.configure(&candidate).await.map_err(|fault| configure_error(plugin, settings, fault))?;
-        let InstanceTraits { is_cacheable, keeps_state, slow } = traits;
-        Ok((InstanceKey { is_cacheable, slow, ..key(keeps_state.then_some(subscription)) }, keeps_state))
+        let InstanceProperties { is_cacheable, keeps_state, is_slow_to_configure } = properties;
+        Ok((
+            InstanceKey { is_cacheable, is_slow_to_configure, ..key(keeps_state.then_some(subscription)) },
+            keeps_state,
+        ))
     }
 
     /// Creates an instance on the trial thread for running samples. Live traffic is not affected.
@@ -380,19 +383,22 @@ impl Plugins {
                 };
                 self.cached_verdict(cached, instance).map(Ok)
             };
-            let results = messages.iter().map(&mut verdict).collect::<Option<Vec<_>>>()?;
-            let dropped = results.iter().filter(|verdict| **verdict == Ok(false)).count();
-            instance.0.usage.record_messages(results.len(), dropped);
+            let per_message = messages.iter().map(&mut verdict).collect::<Option<Vec<_>>>()?;
+            let dropped = per_message.iter().filter(|verdict| **verdict == Ok(false)).count();
+            instance.0.usage.record_messages(per_message.len(), dropped);
             let mut refusals = instance.0.usage.refusals();
             messages.iter().for_each(|message| refusals.record_success(&message.source));
-            Some(BatchResults { results, cpu_time: Duration::ZERO })
+            Some(BatchResults { per_message, cpu_time: Duration::ZERO })
         };
         let cached: Vec<_> = batches.iter().map(&mut lookup).collect();
         let batches = batches.into_iter().zip(&cached).filter(|(_, cached)| cached.is_none());
         let uncached: Vec<_> = batches.map(|(batch, _)| batch).collect();
         let evaluated = if uncached.is_empty() { Vec::new() } else { self.filter_uncached(uncached.clone()).await };
         verdict_cache.insert(uncached.iter().zip(&evaluated).flat_map(|((instance, messages), batch_results)| {
-            messages.iter().zip(&batch_results.results).map(move |(message, verdict)| (instance, &**message, verdict))
+            messages
+                .iter()
+                .zip(&batch_results.per_message)
+                .map(move |(message, verdict)| (instance, &**message, verdict))
         }));
         let mut evaluated = evaluated.into_iter();
         cached.into_iter().map(|cached| cached.or_else(|| evaluated.next()).unwrap_or_default()).collect()
@@ -411,10 +417,14 @@ impl Plugins {
     ///
     /// # Errors
     /// If the plugin fails.
-    pub async fn describe(&self, instance: &PluginInstance, notification: Arc<Message>) -> Result<Bytes, PluginFault> {
+    pub async fn call_metadata(
+        &self,
+        instance: &PluginInstance,
+        notification: Arc<Message>,
+    ) -> Result<Bytes, PluginFault> {
         let batch_results = self.0.pool.run::<MetadataCall>(vec![(instance.clone(), vec![notification])]).await.pop();
-        let BatchResults { mut results, cpu_time } = batch_results.unwrap_or_default();
-        let result = results.pop().unwrap_or(Err(PluginFault::Stopped));
+        let BatchResults { mut per_message, cpu_time } = batch_results.unwrap_or_default();
+        let result = per_message.pop().unwrap_or(Err(PluginFault::Stopped));
         instance.record_result(&result, cpu_time);
         result
     }
@@ -477,7 +487,7 @@ impl PluginsInner {
     fn built_in_wasm(&self, index: usize) -> Result<WasmBytes, PluginError> {
         let (name, _, wasm) = COMPONENTS[index];
         let replaced =
-            self.replace_dir.as_deref().map_or(Ok(None), |dir| read_replacement(name, dir, self.component_bytes));
+            self.replacement_dir.as_deref().map_or(Ok(None), |dir| read_replacement(name, dir, self.component_bytes));
         let replaced =
             replaced.map_err(|reason| PluginError::Component { plugin: PluginId::built_in(name), reason })?;
         Ok(replaced.map_or(WasmBytes::Borrowed(wasm), WasmBytes::Owned))

@@ -26,7 +26,7 @@ pub enum PluginFault {
         /// The number of messages passed in.
         messages: usize,
         /// The number of results returned.
-        answers: usize,
+        results: usize,
     },
     /// The output is invalid. The text says why.
     #[error("the plugin returned {0}")]
@@ -108,21 +108,21 @@ impl From<Bytes> for Verdict {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BatchResults<T> {
     /// One for each message, in the same order.
-    pub results: Vec<Result<T, PluginFault>>,
+    pub per_message: Vec<Result<T, PluginFault>>,
     /// The CPU time of the calls. Zero if the plugin was not called.
     pub cpu_time: Duration,
 }
 
 impl<T> Default for BatchResults<T> {
     fn default() -> Self {
-        Self { results: Vec::new(), cpu_time: Duration::ZERO }
+        Self { per_message: Vec::new(), cpu_time: Duration::ZERO }
     }
 }
 
 impl<T> BatchResults<T> {
     /// Appends the results for the following messages.
     pub(super) fn append(&mut self, mut next: Self) {
-        self.results.append(&mut next.results);
+        self.per_message.append(&mut next.per_message);
         self.cpu_time += next.cpu_time;
     }
 }

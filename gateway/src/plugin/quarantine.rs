@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-use super::host::truncate;
+use super::host_functions::truncate;
 use super::{PluginFault, PluginId, PluginInstance};
 use crate::base::clock::Clock;
 use crate::base::message::Tenant;
@@ -56,7 +56,8 @@ impl Quarantine {
     #[must_use]
     pub fn list(&self, tenant: Option<&Tenant>) -> Vec<(Tenant, PluginId, QuarantineEntry)> {
         let entries = self.entries();
-        let selected = entries.iter().filter(|((owner, _), _)| tenant.is_none_or(|tenant| tenant == owner));
+        let selected =
+            entries.iter().filter(|((entry_tenant, _), _)| tenant.is_none_or(|tenant| tenant == entry_tenant));
         selected.map(|((tenant, plugin), entry)| (tenant.clone(), plugin.clone(), entry.clone())).collect()
     }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::guest::{FilterCall, LiveInstance, TransformCall};
-use super::host::truncate;
+use super::host_functions::truncate;
 use super::metadata_call::MetadataCall;
 use super::worker_pool::{CallLimits, TrialCall};
 use super::{Interest, LogLine, PluginError, PluginFault, PluginInstance, Plugins, Verdict, World, configure_error};
@@ -45,7 +45,7 @@ struct BatchCheck {
     /// The next batch, with the result that each message had on its own.
     batch: Vec<(Arc<Message>, Result<Verdict, PluginFault>)>,
     /// The number of messages in earlier batches.
-    compared: usize,
+    compared_count: usize,
     /// Set once further comparison is pointless.
     is_finished: bool,
     difference: Option<String>,
@@ -84,7 +84,7 @@ impl TrialRunner {
     /// [`PluginError::Fault`] if the gateway is stopping.
     pub async fn finish(mut self) -> Result<Option<String>, PluginError> {
         // A batch of one message would only repeat the single call.
-        if self.batch_check.compared + self.batch_check.batch.len() > 1 {
+        if self.batch_check.compared_count + self.batch_check.batch.len() > 1 {
             self.compare().await?;
         }
         Ok(self.batch_check.difference)
@@ -97,9 +97,9 @@ impl TrialRunner {
     ) -> Result<(TrialCall, Option<LiveInstance>), PluginError> {
         let (pool, instance) = (&self.plugins.0.pool, &self.instance);
         let trial_call = match instance.plugin().world() {
-            World::Filter => pool.trial::<FilterCall>(instance, live, messages).await,
-            World::Transform => pool.trial::<TransformCall>(instance, live, messages).await,
-            World::Metadata => pool.trial::<MetadataCall>(instance, live, messages).await,
+            World::Filter => pool.run_trial::<FilterCall>(instance, live, messages).await,
+            World::Transform => pool.run_trial::<TransformCall>(instance, live, messages).await,
+            World::Metadata => pool.run_trial::<MetadataCall>(instance, live, messages).await,
         };
         trial_call.map_err(|fault| configure_error(instance.plugin(), instance.settings(), fault))
     }
@@ -125,23 +125,26 @@ impl TrialRunner {
     }
 
     async fn compare(&mut self) -> Result<(), PluginError> {
-        let (messages, alone): (Vec<_>, Vec<_>) = std::mem::take(&mut self.batch_check.batch).into_iter().unzip();
+        let (messages, individual): (Vec<_>, Vec<_>) = std::mem::take(&mut self.batch_check.batch).into_iter().unzip();
         if self.batch_check.is_finished || messages.is_empty() {
             return Ok(());
         }
         let live = self.batch_check.live.take();
         let (trial_call, surviving) = self.call(live, messages).await?;
-        let BatchCheck { live, compared, is_finished, difference, .. } = &mut self.batch_check;
+        let BatchCheck { live, compared_count, is_finished, difference, .. } = &mut self.batch_check;
         *live = surviving;
         *difference = match trial_call.results {
             Err(fault) => Some(fault.to_string()),
-            Ok(together) => first_difference(&alone, &together).map(|index| {
-                let (number, alone, together) =
-                    (*compared + index + 1, describe_outcome(&alone[index]), describe_outcome(&together[index]));
-                format!("message {number} gives {together} in a batch, but {alone} on its own")
+            Ok(batched) => first_difference(&individual, &batched).map(|index| {
+                let (number, individual, batched) = (
+                    *compared_count + index + 1,
+                    describe_outcome(&individual[index]),
+                    describe_outcome(&batched[index]),
+                );
+                format!("message {number} gives {batched} in a batch, but {individual} on its own")
             }),
         };
-        *compared += alone.len();
+        *compared_count += individual.len();
         *is_finished |= difference.is_some();
         Ok(())
     }
@@ -149,12 +152,12 @@ impl TrialRunner {
 
 /// The index of the first differing result. Faults are compared by kind only.
 fn first_difference(
-    alone: &[Result<Verdict, PluginFault>],
-    together: &[Result<Verdict, PluginFault>],
+    individual: &[Result<Verdict, PluginFault>],
+    batched: &[Result<Verdict, PluginFault>],
 ) -> Option<usize> {
-    alone.iter().zip(together).position(|pair| match pair {
-        (Err(one), Err(other)) => one.kind() != other.kind(),
-        (one, other) => one != other,
+    individual.iter().zip(batched).position(|pair| match pair {
+        (Err(a), Err(b)) => a.kind() != b.kind(),
+        (a, b) => a != b,
     })
 }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 
-use super::host::truncate;
+use super::host_functions::truncate;
 use super::{PluginFault, PluginLimits};
 use crate::base::clock::Clock;
 use crate::base::message::SourceId;
@@ -54,8 +54,8 @@ impl PluginUsage {
         }
         self.cpu_time += other.cpu_time;
         self.memory_bytes = self.memory_bytes.max(other.memory_bytes);
-        let both = [self.last_fault.take(), other.last_fault.clone()];
-        self.last_fault = both.into_iter().flatten().max_by_key(|fault| fault.time_ms);
+        let last_faults = [self.last_fault.take(), other.last_fault.clone()];
+        self.last_fault = last_faults.into_iter().flatten().max_by_key(|fault| fault.time_ms);
     }
 }
 
@@ -142,7 +142,7 @@ impl SourceSet {
     fn add(&mut self, source: &SourceId) {
         match self {
             Self::None => *self = Self::One(source.clone()),
-            Self::One(one) if one != source => *self = Self::Several,
+            Self::One(only_source) if only_source != source => *self = Self::Several,
             Self::One(_) | Self::Several => {}
         }
     }
@@ -150,7 +150,7 @@ impl SourceSet {
     /// Whether this is exactly one source, and `others` contains a different one.
     fn is_single_and_differs_from(&self, others: &Self) -> bool {
         match (self, others) {
-            (Self::One(one), Self::One(other)) => one != other,
+            (Self::One(only_source), Self::One(other_source)) => only_source != other_source,
             (Self::One(_), Self::Several) => true,
             _ => false,
         }
@@ -180,18 +180,18 @@ impl TenantUsage {
     }
 
     /// Permanently marks an instance as having hit the time or memory limit.
-    pub(super) fn record_limit_exceeded(&self, instance: u64) {
+    pub(super) fn record_limit_exceeded(&self, instance_hash: u64) {
         let mut hashes = self.exceeded_limits.lock();
         if hashes.len() < MAX_TRACKED_OFFENDERS {
-            hashes.insert(instance);
+            hashes.insert(instance_hash);
         }
         self.any_exceeded.store(true, Relaxed);
     }
 
-    pub(super) fn has_exceeded_limits(&self, instance: u64) -> bool {
+    pub(super) fn has_exceeded_limits(&self, instance_hash: u64) -> bool {
         self.any_exceeded.load(Relaxed) && {
             let hashes = self.exceeded_limits.lock();
-            hashes.contains(&instance) || hashes.len() >= MAX_TRACKED_OFFENDERS
+            hashes.contains(&instance_hash) || hashes.len() >= MAX_TRACKED_OFFENDERS
         }
     }
 
@@ -241,9 +241,9 @@ mod tests {
         let limits = PluginLimits { quarantine_faults: 3, quarantine_seconds: 10, ..PluginLimits::default() };
         let usage = TenantUsage::default();
         let start = Instant::now();
-        let at = |seconds| usage.record_failed_call(&limits, start + Duration::from_secs(seconds));
-        assert_eq!([at(0), at(9), at(10), at(11), at(12)], [false, false, false, false, true]);
-        assert_eq!([at(12), at(13), at(14)], [false, false, true], "the window is reset");
+        let fail_at = |seconds| usage.record_failed_call(&limits, start + Duration::from_secs(seconds));
+        assert_eq!([fail_at(0), fail_at(9), fail_at(10), fail_at(11), fail_at(12)], [false, false, false, false, true]);
+        assert_eq!([fail_at(12), fail_at(13), fail_at(14)], [false, false, true], "the window is reset");
     }
 
     /// Whether the sequence triggers quarantine. Each word is a source, followed by `+` for a success or `-` for a

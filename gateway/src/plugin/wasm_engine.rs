@@ -36,10 +36,10 @@ pub(super) fn create_engine(limits: &PluginLimits) -> Result<Engine, PluginError
 /// Creates an engine whose code gives the same results on every CPU, and that enables only the WebAssembly features
 /// that Rust, C and QuickJS guests need. Without a target, it compiles for this machine.
 pub(super) fn create_engine_for(target: Option<&str>, stack_bytes: usize) -> Result<Engine, PluginError> {
-    let failed = |error: wasmtime::Error| PluginError::Start(error.root_cause().to_string());
+    let start_error = |error: wasmtime::Error| PluginError::Start(error.root_cause().to_string());
     let mut config = Config::new();
     if let Some(target) = target {
-        config.target(target).map_err(failed)?;
+        config.target(target).map_err(start_error)?;
     }
     if target.unwrap_or(ARCH).starts_with("aarch64") {
         config
@@ -60,7 +60,7 @@ pub(super) fn create_engine_for(target: Option<&str>, stack_bytes: usize) -> Res
         .wasm_backtrace_max_frames(NonZeroUsize::new(16));
     #[cfg(feature = "compiler")]
     config.cranelift_nan_canonicalization(true);
-    Engine::new(&config).map_err(failed)
+    Engine::new(&config).map_err(start_error)
 }
 
 /// Advances the engine's epoch while calls run, and sleeps otherwise so that an idle machine is not woken.
@@ -72,7 +72,7 @@ pub(super) struct EpochTicker {
 
 #[derive(Default)]
 struct TickerState {
-    running: AtomicUsize,
+    running_calls: AtomicUsize,
     stopped: AtomicBool,
 }
 
@@ -93,7 +93,7 @@ impl EpochTicker {
 
     /// The guard must be held during every call into a guest.
     pub(super) fn keep_ticking(&self) -> TickGuard<'_> {
-        if self.state.running.fetch_add(1, SeqCst) == 0 {
+        if self.state.running_calls.fetch_add(1, SeqCst) == 0 {
             self.ticker.unpark();
         }
         TickGuard(&self.state)
@@ -109,16 +109,16 @@ impl EpochTicker {
 
     /// The number of ticks that lasts at least `time`.
     pub(super) fn ticks_for(time: Duration) -> u64 {
-        let whole = time.as_nanos().div_ceil(TICK.as_nanos());
+        let ticks = time.as_nanos().div_ceil(TICK.as_nanos());
         // Add one, because the current tick may end immediately.
-        u64::try_from(whole).unwrap_or(u64::MAX >> 1) + 1
+        u64::try_from(ticks).unwrap_or(u64::MAX >> 1) + 1
     }
 }
 
 impl TickerState {
     fn run(&self, engine: &EngineWeak) {
         while !self.stopped.load(SeqCst) {
-            if self.running.load(SeqCst) == 0 {
+            if self.running_calls.load(SeqCst) == 0 {
                 // If `unpark` was called after `running` was read, this returns immediately.
                 thread::park();
                 continue;
@@ -134,7 +134,7 @@ impl TickerState {
 
 impl Drop for TickGuard<'_> {
     fn drop(&mut self) {
-        self.0.running.fetch_sub(1, SeqCst);
+        self.0.running_calls.fetch_sub(1, SeqCst);
     }
 }
 
@@ -154,9 +154,9 @@ mod tests {
     #[test]
     fn ticker_stops_on_request() {
         let engine = create_engine(&PluginLimits::default()).unwrap();
-        let clock = EpochTicker::start(engine.weak()).unwrap();
-        drop(clock.keep_ticking());
-        clock.stop();
-        clock.stop();
+        let ticker = EpochTicker::start(engine.weak()).unwrap();
+        drop(ticker.keep_ticking());
+        ticker.stop();
+        ticker.stop();
     }
 }

@@ -15,8 +15,8 @@ use wasmtime::Engine;
 use super::compiler::lower_priority;
 use super::cpu_time::CpuStopwatch;
 use super::fair_lock::TenantFairLock;
-use super::guest::{InstanceTraits, LiveInstance, PluginCall};
-use super::host::{CallBatch, LogLine};
+use super::guest::{InstanceProperties, LiveInstance, PluginCall};
+use super::host_functions::{CallBatch, LogLine};
 use super::instance_cache::{InstanceCache, StatefulLimit, state_lost_counter};
 use super::quarantine::Quarantine;
 use super::wasm_engine::EpochTicker;
@@ -51,7 +51,7 @@ impl CallLimits {
     }
 
     /// The first messages of `batch` that fit in one call.
-    fn first_call(&self, batch: &CallBatch) -> CallBatch {
+    fn take_for_one_call(&self, batch: &CallBatch) -> CallBatch {
         let mut bytes = 0;
         let fits = |message: &&Arc<Message>| {
             bytes += message.body.len();
@@ -73,7 +73,7 @@ pub(super) struct TrialCall {
 }
 
 type Messages = Vec<Arc<Message>>;
-type CallResults<W> = Vec<Result<<W as PluginCall>::Output, PluginFault>>;
+type CallResults<C> = Vec<Result<<C as PluginCall>::Output, PluginFault>>;
 
 /// The unprocessed rest of a batch, with the batch's index in the request.
 struct PendingBatch {
@@ -99,7 +99,7 @@ pub(super) struct WorkerPool {
     queues: Vec<WorkerQueue>,
     /// The queue of the trial thread, which validates settings and runs samples. A guest that hangs there does not
     /// delay live messages.
-    trials: WorkerQueue,
+    trial_queue: WorkerQueue,
     /// Shares the trial thread fairly between tenants.
     trial_lock: TenantFairLock,
     threads: Mutex<Vec<JoinHandle<()>>>,
@@ -122,8 +122,8 @@ struct PoolShared {
 
 impl WorkerPool {
     pub(super) fn start(engine: &Engine, limits: &PluginLimits) -> Result<Self, PluginError> {
-        let failed = |error: std::io::Error| PluginError::Start(error.to_string());
-        let ticker = EpochTicker::start(engine.weak()).map_err(failed)?;
+        let start_error = |error: std::io::Error| PluginError::Start(error.to_string());
+        let ticker = EpochTicker::start(engine.weak()).map_err(start_error)?;
         let shared = Arc::new(PoolShared {
             ticker,
             limits: limits.clone(),
@@ -134,12 +134,12 @@ impl WorkerPool {
         });
         register_at_zero(state_lost_counter, &["trap", "eviction"]);
         let mut threads = Vec::new();
-        let workers = thread::available_parallelism().map_or(1, |cores| (cores.get() - 1).max(1));
+        let worker_count = thread::available_parallelism().map_or(1, |cores| (cores.get() - 1).max(1));
         let mut spawn_worker = |name, work: fn(Worker, &Receiver<WorkerCommand>)| {
-            let capacity = NonZeroUsize::new(limits.instances / workers).unwrap_or(NonZeroUsize::MIN);
+            let capacity = NonZeroUsize::new(limits.instances / worker_count).unwrap_or(NonZeroUsize::MIN);
             let cache = InstanceCache::new(capacity, limits.idle_timeout(), Arc::clone(&shared.stateful_limit));
             let worker = Worker { shared: Arc::clone(&shared), cache };
-            let queue_length = limits.queue.clamp(1, MAX_QUEUE_LENGTH);
+            let queue_length = limits.queue_length.clamp(1, MAX_QUEUE_LENGTH);
             let (commands, inbox) = sync_channel(queue_length + 1);
             threads.push(
                 thread::Builder::new()
@@ -149,15 +149,15 @@ impl WorkerPool {
             );
             Ok(WorkerQueue { permits: Arc::new(Semaphore::new(queue_length)), commands })
         };
-        let queues = (0..=workers).map(|number| spawn_worker(format!("tidegate-wasm-{number}"), Worker::run));
-        let queues = queues.collect::<Result<_, _>>().map_err(failed)?;
-        let trials = spawn_worker("tidegate-trials".into(), Worker::run_at_low_priority).map_err(failed)?;
-        Ok(Self { shared, queues, trials, trial_lock: TenantFairLock::new(), threads: Mutex::new(threads) })
+        let queues = (0..=worker_count).map(|number| spawn_worker(format!("tidegate-wasm-{number}"), Worker::run));
+        let queues = queues.collect::<Result<_, _>>().map_err(start_error)?;
+        let trial_queue = spawn_worker("tidegate-trials".into(), Worker::run_at_low_priority).map_err(start_error)?;
+        Ok(Self { shared, queues, trial_queue, trial_lock: TenantFairLock::new(), threads: Mutex::new(threads) })
     }
 
     /// Configures a throwaway instance on the trial thread. The worker that gets the messages creates its own.
-    pub(super) async fn configure(&self, instance: &PluginInstance) -> Result<InstanceTraits, PluginFault> {
-        Ok(self.start_trial_instance(instance).await?.traits())
+    pub(super) async fn configure(&self, instance: &PluginInstance) -> Result<InstanceProperties, PluginFault> {
+        Ok(self.start_trial_instance(instance).await?.properties())
     }
 
     /// Creates and configures a live instance on the trial thread.
@@ -167,13 +167,14 @@ impl WorkerPool {
 
     /// Runs the messages as one call on the trial thread, creating an instance if `live` is `None`. Also returns the
     /// instance, unless the call failed.
-    pub(super) async fn trial<W: PluginCall>(
+    pub(super) async fn run_trial<C: PluginCall>(
         &self,
         instance: &PluginInstance,
         live: Option<LiveInstance>,
         messages: Messages,
     ) -> Result<(TrialCall, Option<LiveInstance>), PluginFault> {
-        self.run_on_trial_thread(instance, move |shared, instance| shared.trial::<W>(instance, live, messages)).await
+        self.run_on_trial_thread(instance, move |shared, instance| shared.run_trial::<C>(instance, live, messages))
+            .await
     }
 
     /// Waits for the trial lock, then runs `work` on the trial thread.
@@ -184,7 +185,7 @@ impl WorkerPool {
     ) -> Result<T, PluginFault> {
         let guard = self.trial_lock.acquire(Some(instance.tenant())).await?;
         let instance = instance.clone();
-        let reply = self.trials.submit(move |worker| {
+        let reply = self.trial_queue.submit(move |worker| {
             let _guard = guard;
             work(&worker.shared, &instance)
         });
@@ -192,12 +193,12 @@ impl WorkerPool {
     }
 
     /// Runs the batches, with one job per worker and round, until every message has a result.
-    pub(super) async fn run<W: PluginCall>(
+    pub(super) async fn run<C: PluginCall>(
         &self,
         batches: Vec<(PluginInstance, Messages)>,
-    ) -> Vec<BatchResults<W::Output>> {
+    ) -> Vec<BatchResults<C::Output>> {
         let sizes: Vec<usize> = batches.iter().map(|(_, messages)| messages.len()).collect();
-        let mut batch_results: Vec<BatchResults<W::Output>> = sizes.iter().map(|_| BatchResults::default()).collect();
+        let mut batch_results: Vec<BatchResults<C::Output>> = sizes.iter().map(|_| BatchResults::default()).collect();
         let batches = batches.into_iter().map(|(instance, messages)| (instance, CallBatch::from_messages(messages)));
         let mut pending: Vec<PendingBatch> = batches
             .enumerate()
@@ -207,29 +208,29 @@ impl WorkerPool {
             let mut replies = Vec::with_capacity(self.queues.len());
             for (queue, assigned) in self.queues.iter().zip(self.assign_to_workers(pending, &mut batch_results)) {
                 if !assigned.is_empty() {
-                    replies.push(queue.submit(move |worker| worker.run_batches::<W>(assigned)).await);
+                    replies.push(queue.submit(move |worker| worker.run_batches::<C>(assigned)).await);
                 }
             }
             pending = Vec::new();
             for reply in replies.into_iter().flatten() {
-                for (PendingBatch { index, instance, batch }, results) in reply.await.unwrap_or_default() {
-                    let rest = batch.skip(results.results.len());
-                    batch_results[index].append(results);
+                for (PendingBatch { index, instance, batch }, partial) in reply.await.unwrap_or_default() {
+                    let rest = batch.skip(partial.per_message.len());
+                    batch_results[index].append(partial);
                     pending.extend(rest.map(|batch| PendingBatch { index, instance, batch }));
                 }
             }
         }
         for (batch, size) in batch_results.iter_mut().zip(sizes) {
-            batch.results.resize_with(size, || Err(PluginFault::Stopped));
+            batch.per_message.resize_with(size, || Err(PluginFault::Stopped));
         }
         batch_results
     }
 
     /// Groups the batches by worker. Batches of quarantined or unavailable plugins fail immediately.
-    fn assign_to_workers<A>(
+    fn assign_to_workers<T>(
         &self,
         pending: Vec<PendingBatch>,
-        batch_results: &mut [BatchResults<A>],
+        batch_results: &mut [BatchResults<T>],
     ) -> Vec<Vec<PendingBatch>> {
         let mut by_worker: Vec<Vec<PendingBatch>> = self.queues.iter().map(|_| Vec::new()).collect();
         for pending in pending {
@@ -239,14 +240,14 @@ impl WorkerPool {
             };
             let messages = pending.batch.messages().len();
             pending.instance.0.usage.record_fault(&fault, messages);
-            batch_results[pending.index].results.extend((0..messages).map(|_| Err(fault.clone())));
+            batch_results[pending.index].per_message.extend((0..messages).map(|_| Err(fault.clone())));
         }
         by_worker
     }
 
     fn worker_index(&self, instance: &PluginInstance) -> usize {
         let last = self.queues.len() - 1;
-        if instance.0.slow || instance.has_exceeded_limits() {
+        if instance.0.is_slow_to_configure || instance.has_exceeded_limits() {
             return last;
         }
         // Use the upper half of the hash, since the worker's hash map uses the lower half.
@@ -273,7 +274,7 @@ impl WorkerPool {
     pub(super) fn stop(&self) {
         self.shared.stopped.store(true, Relaxed);
         self.trial_lock.close();
-        for queue in self.queues.iter().chain([&self.trials]) {
+        for queue in self.queues.iter().chain([&self.trial_queue]) {
             queue.permits.close();
             let _ = queue.commands.try_send(WorkerCommand::Stop);
         }
@@ -326,9 +327,9 @@ impl Worker {
 
     fn run(mut self, inbox: &Receiver<WorkerCommand>) {
         loop {
-            let command = match self.cache.next_expiry() {
+            let command = match self.cache.time_until_expiry() {
                 None => inbox.recv().map_err(|_| RecvTimeoutError::Disconnected),
-                Some(time) => inbox.recv_timeout(time),
+                Some(timeout) => inbox.recv_timeout(timeout),
             };
             match command {
                 _ if self.shared.stopped.load(Relaxed) => return,
@@ -351,16 +352,16 @@ impl Worker {
 
     /// Processes batches for about as long as one call may take. The rest is queued again, behind other work for this
     /// thread.
-    fn run_batches<W: PluginCall>(
+    fn run_batches<C: PluginCall>(
         &mut self,
-        run_batches: Vec<PendingBatch>,
-    ) -> Vec<(PendingBatch, BatchResults<W::Output>)> {
-        let end = Instant::now() + self.shared.limits.call_timeout();
-        let mut batch_results = Vec::with_capacity(run_batches.len());
-        for pending in run_batches {
-            let has_time = batch_results.is_empty() || Instant::now() < end;
+        batches: Vec<PendingBatch>,
+    ) -> Vec<(PendingBatch, BatchResults<C::Output>)> {
+        let deadline = Instant::now() + self.shared.limits.call_timeout();
+        let mut batch_results = Vec::with_capacity(batches.len());
+        for pending in batches {
+            let has_time = batch_results.is_empty() || Instant::now() < deadline;
             let results = if has_time {
-                self.run_batch::<W>(&pending.instance, &pending.batch, end)
+                self.run_batch::<C>(&pending.instance, &pending.batch, deadline)
             } else {
                 BatchResults::default()
             };
@@ -371,51 +372,51 @@ impl Worker {
 
     /// Processes messages until `deadline`, but at least one. Stops early if the instance has to move to the isolation
     /// worker.
-    fn run_batch<W: PluginCall>(
+    fn run_batch<C: PluginCall>(
         &mut self,
         instance: &PluginInstance,
-        run_batch: &CallBatch,
-        end: Instant,
-    ) -> BatchResults<W::Output> {
-        let watch = CpuStopwatch::start_cached();
-        let mut call_watch = watch;
+        batch: &CallBatch,
+        deadline: Instant,
+    ) -> BatchResults<C::Output> {
+        let stopwatch = CpuStopwatch::start_cached();
+        let mut call_stopwatch = stopwatch;
         let was_isolated = instance.has_exceeded_limits();
         let call_limits = CallLimits::for_instance(instance);
         let mut live = self.cache.take(instance).or_else(|| {
             let mut spare = self.cache.take_spare(instance)?;
             spare.reconfigure(instance, self.shared.instantiate_timeout(instance)).then_some(spare)
         });
-        let mut results = Vec::new();
-        while let Some(rest) = run_batch.skip(results.len()) {
-            if !results.is_empty() {
-                if Instant::now() >= end || instance.has_exceeded_limits() != was_isolated {
+        let mut per_message = Vec::new();
+        while let Some(rest) = batch.skip(per_message.len()) {
+            if !per_message.is_empty() {
+                if Instant::now() >= deadline || instance.has_exceeded_limits() != was_isolated {
                     break;
                 }
-                call_watch = CpuStopwatch::start_cached();
+                call_stopwatch = CpuStopwatch::start_cached();
             }
-            results.append(&mut self.shared.call_with_retry::<W>(
+            per_message.append(&mut self.shared.call_with_retry::<C>(
                 instance,
                 &mut live,
-                &call_limits.first_call(&rest),
-                call_watch,
-                end,
+                &call_limits.take_for_one_call(&rest),
+                call_stopwatch,
+                deadline,
             ));
         }
         if let Some(live) = live {
             self.cache.put(instance, live);
         }
-        self.shared.record_results::<W>(instance, run_batch.messages(), &results);
-        let ended = Instant::now();
-        let cpu_time = watch.stop(ended);
-        instance.plugin().0.call_seconds.record(ended - watch.started);
+        self.shared.record_results::<C>(instance, batch.messages(), &per_message);
+        let finished_at = Instant::now();
+        let cpu_time = stopwatch.stop(finished_at);
+        instance.plugin().0.call_seconds.record(finished_at - stopwatch.started);
         instance.0.usage.record_cpu_time(cpu_time);
-        BatchResults { results, cpu_time }
+        BatchResults { per_message, cpu_time }
     }
 }
 
 impl PoolShared {
-    fn instantiate(&self, instance: &PluginInstance, time: Duration) -> Result<LiveInstance, PluginFault> {
-        LiveInstance::new(instance, &self.limits, &self.live_count, time)
+    fn instantiate(&self, instance: &PluginInstance, timeout: Duration) -> Result<LiveInstance, PluginFault> {
+        LiveInstance::new(instance, &self.limits, &self.live_count, timeout)
     }
 
     /// Creates and configures a new instance.
@@ -429,24 +430,24 @@ impl PoolShared {
 
     /// The time limit for creating an instance on a worker.
     fn instantiate_timeout(&self, instance: &PluginInstance) -> Duration {
-        if instance.0.slow { self.limits.configure_timeout() } else { self.limits.call_timeout() }
+        if instance.0.is_slow_to_configure { self.limits.configure_timeout() } else { self.limits.call_timeout() }
     }
 
     /// Makes one trial call. Also returns the instance, unless the call failed.
-    fn trial<W: PluginCall>(
+    fn run_trial<C: PluginCall>(
         &self,
         instance: &PluginInstance,
         live: Option<LiveInstance>,
         messages: Messages,
     ) -> (TrialCall, Option<LiveInstance>) {
-        let watch = CpuStopwatch::start();
+        let stopwatch = CpuStopwatch::start();
         let (mut memory_bytes, mut log) = (0, Vec::new());
         let call = || {
             let mut live = live.map_or_else(|| self.instantiate(instance, self.limits.configure_timeout()), Ok)?;
             log = live.take_log();
             let batch = 0..messages.len();
             let batch = CallBatch::new(&Arc::new(messages), batch);
-            let results = live.call::<W>(&batch, CpuStopwatch::start(), self.limits.call_timeout());
+            let results = live.call::<C>(&batch, CpuStopwatch::start(), self.limits.call_timeout());
             log.append(&mut live.take_log());
             let results = results?.into_iter().map(|result| result.map(Into::into)).collect();
             memory_bytes = live.memory_bytes();
@@ -456,7 +457,7 @@ impl PoolShared {
             Ok((results, live)) => (Ok(results), Some(live)),
             Err(fault) => (Err(fault), None),
         };
-        (TrialCall { results, cpu_time: watch.elapsed(), memory_bytes, log }, live)
+        (TrialCall { results, cpu_time: stopwatch.elapsed(), memory_bytes, log }, live)
     }
 
     /// Makes one call. If it fails, retries each message on a fresh instance, so that only the messages that cause the
@@ -464,55 +465,55 @@ impl PoolShared {
     ///
     /// May return results for only the first messages: retries stop at `deadline`, since other work is waiting for the
     /// thread, and when the instance has to move to the isolation worker.
-    fn call_with_retry<W: PluginCall>(
+    fn call_with_retry<C: PluginCall>(
         &self,
         instance: &PluginInstance,
         live: &mut Option<LiveInstance>,
         batch: &CallBatch,
-        watch: CpuStopwatch,
-        end: Instant,
-    ) -> CallResults<W> {
-        let (fresh, was_isolated) = (live.is_none(), instance.has_exceeded_limits());
-        match self.call_once::<W>(instance, live, batch, watch) {
+        stopwatch: CpuStopwatch,
+        deadline: Instant,
+    ) -> CallResults<C> {
+        let (is_fresh, was_isolated) = (live.is_none(), instance.has_exceeded_limits());
+        match self.call_once::<C>(instance, live, batch, stopwatch) {
             Ok(results) => results,
-            Err(fault) if fresh && batch.messages().len() == 1 => vec![Err(fault)],
+            Err(fault) if is_fresh && batch.messages().len() == 1 => vec![Err(fault)],
             Err(fault) => {
                 // Counted and logged even if every message succeeds on retry.
                 self.report_fault(instance, &fault);
                 let mut results = Vec::new();
                 for single in batch.singletons() {
-                    let is_out_of_time = !results.is_empty() && Instant::now() >= end;
+                    let is_out_of_time = !results.is_empty() && Instant::now() >= deadline;
                     if is_out_of_time || instance.has_exceeded_limits() != was_isolated {
                         break;
                     }
-                    results.push(self.retry_single::<W>(instance, live, &single));
+                    results.push(self.retry_single::<C>(instance, live, &single));
                 }
                 results
             }
         }
     }
 
-    fn retry_single<W: PluginCall>(
+    fn retry_single<C: PluginCall>(
         &self,
         instance: &PluginInstance,
         live: &mut Option<LiveInstance>,
         single: &CallBatch,
-    ) -> Result<W::Output, PluginFault> {
+    ) -> Result<C::Output, PluginFault> {
         if !instance.keeps_state() {
             *live = None;
         }
-        let results = self.call_once::<W>(instance, live, single, CpuStopwatch::start())?;
+        let results = self.call_once::<C>(instance, live, single, CpuStopwatch::start())?;
         results.into_iter().next().expect("invariant: one result for each message")
     }
 
     /// Makes one call. A fault discards the live instance.
-    fn call_once<W: PluginCall>(
+    fn call_once<C: PluginCall>(
         &self,
         instance: &PluginInstance,
         live: &mut Option<LiveInstance>,
         batch: &CallBatch,
-        mut watch: CpuStopwatch,
-    ) -> Result<CallResults<W>, PluginFault> {
+        mut stopwatch: CpuStopwatch,
+    ) -> Result<CallResults<C>, PluginFault> {
         if self.stopped.load(Relaxed) {
             return Err(PluginFault::Stopped);
         }
@@ -520,16 +521,16 @@ impl PoolShared {
             return Err(fault);
         }
         instance.0.usage.record_call();
-        let obtained = match live.take() {
+        let live_instance = match live.take() {
             Some(live) => Ok(live),
             None => {
                 instance.0.usage.record_instantiation();
                 self.instantiate(instance, self.instantiate_timeout(instance))
-                    .inspect(|_| watch = CpuStopwatch::start())
+                    .inspect(|_| stopwatch = CpuStopwatch::start())
             }
         };
-        let batch_results = obtained.and_then(|mut current| {
-            let results = current.call::<W>(batch, watch, self.limits.call_timeout());
+        let call_result = live_instance.and_then(|mut current| {
+            let results = current.call::<C>(batch, stopwatch, self.limits.call_timeout());
             instance.0.usage.record_memory(current.memory_bytes());
             let results = results.inspect_err(|_| {
                 if instance.keeps_state() {
@@ -539,7 +540,7 @@ impl PoolShared {
             *live = Some(current);
             Ok(results)
         });
-        batch_results.inspect_err(|fault| self.record_failed_call(instance, fault))
+        call_result.inspect_err(|fault| self.record_failed_call(instance, fault))
     }
 
     /// Counts a failed call, and quarantines the plugin if it fails too often.
@@ -564,13 +565,13 @@ impl PoolShared {
         }
     }
 
-    fn record_results<W: PluginCall>(
+    fn record_results<C: PluginCall>(
         &self,
         instance: &PluginInstance,
         messages: &[Arc<Message>],
-        results: &CallResults<W>,
+        results: &CallResults<C>,
     ) {
-        let dropped = results.iter().filter(|result| result.as_ref().is_ok_and(W::is_drop)).count();
+        let dropped = results.iter().filter(|result| result.as_ref().is_ok_and(C::is_drop)).count();
         instance.0.usage.record_messages(results.len(), dropped);
         for fault in results.iter().filter_map(|result| result.as_ref().err()) {
             self.report_fault(instance, fault);

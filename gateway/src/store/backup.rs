@@ -12,7 +12,7 @@ use std::time::Duration;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection, SqliteSynchronous};
 use sqlx::{ConnectOptions as _, Connection as _};
 
-use super::disk_space::available;
+use super::disk_space::available_bytes;
 use super::integrity::check_schema_version;
 use super::{LongReads, PAGE_BYTES, StoreError, connect_options, unclean_stop};
 
@@ -80,9 +80,9 @@ impl From<StoreError> for BackupError {
 ///
 /// # Errors
 /// See [`BackupError`].
-pub async fn back_up_running(reads: &LongReads, reserve_bytes: u64) -> Result<File, BackupError> {
-    let mut connection = reads.begin_within(Duration::MAX).await?;
-    let file = reads.file();
+pub async fn back_up_running(long_reads: &LongReads, reserve_bytes: u64) -> Result<File, BackupError> {
+    let mut connection = long_reads.begin_within(Duration::MAX).await?;
+    let file = long_reads.file();
     let dir = file.parent().unwrap_or(Path::new("."));
     ensure_free_space(&mut connection, dir, reserve_bytes).await?;
     let temp_dir = dir.join(TEMP_DIR_NAME);
@@ -109,7 +109,7 @@ pub(super) async fn ensure_free_space(
             .fetch_one(connection)
             .await?;
     let needed = pages.cast_unsigned() * PAGE_BYTES + reserve_bytes;
-    let available = available(dir)?;
+    let available = available_bytes(dir)?;
     if available < needed { Err(BackupError::InsufficientSpace { needed, available }) } else { Ok(()) }
 }
 

@@ -153,9 +153,9 @@ mod tests {
         let (mut restarts, mut last) = (0, WalStatus::query(&observer).unwrap());
         for commit in 0..600 {
             write(&mut store.writer, commit * 10..commit * 10 + 10).await;
-            let log = WalStatus::query(&observer).unwrap();
-            restarts += u32::from(log.pages < last.pages);
-            last = log;
+            let wal_status = WalStatus::query(&observer).unwrap();
+            restarts += u32::from(wal_status.pages < last.pages);
+            last = wal_status;
         }
         assert!(restarts >= 3, "restarted {restarts} times");
         // 1500 pages, plus those of the last commit.
@@ -176,8 +176,8 @@ mod tests {
         checkpointer.start_checkpoint();
         checkpointer.wait().unwrap();
         assert!(!checkpointer.is_busy().unwrap());
-        let log = WalStatus::query(&Connection::open(&file).unwrap()).unwrap();
-        assert!(log.pages > 50 && log.checkpointed == log.pages, "{log:?}");
+        let wal_status = WalStatus::query(&Connection::open(&file).unwrap()).unwrap();
+        assert!(wal_status.pages > 50 && wal_status.checkpointed == wal_status.pages, "{wal_status:?}");
         drop(checkpointer);
         store.close().await.unwrap();
     }

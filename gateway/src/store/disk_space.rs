@@ -33,16 +33,16 @@ pub struct DatabaseSize {
 impl DatabaseSize {
     /// Queries the database and the file system for the current sizes.
     pub async fn measure(readers: &SqlitePool) -> Result<Self, StoreError> {
-        let (page, pages, free): (i64, i64, i64) = sqlx::query_as(
+        let (page_size, pages, free): (i64, i64, i64) = sqlx::query_as(
             "SELECT page_size, page_count, freelist_count
              FROM pragma_page_size, pragma_page_count, pragma_freelist_count",
         )
         .fetch_one(readers)
         .await?;
-        let bytes = |pages: i64| (pages * page).unsigned_abs();
+        let bytes = |pages: i64| (pages * page_size).unsigned_abs();
         let file = readers.connect_options().get_filename().to_owned();
         let wal = file_len(&wal_path(&file));
-        let available = file.parent().and_then(|directory| available(directory).ok());
+        let available = file.parent().and_then(|directory| available_bytes(directory).ok());
         Ok(Self { database: bytes(pages), free: bytes(free), wal, available })
     }
 
@@ -63,7 +63,8 @@ impl DatabaseSize {
 /// Best effort: without the reserve, the next start only fails if the disk is full by then.
 pub(super) fn create_start_reserve(directory: &Path) {
     if let Ok(file) = File::create(directory.join(START_RESERVE_FILE)) {
-        let _ = posix_fallocate(file, 0, START_RESERVE_BYTES.min(available(directory).unwrap_or(0)) as libc::off_t);
+        let _ =
+            posix_fallocate(file, 0, START_RESERVE_BYTES.min(available_bytes(directory).unwrap_or(0)) as libc::off_t);
     }
 }
 
@@ -73,16 +74,16 @@ pub(super) fn release_start_reserve(directory: &Path) {
 
 /// Whether the disk has too little free space to start the gateway.
 pub(super) fn is_exhausted(directory: &Path) -> bool {
-    available(directory).is_ok_and(|bytes| bytes < START_RESERVE_BYTES / 4)
+    available_bytes(directory).is_ok_and(|bytes| bytes < START_RESERVE_BYTES / 4)
 }
 
 /// Free bytes on the file system that contains `directory`.
-pub(super) fn available(directory: &Path) -> io::Result<u64> {
+pub(super) fn available_bytes(directory: &Path) -> io::Result<u64> {
     Ok(available_from_stats(&statvfs(directory)?))
 }
 
 /// Free bytes on the file system of an open file. Avoids a path lookup.
-pub(super) fn available_for_file(file: &File) -> io::Result<u64> {
+pub(super) fn available_bytes_for_file(file: &File) -> io::Result<u64> {
     Ok(available_from_stats(&fstatvfs(file)?))
 }
 

@@ -165,8 +165,8 @@ pub(super) async fn ensure_usable(file: &Path) -> Result<(), StoreError> {
     if is_empty(file) {
         // Keys are created after the database, so keys without a database mean data loss. A WAL alone does not: a
         // crashed first start can leave one.
-        let lost = file.with_file_name(KEYS_DIR).exists();
-        return if lost { Err(StoreError::Lost) } else { Ok(()) };
+        let is_lost = file.with_file_name(KEYS_DIR).exists();
+        return if is_lost { Err(StoreError::Lost) } else { Ok(()) };
     }
     if access(file, AccessFlags::R_OK | AccessFlags::W_OK) == Err(Errno::EACCES) {
         return Err(StoreError::NotPermitted);
@@ -187,7 +187,7 @@ pub(super) async fn ensure_usable(file: &Path) -> Result<(), StoreError> {
         });
         match sqlx::query_scalar::<_, String>("PRAGMA quick_check(1)").fetch_one(&mut connection).await {
             Ok(finding) if finding == "ok" => Ok(()),
-            Ok(finding) => Err(StoreError::Damaged(one_line(&finding))),
+            Ok(finding) => Err(StoreError::Damaged(join_lines(&finding))),
             Err(error) => match StoreError::from(error) {
                 StoreError::Interrupted => Ok(()),
                 error => Err(error),
@@ -237,7 +237,7 @@ async fn check_once(file: &Path) -> Result<Vec<String>, StoreError> {
         Err(StoreError::Damaged(finding)) => vec![finding],
         findings => findings?,
     };
-    Ok(findings.iter().map(|finding| one_line(finding)).collect())
+    Ok(findings.iter().map(|finding| join_lines(finding)).collect())
 }
 
 impl ConsistencyRule {
@@ -265,8 +265,8 @@ fn is_empty(file: &Path) -> bool {
 /// Accepts only databases written by this or an earlier version. Returns the newest applied migration, or 0 if there is
 /// none.
 pub(super) async fn check_schema_version(connection: &mut SqliteConnection) -> Result<i64, StoreError> {
-    let tables = "SELECT count(*), count(*) FILTER (WHERE name = '_sqlx_migrations') FROM sqlite_schema";
-    let row = sqlx::query(tables).fetch_one(&mut *connection).await?;
+    let sql = "SELECT count(*), count(*) FILTER (WHERE name = '_sqlx_migrations') FROM sqlite_schema";
+    let row = sqlx::query(sql).fetch_one(&mut *connection).await?;
     match (row.try_get::<i64, _>(0)?, row.try_get::<i64, _>(1)?) {
         // Left by a crash during the first start.
         (0, _) => return Ok(0),
@@ -275,10 +275,10 @@ pub(super) async fn check_schema_version(connection: &mut SqliteConnection) -> R
     }
     let newest: Option<i64> =
         sqlx::query_scalar("SELECT max(version) FROM _sqlx_migrations").fetch_one(connection).await?;
-    let known = MIGRATIONS.iter().map(|migration| migration.version).max();
-    if newest > known { Err(StoreError::Newer) } else { Ok(newest.unwrap_or_default()) }
+    let newest_known = MIGRATIONS.iter().map(|migration| migration.version).max();
+    if newest > newest_known { Err(StoreError::Newer) } else { Ok(newest.unwrap_or_default()) }
 }
 
-fn one_line(text: &str) -> String {
+fn join_lines(text: &str) -> String {
     text.lines().collect::<Vec<_>>().join("; ")
 }

@@ -27,19 +27,19 @@ pub struct LongReads {
     pool: SqlitePool,
     /// A separate pool for list queries that read in short steps, so that they do not queue behind single long reads.
     step_pool: SqlitePool,
-    limit: Duration,
+    time_limit: Duration,
     /// Set while the writer is waiting for readers to finish.
     wal_pressure: Arc<AtomicBool>,
 }
 
 impl LongReads {
-    pub(super) fn new(options: SqliteConnectOptions, limit: Duration) -> Self {
+    pub(super) fn new(options: SqliteConnectOptions, time_limit: Duration) -> Self {
         let pool = SqlitePoolOptions::new()
             .max_connections(MAX_CONNECTIONS)
             .min_connections(0)
             .acquire_timeout(ACQUIRE_TIMEOUT);
         let (step_pool, pool) = (pool.clone().connect_lazy_with(options.clone()), pool.connect_lazy_with(options));
-        Self { pool, step_pool, limit, wal_pressure: Arc::default() }
+        Self { pool, step_pool, time_limit, wal_pressure: Arc::default() }
     }
 
     /// Acquires a connection for one request. Its reads fail with [`super::StoreError::Interrupted`] after
@@ -48,37 +48,38 @@ impl LongReads {
     /// # Errors
     /// `sqlx::Error::PoolTimedOut` if no connection becomes free in time.
     pub async fn begin(&self) -> sqlx::Result<PoolConnection<Sqlite>> {
-        self.begin_within(self.limit).await
+        self.begin_within(self.time_limit).await
     }
 
-    /// Like [`LongReads::begin`], for one short step of a list query. The caller must enforce [`LongReads::limit`]
+    /// Like [`LongReads::begin`], for one short step of a list query. The caller must enforce [`LongReads::time_limit`]
     /// across all steps.
     ///
     /// # Errors
     /// `sqlx::Error::PoolTimedOut` if no connection becomes free in time.
     pub async fn begin_step(&self) -> sqlx::Result<PoolConnection<Sqlite>> {
-        self.with_timeout(self.step_pool.acquire().await?, self.limit).await
+        self.with_timeout(self.step_pool.acquire().await?, self.time_limit).await
     }
 
     /// The time limit for one request (`store.read_seconds`).
     #[must_use]
-    pub fn limit(&self) -> Duration {
-        self.limit
+    pub fn time_limit(&self) -> Duration {
+        self.time_limit
     }
 
     /// Like [`LongReads::begin`], with a custom time limit.
-    pub(super) async fn begin_within(&self, limit: Duration) -> sqlx::Result<PoolConnection<Sqlite>> {
-        self.with_timeout(self.pool.acquire().await?, limit).await
+    pub(super) async fn begin_within(&self, time_limit: Duration) -> sqlx::Result<PoolConnection<Sqlite>> {
+        self.with_timeout(self.pool.acquire().await?, time_limit).await
     }
 
     async fn with_timeout(
         &self,
         mut connection: PoolConnection<Sqlite>,
-        limit: Duration,
+        time_limit: Duration,
     ) -> sqlx::Result<PoolConnection<Sqlite>> {
         let (started, wal_pressure) = (Instant::now(), self.wal_pressure.clone());
         connection.lock_handle().await?.set_progress_handler(PROGRESS_STEPS, move || {
-            let allowed = if wal_pressure.load(Ordering::Relaxed) { WAL_PRESSURE_TIMEOUT.min(limit) } else { limit };
+            let allowed =
+                if wal_pressure.load(Ordering::Relaxed) { WAL_PRESSURE_TIMEOUT.min(time_limit) } else { time_limit };
             started.elapsed() < allowed
         });
         Ok(connection)

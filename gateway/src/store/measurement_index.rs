@@ -71,17 +71,17 @@ impl MeasurementIndexer {
 
     /// Builds the transaction that moves the next range of sources to stage 3.
     pub(super) fn next_move(&mut self, connection: &Connection) -> rusqlite::Result<Transaction> {
-        let mut last = connection.prepare_cached(
+        let mut last_source = connection.prepare_cached(
             "SELECT max(source) FROM (
                SELECT source FROM measurement_recent WHERE source >= ?1 AND (id + id / ?2) % ?2 = 0 \
                  ORDER BY source LIMIT ?3)",
         )?;
         let sample =
             (self.next_source, SAMPLE_INTERVAL.cast_signed(), (MOVE_BATCH_ROWS / SAMPLE_INTERVAL).cast_signed());
-        let last: Option<i64> = last.query_row(sample, |row| row.get(0))?;
-        let sources = [Value::Int(self.next_source), Value::Int(last.unwrap_or(i64::MAX))];
+        let last_source: Option<i64> = last_source.query_row(sample, |row| row.get(0))?;
+        let sources = [Value::Int(self.next_source), Value::Int(last_source.unwrap_or(i64::MAX))];
         // Wrap around after the last source.
-        self.next_source = last.map_or(0, |last| last.saturating_add(1));
+        self.next_source = last_source.map_or(0, |last_source| last_source.saturating_add(1));
         let statement = |sql| Statement { sql, values: sources.to_vec() };
         let statements = vec![
             statement(
@@ -120,7 +120,7 @@ mod tests {
     }
 
     /// Stores one measurement for each of 500 devices.
-    async fn store_batch(writer: &mut WriteConnection, number: u64) -> Result<(), StoreError> {
+    async fn commit_batch(writer: &mut WriteConnection, number: u64) -> Result<(), StoreError> {
         let measurements = (0..500).map(|device| row(number * 500 + device + 1, device)).collect();
         writer.commit(&Transaction { measurements, ..Transaction::default() }).await
     }
@@ -141,7 +141,7 @@ mod tests {
         let (mut next, mut refused) = (0, 0);
         for round in 0..4 {
             loop {
-                let stored = store_batch(writer, next).await;
+                let stored = commit_batch(writer, next).await;
                 if matches!(writer.index_measurements().await, Err(StoreError::Full)) {
                     refused += 1;
                 }

@@ -8,7 +8,7 @@ use rusqlite::Connection;
 use super::ObjectRow;
 
 /// Cache slots, each for one combination of source and series names. A miss only costs a lookup in the table.
-const SLOTS: usize = 1 << SLOT_BITS;
+const SLOT_COUNT: usize = 1 << SLOT_BITS;
 const SLOT_BITS: u32 = 17;
 
 /// A direct-mapped cache of the series that the table already contains.
@@ -17,7 +17,7 @@ pub(super) struct SeriesCache(Vec<u64>);
 impl Default for SeriesCache {
     fn default() -> Self {
         // Zeroed pages use no memory until they are written.
-        Self(vec![0; SLOTS])
+        Self(vec![0; SLOT_COUNT])
     }
 }
 
@@ -40,7 +40,7 @@ pub(super) fn add(connection: &Connection, measurements: &[u64]) -> rusqlite::Re
     if measurements.is_empty() {
         return Ok(());
     }
-    let mut add = connection.prepare_cached(
+    let mut insert = connection.prepare_cached(
         "INSERT INTO measurement_series(source, fragment, name, measurement)
          SELECT measurement.source, fragment.key, series.key, measurement.id
          FROM measurement, json_each('{' || body || '}') AS fragment,
@@ -52,7 +52,7 @@ pub(super) fn add(connection: &Connection, measurements: &[u64]) -> rusqlite::Re
          WHERE NOT EXISTS (SELECT 1 FROM measurement WHERE id = measurement_series.measurement)",
     )?;
     for id in measurements {
-        add.execute([id.cast_signed()])?;
+        insert.execute([id.cast_signed()])?;
     }
     Ok(())
 }

@@ -42,9 +42,9 @@ const FILES: [(&str, &str); 24] = files![
 ];
 
 pub(crate) static MIGRATIONS: LazyLock<Migrator> =
-    LazyLock::new(|| Migrator::with_migrations(FILES.into_iter().map(migration).collect()));
+    LazyLock::new(|| Migrator::with_migrations(FILES.into_iter().map(parse_migration).collect()));
 
-fn migration((name, sql): (&'static str, &'static str)) -> Migration {
+fn parse_migration((name, sql): (&'static str, &'static str)) -> Migration {
     let (number, description) = name.split_once('_').expect("invariant: migration names are <number>_<description>");
     let number = number.parse().expect("invariant: migration names are <number>_<description>");
     let description = description.replace('_', " ").into();

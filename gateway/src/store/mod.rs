@@ -34,11 +34,11 @@ pub use backup::{BackupError, back_up_running, back_up_stopped};
 pub use disk_space::DatabaseSize;
 pub use integrity::check;
 pub use long_reads::LongReads;
-pub use read_faults::{ReadFault, damage_found, read_fault};
+pub use read_faults::{ReadFault, read_fault, wait_for_damage};
 pub use recover::{RecoverError, RecoveryReport, recover};
 pub use transaction::{CursorRow, MessageRow, ObjectRow, Statement, Transaction, Value, WriteEffect};
-pub use unclean_stop::{DataLoss, has_missing_log};
-pub use wal_inspection::has_damaged_log;
+pub use unclean_stop::{DataLoss, has_missing_wal};
+pub use wal_inspection::has_damaged_wal;
 pub use write_connection::WriteConnection;
 
 use migrations::MIGRATIONS;

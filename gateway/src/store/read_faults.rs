@@ -79,7 +79,7 @@ pub fn read_fault() -> Option<ReadFault> {
 }
 
 /// Resolves once damage has been found.
-pub async fn damage_found() {
+pub async fn wait_for_damage() {
     // Cannot fail: the sender is static and never dropped.
     let _ = FAULTS.subscribe().wait_for(|faults| faults.damage.is_some()).await;
 }

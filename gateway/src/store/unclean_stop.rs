@@ -24,20 +24,20 @@ pub enum DataLoss {
     #[error(
         "the write-ahead log is damaged or cut short, so the last commits before this start are lost; check the disk"
     )]
-    DamagedLog,
+    DamagedWal,
     /// The WAL is incomplete with `store.durability = "second"`, where an ordinary power cut can be the cause.
     #[error(
         "the last commits before this start are lost: with store.durability = \"second\" a power cut can do that; if \
          there was none, check the disk"
     )]
-    UnflushedLog,
+    UnflushedWal,
     /// The WAL is missing, although the last run did not close the database.
     #[error(
         "the write-ahead log is missing after an unclean stop, so the last commits before this start are lost, unless \
          another SQLite program has opened the database since; never delete tidegate.db-wal, or copy tidegate.db \
          without it"
     )]
-    MissingLog,
+    MissingWal,
     /// The database was replaced by the rows that could be saved.
     #[error(
         "the database was damaged and has been recovered at this start; the newest damaged-N.txt in the data directory \
@@ -57,9 +57,9 @@ pub(super) async fn begin_run(
     let marked = sqlx::query("INSERT OR IGNORE INTO meta(k, v) VALUES ('running', 1)").execute(&mut *transaction);
     let was_running = marked.await?.rows_affected() == 0;
     let loss = match (wal, durability) {
-        (None, _) if was_running => Some(DataLoss::MissingLog),
-        (Some(wal), Durability::Commit) if wal.has_lost_commits => Some(DataLoss::DamagedLog),
-        (Some(wal), Durability::Second) if wal.has_lost_commits => Some(DataLoss::UnflushedLog),
+        (None, _) if was_running => Some(DataLoss::MissingWal),
+        (Some(wal), Durability::Commit) if wal.has_lost_commits => Some(DataLoss::DamagedWal),
+        (Some(wal), Durability::Second) if wal.has_lost_commits => Some(DataLoss::UnflushedWal),
         _ => None,
     };
     // Older versions have no marker, so a non-empty WAL is the only sign of their unclean stop.
@@ -76,7 +76,7 @@ pub(super) async fn begin_run(
 }
 
 /// Whether the database in `dir` was not closed cleanly and has no WAL. Read-only.
-pub async fn has_missing_log(dir: &Path) -> bool {
+pub async fn has_missing_wal(dir: &Path) -> bool {
     let file = dir.join(FILE_NAME);
     let is_marked = async {
         let mut connection = connect_options(&file).read_only(true).immutable(true).connect().await?;

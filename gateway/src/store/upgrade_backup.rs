@@ -23,13 +23,13 @@ const FILE_PREFIX: &str = "before-upgrade-";
 pub(super) async fn create(
     connection: &mut SqliteConnection,
     dir: &Path,
-    format: i64,
+    schema_version: i64,
     reserve_bytes: u64,
 ) -> Result<(), StoreError> {
     if upgrade_marker(connection).await? > 0 {
         return Ok(());
     }
-    let name = format!("{FILE_PREFIX}{format:04}.db");
+    let name = format!("{FILE_PREFIX}{schema_version:04}.db");
     let copied = async {
         remove_leftovers(dir)?;
         ensure_free_space(connection, dir, reserve_bytes).await?;
@@ -53,7 +53,7 @@ pub(super) async fn create(
         "the database is being upgraded; {} is a copy from before the upgrade, in case you need to downgrade",
         dir.join(&name).display()
     );
-    set_upgrade_marker(connection, format).await
+    set_upgrade_marker(connection, schema_version).await
 }
 
 /// Clears the marker once the upgrade is complete.
@@ -65,8 +65,8 @@ async fn upgrade_marker(connection: &mut SqliteConnection) -> Result<i64, StoreE
     Ok(sqlx::query_scalar("PRAGMA user_version").fetch_one(connection).await?)
 }
 
-async fn set_upgrade_marker(connection: &mut SqliteConnection, format: i64) -> Result<(), StoreError> {
-    sqlx::query(AssertSqlSafe(format!("PRAGMA user_version = {format}"))).execute(connection).await?;
+async fn set_upgrade_marker(connection: &mut SqliteConnection, schema_version: i64) -> Result<(), StoreError> {
+    sqlx::query(AssertSqlSafe(format!("PRAGMA user_version = {schema_version}"))).execute(connection).await?;
     Ok(())
 }
 
@@ -74,8 +74,10 @@ fn remove_older_backups(dir: &Path, newest: &str) -> std::io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let name = entry.file_name();
-        let format = name.to_str().and_then(|name| name.strip_prefix(FILE_PREFIX)?.strip_suffix(".db"));
-        if name != newest && format.is_some_and(|format| format.len() == 4 && format.starts_with('0')) {
+        let schema_version = name.to_str().and_then(|name| name.strip_prefix(FILE_PREFIX)?.strip_suffix(".db"));
+        if name != newest
+            && schema_version.is_some_and(|schema_version| schema_version.len() == 4 && schema_version.starts_with('0'))
+        {
             fs::remove_file(entry.path())?;
         }
     }

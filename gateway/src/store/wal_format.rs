@@ -3,7 +3,7 @@
 
 use super::PAGE_BYTES;
 
-pub(super) const LOG_HEADER_BYTES: usize = 32;
+pub(super) const WAL_HEADER_BYTES: usize = 32;
 pub(super) const FRAME_HEADER_BYTES: usize = 24;
 pub(super) const FRAME_BYTES: u64 = FRAME_HEADER_BYTES as u64 + PAGE_BYTES;
 /// With the lowest bit set, checksums read the data as big-endian words.
@@ -22,7 +22,7 @@ pub(super) struct FrameValidator {
 
 impl FrameValidator {
     /// Returns `None` if the WAL header is damaged.
-    pub(super) fn new(header: &[u8; LOG_HEADER_BYTES]) -> Option<Self> {
+    pub(super) fn new(header: &[u8; WAL_HEADER_BYTES]) -> Option<Self> {
         let magic = u32_at(header, 0);
         let validator =
             Self { salt: salt_at(header, 16), big_endian: magic & 1 == 1, previous: stored_checksum(header, 24) };

@@ -11,7 +11,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use super::wal_format::{
-    FRAME_BYTES, FrameValidator, LOG_HEADER_BYTES, Salt, committed_pages, frame_salt, salt_at, u32_at,
+    FRAME_BYTES, FrameValidator, Salt, WAL_HEADER_BYTES, committed_pages, frame_salt, salt_at, u32_at,
 };
 use super::{FILE_NAME, wal_path, with_suffix};
 
@@ -34,11 +34,11 @@ impl WalInspection {
     ///
     /// This process must not have the database open: closing the index file would release SQLite's locks on it.
     pub(super) fn inspect(database: &Path) -> io::Result<Option<Self>> {
-        let log = match File::open(wal_path(database)) {
+        let wal = match File::open(wal_path(database)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            log => log?,
+            wal => wal?,
         };
-        let (mut inspection, salt) = Self::read(BufReader::with_capacity(1 << 16, log))?;
+        let (mut inspection, salt) = Self::read(BufReader::with_capacity(1 << 16, wal))?;
         // The index records the length of the WAL, which reveals truncation. The last commit's padding frame is not
         // flushed, so a power cut may lose that one frame.
         let indexed = indexed_frames(&with_suffix(database, "-shm"), salt).unwrap_or(0);
@@ -46,10 +46,10 @@ impl WalInspection {
         Ok(Some(inspection))
     }
 
-    fn read(mut log: impl Read) -> io::Result<(Self, Option<Salt>)> {
+    fn read(mut wal: impl Read) -> io::Result<(Self, Option<Salt>)> {
         let mut inspection = Self::default();
-        let mut header = [0; LOG_HEADER_BYTES];
-        if !try_read_exact(&mut log, &mut header)? {
+        let mut header = [0; WAL_HEADER_BYTES];
+        if !try_read_exact(&mut wal, &mut header)? {
             return Ok((inspection, None));
         }
         // Dropped at the first invalid frame, where SQLite stops.
@@ -57,7 +57,7 @@ impl WalInspection {
         // If the header is damaged, the salt is taken from the first frame.
         let mut salt = validator.as_ref().map(|validator| validator.salt);
         let (mut frame, mut frames, mut ignored_commit_frames) = (vec![0; FRAME_BYTES as usize], 0, 0);
-        while try_read_exact(&mut log, &mut frame)? {
+        while try_read_exact(&mut wal, &mut frame)? {
             frames += 1;
             let is_current = *salt.get_or_insert(frame_salt(&frame)) == frame_salt(&frame);
             if validator.take_if(|validator| !validator.validate(&frame)).is_some() {
@@ -86,17 +86,17 @@ impl WalInspection {
     /// After a failed fsync, Linux keeps the pages in its cache but marks them clean, so no later fsync writes them.
     /// The WAL then looks complete but has a hole on disk, and a power cut would lose every commit after the hole.
     pub(super) fn rewrite(&self, database: &Path, only_last_commit: bool) -> io::Result<()> {
-        let log = OpenOptions::new().read(true).write(true).open(wal_path(database))?;
+        let wal = OpenOptions::new().read(true).write(true).open(wal_path(database))?;
         let mut frame = vec![0; FRAME_BYTES as usize];
-        for number in self.frames(only_last_commit) {
-            let offset = LOG_HEADER_BYTES as u64 + number * FRAME_BYTES;
-            log.read_exact_at(&mut frame, offset)?;
-            log.write_all_at(&frame, offset)?;
+        for number in self.frame_range(only_last_commit) {
+            let offset = WAL_HEADER_BYTES as u64 + number * FRAME_BYTES;
+            wal.read_exact_at(&mut frame, offset)?;
+            wal.write_all_at(&frame, offset)?;
         }
-        log.sync_data()
+        wal.sync_data()
     }
 
-    fn frames(&self, only_last_commit: bool) -> Range<u64> {
+    fn frame_range(&self, only_last_commit: bool) -> Range<u64> {
         let [end, .., before_last_commit] = self.commit_ends;
         (if only_last_commit { before_last_commit } else { 0 })..end
     }
@@ -105,8 +105,8 @@ impl WalInspection {
 /// Whether starting in the data directory `dir` would lose commits. The caller must hold the directory's lock and must
 /// not have the database open.
 #[must_use]
-pub fn has_damaged_log(dir: &Path) -> bool {
-    WalInspection::inspect(&dir.join(FILE_NAME)).is_ok_and(|log| log.is_some_and(|log| log.has_lost_commits))
+pub fn has_damaged_wal(dir: &Path) -> bool {
+    WalInspection::inspect(&dir.join(FILE_NAME)).is_ok_and(|wal| wal.is_some_and(|wal| wal.has_lost_commits))
 }
 
 /// The number of frames in the WAL index, provided that the index is intact, belongs to this WAL, and has frames not
@@ -139,10 +139,10 @@ mod tests {
     use super::*;
     use crate::store::padded_uri;
 
-    const FRAME: usize = FRAME_BYTES as usize;
+    const FRAME_SIZE: usize = FRAME_BYTES as usize;
 
     /// A WAL that SQLite wrote with padding, and its length after each commit.
-    static LOG: LazyLock<(Vec<u8>, Vec<usize>)> = LazyLock::new(|| {
+    static WAL: LazyLock<(Vec<u8>, Vec<usize>)> = LazyLock::new(|| {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("db");
         let connection = rusqlite::Connection::open(padded_uri(&file)).unwrap();
@@ -157,35 +157,35 @@ mod tests {
         (std::fs::read(wal_path(&file)).unwrap(), ends)
     });
 
-    fn inspect(log: &[u8]) -> WalInspection {
-        WalInspection::read(log).unwrap().0
+    fn inspect(wal: &[u8]) -> WalInspection {
+        WalInspection::read(wal).unwrap().0
     }
 
     #[test]
-    fn intact_log_is_valid_to_its_end() {
-        let (log, ends) = &*LOG;
-        let inspection = inspect(log);
-        let frames = |length: usize| (length / FRAME) as u64;
+    fn intact_wal_is_valid_to_its_end() {
+        let (wal, ends) = &*WAL;
+        let inspection = inspect(wal);
+        let frames = |length: usize| (length / FRAME_SIZE) as u64;
         assert!(!inspection.has_lost_commits);
-        assert_eq!(inspection.frames(false), 0..frames(log.len()));
-        assert_eq!(inspection.frames(true), frames(ends[ends.len() - 2])..frames(log.len()));
+        assert_eq!(inspection.frame_range(false), 0..frames(wal.len()));
+        assert_eq!(inspection.frame_range(true), frames(ends[ends.len() - 2])..frames(wal.len()));
     }
 
     proptest! {
         #[test]
-        fn flipped_bit_before_the_last_two_commits_is_a_loss(at in 0..LOG.1[LOG.1.len() - 3], bit in 0..8u8) {
-            let mut log = LOG.0.clone();
-            log[at] ^= 1u8 << bit;
-            prop_assert!(inspect(&log).has_lost_commits);
+        fn flipped_bit_before_the_last_two_commits_is_a_loss(at in 0..WAL.1[WAL.1.len() - 3], bit in 0..8u8) {
+            let mut wal = WAL.0.clone();
+            wal[at] ^= 1u8 << bit;
+            prop_assert!(inspect(&wal).has_lost_commits);
         }
 
         #[test]
-        fn torn_last_commit_is_not_a_loss(at in LOG.1[LOG.1.len() - 2] - FRAME / 2..LOG.0.len(), length in 1..FRAME) {
-            let mut log = LOG.0.clone();
-            let at = at.max(LOG.1[LOG.1.len() - 2] / 4096 * 4096);
-            let end = log.len().min(at + length);
-            log[at..end].fill(0);
-            prop_assert!(!inspect(&log).has_lost_commits);
+        fn torn_last_commit_is_not_a_loss(at in WAL.1[WAL.1.len() - 2] - FRAME_SIZE / 2..WAL.0.len(), length in 1..FRAME_SIZE) {
+            let mut wal = WAL.0.clone();
+            let at = at.max(WAL.1[WAL.1.len() - 2] / 4096 * 4096);
+            let end = wal.len().min(at + length);
+            wal[at..end].fill(0);
+            prop_assert!(!inspect(&wal).has_lost_commits);
         }
     }
 }

@@ -12,7 +12,7 @@ use sqlx::{AssertSqlSafe, Connection as _, Executor as _};
 use tokio::time::Instant;
 
 use super::checkpoint::{BackgroundCheckpointer, WalStatus};
-use super::disk_space::{available_for_file, create_start_reserve, file_len};
+use super::disk_space::{available_bytes_for_file, create_start_reserve, file_len};
 use super::measurement_index::MeasurementIndexer;
 use super::measurement_series::SeriesCache;
 use super::unclean_stop::CLEAR_RUNNING;
@@ -56,11 +56,11 @@ const STATEMENT_CACHE_CAPACITY: usize = 64;
 /// commits use the same SQLite handle directly through rusqlite, on the writer's thread.
 pub struct WriteConnection {
     /// Declared before `connection`, so that its statements are dropped before the handle is closed.
-    direct: rusqlite::Connection,
+    direct_connection: rusqlite::Connection,
     connection: SqliteConnection,
     directory: PathBuf,
     wal: Arc<File>,
-    wal_bytes: u64,
+    max_wal_bytes: u64,
     reserve_bytes: u64,
     max_commit_delay: Duration,
     /// `store.max_bytes` in pages, or the file's size at startup if that was larger.
@@ -83,7 +83,7 @@ pub struct WriteConnection {
     periodic_flush: Option<PeriodicFlush>,
     waits_for_locks: bool,
     /// The error message, once the disk has failed.
-    disk_failed: Option<String>,
+    disk_failure: Option<String>,
 }
 
 /// State of the once-a-second flush.
@@ -108,18 +108,18 @@ impl WriteConnection {
         };
         let handle = connection.lock_handle().await?.as_raw_handle();
         #[allow(unsafe_code, reason = "the only way to commit without a thread switch per statement")]
-        // SAFETY: the handle stays open for as long as `connection` exists, which is dropped after `direct`. The
+        // SAFETY: the handle stays open for as long as `connection` exists, which is dropped after `direct_connection`. The
         // connection is in serialized mode, in which SQLite lets any thread use it at any time.
-        let direct = unsafe { rusqlite::Connection::from_handle(handle.as_ptr()) }?;
-        direct.set_prepared_statement_cache_capacity(STATEMENT_CACHE_CAPACITY);
+        let direct_connection = unsafe { rusqlite::Connection::from_handle(handle.as_ptr()) }?;
+        direct_connection.set_prepared_statement_cache_capacity(STATEMENT_CACHE_CAPACITY);
         let mut writer = Self {
-            indexer: MeasurementIndexer::load(&direct)?,
+            indexer: MeasurementIndexer::load(&direct_connection)?,
             series: SeriesCache::default(),
-            direct,
+            direct_connection,
             connection,
             directory,
             wal,
-            wal_bytes: config.wal_bytes,
+            max_wal_bytes: config.wal_bytes,
             reserve_bytes: config.reserve_bytes,
             max_commit_delay: Duration::from_millis(config.max_commit_delay_ms),
             max_pages: config.max_bytes / PAGE_BYTES,
@@ -132,7 +132,7 @@ impl WriteConnection {
             next_truncate: None,
             periodic_flush,
             waits_for_locks: true,
-            disk_failed: None,
+            disk_failure: None,
         };
         writer.apply_size_limit().await?;
         // The writes made at startup must not depend on the WAL; see `unclean_stop.rs`. On a full disk that is
@@ -163,11 +163,11 @@ impl WriteConnection {
             return Ok(());
         }
         self.maintain_wal().await;
-        if let Some(error) = self.disk_failed() {
+        if let Some(error) = self.disk_failure() {
             return Err(error);
         }
         let grows = transaction.effect == WriteEffect::Grows;
-        if grows && self.checkpoints_keep_failing() && self.wal_length() > self.wal_bytes {
+        if grows && self.checkpoints_keep_failing() && self.wal_length() > self.max_wal_bytes {
             return Err(StoreError::Unwritable("the write-ahead log has reached store.wal_bytes".into()));
         }
         if grows && !self.has_space_for(transaction)? {
@@ -178,7 +178,9 @@ impl WriteConnection {
         let mut result = self.try_commit(transaction).await;
         if !grows && matches!(result, Err(StoreError::Full)) {
             // Either the database or the WAL is out of space. A checkpoint lets the WAL restart.
-            if available_for_file(&self.wal).is_ok_and(|available| available < self.reserve_bytes.max(FRAME_BYTES)) {
+            if available_bytes_for_file(&self.wal)
+                .is_ok_and(|available| available < self.reserve_bytes.max(FRAME_BYTES))
+            {
                 let _ = self.checkpoint_now();
             }
             self.limit_pages(self.max_pages + FULL_STORE_RESERVE_PAGES).await?;
@@ -221,13 +223,13 @@ impl WriteConnection {
             // Retry synchronously, to learn the outcome.
             let _ = self.checkpoint_now();
         } else if let Err(error) = self.try_checkpoint_if_due(checkpoint_threshold) {
-            self.checkpoint_failed(error);
+            self.record_checkpoint_failure(error);
         }
     }
 
     fn checkpoint_now(&mut self) -> Result<(), StoreError> {
-        let result = self.checkpointer.wait().and_then(|()| WalStatus::checkpoint(&self.direct));
-        result.map_err(|error| self.checkpoint_failed(error))?;
+        let result = self.checkpointer.wait().and_then(|()| WalStatus::checkpoint(&self.direct_connection));
+        result.map_err(|error| self.record_checkpoint_failure(error))?;
         if std::mem::take(&mut self.failed_checkpoints) > 0 {
             tracing::info!("checkpoints of the write-ahead log succeed again");
         }
@@ -235,7 +237,7 @@ impl WriteConnection {
         Ok(())
     }
 
-    fn checkpoint_failed(&mut self, error: StoreError) -> StoreError {
+    fn record_checkpoint_failure(&mut self, error: StoreError) -> StoreError {
         if !self.has_failed_checkpoints() {
             tracing::warn!(%error, cause = ?error, "cannot checkpoint the write-ahead log; retrying");
         }
@@ -258,15 +260,17 @@ impl WriteConnection {
     }
 
     fn try_checkpoint_if_due(&mut self, checkpoint_threshold: u64) -> Result<(), StoreError> {
-        let log = WalStatus::query(&self.direct)?;
+        let wal_status = WalStatus::query(&self.direct_connection)?;
         // On a nearly full disk, checkpoint at once. Other programs could take the space that the checkpoint needs, and
         // if the WAL cannot restart, no deletion can free any.
-        let must_drain = self.disk_is_low && log.checkpointed < log.pages;
-        if must_drain || log.pages >= WAL_RESTART_PAGES {
+        let must_drain = self.disk_is_low && wal_status.checkpointed < wal_status.pages;
+        if must_drain || wal_status.pages >= WAL_RESTART_PAGES {
             self.checkpointer.wait()?;
             fault_points::point("end-log");
-            WalStatus::checkpoint(&self.direct)?;
-        } else if log.pages.saturating_sub(log.checkpointed) >= checkpoint_threshold && !self.checkpointer.is_busy()? {
+            WalStatus::checkpoint(&self.direct_connection)?;
+        } else if wal_status.pages.saturating_sub(wal_status.checkpointed) >= checkpoint_threshold
+            && !self.checkpointer.is_busy()?
+        {
             self.checkpointer.start_checkpoint();
         }
         Ok(())
@@ -276,24 +280,24 @@ impl WriteConnection {
         let new_series = self.series.record(&transaction.measurements);
         let must_index = self.indexer.must_index(transaction.measurements.len());
         let committed =
-            transaction.run(&self.direct, &new_series, must_index).map_err(|error| self.record_error(error));
+            transaction.run(&self.direct_connection, &new_series, must_index).map_err(|error| self.record_error(error));
         if committed.is_err() {
             self.roll_back().await;
         }
         if (committed.is_err() && !new_series.is_empty()) || transaction.invalidates_series {
             self.series = SeriesCache::default();
         }
-        self.wait_for_locks(!matches!(committed, Err(StoreError::Locked)));
+        self.set_wait_for_locks(!matches!(committed, Err(StoreError::Locked)));
         committed
     }
 
     /// Only the first commit waits for another process's lock. Later ones fail at once until it is released, so that
     /// their timeouts do not add up.
-    fn wait_for_locks(&mut self, wait: bool) {
+    fn set_wait_for_locks(&mut self, wait: bool) {
         if self.waits_for_locks != wait {
             self.waits_for_locks = wait;
             // Fails only if the connection is closed.
-            let _ = self.direct.busy_timeout(if wait { BUSY_TIMEOUT } else { Duration::ZERO });
+            let _ = self.direct_connection.busy_timeout(if wait { BUSY_TIMEOUT } else { Duration::ZERO });
         }
     }
 
@@ -316,17 +320,18 @@ impl WriteConnection {
     /// Returns [`StoreError::DiskFailed`] once the disk has failed. From then on all commits fail, and the process must
     /// exit.
     #[must_use]
-    pub fn disk_failed(&self) -> Option<StoreError> {
-        self.disk_failed.clone().map(StoreError::DiskFailed)
+    pub fn disk_failure(&self) -> Option<StoreError> {
+        self.disk_failure.clone().map(StoreError::DiskFailed)
     }
 
     /// Moves measurements into the index by source while too many are pending; see `measurement_index.rs`.
     pub async fn index_measurements(&mut self) -> Result<(), StoreError> {
         while self.indexer.needs_move() {
             fault_points::point("place");
-            let transaction = self.indexer.next_move(&self.direct).map_err(|error| self.record_error(error))?;
+            let transaction =
+                self.indexer.next_move(&self.direct_connection).map_err(|error| self.record_error(error))?;
             self.commit(&transaction).await?;
-            self.indexer.recount(&self.direct).map_err(|error| self.record_error(error))?;
+            self.indexer.recount(&self.direct_connection).map_err(|error| self.record_error(error))?;
         }
         Ok(())
     }
@@ -346,8 +351,8 @@ impl WriteConnection {
     pub fn checkpoint(&mut self) -> Result<bool, StoreError> {
         fault_points::point("checkpoint");
         self.checkpoint_now()?;
-        WalStatus::query(&self.direct)
-            .map(|log| log.checkpointed == log.pages)
+        WalStatus::query(&self.direct_connection)
+            .map(|wal_status| wal_status.checkpointed == wal_status.pages)
             .map_err(|error| self.record_error(error))
     }
 
@@ -372,7 +377,7 @@ impl WriteConnection {
                 periodic_flush.unflushed_since = Some(Instant::now());
                 return StoreError::Unwritable(error.into());
             }
-            self.disk_failed = Some(error.to_string());
+            self.disk_failure = Some(error.to_string());
             StoreError::DiskFailed(error.to_string())
         })
     }
@@ -382,8 +387,8 @@ impl WriteConnection {
     /// database file.
     pub async fn warm_up(&mut self) -> Result<(), StoreError> {
         let target_len = WAL_RESTART_PAGES * FRAME_BYTES;
-        let free_space =
-            available_for_file(&self.wal).map_or(u64::MAX, |available| available.saturating_sub(self.reserve_bytes));
+        let free_space = available_bytes_for_file(&self.wal)
+            .map_or(u64::MAX, |available| available.saturating_sub(self.reserve_bytes));
         if self.wal_length() >= target_len || free_space < 2 * target_len {
             return Ok(());
         }
@@ -405,8 +410,8 @@ impl WriteConnection {
 
     /// Checkpoints the WAL and closes the database.
     pub async fn close(self) -> Result<(), StoreError> {
-        let Self { direct, mut connection, checkpointer, directory, wal, .. } = self;
-        drop((direct, checkpointer, wal));
+        let Self { direct_connection, mut connection, checkpointer, directory, wal, .. } = self;
+        drop((direct_connection, checkpointer, wal));
         if let Err(error) = connection.execute(CLEAR_RUNNING).await {
             tracing::warn!(%error, "the stop could not be recorded; the next start will treat it as a crash");
         }
@@ -435,7 +440,7 @@ impl WriteConnection {
     fn record_error(&mut self, error: impl Into<StoreError>) -> StoreError {
         let error = error.into();
         if let StoreError::DiskFailed(text) = &error {
-            self.disk_failed = Some(text.clone());
+            self.disk_failure = Some(text.clone());
         }
         error
     }
@@ -451,18 +456,18 @@ impl WriteConnection {
     /// write.
     fn has_space_for(&mut self, transaction: &Transaction) -> Result<bool, StoreError> {
         // If the free space is unknown, rely on SQLite's own error.
-        let Ok(available) = available_for_file(&self.wal) else { return Ok(true) };
-        let (wal, max_bytes) = (self.wal_length(), transaction.max_disk_bytes());
+        let Ok(available) = available_bytes_for_file(&self.wal) else { return Ok(true) };
+        let (wal_len, max_bytes) = (self.wal_length(), transaction.max_disk_bytes());
         // Fast path without a query: assume the worst case, that every WAL page will grow the file.
-        self.disk_is_low = available < self.reserve_bytes + wal + 2 * max_bytes;
+        self.disk_is_low = available < self.reserve_bytes + wal_len + 2 * max_bytes;
         if !self.disk_is_low {
             return Ok(true);
         }
         let (total, free) = (self.page_count()? * PAGE_BYTES, self.free_pages()? * PAGE_BYTES);
-        let log = WalStatus::query(&self.direct)?;
+        let wal_status = WalStatus::query(&self.direct_connection)?;
         // A fully checkpointed WAL restarts from its beginning.
-        let written = if log.checkpointed < log.pages { log.pages * FRAME_BYTES } else { 0 };
-        let growth = max_bytes.saturating_sub(free) + max_bytes.saturating_sub(wal.saturating_sub(written));
+        let written = if wal_status.checkpointed < wal_status.pages { wal_status.pages * FRAME_BYTES } else { 0 };
+        let growth = max_bytes.saturating_sub(free) + max_bytes.saturating_sub(wal_len.saturating_sub(written));
         let pending_growth = total.saturating_sub(file_len(&self.directory.join(FILE_NAME)));
         Ok(growth == 0 || available >= self.reserve_bytes + pending_growth + growth)
     }
@@ -482,7 +487,7 @@ impl WriteConnection {
     }
 
     fn query_pragma(&self, pragma: &str) -> Result<u64, StoreError> {
-        let number: i64 = self.direct.prepare_cached(pragma)?.query_row([], |row| row.get(0))?;
+        let number: i64 = self.direct_connection.prepare_cached(pragma)?.query_row([], |row| row.get(0))?;
         Ok(number.cast_unsigned())
     }
 
@@ -490,7 +495,7 @@ impl WriteConnection {
     async fn enforce_wal_limit(&mut self) {
         let now = Instant::now();
         let must_wait = self.has_failed_checkpoints() || self.next_truncate.is_some_and(|next| now < next);
-        if must_wait || self.wal_length() <= self.wal_bytes {
+        if must_wait || self.wal_length() <= self.max_wal_bytes {
             return;
         }
         self.long_reads.set_wal_pressure(true);
@@ -506,7 +511,7 @@ impl WriteConnection {
                 Some(now + TRUNCATE_RETRY_INTERVAL)
             }
             Err(error) => {
-                self.checkpoint_failed(error);
+                self.record_checkpoint_failure(error);
                 None
             }
         };

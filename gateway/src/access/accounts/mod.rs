@@ -5,7 +5,7 @@ mod tenants;
 mod users;
 
 pub use tenants::{RemovedTenant, TenantRow, TenantTable, check_name as check_tenant_name, pending_tenant_cleanups};
-pub use users::{Account, LOCKED_OUT, UserFields, UserTable, device_user, load as load_users};
+pub use users::{Account, LOCKED_OUT, UserFields, UserTable, device_user_name, load as load_users};
 
 use crate::base::json::InvalidInput;
 use crate::store::StoreError;

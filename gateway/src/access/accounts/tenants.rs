@@ -42,12 +42,12 @@ pub async fn pending_tenant_cleanups(store: &SqlitePool) -> Result<Vec<RemovedTe
         sqlx::query_as("SELECT name, removed, rest FROM tenant WHERE removed IS NOT NULL AND rest > 0")
             .fetch_all(store)
             .await?;
-    let read = |(name, removed_ms, cleanup): (String, i64, i64)| RemovedTenant {
+    let to_removed_tenant = |(name, removed_ms, cleanup): (String, i64, i64)| RemovedTenant {
         name: name.as_str().into(),
         removed_ms,
         purge: cleanup == CLEANUP_ALL,
     };
-    Ok(rows.into_iter().map(read).collect())
+    Ok(rows.into_iter().map(to_removed_tenant).collect())
 }
 
 impl RemovedTenant {
@@ -94,7 +94,7 @@ impl TenantTable<'_> {
             });
         }
         let values = vec![Value::Text(name.to_string()), Value::Int(now_ms)];
-        Ok(vec![Statement { sql: "INSERT INTO tenant(name, created) VALUES (?, ?)", values }, admin.insert()])
+        Ok(vec![Statement { sql: "INSERT INTO tenant(name, created) VALUES (?, ?)", values }, admin.insert_statement()])
     }
 
     /// Removes a tenant with its users, subscriptions and plugins. Messages in its topics remain available to consumers
@@ -111,8 +111,8 @@ impl TenantTable<'_> {
             )
             .into());
         }
-        let removed = self.removal_time(name).await?.ok_or(AccountError::NotFound("tenant"))?;
-        if removed.is_some() && !purge {
+        let removal_time = self.removal_time(name).await?.ok_or(AccountError::NotFound("tenant"))?;
+        if removal_time.is_some() && !purge {
             return Err(AccountError::NotFound("tenant"));
         }
         let tenant = || Value::Text(name.to_string());
@@ -136,8 +136,8 @@ impl TenantTable<'_> {
 
     /// Returns `None` if the tenant never existed, `Some(None)` if it exists, and otherwise the time of its removal.
     async fn removal_time(&self, name: &Tenant) -> Result<Option<Option<i64>>, StoreError> {
-        let removed = sqlx::query_scalar("SELECT removed FROM tenant WHERE name = ?");
-        Ok(removed.bind(name.as_str()).fetch_optional(self.store).await?)
+        let query = sqlx::query_scalar("SELECT removed FROM tenant WHERE name = ?");
+        Ok(query.bind(name.as_str()).fetch_optional(self.store).await?)
     }
 
     /// Whether the tenant exists or has been removed.
@@ -150,11 +150,12 @@ impl TenantTable<'_> {
     /// # Errors
     /// [`AccountError::NotFound`].
     pub async fn get(&self, name: &Tenant) -> Result<TenantRow, AccountError> {
-        let created: Option<i64> = sqlx::query_scalar("SELECT created FROM tenant WHERE name = ? AND removed IS NULL")
-            .bind(name.as_str())
-            .fetch_optional(self.store)
-            .await?;
-        match created {
+        let created_ms: Option<i64> =
+            sqlx::query_scalar("SELECT created FROM tenant WHERE name = ? AND removed IS NULL")
+                .bind(name.as_str())
+                .fetch_optional(self.store)
+                .await?;
+        match created_ms {
             Some(created_ms) => Ok(TenantRow { name: name.clone(), created_ms }),
             None => Err(AccountError::NotFound("tenant")),
         }

@@ -29,7 +29,7 @@ pub const LOCKED_OUT: &str = "LOCKED_OUT";
 
 /// The user name of the device with this id.
 #[must_use]
-pub fn device_user(id: &str) -> String {
+pub fn device_user_name(id: &str) -> String {
     format!("{DEVICE_USER_PREFIX}{id}")
 }
 
@@ -123,7 +123,7 @@ impl UserTable<'_> {
                 limit: self.limit,
             });
         }
-        Ok(vec![account.insert()])
+        Ok(vec![account.insert_statement()])
     }
 
     /// Replaces an existing user with `updated`.
@@ -244,7 +244,7 @@ impl Account {
 
     /// The statement that stores a new user.
     #[must_use]
-    pub fn insert(&self) -> Statement {
+    pub fn insert_statement(&self) -> Statement {
         let text = |text: &str| Value::Text(text.to_owned());
         let row = &self.row;
         let values = vec![
@@ -263,15 +263,15 @@ impl Account {
 }
 
 fn account_from_row(row: &SqliteRow) -> Result<Account, AccountError> {
-    let damaged = |column: &'static str| sqlx::Error::Decode(format!("user.{column} is damaged").into());
+    let decode_error = |column: &'static str| sqlx::Error::Decode(format!("user.{column} is damaged").into());
     Ok(Account {
         row: UserRow {
             tenant: row.try_get::<&str, _>(0)?.into(),
             name: row.try_get(1)?,
             hash: row.try_get(2)?,
-            roles: row.try_get::<&str, _>(3)?.parse().map_err(|_| damaged("roles"))?,
+            roles: row.try_get::<&str, _>(3)?.parse().map_err(|_| decode_error("roles"))?,
         },
-        profile: serde_json::from_str(row.try_get(4)?).map_err(|_| damaged("profile"))?,
+        profile: serde_json::from_str(row.try_get(4)?).map_err(|_| decode_error("profile"))?,
     })
 }
 
@@ -365,8 +365,8 @@ mod tests {
         ] {
             assert_eq!(parse(body).unwrap_err().to_string(), reason);
         }
-        let long = format!(r#"{{"email":"{}"}}"#, "x".repeat(257));
-        assert_eq!(parse(&long).unwrap_err().to_string(), "email: is longer than 256 characters");
+        let long_body = format!(r#"{{"email":"{}"}}"#, "x".repeat(257));
+        assert_eq!(parse(&long_body).unwrap_err().to_string(), "email: is longer than 256 characters");
     }
 
     #[test]

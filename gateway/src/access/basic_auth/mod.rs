@@ -72,10 +72,10 @@ struct AuthenticatorInner {
     queue_permits: Arc<Semaphore>,
     /// Lets one verification run at a time, in order of arrival.
     argon2_permit: Semaphore,
-    verifications: AtomicU64,
+    verification_count: AtomicU64,
     /// Keyed by client address and hash of the user name, whether or not that user exists.
-    by_name: LoginThrottle<(IpAddr, u64)>,
-    by_address: LoginThrottle<IpAddr>,
+    name_throttle: LoginThrottle<(IpAddr, u64)>,
+    address_throttle: LoginThrottle<IpAddr>,
 }
 
 struct AuthState {
@@ -118,9 +118,9 @@ impl Authenticator {
             }),
             queue_permits: Arc::new(Semaphore::new(MAX_QUEUED_VERIFICATIONS + 1)),
             argon2_permit: Semaphore::new(1),
-            verifications: AtomicU64::new(0),
-            by_name: LoginThrottle::new(),
-            by_address: LoginThrottle::new(),
+            verification_count: AtomicU64::new(0),
+            name_throttle: LoginThrottle::new(),
+            address_throttle: LoginThrottle::new(),
         }))
     }
 
@@ -147,7 +147,7 @@ impl Authenticator {
                 return Ok(principal);
             }
             // Bypass the cache while the name is throttled; otherwise a fast reply would reveal a correct guess.
-            if !self.0.by_name.is_throttled(&self.0.name_key(peer, &principal.tenant, &principal.user)) {
+            if !self.0.name_throttle.is_throttled(&self.0.name_key(peer, &principal.tenant, &principal.user)) {
                 peer.set_accepted(fingerprint);
                 return Ok(principal);
             }
@@ -160,7 +160,8 @@ impl Authenticator {
 
     async fn verify_throttled(&self, header: &[u8], fingerprint: Fingerprint, peer: &ClientConnection) -> AuthOutcome {
         let credentials = Credentials::parse(header).ok_or(AuthError::BadCredentials)?;
-        let mut name_attempt = self.0.by_name.begin(self.0.name_key(peer, &credentials.tenant, &credentials.user));
+        let mut name_attempt =
+            self.0.name_throttle.begin(self.0.name_key(peer, &credentials.tenant, &credentials.user));
         if !name_attempt.wait(peer).await {
             return Err(AuthError::Busy);
         }
@@ -168,16 +169,16 @@ impl Authenticator {
         let principal = match cached {
             Some(outcome) => outcome?,
             None => {
-                let mut address_attempt = self.0.by_address.begin(peer.network());
+                let mut address_attempt = self.0.address_throttle.begin(peer.network());
                 if !address_attempt.wait(peer).await {
                     return Err(AuthError::Busy);
                 }
                 let principal = self.verify(header).await?;
-                address_attempt.forgive();
+                address_attempt.record_success();
                 principal
             }
         };
-        name_attempt.forgive();
+        name_attempt.record_success();
         Ok(principal)
     }
 
@@ -210,22 +211,23 @@ impl Authenticator {
     /// another way.
     #[must_use]
     pub fn principal(&self, tenant: &Tenant, name: &str) -> Option<Principal> {
-        let UserRecord { roles, password, .. } = self.user(tenant, name)?;
-        Some(Principal { tenant: tenant.clone(), user: name.into(), roles, password })
+        let UserRecord { roles, password_version, .. } = self.user(tenant, name)?;
+        Some(Principal { tenant: tenant.clone(), user: name.into(), roles, password_version })
     }
 
     /// Returns `principal` with its current roles, or `None` if the user has since been removed or has a new password.
     #[must_use]
     pub fn refresh(&self, principal: &Principal) -> Option<Principal> {
         let user = self.user(&principal.tenant, &principal.user)?;
-        (user.password == principal.password).then(|| Principal { roles: user.roles, ..principal.clone() })
+        (user.password_version == principal.password_version)
+            .then(|| Principal { roles: user.roles, ..principal.clone() })
     }
 
     /// Adds or replaces a user, and invalidates the user's cached outcomes.
     ///
     /// # Errors
     /// As for [`UserMap::put`]. Nothing is changed in that case.
-    pub fn put(&self, row: UserRow) -> Result<(), UserError> {
+    pub fn put_user(&self, row: UserRow) -> Result<(), UserError> {
         let mut state = self.0.state();
         let (tenant, name) = (row.tenant.clone(), row.name.clone());
         state.users.put(row)?;
@@ -234,7 +236,7 @@ impl Authenticator {
     }
 
     /// Removes a user and invalidates the user's cached outcomes. Returns `false` if the user did not exist.
-    pub fn remove(&self, tenant: &Tenant, name: &str) -> bool {
+    pub fn remove_user(&self, tenant: &Tenant, name: &str) -> bool {
         let mut state = self.0.state();
         state.invalidate(tenant, Some(name));
         state.users.remove(tenant, name)
@@ -263,7 +265,7 @@ impl Authenticator {
     ///
     /// # Errors
     /// [`AuthError::Password`], or [`AuthError::Busy`] if 64 jobs are already queued.
-    pub async fn hash(&self, password: String) -> Result<String, AuthError> {
+    pub async fn hash_new_password(&self, password: String) -> Result<String, AuthError> {
         let _queue_permit = self.0.queue_permits.try_acquire().map_err(|_| AuthError::Busy)?;
         let _argon2_permit = self.0.argon2_permit.acquire().await.expect("invariant: never closed");
         tokio::task::spawn_blocking(move || hash_password(&password)).await.unwrap_or(Err(AuthError::Busy))
@@ -271,8 +273,8 @@ impl Authenticator {
 
     /// The number of password verifications so far.
     #[must_use]
-    pub fn verifications(&self) -> u64 {
-        self.0.verifications.load(Ordering::Relaxed)
+    pub fn verification_count(&self) -> u64 {
+        self.0.verification_count.load(Ordering::Relaxed)
     }
 }
 
@@ -306,14 +308,14 @@ impl AuthenticatorInner {
         let (reply, pending) = watch::channel(None);
         state.in_flight.insert(fingerprint, pending.clone());
         let job = VerificationJob { fingerprint, credentials, user, generation: state.generation, reply, permit };
-        tokio::spawn(Arc::clone(self).run(job));
+        tokio::spawn(Arc::clone(self).run_verification(job));
         Ok(CacheLookup::InFlight(pending))
     }
 
     /// Runs in its own task, so that the verification outlives the request that started it.
-    async fn run(self: Arc<Self>, job: VerificationJob) {
+    async fn run_verification(self: Arc<Self>, job: VerificationJob) {
         let argon2_permit = self.argon2_permit.acquire().await.expect("invariant: never closed");
-        self.verifications.fetch_add(1, Ordering::Relaxed);
+        self.verification_count.fetch_add(1, Ordering::Relaxed);
         let VerificationJob { credentials, user, .. } = job;
         let verification = tokio::task::spawn_blocking(move || credentials.verify(user.as_ref()));
         let outcome = verification.await.unwrap_or(Err(AuthError::Busy));
@@ -415,18 +417,21 @@ impl Credentials {
     }
 
     fn verify(self, user: Option<&UserRecord>) -> AuthOutcome {
-        let dummy;
+        let fallback_hash;
         let hash: &PasswordHash = match user {
             Some(user) => &user.hash,
             None => {
-                dummy = dummy_hash();
-                &dummy
+                fallback_hash = dummy_hash();
+                &fallback_hash
             }
         };
         match (verify(self.password.as_bytes(), hash), user) {
-            (true, Some(user)) => {
-                Ok(Principal { tenant: self.tenant, user: self.user, roles: user.roles, password: user.password })
-            }
+            (true, Some(user)) => Ok(Principal {
+                tenant: self.tenant,
+                user: self.user,
+                roles: user.roles,
+                password_version: user.password_version,
+            }),
             _ => Err(AuthError::BadCredentials),
         }
     }

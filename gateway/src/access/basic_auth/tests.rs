@@ -29,11 +29,11 @@ fn peer() -> ClientConnection {
 
 async fn check(auth: &Authenticator, header: impl AsRef<[u8]>) -> AuthOutcome {
     let principal = auth.verify_basic(Some(header.as_ref()), &peer()).await?;
-    Ok(Principal { password: PasswordVersion::default(), ..principal })
+    Ok(Principal { password_version: PasswordVersion::default(), ..principal })
 }
 
 fn principal(tenant: &str, user: &str) -> Principal {
-    Principal { tenant: tenant.into(), user: user.into(), roles: ROLES, password: PasswordVersion::default() }
+    Principal { tenant: tenant.into(), user: user.into(), roles: ROLES, password_version: PasswordVersion::default() }
 }
 
 #[tokio::test]
@@ -112,11 +112,11 @@ async fn success_and_failure_are_cached() {
     for (credentials, outcome) in
         [("admin:secret", Ok(principal("edge", "admin"))), ("admin:wrong", Err(AuthError::BadCredentials))]
     {
-        let before = auth.verifications();
+        let count_before = auth.verification_count();
         for _ in 0..3 {
             assert_eq!(check(&auth, basic(credentials)).await, outcome);
         }
-        assert_eq!(auth.verifications(), before + 1);
+        assert_eq!(auth.verification_count(), count_before + 1);
     }
 }
 
@@ -124,14 +124,14 @@ async fn success_and_failure_are_cached() {
 async fn cache_entry_expires_a_minute_after_last_use() {
     let auth = authenticator();
     let header = basic("admin:secret");
-    let begun = Instant::now();
+    let before_login = Instant::now();
     check(&auth, &header).await.unwrap();
-    let ended = Instant::now();
-    let at = |now| auth.0.lookup_or_start(&header, now).unwrap();
-    assert!(matches!(at(begun + CACHE_TTL - Duration::from_millis(1)), CacheLookup::Cached(Ok(_))));
+    let after_login = Instant::now();
+    let lookup_at = |now| auth.0.lookup_or_start(&header, now).unwrap();
+    assert!(matches!(lookup_at(before_login + CACHE_TTL - Duration::from_millis(1)), CacheLookup::Cached(Ok(_))));
     // The previous lookup renewed the entry.
-    assert!(matches!(at(ended + CACHE_TTL), CacheLookup::Cached(Ok(_))));
-    assert!(matches!(at(ended + 3 * CACHE_TTL), CacheLookup::InFlight(_)));
+    assert!(matches!(lookup_at(after_login + CACHE_TTL), CacheLookup::Cached(Ok(_))));
+    assert!(matches!(lookup_at(after_login + 3 * CACHE_TTL), CacheLookup::InFlight(_)));
 }
 
 #[tokio::test]
@@ -139,9 +139,9 @@ async fn argon2_runs_for_unknown_users_but_not_malformed_headers() {
     let auth = authenticator();
     check(&auth, b"Basic !!!!").await.unwrap_err();
     check(&auth, basic("no colon")).await.unwrap_err();
-    assert_eq!(auth.verifications(), 0);
+    assert_eq!(auth.verification_count(), 0);
     check(&auth, basic("nobody:secret")).await.unwrap_err();
-    assert_eq!(auth.verifications(), 1);
+    assert_eq!(auth.verification_count(), 1);
 }
 
 #[tokio::test]
@@ -178,40 +178,40 @@ async fn concurrent_requests_share_one_verification() {
     let header = basic("admin:secret");
     let outcomes = futures_util::future::join_all((0..256).map(|_| check(&auth, &header))).await;
     assert!(outcomes.iter().all(Result::is_ok));
-    assert_eq!(auth.verifications(), 1);
+    assert_eq!(auth.verification_count(), 1);
 }
 
 #[tokio::test]
 async fn verification_outlives_its_request() {
     let auth = authenticator();
     let header = basic("admin:secret");
-    let held = auth.0.argon2_permit.acquire().await.unwrap();
+    let argon2_permit = auth.0.argon2_permit.acquire().await.unwrap();
     let mut first = Box::pin(check(&auth, &header));
     assert!(futures_util::poll!(&mut first).is_pending());
     let mut second = Box::pin(check(&auth, &header));
     assert!(futures_util::poll!(&mut second).is_pending());
     drop(first);
-    drop(held);
+    drop(argon2_permit);
     assert!(second.await.is_ok());
-    assert_eq!(auth.verifications(), 1);
+    assert_eq!(auth.verification_count(), 1);
 }
 
 #[tokio::test]
 async fn queue_is_bounded_and_cached_logins_bypass_it() {
     let auth = authenticator();
     check(&auth, basic("admin:secret")).await.unwrap();
-    let held = auth.0.argon2_permit.acquire().await.unwrap();
+    let argon2_permit = auth.0.argon2_permit.acquire().await.unwrap();
     let headers: Vec<_> = (0..=MAX_QUEUED_VERIFICATIONS).map(|i| basic(format!("admin:guess{i}"))).collect();
     // Unconstrained, or tokio's cooperative budget would run out before the last requests have their permits.
-    let mut waiting: Vec<_> =
+    let mut pending: Vec<_> =
         headers.iter().map(|header| Box::pin(tokio::task::unconstrained(check(&auth, header)))).collect();
-    for request in &mut waiting {
+    for request in &mut pending {
         assert!(futures_util::poll!(request).is_pending());
     }
     assert_eq!(check(&auth, basic("admin:more")).await, Err(AuthError::Busy));
     assert!(check(&auth, basic("admin:secret")).await.is_ok());
-    drop(held);
-    for request in waiting {
+    drop(argon2_permit);
+    for request in pending {
         assert_eq!(request.await, Err(AuthError::BadCredentials));
     }
     assert_eq!(check(&auth, basic("admin:more")).await, Err(AuthError::BadCredentials), "Busy is not cached");
@@ -223,10 +223,10 @@ async fn changed_user_is_verified_again() {
     let auth = authenticator();
     check(&auth, basic("admin:secret")).await.unwrap();
     check(&auth, basic("admin:fresh")).await.unwrap_err();
-    auth.put(row("edge", "admin", "fresh")).unwrap();
+    auth.put_user(row("edge", "admin", "fresh")).unwrap();
     assert_eq!(check(&auth, basic("admin:secret")).await, Err(AuthError::BadCredentials));
     assert!(check(&auth, basic("admin:fresh")).await.is_ok());
-    assert!(auth.remove(&"edge".into(), "admin"));
+    assert!(auth.remove_user(&"edge".into(), "admin"));
     assert_eq!(check(&auth, basic("admin:fresh")).await, Err(AuthError::BadCredentials));
 }
 
@@ -235,11 +235,11 @@ async fn changing_one_user_keeps_others_cached() {
     let auth = authenticator();
     check(&auth, basic("t1/ann:a:b:c")).await.unwrap();
     check(&auth, basic("admin:secret")).await.unwrap();
-    auth.put(row("edge", "admin", "fresh")).unwrap();
-    auth.put(row("edge", "ann", "x")).unwrap();
-    auth.remove(&"t1".into(), "zoë");
+    auth.put_user(row("edge", "admin", "fresh")).unwrap();
+    auth.put_user(row("edge", "ann", "x")).unwrap();
+    auth.remove_user(&"t1".into(), "zoë");
     check(&auth, basic("t1/ann:a:b:c")).await.unwrap();
-    assert_eq!(auth.verifications(), 2);
+    assert_eq!(auth.verification_count(), 2);
     auth.remove_tenant(&"t1".into());
     assert!(!auth.has_tenant(&"t1".into()) && auth.has_tenant(&"edge".into()));
     assert_eq!(check(&auth, basic("t1/ann:a:b:c")).await, Err(AuthError::BadCredentials));
@@ -248,31 +248,31 @@ async fn changing_one_user_keeps_others_cached() {
 #[tokio::test]
 async fn password_hashing_shares_the_login_queue() {
     let auth = authenticator();
-    let held = auth.0.argon2_permit.acquire().await.unwrap();
-    let mut waiting: Vec<_> =
-        (0..=MAX_QUEUED_VERIFICATIONS).map(|_| Box::pin(auth.hash("correct horse".into()))).collect();
-    for hash in &mut waiting {
+    let argon2_permit = auth.0.argon2_permit.acquire().await.unwrap();
+    let mut pending: Vec<_> =
+        (0..=MAX_QUEUED_VERIFICATIONS).map(|_| Box::pin(auth.hash_new_password("correct horse".into()))).collect();
+    for hash in &mut pending {
         assert!(futures_util::poll!(hash).is_pending());
     }
-    assert_eq!(auth.hash("correct horse".into()).await, Err(AuthError::Busy));
+    assert_eq!(auth.hash_new_password("correct horse".into()).await, Err(AuthError::Busy));
     assert_eq!(check(&auth, basic("admin:secret")).await, Err(AuthError::Busy));
-    waiting.truncate(1);
-    drop(held);
-    assert!(waiting.remove(0).await.unwrap().starts_with("$argon2id$"));
-    assert_eq!(auth.hash("short".into()).await, Err(AuthError::Password));
+    pending.truncate(1);
+    drop(argon2_permit);
+    assert!(pending.remove(0).await.unwrap().starts_with("$argon2id$"));
+    assert_eq!(auth.hash_new_password("short".into()).await, Err(AuthError::InvalidPasswordLength));
 }
 
 #[tokio::test]
 async fn outcome_from_before_a_change_is_not_cached() {
     let auth = authenticator();
     let header = basic("admin:secret");
-    let held = auth.0.argon2_permit.acquire().await.unwrap();
+    let argon2_permit = auth.0.argon2_permit.acquire().await.unwrap();
     let mut before = Box::pin(check(&auth, &header));
     assert!(futures_util::poll!(&mut before).is_pending());
-    auth.remove(&"edge".into(), "admin");
+    auth.remove_user(&"edge".into(), "admin");
     let mut after = Box::pin(check(&auth, &header));
     assert!(futures_util::poll!(&mut after).is_pending());
-    drop(held);
+    drop(argon2_permit);
     assert!(before.await.is_ok(), "the verification started while the user existed");
     assert_eq!(after.await, Err(AuthError::BadCredentials));
     assert_eq!(check(&auth, &header).await, Err(AuthError::BadCredentials));
@@ -283,25 +283,25 @@ async fn damaged_row_changes_nothing() {
     let auth = authenticator();
     check(&auth, basic("admin:secret")).await.unwrap();
     let damaged = UserRow { hash: "plain".into(), ..row("edge", "admin", "x") };
-    assert!(auth.put(damaged).is_err());
+    assert!(auth.put_user(damaged).is_err());
     assert!(check(&auth, basic("admin:secret")).await.is_ok());
-    assert_eq!(auth.verifications(), 1);
+    assert_eq!(auth.verification_count(), 1);
 }
 
 #[tokio::test]
 async fn cache_confirms_no_guess_while_throttled() {
     let auth = authenticator();
     let from_one_address = || ClientConnection::new([192, 0, 2, 1].into());
-    let (right, other_user) = (basic("admin:secret"), basic("t1/ann:a:b:c"));
+    let (correct_header, other_user) = (basic("admin:secret"), basic("t1/ann:a:b:c"));
     let established = from_one_address();
-    auth.verify_basic(Some(&right), &established).await.unwrap();
+    auth.verify_basic(Some(&correct_header), &established).await.unwrap();
     check(&auth, &other_user).await.unwrap();
 
-    let held = auth.0.argon2_permit.acquire().await.unwrap();
+    let argon2_permit = auth.0.argon2_permit.acquire().await.unwrap();
     let guesser = from_one_address();
     let guesses: Vec<_> = (0..2 * MAX_QUEUED_VERIFICATIONS).map(|i| basic(format!("admin:guess{i}"))).collect();
-    let mut waiting: Vec<_> = guesses.iter().map(|guess| Box::pin(auth.verify_basic(Some(guess), &guesser))).collect();
-    for guess in &mut waiting {
+    let mut pending: Vec<_> = guesses.iter().map(|guess| Box::pin(auth.verify_basic(Some(guess), &guesser))).collect();
+    for guess in &mut pending {
         assert!(futures_util::poll!(guess).is_pending());
     }
     assert_eq!(
@@ -310,13 +310,14 @@ async fn cache_confirms_no_guess_while_throttled() {
         "one address takes one position in the argon2 queue"
     );
 
-    let new = from_one_address();
-    let mut queued = Box::pin(auth.verify_basic(Some(&right), &new));
+    let new_connection = from_one_address();
+    let mut queued = Box::pin(auth.verify_basic(Some(&correct_header), &new_connection));
     assert!(futures_util::poll!(&mut queued).is_pending());
-    for (header, peer) in [(&right, established), (&right, peer()), (&other_user, from_one_address())] {
+    for (header, peer) in [(&correct_header, established), (&correct_header, peer()), (&other_user, from_one_address())]
+    {
         let login = futures_util::poll!(Box::pin(auth.verify_basic(Some(header), &peer)));
         assert!(matches!(login, std::task::Poll::Ready(Ok(_))));
     }
-    drop((waiting, held));
+    drop((pending, argon2_permit));
     assert!(queued.await.is_ok());
 }

@@ -21,7 +21,7 @@ use crate::base::telemetry::canaries_rolled_back;
 use crate::base::{fault_points, timestamps};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::parse_id;
-use crate::cumulocity::notifications::subscription_requests::{ROLE, not_found};
+use crate::cumulocity::notifications::subscription_handlers::{ROLE, not_found};
 use crate::engine::canary::{CanaryLimits, CanaryStatistics, StartCanaryRequest, VersionStatistics};
 use crate::engine::plugin_loading::{LoadMode, SubscriptionPluginLoader};
 use crate::engine::routing_table::SubscriptionRoute;
@@ -55,24 +55,24 @@ pub(crate) async fn update(
     let tenant = &caller.require(ROLE)?.tenant;
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
-    let before = find_route(&app, &caller, &id)?;
+    let old_route = find_route(&app, &caller, &id)?;
     let request = StartCanaryRequest::parse(&body, &json_limits(&app.config))?;
-    let mut canary = request.into_canary(&before.extension, app.clock.now_ms())?;
+    let mut canary = request.into_canary(&old_route.extension, app.clock.now_ms())?;
     // Load the plugin before taking the lock, so that other requests do not wait for it.
-    let loading = SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::Strict };
-    let instance = loading.load_canary(before.id, &mut canary).await?;
-    if before.extension.plugin_at(canary.place) == Some(&canary.named) {
-        let text = format!("is already the subscription's version at {}", canary.place);
-        return Err(InvalidInput::new("version", text).into());
+    let loader = SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::Strict };
+    let instance = loader.load_canary(old_route.id, &mut canary).await?;
+    if old_route.extension.plugin_at(canary.place) == Some(&canary.named) {
+        let message = format!("is already the subscription's version at {}", canary.place);
+        return Err(InvalidInput::new("version", message).into());
     }
-    let _subscribing = app.subscription_lock.lock().await;
-    if !Arc::ptr_eq(&find_route(&app, &caller, &id)?, &before) {
-        let text = "The subscription was changed by another request. Try again.";
-        return Err(ApiError::new(StatusCode::CONFLICT, "reliable-notification/Conflict", text));
+    let _subscription_guard = app.subscription_lock.lock().await;
+    if !Arc::ptr_eq(&find_route(&app, &caller, &id)?, &old_route) {
+        let message = "The subscription was changed by another request. Try again.";
+        return Err(ApiError::new(StatusCode::CONFLICT, "reliable-notification/Conflict", message));
     }
-    loading.ensure_not_deleted([&canary.named]).await?;
-    let route = store_and_activate(&app, tenant, before.with_canary(canary, instance)).await?;
-    Ok(canary_response(&app, &caller, &route, before.extension.canary.as_ref()))
+    loader.ensure_not_deleted([&canary.named]).await?;
+    let route = store_and_activate(&app, tenant, old_route.with_canary(canary, instance)).await?;
+    Ok(canary_response(&app, &caller, &route, old_route.extension.canary.as_ref()))
 }
 
 /// DELETE: ends the canary and returns all sources to the current version.
@@ -81,7 +81,7 @@ pub(crate) async fn delete(
     caller: Caller,
     PathParams(id): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    let _subscribing = app.subscription_lock.lock().await;
+    let _subscription_guard = app.subscription_lock.lock().await;
     let route = find_route(&app, &caller, &id)?;
     if route.canary.is_none() {
         return Err(no_canary());
@@ -97,7 +97,7 @@ pub(crate) async fn promote(
     PathParams(id): PathParams<String>,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
-    let _subscribing = app.subscription_lock.lock().await;
+    let _subscription_guard = app.subscription_lock.lock().await;
     let route = find_route(&app, &caller, &id)?.with_canary_promoted().ok_or_else(no_canary)?;
     let route = store_and_activate(&app, tenant, route).await?;
     let (pipeline, tenant, id) = (app.pipeline.clone(), tenant.clone(), route.id);
@@ -113,7 +113,7 @@ pub(crate) async fn roll_back_failing_canaries(app: Arc<AdminState>) {
     };
     let stopping = app.stopping.clone();
     while stopping.run_until_cancelled(sleep(CHECK_INTERVAL)).await.is_some() {
-        for route in app.routes.with_canaries() {
+        for route in app.routes.routes_with_canaries() {
             if let Some(canary) = &route.canary
                 && let Some(reason) = canary.statistics().rollback_reason(limits)
             {
@@ -123,19 +123,21 @@ pub(crate) async fn roll_back_failing_canaries(app: Arc<AdminState>) {
     }
 }
 
-async fn roll_back(app: &AdminState, failing: &Arc<SubscriptionRoute>, reason: String) {
-    let tenant = &failing.topic.tenant;
-    let Some(CanarySpec { named: PluginRef { plugin, version, .. }, .. }) = &failing.extension.canary else { return };
-    let _subscribing = app.subscription_lock.lock().await;
-    if !app.routes.get(tenant, failing.id).is_some_and(|route| Arc::ptr_eq(&route, failing)) {
+async fn roll_back(app: &AdminState, failing_route: &Arc<SubscriptionRoute>, reason: String) {
+    let tenant = &failing_route.topic.tenant;
+    let Some(CanarySpec { named: PluginRef { plugin, version, .. }, .. }) = &failing_route.extension.canary else {
+        return;
+    };
+    let _subscription_guard = app.subscription_lock.lock().await;
+    if !app.routes.get(tenant, failing_route.id).is_some_and(|route| Arc::ptr_eq(&route, failing_route)) {
         return;
     }
     let rolled_back =
         CanaryRollback { plugin: plugin.clone(), version: *version, at_ms: app.clock.now_ms(), reason: reason.clone() };
-    match store_and_activate(app, tenant, failing.without_canary(Some(rolled_back))).await {
+    match store_and_activate(app, tenant, failing_route.without_canary(Some(rolled_back))).await {
         Ok(_) => {
             canaries_rolled_back().increment(1);
-            tracing::error!(%tenant, subscription = failing.id, plugin, version, reason, "canary rolled back");
+            tracing::error!(%tenant, subscription = failing_route.id, plugin, version, reason, "canary rolled back");
         }
         Err(error) => tracing::warn!(%error, "failed to store the rollback; the canary stays active"),
     }
@@ -183,14 +185,14 @@ fn canary_response(
     let SubscriptionRoute { extension, canary: active, .. } = route;
     let replaced = replaced.map(|canary| &canary.named);
     let canary = extension.canary.as_ref().map(|canary| {
-        let CanarySpec { place: slot, named: PluginRef { plugin, version, settings }, share, since_ms } = canary;
-        let (version, share, slot, since) = (*version, *share, *slot, timestamps::format_ms(*since_ms));
-        let current = extension.plugin_at(slot);
-        RenderedCanary { plugin, version, settings, share, place: slot, since, current, replaced }
+        let CanarySpec { place: position, named: PluginRef { plugin, version, settings }, share, since_ms } = canary;
+        let (version, share, position, since) = (*version, *share, *position, timestamps::format_ms(*since_ms));
+        let current = extension.plugin_at(position);
+        RenderedCanary { plugin, version, settings, share, place: position, since, current, replaced }
     });
     let comparison = active.as_ref().map(|active| {
-        let ago = i64::try_from(active.since().elapsed().as_millis()).unwrap_or(i64::MAX);
-        CanaryComparison::new(active.statistics(), timestamps::format_ms(app.clock.now_ms() - ago))
+        let elapsed_ms = i64::try_from(active.started_at().elapsed().as_millis()).unwrap_or(i64::MAX);
+        CanaryComparison::new(active.statistics(), timestamps::format_ms(app.clock.now_ms() - elapsed_ms))
     });
     let rolled_back = extension.rolled_back.as_ref().map(|rolled_back| {
         let CanaryRollback { plugin, version, at_ms, reason } = rolled_back;

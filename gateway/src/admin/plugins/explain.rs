@@ -23,8 +23,8 @@ use crate::base::message::Message;
 use crate::base::notification_frame::{MAX_DELIVERY_HEADER_BYTES, encode_message};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::parse_id;
+use crate::cumulocity::notifications::subscription_handlers::not_found;
 use crate::cumulocity::notifications::subscription_index::source_ancestors;
-use crate::cumulocity::notifications::subscription_requests::not_found;
 use crate::engine::consumer::slot_of;
 use crate::engine::routing_table::SubscriptionRoute;
 use crate::engine::subscription_extension::OnFault;
@@ -124,21 +124,21 @@ pub(crate) async fn explain(
     } else if !index.types.is_empty() {
         dry_run.run_plugins(&app, &route).await?;
     }
-    let forwarded = dry_run.outcome == FORWARDED;
+    let is_forwarded = dry_run.outcome == FORWARDED;
     let transformed = &dry_run.message;
-    let stored: Vec<_> = index
+    let encoded_frames: Vec<_> = index
         .types
         .iter()
-        .filter(|_| forwarded)
+        .filter(|_| is_forwarded)
         .map(|kind| encode_message(transformed, kind, &transformed.body))
         .collect();
-    let frames: Vec<_> = stored.iter().map(|form| FramePreview::from_stored(form)).collect();
+    let frames: Vec<_> = encoded_frames.iter().map(|frame| FramePreview::from_stored(frame)).collect();
     if frames.iter().any(|frame| frame.bytes > app.config.limits.frame_bytes) {
         dry_run.outcome = "too-large";
     }
     let policy = app.topics.policy(&route.topic);
-    let used = app.topics.topic_statistics(&route.topic).map_or(0, |stats| stats.bytes);
-    let added_bytes: usize = stored.iter().map(Bytes::len).sum();
+    let used_bytes = app.topics.topic_statistics(&route.topic).map_or(0, |stats| stats.bytes);
+    let added_bytes: usize = encoded_frames.iter().map(Bytes::len).sum();
     let explanation = Explanation {
         message: MessageMeta::from_message(&message),
         validated: request_body.is_some(),
@@ -148,11 +148,11 @@ pub(crate) async fn explain(
         instances: "fresh",
         on_fault: route.extension.on_fault.unwrap_or_default(),
         outcome: dry_run.outcome,
-        content: if forwarded { RenderedBody::from_bytes(&transformed.body) } else { RenderedBody::default() },
+        content: if is_forwarded { RenderedBody::from_bytes(&transformed.body) } else { RenderedBody::default() },
         frames,
         wanted: app.topics.contains(&route.topic),
         waits: app.topics.get(&route.topic).is_some_and(|topic| topic.has_held_messages(slot_of(&message.source))),
-        fits: route.topic.non_persistent || used + added_bytes as u64 <= policy.quota_bytes,
+        fits: route.topic.non_persistent || used_bytes + added_bytes as u64 <= policy.quota_bytes,
         topic: topics::render_with_consumers(&app, &caller, &route.topic),
     };
     let explanation = serde_json::to_vec(&explanation).expect("invariant: an explanation serializes");
@@ -183,9 +183,9 @@ struct DryRun {
 impl DryRun {
     /// Runs the plugins in order, until the message is dropped or held.
     async fn run_plugins(&mut self, app: &AdminState, route: &SubscriptionRoute) -> Result<(), ApiError> {
-        let all =
+        let steps_for =
             |world| route.instances(world).iter().enumerate().map(move |(step, instance)| (world, step, instance));
-        for (world, step, instance) in all(World::Filter).chain(all(World::Transform)) {
+        for (world, step, instance) in steps_for(World::Filter).chain(steps_for(World::Transform)) {
             let canary_result = match route.canary_for(world, step, &self.message.source) {
                 Some(canary) => Some(self.run_plugin(app, &canary.instance, true).await?),
                 None => None,
@@ -242,10 +242,10 @@ async fn run_trial(
     instance: &PluginInstance,
     message: &Arc<Message>,
 ) -> Result<TrialResult, ApiError> {
-    let failed =
+    let failed_trial =
         |fault| TrialResult { outcome: Err(fault), cpu_time: Duration::ZERO, memory_bytes: 0, log: Vec::new() };
     if let Some(quarantined) = app.plugins.quarantine().get(instance.tenant(), instance.plugin().id()) {
-        return Ok(failed(PluginFault::Quarantined(quarantined.reason)));
+        return Ok(failed_trial(PluginFault::Quarantined(quarantined.reason)));
     }
     let result = app.plugins.start_trials(instance.tenant(), instance.plugin(), instance.settings()).await;
     let result = match result {
@@ -254,8 +254,8 @@ async fn run_trial(
     };
     match result {
         Ok(trial) => Ok(trial),
-        Err(PluginError::Fault { fault, .. }) if fault != PluginFault::Stopped => Ok(failed(fault)),
-        Err(PluginError::Settings(text)) => Ok(failed(PluginFault::Refused(text))),
+        Err(PluginError::Fault { fault, .. }) if fault != PluginFault::Stopped => Ok(failed_trial(fault)),
+        Err(PluginError::Settings(text)) => Ok(failed_trial(PluginFault::Refused(text))),
         Err(error) => Err(error.into()),
     }
 }

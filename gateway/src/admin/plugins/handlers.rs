@@ -17,10 +17,10 @@ use crate::admin::{AdminState, AdminStateExtractor};
 use crate::base::json::InvalidInput;
 use crate::base::message::Tenant;
 use crate::base::timestamps;
-use crate::cumulocity::device_data::filter::reject_unknown_parameters;
+use crate::cumulocity::device_data::list_parameters::reject_unknown_parameters;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::parse_id;
-use crate::cumulocity::notifications::subscription_requests::not_found;
+use crate::cumulocity::notifications::subscription_handlers::not_found;
 use crate::cumulocity::paging::PageRequest;
 use crate::cumulocity::request::render_json_page;
 use crate::cumulocity::response::read_response;
@@ -85,7 +85,7 @@ pub(crate) async fn list(
         uploaded.iter().map(|(name, versions)| render(&app, &caller, name, versions)).collect();
     // An uploaded plugin hides a built-in one of the same name, which may have been added after the upload.
     plugins.extend(built_ins().filter(|(name, _)| !uploaded.contains_key(*name)).map(render_built_in(&app, &caller)));
-    plugins.sort_by(|one, other| one["name"].as_str().cmp(&other["name"].as_str()));
+    plugins.sort_by(|a, b| a["name"].as_str().cmp(&b["name"].as_str()));
     let total = plugins.len() as u64;
     let url = format!("{}{PATH}", caller.base_url);
     let body = render_json_page(&url, &query, "plugins", page, paginate(plugins, page).collect(), total);
@@ -102,7 +102,7 @@ pub(crate) async fn get(
     let tenant = require_read_access(&caller)?;
     let versions = app.registry.versions_of(tenant, &name).await?;
     let body = if versions.is_empty() {
-        built_ins().find(|(known, _)| *known == name).map(render_built_in(&app, &caller))
+        built_ins().find(|(built_in_name, _)| *built_in_name == name).map(render_built_in(&app, &caller))
     } else {
         Some(render(&app, &caller, &name, &versions))
     };
@@ -140,7 +140,7 @@ pub(crate) async fn delete(
     PathParams(name): PathParams<String>,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::TidegatePluginAdmin)?.tenant;
-    let _subscribing = app.subscription_lock.lock().await;
+    let _subscription_guard = app.subscription_lock.lock().await;
     let versions = app.registry.versions_of(tenant, &name).await?;
     if versions.is_empty() {
         return Err(RegistryError::Missing { name, version: None }.into());
@@ -155,7 +155,7 @@ pub(crate) async fn delete_version(
     PathParams(names): PathParams<(String, String)>,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::TidegatePluginAdmin)?.tenant;
-    let _subscribing = app.subscription_lock.lock().await;
+    let _subscription_guard = app.subscription_lock.lock().await;
     let version = find_version(&app, tenant, names).await?;
     delete_versions(&app, tenant, &[version]).await
 }
@@ -169,7 +169,9 @@ pub(crate) async fn release(
     let tenant = &caller.require(Role::TidegatePluginAdmin)?.tenant;
     let mut plugins: Vec<_> = app.registry.versions_of(tenant, &name).await?.iter().map(|row| row.id(tenant)).collect();
     if plugins.is_empty() {
-        plugins.extend(built_ins().filter(|(known, _)| *known == name).map(|(name, _)| PluginId::built_in(name)));
+        plugins.extend(
+            built_ins().filter(|(built_in_name, _)| *built_in_name == name).map(|(name, _)| PluginId::built_in(name)),
+        );
     }
     if plugins.is_empty() {
         return Err(RegistryError::Missing { name, version: None }.into());
@@ -191,13 +193,13 @@ pub(crate) async fn release_version(
 /// Lifts the tenant's quarantine of `plugins`, and evaluates the held messages of their subscriptions again.
 async fn lift_quarantine(app: &AdminState, tenant: &Tenant, plugins: &[PluginId]) -> Response {
     let lifted = plugins.iter().filter(|plugin| app.plugins.quarantine().lift(tenant, plugin)).count();
-    let users = plugins.iter().flat_map(|plugin| app.routes.routes_using_plugin(tenant, plugin));
-    let users: BTreeSet<u64> = users.map(|route| route.id).collect();
-    let subscriptions = users.len();
-    let ReleaseSummary { passed, dropped, held } = app.pipeline.release(tenant, users.clone()).await;
-    let routes = users.into_iter().filter_map(|user| app.routes.get(tenant, user));
-    let holding = routes.filter(|route| app.topics.held_statistics(&route.topic, route.id).messages > 0);
-    let reason = holding.filter_map(|route| last_fault(&route)).max_by_key(|(_, fault)| fault.time_ms);
+    let using_routes = plugins.iter().flat_map(|plugin| app.routes.routes_using_plugin(tenant, plugin));
+    let subscription_ids: BTreeSet<u64> = using_routes.map(|route| route.id).collect();
+    let subscriptions = subscription_ids.len();
+    let ReleaseSummary { passed, dropped, held } = app.pipeline.release(tenant, subscription_ids.clone()).await;
+    let routes = subscription_ids.into_iter().filter_map(|id| app.routes.get(tenant, id));
+    let holding_routes = routes.filter(|route| app.topics.held_statistics(&route.topic, route.id).messages > 0);
+    let latest_fault = holding_routes.filter_map(|route| last_fault(&route)).max_by_key(|(_, fault)| fault.time_ms);
     let mut body = json!({
         "lifted": lifted > 0,
         "subscriptions": subscriptions,
@@ -205,7 +207,7 @@ async fn lift_quarantine(app: &AdminState, tenant: &Tenant, plugins: &[PluginId]
         "dropped": dropped,
         "held": held,
     });
-    if let Some((plugin, fault)) = reason {
+    if let Some((plugin, fault)) = latest_fault {
         body["lastFault"] = add_plugin_id(&plugin, render_fault(&fault));
     }
     if let Some(quarantined) = plugins.iter().find_map(|plugin| app.plugins.quarantine().get(tenant, plugin)) {
@@ -217,13 +219,13 @@ async fn lift_quarantine(app: &AdminState, tenant: &Tenant, plugins: &[PluginId]
 /// Returns the most recent fault of any of a subscription's plugins.
 fn last_fault(route: &SubscriptionRoute) -> Option<(PluginId, LastFault)> {
     let instances = route.filters.iter().chain(&route.transforms);
-    let faults =
-        instances.filter_map(|instance| Some((instance.plugin().id().clone(), instance.own_usage().last_fault?)));
+    let faults = instances
+        .filter_map(|instance| Some((instance.plugin().id().clone(), instance.subscription_usage().last_fault?)));
     faults.max_by_key(|(_, fault)| fault.time_ms)
 }
 
 /// GET: returns the usage statistics of a subscription's plugins, in execution order, and of its canary.
-pub(crate) async fn usage_of_subscription(
+pub(crate) async fn get_subscription_usage(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(id): PathParams<String>,
@@ -232,9 +234,9 @@ pub(crate) async fn usage_of_subscription(
     let route = parse_id(&id).and_then(|id| app.routes.get(tenant, id)).ok_or_else(not_found)?;
     let type_filter = route.filters[..route.implicit_filters].first();
     let render_instance = |instance: &PluginInstance| {
-        let mut usage = instance.own_usage();
-        if type_filter.is_some_and(|own| ptr::eq(own, instance)) {
-            let dropped = app.subscription_index.dropped(tenant, route.id);
+        let mut usage = instance.subscription_usage();
+        if type_filter.is_some_and(|filter| ptr::eq(filter, instance)) {
+            let dropped = app.subscription_index.dropped_count(tenant, route.id);
             usage.messages += dropped;
             usage.dropped += dropped;
         }
@@ -279,10 +281,12 @@ async fn find_version(
     (name, version): (String, String),
 ) -> Result<PluginVersion, ApiError> {
     match app.registry.version(tenant, &name, parse_version(&version)?).await {
-        Err(RegistryError::Missing { version: None, .. }) if built_ins().any(|(known, _)| known == name) => {
+        Err(RegistryError::Missing { version: None, .. })
+            if built_ins().any(|(built_in_name, _)| built_in_name == name) =>
+        {
             Err(ApiError::not_found("plugin", format!("'{name}' is built in, and has no versions.")))
         }
-        found => Ok(found?),
+        result => Ok(result?),
     }
 }
 
@@ -300,22 +304,22 @@ pub(crate) fn parse_version(text: &str) -> Result<Option<u32>, ApiError> {
 /// Deletes versions of one plugin, unless a subscription uses any of them.
 async fn delete_versions(app: &AdminState, tenant: &Tenant, versions: &[PluginVersion]) -> Result<Response, ApiError> {
     for row in versions {
-        let users = app.routes.routes_using_plugin(tenant, &row.id(tenant));
-        if users.is_empty() {
+        let routes = app.routes.routes_using_plugin(tenant, &row.id(tenant));
+        if routes.is_empty() {
             continue;
         }
-        let named: Vec<_> = users
+        let listed: Vec<_> = routes
             .iter()
             .take(MAX_LISTED_SUBSCRIPTIONS)
             .map(|route| format!("{} ({})", route.id, route.topic.name))
             .collect();
-        let more = users.len().saturating_sub(MAX_LISTED_SUBSCRIPTIONS);
+        let more = routes.len().saturating_sub(MAX_LISTED_SUBSCRIPTIONS);
         let more = if more > 0 { format!(" and {more} more") } else { String::new() };
         let text = format!(
             "Version {} of plugin '{}' is used by subscriptions: {}{more}.",
             row.version,
             row.name,
-            named.join(", ")
+            listed.join(", ")
         );
         return Err(ApiError::new(StatusCode::CONFLICT, "plugin/In Use", text));
     }
@@ -366,10 +370,10 @@ fn render_version(app: &AdminState, caller: &Caller, version: &PluginVersion) ->
 /// Adds the plugin's usage and quarantine state in the caller's tenant to `body`.
 fn add_runtime_state(app: &AdminState, caller: &Caller, plugin: &PluginId, mut body: Value) -> Value {
     let tenant = &caller.principal.tenant;
-    let users = app.routes.routes_using_plugin(tenant, plugin);
-    let held = |route: &Arc<SubscriptionRoute>| app.topics.held_statistics(&route.topic, route.id).messages;
-    body["subscriptions"] = users.len().into();
-    body["heldMessages"] = users.iter().map(held).sum::<u64>().into();
+    let routes = app.routes.routes_using_plugin(tenant, plugin);
+    let held_messages = |route: &Arc<SubscriptionRoute>| app.topics.held_statistics(&route.topic, route.id).messages;
+    body["subscriptions"] = routes.len().into();
+    body["heldMessages"] = routes.iter().map(held_messages).sum::<u64>().into();
     let usage = app.plugins.usage(tenant, plugin);
     body["usage"] = render_usage(&usage);
     body["usage"]["calls"] = usage.calls.into();

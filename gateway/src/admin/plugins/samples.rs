@@ -69,8 +69,8 @@ pub fn parse_message_or_body(tenant: &Tenant, text: &[u8], limits: &JsonLimits) 
 /// # Errors
 /// Fails on invalid JSON.
 pub fn to_sample(text: &str, limits: &JsonLimits) -> Result<Box<RawValue>, InvalidInput> {
-    let bare = is_bare_body(&JsonFields::parse(text.as_bytes(), limits)?);
-    let sample = if bare { format!("{{\"body\":{text}}}") } else { text.to_owned() };
+    let is_bare = is_bare_body(&JsonFields::parse(text.as_bytes(), limits)?);
+    let sample = if is_bare { format!("{{\"body\":{text}}}") } else { text.to_owned() };
     RawValue::from_string(sample).map_err(|error| InvalidInput::new("", error.to_string()))
 }
 
@@ -84,15 +84,15 @@ fn is_bare_body(fields: &JsonFields<'_>) -> bool {
 fn parse_variant<T: Copy>(
     sample: &JsonFields<'_>,
     name: &str,
-    all: &[T],
-    text: impl Fn(T) -> &'static str,
+    variants: &[T],
+    as_str: impl Fn(T) -> &'static str,
 ) -> Result<Option<T>, InvalidInput> {
     let Some(raw) = sample.get(name) else { return Ok(None) };
     let word = json::string(raw, name)?;
-    let found = all.iter().copied().find(|variant| text(*variant) == word);
+    let found = variants.iter().copied().find(|variant| as_str(*variant) == word);
     let invalid = || {
-        let known: Vec<_> = all.iter().map(|variant| text(*variant)).collect();
-        InvalidInput::new(name, format!("must be one of {}", known.join(", ")))
+        let names: Vec<_> = variants.iter().map(|variant| as_str(*variant)).collect();
+        InvalidInput::new(name, format!("must be one of {}", names.join(", ")))
     };
     found.map(Some).ok_or_else(invalid)
 }
@@ -340,7 +340,7 @@ mod tests {
         let plain = json!({"verdict": "pass", "processorMicroseconds": 12, "memoryBytes": 65_536});
         assert_eq!(render_outcome(Ok(Verdict::Pass)), plain);
         let transformed = |body: &'static [u8]| render_outcome(Ok(Verdict::Body(Bytes::from_static(body))));
-        for (body, member, expected) in [
+        for (body, field, expected) in [
             (&br#"{"a":1}"#[..], "body", json!({"a": 1})),
             (b"\"a\"", "body", json!("a")),
             (b"a,b\n", "text", json!("a,b\n")),
@@ -348,7 +348,7 @@ mod tests {
             (b"\xff", "base64", json!("/w==")),
         ] {
             let outcome = transformed(body);
-            assert_eq!((&outcome["verdict"], &outcome[member]), (&json!("shaped"), &expected));
+            assert_eq!((&outcome["verdict"], &outcome[field]), (&json!("shaped"), &expected));
             assert_eq!(outcome.as_object().unwrap().len(), 4, "{outcome}");
         }
         let body = RenderedBody::from_bytes(&Bytes::from_static(br#"{"a":1.50}"#));

@@ -24,7 +24,7 @@ use crate::base::message::{Message, Tenant};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::parse_id_value;
 use crate::cumulocity::notifications::sample_messages::newest_matching;
-use crate::cumulocity::notifications::subscription_requests::not_found;
+use crate::cumulocity::notifications::subscription_handlers::not_found;
 use crate::cumulocity::paging::MAX_PAGE_BYTES;
 use crate::engine::plugin_registry::{EMPTY_SETTINGS, RegistryError};
 use crate::http::caller::Caller;
@@ -114,7 +114,7 @@ async fn find_plugin(app: &AdminState, tenant: &Tenant, name: String, version: &
             Some(built_in) => Ok(built_in?),
             None => Err(missing.into()),
         },
-        found => Ok(found?),
+        result => Ok(result?),
     }
 }
 
@@ -201,8 +201,8 @@ async fn run_trials(
         report.verdicts.count(&outcome);
         report.processor_microseconds += outcome.processor_microseconds;
         report.memory_bytes = report.memory_bytes.max(outcome.memory_bytes);
-        let tried = TrialReportEntry { message: MessageMeta::from_message(&message), outcome };
-        report.results.push(to_raw_value(&tried).expect("invariant: an outcome serializes"));
+        let entry = TrialReportEntry { message: MessageMeta::from_message(&message), outcome };
+        report.results.push(to_raw_value(&entry).expect("invariant: an outcome serializes"));
         bytes += report.results[report.tried - 1].get().len();
         report.truncated = match messages.is_empty() {
             true => None,

@@ -14,11 +14,11 @@ use crate::cumulocity::device_data::ingest::Ingestible;
 use crate::cumulocity::device_data::object::parse_posted;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::events::event::Event;
+use crate::cumulocity::inventory::handlers::check_new_object;
 use crate::cumulocity::inventory::managed_object;
-use crate::cumulocity::inventory::requests::check_new_object;
 use crate::cumulocity::measurements::measurement::Measurement;
+use crate::cumulocity::operations::handlers::check_device;
 use crate::cumulocity::operations::operation;
-use crate::cumulocity::operations::requests::check_device;
 use crate::http::caller::Caller;
 use crate::http::request::json_limits;
 

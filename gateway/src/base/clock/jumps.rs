@@ -46,13 +46,13 @@ impl ClockJumps {
     }
 
     /// The total of the forward jumps in the `within_ms` before `now_ms`.
-    pub(super) fn forward_ms(&self, now_ms: i64, within_ms: i64) -> i64 {
+    pub(super) fn forward_jump_ms(&self, now_ms: i64, within_ms: i64) -> i64 {
         let recent = self.0.iter().rev().take_while(|jump| jump.at_ms > now_ms.saturating_sub(within_ms));
         recent.fold(0, |sum: i64, jump| sum.saturating_add(jump.by_ms))
     }
 
     /// The total of the forward jumps since the clock showed `then_ms`.
-    pub(super) fn forward_since_ms(&self, then_ms: i64) -> i64 {
+    pub(super) fn forward_jump_since_ms(&self, then_ms: i64) -> i64 {
         // `at_ms` includes this jump and all later ones. Subtracting them gives the time that the clock showed just
         // before this jump.
         let mut total_ms: i64 = 0;
@@ -78,8 +78,8 @@ mod tests {
     fn jump_counts_only_within_the_window() {
         let mut jumps = ClockJumps::default();
         jumps.add(YEAR, 50 * YEAR);
-        assert_eq!(jumps.forward_ms(50 * YEAR + DAY, DAY + 1), YEAR);
-        assert_eq!(jumps.forward_ms(50 * YEAR + DAY, DAY), 0);
+        assert_eq!(jumps.forward_jump_ms(50 * YEAR + DAY, DAY + 1), YEAR);
+        assert_eq!(jumps.forward_jump_ms(50 * YEAR + DAY, DAY), 0);
     }
 
     #[test]
@@ -87,9 +87,9 @@ mod tests {
         let mut jumps = ClockJumps::default();
         jumps.add(YEAR, 51 * YEAR);
         jumps.add(DAY, 51 * YEAR + 3 * DAY);
-        assert_eq!(jumps.forward_since_ms(50 * YEAR - 1), YEAR + DAY);
-        assert_eq!(jumps.forward_since_ms(51 * YEAR), DAY);
-        assert_eq!(jumps.forward_since_ms(51 * YEAR + 3 * DAY), 0);
+        assert_eq!(jumps.forward_jump_since_ms(50 * YEAR - 1), YEAR + DAY);
+        assert_eq!(jumps.forward_jump_since_ms(51 * YEAR), DAY);
+        assert_eq!(jumps.forward_jump_since_ms(51 * YEAR + 3 * DAY), 0);
     }
 
     #[test]
@@ -97,10 +97,10 @@ mod tests {
         let mut jumps = ClockJumps::default();
         jumps.add(YEAR, 50 * YEAR);
         jumps.add(2 * YEAR, 52 * YEAR + DAY);
-        assert_eq!(jumps.forward_ms(52 * YEAR + 2 * DAY, 3 * DAY), 3 * YEAR, "the first jump was two days ago");
+        assert_eq!(jumps.forward_jump_ms(52 * YEAR + 2 * DAY, 3 * DAY), 3 * YEAR, "the first jump was two days ago");
         jumps.add(-2 * YEAR, 50 * YEAR + 3 * DAY);
-        assert_eq!(jumps.forward_ms(50 * YEAR + 3 * DAY, 4 * DAY), YEAR);
-        assert_eq!(jumps.forward_ms(50 * YEAR + 3 * DAY, 3 * DAY), 0);
+        assert_eq!(jumps.forward_jump_ms(50 * YEAR + 3 * DAY, 4 * DAY), YEAR);
+        assert_eq!(jumps.forward_jump_ms(50 * YEAR + 3 * DAY, 3 * DAY), 0);
         jumps.add(-9 * YEAR, 41 * YEAR);
         assert_eq!(jumps, ClockJumps::default());
     }
@@ -113,7 +113,7 @@ mod tests {
             jumps.add(DAY, nth * 2 * DAY);
         }
         assert_eq!(jumps.0.len(), MAX_JUMPS);
-        assert_eq!(jumps.forward_ms(count * 2 * DAY, i64::MAX), count * DAY);
-        assert_eq!(jumps.forward_ms(count * 2 * DAY, 10 * DAY), 10 * DAY, "jumps are one day apart");
+        assert_eq!(jumps.forward_jump_ms(count * 2 * DAY, i64::MAX), count * DAY);
+        assert_eq!(jumps.forward_jump_ms(count * 2 * DAY, 10 * DAY), 10 * DAY, "jumps are one day apart");
     }
 }

@@ -1,7 +1,7 @@
 //! The gateway's only source of time, so that tests can control it. It provides wall-clock time, which may jump, and
 //! monotonic time, which does not.
 //!
-//! Code that expires data by age must use [`Clock::expiry_cutoff_ms`] or [`Clock::forward_ms`], so that a clock jump
+//! Code that expires data by age must use [`Clock::expiry_cutoff_ms`] or [`Clock::forward_jump_ms`], so that a clock jump
 //! does not expire anything.
 
 mod jumps;
@@ -46,7 +46,7 @@ struct ClockInner {
 #[derive(Debug)]
 enum TimeSource {
     System { started: Instant },
-    Manual { wall_ms: AtomicI64, running_ms: AtomicI64 },
+    Manual { wall_ms: AtomicI64, monotonic_ms: AtomicI64 },
 }
 
 /// The contents of `clock.json`.
@@ -75,9 +75,9 @@ impl Clock {
     /// Like [`Clock::system`], but restores the checkpoint in the data directory. If the system clock is not set yet,
     /// time continues from when the gateway last ran.
     #[must_use]
-    pub fn for_data_dir(data: &Path) -> Self {
+    pub fn for_data_dir(data_dir: &Path) -> Self {
         let clock = Self::system();
-        let file = data.join(FILE_NAME);
+        let file = data_dir.join(FILE_NAME);
         let checkpoint = ClockFile::read(&file).inspect_err(|error| {
             if error.kind() != io::ErrorKind::NotFound {
                 tracing::warn!(%error, "{} cannot be used; assuming that the clock has been correct", file.display());
@@ -108,7 +108,7 @@ impl Clock {
     /// it.
     #[must_use]
     pub fn manual(ms: i64) -> Self {
-        Self::new(TimeSource::Manual { wall_ms: ms.into(), running_ms: 0.into() }, i64::MIN)
+        Self::new(TimeSource::Manual { wall_ms: ms.into(), monotonic_ms: 0.into() }, i64::MIN)
     }
 
     fn new(source: TimeSource, earliest_ms: i64) -> Self {
@@ -136,28 +136,28 @@ impl Clock {
 
     /// Monotonic milliseconds since the clock was created.
     #[must_use]
-    pub fn running_ms(&self) -> i64 {
-        self.0.source.running_ms()
+    pub fn monotonic_ms(&self) -> i64 {
+        self.0.source.monotonic_ms()
     }
 
     /// The total of the wall clock's forward jumps in the last `within_ms`.
     #[must_use]
-    pub fn forward_ms(&self, within_ms: i64) -> i64 {
+    pub fn forward_jump_ms(&self, within_ms: i64) -> i64 {
         let (now_ms, state) = self.read();
-        state.jumps.forward_ms(now_ms, within_ms)
+        state.jumps.forward_jump_ms(now_ms, within_ms)
     }
 
     /// The total of the wall clock's forward jumps since it showed `then_ms`.
     #[must_use]
-    pub fn forward_since_ms(&self, then_ms: i64) -> i64 {
-        self.read().1.jumps.forward_since_ms(then_ms)
+    pub fn forward_jump_since_ms(&self, then_ms: i64) -> i64 {
+        self.read().1.jumps.forward_jump_since_ms(then_ms)
     }
 
     /// The timestamp before which data is older than `age_ms`, corrected for forward jumps.
     #[must_use]
     pub fn expiry_cutoff_ms(&self, age_ms: i64) -> i64 {
         let (now_ms, state) = self.read();
-        now_ms.saturating_sub(age_ms).saturating_sub(state.jumps.forward_ms(now_ms, age_ms))
+        now_ms.saturating_sub(age_ms).saturating_sub(state.jumps.forward_jump_ms(now_ms, age_ms))
     }
 
     /// The ranges of timestamps that are older than `age_ms`. Use this instead of [`Clock::expiry_cutoff_ms`] for
@@ -171,10 +171,10 @@ impl Clock {
 
     /// Advances a manual clock by `ms`. Has no effect on the system clock.
     pub fn advance(&self, ms: i64) {
-        if let TimeSource::Manual { wall_ms, running_ms } = &self.0.source {
+        if let TimeSource::Manual { wall_ms, monotonic_ms } = &self.0.source {
             let _state = self.state();
             wall_ms.fetch_add(ms, Ordering::Relaxed);
-            running_ms.fetch_add(ms, Ordering::Relaxed);
+            monotonic_ms.fetch_add(ms, Ordering::Relaxed);
         }
     }
 
@@ -189,58 +189,58 @@ impl Clock {
 
     /// Saves a checkpoint in the data directory whenever the clock has jumped or `activity_file` has changed, until
     /// `stop` is cancelled.
-    pub async fn run_checkpoints(self, data: PathBuf, activity_file: PathBuf, stop: CancellationToken) {
+    pub async fn run_checkpoints(self, data_dir: PathBuf, activity_file: PathBuf, stop: CancellationToken) {
         let modified_time = || fs::metadata(&activity_file).and_then(|file| file.modified()).ok();
         let (mut last_modified, mut saved_ms) = (None, i64::MIN);
         loop {
-            let is_last = stop.run_until_cancelled(tokio::time::sleep(CHECKPOINT_POLL_INTERVAL)).await.is_none();
-            let is_due = self.running_ms().saturating_sub(saved_ms) >= CHECKPOINT_INTERVAL_MS
+            let is_stopping = stop.run_until_cancelled(tokio::time::sleep(CHECKPOINT_POLL_INTERVAL)).await.is_none();
+            let is_due = self.monotonic_ms().saturating_sub(saved_ms) >= CHECKPOINT_INTERVAL_MS
                 && modified_time() != last_modified;
-            if is_last || is_due || !self.read().1.is_saved {
-                (last_modified, saved_ms) = (modified_time(), self.running_ms());
-                let (clock, data) = (self.clone(), data.clone());
-                if let Ok(Err(error)) = tokio::task::spawn_blocking(move || clock.save_checkpoint(&data)).await {
+            if is_stopping || is_due || !self.read().1.is_saved {
+                (last_modified, saved_ms) = (modified_time(), self.monotonic_ms());
+                let (clock, data_dir) = (self.clone(), data_dir.clone());
+                if let Ok(Err(error)) = tokio::task::spawn_blocking(move || clock.save_checkpoint(&data_dir)).await {
                     tracing::warn!(%error, "cannot write {FILE_NAME}; will retry");
                 }
             }
-            if is_last {
+            if is_stopping {
                 return;
             }
         }
     }
 
-    fn save_checkpoint(&self, data: &Path) -> io::Result<()> {
+    fn save_checkpoint(&self, data_dir: &Path) -> io::Result<()> {
         let (time_ms, mut state) = self.read();
         state.is_saved = true;
         let checkpoint = ClockFile { time_ms, jumps: state.jumps.clone(), wrong_dates: state.wrong_dates.clone() };
         drop(state);
-        let temp_path = data.join(FILE_NAME).with_extension("tmp");
+        let temp_path = data_dir.join(FILE_NAME).with_extension("tmp");
         let mut file = File::create(&temp_path)?;
         file.write_all(&serde_json::to_vec(&checkpoint)?)?;
         file.sync_data()?;
-        fs::rename(&temp_path, data.join(FILE_NAME))
+        fs::rename(&temp_path, data_dir.join(FILE_NAME))
     }
 }
 
 impl TimeSource {
     fn read(&self) -> SystemClockReading {
         loop {
-            let running_ms = self.running_ms();
+            let monotonic_ms = self.monotonic_ms();
             let shown_ms = match self {
                 Self::System { .. } => system_ms(),
                 Self::Manual { wall_ms, .. } => wall_ms.load(Ordering::Relaxed),
             };
             // Retry if the thread was preempted between the two reads, since that would look like a jump.
-            if self.running_ms() - running_ms < JUMP_THRESHOLD_MS / 10 {
-                return SystemClockReading { shown_ms, running_ms };
+            if self.monotonic_ms() - monotonic_ms < JUMP_THRESHOLD_MS / 10 {
+                return SystemClockReading { shown_ms, monotonic_ms };
             }
         }
     }
 
-    fn running_ms(&self) -> i64 {
+    fn monotonic_ms(&self) -> i64 {
         match self {
             Self::System { started } => i64::try_from(started.elapsed().as_millis()).unwrap_or(i64::MAX),
-            Self::Manual { running_ms, .. } => running_ms.load(Ordering::Relaxed),
+            Self::Manual { monotonic_ms, .. } => monotonic_ms.load(Ordering::Relaxed),
         }
     }
 }
@@ -279,9 +279,9 @@ mod tests {
         let clock = Clock::manual(1_000);
         let clone = clock.clone();
         clock.advance(500);
-        assert_eq!((clone.now_ms(), clone.running_ms()), (1_500, 500));
+        assert_eq!((clone.now_ms(), clone.monotonic_ms()), (1_500, 500));
         clone.jump(-2_000);
-        assert_eq!((clock.now_ms(), clock.running_ms()), (-500, 500));
+        assert_eq!((clock.now_ms(), clock.monotonic_ms()), (-500, 500));
     }
 
     #[test]
@@ -291,7 +291,7 @@ mod tests {
         assert!(before >= RELEASE_MS);
         clock.advance(1_000_000_000);
         assert!(clock.now_ms() - before < 60_000);
-        assert!((0..60_000).contains(&clock.running_ms()));
+        assert!((0..60_000).contains(&clock.monotonic_ms()));
     }
 
     #[test]
@@ -300,7 +300,7 @@ mod tests {
         assert_eq!(clock.expiry_cutoff_ms(DAY), 50 * YEAR - DAY);
         clock.jump(3 * YEAR);
         clock.advance(DAY - 1);
-        assert_eq!(clock.forward_ms(DAY), 3 * YEAR);
+        assert_eq!(clock.forward_jump_ms(DAY), 3 * YEAR);
         assert_eq!(clock.expiry_cutoff_ms(DAY), 50 * YEAR - 1);
         clock.advance(1);
         assert_eq!(clock.expiry_cutoff_ms(DAY), 53 * YEAR, "everything from before the jump has expired");
@@ -310,15 +310,15 @@ mod tests {
 
     #[test]
     fn checkpoint_is_restored_unless_corrupt() {
-        let data = tempfile::tempdir().unwrap();
+        let data_dir = tempfile::tempdir().unwrap();
         let clock = Clock::manual(60 * YEAR);
         clock.jump(YEAR);
         assert!(!clock.state().is_saved);
-        clock.save_checkpoint(data.path()).unwrap();
+        clock.save_checkpoint(data_dir.path()).unwrap();
         assert!(clock.state().is_saved);
-        let next = Clock::for_data_dir(data.path());
-        assert_eq!(next.state().jumps, clock.state().jumps);
-        fs::write(data.path().join(FILE_NAME), "{").unwrap();
-        assert_eq!(Clock::for_data_dir(data.path()).state().jumps, ClockJumps::default());
+        let restored = Clock::for_data_dir(data_dir.path());
+        assert_eq!(restored.state().jumps, clock.state().jumps);
+        fs::write(data_dir.path().join(FILE_NAME), "{").unwrap();
+        assert_eq!(Clock::for_data_dir(data_dir.path()).state().jumps, ClockJumps::default());
     }
 }

@@ -42,7 +42,7 @@ impl WrongDates {
     }
 
     /// Adjusts the spans after the clock has jumped by `by_ms`.
-    pub(super) fn jump(&mut self, by_ms: i64) {
+    pub(super) fn shift(&mut self, by_ms: i64) {
         for span in &mut self.0 {
             span.at_ms = span.at_ms.saturating_add(by_ms);
         }
@@ -50,12 +50,12 @@ impl WrongDates {
 
     /// The ranges of timestamps before `end_ms` that are really older than `age_ms` at `now_ms`.
     pub(super) fn expired_ranges(&self, end_ms: i64, now_ms: i64, age_ms: i64) -> Vec<Range<i64>> {
-        let unexpired = |span: &WrongDateSpan| {
+        let unexpired_range = |span: &WrongDateSpan| {
             let from_ms = span.shown_ms.saturating_add(now_ms - span.at_ms).saturating_sub(age_ms);
             span.from_ms.max(from_ms)..span.to_ms + MARGIN_AFTER_MS
         };
         let mut unexpired_ranges: Vec<_> =
-            self.0.iter().map(unexpired).filter(|unexpired| !unexpired.is_empty()).collect();
+            self.0.iter().map(unexpired_range).filter(|unexpired| !unexpired.is_empty()).collect();
         unexpired_ranges.sort_by_key(|unexpired| unexpired.start);
         let (mut expired, mut from_ms) = (Vec::new(), i64::MIN);
         for unexpired in unexpired_ranges {
@@ -90,7 +90,7 @@ mod tests {
         let now = NOW + 30 * HOUR;
         let recent = [i64::MIN..6 * HOUR, 30 * HOUR + MARGIN_AFTER_MS..now - DAY];
         assert_eq!(dates.expired_ranges(now - DAY, now, DAY), recent);
-        dates.jump(500 * DAY);
+        dates.shift(500 * DAY);
         let now = now + 500 * DAY + HOUR;
         let recent = [i64::MIN..7 * HOUR, 30 * HOUR + MARGIN_AFTER_MS..now - DAY];
         assert_eq!(dates.expired_ranges(now - DAY, now, DAY), recent, "an hour later");
@@ -107,7 +107,7 @@ mod tests {
         dates.add(0, NOW + 4 * DAY);
         assert_eq!(dates.0.len(), 1);
         let now = NOW + 4 * DAY;
-        assert!(dates.expired_ranges(now - DAY, now, DAY).iter().all(|older| !older.contains(&0)));
+        assert!(dates.expired_ranges(now - DAY, now, DAY).iter().all(|range| !range.contains(&0)));
         for nth in 0..100 {
             dates.add(nth * 10 * DAY, now);
         }

@@ -162,7 +162,7 @@ pub(super) const KEYS: &[(&str, ValueRule)] = &[
 
 /// The rule for a key, or `None` if the key is unknown.
 pub(super) fn rule_for(key: &str) -> Option<&'static ValueRule> {
-    KEYS.iter().find(|(known, _)| *known == key).map(|(_, kind)| kind)
+    KEYS.iter().find(|(known_key, _)| *known_key == key).map(|(_, rule)| rule)
 }
 
 /// The range of a numeric key, for code that accepts the same setting from another source.
@@ -175,11 +175,14 @@ pub(crate) fn allowed_range(key: &str) -> RangeInclusive<u64> {
 
 /// The known key that is most similar to `key`, compared with and without its section.
 pub(super) fn nearest_key(key: &str) -> &'static str {
-    let distance = |known: &str| {
-        let name = known.split_once('.').map_or(known, |(_, name)| name);
-        strsim::damerau_levenshtein(key, known).min(strsim::damerau_levenshtein(key, name))
+    let distance = |known_key: &str| {
+        let name = known_key.split_once('.').map_or(known_key, |(_, name)| name);
+        strsim::damerau_levenshtein(key, known_key).min(strsim::damerau_levenshtein(key, name))
     };
-    KEYS.iter().map(|(known, _)| *known).min_by_key(|known| distance(known)).expect("invariant: there are keys")
+    KEYS.iter()
+        .map(|(known_key, _)| *known_key)
+        .min_by_key(|known_key| distance(known_key))
+        .expect("invariant: there are keys")
 }
 
 impl ValueRule {

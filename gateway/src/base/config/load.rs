@@ -83,20 +83,20 @@ impl Config {
         let mut builder = Merged::builder();
         if let Some(path) = file {
             let origin = path.display().to_string();
-            let source = FileSource::from_str(&read(path, &origin)?, FileFormat::Toml);
-            let syntax = |error: ::config::ConfigError| ConfigError::Syntax {
+            let source = FileSource::from_str(&read_file(path, &origin)?, FileFormat::Toml);
+            let syntax_error = |error: ::config::ConfigError| ConfigError::Syntax {
                 origin: origin.clone(),
                 reason: error.to_string(),
             };
             let mut values = Vec::new();
-            flatten("", source.collect().map_err(syntax)?, &mut values);
+            flatten("", source.collect().map_err(syntax_error)?, &mut values);
             let resolved = resolve_relative_paths(path, &values).into_iter().map(|(key, path)| (key, Some(path)));
-            let replaced: Vec<_> = resolved.chain(values.iter().filter_map(join_list)).collect();
+            let overrides: Vec<_> = resolved.chain(values.iter().filter_map(join_list)).collect();
             validate(values, ConfigSource::File, |_| origin.clone())?;
             builder = builder.add_source(source);
-            for (key, found) in replaced {
-                let found = Merged::builder().set_override(key, found).map_err(merge_error)?;
-                builder = builder.add_source(found.build().map_err(merge_error)?);
+            for (key, value) in overrides {
+                let value = Merged::builder().set_override(key, value).map_err(merge_error)?;
+                builder = builder.add_source(value.build().map_err(merge_error)?);
             }
         }
         let source = Environment::with_prefix("TIDEGATE")
@@ -130,10 +130,10 @@ fn resolve_relative_paths(file: &Path, values: &[(String, Value)]) -> Vec<(Strin
     let resolve = |(key, value): &(String, Value)| {
         let ValueKind::String(text) = &value.kind else { return None };
         let path = Path::new(text);
-        let found: PathBuf = directory.join(path);
+        let resolved: PathBuf = directory.join(path);
         let applies =
-            matches!(rule_for(key), Some(ValueRule::Path)) && path.is_relative() && !path.exists() && found.exists();
-        applies.then(|| Some((key.clone(), found.into_os_string().into_string().ok()?))).flatten()
+            matches!(rule_for(key), Some(ValueRule::Path)) && path.is_relative() && !path.exists() && resolved.exists();
+        applies.then(|| Some((key.clone(), resolved.into_os_string().into_string().ok()?))).flatten()
     };
     values.iter().filter_map(resolve).collect()
 }
@@ -143,14 +143,14 @@ fn merge_error(error: ::config::ConfigError) -> ConfigError {
     ConfigError::Merge(error.to_string())
 }
 
-fn read(path: &Path, origin: &str) -> Result<String, ConfigError> {
-    let failed = |reason| ConfigError::Read { origin: origin.to_owned(), reason };
+fn read_file(path: &Path, origin: &str) -> Result<String, ConfigError> {
+    let read_error = |reason| ConfigError::Read { origin: origin.to_owned(), reason };
     let mut text = Vec::new();
-    File::open(path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut text)).map_err(failed)?;
+    File::open(path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut text)).map_err(read_error)?;
     if text.len() as u64 > MAX_FILE_BYTES {
-        return Err(failed(io::Error::new(io::ErrorKind::FileTooLarge, "the file is larger than 1 MiB")));
+        return Err(read_error(io::Error::new(io::ErrorKind::FileTooLarge, "the file is larger than 1 MiB")));
     }
-    decode(text).map_err(|_| failed(io::Error::new(io::ErrorKind::InvalidData, "the file is not UTF-8")))
+    decode(text).map_err(|_| read_error(io::Error::new(io::ErrorKind::InvalidData, "the file is not UTF-8")))
 }
 
 /// Selects the environment variables that are configuration keys.
@@ -207,8 +207,8 @@ fn validate(
     values.sort_by(|(a, _), (b, _)| a.cmp(b));
     for (key, value) in values {
         let expected = match rule_for(&key) {
-            Some(kind) if kind.accepts(&value, source) => continue,
-            Some(kind) => kind.to_string(),
+            Some(rule) if rule.accepts(&value, source) => continue,
+            Some(rule) => rule.to_string(),
             None if is_section(&key) => "a section".to_owned(),
             None => {
                 let origin = origin(&key);
@@ -220,10 +220,12 @@ fn validate(
             }
         };
         let found = match (rule_for(&key), &value.kind) {
-            (Some(kind), ValueKind::Array(items)) if kind.is_list() => {
-                let is_wrong = |item: &&Value| matches!(item.kind, ValueKind::Array(_)) || !kind.accepts(item, source);
-                let wrong = items.iter().find(is_wrong);
-                wrong.map_or_else(|| "an empty list".to_owned(), |item| format!("a list with {}", describe_value(item)))
+            (Some(rule), ValueKind::Array(items)) if rule.is_list() => {
+                let is_invalid =
+                    |item: &&Value| matches!(item.kind, ValueKind::Array(_)) || !rule.accepts(item, source);
+                let invalid_item = items.iter().find(is_invalid);
+                invalid_item
+                    .map_or_else(|| "an empty list".to_owned(), |item| format!("a list with {}", describe_value(item)))
             }
             _ => describe_value(&value),
         };
@@ -368,13 +370,13 @@ mod tests {
             ("[http.adr]", "http.adr", "http.addr"),
         ] {
             let error = file_error(text);
-            let end = format!("there is no key \"{key}\"; did you mean \"{nearest}\"?");
-            assert!(error.ends_with(&end), "{error}");
+            let suffix = format!("there is no key \"{key}\"; did you mean \"{nearest}\"?");
+            assert!(error.ends_with(&suffix), "{error}");
         }
         assert!(file_error("[log]\nstore.max_bytes = 5").ends_with("as KEY below [SECTION]"));
         for (text, key) in [("data = \"/x\"", "data"), ("[store]\ndata_dir = \"/x\"", "store.data_dir")] {
-            let end = format!("there is no key \"{key}\"; the data directory is set by the option --data");
-            assert!(file_error(text).ends_with(&end));
+            let suffix = format!("there is no key \"{key}\"; the data directory is set by the option --data");
+            assert!(file_error(text).ends_with(&suffix));
         }
         assert_eq!(
             env_error("TIDEGATE_CONSUMER__WINDOWS", "5"),
@@ -396,7 +398,7 @@ mod tests {
 
     #[test]
     fn wrong_type_error_names_accepted_values() {
-        for (text, end) in [
+        for (text, suffix) in [
             ("[consumer]\nwindow = \"5\"", "consumer.window must be a whole number from 1 to 10000, not \"5\""),
             ("[consumer]\nwindow = 5.0", "consumer.window must be a whole number from 1 to 10000, not 5.0"),
             ("[consumer]\nwindow = true", "consumer.window must be a whole number from 1 to 10000, not true"),
@@ -422,13 +424,13 @@ mod tests {
             ("[plugins]\nbuiltin_dir = \"\"", "plugins.builtin_dir must be a path, not \"\""),
         ] {
             let error = file_error(text);
-            assert!(error.ends_with(end), "{error}");
+            assert!(error.ends_with(suffix), "{error}");
         }
         for bad in ["", "x", "5.0", "-5", "5 ", "0x10", "1e3"] {
-            let end = format!("consumer.window must be a whole number from 1 to 10000, not {bad:?}");
+            let suffix = format!("consumer.window must be a whole number from 1 to 10000, not {bad:?}");
             assert_eq!(
                 env_error("TIDEGATE_CONSUMER__WINDOW", bad),
-                format!("the environment variable TIDEGATE_CONSUMER__WINDOW: {end}")
+                format!("the environment variable TIDEGATE_CONSUMER__WINDOW: {suffix}")
             );
         }
     }
@@ -506,21 +508,21 @@ mod tests {
         assert_eq!(from_file(&text(["[]", "[]", "['info']"])).unwrap(), Config::default());
         let config = from_both(&lists, &[("TIDEGATE_PUSH__ALLOWED_NETWORKS", "127.0.0.1")]).unwrap();
         assert_eq!(config.push.allowed_networks.as_deref(), Some("127.0.0.1"));
-        for (wrong, end) in [
+        for (wrong, suffix) in [
             (["['http://a', 'b']", "[]", "'info'"], "not a list with \"b\""),
             (["[]", "[10]", "'info'"], "not a list with 10"),
             (["[]", "[['::1']]", "'info'"], "not a list with a list"),
             (["[]", "[]", "[]"], "not an empty list"),
         ] {
             let error = file_error(&text(wrong));
-            assert!(error.ends_with(end), "{error}");
+            assert!(error.ends_with(suffix), "{error}");
         }
     }
 
     #[test]
     fn numeric_ranges_are_enforced_at_both_ends() {
-        for (key, kind) in KEYS {
-            let ValueRule::Number(range) = kind else { continue };
+        for (key, rule) in KEYS {
+            let ValueRule::Number(range) = rule else { continue };
             let set = |number: i128| from_env(&[(&variable_name(key), &number.to_string())]);
             let (low, high) = (i128::from(*range.start()), i128::from(*range.end()));
             assert!(set(low).is_ok() && set(high).is_ok(), "{key}");

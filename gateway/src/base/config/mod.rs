@@ -43,25 +43,25 @@ mod tests {
     }
 
     /// The cells of each row in the reference's tables of keys.
-    fn rows() -> Vec<Vec<&'static str>> {
-        cells("| `")
+    fn key_rows() -> Vec<Vec<&'static str>> {
+        rows_starting_with("| `")
     }
 
-    fn cells(prefix: &str) -> Vec<Vec<&'static str>> {
+    fn rows_starting_with(prefix: &str) -> Vec<Vec<&'static str>> {
         let rows = REFERENCE.lines().filter(|line| line.starts_with(prefix));
         rows.map(|row| row.trim_matches('|').split('|').map(str::trim).collect()).collect()
     }
 
     #[test]
     fn key_table_matches_the_config_struct() {
-        let mut known: Vec<_> = KEYS.iter().map(|(key, _)| (*key).to_owned()).collect();
-        known.sort();
-        assert_eq!(known, defaults(Profile::Standard).into_iter().map(|(key, _)| key).collect::<Vec<_>>());
+        let mut table_keys: Vec<_> = KEYS.iter().map(|(key, _)| (*key).to_owned()).collect();
+        table_keys.sort();
+        assert_eq!(table_keys, defaults(Profile::Standard).into_iter().map(|(key, _)| key).collect::<Vec<_>>());
     }
 
     #[test]
     fn docs_list_all_keys_and_defaults() {
-        let mut documented: Vec<_> = rows()
+        let mut documented: Vec<_> = key_rows()
             .iter()
             .map(|row| {
                 assert_eq!(row.len(), 5, "{row:?}");
@@ -80,14 +80,15 @@ mod tests {
         let mut changes: Vec<_> = defaults(Profile::Small).into_iter().filter(|key| !standard.contains(key)).collect();
         changes.retain(|(key, _)| key != "limits.profile");
         let name = |cell: &str| cell.trim_start_matches("[`").split('`').next().unwrap().to_owned();
-        let mut documented: Vec<_> = cells("| [`").iter().map(|row| (name(row[0]), row[2].to_owned())).collect();
+        let mut documented: Vec<_> =
+            rows_starting_with("| [`").iter().map(|row| (name(row[0]), row[2].to_owned())).collect();
         documented.sort();
         assert_eq!(documented, changes);
     }
 
     #[test]
     fn docs_list_ranges_and_choices() {
-        for row in rows() {
+        for row in key_rows() {
             let key = row[0].trim_matches('`');
             let allowed = match super::allowed_values::rule_for(key).unwrap() {
                 ValueRule::Number(range) => format!("{} to {}", range.start(), range.end()),

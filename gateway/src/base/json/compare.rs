@@ -32,7 +32,7 @@ impl<'a> Decimal<'a> {
     fn parse(text: &'a str) -> Self {
         let (sign, text) = split_sign(text.as_bytes());
         let (mantissa, exponent) = match text.iter().position(|byte| matches!(byte, b'e' | b'E')) {
-            Some(at) => (&text[..at], &text[at + 1..]),
+            Some(index) => (&text[..index], &text[index + 1..]),
             None => (text, &[][..]),
         };
         let (exponent_sign, exponent) = split_sign(exponent);
@@ -68,7 +68,8 @@ impl<'a> Decimal<'a> {
 
     /// The exponent's digit for `10^power`, with the exponent's sign.
     fn exponent_digit(&self, power: usize) -> i128 {
-        let digit = self.exponent.len().checked_sub(power + 1).map_or(0, |at| self.exponent[at].wrapping_sub(b'0'));
+        let digit =
+            self.exponent.len().checked_sub(power + 1).map_or(0, |index| self.exponent[index].wrapping_sub(b'0'));
         i128::from(digit) * i128::from(self.exponent_sign)
     }
 }

@@ -25,84 +25,84 @@ type ByteSpan = (usize, usize);
 #[inline]
 fn object_end(
     bytes: &[u8],
-    at: usize,
+    offset: usize,
     depth: usize,
     mut on_field: impl FnMut(ByteSpan, ByteSpan) -> bool,
 ) -> Option<usize> {
-    let mut at = skip_whitespace(bytes, expect_byte(bytes, at, b'{')?);
-    if bytes.get(at) == Some(&b'}') {
-        return Some(at + 1);
+    let mut offset = skip_whitespace(bytes, expect_byte(bytes, offset, b'{')?);
+    if bytes.get(offset) == Some(&b'}') {
+        return Some(offset + 1);
     }
     loop {
-        let name = (at, string_end(bytes, at)?);
-        at = skip_whitespace(bytes, expect_byte(bytes, skip_whitespace(bytes, name.1), b':')?);
-        let raw = (at, value_end(bytes, at, depth)?);
+        let name = (offset, string_end(bytes, offset)?);
+        offset = skip_whitespace(bytes, expect_byte(bytes, skip_whitespace(bytes, name.1), b':')?);
+        let raw = (offset, value_end(bytes, offset, depth)?);
         if !on_field(name, raw) {
             return None;
         }
-        at = skip_whitespace(bytes, raw.1);
-        match bytes.get(at)? {
-            b',' => at = skip_whitespace(bytes, at + 1),
-            b'}' => return Some(at + 1),
+        offset = skip_whitespace(bytes, raw.1);
+        match bytes.get(offset)? {
+            b',' => offset = skip_whitespace(bytes, offset + 1),
+            b'}' => return Some(offset + 1),
             _ => return None,
         }
     }
 }
 
-fn array_end(bytes: &[u8], at: usize, depth: usize) -> Option<usize> {
-    let mut at = skip_whitespace(bytes, expect_byte(bytes, at, b'[')?);
-    if bytes.get(at) == Some(&b']') {
-        return Some(at + 1);
+fn array_end(bytes: &[u8], offset: usize, depth: usize) -> Option<usize> {
+    let mut offset = skip_whitespace(bytes, expect_byte(bytes, offset, b'[')?);
+    if bytes.get(offset) == Some(&b']') {
+        return Some(offset + 1);
     }
     loop {
-        at = skip_whitespace(bytes, value_end(bytes, at, depth)?);
-        match bytes.get(at)? {
-            b',' => at = skip_whitespace(bytes, at + 1),
-            b']' => return Some(at + 1),
+        offset = skip_whitespace(bytes, value_end(bytes, offset, depth)?);
+        match bytes.get(offset)? {
+            b',' => offset = skip_whitespace(bytes, offset + 1),
+            b']' => return Some(offset + 1),
             _ => return None,
         }
     }
 }
 
-fn value_end(bytes: &[u8], at: usize, depth: usize) -> Option<usize> {
-    let word = |word: &[u8]| bytes[at..].starts_with(word).then_some(at + word.len());
-    match bytes.get(at)? {
-        b'"' => string_end(bytes, at),
-        b'{' => object_end(bytes, at, depth.checked_sub(1)?, |_, _| true),
-        b'[' => array_end(bytes, at, depth.checked_sub(1)?),
+fn value_end(bytes: &[u8], offset: usize, depth: usize) -> Option<usize> {
+    let word = |word: &[u8]| bytes[offset..].starts_with(word).then_some(offset + word.len());
+    match bytes.get(offset)? {
+        b'"' => string_end(bytes, offset),
+        b'{' => object_end(bytes, offset, depth.checked_sub(1)?, |_, _| true),
+        b'[' => array_end(bytes, offset, depth.checked_sub(1)?),
         b't' => word(b"true"),
         b'f' => word(b"false"),
         b'n' => word(b"null"),
-        _ => number_end(bytes, at),
+        _ => number_end(bytes, offset),
     }
 }
 
 /// Returns the end of a string literal without escapes.
 #[inline]
-fn string_end(bytes: &[u8], at: usize) -> Option<usize> {
-    let at = expect_byte(bytes, at, b'"')?;
-    let len = find_byte(&bytes[at..], |word| word.is_quote_or_backslash() | word.is_below(0x20))?;
-    expect_byte(bytes, at + len, b'"')
+fn string_end(bytes: &[u8], offset: usize) -> Option<usize> {
+    let offset = expect_byte(bytes, offset, b'"')?;
+    let len = find_byte(&bytes[offset..], |word| word.quotes_or_backslashes() | word.bytes_below(0x20))?;
+    expect_byte(bytes, offset + len, b'"')
 }
 
-fn number_end(bytes: &[u8], at: usize) -> Option<usize> {
-    let digits = |at: usize| {
-        let count = bytes[at..].iter().take_while(|byte| byte.is_ascii_digit()).count();
-        (count > 0).then_some(at + count)
+fn number_end(bytes: &[u8], offset: usize) -> Option<usize> {
+    let digits_end = |offset: usize| {
+        let count = bytes[offset..].iter().take_while(|byte| byte.is_ascii_digit()).count();
+        (count > 0).then_some(offset + count)
     };
-    let first = at + usize::from(bytes[at] == b'-');
-    let mut at = if bytes.get(first) == Some(&b'0') { first + 1 } else { digits(first)? };
-    if bytes.get(at) == Some(&b'.') {
-        at = digits(at + 1)?;
+    let first = offset + usize::from(bytes[offset] == b'-');
+    let mut offset = if bytes.get(first) == Some(&b'0') { first + 1 } else { digits_end(first)? };
+    if bytes.get(offset) == Some(&b'.') {
+        offset = digits_end(offset + 1)?;
     }
-    if matches!(bytes.get(at), Some(b'e' | b'E')) {
-        at += 1;
-        at = digits(at + usize::from(matches!(bytes.get(at), Some(b'+' | b'-'))))?;
+    if matches!(bytes.get(offset), Some(b'e' | b'E')) {
+        offset += 1;
+        offset = digits_end(offset + usize::from(matches!(bytes.get(offset), Some(b'+' | b'-'))))?;
     }
-    Some(at)
+    Some(offset)
 }
 
 #[inline]
-fn expect_byte(bytes: &[u8], at: usize, expected: u8) -> Option<usize> {
-    (bytes.get(at) == Some(&expected)).then_some(at + 1)
+fn expect_byte(bytes: &[u8], offset: usize, expected: u8) -> Option<usize> {
+    (bytes.get(offset) == Some(&expected)).then_some(offset + 1)
 }

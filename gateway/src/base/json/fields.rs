@@ -121,7 +121,9 @@ pub(super) fn first_duplicate<'m>(fields: &'m [JsonField<'_>]) -> Option<&'m str
     const MAX_LINEAR_SCAN: usize = 16;
     let names = || fields.iter().map(|field| &*field.name);
     if fields.len() <= MAX_LINEAR_SCAN {
-        return names().enumerate().find_map(|(at, name)| names().take(at).any(|other| other == name).then_some(name));
+        return names()
+            .enumerate()
+            .find_map(|(index, name)| names().take(index).any(|other| other == name).then_some(name));
     }
     let mut seen = HashSet::with_capacity(fields.len());
     names().find(|name| !seen.insert(*name))

@@ -22,7 +22,7 @@ pub(crate) use self::compare::compare_numbers;
 pub use self::fields::{JsonField, JsonFields, for_each_element, for_each_field, for_each_object};
 pub use self::numbers::{NumberToken, find_numbers};
 pub(crate) use self::syntax_errors::explain_syntax_error;
-pub use self::write::{push_field, push_string_field, write_escaped, write_one_line, write_string};
+pub use self::write::{write_escaped, write_field, write_one_line, write_string, write_string_field};
 
 /// What is wrong with a client's input, and where. Safe to show to the client.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -21,26 +21,26 @@ pub struct NumberToken<'a> {
 #[must_use]
 pub fn find_numbers(text: &str) -> Vec<NumberToken<'_>> {
     let hasher = BuildHasherDefault::<DefaultHasher>::default();
-    let (bytes, mut at) = (text.as_bytes(), 0);
+    let (bytes, mut offset) = (text.as_bytes(), 0);
     let mut numbers = Vec::new();
     // For each open object or array: the hash of its path, and the name or index of its next value.
-    let mut open = vec![(0, 0)];
-    while at < bytes.len() {
-        let path = open.last().copied().unwrap_or_default();
-        let length = match bytes[at] {
-            b'"' => literal_len(&bytes[at..]),
-            b'-' | b'0'..=b'9' => scalar_len(&bytes[at..]),
+    let mut open_containers = vec![(0, 0)];
+    while offset < bytes.len() {
+        let path = open_containers.last().copied().unwrap_or_default();
+        let length = match bytes[offset] {
+            b'"' => literal_len(&bytes[offset..]),
+            b'-' | b'0'..=b'9' => scalar_len(&bytes[offset..]),
             _ => 1,
         };
-        let range = at..at + length;
-        at = range.end;
+        let range = offset..offset + length;
+        offset = range.end;
         match bytes[range.start] {
-            b'{' | b'[' => open.push((hasher.hash_one(path), 0)),
+            b'{' | b'[' => open_containers.push((hasher.hash_one(path), 0)),
             b'}' | b']' => {
-                open.pop();
+                open_containers.pop();
             }
-            b'"' => set_next(&mut open, hasher.hash_one(&text[range])),
-            b',' => set_next(&mut open, path.1.wrapping_add(1)),
+            b'"' => set_next(&mut open_containers, hasher.hash_one(&text[range])),
+            b',' => set_next(&mut open_containers, path.1.wrapping_add(1)),
             b'-' | b'0'..=b'9' => {
                 numbers.push(NumberToken { text: &text[range.clone()], range, path: hasher.hash_one(path) });
             }
@@ -50,8 +50,8 @@ pub fn find_numbers(text: &str) -> Vec<NumberToken<'_>> {
     numbers
 }
 
-fn set_next(open: &mut [(u64, u64)], next: u64) {
-    if let Some(innermost) = open.last_mut() {
+fn set_next(open_containers: &mut [(u64, u64)], next: u64) {
+    if let Some(innermost) = open_containers.last_mut() {
         innermost.1 = next;
     }
 }
@@ -62,12 +62,16 @@ mod tests {
 
     #[test]
     fn path_is_independent_of_position() {
-        let one = r#"{"a":-1.5e3,"b":["12",2,{"c":3}],"d":{"c":4}}"#;
-        let other = r#"{ "d": { "c" : 4 }, "x":[5], "b":["12", 2,{"c":3 }] ,"a": -1.5e3 }"#;
-        let [one, other] = [one, other].map(find_numbers);
-        assert_eq!(one.iter().map(|number| number.text).collect::<Vec<_>>(), ["-1.5e3", "2", "3", "4"]);
-        for number in &one {
-            let same: Vec<_> = other.iter().filter(|other| other.path == number.path).map(|other| other.text).collect();
+        let first = r#"{"a":-1.5e3,"b":["12",2,{"c":3}],"d":{"c":4}}"#;
+        let second = r#"{ "d": { "c" : 4 }, "x":[5], "b":["12", 2,{"c":3 }] ,"a": -1.5e3 }"#;
+        let [first, second] = [first, second].map(find_numbers);
+        assert_eq!(first.iter().map(|number| number.text).collect::<Vec<_>>(), ["-1.5e3", "2", "3", "4"]);
+        for number in &first {
+            let same: Vec<_> = second
+                .iter()
+                .filter(|candidate| candidate.path == number.path)
+                .map(|candidate| candidate.text)
+                .collect();
             assert_eq!(same, [number.text]);
         }
         assert_eq!(find_numbers("a,12\n\"\\é 3").len(), 1);

@@ -11,13 +11,13 @@ use super::{InvalidInput, string};
 /// position.
 pub(super) struct JsonCursor<'a> {
     pub(super) text: &'a str,
-    pub(super) at: usize,
+    pub(super) offset: usize,
 }
 
 impl<'a> JsonCursor<'a> {
     /// Creates a cursor just inside the object or array that `text` starts with.
     pub(super) fn open(text: &'a str, bracket: u8) -> Result<Self, InvalidInput> {
-        let mut cursor = Self { text, at: 0 };
+        let mut cursor = Self { text, offset: 0 };
         if cursor.skip(bracket) {
             return Ok(cursor);
         }
@@ -27,23 +27,23 @@ impl<'a> JsonCursor<'a> {
 
     /// Skips whitespace and returns the first byte of the next token.
     pub(super) fn peek(&mut self) -> Option<u8> {
-        self.at = skip_whitespace(self.text.as_bytes(), self.at);
-        self.text.as_bytes().get(self.at).copied()
+        self.offset = skip_whitespace(self.text.as_bytes(), self.offset);
+        self.text.as_bytes().get(self.offset).copied()
     }
 
     pub(super) fn skip(&mut self, token: u8) -> bool {
         let found = self.peek() == Some(token);
-        self.at += usize::from(found);
+        self.offset += usize::from(found);
         found
     }
 
     /// Reads a field name. The cursor must be at its opening quote.
     #[inline]
     pub(super) fn read_name(&mut self) -> Result<Cow<'a, str>, InvalidInput> {
-        let rest = &self.text[self.at + 1..];
+        let rest = &self.text[self.offset + 1..];
         match first_quote_or_backslash(rest.as_bytes()) {
             Some(len) if rest.as_bytes()[len] == b'"' => {
-                self.at += len + 2;
+                self.offset += len + 2;
                 Ok(Cow::Borrowed(&rest[..len]))
             }
             _ => string(self.read_value(), ""),
@@ -53,14 +53,14 @@ impl<'a> JsonCursor<'a> {
     /// Reads the next value as raw text.
     pub(super) fn read_value(&mut self) -> &'a str {
         let first = self.peek();
-        let rest = &self.text[self.at..];
+        let rest = &self.text[self.offset..];
         let len = match first {
             Some(b'"') => literal_len(rest.as_bytes()),
             Some(b'{' | b'[') => container_len(rest.as_bytes()),
             Some(_) => scalar_len(rest.as_bytes()),
             None => 0,
         };
-        self.at += len;
+        self.offset += len;
         &rest[..len]
     }
 }
@@ -98,23 +98,23 @@ pub(super) fn is_whitespace(byte: u8) -> bool {
 
 /// The index of the first non-whitespace byte at or after `at`.
 #[inline]
-pub(super) fn skip_whitespace(bytes: &[u8], mut at: usize) -> usize {
-    while bytes.get(at).is_some_and(|byte| is_whitespace(*byte)) {
-        at += 1;
+pub(super) fn skip_whitespace(bytes: &[u8], mut offset: usize) -> usize {
+    while bytes.get(offset).is_some_and(|byte| is_whitespace(*byte)) {
+        offset += 1;
     }
-    at
+    offset
 }
 
 /// Length of the string literal at the start of the text, both quotes included.
 #[inline]
 pub(super) fn literal_len(bytes: &[u8]) -> usize {
-    let mut at = 1;
-    while let Some(found) = bytes.get(at..).and_then(first_quote_or_backslash) {
-        at += found;
-        if bytes[at] == b'"' {
-            return at + 1;
+    let mut offset = 1;
+    while let Some(distance) = bytes.get(offset..).and_then(first_quote_or_backslash) {
+        offset += distance;
+        if bytes[offset] == b'"' {
+            return offset + 1;
         }
-        at += 2;
+        offset += 2;
     }
     bytes.len()
 }
@@ -123,24 +123,24 @@ pub(super) fn literal_len(bytes: &[u8]) -> usize {
 fn first_quote_or_backslash(bytes: &[u8]) -> Option<usize> {
     const SWAR_PREFIX_BYTES: usize = 32;
     let (first, rest) = bytes.split_at(bytes.len().min(SWAR_PREFIX_BYTES));
-    let found = find_byte(first, Word::is_quote_or_backslash);
-    found.or_else(|| memchr2(b'"', b'\\', rest).map(|found| first.len() + found))
+    let index = find_byte(first, Word::quotes_or_backslashes);
+    index.or_else(|| memchr2(b'"', b'\\', rest).map(|index| first.len() + index))
 }
 
 /// Length of the object or array at the start of the text.
 pub(super) fn container_len(bytes: &[u8]) -> usize {
-    let (mut depth, mut at) = (0, 0);
-    while let Some(found) = bytes[at..].iter().position(|byte| has_class(*byte, QUOTE | OPENING | CLOSING)) {
-        at += found;
-        if bytes[at] == b'"' {
-            at += literal_len(&bytes[at..]);
+    let (mut depth, mut offset) = (0, 0);
+    while let Some(distance) = bytes[offset..].iter().position(|byte| has_class(*byte, QUOTE | OPENING | CLOSING)) {
+        offset += distance;
+        if bytes[offset] == b'"' {
+            offset += literal_len(&bytes[offset..]);
             continue;
         }
-        at += 1;
-        if has_class(bytes[at - 1], OPENING) {
+        offset += 1;
+        if has_class(bytes[offset - 1], OPENING) {
             depth += 1;
         } else if depth == 1 {
-            return at;
+            return offset;
         } else {
             depth -= 1;
         }
@@ -157,12 +157,12 @@ pub(super) fn scalar_len(bytes: &[u8]) -> usize {
 pub(super) fn structural_tokens(bytes: &[u8]) -> impl Iterator<Item = (usize, u8)> {
     let mut next = 0;
     std::iter::from_fn(move || {
-        let at = next + bytes[next..].iter().position(|byte| has_class(*byte, QUOTE | OPENING | CLOSING))?;
-        next = match bytes[at] {
-            b'"' => at + literal_len(&bytes[at..]),
-            _ => at + 1,
+        let offset = next + bytes[next..].iter().position(|byte| has_class(*byte, QUOTE | OPENING | CLOSING))?;
+        next = match bytes[offset] {
+            b'"' => offset + literal_len(&bytes[offset..]),
+            _ => offset + 1,
         };
-        Some((at, bytes[at]))
+        Some((offset, bytes[offset]))
     })
 }
 
@@ -170,19 +170,19 @@ pub(super) fn structural_tokens(bytes: &[u8]) -> impl Iterator<Item = (usize, u8
 /// plugins would fail on them.
 pub(super) fn check_nesting_and_strings(text: &str, max_depth: usize) -> Result<(), InvalidInput> {
     let bytes = text.as_bytes();
-    let openings = bytes.iter().filter(|byte| matches!(byte, b'{' | b'[')).count();
-    if openings <= max_depth && memchr(b'\\', bytes).is_none() {
+    let opening_count = bytes.iter().filter(|byte| matches!(byte, b'{' | b'[')).count();
+    if opening_count <= max_depth && memchr(b'\\', bytes).is_none() {
         return Ok(());
     }
     let mut depth = 0;
-    for (at, token) in structural_tokens(bytes) {
+    for (offset, token) in structural_tokens(bytes) {
         match token {
             b'{' | b'[' if depth == max_depth => {
                 return Err(InvalidInput::new("", format!("nested deeper than {max_depth} levels")));
             }
             b'{' | b'[' => depth += 1,
             b'}' | b']' => depth -= 1,
-            _ => check_escapes(&text[at..at + literal_len(&bytes[at..])])?,
+            _ => check_escapes(&text[offset..offset + literal_len(&bytes[offset..])])?,
         }
     }
     Ok(())

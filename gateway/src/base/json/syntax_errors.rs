@@ -13,16 +13,16 @@ pub(super) fn not_an_object(text: &str, error: &InvalidInput) -> InvalidInput {
 /// Converts the parser's error, which has the line and column, and appends the likely cause.
 pub(crate) fn explain_syntax_error(text: &str, error: &serde_json::Error) -> InvalidInput {
     let line_start: usize = text.split_inclusive('\n').take(error.line().saturating_sub(1)).map(str::len).sum();
-    let at = (line_start + error.column()).saturating_sub(1);
-    match likely_cause(text.as_bytes(), at).filter(|_| error.is_syntax()) {
+    let offset = (line_start + error.column()).saturating_sub(1);
+    match likely_cause(text.as_bytes(), offset).filter(|_| error.is_syntax()) {
         Some(cause) => InvalidInput::unreadable("", format!("{error}: {cause}")),
         None => InvalidInput::unreadable("", error.to_string()),
     }
 }
 
 /// The likely cause of a syntax error at `at`.
-fn likely_cause(text: &[u8], at: usize) -> Option<String> {
-    match text.split_at_checked(at)? {
+fn likely_cause(text: &[u8], offset: usize) -> Option<String> {
+    match text.split_at_checked(offset)? {
         (_, [b'#', ..] | [b'/', b'/' | b'*', ..]) => Some("JSON does not allow comments".to_owned()),
         (before, [b'}' | b']', ..]) if before.trim_ascii_end().ends_with(b",") => {
             Some("JSON does not allow a comma before a closing bracket".to_owned())

@@ -87,8 +87,8 @@ fn field_count_is_limited() {
     };
     assert!(parse(&wide(1000)).is_ok());
     assert_eq!(parse_error(&wide(1001)), "has more than 1000 fields");
-    let twice = wide(100).replace("\"m99\"", "\"m7\"");
-    assert_eq!(parse_error(&twice), "m7: occurs twice");
+    let duplicated = wide(100).replace("\"m99\"", "\"m7\"");
+    assert_eq!(parse_error(&duplicated), "m7: occurs twice");
 }
 
 #[test]
@@ -114,8 +114,8 @@ fn elements_come_in_order_and_stop_at_an_error() {
     })
     .unwrap();
     assert_eq!(seen, ["1", "{\"a\":2}", "[ ]"]);
-    let stopped = for_each_element("[1,2]", |raw| Err(InvalidInput::new("at", raw))).unwrap_err();
-    assert_eq!(stopped.to_string(), "at: 1");
+    let error = for_each_element("[1,2]", |raw| Err(InvalidInput::new("at", raw))).unwrap_err();
+    assert_eq!(error.to_string(), "at: 1");
     assert_eq!(for_each_element("{}", |_| Ok(())).unwrap_err().to_string(), "must be a JSON array");
 }
 
@@ -152,11 +152,11 @@ fn one_line_keeps_text_and_drops_layout() {
 }
 
 #[test]
-fn members_are_joined_with_commas() {
+fn fields_are_joined_with_commas() {
     let mut out = Vec::new();
-    push_field("a", "{ }", &mut out);
-    push_field("b\"", "[1, 2]", &mut out);
-    push_string_field("c", "1\\", &mut out);
+    write_field("a", "{ }", &mut out);
+    write_field("b\"", "[1, 2]", &mut out);
+    write_string_field("c", "1\\", &mut out);
     assert_eq!(out, br#""a":{},"b\"":[1,2],"c":"1\\"#.iter().chain(b"\"").copied().collect::<Vec<_>>());
 }
 
@@ -288,13 +288,13 @@ fn nested_objects_can_be_read_partially() {
         [(0, "a e bb"), (1, r#"a x="}" e bb x=2"#), (9, r#"a x="}" y={ "z" : [ { } ] } e bb x=2 y=3"#)]
     {
         let mut found = Vec::new();
-        let walked = for_each_object(text, |name, fields| {
+        let result = for_each_object(text, |name, fields| {
             found.push(name.into_owned());
             for _ in 0..max_fields {
                 found.extend(fields.next_field()?.map(|JsonField { name, raw }| format!("{name}={raw}")));
             }
             Ok(())
         });
-        assert_eq!((walked, &*found.join(" ")), (Ok(()), expected));
+        assert_eq!((result, &*found.join(" ")), (Ok(()), expected));
     }
 }

@@ -32,7 +32,7 @@ const INVALID_RECORD_REASONS: [&str; 5] = ["key", "data", "anonymous", "foreign"
 const CONNECTION_KINDS: [&str; 4] = ["http", "https", "mqtt", "websocket"];
 
 /// Kept outside the recorder, whose counters cannot be read back, because the status shows this value.
-static EVICTED: LazyLock<Arc<AtomicU64>> = LazyLock::new(Arc::default);
+static OBJECTS_EVICTED: LazyLock<Arc<AtomicU64>> = LazyLock::new(Arc::default);
 
 static HOT_PATH_METRICS: LazyLock<HotPathMetrics> = LazyLock::new(|| HotPathMetrics {
     messages_appended: counter!("tidegate_messages_appended_total"),
@@ -40,7 +40,7 @@ static HOT_PATH_METRICS: LazyLock<HotPathMetrics> = LazyLock::new(|| HotPathMetr
     messages_redelivered: counter!("tidegate_messages_redelivered_total"),
     messages_acknowledged: counter!("tidegate_messages_acknowledged_total"),
     objects_stored: counter!("tidegate_objects_stored_total"),
-    objects_evicted: Counter::from_arc(EVICTED.clone()),
+    objects_evicted: Counter::from_arc(OBJECTS_EVICTED.clone()),
     records_stored: counter!("tidegate_stream_records_total"),
     commit_seconds: histogram!("tidegate_commit_seconds"),
     commit_commands: histogram!("tidegate_commit_commands"),
@@ -73,7 +73,7 @@ pub(crate) fn counters() -> &'static HotPathMetrics {
 
 /// The value of [`HotPathMetrics::objects_evicted`].
 pub(crate) fn objects_evicted() -> u64 {
-    EVICTED.load(Ordering::Relaxed)
+    OBJECTS_EVICTED.load(Ordering::Relaxed)
 }
 
 impl HotPathMetrics {

@@ -8,20 +8,20 @@ const WINDOW: Duration = Duration::from_secs(1);
 
 /// Allows a fixed number of log lines per second, and counts the suppressed ones.
 pub(crate) struct LogThrottle {
-    per_second: u32,
+    lines_per_second: u32,
     state: Mutex<ThrottleWindow>,
 }
 
 struct ThrottleWindow {
     started_at: Instant,
-    passed: u32,
-    suppressed: u64,
+    passed_count: u32,
+    suppressed_count: u64,
 }
 
 impl LogThrottle {
-    pub(crate) fn new(per_second: u32) -> Self {
-        let state = ThrottleWindow { started_at: Instant::now(), passed: 0, suppressed: 0 };
-        Self { per_second, state: Mutex::new(state) }
+    pub(crate) fn new(lines_per_second: u32) -> Self {
+        let state = ThrottleWindow { started_at: Instant::now(), passed_count: 0, suppressed_count: 0 };
+        Self { lines_per_second, state: Mutex::new(state) }
     }
 
     /// Returns `None` if this line must be suppressed. Otherwise returns how many lines were suppressed since the last
@@ -29,14 +29,14 @@ impl LogThrottle {
     pub(crate) fn try_pass(&self, now: Instant) -> Option<u64> {
         let mut state = self.state.lock();
         if now.saturating_duration_since(state.started_at) >= WINDOW {
-            (state.started_at, state.passed) = (now, 0);
+            (state.started_at, state.passed_count) = (now, 0);
         }
-        if state.passed >= self.per_second {
-            state.suppressed += 1;
+        if state.passed_count >= self.lines_per_second {
+            state.suppressed_count += 1;
             return None;
         }
-        state.passed += 1;
-        Some(std::mem::take(&mut state.suppressed))
+        state.passed_count += 1;
+        Some(std::mem::take(&mut state.suppressed_count))
     }
 }
 

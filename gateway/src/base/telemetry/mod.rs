@@ -47,7 +47,7 @@ pub fn start(log: &LogConfig) -> anyhow::Result<MetricsExporter> {
     let filter: Targets = log.filter.parse().with_context(|| format!("log.filter '{}' is not valid", log.filter))?;
     log_escaping::escape_panics();
     let layer = tracing_subscriber::fmt::layer();
-    let started = match log.format {
+    let init_result = match log.format {
         LogFormat::Text => {
             let layer = layer.with_writer(std::io::stderr).fmt_fields(EscapedFields);
             let layer = layer.with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()));
@@ -57,7 +57,7 @@ pub fn start(log: &LogConfig) -> anyhow::Result<MetricsExporter> {
             tracing_subscriber::registry().with(filter).with(layer.json().with_writer(|| EscapedJson)).try_init()
         }
     };
-    started.map_err(|error| anyhow::anyhow!("cannot initialize logging: {error}"))?;
+    init_result.map_err(|error| anyhow::anyhow!("cannot initialize logging: {error}"))?;
     MetricsExporter::start().context("cannot initialize metrics")
 }
 
@@ -80,11 +80,11 @@ impl MetricsExporter {
         describe_metrics();
         counters::register();
         process::register();
-        let upkeep = handle.clone();
+        let drain_handle = handle.clone();
         tokio::spawn(super::supervisor::supervised("metrics", async move {
             loop {
                 tokio::time::sleep(HISTOGRAM_DRAIN_INTERVAL).await;
-                upkeep.run_upkeep();
+                drain_handle.run_upkeep();
             }
         }));
         Ok(Self(handle))
@@ -130,8 +130,8 @@ fn describe_metrics() {
 fn documented_metrics() -> impl Iterator<Item = [&'static str; 6]> {
     REFERENCE.lines().filter_map(|line| {
         let cells: Vec<_> = line.strip_prefix("| `")?.strip_suffix(" |")?.split(" | ").collect();
-        let [name, kind, labels, unit, text, alarm] = cells[..] else { return None };
-        Some([name.strip_suffix('`')?, kind, labels, unit, text, alarm])
+        let [name, kind, labels, unit, text, alert] = cells[..] else { return None };
+        Some([name.strip_suffix('`')?, kind, labels, unit, text, alert])
     })
 }
 
@@ -171,8 +171,10 @@ mod tests {
             }
             let code = std::fs::read_to_string(&path).unwrap();
             let is_name = |text: &&str| {
-                let tail = text.strip_prefix("tidegate_").or_else(|| text.strip_prefix("process_"));
-                tail.is_some_and(|tail| !tail.is_empty() && tail.bytes().all(|c| c == b'_' || c.is_ascii_lowercase()))
+                let suffix = text.strip_prefix("tidegate_").or_else(|| text.strip_prefix("process_"));
+                suffix.is_some_and(|suffix| {
+                    !suffix.is_empty() && suffix.bytes().all(|c| c == b'_' || c.is_ascii_lowercase())
+                })
             };
             names.extend(code.split('"').filter(is_name).map(str::to_owned));
         }

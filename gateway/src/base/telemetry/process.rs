@@ -8,17 +8,17 @@ use metrics::{counter, gauge};
 use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage};
 
 /// When the process began to serve, in seconds since the epoch.
-static STARTED: LazyLock<f64> =
+static START_TIME_SECONDS: LazyLock<f64> =
     LazyLock::new(|| SystemTime::now().duration_since(UNIX_EPOCH).map_or(0.0, |since| since.as_secs_f64()));
 
 pub(super) fn register() {
-    LazyLock::force(&STARTED);
+    LazyLock::force(&START_TIME_SECONDS);
 }
 
 /// Sets the process metrics, omitting those that this system does not provide.
 pub(super) fn observe() {
     gauge!("tidegate_build_info", "version" => env!("CARGO_PKG_VERSION")).set(1.0);
-    gauge!("process_start_time_seconds").set(*STARTED);
+    gauge!("process_start_time_seconds").set(*START_TIME_SECONDS);
     if let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) {
         let seconds = usage.user_time().tv_sec() + usage.system_time().tv_sec();
         counter!("process_cpu_seconds_total").absolute(u64::try_from(seconds).unwrap_or_default());
@@ -33,9 +33,9 @@ pub(super) fn observe() {
             gauge!(metric).set(bytes as f64);
         }
     }
-    if let Ok(open) = fs::read_dir("/proc/self/fd") {
+    if let Ok(descriptors) = fs::read_dir("/proc/self/fd") {
         // One of the descriptors is the open directory itself.
-        gauge!("process_open_fds").set(open.count().saturating_sub(1) as f64);
+        gauge!("process_open_fds").set(descriptors.count().saturating_sub(1) as f64);
     }
     if let Ok((max_fds, _)) = getrlimit(Resource::RLIMIT_NOFILE) {
         gauge!("process_max_fds").set(max_fds as f64);

@@ -104,7 +104,7 @@ impl RefusedPublication<'_> {
         reason.counter().increment(count);
         let mut summaries = SUMMARIES.lock();
         let key = (tenant.clone(), reason);
-        let count = count + summaries.get(&key).map_or(0, |earlier| earlier.count);
+        let count = count + summaries.get(&key).map_or(0, |previous| previous.count);
         summaries.insert(key, RefusalSummary { tenant, reason, count, latest_at: Instant::now(), example });
     }
 
@@ -136,12 +136,12 @@ pub(crate) fn refusal_summaries() -> Vec<RefusalSummary> {
 /// The offset from which `text` may hold a secret.
 fn secret_start(text: &str) -> Option<usize> {
     let lowercase = text.to_ascii_lowercase();
-    let marked = SECRET_MARKERS.iter().filter_map(|marker| Some(lowercase.find(marker)? + marker.len()));
+    let marker_ends = SECRET_MARKERS.iter().filter_map(|marker| Some(lowercase.find(marker)? + marker.len()));
     let is_key = |word: &&str| {
         word.len() >= MIN_KEY_CHARS && word.contains(|c: char| c.is_ascii_digit()) && word.contains(char::is_alphabetic)
     };
-    let key = text.split(|c: char| !c.is_ascii_alphanumeric()).find(is_key).and_then(|word| text.find(word));
-    marked.chain(key).min()
+    let key_start = text.split(|c: char| !c.is_ascii_alphanumeric()).find(is_key).and_then(|word| text.find(word));
+    marker_ends.chain(key_start).min()
 }
 
 /// The start of `text`, escaped: at most `max_chars` characters, and nothing from the offset `secret` on.
@@ -166,8 +166,8 @@ mod tests {
         let expected = format!(r"client 'pump\n1', topic 's/us', payload '{row}': 'warm' is not a number");
         assert_eq!(example("s/us", row, "'warm' is not a number"), expected);
         let long = "ä\x1b".repeat(10_000);
-        let shown = example(&long, &long, &long);
-        assert!(shown.len() < 2_500 && !shown.contains(char::is_control), "{shown}");
+        let text = example(&long, &long, &long);
+        assert!(text.len() < 2_500 && !text.contains(char::is_control), "{text}");
     }
 
     #[test]
@@ -181,8 +181,8 @@ mod tests {
             ("s/us", "71,eyJhunter2"),
             ("s/us", "999,a1b2hunter2c3d4e5f6"),
         ] {
-            let shown = example(topic, payload, "value: 'hunter2' is not a number");
-            assert!(!shown.contains("hunter2") && shown.ends_with("value: …"), "{shown}");
+            let text = example(topic, payload, "value: 'hunter2' is not a number");
+            assert!(!text.contains("hunter2") && text.ends_with("value: …"), "{text}");
         }
     }
 }

@@ -48,7 +48,7 @@ pub(crate) struct ConsumerSpec<'a> {
 impl ConsumerSpec<'_> {
     /// Connects with a new token.
     pub(crate) async fn open(&self, client: &GatewayClient) -> Result<Consumer, ConnectError> {
-        let token = self.token(client).await?;
+        let token = self.request_token(client).await?;
         if let Some(id) = self.mqtt_client_id {
             // For a shared consumer, the client id is the consumer name.
             let mut mqtt = MqttClient::open(client, self.consumer.unwrap_or(id), Some(&token)).await?;
@@ -65,7 +65,7 @@ impl ConsumerSpec<'_> {
         Ok(Consumer(Transport::WebSocket { socket: client.websocket(&path, None).await?, pings, awaiting_pong: false }))
     }
 
-    async fn token(&self, client: &GatewayClient) -> Result<String, ConnectError> {
+    async fn request_token(&self, client: &GatewayClient) -> Result<String, ConnectError> {
         let Self { subscription, subscriber, shared, non_persistent, .. } = self;
         let request = json!({
             "subscription": subscription, "subscriber": subscriber, "shared": shared, "nonPersistent": non_persistent,
@@ -77,7 +77,7 @@ impl ConsumerSpec<'_> {
 
     /// Deletes the consumer. The gateway drops its pending messages.
     pub(crate) async fn unsubscribe(&self, client: &GatewayClient) -> anyhow::Result<()> {
-        let token = match self.token(client).await {
+        let token = match self.request_token(client).await {
             Ok(token) => token,
             Err(ConnectError::Fatal(error)) => return Err(error),
             Err(ConnectError::Transient(reason)) => anyhow::bail!("failed to unsubscribe: {reason}"),
@@ -214,8 +214,8 @@ impl<'a> ParsedFrame<'a> {
     fn parse(text: &'a str) -> Self {
         let (headers, body) = text.split_once("\n\n").unwrap_or((text, ""));
         let mut lines = headers.split('\n');
-        let mut line = || lines.next().unwrap_or_default();
-        let (ack, description, action) = (line(), line(), line());
+        let mut next_line = || lines.next().unwrap_or_default();
+        let (ack, description, action) = (next_line(), next_line(), next_line());
         let (mut base64, mut message_id) = (false, None);
         for line in lines {
             base64 |= line == BASE64_HEADER;
@@ -243,13 +243,13 @@ pub(crate) fn stop_token() -> anyhow::Result<CancellationToken> {
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot install the SIGINT handler")?;
     let mut terminate = signal(SignalKind::terminate()).context("cannot install the SIGTERM handler")?;
     let stop = CancellationToken::new();
-    let stopped = stop.clone();
+    let signal_stop = stop.clone();
     tokio::spawn(async move {
         tokio::select! {
             _ = interrupt.recv() => {}
             _ = terminate.recv() => {}
         }
-        stopped.cancel();
+        signal_stop.cancel();
     });
     Ok(stop)
 }
@@ -266,7 +266,7 @@ pub(crate) async fn unless_stopped<T>(stop: &CancellationToken, work: impl Futur
 /// Sends a message, with a timeout.
 async fn send(socket: &mut Socket, message: Message) -> Result<(), ConnectError> {
     match timeout(REQUEST_TIMEOUT, socket.send(message)).await {
-        Ok(sent) => Ok(sent?),
+        Ok(result) => Ok(result?),
         Err(_) => Err(ConnectError::Transient("timed out sending an acknowledgement to the gateway".to_owned())),
     }
 }

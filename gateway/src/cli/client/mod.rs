@@ -181,7 +181,7 @@ impl ClientArgs {
 pub(crate) struct GatewayClient {
     /// `host[:port]`, as written in the URL.
     authority: String,
-    peer: RemoteHost,
+    remote: RemoteHost,
     /// The path of the base URL, without a trailing slash.
     prefix: String,
     authorization: HeaderValue,
@@ -208,7 +208,7 @@ impl GatewayClient {
         let uri = parse_base_url(&args.url)?;
         let authority = uri.authority().map(ToString::to_string).unwrap_or_default();
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
-        let (tls, port) = if uri.scheme_str() == Some("https") {
+        let (tls, default_port) = if uri.scheme_str() == Some("https") {
             let name = ServerName::try_from(host.clone())
                 .map_err(|_| Error::InvalidUrl("the URL's host is not a valid server name"))?;
             let connector =
@@ -219,7 +219,7 @@ impl GatewayClient {
         };
         Ok(Self {
             authority,
-            peer: RemoteHost { host, port: uri.port_u16().unwrap_or(port), tls },
+            remote: RemoteHost { host, port: uri.port_u16().unwrap_or(default_port), tls },
             prefix: uri.path().trim_end_matches('/').to_owned(),
             authorization,
             extra_header: None,
@@ -251,15 +251,15 @@ impl GatewayClient {
     }
 
     fn websocket_url(&self, path: &str) -> String {
-        let scheme = if self.peer.tls.is_some() { "wss" } else { "ws" };
+        let scheme = if self.remote.tls.is_some() { "wss" } else { "ws" };
         format!("{scheme}://{}{}{path}", self.authority, self.prefix)
     }
 
     async fn connect(&self) -> Result<Box<dyn OutgoingStream>, Error> {
-        self.peer.connect(&AddressPolicy::Anywhere).await.map_err(|error| {
+        self.remote.connect(&AddressPolicy::Anywhere).await.map_err(|error| {
             let cause = root_cause(&error);
             if !is_caused_by::<rustls::Error>(&error) {
-                return Error::Unreachable(format!("{cause}, at {} port {}", self.peer.host, self.peer.port));
+                return Error::Unreachable(format!("{cause}, at {} port {}", self.remote.host, self.remote.port));
             }
             match (Misconfiguration::detect(&error), &self.ca) {
                 (Some(Misconfiguration::NoTls), _) => {
@@ -289,16 +289,16 @@ impl GatewayClient {
 
     /// Fetches every page of a collection and concatenates the arrays in the field `name`.
     pub(crate) async fn get_all_pages(&self, path: &str, name: &str) -> Result<Vec<Value>, Error> {
-        let query = if path.contains('?') { '&' } else { '?' };
-        let mut all = Vec::new();
+        let separator = if path.contains('?') { '&' } else { '?' };
+        let mut all_elements = Vec::new();
         for page in 1.. {
-            let response = self.get(&format!("{path}{query}pageSize={PAGE_SIZE}&currentPage={page}")).await?;
+            let response = self.get(&format!("{path}{separator}pageSize={PAGE_SIZE}&currentPage={page}")).await?;
             match response[name].as_array() {
-                Some(elements) if !elements.is_empty() => all.extend_from_slice(elements),
+                Some(elements) if !elements.is_empty() => all_elements.extend_from_slice(elements),
                 _ => break,
             }
         }
-        Ok(all)
+        Ok(all_elements)
     }
 
     /// Sends `body` with PUT and returns the JSON response.
@@ -378,12 +378,12 @@ impl GatewayClient {
 struct IgnoreBrokenPipe(Box<dyn OutgoingStream>);
 
 impl IgnoreBrokenPipe {
-    fn ignore_disconnect<T>(written: Poll<io::Result<T>>, fallback: T) -> Poll<io::Result<T>> {
-        match written {
+    fn ignore_disconnect<T>(result: Poll<io::Result<T>>, fallback: T) -> Poll<io::Result<T>> {
+        match result {
             Poll::Ready(Err(error)) if matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset) => {
                 Poll::Ready(Ok(fallback))
             }
-            written => written,
+            result => result,
         }
     }
 }
@@ -439,8 +439,8 @@ impl HttpConnection {
         path: &str,
         body: Bytes,
     ) -> Result<(String, Bytes), Error> {
-        let (name, response) = self.request(client, method, path, JSON, body).await?;
-        read_response(name, response).await
+        let (request_line, response) = self.request(client, method, path, JSON, body).await?;
+        read_response(request_line, response).await
     }
 
     /// Returns the request's method and path (for error messages) and the response, with its body unread.
@@ -453,7 +453,7 @@ impl HttpConnection {
         body: Bytes,
     ) -> Result<(String, Response<Incoming>), Error> {
         // The query may contain a token, which must not appear in errors.
-        let name = format!("{method} {}", path.split('?').next().unwrap_or(path));
+        let request_line = format!("{method} {}", path.split('?').next().unwrap_or(path));
         let mut request = Request::builder()
             .method(method)
             .uri(format!("{}{path}", client.prefix))
@@ -465,7 +465,7 @@ impl HttpConnection {
             .map_err(|_| Error::InvalidUrl("the path contains characters that are not allowed in a URL"))?;
         request.headers_mut().extend(client.extra_header.as_deref().cloned());
         self.sender.ready().await.map_err(transport_error)?;
-        Ok((name, self.sender.send_request(request).await.map_err(transport_error)?))
+        Ok((request_line, self.sender.send_request(request).await.map_err(transport_error)?))
     }
 }
 
@@ -546,7 +546,7 @@ mod tests {
         ] {
             let client = client(url).unwrap();
             assert_eq!(client.websocket_url("/x?y"), websocket);
-            assert_eq!((client.peer.host.as_str(), client.peer.port), (host, port));
+            assert_eq!((client.remote.host.as_str(), client.remote.port), (host, port));
         }
     }
 

@@ -49,7 +49,7 @@ impl MqttClient {
         let writer = sink.sink_map_err(io::Error::other).with(|bytes: Bytes| ready(io::Result::Ok(bytes.into())));
         let stream = tokio::io::join(StreamReader::new(reader), SinkWriter::new(CopyToBytes::new(writer)));
         let stream = Mutex::new(Some(stream));
-        let mut options = MqttOptions::new(id, (client.peer.host.clone(), client.peer.port));
+        let mut options = MqttOptions::new(id, (client.remote.host.clone(), client.remote.port));
         options.set_socket_connector(move |_, _| {
             let stream = stream.lock().take();
             // The stream can be used only once, so reconnecting fails.
@@ -73,11 +73,11 @@ impl MqttClient {
     /// barrier: by then, the gateway has responded to everything sent earlier.
     pub(crate) async fn subscribe(&mut self, topic: &str) -> Result<Vec<Publish>, ConnectError> {
         self.requests.try_subscribe(topic, QoS::AtLeastOnce).map_err(request_error)?;
-        let mut earlier = Vec::new();
+        let mut earlier_messages = Vec::new();
         let suback = async {
             loop {
                 match self.next_packet().await? {
-                    Packet::Publish(message) => earlier.push(message),
+                    Packet::Publish(message) => earlier_messages.push(message),
                     Packet::SubAck(suback) => return Ok::<_, ConnectError>(suback),
                     _ => {}
                 }
@@ -89,7 +89,7 @@ impl MqttClient {
                 "the gateway refused the subscription to {topic}; see its log for the reason"
             )));
         }
-        Ok(earlier)
+        Ok(earlier_messages)
     }
 
     /// Publishes without waiting for the acknowledgement.

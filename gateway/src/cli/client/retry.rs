@@ -57,7 +57,7 @@ pub(crate) struct ClientBackoff {
 
 impl ClientBackoff {
     /// Whether no attempt has failed yet.
-    pub(crate) fn is_first(&self) -> bool {
+    pub(crate) fn is_first_attempt(&self) -> bool {
         self.failures == 0
     }
 

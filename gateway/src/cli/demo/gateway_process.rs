@@ -43,8 +43,8 @@ impl GatewayProcess {
     /// Starts the process and waits until it is ready. Returns a new client, because the port changes with each start.
     pub(super) async fn start(&mut self) -> anyhow::Result<GatewayClient> {
         let path = |name| self.directory.0.join(name);
-        let (ready, log) = (path("ready.json"), path("log"));
-        let _ = fs::remove_file(&ready);
+        let (ready_file, log_file) = (path("ready.json"), path("log"));
+        let _ = fs::remove_file(&ready_file);
         let mut command = Command::new(executable_path().context("cannot find the tidegate binary")?);
         // Do not inherit the settings of the user's own gateway.
         for (name, _) in environment().filter(|(name, _)| name.starts_with("TIDEGATE_")) {
@@ -56,24 +56,24 @@ impl GatewayProcess {
             .args(["serve", "--http", "127.0.0.1:0", "--mqtt", "off", "--data"])
             .arg(path("data"))
             .arg("--ready-file")
-            .arg(&ready)
+            .arg(&ready_file)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
-            .stderr(File::options().create(true).append(true).open(&log).context("cannot open the log file")?)
+            .stderr(File::options().create(true).append(true).open(&log_file).context("cannot open the log file")?)
             // Keep Ctrl-C from reaching the child: the demo still needs it to finish.
             .process_group(0);
         let process = self.process.insert(command.spawn().context("cannot start the gateway")?);
         let deadline = Instant::now() + START_TIMEOUT;
-        while !ready.exists() {
+        while !ready_file.exists() {
             if let Some(status) = process.try_wait()? {
-                bail!("the gateway exited with {status}:\n{}", log_tail(&log));
+                bail!("the gateway exited with {status}:\n{}", log_tail(&log_file));
             }
             if Instant::now() > deadline {
-                bail!("the gateway was not ready within {} s:\n{}", START_TIMEOUT.as_secs(), log_tail(&log));
+                bail!("the gateway was not ready within {} s:\n{}", START_TIMEOUT.as_secs(), log_tail(&log_file));
             }
             sleep(POLL_INTERVAL).await;
         }
-        let addresses: Value = serde_json::from_slice(&fs::read(&ready)?)?;
+        let addresses: Value = serde_json::from_slice(&fs::read(&ready_file)?)?;
         let address = addresses["http"].as_str().context("the ready file contains no HTTP address")?;
         let gateway = ClientArgs { url: format!("http://{address}"), user: Some("edge/admin".to_owned()), ca: None };
         Ok(GatewayClient::new(&gateway, &self.password)?)
@@ -117,8 +117,8 @@ impl Drop for PrivateTempDir {
     }
 }
 
-fn log_tail(log: &Path) -> String {
-    let text = fs::read(log).unwrap_or_default();
+fn log_tail(log_file: &Path) -> String {
+    let text = fs::read(log_file).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
     let lines: Vec<_> = text.lines().collect();
     lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n")

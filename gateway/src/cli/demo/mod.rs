@@ -26,7 +26,7 @@ use super::client::{Error, GatewayClient};
 use crate::cli::output::print;
 
 /// Number of simulated devices.
-const DEVICES: u32 = 30;
+const DEVICE_COUNT: u32 = 30;
 /// How long the gateway stays down after the kill.
 const OUTAGE: Duration = Duration::from_secs(1);
 /// At the end, messages count as lost after this long without progress.
@@ -50,25 +50,25 @@ pub(crate) async fn run(args: DemoArgs) -> anyhow::Result<()> {
     let mut gateway = GatewayProcess::new()?;
     let Some(client) = unless_stopped(&stop, gateway.start()).await else { return Ok(()) };
     let client = client?;
-    let rate = f64::from(DEVICES) / SEND_INTERVAL.as_secs_f64();
+    let rate = f64::from(DEVICE_COUNT) / SEND_INTERVAL.as_secs_f64();
     print_line(&format!(
-        "{DEVICES} devices send {rate} messages a second for {} s, one of them over MQTT.",
+        "{DEVICE_COUNT} devices send {rate} messages a second for {} s, one of them over MQTT.",
         args.seconds
     ))?;
     print_line(&format!("The gateway's data is in {}.", gateway.directory().display()))?;
-    let Some(devices) = unless_stopped(&stop, prepare(&client)).await else { return Ok(()) };
+    let Some(devices) = unless_stopped(&stop, create_devices_and_subscriptions(&client)).await else { return Ok(()) };
     let devices = devices?;
-    let (current, receiver) = watch::channel((client, 0));
+    let (current_gateway, receiver) = watch::channel((client, 0));
     let traffic = DemoTraffic::new(receiver);
     let mut tasks = DemoTasks::default();
     tasks.connect_consumers(&traffic).await?;
     let started = Instant::now();
     for (index, device) in (0..).zip(&devices) {
         let kind: fn(u64) -> MessageKind = if index == 0 { |_| MessageKind::Level } else { MessageKind::from_sequence };
-        tasks.devices.spawn(traffic.clone().run_device(*device, kind, SEND_INTERVAL / DEVICES * index));
+        tasks.devices.spawn(traffic.clone().run_device(*device, kind, SEND_INTERVAL / DEVICE_COUNT * index));
     }
     let phase = SendPhase { stop, started, duration: Duration::from_secs(args.seconds) };
-    let result = phase.run(&mut gateway, &current, &traffic, &mut tasks).await;
+    let result = phase.run(&mut gateway, &current_gateway, &traffic, &mut tasks).await;
     let elapsed = started.elapsed();
     result?;
     traffic.stop_devices.cancel();
@@ -76,7 +76,7 @@ pub(crate) async fn run(args: DemoArgs) -> anyhow::Result<()> {
     drain(&traffic).await?;
     traffic.stop_consumers.cancel();
     join_all(&mut tasks.consumers).await?;
-    let (client, generation) = current.borrow().clone();
+    let (client, generation) = current_gateway.borrow().clone();
     let stats = fetch_stats(&client, devices.len()).await.context("cannot read the gateway's statistics")?;
     gateway.kill();
     let tally = traffic.tally();
@@ -93,9 +93,9 @@ pub(crate) async fn run(args: DemoArgs) -> anyhow::Result<()> {
 }
 
 /// Creates the devices and subscriptions. Returns the device ids; the first is the MQTT device.
-async fn prepare(client: &GatewayClient) -> anyhow::Result<Vec<u64>> {
+async fn create_devices_and_subscriptions(client: &GatewayClient) -> anyhow::Result<Vec<u64>> {
     let mut devices = Vec::new();
-    for number in 1..=DEVICES {
+    for number in 1..=DEVICE_COUNT {
         let mut device = json!({"name": format!("device {number}"), "c8y_IsDevice": {}});
         if number == 1 {
             device["externalIds"] = json!([{"type": "c8y_Serial", "externalId": MQTT_DEVICE_SERIAL}]);
@@ -126,9 +126,9 @@ impl DemoTasks {
     /// never connected.
     async fn connect_consumers(&mut self, traffic: &DemoTraffic) -> anyhow::Result<()> {
         let shared = ["one", "two"].map(|name| (DemoTopic::Watch, Some(name)));
-        let all = [&[(DemoTopic::Temperatures, None), (DemoTopic::Levels, None)], &shared[..]].concat();
-        let (connected, mut connections) = mpsc::channel(all.len());
-        for &(topic, name) in &all {
+        let consumers = [&[(DemoTopic::Temperatures, None), (DemoTopic::Levels, None)], &shared[..]].concat();
+        let (connected, mut connections) = mpsc::channel(consumers.len());
+        for &(topic, name) in &consumers {
             let connected = connected.clone();
             let connected = move || {
                 // The channel only fills up on reconnects, when nothing reads it any more.
@@ -136,7 +136,7 @@ impl DemoTasks {
             };
             self.consumers.spawn(traffic.clone().run_consumer(topic, name, connected));
         }
-        for _ in 0..all.len() {
+        for _ in 0..consumers.len() {
             tokio::select! {
                 _ = connections.recv() => {}
                 exit = self.consumers.join_next() => return early_exit_error(exit),
@@ -179,7 +179,7 @@ impl SendPhase {
     async fn run(
         &self,
         gateway: &mut GatewayProcess,
-        current: &watch::Sender<traffic::CurrentGateway>,
+        current_gateway: &watch::Sender<traffic::CurrentGateway>,
         traffic: &DemoTraffic,
         tasks: &mut DemoTasks,
     ) -> anyhow::Result<()> {
@@ -189,17 +189,17 @@ impl SendPhase {
             self.print_timestamped("kill -9: the gateway is down, the devices keep retrying")?;
             sleep(OUTAGE).await;
             let client = gateway.start().await?;
-            let generation = current.borrow().1 + 1;
-            current.send_replace((client, generation));
+            let generation = current_gateway.borrow().1 + 1;
+            current_gateway.send_replace((client, generation));
             self.print_timestamped("the gateway is back, the consumers resume where they left off")?;
             sleep(self.duration.saturating_sub(self.started.elapsed())).await;
             anyhow::Ok(())
         };
         let progress = async {
-            let mut seconds = interval(Duration::from_secs(1));
-            seconds.tick().await;
+            let mut ticks = interval(Duration::from_secs(1));
+            ticks.tick().await;
             loop {
-                seconds.tick().await;
+                ticks.tick().await;
                 self.print_progress(traffic)?;
             }
         };
@@ -249,12 +249,12 @@ async fn drain(traffic: &DemoTraffic) -> anyhow::Result<()> {
 }
 
 /// Reads the gateway's metrics and object counts.
-async fn fetch_stats(client: &GatewayClient, devices: usize) -> anyhow::Result<GatewayStats> {
+async fn fetch_stats(client: &GatewayClient, device_count: usize) -> anyhow::Result<GatewayStats> {
     let metrics = client.get_text("/metrics").await?;
     let metric = |name: &str| sum_metric(&metrics, name);
     let mut listed = [0; MessageKind::ALL.len()];
     for (count, kind) in listed.iter_mut().zip(MessageKind::ALL) {
-        *count = count_listed(client, kind, devices).await?;
+        *count = count_listed(client, kind, device_count).await?;
     }
     Ok(GatewayStats {
         appended: metric("tidegate_messages_appended_total"),
@@ -275,13 +275,13 @@ fn sum_metric(metrics: &str, name: &str) -> u64 {
 
 /// Counts the objects of one kind in the REST API. Alarms are deduplicated per device, so their `count` fields are
 /// summed.
-async fn count_listed(client: &GatewayClient, kind: MessageKind, devices: usize) -> Result<u64, Error> {
-    let list = format!("{}?type={}&withTotalElements=true", rest_path(kind), type_name(kind));
+async fn count_listed(client: &GatewayClient, kind: MessageKind, device_count: usize) -> Result<u64, Error> {
+    let list_path = format!("{}?type={}&withTotalElements=true", rest_path(kind), type_name(kind));
     if kind != MessageKind::Overheat {
-        let page = client.get(&format!("{list}&pageSize=1")).await?;
+        let page = client.get(&format!("{list_path}&pageSize=1")).await?;
         return Ok(page["statistics"]["totalElements"].as_u64().unwrap_or_default());
     }
-    let page = client.get(&format!("{list}&pageSize={devices}")).await?;
+    let page = client.get(&format!("{list_path}&pageSize={device_count}")).await?;
     Ok(page["alarms"].as_array().into_iter().flatten().filter_map(|alarm| alarm["count"].as_u64()).sum())
 }
 
@@ -295,32 +295,32 @@ fn print_summary(tally: &Tally, elapsed: Duration) -> anyhow::Result<()> {
         tally.total_accepted(),
         tally.unanswered,
     ))?;
-    let line = |name: &str, cells: [String; DemoTopic::ALL.len()], note: &str| {
+    let print_row = |name: &str, cells: [String; DemoTopic::ALL.len()], note: &str| {
         let [temperatures, watch, levels] = cells;
         print_line(format!("{name:12}{temperatures:>14}{watch:>14}{levels:>10}  {note}").trim_end())
     };
-    let count = |name: &str, value_of: &dyn Fn(DemoTopic, &TopicCounts) -> u64, note: &str| {
-        line(name, DemoTopic::ALL.map(|topic| value_of(topic, tally.topic_counts(topic)).to_string()), note)
+    let print_counts = |name: &str, value_of: &dyn Fn(DemoTopic, &TopicCounts) -> u64, note: &str| {
+        print_row(name, DemoTopic::ALL.map(|topic| value_of(topic, tally.topic_counts(topic)).to_string()), note)
     };
-    let latency = |name: &str, percent: usize, note: &str| {
+    let print_latency = |name: &str, percent: usize, note: &str| {
         let latency = |topic| format!("{} ms", tally.topic_counts(topic).latency_percentile(percent).as_millis());
-        line(name, DemoTopic::ALL.map(latency), note)
+        print_row(name, DemoTopic::ALL.map(latency), note)
     };
     let filtered = |topic, _: &TopicCounts| {
         if topic == DemoTopic::Temperatures { tally.accepted_by_kind(MessageKind::Humidity) } else { 0 }
     };
-    line("topic", DemoTopic::ALL.map(|topic| topic.name().to_owned()), "")?;
-    line("consumers", ["WebSocket", "2 WebSockets", "MQTT"].map(str::to_owned), "")?;
-    count("filtered", &filtered, "dropped, not stored")?;
-    count("stored", &|_, counted| counted.stored(), "")?;
-    count("delivered", &|_, counted| counted.delivered, "")?;
-    count("redelivered", &|_, counted| counted.redelivered, "sent again after the kill")?;
-    count("acknowledged", &|_, counted| counted.acknowledged, "")?;
-    count("repeated", &|_, counted| counted.duplicated, "retried, so stored twice")?;
-    count("lost", &|topic, _| tally.pending(topic), "")?;
-    count("disordered", &|_, counted| counted.out_of_order, "")?;
-    latency("p50", 50, "from sending to arrival")?;
-    latency("p99", 99, "")?;
+    print_row("topic", DemoTopic::ALL.map(|topic| topic.name().to_owned()), "")?;
+    print_row("consumers", ["WebSocket", "2 WebSockets", "MQTT"].map(str::to_owned), "")?;
+    print_counts("filtered", &filtered, "dropped, not stored")?;
+    print_counts("stored", &|_, counts| counts.stored(), "")?;
+    print_counts("delivered", &|_, counts| counts.delivered, "")?;
+    print_counts("redelivered", &|_, counts| counts.redelivered, "sent again after the kill")?;
+    print_counts("acknowledged", &|_, counts| counts.acknowledged, "")?;
+    print_counts("repeated", &|_, counts| counts.duplicated, "retried, so stored twice")?;
+    print_counts("lost", &|topic, _| tally.pending(topic), "")?;
+    print_counts("disordered", &|_, counts| counts.out_of_order, "")?;
+    print_latency("p50", 50, "from sending to arrival")?;
+    print_latency("p99", 99, "")?;
     print_line("")
 }
 

@@ -80,9 +80,9 @@ struct SentMessage {
 #[derive(Debug, Default)]
 pub(super) struct TopicCounts {
     /// The ids that the gateway assigned to the stored messages.
-    ids: HashSet<u64>,
+    message_ids: HashSet<u64>,
     /// The newest timestamp received from each device.
-    newest: HashMap<u64, i64>,
+    newest_time_by_device: HashMap<u64, i64>,
     /// Messages received at least once.
     pub(super) delivered: u64,
     /// Frames with a message id that was received before.
@@ -101,7 +101,7 @@ pub(super) struct TopicCounts {
 impl TopicCounts {
     /// Number of messages that the topic has stored.
     pub(super) fn stored(&self) -> u64 {
-        self.ids.len() as u64
+        self.message_ids.len() as u64
     }
 
     pub(super) fn latency_percentile(&self, percent: usize) -> Duration {
@@ -129,7 +129,7 @@ pub(super) struct ProcessCounts {
 pub(super) struct Tally {
     sent: HashMap<MessageKey, SentMessage>,
     /// Messages that got a 2xx response, by kind.
-    accepted: HashMap<MessageKind, u64>,
+    accepted_by_kind: HashMap<MessageKind, u64>,
     /// POSTs that got no response.
     pub(super) unanswered: u64,
     topics: [TopicCounts; DemoTopic::ALL.len()],
@@ -151,7 +151,7 @@ impl Tally {
     pub(super) fn record_accepted(&mut self, key: MessageKey, generation: usize) {
         let Some(sent) = self.sent.get_mut(&key).filter(|sent| !sent.accepted) else { return };
         sent.accepted = true;
-        *self.accepted.entry(sent.kind).or_default() += 1;
+        *self.accepted_by_kind.entry(sent.kind).or_default() += 1;
         self.generations[generation].accepted += u64::from(sent.kind.topic().is_some());
     }
 
@@ -174,7 +174,8 @@ impl Tally {
         self.generations[generation].frames += 1;
         let counts = &mut self.topics[topic as usize];
         let sent = key.and_then(|key| Some((key, self.sent.get_mut(&key)?)));
-        let Some(((device, time), sent)) = sent.filter(|(_, sent)| is_transformed && sent.kind.topic() == Some(topic))
+        let Some(((device, time_ms), sent)) =
+            sent.filter(|(_, sent)| is_transformed && sent.kind.topic() == Some(topic))
         else {
             counts.unexpected += 1;
             return;
@@ -182,12 +183,12 @@ impl Tally {
         if last_seen.0.insert(device, id).is_some_and(|last| last >= id) {
             counts.out_of_order += 1;
         }
-        if !counts.ids.insert(id) {
+        if !counts.message_ids.insert(id) {
             counts.redelivered += 1;
             return;
         }
-        match counts.newest.insert(device, time) {
-            Some(newest) if newest > time => counts.out_of_order += 1,
+        match counts.newest_time_by_device.insert(device, time_ms) {
+            Some(newest) if newest > time_ms => counts.out_of_order += 1,
             _ => {}
         }
         if std::mem::replace(&mut sent.delivered, true) {
@@ -208,11 +209,11 @@ impl Tally {
     }
 
     pub(super) fn accepted_by_kind(&self, kind: MessageKind) -> u64 {
-        self.accepted.get(&kind).copied().unwrap_or_default()
+        self.accepted_by_kind.get(&kind).copied().unwrap_or_default()
     }
 
     pub(super) fn total_accepted(&self) -> u64 {
-        self.accepted.values().sum()
+        self.accepted_by_kind.values().sum()
     }
 
     pub(super) fn topic_counts(&self, topic: DemoTopic) -> &TopicCounts {
@@ -313,15 +314,15 @@ mod tests {
     impl Fixture {
         fn new(count: i64) -> Self {
             let (mut tally, start) = (Tally::default(), Instant::now());
-            for time in 0..count {
-                tally.record_attempt((DEVICE, time), MessageKind::Temperature, start);
-                tally.record_accepted((DEVICE, time), 0);
+            for time_ms in 0..count {
+                tally.record_attempt((DEVICE, time_ms), MessageKind::Temperature, start);
+                tally.record_accepted((DEVICE, time_ms), 0);
             }
             Self { tally, last_seen: LastSeenIds::default(), start }
         }
 
-        fn receive(&mut self, time: i64, id: u64) {
-            self.receive_frame(DemoTopic::Temperatures, Some((DEVICE, time)), id, true);
+        fn receive(&mut self, time_ms: i64, id: u64) {
+            self.receive_frame(DemoTopic::Temperatures, Some((DEVICE, time_ms)), id, true);
         }
 
         fn receive_frame(&mut self, topic: DemoTopic, key: Option<MessageKey>, id: u64, is_transformed: bool) {
@@ -346,7 +347,7 @@ mod tests {
     #[test]
     fn in_order_delivery_has_no_violations() {
         let mut fixture = Fixture::new(100);
-        (0..100).for_each(|time| fixture.receive(time, time.cast_unsigned() + 1));
+        (0..100).for_each(|time_ms| fixture.receive(time_ms, time_ms.cast_unsigned() + 1));
         assert_eq!(fixture.tally.violations(), Vec::<String>::new());
         let counts = fixture.counts();
         assert_eq!((counts.delivered, counts.acknowledged, counts.stored()), (100, 100, 100));
@@ -388,7 +389,7 @@ mod tests {
     #[test]
     fn redelivery_after_a_reconnect_is_in_order() {
         let mut fixture = Fixture::new(3);
-        (0..3).for_each(|time| fixture.receive(time, time.cast_unsigned() + 1));
+        (0..3).for_each(|time_ms| fixture.receive(time_ms, time_ms.cast_unsigned() + 1));
         fixture.last_seen = LastSeenIds::default();
         fixture.receive(1, 2);
         fixture.receive(2, 3);

@@ -89,7 +89,7 @@ impl DemoTraffic {
     pub(super) async fn run_device(
         self,
         id: u64,
-        kind: fn(u64) -> MessageKind,
+        kind_for: fn(u64) -> MessageKind,
         start_delay: Duration,
     ) -> anyhow::Result<()> {
         let mut ticks = interval_at(tokio::time::Instant::now() + start_delay, SEND_INTERVAL);
@@ -103,7 +103,7 @@ impl DemoTraffic {
             }
             // The timestamp identifies the message, so it must be unique per device.
             last_ms = clock.now_ms().max(last_ms + 1);
-            self.send_with_retry((id, last_ms), kind(number), &mut connection).await?;
+            self.send_with_retry((id, last_ms), kind_for(number), &mut connection).await?;
         }
         Ok(())
     }
@@ -114,7 +114,7 @@ impl DemoTraffic {
         kind: MessageKind,
         connection: &mut Option<(DeviceConnection, CurrentGateway)>,
     ) -> anyhow::Result<()> {
-        let body = body(key, kind);
+        let body = message_body(key, kind);
         let mut deadline = None;
         loop {
             let (transport, (client, generation)) = match connection {
@@ -170,7 +170,7 @@ impl DemoTraffic {
         name: Option<&'static str>,
         on_connect: impl Fn(),
     ) -> anyhow::Result<()> {
-        let subscriber = ConsumerSpec {
+        let spec = ConsumerSpec {
             subscription: topic.name(),
             subscriber: "demo",
             shared: name.is_some(),
@@ -180,10 +180,10 @@ impl DemoTraffic {
         };
         loop {
             let (client, generation) = self.current();
-            let Some(opened) = unless_stopped(&self.stop_consumers, subscriber.open(&client)).await else {
+            let Some(open_result) = unless_stopped(&self.stop_consumers, spec.open(&client)).await else {
                 return Ok(());
             };
-            let failure = match opened {
+            let error = match open_result {
                 Ok(mut consumer) => {
                     on_connect();
                     match self.receive(topic, generation, &mut consumer).await {
@@ -196,7 +196,7 @@ impl DemoTraffic {
                 }
                 Err(error) => error,
             };
-            match failure {
+            match error {
                 ConnectError::Transient(_) => sleep(RETRY_INTERVAL).await,
                 ConnectError::Fatal(error) => return Err(error),
             }
@@ -266,7 +266,7 @@ pub(super) fn rest_path(kind: MessageKind) -> &'static str {
     }
 }
 
-fn body((device, time_ms): MessageKey, kind: MessageKind) -> Value {
+fn message_body((device, time_ms): MessageKey, kind: MessageKind) -> Value {
     let mut body = json!({
         "source": {"id": device.to_string()},
         "type": type_name(kind),
@@ -294,8 +294,8 @@ fn body((device, time_ms): MessageKey, kind: MessageKind) -> Value {
 fn parse_frame(topic: DemoTopic, frame: &ParsedFrame<'_>) -> (Option<MessageKey>, bool) {
     let Ok(body) = serde_json::from_str::<Value>(frame.body) else { return (None, false) };
     let device = body["source"]["id"].as_str().and_then(|id| id.parse().ok());
-    let time = body["time"].as_str().and_then(|text| timestamps::parse(text).ok());
+    let time_ms = body["time"].as_str().and_then(|text| timestamps::parse(text).ok());
     let is_transformed = topic != DemoTopic::Temperatures
         || (body.get(TEMPERATURE_FRAGMENT).is_some() && body.get(DEBUG_FRAGMENT).is_none());
-    (device.zip(time), is_transformed)
+    (device.zip(time_ms), is_transformed)
 }

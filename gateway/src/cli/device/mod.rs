@@ -62,7 +62,7 @@ async fn find_by_serial(client: &GatewayClient, serial: &str) -> Result<Option<S
     let mut path = Vec::new();
     ExternalId { kind: SERIAL_TYPE.into(), value: serial.into() }.push_path(&mut path);
     match client.get(&String::from_utf8_lossy(&path)).await {
-        Ok(found) => Ok(found["managedObject"]["id"].as_str().map(str::to_owned)),
+        Ok(response) => Ok(response["managedObject"]["id"].as_str().map(str::to_owned)),
         Err(error) if error.status() == Some(hyper::StatusCode::NOT_FOUND) => Ok(None),
         Err(error) => Err(error),
     }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::{find_by_serial, parse_serial, required_field};
-use crate::access::accounts::device_user;
+use crate::access::accounts::device_user_name;
 use crate::cli::client::{Error, GatewayClient};
 use crate::cli::output::{eprint, print};
 use crate::http::request::encode_path_segment;
@@ -43,7 +43,7 @@ pub(super) struct RegisterArgs {
 pub(super) async fn run(client: &GatewayClient, args: &RegisterArgs) -> anyhow::Result<()> {
     let serial = &args.serial;
     if args.owner_only {
-        let user = device_user(serial);
+        let user = device_user_name(serial);
         set_owner(client, serial, &user).await?.with_context(|| format!("there is no device {serial}"))?;
         return print(&[format!("{serial} belongs to {user}")]);
     }
@@ -78,7 +78,7 @@ pub(super) async fn run(client: &GatewayClient, args: &RegisterArgs) -> anyhow::
          --credentials to print them here)"
     ));
     wait_and_accept(client, serial, &path, args.security_token.as_deref()).await?;
-    let user = device_user(serial);
+    let user = device_user_name(serial);
     set_owner_or_warn(client, serial, &user).await;
     print(&[format!("accepted {serial}; its user is {user}")])
 }
@@ -119,11 +119,11 @@ async fn wait_and_accept(client: &GatewayClient, serial: &str, path: &str, token
     if let Some(token) = token {
         body["securityToken"] = json!(token);
     }
-    let accepted = client.put(path, &body).await;
-    if matches!(&accepted, Err(error) if error.status() == Some(StatusCode::UNPROCESSABLE_ENTITY)) {
-        return accepted.map(drop).context("--security-token must match the token that the device sent");
+    let result = client.put(path, &body).await;
+    if matches!(&result, Err(error) if error.status() == Some(StatusCode::UNPROCESSABLE_ENTITY)) {
+        return result.map(drop).context("--security-token must match the token that the device sent");
     }
-    Ok(accepted.map(drop)?)
+    Ok(result.map(drop)?)
 }
 
 /// Makes `user` the owner of the device's managed object. If another user owned it, the device's data would be refused.

@@ -51,15 +51,15 @@ pub(super) async fn run(client: &GatewayClient, args: &SendArgs) -> anyhow::Resu
             ConnectError::Fatal(error) => error,
         })?;
     }
-    let DeviceClient { mqtt, errors, .. } = device;
+    let DeviceClient { mqtt, error_count, .. } = device;
     mqtt.disconnect().await;
     if is_new {
         eprint(&format!("{} is a new device", args.serial));
     }
-    match errors {
+    match error_count {
         0 => Ok(()),
         1 => bail!("the gateway responded with an error"),
-        errors => bail!("the gateway responded with {errors} errors"),
+        error_count => bail!("the gateway responded with {error_count} errors"),
     }
 }
 
@@ -77,21 +77,21 @@ struct DeviceClient<'a> {
     mqtt: MqttClient,
     backoff: ClientBackoff,
     /// Number of error responses received.
-    errors: usize,
+    error_count: usize,
 }
 
 impl<'a> DeviceClient<'a> {
     async fn connect(client: &'a GatewayClient, serial: &str) -> Result<Self, ConnectError> {
         let client_id = format!("d:{serial}");
         let mqtt = connect_and_subscribe(client, &client_id).await?;
-        Ok(Self { client, client_id, mqtt, backoff: ClientBackoff::default(), errors: 0 })
+        Ok(Self { client, client_id, mqtt, backoff: ClientBackoff::default(), error_count: 0 })
     }
 
     /// Sends lines from standard input as they arrive, and prints responses in between. Reconnects if the gateway goes
     /// down, because the producer may not be able to repeat its lines.
     async fn send_lines(&mut self) -> anyhow::Result<()> {
-        let (lines, mut receiver) = mpsc::channel(MAX_BATCH_ROWS);
-        let reader = tokio::spawn(read_lines(lines));
+        let (sender, mut receiver) = mpsc::channel(MAX_BATCH_ROWS);
+        let reader = tokio::spawn(read_lines(sender));
         loop {
             let mut rows = Vec::new();
             tokio::select! {
@@ -151,7 +151,7 @@ impl<'a> DeviceClient<'a> {
         if message.topic == DOWNSTREAM_TOPIC.as_bytes() {
             return print(&[text]);
         }
-        self.errors += 1;
+        self.error_count += 1;
         eprint(&format!("{prefix}{text}"));
         Ok(())
     }
@@ -159,7 +159,7 @@ impl<'a> DeviceClient<'a> {
     async fn reconnect(&mut self, mut failure: ConnectError) -> anyhow::Result<()> {
         loop {
             let ConnectError::Transient(reason) = failure else { return Err(failure.into()) };
-            if self.backoff.is_first() {
+            if self.backoff.is_first_attempt() {
                 eprint(&format!("{reason}; trying again"));
             }
             sleep(self.backoff.next_delay()).await;
@@ -183,7 +183,7 @@ async fn connect_and_subscribe(client: &GatewayClient, client_id: &str) -> Resul
 }
 
 /// Forwards the non-empty lines of standard input.
-async fn read_lines(lines: mpsc::Sender<InputRow>) -> anyhow::Result<()> {
+async fn read_lines(sender: mpsc::Sender<InputRow>) -> anyhow::Result<()> {
     let mut input = BufReader::new(stdin());
     for number in 1.. {
         let mut text = Vec::new();
@@ -194,7 +194,7 @@ async fn read_lines(lines: mpsc::Sender<InputRow>) -> anyhow::Result<()> {
         if text.len() as u64 == MAX_LINE_BYTES {
             bail!("line {number} of standard input is too long: it has more than {MAX_LINE_BYTES} bytes");
         }
-        if !text.trim_ascii().is_empty() && lines.send(InputRow { number, text }).await.is_err() {
+        if !text.trim_ascii().is_empty() && sender.send(InputRow { number, text }).await.is_err() {
             break;
         }
     }

@@ -53,8 +53,9 @@ pub(crate) async fn run_try(gateway: &ClientArgs, name: &str, args: TryArgs, jso
     let TryArgs { bench: PluginFileArgs { file, settings, world, config }, version, subscription, last } = args;
     let lookup = client_with_plugin(gateway, name).await;
     // The name may be a mistyped file name.
-    let no_file = || format!("there is no file '{name}', and no plugin of that name could be found on the gateway");
-    let client = if file.is_file() { lookup? } else { lookup.with_context(no_file)? };
+    let not_found_context =
+        || format!("there is no file '{name}', and no plugin of that name could be found on the gateway");
+    let client = if file.is_file() { lookup? } else { lookup.with_context(not_found_context)? };
     ensure!(world.is_none() && config.is_none(), "--world and --config only apply to a plugin in a file");
     let messages = if subscription.is_some() { None } else { Some(read_samples()?) };
     let trial = TrialRequest { settings, messages, subscription: subscription.map(|id| id.to_string()), last };
@@ -80,11 +81,11 @@ async fn client_with_plugin(gateway: &ClientArgs, name: &str) -> anyhow::Result<
 
 /// Reads all samples from standard input.
 fn read_samples() -> anyhow::Result<Vec<Box<RawValue>>> {
-    let read = |sample: InputSample| {
+    let to_sample = |sample: InputSample| {
         samples::to_sample(&sample.text, &JsonLimits::default())
             .map_err(|error| anyhow!("{}: {error}", sample.location()))
     };
-    sample_input::from_stdin().map(|sample| sample.and_then(read)).collect()
+    sample_input::from_stdin().map(|sample| sample.and_then(to_sample)).collect()
 }
 
 /// The fields of the gateway's explanation that the command prints.
@@ -171,7 +172,7 @@ pub(crate) async fn explain(client: &GatewayClient, selector: &SubscriptionArgs,
     let messages = read_samples()?;
     ensure!(!messages.is_empty(), "standard input is empty: expected a message as JSON");
     let subscriptions = selector.resolve(client).await?;
-    let mut first = true;
+    let mut is_first = true;
     for message in &messages {
         for (id, heading) in &subscriptions {
             let response = post_for_text(client, &format!("/tidegate/v1/subscriptions/{id}/explain"), message).await?;
@@ -179,12 +180,12 @@ pub(crate) async fn explain(client: &GatewayClient, selector: &SubscriptionArgs,
                 print(&[response])?;
                 continue;
             }
-            let separator = (!std::mem::take(&mut first)).then(String::new);
-            let explained = serde_json::from_str::<ExplainResponse>(&response)?.lines();
+            let separator = (!std::mem::take(&mut is_first)).then(String::new);
+            let lines = serde_json::from_str::<ExplainResponse>(&response)?.lines();
             // Reasons quote the message, so strip any terminal escapes.
-            let explained =
-                explained.iter().map(|line| line.replace(|c: char| c.is_control() && !"\n\t".contains(c), "\u{fffd}"));
-            print(&separator.into_iter().chain(heading.clone()).chain(explained).collect::<Vec<_>>())?;
+            let lines =
+                lines.iter().map(|line| line.replace(|c: char| c.is_control() && !"\n\t".contains(c), "\u{fffd}"));
+            print(&separator.into_iter().chain(heading.clone()).chain(lines).collect::<Vec<_>>())?;
         }
     }
     Ok(())
@@ -220,8 +221,8 @@ impl ExplainResponse {
         if let Some(body) = &self.body {
             lines.push(format!("body: {body}"));
         }
-        let others = [("text", &self.text), ("base64", &self.base64)];
-        lines.extend(others.into_iter().filter_map(|(name, text)| Some(format!("{name}: {}", text.as_ref()?))));
+        let encoded_bodies = [("text", &self.text), ("base64", &self.base64)];
+        lines.extend(encoded_bodies.into_iter().filter_map(|(name, text)| Some(format!("{name}: {}", text.as_ref()?))));
         lines.extend(
             frames
                 .iter()
@@ -247,11 +248,11 @@ impl ExplainResponse {
     /// Describes what the topic's `onFull` policy would do, if the frames do not fit.
     fn full_topic_note(&self) -> Option<&'static str> {
         let policy = &self.topic["policy"];
-        let needed: usize = self.frames.iter().map(|frame| frame.bytes).sum();
-        let too_long = policy["quotaBytes"].as_u64().is_some_and(|quota| needed as u64 > quota);
+        let needed_bytes: usize = self.frames.iter().map(|frame| frame.bytes).sum();
+        let exceeds_quota = policy["quotaBytes"].as_u64().is_some_and(|quota| needed_bytes as u64 > quota);
         (!self.fits).then(|| match text(&policy["onFull"]) {
-            "evict-oldest" if !too_long => "its quota is full, so the oldest messages are evicted",
-            "park" if !too_long => "its quota is full, so the slowest consumers are parked",
+            "evict-oldest" if !exceeds_quota => "its quota is full, so the oldest messages are evicted",
+            "park" if !exceeds_quota => "its quota is full, so the slowest consumers are parked",
             _ => "its quota is full, so the request is refused with 500",
         })
     }

@@ -173,9 +173,9 @@ pub(crate) async fn run(args: PluginArgs) -> anyhow::Result<()> {
         PluginCommand::Download { name, version, out } => download(&client()?, &name, &version, out).await,
         PluginCommand::Release { name, version } => {
             let path = format!("{}/release", plugin_path(&name, version.as_deref()));
-            let released = client()?.upload(&path, "application/json", Bytes::new()).await?;
-            let rows = field_lines(&released);
-            show(released, rows)
+            let response = client()?.upload(&path, "application/json", Bytes::new()).await?;
+            let rows = field_lines(&response);
+            show(response, rows)
         }
         PluginCommand::Try(args) => match args.gateway_plugin_name() {
             Some(name) => {
@@ -236,8 +236,8 @@ async fn download(client: &GatewayClient, name: &str, version: &str, out: Option
     // Use the version number, because `latest` may have changed since the first request.
     let path = format!("{}/wasm", plugin_path(name, Some(&cell(&version["version"]))));
     client.download(Method::GET, &path, Bytes::new(), &mut body).await?;
-    let written = File::create_new(&out).and_then(|mut file| file.write_all(&body));
-    written.with_context(|| format!("cannot write {}", out.display()))
+    let result = File::create_new(&out).and_then(|mut file| file.write_all(&body));
+    result.with_context(|| format!("cannot write {}", out.display()))
 }
 
 /// One row per version, or a single row for a built-in plugin, which has no versions.

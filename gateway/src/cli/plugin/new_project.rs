@@ -78,8 +78,8 @@ fn write_project(directory: &Path, name: &str, language: TemplateLanguage, world
     };
     for (path, text) in template_files(language, world) {
         let path: PathBuf = directory.join(fill(path));
-        let written = path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(&path, fill(text)));
-        written.with_context(|| format!("cannot write {}", path.display()))?;
+        let result = path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(&path, fill(text)));
+        result.with_context(|| format!("cannot write {}", path.display()))?;
     }
     Ok(())
 }

@@ -97,32 +97,32 @@ pub(super) async fn run_try(args: TryArgs) -> anyhow::Result<()> {
          alone affects no subscription"
     );
     let sandbox = LocalSandbox::open(&args.bench).await?;
-    let mut trials = sandbox.configure(args.bench.settings.as_deref().map_or(EMPTY_SETTINGS, RawValue::get)).await?;
+    let mut runner = sandbox.configure(args.bench.settings.as_deref().map_or(EMPTY_SETTINGS, RawValue::get)).await?;
     let limits = json_limits(&sandbox.config);
-    let mut tally = VerdictCounts::new(sandbox.plugin.world());
+    let mut verdicts = VerdictCounts::new(sandbox.plugin.world());
     for sample in sample_input::from_stdin() {
-        let read = sample.and_then(|sample| {
+        let parsed = sample.and_then(|sample| {
             let message = samples::parse_message_or_body(&sandbox.tenant, sample.text.as_bytes(), &limits);
             message
                 .map(|message| (message, sample.line, sample.element))
                 .map_err(|error| anyhow!("{}: {error}", sample.location()))
         });
         // On an invalid sample, still summarise the earlier ones.
-        let (message, line, element) = read.inspect_err(|_| eprint(&tally.to_string()))?;
-        let outcome = TrialOutcome::from_trial(&trials.run(Arc::new(message)).await?);
-        tally.count(&outcome);
+        let (message, line, element) = parsed.inspect_err(|_| eprint(&verdicts.to_string()))?;
+        let outcome = TrialOutcome::from_trial(&runner.run(Arc::new(message)).await?);
+        verdicts.count(&outcome);
         print(&[serde_json::to_string(&OutcomeLine { line, element, outcome })?])?;
     }
-    print_summary(&tally, trials.finish().await?.map(|fault| BatchFault { fault }))
+    print_summary(&verdicts, runner.finish().await?.map(|fault| BatchFault { fault }))
 }
 
 /// Prints the summary on standard error.
 ///
 /// # Errors
 /// Fails if the plugin failed on a message, or on the batch of all messages.
-pub(crate) fn print_summary(tally: &VerdictCounts, batch: Option<BatchFault>) -> anyhow::Result<()> {
-    eprint(&tally.to_string());
-    match (tally.faults(), batch) {
+pub(crate) fn print_summary(verdicts: &VerdictCounts, batch: Option<BatchFault>) -> anyhow::Result<()> {
+    eprint(&verdicts.to_string());
+    match (verdicts.faults(), batch) {
         (0, None) => Ok(()),
         (0, Some(BatchFault { fault })) => bail!("the plugin fails on the same messages in a batch: {fault}"),
         (1, _) => bail!("the plugin failed on 1 message"),
@@ -145,7 +145,7 @@ pub(super) async fn check(args: PluginCheckArgs) -> anyhow::Result<Value> {
         "imports": sandbox.plugin.imports(),
     });
     match sandbox.try_configure(settings.as_deref().map_or(EMPTY_SETTINGS, RawValue::get)).await {
-        Ok(trials) => report["interest"] = json!(trials.interest()),
+        Ok(runner) => report["interest"] = json!(runner.interest()),
         // Report this without failing, as an upload without settings does.
         Err(PluginError::Settings(text)) if settings.is_none() => report["configure"] = String::from(text).into(),
         Err(error) => return Err(to_rejection(error)),
@@ -170,11 +170,11 @@ impl LocalSandbox {
         let config = Config::load(config.as_deref(), env::vars())?;
         let body = fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
         let source = plugin_source(detect_language(file), *world, &body)?;
-        let (cache, temporary) = match user_cache_dir() {
+        let (cache, temp_dir) = match user_cache_dir() {
             Some(cache) => (cache, None),
             None => TempDir::new().map(|dir| (dir.path().to_owned(), Some(dir)))?,
         };
-        let limits = PluginLimits { log_lines: u32::MAX, ..PluginLimits::from(&config) };
+        let limits = PluginLimits { log_lines_per_second: u32::MAX, ..PluginLimits::from(&config) };
         let compiler = Compiler::Child(executable_path().context("cannot find the tidegate binary")?);
         let builtin_dir = config.plugins.builtin_dir.clone();
         let start = move || Plugins::start(&limits, &compiler, &cache, builtin_dir.as_deref());
@@ -182,14 +182,14 @@ impl LocalSandbox {
         let tenant = Tenant::from(DEFAULT_TENANT);
         let name = file.file_stem().unwrap_or_default().to_string_lossy();
         let id = PluginId { tenant: Some(tenant.clone()), name: (&*name).into(), version: 1 };
-        let loaded = wait_until_loaded(detect_language(file), plugins.load(id, source)).await;
+        let load_result = wait_until_loaded(detect_language(file), plugins.load(id, source)).await;
         // Do not keep the compiled code: the author's next build will have a different digest.
         plugins.remove_compiled(&digest(&body)).await;
-        let plugin = loaded.map_err(to_rejection)?;
+        let plugin = load_result.map_err(to_rejection)?;
         if let Some(world) = world.filter(|world| *world != plugin.world()) {
             bail!("--world is '{}', but the component is for the world '{}'", world.name(), plugin.world().name());
         }
-        Ok(Self { plugins, plugin, body, tenant, config, _cache: temporary })
+        Ok(Self { plugins, plugin, body, tenant, config, _cache: temp_dir })
     }
 
     async fn configure(&self, settings: &str) -> anyhow::Result<TrialRunner> {

@@ -184,19 +184,19 @@ impl<R: BufRead> Iterator for JsonSplitter<R> {
 
 /// Returns the bracket depth after `line`.
 fn depth_after(line: &str, mut depth: usize) -> usize {
-    let (mut quoted, mut escaped) = (false, false);
+    let (mut in_string, mut escaped) = (false, false);
     for byte in line.bytes() {
         match byte {
             _ if escaped => escaped = false,
-            b'\\' if quoted => escaped = true,
-            b'"' => quoted = !quoted,
-            b'{' | b'[' if !quoted => depth += 1,
-            b'}' | b']' if !quoted => depth = depth.saturating_sub(1),
+            b'\\' if in_string => escaped = true,
+            b'"' => in_string = !in_string,
+            b'{' | b'[' if !in_string => depth += 1,
+            b'}' | b']' if !in_string => depth = depth.saturating_sub(1),
             _ => {}
         }
     }
     // A JSON string cannot span lines, so an unterminated one ends the text.
-    if quoted { 0 } else { depth }
+    if in_string { 0 } else { depth }
 }
 
 #[cfg(test)]

@@ -15,20 +15,20 @@ const DAMAGE_MARKER: &str = "damage-found";
 const WILL_RECOVER: &str = "the database is damaged; the next start will recover it (store.recover_at_start)";
 
 /// Opens the store and logs any data loss.
-pub(super) async fn open(data: &Path, config: &config::StoreConfig) -> anyhow::Result<Store> {
-    let marker = data.join(DAMAGE_MARKER);
+pub(super) async fn open(data_dir: &Path, config: &config::StoreConfig) -> anyhow::Result<Store> {
+    let marker = data_dir.join(DAMAGE_MARKER);
     // Recovery also saves the commits that follow a damaged WAL frame. With durability `second`, such frames are normal
     // after a power cut.
-    let is_suspect = || marker.exists() || config.durability == Durability::Commit && store::has_damaged_log(data);
-    let mut recovered = config.recover_at_start && is_suspect() && recover(data).await?;
-    let mut store = match Store::open(data, config).await {
+    let is_suspect = || marker.exists() || config.durability == Durability::Commit && store::has_damaged_wal(data_dir);
+    let mut recovered = config.recover_at_start && is_suspect() && recover(data_dir).await?;
+    let mut store = match Store::open(data_dir, config).await {
         // An interrupted recovery leaves no database.
         Err(error @ (StoreError::Damaged(_) | StoreError::Lost)) if config.recover_at_start => {
             tracing::error!(%error, "recovering the database, because store.recover_at_start is set");
-            recovered |= recover(data).await?;
-            Store::open(data, config).await?
+            recovered |= recover(data_dir).await?;
+            Store::open(data_dir, config).await?
         }
-        opened => opened?,
+        result => result?,
     };
     let _ = fs::remove_file(marker);
     if recovered {
@@ -41,20 +41,20 @@ pub(super) async fn open(data: &Path, config: &config::StoreConfig) -> anyhow::R
 }
 
 /// Recovers the database. Returns `false` if it turns out to be intact, for example after a transient read error.
-async fn recover(data: &Path) -> anyhow::Result<bool> {
-    let report = store::recover(data, |step| tracing::info!("recovery: {step}")).await;
+async fn recover(data_dir: &Path) -> anyhow::Result<bool> {
+    let report = store::recover(data_dir, |step| tracing::info!("recovery: {step}")).await;
     let report = report.context("it is damaged and could not be recovered")?;
     report.to_string().lines().filter(|line| !line.is_empty()).for_each(|line| tracing::warn!("recovery: {line}"));
     Ok(!matches!(report, RecoveryReport::Intact))
 }
 
 /// With `recover_at_start`, resolves once damage is found, with the error that the gateway should exit with.
-pub(super) async fn needs_recovery(data: &Path, recover_at_start: bool) -> anyhow::Error {
+pub(super) async fn wait_for_damage(data_dir: &Path, recover_at_start: bool) -> anyhow::Error {
     if recover_at_start {
-        store::damage_found().await;
+        store::wait_for_damage().await;
         // If the marker cannot be written, a restart would not help, and this process can still deliver the readable
         // data.
-        if request_recovery(data) {
+        if request_recovery(data_dir) {
             return anyhow!(WILL_RECOVER);
         }
     }
@@ -62,16 +62,20 @@ pub(super) async fn needs_recovery(data: &Path, recover_at_start: bool) -> anyho
 }
 
 /// Requests recovery if startup failed on damage after opening the database, while loading topics, users or devices.
-pub(super) fn after_failed_start(error: anyhow::Error, data: &Path, recover_at_start: bool) -> anyhow::Error {
+pub(super) fn request_recovery_if_damaged(
+    error: anyhow::Error,
+    data_dir: &Path,
+    recover_at_start: bool,
+) -> anyhow::Error {
     let is_damaged = matches!(store::read_fault(), Some(ReadFault::Damaged(_)));
     let recovery_failed = error.downcast_ref::<RecoverError>().is_some();
-    if recover_at_start && is_damaged && !recovery_failed && request_recovery(data) {
+    if recover_at_start && is_damaged && !recovery_failed && request_recovery(data_dir) {
         return error.context(WILL_RECOVER);
     }
     error
 }
 
-fn request_recovery(data: &Path) -> bool {
-    let created = File::create(data.join(DAMAGE_MARKER));
-    created.inspect_err(|error| tracing::error!(%error, "cannot mark the damaged database for recovery")).is_ok()
+fn request_recovery(data_dir: &Path) -> bool {
+    let result = File::create(data_dir.join(DAMAGE_MARKER));
+    result.inspect_err(|error| tracing::error!(%error, "cannot mark the damaged database for recovery")).is_ok()
 }

@@ -20,9 +20,9 @@ pub(super) struct FirstAdmin {
 
 /// Takes the password from `TIDEGATE_ADMIN_PASSWORD`, or generates one.
 pub(super) async fn create_first_admin() -> anyhow::Result<FirstAdmin> {
-    let given = std::env::var("TIDEGATE_ADMIN_PASSWORD").ok().filter(|password| !password.is_empty());
-    let generated = if given.is_none() { Some(generate_password()) } else { None };
-    let password = given.or_else(|| generated.clone()).unwrap_or_default();
+    let from_env = std::env::var("TIDEGATE_ADMIN_PASSWORD").ok().filter(|password| !password.is_empty());
+    let generated = if from_env.is_none() { Some(generate_password()) } else { None };
+    let password = from_env.or_else(|| generated.clone()).unwrap_or_default();
     let hash =
         tokio::task::spawn_blocking(move || hash_password(&password)).await?.context("TIDEGATE_ADMIN_PASSWORD")?;
     let tenant = DEFAULT_TENANT.into();
@@ -33,8 +33,8 @@ pub(super) async fn create_first_admin() -> anyhow::Result<FirstAdmin> {
 }
 
 pub(super) async fn store_admin(app: &AdminState, admin: Account) -> anyhow::Result<()> {
-    app.writer.commit_rows(vec![admin.insert()]).await?;
-    Ok(app.auth.put(admin.row)?)
+    app.writer.commit_rows(vec![admin.insert_statement()]).await?;
+    Ok(app.auth.put_user(admin.row)?)
 }
 
 /// Writes the administrator's login in a form that `export $(cat FILE)` accepts. Only the gateway's user and root can
@@ -62,13 +62,13 @@ pub(super) fn write_login_file(file: &Path, url: &str, password: &str) -> anyhow
 pub(super) fn print_banner(
     url: &str,
     mqtt_line: &str,
-    data: &Path,
+    data_dir: &Path,
     first_password: Option<&str>,
     login_file: Option<&Path>,
 ) -> io::Result<()> {
     let mut out = io::stdout().lock();
     let version = env!("CARGO_PKG_VERSION");
-    writeln!(out, "Tidegate {version} serves {url} with its data in {}", data.display())?;
+    writeln!(out, "Tidegate {version} serves {url} with its data in {}", data_dir.display())?;
     writeln!(out, "{mqtt_line}")?;
     if let (Some(_), Some(file)) = (first_password, login_file) {
         let file = file.display();

@@ -62,9 +62,9 @@ impl Listeners {
             listeners.https = Some(bound.map_err(|error| listen_error(addr, "http.https_addr or --https", &error))?);
         }
         if let Some(addr) = mqtts_addr {
-            let clients = listeners.client_cas.clone().map(|clients| clients as Arc<dyn ClientCertVerifier>);
+            let verifier = listeners.client_cas.clone().map(|verifier| verifier as Arc<dyn ClientCertVerifier>);
             let certificate = listeners.certificate.clone();
-            let tls = certificate.map(|certificate| tls::mqtt_acceptor(certificate, clients));
+            let tls = certificate.map(|certificate| tls::mqtt_acceptor(certificate, verifier));
             let bound = MqttListener::bind(addr, tls).await;
             listeners.mqtts = Some(bound.map_err(|error| listen_error(addr, "mqtt.mqtts_addr or --mqtts", &error))?);
         }
@@ -79,12 +79,12 @@ impl Listeners {
     }
 
     /// The URL to show to the user. With only HTTPS, prefers the public URL, whose host name matches the certificate.
-    pub(super) fn url(&self, public: Option<&str>) -> String {
-        match (&self.http, &self.https, public) {
-            (Some(http), ..) => format!("http://{}", local_addr(http.addr)),
-            (None, _, Some(public)) => public.trim_end_matches('/').to_owned(),
+    pub(super) fn url(&self, public_url: Option<&str>) -> String {
+        match (&self.http, &self.https, public_url) {
+            (Some(http), ..) => format!("http://{}", to_connectable_addr(http.addr)),
+            (None, _, Some(public_url)) => public_url.trim_end_matches('/').to_owned(),
             (None, https, None) => {
-                https.as_ref().map_or_else(String::new, |https| format!("https://{}", local_addr(https.addr)))
+                https.as_ref().map_or_else(String::new, |https| format!("https://{}", to_connectable_addr(https.addr)))
             }
         }
     }
@@ -111,9 +111,13 @@ impl Listeners {
 
     /// Lists the listeners as in `http 127.0.0.1:8080`, and notes if the default MQTT port was taken.
     pub(super) fn summary(&self, configured: Option<ListenAddr>) -> String {
-        let missing =
+        let missing_mqtt_note =
             (self.mqtt.is_none() && configured.is_none()).then(|| format!("no mqtt: {DEFAULT_MQTT_ADDR} was in use"));
-        self.addresses().map(|(name, addr)| format!("{name} {addr}")).chain(missing).collect::<Vec<_>>().join(", ")
+        self.addresses()
+            .map(|(name, addr)| format!("{name} {addr}"))
+            .chain(missing_mqtt_note)
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 
     fn addresses(&self) -> impl Iterator<Item = (&'static str, SocketAddr)> {
@@ -127,10 +131,10 @@ impl Listeners {
     }
 
     /// The TLS ports to advertise to clients. A non-zero `mqtts` overrides the bound MQTT port.
-    pub(super) fn tls_ports(&self, mqtts: u16) -> TlsPorts {
-        let bound = self.mqtts.as_ref().map(|listener| listener.addr.port());
-        let mqtts = if mqtts == 0 { bound } else { Some(mqtts) };
-        TlsPorts { https: self.https.as_ref().map(|listener| listener.addr.port()), mqtts }
+    pub(super) fn tls_ports(&self, mqtts_port: u16) -> TlsPorts {
+        let bound_port = self.mqtts.as_ref().map(|listener| listener.addr.port());
+        let mqtts_port = if mqtts_port == 0 { bound_port } else { Some(mqtts_port) };
+        TlsPorts { https: self.https.as_ref().map(|listener| listener.addr.port()), mqtts: mqtts_port }
     }
 
     /// Serves on all listeners until `stop` is cancelled and in-flight requests have completed.
@@ -139,7 +143,7 @@ impl Listeners {
         handlers: HttpHandlers,
         mqtt: MqttServer,
         limits: ConnectionLimits,
-        unsent: ResponseBudget,
+        response_budget: ResponseBudget,
         stop: CancellationToken,
     ) {
         tokio::spawn(supervised(
@@ -148,7 +152,7 @@ impl Listeners {
         ));
         let serve = async |listener: Option<HttpListener>| {
             if let Some(listener) = listener {
-                listener.serve(handlers.clone(), limits, unsent.clone(), stop.clone()).await;
+                listener.serve(handlers.clone(), limits, response_budget.clone(), stop.clone()).await;
             }
         };
         let serve_mqtt = async |listener: Option<MqttListener>| {
@@ -174,7 +178,7 @@ fn listen_error(addr: SocketAddr, settings: &str, error: &io::Error) -> anyhow::
 }
 
 /// The address at which clients on this machine reach a listener.
-fn local_addr(addr: SocketAddr) -> SocketAddr {
+fn to_connectable_addr(addr: SocketAddr) -> SocketAddr {
     let ip = match addr.ip() {
         IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
         IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Ipv6Addr::LOCALHOST.into(),
@@ -244,19 +248,19 @@ async fn reload_on_hangup(
 }
 
 async fn reload_certificates(certificate: Arc<ServerCertificate>, client_cas: Option<Arc<ClientCaVerifier>>) {
-    let read = tokio::task::spawn_blocking(move || {
+    let reload_task = tokio::task::spawn_blocking(move || {
         log_reload("the certificate", certificate.reload());
-        if let Some(clients) = client_cas {
-            log_reload("mqtt.client_ca", clients.reload());
+        if let Some(verifier) = client_cas {
+            log_reload("mqtt.client_ca", verifier.reload());
         }
     });
-    if let Err(error) = read.await {
+    if let Err(error) = reload_task.await {
         tracing::error!(%error, "cannot reload the certificates");
     }
 }
 
-fn log_reload(subject: &str, reloaded: anyhow::Result<()>) {
-    match reloaded {
+fn log_reload(subject: &str, result: anyhow::Result<()>) {
+    match result {
         Ok(()) => tracing::info!("{subject} was reloaded"),
         Err(error) => tracing::error!("{subject} was not reloaded: {error:#}"),
     }
@@ -273,7 +277,7 @@ mod tests {
         for (bound, local) in
             [("0.0.0.0:8080", "127.0.0.1:8080"), ("[::]:1", "[::1]:1"), ("192.0.2.7:8443", "192.0.2.7:8443")]
         {
-            assert_eq!(local_addr(bound.parse().unwrap()).to_string(), local);
+            assert_eq!(to_connectable_addr(bound.parse().unwrap()).to_string(), local);
         }
     }
 

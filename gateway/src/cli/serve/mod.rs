@@ -16,10 +16,10 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use self::first_start::{print_banner, store_admin, write_login_file};
 use self::listeners::Listeners;
-use self::startup::{StartedGateway, build};
+use self::startup::{StartedGateway, start_components};
 use self::systemd::StartupGuard;
 use crate::admin::plugins::canary;
-use crate::admin::{AdminState, full_topic_alarms, routes, store_usage};
+use crate::admin::{AdminState, full_topic_alarms, routes, store_forecast};
 use crate::base::config::{Config, ListenAddr, NgsiAuth};
 use crate::base::current_process::environment;
 use crate::base::data_dir::{self, describe_data_dir, lock};
@@ -30,7 +30,7 @@ use crate::cumulocity::error::ApiError;
 use crate::cumulocity::inventory::availability::silence;
 use crate::cumulocity::mqtt::{CumulocitySessionFactory, remove_temporary_consumers};
 use crate::cumulocity::notifications::startup::load_plugins;
-use crate::cumulocity::routes::shortcuts;
+use crate::cumulocity::routes::fast_routes;
 use crate::dsh;
 use crate::http::accept::ConnectionLimits;
 use crate::http::response_budget::ResponseBudget;
@@ -109,20 +109,21 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
         min_response_bytes_per_second: config.limits.answer_bytes_per_second,
         dead_peer_timeout: Duration::from_secs(config.consumer.dead_seconds),
     };
-    let unsent = ResponseBudget::new(config.limits.unsent_bytes, |problem| ApiError::from(problem).into_response());
+    let response_budget =
+        ResponseBudget::new(config.limits.unsent_bytes, |problem| ApiError::from(problem).into_response());
     let url = listeners.url(config.http.public_url.as_deref());
     let base_url = config.http.public_url.as_deref().unwrap_or(&url).trim_end_matches('/').to_owned();
-    let (ready, mqtt) = (listeners.ready_json(), listeners.mqtt_banner_line(config.mqtt.addr));
+    let (addresses, mqtt_line) = (listeners.ready_json(), listeners.mqtt_banner_line(config.mqtt.addr));
     let (ports, summary) = (listeners.tls_ports(config.dsh.mqtts_port), listeners.summary(config.mqtt.addr));
     let recover_at_start = config.store.recover_at_start;
     let StartedGateway { app, mut writer, first_admin, pending_subscriptions } =
-        match build(config, &args.data, metrics, ports, summary).await {
+        match start_components(config, &args.data, metrics, ports, summary).await {
             Ok(gateway) => gateway,
-            Err(error) => return Err(database::after_failed_start(error, &args.data, recover_at_start)),
+            Err(error) => return Err(database::request_recovery_if_damaged(error, &args.data, recover_at_start)),
         };
-    let loading =
+    let load_task =
         tokio::spawn(supervised("plugin loading", load_plugins(app.cumulocity.clone(), pending_subscriptions)));
-    if tokio::time::timeout(PLUGIN_LOAD_TIMEOUT, loading).await.is_err() {
+    if tokio::time::timeout(PLUGIN_LOAD_TIMEOUT, load_task).await.is_err() {
         tracing::warn!("plugins are still being loaded; their messages are held until then");
     }
     // Show the password before storing it, so that a failure cannot leave an account whose password was never shown.
@@ -130,40 +131,45 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     if let (Some(password), Some(file)) = (password, &args.login_file) {
         write_login_file(file, &url, password)?;
     }
-    print_banner(&url, &mqtt, &args.data, password, args.login_file.as_deref())
+    print_banner(&url, &mqtt_line, &args.data, password, args.login_file.as_deref())
         .context("cannot write to standard output")?;
     if let Some(admin) = first_admin {
         store_admin(&app, admin.account).await?;
     }
 
     tokio::spawn(supervised("full topic alarms", full_topic_alarms::run(app.cumulocity.clone(), base_url.clone())));
-    tokio::spawn(supervised("device availability", unavailability::watch(app.cumulocity.clone(), base_url.clone())));
-    app.consumers.spawn(supervised("device silence", silence::track_across_restarts(app.cumulocity.clone())));
-    tokio::spawn(supervised("store growth", store_usage::record_growth(app.cumulocity.clone())));
+    tokio::spawn(supervised(
+        "device availability",
+        unavailability::monitor_availability(app.cumulocity.clone(), base_url.clone()),
+    ));
+    app.tasks.spawn(supervised("device silence", silence::track_across_restarts(app.cumulocity.clone())));
+    tokio::spawn(supervised("store growth", store_forecast::record_growth(app.cumulocity.clone())));
     tokio::spawn(supervised("canaries", canary::roll_back_failing_canaries(app.clone())));
     app.ngsi.start();
     let stop = app.dsh.closing.clone();
     let router = routes::router(&app);
     remove_temporary_consumers(&app.cumulocity).await;
-    let clients = CumulocitySessionFactory::new(app.cumulocity.clone(), app.clone(), router.clone(), base_url);
-    let mqtt = mqtt::MqttServer::new(
-        vec![Box::new(dsh::mqtt::DshSessionFactory(app.dsh.clone())), Box::new(clients)],
+    let device_sessions = CumulocitySessionFactory::new(app.cumulocity.clone(), app.clone(), router.clone(), base_url);
+    let mqtt_server = mqtt::MqttServer::new(
+        vec![Box::new(dsh::mqtt::DshSessionFactory(app.dsh.clone())), Box::new(device_sessions)],
         limits.head_timeout,
     );
-    let router = router.merge(mqtt::websocket::router(mqtt.clone(), ApiError::from));
-    let handlers = HttpHandlers { router, fast_routes: shortcuts(&app.cumulocity).into() };
-    let serving =
-        tokio::spawn(supervised("listeners", listeners.serve(handlers, mqtt.clone(), limits, unsent, stop.clone())));
-    tracing::info!(addresses = %ready, profile = ?app.config.limits.profile, "serving");
+    let router = router.merge(mqtt::websocket::router(mqtt_server.clone(), ApiError::from));
+    let handlers = HttpHandlers { router, fast_routes: fast_routes(&app.cumulocity).into() };
+    let listener_task = tokio::spawn(supervised(
+        "listeners",
+        listeners.serve(handlers, mqtt_server.clone(), limits, response_budget, stop.clone()),
+    ));
+    tracing::info!(addresses = %addresses, profile = ?app.config.limits.profile, "serving");
     if let Some(file) = &args.ready_file {
-        write_ready_file(file, &ready)?;
+        write_ready_file(file, &addresses)?;
     }
-    startup.ready(&format!("Serves {url}"));
+    startup.notify_ready(&format!("Serves {url}"));
     tokio::spawn(supervised("watchdog", systemd::run_watchdog(app.writer.clone())));
 
     tokio::select! {
         () = signals.wait() => {}
-        error = database::needs_recovery(&args.data, recover_at_start) => return Err(error),
+        error = database::wait_for_damage(&args.data, recover_at_start) => return Err(error),
         // The writer only exits by itself when the state of the disk is no longer known.
         result = &mut writer => return result?.map_err(Into::into),
     }
@@ -175,7 +181,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     }
     stop.cancel();
     let stopped = tokio::select! {
-        stopped = shut_down(&app, serving, mqtt, writer) => stopped,
+        stopped = shut_down(&app, listener_task, mqtt_server, writer) => stopped,
         () = signals.wait() => bail!("shutdown was aborted by a second signal"),
     };
     stopped?;
@@ -199,19 +205,19 @@ fn check_unauthenticated_ngsi(config: &Config) -> anyhow::Result<()> {
 /// Shuts down along the message path: producers, in-flight batches, consumers, then the database.
 async fn shut_down(
     app: &AdminState,
-    serving: tokio::task::JoinHandle<()>,
-    mqtt: mqtt::MqttServer,
+    listener_task: tokio::task::JoinHandle<()>,
+    mqtt_server: mqtt::MqttServer,
     writer: tokio::task::JoinHandle<Result<(), StoreError>>,
 ) -> anyhow::Result<()> {
     // Do this first, because some requests are waiting for a release of held messages.
     app.pipeline.stop_releases();
-    tokio::join!(serving, mqtt.stop()).0?;
+    tokio::join!(listener_task, mqtt_server.stop()).0?;
     app.ngsi.flush().await;
     app.pipeline.drain().await;
     app.dsh.streams.flush().await;
     app.stopping.cancel();
-    app.consumers.close();
-    if tokio::time::timeout(CONSUMER_CLOSE_TIMEOUT, app.consumers.wait()).await.is_err() {
+    app.tasks.close();
+    if tokio::time::timeout(CONSUMER_CLOSE_TIMEOUT, app.tasks.wait()).await.is_err() {
         tracing::warn!("some consumers did not close in time");
     }
     app.writer.stop().await;
@@ -223,11 +229,11 @@ async fn shut_down(
 }
 
 /// Writes the file atomically, so that readers never see partial content.
-fn write_ready_file(file: &Path, ready: &serde_json::Value) -> anyhow::Result<()> {
+fn write_ready_file(file: &Path, addresses: &serde_json::Value) -> anyhow::Result<()> {
     let mut name = file.as_os_str().to_owned();
     name.push(".tmp");
     let temp_path = PathBuf::from(name);
-    fs::write(&temp_path, format!("{ready}\n"))
+    fs::write(&temp_path, format!("{addresses}\n"))
         .and_then(|()| fs::rename(&temp_path, file))
         .with_context(|| format!("cannot write the ready file {}", file.display()))
 }
@@ -237,9 +243,9 @@ fn write_ready_file(file: &Path, ready: &serde_json::Value) -> anyhow::Result<()
 fn raise_open_file_limit() {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-    let raised = getrlimit(Resource::RLIMIT_NOFILE)
+    let result = getrlimit(Resource::RLIMIT_NOFILE)
         .and_then(|(_, hard_limit)| setrlimit(Resource::RLIMIT_NOFILE, hard_limit, hard_limit));
-    if let Err(error) = raised {
+    if let Err(error) = result {
         tracing::warn!(%error, "cannot raise the open file limit");
     }
 }

@@ -28,7 +28,7 @@ use crate::base::telemetry;
 use crate::cumulocity::binaries::blob_store::BlobStore;
 use crate::cumulocity::inventory::availability::AvailabilityMonitor;
 use crate::cumulocity::inventory::managed_object;
-use crate::cumulocity::notifications::subscription_index::{SubscriptionIndex, selector};
+use crate::cumulocity::notifications::subscription_index::{SubscriptionIndex, build_selector};
 use crate::cumulocity::{self, notifications};
 use crate::dsh;
 use crate::dsh::access::AccessControl;
@@ -67,30 +67,35 @@ pub(super) struct StartedGateway {
     pub(super) pending_subscriptions: Vec<(Tenant, u64)>,
 }
 
-pub(super) async fn build(
+pub(super) async fn start_components(
     config: Config,
-    data: &Path,
+    data_dir: &Path,
     metrics: telemetry::MetricsExporter,
     ports: TlsPorts,
     listeners: String,
 ) -> anyhow::Result<StartedGateway> {
-    let clock = Clock::for_data_dir(data);
+    let clock = Clock::for_data_dir(data_dir);
     // Validate existing keys before writing anything, since a bad key aborts the start. Missing keys are created only
     // after the database, so that a key without a database reliably means that the database was lost.
-    KeyKind::ALL.into_iter().try_for_each(|kind| SigningKey::check(data, kind))?;
+    KeyKind::ALL.into_iter().try_for_each(|kind| SigningKey::check(data_dir, kind))?;
     if config.store.durability == Durability::Second {
         tracing::warn!("store.durability is second: a power cut loses what was stored in the last second");
     }
-    let open_error = || format!("the database in {} cannot be used", data.display());
+    let open_error = || format!("the database in {} cannot be used", data_dir.display());
     let Store { writer: mut write_connection, readers, long_reads, data_loss } =
-        database::open(data, &config.store).await.with_context(open_error)?;
-    let consumer_key = SigningKey::open(data, KeyKind::Consumer)?;
-    let login_key = SigningKey::open(data, KeyKind::Login)?;
+        database::open(data_dir, &config.store).await.with_context(open_error)?;
+    let consumer_key = SigningKey::open(data_dir, KeyKind::Consumer)?;
+    let login_key = SigningKey::open(data_dir, KeyKind::Login)?;
     let messaging_keys =
-        [SigningKey::open(data, KeyKind::MessagingRest)?, SigningKey::open(data, KeyKind::MessagingMqtt)?];
-    let plugins = start_plugins(&config, data);
-    let config::BacklogConfig { quota_bytes, ttl_seconds, tail_bytes, volatile_bytes } = config.backlog;
-    let backlog_limits = BacklogLimits { quota_bytes, ttl_seconds, tail_bytes, volatile_bytes };
+        [SigningKey::open(data_dir, KeyKind::MessagingRest)?, SigningKey::open(data_dir, KeyKind::MessagingMqtt)?];
+    let plugins = start_plugins(&config, data_dir);
+    let config::BacklogConfig {
+        quota_bytes,
+        ttl_seconds,
+        tail_bytes: cache_bytes,
+        volatile_bytes: non_persistent_quota_bytes,
+    } = config.backlog;
+    let backlog_limits = BacklogLimits { quota_bytes, ttl_seconds, cache_bytes, non_persistent_quota_bytes };
     let ledger = Ledger::load(&mut write_connection, readers.clone(), backlog_limits, clock.clone())
         .await
         .with_context(open_error)?;
@@ -107,8 +112,8 @@ pub(super) async fn build(
     let plugins = plugins.await??;
     quarantine_storage::load(&readers, &plugins).await?;
     let (subscription_index, routes) = (Arc::new(SubscriptionIndex::default()), Arc::new(RoutingTable::default()));
-    let subscriptions = routes.clone();
-    topics.set_gap_messages_callback(move |topic| subscriptions.requests_gap_messages(topic));
+    let callback_routes = routes.clone();
+    topics.set_gap_messages_callback(move |topic| callback_routes.requests_gap_messages(topic));
     let registry_limits =
         RegistryLimits { max_versions: config.plugins.versions_per_tenant, max_bytes: config.plugins.tenant_bytes };
     let registry = PluginRegistry::new(readers.clone(), writer.clone(), plugins.clone(), registry_limits);
@@ -118,7 +123,7 @@ pub(super) async fn build(
     let users = load_users(&readers).await?;
     let first_admin = if users.is_empty() { Some(create_first_admin().await?) } else { None };
     let pipeline_limits = PipelineLimits {
-        admission: config.limits.admission,
+        queue_capacity: config.limits.admission,
         frame_bytes: config.limits.frame_bytes,
         fan_out_messages: config.limits.fan_out_messages,
         fan_out_bytes: config.limits.fan_out_bytes,
@@ -126,7 +131,7 @@ pub(super) async fn build(
     let stopping = CancellationToken::new();
     tokio::spawn(supervised(
         "clock",
-        clock.clone().run_checkpoints(data.to_owned(), store::wal_path_in(data), stopping.clone()),
+        clock.clone().run_checkpoints(data_dir.to_owned(), store::wal_path_in(data_dir), stopping.clone()),
     ));
     let retention = RetentionTask::new(&config.retention, readers.clone(), writer.clone(), clock.clone());
     tokio::spawn(supervised("retention", retention.run(stopping.clone())));
@@ -143,31 +148,31 @@ pub(super) async fn build(
     let logs = SqliteLogs::open(readers.clone(), writer.clone(), clock.clone(), record_bytes, stopping.clone()).await?;
     let streams = Arc::new(StreamRegistry::load(&readers, writer.clone(), logs, config.dsh.latest_bytes).await?);
     let ngsi = Arc::new(NgsiTenantData::new(readers.clone(), writer.clone()));
-    let removal = TenantCleanup {
+    let tenant_cleanup = TenantCleanup {
         store: readers.clone(),
         writer: writer.clone(),
         topics: topics.clone(),
-        sources: inventory.clone(),
+        inventory_index: inventory.clone(),
         streams: streams.clone(),
         ngsi: ngsi.clone(),
         clock: clock.clone(),
     };
-    tokio::spawn(supervised("tenant removal", removal.run(stopping.clone())));
+    tokio::spawn(supervised("tenant removal", tenant_cleanup.run(stopping.clone())));
     let binaries = Arc::new(BlobStore::new(readers.clone(), writer.clone()));
     tokio::spawn(supervised("file cleanup", binaries.clone().run_cleanup(stopping.clone())));
-    let consumers = TaskTracker::new();
-    let pushes = PushManager::new(
+    let tasks = TaskTracker::new();
+    let push_manager = PushManager::new(
         &config,
         writer.clone(),
         bodies.clone(),
         clock.clone(),
         stopping.clone(),
-        consumers.clone(),
+        tasks.clone(),
         streams.clone(),
     )?;
-    pushes.resume(&readers).await?;
+    push_manager.resume(&readers).await?;
     let pipeline = Pipeline::new(
-        selector(subscription_index.clone(), inventory.clone(), config.limits.ancestors),
+        build_selector(subscription_index.clone(), inventory.clone(), config.limits.ancestors),
         routes.clone(),
         topics.clone(),
         bodies.clone(),
@@ -175,18 +180,18 @@ pub(super) async fn build(
         writer.clone(),
         pipeline_limits,
     );
-    let retries = HeldRetrier {
+    let held_retrier = HeldRetrier {
         routes: routes.clone(),
         topics: topics.clone(),
         pipeline: pipeline.clone(),
         writer: writer.clone(),
         max_backoff: Duration::from_secs(config.plugins.retry_seconds),
     };
-    tokio::spawn(supervised("held messages", retries.run(stopping.clone())));
+    tokio::spawn(supervised("held messages", held_retrier.run(stopping.clone())));
     // A request body waits for memory for at most a third of the request timeout.
     let body_budget =
         BodyBudget::new(2 * config.limits.bulk_bytes, Duration::from_secs(config.limits.request_seconds) / 3);
-    let core = SharedState {
+    let shared = SharedState {
         clock: clock.clone(),
         auth: Authenticator::new(users),
         login_tokens: LoginTokens::new(&login_key, clock.clone()),
@@ -203,18 +208,18 @@ pub(super) async fn build(
         writer,
         bodies,
         epochs: ConnectionEpochs::new(),
-        pushes,
+        push_manager,
         stopping,
-        consumers,
+        tasks,
         body_budget,
         config,
     };
-    let core = Arc::new(core);
-    let access = AccessControl::load(&core.config.dsh, &core.store, messaging_keys, ports, clock.clone()).await?;
-    let dsh = dsh::DshState { core: core.clone(), streams, access, closing: CancellationToken::new() };
-    let ngsi = ngsi::NgsiApp::load(core.clone(), &ngsi).await?;
+    let shared = Arc::new(shared);
+    let access = AccessControl::load(&shared.config.dsh, &shared.store, messaging_keys, ports, clock.clone()).await?;
+    let dsh = dsh::DshState { core: shared.clone(), streams, access, closing: CancellationToken::new() };
+    let ngsi = ngsi::NgsiApp::load(shared.clone(), &ngsi).await?;
     let cumulocity = cumulocity::App {
-        core,
+        shared,
         inventory,
         availability,
         object_locks: KeyedLocks::new(),
@@ -250,9 +255,9 @@ async fn compile_ahead(plugins: Plugins, stopping: CancellationToken) {
 }
 
 /// Loads the plugins in the background, compiling them on the first start.
-fn start_plugins(config: &Config, data: &Path) -> tokio::task::JoinHandle<anyhow::Result<Plugins>> {
+fn start_plugins(config: &Config, data_dir: &Path) -> tokio::task::JoinHandle<anyhow::Result<Plugins>> {
     let (limits, builtin_dir) = (PluginLimits::from(config), config.plugins.builtin_dir.clone());
-    let cache = data.join("plugin-cache");
+    let cache = data_dir.join("plugin-cache");
     tokio::task::spawn_blocking(move || {
         if let Some(dir) = builtin_dir.as_deref().filter(|dir| !dir.is_dir()) {
             bail!("plugins.builtin_dir: {} is not a directory", dir.display());

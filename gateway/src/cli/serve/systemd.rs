@@ -25,7 +25,7 @@ impl StartupGuard {
     }
 
     /// Reports that the listeners accept connections. `status` appears in `systemctl status`.
-    pub(super) fn ready(self, status: &str) {
+    pub(super) fn notify_ready(self, status: &str) {
         drop(self);
         notify(&[NotifyState::Ready, NotifyState::Status(status)]);
     }

@@ -11,17 +11,17 @@ use sqlx::{Row as _, SqliteExecutor};
 
 use crate::base::json::{InvalidInput, JsonField, JsonFields, JsonLimits};
 use crate::base::{json, timestamps};
-use crate::cumulocity::device_data::filter::{ObjectFilter, list_parameter, text_parameter};
+use crate::cumulocity::device_data::list_parameters::{ObjectFilter, list_parameter, text_parameter};
 use crate::cumulocity::device_data::merge::{UpdateRules, merge};
 use crate::cumulocity::device_data::object;
 use crate::cumulocity::device_data::object::{ApiNames, NewObject};
-use crate::cumulocity::device_data::stored::{StoredObject, body_column, id_column, text_column};
+use crate::cumulocity::device_data::table_mapping::{StoredObject, body_column, id_column, text_column};
 use crate::cumulocity::error::ApiError;
-use crate::cumulocity::fields::{check_name, missing_fields, push_decimal};
+use crate::cumulocity::fields::{check_name, missing_fields_error, push_decimal};
 use crate::cumulocity::paging::{QueryParameters, flag_or, parameter};
 
 /// The names that the API uses for alarms.
-pub const NAMES: ApiNames = ApiNames { one: "alarm", collection: "alarmcollection", many: "alarms" };
+pub const NAMES: ApiNames = ApiNames { singular: "alarm", collection: "alarmcollection", plural: "alarms" };
 /// The query parameters that filter alarms.
 pub const PARAMETERS: &[&str] = &[
     "source",
@@ -53,7 +53,7 @@ const PATH: &str = "/alarm/alarms/";
 /// Fields that only the gateway sets.
 const SERVER_FIELDS: [&str; 3] = ["count", "firstOccurrenceTime", "history"];
 /// Cumulocity OpenAPI: "A request will be rejected when non-modifiable properties are provided".
-const RULES: UpdateRules = UpdateRules {
+const UPDATE_RULES: UpdateRules = UpdateRules {
     ignored: &["id", "self", "source", "history"],
     immutable: &["type", "time", "creationTime", "lastUpdated", "count", "firstOccurrenceTime"],
     required: &["text", "status", "severity"],
@@ -81,7 +81,7 @@ pub struct Alarm {
     /// `time` of the last occurrence, in milliseconds since 1970.
     pub time_ms: i64,
     /// `time` of the first occurrence.
-    pub first_ms: i64,
+    pub first_occurrence_ms: i64,
     /// The number of occurrences.
     pub count: i64,
     /// Creation time, in milliseconds since 1970.
@@ -100,17 +100,17 @@ pub struct Alarm {
 ///
 /// # Errors
 /// Names the first invalid field, or all missing mandatory fields.
-pub fn parse(members: &JsonFields<'_>) -> Result<NewAlarm, InvalidInput> {
-    let client_fields = members.without(&SERVER_FIELDS);
+pub fn parse(fields: &JsonFields<'_>) -> Result<NewAlarm, InvalidInput> {
+    let client_fields = fields.without(&SERVER_FIELDS);
     let required = ["source", "type", "severity", "text", "time"];
     let mut object = object::parse(&client_fields, &required, check_field)?;
     let severity = parse_severity(client_fields.get("severity").unwrap_or_default())?;
     let status = match client_fields.get("status") {
         Some(raw) => parse_status_value(raw)?,
         None => {
-            let mut rest = object.rest.to_vec();
-            json::push_string_field("status", STATUSES[0], &mut rest);
-            object.rest = rest.into();
+            let mut rest = object.body.to_vec();
+            json::write_string_field("status", STATUSES[0], &mut rest);
+            object.body = rest.into();
             STATUSES[0]
         }
     };
@@ -121,18 +121,18 @@ pub fn parse(members: &JsonFields<'_>) -> Result<NewAlarm, InvalidInput> {
 ///
 /// # Errors
 /// See [`parse`].
-pub fn parse_upsert(members: &JsonFields<'_>, now_ms: i64) -> Result<NewAlarm, InvalidInput> {
-    let mut full = Vec::new();
-    for JsonField { name, raw } in members.iter().filter(|member| !json::is_null(member.raw)) {
-        json::push_field(name, raw, &mut full);
+pub fn parse_upsert(fields: &JsonFields<'_>, now_ms: i64) -> Result<NewAlarm, InvalidInput> {
+    let mut with_defaults = Vec::new();
+    for JsonField { name, raw } in fields.iter().filter(|field| !json::is_null(field.raw)) {
+        json::write_field(name, raw, &mut with_defaults);
     }
     for (name, default) in [("severity", "MAJOR"), ("text", ""), ("time", &*timestamps::format_ms(now_ms))] {
-        if members.get(name).is_none() {
-            json::push_string_field(name, default, &mut full);
+        if fields.get(name).is_none() {
+            json::write_string_field(name, default, &mut with_defaults);
         }
     }
     let unlimited = JsonLimits { depth: usize::MAX, fields: usize::MAX, elements: usize::MAX };
-    parse(&JsonFields::parse(&object::with_braces(&full), &unlimited)?)
+    parse(&JsonFields::parse(&object::with_braces(&with_defaults), &unlimited)?)
 }
 
 fn check_field(name: &str, raw: &str) -> Result<(), InvalidInput> {
@@ -155,7 +155,7 @@ fn parse_severity(raw: &str) -> Result<&'static str, InvalidInput> {
 pub(crate) fn parse_enum(raw: &str, field: &str, allowed: &[&'static str]) -> Result<&'static str, InvalidInput> {
     let text = json::string(raw, field)?;
     let error = || InvalidInput::new(field, format!("must be one of {}", allowed.join(", ")));
-    allowed.iter().copied().find(|word| *word == text).ok_or_else(error)
+    allowed.iter().copied().find(|value| *value == text).ok_or_else(error)
 }
 
 /// Parses the filter parameters. The first of a repeated parameter wins, and unknown parameters are ignored. Statuses
@@ -164,7 +164,8 @@ pub(crate) fn parse_enum(raw: &str, field: &str, allowed: &[&'static str]) -> Re
 /// # Errors
 /// Names the parameter with an invalid value.
 pub fn parse_filter(query: &QueryParameters<'_>) -> Result<ObjectFilter, ApiError> {
-    let words = |name| list_parameter(query, name).iter().map(|word| word.to_ascii_uppercase().into()).collect();
+    let upper_case_values =
+        |name| list_parameter(query, name).iter().map(|value| value.to_ascii_uppercase().into()).collect();
     // `type` is a comma-separated list, so it cannot express a type with a comma or with leading or trailing spaces.
     let kinds = match (text_parameter(query, "exactType")?, list_parameter(query, "type")) {
         (None, kinds) => kinds,
@@ -173,8 +174,8 @@ pub fn parse_filter(query: &QueryParameters<'_>) -> Result<ObjectFilter, ApiErro
     };
     Ok(ObjectFilter {
         kinds,
-        statuses: words("status"),
-        severities: words("severity"),
+        statuses: upper_case_values("status"),
+        severities: upper_case_values("severity"),
         resolved: parameter(query, "resolved").map(|_| flag_or(query, "resolved", true)),
         ..ObjectFilter::parse_with_children(query)?
     })
@@ -189,30 +190,30 @@ pub fn parse_bulk_status(body: &[u8], limits: &JsonLimits) -> Result<&'static st
     // go-c8y-cli sends `createdFrom` and `createdTo` in the body. Ignoring them would change more alarms than intended.
     const TIME_FILTERS: [&str; 6] =
         ["dateFrom", "dateTo", "createdFrom", "createdTo", "lastUpdatedFrom", "lastUpdatedTo"];
-    let members = JsonFields::parse(body, limits)?;
-    if let Some(name) = TIME_FILTERS.into_iter().find(|name| members.get(name).is_some()) {
+    let fields = JsonFields::parse(body, limits)?;
+    if let Some(name) = TIME_FILTERS.into_iter().find(|name| fields.get(name).is_some()) {
         return Err(InvalidInput::new(name, "must be a query parameter, not a field of the body"));
     }
-    members.get("status").map_or_else(|| Err(missing_fields(&[("status", false)])), parse_status_value)
+    fields.get("status").map_or_else(|| Err(missing_fields_error(&[("status", false)])), parse_status_value)
 }
 
 impl Alarm {
     /// Creates the stored form of a new alarm.
     #[must_use]
     pub fn new(id: u64, new: NewAlarm, now_ms: i64) -> Self {
-        let NewAlarm { object: NewObject { source, kind, time_ms, rest, .. }, status, severity } = new;
+        let NewAlarm { object: NewObject { source, kind, time_ms, body, .. }, status, severity } = new;
         Self {
             id,
             source,
             kind,
             time_ms,
-            first_ms: time_ms,
+            first_occurrence_ms: time_ms,
             count: 1,
             created_ms: now_ms,
             updated_ms: now_ms,
             status: status.into(),
             severity: severity.into(),
-            body: rest,
+            body,
         }
     }
 
@@ -222,14 +223,14 @@ impl Alarm {
     /// # Errors
     /// Only if the stored alarm is corrupt.
     pub fn with_occurrence(&self, new: &NewObject, now_ms: i64) -> Result<Self, InvalidInput> {
-        let (first_ms, count) = (self.first_ms.min(new.time_ms), self.count.saturating_add(1));
-        let after = Self { first_ms, count, updated_ms: now_ms, ..self.clone() };
+        let (first_occurrence_ms, count) = (self.first_occurrence_ms.min(new.time_ms), self.count.saturating_add(1));
+        let after = Self { first_occurrence_ms, count, updated_ms: now_ms, ..self.clone() };
         if new.time_ms <= self.time_ms {
             return Ok(after);
         }
-        let mut time = Vec::new();
-        json::write_string(&new.time, &mut time);
-        let body = self.with_field("time", String::from_utf8_lossy(&time))?;
+        let mut time_json = Vec::new();
+        json::write_string(&new.time, &mut time_json);
+        let body = self.with_field("time", String::from_utf8_lossy(&time_json))?;
         Ok(Self { time_ms: new.time_ms, body, ..after })
     }
 
@@ -269,15 +270,15 @@ impl Alarm {
     ///
     /// # Errors
     /// See [`Alarm::merge`].
-    pub fn upserted(
+    pub fn apply_upsert(
         &self,
-        members: &JsonFields<'_>,
+        fields: &JsonFields<'_>,
         increment_count: bool,
         now_ms: i64,
         limits: &JsonLimits,
         max_bytes: usize,
     ) -> Result<Option<Self>, InvalidInput> {
-        let after = self.merge_fields(&members.without(RULES.immutable), now_ms, limits, max_bytes)?;
+        let after = self.merge_fields(&fields.without(UPDATE_RULES.immutable), now_ms, limits, max_bytes)?;
         if !increment_count {
             return Ok(after);
         }
@@ -292,7 +293,7 @@ impl Alarm {
         limits: &JsonLimits,
         max_bytes: usize,
     ) -> Result<Option<Self>, InvalidInput> {
-        let changes = RULES.changes(patch)?;
+        let changes = UPDATE_RULES.collect_updates(patch)?;
         let (mut status, mut severity) = (self.status.clone(), self.severity.clone());
         for (name, raw) in &changes {
             match *name {
@@ -331,7 +332,7 @@ impl Alarm {
         out.extend_from_slice(b",\"count\":");
         push_decimal(self.count.cast_unsigned(), out);
         if self.count > 1 {
-            object::push_time("firstOccurrenceTime", self.first_ms, out);
+            object::push_time("firstOccurrenceTime", self.first_occurrence_ms, out);
         }
         // The gateway keeps no audit records.
         out.extend_from_slice(b",\"history\":{\"auditRecords\":[],\"self\":\"");
@@ -349,7 +350,7 @@ impl Alarm {
             self.source,
             self.kind,
             self.time_ms,
-            self.first_ms,
+            self.first_occurrence_ms,
             self.count,
             self.created_ms,
             self.updated_ms,
@@ -361,7 +362,7 @@ impl Alarm {
 }
 
 /// Inserts or updates alarms. Its only parameter is a JSON array of [`Alarm::to_row`] values.
-pub const REPLACE: &str = "INSERT OR REPLACE INTO alarm(id, tenant, source, type, time, first, count, \
+pub const REPLACE_SQL: &str = "INSERT OR REPLACE INTO alarm(id, tenant, source, type, time, first, count, \
      created, updated, status, severity, body)
      SELECT value->>0, value->>1, value->>2, value->>3, value->>4, value->>5, value->>6, value->>7, \
      value->>8, value->>9,
@@ -379,7 +380,7 @@ impl StoredObject for Alarm {
             source: id_column(row, "source")?,
             kind: text_column(row, "type")?,
             time_ms: row.try_get("time")?,
-            first_ms: row.try_get("first")?,
+            first_occurrence_ms: row.try_get("first")?,
             count: row.try_get("count")?,
             created_ms: row.try_get("created")?,
             updated_ms: row.try_get("updated")?,
@@ -497,8 +498,8 @@ mod tests {
     #[test]
     fn upsert_requires_only_source_and_type() {
         let upsert = |body: &str| {
-            let members = JsonFields::parse(body.as_bytes(), &JsonLimits::default()).unwrap();
-            parse_upsert(&members, 1000).map(|new| rendered(&Alarm::new(1, new, 1000)))
+            let fields = JsonFields::parse(body.as_bytes(), &JsonLimits::default()).unwrap();
+            parse_upsert(&fields, 1000).map(|new| rendered(&Alarm::new(1, new, 1000)))
         };
         let raised = upsert(r#"{"source":{"id":7},"type":"t","text":null}"#).unwrap();
         let times = (&raised["time"], &raised["creationTime"]);
@@ -511,10 +512,10 @@ mod tests {
 
     #[test]
     fn upsert_merges_fields_and_optionally_counts() {
-        let members = br#"{"source":{"id":7},"type":"t","time":"2020-01-01","count":9,"severity":"MINOR","n":null}"#;
-        let members = JsonFields::parse(members, &JsonLimits::default()).unwrap();
+        let fields = br#"{"source":{"id":7},"type":"t","time":"2020-01-01","count":9,"severity":"MINOR","n":null}"#;
+        let fields = JsonFields::parse(fields, &JsonLimits::default()).unwrap();
         let upsert = |alarm: &Alarm, increment_count| {
-            alarm.upserted(&members, increment_count, 2000, &JsonLimits::default(), 1000)
+            alarm.apply_upsert(&fields, increment_count, 2000, &JsonLimits::default(), 1000)
         };
         let once = upsert(&alarm(), false).unwrap().unwrap();
         assert_eq!((&*once.severity, once.count, once.time_ms), ("MINOR", 1, alarm().time_ms));

@@ -1,6 +1,6 @@
 //! `/alarm`: the alarm model and its REST API.
 
 pub mod alarm;
+pub(crate) mod handlers;
 pub mod open_counts;
-pub(crate) mod requests;
 pub(crate) mod unavailability;

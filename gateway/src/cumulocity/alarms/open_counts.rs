@@ -23,11 +23,11 @@ impl OpenAlarmCounts {
         .bind(source.cast_signed())
         .fetch_all(store)
         .await?;
-        let mut open = Self::default();
+        let mut counts = Self::default();
         for row in rows {
-            open.add(row.try_get(0)?, row.try_get(1)?);
+            counts.add(row.try_get(0)?, row.try_get(1)?);
         }
-        Ok(open)
+        Ok(counts)
     }
 
     /// Adjusts the counts for a changed alarm. `before` is `None` for a new alarm, `after` for a deleted one.
@@ -42,7 +42,7 @@ impl OpenAlarmCounts {
     /// Adds two sets of counts.
     #[must_use]
     pub fn plus(mut self, other: Self) -> Self {
-        self.0.iter_mut().zip(other.0).for_each(|(count, more)| *count += more);
+        self.0.iter_mut().zip(other.0).for_each(|(count, other_count)| *count += other_count);
         self
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 
-use super::requests::AlarmTransaction;
+use super::handlers::AlarmTransaction;
 use crate::cumulocity::App;
 use crate::cumulocity::error::ApiError;
 use crate::http::caller::Caller;
@@ -20,7 +20,7 @@ const ALARM_TYPE: &str = "c8y_UnavailabilityAlarm";
 const ALARM_TEXT: &str = "The device has been silent for longer than its c8y_RequiredAvailability allows.";
 
 /// Monitors device availability until the gateway stops. Links in the resulting objects start with `base_url`.
-pub(crate) async fn watch(app: Arc<App>, base_url: String) {
+pub(crate) async fn monitor_availability(app: Arc<App>, base_url: String) {
     let stopping = app.stopping.clone();
     let checks = async {
         let mut interval = CHECK_INTERVAL;
@@ -28,8 +28,10 @@ pub(crate) async fn watch(app: Arc<App>, base_url: String) {
             tokio::time::sleep(interval).await;
             let outdated = stream::iter(app.availability.outdated_devices(&app.clock));
             let updates = outdated.map(|(tenant, id)| update(app.clone(), Caller::internal(&tenant, &base_url), id));
-            let failure =
-                updates.buffer_unordered(MAX_CONCURRENT_UPDATES).fold(None, async |last, one| one.err().or(last)).await;
+            let failure = updates
+                .buffer_unordered(MAX_CONCURRENT_UPDATES)
+                .fold(None, async |last_error, result| result.err().or(last_error))
+                .await;
             interval = if failure.is_some() { RETRY_INTERVAL } else { CHECK_INTERVAL };
             if let Some(error) = failure {
                 tracing::warn!(?error, "failed to store the availability of some devices");
@@ -47,16 +49,16 @@ async fn update(app: Arc<App>, caller: Caller, id: u64) -> Result<(), ApiError> 
         return Ok(());
     }
     let Some((before, after)) = app.availability.pending_change(id, &app.clock) else { return Ok(()) };
-    let mut changes = AlarmTransaction::internal(&app, &caller);
+    let mut transaction = AlarmTransaction::internal(&app, &caller);
     match [before, after].map(|state| state.is_some_and(|state| state.is_unavailable())) {
-        [false, true] => changes.raise_internal(id, ALARM_TYPE, ALARM_TEXT).await?,
-        [true, false] => changes.clear(id, ALARM_TYPE).await?,
+        [false, true] => transaction.raise_internal(id, ALARM_TYPE, ALARM_TEXT).await?,
+        [true, false] => transaction.clear(id, ALARM_TYPE).await?,
         _ => {}
     }
     if let Some(after) = after {
-        changes.set_availability(id, after);
+        transaction.set_availability(id, after);
     }
-    changes.submit().await?;
+    transaction.submit().await?;
     app.availability.set_stored_state(id, after);
     Ok(())
 }

@@ -58,7 +58,7 @@ pub(super) struct BlobWriter {
     chunk: Vec<u8>,
     stored_chunks: i64,
     length: u64,
-    limit: usize,
+    max_bytes: usize,
 }
 
 /// A complete blob, open for reading.
@@ -77,8 +77,8 @@ impl BlobStore {
     }
 
     /// Starts a blob of at most `limit` bytes. `id` must not be the id of any object.
-    pub(super) async fn create(self: &Arc<Self>, id: u64, limit: usize) -> Result<BlobWriter, Problem> {
-        Ok(BlobWriter { lease: self.acquire(id).await?, chunk: Vec::new(), stored_chunks: 0, length: 0, limit })
+    pub(super) async fn create(self: &Arc<Self>, id: u64, max_bytes: usize) -> Result<BlobWriter, Problem> {
+        Ok(BlobWriter { lease: self.acquire(id).await?, chunk: Vec::new(), stored_chunks: 0, length: 0, max_bytes })
     }
 
     /// Whether the object has a blob.
@@ -99,8 +99,8 @@ impl BlobStore {
     }
 
     async fn find(&self, owner: u64) -> sqlx::Result<Option<(i64, i64)>> {
-        let find = sqlx::query_as("SELECT id, length FROM binary WHERE owner = ?");
-        find.bind(owner.cast_signed()).fetch_optional(&self.store).await
+        let query = sqlx::query_as("SELECT id, length FROM binary WHERE owner = ?");
+        query.bind(owner.cast_signed()).fetch_optional(&self.store).await
     }
 
     async fn acquire(self: &Arc<Self>, id: u64) -> Result<BlobLease, Problem> {
@@ -129,16 +129,16 @@ impl BlobStore {
     }
 
     async fn delete_orphans(&self) -> anyhow::Result<()> {
-        let mut after = 0;
+        let mut after_id = 0;
         loop {
             let ids: Vec<i64> =
                 sqlx::query_scalar("SELECT id FROM binary WHERE owner IS NULL AND id > ? ORDER BY id LIMIT ?")
-                    .bind(after)
+                    .bind(after_id)
                     .bind(ORPHANS_PER_QUERY)
                     .fetch_all(&self.store)
                     .await?;
-            let Some(last) = ids.last() else { return Ok(()) };
-            after = *last;
+            let Some(last_id) = ids.last() else { return Ok(()) };
+            after_id = *last_id;
             for id in ids {
                 if !self.in_use().contains_key(&id.cast_unsigned()) {
                     self.delete(id).await?;
@@ -151,14 +151,14 @@ impl BlobStore {
     async fn delete(&self, id: i64) -> anyhow::Result<()> {
         let last_chunk_sql = "SELECT (SELECT max(number) FROM binary_piece WHERE binary = id) \
                               FROM binary WHERE id = ? AND owner IS NULL";
-        while let Some(last) =
+        while let Some(last_chunk) =
             sqlx::query_scalar::<_, Option<i64>>(last_chunk_sql).bind(id).fetch_optional(&self.store).await?
         {
-            let Some(last) = last else {
+            let Some(last_chunk) = last_chunk else {
                 self.delete_rows("DELETE FROM binary WHERE id = ?", vec![Value::Int(id)]).await?;
                 break;
             };
-            let values = vec![Value::Int(id), Value::Int(last - CHUNKS_PER_DELETE)];
+            let values = vec![Value::Int(id), Value::Int(last_chunk - CHUNKS_PER_DELETE)];
             self.delete_rows("DELETE FROM binary_piece WHERE binary = ? AND number > ?", values).await?;
             tokio::time::sleep(DELETE_INTERVAL).await;
         }
@@ -173,9 +173,9 @@ impl BlobStore {
 impl Drop for BlobLease {
     fn drop(&mut self) {
         let mut in_use = self.blobs.in_use();
-        if let Some(uses) = in_use.get_mut(&self.id) {
-            *uses -= 1;
-            if *uses == 0 {
+        if let Some(lease_count) = in_use.get_mut(&self.id) {
+            *lease_count -= 1;
+            if *lease_count == 0 {
                 in_use.remove(&self.id);
             }
         }
@@ -191,8 +191,8 @@ impl BlobWriter {
     /// Appends bytes. Returns once all complete chunks are on disk.
     pub(super) async fn write(&mut self, mut data: &[u8]) -> Result<(), Problem> {
         self.length += data.len() as u64;
-        if self.length > self.limit as u64 {
-            return Err(too_large(BodyLimit { bytes: self.limit, setting: Some("limits.binary_bytes") }));
+        if self.length > self.max_bytes as u64 {
+            return Err(too_large(BodyLimit { bytes: self.max_bytes, setting: Some("limits.binary_bytes") }));
         }
         while !data.is_empty() {
             let (head, tail) = data.split_at(data.len().min(CHUNK_BYTES - self.chunk.len()));

@@ -25,25 +25,28 @@ pub(super) fn download(content: BlobReader, name: &str, media_type: &str, header
     let is_unchanged = headers.get(IF_RANGE).is_none_or(|value| value.as_bytes() == etag.as_bytes());
     let requested =
         headers.get(RANGE).filter(|_| is_unchanged).and_then(|range| parse_range(range.to_str().ok()?, length));
-    let (status, part) = match requested {
+    let (status, byte_range) = match requested {
         None => (StatusCode::OK, 0..length),
-        Some(part) if part.is_empty() => {
+        Some(byte_range) if byte_range.is_empty() => {
             let message = format!("Range: the file has {length} bytes");
             let error = "general/rangeNotSatisfiable";
             let response = ApiError::new(StatusCode::RANGE_NOT_SATISFIABLE, error, message);
             return ([(CONTENT_RANGE, format!("bytes */{length}"))], response).into_response();
         }
-        Some(part) => (StatusCode::PARTIAL_CONTENT, part),
+        Some(byte_range) => (StatusCode::PARTIAL_CONTENT, byte_range),
     };
     let media_type = HeaderValue::from_str(media_type).unwrap_or(HeaderValue::from_static(DEFAULT_MEDIA_TYPE));
     let file_headers = [(CONTENT_TYPE, media_type), (CONTENT_DISPOSITION, content_disposition(name))];
-    let transfer_headers =
-        [(CONTENT_LENGTH, (part.end - part.start).to_string()), (ACCEPT_RANGES, "bytes".to_owned()), (ETAG, etag)];
-    let range = (status == StatusCode::PARTIAL_CONTENT)
-        .then(|| [(CONTENT_RANGE, format!("bytes {}-{}/{length}", part.start, part.end - 1))]);
+    let transfer_headers = [
+        (CONTENT_LENGTH, (byte_range.end - byte_range.start).to_string()),
+        (ACCEPT_RANGES, "bytes".to_owned()),
+        (ETAG, etag),
+    ];
+    let content_range = (status == StatusCode::PARTIAL_CONTENT)
+        .then(|| [(CONTENT_RANGE, format!("bytes {}-{}/{length}", byte_range.start, byte_range.end - 1))]);
     // The body does not report its length, so it does not count against the memory budget for unread responses.
-    let body = Body::from_stream(stream::try_unfold((content, part, Bytes::new()), next_chunk));
-    match range {
+    let body = Body::from_stream(stream::try_unfold((content, byte_range, Bytes::new()), next_chunk));
+    match content_range {
         Some(range) => (status, file_headers, transfer_headers, range, body).into_response(),
         None => (status, file_headers, transfer_headers, body).into_response(),
     }
@@ -52,20 +55,22 @@ pub(super) fn download(content: BlobReader, name: &str, media_type: &str, header
 type DownloadState = (BlobReader, Range<u64>, Bytes);
 
 /// Returns the next bytes of the range and the remaining state.
-async fn next_chunk((content, mut part, mut buffered): DownloadState) -> sqlx::Result<Option<(Bytes, DownloadState)>> {
-    if part.is_empty() {
+async fn next_chunk(
+    (content, mut byte_range, mut buffered): DownloadState,
+) -> sqlx::Result<Option<(Bytes, DownloadState)>> {
+    if byte_range.is_empty() {
         return Ok(None);
     }
     if buffered.is_empty() {
-        buffered = content.read(part.start).await?;
+        buffered = content.read(byte_range.start).await?;
     }
-    let remaining = usize::try_from(part.end - part.start).unwrap_or(usize::MAX);
+    let remaining = usize::try_from(byte_range.end - byte_range.start).unwrap_or(usize::MAX);
     let chunk = buffered.split_to(buffered.len().min(CHUNK_BYTES).min(remaining));
     if chunk.is_empty() {
         return Err(sqlx::Error::RowNotFound);
     }
-    part.start += chunk.len() as u64;
-    Ok(Some((chunk, (content, part, buffered))))
+    byte_range.start += chunk.len() as u64;
+    Ok(Some((chunk, (content, byte_range, buffered))))
 }
 
 /// Parses a `Range` header. The range is empty if it lies outside the file. `None` means the whole file, which is the

@@ -79,8 +79,8 @@ fn percent_decode(text: &str) -> Vec<u8> {
 
 /// Builds the `Content-Disposition` of a download. The name is escaped, so it cannot inject headers.
 pub(super) fn content_disposition(name: &str) -> HeaderValue {
-    let plain = |char: char| if matches!(char, ' '..='~') && !matches!(char, '"' | '\\') { char } else { '_' };
-    let ascii: String = name.chars().map(plain).collect();
+    let to_safe_ascii = |char: char| if matches!(char, ' '..='~') && !matches!(char, '"' | '\\') { char } else { '_' };
+    let ascii: String = name.chars().map(to_safe_ascii).collect();
     let value = format!("attachment; filename=\"{ascii}\"; filename*=UTF-8''{}", encode_path_segment(name));
     value.parse().unwrap_or_else(|_| HeaderValue::from_static("attachment"))
 }

@@ -6,8 +6,8 @@
 
 pub mod blob_store;
 mod download;
-pub(crate) mod event_requests;
+pub(crate) mod event_handlers;
 mod header_parameters;
-pub(crate) mod inventory_requests;
+pub(crate) mod inventory_handlers;
 mod multipart;
 mod upload;

@@ -72,19 +72,21 @@ impl MultipartParser {
                 ParserState::End => return Ok(Some(MultipartEvent::End)),
                 ParserState::Headers => return self.parse_headers(),
                 ParserState::Preamble | ParserState::Data => {
-                    let found = self.delimiter.find(&self.buffer);
-                    let length = self.delimiter.needle().len();
+                    let delimiter_index = self.delimiter.find(&self.buffer);
+                    let delimiter_len = self.delimiter.needle().len();
                     // Keep the last bytes, which may be the start of a delimiter.
-                    let data = self.buffer.split_to(found.unwrap_or((self.buffer.len() + 1).saturating_sub(length)));
+                    let data = self
+                        .buffer
+                        .split_to(delimiter_index.unwrap_or((self.buffer.len() + 1).saturating_sub(delimiter_len)));
                     let is_data = self.state == ParserState::Data && !data.is_empty();
-                    if found.is_some() {
-                        self.buffer.advance(length);
+                    if delimiter_index.is_some() {
+                        self.buffer.advance(delimiter_len);
                         self.state = ParserState::Headers;
                     }
                     if is_data {
                         return Ok(Some(MultipartEvent::Data(data.freeze())));
                     }
-                    if found.is_none() {
+                    if delimiter_index.is_none() {
                         return Ok(None);
                     }
                 }

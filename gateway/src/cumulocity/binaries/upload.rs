@@ -62,7 +62,7 @@ pub(super) struct UploadBody {
     timeout: Duration,
     /// The time left for the current chunk.
     time_left: Duration,
-    bytes: usize,
+    bytes_read: usize,
     /// The limit for the whole body.
     limit: BodyLimit,
     /// The client sent `Expect`, so it sends nothing until we start reading.
@@ -75,7 +75,7 @@ impl UploadBody {
         let expects_continue = headers.contains_key(EXPECT);
         let limit =
             BodyLimit { bytes: max_form_bytes(app), setting: Some("limits.binary_bytes, plus the form overhead") };
-        Self { body: Some(body), timeout, time_left: timeout, bytes: 0, limit, expects_continue }
+        Self { body: Some(body), timeout, time_left: timeout, bytes_read: 0, limit, expects_continue }
     }
 
     /// Rejects a compressed body, or one whose declared length is too large. Call this before any other check.
@@ -91,12 +91,12 @@ impl UploadBody {
             self.body = None;
             return Ok(None);
         };
-        let chunks = self.bytes / CHUNK_BYTES;
-        self.bytes += data.len();
-        if self.bytes > self.limit.bytes {
+        let chunks_before = self.bytes_read / CHUNK_BYTES;
+        self.bytes_read += data.len();
+        if self.bytes_read > self.limit.bytes {
             return Err(too_large(self.limit));
         }
-        let is_next_chunk = self.bytes / CHUNK_BYTES > chunks;
+        let is_next_chunk = self.bytes_read / CHUNK_BYTES > chunks_before;
         self.time_left = if is_next_chunk { self.timeout } else { self.time_left.saturating_sub(started.elapsed()) };
         Ok(Some(data))
     }
@@ -104,7 +104,7 @@ impl UploadBody {
 
 impl Drop for UploadBody {
     fn drop(&mut self) {
-        if let Some(mut body) = self.body.take().filter(|_| self.bytes > 0 || !self.expects_continue) {
+        if let Some(mut body) = self.body.take().filter(|_| self.bytes_read > 0 || !self.expects_continue) {
             let drain = async move { while let Ok(Some(_)) = next_data(&mut body).await {} };
             tokio::spawn(tokio::time::timeout(self.timeout, drain));
         }
@@ -117,9 +117,14 @@ async fn create_blob(app: &App) -> Result<BlobWriter, ApiError> {
 }
 
 /// Reads a body that is either the file or a form that contains it.
-pub(super) async fn read(app: &App, headers: &HeaderMap, body: UploadBody, api: &str) -> Result<Upload, ApiError> {
+pub(super) async fn read(
+    app: &App,
+    headers: &HeaderMap,
+    body: UploadBody,
+    error_prefix: &str,
+) -> Result<Upload, ApiError> {
     match boundary(headers) {
-        Some(boundary) => read_form(app, &boundary, body, api).await,
+        Some(boundary) => read_form(app, &boundary, body, error_prefix).await,
         None => read_raw(app, headers, body).await,
     }
 }
@@ -135,13 +140,19 @@ async fn read_raw(app: &App, headers: &HeaderMap, mut body: UploadBody) -> Resul
 }
 
 /// Reads a form with the parts `file` and `object`, in any order. Other parts are ignored.
-pub(super) async fn read_form(app: &App, boundary: &str, mut body: UploadBody, api: &str) -> Result<Upload, ApiError> {
+pub(super) async fn read_form(
+    app: &App,
+    boundary: &str,
+    mut body: UploadBody,
+    error_prefix: &str,
+) -> Result<Upload, ApiError> {
     enum PartKind {
         File,
         Object,
         Other,
     }
-    let bad_request = |message: String| ApiError::new(StatusCode::BAD_REQUEST, format!("{api}/Bad Request"), message);
+    let bad_request =
+        |message: String| ApiError::new(StatusCode::BAD_REQUEST, format!("{error_prefix}/Bad Request"), message);
     let malformed = |error: MultipartError| bad_request(error.to_string());
     let mut parser = MultipartParser::new(boundary).map_err(malformed)?;
     let mut content = create_blob(app).await?;

@@ -2,13 +2,13 @@
 
 use sqlx::{QueryBuilder, Sqlite};
 
-use super::filter::{ObjectFilter, TimeRange};
-use super::stored::{StoredObject, id_list};
+use super::list_parameters::{ObjectFilter, TimeRange};
+use super::table_mapping::{StoredObject, id_list};
 
 impl TimeRange {
     pub(crate) fn push_condition(self, column: &str, sql: &mut QueryBuilder<Sqlite>) {
-        let until = if self.from_ms == self.to_ms { " <= " } else { " < " };
-        for (comparison, ms) in [(" >= ", self.from_ms), (until, self.to_ms)] {
+        let end_operator = if self.from_ms == self.to_ms { " <= " } else { " < " };
+        for (comparison, ms) in [(" >= ", self.from_ms), (end_operator, self.to_ms)] {
             if let Some(ms) = ms {
                 sql.push(" AND ").push(column).push(comparison).push_bind(ms);
             }
@@ -61,8 +61,8 @@ impl ObjectFilter {
         if T::INDEX_VIEWS.is_none() {
             self.push_source(sql);
         }
-        for (column, texts) in [("type", &self.kinds), ("status", &self.statuses), ("severity", &self.severities)] {
-            push_any_of(column, texts, sql);
+        for (column, values) in [("type", &self.kinds), ("status", &self.statuses), ("severity", &self.severities)] {
+            push_any_of(column, values, sql);
         }
         if let Some(resolved) = self.resolved {
             // The unary plus stops SQLite from using an index of open alarms, which would not provide the order.
@@ -80,8 +80,8 @@ impl ObjectFilter {
                 sql.push(" AND source = ").push_bind(source.cast_signed());
             }
             Some(source) => {
-                let all = [&[source], &*self.descendants].concat();
-                sql.push(" AND source IN (SELECT value FROM json_each(").push_bind(id_list(&all)).push("))");
+                let source_ids = [&[source], &*self.descendants].concat();
+                sql.push(" AND source IN (SELECT value FROM json_each(").push_bind(id_list(&source_ids)).push("))");
             }
             None => {}
         }
@@ -116,9 +116,9 @@ impl ObjectFilter {
 }
 
 /// Appends an IN condition, using one bound parameter for any number of values.
-pub(crate) fn push_any_of(column: &str, texts: &[Box<str>], sql: &mut QueryBuilder<Sqlite>) {
-    if !texts.is_empty() {
-        let list = serde_json::to_string(texts).expect("invariant: strings always serialize");
+pub(crate) fn push_any_of(column: &str, values: &[Box<str>], sql: &mut QueryBuilder<Sqlite>) {
+    if !values.is_empty() {
+        let list = serde_json::to_string(values).expect("invariant: strings always serialize");
         sql.push(" AND ").push(column).push(" IN (SELECT value FROM json_each(").push_bind(list).push("))");
     }
 }

@@ -8,12 +8,12 @@ use bytes::Bytes;
 use hyper::http::Extensions;
 use hyper::{HeaderMap, StatusCode, Uri};
 
-use super::filter::ObjectFilter;
 use super::list;
 use super::list::{DeleteCursor, ListError, ListResult};
+use super::list_parameters::ObjectFilter;
 use super::message::message_from_body;
 use super::object_api::ObjectApi;
-use super::stored::StoredObject;
+use super::table_mapping::StoredObject;
 use crate::base::json::InvalidInput;
 use crate::base::message::{Action, Message, Tenant};
 use crate::cumulocity::error::ApiError;
@@ -40,13 +40,17 @@ pub(crate) trait ApiObject: StoredObject + 'static {
 
     /// Returns the object's JSON.
     fn to_json(&self, app: &App, caller: &Caller) -> Bytes {
-        let mut text = Vec::new();
-        self.write_json(app, caller, &mut text);
-        text.into()
+        let mut json = Vec::new();
+        self.write_json(app, caller, &mut json);
+        json.into()
     }
 
     /// Renders a page in a format other than JSON, if the client prefers one that the API supports.
-    fn alternative_format(_objects: &[Self], _app: &App, _headers: &HeaderMap) -> Result<Option<Response>, ApiError> {
+    fn render_alternative_format(
+        _objects: &[Self],
+        _app: &App,
+        _headers: &HeaderMap,
+    ) -> Result<Option<Response>, ApiError> {
         Ok(None)
     }
 }
@@ -59,7 +63,7 @@ pub(crate) async fn get<T: ApiObject>(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let object: T = T::API.load_authorized(&app, &caller, T::API.read_role, id).await?;
-    Ok(read_response(&headers, T::API.names.one, object.to_json(&app, &caller).into()))
+    Ok(read_response(&headers, T::API.names.singular, object.to_json(&app, &caller).into()))
 }
 
 /// GET: returns a page of objects.
@@ -70,10 +74,10 @@ pub(crate) async fn list<T: ApiObject>(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let query = query(&uri);
-    let filter = T::API.read_filter(&app, &caller.principal.tenant, &query)?;
+    let filter = T::API.parse_read_filter(&app, &caller.principal.tenant, &query)?;
     ownership::require(&app, &caller, T::API.read_role, filter.sources()).await?;
     let page = ObjectPage::<T>::read(&app, &caller, &query, &filter).await?;
-    if let Some(response) = T::alternative_format(page.objects(), &app, &headers)? {
+    if let Some(response) = T::render_alternative_format(page.objects(), &app, &headers)? {
         return Ok(response);
     }
     Ok(page.respond(&headers, |object, out| object.write_json(&app, &caller, out)))
@@ -84,7 +88,7 @@ pub(crate) struct ObjectPage<'a, T> {
     caller: &'a Caller,
     query: &'a QueryParameters<'a>,
     page: PageRequest,
-    listed: ListResult<T>,
+    list_result: ListResult<T>,
 }
 
 impl<'a, T: ApiObject> ObjectPage<'a, T> {
@@ -96,21 +100,22 @@ impl<'a, T: ApiObject> ObjectPage<'a, T> {
     ) -> Result<Self, ApiError> {
         let page = PageRequest::parse(query)?;
         let mut store = acquire_list_connection(app).await?;
-        let listed = list::list(&mut store, caller.principal.tenant.as_str(), filter, &page, MAX_PAGE_BYTES).await?;
-        Ok(Self { caller, query, page, listed })
+        let list_result =
+            list::list(&mut store, caller.principal.tenant.as_str(), filter, &page, MAX_PAGE_BYTES).await?;
+        Ok(Self { caller, query, page, list_result })
     }
 
     pub(crate) fn objects(&self) -> &[T] {
-        &self.listed.objects
+        &self.list_result.objects
     }
 
     /// Builds the response. `push` appends the JSON of one object.
     pub(crate) fn respond(&self, headers: &HeaderMap, push: impl FnMut(&T, &mut Vec<u8>)) -> Response {
         let url = format!("{}{}", self.caller.base_url, T::API.path);
-        let (has_more, total) = (self.listed.has_more, self.listed.total);
+        let (has_more, total) = (self.list_result.has_more, self.list_result.total);
         let (query, page) = (self.query, self.page);
         let mut body = Vec::new();
-        PageEnvelope { url: &url, query, name: T::API.names.many, page, has_more, total }.render(
+        PageEnvelope { url: &url, query, name: T::API.names.plural, page, has_more, total }.render(
             self.objects(),
             push,
             &mut body,
@@ -131,12 +136,12 @@ pub(crate) async fn newest_messages<T: ApiObject>(
     let filter = ObjectFilter { revert: !T::NEWEST_FIRST, ..filter };
     let page = PageRequest::first(max_count);
     let mut store = acquire_list_connection(app).await?;
-    let listed =
+    let list_result =
         list::list::<T>(&mut store, tenant.as_str(), &filter, &page, max_bytes).await.map_err(map_sample_error)?;
     drop(store);
     let message =
         |object: &T| Ok(Arc::new(message_from_body(tenant, T::API.api, Action::Create, &object.to_json(app, caller))?));
-    listed.objects.iter().map(message).collect()
+    list_result.objects.iter().map(message).collect()
 }
 
 /// Converts a list error for a request that has `last` instead of `pageSize`.
@@ -165,7 +170,7 @@ pub(crate) async fn delete<T: ApiObject>(
     let (id, source, kind) = object.identity();
     let mut request = mode.clone().into_request();
     let kind = kind.map(Box::from);
-    request.messages.push(T::API.message(tenant, Action::Delete, source, kind, "".into(), deletion_body(id)));
+    request.messages.push(T::API.build_message(tenant, Action::Delete, source, kind, "".into(), deletion_body(id)));
     if mode.stores() {
         request.change.effect = WriteEffect::Frees;
         request.change.statements.push(T::API.delete_statement(&[id]));
@@ -184,7 +189,7 @@ pub(crate) async fn delete_all<T: ApiObject>(
 ) -> Result<Response, ApiError> {
     let principal = caller.require(T::API.admin_role)?;
     let mode = T::API.mode(&headers, &extensions)?;
-    let filter = T::API.delete_filter(&app, &query(&uri))?;
+    let filter = T::API.parse_delete_filter(&app, &query(&uri))?;
     delete_matching::<T>(&app, &principal.tenant, mode, filter).await
 }
 

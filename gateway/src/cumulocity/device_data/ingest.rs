@@ -39,12 +39,12 @@ pub(crate) async fn create<T: Ingestible>(
 ) -> Result<Response, ApiError> {
     let (WriteRequest { headers, mode, body: mut new }, _reservation) = T::API.receive(&app, request, T::parse).await?;
     let prepared = prepare::<T>(&app, &caller, mode, new.as_mut_slice()).await;
-    let (engine_request, objects) = prepared.map_err(|error| new.locate_error(error))?;
+    let (engine_request, created_objects) = prepared.map_err(|error| new.locate_error(error))?;
     // Build the response now, while the data is in the CPU cache. After the commit, the task may resume on another CPU.
-    let created = T::API.created_response(&caller, &headers, &new, &objects);
-    drop((headers, new, objects));
+    let response = T::API.created_response(&caller, &headers, &new, &created_objects);
+    drop((headers, new, created_objects));
     app.pipeline.submit(&caller.principal.tenant, engine_request).await?;
-    Ok(created)
+    Ok(response)
 }
 
 /// Atomically stores and forwards new objects, according to the processing mode. Returns their ids and bodies.
@@ -54,9 +54,9 @@ pub(crate) async fn ingest<T: Ingestible>(
     mode: ProcessingOptions,
     new: &[NewObject],
 ) -> Result<Vec<(u64, Bytes)>, ApiError> {
-    let (engine_request, objects) = prepare::<T>(app, caller, mode, &mut new.to_vec()).await?;
+    let (engine_request, created_objects) = prepare::<T>(app, caller, mode, &mut new.to_vec()).await?;
     app.pipeline.submit(&caller.principal.tenant, engine_request).await?;
-    Ok(objects)
+    Ok(created_objects)
 }
 
 /// Like [`ingest`], but objects succeed or fail independently: an invalid object or a problem with its topics does not
@@ -74,8 +74,8 @@ pub(crate) async fn queue_each<T: Ingestible>(
     let now_ms = app.clock.now_ms();
     let (mut requests, mut outcomes) = (Vec::with_capacity(new.len()), Vec::with_capacity(new.len()));
     for (index, object) in new.into_iter().enumerate() {
-        let checked = if all_valid { Ok(()) } else { authorize::<T>(app, caller, slice::from_ref(&object)).await };
-        outcomes.push(checked.and_then(|()| {
+        let authorized = if all_valid { Ok(()) } else { authorize::<T>(app, caller, slice::from_ref(&object)).await };
+        outcomes.push(authorized.and_then(|()| {
             let mut engine_request =
                 PipelineRequest { messages: Vec::with_capacity(1), ..mode.for_object(index).into_request() };
             add_to_request::<T>(
@@ -111,12 +111,12 @@ async fn prepare<T: Ingestible>(
     let first_id = app.ids.allocate(new.len() as u64, &app.writer).await?;
     let now_ms = app.clock.now_ms();
     let mut engine_request = PipelineRequest { messages: Vec::with_capacity(new.len()), ..mode.clone().into_request() };
-    let objects = (first_id..).zip(new).map(|(id, object)| {
+    let created_objects = (first_id..).zip(new).map(|(id, object)| {
         let message = add_to_request::<T>(app, caller, &mode, (id, now_ms), mem::take(object), &mut engine_request);
         (id, message.body.clone())
     });
-    let objects = objects.collect();
-    Ok((engine_request, objects))
+    let created_objects = created_objects.collect();
+    Ok((engine_request, created_objects))
 }
 
 /// Checks that the caller may create these objects and that their devices exist. If so, records activity for the
@@ -149,10 +149,10 @@ fn add_to_request<'a, T: Ingestible>(
             kind: kind.clone(),
             time_ms: new.time_ms,
             created_ms: now_ms,
-            body: new.rest.clone(),
-            series: new.series,
+            body: new.body.clone(),
+            series: new.series_hash,
         });
     }
     let body = T::from_new(id, new, now_ms).to_json(app, caller);
-    engine_request.messages.push_mut(T::API.message(tenant, Action::Create, source, Some(kind), time, body))
+    engine_request.messages.push_mut(T::API.build_message(tenant, Action::Create, source, Some(kind), time, body))
 }

@@ -3,8 +3,8 @@
 use futures_util::TryStreamExt as _;
 use sqlx::{QueryBuilder, Row as _, SqliteConnection, SqliteExecutor};
 
-use super::filter::ObjectFilter;
-use crate::cumulocity::device_data::stored::{StoredObject, id_column, id_list};
+use super::list_parameters::ObjectFilter;
+use crate::cumulocity::device_data::table_mapping::{StoredObject, id_column, id_list};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::paging::PageRequest;
 use crate::store::StoreError;
@@ -135,16 +135,16 @@ impl DeleteCursor {
         tenant: &str,
         limit: u32,
     ) -> sqlx::Result<Vec<u64>> {
-        let in_order = T::is_ordered_by_time(&self.filter);
+        let is_list_ordered_by_time = T::is_ordered_by_time(&self.filter);
         // Follow the order of the index that SQLite uses.
-        let by_time = in_order || (self.filter.source.is_none() && self.filter.time.is_set());
+        let by_time = is_list_ordered_by_time || (self.filter.source.is_none() && self.filter.time.is_set());
         let mut sql = QueryBuilder::new("SELECT id, time");
         self.filter.push_where::<T>(tenant, &mut sql);
         sql.push(" AND id < ").push_bind(self.before_id.cast_signed());
         if !by_time {
             sql.push(" AND id > ").push_bind(self.after_id.cast_signed());
         }
-        sql.push(if by_time && !in_order { " ORDER BY time, id" } else { self.filter.order_by::<T>() });
+        sql.push(if by_time && !is_list_ordered_by_time { " ORDER BY time, id" } else { self.filter.order_by::<T>() });
         sql.push(" LIMIT ").push_bind(i64::from(limit));
         let rows = sql.build().fetch_all(store).await?;
         let ids: Vec<u64> = rows.iter().map(|row| id_column(row, "id")).collect::<sqlx::Result<_>>()?;
@@ -228,7 +228,7 @@ mod tests {
 
     use super::*;
     use crate::cumulocity::alarms::alarm::Alarm;
-    use crate::cumulocity::device_data::filter::TimeRange;
+    use crate::cumulocity::device_data::list_parameters::TimeRange;
     use crate::cumulocity::events::event::Event;
     use crate::cumulocity::measurements::measurement::Measurement;
     use crate::cumulocity::operations::operation::Operation;
@@ -363,7 +363,7 @@ mod tests {
         assert_eq!(matching_ids::<Measurement>(&mut store, "a", &device_7, &[3, 4, 6]).await.unwrap(), [4]);
         let ids = async |store: &mut SqliteConnection, max_bytes| -> Vec<u64> {
             let objects = load_matching::<Measurement>(store, "a", &device_7, &[1, 3, 4, 5], max_bytes).await.unwrap();
-            objects.iter().map(|one| one.id).collect()
+            objects.iter().map(|object| object.id).collect()
         };
         assert_eq!(ids(&mut store, MAX_BYTES).await, [1, 4, 5]);
         assert_eq!(ids(&mut store, 1).await, [1], "at least one");

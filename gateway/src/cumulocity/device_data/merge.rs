@@ -27,14 +27,14 @@ pub(crate) fn merge(
     check: impl Fn(&str, &str) -> Result<(), InvalidInput>,
 ) -> Result<Bytes, InvalidInput> {
     let mut changes: HashMap<&str, &str> = patch.iter().map(|(name, raw)| (*name, &**raw)).collect();
-    let (mut merged, mut members) = (Vec::with_capacity(stored.len()), 0);
+    let (mut merged, mut field_count) = (Vec::with_capacity(stored.len()), 0);
     let mut push = |name: &str, raw: &str| {
         if json::is_null(raw) {
             return Ok(());
         }
         check(name, raw)?;
-        members += 1;
-        json::push_field(name, raw, &mut merged);
+        field_count += 1;
+        json::write_field(name, raw, &mut merged);
         Ok(())
     };
     let stored = with_braces(stored);
@@ -48,7 +48,7 @@ pub(crate) fn merge(
             push(name, raw)?;
         }
     }
-    if members > limits.fields {
+    if field_count > limits.fields {
         return Err(InvalidInput::new("", format!("the object would have more than {} fields", limits.fields)));
     }
     if merged.len() > max_bytes {
@@ -74,9 +74,9 @@ impl UpdateRules {
     ///
     /// # Errors
     /// Names the first field that is immutable or has an invalid name or value.
-    pub(crate) fn changes<'m>(&self, members: &'m JsonFields<'_>) -> Result<Vec<FieldUpdate<'m>>, InvalidInput> {
+    pub(crate) fn collect_updates<'m>(&self, fields: &'m JsonFields<'_>) -> Result<Vec<FieldUpdate<'m>>, InvalidInput> {
         let mut changes = Vec::new();
-        for JsonField { name, raw } in members {
+        for JsonField { name, raw } in fields {
             let is_one_of = |names: &[&str]| names.contains(&&**name);
             let is_null = json::is_null(raw);
             if is_one_of(self.ignored) || is_null && (is_one_of(self.immutable) || is_one_of(self.required)) {
@@ -109,7 +109,7 @@ mod tests {
     fn merged(stored: &str, patch: &str, fields: usize, max_bytes: usize) -> Result<String, InvalidInput> {
         let limits = JsonLimits { fields, ..JsonLimits::default() };
         let patch = JsonFields::parse(patch.as_bytes(), &limits)?;
-        let patch: Vec<_> = patch.iter().map(|member| (&*member.name, member.raw.into())).collect();
+        let patch: Vec<_> = patch.iter().map(|field| (&*field.name, field.raw.into())).collect();
         let merged = merge(stored.as_bytes(), &patch, &limits, max_bytes, |name, _| check_name(name))?;
         Ok(String::from_utf8(merged.to_vec()).unwrap())
     }
@@ -139,8 +139,8 @@ mod tests {
         const RULES: UpdateRules =
             UpdateRules { ignored: &["id"], immutable: &["time"], required: &["text"], strings: &["text", "note"] };
         let changes = |patch: &str| {
-            let members = JsonFields::parse(patch.as_bytes(), &JsonLimits::default()).unwrap();
-            let changes = RULES.changes(&members).map_err(|error| error.to_string())?;
+            let fields = JsonFields::parse(patch.as_bytes(), &JsonLimits::default()).unwrap();
+            let changes = RULES.collect_updates(&fields).map_err(|error| error.to_string())?;
             Ok::<_, String>(changes.iter().map(|(name, raw)| format!("{name}={raw}")).collect::<Vec<_>>().join(" "))
         };
         assert_eq!(changes(r#"{"id":"1","time":null,"text":null,"note":null,"a":null}"#).unwrap(), "note=null a=null");

@@ -18,9 +18,9 @@ pub(crate) fn message_from_body(
     body: &[u8],
 ) -> Result<Message, InvalidInput> {
     let unlimited = JsonLimits { depth: usize::MAX, fields: usize::MAX, elements: usize::MAX };
-    let members = JsonFields::parse(body, &unlimited)?;
+    let fields = JsonFields::parse(body, &unlimited)?;
     let text = std::str::from_utf8(body).expect("invariant: parsed JSON is valid UTF-8");
-    Ok(message_from_fields(tenant, api, action, text, &members))
+    Ok(message_from_fields(tenant, api, action, text, &fields))
 }
 
 pub(crate) fn message_from_fields(
@@ -28,15 +28,15 @@ pub(crate) fn message_from_fields(
     api: Api,
     action: Action,
     body: &str,
-    members: &JsonFields<'_>,
+    fields: &JsonFields<'_>,
 ) -> Message {
-    let text = |name: &str| members.get(name).and_then(|raw| json::string(raw, name).ok());
+    let text = |name: &str| fields.get(name).and_then(|raw| json::string(raw, name).ok());
     let (source, time) = match api {
         Api::Measurements | Api::Events | Api::Alarms => {
-            (members.get("source").and_then(|source| raw_field(source, "id")), "time")
+            (fields.get("source").and_then(|source| raw_field(source, "id")), "time")
         }
-        Api::ManagedObjects => (members.get("id"), "lastUpdated"),
-        Api::Operations => (members.get("deviceId"), "creationTime"),
+        Api::ManagedObjects => (fields.get("id"), "lastUpdated"),
+        Api::Operations => (fields.get("deviceId"), "creationTime"),
     };
     let mut compact = Vec::with_capacity(body.len());
     json::write_one_line(body, &mut compact);

@@ -9,7 +9,9 @@ use crate::base::json::{InvalidInput, JsonField, JsonFields, JsonLimits, MAX_NAM
 use crate::base::timestamps::TimeError;
 use crate::base::{json, timestamps};
 use crate::cumulocity::error::ApiError;
-use crate::cumulocity::fields::{missing_fields, parse_id_value, push_decimal, push_self, push_text, scalar_text};
+use crate::cumulocity::fields::{
+    missing_fields_error, parse_id_value, push_decimal, push_self, push_text, scalar_text,
+};
 use crate::cumulocity::request::parse_elements;
 
 /// Fields that the gateway sets. Values from clients are ignored.
@@ -19,11 +21,11 @@ pub(crate) const SERVER_FIELDS: [&str; 4] = ["id", "self", "creationTime", "last
 #[derive(Clone, Copy, Debug)]
 pub struct ApiNames {
     /// The singular name, used in the media type and in errors.
-    pub one: &'static str,
+    pub singular: &'static str,
     /// The name of the collection in its media type.
     pub collection: &'static str,
     /// The name of the array in a collection.
-    pub many: &'static str,
+    pub plural: &'static str,
 }
 
 /// An object as a client sent it.
@@ -39,9 +41,9 @@ pub struct NewObject {
     pub time_ms: i64,
     /// All fields except `source` and those that the gateway sets: one line of JSON in the client's order, without the
     /// braces.
-    pub rest: Bytes,
+    pub body: Bytes,
     /// A hash of a measurement's series names. 0 if the object has no series.
-    pub series: u64,
+    pub series_hash: u64,
 }
 
 /// The body of a POST: one object or a collection.
@@ -58,15 +60,15 @@ impl<T> PostedObjects<T> {
     #[must_use]
     pub fn as_slice(&self) -> &[T] {
         match self {
-            Self::One(one) => std::slice::from_ref(one),
-            Self::Many(many) => many,
+            Self::One(object) => std::slice::from_ref(object),
+            Self::Many(objects) => objects,
         }
     }
 
     pub(crate) fn as_mut_slice(&mut self) -> &mut [T] {
         match self {
-            Self::One(one) => std::slice::from_mut(one),
-            Self::Many(many) => many,
+            Self::One(object) => std::slice::from_mut(object),
+            Self::Many(objects) => objects,
         }
     }
 
@@ -88,41 +90,40 @@ pub fn parse_posted<T>(
     names: &ApiNames,
     parse_one: impl Fn(&JsonFields<'_>) -> Result<T, InvalidInput>,
 ) -> Result<PostedObjects<T>, ApiError> {
-    let members = JsonFields::parse(body, limits)?;
-    if !is_bulk(content_type, &members, names) {
-        return Ok(PostedObjects::One(parse_one(&members)?));
+    let fields = JsonFields::parse(body, limits)?;
+    if !is_bulk(content_type, &fields, names) {
+        return Ok(PostedObjects::One(parse_one(&fields)?));
     }
-    parse_elements(&members, names.many, limits.elements, limits, |members| parse_one(&members))
-        .map(PostedObjects::Many)
+    parse_elements(&fields, names.plural, limits.elements, limits, |fields| parse_one(&fields)).map(PostedObjects::Many)
 }
 
 /// Whether a body is a collection, by its media type or by its structure. The structure matters because clients also
 /// send plain `application/json`.
-fn is_bulk(content_type: Option<&str>, members: &JsonFields<'_>, names: &ApiNames) -> bool {
+fn is_bulk(content_type: Option<&str>, fields: &JsonFields<'_>, names: &ApiNames) -> bool {
     let name = names.collection.as_bytes();
     let is_name = |part: &[u8]| part[0].eq_ignore_ascii_case(&name[0]) && part.eq_ignore_ascii_case(name);
     content_type.is_some_and(|media_type| media_type.as_bytes().windows(name.len()).any(is_name))
-        || (members.get(names.many).is_some() && members.get("source").is_none())
+        || (fields.get(names.plural).is_some() && fields.get("source").is_none())
 }
 
 /// Parses an object with the mandatory fields `required`. `check` validates the remaining fields, except source, type,
 /// time and those that the gateway sets. JSON null counts as absent.
 pub(crate) fn parse<'a>(
-    members: &JsonFields<'a>,
+    fields: &JsonFields<'a>,
     required: &[&'static str],
     mut check: impl FnMut(&str, &'a str) -> Result<(), InvalidInput>,
 ) -> Result<NewObject, InvalidInput> {
     let (mut source, mut kind, mut time) = (None, None, None);
-    let mut rest = Vec::with_capacity(members.iter().map(|member| member.name.len() + member.raw.len() + 4).sum());
-    for JsonField { name, raw } in members.iter().filter(|member| !json::is_null(member.raw)) {
+    let mut rest = Vec::with_capacity(fields.iter().map(|field| field.name.len() + field.raw.len() + 4).sum());
+    for JsonField { name, raw } in fields.iter().filter(|field| !json::is_null(field.raw)) {
         match &**name {
             name if SERVER_FIELDS.contains(&name) => continue,
             "source" => {
-                source = Some(source_id(raw).map_err(|error| error.within("source"))?);
+                source = Some(parse_source_id(raw).map_err(|error| error.within("source"))?);
                 continue;
             }
             "type" => {
-                let text = short_text(raw, "type")?;
+                let text = parse_short_text(raw, "type")?;
                 push_text("type", raw, &text, &mut rest);
                 kind = Some(text);
                 continue;
@@ -133,26 +134,26 @@ pub(crate) fn parse<'a>(
             }
             "time" => {
                 let parsed = parse_time(raw, "time")?;
-                json::push_string_field("time", &parsed.0, &mut rest);
+                json::write_string_field("time", &parsed.0, &mut rest);
                 time = Some(parsed);
                 continue;
             }
             name => check(name, raw)?,
         }
-        json::push_field(name, raw, &mut rest);
+        json::write_field(name, raw, &mut rest);
     }
-    let present = || required.iter().map(|name| (*name, members.get(name).is_some()));
+    let present = || required.iter().map(|name| (*name, fields.get(name).is_some()));
     match (source, kind, time) {
         (Some(source), Some(kind), Some((time, time_ms))) if present().all(|(_, present)| present) => {
             // With spare capacity, `Bytes` would allocate again.
-            let rest = rest.into_boxed_slice().into();
-            Ok(NewObject { source, kind: kind.into(), time, time_ms, rest, series: 0 })
+            let body = rest.into_boxed_slice().into();
+            Ok(NewObject { source, kind: kind.into(), time, time_ms, body, series_hash: 0 })
         }
-        _ => Err(missing_fields(&present().collect::<Vec<_>>())),
+        _ => Err(missing_fields_error(&present().collect::<Vec<_>>())),
     }
 }
 
-pub(crate) fn source_id(raw: &str) -> Result<u64, InvalidInput> {
+pub(crate) fn parse_source_id(raw: &str) -> Result<u64, InvalidInput> {
     let mut id = None;
     json::for_each_field(raw, |name, raw| {
         if name == "id" && !json::is_null(raw) {
@@ -164,7 +165,7 @@ pub(crate) fn source_id(raw: &str) -> Result<u64, InvalidInput> {
     id.ok_or_else(|| InvalidInput::new("id", "is missing"))
 }
 
-fn short_text<'a>(raw: &'a str, field: &str) -> Result<Cow<'a, str>, InvalidInput> {
+fn parse_short_text<'a>(raw: &'a str, field: &str) -> Result<Cow<'a, str>, InvalidInput> {
     let text = scalar_text(raw, field)?;
     if json::is_too_long(&text) {
         return Err(InvalidInput::new(field, format!("is longer than {MAX_NAME_CHARS} characters")));
@@ -248,6 +249,6 @@ pub(crate) fn push_object_end(rest: &[u8], out: &mut Vec<u8>) {
 }
 
 /// Wraps JSON fields in braces.
-pub(crate) fn with_braces(members: &[u8]) -> Vec<u8> {
-    [b"{", members, b"}"].concat()
+pub(crate) fn with_braces(fields: &[u8]) -> Vec<u8> {
+    [b"{", fields, b"}"].concat()
 }

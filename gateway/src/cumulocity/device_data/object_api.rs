@@ -11,20 +11,20 @@ use hyper::http::Extensions;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode};
 
-use super::filter::{ObjectFilter, reject_empty_parameters, reject_unknown_parameters};
 use super::list;
+use super::list_parameters::{ObjectFilter, reject_empty_parameters, reject_unknown_parameters};
 use super::object::{ApiNames, PostedObjects, parse_posted};
 use crate::access::{Principal, Role};
 use crate::base::json::{InvalidInput, JsonFields};
 use crate::base::message::{Action, Message, Tenant};
 use crate::cumulocity::App;
 use crate::cumulocity::api::Api;
-use crate::cumulocity::device_data::stored::{StoredObject, id_list};
+use crate::cumulocity::device_data::table_mapping::{StoredObject, id_list};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::ownership;
 use crate::cumulocity::paging::QueryParameters;
 use crate::cumulocity::processing_mode::ProcessingOptions;
-use crate::cumulocity::request::{check_single_object_size, processing_mode};
+use crate::cumulocity::request::{check_single_object_size, parse_processing_options};
 use crate::cumulocity::response::WriteResponse;
 use crate::http::body_budget::BodyReservation;
 use crate::http::caller::Caller;
@@ -63,7 +63,7 @@ impl ObjectApi {
             (Api::Operations, Some(id)) => {
                 format!("Finding device data from database failed : No operation for gid '{id}'!")
             }
-            _ => format!("Finding {} from database failed", self.names.one),
+            _ => format!("Finding {} from database failed", self.names.singular),
         };
         ApiError::not_found(self.error_prefix, message)
     }
@@ -75,7 +75,7 @@ impl ObjectApi {
 
     /// Returns the request's processing mode.
     pub(crate) fn mode(&self, headers: &HeaderMap, extensions: &Extensions) -> Result<ProcessingOptions, ApiError> {
-        processing_mode(headers, extensions)
+        parse_processing_options(headers, extensions)
     }
 
     /// Reads a POST of one object or many. Hold the returned memory reservation until the response is ready.
@@ -114,9 +114,12 @@ impl ObjectApi {
         let is_single = sources.len() == 1;
         for (index, source) in sources.enumerate() {
             if !app.inventory.exists(&principal.tenant, source) {
-                let field =
-                    if is_single { "source.id".to_owned() } else { format!("{}[{index}].source.id", self.names.many) };
-                return Err(self.unknown_source(&field, source).at_index(index));
+                let field = if is_single {
+                    "source.id".to_owned()
+                } else {
+                    format!("{}[{index}].source.id", self.names.plural)
+                };
+                return Err(self.unknown_source_error(&field, source).at_index(index));
             }
         }
         Ok(())
@@ -134,17 +137,17 @@ impl ObjectApi {
         match (posted, objects) {
             (PostedObjects::One(_), [(id, body)]) => {
                 let location = Some([&caller.base_url, self.path, "/", itoa::Buffer::new().format(*id)].concat());
-                WriteResponse { status, location, media: self.names.one }.respond(headers, || body.clone())
+                WriteResponse { status, location, media_name: self.names.singular }.respond(headers, || body.clone())
             }
             _ => {
-                let reply = WriteResponse { status, location: None, media: self.names.collection };
-                reply.respond(headers, || render_collection(self.names.many, objects))
+                let response = WriteResponse { status, location: None, media_name: self.names.collection };
+                response.respond(headers, || render_collection(self.names.plural, objects))
             }
         }
     }
 
     /// Builds the notification message for an object.
-    pub(crate) fn message(
+    pub(crate) fn build_message(
         &self,
         tenant: &Tenant,
         action: Action,
@@ -182,7 +185,7 @@ impl ObjectApi {
         if found.as_ref().is_err_and(ApiError::is_temporary) {
             return found;
         }
-        ownership::require(app, caller, role, found.iter().map(|one| one.identity().1)).await?;
+        ownership::require(app, caller, role, found.iter().map(|object| object.identity().1)).await?;
         found
     }
 
@@ -192,7 +195,7 @@ impl ObjectApi {
     }
 
     /// Parses the filter of a bulk update or delete.
-    pub(crate) fn update_filter(&self, app: &App, query: &QueryParameters<'_>) -> Result<ObjectFilter, ApiError> {
+    pub(crate) fn parse_update_filter(&self, app: &App, query: &QueryParameters<'_>) -> Result<ObjectFilter, ApiError> {
         reject_unknown_parameters(query, self.parameters)?;
         reject_empty_parameters(query)?;
         self.with_descendants(app, (self.parse_filter)(query)?)
@@ -200,8 +203,8 @@ impl ObjectApi {
 
     /// Parses the filter of a bulk delete. It must name a device or a time range, so that a forgotten filter cannot
     /// empty the tenant. As in Cumulocity, operations may be deleted without a filter.
-    pub(crate) fn delete_filter(&self, app: &App, query: &QueryParameters<'_>) -> Result<ObjectFilter, ApiError> {
-        let filter = self.update_filter(app, query)?;
+    pub(crate) fn parse_delete_filter(&self, app: &App, query: &QueryParameters<'_>) -> Result<ObjectFilter, ApiError> {
+        let filter = self.parse_update_filter(app, query)?;
         if self.api != Api::Operations && filter.source.is_none() && !filter.has_range() {
             return Err(self.unprocessable(
                 "A source or a range of time is needed to select what to delete; dateFrom=1970-01-01 selects \
@@ -218,7 +221,7 @@ impl ObjectApi {
 
     /// Parses the filter of a read request. An unknown device matches nothing, but asking for its descendants is an
     /// error.
-    pub(crate) fn read_filter(
+    pub(crate) fn parse_read_filter(
         &self,
         app: &App,
         tenant: &Tenant,
@@ -236,14 +239,14 @@ impl ObjectApi {
     }
 
     /// The error for an unknown device. Cumulocity uses a different status for alarms than for other objects.
-    pub(crate) fn unknown_source(&self, field: &str, source: u64) -> ApiError {
+    pub(crate) fn unknown_source_error(&self, field: &str, source: u64) -> ApiError {
         let message = format!("{field}: there is no managed object '{source}'");
         if self.api == Api::Alarms { ApiError::not_found("inventory", message) } else { self.unprocessable(message) }
     }
 }
 
-fn render_collection(many: &str, objects: &[(u64, Bytes)]) -> Vec<u8> {
-    let mut out = format!("{{\"{many}\":[").into_bytes();
+fn render_collection(array_name: &str, objects: &[(u64, Bytes)]) -> Vec<u8> {
+    let mut out = format!("{{\"{array_name}\":[").into_bytes();
     for (index, (_, body)) in objects.iter().enumerate() {
         if index > 0 {
             out.push(b',');

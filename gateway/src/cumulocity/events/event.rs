@@ -5,17 +5,17 @@ use sqlx::Row as _;
 use sqlx::sqlite::SqliteRow;
 
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
-use crate::cumulocity::device_data::filter::{ObjectFilter, non_empty_parameter};
+use crate::cumulocity::device_data::list_parameters::{ObjectFilter, non_empty_parameter};
 use crate::cumulocity::device_data::merge::{UpdateRules, merge};
 use crate::cumulocity::device_data::object;
-use crate::cumulocity::device_data::object::{ApiNames, NewObject, source_id};
-use crate::cumulocity::device_data::stored::{StoredObject, body_column, id_column, text_column};
+use crate::cumulocity::device_data::object::{ApiNames, NewObject, parse_source_id};
+use crate::cumulocity::device_data::table_mapping::{StoredObject, body_column, id_column, text_column};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::check_name;
 use crate::cumulocity::paging::QueryParameters;
 
 /// The names that the API uses for events.
-pub const NAMES: ApiNames = ApiNames { one: "event", collection: "eventcollection", many: "events" };
+pub const NAMES: ApiNames = ApiNames { singular: "event", collection: "eventcollection", plural: "events" };
 /// The query parameters that filter events.
 pub const PARAMETERS: &[&str] = &[
     "source",
@@ -36,7 +36,7 @@ pub const PARAMETERS: &[&str] = &[
 ];
 const PATH: &str = "/event/events/";
 /// Cumulocity OpenAPI: "Only its text description and custom fragments can be updated".
-const RULES: UpdateRules = UpdateRules {
+const UPDATE_RULES: UpdateRules = UpdateRules {
     ignored: &["id", "self"],
     immutable: &["source", "type", "time", "creationTime", "lastUpdated"],
     required: &["text"],
@@ -66,8 +66,8 @@ pub struct Event {
 ///
 /// # Errors
 /// Names the first invalid field, or all missing mandatory fields.
-pub fn parse(members: &JsonFields<'_>) -> Result<NewObject, InvalidInput> {
-    object::parse(members, &["source", "type", "text", "time"], |name, _| check_name(name))
+pub fn parse(fields: &JsonFields<'_>) -> Result<NewObject, InvalidInput> {
+    object::parse(fields, &["source", "type", "text", "time"], |name, _| check_name(name))
 }
 
 /// Parses the filter parameters. The first of a repeated parameter wins, and unknown parameters are ignored.
@@ -92,8 +92,8 @@ impl Event {
     /// Creates the stored form of a new event.
     #[must_use]
     pub fn new(id: u64, new: NewObject, now_ms: i64) -> Self {
-        let NewObject { source, kind, time_ms, rest, .. } = new;
-        Self { id, source, kind, time_ms, created_ms: now_ms, updated_ms: now_ms, body: rest }
+        let NewObject { source, kind, time_ms, body, .. } = new;
+        Self { id, source, kind, time_ms, created_ms: now_ms, updated_ms: now_ms, body }
     }
 
     /// Applies the `patch` of a PUT. An empty patch only updates `lastUpdated`. The patch may repeat the event's
@@ -109,10 +109,11 @@ impl Event {
         max_bytes: usize,
     ) -> Result<Self, InvalidInput> {
         let mut patch = JsonFields::parse(patch, limits)?;
-        if patch.get("source").is_some_and(|raw| source_id(raw) == Ok(self.source)) {
+        if patch.get("source").is_some_and(|raw| parse_source_id(raw) == Ok(self.source)) {
             patch = patch.without(&["source"]);
         }
-        let body = merge(&self.body, &RULES.changes(&patch)?, limits, max_bytes, |name, _| check_name(name))?;
+        let body =
+            merge(&self.body, &UPDATE_RULES.collect_updates(&patch)?, limits, max_bytes, |name, _| check_name(name))?;
         Ok(Self { kind: self.kind.clone(), updated_ms: now_ms, body, ..*self })
     }
 

@@ -1,4 +1,4 @@
 //! `/event`: the event model and its REST API.
 
 pub mod event;
-pub(crate) mod requests;
+pub(crate) mod handlers;

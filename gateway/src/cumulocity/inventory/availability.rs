@@ -112,7 +112,7 @@ impl AvailabilityState {
 impl MonitoredDevice {
     fn current_state(&self, clock: &Clock) -> Option<AvailabilityState> {
         let interval_ms = self.interval_ms?;
-        let silent_ms = clock.running_ms() - self.last_seen_ms.load(Ordering::Relaxed);
+        let silent_ms = clock.monotonic_ms() - self.last_seen_ms.load(Ordering::Relaxed);
         let status = if interval_ms <= 0 {
             AvailabilityStatus::Maintenance
         } else if silent_ms > interval_ms + MAX_GRACE_MS.min(interval_ms / 4) {
@@ -169,7 +169,7 @@ impl AvailabilityMonitor {
         }
         for device in devices.into_iter().filter_map(|id| monitored.get(&id)) {
             device.last_message_ms.store(clock.now_ms(), Ordering::Relaxed);
-            device.last_seen_ms.store(clock.running_ms(), Ordering::Relaxed);
+            device.last_seen_ms.store(clock.monotonic_ms(), Ordering::Relaxed);
         }
     }
 
@@ -247,11 +247,11 @@ impl AvailabilityMonitor {
             interval_ms: Some(interval_ms),
             stored,
             last_message_ms: stored.map_or_else(|| clock.now_ms(), |stored| stored.last_message_ms).into(),
-            last_seen_ms: if is_silent { LONG_AGO_MS } else { clock.running_ms() }.into(),
+            last_seen_ms: if is_silent { LONG_AGO_MS } else { clock.monotonic_ms() }.into(),
         });
         // A device that leaves maintenance gets a full interval.
         if device.interval_ms.is_some_and(|interval_ms| interval_ms <= 0) {
-            device.last_seen_ms.store(clock.running_ms(), Ordering::Relaxed);
+            device.last_seen_ms.store(clock.monotonic_ms(), Ordering::Relaxed);
         }
         (device.interval_ms, device.stored) = (Some(interval_ms), stored);
     }
@@ -349,41 +349,41 @@ mod tests {
     const MINUTE: i64 = 60_000;
 
     /// Stores an object as the request handlers do, and returns its body.
-    fn put(devices: &AvailabilityMonitor, body: &str, clock: &Clock) -> String {
-        let body = devices.prepare_for_store(7, &Bytes::copy_from_slice(body.as_bytes()), clock);
-        devices.on_stored(&"t".into(), 7, &body, clock);
+    fn put(monitor: &AvailabilityMonitor, body: &str, clock: &Clock) -> String {
+        let body = monitor.prepare_for_store(7, &Bytes::copy_from_slice(body.as_bytes()), clock);
+        monitor.on_stored(&"t".into(), 7, &body, clock);
         String::from_utf8(body.to_vec()).unwrap()
     }
 
     /// The device's pending status change.
     fn status_change(
-        devices: &AvailabilityMonitor,
+        monitor: &AvailabilityMonitor,
         clock: &Clock,
     ) -> Option<(Option<AvailabilityStatus>, Option<AvailabilityStatus>)> {
-        let change = devices.pending_change(7, clock);
-        assert_eq!(devices.outdated_devices(clock), Vec::from_iter(change.map(|_| ("t".into(), 7))));
+        let change = monitor.pending_change(7, clock);
+        assert_eq!(monitor.outdated_devices(clock), Vec::from_iter(change.map(|_| ("t".into(), 7))));
         change.map(|(before, current)| (before.map(|state| state.status), current.map(|state| state.status)))
     }
 
     #[test]
     fn silence_and_messages_change_the_status() {
-        let (devices, clock) = (AvailabilityMonitor::default(), Clock::manual(0));
-        let body = put(&devices, MONITORED, &clock);
+        let (monitor, clock) = (AvailabilityMonitor::default(), Clock::manual(0));
+        let body = put(&monitor, MONITORED, &clock);
         let fragments = r#""c8y_Availability":{"lastMessage":"1970-01-01T00:00:00.000Z","status":"AVAILABLE"},"c8y_Connection":{"status":"DISCONNECTED"}"#;
         assert_eq!(body, format!("{MONITORED},{fragments}"));
         clock.advance(6 * MINUTE);
         // The wall clock does not matter.
         clock.jump(1 << 40);
-        assert_eq!(status_change(&devices, &clock), None);
+        assert_eq!(status_change(&monitor, &clock), None);
         clock.advance(1);
         assert_eq!(
-            status_change(&devices, &clock),
+            status_change(&monitor, &clock),
             Some((Some(AvailabilityStatus::Available), Some(AvailabilityStatus::Unavailable)))
         );
-        devices.set_stored_state(7, devices.pending_change(7, &clock).unwrap().1);
-        assert_eq!(status_change(&devices, &clock), None);
+        monitor.set_stored_state(7, monitor.pending_change(7, &clock).unwrap().1);
+        assert_eq!(status_change(&monitor, &clock), None);
         // Updating the object does not make it available, even if the client sets the status.
-        let changed = put(&devices, &format!(r#"{MONITORED},"c8y_Availability":{{"status":"AVAILABLE"}}"#), &clock);
+        let changed = put(&monitor, &format!(r#"{MONITORED},"c8y_Availability":{{"status":"AVAILABLE"}}"#), &clock);
         assert!(changed.contains(r#""status":"UNAVAILABLE""#), "{changed}");
         // Neither does a restart.
         let restarted = AvailabilityMonitor::default();
@@ -401,8 +401,8 @@ mod tests {
 
     #[test]
     fn restart_grants_a_full_interval() {
-        let (devices, clock) = (AvailabilityMonitor::default(), Clock::manual(0));
-        let body = put(&devices, MONITORED, &clock);
+        let (monitor, clock) = (AvailabilityMonitor::default(), Clock::manual(0));
+        let body = put(&monitor, MONITORED, &clock);
         clock.advance(1000 * MINUTE);
         let restarted = AvailabilityMonitor::default();
         restarted.on_stored(&"t".into(), 7, body.as_bytes(), &clock);
@@ -417,16 +417,16 @@ mod tests {
 
     #[test]
     fn stored_time_is_refreshed_hourly() {
-        let (devices, clock) = (AvailabilityMonitor::default(), Clock::manual(1 << 40));
-        put(&devices, MONITORED, &clock);
+        let (monitor, clock) = (AvailabilityMonitor::default(), Clock::manual(1 << 40));
+        put(&monitor, MONITORED, &clock);
         for jump in [60 * MINUTE, -120 * MINUTE] {
             clock.jump(jump);
-            devices.record_activity([7], &clock);
-            assert_eq!(status_change(&devices, &clock), None);
+            monitor.record_activity([7], &clock);
+            assert_eq!(status_change(&monitor, &clock), None);
             clock.jump(jump.signum());
-            devices.record_activity([7], &clock);
+            monitor.record_activity([7], &clock);
             assert_eq!(
-                status_change(&devices, &clock),
+                status_change(&monitor, &clock),
                 Some((Some(AvailabilityStatus::Available), Some(AvailabilityStatus::Available)))
             );
             clock.jump(-jump.signum());
@@ -435,7 +435,7 @@ mod tests {
 
     #[test]
     fn monitoring_is_opt_in() {
-        let (devices, clock) = (AvailabilityMonitor::default(), Clock::manual(0));
+        let (monitor, clock) = (AvailabilityMonitor::default(), Clock::manual(0));
         let client_fragment = r#""c8y_Availability":{"status":"MINE"}"#;
         for body in [
             client_fragment.to_owned(),
@@ -443,23 +443,23 @@ mod tests {
             format!(r#"{client_fragment},"c8y_RequiredAvailability":5"#),
             format!(r#"{client_fragment},"x":"c8y_RequiredAvailability""#),
         ] {
-            assert_eq!(put(&devices, &body, &clock), body);
-            assert_eq!(devices.status_json(7, None, &clock), None);
+            assert_eq!(put(&monitor, &body, &clock), body);
+            assert_eq!(monitor.status_json(7, None, &clock), None);
         }
-        put(&devices, MONITORED, &clock);
-        assert_eq!(devices.status_json(7, None, &clock).unwrap()["interval"], "5 minutes");
-        assert_eq!(put(&devices, &format!(r#"{client_fragment},"b":2"#), &clock), r#""b":2"#);
-        assert_eq!((devices.status_json(7, None, &clock), status_change(&devices, &clock)), (None, None));
+        put(&monitor, MONITORED, &clock);
+        assert_eq!(monitor.status_json(7, None, &clock).unwrap()["interval"], "5 minutes");
+        assert_eq!(put(&monitor, &format!(r#"{client_fragment},"b":2"#), &clock), r#""b":2"#);
+        assert_eq!((monitor.status_json(7, None, &clock), status_change(&monitor, &clock)), (None, None));
         // A device with an open alarm is kept until the alarm is cleared.
-        put(&devices, MONITORED, &clock);
+        put(&monitor, MONITORED, &clock);
         clock.advance(7 * MINUTE);
-        devices.set_stored_state(7, devices.pending_change(7, &clock).unwrap().1);
+        monitor.set_stored_state(7, monitor.pending_change(7, &clock).unwrap().1);
         for expected in ["", client_fragment] {
-            assert_eq!(put(&devices, client_fragment, &clock), expected);
-            assert_eq!(status_change(&devices, &clock), Some((Some(AvailabilityStatus::Unavailable), None)));
+            assert_eq!(put(&monitor, client_fragment, &clock), expected);
+            assert_eq!(status_change(&monitor, &clock), Some((Some(AvailabilityStatus::Unavailable), None)));
         }
-        devices.set_stored_state(7, None);
-        assert_eq!(status_change(&devices, &clock), None);
+        monitor.set_stored_state(7, None);
+        assert_eq!(status_change(&monitor, &clock), None);
     }
 
     #[test]
@@ -479,16 +479,16 @@ mod tests {
             let reason = "c8y_RequiredAvailability.responseInterval: must be a number of minutes";
             assert_eq!((error.to_string().as_str(), error.is_unreadable), (reason, true), "{raw}");
         }
-        let (devices, clock) = (AvailabilityMonitor::default(), Clock::manual(0));
-        let body = put(&devices, r#""c8y_RequiredAvailability":{"responseInterval":0}"#, &clock);
+        let (monitor, clock) = (AvailabilityMonitor::default(), Clock::manual(0));
+        let body = put(&monitor, r#""c8y_RequiredAvailability":{"responseInterval":0}"#, &clock);
         assert!(
-            body.contains(r#""c8y_Connection":{"status":"MAINTENANCE"}"#) && devices.is_in_maintenance(7),
+            body.contains(r#""c8y_Connection":{"status":"MAINTENANCE"}"#) && monitor.is_in_maintenance(7),
             "{body}"
         );
         clock.advance(1 << 40);
-        assert_eq!(status_change(&devices, &clock), None);
-        put(&devices, MONITORED, &clock);
-        assert!(!devices.is_in_maintenance(7));
-        assert_eq!(status_change(&devices, &clock), None, "the device gets a full interval");
+        assert_eq!(status_change(&monitor, &clock), None);
+        put(&monitor, MONITORED, &clock);
+        assert!(!monitor.is_in_maintenance(7));
+        assert_eq!(status_change(&monitor, &clock), None, "the device gets a full interval");
     }
 }

@@ -5,7 +5,7 @@ use super::relation::{LinkSide, Relation};
 use crate::base::json;
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
 use crate::cumulocity::fields::{
-    MANAGED_OBJECT_PATH, missing_fields, parse_id, parse_id_value, push_decimal, push_self,
+    MANAGED_OBJECT_PATH, missing_fields_error, parse_id, parse_id_value, push_decimal, push_self,
 };
 use crate::cumulocity::paging::{QueryParameters, flag, flag_or};
 
@@ -17,20 +17,20 @@ pub const MAX_INLINE_REFERENCES: usize = 1000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReferenceOptions {
     /// `withChildren`, which defaults to true.
-    pub children: bool,
+    pub with_children: bool,
     /// `withParents`: all ancestors of the object.
-    pub parents: bool,
+    pub with_parents: bool,
     /// `withGroups`: direct parents that are groups.
-    pub groups: bool,
+    pub with_groups: bool,
     /// The negation of `skipChildrenNames`.
-    pub names: bool,
+    pub with_names: bool,
     /// `withChildrenCount`
-    pub count: bool,
+    pub with_count: bool,
 }
 
 impl Default for ReferenceOptions {
     fn default() -> Self {
-        Self { children: true, parents: false, groups: false, names: true, count: false }
+        Self { with_children: true, with_parents: false, with_groups: false, with_names: true, with_count: false }
     }
 }
 
@@ -39,20 +39,20 @@ impl ReferenceOptions {
     #[must_use]
     pub fn parse(query: &QueryParameters<'_>) -> Self {
         Self {
-            children: flag_or(query, "withChildren", true),
-            parents: flag(query, "withParents"),
-            groups: flag(query, "withGroups"),
-            names: !flag(query, "skipChildrenNames"),
-            count: flag(query, "withChildrenCount"),
+            with_children: flag_or(query, "withChildren", true),
+            with_parents: flag(query, "withParents"),
+            with_groups: flag(query, "withGroups"),
+            with_names: !flag(query, "skipChildrenNames"),
+            with_count: flag(query, "withChildrenCount"),
         }
     }
 
     /// Looks up the references of the object `id`.
     #[must_use]
     pub fn references_for<'a>(self, inventory: &'a InventoryIndex, base_url: &'a str, id: u64) -> ObjectReferences<'a> {
-        let ancestors = if self.parents {
+        let ancestors = if self.with_parents {
             inventory.ancestors(id, MAX_INLINE_REFERENCES)
-        } else if self.groups {
+        } else if self.with_groups {
             inventory.parent_groups(id, MAX_INLINE_REFERENCES)
         } else {
             Vec::new()
@@ -80,12 +80,12 @@ impl ObjectReferences<'_> {
             out.push(b']');
             return;
         }
-        let take = if self.options.children { MAX_INLINE_REFERENCES } else { 0 };
-        let RelatedObjects { objects, total } = self.inventory.related(self.id, relation, 0, take);
-        let named = objects.iter().map(|(id, name)| (*id, name.as_deref().filter(|_| self.options.names)));
+        let max_references = if self.options.with_children { MAX_INLINE_REFERENCES } else { 0 };
+        let RelatedObjects { objects, total } = self.inventory.related(self.id, relation, 0, max_references);
+        let named = objects.iter().map(|(id, name)| (*id, name.as_deref().filter(|_| self.options.with_names)));
         self.push_all(relation, named, out);
         out.push(b']');
-        if self.options.count && total > 0 {
+        if self.options.with_count && total > 0 {
             out.extend_from_slice(b",\"count\":");
             push_decimal(total as u64, out);
         }
@@ -94,26 +94,26 @@ impl ObjectReferences<'_> {
     fn push_all<'o>(
         &self,
         relation: Relation,
-        others: impl Iterator<Item = (u64, Option<&'o str>)>,
+        related: impl Iterator<Item = (u64, Option<&'o str>)>,
         out: &mut Vec<u8>,
     ) {
-        for (index, (other, name)) in others.enumerate() {
+        for (index, (related_id, name)) in related.enumerate() {
             if index > 0 {
                 out.push(b',');
             }
             let push_summary = |out: &mut Vec<u8>| {
                 out.extend_from_slice(b"{\"id\":\"");
-                push_decimal(other, out);
+                push_decimal(related_id, out);
                 out.push(b'"');
                 if let Some(name) = name {
                     out.extend_from_slice(b",\"name\":");
                     json::write_string(name, out);
                 }
                 out.push(b',');
-                push_self(self.base_url, MANAGED_OBJECT_PATH, other, "", out);
+                push_self(self.base_url, MANAGED_OBJECT_PATH, related_id, "", out);
                 out.push(b'}');
             };
-            push_reference(self.base_url, self.id, relation, other, push_summary, out);
+            push_reference(self.base_url, self.id, relation, related_id, push_summary, out);
         }
     }
 }
@@ -123,14 +123,14 @@ pub fn push_reference(
     base_url: &str,
     id: u64,
     relation: Relation,
-    other: u64,
+    related_id: u64,
     push: impl FnOnce(&mut Vec<u8>),
     out: &mut Vec<u8>,
 ) {
     out.extend_from_slice(b"{\"managedObject\":");
     push(out);
     out.push(b',');
-    push_self(base_url, MANAGED_OBJECT_PATH, id, &format!("{}/{other}", relation.name()), out);
+    push_self(base_url, MANAGED_OBJECT_PATH, id, &format!("{}/{related_id}", relation.name()), out);
     out.push(b'}');
 }
 
@@ -151,18 +151,18 @@ pub enum ChildPost {
 /// # Errors
 /// Names the first invalid or missing field.
 pub fn parse_posted(content_type: Option<&str>, body: &[u8], limits: &JsonLimits) -> Result<ChildPost, InvalidInput> {
-    let members = JsonFields::parse(body, limits)?;
+    let fields = JsonFields::parse(body, limits)?;
     let media_type = content_type.unwrap_or_default().to_ascii_lowercase();
     if media_type.contains("managedobjectreferencecollection") {
-        parse_reference_list(&members, limits).map(ChildPost::References)
+        parse_reference_list(&fields, limits).map(ChildPost::References)
     } else if media_type.contains("managedobjectreference") {
-        parse_reference(&members).map(ChildPost::Reference)
+        parse_reference(&fields).map(ChildPost::Reference)
     } else if media_type.contains("vnd.com.nsn.cumulocity.managedobject+json") {
         Ok(ChildPost::Object)
-    } else if members.get("references").is_some() {
-        parse_reference_list(&members, limits).map(ChildPost::References)
-    } else if members.get("managedObject").is_some() {
-        parse_reference(&members).map(ChildPost::Reference)
+    } else if fields.get("references").is_some() {
+        parse_reference_list(&fields, limits).map(ChildPost::References)
+    } else if fields.get("managedObject").is_some() {
+        parse_reference(&fields).map(ChildPost::Reference)
     } else {
         Ok(ChildPost::Object)
     }
@@ -177,16 +177,16 @@ pub fn parse_references(body: &[u8], limits: &JsonLimits) -> Result<Vec<u64>, In
     parse_reference_list(&JsonFields::parse(body, limits)?, limits)
 }
 
-fn parse_reference_list(members: &JsonFields<'_>, limits: &JsonLimits) -> Result<Vec<u64>, InvalidInput> {
+fn parse_reference_list(fields: &JsonFields<'_>, limits: &JsonLimits) -> Result<Vec<u64>, InvalidInput> {
     const ARRAY: &str = "references";
-    let array = members.get(ARRAY).ok_or_else(|| missing_fields(&[(ARRAY, false)]))?;
+    let array = fields.get(ARRAY).ok_or_else(|| missing_fields_error(&[(ARRAY, false)]))?;
     let mut ids = Vec::new();
     json::for_each_element(array, |raw| {
         let index = ids.len();
         if index == limits.elements {
             return Err(InvalidInput::new(ARRAY, format!("has more than {index} elements")));
         }
-        let element = JsonFields::from_validated(raw, limits).and_then(|members| parse_reference(&members));
+        let element = JsonFields::from_validated(raw, limits).and_then(|fields| parse_reference(&fields));
         ids.push(element.map_err(|error| error.within(&format!("{ARRAY}[{index}]")))?);
         Ok(())
     })
@@ -197,29 +197,29 @@ fn parse_reference_list(members: &JsonFields<'_>, limits: &JsonLimits) -> Result
 }
 
 /// Returns the id in a reference, taken from `id` or else from the `self` link.
-fn parse_reference(members: &JsonFields<'_>) -> Result<u64, InvalidInput> {
-    let object = members.get("managedObject").ok_or_else(|| InvalidInput::new("managedObject.id", "is missing"))?;
-    let (mut id, mut link) = (None, None);
+fn parse_reference(fields: &JsonFields<'_>) -> Result<u64, InvalidInput> {
+    let object = fields.get("managedObject").ok_or_else(|| InvalidInput::new("managedObject.id", "is missing"))?;
+    let (mut id, mut self_link) = (None, None);
     json::for_each_field(object, |name, raw| {
         match &*name {
             _ if json::is_null(raw) => {}
             "id" => id = Some(parse_id_value(raw, "id")?),
-            "self" => link = Some(raw),
+            "self" => self_link = Some(raw),
             _ => {}
         }
         Ok(())
     })
-    .and_then(|()| match (id, link) {
+    .and_then(|()| match (id, self_link) {
         (Some(id), _) => Ok(id),
-        (None, Some(link)) => id_from_link(link),
+        (None, Some(self_link)) => id_from_link(self_link),
         (None, None) => Err(InvalidInput::new("id", "is missing")),
     })
     .map_err(|error| error.within("managedObject"))
 }
 
-fn id_from_link(link: &str) -> Result<u64, InvalidInput> {
-    let link = json::string(link, "self")?;
-    let id = link.rsplit_once(MANAGED_OBJECT_PATH).and_then(|(_, id)| parse_id(id));
+fn id_from_link(self_link: &str) -> Result<u64, InvalidInput> {
+    let self_link = json::string(self_link, "self")?;
+    let id = self_link.rsplit_once(MANAGED_OBJECT_PATH).and_then(|(_, id)| parse_id(id));
     id.ok_or_else(|| InvalidInput::new("self", format!("must end in {MANAGED_OBJECT_PATH} and an id")))
 }
 
@@ -300,18 +300,21 @@ mod tests {
             let out = String::from_utf8(out).unwrap();
             out.strip_prefix(",\"references\":[").unwrap().to_owned()
         };
-        let both = ReferenceOptions { parents: true, ..ReferenceOptions::default() };
+        let both = ReferenceOptions { with_parents: true, ..ReferenceOptions::default() };
         let three = r#"{"managedObject":{"id":"3","self":"http://g/inventory/managedObjects/3"},"self":"http://g/inventory/managedObjects/1/childDevices/3"}"#;
         let two = three.replace("/3", "/2").replace("\"3\"", "\"2\"");
         let named = two.replace("\"2\"", r#""2","name":"a\"b""#);
         let [devices, assets, _, parents, ..] = Relation::ALL;
         assert_eq!(shown(both, 1, devices), format!("{named},{three}]"));
-        assert_eq!(shown(ReferenceOptions { names: false, ..both }, 1, devices), format!("{two},{three}]"));
-        assert_eq!(shown(ReferenceOptions { children: false, ..both }, 1, devices), "]");
-        assert_eq!(shown(ReferenceOptions { children: false, count: true, ..both }, 1, devices), "],\"count\":2");
+        assert_eq!(shown(ReferenceOptions { with_names: false, ..both }, 1, devices), format!("{two},{three}]"));
+        assert_eq!(shown(ReferenceOptions { with_children: false, ..both }, 1, devices), "]");
+        assert_eq!(
+            shown(ReferenceOptions { with_children: false, with_count: true, ..both }, 1, devices),
+            "],\"count\":2"
+        );
         assert_eq!((&*shown(both, 1, assets), &*shown(ReferenceOptions::default(), 2, parents)), ("]", "]"));
         assert!(shown(both, 2, parents).ends_with("/inventory/managedObjects/2/deviceParents/1\"}]"));
-        assert_eq!(shown(ReferenceOptions { count: true, ..both }, 1, assets), "]", "a count of zero is omitted");
+        assert_eq!(shown(ReferenceOptions { with_count: true, ..both }, 1, assets), "]", "a count of zero is omitted");
         for id in 2..=1003 {
             inventory.link(LinkKind::Assets, 1, id);
         }

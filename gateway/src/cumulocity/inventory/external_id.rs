@@ -8,7 +8,7 @@ use crate::base::json;
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits, MAX_NAME_CHARS, is_too_long};
 use crate::base::message::Tenant;
 use crate::cumulocity::error::ApiError;
-use crate::cumulocity::fields::{MANAGED_OBJECT_PATH, missing_fields, push_decimal, push_self, scalar_text};
+use crate::cumulocity::fields::{MANAGED_OBJECT_PATH, missing_fields_error, push_decimal, push_self, scalar_text};
 use crate::store::{Statement, Value};
 
 const EXTERNAL_IDS_PATH: &str = "/identity/externalIds/";
@@ -36,8 +36,8 @@ pub fn parse(body: &[u8], limits: &JsonLimits) -> Result<ExternalId, InvalidInpu
 /// Names the first invalid or missing field. The list must not be empty.
 pub fn parse_search(body: &[u8], limits: &JsonLimits) -> Result<Vec<ExternalId>, InvalidInput> {
     const FIELD: &str = "externalIds";
-    let members = JsonFields::parse(body, limits)?;
-    let ids = parse_list(members.get(FIELD).ok_or_else(|| missing_fields(&[(FIELD, false)]))?, FIELD, limits)?;
+    let fields = JsonFields::parse(body, limits)?;
+    let ids = parse_list(fields.get(FIELD).ok_or_else(|| missing_fields_error(&[(FIELD, false)]))?, FIELD, limits)?;
     if ids.is_empty() { Err(InvalidInput::new(FIELD, "must not be empty")) } else { Ok(ids) }
 }
 
@@ -52,7 +52,7 @@ pub fn parse_list(array: &str, field: &str, limits: &JsonLimits) -> Result<Vec<E
         if index == limits.elements {
             return Err(InvalidInput::new(field, format!("has more than {index} elements")));
         }
-        let id = JsonFields::from_validated(raw, limits).and_then(|members| parse_fields(&members));
+        let id = JsonFields::from_validated(raw, limits).and_then(|fields| parse_fields(&fields));
         ids.push(id.map_err(|error| error.within(&format!("{field}[{index}]")))?);
         Ok(())
     })
@@ -60,12 +60,12 @@ pub fn parse_list(array: &str, field: &str, limits: &JsonLimits) -> Result<Vec<E
     Ok(ids)
 }
 
-fn parse_fields(members: &JsonFields<'_>) -> Result<ExternalId, InvalidInput> {
+fn parse_fields(fields: &JsonFields<'_>) -> Result<ExternalId, InvalidInput> {
     let [kind, value] =
-        ["type", "externalId"].map(|name| members.get(name).map(|raw| parse_text(raw, name)).transpose());
+        ["type", "externalId"].map(|name| fields.get(name).map(|raw| parse_text(raw, name)).transpose());
     let (kind, value) = (kind?, value?);
-    let fields = [("externalId", value.is_some()), ("type", kind.is_some())];
-    let (Some(kind), Some(value)) = (kind, value) else { return Err(missing_fields(&fields)) };
+    let presence = [("externalId", value.is_some()), ("type", kind.is_some())];
+    let (Some(kind), Some(value)) = (kind, value) else { return Err(missing_fields_error(&presence)) };
     Ok(ExternalId { kind, value })
 }
 
@@ -102,9 +102,9 @@ impl ExternalId {
     }
 
     /// Returns the statement that binds this id to an object.
-    pub(crate) fn bind_statement(&self, tenant: &Tenant, object: u64) -> Statement {
+    pub(crate) fn bind_statement(&self, tenant: &Tenant, object_id: u64) -> Statement {
         let mut values = self.key_values(tenant);
-        values.push(Value::Int(object.cast_signed()));
+        values.push(Value::Int(object_id.cast_signed()));
         Statement { sql: "INSERT INTO external_id(tenant, type, value, object) VALUES (?, ?, ?, ?)", values }
     }
 
@@ -117,15 +117,15 @@ impl ExternalId {
     }
 
     /// Appends the JSON of this external id, which is bound to `object_id`. `base_url` has no trailing slash.
-    pub fn render(&self, object: u64, base_url: &str, out: &mut Vec<u8>) {
+    pub fn render(&self, object_id: u64, base_url: &str, out: &mut Vec<u8>) {
         out.extend_from_slice(b"{\"externalId\":");
         json::write_string(&self.value, out);
         out.extend_from_slice(b",\"type\":");
         json::write_string(&self.kind, out);
         out.extend_from_slice(b",\"managedObject\":{\"id\":\"");
-        push_decimal(object, out);
+        push_decimal(object_id, out);
         out.extend_from_slice(b"\",");
-        push_self(base_url, MANAGED_OBJECT_PATH, object, "", out);
+        push_self(base_url, MANAGED_OBJECT_PATH, object_id, "", out);
         out.extend_from_slice(b"},\"self\":\"");
         json::write_escaped(base_url, out);
         self.push_path(out);
@@ -134,22 +134,22 @@ impl ExternalId {
 }
 
 /// Appends the JSON collection of an object's external ids.
-pub fn render_all(ids: &[ExternalId], object: u64, base_url: &str, out: &mut Vec<u8>) {
+pub fn render_all(ids: &[ExternalId], object_id: u64, base_url: &str, out: &mut Vec<u8>) {
     out.push(b'{');
-    push_array(ids.iter().map(|id| (id, object)), base_url, out);
+    push_array(ids.iter().map(|id| (id, object_id)), base_url, out);
     out.extend_from_slice(b",\"self\":");
-    json::write_string(&format!("{base_url}/identity/globalIds/{object}/externalIds"), out);
+    json::write_string(&format!("{base_url}/identity/globalIds/{object_id}/externalIds"), out);
     out.push(b'}');
 }
 
 /// Appends the `externalIds` field from pairs of external id and object.
 pub(crate) fn push_array<'i>(ids: impl Iterator<Item = (&'i ExternalId, u64)>, base_url: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(b"\"externalIds\":[");
-    for (index, (id, object)) in ids.enumerate() {
+    for (index, (id, object_id)) in ids.enumerate() {
         if index > 0 {
             out.push(b',');
         }
-        id.render(object, base_url, out);
+        id.render(object_id, base_url, out);
     }
     out.push(b']');
 }
@@ -171,13 +171,13 @@ fn push_segment(text: &str, out: &mut Vec<u8>) {
 /// # Errors
 /// If the store fails.
 pub async fn find(store: impl SqliteExecutor<'_>, tenant: &str, id: &ExternalId) -> sqlx::Result<Option<u64>> {
-    let object = sqlx::query_scalar("SELECT object FROM external_id WHERE tenant = ? AND type = ? AND value = ?")
+    let object_id = sqlx::query_scalar("SELECT object FROM external_id WHERE tenant = ? AND type = ? AND value = ?")
         .bind(tenant)
         .bind(&*id.kind)
         .bind(&*id.value)
         .fetch_optional(store)
         .await?;
-    Ok(object.map(i64::cast_unsigned))
+    Ok(object_id.map(i64::cast_unsigned))
 }
 
 /// Returns the index in `ids` and the object of each id that is bound, in order.
@@ -200,22 +200,24 @@ pub async fn find_all(
     .fetch_all(store)
     .await?;
     let found = found.into_iter();
-    Ok(found.map(|(index, object)| (usize::try_from(index).unwrap_or_default(), object.cast_unsigned())).collect())
+    Ok(found
+        .map(|(index, object_id)| (usize::try_from(index).unwrap_or_default(), object_id.cast_unsigned()))
+        .collect())
 }
 
 /// Returns all external ids of an object, ordered by type and value. Their number is limited when they are bound.
 ///
 /// # Errors
 /// If the store fails.
-pub async fn list_for_object(store: impl SqliteExecutor<'_>, object: u64) -> sqlx::Result<Vec<ExternalId>> {
+pub async fn list_for_object(store: impl SqliteExecutor<'_>, object_id: u64) -> sqlx::Result<Vec<ExternalId>> {
     let rows = sqlx::query("SELECT type, value FROM external_id WHERE object = ? ORDER BY type, value")
-        .bind(object.cast_signed())
+        .bind(object_id.cast_signed())
         .fetch_all(store)
         .await?;
-    let read = |row: &sqlx::sqlite::SqliteRow| {
+    let from_row = |row: &sqlx::sqlite::SqliteRow| {
         Ok(ExternalId { kind: row.try_get::<String, _>(0)?.into(), value: row.try_get::<String, _>(1)?.into() })
     };
-    rows.iter().map(read).collect()
+    rows.iter().map(from_row).collect()
 }
 
 #[cfg(test)]

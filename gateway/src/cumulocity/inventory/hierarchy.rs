@@ -94,12 +94,12 @@ impl InventoryIndex {
     /// Adds an object, or updates its name.
     pub fn insert(&self, tenant: &Tenant, id: u64, name: Option<&str>) {
         let name = name.map(Arc::from);
-        let objects = &mut *self.write();
-        if let Some(object) = objects.by_id.get_mut(&id) {
+        let state = &mut *self.write();
+        if let Some(object) = state.by_id.get_mut(&id) {
             object.name = name;
         } else {
-            objects.by_id.insert(id, IndexEntry { tenant: tenant.clone(), name, is_group: false, links: None });
-            objects.counts.entry(tenant.clone()).or_default().objects += 1;
+            state.by_id.insert(id, IndexEntry { tenant: tenant.clone(), name, is_group: false, links: None });
+            state.counts.entry(tenant.clone()).or_default().objects += 1;
         }
     }
 
@@ -112,34 +112,34 @@ impl InventoryIndex {
 
     /// Removes an object and all its links.
     pub fn remove(&self, id: u64) {
-        let objects = &mut *self.write();
-        let links = objects.links(id);
+        let state = &mut *self.write();
+        let links = state.links(id);
         let children: Vec<_> = links.map_or_else(Vec::new, |links| links.children.iter().copied().collect());
         let parents: Vec<_> = links.map_or_else(Vec::new, |links| links.parents.iter().copied().collect());
         for (kind, child) in children {
-            objects.unlink(kind, id, child);
+            state.unlink(kind, id, child);
         }
         for (kind, parent) in parents {
-            objects.unlink(kind, parent, id);
+            state.unlink(kind, parent, id);
         }
-        if let Some(object) = objects.by_id.remove(&id)
-            && let Some(counts) = objects.counts.get_mut(&object.tenant)
+        if let Some(object) = state.by_id.remove(&id)
+            && let Some(counts) = state.counts.get_mut(&object.tenant)
         {
             counts.objects -= 1;
             if counts.objects == 0 {
-                objects.counts.remove(&object.tenant);
+                state.counts.remove(&object.tenant);
             }
         }
     }
 
     /// Adds a link, unless it already exists. Both objects must exist and belong to the same tenant.
     pub fn link(&self, kind: LinkKind, parent: u64, child: u64) {
-        let objects = &mut *self.write();
-        if let Some(links) = objects.links_mut(parent)
+        let state = &mut *self.write();
+        if let Some(links) = state.links_mut(parent)
             && links.children.insert((kind, child))
         {
-            objects.adjust_link_count(parent, 1);
-            if let Some(links) = objects.links_mut(child) {
+            state.adjust_link_count(parent, 1);
+            if let Some(links) = state.links_mut(child) {
                 links.parents.insert((kind, parent));
             }
         }
@@ -165,24 +165,24 @@ impl InventoryIndex {
     /// Returns up to `take` objects that have this relation to `id`, after skipping `skip`.
     #[must_use]
     pub fn related(&self, id: u64, relation: Relation, skip: usize, take: usize) -> RelatedObjects {
-        let objects = self.read();
-        let Some(links) = objects.links(id) else { return RelatedObjects::default() };
-        let all = match relation.side {
+        let state = self.read();
+        let Some(links) = state.links(id) else { return RelatedObjects::default() };
+        let linked = match relation.side {
             LinkSide::Children => &links.children,
             LinkSide::Parents => &links.parents,
         };
-        let ids = || all.range((relation.kind, 0)..=(relation.kind, u64::MAX)).map(|(_, id)| *id);
-        let name = |id: u64| objects.by_id.get(&id).and_then(|object| object.name.clone());
+        let ids = || linked.range((relation.kind, 0)..=(relation.kind, u64::MAX)).map(|(_, id)| *id);
+        let name = |id: u64| state.by_id.get(&id).and_then(|object| object.name.clone());
         RelatedObjects { objects: ids().skip(skip).take(take).map(|id| (id, name(id))).collect(), total: ids().count() }
     }
 
     /// Returns up to `limit` groups that have `id` as a direct child asset.
     #[must_use]
     pub fn parent_groups(&self, id: u64, limit: usize) -> Vec<Ancestor> {
-        let objects = self.read();
-        let parents = objects.links(id).into_iter().flat_map(|links| &links.parents);
+        let state = self.read();
+        let parents = state.links(id).into_iter().flat_map(|links| &links.parents);
         let groups = parents.filter_map(|(kind, id)| {
-            let parent = objects.by_id.get(id).filter(|parent| *kind == LinkKind::Assets && parent.is_group)?;
+            let parent = state.by_id.get(id).filter(|parent| *kind == LinkKind::Assets && parent.is_group)?;
             Some(Ancestor { kind: *kind, id: *id, name: parent.name.clone() })
         });
         groups.take(limit).collect()
@@ -192,16 +192,16 @@ impl InventoryIndex {
     /// appears once per kind.
     #[must_use]
     pub fn ancestors(&self, id: u64, limit: usize) -> Vec<Ancestor> {
-        let objects = self.read();
+        let state = self.read();
         let (mut visited, mut reported) = (HashSet::from([id]), HashSet::new());
         let (mut queue, mut found) = (VecDeque::from([id]), Vec::new());
         while let Some(child) = queue.pop_front() {
-            for (kind, parent) in objects.links(child).into_iter().flat_map(|links| &links.parents) {
+            for (kind, parent) in state.links(child).into_iter().flat_map(|links| &links.parents) {
                 if found.len() == limit {
                     return found;
                 }
                 if *parent != id && reported.insert((*kind, *parent)) {
-                    let name = objects.by_id.get(parent).and_then(|object| object.name.clone());
+                    let name = state.by_id.get(parent).and_then(|object| object.name.clone());
                     found.push(Ancestor { kind: *kind, id: *parent, name });
                 }
                 if visited.insert(*parent) {
@@ -293,7 +293,7 @@ impl IndexState {
         kinds: &[LinkKind],
         limit: usize,
         excluded: &[u64],
-        next: impl Fn(&ObjectLinks) -> &BTreeSet<(LinkKind, u64)>,
+        neighbors: impl Fn(&ObjectLinks) -> &BTreeSet<(LinkKind, u64)>,
     ) -> Result<Vec<u64>, TraversalLimitExceeded> {
         let Some(links) = self.links(from) else { return Ok(Vec::new()) };
         let mut seen = HashSet::from([from]);
@@ -302,7 +302,7 @@ impl IndexState {
         let mut cursor = 0;
         let mut links = Some(links);
         loop {
-            for (kind, id) in links.into_iter().flat_map(&next) {
+            for (kind, id) in links.into_iter().flat_map(&neighbors) {
                 if kinds.contains(kind) && seen.insert(*id) {
                     if found.len() == limit {
                         return Err(TraversalLimitExceeded);
@@ -431,12 +431,12 @@ mod tests {
     }
 
     /// Computes the objects reachable from `from` by iterating over all links until a fixed point.
-    fn closure(links: &BTreeSet<(LinkKind, u64, u64)>, from: u64, up: bool) -> Vec<u64> {
+    fn transitive_closure(links: &BTreeSet<(LinkKind, u64, u64)>, from: u64, upwards: bool) -> Vec<u64> {
         let mut reached = BTreeSet::from([from]);
         loop {
             let before = reached.len();
             for (_, parent, child) in links {
-                let (near, far) = if up { (child, parent) } else { (parent, child) };
+                let (near, far) = if upwards { (child, parent) } else { (parent, child) };
                 if reached.contains(near) {
                     reached.insert(*far);
                 }
@@ -477,11 +477,11 @@ mod tests {
                 for id in 1..=8 {
                     prop_assert_eq!(
                         inventory.ancestor_ids(id, 8).map(sorted),
-                        Ok(closure(&links, id, true))
+                        Ok(transitive_closure(&links, id, true))
                     );
                     prop_assert_eq!(
                         inventory.descendant_ids(id, &LinkKind::ALL, 8).map(sorted),
-                        Ok(closure(&links, id, false))
+                        Ok(transitive_closure(&links, id, false))
                     );
                 }
             }

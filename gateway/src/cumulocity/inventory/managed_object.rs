@@ -18,7 +18,7 @@ use crate::base::message::Tenant;
 use crate::cumulocity::device_data::merge::{FieldUpdate, merge};
 use crate::cumulocity::device_data::object;
 use crate::cumulocity::device_data::object::{parse_time, raw_field, stored_text};
-use crate::cumulocity::device_data::stored::id_list;
+use crate::cumulocity::device_data::table_mapping::id_list;
 use crate::cumulocity::fields::{MANAGED_OBJECT_PATH, check_name, push_self, scalar_text};
 use crate::store::{Statement, Value};
 
@@ -72,13 +72,13 @@ pub fn parse(body: &[u8], owner: &str, limits: &JsonLimits) -> Result<NewManaged
 /// # Errors
 /// Names the first invalid field.
 pub fn parse_fields(
-    members: &JsonFields<'_>,
+    fields: &JsonFields<'_>,
     owner: &str,
     limits: &JsonLimits,
 ) -> Result<NewManagedObject, InvalidInput> {
     const EXTERNAL_IDS: &str = "externalIds";
-    let (mut text, mut kind, mut has_owner) = (Vec::new(), None, false);
-    for (name, raw) in client_fields(members)? {
+    let (mut body, mut kind, mut has_owner) = (Vec::new(), None, false);
+    for (name, raw) in client_fields(fields)? {
         if json::is_null(&raw) || name == EXTERNAL_IDS {
             continue;
         }
@@ -88,29 +88,29 @@ pub fn parse_fields(
             "owner" => has_owner = true,
             _ => {}
         }
-        json::push_field(name, &raw, &mut text);
+        json::write_field(name, &raw, &mut body);
     }
     if !has_owner {
-        json::push_string_field("owner", owner, &mut text);
+        json::write_string_field("owner", owner, &mut body);
     }
-    let created_ms = members.get("creationTime").map(|raw| parse_time(raw, "creationTime")).transpose()?;
-    let external_ids = members.get(EXTERNAL_IDS).map(|raw| external_id::parse_list(raw, EXTERNAL_IDS, limits));
+    let created_ms = fields.get("creationTime").map(|raw| parse_time(raw, "creationTime")).transpose()?;
+    let external_ids = fields.get(EXTERNAL_IDS).map(|raw| external_id::parse_list(raw, EXTERNAL_IDS, limits));
     let mut external_ids = external_ids.transpose()?.unwrap_or_default();
     let mut seen = HashSet::new();
     external_ids.retain(|id| seen.insert(id.clone()));
-    Ok(NewManagedObject { kind, created_ms: created_ms.map(|(_, ms)| ms), external_ids, body: text.into() })
+    Ok(NewManagedObject { kind, created_ms: created_ms.map(|(_, ms)| ms), external_ids, body: body.into() })
 }
 
 /// Returns the fields that a client may set, with their raw values. Numbers and booleans in string fields are converted
 /// to strings.
-fn client_fields<'m>(members: &'m JsonFields<'_>) -> Result<Vec<FieldUpdate<'m>>, InvalidInput> {
-    let is_client_field = |member: &&JsonField<'_>| match &*member.name {
+fn client_fields<'m>(fields: &'m JsonFields<'_>) -> Result<Vec<FieldUpdate<'m>>, InvalidInput> {
+    let is_client_field = |field: &&JsonField<'_>| match &*field.name {
         "id" | "self" | "creationTime" | "lastUpdated" => false,
-        name if STRING_FIELDS.contains(&name) => !json::is_null(member.raw),
+        name if STRING_FIELDS.contains(&name) => !json::is_null(field.raw),
         name => !Relation::ALL.iter().any(|relation| relation.name() == name),
     };
-    let members = members.iter().filter(is_client_field);
-    members
+    let fields = fields.iter().filter(is_client_field);
+    fields
         .map(|JsonField { name, raw }| {
             if &**name == availability::REQUIRED_AVAILABILITY {
                 availability::parse_interval_ms(raw)?;
@@ -307,10 +307,10 @@ pub async fn load_index(store: &SqlitePool) -> sqlx::Result<InventoryIndex> {
     let mut rows = sqlx::query("SELECT tenant, id, name, type FROM managed_object_key ORDER BY tenant").fetch(store);
     let mut tenant = Tenant::from("");
     while let Some(row) = rows.try_next().await? {
-        let name: &str = row.try_get(0)?;
-        if tenant.as_str() != name {
+        let tenant_name: &str = row.try_get(0)?;
+        if tenant.as_str() != tenant_name {
             // All objects of a tenant share one allocation of its name.
-            tenant = Tenant::from(name);
+            tenant = Tenant::from(tenant_name);
         }
         let id = row.try_get::<i64, _>(1)?.cast_unsigned();
         inventory.insert(&tenant, id, row.try_get(2)?);
@@ -349,8 +349,8 @@ mod tests {
     }
 
     fn object(text: &str) -> ManagedObject {
-        let members = JsonFields::parse(text.as_bytes(), &JsonLimits::default()).unwrap();
-        let kind = members.get("type").map(|raw| json::string(raw, "type").unwrap().into());
+        let fields = JsonFields::parse(text.as_bytes(), &JsonLimits::default()).unwrap();
+        let kind = fields.get("type").map(|raw| json::string(raw, "type").unwrap().into());
         let body = Bytes::copy_from_slice(&text.as_bytes()[1..text.len() - 1]);
         ManagedObject { id: 7, kind, created_ms: 1000, updated_ms: 1000, body }
     }
@@ -463,11 +463,11 @@ mod tests {
         let mut out = Vec::new();
         object.render("http://gate:8080", &mut out);
         let text = body(&out);
-        let head = "{\"id\":\"7\",\"self\":\"http://gate:8080/inventory/managedObjects/7\",\
+        let prefix = "{\"id\":\"7\",\"self\":\"http://gate:8080/inventory/managedObjects/7\",\
             \"creationTime\":\"2021-09-03T12:29:01.664Z\",\"lastUpdated\":\"2021-09-03T12:29:01.664Z\",\
             \"childDevices\":{\"self\":\"http://gate:8080/inventory/managedObjects/7/childDevices\",\
             \"references\":[]},";
-        assert!(text.starts_with(head), "{text}");
+        assert!(text.starts_with(prefix), "{text}");
         assert!(text.ends_with(r#","name":"One","c8y_IsDevice":{},"owner":"admin"}"#), "{text}");
         let parsed: Value = serde_json::from_str(text).unwrap();
         for name in Relation::ALL.map(Relation::name) {
@@ -517,8 +517,8 @@ mod tests {
         assert_eq!(get(store, "a", 8).await.unwrap(), None);
         let inventory = load_index(store).await.unwrap();
         let (a, b) = (Tenant::from("a"), Tenant::from("b"));
-        let known = [(&a, 7), (&a, 9), (&b, 3), (&b, 7), (&a, 8)].map(|(tenant, id)| inventory.exists(tenant, id));
-        assert_eq!(known, [true, true, true, false, false]);
+        let exists = [(&a, 7), (&a, 9), (&b, 3), (&b, 7), (&a, 8)].map(|(tenant, id)| inventory.exists(tenant, id));
+        assert_eq!(exists, [true, true, true, false, false]);
         assert_eq!((inventory.name(7).as_deref(), inventory.name(9)), (Some("pump \"1\""), None));
         assert!(inventory.is_child(LinkKind::Assets, 7, 9) && !inventory.is_child(LinkKind::Devices, 7, 9));
     }
@@ -532,7 +532,7 @@ mod tests {
             Just(if with_null { Value::Null } else { Value::Bool(true) }),
         ];
         let name = prop_oneof!["[a-f]", "[a-fé\"\u{2028}]{1,2}"];
-        prop::collection::btree_map(name, value, 0..6).prop_map(|members| members.into_iter().collect())
+        prop::collection::btree_map(name, value, 0..6).prop_map(|fields| fields.into_iter().collect())
     }
 
     proptest! {

@@ -1,13 +1,13 @@
 //! `/inventory` and `/identity`: managed objects, their hierarchy and their external ids.
 
 pub mod availability;
+pub(crate) mod child_handlers;
 pub mod child_references;
-pub(crate) mod child_requests;
-pub(crate) mod collection_requests;
+pub(crate) mod collection_handlers;
 pub mod external_id;
-pub(crate) mod external_id_requests;
+pub(crate) mod external_id_handlers;
+pub(crate) mod handlers;
 pub mod hierarchy;
 pub mod managed_object;
 pub mod relation;
-pub(crate) mod requests;
 pub mod search;

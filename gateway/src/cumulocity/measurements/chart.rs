@@ -24,7 +24,7 @@ pub(super) struct ChartSpec {
     /// The requested series, as `fragment.series`. Empty means all.
     pub(super) series: Vec<Box<str>>,
     /// Whether units are taken from the oldest values rather than the newest.
-    pub(super) oldest_units: bool,
+    pub(super) use_oldest_units: bool,
 }
 
 /// A chart under construction.
@@ -36,8 +36,8 @@ pub(super) struct Chart<'w> {
     bucket_starts: Vec<i64>,
     columns: Vec<SeriesColumn>,
     /// Columns by `fragment.series`. Names may contain dots, so a key can have several columns.
-    by_name: HashMap<Box<str>, Vec<usize>>,
-    cells: usize,
+    columns_by_name: HashMap<Box<str>, Vec<usize>>,
+    cell_count: usize,
     truncated: bool,
     /// Scratch space for building names.
     name_buffer: String,
@@ -58,10 +58,19 @@ struct SeriesColumn {
 
 impl<'w> Chart<'w> {
     pub(super) fn new(spec: &'w ChartSpec) -> Self {
-        let series_positions =
-            spec.series.iter().enumerate().map(|(position, name_buffer)| (&**name_buffer, position)).collect();
-        let (bucket_starts, columns, by_name, name_buffer) = (Vec::new(), Vec::new(), HashMap::new(), String::new());
-        Self { spec, series_positions, bucket_starts, columns, by_name, cells: 0, truncated: false, name_buffer }
+        let series_positions = spec.series.iter().enumerate().map(|(position, name)| (&**name, position)).collect();
+        let (bucket_starts, columns, columns_by_name, name_buffer) =
+            (Vec::new(), Vec::new(), HashMap::new(), String::new());
+        Self {
+            spec,
+            series_positions,
+            bucket_starts,
+            columns,
+            columns_by_name,
+            cell_count: 0,
+            truncated: false,
+            name_buffer,
+        }
     }
 
     /// Adds a measurement, which must not be newer than the previous one. Returns `false` once the chart is full.
@@ -92,8 +101,8 @@ impl<'w> Chart<'w> {
     ) -> Result<Option<usize>, InvalidInput> {
         self.name_buffer.clear();
         self.name_buffer.extend([fragment, ".", &**series]);
-        let known = self.by_name.get(&*self.name_buffer).into_iter().flatten();
-        if let Some(column) = known.copied().find(|column| *self.columns[*column].fragment == **fragment) {
+        let candidates = self.columns_by_name.get(&*self.name_buffer).into_iter().flatten();
+        if let Some(column) = candidates.copied().find(|column| *self.columns[*column].fragment == **fragment) {
             return Ok(Some(column));
         }
         let position = self.series_positions.get(&*self.name_buffer).copied();
@@ -115,7 +124,7 @@ impl<'w> Chart<'w> {
             unit_bucket: usize::MAX,
             cells: Vec::new(),
         });
-        self.by_name.entry(self.name_buffer.as_str().into()).or_default().push(column);
+        self.columns_by_name.entry(self.name_buffer.as_str().into()).or_default().push(column);
         Ok(Some(column))
     }
 
@@ -123,17 +132,17 @@ impl<'w> Chart<'w> {
     fn add_value(&mut self, column: usize, point: &SeriesPoint<'_>) -> Result<(), InvalidInput> {
         let bucket = self.bucket_starts.len() - 1;
         let column = &mut self.columns[column];
-        if column.unit_bucket == usize::MAX || (self.spec.oldest_units && column.unit_bucket != bucket) {
+        if column.unit_bucket == usize::MAX || (self.spec.use_oldest_units && column.unit_bucket != bucket) {
             (column.unit_bucket, column.unit) = (bucket, Box::default());
         }
         // If a bucket has several units, the lexicographically smallest wins.
-        let is_first = column.unit.is_empty() || *point.unit < *column.unit;
-        if column.unit_bucket == bucket && !point.unit.is_empty() && is_first {
+        let is_smallest = column.unit.is_empty() || *point.unit < *column.unit;
+        if column.unit_bucket == bucket && !point.unit.is_empty() && is_smallest {
             column.unit = Box::from(&*point.unit);
         }
         match column.cells.last_mut() {
             Some((last, statistics)) if *last == bucket => statistics.add(point.value),
-            _ if self.cells == MAX_CELLS => {
+            _ if self.cell_count == MAX_CELLS => {
                 let reason = format!(
                     "the response would have more than {MAX_CELLS} values; ask for fewer series, less time or a longer \
                      interval"
@@ -141,7 +150,7 @@ impl<'w> Chart<'w> {
                 return Err(InvalidInput::new("", reason));
             }
             _ => {
-                self.cells += 1;
+                self.cell_count += 1;
                 column.cells.push((bucket, RunningStatistics::new(point.value)));
             }
         }
@@ -246,7 +255,7 @@ mod tests {
 
     fn spec(interval: AggregationInterval, functions: &[AggregationFunction], series: &[&str]) -> ChartSpec {
         let series = series.iter().map(|name| Box::from(*name)).collect();
-        ChartSpec { interval, functions: functions.to_vec(), series, oldest_units: false }
+        ChartSpec { interval, functions: functions.to_vec(), series, use_oldest_units: false }
     }
 
     /// Builds a chart from measurements in any order.
@@ -297,14 +306,14 @@ mod tests {
 
     #[test]
     fn unit_comes_from_the_newest_or_oldest_bucket() {
-        let units = |units: [Option<&str>; 4], interval: &str, oldest_units| {
+        let units = |units: [Option<&str>; 4], interval: &str, use_oldest_units| {
             let point = |unit: Option<&str>| match unit {
                 Some(unit) => json!({"f": {"T": {"value": 1, "unit": unit}}}),
                 None => json!({"f": {"T": {"value": 1}}}),
             };
             let all = (0..).zip(units).map(|(minute, unit)| (60_000 * minute, point(unit))).collect();
             let spec = ChartSpec {
-                oldest_units,
+                use_oldest_units,
                 ..spec(AggregationInterval::parse(interval).unwrap(), &[AggregationFunction::Min], &[])
             };
             chart(&spec, all)["series"][0]["unit"].as_str().unwrap().to_owned()
@@ -396,7 +405,7 @@ mod tests {
             for (time, f, s) in cells.keys().flat_map(|(time, ..)| found.iter().map(move |(f, s)| (*time, *f, *s))) {
                 let column = columns
                     .iter()
-                    .position(|one| one["type"] == FRAGMENTS[f] && one["name"] == SERIES[s])
+                    .position(|column| column["type"] == FRAGMENTS[f] && column["name"] == SERIES[s])
                     .unwrap();
                 let cell = &actual["values"][timestamps::format_ms(time)][column];
                 let values = cells.get(&(time, f, s)).map_or(&[][..], Vec::as_slice);

@@ -16,7 +16,7 @@ const HEADER_ROW: &str = "time,source,device_name,fragment.series,value,unit\n";
 /// If the table would exceed `max_bytes`.
 pub(super) fn render(
     measurements: &[Measurement],
-    name: impl Fn(u64) -> Option<Arc<str>>,
+    device_name: impl Fn(u64) -> Option<Arc<str>>,
     max_bytes: usize,
 ) -> Result<String, InvalidInput> {
     let mut csv = HEADER_ROW.to_owned();
@@ -29,10 +29,10 @@ pub(super) fn render(
             }
             Ok(())
         })?;
-        let name = name(measurement.source).unwrap_or_default();
+        let device_name = device_name(measurement.source).unwrap_or_default();
         for_each_point(&json_text, |point| {
             let _ = write!(csv, "{time},{},", measurement.source);
-            push_field(&name, &mut csv);
+            push_field(&device_name, &mut csv);
             csv.push(',');
             push_field(&format!("{}.{}", point.fragment, point.series), &mut csv);
             let rounded = point.value.to_string();
@@ -68,15 +68,15 @@ mod tests {
     fn each_series_has_a_row() {
         let body = r#""type":"t","time":"2026-03-01T12:00:00.000Z","c8y_T":{"T":{"value":1.5,"unit":"C"},"U":{"value":-2}},
             "a,b":{"c":{"value":7,"unit":"\"\n"}},"note":{"text":"x"}"#;
-        let one = Measurement { id: 1, source: 7, kind: "t".into(), body: body.into() };
+        let measurement = Measurement { id: 1, source: 7, kind: "t".into(), body: body.into() };
         let name = |id| (id == 7).then(|| "hall, pump".into());
         let expected = "time,source,device_name,fragment.series,value,unit\n\
             2026-03-01T12:00:00.000Z,7,\"hall, pump\",c8y_T.T,1.5,C\n\
             2026-03-01T12:00:00.000Z,7,\"hall, pump\",c8y_T.U,-2,\n\
             2026-03-01T12:00:00.000Z,7,\"hall, pump\",\"a,b.c\",7,\"\"\"\n\"\n";
-        assert_eq!(render(std::slice::from_ref(&one), name, 1000).as_deref(), Ok(expected));
+        assert_eq!(render(std::slice::from_ref(&measurement), name, 1000).as_deref(), Ok(expected));
         assert_eq!(render(&[], name, 0).as_deref(), Ok(HEADER_ROW));
-        let result = render(&[one], name, 100).map_err(|error| error.to_string());
+        let result = render(&[measurement], name, 100).map_err(|error| error.to_string());
         assert_eq!(result, Err("pageSize: the table is larger than 100 bytes, ask for a smaller page".into()));
     }
 }

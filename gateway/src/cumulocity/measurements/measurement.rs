@@ -11,16 +11,17 @@ use sqlx::sqlite::SqliteRow;
 
 use crate::base::json;
 use crate::base::json::{InvalidInput, JsonField, JsonFields};
-use crate::cumulocity::device_data::filter::{ObjectFilter, TimeRange, non_empty_parameter};
+use crate::cumulocity::device_data::list_parameters::{ObjectFilter, TimeRange, non_empty_parameter};
 use crate::cumulocity::device_data::object;
 use crate::cumulocity::device_data::object::{ApiNames, NewObject};
-use crate::cumulocity::device_data::stored::{IndexViews, StoredObject, body_column, id_column, text_column};
+use crate::cumulocity::device_data::table_mapping::{IndexViews, StoredObject, body_column, id_column, text_column};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::{check_name, parse_id};
 use crate::cumulocity::paging::{QueryParameters, flag_or, parameter};
 
 /// The names that the API uses for measurements.
-pub const NAMES: ApiNames = ApiNames { one: "measurement", collection: "measurementcollection", many: "measurements" };
+pub const NAMES: ApiNames =
+    ApiNames { singular: "measurement", collection: "measurementcollection", plural: "measurements" };
 /// The query parameters that a bulk delete accepts.
 pub const PARAMETERS: &[&str] =
     &["source", "type", "dateFrom", "dateTo", "fragmentType", "valueFragmentType", "valueFragmentSeries", "revert"];
@@ -30,7 +31,7 @@ const PATH: &str = "/measurement/measurements/";
 ///
 /// # Errors
 /// Names the first invalid field, or all missing mandatory fields.
-pub fn parse(members: &JsonFields<'_>) -> Result<NewObject, InvalidInput> {
+pub fn parse(fields: &JsonFields<'_>) -> Result<NewObject, InvalidInput> {
     let mut hasher = foldhash::quality::FixedState::default().build_hasher();
     let mut has_series = false;
     let check = |fragment: &str, raw: &_| {
@@ -39,8 +40,8 @@ pub fn parse(members: &JsonFields<'_>) -> Result<NewObject, InvalidInput> {
             (fragment, series).hash(&mut hasher);
         })
     };
-    let new = object::parse(members, &["source", "type", "time"], check)?;
-    Ok(NewObject { series: if has_series { hasher.finish().max(1) } else { 0 }, ..new })
+    let new = object::parse(fields, &["source", "type", "time"], check)?;
+    Ok(NewObject { series_hash: if has_series { hasher.finish().max(1) } else { 0 }, ..new })
 }
 
 /// Validates a fragment, and calls `on_series` with the name of each series.
@@ -49,10 +50,10 @@ fn check_fragment(name: &str, raw: &str, mut on_series: impl FnMut(&str)) -> Res
     if !is_object(raw) {
         return Ok(());
     }
-    json::for_each_object(raw, |series, members| {
+    json::for_each_object(raw, |series, fields| {
         check_name(&series)?;
         let mut is_series = false;
-        while let Some(JsonField { name, raw }) = members.next_field()? {
+        while let Some(JsonField { name, raw }) = fields.next_field()? {
             if name == "value" {
                 is_series = is_number(raw).map_err(|error| error.within(&series))?;
             }
@@ -89,7 +90,7 @@ fn is_object(raw: &str) -> bool {
 pub fn parse_filter(query: &QueryParameters<'_>) -> Result<ObjectFilter, ApiError> {
     let time = TimeRange::parse(query, "dateFrom", "dateTo")?;
     Ok(ObjectFilter {
-        source: source_parameter(query),
+        source: parse_source_parameter(query),
         kinds: parameter(query, "type").map(Box::from).into_iter().collect(),
         fragment: non_empty_parameter(query, "valueFragmentType")
             .or_else(|| non_empty_parameter(query, "fragmentType"))
@@ -103,7 +104,7 @@ pub fn parse_filter(query: &QueryParameters<'_>) -> Result<ObjectFilter, ApiErro
 }
 
 /// Parses the parameter `source`. A malformed id matches no device.
-pub(super) fn source_parameter(query: &QueryParameters<'_>) -> Option<u64> {
+pub(super) fn parse_source_parameter(query: &QueryParameters<'_>) -> Option<u64> {
     const NO_OBJECT: u64 = 0;
     parameter(query, "source").map(|text| parse_id(text).unwrap_or(NO_OBJECT))
 }
@@ -125,7 +126,7 @@ impl Measurement {
     /// Creates the stored form of a new measurement.
     #[must_use]
     pub fn new(id: u64, new: NewObject) -> Self {
-        Self { id, source: new.source, kind: new.kind, body: new.rest }
+        Self { id, source: new.source, kind: new.kind, body: new.body }
     }
 
     /// Appends the measurement as one line of JSON, as used in both responses and notifications.
@@ -206,7 +207,7 @@ mod tests {
     }
 
     fn rest(body: &str) -> String {
-        String::from_utf8(single(body).unwrap().rest.to_vec()).unwrap()
+        String::from_utf8(single(body).unwrap().body.to_vec()).unwrap()
     }
 
     #[test]
@@ -284,15 +285,15 @@ mod tests {
 
     #[test]
     fn series_names_are_hashed() {
-        let series = |field: &str| single(&body_with(field)).unwrap().series;
-        let one = series(r#""c":{"T":{"value":1,"unit":"C"}}"#);
-        assert_eq!(series(r#""note":1,"c":{"x":"y","T":{"value":2.5}},"d":{"T":{"value":null}}"#), one);
+        let series = |field: &str| single(&body_with(field)).unwrap().series_hash;
+        let hash = series(r#""c":{"T":{"value":1,"unit":"C"}}"#);
+        assert_eq!(series(r#""note":1,"c":{"x":"y","T":{"value":2.5}},"d":{"T":{"value":null}}"#), hash);
         for other in
             [r#""c":{"U":{"value":1}}"#, r#""d":{"T":{"value":1}}"#, r#""c":{"T":{"value":1},"U":{"value":1}}"#]
         {
-            assert_ne!(series(other), one, "{other}");
+            assert_ne!(series(other), hash, "{other}");
         }
-        assert_eq!((series(r#""c":{"T":{"value":true}},"n":7"#), one == 0), (0, false));
+        assert_eq!((series(r#""c":{"T":{"value":true}},"n":7"#), hash == 0), (0, false));
     }
 
     #[test]
@@ -333,19 +334,19 @@ mod tests {
     fn collection_is_detected_by_media_type_or_structure() {
         let single = "application/vnd.com.nsn.cumulocity.measurement+json";
         let collection = "application/vnd.com.nsn.cumulocity.measurementCollection+json;ver=0.9";
-        let one = body_with("\"measurements\":{}");
+        let single_body = body_with("\"measurements\":{}");
         for (content_type, body, bulk) in [
             (None, r#"{"measurements":[]}"#, true),
             (Some("application/json"), r#"{"measurements":[]}"#, true),
             (Some(single), r#"{"measurements":[]}"#, true),
             (Some(collection), r#"{"measurements":[]}"#, true),
-            (None, &one, false),
-            (Some(single), &one, false),
+            (None, &single_body, false),
+            (Some(single), &single_body, false),
         ] {
             let is_bulk = matches!(posted(content_type, body, &JsonLimits::default()).unwrap(), PostedObjects::Many(_));
             assert_eq!(is_bulk, bulk, "{content_type:?} {body}");
         }
-        let error = posted(Some(collection), &one, &JsonLimits::default()).unwrap_err();
+        let error = posted(Some(collection), &single_body, &JsonLimits::default()).unwrap_err();
         assert_eq!(error.to_string(), "measurements: must be a JSON array");
     }
 
@@ -379,7 +380,7 @@ mod tests {
 
     #[test]
     fn parses_filters() {
-        let read = filter(&[
+        let parsed = filter(&[
             ("source", "7"),
             ("source", "x"),
             ("type", "t"),
@@ -399,7 +400,7 @@ mod tests {
             revert: true,
             ..ObjectFilter::default()
         };
-        assert_eq!(read, Ok(expected));
+        assert_eq!(parsed, Ok(expected));
         assert_eq!(filter(&[]), Ok(ObjectFilter::default()));
     }
 

@@ -2,10 +2,10 @@
 
 mod chart;
 mod csv;
+pub(crate) mod handlers;
 mod interval;
 pub mod measurement;
-pub(crate) mod requests;
 mod series;
-pub(crate) mod series_requests;
+pub(crate) mod series_handlers;
 mod statistics;
 pub(crate) mod supported_series;

@@ -73,18 +73,18 @@ impl AggregationFunction {
     }
 
     /// Computes the function. Without any values, only the count and the sum are defined.
-    pub(super) fn evaluate(self, values: Option<&RunningStatistics>) -> Option<f64> {
-        let Some(values) = values else { return matches!(self, Self::Sum | Self::Count).then_some(0.0) };
-        let count = values.count as f64;
+    pub(super) fn evaluate(self, statistics: Option<&RunningStatistics>) -> Option<f64> {
+        let Some(statistics) = statistics else { return matches!(self, Self::Sum | Self::Count).then_some(0.0) };
+        let count = statistics.count as f64;
         let result = match self {
-            Self::Min => values.min,
-            Self::Max => values.max,
-            Self::Avg => values.sum() / count,
-            Self::Sum => values.sum(),
+            Self::Min => statistics.min,
+            Self::Max => statistics.max,
+            Self::Avg => statistics.sum() / count,
+            Self::Sum => statistics.sum(),
             Self::Count => count,
-            Self::StdDevPop => (values.squared_deviations / count).sqrt(),
+            Self::StdDevPop => (statistics.squared_deviations / count).sqrt(),
             // Undefined for a single value.
-            Self::StdDevSamp => (values.squared_deviations / (count - 1.0)).sqrt(),
+            Self::StdDevSamp => (statistics.squared_deviations / (count - 1.0)).sqrt(),
         };
         Some(result).filter(|result| result.is_finite())
     }

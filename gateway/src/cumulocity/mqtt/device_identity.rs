@@ -8,7 +8,7 @@ use tokio::sync::Mutex;
 
 use super::rest_client::{RequestFailure, RestClient};
 use super::topic_names::PERSISTENT;
-use crate::access::accounts::device_user;
+use crate::access::accounts::device_user_name;
 use crate::base::message::Tenant;
 use crate::cumulocity::App;
 use crate::cumulocity::inventory::external_id::ExternalId;
@@ -22,7 +22,7 @@ pub(super) const DEFAULT_DEVICE_TYPE: &str = "c8y_MQTTDevice";
 pub(super) struct DeviceIdentity {
     pub(super) app: Arc<App>,
     tenant: Tenant,
-    pub(super) requests: RestClient,
+    pub(super) rest_client: RestClient,
     pub(super) serial: String,
     /// The cached id of its managed object.
     id: Mutex<Option<u64>>,
@@ -43,8 +43,8 @@ pub(super) fn default_name(serial: &str) -> String {
 }
 
 impl DeviceIdentity {
-    pub(super) fn new(app: Arc<App>, tenant: Tenant, requests: RestClient, client_id: &str) -> Self {
-        Self { app, tenant, requests, serial: serial_from_client_id(client_id).to_owned(), id: Mutex::default() }
+    pub(super) fn new(app: Arc<App>, tenant: Tenant, rest_client: RestClient, client_id: &str) -> Self {
+        Self { app, tenant, rest_client, serial: serial_from_client_id(client_id).to_owned(), id: Mutex::default() }
     }
 
     /// The id of the managed object, if there is one.
@@ -65,9 +65,10 @@ impl DeviceIdentity {
     /// Adds advice to a 403. A user without a role can only use its own devices.
     fn explain_forbidden(&self, mut failure: RequestFailure) -> RequestFailure {
         if failure.status == StatusCode::FORBIDDEN {
-            let user = self.requests.login.principal().map_or_else(String::new, |principal| principal.user.to_string());
+            let user =
+                self.rest_client.login.principal().map_or_else(String::new, |principal| principal.user.to_string());
             let serial = &self.serial;
-            let advice = if user == device_user(serial) {
+            let advice = if user == device_user_name(serial) {
                 format!("An administrator can transfer it with: tidegate device register {serial} --owner-only")
             } else {
                 format!("Make '{user}' the owner of its managed object, or give that user roles.")
@@ -92,7 +93,7 @@ impl DeviceIdentity {
             "externalIds": [{"type": SERIAL_TYPE, "externalId": self.serial}],
         });
         let created =
-            self.requests.send(PERSISTENT, Method::POST, "/inventory/managedObjects", device.to_string().into());
+            self.rest_client.send(PERSISTENT, Method::POST, "/inventory/managedObjects", device.to_string().into());
         match created.await {
             Ok(created) => {
                 let id = object_id(&created);
@@ -112,7 +113,7 @@ impl DeviceIdentity {
         let mut path = Vec::new();
         ExternalId { kind: kind.into(), value: value.into() }.push_path(&mut path);
         let path = String::from_utf8(path).map_err(|_| RequestFailure::unexpected())?;
-        match self.requests.send(PERSISTENT, Method::GET, &path, Vec::new()).await {
+        match self.rest_client.send(PERSISTENT, Method::GET, &path, Vec::new()).await {
             Ok(found) => Ok(object_id(&found["managedObject"])),
             Err(RequestFailure { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
             Err(failure) => Err(failure),

@@ -7,7 +7,7 @@ use futures_util::future::select_all;
 use tokio::select;
 
 use super::device_identity::DeviceIdentity;
-use super::operation_topic::{JSON_TOPICS, OperationTopic};
+use super::operation_delivery::{JSON_TOPICS, OperationTopic};
 use super::publication_queue::{
     BatchResult, CREDENTIALS_TOPIC, DeviceReply, ERROR_TOPIC, PublicationQueue, TEMPLATE_TOPIC, TOKEN_TOPIC,
 };
@@ -32,16 +32,16 @@ pub(super) struct DeviceSession {
     app: Arc<App>,
     device: Arc<DeviceIdentity>,
     publications: PublicationQueue,
-    operations: Vec<OperationTopic>,
+    operation_topics: Vec<OperationTopic>,
     /// The subscribed topics of [`REPLY_TOPICS`], each with whether the client acknowledges messages.
     reply_topics: Vec<(&'static str, bool)>,
 }
 
 impl DeviceSession {
-    pub(super) fn new(app: Arc<App>, device: DeviceIdentity) -> Self {
+    pub(super) fn new_operations(app: Arc<App>, device: DeviceIdentity) -> Self {
         let device = Arc::new(device);
-        let publications = PublicationQueue::new(app.clone(), device.clone());
-        Self { app, device, publications, operations: Vec::new(), reply_topics: Vec::new() }
+        let publications = PublicationQueue::objects(app.clone(), device.clone());
+        Self { app, device, publications, operation_topics: Vec::new(), reply_topics: Vec::new() }
     }
 
     pub(super) fn publish(&mut self, publication: IncomingPublication) {
@@ -49,36 +49,36 @@ impl DeviceSession {
     }
 
     /// Subscribes the device to a topic. Returns `false` if devices have no such topic.
-    pub(super) async fn subscribe(&mut self, filter: &str, acknowledged: bool) -> bool {
+    pub(super) async fn subscribe(&mut self, filter: &str, needs_ack: bool) -> bool {
         self.unsubscribe(filter);
-        let reply = REPLY_TOPICS.into_iter().find(|topic| *topic == filter);
-        self.reply_topics.extend(reply.map(|topic| (topic, acknowledged)));
+        let reply_topic = REPLY_TOPICS.into_iter().find(|topic| *topic == filter);
+        self.reply_topics.extend(reply_topic.map(|topic| (topic, needs_ack)));
         let has_operations = filter == DOWNSTREAM_TOPIC || JSON_TOPICS.contains(&filter);
         if has_operations {
-            let mut operations = OperationTopic::new(self.app.clone(), self.device.clone(), filter, acknowledged);
+            let mut operation_topic = OperationTopic::new(self.app.clone(), self.device.clone(), filter, needs_ack);
             if filter == DOWNSTREAM_TOPIC
-                && let Err(failure) = operations.skip_pending().await
+                && let Err(failure) = operation_topic.skip_pending().await
             {
                 log_read_failure(&self.device, &failure);
             }
-            self.operations.push(operations);
+            self.operation_topics.push(operation_topic);
         }
-        has_operations || reply.is_some() || filter.starts_with(CUSTOM_TEMPLATE_PREFIX)
+        has_operations || reply_topic.is_some() || filter.starts_with(CUSTOM_TEMPLATE_PREFIX)
     }
 
     pub(super) fn unsubscribe(&mut self, filter: &str) {
         self.reply_topics.retain(|(topic, _)| *topic != filter);
-        self.operations.retain(|operations| &*operations.topic != filter);
+        self.operation_topics.retain(|operation_topic| &*operation_topic.topic != filter);
     }
 
     /// Waits until there may be events to take. Cancel-safe.
     pub(super) async fn ready(&mut self) {
-        if self.operations.is_empty() {
+        if self.operation_topics.is_empty() {
             return self.publications.ready().await;
         }
         select! {
             () = self.publications.ready() => {}
-            _ = select_all(self.operations.iter_mut().map(|operations| operations.ready().boxed())) => {}
+            _ = select_all(self.operation_topics.iter_mut().map(|operation_topic| operation_topic.ready().boxed())) => {}
         }
     }
 
@@ -86,17 +86,12 @@ impl DeviceSession {
         if self.publications.has_failed {
             return vec![SessionEvent::End("failed to process a publication".into())];
         }
-        let BatchResult { publications, replies, resend } = self.publications.take_completed();
-        let mut events = Vec::with_capacity(publications + replies.len());
+        let BatchResult { publication_count, replies, resend_device } = self.publications.take_completed();
+        let mut events = Vec::with_capacity(publication_count + replies.len());
         for DeviceReply { topic, payload } in replies {
-            if let Some((topic, acknowledged)) = self.reply_topics.iter().find(|(subscribed, _)| *subscribed == topic) {
-                let (topic, needs_ack) = ((*topic).into(), *acknowledged);
-                events.push(SessionEvent::Message(OutgoingPublication {
-                    topic,
-                    payload,
-                    receipt: NO_RECEIPT,
-                    needs_ack,
-                }));
+            if let Some((topic, needs_ack)) = self.reply_topics.iter().find(|(subscribed, _)| *subscribed == topic) {
+                let (topic, needs_ack) = ((*topic).into(), *needs_ack);
+                events.push(SessionEvent::Message(OutgoingPublication { topic, payload, tag: NO_RECEIPT, needs_ack }));
             } else if [ERROR_TOPIC, ROW_ERRORS].contains(&topic)
                 && let Some(suppressed) = UNDELIVERED_ERROR_LOG.try_pass(std::time::Instant::now())
             {
@@ -110,18 +105,18 @@ impl DeviceSession {
             }
         }
         // Acknowledge after the errors, because a device may disconnect as soon as everything is acknowledged.
-        events.extend(std::iter::repeat_with(|| SessionEvent::Published).take(publications));
-        for operations in &mut self.operations {
-            if let Some(device) = resend {
-                operations.resend(device);
+        events.extend(std::iter::repeat_with(|| SessionEvent::Published).take(publication_count));
+        for operation_topic in &mut self.operation_topics {
+            if let Some(device) = resend_device {
+                operation_topic.resend(device);
             }
-            match operations.take_new().await {
-                Ok(new) => events.extend(new.iter().filter_map(|operation| {
+            match operation_topic.take_new().await {
+                Ok(new_operations) => events.extend(new_operations.iter().filter_map(|operation| {
                     Some(SessionEvent::Message(OutgoingPublication {
-                        topic: operations.topic.clone(),
-                        payload: operations.payload(operation)?,
-                        receipt: NO_RECEIPT,
-                        needs_ack: operations.acknowledged,
+                        topic: operation_topic.topic.clone(),
+                        payload: operation_topic.payload(operation)?,
+                        tag: NO_RECEIPT,
+                        needs_ack: operation_topic.needs_ack,
                     }))
                 })),
                 Err(failure) => log_read_failure(&self.device, &failure),

@@ -46,20 +46,26 @@ impl JsonTopic {
         device: &DeviceIdentity,
         payload: &[u8],
     ) -> Result<(), RequestFailure> {
-        if let Some(mut new) = self.new_batch() {
-            self.parse_into(app, device, &mut CachedSource::default(), payload, &mut new).await?;
-            return device.requests.ingest(self.mode, &new).await;
+        if let Some(mut batch) = self.new_batch() {
+            self.parse_into(app, device, &mut CachedSource::default(), payload, &mut batch).await?;
+            return device.rest_client.ingest(self.mode, &batch).await;
         }
         let path = format!("/{}", self.endpoint);
         let (method, path, body) = match self.action {
             TopicAction::Create | TopicAction::CreateBulk => (Method::POST, path, payload.to_vec()),
-            TopicAction::CreateChild => {
-                (Method::POST, format!("{path}/{}/childDevices", self.target_id(device).await?), payload.to_vec())
+            TopicAction::CreateChild => (
+                Method::POST,
+                format!("{path}/{}/childDevices", self.resolve_target_id(device).await?),
+                payload.to_vec(),
+            ),
+            TopicAction::Update => {
+                (Method::PUT, format!("{path}/{}", self.resolve_target_id(device).await?), payload.to_vec())
             }
-            TopicAction::Update => (Method::PUT, format!("{path}/{}", self.target_id(device).await?), payload.to_vec()),
-            TopicAction::Delete => (Method::DELETE, format!("{path}/{}", self.target_id(device).await?), Vec::new()),
+            TopicAction::Delete => {
+                (Method::DELETE, format!("{path}/{}", self.resolve_target_id(device).await?), Vec::new())
+            }
         };
-        device.requests.send_ignoring_body(self.mode, method, &path, body).await
+        device.rest_client.send_ignoring_body(self.mode, method, &path, body).await
     }
 
     /// Parses the objects of a publication into `batch`. `cached` is reused across publications.
@@ -69,32 +75,32 @@ impl JsonTopic {
         device: &DeviceIdentity,
         cached: &mut CachedSource,
         payload: &[u8],
-        new: &mut ObjectBatch,
+        batch: &mut ObjectBatch,
     ) -> Result<(), RequestFailure> {
         let limits = json_limits(&app.config);
-        let members = JsonFields::parse(payload, &limits)?;
+        let fields = JsonFields::parse(payload, &limits)?;
         if self.action == TopicAction::Create {
-            let source = resolve_source(device, cached, &members, &limits).await?;
-            return Ok(new.parse_and_push(&members.with("source", &source, &SOURCE_FIELDS))?);
+            let source = resolve_source(device, cached, &fields, &limits).await?;
+            return Ok(batch.parse_and_push(&fields.with("source", &source, &SOURCE_FIELDS))?);
         }
-        let array = members.get(self.collection).ok_or_else(|| InvalidInput::new(self.collection, "is missing"))?;
+        let array = fields.get(self.collection).ok_or_else(|| InvalidInput::new(self.collection, "is missing"))?;
         let mut elements = Vec::new();
         for_each_element(array, |element| {
             elements.push(element);
             Ok(())
         })?;
         for (index, element) in elements.into_iter().enumerate() {
-            let locate = |invalid: InvalidInput| invalid.within(&format!("{}[{index}]", self.collection));
-            let members = JsonFields::from_validated(element, &limits).map_err(locate)?;
-            let source = resolve_source(device, cached, &members, &limits).await?;
-            new.parse_and_push(&members.with("source", &source, &SOURCE_FIELDS)).map_err(locate)?;
+            let add_path = |invalid: InvalidInput| invalid.within(&format!("{}[{index}]", self.collection));
+            let fields = JsonFields::from_validated(element, &limits).map_err(add_path)?;
+            let source = resolve_source(device, cached, &fields, &limits).await?;
+            batch.parse_and_push(&fields.with("source", &source, &SOURCE_FIELDS)).map_err(add_path)?;
         }
         Ok(())
     }
 
     /// Returns the id in the topic as a path segment. For a managed object, it may also be an external id, and it
     /// defaults to the client's own device.
-    async fn target_id(&self, device: &DeviceIdentity) -> Result<String, RequestFailure> {
+    async fn resolve_target_id(&self, device: &DeviceIdentity) -> Result<String, RequestFailure> {
         match &self.id {
             Some(id) if self.endpoint == INVENTORY => {
                 Ok(device.look_up(SERIAL_TYPE, id).await?.map_or_else(|| encode_path_segment(id), |id| id.to_string()))
@@ -127,10 +133,10 @@ async fn resolve_source<'a>(
     let id = match object.get(EXTERNAL_SOURCE) {
         None => {
             let (_, raw) = match &mut cached.0 {
-                Some(known) => known,
-                unknown => {
+                Some(source) => source,
+                empty_cache => {
                     let (id, _) = device.find_or_create(None).await?;
-                    unknown.insert((id, raw_source(id)))
+                    empty_cache.insert((id, raw_source(id)))
                 }
             };
             return Ok(raw.as_str().into());
@@ -140,9 +146,9 @@ async fn resolve_source<'a>(
             let text = |name: &str| fields.get(name).map(|raw| json::string(raw, name)).transpose();
             let value = text("externalId")?.ok_or_else(|| InvalidInput::new(EXTERNAL_SOURCE, "needs an externalId"))?;
             let kind = text("type")?.unwrap_or(SERIAL_TYPE.into());
-            let unknown =
+            let not_found =
                 || InvalidInput::new(EXTERNAL_SOURCE, format!("there is no managed object '{value}' of type '{kind}'"));
-            device.look_up(&kind, &value).await?.ok_or_else(unknown)?
+            device.look_up(&kind, &value).await?.ok_or_else(not_found)?
         }
     };
     Ok(raw_source(id).into())
@@ -154,7 +160,7 @@ fn raw_source(id: u64) -> String {
 
 /// Builds the payload for the topic `error`. `packet_id` identifies the failed publication.
 pub(super) fn error_payload(failure: &RequestFailure, packet_id: Option<u16>) -> Value {
-    let mut error = json!({"error": failure.error, "message": failure.message});
+    let mut error = json!({"error": failure.identifier, "message": failure.message});
     if let Some(id) = packet_id {
         error["messageId"] = json!(id);
     }

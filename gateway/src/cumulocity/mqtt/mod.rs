@@ -4,7 +4,7 @@ mod device_identity;
 mod device_session;
 mod json_topics;
 mod object_batch;
-mod operation_topic;
+mod operation_delivery;
 mod publication_queue;
 mod rest_client;
 mod session;
@@ -25,8 +25,8 @@ use self::rest_client::RestClient;
 use self::session::ClientSession;
 use super::App;
 use super::error::ApiError;
-use super::notifications::token_requests::count_refused;
-use crate::access::accounts::device_user;
+use super::notifications::token_handlers::count_refused_login;
+use crate::access::accounts::device_user_name;
 use crate::access::{AuthError, ConsumerClaims, ConsumerTokenError, Principal, SessionLogin};
 use crate::base::json::{MAX_NAME_CHARS, is_too_long};
 use crate::base::message::Tenant;
@@ -34,7 +34,7 @@ use crate::mqtt::client_ids::ClientIds;
 use crate::mqtt::refusal::{ConnectRefusal, RefusalCode};
 use crate::mqtt::session::{MqttLogin, OpenedSession, Session, SessionFactory};
 
-pub(crate) use self::operation_topic::announcement_channel;
+pub(crate) use self::operation_delivery::announcement_channel;
 pub use self::temporary_consumer::remove_temporary_consumers;
 
 /// Creates users for devices that log in with a certificate.
@@ -48,7 +48,7 @@ pub struct CumulocitySessionFactory {
     app: Arc<App>,
     registrar: Arc<dyn DeviceRegistrar>,
     /// The REST API, which executes what devices publish.
-    api: Router,
+    router: Router,
     /// The prefix of links in the objects that devices create.
     base_url: String,
 }
@@ -62,7 +62,7 @@ impl SessionFactory for CumulocitySessionFactory {
     fn open<'a>(
         &'a self,
         login: &'a MqttLogin,
-        clients: &'a ClientIds,
+        client_ids: &'a ClientIds,
     ) -> BoxFuture<'a, Result<Option<OpenedSession>, ConnectRefusal>> {
         async move {
             let Some(identity) = self.identify(login).await? else { return Ok(None) };
@@ -89,14 +89,15 @@ impl SessionFactory for CumulocitySessionFactory {
                     format!("user/{tenant}/{user}/{serial}")
                 }
             };
-            let lease = clients.acquire(&id).await?;
+            let lease = client_ids.acquire(&id).await?;
             let session = match identity {
                 ClientIdentity::Consumer(claims) => ClientSession::for_token(self.app.clone(), login, claims).await?,
                 ClientIdentity::User(principal) => {
                     let tenant = principal.tenant.clone();
                     let Some(user) = SessionLogin::new(&self.app.auth, principal) else { return Ok(None) };
-                    let requests = RestClient::new(self.app.clone(), self.api.clone(), user, self.base_url.clone());
-                    ClientSession::for_user(self.app.clone(), login, tenant, requests)
+                    let rest_client =
+                        RestClient::new(self.app.clone(), self.router.clone(), user, self.base_url.clone());
+                    ClientSession::for_user(self.app.clone(), login, tenant, rest_client)
                 }
             };
             Ok(Some((Box::new(session) as Box<dyn Session>, lease)))
@@ -108,12 +109,12 @@ impl SessionFactory for CumulocitySessionFactory {
 impl CumulocitySessionFactory {
     /// Creates the factory. `router` serves the REST API of `app`.
     #[must_use]
-    pub fn new(app: Arc<App>, registrar: Arc<dyn DeviceRegistrar>, api: Router, base_url: String) -> Self {
-        Self { app, registrar, api, base_url }
+    pub fn new(app: Arc<App>, registrar: Arc<dyn DeviceRegistrar>, router: Router, base_url: String) -> Self {
+        Self { app, registrar, router, base_url }
     }
 
     async fn identify(&self, login: &MqttLogin) -> Result<Option<ClientIdentity>, ConnectRefusal> {
-        if let (Some(name), None) = (&login.certificate, &login.password) {
+        if let (Some(name), None) = (&login.certificate_name, &login.password) {
             return Ok(Some(ClientIdentity::User(self.certificate_principal(login, name).await?)));
         }
         let password = login.password.as_deref().unwrap_or_default();
@@ -121,7 +122,7 @@ impl CumulocitySessionFactory {
             match self.app.tokens.verify(token, self.app.clock.now_ms()) {
                 Ok(claims) => return Ok(Some(ClientIdentity::Consumer(claims))),
                 Err(error @ ConsumerTokenError::Expired { .. }) => {
-                    count_refused(&self.app, &login.peer, &error).await;
+                    count_refused_login(&self.app, &login.peer, &error).await;
                     return Err(ConnectRefusal::new(RefusalCode::Credentials, error.to_string()));
                 }
                 // It may be a password that only looks like a token.
@@ -169,7 +170,7 @@ impl CumulocitySessionFactory {
         if !self.app.auth.has_tenant(&tenant) {
             return Err(refuse(format!("there is no tenant '{tenant}', which mqtt.client_tenant names")));
         }
-        let user = device_user(name);
+        let user = device_user_name(name);
         if let Some(principal) = self.app.auth.principal(&tenant, &user) {
             return Ok(principal);
         }

@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use crate::base::json::{InvalidInput, JsonFields};
 use crate::cumulocity::App;
 use crate::cumulocity::alarms::alarm::{self, NewAlarm};
-use crate::cumulocity::alarms::requests as alarms;
+use crate::cumulocity::alarms::handlers as alarms;
 use crate::cumulocity::device_data::ingest::{self, Ingestible as _};
 use crate::cumulocity::device_data::object::NewObject;
 use crate::cumulocity::error::ApiError;
@@ -40,9 +40,9 @@ impl ObjectBatch {
     /// Parses an object as the REST API does, and adds it.
     pub(super) fn parse_and_push(&mut self, object: &JsonFields<'_>) -> Result<(), InvalidInput> {
         match self {
-            Self::Measurements(new) => new.push(Measurement::parse(object)?),
-            Self::Events(new) => new.push(Event::parse(object)?),
-            Self::Alarms(new) => new.push(alarm::parse(object)?),
+            Self::Measurements(objects) => objects.push(Measurement::parse(object)?),
+            Self::Events(objects) => objects.push(Event::parse(object)?),
+            Self::Alarms(objects) => objects.push(alarm::parse(object)?),
         }
         Ok(())
     }
@@ -57,12 +57,12 @@ impl ObjectBatch {
         mode: ProcessingOptions,
     ) -> BoxFuture<'static, Vec<Result<(), ApiError>>> {
         match self {
-            Self::Measurements(new) => ingest::queue_each::<Measurement>(app, caller, mode, new).await.boxed(),
-            Self::Events(new) => ingest::queue_each::<Event>(app, caller, mode, new).await.boxed(),
-            Self::Alarms(new) => {
-                let mut outcomes = Vec::with_capacity(new.len());
-                for (index, one) in new.chunks(1).enumerate() {
-                    outcomes.push(alarms::raise_all(app, caller, mode.for_object(index), one).await.map(drop));
+            Self::Measurements(objects) => ingest::queue_each::<Measurement>(app, caller, mode, objects).await.boxed(),
+            Self::Events(objects) => ingest::queue_each::<Event>(app, caller, mode, objects).await.boxed(),
+            Self::Alarms(objects) => {
+                let mut outcomes = Vec::with_capacity(objects.len());
+                for (index, single_alarm) in objects.chunks(1).enumerate() {
+                    outcomes.push(alarms::raise_all(app, caller, mode.for_object(index), single_alarm).await.map(drop));
                 }
                 ready(outcomes).boxed()
             }
@@ -77,9 +77,9 @@ impl ObjectBatch {
         mode: ProcessingOptions,
     ) -> Result<(), ApiError> {
         let created = match self {
-            Self::Measurements(new) => ingest::ingest::<Measurement>(app, caller, mode, new).await,
-            Self::Events(new) => ingest::ingest::<Event>(app, caller, mode, new).await,
-            Self::Alarms(new) => alarms::raise_all(app, caller, mode, new).await,
+            Self::Measurements(objects) => ingest::ingest::<Measurement>(app, caller, mode, objects).await,
+            Self::Events(objects) => ingest::ingest::<Event>(app, caller, mode, objects).await,
+            Self::Alarms(objects) => alarms::raise_all(app, caller, mode, objects).await,
         };
         created.map(drop)
     }

@@ -51,10 +51,10 @@ pub(super) struct DeviceReply {
 #[derive(Default)]
 pub(super) struct BatchResult {
     /// The number of completed publications.
-    pub(super) publications: usize,
+    pub(super) publication_count: usize,
     pub(super) replies: Vec<DeviceReply>,
     /// The device whose pending operations must be sent again as JSON, with those of its children.
-    pub(super) resend: Option<u64>,
+    pub(super) resend_device: Option<u64>,
 }
 
 /// The second phase of a batch, which waits until the batch is stored.
@@ -71,30 +71,30 @@ pub(super) struct PublicationQueue {
     in_flight: VecDeque<AbortOnDropHandle<BatchResult>>,
     completed: BatchResult,
     /// For each publication that has not been reported as complete, whether it has QoS 0.
-    unfinished: VecDeque<bool>,
+    unfinished_is_qos0: VecDeque<bool>,
     /// Whether the connection must be closed.
     pub(super) has_failed: bool,
 }
 
 impl PublicationQueue {
-    pub(super) fn new(app: Arc<App>, device: Arc<DeviceIdentity>) -> Self {
+    pub(super) fn objects(app: Arc<App>, device: Arc<DeviceIdentity>) -> Self {
         let (queued, in_flight) = (VecDeque::new(), VecDeque::new());
-        let (completed, unfinished) = (BatchResult::default(), VecDeque::new());
-        Self { app, device, queued, starting: None, in_flight, completed, unfinished, has_failed: false }
+        let (completed, unfinished_is_qos0) = (BatchResult::default(), VecDeque::new());
+        Self { app, device, queued, starting: None, in_flight, completed, unfinished_is_qos0, has_failed: false }
     }
 
     pub(super) fn push(&mut self, mut publication: IncomingPublication) {
         // Files that users publish may be UTF-16 or start with a byte order mark. Payloads that are not text are
         // rejected later.
-        let text = |payload| decode(payload).map_or_else(FromUtf8Error::into_bytes, String::into_bytes);
-        publication.payload = publication.payload.map(text);
-        self.unfinished.push_back(publication.qos == 0);
+        let to_utf8 = |payload| decode(payload).map_or_else(FromUtf8Error::into_bytes, String::into_bytes);
+        publication.payload = publication.payload.map(to_utf8);
+        self.unfinished_is_qos0.push_back(publication.qos == 0);
         self.queued.push_back(publication);
     }
 
     /// Processes publications until at least one is complete. Cancel-safe.
     pub(super) async fn ready(&mut self) {
-        while self.completed.publications == 0 && !self.has_failed {
+        while self.completed.publication_count == 0 && !self.has_failed {
             if self.starting.is_none()
                 && let Some(first) = self.queued.pop_front_if(|next| may_start(next, self.in_flight.len()))
             {
@@ -125,35 +125,35 @@ impl PublicationQueue {
 
     /// Returns the results since the last call.
     pub(super) fn take_completed(&mut self) -> BatchResult {
-        self.unfinished.drain(..self.completed.publications);
+        self.unfinished_is_qos0.drain(..self.completed.publication_count);
         std::mem::take(&mut self.completed)
     }
 
     /// Starts a batch with the oldest publication and those that can be batched with it.
     fn start_batch(&mut self, first: IncomingPublication) -> BoxFuture<'static, PendingCommit> {
         let (app, device) = (self.app.clone(), self.device.clone());
-        let (json_topic, rows) = (JsonTopic::parse(&first.topic), RowTopic::parse(&first.topic));
-        let can_be_batched = rows.is_some() || json_topic.as_ref().is_some_and(JsonTopic::can_be_batched);
+        let (json_topic, row_topic) = (JsonTopic::parse(&first.topic), RowTopic::parse(&first.topic));
+        let can_be_batched = row_topic.is_some() || json_topic.as_ref().is_some_and(JsonTopic::can_be_batched);
         let is_direct_create = json_topic.as_ref().is_some_and(JsonTopic::is_direct_create);
-        let max_len = if is_direct_create { MAX_BATCH_OBJECTS } else { MAX_BATCH_PUBLICATIONS };
+        let max_publications = if is_direct_create { MAX_BATCH_OBJECTS } else { MAX_BATCH_PUBLICATIONS };
         let mut batch = vec![first];
         while can_be_batched
-            && batch.len() < max_len
+            && batch.len() < max_publications
             && let Some(next) = self.queued.pop_front_if(|next| next.topic == batch[0].topic)
         {
             batch.push(next);
         }
         async move {
-            let completed = match (json_topic, rows) {
+            let completed = match (json_topic, row_topic) {
                 (Some(json_topic), _) => return process_json_batch(app, device, json_topic, batch).await,
                 (None, Some(topic)) => {
                     let name = std::mem::take(&mut batch[0].topic);
                     let payloads: Vec<_> = batch.into_iter().map(|publication| publication.payload).collect();
-                    let RowResults { replies, resend } =
+                    let RowResults { replies, resend_device } =
                         topic.execute(RowPublisher { client: &device, topic: &name }, &payloads).await;
                     let replies =
                         replies.into_iter().map(|reply| DeviceReply { topic: reply.topic, payload: reply.text.into() });
-                    BatchResult { publications: payloads.len(), replies: replies.collect(), resend }
+                    BatchResult { publication_count: payloads.len(), replies: replies.collect(), resend_device }
                 }
                 (None, None) => process_other_topic(device, batch.remove(0)).await,
             };
@@ -166,17 +166,19 @@ impl PublicationQueue {
 impl Drop for PublicationQueue {
     /// Counts unfinished QoS 0 publications as lost. Clients resend the others.
     fn drop(&mut self) {
-        let lost = self.unfinished.iter().skip(self.completed.publications).filter(|is_qos0| **is_qos0).count();
+        let lost =
+            self.unfinished_is_qos0.iter().skip(self.completed.publication_count).filter(|is_qos0| **is_qos0).count();
         if lost > 0 {
             let reason = self
                 .device
-                .requests
+                .rest_client
                 .abort_reason()
                 .unwrap_or("the connection closed before the publication was processed".into());
             let example = self.queued.iter().rfind(|publication| publication.qos == 0);
-            let (topic, payload) = example.map_or(("", &[][..]), |one| (&*one.topic, payload_of(one)));
+            let (topic, payload) =
+                example.map_or(("", &[][..]), |publication| (&*publication.topic, payload_of(publication)));
             let example = RefusalExample { client: &self.device.serial, topic, payload };
-            self.device.requests.count(RefusalReason::Interrupted, &reason, example, lost);
+            self.device.rest_client.count(RefusalReason::Interrupted, &reason, example, lost);
         }
     }
 }
@@ -201,15 +203,15 @@ async fn process_json_batch(
     batch: Vec<IncomingPublication>,
 ) -> PendingCommit {
     if json_topic.can_be_batched()
-        && let Some(new) = json_topic.new_batch()
+        && let Some(objects) = json_topic.new_batch()
     {
-        return ingest_batch(app, device, json_topic, new, batch).await;
+        return ingest_batch(app, device, json_topic, objects, batch).await;
     }
     let mut replies = Vec::new();
     for publication in &batch {
         replies.extend(process_one(&app, &device, &json_topic, publication).await);
     }
-    PendingCommit(ready(BatchResult { publications: batch.len(), replies, resend: None }).boxed())
+    PendingCommit(ready(BatchResult { publication_count: batch.len(), replies, resend_device: None }).boxed())
 }
 
 /// Processes one publication, and returns the error reply, if any.
@@ -223,7 +225,7 @@ async fn process_one(
         Some(payload) => json_topic.execute(app, device, payload).await,
         None => Err(payload_too_large()),
     };
-    let missed = device.requests.take_missed();
+    let missed = device.rest_client.take_missed_failure();
     Some(refuse(device, &outcome.err().or(missed)?, publication).await)
 }
 
@@ -232,16 +234,16 @@ async fn ingest_batch(
     app: Arc<App>,
     device: Arc<DeviceIdentity>,
     json_topic: JsonTopic,
-    mut new: ObjectBatch,
+    mut objects: ObjectBatch,
     batch: Vec<IncomingPublication>,
 ) -> PendingCommit {
-    let (publications, mut replies) = (batch.len(), Vec::new());
+    let (publication_count, mut replies) = (batch.len(), Vec::new());
     // The publications whose objects are in `objects`.
-    let mut valid = Vec::with_capacity(publications);
+    let mut valid = Vec::with_capacity(publication_count);
     let mut cached = CachedSource::default();
     for publication in batch {
         let parsed = match &publication.payload {
-            Some(payload) => json_topic.parse_into(&app, &device, &mut cached, payload, &mut new).await,
+            Some(payload) => json_topic.parse_into(&app, &device, &mut cached, payload, &mut objects).await,
             None => Err(payload_too_large()),
         };
         match parsed {
@@ -251,11 +253,11 @@ async fn ingest_batch(
     }
     // Parsing may have created the device.
     if let Some(first) = valid.first()
-        && let Some(missed) = device.requests.take_missed()
+        && let Some(missed) = device.rest_client.take_missed_failure()
     {
         replies.push(refuse(&device, &missed, first).await);
     }
-    let stored = device.requests.queue_each(json_topic.mode, new).await;
+    let stored = device.rest_client.queue_each(json_topic.mode, objects).await;
     if cached.is_stale(&device) {
         // The device was deleted while it was sending. Retrying the failed publications creates the device again. Wait
         // for them here, so that later publications cannot overtake them.
@@ -268,18 +270,21 @@ async fn ingest_batch(
                 Err(failure) => Some(refuse(&device, &failure, publication).await),
             });
         }
-        return PendingCommit(ready(BatchResult { publications, replies, resend: None }).boxed());
+        return PendingCommit(ready(BatchResult { publication_count, replies, resend_device: None }).boxed());
     }
     // Keep only prefixes, so that the next payloads can reuse this memory while it is in the CPU cache.
     let topic = valid.first_mut().map(|first| std::mem::take(&mut first.topic)).unwrap_or_default();
-    let prefixes: Vec<_> = valid.iter().map(|one| (one.packet_id, PayloadPrefix::new(payload_of(one)))).collect();
+    let prefixes: Vec<_> = valid
+        .iter()
+        .map(|publication| (publication.packet_id, PayloadPrefix::objects(payload_of(publication))))
+        .collect();
     let commit = async move {
         for (outcome, (packet_id, prefix)) in stored.await.into_iter().zip(prefixes) {
             if let Err(failure) = outcome {
                 replies.push(refuse_payload(&device, &failure, &topic, prefix.bytes(), packet_id).await);
             }
         }
-        BatchResult { publications, replies, resend: None }
+        BatchResult { publication_count, replies, resend_device: None }
     };
     PendingCommit(commit.boxed())
 }
@@ -288,7 +293,7 @@ async fn ingest_batch(
 struct PayloadPrefix([u8; EXAMPLE_BYTES], usize);
 
 impl PayloadPrefix {
-    fn new(payload: &[u8]) -> Self {
+    fn objects(payload: &[u8]) -> Self {
         let (mut bytes, length) = ([0; EXAMPLE_BYTES], payload.len().min(EXAMPLE_BYTES));
         bytes[..length].copy_from_slice(&payload[..length]);
         Self(bytes, length)
@@ -312,7 +317,7 @@ async fn refuse_payload(
     packet_id: Option<u16>,
 ) -> DeviceReply {
     let example = RefusalExample { client: &device.serial, topic, payload };
-    device.requests.refuse(failure, RefusalReason::InvalidJson, example, 1).await;
+    device.rest_client.refuse(failure, RefusalReason::InvalidJson, example, 1).await;
     DeviceReply { topic: ERROR_TOPIC, payload: json_topics::error_payload(failure, packet_id).to_string().into() }
 }
 
@@ -322,7 +327,12 @@ async fn process_other_topic(device: Arc<DeviceIdentity>, publication: IncomingP
     let outcome = match &*publication.topic {
         "s/ucr" => request_credentials(&device).await,
         // Without a token, the user has been deleted and the connection is about to close.
-        "s/uat" => Ok(device.requests.token().into_iter().map(|token| row_reply(TOKEN_TOPIC, "71", [token])).collect()),
+        "s/uat" => Ok(device
+            .rest_client
+            .issue_token()
+            .into_iter()
+            .map(|token| row_reply(TOKEN_TOPIC, "71", [token]))
+            .collect()),
         // The device asks whether a custom template collection exists. None ever does.
         topic if topic.starts_with(CUSTOM_TEMPLATE_PREFIX) && is_empty => {
             Ok(vec![row_reply(TEMPLATE_TOPIC, "41", [&topic[CUSTOM_TEMPLATE_PREFIX.len()..]])])
@@ -332,20 +342,20 @@ async fn process_other_topic(device: Arc<DeviceIdentity>, publication: IncomingP
                 "Devices cannot publish to '{topic}'. Use s/us, or a topic such as measurement/measurements/create.{}",
                 topic_hint(topic)
             );
-            Err(RequestFailure { status: StatusCode::NOT_FOUND, error: UNKNOWN_TOPIC.to_owned(), message })
+            Err(RequestFailure { status: StatusCode::NOT_FOUND, identifier: UNKNOWN_TOPIC.to_owned(), message })
         }
     };
     let replies = match outcome {
         Ok(replies) => replies,
         Err(failure) => vec![refuse(&device, &failure, &publication).await],
     };
-    BatchResult { publications: 1, replies, resend: None }
+    BatchResult { publication_count: 1, replies, resend_device: None }
 }
 
 /// Returns the credentials of a new device once it has been accepted. Until then, the device has to poll.
 async fn request_credentials(device: &DeviceIdentity) -> Result<Vec<DeviceReply>, RequestFailure> {
     let request = json!({"id": device.serial}).to_string().into();
-    match device.requests.send(PERSISTENT, Method::POST, "/devicecontrol/deviceCredentials", request).await {
+    match device.rest_client.send(PERSISTENT, Method::POST, "/devicecontrol/deviceCredentials", request).await {
         Ok(response) => {
             let text = |field: &str| response[field].as_str().unwrap_or_default().to_owned();
             Ok(vec![row_reply(CREDENTIALS_TOPIC, "70", ["tenantId", "username", "password"].map(text))])
@@ -362,7 +372,7 @@ fn row_reply<T: AsRef<str>>(topic: &'static str, template: &str, fields: impl In
 fn payload_too_large() -> RequestFailure {
     RequestFailure {
         status: StatusCode::PAYLOAD_TOO_LARGE,
-        error: "general/payloadTooLarge".to_owned(),
+        identifier: "general/payloadTooLarge".to_owned(),
         message: format!("The payload is longer than {MAX_PAYLOAD_BYTES} bytes."),
     }
 }

@@ -45,14 +45,14 @@ pub(super) const UNKNOWN_TOPIC: &str = "mqtt/Not Found";
 #[derive(Clone)]
 pub(super) struct RestClient {
     app: Arc<App>,
-    api: Router,
+    router: Router,
     pub(super) login: SessionLogin,
     /// The user's tenant, which stays known after the user is removed.
     pub(super) tenant: Option<Tenant>,
     base_url: String,
     abort_signal: Arc<AbortSignal>,
     /// The full topics that missed messages since the last call of [`RestClient::take_missed_failure`].
-    missed: MissedTopics,
+    missed_topics: MissedTopics,
 }
 
 /// Signals that the connection must close, because a publication cannot be processed now and the client has to resend
@@ -76,7 +76,7 @@ pub(super) struct RefusalExample<'a> {
 pub(super) struct RequestFailure {
     pub(super) status: StatusCode,
     /// The error identifier, such as `inventory/Not Found`.
-    pub(super) error: String,
+    pub(super) identifier: String,
     pub(super) message: String,
 }
 
@@ -84,7 +84,7 @@ impl RequestFailure {
     /// The error for a response that the API should never return.
     pub(super) fn unexpected() -> Self {
         let message = "The request failed.".to_owned();
-        Self { status: StatusCode::INTERNAL_SERVER_ERROR, error: "general/internalError".to_owned(), message }
+        Self { status: StatusCode::INTERNAL_SERVER_ERROR, identifier: "general/internalError".to_owned(), message }
     }
 
     /// The client's input is invalid.
@@ -93,7 +93,7 @@ impl RequestFailure {
     }
 
     pub(super) fn from_kind(kind: ProblemKind, message: impl Into<String>) -> Self {
-        Self { status: kind.status(), error: kind.identifier().to_owned(), message: message.into() }
+        Self { status: kind.status(), identifier: kind.identifier().to_owned(), message: message.into() }
     }
 
     /// Returns the reason to record if the publication can be acknowledged despite this failure. `invalid_reason` is
@@ -101,14 +101,14 @@ impl RequestFailure {
     ///
     /// This is an allowlist. Anything else may be the gateway's fault, so it returns `None` and must not be
     /// acknowledged.
-    fn refusal_reason(&self, invalid: RefusalReason) -> Option<RefusalReason> {
+    fn refusal_reason(&self, invalid_reason: RefusalReason) -> Option<RefusalReason> {
         match self.status.as_u16() {
             403 => Some(RefusalReason::Forbidden),
-            404 if self.error == UNKNOWN_TOPIC => Some(RefusalReason::UnknownTopic),
+            404 if self.identifier == UNKNOWN_TOPIC => Some(RefusalReason::UnknownTopic),
             413 => Some(RefusalReason::TooLarge),
-            400 | 404 | 405 | 409 | 415 | 422 => Some(invalid),
+            400 | 404 | 405 | 409 | 415 | 422 => Some(invalid_reason),
             // The data is stored, and all other topics have the message.
-            500 if self.error == ProblemKind::BacklogQuota.identifier() => Some(RefusalReason::TopicFull),
+            500 if self.identifier == ProblemKind::BacklogQuota.identifier() => Some(RefusalReason::TopicFull),
             _ => None,
         }
     }
@@ -122,31 +122,39 @@ impl From<InvalidInput> for RequestFailure {
 
 impl From<ApiError> for RequestFailure {
     fn from(error: ApiError) -> Self {
-        let ApiError { status, error, message, .. } = error;
-        Self { status, error: error.into_owned(), message: message.into_owned() }
+        let ApiError { status, identifier, message, .. } = error;
+        Self { status, identifier: identifier.into_owned(), message: message.into_owned() }
     }
 }
 
 /// `mode` is the processing mode from the publication's topic.
-fn processing(mode: &str, missed: &MissedTopics) -> ProcessingOptions {
+fn processing_options(mode: &str, missed_topics: &MissedTopics) -> ProcessingOptions {
     let mode =
         ProcessingMode::from_header(Some(mode.as_bytes())).expect("invariant: topics only name valid processing modes");
-    ProcessingOptions { mode, missed: Some(missed.clone()) }
+    ProcessingOptions { mode, missed_topics: Some(missed_topics.clone()) }
 }
 
 /// Counts a request whose messages were missed by full topics, and triggers the alarms for those topics.
 fn report_missed(app: &App, topics: &[(usize, QuotaExceeded)]) -> Option<RequestFailure> {
-    let refused = WriteError::Rejected(topics.first()?.1.clone());
-    requests_refused(refused.reason()).increment(1);
-    topics.iter().for_each(|(_, rejected)| app.writer.full_topics().record(rejected));
-    Some(ApiError::from(refused).into())
+    let write_error = WriteError::Rejected(topics.first()?.1.clone());
+    requests_refused(write_error.reason()).increment(1);
+    topics.iter().for_each(|(_, rejection)| app.writer.full_topics().record(rejection));
+    Some(ApiError::from(write_error).into())
 }
 
 impl RestClient {
     /// `base_url` is the prefix of links in created objects.
-    pub(super) fn new(app: Arc<App>, api: Router, login: SessionLogin, base_url: String) -> Self {
+    pub(super) fn new(app: Arc<App>, router: Router, login: SessionLogin, base_url: String) -> Self {
         let tenant = login.principal().map(|principal| principal.tenant);
-        Self { app, api, login, tenant, base_url, abort_signal: Arc::default(), missed: MissedTopics::default() }
+        Self {
+            app,
+            router,
+            login,
+            tenant,
+            base_url,
+            abort_signal: Arc::default(),
+            missed_topics: MissedTopics::default(),
+        }
     }
 
     /// Sends a request. `mode` is the value of `X-Cumulocity-Processing-Mode`. An empty response is returned as `null`.
@@ -161,12 +169,13 @@ impl RestClient {
         body: Vec<u8>,
     ) -> Result<Value, RequestFailure> {
         let request = Request::builder().method(method).uri(path).header(ACCEPT, "application/json");
-        Ok(serde_json::from_slice(&self.exchange(mode, request, body).await?).unwrap_or_default())
+        Ok(serde_json::from_slice(&self.send_request(mode, request, body).await?).unwrap_or_default())
     }
 
     /// Like [`RestClient::send`] for a GET, but returns the JSON text, in which numbers keep all their digits.
     pub(super) async fn get_text(&self, mode: &str, path: &str) -> Result<String, RequestFailure> {
-        let response = self.exchange(mode, Request::get(path).header(ACCEPT, "application/json"), Vec::new()).await?;
+        let response =
+            self.send_request(mode, Request::get(path).header(ACCEPT, "application/json"), Vec::new()).await?;
         String::from_utf8(response.into()).map_err(|_| RequestFailure::unexpected())
     }
 
@@ -178,13 +187,13 @@ impl RestClient {
         path: &str,
         body: Vec<u8>,
     ) -> Result<(), RequestFailure> {
-        self.exchange(mode, Request::builder().method(method).uri(path), body).await.map(drop)
+        self.send_request(mode, Request::builder().method(method).uri(path), body).await.map(drop)
     }
 
     /// Ingests objects atomically, as one request would.
-    pub(super) async fn ingest(&self, mode: &str, new: &ObjectBatch) -> Result<(), RequestFailure> {
+    pub(super) async fn ingest(&self, mode: &str, batch: &ObjectBatch) -> Result<(), RequestFailure> {
         let caller = self.caller().await;
-        Ok(new.ingest(&self.app, &caller, processing(mode, &self.missed)).await?)
+        Ok(batch.ingest(&self.app, &caller, processing_options(mode, &self.missed_topics)).await?)
     }
 
     /// Ingests objects independently, as separate requests would. Their order is fixed when this function returns, and
@@ -193,16 +202,16 @@ impl RestClient {
     pub(super) async fn queue_each(
         &self,
         mode: &str,
-        new: ObjectBatch,
+        batch: ObjectBatch,
     ) -> impl Future<Output = Vec<Result<(), RequestFailure>>> + Send + use<> {
         let caller = self.caller().await;
         // Several batches are in flight at a time, so each has its own list.
-        let (app, missed) = (self.app.clone(), MissedTopics::default());
-        let stored = new.queue_each(&self.app, &caller, processing(mode, &missed)).await;
+        let (app, missed_topics) = (self.app.clone(), MissedTopics::default());
+        let stored = batch.queue_each(&self.app, &caller, processing_options(mode, &missed_topics)).await;
         async move {
             let mut outcomes: Vec<_> =
                 stored.await.into_iter().map(|stored| stored.map_err(RequestFailure::from)).collect();
-            for topics in missed.take().chunk_by(|one, next| one.0 == next.0) {
+            for topics in missed_topics.take().chunk_by(|previous, next| previous.0 == next.0) {
                 outcomes[topics[0].0] = report_missed(&app, topics).map_or(Ok(()), Err);
             }
             outcomes
@@ -210,12 +219,12 @@ impl RestClient {
     }
 
     /// Returns the failure to report if full topics have missed messages since the last call.
-    pub(super) fn take_missed(&self) -> Option<RequestFailure> {
-        report_missed(&self.app, &self.missed.take())
+    pub(super) fn take_missed_failure(&self) -> Option<RequestFailure> {
+        report_missed(&self.app, &self.missed_topics.take())
     }
 
     /// The limits for parsing JSON.
-    pub(super) fn limits(&self) -> JsonLimits {
+    pub(super) fn parse_limits(&self) -> JsonLimits {
         json_limits(&self.app.config)
     }
 
@@ -226,26 +235,29 @@ impl RestClient {
         }
     }
 
-    async fn exchange(&self, mode: &str, mut request: Builder, body: Vec<u8>) -> Result<Bytes, RequestFailure> {
+    async fn send_request(&self, mode: &str, mut request: Builder, body: Vec<u8>) -> Result<Bytes, RequestFailure> {
         let caller = self.caller().await;
-        let failed = |message: String| RequestFailure { message, ..RequestFailure::unexpected() };
+        let internal_error = |message: String| RequestFailure { message, ..RequestFailure::unexpected() };
         if !body.is_empty() {
             request = request.header(CONTENT_TYPE, "application/json");
         }
-        let request =
-            request.header("X-Cumulocity-Processing-Mode", mode).extension(caller).extension(self.missed.clone());
+        let request = request
+            .header("X-Cumulocity-Processing-Mode", mode)
+            .extension(caller)
+            .extension(self.missed_topics.clone());
         // Only the path can be invalid, and the client chose the ids in it.
         let request = request.body(Body::from(body)).map_err(|error| RequestFailure::invalid(error.to_string()))?;
-        let Ok(response) = self.api.clone().call(request).await;
+        let Ok(response) = self.router.clone().call(request).await;
         let status = response.status();
-        let body =
-            to_bytes(response.into_body(), MAX_RESPONSE_BYTES).await.map_err(|error| failed(error.to_string()))?;
+        let body = to_bytes(response.into_body(), MAX_RESPONSE_BYTES)
+            .await
+            .map_err(|error| internal_error(error.to_string()))?;
         if status.is_success() {
             return Ok(body);
         }
         let response: Value = serde_json::from_slice(&body).unwrap_or_default();
         let text = |field: &str| response[field].as_str().unwrap_or_default().to_owned();
-        Err(RequestFailure { status, error: text("error"), message: text("message") })
+        Err(RequestFailure { status, identifier: text("error"), message: text("message") })
     }
 
     /// Records a failure as the refusal of `count` publications or rows, which can then be acknowledged.
@@ -256,11 +268,11 @@ impl RestClient {
     pub(super) async fn refuse(
         &self,
         failure: &RequestFailure,
-        invalid: RefusalReason,
+        invalid_reason: RefusalReason,
         example: RefusalExample<'_>,
         count: usize,
     ) {
-        match failure.refusal_reason(invalid) {
+        match failure.refusal_reason(invalid_reason) {
             Some(reason) => self.count(reason, &failure.message, example, count),
             None => self.abort(failure.message.clone()).await,
         }
@@ -274,7 +286,7 @@ impl RestClient {
     }
 
     /// Issues a token with which the user can send HTTP requests. Returns `None` if the user was removed.
-    pub(super) fn token(&self) -> Option<String> {
+    pub(super) fn issue_token(&self) -> Option<String> {
         let app = &self.app;
         let host = self.base_url.split_once("://").and_then(|(_, rest)| rest.split('/').next());
         app.login_tokens.issue(&self.login, host.unwrap_or_default(), app.clock.now_ms())
@@ -307,14 +319,14 @@ mod tests {
     #[test]
     fn gateway_failures_are_never_acknowledged() {
         let reason = |failure: RequestFailure| failure.refusal_reason(RefusalReason::InvalidRow);
-        for refused in [
+        for write_error in [
             WriteError::StoreFull,
             WriteError::Unwritable,
             WriteError::Locked,
             WriteError::Failed,
             WriteError::Stopping,
         ] {
-            assert_eq!(reason(ApiError::from(refused).into()), None);
+            assert_eq!(reason(ApiError::from(write_error).into()), None);
         }
         for status in [401, 408, 429].into_iter().chain(500..600).flat_map(StatusCode::from_u16) {
             assert_eq!(reason(RequestFailure { status, ..RequestFailure::unexpected() }), None, "{status}");

@@ -64,10 +64,10 @@ impl ClientSession {
         Ok(session)
     }
 
-    pub(super) fn for_user(app: Arc<App>, login: &MqttLogin, tenant: Tenant, requests: RestClient) -> Self {
-        let identity = || DeviceIdentity::new(app.clone(), tenant, requests.clone(), &login.client_id);
-        let device = login.has_client_id.then(|| Box::new(DeviceSession::new(app.clone(), identity())));
-        Self::new(app, login, ClientRole::User(requests, device))
+    pub(super) fn for_user(app: Arc<App>, login: &MqttLogin, tenant: Tenant, rest_client: RestClient) -> Self {
+        let identity = || DeviceIdentity::new(app.clone(), tenant, rest_client.clone(), &login.client_id);
+        let device = login.has_client_id.then(|| Box::new(DeviceSession::new_operations(app.clone(), identity())));
+        Self::new(app, login, ClientRole::User(rest_client, device))
     }
 
     fn new(app: Arc<App>, login: &MqttLogin, role: ClientRole) -> Self {
@@ -121,8 +121,8 @@ impl ClientSession {
             ClientRole::Consumer(claims) => {
                 Err(format!("the token is only valid for {NOTIFICATION_TOPIC_PREFIX}{}", claims.subscription).into())
             }
-            ClientRole::User(requests, _) => {
-                let principal = authorize_consumer(requests)?;
+            ClientRole::User(rest_client, _) => {
+                let principal = authorize_consumer(rest_client)?;
                 check_name("subscription", name).map_err(|error| error.to_string())?;
                 let topic = |non_persistent| {
                     Arc::new(TopicKey { tenant: principal.tenant.clone(), name: name.into(), non_persistent })
@@ -131,16 +131,21 @@ impl ClientSession {
                 // them.
                 let routes = &self.app.routes;
                 let non_persistent = routes.has_route_to(&topic(true)) && !routes.has_route_to(&topic(false));
-                let (consumer, member) = (self.consumer_name()?, self.client_id.clone());
-                Ok(AttachRequest { topic: topic(non_persistent), consumer, kind: ConsumerKind::Exclusive, member })
+                let (consumer, member_name) = (self.consumer_name()?, self.client_id.clone());
+                Ok(AttachRequest {
+                    topic: topic(non_persistent),
+                    consumer,
+                    kind: ConsumerKind::Exclusive,
+                    member: member_name,
+                })
             }
         }
     }
 }
 
 /// Returns the user, if it currently has the role to consume.
-fn authorize_consumer(requests: &RestClient) -> Result<Principal, Cow<'static, str>> {
-    let principal = requests.login.principal().ok_or(LOGIN_REVOKED)?;
+fn authorize_consumer(rest_client: &RestClient) -> Result<Principal, Cow<'static, str>> {
+    let principal = rest_client.login.principal().ok_or(LOGIN_REVOKED)?;
     principal.require(Role::Notification2Admin).map_err(|error| error.to_string())?;
     Ok(principal)
 }
@@ -160,8 +165,8 @@ impl Session for ClientSession {
                 device.publish(publication);
                 return Ok(());
             }
-            ClientRole::User(requests, None) => (
-                requests.tenant.as_ref(),
+            ClientRole::User(rest_client, None) => (
+                rest_client.tenant.as_ref(),
                 "the client id names the device, so set one, as with mosquitto_pub -i d:pump1",
             ),
             ClientRole::Consumer(claims) => (Some(&claims.tenant), "consumers cannot publish messages"),
@@ -177,17 +182,17 @@ impl Session for ClientSession {
         matches!(self.role, ClientRole::User(_, Some(_)))
     }
 
-    fn subscribe<'a>(&'a mut self, filter: &'a str, acknowledged: bool) -> BoxFuture<'a, Result<bool, SubscribeError>> {
+    fn subscribe<'a>(&'a mut self, filter: &'a str, needs_ack: bool) -> BoxFuture<'a, Result<bool, SubscribeError>> {
         async move {
             if let ClientRole::User(_, Some(device)) = &mut self.role
-                && device.subscribe(filter, acknowledged).await
+                && device.subscribe(filter, needs_ack).await
             {
-                return Ok(acknowledged);
+                return Ok(needs_ack);
             }
             let Some(name) = filter.strip_prefix(NOTIFICATION_TOPIC_PREFIX) else {
-                let devices = "s/ds, s/e, error or another topic for devices";
+                let device_topics = "s/ds, s/e, error or another topic for devices";
                 return Err(format!(
-                    "the topic must be {NOTIFICATION_TOPIC_PREFIX}SUBSCRIPTION, {devices}, without wildcards.{}",
+                    "the topic must be {NOTIFICATION_TOPIC_PREFIX}SUBSCRIPTION, {device_topics}, without wildcards.{}",
                     topic_hint(filter)
                 )
                 .into());
@@ -206,8 +211,8 @@ impl Session for ClientSession {
                     self.attach(request).await?
                 }
             };
-            (consumer.subscribed, consumer.acknowledged) = (true, acknowledged);
-            Ok(acknowledged)
+            (consumer.subscribed, consumer.needs_ack) = (true, needs_ack);
+            Ok(needs_ack)
         }
         .boxed()
     }
@@ -220,10 +225,10 @@ impl Session for ClientSession {
         }
     }
 
-    fn acknowledge(&mut self, receipts: Vec<DeliveryTag>) -> BoxFuture<'_, ()> {
+    fn acknowledge(&mut self, delivery_tags: Vec<DeliveryTag>) -> BoxFuture<'_, ()> {
         async move {
             for consumer in &mut self.consumers {
-                let ids = receipts.iter().filter(|(number, _)| *number == consumer.number).map(|(_, id)| *id);
+                let ids = delivery_tags.iter().filter(|(number, _)| *number == consumer.number).map(|(_, id)| *id);
                 let ids: Vec<u64> = ids.collect();
                 if !ids.is_empty() {
                     consumer.acknowledge(&self.app, ids).await;
@@ -240,9 +245,9 @@ impl Session for ClientSession {
         let consumers = self.consumers.iter_mut().map(|consumer| consumer.ready().boxed());
         // Poll the device first, so that a busy consumer cannot starve its publications.
         let mut sources: Vec<_> = match &mut self.role {
-            ClientRole::User(requests, device) => {
+            ClientRole::User(rest_client, device) => {
                 let device = device.iter_mut().map(|device| device.ready().boxed());
-                device.chain([requests.aborted().boxed()]).chain(consumers).collect()
+                device.chain([rest_client.aborted().boxed()]).chain(consumers).collect()
             }
             ClientRole::Consumer(_) => consumers.collect(),
         };
@@ -255,9 +260,9 @@ impl Session for ClientSession {
 
     fn take_events(&mut self) -> BoxFuture<'_, Vec<SessionEvent>> {
         async move {
-            if let ClientRole::User(requests, _) = &self.role {
-                let without_role = || self.consumers.first().and_then(|_| authorize_consumer(requests).err());
-                if let Some(reason) = requests.abort_reason().or_else(without_role) {
+            if let ClientRole::User(rest_client, _) = &self.role {
+                let missing_role_error = || self.consumers.first().and_then(|_| authorize_consumer(rest_client).err());
+                if let Some(reason) = rest_client.abort_reason().or_else(missing_role_error) {
                     return vec![SessionEvent::End(reason)];
                 }
             }

@@ -11,12 +11,12 @@ use super::topic_names::{PERSISTENT, RowTopic};
 impl RowTopic {
     /// Executes the rows of a batch of publications. A payload that was too large is `None`.
     pub(super) async fn execute(&self, publisher: RowPublisher<'_>, payloads: &[Option<Vec<u8>>]) -> RowResults {
-        let first = payloads.first().and_then(Option::as_deref).unwrap_or_default();
-        match self.resolve_device(publisher, first).await {
+        let first_payload = payloads.first().and_then(Option::as_deref).unwrap_or_default();
+        match self.resolve_device(publisher, first_payload).await {
             Ok(device) => execute(publisher, &device, self.mode, payloads).await,
             Err(DeviceResolutionError { failure, reply }) => {
-                publisher.refuse(&failure, first, payloads.len()).await;
-                RowResults { replies: vec![reply], resend: None }
+                publisher.refuse(&failure, first_payload, payloads.len()).await;
+                RowResults { replies: vec![reply], resend_device: None }
             }
         }
     }
@@ -33,12 +33,12 @@ impl RowTopic {
             let (id, is_new) = client.find_or_create(declared_name_and_type(&client.serial, payload)).await?;
             return Ok(TargetDevice { id: id.to_string(), serial: client.serial.clone(), is_new });
         };
-        let known =
+        let existing_device =
             |id: u64, serial: &str| TargetDevice { id: id.to_string(), serial: serial.to_owned(), is_new: false };
         if let Some(id) = client.look_up(SERIAL_TYPE, serial).await? {
-            return Ok(known(id, serial));
+            return Ok(existing_device(id, serial));
         }
-        let mut device = known(client.find_or_create(None).await?.0, &client.serial);
+        let mut device = existing_device(client.find_or_create(None).await?.0, &client.serial);
         for (index, serial) in self.children.iter().enumerate() {
             let mut found = client.look_up(SERIAL_TYPE, serial).await?;
             let is_new = found.is_none();
@@ -46,16 +46,16 @@ impl RowTopic {
                 let name_and_type =
                     if index + 1 == self.children.len() { declared_name_and_type(serial, payload) } else { None };
                 let row = Some(child_row(serial, name_and_type).into_bytes());
-                let response = execute(publisher, &device, PERSISTENT, &[row]).await;
+                let results = execute(publisher, &device, PERSISTENT, &[row]).await;
                 found = client.look_up(SERIAL_TYPE, serial).await?;
-                if let (None, Some(reply)) = (found, response.replies.into_iter().next_back()) {
+                if let (None, Some(reply)) = (found, results.replies.into_iter().next_back()) {
                     return Err(DeviceResolutionError {
                         failure: RequestFailure::invalid(format!("the child '{serial}' cannot be created")),
                         reply,
                     });
                 }
             }
-            device = TargetDevice { is_new, ..known(found.ok_or_else(RequestFailure::unexpected)?, serial) };
+            device = TargetDevice { is_new, ..existing_device(found.ok_or_else(RequestFailure::unexpected)?, serial) };
         }
         Ok(device)
     }

@@ -14,7 +14,7 @@ use crate::cumulocity::App;
 use crate::engine::backlog::TopicKey;
 use crate::engine::writer::{WriteError, Writer};
 
-const MARK: char = '~';
+const TEMPORARY_MARKER: char = '~';
 /// How much of the client id goes into a consumer name.
 const MAX_CLIENT_ID_CHARS: usize = 64;
 /// The interval between attempts to remove a consumer while the store is failing.
@@ -50,12 +50,12 @@ pub(super) fn is_name_char(char: char) -> bool {
 pub(super) fn temporary_name(client_id: &str) -> Box<str> {
     let id: String =
         client_id.chars().take(MAX_CLIENT_ID_CHARS).map(|char| if is_name_char(char) { char } else { '_' }).collect();
-    format!("{id}{MARK}{:08x}", u32::from_be_bytes(random())).into()
+    format!("{id}{TEMPORARY_MARKER}{:08x}", u32::from_be_bytes(random())).into()
 }
 
 /// Whether this name came from [`temporary_name`].
 pub(super) fn is_temporary(name: &str) -> bool {
-    name.contains(MARK)
+    name.contains(TEMPORARY_MARKER)
 }
 
 /// Removes the temporary consumers of an earlier run. Call it before clients can connect.

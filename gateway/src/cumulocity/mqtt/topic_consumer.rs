@@ -20,7 +20,7 @@ pub(super) struct TopicConsumer {
     /// The MQTT topic name.
     pub(super) topic: Arc<str>,
     /// Whether the client acknowledges messages.
-    pub(super) acknowledged: bool,
+    pub(super) needs_ack: bool,
     /// Whether the client has sent SUBSCRIBE. A token's exclusive consumer is already attached at CONNECT.
     pub(super) subscribed: bool,
     delivery: Delivery,
@@ -32,16 +32,16 @@ pub(super) struct TopicConsumer {
 impl TopicConsumer {
     pub(super) async fn attach(app: &App, request: AttachRequest, number: u32) -> Result<Self, AttachError> {
         let topic = format!("{NOTIFICATION_TOPIC_PREFIX}{}", request.topic.name).into();
-        let attached = app.writer.attach(request).await?;
-        let (key, name) = (attached.topic().key(), attached.consumer());
+        let connection = app.writer.attach(request).await?;
+        let (key, name) = (connection.topic().key(), connection.consumer_name());
         // The consumers of a non-persistent topic end with their connections anyway.
         let temporary =
             (is_temporary(name) && !key.non_persistent).then(|| TemporaryConsumer::new(app, key.clone(), name.into()));
-        let delivery = Delivery::new(attached, app.bodies.clone(), &app.epochs);
+        let delivery = Delivery::new(connection, app.bodies.clone(), &app.epochs);
         Ok(Self {
             number,
             topic,
-            acknowledged: true,
+            needs_ack: true,
             subscribed: false,
             delivery,
             may_have_messages: true,
@@ -59,10 +59,10 @@ impl TopicConsumer {
         if self.may_have_messages && self.subscribed {
             return;
         }
-        let kicked = self.delivery.connection.unsubscribed().clone();
+        let unsubscribed = self.delivery.connection.unsubscribed().clone();
         loop {
             tokio::select! {
-                () = kicked.cancelled() => return,
+                () = unsubscribed.cancelled() => return,
                 changed = self.delivery.connection.changed() => match changed {
                     true if self.subscribed => {
                         self.may_have_messages = true;
@@ -70,7 +70,7 @@ impl TopicConsumer {
                     }
                     true => self.may_have_messages = true,
                     // The topic is gone, so its consumers are disconnected too.
-                    false => return kicked.cancelled().await,
+                    false => return unsubscribed.cancelled().await,
                 },
             }
         }
@@ -86,19 +86,21 @@ impl TopicConsumer {
         let message = |(id, payload): (u64, String)| OutgoingPublication {
             topic: self.topic.clone(),
             payload: payload.into_bytes(),
-            receipt: (self.number, id),
-            needs_ack: self.acknowledged,
+            tag: (self.number, id),
+            needs_ack: self.needs_ack,
         };
         Ok(messages.into_iter().map(message).collect())
     }
 
     /// Records the client's acknowledgements.
     pub(super) async fn acknowledge(&mut self, app: &App, ids: Vec<u64>) {
-        let settled = self.delivery.acknowledge(ids);
-        if !settled.is_empty() {
+        let acknowledged_ids = self.delivery.acknowledge(ids);
+        if !acknowledged_ids.is_empty() {
             self.may_have_messages = true;
-            let attached = &self.delivery.connection;
-            app.writer.acknowledge(attached.topic().clone(), attached.consumer().into(), settled).await;
+            let connection = &self.delivery.connection;
+            app.writer
+                .acknowledge(connection.topic().clone(), connection.consumer_name().into(), acknowledged_ids)
+                .await;
         }
     }
 }

@@ -12,13 +12,13 @@ use crate::engine::consumer::ConsumerKind;
 pub(crate) fn attach_request(
     app: &App,
     claims: &ConsumerClaims,
-    member: Box<str>,
+    member_name: Box<str>,
 ) -> Result<AttachRequest, &'static str> {
     let request = AttachRequest {
         topic: token_topic(claims),
         consumer: claims.subscriber.as_str().into(),
         kind: if claims.shared { ConsumerKind::Shared } else { ConsumerKind::Exclusive },
-        member,
+        member: member_name,
     };
     if !app.auth.has_tenant(&claims.tenant) && !consumer_exists(app, &request) {
         return Err("The token's tenant was removed; only existing consumers may connect.");

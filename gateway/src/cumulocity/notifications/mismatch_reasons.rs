@@ -25,9 +25,9 @@ impl Subscription {
                 let id = self.source.unwrap_or_default();
                 format!("its source '{source}' is neither the subscription's source '{id}' nor a descendant of it")
             }
-            (_, _, _, Some(children)) if !is_own_source => {
+            (_, _, _, Some(name_with_children)) if !is_own_source => {
                 format!(
-                    "its source is a descendant of the subscription's source, and the filter does not name '{children}'"
+                    "its source is a descendant of the subscription's source, and the filter does not name '{name_with_children}'"
                 )
             }
             _ if !is_own_source => format!("{name} of descendants of a subscription's source are never forwarded"),

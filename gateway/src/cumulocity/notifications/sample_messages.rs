@@ -10,12 +10,12 @@ use crate::base::timestamps;
 use crate::cumulocity::App;
 use crate::cumulocity::alarms::alarm::Alarm;
 use crate::cumulocity::api::Api;
-use crate::cumulocity::device_data::filter::{ObjectFilter, TimeRange};
 use crate::cumulocity::device_data::handlers::{map_sample_error, newest_messages as newest_of};
+use crate::cumulocity::device_data::list_parameters::{ObjectFilter, TimeRange};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::events::event::Event;
 use crate::cumulocity::inventory::relation::LinkKind;
-use crate::cumulocity::inventory::{requests as inventory, search};
+use crate::cumulocity::inventory::{handlers as inventory, search};
 use crate::cumulocity::measurements::measurement::Measurement;
 use crate::cumulocity::operations::operation::Operation;
 use crate::cumulocity::paging::{MAX_PAGE_BYTES, PageRequest};
@@ -26,7 +26,7 @@ pub(crate) async fn newest_matching(
     app: &App,
     caller: &Caller,
     subscription: &Subscription,
-    last: u32,
+    max_count: u32,
 ) -> Result<VecDeque<Arc<Message>>, ApiError> {
     let mut newest = Vec::new();
     let mut bytes_left = MAX_PAGE_BYTES;
@@ -34,22 +34,22 @@ pub(crate) async fn newest_matching(
         let Some(selection) = ApiSelection::new(subscription, api) else { continue };
         let filter =
             || selection.filter(subscription).resolve_descendants(&app.inventory, app.config.limits.bulk_count);
-        let found = match api {
-            Api::Measurements => newest_of::<Measurement>(app, caller, filter()?, (last, bytes_left)).await,
-            Api::Events => newest_of::<Event>(app, caller, filter()?, (last, bytes_left)).await,
-            Api::Alarms => newest_of::<Alarm>(app, caller, filter()?, (last, bytes_left)).await,
-            Api::Operations => newest_of::<Operation>(app, caller, filter()?, (last, bytes_left)).await,
+        let messages = match api {
+            Api::Measurements => newest_of::<Measurement>(app, caller, filter()?, (max_count, bytes_left)).await,
+            Api::Events => newest_of::<Event>(app, caller, filter()?, (max_count, bytes_left)).await,
+            Api::Alarms => newest_of::<Alarm>(app, caller, filter()?, (max_count, bytes_left)).await,
+            Api::Operations => newest_of::<Operation>(app, caller, filter()?, (max_count, bytes_left)).await,
             Api::ManagedObjects => {
-                managed_object_messages(app, caller, subscription, selection.action, (last, bytes_left)).await
+                managed_object_messages(app, caller, subscription, selection.action, (max_count, bytes_left)).await
             }
         };
-        let found = found?;
-        bytes_left = bytes_left.saturating_sub(found.iter().map(|message| message.body.len()).sum());
-        newest.extend(found.into_iter().rev());
+        let messages = messages?;
+        bytes_left = bytes_left.saturating_sub(messages.iter().map(|message| message.body.len()).sum());
+        newest.extend(messages.into_iter().rev());
     }
     newest.sort_by_cached_key(|message| timestamps::parse(&message.time).unwrap_or_default());
-    let older = newest.len().saturating_sub(last as usize);
-    Ok(newest.split_off(older).into())
+    let older_count = newest.len().saturating_sub(max_count as usize);
+    Ok(newest.split_off(older_count).into())
 }
 
 /// How a subscription selects the stored objects of one API.
@@ -62,7 +62,8 @@ struct ApiSelection {
 
 impl ApiSelection {
     fn new(subscription: &Subscription, api: Api) -> Option<Self> {
-        let matches = |action: Action, own: bool| subscription.frame_types(api, action, own).next().is_some();
+        let matches =
+            |action: Action, is_own_source: bool| subscription.frame_types(api, action, is_own_source).next().is_some();
         let action = [Action::Create, Action::Update].into_iter().find(|action| matches(*action, true))?;
         Some(Self { action, with_descendants: matches(action, false) })
     }
@@ -84,7 +85,7 @@ async fn managed_object_messages(
     (max_count, max_bytes): (u32, usize),
 ) -> Result<Vec<Arc<Message>>, ApiError> {
     let tenant = &caller.principal.tenant;
-    let found = match subscription.source {
+    let objects = match subscription.source {
         Some(_) => vec![inventory::load(app, tenant, subscription.source).await?],
         None => {
             let filter = search::InventoryFilter::newest_first();
@@ -95,6 +96,6 @@ async fn managed_object_messages(
                 .objects
         }
     };
-    let message = |object| inventory::message(tenant, object, action, inventory::render(object, caller));
-    Ok(found.iter().map(message).collect())
+    let message = |object| inventory::build_message(tenant, object, action, inventory::render(object, caller));
+    Ok(objects.iter().map(message).collect())
 }

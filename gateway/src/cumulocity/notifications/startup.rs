@@ -35,8 +35,8 @@ pub(crate) async fn activate_stored(
         if extension.plugins().next().is_some() {
             pending.push((tenant.clone(), subscription.id));
         }
-        let loading = SubscriptionPluginLoader { registry, tenant: &tenant, mode: LoadMode::Placeholder };
-        routes.insert(build_route(loading, &subscription, extension).await?);
+        let loader = SubscriptionPluginLoader { registry, tenant: &tenant, mode: LoadMode::Placeholder };
+        routes.insert(build_route(loader, &subscription, extension).await?);
         index.insert(&tenant, subscription);
     }
     Ok(pending)
@@ -68,13 +68,14 @@ async fn load_tenant_plugins(app: &App, tenant: Tenant, subscriptions: Vec<u64>)
 
 /// Replaces a subscription's route with one that has its plugins, between two messages.
 async fn attach_plugins(app: &App, tenant: &Tenant, id: u64) -> Result<(), PluginLoadError> {
-    while let (Some(subscription), Some(pending)) = (app.subscription_index.get(tenant, id), app.routes.get(tenant, id))
+    while let (Some(subscription), Some(placeholder_route)) =
+        (app.subscription_index.get(tenant, id), app.routes.get(tenant, id))
     {
-        let loading = SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::Lenient };
-        let loaded = build_route(loading, &subscription, pending.extension.clone()).await?;
-        let _subscribing = app.subscription_lock.lock().await;
+        let loader = SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::Lenient };
+        let loaded = build_route(loader, &subscription, placeholder_route.extension.clone()).await?;
+        let _subscription_guard = app.subscription_lock.lock().await;
         // If the route has changed in the meantime, build it again.
-        if app.routes.get(tenant, id).is_some_and(|current| Arc::ptr_eq(&current, &pending)) {
+        if app.routes.get(tenant, id).is_some_and(|current| Arc::ptr_eq(&current, &placeholder_route)) {
             app.routes.replace(Arc::new(loaded));
             return Ok(());
         }

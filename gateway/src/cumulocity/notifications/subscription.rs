@@ -12,7 +12,7 @@ use crate::cumulocity::fields::parse_id;
 use crate::engine::subscription_extension::SubscriptionExtension;
 
 /// Maximum length of a topic or consumer name.
-const MAX_NAME_LEN: usize = 255;
+const MAX_NAME_CHARS: usize = 255;
 
 /// `context`: what kind of messages a subscription may forward.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
@@ -56,25 +56,25 @@ impl Subscription {
     /// fields are rejected by name.
     pub fn parse(body: &[u8]) -> Result<(Self, SubscriptionExtension), InvalidInput> {
         let value: Value = serde_json::from_slice(body).map_err(|error| InvalidInput::new("", error.to_string()))?;
-        let mut members = into_object("", value)?;
+        let mut object = into_object("", value)?;
         for set_by_server in ["id", "self"] {
-            members.remove(set_by_server);
+            object.remove(set_by_server);
         }
-        let context = match take_string(&mut members, "context", "context")?.as_deref() {
+        let context = match take_string(&mut object, "context", "context")?.as_deref() {
             Some("mo") => SubscriptionContext::Mo,
             Some("tenant") => SubscriptionContext::Tenant,
             Some(_) => return Err(InvalidInput::new("context", "must be 'mo' or 'tenant'")),
             None => return Err(missing_field("context")),
         };
         let subscription =
-            take_string(&mut members, "subscription", "subscription")?.ok_or_else(|| missing_field("subscription"))?;
+            take_string(&mut object, "subscription", "subscription")?.ok_or_else(|| missing_field("subscription"))?;
         check_name("subscription", &subscription)?;
-        let source = parse_source(&mut members, context)?;
-        let non_persistent = take_bool(&mut members, "nonPersistent", "nonPersistent")?.unwrap_or(false);
-        let (apis, type_filter) = parse_filter(&mut members, context)?;
+        let source = parse_source(&mut object, context)?;
+        let non_persistent = take_bool(&mut object, "nonPersistent", "nonPersistent")?.unwrap_or(false);
+        let (apis, type_filter) = parse_filter(&mut object, context)?;
         let fragments_to_copy =
-            take_strings(&mut members, "fragmentsToCopy", "fragmentsToCopy")?.filter(|f| !f.is_empty());
-        members.remove("tidegate");
+            take_strings(&mut object, "fragmentsToCopy", "fragmentsToCopy")?.filter(|names| !names.is_empty());
+        object.remove("tidegate");
         let extension = SubscriptionExtension::from_request(body)?;
         if extension.metadata.is_some() {
             return Err(InvalidInput::new("tidegate.metadata", "is for NGSI-LD subscriptions"));
@@ -82,7 +82,7 @@ impl Subscription {
         if non_persistent && extension.gap_messages == Some(true) {
             return Err(InvalidInput::new("tidegate.gapMessages", "is only for persistent subscriptions"));
         }
-        if let Some(unknown) = members.keys().next() {
+        if let Some(unknown) = object.keys().next() {
             return Err(InvalidInput::new(unknown, "is not a known field of a subscription"));
         }
         let subscription =
@@ -112,14 +112,14 @@ impl Subscription {
     /// The `mo` context never forwards the creation of a managed object, and the `tenant` context forwards only the
     /// creation. Tenant-wide measurements must be named explicitly, because `*` does not include them.
     pub fn frame_types(&self, api: Api, action: Action, is_own_source: bool) -> impl Iterator<Item = &'static str> {
-        let wildcard = self.includes_all_apis();
-        let possible = match (self.context, api, action) {
+        let includes_all = self.includes_all_apis();
+        let is_forwardable = match (self.context, api, action) {
             (SubscriptionContext::Mo, Api::ManagedObjects, Action::Create) => false,
             (SubscriptionContext::Tenant, Api::ManagedObjects, action) => action == Action::Create,
-            (SubscriptionContext::Tenant, Api::Measurements, _) => !wildcard,
+            (SubscriptionContext::Tenant, Api::Measurements, _) => !includes_all,
             _ => true,
         };
-        let plain = Some(api.as_str()).filter(|_| possible && is_own_source);
+        let plain = Some(api.as_str()).filter(|_| is_forwardable && is_own_source);
         let with_children = api.name_with_children().filter(|_| self.context == SubscriptionContext::Mo);
         let is_selected = |name: &&str| self.includes_type(name);
         [plain.filter(is_selected), with_children.filter(is_selected)].into_iter().flatten()
@@ -145,7 +145,7 @@ impl Subscription {
     /// Whether both have the same context, source and topic. Filters are not compared.
     #[must_use]
     pub fn is_duplicate_of(&self, other: &Self) -> bool {
-        let key = |one: &Self| (one.context, one.source, one.non_persistent);
+        let key = |subscription: &Self| (subscription.context, subscription.source, subscription.non_persistent);
         key(self) == key(other) && self.subscription == other.subscription
     }
 
@@ -214,8 +214,8 @@ struct SubscriptionJson<T> {
 pub fn check_name(field: &str, name: &str) -> Result<(), InvalidInput> {
     if name.is_empty() {
         Err(InvalidInput::new(field, "must not be empty"))
-    } else if name.len() > MAX_NAME_LEN {
-        Err(InvalidInput::new(field, format!("must have at most {MAX_NAME_LEN} characters")))
+    } else if name.len() > MAX_NAME_CHARS {
+        Err(InvalidInput::new(field, format!("must have at most {MAX_NAME_CHARS} characters")))
     } else if !name.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
         Err(InvalidInput::new(field, "must consist of the letters a-z and A-Z and digits"))
     } else {
@@ -223,8 +223,8 @@ pub fn check_name(field: &str, name: &str) -> Result<(), InvalidInput> {
     }
 }
 
-fn parse_source(members: &mut Map<String, Value>, context: SubscriptionContext) -> Result<Option<u64>, InvalidInput> {
-    let source = match (take_field(members, "source"), context) {
+fn parse_source(object: &mut Map<String, Value>, context: SubscriptionContext) -> Result<Option<u64>, InvalidInput> {
+    let source = match (take_field(object, "source"), context) {
         (None, SubscriptionContext::Tenant) => return Ok(None),
         (None, SubscriptionContext::Mo) => return Err(missing_field("source.id")),
         (Some(_), SubscriptionContext::Tenant) => {
@@ -249,8 +249,8 @@ fn parse_source(members: &mut Map<String, Value>, context: SubscriptionContext) 
 
 type ParsedFilter = (Option<Vec<String>>, Option<String>);
 
-fn parse_filter(members: &mut Map<String, Value>, context: SubscriptionContext) -> Result<ParsedFilter, InvalidInput> {
-    let (name, filter) = match (take_field(members, "subscriptionFilter"), take_field(members, "filter")) {
+fn parse_filter(object: &mut Map<String, Value>, context: SubscriptionContext) -> Result<ParsedFilter, InvalidInput> {
+    let (name, filter) = match (take_field(object, "subscriptionFilter"), take_field(object, "filter")) {
         (None, None) => return Ok((None, None)),
         (Some(filter), None) => ("subscriptionFilter", filter),
         (None, Some(filter)) => ("filter", filter),
@@ -264,15 +264,16 @@ fn parse_filter(members: &mut Map<String, Value>, context: SubscriptionContext) 
         apis.retain(|api| seen.insert(api.clone()));
         check_apis(apis, context).map_err(|reason| InvalidInput::new(&format!("{name}.apis"), reason))?;
     }
-    let long = take_string(&mut filter, "typeFilter", &format!("{name}.typeFilter"))?;
-    let short = take_string(&mut filter, "type", &format!("{name}.type"))?;
-    if long.is_some() && short.is_some() {
+    let from_type_filter = take_string(&mut filter, "typeFilter", &format!("{name}.typeFilter"))?;
+    let from_type = take_string(&mut filter, "type", &format!("{name}.type"))?;
+    if from_type_filter.is_some() && from_type.is_some() {
         return Err(InvalidInput::new(&format!("{name}.type"), "cannot be combined with 'typeFilter'"));
     }
     if let Some(unknown) = filter.keys().next() {
         return Err(InvalidInput::new(&format!("{name}.{unknown}"), "is not a known field of a filter"));
     }
-    let (key, type_filter) = if long.is_some() { ("typeFilter", long) } else { ("type", short) };
+    let (key, type_filter) =
+        if from_type_filter.is_some() { ("typeFilter", from_type_filter) } else { ("type", from_type) };
     if let Some(text) = &type_filter {
         check_quotes(text).map_err(|reason| InvalidInput::new(&format!("{name}.{key}"), reason))?;
     }
@@ -302,8 +303,8 @@ fn check_apis(apis: &[String], context: SubscriptionContext) -> Result<(), Strin
             "alarmsWithChildren" | "eventsWithChildren" if context == SubscriptionContext::Mo => {}
             "alarmsWithChildren" | "eventsWithChildren" => return Err(format!("'{api}' is only for the context 'mo'")),
             _ => {
-                let known = Api::ALL.map(Api::as_str).join(", ");
-                return Err(format!("'{api}' is not a known API; known: {known}"));
+                let api_names = Api::ALL.map(Api::as_str).join(", ");
+                return Err(format!("'{api}' is not a known API; known: {api_names}"));
             }
         }
     }
@@ -315,36 +316,32 @@ fn missing_field(field: &str) -> InvalidInput {
 }
 
 /// Removes and returns a field. JSON null counts as absent.
-fn take_field(members: &mut Map<String, Value>, name: &str) -> Option<Value> {
-    members.remove(name).filter(|value| !value.is_null())
+fn take_field(object: &mut Map<String, Value>, name: &str) -> Option<Value> {
+    object.remove(name).filter(|value| !value.is_null())
 }
 
 fn into_object(field: &str, value: Value) -> Result<Map<String, Value>, InvalidInput> {
     match value {
-        Value::Object(members) => Ok(members),
+        Value::Object(object) => Ok(object),
         _ => Err(InvalidInput::new(field, "must be an object")),
     }
 }
 
-fn take_string(members: &mut Map<String, Value>, name: &str, field: &str) -> Result<Option<String>, InvalidInput> {
-    match take_field(members, name) {
+fn take_string(object: &mut Map<String, Value>, name: &str, field: &str) -> Result<Option<String>, InvalidInput> {
+    match take_field(object, name) {
         None => Ok(None),
         Some(Value::String(text)) => Ok(Some(text)),
         Some(_) => Err(InvalidInput::new(field, "must be a string")),
     }
 }
 
-fn take_strings(
-    members: &mut Map<String, Value>,
-    name: &str,
-    field: &str,
-) -> Result<Option<Vec<String>>, InvalidInput> {
-    let Some(value) = take_field(members, name) else { return Ok(None) };
+fn take_strings(object: &mut Map<String, Value>, name: &str, field: &str) -> Result<Option<Vec<String>>, InvalidInput> {
+    let Some(value) = take_field(object, name) else { return Ok(None) };
     serde_json::from_value(value).map(Some).map_err(|_| InvalidInput::new(field, "must be an array of strings"))
 }
 
-fn take_bool(members: &mut Map<String, Value>, name: &str, field: &str) -> Result<Option<bool>, InvalidInput> {
-    match take_field(members, name) {
+fn take_bool(object: &mut Map<String, Value>, name: &str, field: &str) -> Result<Option<bool>, InvalidInput> {
+    match take_field(object, name) {
         None => Ok(None),
         Some(Value::Bool(value)) => Ok(Some(value)),
         Some(_) => Err(InvalidInput::new(field, "must be true or false")),
@@ -416,16 +413,16 @@ mod tests {
             {"plugin":"a","version":1},{"plugin":"a","version":2}]}}"#;
         let (subscription, mut extension) = Subscription::parse(body.as_bytes()).unwrap();
         let before = subscription.to_row(&extension);
-        let slot = PluginPosition { world: World::Filter, at: 1 };
+        let position = PluginPosition { world: World::Filter, at: 1 };
         let settings = PluginSettings::new("1.50").unwrap();
-        let named = PluginRef { plugin: "b".into(), version: Some(3), settings };
-        extension.canary = Some(CanarySpec { place: slot, named: named.clone(), share: 0.1, since_ms: 7 });
-        assert!(extension.plugins().any(|plugin| *plugin == named));
+        let plugin_ref = PluginRef { plugin: "b".into(), version: Some(3), settings };
+        extension.canary = Some(CanarySpec { place: position, named: plugin_ref.clone(), share: 0.1, since_ms: 7 });
+        assert!(extension.plugins().any(|plugin| *plugin == plugin_ref));
         let (_, restored) = Subscription::from_row(&subscription.to_row(&extension)).unwrap();
         assert_eq!(restored, extension);
         extension.promote();
-        assert_eq!((extension.filters.len(), extension.plugin_at(slot)), (2, Some(&named)));
-        assert!(extension.canary.is_none() && extension.plugin_at(PluginPosition { at: 2, ..slot }).is_none());
+        assert_eq!((extension.filters.len(), extension.plugin_at(position)), (2, Some(&plugin_ref)));
+        assert!(extension.canary.is_none() && extension.plugin_at(PluginPosition { at: 2, ..position }).is_none());
         // The row format of earlier releases.
         let without = before.replace(r#","canary":null,"rolled_back":null"#, "");
         assert_ne!(without, before);
@@ -488,7 +485,7 @@ mod tests {
             let text = parse_error(body);
             assert!(text.contains(expected), "{body}: {text}");
         }
-        let long = format!(r#"{{"context":"tenant","subscription":"{}"}}"#, "a".repeat(MAX_NAME_LEN + 1));
+        let long = format!(r#"{{"context":"tenant","subscription":"{}"}}"#, "a".repeat(MAX_NAME_CHARS + 1));
         assert!(parse_error(&long).contains("at most 255 characters"));
     }
 

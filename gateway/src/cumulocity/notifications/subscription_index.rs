@@ -38,9 +38,9 @@ struct TenantSubscriptions {
 #[derive(Default)]
 struct TypeFilterGroup {
     /// Each subscription, with the value of `dropped_count` when it was added.
-    members: Vec<(Arc<Subscription>, u64)>,
+    subscriptions: Vec<(Arc<Subscription>, u64)>,
     /// The number of messages that were dropped for the whole group.
-    dropped: AtomicU64,
+    dropped_count: AtomicU64,
 }
 
 impl SubscriptionIndex {
@@ -57,7 +57,7 @@ impl SubscriptionIndex {
     pub fn matching<E>(
         &self,
         message: &Message,
-        drops: impl Fn(&Subscription, usize) -> bool,
+        filter_drops: impl Fn(&Subscription, usize) -> bool,
         ancestors: impl FnOnce() -> Result<Vec<u64>, E>,
     ) -> Result<Vec<(u64, &'static str)>, E> {
         let tenants = self.read();
@@ -68,18 +68,19 @@ impl SubscriptionIndex {
         let ancestors = if needs_ancestors { ancestors()? } else { Vec::new() };
         let by_source = subscriptions.by_source.get(&message.source).into_iter().flatten();
         let tenant_wide = subscriptions.tenant_wide.get(&api).into_iter().flat_map(BTreeMap::values);
-        let tenant_wide = tenant_wide.filter(|group| !group.try_drop_for_all(api, message.action, &drops));
-        let tenant_wide = tenant_wide.flat_map(|group| group.members.iter().map(|(subscription, _)| subscription));
-        let own = by_source.chain(tenant_wide).map(|subscription| (subscription, true));
+        let tenant_wide = tenant_wide.filter(|group| !group.try_drop_for_all(api, message.action, &filter_drops));
+        let tenant_wide =
+            tenant_wide.flat_map(|group| group.subscriptions.iter().map(|(subscription, _)| subscription));
+        let direct_matches = by_source.chain(tenant_wide).map(|subscription| (subscription, true));
         let by_ancestor = ancestors
             .iter()
             .filter_map(|id| subscriptions.with_children.get(id))
             .flatten()
             .map(|subscription| (subscription, false));
-        Ok(own
+        Ok(direct_matches
             .chain(by_ancestor)
-            .flat_map(|(subscription, own)| {
-                subscription.frame_types(api, message.action, own).map(|kind| (subscription.id, kind))
+            .flat_map(|(subscription, is_own_source)| {
+                subscription.frame_types(api, message.action, is_own_source).map(|kind| (subscription.id, kind))
             })
             .collect())
     }
@@ -103,16 +104,16 @@ impl SubscriptionIndex {
     /// Returns how many messages were dropped for this subscription as part of a group. Its plugins have not counted
     /// them.
     #[must_use]
-    pub fn dropped(&self, tenant: &Tenant, id: u64) -> u64 {
+    pub fn dropped_count(&self, tenant: &Tenant, id: u64) -> u64 {
         let tenants = self.read();
         let Some(subscriptions) = tenants.get(tenant) else { return 0 };
         let Some(subscription) = subscriptions.by_id.get(&id) else { return 0 };
         let groups = subscriptions.tenant_wide.values().filter_map(|groups| groups.get(&subscription.type_filter));
-        let dropped = |group: &TypeFilterGroup| {
-            let (_, before) = group.members.iter().find(|(subscription, _)| subscription.id == id)?;
-            Some(group.dropped.load(Relaxed) - before)
+        let dropped_in_group = |group: &TypeFilterGroup| {
+            let (_, dropped_before) = group.subscriptions.iter().find(|(subscription, _)| subscription.id == id)?;
+            Some(group.dropped_count.load(Relaxed) - dropped_before)
         };
-        groups.filter_map(dropped).sum()
+        groups.filter_map(dropped_in_group).sum()
     }
 
     /// How many subscriptions the tenant has.
@@ -125,7 +126,7 @@ impl SubscriptionIndex {
     pub fn list(&self, tenant: &Tenant, keep: impl Fn(&Subscription) -> bool) -> Vec<Arc<Subscription>> {
         let tenants = self.read();
         let subscriptions = tenants.get(tenant).into_iter().flat_map(|subscriptions| subscriptions.by_id.values());
-        subscriptions.filter(|one| keep(one)).cloned().collect()
+        subscriptions.filter(|subscription| keep(subscription)).cloned().collect()
     }
 
     fn read(&self) -> RwLockReadGuard<'_, FastHashMap<Tenant, TenantSubscriptions>> {
@@ -153,7 +154,7 @@ impl TenantSubscriptions {
                 for api in Api::ALL.into_iter().filter(matches) {
                     let by_filter = self.tenant_wide.entry(api).or_default();
                     let group = by_filter.entry(subscription.type_filter.clone()).or_default();
-                    group.members.push((subscription.clone(), group.dropped.load(Relaxed)));
+                    group.subscriptions.push((subscription.clone(), group.dropped_count.load(Relaxed)));
                 }
             }
         }
@@ -166,16 +167,16 @@ impl TenantSubscriptions {
             None => {
                 for by_filter in self.tenant_wide.values_mut() {
                     if let Some(group) = by_filter.get_mut(&subscription.type_filter) {
-                        group.members.retain(|(other, _)| is_other(other));
-                        if group.members.is_empty() {
+                        group.subscriptions.retain(|(other, _)| is_other(other));
+                        if group.subscriptions.is_empty() {
                             by_filter.remove(&subscription.type_filter);
                         }
                     }
                 }
             }
             Some(source) => {
-                retain(&mut self.by_source, &source_id(source), is_other);
-                retain(&mut self.with_children, &source, is_other);
+                retain_in_list(&mut self.by_source, &source_id(source), is_other);
+                retain_in_list(&mut self.with_children, &source, is_other);
             }
         }
         true
@@ -184,26 +185,26 @@ impl TenantSubscriptions {
 
 impl TypeFilterGroup {
     /// Returns whether the whole group drops the message, and counts it if so.
-    fn try_drop_for_all(&self, api: Api, action: Action, drops: impl Fn(&Subscription, usize) -> bool) -> bool {
-        let Some((one, _)) = self.members.first() else { return true };
-        let dropped = one.type_filter.is_some()
-            && one.frame_types(api, action, true).next().is_some()
-            && drops(one, self.members.len());
-        self.dropped.fetch_add(dropped.into(), Relaxed);
-        dropped
+    fn try_drop_for_all(&self, api: Api, action: Action, filter_drops: impl Fn(&Subscription, usize) -> bool) -> bool {
+        let Some((subscription, _)) = self.subscriptions.first() else { return true };
+        let is_dropped = subscription.type_filter.is_some()
+            && subscription.frame_types(api, action, true).next().is_some()
+            && filter_drops(subscription, self.subscriptions.len());
+        self.dropped_count.fetch_add(is_dropped.into(), Relaxed);
+        is_dropped
     }
 }
 
 /// Builds the pipeline's subscription lookup. `max_ancestors` limits the search for subscriptions that follow children.
-pub(crate) fn selector(
+pub(crate) fn build_selector(
     index: Arc<SubscriptionIndex>,
     inventory: Arc<InventoryIndex>,
     max_ancestors: usize,
 ) -> SubscriptionSelector {
-    Box::new(move |message, drops| {
+    Box::new(move |message, filter_drops| {
         // The `typeFilter` is the subscription's first filter.
-        let drops = |one: &Subscription, count| drops(one.id, count);
-        index.matching(message, drops, || source_ancestors(&inventory, message, max_ancestors))
+        let filter_drops = |subscription: &Subscription, count| filter_drops(subscription.id, count);
+        index.matching(message, filter_drops, || source_ancestors(&inventory, message, max_ancestors))
     })
 }
 
@@ -212,14 +213,14 @@ pub(crate) fn selector(
 /// # Errors
 /// If there are more than `limit`, because the matching subscriptions are then unknown.
 pub fn source_ancestors(inventory: &InventoryIndex, message: &Message, limit: usize) -> Result<Vec<u64>, WriteError> {
-    let Some(object) = parse_id(message.source.as_str()) else { return Ok(Vec::new()) };
-    inventory.ancestor_ids(object, limit).map_err(|TraversalLimitExceeded| {
-        let text = format!("the managed object '{object}' has more than {limit} ancestors").into();
+    let Some(object_id) = parse_id(message.source.as_str()) else { return Ok(Vec::new()) };
+    inventory.ancestor_ids(object_id, limit).map_err(|TraversalLimitExceeded| {
+        let text = format!("the managed object '{object_id}' has more than {limit} ancestors").into();
         WriteError::SelectionFailed { reason: "ancestors", text }
     })
 }
 
-fn retain<K: Eq + Hash>(
+fn retain_in_list<K: Eq + Hash>(
     lists: &mut FastHashMap<K, Vec<Arc<Subscription>>>,
     key: &K,
     keep: impl Fn(&Arc<Subscription>) -> bool,
@@ -285,9 +286,15 @@ mod tests {
             index.insert(&"t".into(), subscription(id, source, apis));
         }
         let event = message("t", Api::Events, 12);
-        let own = [(5, "events"), (6, "events"), (6, "eventsWithChildren")];
-        assert_eq!(matches(&index, &event, &[]), own);
-        let all = [(1, "eventsWithChildren"), (3, "eventsWithChildren"), own[0], own[1], own[2]];
+        let direct_matches = [(5, "events"), (6, "events"), (6, "eventsWithChildren")];
+        assert_eq!(matches(&index, &event, &[]), direct_matches);
+        let all = [
+            (1, "eventsWithChildren"),
+            (3, "eventsWithChildren"),
+            direct_matches[0],
+            direct_matches[1],
+            direct_matches[2],
+        ];
         assert_eq!(matches(&index, &event, &[11, 10]), all);
         assert_eq!(
             matches(&index, &message("t", Api::Alarms, 12), &[11, 10]),
@@ -303,14 +310,19 @@ mod tests {
     fn ancestors_are_only_looked_up_when_needed() {
         let index = SubscriptionIndex::default();
         index.insert(&"t".into(), subscription(1, Some(10), &["events", "measurements"]));
-        let asked = |tenant, api| index.matching(&message(tenant, api, 12), |_, _| false, || Err("asked")).is_err();
-        assert!(!asked("t", Api::Events), "no subscription follows children");
+        let looks_up_ancestors =
+            |tenant, api| index.matching(&message(tenant, api, 12), |_, _| false, || Err("asked")).is_err();
+        assert!(!looks_up_ancestors("t", Api::Events), "no subscription follows children");
         index.insert(&"t".into(), subscription(2, Some(10), &["eventsWithChildren"]));
-        assert!(asked("t", Api::Events) && asked("t", Api::Alarms));
-        assert!(!asked("t", Api::Measurements) && !asked("t", Api::ManagedObjects) && !asked("t", Api::Operations));
-        assert!(!asked("u", Api::Events), "another tenant");
+        assert!(looks_up_ancestors("t", Api::Events) && looks_up_ancestors("t", Api::Alarms));
+        assert!(
+            !looks_up_ancestors("t", Api::Measurements)
+                && !looks_up_ancestors("t", Api::ManagedObjects)
+                && !looks_up_ancestors("t", Api::Operations)
+        );
+        assert!(!looks_up_ancestors("u", Api::Events), "another tenant");
         index.remove(&"t".into(), 2);
-        assert!(!asked("t", Api::Events));
+        assert!(!looks_up_ancestors("t", Api::Events));
     }
 
     #[test]
@@ -320,17 +332,17 @@ mod tests {
             let type_filter = type_filter.map(str::to_owned);
             index.insert(&tenant, Subscription { type_filter, ..subscription(id, None, apis) });
         };
-        let asked = std::cell::RefCell::new(Vec::new());
+        let evaluated_filters = std::cell::RefCell::new(Vec::new());
         let found = |api, action| {
-            let drops = |one: &Subscription, count| {
-                asked.borrow_mut().push((one.type_filter.clone().unwrap(), count));
-                one.type_filter.as_deref() == Some("a")
+            let filter_drops = |subscription: &Subscription, count| {
+                evaluated_filters.borrow_mut().push((subscription.type_filter.clone().unwrap(), count));
+                subscription.type_filter.as_deref() == Some("a")
             };
             let message = Message { action, ..message("t", api, 7) };
-            let found = index.matching(&message, drops, || Ok::<_, Infallible>(Vec::new())).unwrap();
-            let mut asked = asked.take();
-            asked.sort_unstable();
-            (found.into_iter().map(|(id, _)| id).collect::<Vec<_>>(), asked)
+            let found = index.matching(&message, filter_drops, || Ok::<_, Infallible>(Vec::new())).unwrap();
+            let mut evaluated_filters = evaluated_filters.take();
+            evaluated_filters.sort_unstable();
+            (found.into_iter().map(|(id, _)| id).collect::<Vec<_>>(), evaluated_filters)
         };
         let entry = |name: &str, count| (name.to_owned(), count);
         for (id, filter) in [(1, Some("a")), (2, None), (3, Some("b")), (4, Some("a"))] {
@@ -342,7 +354,7 @@ mod tests {
         assert_eq!(found(Api::Events, Action::Delete), (vec![2, 3], vec![entry("a", 3), entry("b", 1)]));
         assert_eq!(found(Api::ManagedObjects, Action::Create), (vec![2, 3], vec![entry("a", 3), entry("b", 1)]));
         assert_eq!(found(Api::Measurements, Action::Create), (vec![], vec![]), "measurements must be named explicitly");
-        assert_eq!([1, 2, 3, 4, 5, 6].map(|id| index.dropped(&tenant, id)), [3, 0, 0, 3, 2, 0]);
+        assert_eq!([1, 2, 3, 4, 5, 6].map(|id| index.dropped_count(&tenant, id)), [3, 0, 0, 3, 2, 0]);
         for id in [1, 4, 5] {
             index.remove(&tenant, id);
         }
@@ -370,12 +382,12 @@ mod tests {
                 // The tenant context does not allow `…WithChildren`.
                 let apis = if subscribed_source.is_none() && matches!(apis, 2 | 3) { APIS[1] } else { APIS[apis] };
                 let subscription = subscription(id, subscribed_source, apis);
-                let own = subscribed_source.is_none_or(|subscribed_source| subscribed_source == source);
+                let is_own_source = subscribed_source.is_none_or(|subscribed_source| subscribed_source == source);
                 if !removed.contains(&id)
-                    && (own
+                    && (is_own_source
                         || subscribed_source.is_some_and(|subscribed_source| ancestors.contains(&subscribed_source)))
                 {
-                    expected.extend(subscription.frame_types(api, Action::Create, own).map(|kind| (id, kind)));
+                    expected.extend(subscription.frame_types(api, Action::Create, is_own_source).map(|kind| (id, kind)));
                 }
                 index.insert(&"t".into(), subscription);
             }

@@ -13,22 +13,21 @@ use crate::plugin::{BuiltInPlugin, PluginInstance, World};
 
 /// Builds the engine's route for a subscription, with all plugins configured. Unspecified plugin versions are resolved.
 pub(crate) async fn build_route(
-    loading: SubscriptionPluginLoader<'_>,
+    loader: SubscriptionPluginLoader<'_>,
     subscription: &Subscription,
     mut extension: SubscriptionExtension,
 ) -> Result<SubscriptionRoute, PluginLoadError> {
     let mut filters = Vec::new();
     if let Some(text) = &subscription.type_filter {
-        let plugin = loading.registry.plugins().built_in(BuiltInPlugin::TypeFilter);
+        let plugin = loader.registry.plugins().built_in(BuiltInPlugin::TypeFilter);
         // The plugin itself names the field in its errors.
-        filters.push(loading.configure(plugin, text, subscription.id, "").await?);
+        filters.push(loader.configure(plugin, text, subscription.id, "").await?);
     }
     let implicit_filters = filters.len();
-    filters
-        .extend(loading.load_list(World::Filter, &mut extension.filters, subscription.id, "tidegate.filters").await?);
-    let transforms = load_transforms(loading, subscription, &mut extension).await?;
+    filters.extend(loader.load_list(World::Filter, &mut extension.filters, subscription.id, "tidegate.filters").await?);
+    let transforms = load_transforms(loader, subscription, &mut extension).await?;
     let topic = Arc::new(TopicKey {
-        tenant: loading.tenant.clone(),
+        tenant: loader.tenant.clone(),
         name: subscription.subscription.as_str().into(),
         non_persistent: subscription.non_persistent,
     });
@@ -44,30 +43,30 @@ pub(crate) async fn build_route(
         canary: None,
     };
     let Some(mut canary) = canary else { return Ok(route) };
-    let instance = loading.load_canary(subscription.id, &mut canary).await?;
+    let instance = loader.load_canary(subscription.id, &mut canary).await?;
     Ok(route.with_canary(canary, instance))
 }
 
 /// `fragments-to-copy` runs last, unless the subscription lists it at another position.
 async fn load_transforms(
-    loading: SubscriptionPluginLoader<'_>,
+    loader: SubscriptionPluginLoader<'_>,
     subscription: &Subscription,
     extension: &mut SubscriptionExtension,
 ) -> Result<Vec<PluginInstance>, PluginLoadError> {
     let mut fragments = match &subscription.fragments_to_copy {
         Some(names) => {
             let settings = serde_json::to_string(names).expect("invariant: strings serialize");
-            let plugin = loading.registry.plugins().built_in(BuiltInPlugin::FragmentsToCopy);
-            Some(loading.configure(plugin, &settings, subscription.id, "").await?)
+            let plugin = loader.registry.plugins().built_in(BuiltInPlugin::FragmentsToCopy);
+            Some(loader.configure(plugin, &settings, subscription.id, "").await?)
         }
         None => None,
     };
     let mut transforms = Vec::new();
-    for (index, plugin_use) in extension.transforms.iter_mut().enumerate() {
+    for (index, plugin_ref) in extension.transforms.iter_mut().enumerate() {
         let field = format!("tidegate.transforms[{index}]");
-        transforms.push(if plugin_use.plugin == BuiltInPlugin::FragmentsToCopy.name() {
-            if loading.mode == LoadMode::Strict
-                && (plugin_use.version.is_some() || plugin_use.settings != PluginSettings::default())
+        transforms.push(if plugin_ref.plugin == BuiltInPlugin::FragmentsToCopy.name() {
+            if loader.mode == LoadMode::Strict
+                && (plugin_ref.version.is_some() || plugin_ref.settings != PluginSettings::default())
             {
                 let text = "stands for 'fragmentsToCopy', and has neither version nor settings of its own";
                 return Err(InvalidInput::new(&field, text).into());
@@ -76,7 +75,7 @@ async fn load_transforms(
                 .take()
                 .ok_or_else(|| InvalidInput::new(&field, "needs fragmentsToCopy, and can be named only once"))?
         } else {
-            loading.load(World::Transform, plugin_use, subscription.id, &field).await?
+            loader.load(World::Transform, plugin_ref, subscription.id, &field).await?
         });
     }
     transforms.extend(fragments);

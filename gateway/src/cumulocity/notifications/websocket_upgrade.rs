@@ -10,7 +10,7 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::Role;
 
 use super::consumer_login::attach_request;
-use super::token_requests as tokens;
+use super::token_handlers as tokens;
 use crate::base::notification_frame::MAX_DELIVERY_HEADER_BYTES;
 use crate::base::random::random;
 use crate::base::telemetry::ConnectionGuard;
@@ -36,24 +36,24 @@ pub(crate) async fn connect(State(app): AppState, mut request: Request) -> Resul
         Err(error) => return Err(error.refuse(&app, &peer).await),
     };
     let unauthorized = |reason| ApiError::new(StatusCode::UNAUTHORIZED, "security/Unauthorized", reason);
-    let attach = attach_request(&app, &claims, member_name(request.uri())?).map_err(unauthorized)?;
+    let request_to_attach = attach_request(&app, &claims, member_name(request.uri())?).map_err(unauthorized)?;
     let response = websocket_upgrade::handshake_response(&request, None)?;
-    let attached = app.writer.attach(attach).await?;
+    let connection = app.writer.attach(request_to_attach).await?;
     let idle_timeout = Duration::from_secs(app.config.consumer.idle_seconds);
-    let conditions = WebSocketOptions { idle_timeout, stopping: app.stopping.clone() };
+    let options = WebSocketOptions { idle_timeout, stopping: app.stopping.clone() };
     // Queued messages may exceed the current limit.
-    let frame_bytes =
-        app.config.limits.frame_bytes.max(attached.topic().max_message_bytes() + MAX_DELIVERY_HEADER_BYTES);
+    let max_frame_bytes =
+        app.config.limits.frame_bytes.max(connection.topic().max_message_bytes() + MAX_DELIVERY_HEADER_BYTES);
     let writer = app.writer.clone();
-    let delivery = Delivery::new(attached, app.bodies.clone(), &app.epochs);
+    let delivery = Delivery::new(connection, app.bodies.clone(), &app.epochs);
     let upgrade = hyper::upgrade::on(&mut request);
-    app.consumers.spawn(async move {
+    app.tasks.spawn(async move {
         // If the peer has already gone, dropping `delivery` detaches it from the consumer.
         let Ok(upgraded) = upgrade.await else { return };
-        let config = Some(websocket::config(frame_bytes));
-        let _connected = ConnectionGuard::new("websocket");
+        let config = Some(websocket::config(max_frame_bytes));
+        let _connection_guard = ConnectionGuard::new("websocket");
         let socket = WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, config).await;
-        websocket::serve(socket, delivery, writer, conditions).await;
+        websocket::serve(socket, delivery, writer, options).await;
     });
     Ok(response)
 }

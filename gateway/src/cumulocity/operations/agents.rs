@@ -5,9 +5,9 @@ use std::collections::hash_map::Entry;
 
 use super::operation::Operation;
 use crate::cumulocity::App;
-use crate::cumulocity::device_data::filter::{ObjectFilter, id_parameter};
 use crate::cumulocity::device_data::list::ListError;
-use crate::cumulocity::device_data::stored::id_list;
+use crate::cumulocity::device_data::list_parameters::{ObjectFilter, id_parameter};
+use crate::cumulocity::device_data::table_mapping::id_list;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::inventory::external_id;
 use crate::cumulocity::inventory::relation::LinkKind;
@@ -61,7 +61,7 @@ async fn agents_among(app: &App, ids: &[u64]) -> Result<Vec<u64>, ApiError> {
 }
 
 /// Returns the external ids of the operations' devices in the format of `/identity`, by device.
-pub(crate) async fn external_ids(
+pub(crate) async fn load_external_ids(
     app: &App,
     caller: &Caller,
     operations: &[Operation],
@@ -70,7 +70,7 @@ pub(crate) async fn external_ids(
     let (mut by_device, mut bytes) = (HashMap::new(), 0);
     for device in operations.iter().map(|operation| operation.device) {
         let text = match by_device.entry(device) {
-            Entry::Occupied(known) => known.into_mut(),
+            Entry::Occupied(occupied) => occupied.into_mut(),
             Entry::Vacant(vacant) => {
                 let ids = external_id::list_for_object(&mut *store, device).await?;
                 let mut text = Vec::new();

@@ -8,17 +8,19 @@ use sqlx::sqlite::SqliteRow;
 use crate::base::json;
 use crate::base::json::{InvalidInput, JsonField, JsonFields, JsonLimits};
 use crate::cumulocity::alarms::alarm::parse_enum;
-use crate::cumulocity::device_data::filter::{ObjectFilter, list_parameter, non_empty_parameter};
+use crate::cumulocity::device_data::list_parameters::{ObjectFilter, list_parameter, non_empty_parameter};
 use crate::cumulocity::device_data::merge::{UpdateRules, merge};
 use crate::cumulocity::device_data::object;
 use crate::cumulocity::device_data::object::ApiNames;
-use crate::cumulocity::device_data::stored::{StoredObject, body_column, id_column};
+use crate::cumulocity::device_data::table_mapping::{StoredObject, body_column, id_column};
 use crate::cumulocity::error::ApiError;
-use crate::cumulocity::fields::{check_name, missing_fields, parse_id_value, push_decimal, push_text, scalar_text};
+use crate::cumulocity::fields::{
+    check_name, missing_fields_error, parse_id_value, push_decimal, push_text, scalar_text,
+};
 use crate::cumulocity::paging::QueryParameters;
 
 /// The names that the API uses for operations.
-pub const NAMES: ApiNames = ApiNames { one: "operation", collection: "operationcollection", many: "operations" };
+pub const NAMES: ApiNames = ApiNames { singular: "operation", collection: "operationcollection", plural: "operations" };
 /// The query parameters that filter operations.
 pub const PARAMETERS: &[&str] = &["deviceId", "agentId", "status", "fragmentType", "dateFrom", "dateTo", "revert"];
 /// All statuses. New operations have the first.
@@ -27,7 +29,7 @@ const FAILED: &str = "FAILED";
 const PATH: &str = "/devicecontrol/operations/";
 /// Fields that the gateway sets on creation. Values from clients are ignored.
 const SERVER_FIELDS: [&str; 7] = ["id", "self", "deviceId", "deviceName", "creationTime", "status", "failureReason"];
-const RULES: UpdateRules = UpdateRules {
+const UPDATE_RULES: UpdateRules = UpdateRules {
     ignored: &["id", "self", "deviceName"],
     immutable: &["deviceId", "creationTime"],
     required: &[],
@@ -56,20 +58,20 @@ pub struct Operation {
 /// # Errors
 /// Names the first invalid field, or the missing `deviceId`.
 pub fn parse(body: &[u8], id: u64, now_ms: i64, limits: &JsonLimits) -> Result<Operation, InvalidInput> {
-    let members = JsonFields::parse(body, limits)?;
-    let device = members.get("deviceId").ok_or_else(|| missing_fields(&[("deviceId", false)]))?;
+    let fields = JsonFields::parse(body, limits)?;
+    let device = fields.get("deviceId").ok_or_else(|| missing_fields_error(&[("deviceId", false)]))?;
     let device = parse_id_value(device, "deviceId")?;
-    let mut rest = Vec::with_capacity(body.len());
-    for JsonField { name, raw } in members.without(&SERVER_FIELDS).iter().filter(|member| !json::is_null(member.raw)) {
+    let mut stored_body = Vec::with_capacity(body.len());
+    for JsonField { name, raw } in fields.without(&SERVER_FIELDS).iter().filter(|field| !json::is_null(field.raw)) {
         check_name(name)?;
         match &**name {
-            "description" => push_text(name, raw, &scalar_text(raw, name)?, &mut rest),
-            _ => json::push_field(name, raw, &mut rest),
+            "description" => push_text(name, raw, &scalar_text(raw, name)?, &mut stored_body),
+            _ => json::write_field(name, raw, &mut stored_body),
         }
     }
-    json::push_string_field("status", STATUSES[0], &mut rest);
-    let kind = parse_type(members.get("type"));
-    Ok(Operation { id, device, kind, created_ms: now_ms, status: STATUSES[0].into(), body: rest.into() })
+    json::write_string_field("status", STATUSES[0], &mut stored_body);
+    let kind = parse_type(fields.get("type"));
+    Ok(Operation { id, device, kind, created_ms: now_ms, status: STATUSES[0].into(), body: stored_body.into() })
 }
 
 /// Returns the type that filters match. It is optional for operations, so a `type` that is not a string counts as a
@@ -105,14 +107,14 @@ impl Operation {
     pub fn merge(&self, patch: &[u8], limits: &JsonLimits, max_bytes: usize) -> Result<Self, InvalidInput> {
         const REASON: &str = "failureReason";
         let patch = JsonFields::parse(patch, limits)?;
-        let raw = patch.get("status").ok_or_else(|| missing_fields(&[("status", false)]))?;
+        let raw = patch.get("status").ok_or_else(|| missing_fields_error(&[("status", false)]))?;
         let status = parse_enum(raw, "status", &STATUSES)?;
-        let mut changes = RULES.changes(&patch)?;
+        let mut changes = UPDATE_RULES.collect_updates(&patch)?;
         if status != FAILED && !changes.iter().any(|(name, _)| *name == REASON) {
             changes.push((REASON, "null".into()));
         }
         let body = merge(&self.body, &changes, limits, max_bytes, |name, _| check_name(name))?;
-        let kind = if patch.iter().any(|member| member.name == "type") {
+        let kind = if patch.iter().any(|field| field.name == "type") {
             parse_type(patch.get("type"))
         } else {
             self.kind.clone()

@@ -103,7 +103,7 @@ impl From<ApiClientError> for Error {
             ApiClientError::NotFound => Self::not_found(error.to_string()),
             ApiClientError::TooMany(_) => Problem::new(ProblemKind::Invalid, error.to_string()).into(),
             ApiClientError::Invalid(invalid) => invalid.into(),
-            ApiClientError::Refused(refused) => refused.into(),
+            ApiClientError::Refused(error) => error.into(),
         }
     }
 }

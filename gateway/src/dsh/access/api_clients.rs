@@ -95,7 +95,7 @@ impl ApiClients {
 
     /// Looks up the API client that a token was issued to. Returns `None` if it has since been deleted.
     #[must_use]
-    pub fn get_generation(&self, id: &str, generation: u32) -> Option<Arc<ApiClient>> {
+    pub fn get_with_generation(&self, id: &str, generation: u32) -> Option<Arc<ApiClient>> {
         self.get(id).filter(|client| client.generation == generation)
     }
 

@@ -91,7 +91,7 @@ impl Permission {
         fields.reject_unknown(&["action", "resource"])?;
         let resource = JsonFields::from_validated(required_field(&fields, "resource")?, limits)
             .map_err(|error| error.within("resource"))?;
-        let read = || {
+        let parse_resource = || {
             resource.reject_unknown(&["type", "stream", "prefix", "topic"])?;
             for (name, expected) in [("type", "topic"), ("prefix", TOPIC_PREFIX)] {
                 if resource.get(name).is_some_and(|raw| !json::string(raw, name).is_ok_and(|text| text == expected)) {
@@ -100,7 +100,7 @@ impl Permission {
             }
             Ok((required_field(&resource, "stream")?, required_field(&resource, "topic")?))
         };
-        let (stream, topic) = read().map_err(|error: InvalidInput| error.within("resource"))?;
+        let (stream, topic) = parse_resource().map_err(|error: InvalidInput| error.within("resource"))?;
         Self::new(required_field(&fields, "action")?, stream, topic)
             .map_err(|error| if error.field == "action" { error } else { error.within("resource") })
     }
@@ -132,13 +132,15 @@ impl Permissions {
         field: &str,
         parse: impl Fn(&str, &JsonLimits) -> Result<Permission, InvalidInput>,
     ) -> Result<Self, InvalidInput> {
-        let (limits, mut all) = (JsonLimits::default(), Vec::new());
+        let (limits, mut permissions) = (JsonLimits::default(), Vec::new());
         for_each_element(raw, |element| {
-            all.push(parse(element, &limits).map_err(|error| error.within(&format!("{field}[{}]", all.len())))?);
+            permissions.push(
+                parse(element, &limits).map_err(|error| error.within(&format!("{field}[{}]", permissions.len())))?,
+            );
             Ok(())
         })
         .map_err(|error| if error.field.is_empty() { InvalidInput::new(field, "must be an array") } else { error })?;
-        Ok(Self(all.into()))
+        Ok(Self(permissions.into()))
     }
 
     /// Serializes to the format that [`Permissions::parse_entries`] accepts.
@@ -244,14 +246,14 @@ mod tests {
     #[test]
     fn claims_and_entries_round_trip() {
         let claims = json!([claim("publish", "s", "a/+"), claim("subscribe", "s", "a/#")]);
-        let read = permissions(&claims).unwrap();
-        assert_eq!(serde_json::to_value(&read).unwrap(), claims);
+        let parsed = permissions(&claims).unwrap();
+        assert_eq!(serde_json::to_value(&parsed).unwrap(), claims);
         let entries = json!([
             {"action": "publish", "stream": "s", "topic": "a/+"},
             {"action": "subscribe", "stream": "s", "topic": "a/#"},
         ]);
-        assert_eq!(read.to_entries(), entries);
-        assert_eq!(Permissions::parse_entries(&entries.to_string(), "acl").unwrap(), read);
+        assert_eq!(parsed.to_entries(), entries);
+        assert_eq!(Permissions::parse_entries(&entries.to_string(), "acl").unwrap(), parsed);
     }
 
     #[test]
@@ -283,7 +285,7 @@ mod tests {
         ]))
         .unwrap();
         assert_eq!(requested.first_exceeding(&limits), Some(1));
-        let rest = requested.restricted_to(&limits);
-        assert_eq!((rest.0.len(), rest.first_exceeding(&limits)), (2, None));
+        let restricted = requested.restricted_to(&limits);
+        assert_eq!((restricted.0.len(), restricted.first_exceeding(&limits)), (2, None));
     }
 }

@@ -56,13 +56,13 @@ impl PublishRateLimiter {
             Some(full_at) => full_at,
             None => full_at.entry(key.as_str().into()).or_insert(now),
         };
-        let next = (*full_at).max(now) + self.interval;
-        let excess = next.duration_since(now).saturating_sub(Duration::from_secs(1));
+        let next_full_at = (*full_at).max(now) + self.interval;
+        let excess = next_full_at.duration_since(now).saturating_sub(Duration::from_secs(1));
         // Tolerate rounding: the intervals may add up to slightly more than a second.
         if excess > self.interval / 2 {
             return Err(excess);
         }
-        *full_at = next;
+        *full_at = next_full_at;
         Ok(())
     }
 }
@@ -75,7 +75,8 @@ mod tests {
     fn bucket_refills_every_second() {
         for rate in [1, 3, 10, 7_000] {
             let (limiter, start) = (PublishRateLimiter::new(rate), Instant::now());
-            let accepted = |at| (0..2 * rate).filter(|_| limiter.try_acquire_at("t", "c", start + at).is_ok()).count();
+            let accepted =
+                |elapsed| (0..2 * rate).filter(|_| limiter.try_acquire_at("t", "c", start + elapsed).is_ok()).count();
             assert_eq!(accepted(Duration::ZERO), rate as usize, "initial burst");
             assert_eq!(accepted(Duration::from_secs(1)), rate as usize, "{rate}");
             assert_eq!(accepted(Duration::from_secs(60)), rate as usize, "the burst is capped at one second");
@@ -102,8 +103,8 @@ mod tests {
         assert!(limiter.try_acquire_at("t", "a", start).is_ok() && limiter.try_acquire_at("t", "a", start).is_err());
         assert!(limiter.try_acquire_at("t", "b", start).is_ok() && limiter.try_acquire_at("u", "a", start).is_ok());
         for client in 0..10 * MIN_PRUNE_THRESHOLD {
-            let at = start + Duration::from_millis(10 * client as u64);
-            assert!(limiter.try_acquire_at("t", &client.to_string(), at).is_ok());
+            let now = start + Duration::from_millis(10 * client as u64);
+            assert!(limiter.try_acquire_at("t", &client.to_string(), now).is_ok());
         }
         let state = limiter.state.lock();
         assert!(state.full_at.len() <= MIN_PRUNE_THRESHOLD, "{}", state.full_at.len());

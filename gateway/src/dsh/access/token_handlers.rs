@@ -108,21 +108,21 @@ pub(crate) async fn create_mqtt_token(
     let token = bearer_token(&headers).ok_or_else(|| {
         refuse_missing_credentials(&app, peer, "A REST token is required. Send it as Authorization: Bearer.")
     })?;
-    let rest = match app.access.tokens.verify_rest(token, now) {
-        Ok(rest) => rest,
+    let rest_claims = match app.access.tokens.verify_rest(token, now) {
+        Ok(rest_claims) => rest_claims,
         Err(error) => return Err(refuse_token(&app, peer, &error).await),
     };
     let token_request =
         MqttTokenRequest::parse(&read_token_request(&app, &headers, body).await?).map_err(invalid_request)?;
     let forbidden = |message: String| Error::from(Problem::new(ProblemKind::Forbidden, message));
-    if token_request.tenant.as_ref().is_some_and(|tenant| **tenant != *rest.client.id) {
-        return Err(forbidden(format!("tenant: the REST token is for the tenant '{}'", rest.client.id)));
+    if token_request.tenant.as_ref().is_some_and(|tenant| **tenant != *rest_claims.client.id) {
+        return Err(forbidden(format!("tenant: the REST token is for the tenant '{}'", rest_claims.client.id)));
     }
     let client_id = token_request.id.clone();
-    let granted = rest.restriction.grant(token_request, &rest.client.acl, rest.exp, now);
+    let granted = rest_claims.restriction.grant(token_request, &rest_claims.client.acl, rest_claims.exp, now);
     let granted = granted.map_err(|error| forbidden(error.to_string()))?;
     let endpoint = app.access.endpoint(&base_url);
-    token_response(app.access.tokens.issue_mqtt(&rest.client, &client_id, granted, &endpoint, now))
+    token_response(app.access.tokens.issue_mqtt(&rest_claims.client, &client_id, granted, &endpoint, now))
 }
 
 /// The token in `Authorization: Bearer`.

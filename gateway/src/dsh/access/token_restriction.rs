@@ -163,8 +163,8 @@ impl MqttTokenRequest {
 /// Returns an MQTT token's expiry time: the earliest of its five upper bounds.
 fn expiry(now: i64, rest_exp: i64, restriction: &TokenRestriction, requested: Option<i64>) -> i64 {
     let relative = restriction.relexp.map(|seconds| now.saturating_add(seconds));
-    let others = [restriction.exp, relative, requested].into_iter().flatten();
-    others.fold(rest_exp.min(now + MAX_MQTT_TOKEN_SECONDS), i64::min)
+    let other_bounds = [restriction.exp, relative, requested].into_iter().flatten();
+    other_bounds.fold(rest_exp.min(now + MAX_MQTT_TOKEN_SECONDS), i64::min)
 }
 
 /// Rejects `relexp` outside a restriction. Ignoring it would give a long-lived token to a caller that wants a
@@ -192,14 +192,14 @@ fn parse_claims(fields: &JsonFields<'_>) -> Result<Option<Permissions>, InvalidI
 
 fn parse_custom_claims(fields: &JsonFields<'_>) -> Result<Option<CustomClaims>, InvalidInput> {
     let Some(raw) = fields.get("dshclc") else { return Ok(None) };
-    let mut all = CustomClaims::new();
+    let mut claims = CustomClaims::new();
     for_each_field(raw, |name, raw| {
         let raw = RawValue::from_string(raw.to_owned()).map_err(|_| InvalidInput::new(&name, "cannot be read"))?;
-        all.insert(name.into_owned(), raw);
+        claims.insert(name.into_owned(), raw);
         Ok(())
     })
     .map_err(|error| error.within("dshclc"))?;
-    Ok(Some(all))
+    Ok(Some(claims))
 }
 
 /// Checks a client id against the rules of the Messaging API.
@@ -237,8 +237,13 @@ mod tests {
         Permissions::parse_claims(&claims(topics).to_string(), "claims").unwrap()
     }
 
-    fn grant(restricted: &Value, asked: &Value) -> Result<MqttTokenGrant, RestrictionViolation> {
-        restriction(restricted).grant(request(asked), &permissions(&["a/#", "b"]), NOW + MAX_REST_TOKEN_SECONDS, NOW)
+    fn grant(restricted: &Value, requested: &Value) -> Result<MqttTokenGrant, RestrictionViolation> {
+        restriction(restricted).grant(
+            request(requested),
+            &permissions(&["a/#", "b"]),
+            NOW + MAX_REST_TOKEN_SECONDS,
+            NOW,
+        )
     }
 
     #[test]
@@ -254,12 +259,12 @@ mod tests {
             rest in 1..2 * MAX_MQTT_TOKEN_SECONDS,
             absolute in prop::option::of(1..2 * MAX_MQTT_TOKEN_SECONDS),
             relative in prop::option::of(1..2 * MAX_MQTT_TOKEN_SECONDS),
-            asked in prop::option::of(1..2 * MAX_MQTT_TOKEN_SECONDS),
+            requested in prop::option::of(1..2 * MAX_MQTT_TOKEN_SECONDS),
         ) {
             let restricted = restriction(&json!({"exp": absolute.map(|exp| exp + NOW), "relexp": relative}));
-            let token_request = request(&json!({"id": "x", "exp": asked.map(|exp| exp + NOW)}));
+            let token_request = request(&json!({"id": "x", "exp": requested.map(|exp| exp + NOW)}));
             let granted = restricted.grant(token_request, &Permissions::default(), NOW + rest, NOW).unwrap().exp - NOW;
-            let bounds = [Some(rest), absolute, relative, asked, Some(MAX_MQTT_TOKEN_SECONDS)];
+            let bounds = [Some(rest), absolute, relative, requested, Some(MAX_MQTT_TOKEN_SECONDS)];
             prop_assert!(bounds.iter().flatten().all(|bound| granted <= *bound));
             prop_assert!(bounds.contains(&Some(granted)));
         }
@@ -267,20 +272,20 @@ mod tests {
 
     #[test]
     fn requests_exceeding_the_restriction_are_refused() {
-        let only = json!({"id": "x", "claims": claims(&["a/+"])});
-        for (restricted, asked, expected) in [
-            (&only, json!({"id": "y"}), "id: "),
-            (&only, json!({"id": "x", "claims": claims(&["a/b", "a/b/c"])}), "claims[1]"),
+        let narrow_restriction = json!({"id": "x", "claims": claims(&["a/+"])});
+        for (restricted, requested, expected) in [
+            (&narrow_restriction, json!({"id": "y"}), "id: "),
+            (&narrow_restriction, json!({"id": "x", "claims": claims(&["a/b", "a/b/c"])}), "claims[1]"),
             (&json!({}), json!({"id": "x", "claims": claims(&["#"])}), "claims[0]"),
             (&json!({}), json!({"id": "x", "exp": NOW}), "exp: "),
             (&json!({"exp": NOW - 1}), json!({"id": "x"}), "exp: "),
         ] {
-            let RestrictionViolation(message) = grant(restricted, &asked).unwrap_err();
+            let RestrictionViolation(message) = grant(restricted, &requested).unwrap_err();
             assert!(message.starts_with(expected), "{message}");
         }
-        assert_eq!(grant(&only, &json!({"id": "x"})).unwrap().claims, permissions(&["a/+"]));
-        let asked = json!({"id": "x", "claims": claims(&["a/b"])});
-        assert_eq!(grant(&only, &asked).unwrap().claims, permissions(&["a/b"]));
+        assert_eq!(grant(&narrow_restriction, &json!({"id": "x"})).unwrap().claims, permissions(&["a/+"]));
+        let requested = json!({"id": "x", "claims": claims(&["a/b"])});
+        assert_eq!(grant(&narrow_restriction, &requested).unwrap().claims, permissions(&["a/b"]));
         // The ACL allowed `c` when the REST token was issued, but no longer does.
         let old = json!({"claims": claims(&["a/b", "c"])});
         assert_eq!(grant(&old, &json!({"id": "x"})).unwrap().claims, permissions(&["a/b"]));

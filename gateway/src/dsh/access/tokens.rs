@@ -159,9 +159,10 @@ impl TokenIssuer {
         self.check_expiry(payload.iat.unwrap_or(payload.exp), payload.exp, now.saturating_mul(1_000))?;
         let client = self.client(&payload.tenant_id, payload.generation)?;
         // These deadlines bound new MQTT tokens, so they have to move with the clock.
-        let shift = payload.iat.map_or(0, |iat| self.clock.forward_since_ms(iat.saturating_mul(1_000)) / 1_000);
-        restriction.exp = restriction.exp.map(|exp| exp.saturating_add(shift));
-        Ok(RestClaims { client, exp: payload.exp.saturating_add(shift), restriction })
+        let shift_seconds =
+            payload.iat.map_or(0, |iat| self.clock.forward_jump_since_ms(iat.saturating_mul(1_000)) / 1_000);
+        restriction.exp = restriction.exp.map(|exp| exp.saturating_add(shift_seconds));
+        Ok(RestClaims { client, exp: payload.exp.saturating_add(shift_seconds), restriction })
     }
 
     /// Issues an MQTT token for `client_id`. Returns `None` if it would exceed [`MAX_TOKEN_BYTES`].
@@ -212,7 +213,7 @@ impl TokenIssuer {
 
     /// Looks up the API client that a token was issued to.
     fn client(&self, id: &str, generation: u32) -> Result<Arc<ApiClient>, MessagingTokenError> {
-        self.clients.get_generation(id, generation).ok_or(MessagingTokenError::Revoked)
+        self.clients.get_with_generation(id, generation).ok_or(MessagingTokenError::Revoked)
     }
 }
 
@@ -221,8 +222,8 @@ fn classify_bad_token(token: &str, other_kind: &JwtCodec, wrong_kind: MessagingT
     if other_kind.verify::<IgnoredAny>(token).is_ok() { wrong_kind } else { MessagingTokenError::Unrecognized }
 }
 
-fn sign(jwts: &JwtCodec, payload: &impl Serialize) -> Option<String> {
-    Some(jwts.sign(&to_escaped_json(payload))).filter(|token| token.len() <= MAX_TOKEN_BYTES)
+fn sign(codec: &JwtCodec, payload: &impl Serialize) -> Option<String> {
+    Some(codec.sign(&to_escaped_json(payload))).filter(|token| token.len() <= MAX_TOKEN_BYTES)
 }
 
 /// Serializes to JSON whose base64url encoding contains neither `-` nor `_`, because clients decode tokens with the
@@ -326,9 +327,9 @@ mod tests {
         let tokens = tokens();
         let token = tokens.issue_rest(rest(client(7), &json!({})), &endpoint(), NOW).unwrap();
         assert_eq!(tokens.verify_mqtt(&token, NOW * 1_000), Err(MessagingTokenError::ExpectedMqttToken));
-        let access = mqtt(&tokens, &client(7), &Value::Null);
-        assert_eq!(tokens.verify_rest(&access, NOW).unwrap_err(), MessagingTokenError::ExpectedRestToken);
-        assert_eq!(self::tokens().verify_mqtt(&access, NOW * 1_000), Err(MessagingTokenError::Unrecognized));
+        let mqtt_token = mqtt(&tokens, &client(7), &Value::Null);
+        assert_eq!(tokens.verify_rest(&mqtt_token, NOW).unwrap_err(), MessagingTokenError::ExpectedRestToken);
+        assert_eq!(self::tokens().verify_mqtt(&mqtt_token, NOW * 1_000), Err(MessagingTokenError::Unrecognized));
         // The API client was deleted and recreated with the same id.
         let old = mqtt(&tokens, &client(6), &Value::Null);
         assert_eq!(tokens.verify_mqtt(&old, NOW * 1_000), Err(MessagingTokenError::Revoked));

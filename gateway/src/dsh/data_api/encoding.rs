@@ -45,7 +45,7 @@ impl PayloadEncoding {
     pub(super) fn from_content_type(content_type: Option<&str>) -> Option<Self> {
         match content_type.map_or(Some(Self::Binary), Self::from_name) {
             Some(Self::Json) => None,
-            known => Some(known.unwrap_or(Self::Binary)),
+            encoding => Some(encoding.unwrap_or(Self::Binary)),
         }
     }
 

@@ -44,9 +44,9 @@ impl FromRequestParts<Arc<DshState>> for AuthenticatedClient {
 
 /// Resolves a topic or filter such as `/tt/weather/a/#` to its stream and the part after the stream name.
 fn find_stream<'t>(app: &DshState, topic: &'t str) -> Result<(Arc<Stream>, &'t str), Error> {
-    let (stream, rest) = split_topic(topic).ok_or_else(|| invalid_topic(topic))?;
-    let found = app.streams.get(stream).ok_or_else(|| Error::not_found(format!("There is no stream '{stream}'.")))?;
-    Ok((found, rest))
+    let (name, rest) = split_topic(topic).ok_or_else(|| invalid_topic(topic))?;
+    let stream = app.streams.get(name).ok_or_else(|| Error::not_found(format!("There is no stream '{name}'.")))?;
+    Ok((stream, rest))
 }
 
 fn header_text<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Option<&'h str> {

@@ -84,7 +84,7 @@ fn latest_values_response(
     encoding: PayloadEncoding,
     filters: &[String],
 ) -> Result<Response, Error> {
-    let mut found = BTreeMap::new();
+    let mut values = BTreeMap::new();
     for filter in filters {
         let check = split_topic(filter).map_or(Ok(()), |(_, rest)| check_filter(rest));
         check.map_err(|reason| invalid_request(InvalidInput::new(filter, reason)))?;
@@ -92,10 +92,10 @@ fn latest_values_response(
             return Err(forbidden("subscribe to", filter));
         }
         let (stream, rest) = find_stream(app, filter)?;
-        found.extend(stream.live.latest(rest));
+        values.extend(stream.live.latest(rest));
     }
     let mut body = vec![b'['];
-    for (topic, latest) in &found {
+    for (topic, latest) in &values {
         let Some(text) = encoding.encode(&Bytes::copy_from_slice(&latest.payload)) else {
             let message = format!("The value of {topic} is not text; ask for it with the content-type base64.");
             return Err(Problem::new(ProblemKind::NotAcceptable, message).into());

@@ -41,10 +41,10 @@ impl ScanCursor {
 
 /// Whether a value of `new_bytes` fits when `used_bytes` are taken. Replacements may use twice the limit, so that
 /// existing topics keep working in a full stream.
-fn fits(used: usize, old: Option<usize>, new: usize, limit: usize) -> bool {
-    match old {
-        Some(old) => new <= old || used + new - old <= limit.saturating_mul(2),
-        None => used + new <= limit,
+fn fits(used_bytes: usize, old_bytes: Option<usize>, new_bytes: usize, limit: usize) -> bool {
+    match old_bytes {
+        Some(old_bytes) => new_bytes <= old_bytes || used_bytes + new_bytes - old_bytes <= limit.saturating_mul(2),
+        None => used_bytes + new_bytes <= limit,
     }
 }
 
@@ -71,17 +71,17 @@ impl LatestValueStore {
     /// The position of the first change that would exceed `limit` if all were applied in order. A change is a key with
     /// the length of its payload, or with `None` if it clears the value.
     pub(super) fn first_over_limit(&self, changes: &[(&str, Option<usize>)], limit: usize) -> Option<usize> {
-        let (mut used, mut changed) = (self.bytes, HashMap::new());
+        let (mut used_bytes, mut changed) = (self.bytes, HashMap::new());
         for (position, &(key, payload_bytes)) in changes.iter().enumerate() {
-            let old = changed.get(key).copied().unwrap_or_else(|| self.get(key).map(LatestValue::memory_bytes));
-            let new = payload_bytes.map(|bytes| memory_bytes(key, bytes));
-            if new.is_some_and(|new| !fits(used, old, new, limit)) {
+            let old_bytes = changed.get(key).copied().unwrap_or_else(|| self.get(key).map(LatestValue::memory_bytes));
+            let new_bytes = payload_bytes.map(|bytes| memory_bytes(key, bytes));
+            if new_bytes.is_some_and(|new_bytes| !fits(used_bytes, old_bytes, new_bytes, limit)) {
                 return Some(position);
             }
-            used = used + new.unwrap_or(0) - old.unwrap_or(0);
+            used_bytes = used_bytes + new_bytes.unwrap_or(0) - old_bytes.unwrap_or(0);
             // Avoid allocating for a single publication.
             if position + 1 < changes.len() {
-                changed.insert(key, new);
+                changed.insert(key, new_bytes);
             }
         }
         None
@@ -112,7 +112,7 @@ impl LatestValueStore {
             let mut after = after.take();
             for level in (first..=filter.levels.len()).take_while(|_| self.wildcards.len() > 0) {
                 let levels = [&filter.levels[..level], &["#"]].concat();
-                let visit = |value| found.extend(self.expansion(value, filter, until));
+                let visit = |value| found.extend(self.expand_wildcard(value, filter, until));
                 if let Some(key) = self.wildcards.scan((&levels, true), after.take(), &mut steps, visit) {
                     return Some(ScanCursor { wildcard_level: Some(level), key });
                 }
@@ -128,7 +128,7 @@ impl LatestValueStore {
 
     /// Expands a wildcard publication for `filter`. If several expand to the same topic, the longest prefix wins, then
     /// the newest. Returns `None` if this one loses or the topic has its own value.
-    fn expansion(&self, value: &Arc<LatestValue>, filter: &TopicFilter<'_>, until: u64) -> Option<LatestMatch> {
+    fn expand_wildcard(&self, value: &Arc<LatestValue>, filter: &TopicFilter<'_>, until: u64) -> Option<LatestMatch> {
         let (topic, rank) = expand_value(value, filter).filter(|_| value.change <= until)?;
         if !topic.is_empty() && self.topics.get(&topic.join("/")).is_some() {
             return None;
@@ -201,7 +201,7 @@ mod tests {
         }
     }
 
-    fn all(latest: &LatestValueStore, filter: &str, steps: usize) -> Vec<String> {
+    fn matching_keys(latest: &LatestValueStore, filter: &str, steps: usize) -> Vec<String> {
         scan(latest, filter, u64::MAX, steps).iter().map(|found| found.value.key.to_string()).collect()
     }
 
@@ -217,13 +217,13 @@ mod tests {
     fn scan_results_do_not_depend_on_step_size() {
         let latest = store_with(&["a", "a/b", "a/b/c", "a-b", "a/", "b/b", "b", "", "/x"]);
         for steps in [1, 2, 100] {
-            let all = |filter| all(&latest, filter, steps);
-            assert_eq!(all("a/#"), ["a", "a/", "a/b", "a/b/c"]);
-            assert_eq!(all("+/b"), ["a/b", "b/b"]);
-            assert_eq!(all("a/+/c"), ["a/b/c"]);
-            assert_eq!(all("a/b"), ["a/b"]);
-            assert_eq!(all("#"), ["", "/x", "a", "a/", "a/b", "a/b/c", "a-b", "b", "b/b"]);
-            assert_eq!(all("c/#"), [""; 0]);
+            let keys_for = |filter| matching_keys(&latest, filter, steps);
+            assert_eq!(keys_for("a/#"), ["a", "a/", "a/b", "a/b/c"]);
+            assert_eq!(keys_for("+/b"), ["a/b", "b/b"]);
+            assert_eq!(keys_for("a/+/c"), ["a/b/c"]);
+            assert_eq!(keys_for("a/b"), ["a/b"]);
+            assert_eq!(keys_for("#"), ["", "/x", "a", "a/", "a/b", "a/b/c", "a-b", "b", "b/b"]);
+            assert_eq!(keys_for("c/#"), [""; 0]);
         }
         assert_eq!(scan(&latest, "#", 2, 100).len(), 3, "values stored after `until` are skipped");
     }
@@ -247,8 +247,8 @@ mod tests {
         assert_eq!(wildcards(&latest, "a/b/y"), [pair("a/b/y", "a/b/#")], "the longest prefix wins");
         assert_eq!(wildcards(&latest, "a/c/s"), [pair("a/c/s", "a/#/s")], "with equal prefixes the newest wins");
         assert_eq!(wildcards(&latest, "a/b/#"), [pair("a/b", "a/b/#"), pair("a/b/s", "a/#/s")]);
-        let two = [pair("/s", "#/s"), pair("a/", "a/#"), pair("a/b", "a/b/#"), pair("a/s", "a/#/s")];
-        assert_eq!(wildcards(&latest, "+/+"), two);
+        let two_levels = [pair("/s", "#/s"), pair("a/", "a/#"), pair("a/b", "a/b/#"), pair("a/s", "a/#/s")];
+        assert_eq!(wildcards(&latest, "+/+"), two_levels);
         latest.clear("a/b/#");
         assert_eq!(wildcards(&latest, "a/b/y"), [pair("a/b/y", "a/#")]);
         latest.clear("a/b/x");
@@ -264,10 +264,10 @@ mod tests {
         let limit = latest.bytes + 1_100;
         assert!(is_accepted(&latest, "a/c", 100, limit));
         assert!(!is_accepted(&latest, "a/c", 1_000, limit));
-        for known in ["a/b", "a/#"] {
-            assert!(is_accepted(&latest, known, 2_000, limit));
-            assert!(!is_accepted(&latest, known, 2 * limit, limit));
-            assert!(is_accepted(&latest, known, 0, 0), "a value that does not grow always fits");
+        for existing_key in ["a/b", "a/#"] {
+            assert!(is_accepted(&latest, existing_key, 2_000, limit));
+            assert!(!is_accepted(&latest, existing_key, 2 * limit, limit));
+            assert!(is_accepted(&latest, existing_key, 0, 0), "a value that does not grow always fits");
         }
         latest.clear("a/b");
         assert!(is_accepted(&latest, "a/c", 1_000, limit));
@@ -315,7 +315,7 @@ mod tests {
                 }
             }
             let mut expected: Vec<_> = best.values().map(|(_, key)| (*key).to_owned()).collect();
-            let mut found = all(&latest, &filter, steps);
+            let mut found = matching_keys(&latest, &filter, steps);
             found.retain(|key| key.contains('#'));
             expected.sort();
             found.sort();
@@ -337,7 +337,7 @@ mod tests {
                     && parsed.levels.iter().zip(&levels).all(|(expected, level)| *expected == "+" || expected == level)
             };
             let expected: BTreeSet<_> = keys.iter().filter(matches).cloned().collect();
-            let found = all(&latest, &filter, steps);
+            let found = matching_keys(&latest, &filter, steps);
             prop_assert_eq!(found.len(), expected.len());
             prop_assert_eq!(found.into_iter().collect::<BTreeSet<_>>(), expected);
         }

@@ -62,7 +62,7 @@ struct LiveState {
     /// Subscribers by filter.
     subscribers: TopicTree<Vec<Arc<SubscriberInbox>>>,
     /// The number of publications forwarded so far.
-    changes: u64,
+    change_count: u64,
     is_deleted: bool,
 }
 
@@ -83,7 +83,7 @@ impl LiveStream {
     pub fn forward(&self, publication: StreamPublication) {
         let Ok(key) = PublicationKey::parse(&publication.key) else { return };
         let mut state = self.state();
-        let mut dropped = 0;
+        let mut dropped_count = 0;
         for_each_delivery(&state.subscribers, &key, |topic, mut inboxes| {
             let packet = self.encode_packet(topic, &publication);
             if inboxes.len() > 1 {
@@ -91,18 +91,18 @@ impl LiveStream {
                 inboxes.sort_unstable_by_key(|inbox| Arc::as_ptr(inbox));
                 inboxes.dedup_by_key(|inbox| Arc::as_ptr(inbox));
             }
-            dropped += inboxes.iter().filter(|inbox| !inbox.push(&self.stream, &publication, &packet)).count();
+            dropped_count += inboxes.iter().filter(|inbox| !inbox.push(&self.stream, &publication, &packet)).count();
         });
-        state.changes += 1;
-        let change = state.changes;
+        state.change_count += 1;
+        let change = state.change_count;
         if publication.payload.is_none() {
             state.latest.clear(&publication.key);
         } else if publication.retained {
             state.latest.put(publication, change);
         }
         drop(state);
-        if dropped > 0 {
-            messages_dropped("slow_client").increment(dropped as u64);
+        if dropped_count > 0 {
+            messages_dropped("slow_client").increment(dropped_count as u64);
         }
     }
 
@@ -162,15 +162,15 @@ impl LiveStream {
         if state.is_deleted {
             inbox.notify_stream_deleted();
         }
-        inbox.push_subscription(&self.stream, filter, state.changes)
+        inbox.push_subscription(&self.stream, filter, state.change_count)
     }
 
     /// Removes a subscription.
     pub fn unsubscribe(&self, filter: &str, inbox: &Arc<SubscriberInbox>) {
         self.state().subscribers.update(filter, |subscribers| {
-            if let Some(all) = subscribers {
-                all.retain(|subscriber| !Arc::ptr_eq(subscriber, inbox));
-                if all.is_empty() {
+            if let Some(inboxes) = subscribers {
+                inboxes.retain(|subscriber| !Arc::ptr_eq(subscriber, inbox));
+                if inboxes.is_empty() {
                     *subscribers = None;
                 }
             }
@@ -179,24 +179,24 @@ impl LiveStream {
 
     /// Appends packets for the next few pending latest values. Returns `false` when there are no more.
     pub fn next_latest(&self, pending: &mut PendingLatestValues, packets: &mut Vec<Bytes>) -> bool {
-        let PendingLatestValues { filters, until, filter: number, cursor, finished_filters, expanded, .. } = pending;
-        let Some(name) = filters.get(*number) else { return false };
+        let PendingLatestValues { filters, until, filter_index, cursor, finished_filters, expanded, .. } = pending;
+        let Some(name) = filters.get(*filter_index) else { return false };
         let Ok(filter) = TopicFilter::parse(name) else { return false };
         let mut matches = Vec::new();
         *cursor = self.state().latest.scan(&filter, cursor.as_ref(), *until, KEYS_PER_LOCK, &mut matches);
-        for found in matches {
-            let is_new = match &found.expanded {
+        for entry in matches {
+            let is_new = match &entry.expanded {
                 Some(topic) => expanded.insert(topic.clone()),
-                None => *number == 0 || !matches_any(finished_filters, &found.value.key),
+                None => *filter_index == 0 || !matches_any(finished_filters, &entry.value.key),
             };
             if is_new {
-                let (topic, value) = self.with_topic(found);
+                let (topic, value) = self.with_topic(entry);
                 packets.push(publish_packet(&topic, &value.payload, true));
             }
         }
         if cursor.is_none() {
             *finished_filters.entry(name) = Some(());
-            *number += 1;
+            *filter_index += 1;
         }
         true
     }
@@ -213,12 +213,12 @@ impl LiveStream {
                 break;
             }
         }
-        let expanded = matches.partition_point(|found| found.expanded.is_some());
-        let mut all: Vec<_> = matches.into_iter().map(|found| self.with_topic(found)).collect();
-        all[..expanded].sort_by(|(one, _), (other, _)| compare_keys(one, other));
+        let expanded_count = matches.partition_point(|entry| entry.expanded.is_some());
+        let mut values: Vec<_> = matches.into_iter().map(|entry| self.with_topic(entry)).collect();
+        values[..expanded_count].sort_by(|(a, _), (b, _)| compare_keys(a, b));
         // Between two steps of the scan, another wildcard publication may have become the best match for a topic.
-        all.dedup_by(|(one, _), (other, _)| one == other);
-        all
+        values.dedup_by(|(a, _), (b, _)| a == b);
+        values
     }
 
     /// A paginated [`Self::latest`]. Returns up to `max` values after `cursor`, and the next page's cursor if there is
@@ -234,12 +234,12 @@ impl LiveStream {
         let (mut page, mut bytes, mut matches) = (Vec::<TopicValue>::new(), 0, Vec::new());
         for _ in 0..MAX_PAGE_KEYS / KEYS_PER_LOCK {
             cursor = self.state().latest.scan(&filter, cursor.as_ref(), u64::MAX, KEYS_PER_LOCK, &mut matches);
-            for found in matches.drain(..) {
+            for entry in matches.drain(..) {
                 if page.len() == max || bytes >= MAX_PAGE_BYTES {
                     let cursor = page.last().map(|(_, last)| ScanCursor::after(last));
                     return (page, cursor);
                 }
-                let (topic, value) = self.with_topic(found);
+                let (topic, value) = self.with_topic(entry);
                 bytes += topic.len() + value.payload.len();
                 page.push((topic, value));
             }
@@ -258,25 +258,25 @@ fn for_each_delivery<'a>(
     mut deliver: impl FnMut(&[&str], Vec<&Arc<SubscriberInbox>>),
 ) {
     if let PublicationKey::Topic(topic) = key {
-        let mut all = Vec::new();
-        for_each_match(subscribers, key, &mut |_, inboxes| all.extend(inboxes));
-        if !all.is_empty() {
-            deliver(topic, all);
+        let mut matched = Vec::new();
+        for_each_match(subscribers, key, &mut |_, inboxes| matched.extend(inboxes));
+        if !matched.is_empty() {
+            deliver(topic, matched);
         }
         return;
     }
     let mut by_topic: BTreeMap<Vec<&str>, Vec<_>> = BTreeMap::new();
     for_each_match(subscribers, key, &mut |topic, inboxes| match by_topic.get_mut(topic) {
-        Some(all) => all.extend(inboxes),
+        Some(matched) => matched.extend(inboxes),
         None => drop(by_topic.insert(topic.to_vec(), inboxes.iter().collect())),
     });
     by_topic.into_iter().for_each(|(topic, inboxes)| deliver(&topic, inboxes));
 }
 
 fn matches_any(filters: &TopicTree<()>, topic: &str) -> bool {
-    let mut found = false;
-    for_each_match(filters, &PublicationKey::Topic(topic.split('/').collect()), &mut |_, ()| found = true);
-    found
+    let mut is_match = false;
+    for_each_match(filters, &PublicationKey::Topic(topic.split('/').collect()), &mut |_, ()| is_match = true);
+    is_match
 }
 
 #[cfg(test)]

@@ -27,10 +27,10 @@ pub struct SubscriberInbox {
 #[derive(Default)]
 struct InboxQueue {
     items: VecDeque<InboxItem>,
-    packets: usize,
+    packet_count: usize,
     bytes: usize,
     /// The number of subscriptions made so far.
-    subscriptions: u64,
+    subscription_count: u64,
     /// Set when a stream that the client subscribes to is deleted.
     stream_deleted: bool,
 }
@@ -54,7 +54,7 @@ pub struct PendingLatestValues {
     /// The stream's change number when the client subscribed. Later changes are delivered live.
     pub(super) until: u64,
     /// Progress so far: the index of the current filter and the cursor within its scan.
-    pub(super) filter: usize,
+    pub(super) filter_index: usize,
     pub(super) cursor: Option<ScanCursor>,
     /// For deduplication: the filters already scanned, and the topics already sent for wildcard publications.
     pub(super) finished_filters: TopicTree<()>,
@@ -76,7 +76,7 @@ pub struct MissedRanges {
     /// The first and last missed offset in each partition.
     pub ranges: BTreeMap<PartitionKey, (u64, u64)>,
     /// The client's subscription count at the time. Later subscriptions do not get these messages.
-    pub subscriptions: u64,
+    pub subscription_count: u64,
 }
 
 /// Whether this message may be dropped for a slow client.
@@ -95,9 +95,9 @@ impl SubscriberInbox {
         let was_empty = queue.items.is_empty();
         // After an overflow, wait until the queue is half empty, so that we do not read the log for single messages.
         let divisor = if matches!(queue.items.back(), Some(InboxItem::Missed(_))) { 2 } else { 1 };
-        let fits = queue.packets < MAX_PACKETS / divisor && queue.bytes + packet.len() <= MAX_BYTES / divisor;
-        if fits || queue.packets == 0 {
-            queue.packets += 1;
+        let fits = queue.packet_count < MAX_PACKETS / divisor && queue.bytes + packet.len() <= MAX_BYTES / divisor;
+        if fits || queue.packet_count == 0 {
+            queue.packet_count += 1;
             queue.bytes += packet.len();
             queue.items.push_back(InboxItem::Packet(packet.clone()));
         } else if may_be_dropped(publication) {
@@ -106,8 +106,8 @@ impl SubscriberInbox {
             let location = &publication.location;
             let partition = (stream.clone(), location.origin.clone(), location.partition);
             if !matches!(queue.items.back(), Some(InboxItem::Missed(_))) {
-                let subscriptions = queue.subscriptions;
-                queue.items.push_back(InboxItem::Missed(MissedRanges { ranges: BTreeMap::new(), subscriptions }));
+                let subscription_count = queue.subscription_count;
+                queue.items.push_back(InboxItem::Missed(MissedRanges { ranges: BTreeMap::new(), subscription_count }));
             }
             if let Some(InboxItem::Missed(missed)) = queue.items.back_mut() {
                 missed.ranges.entry(partition).or_insert((location.offset, location.offset)).1 = location.offset;
@@ -124,7 +124,7 @@ impl SubscriberInbox {
     /// sequence number.
     pub(super) fn push_subscription(&self, stream: &Arc<str>, filter: &str, until: u64) -> u64 {
         let mut queue = self.queue();
-        queue.subscriptions += 1;
+        queue.subscription_count += 1;
         match queue.items.back_mut() {
             // Nothing was queued since the previous subscription, so merge the two.
             Some(InboxItem::Latest(latest)) if latest.stream == *stream => {
@@ -137,7 +137,7 @@ impl SubscriberInbox {
                     stream: stream.clone(),
                     filters,
                     until,
-                    filter: 0,
+                    filter_index: 0,
                     cursor: None,
                     finished_filters: TopicTree::default(),
                     expanded: BTreeSet::new(),
@@ -145,7 +145,7 @@ impl SubscriberInbox {
             }
         }
         self.waker.wake();
-        queue.subscriptions
+        queue.subscription_count
     }
 
     /// Signals that a subscribed stream was deleted.
@@ -169,13 +169,13 @@ impl SubscriberInbox {
     /// Moves packets into `packets` until they reach `max_bytes`. Stops at the first item that is not a packet and
     /// returns it.
     pub fn pop_batch(&self, max_bytes: usize, packets: &mut Vec<Bytes>) -> Option<InboxItem> {
-        let (mut queue, mut taken) = (self.queue(), 0);
-        while taken < max_bytes {
+        let (mut queue, mut taken_bytes) = (self.queue(), 0);
+        while taken_bytes < max_bytes {
             match queue.items.pop_front()? {
                 InboxItem::Packet(packet) => {
-                    queue.packets -= 1;
+                    queue.packet_count -= 1;
                     queue.bytes -= packet.len();
-                    taken += packet.len();
+                    taken_bytes += packet.len();
                     packets.push(packet);
                 }
                 other => return Some(other),
@@ -188,7 +188,7 @@ impl SubscriberInbox {
     pub fn pending_count(&self) -> usize {
         let missed = |item: &InboxItem| if let InboxItem::Missed(missed) = item { missed.ranges.len() } else { 0 };
         let queue = self.queue();
-        queue.packets + queue.items.iter().map(missed).sum::<usize>()
+        queue.packet_count + queue.items.iter().map(missed).sum::<usize>()
     }
 }
 

@@ -79,14 +79,14 @@ impl<'a> PublicationKey<'a> {
         }
         let mut levels = split_levels(key)?;
         let wildcard = levels.iter().position(|level| *level == "#");
-        if levels.iter().enumerate().any(|(at, level)| Some(at) != wildcard && level.contains(['+', '#'])) {
+        if levels.iter().enumerate().any(|(index, level)| Some(index) != wildcard && level.contains(['+', '#'])) {
             return Err("it must not contain +, and may contain only one #, as a whole level");
         }
-        let Some(at) = wildcard else { return Ok(Self::Topic(levels)) };
-        let mut rest = levels.drain(at..).skip(1);
-        let (suffix, more) = (rest.next(), rest.next());
+        let Some(index) = wildcard else { return Ok(Self::Topic(levels)) };
+        let mut rest = levels.drain(index..).skip(1);
+        let (suffix, extra_level) = (rest.next(), rest.next());
         drop(rest);
-        if more.is_some() {
+        if extra_level.is_some() {
             return Err("at most one level can follow its #");
         }
         Ok(Self::Wildcard { prefix: levels, suffix })
@@ -160,7 +160,7 @@ pub fn for_each_match<'a, T>(
 
 /// Visits the filters that match an ordinary topic under the MQTT rules.
 fn match_topic<'a, T>(node: &'a TopicTree<T>, levels: &[&str], visit: &mut impl FnMut(&'a T)) {
-    if let Some(value) = node.child("#").and_then(|open| open.value.as_ref()) {
+    if let Some(value) = node.child("#").and_then(|hash_node| hash_node.value.as_ref()) {
         visit(value);
     }
     match levels.split_first() {
@@ -300,14 +300,14 @@ mod tests {
             let filter = TopicFilter { levels, ends_with_hash };
             let topic = expand(&prefix, suffix, &filter);
             // The key matches any topic with its prefix and suffix.
-            let stands_for = |topic: &[&str]| match suffix {
+            let key_matches = |topic: &[&str]| match suffix {
                 None => topic.starts_with(&prefix),
                 Some(suffix) => topic.len() > prefix.len() && topic.starts_with(&prefix) && topic.ends_with(&[suffix]),
             };
             if let Some(topic) = &topic {
                 prop_assert!(topic.iter().all(|level| !level.contains(['+', '#'])));
                 prop_assert!(matches(&filter, topic));
-                prop_assert!(stands_for(topic));
+                prop_assert!(key_matches(topic));
                 prop_assert_eq!(
                     topic.len(),
                     filter.levels.len() + usize::from(suffix.is_some() && filter.ends_with_hash)
@@ -322,7 +322,7 @@ mod tests {
                 prop_assert_eq!(&topic, &None);
             }
             if !filter.ends_with_hash && !filter.levels.contains(&"+") {
-                prop_assert_eq!(topic, Some(filter.levels.clone()).filter(|levels| stands_for(levels)));
+                prop_assert_eq!(topic, Some(filter.levels.clone()).filter(|levels| key_matches(levels)));
             }
         }
 

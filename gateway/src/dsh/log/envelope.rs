@@ -128,13 +128,17 @@ impl RecordEntry {
         data: DataEnvelope,
     ) -> Self {
         // In Protocol Buffers, concatenating two messages merges their fields.
-        let (header, rest) = (&headers.0[usize::from(retained)][qos as usize], KeyEnvelope { header: None, key });
-        let mut key = Vec::with_capacity(header.len() + rest.encoded_len());
+        let (header, key_only) = (&headers.0[usize::from(retained)][qos as usize], KeyEnvelope { header: None, key });
+        let mut key = Vec::with_capacity(header.len() + key_only.encoded_len());
         key.extend_from_slice(header);
-        rest.encode(&mut key).expect("invariant: a Vec grows as needed");
+        key_only.encode(&mut key).expect("invariant: a Vec grows as needed");
         let envelopes = Envelopes { key: key.into(), data: data.encode_to_vec().into() };
-        let decoded =
-            check_key(&rest.key).map(|()| DecodedRecord { key: rest.key.into(), payload: data.payload, retained, qos });
+        let decoded = check_key(&key_only.key).map(|()| DecodedRecord {
+            key: key_only.key.into(),
+            payload: data.payload,
+            retained,
+            qos,
+        });
         Self { decoded: decoded.map_err(|_| RecordFault::InvalidTopic), envelopes }
     }
 }
@@ -220,13 +224,14 @@ mod tests {
     const VECTORS: &str = include_str!("../../../../tests/vectors/envelopes.json");
 
     fn bytes(hex: &str) -> Bytes {
-        let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
+        let byte = |index| u8::from_str_radix(&hex[index..index + 2], 16).unwrap();
         (0..hex.len()).step_by(2).map(byte).collect::<Vec<_>>().into()
     }
 
-    fn vector(what: &str) -> Bytes {
+    fn vector(description: &str) -> Bytes {
         let vectors: Value = serde_json::from_str(VECTORS).unwrap();
-        let vector = vectors.as_array().unwrap().iter().find(|one| one["what"].as_str().unwrap().starts_with(what));
+        let vector =
+            vectors.as_array().unwrap().iter().find(|entry| entry["what"].as_str().unwrap().starts_with(description));
         bytes(vector.unwrap()["hex"].as_str().unwrap())
     }
 

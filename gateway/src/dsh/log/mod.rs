@@ -202,12 +202,12 @@ pub enum RecordAppendError {
 }
 
 impl From<RecordAppendError> for Problem {
-    fn from(refused: RecordAppendError) -> Self {
-        match refused {
-            RecordAppendError::Deleted => Self::unavailable(refused.to_string()),
-            RecordAppendError::TooLarge { .. } => Self::too_large(refused.to_string()),
-            RecordAppendError::LatestFull => Self::new(ProblemKind::StoreFull, refused.to_string()),
-            RecordAppendError::Store(refused) => refused.into(),
+    fn from(error: RecordAppendError) -> Self {
+        match error {
+            RecordAppendError::Deleted => Self::unavailable(error.to_string()),
+            RecordAppendError::TooLarge { .. } => Self::too_large(error.to_string()),
+            RecordAppendError::LatestFull => Self::new(ProblemKind::StoreFull, error.to_string()),
+            RecordAppendError::Store(error) => error.into(),
         }
     }
 }

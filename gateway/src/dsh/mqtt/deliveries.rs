@@ -40,7 +40,7 @@ pub(super) struct ClientSubscriptions {
 
 struct StreamSubscription {
     stream: Arc<Stream>,
-    number: u64,
+    sequence_number: u64,
 }
 
 impl ClientSubscriptions {
@@ -64,8 +64,8 @@ impl ClientSubscriptions {
             self.filter_bytes += bytes;
         }
         self.pending_filter_bytes += bytes;
-        let number = stream.live.subscribe(filter, &self.inbox);
-        self.subscriptions.entry(key).or_insert(StreamSubscription { stream, number });
+        let sequence_number = stream.live.subscribe(filter, &self.inbox);
+        self.subscriptions.entry(key).or_insert(StreamSubscription { stream, sequence_number });
         Ok(())
     }
 
@@ -105,11 +105,11 @@ impl ClientSubscriptions {
                     in_progress => in_progress,
                 },
                 Some(InboxItem::Latest(mut latest)) => {
-                    let more = self
+                    let has_more = self
                         .streams
                         .get(&latest.stream)
                         .is_some_and(|stream| stream.live.next_latest(&mut latest, &mut packets));
-                    more.then_some(InboxItem::Latest(latest))
+                    has_more.then_some(InboxItem::Latest(latest))
                 }
                 Some(InboxItem::Missed(mut missed)) => {
                     // Boxed, so that this rare path does not enlarge the future of every call.
@@ -138,7 +138,7 @@ impl ClientSubscriptions {
         let mut filters = TopicTree::default();
         // Skip later subscriptions, which got the latest values instead.
         for ((stream, filter), subscription) in &self.subscriptions {
-            if *stream == name && subscription.number <= missed.subscriptions {
+            if *stream == name && subscription.sequence_number <= missed.subscription_count {
                 *filters.entry(filter) = Some(());
             }
         }
@@ -167,16 +167,16 @@ async fn take_missed(missed: &mut MissedRanges, stream: &Stream, partition: u32)
     let mut end = LogMark(u64::MAX);
     let ranges = missed.ranges.iter_mut().filter(|((name, _, number), _)| *name == stream.name && *number == partition);
     for ((_, origin, _), (first, last)) in ranges {
-        let mut found =
+        let mut origin_records =
             stream.read(&RecordLocation { origin: origin.clone(), partition, offset: *first }, REPLAY_RECORDS).await?;
-        found.retain(|record| record.location.offset <= *last);
-        match found.last() {
+        origin_records.retain(|record| record.location.offset <= *last);
+        match origin_records.last() {
             Some(record) if record.location.offset < *last => end = end.min(record.mark),
             Some(_) => {}
             // Retention has deleted the records.
             None => *first = *last + 1,
         }
-        records.append(&mut found);
+        records.append(&mut origin_records);
     }
     records.retain(|record| record.mark <= end);
     records.sort_unstable_by_key(|record| record.mark);

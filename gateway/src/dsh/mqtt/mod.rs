@@ -24,7 +24,7 @@ impl SessionFactory for DshSessionFactory {
     fn open<'a>(
         &'a self,
         login: &'a MqttLogin,
-        clients: &'a ClientIds,
+        client_ids: &'a ClientIds,
     ) -> BoxFuture<'a, Result<Option<OpenedSession>, ConnectRefusal>> {
         async move {
             let Self(app) = self;
@@ -47,7 +47,7 @@ impl SessionFactory for DshSessionFactory {
                 Err(_) => return Ok(None),
             };
             // The key is unambiguous, since neither name can contain a slash.
-            let lease = clients.acquire(&format!("dsh/{}/{}", claims.tenant, claims.client_id)).await?;
+            let lease = client_ids.acquire(&format!("dsh/{}/{}", claims.tenant, claims.client_id)).await?;
             let session: Box<dyn Session> = Box::new(DshSession::new(app.clone(), claims));
             Ok(Some((session, lease)))
         }

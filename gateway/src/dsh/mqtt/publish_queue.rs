@@ -125,7 +125,7 @@ impl PublishQueue {
     }
 
     /// Drops the remaining throttled publications and counts them as lost, since the client will not resend them.
-    pub(super) fn discard_waiting(&mut self) {
+    pub(super) fn discard_throttled(&mut self) {
         let explanation = self.failure.as_deref().unwrap_or("the API client was deleted");
         let mut lost = self.throttled.drain(..);
         let Some((stream, publication)) = lost.next() else { return };
@@ -145,7 +145,7 @@ impl PublishQueue {
     }
 
     /// Reports that the connection ended with an unknown number of publications unread.
-    pub(super) fn count_unread(&self) {
+    pub(super) fn report_unread(&self) {
         let explanation =
             "the client reconnected while its rate limit queue was full; its unread publications are lost";
         let reason = RefusalReason::Interrupted;
@@ -196,8 +196,8 @@ impl PublishQueue {
             self.appending = Some((InFlightPublication { stream, key, payload, qos }, appending));
             return Poll::Ready(());
         }
-        let Some((_, first)) = self.appended.front_mut() else { return Poll::Pending };
-        let outcome = match first {
+        let Some((_, first_receipt)) = self.appended.front_mut() else { return Poll::Pending };
+        let outcome = match first_receipt {
             Some(receipt) => ready!(receipt.poll_unpin(context)).map(drop),
             None => Ok(()),
         };

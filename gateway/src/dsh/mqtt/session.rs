@@ -39,7 +39,7 @@ impl DshSession {
 
     /// A connection stays open after its token expires, but not after its API client is deleted.
     fn check_client(&self) -> Result<(), Cow<'static, str>> {
-        let client = self.app.access.clients.get_generation(&self.claims.tenant, self.claims.generation);
+        let client = self.app.access.clients.get_with_generation(&self.claims.tenant, self.claims.generation);
         client.map(drop).ok_or("the API client was deleted".into())
     }
 
@@ -54,8 +54,8 @@ impl DshSession {
         let Some(payload) = payload else {
             return Err(format!("the client published a message of more than {MAX_PAYLOAD_BYTES} bytes").into());
         };
-        let found = split_topic(&topic).and_then(|(stream, key)| Some((self.app.streams.get(stream)?, key)));
-        let Some((stream, key)) = found else { return Err(format!("there is no stream for {topic:?}").into()) };
+        let target = split_topic(&topic).and_then(|(stream, key)| Some((self.app.streams.get(stream)?, key)));
+        let Some((stream, key)) = target else { return Err(format!("there is no stream for {topic:?}").into()) };
         check_key(key).map_err(|error| format!("the client published to an invalid topic: {error}"))?;
         // A retained message without a payload clears the latest value.
         let payload = Some(payload).filter(|payload| !(retained && payload.is_empty())).map(Into::into);
@@ -95,7 +95,7 @@ impl Session for DshSession {
             self.deliveries = ClientSubscriptions::new(self.app.streams.clone());
             self.publications.discard_unacknowledged();
             if has_unread {
-                self.publications.count_unread();
+                self.publications.report_unread();
             }
             let (mut lease, mut stopping) = (Some(lease), pin!(stopping.cancelled().fuse()));
             poll_fn(|context| {
@@ -112,7 +112,7 @@ impl Session for DshSession {
                 drained
             })
             .await;
-            self.publications.discard_waiting();
+            self.publications.discard_throttled();
         }
         .boxed()
     }
@@ -152,7 +152,7 @@ impl Session for DshSession {
         }
     }
 
-    fn acknowledge(&mut self, _receipts: Vec<DeliveryTag>) -> BoxFuture<'_, ()> {
+    fn acknowledge(&mut self, _tags: Vec<DeliveryTag>) -> BoxFuture<'_, ()> {
         async {}.boxed()
     }
 
@@ -169,17 +169,17 @@ impl Session for DshSession {
             if let Err(reason) = self.check_client() {
                 return vec![SessionEvent::End(reason)];
             }
-            let (completed, mut end) = self.publications.take_completed();
+            let (completed, mut end_reason) = self.publications.take_completed();
             let mut events: Vec<_> = std::iter::repeat_with(|| SessionEvent::Published).take(completed).collect();
             match self.deliveries.next_packets().await {
                 Ok(packets) => events.extend(packets.into_iter().map(SessionEvent::Packets)),
-                Err(error) => end = Some(format!("failed to read missed messages from the log: {error}").into()),
+                Err(error) => end_reason = Some(format!("failed to read missed messages from the log: {error}").into()),
             }
             if self.deliveries.take_stream_deleted() {
                 // When the client resubscribes, it finds out which streams still exist.
-                end = Some("a subscribed stream was deleted".into());
+                end_reason = Some("a subscribed stream was deleted".into());
             }
-            events.extend(end.map(SessionEvent::End));
+            events.extend(end_reason.map(SessionEvent::End));
             events
         }
         .boxed()

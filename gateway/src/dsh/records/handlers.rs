@@ -18,7 +18,7 @@ use tokio::time::sleep;
 
 use super::bulk::{BulkFormat, BulkRequest};
 use super::latest_page::LatestPageRequest;
-use super::selection::{RecordPage, RecordSelection};
+use super::query_parameters::{RecordPage, RecordSelection};
 use super::{key_validation, new_record, rendering};
 use crate::access::{Principal, Role, SessionLogin};
 use crate::dsh::error::Error;
@@ -49,7 +49,7 @@ pub(crate) async fn create(
     let (single_limit, bulk_limit) = (app.body_limit(), app.bulk_limit());
     let limit = if bulk_limit.bytes > single_limit.bytes { bulk_limit } else { single_limit };
     let body = read_body(&app, &headers, body, limit).await?;
-    let stream = permitted_stream(&app, &caller, &name)?;
+    let stream = find_permitted_stream(&app, &caller, &name)?;
     let (origin, limits) = (origin_of(principal)?, json_limits(&app.config));
     let response_body = match BulkFormat::detect(&headers, &body) {
         Some(_) if body.len() > bulk_limit.bytes => return Err(too_large(bulk_limit).into()),
@@ -60,7 +60,7 @@ pub(crate) async fn create(
         None => {
             let record = new_record::parse(&body, &limits)?;
             let fault = record_fault(&record, origin);
-            rendering::receipt_json(&stream.append(origin, &principal.user, record).await.await?, fault)
+            rendering::render_receipt(&stream.append(origin, &principal.user, record).await.await?, fault)
         }
     };
     Ok((StatusCode::CREATED, ok(&response_body)).into_response())
@@ -77,8 +77,11 @@ async fn append_bulk(stream: &Stream, origin: &str, user: &str, bulk: BulkReques
             }
             problem
         })?;
-    let receipts: Vec<_> =
-        locations_in_log.iter().zip(faults).map(|(location, fault)| rendering::receipt_json(location, fault)).collect();
+    let receipts: Vec<_> = locations_in_log
+        .iter()
+        .zip(faults)
+        .map(|(location, fault)| rendering::render_receipt(location, fault))
+        .collect();
     let mut response_body = match &receipts[..] {
         // One JSON line is also a valid single-record request, so include the fields of that response.
         [single] if format == BulkFormat::Lines => single.clone(),
@@ -103,37 +106,37 @@ pub(crate) async fn list(
     uri: Uri,
 ) -> Result<Response, Error> {
     caller.require(ROLE)?;
-    let stream = permitted_stream(&app, &caller, &name)?;
+    let stream = find_permitted_stream(&app, &caller, &name)?;
     let mut selection = RecordSelection::parse(&query(&uri))?;
-    if selection.follows {
+    if selection.is_following {
         let login = SessionLogin::new(&app.auth, caller.principal);
         return Ok(follow(app, login, stream, selection));
     }
-    let RecordPage { records, more } = selection.next_page(&stream).await?;
+    let RecordPage { records, has_more } = selection.next_page(&stream).await?;
     let next = format!("{}/tidegate/v1/streams/{name}/records?{}", caller.base_url, selection.to_query_string());
-    let records: Vec<Value> = records.iter().map(rendering::record_json).collect();
-    Ok(ok(&json!({"records": records, "more": more, "next": next})))
+    let records: Vec<Value> = records.iter().map(rendering::render_record).collect();
+    Ok(ok(&json!({"records": records, "more": has_more, "next": next})))
 }
 
 /// GET: returns all latest values, or one page of them.
-pub(crate) async fn latest(
+pub(crate) async fn list_latest(
     State(app): DshStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
     uri: Uri,
 ) -> Result<Response, Error> {
     caller.require(ROLE)?;
-    let stream = permitted_stream(&app, &caller, &name)?;
+    let stream = find_permitted_stream(&app, &caller, &name)?;
     let query = query(&uri);
     let filter = parameter(&query, "key").unwrap_or("#");
     key_validation::check_key_filter(filter)?;
     let Some(LatestPageRequest { after, max }) = LatestPageRequest::parse(&query)? else {
-        let values: Vec<_> = stream.live.latest(filter).iter().map(rendering::latest_value_json).collect();
+        let values: Vec<_> = stream.live.latest(filter).iter().map(rendering::render_latest_value).collect();
         return Ok(ok(&json!({"values": values})));
     };
     let (values, after) = stream.live.latest_page(filter, after, max);
     let mut page = json!({"more": after.is_some()});
-    page["values"] = values.iter().map(rendering::latest_value_json).collect();
+    page["values"] = values.iter().map(rendering::render_latest_value).collect();
     if after.is_some() {
         let query = LatestPageRequest { after, max }.to_query_string(filter);
         page["next"] = format!("{}/tidegate/v1/streams/{name}/latest?{query}", caller.base_url).into();
@@ -142,7 +145,7 @@ pub(crate) async fn latest(
 }
 
 /// Looks up the stream and checks that the caller's tenant may use it.
-fn permitted_stream(app: &DshState, caller: &Caller, name: &str) -> Result<Arc<Stream>, Error> {
+fn find_permitted_stream(app: &DshState, caller: &Caller, name: &str) -> Result<Arc<Stream>, Error> {
     let stream = app.stream(name)?;
     stream.check_tenant(&caller.principal.tenant)?;
     Ok(stream)
@@ -166,8 +169,8 @@ fn follow(
 ) -> Response {
     let newest = stream.watch_newest();
     selection.default_start_to(*newest.borrow());
-    let state = RecordFollower { app, login, stream, selection, newest };
-    let lines = stream::unfold(state, async |mut follower| {
+    let follower = RecordFollower { app, login, stream, selection, newest };
+    let lines = stream::unfold(follower, async |mut follower| {
         let lines = follower.next_lines().await?;
         Some((Ok::<_, Infallible>(lines), follower))
     });
@@ -190,7 +193,7 @@ impl RecordFollower {
     async fn next_lines(&mut self) -> Option<Bytes> {
         loop {
             self.newest.mark_unchanged();
-            let RecordPage { records, more } = match self.selection.next_page(&self.stream).await {
+            let RecordPage { records, has_more } = match self.selection.next_page(&self.stream).await {
                 Ok(page) => page,
                 Err(error) => return self.log_read_error(&error),
             };
@@ -199,10 +202,10 @@ impl RecordFollower {
             self.stream.check_tenant(&principal.tenant).ok()?;
             if !records.is_empty() {
                 let lines: String =
-                    records.iter().map(|record| format!("{}\n", rendering::record_json(record))).collect();
+                    records.iter().map(|record| format!("{}\n", rendering::render_record(record))).collect();
                 return Some(lines.into());
             }
-            if more {
+            if has_more {
                 continue;
             }
             tokio::select! {

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
-use super::selection::{check_parameter_names, page_size};
+use super::query_parameters::{check_parameter_names, parse_page_size};
 use crate::base::json::InvalidInput;
 use crate::dsh::live::{ScanCursor, check_key};
 use crate::http::request::parameter;
@@ -26,7 +26,7 @@ impl LatestPageRequest {
         let invalid =
             || InvalidInput::new("after", "is not a cursor; follow the address in `next` of the previous page");
         let after = after.map(|text| decode_cursor(text).ok_or_else(invalid)).transpose()?;
-        Ok(Some(Self { after, max: page_size(query)? }))
+        Ok(Some(Self { after, max: parse_page_size(query)? }))
     }
 
     pub(super) fn to_query_string(&self, filter: &str) -> String {

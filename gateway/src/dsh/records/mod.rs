@@ -5,5 +5,5 @@ pub(crate) mod handlers;
 mod key_validation;
 mod latest_page;
 mod new_record;
+mod query_parameters;
 mod rendering;
-mod selection;

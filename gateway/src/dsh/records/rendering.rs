@@ -11,7 +11,7 @@ use crate::dsh::log::envelope::{DataEnvelope, KeyEnvelope};
 use crate::dsh::log::{LogRecord, Qos, RecordFault, RecordLocation};
 
 /// Renders a record with its raw envelopes, plus their decoded fields in the format that services send.
-pub(super) fn record_json(record: &LogRecord) -> Value {
+pub(super) fn render_record(record: &LogRecord) -> Value {
     let mut body = json!({
         "origin": &*record.location.origin,
         "partition": record.location.partition,
@@ -43,7 +43,7 @@ pub(super) fn record_json(record: &LogRecord) -> Value {
 }
 
 /// Renders the location of a new record, and the fault if it is invalid.
-pub(super) fn receipt_json(
+pub(super) fn render_receipt(
     RecordLocation { origin, partition, offset }: &RecordLocation,
     fault: Option<RecordFault>,
 ) -> Value {
@@ -54,7 +54,7 @@ pub(super) fn receipt_json(
     body
 }
 
-pub(super) fn latest_value_json((topic, value): &TopicValue) -> Value {
+pub(super) fn render_latest_value((topic, value): &TopicValue) -> Value {
     let mut body = json!({
         "topic": topic,
         "key": &*value.key,

@@ -6,16 +6,20 @@ use futures_util::future::{BoxFuture, ready};
 use super::{NewPublication, StreamPublisher, StreamRegistry};
 use crate::dsh::live::check_key;
 use crate::dsh::log::{EXTERNAL_ORIGIN, Qos, RecordAppendError};
-use crate::engine::push::stream::{self, ForwardError, StreamMessage};
+use crate::engine::push::stream::{self, StreamMessage, StreamPublishError};
 
 impl stream::StreamSink for StreamRegistry {
     fn has_stream(&self, name: &str) -> bool {
         self.get(name).is_some()
     }
 
-    fn publish(&self, message: StreamMessage) -> BoxFuture<'static, BoxFuture<'static, Result<(), ForwardError>>> {
+    fn publish(
+        &self,
+        message: StreamMessage,
+    ) -> BoxFuture<'static, BoxFuture<'static, Result<(), StreamPublishError>>> {
         let StreamMessage { stream: name, tenant, publisher, topic, payload, retained, may_be_dropped } = message;
-        let reject = |reason: String| ready(ready(Err(ForwardError { is_permanent: true, reason })).boxed()).boxed();
+        let reject =
+            |reason: String| ready(ready(Err(StreamPublishError { is_permanent: true, reason })).boxed()).boxed();
         let Some(stream) = self.get(&name) else { return reject(format!("there is no stream '{name}'")) };
         if tenant.as_str() == EXTERNAL_ORIGIN {
             return reject("the tenant 'dsh' cannot write records".to_owned());
@@ -38,7 +42,7 @@ impl stream::StreamSink for StreamRegistry {
             Ok(_) => Ok(()),
             Err(error) => {
                 let is_permanent = matches!(error, RecordAppendError::TooLarge { .. } | RecordAppendError::Deleted);
-                Err(ForwardError { is_permanent, reason: error.to_string() })
+                Err(StreamPublishError { is_permanent, reason: error.to_string() })
             }
         };
         #[allow(

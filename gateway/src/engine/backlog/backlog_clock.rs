@@ -26,7 +26,7 @@ pub(super) struct TimeSample {
 
 impl TimeSample {
     pub(super) fn from_clock(clock: &Clock) -> Self {
-        Self { wall_ms: clock.now_ms(), running_ms: clock.running_ms() }
+        Self { wall_ms: clock.now_ms(), running_ms: clock.monotonic_ms() }
     }
 }
 
@@ -48,11 +48,11 @@ pub(super) struct BacklogClock {
 }
 
 impl BacklogTimeCheckpoint {
-    pub(super) async fn load(writing: &mut WriteConnection) -> Result<Self, StoreError> {
+    pub(super) async fn load(write_connection: &mut WriteConnection) -> Result<Self, StoreError> {
         let (reached_ms, offset_ms): (Option<i64>, Option<i64>) = sqlx::query_as(
             "SELECT max(v) FILTER (WHERE k = 'backlog_reached'), max(v) FILTER (WHERE k = 'backlog_offset') FROM meta",
         )
-        .fetch_one(writing.connection())
+        .fetch_one(write_connection.connection())
         .await?;
         Ok(Self { reached_ms: reached_ms.unwrap_or_default(), offset_ms: offset_ms.unwrap_or_default() })
     }
@@ -68,18 +68,18 @@ impl BacklogTimeCheckpoint {
 impl BacklogClock {
     /// Resumes from the checkpoint, or from the wall clock if that is later. A wall clock that is implausibly far ahead
     /// must have been set during the downtime, and is ignored.
-    pub(super) fn start(reading: TimeSample, stored: BacklogTimeCheckpoint) -> Self {
-        let later_ms = stored.reached_ms.max(reading.wall_ms.saturating_sub(stored.offset_ms));
+    pub(super) fn start(sample: TimeSample, stored: BacklogTimeCheckpoint) -> Self {
+        let later_ms = stored.reached_ms.max(sample.wall_ms.saturating_sub(stored.offset_ms));
         let has_jumped = stored.reached_ms > 0 && later_ms - stored.reached_ms > MAX_DOWNTIME_MS;
         let now_ms = if has_jumped { stored.reached_ms } else { later_ms };
-        Self { base_ms: now_ms - reading.running_ms, offset_ms: stored.offset_ms, stored }
+        Self { base_ms: now_ms - sample.running_ms, offset_ms: stored.offset_ms, stored }
     }
 
     /// Returns the backlog time in ms, and adds any jump of the wall clock to the offset.
-    pub(super) fn now(&mut self, reading: TimeSample) -> i64 {
-        let now_ms = self.base_ms + reading.running_ms;
-        let offset_ms = reading.wall_ms.saturating_sub(now_ms);
-        if reading.wall_ms >= MIN_VALID_WALL_MS && offset_ms.abs_diff(self.offset_ms) > JUMP_THRESHOLD_MS.unsigned_abs()
+    pub(super) fn now(&mut self, sample: TimeSample) -> i64 {
+        let now_ms = self.base_ms + sample.running_ms;
+        let offset_ms = sample.wall_ms.saturating_sub(now_ms);
+        if sample.wall_ms >= MIN_VALID_WALL_MS && offset_ms.abs_diff(self.offset_ms) > JUMP_THRESHOLD_MS.unsigned_abs()
         {
             self.offset_ms = offset_ms;
         }
@@ -129,23 +129,23 @@ mod tests {
 
     impl SimulatedHost {
         fn new(wall_ms: i64) -> Self {
-            let mut new = Self {
+            let mut host = Self {
                 wall_ms,
                 running_ms: 7,
                 stored: BacklogTimeCheckpoint { reached_ms: 0, offset_ms: 0 },
                 clock: None,
             };
-            new.start();
-            new
+            host.start();
+            host
         }
 
-        fn reading(&self) -> TimeSample {
+        fn sample(&self) -> TimeSample {
             TimeSample { wall_ms: self.wall_ms, running_ms: self.running_ms }
         }
 
         fn start(&mut self) {
             self.running_ms = 3;
-            self.clock = Some(BacklogClock::start(self.reading(), self.stored));
+            self.clock = Some(BacklogClock::start(self.sample(), self.stored));
         }
 
         fn advance(&mut self, ms: i64) {
@@ -155,9 +155,9 @@ mod tests {
 
         /// Returns the backlog time and stores it, as a commit would.
         fn now(&mut self) -> i64 {
-            let reading = self.reading();
+            let sample = self.sample();
             let clock = self.clock.as_mut().expect("the clock was started");
-            let now_ms = clock.now(reading);
+            let now_ms = clock.now(sample);
             if let Some(checkpoint) = clock.checkpoint_due(now_ms, true) {
                 clock.record_checkpoint(checkpoint);
                 self.stored = checkpoint;
@@ -170,30 +170,30 @@ mod tests {
 
     #[test]
     fn follows_a_correct_clock_across_restarts() {
-        let mut site = SimulatedHost::new(NOW);
-        assert_eq!(site.now(), NOW);
-        site.advance(HOUR);
-        assert_eq!(site.now(), NOW + HOUR);
-        site.advance(HOUR);
-        site.start();
-        assert_eq!(site.now(), NOW + 2 * HOUR, "downtime counts");
+        let mut host = SimulatedHost::new(NOW);
+        assert_eq!(host.now(), NOW);
+        host.advance(HOUR);
+        assert_eq!(host.now(), NOW + HOUR);
+        host.advance(HOUR);
+        host.start();
+        assert_eq!(host.now(), NOW + 2 * HOUR, "downtime counts");
     }
 
     #[test]
     fn ignores_jumps_in_both_directions_across_restarts() {
         for jump in [10 * YEAR, -10 * YEAR, 2 * HOUR, JUMP_THRESHOLD_MS + 1] {
             for restarts in 0..8 {
-                let mut site = SimulatedHost::new(NOW);
-                let mut expected = site.now();
-                for (step, by) in [jump, -jump, 0].into_iter().enumerate() {
-                    site.wall_ms += by;
-                    site.advance(HOUR);
+                let mut host = SimulatedHost::new(NOW);
+                let mut expected = host.now();
+                for (step, step_jump) in [jump, -jump, 0].into_iter().enumerate() {
+                    host.wall_ms += step_jump;
+                    host.advance(HOUR);
                     expected += HOUR;
-                    assert_eq!(site.now(), expected, "jump {jump}, step {step}");
-                    let wall_ms = site.clock.as_ref().map(|clock| clock.to_wall_ms(expected));
-                    assert_eq!(wall_ms, (site.wall_ms >= MIN_VALID_WALL_MS).then_some(site.wall_ms).or(wall_ms));
+                    assert_eq!(host.now(), expected, "jump {jump}, step {step}");
+                    let wall_ms = host.clock.as_ref().map(|clock| clock.to_wall_ms(expected));
+                    assert_eq!(wall_ms, (host.wall_ms >= MIN_VALID_WALL_MS).then_some(host.wall_ms).or(wall_ms));
                     if restarts >> step & 1 == 1 {
-                        site.start();
+                        host.start();
                     }
                 }
             }
@@ -202,46 +202,46 @@ mod tests {
 
     #[test]
     fn never_goes_backwards_after_a_restart() {
-        let mut site = SimulatedHost::new(NOW);
-        site.now();
-        site.wall_ms -= YEAR;
-        site.start();
-        assert_eq!(site.now(), NOW);
-        site.advance(HOUR);
-        site.start();
-        assert_eq!(site.now(), NOW + HOUR, "time continues from there");
+        let mut host = SimulatedHost::new(NOW);
+        host.now();
+        host.wall_ms -= YEAR;
+        host.start();
+        assert_eq!(host.now(), NOW);
+        host.advance(HOUR);
+        host.start();
+        assert_eq!(host.now(), NOW + HOUR, "time continues from there");
     }
 
     #[test]
     fn ignores_a_clock_that_restarts_in_1970() {
-        let mut site = SimulatedHost::new(NOW);
-        site.now();
+        let mut host = SimulatedHost::new(NOW);
+        host.now();
         for _ in 0..3 {
-            site.wall_ms = 0;
-            site.start();
-            site.advance(HOUR);
-            site.now();
+            host.wall_ms = 0;
+            host.start();
+            host.advance(HOUR);
+            host.now();
         }
-        assert_eq!(site.now(), NOW + 3 * HOUR, "messages still age");
-        assert_eq!(site.stored.offset_ms, 0);
+        assert_eq!(host.now(), NOW + 3 * HOUR, "messages still age");
+        assert_eq!(host.stored.offset_ms, 0);
         // The clock is set during the downtime. The fifty years since 1970 must not count as a jump.
-        site.wall_ms = NOW + 5 * HOUR;
-        site.start();
-        assert_eq!(site.now(), NOW + 5 * HOUR);
+        host.wall_ms = NOW + 5 * HOUR;
+        host.start();
+        assert_eq!(host.now(), NOW + 5 * HOUR);
     }
 
     #[test]
     fn small_corrections_do_not_accumulate() {
-        let mut site = SimulatedHost::new(NOW);
-        site.now();
+        let mut host = SimulatedHost::new(NOW);
+        host.now();
         for _ in 0..100 {
-            site.wall_ms += 1_000;
-            site.advance(HOUR);
-            site.now();
+            host.wall_ms += 1_000;
+            host.advance(HOUR);
+            host.now();
         }
-        assert_eq!(site.now(), NOW + 100 * HOUR);
-        site.start();
-        assert!((NOW + 100 * HOUR..=NOW + 100 * HOUR + JUMP_THRESHOLD_MS).contains(&site.now()));
+        assert_eq!(host.now(), NOW + 100 * HOUR);
+        host.start();
+        assert!((NOW + 100 * HOUR..=NOW + 100 * HOUR + JUMP_THRESHOLD_MS).contains(&host.now()));
     }
 
     #[test]

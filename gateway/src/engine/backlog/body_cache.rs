@@ -16,7 +16,7 @@ const ENTRY_BYTES: usize = size_of::<(u64, Option<Bytes>)>();
 /// Reads bodies by message id. Consumers that keep up are served from memory.
 #[derive(Clone)]
 pub struct BodyCache {
-    tail: Arc<Mutex<CachedBodies>>,
+    cache: Arc<Mutex<CachedBodies>>,
     readers: SqlitePool,
 }
 
@@ -26,46 +26,46 @@ struct CachedBodies {
     bytes: usize,
     max_bytes: usize,
     /// Messages below this id may exist only on disk.
-    floor: u64,
+    lowest_cached_id: u64,
 }
 
 impl BodyCache {
     /// Caches at most `cache_bytes`. `lowest_cached_id` is the id of the next message.
     #[must_use]
-    pub fn new(readers: SqlitePool, tail_bytes: usize, floor: u64) -> Self {
-        let tail = CachedBodies { bodies: IdMap::new(), bytes: 0, max_bytes: tail_bytes, floor };
-        Self { tail: Arc::new(Mutex::new(tail)), readers }
+    pub fn new(readers: SqlitePool, cache_bytes: usize, lowest_cached_id: u64) -> Self {
+        let cache = CachedBodies { bodies: IdMap::new(), bytes: 0, max_bytes: cache_bytes, lowest_cached_id };
+        Self { cache: Arc::new(Mutex::new(cache)), readers }
     }
 
     /// Caches newly committed bodies. Call this before consumers are notified.
     pub(super) fn push(&self, bodies: impl Iterator<Item = (u64, Bytes)>) {
-        let mut tail = self.tail.lock();
+        let mut cache = self.cache.lock();
         for (id, body) in bodies {
-            tail.bytes += ENTRY_BYTES + body.len();
-            tail.bodies.insert(id, Some(body));
+            cache.bytes += ENTRY_BYTES + body.len();
+            cache.bodies.insert(id, Some(body));
         }
-        tail.trim();
+        cache.trim();
     }
 
     /// Frees the bodies of deleted messages, so that new ones can reuse the memory while it is still in the CPU cache.
     pub(super) fn remove(&self, ids: &[u64]) {
-        let mut tail = self.tail.lock();
+        let mut cache = self.cache.lock();
         for id in ids {
-            let body = tail.bodies.get_mut(*id).and_then(Option::take);
-            tail.bytes -= body.map_or(0, |body| body.len());
+            let body = cache.bodies.get_mut(*id).and_then(Option::take);
+            cache.bytes -= body.map_or(0, |body| body.len());
         }
-        tail.trim();
+        cache.trim();
     }
 
     /// Returns the bodies of `ids`, which must be ascending. Deleted messages are omitted.
     pub async fn read(&self, ids: &[u64]) -> Result<Vec<(u64, Bytes)>, StoreError> {
-        let Some(&first) = ids.first() else { return Ok(Vec::new()) };
-        if let Some(bodies) = self.read_cached(first, ids) {
+        let Some(&first_id) = ids.first() else { return Ok(Vec::new()) };
+        if let Some(bodies) = self.read_cached(first_id, ids) {
             return Ok(bodies);
         }
-        let list = serde_json::to_string(ids).expect("invariant: numbers always serialize");
+        let ids_json = serde_json::to_string(ids).expect("invariant: numbers always serialize");
         let rows = sqlx::query("SELECT id, body FROM msg WHERE id IN (SELECT value FROM json_each(?)) ORDER BY id")
-            .bind(list)
+            .bind(ids_json)
             .fetch_all(&self.readers)
             .await?;
         rows.into_iter()
@@ -77,23 +77,23 @@ impl BodyCache {
     /// Returns the bodies and metadata of the held messages `ids`, which must be ascending. Deleted messages are
     /// omitted.
     pub async fn read_held(&self, ids: &[u64]) -> Result<Vec<(u64, Bytes, HeldMetadata)>, StoreError> {
-        let list = serde_json::to_string(ids).expect("invariant: numbers always serialize");
+        let ids_json = serde_json::to_string(ids).expect("invariant: numbers always serialize");
         let sql = "SELECT id, body, held FROM msg
                    WHERE id IN (SELECT value FROM json_each(?)) AND held IS NOT NULL ORDER BY id";
-        let rows: Vec<(i64, Vec<u8>, String)> = sqlx::query_as(sql).bind(list).fetch_all(&self.readers).await?;
-        let row = |(id, body, held): (i64, Vec<u8>, String)| {
+        let rows: Vec<(i64, Vec<u8>, String)> = sqlx::query_as(sql).bind(ids_json).fetch_all(&self.readers).await?;
+        let parse_row = |(id, body, held): (i64, Vec<u8>, String)| {
             let held = serde_json::from_str(&held).map_err(|error| StoreError::Database(error.into()))?;
             Ok((id.cast_unsigned(), body.into(), held))
         };
-        rows.into_iter().map(row).collect()
+        rows.into_iter().map(parse_row).collect()
     }
 
-    fn read_cached(&self, first: u64, ids: &[u64]) -> Option<Vec<(u64, Bytes)>> {
-        let tail = self.tail.lock();
-        if first < tail.floor {
+    fn read_cached(&self, first_id: u64, ids: &[u64]) -> Option<Vec<(u64, Bytes)>> {
+        let cache = self.cache.lock();
+        if first_id < cache.lowest_cached_id {
             return None;
         }
-        Some(ids.iter().filter_map(|id| Some((*id, tail.bodies.get(*id)?.clone()?))).collect())
+        Some(ids.iter().filter_map(|id| Some((*id, cache.bodies.get(*id)?.clone()?))).collect())
     }
 }
 
@@ -105,7 +105,7 @@ impl CachedBodies {
         {
             self.bytes -= ENTRY_BYTES + body.as_ref().map_or(0, Bytes::len);
             self.bodies.remove(id);
-            self.floor = id + 1;
+            self.lowest_cached_id = id + 1;
         }
     }
 }
@@ -129,6 +129,6 @@ mod tests {
         assert_eq!(bodies.read_cached(1, &[1, 2, 99]), Some(vec![(1, body.clone())]));
         (100..1000).for_each(push_and_remove);
         assert_eq!(bodies.read_cached(1, &[1]), None, "entries of deleted messages also take space");
-        assert_eq!(bodies.tail.lock().bytes, 0);
+        assert_eq!(bodies.cache.lock().bytes, 0);
     }
 }

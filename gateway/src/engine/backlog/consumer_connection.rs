@@ -38,7 +38,7 @@ pub struct ConsumerConnection {
     pub(super) member: MemberId,
     pub(super) unsubscribed: CancellationToken,
     pub(super) topics: TopicRegistry,
-    pub(super) newest: watch::Receiver<u64>,
+    pub(super) newest_id: watch::Receiver<u64>,
     pub(super) group_changed: watch::Receiver<()>,
 }
 
@@ -54,8 +54,11 @@ impl ConsumerConnection {
         let TopicLog { entries, consumers, .. } = &mut *log;
         let ConsumerState { cursor, gaps, connected, .. } = consumers.get_mut(&request.consumer)?;
         let connected = connected.get_or_insert_with(|| {
-            let holes =
-                cursor.holes.iter().filter_map(|id| position(entries, *id)).map(|at| entries[at].to_message_ref());
+            let holes = cursor
+                .holes
+                .iter()
+                .filter_map(|id| position(entries, *id))
+                .map(|index| entries[index].to_message_ref());
             ConnectedGroup {
                 group: ConsumerGroup::new(request.kind, limits, cursor.hi, holes),
                 pending_gaps: gaps.newest_first().collect(),
@@ -71,7 +74,7 @@ impl ConsumerConnection {
                 member,
                 unsubscribed: connected.unsubscribed.clone(),
                 topics: topics.clone(),
-                newest: topic.newest.subscribe(),
+                newest_id: topic.newest_id.subscribe(),
                 group_changed: connected.group_changed.subscribe(),
             }
         }))
@@ -85,7 +88,7 @@ impl ConsumerConnection {
 
     /// The consumer's name.
     #[must_use]
-    pub fn consumer(&self) -> &str {
+    pub fn consumer_name(&self) -> &str {
         &self.consumer
     }
 
@@ -102,18 +105,18 @@ impl ConsumerConnection {
         let mut log = self.topic.log();
         let TopicLog { entries, consumers, delivered, .. } = &mut *log;
         let Some((connected, stats, gaps)) = self.connected_state(consumers) else { return Vec::new() };
-        let list = |next| {
+        let messages_from = |next| {
             let start = entries.partition_point(|entry| entry.id < next);
             entries.range(start..).map(TopicEntry::to_message_ref)
         };
-        let mut claimed = connected.claim(self.member, max_messages, max_bytes, list);
+        let mut claimed = connected.claim(self.member, max_messages, max_bytes, messages_from);
         let redelivered = claimed.iter().filter(|id| stats.returned.remove(id)).count() as u64;
         stats.delivered += claimed.len() as u64;
         stats.redelivered += redelivered;
         delivered.add(claimed.len() as u64, Instant::now());
         counters().messages_delivered.increment(claimed.len() as u64);
         counters().messages_redelivered.increment(redelivered);
-        gaps.mark(&mut claimed);
+        gaps.flag_gaps(&mut claimed);
         claimed
     }
 
@@ -123,10 +126,11 @@ impl ConsumerConnection {
         if ids.iter().any(|id| is_gap(*id)) {
             return self.read_with_gaps(ids, bodies).await;
         }
-        let found = if self.topic.key.non_persistent { self.read_volatile(ids) } else { bodies.read(ids).await? };
+        let found =
+            if self.topic.key.non_persistent { self.read_non_persistent(ids) } else { bodies.read(ids).await? };
         if found.len() < ids.len() {
-            let gone = ids.iter().filter(|id| found.binary_search_by_key(*id, |(id, _)| *id).is_err());
-            let lost = self.settle(gone.copied().collect(), |_, _| ()).len() as u64;
+            let deleted = ids.iter().filter(|id| found.binary_search_by_key(*id, |(id, _)| *id).is_err());
+            let lost = self.remove_in_flight(deleted.copied().collect(), |_, _| ()).len() as u64;
             // For a persistent topic, the commit that deleted the messages has counted the loss.
             if self.topic.key.non_persistent {
                 count_lost(lost);
@@ -150,9 +154,9 @@ impl ConsumerConnection {
         Ok(found)
     }
 
-    pub(super) fn read_volatile(&self, ids: &[u64]) -> Vec<(u64, Bytes)> {
+    pub(super) fn read_non_persistent(&self, ids: &[u64]) -> Vec<(u64, Bytes)> {
         let log = self.topic.log();
-        ids.iter().filter_map(|id| Some((*id, log.volatile_bodies.get(log.position(*id)?)?.clone()))).collect()
+        ids.iter().filter_map(|id| Some((*id, log.non_persistent_bodies.get(log.position(*id)?)?.clone()))).collect()
     }
 
     /// Whether message `id` is in flight on this connection. False once the topic has dropped the message.
@@ -171,10 +175,10 @@ impl ConsumerConnection {
 
     /// Acknowledges messages in memory. Returns those that were in flight on this connection.
     pub fn acknowledge_all(&self, ids: Vec<u64>) -> Vec<u64> {
-        self.settle(ids, |stats, acknowledged| {
+        self.remove_in_flight(ids, |stats, acknowledged| {
             stats.acknowledged.add(acknowledged, Instant::now());
             counters().messages_acknowledged.increment(acknowledged);
-            stats.acknowledged_ms = Some(self.topics.wall_ms());
+            stats.last_ack_ms = Some(self.topics.wall_ms());
             stats.oversized_bytes = None;
         })
     }
@@ -187,7 +191,11 @@ impl ConsumerConnection {
         }
     }
 
-    pub(super) fn settle(&self, mut ids: Vec<u64>, count: impl FnOnce(&mut DeliveryStats, u64)) -> Vec<u64> {
+    pub(super) fn remove_in_flight(
+        &self,
+        mut ids: Vec<u64>,
+        update_stats: impl FnOnce(&mut DeliveryStats, u64),
+    ) -> Vec<u64> {
         let mut log = self.topic.log();
         let Some((connected, stats, gaps)) = self.connected_state(&mut log.consumers) else { return Vec::new() };
         let mut group_changed = false;
@@ -207,7 +215,7 @@ impl ConsumerConnection {
             connected.group_changed.send_replace(());
         }
         if !ids.is_empty() {
-            count(stats, ids.len() as u64);
+            update_stats(stats, ids.len() as u64);
         }
         ids
     }
@@ -215,7 +223,7 @@ impl ConsumerConnection {
     /// Waits until there may be new messages to claim. Returns false if there will never be any.
     pub async fn changed(&mut self) -> bool {
         tokio::select! {
-            changed = self.newest.changed() => changed.is_ok(),
+            changed = self.newest_id.changed() => changed.is_ok(),
             changed = self.group_changed.changed() => changed.is_ok(),
         }
     }
@@ -233,7 +241,7 @@ impl ConsumerConnection {
 impl Drop for ConsumerConnection {
     fn drop(&mut self) {
         // Lock the topic map, so that no client connects to a non-persistent topic while its last consumer removes it.
-        let mut topics = self.topics.0.list.write();
+        let mut topics = self.topics.0.topics.write();
         let mut log = self.topic.log();
         if self.unsubscribed.is_cancelled() {
             return;
@@ -247,7 +255,7 @@ impl Drop for ConsumerConnection {
             return;
         }
         let first_unacknowledged =
-            connected.group.open_messages().map(|listed| listed.id).next().unwrap_or(connected.group.next());
+            connected.group.open_messages().map(|message| message.id).next().unwrap_or(connected.group.next_id());
         consumer.connected = None;
         if self.topic.key.non_persistent {
             log.leave(&self.consumer, first_unacknowledged);

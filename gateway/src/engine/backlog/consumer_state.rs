@@ -34,7 +34,7 @@ pub(super) struct DeliveryStats {
     pub(super) redelivered: u64,
     pub(super) acknowledged: RateMeter,
     /// Time of the last acknowledgement, in ms since the epoch.
-    pub(super) acknowledged_ms: Option<i64>,
+    pub(super) last_ack_ms: Option<i64>,
     /// Set when a client closes its connection because a message is too large: the size of the largest message on that
     /// connection. The next acknowledgement clears it.
     pub(super) oversized_bytes: Option<u64>,
@@ -59,25 +59,25 @@ impl ConnectedGroup {
         member: MemberId,
         max_messages: usize,
         max_bytes: usize,
-        list: impl FnOnce(u64) -> I,
+        messages_from: impl FnOnce(u64) -> I,
     ) -> Vec<u64>
     where
         I: Iterator<Item = MessageRef>,
     {
         let Self { group, pending_gaps, .. } = self;
         // These gaps are older than the cursor, or the group has skipped past them because later messages expired.
-        while let Some(&id) = pending_gaps.first().filter(|id| **id < group.next()) {
+        while let Some(&id) = pending_gaps.first().filter(|id| **id < group.next_id()) {
             pending_gaps.remove(&id);
             group.offer(gap_messages::message_ref(id));
         }
         let mut gaps = pending_gaps.iter().copied().peekable();
-        let mut messages = list(group.next()).peekable();
+        let mut messages = messages_from(group.next_id()).peekable();
         let merged = std::iter::from_fn(move || {
             let gap = gaps.next_if(|gap| messages.peek().is_none_or(|message| *gap < message.id));
             gap.map(gap_messages::message_ref).or_else(|| messages.next())
         });
         let claimed = group.claim(member, max_messages, max_bytes, |_| merged);
-        pending_gaps.retain(|id| *id >= group.next());
+        pending_gaps.retain(|id| *id >= group.next_id());
         claimed
     }
 
@@ -94,7 +94,7 @@ impl ConsumerState {
             delivered: 0,
             redelivered: 0,
             acknowledged: RateMeter::new(Instant::now()),
-            acknowledged_ms: None,
+            last_ack_ms: None,
             oversized_bytes: None,
             returned: BTreeSet::new(),
         };
@@ -131,7 +131,7 @@ impl ConsumerState {
             let is_new = |id| !self.gaps.contains(id) || withdrawn == Some(id);
             connected.pending_gaps.retain(|id| gaps.contains(*id));
             for id in gaps.newest_first().filter(|id| is_new(*id)) {
-                if id < connected.group.next() {
+                if id < connected.group.next_id() {
                     connected.group.offer(gap_messages::message_ref(id));
                 } else {
                     connected.pending_gaps.insert(id);

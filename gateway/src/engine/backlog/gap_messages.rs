@@ -81,7 +81,7 @@ impl Gaps {
     }
 
     /// Sets the gap flag on those claimed `ids` that are gaps.
-    pub(super) fn mark(&self, ids: &mut [u64]) {
+    pub(super) fn flag_gaps(&self, ids: &mut [u64]) {
         if !self.0.is_empty() {
             ids.iter_mut().filter(|id| self.contains(**id)).for_each(|id| *id |= GAP_FLAG);
         }
@@ -95,14 +95,14 @@ impl Gaps {
 
     /// Removes the gaps among `ids` from both `self` and `ids`. Returns true if `self` had any of them.
     pub(super) fn acknowledge(&mut self, ids: &mut Vec<u64>) -> bool {
-        let before = self.0.len();
+        let previous_len = self.0.len();
         ids.retain(|id| {
             if is_gap(*id) {
                 self.0.remove(&message_id(*id));
             }
             !is_gap(*id)
         });
-        self.0.len() < before
+        self.0.len() < previous_len
     }
 
     pub(super) fn newest_first(&self) -> impl Iterator<Item = u64> + '_ {
@@ -111,8 +111,8 @@ impl Gaps {
 
     /// Adds a gap, merging it with the one at `merge_with`. The result has the higher of the two ids.
     pub(super) fn add(&mut self, id: u64, gap: Gap, merge_with: Option<u64>) {
-        let before = merge_with.and_then(|before| self.0.remove_entry(&before));
-        let (id, gap) = before.map_or((id, gap), |(before_id, before)| (before_id.max(id), before.merge(gap)));
+        let older = merge_with.and_then(|older| self.0.remove_entry(&older));
+        let (id, gap) = older.map_or((id, gap), |(older_id, older)| (older_id.max(id), older.merge(gap)));
         self.0.insert(id, gap);
     }
 
@@ -137,10 +137,10 @@ impl GapRows {
     /// Records the difference between a consumer's old and new gaps.
     pub(super) fn add(&mut self, consumer: i64, before: &Gaps, after: &Gaps) {
         self.deleted.extend(before.new_since(after).map(|(id, _)| (consumer, id)));
-        let row = |(id, Gap { reason, missed, first_ms, last_ms })| {
+        let to_row = |(id, Gap { reason, missed, first_ms, last_ms })| {
             (consumer, id, reason.as_str(), missed, first_ms, last_ms)
         };
-        self.inserted.extend(after.new_since(before).map(row));
+        self.inserted.extend(after.new_since(before).map(to_row));
     }
 
     pub(super) fn into_statements(self) -> impl Iterator<Item = Statement> {
@@ -148,8 +148,8 @@ impl GapRows {
         let insert = "INSERT INTO gap(consumer, id, reason, missed, first, last)
                       SELECT value->>0, value->>1, value->>2, value->>3, value->>4, value->>5 FROM json_each(?)";
         let deleted = (!self.deleted.is_empty()).then(|| (delete, serde_json::to_string(&self.deleted)));
-        let new = (!self.inserted.is_empty()).then(|| (insert, serde_json::to_string(&self.inserted)));
-        [deleted, new].into_iter().flatten().map(|(sql, rows)| {
+        let inserted = (!self.inserted.is_empty()).then(|| (insert, serde_json::to_string(&self.inserted)));
+        [deleted, inserted].into_iter().flatten().map(|(sql, rows)| {
             let rows = rows.expect("invariant: numbers and strings always serialize");
             Statement { sql, values: vec![Value::Text(rows)] }
         })
@@ -157,17 +157,17 @@ impl GapRows {
 }
 
 /// Loads all gaps as (topic row id, consumer name, gap id, gap).
-pub(super) async fn load(writing: &mut WriteConnection) -> Result<Vec<(i64, String, u64, Gap)>, StoreError> {
+pub(super) async fn load(write_connection: &mut WriteConnection) -> Result<Vec<(i64, String, u64, Gap)>, StoreError> {
     let rows: Vec<(i64, String, i64, String, i64, i64, i64)> = sqlx::query_as(
         "SELECT topic, name, gap.id, reason, missed, first, last FROM gap JOIN consumer ON gap.consumer = consumer.id",
     )
-    .fetch_all(writing.connection())
+    .fetch_all(write_connection.connection())
     .await?;
-    let gap = |(topic, name, id, reason, missed, first_ms, last_ms): (_, _, i64, String, i64, _, _)| {
+    let parse_row = |(topic, name, id, reason, missed, first_ms, last_ms): (_, _, i64, String, i64, _, _)| {
         let reason = reason.parse().map_err(|error: &str| sqlx::Error::Decode(error.into()))?;
         Ok((topic, name, id.cast_unsigned(), Gap { reason, missed: missed.cast_unsigned(), first_ms, last_ms }))
     };
-    rows.into_iter().map(gap).collect()
+    rows.into_iter().map(parse_row).collect()
 }
 
 #[cfg(test)]
@@ -183,12 +183,12 @@ mod tests {
         let mut gaps = Gaps::default();
         gaps.add(7, gap(MissReason::Expired, 3, 1_630_672_141_664, 1_630_672_200_000), None);
         let mut ids = [6, 7];
-        gaps.mark(&mut ids);
+        gaps.flag_gaps(&mut ids);
         assert_eq!(ids.map(message_id), [6, 7]);
-        let encode_all = gaps.encode_all(&ids, &"t".into(), "sub");
-        assert_eq!(encode_all.len(), 1);
+        let encoded = gaps.encode_all(&ids, &"t".into(), "sub");
+        assert_eq!(encoded.len(), 1);
         assert_eq!(
-            encode_all[0],
+            encoded[0],
             (
                 ids[1],
                 Bytes::from_static(

@@ -48,7 +48,7 @@ pub(super) struct HeldQueues {
     by_queue: BTreeSet<(Slot, u64)>,
     by_subscription: BTreeSet<(u64, u64)>,
     /// For each queue, the subscription of its oldest message.
-    leaders: BTreeSet<(u64, Slot)>,
+    queue_heads: BTreeSet<(u64, Slot)>,
     totals_by_subscription: BTreeMap<u64, HeldTotals>,
 }
 
@@ -86,7 +86,7 @@ impl HeldQueues {
     pub(super) fn push(&mut self, entry: HeldEntry) {
         let HeldEntry { id, subscription, len, slot } = entry;
         if !self.has_queue(slot) {
-            self.leaders.insert((subscription, slot));
+            self.queue_heads.insert((subscription, slot));
         }
         self.by_queue.insert((slot, id));
         self.by_subscription.insert((subscription, id));
@@ -117,8 +117,8 @@ impl HeldQueues {
 
     /// Removes those of `ids` that are present. Returns their number and total size.
     pub(super) fn remove(&mut self, ids: impl IntoIterator<Item = u64>) -> (u64, u64) {
-        let gone = ids.into_iter().filter_map(|id| self.take(id));
-        gone.fold((0, 0), |(messages, bytes), len| (messages + 1, bytes + u64::from(len)))
+        let removed = ids.into_iter().filter_map(|id| self.take(id));
+        removed.fold((0, 0), |(messages, bytes), len| (messages + 1, bytes + u64::from(len)))
     }
 
     /// Removes a message and returns its length.
@@ -128,8 +128,8 @@ impl HeldQueues {
         self.by_subscription.remove(&(subscription, id));
         let next = self.first_in(slot, 0);
         if next.is_none_or(|next| next > id) {
-            self.leaders.remove(&(subscription, slot));
-            self.leaders.extend(next.and_then(|next| self.get(next)).map(|next| (next.subscription, slot)));
+            self.queue_heads.remove(&(subscription, slot));
+            self.queue_heads.extend(next.and_then(|next| self.get(next)).map(|next| (next.subscription, slot)));
         }
         let oldest = self.ids_by_subscription(subscription).next();
         match (self.totals_by_subscription.get_mut(&subscription), oldest) {
@@ -150,7 +150,7 @@ impl HeldQueues {
 
     /// The queues whose oldest message belongs to `subscription`.
     pub(super) fn queues_led_by(&self, subscription: u64) -> impl Iterator<Item = Slot> {
-        self.leaders.range((subscription, Slot::MIN)..=(subscription, Slot::MAX)).map(|(_, slot)| *slot)
+        self.queue_heads.range((subscription, Slot::MIN)..=(subscription, Slot::MAX)).map(|(_, slot)| *slot)
     }
 
     /// The subscriptions that have held messages.
@@ -199,11 +199,11 @@ impl HeldQueues {
 
     /// The messages that consumers miss if those in `from..below` are dropped, or `None` if there are none. The byte
     /// count is 0, because held messages are not in any consumer's backlog.
-    pub(super) fn missed(&self, from: u64, below: u64, reason: MissReason) -> Option<MissedMessages> {
-        let mut gone = self.entries.range(from..below.max(from)).map(|(id, _)| *id);
-        let first = gone.next()?;
-        let (more, last) = gone.fold((0, first), |(more, _), id| (more + 1, id));
-        Some(MissedMessages { reason, messages: 1 + more, bytes: 0, first, last })
+    pub(super) fn missed_between(&self, from: u64, below: u64, reason: MissReason) -> Option<MissedMessages> {
+        let mut dropped = self.entries.range(from..below.max(from)).map(|(id, _)| *id);
+        let first_id = dropped.next()?;
+        let (later_count, last_id) = dropped.fold((0, first_id), |(later_count, _), id| (later_count + 1, id));
+        Some(MissedMessages { reason, messages: 1 + later_count, bytes: 0, first_id, last_id })
     }
 }
 
@@ -218,8 +218,8 @@ mod tests {
 
     fn queues(entries: &[(u64, Slot)]) -> HeldQueues {
         let mut queues = HeldQueues::default();
-        for (at, (subscription, slot)) in entries.iter().enumerate() {
-            queues.push(HeldEntry { id: at as u64 + 1, subscription: *subscription, len: 10, slot: *slot });
+        for (index, (subscription, slot)) in entries.iter().enumerate() {
+            queues.push(HeldEntry { id: index as u64 + 1, subscription: *subscription, len: 10, slot: *slot });
         }
         queues
     }
@@ -251,11 +251,11 @@ mod tests {
     #[test]
     fn release_scales_to_4000_subscriptions() {
         const SUBSCRIPTIONS: u64 = 4_000;
-        const EACH: u64 = 10;
+        const MESSAGES_PER_SUBSCRIPTION: u64 = 10;
         let started = Instant::now();
         let mut queues = HeldQueues::default();
-        for id in 0..SUBSCRIPTIONS * EACH {
-            let subscription = id / EACH;
+        for id in 0..SUBSCRIPTIONS * MESSAGES_PER_SUBSCRIPTION {
+            let subscription = id / MESSAGES_PER_SUBSCRIPTION;
             queues.push(HeldEntry { id, subscription, len: 10, slot: subscription as Slot });
         }
         for leader in 0..SUBSCRIPTIONS {
@@ -284,16 +284,19 @@ mod tests {
             prop_assert!((0..QUEUES).all(|slot| queues.has_queue(slot) == heads.iter().any(|head| head.slot == slot)));
             let (mut totals_by_subscription, mut subscriptions) = (BTreeMap::new(), Vec::new());
             for subscription in 0..SUBSCRIPTIONS {
-                let own = ids(&|entry| entry.subscription == subscription);
-                let led = heads.iter().filter(|head| head.subscription == subscription).map(|head| head.slot);
-                let led: Vec<Slot> = led.collect();
-                prop_assert_eq!(queues.ids_by_subscription(subscription).collect::<Vec<_>>(), &own[..]);
-                prop_assert_eq!(queues.queues_led_by(subscription).collect::<Vec<_>>(), &led[..]);
-                let Some(oldest) = own.first() else { continue };
-                let bytes = own.iter().filter_map(|id| queues.get(*id)).map(|entry| u64::from(entry.len)).sum();
-                totals_by_subscription
-                    .insert(subscription, HeldTotals { messages: own.len() as u64, bytes, oldest: *oldest });
-                subscriptions.push(HoldingSubscription { subscription, leads_a_queue: !led.is_empty() });
+                let subscription_ids = ids(&|entry| entry.subscription == subscription);
+                let led_slots = heads.iter().filter(|head| head.subscription == subscription).map(|head| head.slot);
+                let led_slots: Vec<Slot> = led_slots.collect();
+                prop_assert_eq!(queues.ids_by_subscription(subscription).collect::<Vec<_>>(), &subscription_ids[..]);
+                prop_assert_eq!(queues.queues_led_by(subscription).collect::<Vec<_>>(), &led_slots[..]);
+                let Some(oldest) = subscription_ids.first() else { continue };
+                let bytes =
+                    subscription_ids.iter().filter_map(|id| queues.get(*id)).map(|entry| u64::from(entry.len)).sum();
+                totals_by_subscription.insert(
+                    subscription,
+                    HeldTotals { messages: subscription_ids.len() as u64, bytes, oldest: *oldest },
+                );
+                subscriptions.push(HoldingSubscription { subscription, leads_a_queue: !led_slots.is_empty() });
             }
             prop_assert_eq!(queues.totals_by_subscription(), &totals_by_subscription);
             prop_assert_eq!(queues.subscriptions(), subscriptions);
@@ -319,14 +322,14 @@ mod tests {
         /// Removes arbitrary messages, as a release does. Some of the ids may not exist.
         Remove(Vec<u64>),
         /// Removes the oldest messages, as expiry does.
-        Cut(u8),
+        RemoveOldest(u8),
     }
 
     fn step() -> impl Strategy<Value = QueueStep> {
         prop_oneof![
-            4 => (0..SUBSCRIPTIONS, 0..QUEUES, 1..50u32).prop_map(|(by, slot, len)| QueueStep::Push(by, slot, len)),
+            4 => (0..SUBSCRIPTIONS, 0..QUEUES, 1..50u32).prop_map(|(subscription, slot, len)| QueueStep::Push(subscription, slot, len)),
             1 => proptest::collection::vec(0..80u64, 0..8).prop_map(QueueStep::Remove),
-            1 => (0..4u8).prop_map(QueueStep::Cut),
+            1 => (0..4u8).prop_map(QueueStep::RemoveOldest),
         ]
     }
 
@@ -339,7 +342,7 @@ mod tests {
         ) {
             let (mut queues, mut model) = (HeldQueues::default(), NaiveModel::default());
             for (id, step) in (1..).zip(steps) {
-                let gone = match step {
+                let removed_ids = match step {
                     QueueStep::Push(subscription, slot, len) => {
                         let entry = HeldEntry { id, subscription, len, slot };
                         queues.push(entry);
@@ -347,12 +350,12 @@ mod tests {
                         Vec::new()
                     }
                     QueueStep::Remove(ids) => ids,
-                    QueueStep::Cut(eighths) => queues.ids_below(id * u64::from(eighths) / 8),
+                    QueueStep::RemoveOldest(eighths) => queues.ids_below(id * u64::from(eighths) / 8),
                 };
-                let (gone, left): (Vec<_>, Vec<_>) = model.0.into_iter().partition(|entry| gone.contains(&entry.id));
+                let (gone, remaining): (Vec<_>, Vec<_>) = model.0.into_iter().partition(|entry| removed_ids.contains(&entry.id));
                 let removed = (gone.len() as u64, gone.iter().map(|entry| u64::from(entry.len)).sum());
                 prop_assert_eq!(queues.remove(gone.iter().map(|entry| entry.id)), removed);
-                model.0 = left;
+                model.0 = remaining;
                 model.check(&queues, max_messages, bytes)?;
             }
         }
@@ -361,8 +364,9 @@ mod tests {
     #[test]
     fn dropped_messages_are_missed_once() {
         let queues = queues(&[(1, 7); 5]);
-        let missed =
-            |from, below| queues.missed(from, below, MissReason::Expired).map(|missed| (missed.messages, missed.last));
+        let missed = |from, below| {
+            queues.missed_between(from, below, MissReason::Expired).map(|missed| (missed.messages, missed.last_id))
+        };
         assert_eq!((missed(0, 3), missed(3, 5), missed(5, 3)), (Some((2, 2)), Some((2, 4)), None));
     }
 }

@@ -21,10 +21,10 @@ impl IdleTopics {
 
     pub(super) fn insert(&mut self, topic: Arc<Topic>, expires_ms: i64) {
         if self.0.len() >= MAX_IDLE_TOPICS
-            && let Some(first) =
+            && let Some(first_to_expire) =
                 self.0.iter().min_by_key(|(_, (expires_ms, _))| *expires_ms).map(|(key, _)| key.clone())
         {
-            self.0.remove(&first);
+            self.0.remove(&first_to_expire);
         }
         self.0.insert(topic.key().clone(), (expires_ms, topic));
     }
@@ -34,7 +34,7 @@ impl IdleTopics {
     }
 
     /// Removes the topics that have expired by `now_ms`, and returns the others.
-    pub(super) fn unexpired(&mut self, now_ms: i64) -> Vec<Arc<Topic>> {
+    pub(super) fn remove_expired(&mut self, now_ms: i64) -> Vec<Arc<Topic>> {
         self.0.retain(|_, (expires_ms, _)| *expires_ms > now_ms);
         self.0.values().map(|(_, topic)| topic.clone()).collect()
     }
@@ -51,15 +51,17 @@ mod tests {
             TopicPolicy { quota_bytes: 100, ttl_seconds: 10, on_full: OnFull::EvictOldest, gap_messages: false };
         let mut idle = IdleTopics::default();
         let keys: Vec<_> = (0..=MAX_IDLE_TOPICS)
-            .map(|at| Arc::new(TopicKey { tenant: "t".into(), name: at.to_string().into(), non_persistent: true }))
+            .map(|index| {
+                Arc::new(TopicKey { tenant: "t".into(), name: index.to_string().into(), non_persistent: true })
+            })
             .collect();
         for (key, expires_ms) in keys.iter().zip(1..) {
             idle.insert(Arc::new(Topic::new(0, key.clone(), policy)), expires_ms);
         }
         assert!(idle.get(&keys[0]).is_none(), "evicted at the limit");
         assert!(idle.get(&keys[1]).is_some());
-        assert_eq!(idle.unexpired(1).len(), MAX_IDLE_TOPICS);
-        assert_eq!(idle.unexpired(100).len(), 1, "only the newest is left");
+        assert_eq!(idle.remove_expired(1).len(), MAX_IDLE_TOPICS);
+        assert_eq!(idle.remove_expired(100).len(), 1, "only the newest is left");
         assert!(idle.remove(&keys[MAX_IDLE_TOPICS]).is_some());
         assert!(idle.get(&keys[MAX_IDLE_TOPICS]).is_none());
     }

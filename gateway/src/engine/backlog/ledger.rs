@@ -13,7 +13,7 @@ use super::missed_messages::MissReason;
 use super::quota_enforcement::{ReclaimError, StageError};
 use super::staged_batch::{AppendedMessage, ConsumerUpdate, StagedBatch};
 use super::topic::Topic;
-use super::topic_log::{TopicEntry, TopicLog, VOLATILE_ID_BITS, body_len};
+use super::topic_log::{NON_PERSISTENT_ID_BITS, TopicEntry, TopicLog, body_len};
 use super::topic_registry::TopicRegistry;
 use super::topic_settings::{OnFull, SettingsRegistry, SettingsScope, TopicPolicy, TopicSettings};
 use super::{
@@ -28,9 +28,9 @@ use crate::engine::consumer::{Cursor, GroupLimits, JoinError, Slot};
 use crate::store::{CursorRow, MessageRow, Statement, StoreError, Transaction, Value, WriteConnection, WriteEffect};
 
 /// Limit on unreferenced messages deleted per transaction, for example after a consumer unsubscribes.
-const GARBAGE_PER_COMMIT: usize = 1000;
+const MAX_GARBAGE_PER_COMMIT: usize = 1000;
 /// Limit on expired messages deleted per transaction.
-const EXPIRED_PER_COMMIT: usize = 1000;
+const MAX_EXPIRED_PER_COMMIT: usize = 1000;
 /// Interval between checks for expired messages.
 const SWEEP_INTERVAL_MS: i64 = 1_000;
 /// Messages per query in the startup scan.
@@ -43,7 +43,7 @@ pub struct Ledger {
     next_id: u64,
     /// The next message id for non-persistent topics. These ids start with a timestamp, because no counter is stored
     /// from which they could resume.
-    next_volatile_id: u64,
+    next_non_persistent_id: u64,
     /// Messages that lost their last reference outside a batch. Their rows are still to be deleted.
     garbage: Vec<u64>,
     /// Backlog time of the next check for expired messages.
@@ -60,36 +60,39 @@ pub struct BacklogLimits {
     /// Default time to live of a message.
     pub ttl_seconds: u64,
     /// Size of the body cache, which all topics share.
-    pub tail_bytes: usize,
+    pub cache_bytes: usize,
     /// Default quota of a non-persistent topic.
-    pub volatile_bytes: u64,
+    pub non_persistent_quota_bytes: u64,
 }
 
 impl Ledger {
     /// Loads the topics, the consumers and the ids of all stored messages.
     pub async fn load(
-        writing: &mut WriteConnection,
+        write_connection: &mut WriteConnection,
         readers: sqlx::SqlitePool,
         limits: BacklogLimits,
         clock: Clock,
     ) -> Result<Self, StoreError> {
-        let BacklogLimits { quota_bytes, ttl_seconds, volatile_bytes, .. } = limits;
+        let BacklogLimits { quota_bytes, ttl_seconds, non_persistent_quota_bytes, .. } = limits;
         let persistent = TopicPolicy { quota_bytes, ttl_seconds, on_full: OnFull::Reject, gap_messages: false };
-        let mut registry = SettingsRegistry::new(persistent, TopicPolicy { quota_bytes: volatile_bytes, ..persistent });
-        registry.load(writing).await?;
+        let mut registry =
+            SettingsRegistry::new(persistent, TopicPolicy { quota_bytes: non_persistent_quota_bytes, ..persistent });
+        registry.load(write_connection).await?;
         let topics = TopicRegistry::new(registry, clock);
-        let by_row = load_topics(writing, &topics).await?;
-        let mut highest = load_consumers(writing, &by_row).await?;
+        let topics_by_row_id = load_topics(write_connection, &topics).await?;
+        let mut next_id_floor = load_consumers(write_connection, &topics_by_row_id).await?;
         let mut garbage = Vec::new();
-        highest = highest.max(load_messages(writing, &topics, &by_row, &mut garbage).await?);
-        let floor: i64 =
-            sqlx::query_scalar("SELECT v FROM meta WHERE k = 'message_id'").fetch_one(writing.connection()).await?;
-        let next_id = highest.max(floor.cast_unsigned());
-        let bodies = BodyCache::new(readers, limits.tail_bytes, next_id);
-        let stored = BacklogTimeCheckpoint::load(writing).await?;
+        next_id_floor =
+            next_id_floor.max(load_messages(write_connection, &topics, &topics_by_row_id, &mut garbage).await?);
+        let stored_watermark: i64 = sqlx::query_scalar("SELECT v FROM meta WHERE k = 'message_id'")
+            .fetch_one(write_connection.connection())
+            .await?;
+        let next_id = next_id_floor.max(stored_watermark.cast_unsigned());
+        let bodies = BodyCache::new(readers, limits.cache_bytes, next_id);
+        let stored = BacklogTimeCheckpoint::load(write_connection).await?;
         let reached_ms = stored.reached_ms.max(topics.times().newest_ms());
         topics.restore_clock(BacklogTimeCheckpoint { reached_ms, ..stored });
-        Ok(Self { bodies, topics, next_id, next_volatile_id: 0, garbage, next_sweep_ms: 0, may_expire: true })
+        Ok(Self { bodies, topics, next_id, next_non_persistent_id: 0, garbage, next_sweep_ms: 0, may_expire: true })
     }
 
     /// Returns a handle to the topics, for readers.
@@ -107,8 +110,8 @@ impl Ledger {
     /// Starts a batch. It deletes some of the garbage and is otherwise empty.
     pub fn stage(&mut self) -> StagedBatch {
         let now_ms = self.topics.now_ms();
-        self.next_volatile_id = self.next_volatile_id.max(now_ms.cast_unsigned() << VOLATILE_ID_BITS);
-        let garbage = self.garbage.split_off(self.garbage.len().saturating_sub(GARBAGE_PER_COMMIT));
+        self.next_non_persistent_id = self.next_non_persistent_id.max(now_ms.cast_unsigned() << NON_PERSISTENT_ID_BITS);
+        let garbage = self.garbage.split_off(self.garbage.len().saturating_sub(MAX_GARBAGE_PER_COMMIT));
         let transaction =
             Transaction { effect: WriteEffect::Bookkeeping, now_ms, freed: garbage.clone(), ..Transaction::default() };
         StagedBatch { transaction, garbage, ..StagedBatch::default() }
@@ -134,11 +137,11 @@ impl Ledger {
     pub fn append(
         &self,
         staged: &mut StagedBatch,
-        records: &[TopicMessage],
+        messages: &[TopicMessage],
         skip_full: bool,
     ) -> Result<(), StageError> {
         // Fast path without allocations: most requests have a single message that fits.
-        if let [TopicMessage { topic, slot, body, held, .. }] = records
+        if let [TopicMessage { topic, slot, body, held, .. }] = messages
             && !topic.non_persistent
             && let Some(topic) = self.topics.get(topic)
             && quota_enforcement::fits_quota(&topic.log(), staged.topic_updates.get(&topic.id), body.len() as u64)
@@ -147,17 +150,17 @@ impl Ledger {
             return Ok(());
         }
         let targets =
-            records.iter().filter_map(|record| Some((self.topics.get_including_idle(&record.topic)?, record)));
-        let (volatile, targets): (Vec<_>, Vec<_>) = targets.partition(|(topic, _)| topic.key().non_persistent);
-        let mut needs: BTreeMap<i64, (Arc<Topic>, u64)> = BTreeMap::new();
-        for (topic, record) in targets.iter().filter(|(topic, _)| staged.has_active_consumers(topic)) {
-            needs.entry(topic.id).or_insert_with(|| (topic.clone(), 0)).1 += record.body.len() as u64;
+            messages.iter().filter_map(|message| Some((self.topics.get_including_idle(&message.topic)?, message)));
+        let (non_persistent, targets): (Vec<_>, Vec<_>) = targets.partition(|(topic, _)| topic.key().non_persistent);
+        let mut needed_bytes: BTreeMap<i64, (Arc<Topic>, u64)> = BTreeMap::new();
+        for (topic, message) in targets.iter().filter(|(topic, _)| staged.has_active_consumers(topic)) {
+            needed_bytes.entry(topic.id).or_insert_with(|| (topic.clone(), 0)).1 += message.body.len() as u64;
         }
         let mut plans = Vec::new();
-        let mut full = Vec::new();
+        let mut full_topics = Vec::new();
         let mut reports = Vec::new();
-        let missed = records.first().and_then(|record| record.missed.as_ref());
-        for (topic, needed) in needs.into_values() {
+        let missed = messages.first().and_then(|message| message.missed.as_ref());
+        for (topic, needed) in needed_bytes.into_values() {
             // Release the log's lock before the match, because `QuotaExceeded::new` takes it again.
             let plan = quota_enforcement::plan_reclaim(&topic.log(), staged.topic_updates.get(&topic.id), needed);
             match plan {
@@ -165,23 +168,23 @@ impl Ledger {
                 Ok(plan) => plans.push((topic, plan)),
                 Err(ReclaimError::NeedsNewBatch) => return Err(StageError::NeedsNewBatch),
                 Err(ReclaimError::Full { .. }) if skip_full || topic.key().is_subscription_owned() => {
-                    full.push(topic.id)
+                    full_topics.push(topic.id)
                 }
                 Err(ReclaimError::Full { used, quota }) => {
-                    let rejected = QuotaExceeded::new(&self.topics, topic.key(), used, quota, needed);
-                    let Some(missed) = missed else { return Err(StageError::Rejected(rejected)) };
-                    reports.push((missed.clone(), rejected));
-                    full.push(topic.id);
+                    let rejection = QuotaExceeded::new(&self.topics, topic.key(), used, quota, needed);
+                    let Some(missed) = missed else { return Err(StageError::Rejected(rejection)) };
+                    reports.push((missed.clone(), rejection));
+                    full_topics.push(topic.id);
                 }
             }
         }
         for (topic, plan) in plans {
             staged.reclaim(&topic, plan, self.next_id + staged.appended.len() as u64);
         }
-        staged.non_persistent.extend(volatile.into_iter().map(|(topic, record)| (topic, record.clone())));
+        staged.non_persistent.extend(non_persistent.into_iter().map(|(topic, message)| (topic, message.clone())));
         staged.reports.append(&mut reports);
         for (topic, TopicMessage { slot, body, held, .. }) in targets {
-            if full.contains(&topic.id) {
+            if full_topics.contains(&topic.id) {
                 staged.skipped.entry(topic.id).or_insert((topic, 0)).1 += 1;
             } else {
                 self.stage_message(staged, topic, *slot, body.clone(), held.as_ref());
@@ -206,8 +209,14 @@ impl Ledger {
         if has_consumers {
             update.bytes += body.len() as u64;
             let id = self.next_id + staged.appended.len() as u64;
-            let row = held.map(|held| serde_json::to_string(held).expect("invariant: strings always serialize"));
-            staged.transaction.messages.push(MessageRow { id, topic: topic.id, slot, body: body.clone(), held: row });
+            let held_json = held.map(|held| serde_json::to_string(held).expect("invariant: strings always serialize"));
+            staged.transaction.messages.push(MessageRow {
+                id,
+                topic: topic.id,
+                slot,
+                body: body.clone(),
+                held: held_json,
+            });
             let held = held.map(|held| held.subscription);
             staged.appended.push(AppendedMessage { topic, id, slot, body, held });
         }
@@ -257,10 +266,10 @@ impl Ledger {
         staged.clock_checkpoint = checkpoint;
     }
 
-    /// Stages the deletion of expired messages, oldest first and at most `EXPIRED_PER_COMMIT`.
+    /// Stages the deletion of expired messages, oldest first and at most `MAX_EXPIRED_PER_COMMIT`.
     fn expire(&mut self, staged: &mut StagedBatch) {
         let now_ms = staged.transaction.now_ms;
-        let mut budget = EXPIRED_PER_COMMIT;
+        let mut budget = MAX_EXPIRED_PER_COMMIT;
         let mut oldest = u64::MAX;
         self.may_expire = false;
         for topic in self.topics.all().into_iter().chain(self.topics.idle_topics(now_ms)) {
@@ -270,17 +279,17 @@ impl Ledger {
             let end_ms = now_ms.saturating_sub_unsigned(log.policy.ttl_ms());
             if topic.key().non_persistent {
                 drop(log);
-                topic.expire_volatile(end_ms.max(0).cast_unsigned() << VOLATILE_ID_BITS);
+                topic.expire_non_persistent(end_ms.max(0).cast_unsigned() << NON_PERSISTENT_ID_BITS);
                 continue;
             }
             oldest = oldest.min(first);
             let end = self.topics.times().first_id_after(end_ms);
             let expired = log.stored_messages().map(|(id, _)| id).take_while(|id| *id < end).take(budget);
-            if let Some((count, last)) = (1..).zip(expired).last() {
+            if let Some((count, last_id)) = (1..).zip(expired).last() {
                 budget -= count;
                 fault_points::point("sweep");
                 let update = staged.topic_update(&topic);
-                (update.expired_below, update.drops_messages) = (last + 1, true);
+                (update.expired_below, update.drops_messages) = (last_id + 1, true);
             }
         }
         // If the budget ran out, the next commit continues the sweep.
@@ -293,8 +302,8 @@ impl Ledger {
     /// Applies a committed batch to memory and wakes the consumers.
     pub fn apply(&mut self, staged: StagedBatch) {
         self.next_id += staged.appended.len() as u64 + u64::from(staged.gap_id.is_some());
-        for (missed, rejected) in staged.reports {
-            missed.push(rejected);
+        for (missed, rejection) in staged.reports {
+            missed.push(rejection);
         }
         let deliverable = staged.appended.iter().filter(|appended| appended.held.is_none());
         self.bodies.push(deliverable.map(|appended| (appended.id, appended.body.clone())));
@@ -317,7 +326,10 @@ impl Ledger {
         }
         for update in staged.topic_updates.into_values() {
             update.topic.delete_below(update.deleted_below());
-            missed_messages::count_dropped(MissReason::Parked, update.messages * update.topic.log().parked as u64);
+            missed_messages::count_dropped(
+                MissReason::Parked,
+                update.messages * update.topic.log().parked_count as u64,
+            );
             if update.skipped > 0 {
                 missed_messages::count_dropped(MissReason::Full, update.skipped * update.topic.consumer_count() as u64);
             }
@@ -334,7 +346,7 @@ impl Ledger {
                 log.push_held(HeldEntry { id, subscription, len, slot });
                 continue;
             }
-            let refs = u16::try_from(log.consumers.len() - log.parked).unwrap_or(u16::MAX);
+            let refs = u16::try_from(log.consumers.len() - log.parked_count).unwrap_or(u16::MAX);
             log.push(TopicEntry { id, len, refs, slot });
             log.appended.add(1, now);
             drop(log);
@@ -347,8 +359,8 @@ impl Ledger {
             topic.notify_consumers(newest);
         }
         for (topic, TopicMessage { slot, body, .. }) in staged.non_persistent {
-            topic.push_volatile(self.next_volatile_id, slot, body);
-            self.next_volatile_id += 1;
+            topic.push_non_persistent(self.next_non_persistent_id, slot, body);
+            self.next_non_persistent_id += 1;
         }
         self.bodies.remove(&staged.transaction.freed);
     }
@@ -360,14 +372,19 @@ impl Ledger {
     }
 
     /// Unparks a consumer that connects, so that it gets every message from now on.
-    pub async fn resume(&self, writing: &mut WriteConnection, request: &AttachRequest) -> Result<(), StoreError> {
+    pub async fn unpark(
+        &self,
+        write_connection: &mut WriteConnection,
+        request: &AttachRequest,
+    ) -> Result<(), StoreError> {
         let Some(topic) = self.topics.get(&request.topic) else { return Ok(()) };
-        let parked =
-            |log: &TopicLog| log.consumers.get(&request.consumer).filter(|consumer| consumer.parked).map(|c| c.id);
+        let parked = |log: &TopicLog| {
+            log.consumers.get(&request.consumer).filter(|consumer| consumer.parked).map(|consumer| consumer.id)
+        };
         let Some(consumer) = parked(&topic.log()) else { return Ok(()) };
         let cursor = CursorRow { consumer, hi: self.next_id, holes: Vec::new(), acknowledged_ms: None };
         let statements = vec![staged_batch::park_statement(consumer, false)];
-        writing
+        write_connection
             .commit(&Transaction {
                 effect: WriteEffect::Bookkeeping,
                 statements,
@@ -375,7 +392,7 @@ impl Ledger {
                 ..Transaction::default()
             })
             .await?;
-        topic.log().resume(&request.consumer, self.next_id);
+        topic.log().unpark(&request.consumer, self.next_id);
         Ok(())
     }
 
@@ -393,13 +410,13 @@ impl Ledger {
     /// message from then on.
     pub async fn create_consumer(
         &mut self,
-        writing: &mut WriteConnection,
+        write_connection: &mut WriteConnection,
         key: &Arc<TopicKey>,
         name: &str,
         now_ms: i64,
     ) -> Result<(), StoreError> {
         if key.non_persistent {
-            self.topics.add_volatile(key, name, self.next_volatile_id);
+            self.topics.add_non_persistent(key, name, self.next_non_persistent_id);
             return Ok(());
         }
         let next_id = self.next_id.cast_signed();
@@ -423,10 +440,10 @@ impl Ledger {
             ],
             ..Transaction::default()
         };
-        writing.commit(&transaction).await?;
+        write_connection.commit(&transaction).await?;
         fault_points::point("consumer-create");
         let row = sqlx::query("SELECT topic, id FROM consumer WHERE id = (SELECT max(id) FROM consumer)")
-            .fetch_one(writing.connection())
+            .fetch_one(write_connection.connection())
             .await?;
         let topic = self.topics.get(key).unwrap_or_else(|| {
             let topic = Arc::new(Topic::new(row.get(0), key.clone(), self.topics.configured_policy(key)));
@@ -440,13 +457,13 @@ impl Ledger {
     /// Stores and activates settings. Lowering a quota does not delete messages.
     pub async fn store_settings(
         &self,
-        writing: &mut WriteConnection,
+        write_connection: &mut WriteConnection,
         scope: SettingsScope,
         settings: TopicSettings,
     ) -> Result<(), StoreError> {
         let statements = vec![topic_settings::save_statement(&scope, settings)];
         let effect = if settings == TopicSettings::default() { WriteEffect::Frees } else { WriteEffect::Grows };
-        writing.commit(&Transaction { effect, statements, ..Transaction::default() }).await?;
+        write_connection.commit(&Transaction { effect, statements, ..Transaction::default() }).await?;
         self.topics.apply_settings(scope, settings);
         Ok(())
     }
@@ -455,30 +472,32 @@ impl Ledger {
     /// Returns false if the consumer does not exist.
     pub async fn remove_consumer(
         &mut self,
-        writing: &mut WriteConnection,
+        write_connection: &mut WriteConnection,
         key: &TopicKey,
         name: &str,
     ) -> Result<bool, StoreError> {
         if key.non_persistent {
-            return Ok(self.topics.remove_volatile(key, name));
+            return Ok(self.topics.remove_non_persistent(key, name));
         }
         let Some(topic) = self.topics.get(key) else { return Ok(false) };
-        let Some((row, is_last)) = ({
+        let Some((consumer_row_id, is_last)) = ({
             let log = topic.log();
             log.consumers.get(name).map(|consumer| (consumer.id, log.consumers.len() == 1))
         }) else {
             return Ok(false);
         };
         let mut statements = vec![
-            Statement { sql: "DELETE FROM cursor WHERE consumer = ?", values: vec![Value::Int(row)] },
-            Statement { sql: "DELETE FROM consumer WHERE id = ?", values: vec![Value::Int(row)] },
-            Statement { sql: "DELETE FROM gap WHERE consumer = ?", values: vec![Value::Int(row)] },
+            Statement { sql: "DELETE FROM cursor WHERE consumer = ?", values: vec![Value::Int(consumer_row_id)] },
+            Statement { sql: "DELETE FROM consumer WHERE id = ?", values: vec![Value::Int(consumer_row_id)] },
+            Statement { sql: "DELETE FROM gap WHERE consumer = ?", values: vec![Value::Int(consumer_row_id)] },
             id_watermark_statement(self.next_id),
         ];
         if is_last {
             statements.push(Statement { sql: "DELETE FROM topic WHERE id = ?", values: vec![Value::Int(topic.id)] });
         }
-        writing.commit(&Transaction { effect: WriteEffect::Frees, statements, ..Transaction::default() }).await?;
+        write_connection
+            .commit(&Transaction { effect: WriteEffect::Frees, statements, ..Transaction::default() })
+            .await?;
         fault_points::point("unsubscribe");
         let mut log = topic.log();
         self.garbage.extend(log.release_all(name));
@@ -488,7 +507,7 @@ impl Ledger {
             log.remove_held(held);
         }
         if let Some(consumer) = log.consumers.remove(name) {
-            log.parked -= usize::from(consumer.parked);
+            log.parked_count -= usize::from(consumer.parked);
             consumer.disconnect();
         }
         // Lock order: the topic map comes before a topic's log.
@@ -506,47 +525,50 @@ fn id_watermark_statement(next_id: u64) -> Statement {
 }
 
 async fn load_topics(
-    writing: &mut WriteConnection,
+    write_connection: &mut WriteConnection,
     topics: &TopicRegistry,
 ) -> Result<HashMap<i64, Arc<Topic>>, StoreError> {
-    let rows = sqlx::query("SELECT id, tenant, name FROM topic").fetch_all(writing.connection()).await?;
-    let mut by_row = HashMap::new();
+    let rows = sqlx::query("SELECT id, tenant, name FROM topic").fetch_all(write_connection.connection()).await?;
+    let mut topics_by_row_id = HashMap::new();
     for row in rows {
         let (tenant, name) = (row.try_get::<&str, _>(1)?.into(), row.try_get::<&str, _>(2)?.into());
         let key = TopicKey { tenant, name, non_persistent: false };
         let policy = topics.configured_policy(&key);
         let topic = Arc::new(Topic::new(row.try_get(0)?, Arc::new(key), policy));
-        by_row.insert(topic.id, topic.clone());
+        topics_by_row_id.insert(topic.id, topic.clone());
         topics.insert(topic);
     }
-    Ok(by_row)
+    Ok(topics_by_row_id)
 }
 
 /// Loads consumers, cursors and gaps. Returns the highest `hi` of all cursors.
-async fn load_consumers(writing: &mut WriteConnection, topics: &HashMap<i64, Arc<Topic>>) -> Result<u64, StoreError> {
+async fn load_consumers(
+    write_connection: &mut WriteConnection,
+    topics: &HashMap<i64, Arc<Topic>>,
+) -> Result<u64, StoreError> {
     let rows =
         sqlx::query("SELECT id, topic, name, hi, holes, settled, parked FROM consumer JOIN cursor ON consumer = id")
-            .fetch_all(writing.connection())
+            .fetch_all(write_connection.connection())
             .await?;
-    let mut highest = 0;
+    let mut next_id_floor = 0;
     for row in rows {
         let Some(topic) = topics.get(&row.try_get(1)?) else { continue };
         let holes = serde_json::from_str(row.try_get(4)?).map_err(|error| StoreError::Database(error.into()))?;
         let cursor = Cursor { hi: row.try_get::<i64, _>(3)?.cast_unsigned(), holes };
-        highest = highest.max(cursor.hi);
+        next_id_floor = next_id_floor.max(cursor.hi);
         let mut log = topic.log();
         let consumer = log.add_consumer(row.try_get(2)?, row.try_get(0)?, cursor);
-        consumer.stats.acknowledged_ms = row.try_get(5)?;
+        consumer.stats.last_ack_ms = row.try_get(5)?;
         consumer.parked = row.try_get(6)?;
-        log.parked += usize::from(consumer.parked);
+        log.parked_count += usize::from(consumer.parked);
     }
-    for (topic, name, id, gap) in gap_messages::load(writing).await? {
+    for (topic, name, id, gap) in gap_messages::load(write_connection).await? {
         let Some(topic) = topics.get(&topic) else { continue };
         if let Some(consumer) = topic.log().consumers.get_mut(&*name) {
             consumer.gaps.insert(id, gap);
         }
     }
-    Ok(highest)
+    Ok(next_id_floor)
 }
 
 /// Loads the message ids and counts their references. Unreferenced messages become garbage. Returns the highest id plus
@@ -554,31 +576,31 @@ async fn load_consumers(writing: &mut WriteConnection, topics: &HashMap<i64, Arc
 ///
 /// Each query concatenates thousands of rows, because fetching a million rows one by one would take seconds.
 async fn load_messages(
-    writing: &mut WriteConnection,
+    write_connection: &mut WriteConnection,
     topics: &TopicRegistry,
-    by_row: &HashMap<i64, Arc<Topic>>,
+    topics_by_row_id: &HashMap<i64, Arc<Topic>>,
     garbage: &mut Vec<u64>,
 ) -> Result<u64, StoreError> {
-    let held = load_held(writing).await?;
-    let mut last = 0u64;
+    let held = load_held(write_connection).await?;
+    let mut last_id = 0u64;
     loop {
         let columns: (Option<String>, Option<String>, Option<String>, Option<String>) = sqlx::query_as(
             "SELECT group_concat(id, ' '), group_concat(topic, ' '), group_concat((length(body) << 16) | slot, ' '),
              group_concat(ts, ' ')
              FROM (SELECT id, topic, slot, ts, body FROM msg WHERE id > ? ORDER BY id LIMIT ?)",
         )
-        .bind(last.cast_signed())
+        .bind(last_id.cast_signed())
         .bind(SCAN_PAGE_SIZE)
-        .fetch_one(writing.connection())
+        .fetch_one(write_connection.connection())
         .await?;
-        let (Some(ids), Some(rows), Some(packed), Some(times)) = columns else { return Ok(last + 1) };
+        let (Some(ids), Some(rows), Some(packed), Some(times)) = columns else { return Ok(last_id + 1) };
         let ids = parse_numbers(&ids).map(i64::cast_unsigned);
         for (((id, row), packed), ms) in
             ids.zip(parse_numbers(&rows)).zip(parse_numbers(&packed)).zip(parse_numbers(&times))
         {
-            last = id;
+            last_id = id;
             let (len, slot) = (u32::try_from(packed >> 16).unwrap_or(u32::MAX), (packed & 0xffff) as Slot);
-            let Some(topic) = by_row.get(&row) else {
+            let Some(topic) = topics_by_row_id.get(&row) else {
                 garbage.push(id);
                 continue;
             };
@@ -607,9 +629,9 @@ async fn load_messages(
 }
 
 /// Maps the id of each held message to its subscription.
-async fn load_held(writing: &mut WriteConnection) -> Result<HashMap<u64, u64>, StoreError> {
+async fn load_held(write_connection: &mut WriteConnection) -> Result<HashMap<u64, u64>, StoreError> {
     let sql = "SELECT id, held ->> '$.subscription' FROM msg WHERE held IS NOT NULL";
-    let rows: Vec<(i64, i64)> = sqlx::query_as(sql).fetch_all(writing.connection()).await?;
+    let rows: Vec<(i64, i64)> = sqlx::query_as(sql).fetch_all(write_connection.connection()).await?;
     Ok(rows.into_iter().map(|(id, subscription)| (id.cast_unsigned(), subscription.cast_unsigned())).collect())
 }
 

@@ -43,12 +43,12 @@ impl MessageTimes {
 
     /// An upper bound on the creation time of message `id`. `None` if the id is newer than all recorded ones.
     pub(super) fn time_of(&self, id: u64) -> Option<i64> {
-        self.steps.get(self.steps.partition_point(|(last, _)| *last < id)).map(|(_, ms)| *ms)
+        self.steps.get(self.steps.partition_point(|(last_id, _)| *last_id < id)).map(|(_, ms)| *ms)
     }
 
     /// All messages below the returned id were created at or before `ms`.
     pub(super) fn first_id_after(&self, ms: i64) -> u64 {
-        let steps = self.steps.partition_point(|(_, at)| *at <= ms);
+        let steps = self.steps.partition_point(|(_, step_ms)| *step_ms <= ms);
         steps.checked_sub(1).map_or(0, |last| self.steps[last].0 + 1)
     }
 
@@ -59,7 +59,7 @@ impl MessageTimes {
 
     /// Drops the times of messages below `id`.
     pub(super) fn forget_below(&mut self, id: u64) {
-        let obsolete = self.steps.partition_point(|(last, _)| *last < id);
+        let obsolete = self.steps.partition_point(|(last_id, _)| *last_id < id);
         // Keep the newest step, so that times never decrease.
         self.steps.drain(..obsolete.min(self.steps.len().saturating_sub(1)));
     }

@@ -47,20 +47,20 @@ pub(super) struct MissedMessages {
     pub(super) messages: u64,
     pub(super) bytes: u64,
     /// Ids of the oldest and the newest message.
-    pub(super) first: u64,
-    pub(super) last: u64,
+    pub(super) first_id: u64,
+    pub(super) last_id: u64,
 }
 
 impl MissedMessages {
     /// Combines two sets of messages that were dropped for the same reason.
-    pub(super) fn merge(one: Option<Self>, other: Option<Self>) -> Option<Self> {
-        let (Some(one), Some(other)) = (one, other) else { return one.or(other) };
+    pub(super) fn merge(a: Option<Self>, b: Option<Self>) -> Option<Self> {
+        let (Some(a), Some(b)) = (a, b) else { return a.or(b) };
         Some(Self {
-            messages: one.messages + other.messages,
-            bytes: one.bytes + other.bytes,
-            first: one.first.min(other.first),
-            last: one.last.max(other.last),
-            ..one
+            messages: a.messages + b.messages,
+            bytes: a.bytes + b.bytes,
+            first_id: a.first_id.min(b.first_id),
+            last_id: a.last_id.max(b.last_id),
+            ..a
         })
     }
 }

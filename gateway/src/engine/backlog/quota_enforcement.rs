@@ -25,13 +25,13 @@ pub(super) enum ReclaimError {
 }
 
 /// Whether `needed_bytes` fit without evicting or parking.
-pub(super) fn fits_quota(log: &TopicLog, update: Option<&TopicUpdate>, needed: u64) -> bool {
-    used_bytes(log, update) + needed <= log.policy.quota_bytes
+pub(super) fn fits_quota(log: &TopicLog, update: Option<&TopicUpdate>, needed_bytes: u64) -> bool {
+    used_bytes(log, update) + needed_bytes <= log.policy.quota_bytes
 }
 
 /// The topic's size, including the changes staged in `update`.
 fn used_bytes(log: &TopicLog, update: Option<&TopicUpdate>) -> u64 {
-    update.map_or(log.bytes, |update| log.bytes - update.freed + update.bytes)
+    update.map_or(log.bytes, |update| log.bytes - update.freed_bytes + update.bytes)
 }
 
 /// Plans how to free space for a request of `needed_bytes`. `update` holds the changes that the batch has staged so
@@ -39,16 +39,16 @@ fn used_bytes(log: &TopicLog, update: Option<&TopicUpdate>) -> u64 {
 pub(super) fn plan_reclaim(
     log: &TopicLog,
     update: Option<&TopicUpdate>,
-    needed: u64,
+    needed_bytes: u64,
 ) -> Result<ReclaimPlan, ReclaimError> {
     let TopicPolicy { quota_bytes: quota, on_full, .. } = log.policy;
     let (used, evicted_below) = (used_bytes(log, update), update.map_or(0, |update| update.evicted_below));
-    let shortfall = (used + needed).saturating_sub(quota);
+    let shortfall = (used + needed_bytes).saturating_sub(quota);
     if shortfall == 0 {
         return Ok(ReclaimPlan::default());
     }
     match on_full {
-        OnFull::EvictOldest if needed <= quota => {
+        OnFull::EvictOldest if needed_bytes <= quota => {
             if let Some(plan) = plan_eviction(log, evicted_below, shortfall) {
                 return Ok(plan);
             }
@@ -56,8 +56,8 @@ pub(super) fn plan_reclaim(
                 return Err(ReclaimError::NeedsNewBatch);
             }
         }
-        OnFull::Park if needed <= quota && update.is_some() => return Err(ReclaimError::NeedsNewBatch),
-        OnFull::Park if needed <= quota => {
+        OnFull::Park if needed_bytes <= quota && update.is_some() => return Err(ReclaimError::NeedsNewBatch),
+        OnFull::Park if needed_bytes <= quota => {
             if let Some(plan) = plan_parking(log, shortfall) {
                 return Ok(plan);
             }
@@ -70,12 +70,12 @@ pub(super) fn plan_reclaim(
 /// Selects just enough of the oldest messages, starting at `evicted_below`. Returns `None` if evicting all of them is
 /// not enough.
 fn plan_eviction(log: &TopicLog, evicted_below: u64, shortfall: u64) -> Option<ReclaimPlan> {
-    let mut freed = 0;
+    let mut freed_bytes = 0;
     let last = log.stored_messages().skip_while(|(id, _)| *id < evicted_below).find(|(_, len)| {
-        freed += u64::from(*len);
-        freed >= shortfall
+        freed_bytes += u64::from(*len);
+        freed_bytes >= shortfall
     });
-    Some(ReclaimPlan { below: last?.0 + 1, freed, parked: Vec::new() })
+    Some(ReclaimPlan { evict_below: last?.0 + 1, freed_bytes, parked: Vec::new() })
 }
 
 /// Selects the slowest consumers until the messages that only they need free enough space. Returns `None` if parking

@@ -13,7 +13,7 @@ use crate::base::timestamps::format_duration;
 #[error(
     "the backlog quota of topic '{}' would be exceeded ({}): {}raise the quota (PUT /tidegate/v1/topics/persistent/{})",
     topic.name,
-    self.shortage(),
+    self.describe_usage(),
     cause.as_ref().map_or_else(String::new, |cause| cause.advice(&topic.name)),
     topic.name
 )]
@@ -62,7 +62,7 @@ impl QuotaExceeded {
         Self { topic: topic.clone(), used, quota, needed, cause }
     }
 
-    fn shortage(&self) -> String {
+    fn describe_usage(&self) -> String {
         let Self { used, quota, needed, .. } = self;
         if needed > quota {
             format!("the request needs {needed} bytes of a quota of {quota}")
@@ -122,24 +122,24 @@ impl FullTopics {
 /// Clones share the list.
 #[derive(Clone, Debug, Default)]
 pub struct MissedTopics {
-    list: Arc<Mutex<Vec<(usize, QuotaExceeded)>>>,
-    index: usize,
+    rejections: Arc<Mutex<Vec<(usize, QuotaExceeded)>>>,
+    request_index: usize,
 }
 
 impl MissedTopics {
     /// Returns a handle to the same list, for the request at `index` in a group of requests.
     #[must_use]
-    pub fn for_request(&self, index: usize) -> Self {
-        Self { list: self.list.clone(), index }
+    pub fn for_request(&self, request_index: usize) -> Self {
+        Self { rejections: self.rejections.clone(), request_index }
     }
 
-    pub(super) fn push(&self, rejected: QuotaExceeded) {
-        self.list.lock().push((self.index, rejected));
+    pub(super) fn push(&self, rejection: QuotaExceeded) {
+        self.rejections.lock().push((self.request_index, rejection));
     }
 
     /// Removes and returns the rejections, each with the index of its request.
     #[must_use]
     pub fn take(&self) -> Vec<(usize, QuotaExceeded)> {
-        std::mem::take(&mut self.list.lock())
+        std::mem::take(&mut self.rejections.lock())
     }
 }

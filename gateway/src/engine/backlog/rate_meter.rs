@@ -43,11 +43,11 @@ mod tests {
     fn rate_follows_a_steady_stream_and_decays() {
         let start = Instant::now();
         let mut meter = RateMeter::new(start);
-        let at = |seconds: u64| start + Duration::from_secs(seconds);
-        (1..=600).for_each(|second| meter.add(5, at(second)));
+        let after = |seconds: u64| start + Duration::from_secs(seconds);
+        (1..=600).for_each(|second| meter.add(5, after(second)));
         assert_eq!(meter.total, 3_000);
-        assert!((meter.rate(at(600)) - 5.0).abs() < 0.1, "{}", meter.rate(at(600)));
-        assert!((meter.rate(at(660)) - 5.0 / std::f64::consts::E).abs() < 0.1);
-        assert!(meter.rate(at(6_000)) < 1e-9);
+        assert!((meter.rate(after(600)) - 5.0).abs() < 0.1, "{}", meter.rate(after(600)));
+        assert!((meter.rate(after(660)) - 5.0 / std::f64::consts::E).abs() < 0.1);
+        assert!(meter.rate(after(6_000)) < 1e-9);
     }
 }

@@ -98,7 +98,8 @@ impl StagedBatch {
     /// Whether the topic has a consumer that is not parked.
     pub(super) fn has_active_consumers(&self, topic: &Topic) -> bool {
         let log = topic.log();
-        log.consumers.len() > log.parked + self.topic_updates.get(&topic.id).map_or(0, |touched| touched.parked)
+        log.consumers.len()
+            > log.parked_count + self.topic_updates.get(&topic.id).map_or(0, |topic_update| topic_update.parked)
     }
 
     /// Stages acknowledgements. Ignores ids that the consumer no longer needs, and consumers that no longer exist.
@@ -108,34 +109,34 @@ impl StagedBatch {
         let log = topic.log();
         let Some(consumer) = log.consumers.get(name) else { return };
         self.topic_update(topic);
-        let moved = self.consumer_update(topic, name, consumer);
-        let gaps = moved.gaps.acknowledge(&mut ids);
-        ids.retain(|id| moved.cursor.needs(*id) && log.position(*id).is_some());
-        moved.cursor = moved.cursor.acknowledge(&ids, |from, to| log.ids_between(from, to));
-        moved.has_acks |= gaps || !ids.is_empty();
-        moved.acknowledged.extend(ids);
+        let consumer_update = self.consumer_update(topic, name, consumer);
+        let has_gap_acks = consumer_update.gaps.acknowledge(&mut ids);
+        ids.retain(|id| consumer_update.cursor.needs(*id) && log.position(*id).is_some());
+        consumer_update.cursor = consumer_update.cursor.acknowledge(&ids, |from, to| log.ids_between(from, to));
+        consumer_update.has_acks |= has_gap_acks || !ids.is_empty();
+        consumer_update.acknowledged.extend(ids);
     }
 
     /// Stages the evictions and parkings of a plan. `next_id` is the id of the next message.
     pub(super) fn reclaim(
         &mut self,
         topic: &Arc<Topic>,
-        ReclaimPlan { below, freed, parked }: ReclaimPlan,
+        ReclaimPlan { evict_below, freed_bytes, parked }: ReclaimPlan,
         next_id: u64,
     ) {
-        let touched = self.topic_update(topic);
-        touched.evicted_below = touched.evicted_below.max(below);
-        touched.freed += freed;
-        touched.drops_messages = true;
+        let topic_update = self.topic_update(topic);
+        topic_update.evicted_below = topic_update.evicted_below.max(evict_below);
+        topic_update.freed_bytes += freed_bytes;
+        topic_update.drops_messages = true;
         let log = topic.log();
         for name in parked {
             let Some(consumer) = log.consumers.get(&name) else { continue };
             let mode = if consumer.group().is_some() { ParkMode::SkipAhead } else { ParkMode::UntilReconnect };
             self.topic_update(topic).parked += usize::from(mode == ParkMode::UntilReconnect);
-            let moved = self.consumer_update(topic, &name, consumer);
-            moved.missed.extend(log.missed(&consumer.cursor, next_id, MissReason::Parked));
-            moved.cursor = Cursor::starting_at(next_id);
-            moved.parked = Some(mode);
+            let consumer_update = self.consumer_update(topic, &name, consumer);
+            consumer_update.missed.extend(log.missed_below(&consumer.cursor, next_id, MissReason::Parked));
+            consumer_update.cursor = Cursor::starting_at(next_id);
+            consumer_update.parked = Some(mode);
         }
     }
 
@@ -145,42 +146,42 @@ impl StagedBatch {
         for (topic, messages) in std::mem::take(&mut self.skipped).into_values() {
             self.topic_update(&topic).skipped = messages;
         }
-        let touched = std::mem::take(&mut self.topic_updates);
-        touched
+        let topic_updates = std::mem::take(&mut self.topic_updates);
+        topic_updates
             .values()
-            .filter(|touched| touched.deleted_below() > 0)
-            .for_each(|touched| self.stage_deletions(touched));
-        touched.values().for_each(|touched| self.stage_gaps(touched, topics, next_id));
-        let mut gaps = gap_messages::GapRows::default();
-        let mut released: FastHashMap<u64, u16> = FastHashMap::default();
-        for (consumer, moved) in &self.consumer_updates {
-            let Cursor { hi, holes } = moved.cursor.clone();
-            let acknowledged_ms = moved.has_acks.then(|| topics.wall_ms());
+            .filter(|topic_update| topic_update.deleted_below() > 0)
+            .for_each(|topic_update| self.stage_deletions(topic_update));
+        topic_updates.values().for_each(|topic_update| self.stage_gaps(topic_update, topics, next_id));
+        let mut gap_rows = gap_messages::GapRows::default();
+        let mut ack_counts: FastHashMap<u64, u16> = FastHashMap::default();
+        for (consumer, consumer_update) in &self.consumer_updates {
+            let Cursor { hi, holes } = consumer_update.cursor.clone();
+            let acknowledged_ms = consumer_update.has_acks.then(|| topics.wall_ms());
             self.transaction.cursors.push(CursorRow { consumer: *consumer, hi, holes, acknowledged_ms });
-            if moved.parked == Some(ParkMode::UntilReconnect) {
+            if consumer_update.parked == Some(ParkMode::UntilReconnect) {
                 self.transaction.statements.push(park_statement(*consumer, true));
             }
-            let cut = touched.get(&moved.topic.id).map_or(0, TopicUpdate::deleted_below);
-            let log = moved.topic.log();
-            if let Some(known) = log.consumers.get(&moved.consumer) {
-                gaps.add(*consumer, &known.gaps, &moved.gaps);
+            let deleted_below = topic_updates.get(&consumer_update.topic.id).map_or(0, TopicUpdate::deleted_below);
+            let log = consumer_update.topic.log();
+            if let Some(state) = log.consumers.get(&consumer_update.consumer) {
+                gap_rows.add(*consumer, &state.gaps, &consumer_update.gaps);
             }
-            for id in moved.acknowledged.iter().filter(|id| **id >= cut) {
-                let Some(refs) = log.position(*id).map(|at| log.entries[at].refs) else { continue };
-                if refs == 1 || refs == *released.entry(*id).and_modify(|count| *count += 1).or_insert(1) {
+            for id in consumer_update.acknowledged.iter().filter(|id| **id >= deleted_below) {
+                let Some(refs) = log.position(*id).map(|index| log.entries[index].refs) else { continue };
+                if refs == 1 || refs == *ack_counts.entry(*id).and_modify(|count| *count += 1).or_insert(1) {
                     self.transaction.freed.push(*id);
                 }
             }
         }
-        self.transaction.statements.extend(gaps.into_statements());
-        self.topic_updates = touched;
+        self.transaction.statements.extend(gap_rows.into_statements());
+        self.topic_updates = topic_updates;
     }
 
     /// Stages a gap for each consumer of the topic that missed messages, if gap messages are enabled.
     fn stage_gaps(&mut self, update: &TopicUpdate, topics: &TopicRegistry, next_id: u64) {
         let topic = &update.topic;
         let mut log = topic.log();
-        let parked_miss_messages = update.messages > 0 && log.parked + update.parked > 0;
+        let parked_miss_messages = update.messages > 0 && log.parked_count + update.parked > 0;
         let has_losses = parked_miss_messages || update.drops_messages || update.skipped > 0;
         if !has_losses || !(log.policy.gap_messages || topics.subscription_requests_gaps(topic.key())) {
             return;
@@ -191,51 +192,59 @@ impl StagedBatch {
         let skipped =
             (update.skipped > 0).then_some(Gap { reason: MissReason::Full, missed: update.skipped, ..parked_gap });
         for (name, consumer) in &mut log.consumers {
-            let moved = self.consumer_updates.get(&consumer.id);
-            let is_parked =
-                consumer.parked || moved.is_some_and(|moved| moved.parked == Some(ParkMode::UntilReconnect));
-            let missed = moved.map_or(&[][..], |moved| &moved.missed);
+            let consumer_update = self.consumer_updates.get(&consumer.id);
+            let is_parked = consumer.parked
+                || consumer_update
+                    .is_some_and(|consumer_update| consumer_update.parked == Some(ParkMode::UntilReconnect));
+            let missed = consumer_update.map_or(&[][..], |consumer_update| &consumer_update.missed);
             let gaps = missed
                 .iter()
                 .map(|missed| topics.gap_for(missed))
                 .chain((parked_miss_messages && is_parked).then_some(parked_gap));
             let Some(gap) = gaps.chain(skipped).reduce(Gap::merge) else { continue };
             // Messages that arrive while a consumer is parked do not advance the id of its gap.
-            let newest = missed.iter().map(|missed| missed.last).max().or(consumer.gaps.newest_first().next());
+            let newest = missed.iter().map(|missed| missed.last_id).max().or(consumer.gaps.newest_first().next());
             let id = newest.unwrap_or(consumer.cursor.hi.saturating_sub(1));
             let is_only_skipped = missed.is_empty() && !is_parked;
             let withdrawn_gap = consumer.withdraw_gap();
             let id = if is_only_skipped {
                 // The gap follows the backlog. It keeps its id as it grows, or a topic that stays full would never send
                 // it.
-                let existing_id = withdrawn_gap.filter(|id| moved.is_none_or(|moved| moved.gaps.contains(*id)));
+                let existing_id = withdrawn_gap
+                    .filter(|id| consumer_update.is_none_or(|consumer_update| consumer_update.gaps.contains(*id)));
                 existing_id.unwrap_or_else(|| *self.gap_id.insert(next_id))
             } else {
                 id
             };
-            let moved = self.consumer_update(topic, name, consumer);
-            moved.withdrawn = withdrawn_gap;
-            moved.gaps.add(id, gap, withdrawn_gap);
+            let consumer_update = self.consumer_update(topic, name, consumer);
+            consumer_update.withdrawn = withdrawn_gap;
+            consumer_update.gaps.add(id, gap, withdrawn_gap);
         }
     }
 
     fn stage_deletions(&mut self, update: &TopicUpdate) {
-        let (topic, cut) = (&update.topic, update.deleted_below());
+        let (topic, deleted_below) = (&update.topic, update.deleted_below());
         let log = topic.log();
-        let held_expired = log.held.missed(0, update.expired_below, MissReason::Expired);
-        let held_evicted = log.held.missed(update.expired_below, cut, MissReason::Evicted);
-        self.transaction.freed.extend(log.stored_messages().map(|(id, _)| id).take_while(|id| *id < cut));
+        let held_expired = log.held.missed_between(0, update.expired_below, MissReason::Expired);
+        let held_evicted = log.held.missed_between(update.expired_below, deleted_below, MissReason::Evicted);
+        self.transaction.freed.extend(log.stored_messages().map(|(id, _)| id).take_while(|id| *id < deleted_below));
         for (name, consumer) in log.consumers.iter().filter(|(_, consumer)| !consumer.parked) {
-            let cursor = self.consumer_updates.get(&consumer.id).map_or(&consumer.cursor, |moved| &moved.cursor);
-            let expired =
-                MissedMessages::merge(log.missed(cursor, update.expired_below, MissReason::Expired), held_expired);
-            let evicted = log.missed(&cursor.skip_below(update.expired_below), cut, MissReason::Evicted);
+            let cursor = self
+                .consumer_updates
+                .get(&consumer.id)
+                .map_or(&consumer.cursor, |consumer_update| &consumer_update.cursor);
+            let expired = MissedMessages::merge(
+                log.missed_below(cursor, update.expired_below, MissReason::Expired),
+                held_expired,
+            );
+            let evicted =
+                log.missed_below(&cursor.skip_below(update.expired_below), deleted_below, MissReason::Evicted);
             let evicted = MissedMessages::merge(evicted, held_evicted);
             if expired.or(evicted).is_some() {
-                let cursor = cursor.skip_below(cut);
-                let moved = self.consumer_update(topic, name, consumer);
-                moved.missed.extend(expired.into_iter().chain(evicted));
-                moved.cursor = cursor;
+                let cursor = cursor.skip_below(deleted_below);
+                let consumer_update = self.consumer_update(topic, name, consumer);
+                consumer_update.missed.extend(expired.into_iter().chain(evicted));
+                consumer_update.cursor = cursor;
             }
         }
     }
@@ -287,7 +296,7 @@ pub(crate) struct TopicUpdate {
     /// evicted ones.
     pub(super) expired_below: u64,
     pub(super) evicted_below: u64,
-    pub(super) freed: u64,
+    pub(super) freed_bytes: u64,
     /// Number of disconnected consumers that the batch parks.
     pub(super) parked: usize,
     /// Whether the batch drops unacknowledged messages.
@@ -305,7 +314,7 @@ impl TopicUpdate {
             bytes: 0,
             expired_below: 0,
             evicted_below: 0,
-            freed: 0,
+            freed_bytes: 0,
             parked: 0,
             drops_messages: false,
             skipped: 0,
@@ -322,9 +331,9 @@ impl TopicUpdate {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct ReclaimPlan {
     /// Evict all messages below this id, even if consumers still need them.
-    pub(super) below: u64,
+    pub(super) evict_below: u64,
     /// Bytes freed by the eviction.
-    pub(super) freed: u64,
+    pub(super) freed_bytes: u64,
     /// Park these consumers, which drops the messages that only they need.
     pub(super) parked: Vec<Box<str>>,
 }

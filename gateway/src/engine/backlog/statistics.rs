@@ -7,7 +7,7 @@ use std::time::Instant;
 use super::consumer_state::ConsumerState;
 use super::held_messages::{HeldStatistics, HeldTotals};
 use super::topic::Topic;
-use super::topic_log::{TopicLog, VOLATILE_ID_BITS};
+use super::topic_log::{NON_PERSISTENT_ID_BITS, TopicLog};
 use super::topic_registry::TopicRegistry;
 use super::topic_settings::TopicPolicy;
 use crate::base::message::Tenant;
@@ -78,7 +78,7 @@ pub struct ConsumerStatistics {
 struct ConsumerBacklog {
     messages: u64,
     bytes: u64,
-    oldest: Option<u64>,
+    oldest_id: Option<u64>,
 }
 
 impl TopicRegistry {
@@ -115,27 +115,28 @@ impl TopicRegistry {
         let log = topic.log();
         let policy = log.policy;
         let gap_messages = policy.gap_messages || self.subscription_requests_gaps(topic.key());
-        let age = |id: Option<u64>| {
-            let ms = if topic.key().non_persistent { volatile_id_to_ms(id?) } else { self.times().time_of(id?)? };
+        let age_ms = |id: Option<u64>| {
+            let ms =
+                if topic.key().non_persistent { non_persistent_id_to_ms(id?) } else { self.times().time_of(id?)? };
             Some(u64::try_from(now_ms - ms).unwrap_or_default())
         };
-        let expires = |age: Option<u64>| age.map(|age| policy.ttl_ms().saturating_sub(age));
-        let oldest_age_ms = age(log.oldest_id());
+        let expires_in_ms = |age_ms: Option<u64>| age_ms.map(|age_ms| policy.ttl_ms().saturating_sub(age_ms));
+        let oldest_age_ms = age_ms(log.oldest_id());
         let consumer_statistics = |name: &str, consumer: &ConsumerState| {
-            let ConsumerBacklog { messages, bytes, oldest } = consumer.backlog(&log, topic.key().non_persistent);
-            let oldest_age_ms = age(oldest);
+            let ConsumerBacklog { messages, bytes, oldest_id } = consumer.backlog(&log, topic.key().non_persistent);
+            let oldest_age_ms = age_ms(oldest_id);
             ConsumerStatistics {
                 name: name.into(),
                 clients: consumer.group().map_or(0, ConsumerGroup::member_count),
                 backlog_messages: messages,
                 backlog_bytes: bytes,
                 oldest_age_ms,
-                expires_in_ms: expires(oldest_age_ms),
+                expires_in_ms: expires_in_ms(oldest_age_ms),
                 delivered: consumer.stats.delivered,
                 redelivered: consumer.stats.redelivered,
                 acknowledged: consumer.stats.acknowledged.total,
                 ack_rate: consumer.stats.acknowledged.rate(now),
-                last_ack_ms: consumer.stats.acknowledged_ms,
+                last_ack_ms: consumer.stats.last_ack_ms,
                 parked: consumer.parked,
                 oversized_bytes: consumer.stats.oversized_bytes,
             }
@@ -149,7 +150,7 @@ impl TopicRegistry {
             messages: log.messages,
             bytes: log.bytes,
             oldest_age_ms,
-            expires_in_ms: expires(oldest_age_ms),
+            expires_in_ms: expires_in_ms(oldest_age_ms),
             held: log
                 .held
                 .totals_by_subscription()
@@ -166,35 +167,35 @@ impl TopicRegistry {
 }
 
 /// Extracts the timestamp from a message id of a non-persistent topic.
-fn volatile_id_to_ms(id: u64) -> i64 {
-    (id >> VOLATILE_ID_BITS).cast_signed()
+fn non_persistent_id_to_ms(id: u64) -> i64 {
+    (id >> NON_PERSISTENT_ID_BITS).cast_signed()
 }
 
 impl ConsumerState {
     /// Uses the cursor for a persistent topic, and the connected group for a non-persistent one.
-    fn backlog(&self, log: &TopicLog, volatile: bool) -> ConsumerBacklog {
+    fn backlog(&self, log: &TopicLog, is_non_persistent: bool) -> ConsumerBacklog {
         if self.parked {
-            return ConsumerBacklog { messages: 0, bytes: 0, oldest: None };
+            return ConsumerBacklog { messages: 0, bytes: 0, oldest_id: None };
         }
-        let group = self.group().filter(|_| volatile);
-        let from = group.map_or(self.cursor.hi, ConsumerGroup::next);
+        let group = self.group().filter(|_| is_non_persistent);
+        let from = group.map_or(self.cursor.hi, ConsumerGroup::next_id);
         let start = log.entries.partition_point(|entry| entry.id < from);
-        let new = (log.entries.len() - start) as u64;
+        let unread = (log.entries.len() - start) as u64;
         match group {
             Some(group) => ConsumerBacklog {
-                messages: new + group.open_messages().count() as u64,
+                messages: unread + group.open_messages().count() as u64,
                 bytes: log.entries.range(start..).map(|entry| u64::from(entry.len)).sum::<u64>()
-                    + group.open_messages().map(|listed| u64::from(listed.len)).sum::<u64>(),
-                oldest: group
+                    + group.open_messages().map(|message| u64::from(message.len)).sum::<u64>(),
+                oldest_id: group
                     .open_messages()
-                    .map(|listed| listed.id)
+                    .map(|message| message.id)
                     .next()
                     .or(log.entries.get(start).map(|entry| entry.id)),
             },
             None => ConsumerBacklog {
-                messages: new + self.cursor.holes.len() as u64,
+                messages: unread + self.cursor.holes.len() as u64,
                 bytes: log.appended_bytes - self.done_bytes,
-                oldest: log.oldest_needed_by(self),
+                oldest_id: log.oldest_needed_by(self),
             },
         }
     }

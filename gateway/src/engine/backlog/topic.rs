@@ -24,7 +24,7 @@ pub struct Topic {
     pub(crate) id: i64,
     pub(super) key: Arc<TopicKey>,
     pub(super) log: Mutex<TopicLog>,
-    pub(super) newest: watch::Sender<u64>,
+    pub(super) newest_id: watch::Sender<u64>,
 }
 
 impl Topic {
@@ -34,17 +34,17 @@ impl Topic {
             policy,
             entries: VecDeque::new(),
             held: HeldQueues::default(),
-            volatile_bodies: VecDeque::new(),
+            non_persistent_bodies: VecDeque::new(),
             messages: 0,
             bytes: 0,
             appended_bytes: 0,
             appended: RateMeter::new(now),
             delivered: RateMeter::new(now),
             consumers: FastHashMap::default(),
-            parked: 0,
+            parked_count: 0,
             departed: BTreeMap::new(),
         };
-        Self { id, key, log: Mutex::new(log), newest: watch::Sender::new(0) }
+        Self { id, key, log: Mutex::new(log), newest_id: watch::Sender::new(0) }
     }
 
     /// Size of the largest message in the backlog, or 0 if it is empty.
@@ -65,28 +65,28 @@ impl Topic {
         self.log.lock()
     }
 
-    pub(super) fn notify_consumers(&self, newest: u64) {
-        self.newest.send_replace(newest);
+    pub(super) fn notify_consumers(&self, newest_id: u64) {
+        self.newest_id.send_replace(newest_id);
     }
 
     /// Appends a message to a non-persistent topic, and drops the oldest messages that exceed the quota.
-    pub(super) fn push_volatile(&self, id: u64, slot: Slot, body: Bytes) {
+    pub(super) fn push_non_persistent(&self, id: u64, slot: Slot, body: Bytes) {
         let mut log = self.log();
         log.push(TopicEntry { id, len: body_len(&body), refs: 0, slot });
         log.appended.add(1, Instant::now());
-        log.volatile_bodies.push_back(body);
-        let lost = log.shrink_volatile();
+        log.non_persistent_bodies.push_back(body);
+        let lost = log.shrink_non_persistent();
         drop(log);
         count_lost(lost);
         self.notify_consumers(id);
     }
 
     /// Drops the messages below `below` from a non-persistent topic.
-    pub(super) fn expire_volatile(&self, below: u64) {
+    pub(super) fn expire_non_persistent(&self, below: u64) {
         let mut log = self.log();
         let mut expired = 0;
         while log.entries.front().is_some_and(|entry| entry.id < below) {
-            expired += log.pop_volatile();
+            expired += log.pop_non_persistent();
         }
         drop(log);
         missed_messages::count_dropped(MissReason::Expired, expired);
@@ -143,9 +143,9 @@ impl Topic {
 
     /// Number of consumers that are not parked.
     #[must_use]
-    pub fn active_consumers(&self) -> usize {
+    pub fn active_consumer_count(&self) -> usize {
         let log = self.log();
-        log.consumers.len() - log.parked
+        log.consumers.len() - log.parked_count
     }
 
     /// Total size of the messages in the backlog.

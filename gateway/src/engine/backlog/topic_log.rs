@@ -15,7 +15,7 @@ use crate::engine::id_map;
 
 /// A non-persistent topic's ids are the time in ms, shifted left by this many bits. One millisecond then has more ids
 /// than a commit has messages.
-pub(super) const VOLATILE_ID_BITS: u32 = 20;
+pub(super) const NON_PERSISTENT_ID_BITS: u32 = 20;
 
 /// A message that `refs` consumers still need.
 #[derive(Clone, Copy)]
@@ -34,7 +34,7 @@ pub(super) struct TopicLog {
     /// Messages that await evaluation.
     pub(super) held: HeldQueues,
     /// The bodies of `entries`. Only used by non-persistent topics.
-    pub(super) volatile_bodies: VecDeque<Bytes>,
+    pub(super) non_persistent_bodies: VecDeque<Bytes>,
     /// Number of messages in the backlog, including held ones.
     pub(super) messages: u64,
     /// Total size of their bodies.
@@ -45,7 +45,7 @@ pub(super) struct TopicLog {
     pub(super) delivered: RateMeter,
     pub(super) consumers: Consumers,
     /// Number of parked consumers.
-    pub(super) parked: usize,
+    pub(super) parked_count: usize,
     /// For a non-persistent topic: the consumers that have disconnected, each with its first unacknowledged message id.
     pub(super) departed: BTreeMap<Box<str>, u64>,
 }
@@ -93,8 +93,8 @@ impl TopicLog {
     }
 
     /// Adds a consumer that needs none of the current messages.
-    pub(super) fn add_consumer(&mut self, name: &str, row: i64, cursor: Cursor) -> &mut ConsumerState {
-        let consumer = ConsumerState::new(row, cursor, self.appended_bytes);
+    pub(super) fn add_consumer(&mut self, name: &str, row_id: i64, cursor: Cursor) -> &mut ConsumerState {
+        let consumer = ConsumerState::new(row_id, cursor, self.appended_bytes);
         self.consumers.entry(name.into()).insert_entry(consumer).into_mut()
     }
 
@@ -132,18 +132,22 @@ impl TopicLog {
 
     /// The messages that a consumer at `cursor` misses if all those below `below` are dropped, or `None` if there are
     /// none.
-    pub(super) fn missed(&self, cursor: &Cursor, below: u64, reason: MissReason) -> Option<MissedMessages> {
+    pub(super) fn missed_below(&self, cursor: &Cursor, below: u64, reason: MissReason) -> Option<MissedMessages> {
         let holes = cursor.holes.iter().copied().take_while(|id| *id < below);
-        let lens = holes.chain(self.ids_between(cursor.hi, below)).filter_map(|id| self.position(id));
-        lens.map(|at| self.entries[at]).fold(None, |missed: Option<MissedMessages>, TopicEntry { id, len, .. }| {
-            let missed = missed.unwrap_or(MissedMessages { reason, messages: 0, bytes: 0, first: id, last: id });
-            Some(MissedMessages {
-                messages: missed.messages + 1,
-                bytes: missed.bytes + u64::from(len),
-                last: id,
-                ..missed
-            })
-        })
+        let positions = holes.chain(self.ids_between(cursor.hi, below)).filter_map(|id| self.position(id));
+        positions.map(|index| self.entries[index]).fold(
+            None,
+            |missed: Option<MissedMessages>, TopicEntry { id, len, .. }| {
+                let missed =
+                    missed.unwrap_or(MissedMessages { reason, messages: 0, bytes: 0, first_id: id, last_id: id });
+                Some(MissedMessages {
+                    messages: missed.messages + 1,
+                    bytes: missed.bytes + u64::from(len),
+                    last_id: id,
+                    ..missed
+                })
+            },
+        )
     }
 
     /// Removes a consumer from a non-persistent topic, and remembers its position.
@@ -158,25 +162,25 @@ impl TopicLog {
     /// The id at which a consumer of a non-persistent topic starts. `next` is the id of the next message. A consumer
     /// that reconnects gets the newest message if it has not acknowledged it, and misses the others (Notifications 2.0,
     /// "Persistent and non-persistent subscriptions").
-    pub(super) fn starting_id(&mut self, name: &str, next: u64) -> u64 {
-        let first_unacknowledged = self.departed.remove(name).unwrap_or(next);
-        self.entries.back().map(|newest| newest.id).filter(|newest| *newest >= first_unacknowledged).unwrap_or(next)
+    pub(super) fn starting_id(&mut self, name: &str, next_id: u64) -> u64 {
+        let first_unacknowledged = self.departed.remove(name).unwrap_or(next_id);
+        self.entries.back().map(|newest| newest.id).filter(|newest| *newest >= first_unacknowledged).unwrap_or(next_id)
     }
 
     /// Drops the oldest messages of a non-persistent topic until it fits its quota. Without consumers, only the newest
     /// message is kept. Returns the number of lost deliveries.
-    pub(super) fn shrink_volatile(&mut self) -> u64 {
+    pub(super) fn shrink_non_persistent(&mut self) -> u64 {
         let mut lost = 0;
         while self.entries.len() > 1 && (self.bytes > self.policy.quota_bytes || self.consumers.is_empty()) {
-            lost += self.pop_volatile();
+            lost += self.pop_non_persistent();
         }
         lost
     }
 
     /// Drops the oldest message of a non-persistent topic. Returns how many consumers had not received it.
-    pub(super) fn pop_volatile(&mut self) -> u64 {
+    pub(super) fn pop_non_persistent(&mut self) -> u64 {
         let Some(entry) = self.entries.pop_front() else { return 0 };
-        self.volatile_bodies.pop_front();
+        self.non_persistent_bodies.pop_front();
         self.messages -= 1;
         self.bytes -= u64::from(entry.len);
         let groups = self.consumers.values_mut().filter_map(|consumer| consumer.connected.as_mut());
@@ -185,7 +189,7 @@ impl TopicLog {
 
     /// Moves a consumer's cursor after it acknowledged `ids` and missed `missed_bytes` of other messages.
     pub(super) fn acknowledge(&mut self, consumer: &str, cursor: Cursor, ids: &[u64], missed_bytes: u64) {
-        let bytes = |id: &u64| self.position(*id).map_or(0, |at| u64::from(self.entries[at].len));
+        let bytes = |id: &u64| self.position(*id).map_or(0, |index| u64::from(self.entries[index].len));
         let done_bytes = ids.iter().map(bytes).sum::<u64>() + missed_bytes;
         let Some(consumer) = self.consumers.get_mut(consumer) else { return };
         consumer.cursor = cursor;
@@ -219,17 +223,17 @@ impl TopicLog {
         consumer.cursor = cursor;
         consumer.done_bytes = self.appended_bytes;
         consumer.parked = mode == ParkMode::UntilReconnect;
-        self.parked += usize::from(consumer.parked);
+        self.parked_count += usize::from(consumer.parked);
         garbage
     }
 
     /// Unparks a consumer, which gets all messages from `next_id` on.
-    pub(super) fn resume(&mut self, name: &str, next_id: u64) {
+    pub(super) fn unpark(&mut self, name: &str, next_id: u64) {
         let Some(consumer) = self.consumers.get_mut(name).filter(|consumer| consumer.parked) else { return };
         consumer.cursor = Cursor::starting_at(next_id);
         consumer.done_bytes = self.appended_bytes;
         consumer.parked = false;
-        self.parked -= 1;
+        self.parked_count -= 1;
     }
 
     /// Drops one reference to a message. Returns true if it was the last.

@@ -25,11 +25,11 @@ pub struct TopicRegistry(pub(super) Arc<RegistryState>);
 
 /// Lock order: the order of these fields, with a topic's `TopicLog` after `list`.
 pub(super) struct RegistryState {
-    pub(super) list: RwLock<FastHashMap<Arc<TopicKey>, Arc<Topic>>>,
+    pub(super) topics: RwLock<FastHashMap<Arc<TopicKey>, Arc<Topic>>>,
     pub(super) idle: Mutex<IdleTopics>,
     pub(super) settings: RwLock<SettingsRegistry>,
     /// Callback: does any subscription request gap messages?
-    pub(super) subscription_wants_gaps: OnceLock<GapMessagesCallback>,
+    pub(super) gap_messages_callback: OnceLock<GapMessagesCallback>,
     pub(super) times: Mutex<MessageTimes>,
     pub(super) backlog_clock: Mutex<BacklogClock>,
     pub(super) clock: Clock,
@@ -39,15 +39,15 @@ pub(super) type GapMessagesCallback = Box<dyn Fn(&TopicKey) -> bool + Send + Syn
 
 impl TopicRegistry {
     pub(super) fn new(settings: SettingsRegistry, clock: Clock) -> Self {
-        let (list, settings, times) = (RwLock::default(), RwLock::new(settings), Mutex::default());
+        let (topics, settings, times) = (RwLock::default(), RwLock::new(settings), Mutex::default());
         let backlog_clock =
             Mutex::new(BacklogClock::start(TimeSample::from_clock(&clock), BacklogTimeCheckpoint::default()));
         let idle = Mutex::default();
         Self(Arc::new(RegistryState {
-            list,
+            topics,
             idle,
             settings,
-            subscription_wants_gaps: OnceLock::new(),
+            gap_messages_callback: OnceLock::new(),
             times,
             backlog_clock,
             clock,
@@ -62,7 +62,7 @@ impl TopicRegistry {
     /// Returns the topic, if it has a consumer.
     #[must_use]
     pub fn get(&self, key: &TopicKey) -> Option<Arc<Topic>> {
-        self.0.list.read().get(key).cloned()
+        self.0.topics.read().get(key).cloned()
     }
 
     /// Returns the topic if it has a consumer, or if it is non-persistent and a consumer may still reconnect.
@@ -75,25 +75,25 @@ impl TopicRegistry {
     /// Whether the topic exists, which means that it has a consumer.
     #[must_use]
     pub fn contains(&self, key: &TopicKey) -> bool {
-        self.0.list.read().contains_key(key)
+        self.0.topics.read().contains_key(key)
     }
 
     /// How many topics the tenant has.
     #[must_use]
     pub fn count(&self, tenant: &Tenant) -> usize {
-        self.0.list.read().keys().filter(|key| key.tenant == *tenant).count()
+        self.0.topics.read().keys().filter(|key| key.tenant == *tenant).count()
     }
 
     /// The topics of the tenant.
     #[must_use]
     pub fn keys(&self, tenant: &Tenant) -> Vec<Arc<TopicKey>> {
-        let topics = self.0.list.read();
+        let topics = self.0.topics.read();
         topics.keys().filter(|key| key.tenant == *tenant).cloned().collect()
     }
 
     /// The tenant's topics that have settings of their own.
     #[must_use]
-    pub fn with_settings(&self, tenant: &Tenant) -> Vec<Arc<TopicKey>> {
+    pub fn keys_with_settings(&self, tenant: &Tenant) -> Vec<Arc<TopicKey>> {
         self.0.settings.read().topics(tenant)
     }
 
@@ -108,7 +108,7 @@ impl TopicRegistry {
     }
 
     pub(super) fn all(&self) -> Vec<Arc<Topic>> {
-        self.0.list.read().values().cloned().collect()
+        self.0.topics.read().values().cloned().collect()
     }
 
     /// The effective settings of a topic, which need not exist.
@@ -126,11 +126,11 @@ impl TopicRegistry {
     /// Sets the callback that says whether a subscription requests gap messages for a topic, regardless of its
     /// settings. Call it once, at startup.
     pub fn set_gap_messages_callback(&self, callback: impl Fn(&TopicKey) -> bool + Send + Sync + 'static) {
-        let _ = self.0.subscription_wants_gaps.set(Box::new(callback));
+        let _ = self.0.gap_messages_callback.set(Box::new(callback));
     }
 
     pub(super) fn subscription_requests_gaps(&self, key: &TopicKey) -> bool {
-        self.0.subscription_wants_gaps.get().is_some_and(|callback| callback(key))
+        self.0.gap_messages_callback.get().is_some_and(|callback| callback(key))
     }
 
     /// A topic's own settings. The topic need not exist.
@@ -179,18 +179,18 @@ impl TopicRegistry {
     }
 
     /// Creates the gap that reports these missed messages.
-    pub(super) fn gap_for(&self, MissedMessages { reason, messages, first, last, .. }: &MissedMessages) -> Gap {
+    pub(super) fn gap_for(&self, MissedMessages { reason, messages, first_id, last_id, .. }: &MissedMessages) -> Gap {
         let created_ms = |id| self.times().time_of(id).unwrap_or_else(|| self.now_ms());
-        let [first_ms, last_ms] = [created_ms(*first), created_ms(*last)].map(|ms| self.to_wall_ms(ms));
+        let [first_ms, last_ms] = [created_ms(*first_id), created_ms(*last_id)].map(|ms| self.to_wall_ms(ms));
         Gap { reason: *reason, missed: *messages, first_ms, last_ms }
     }
 
     pub(super) fn insert(&self, topic: Arc<Topic>) {
-        self.0.list.write().insert(topic.key.clone(), topic);
+        self.0.topics.write().insert(topic.key.clone(), topic);
     }
 
     pub(super) fn remove(&self, key: &TopicKey) {
-        self.0.list.write().remove(key);
+        self.0.topics.write().remove(key);
     }
 
     fn idle(&self) -> MutexGuard<'_, IdleTopics> {
@@ -202,7 +202,7 @@ impl TopicRegistry {
     pub(super) fn make_idle(&self, topic: Arc<Topic>) {
         let now_ms = self.now_ms();
         let mut log = topic.log();
-        log.shrink_volatile();
+        log.shrink_non_persistent();
         let expires_ms = now_ms.saturating_add_unsigned(log.policy.ttl_ms());
         drop(log);
         self.idle().insert(topic, expires_ms);
@@ -210,7 +210,7 @@ impl TopicRegistry {
 
     /// The idle non-persistent topics that have not expired.
     pub(super) fn idle_topics(&self, now_ms: i64) -> Vec<Arc<Topic>> {
-        self.idle().unexpired(now_ms)
+        self.idle().remove_expired(now_ms)
     }
 
     /// Takes an idle topic back into use when a consumer connects.
@@ -222,19 +222,19 @@ impl TopicRegistry {
 
     /// Adds a consumer to a non-persistent topic, creating the topic if necessary. `next` is the id of the next
     /// message.
-    pub(super) fn add_volatile(&self, key: &Arc<TopicKey>, consumer: &str, next: u64) {
-        let mut topics = self.0.list.write();
-        let new = || Arc::new(Topic::new(0, key.clone(), self.configured_policy(key)));
-        let topic = topics.entry(key.clone()).or_insert_with(|| self.reactivate(key).unwrap_or_else(new));
+    pub(super) fn add_non_persistent(&self, key: &Arc<TopicKey>, consumer: &str, next_id: u64) {
+        let mut topics = self.0.topics.write();
+        let create_topic = || Arc::new(Topic::new(0, key.clone(), self.configured_policy(key)));
+        let topic = topics.entry(key.clone()).or_insert_with(|| self.reactivate(key).unwrap_or_else(create_topic));
         let mut log = topic.log();
-        let next = log.starting_id(consumer, next);
-        log.add_consumer(consumer, 0, Cursor::starting_at(next));
+        let next_id = log.starting_id(consumer, next_id);
+        log.add_consumer(consumer, 0, Cursor::starting_at(next_id));
     }
 
     /// Removes a consumer from a non-persistent topic, and the topic with its last consumer. Returns false if the
     /// consumer does not exist.
-    pub(super) fn remove_volatile(&self, key: &TopicKey, consumer: &str) -> bool {
-        let mut topics = self.0.list.write();
+    pub(super) fn remove_non_persistent(&self, key: &TopicKey, consumer: &str) -> bool {
+        let mut topics = self.0.topics.write();
         let Some(topic) = topics.get(key) else { return false };
         let mut log = topic.log();
         let Some(consumer) = log.consumers.remove(consumer) else { return false };

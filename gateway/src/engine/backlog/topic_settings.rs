@@ -124,24 +124,24 @@ impl TopicSettings {
 /// The defaults, and the settings of all topics and tenants.
 pub(super) struct SettingsRegistry {
     persistent: TopicPolicy,
-    volatile: TopicPolicy,
+    non_persistent: TopicPolicy,
     topics: HashMap<Arc<TopicKey>, TopicSettings>,
     tenants: HashMap<Tenant, TopicSettings>,
 }
 
 impl SettingsRegistry {
     /// Creates a registry that has only the defaults for persistent and non-persistent topics.
-    pub(super) fn new(persistent: TopicPolicy, volatile: TopicPolicy) -> Self {
-        Self { persistent, volatile, topics: HashMap::new(), tenants: HashMap::new() }
+    pub(super) fn new(persistent: TopicPolicy, non_persistent: TopicPolicy) -> Self {
+        Self { persistent, non_persistent, topics: HashMap::new(), tenants: HashMap::new() }
     }
 
-    pub(super) async fn load(&mut self, writing: &mut WriteConnection) -> Result<(), StoreError> {
-        for row in sqlx::query("SELECT * FROM topic_setting").fetch_all(writing.connection()).await? {
+    pub(super) async fn load(&mut self, write_connection: &mut WriteConnection) -> Result<(), StoreError> {
+        for row in sqlx::query("SELECT * FROM topic_setting").fetch_all(write_connection.connection()).await? {
             let (tenant, name) = (row.try_get::<&str, _>("tenant")?.into(), row.try_get::<&str, _>("name")?.into());
             let key = TopicKey { tenant, name, non_persistent: row.try_get("non_persistent")? };
             self.topics.insert(Arc::new(key), TopicSettings::from_row(&row)?);
         }
-        for row in sqlx::query("SELECT * FROM tenant_setting").fetch_all(writing.connection()).await? {
+        for row in sqlx::query("SELECT * FROM tenant_setting").fetch_all(write_connection.connection()).await? {
             self.tenants.insert(row.try_get::<&str, _>("tenant")?.into(), TopicSettings::from_row(&row)?);
         }
         Ok(())
@@ -165,7 +165,10 @@ impl SettingsRegistry {
         let (topic, tenant) = (self.topic(key), self.tenant(&key.tenant));
         if key.non_persistent {
             let tenant = TopicSettings { quota_bytes: None, ..tenant };
-            return TopicPolicy { on_full: OnFull::EvictOldest, ..topic.apply_to(tenant.apply_to(self.volatile)) };
+            return TopicPolicy {
+                on_full: OnFull::EvictOldest,
+                ..topic.apply_to(tenant.apply_to(self.non_persistent))
+            };
         }
         if key.is_subscription_owned() {
             return TopicPolicy {
@@ -240,8 +243,8 @@ mod tests {
         registry.set(tenant.clone(), settings);
         assert_eq!(registry.policy(&topic), TopicPolicy { quota_bytes: 7, on_full: OnFull::Park, ..persistent });
         assert_eq!(registry.policy(&key("b", false)), persistent, "another tenant");
-        let volatile = TopicPolicy { quota_bytes: 50, on_full: OnFull::EvictOldest, ..persistent };
-        assert_eq!(registry.policy(&key("a", true)), volatile, "non-persistent topic");
+        let non_persistent = TopicPolicy { quota_bytes: 50, on_full: OnFull::EvictOldest, ..persistent };
+        assert_eq!(registry.policy(&key("a", true)), non_persistent, "non-persistent topic");
 
         let settings = TopicSettings { quota_bytes: Some(8), ..TopicSettings::default() };
         registry.set(SettingsScope::Topic(Arc::new(topic.clone())), settings);

@@ -56,7 +56,7 @@ const MAX_PART_BYTES: usize = 8 << 20;
 #[derive(Clone, Copy, Debug)]
 pub struct PipelineLimits {
     /// Capacity of each tenant's request queue. A full queue applies backpressure.
-    pub admission: usize,
+    pub queue_capacity: usize,
     /// Limit on the size of a frame. One oversized frame fails the whole request.
     pub frame_bytes: usize,
     /// Limit on the messages that one request appends to all topics together.
@@ -93,7 +93,7 @@ pub struct PipelineRequest {
 pub struct Pipeline(Arc<PipelineState>);
 
 struct PipelineState {
-    select: SubscriptionSelector,
+    selector: SubscriptionSelector,
     routes: Arc<RoutingTable>,
     topics: TopicRegistry,
     bodies: BodyCache,
@@ -148,7 +148,7 @@ struct QueuedRequest {
 /// A message paired with one route that it matches.
 struct RoutedMessage {
     /// Index of the request in its batch.
-    request: usize,
+    request_index: usize,
     original: Arc<Message>,
     /// The message after the transforms that have run so far.
     message: Arc<Message>,
@@ -176,7 +176,7 @@ impl Pipeline {
     /// Creates a pipeline. A tenant's task starts with its first request.
     #[must_use]
     pub fn new(
-        select: SubscriptionSelector,
+        selector: SubscriptionSelector,
         routes: Arc<RoutingTable>,
         topics: TopicRegistry,
         bodies: BodyCache,
@@ -186,7 +186,7 @@ impl Pipeline {
     ) -> Self {
         let (queues, tasks, stop_releases) = (Mutex::default(), TaskTracker::new(), CancellationToken::new());
         Self(Arc::new(PipelineState {
-            select,
+            selector,
             routes,
             topics,
             bodies,
@@ -245,8 +245,8 @@ impl Pipeline {
         if let Some(queue) = queues.get(tenant) {
             return queue.clone();
         }
-        let (requests, request_receiver) = mpsc::channel(self.0.limits.admission);
-        let (release_requests, release_receiver) = mpsc::channel(self.0.limits.admission);
+        let (requests, request_receiver) = mpsc::channel(self.0.limits.queue_capacity);
+        let (release_requests, release_receiver) = mpsc::channel(self.0.limits.queue_capacity);
         let queue = Arc::new(TenantQueue { requests, release_requests });
         if !self.0.tasks.is_closed() {
             queues.insert(tenant.clone(), queue.clone());
@@ -299,7 +299,7 @@ async fn collect_and_process_batch(
 ) {
     fault_points::point("admitted");
     let permit = if requests.len() < EARLY_BATCH_REQUESTS { permits.clone().acquire_owned().await.ok() } else { None };
-    let mut messages = first.messages();
+    let mut messages = first.message_count();
     let mut bytes = first.bytes();
     let mut batch = Vec::with_capacity(MAX_BATCH_MESSAGES.min(1 + requests.len()));
     batch.push(first);
@@ -307,7 +307,7 @@ async fn collect_and_process_batch(
         && bytes < MAX_BATCH_BYTES
         && let Ok(queued) = requests.try_recv()
     {
-        messages += queued.messages();
+        messages += queued.message_count();
         bytes += queued.bytes();
         batch.push(queued);
     }
@@ -316,13 +316,13 @@ async fn collect_and_process_batch(
 
 impl PipelineState {
     async fn process_batch(&self, batch: Vec<QueuedRequest>, mut permit: Option<OwnedSemaphorePermit>) {
-        let mut rest = batch.into_iter();
-        while rest.len() > 0 {
-            let (part, mut routed) = self.route(&mut rest);
+        let mut remaining = batch.into_iter();
+        while remaining.len() > 0 {
+            let (part, mut routed) = self.route(&mut remaining);
             self.run_filters(&mut routed).await;
             self.run_transforms(&mut routed).await;
             fault_points::point("judged");
-            let permit = if rest.len() == 0 { permit.take() } else { None };
+            let permit = if remaining.len() == 0 { permit.take() } else { None };
             let mut newly_held = NewlyHeld::default();
             let changes = self.build_changes(part, routed, &mut newly_held);
             self.writer.submit(changes, permit).await;
@@ -336,23 +336,23 @@ impl PipelineState {
     /// Routes requests until a part is full. Topics without consumers are skipped.
     fn route(
         &self,
-        rest: &mut impl ExactSizeIterator<Item = QueuedRequest>,
+        remaining: &mut impl ExactSizeIterator<Item = QueuedRequest>,
     ) -> (Vec<QueuedRequest>, Vec<RoutedMessage>) {
-        let mut part = Vec::with_capacity(rest.len());
-        let mut routed = Vec::with_capacity(rest.len());
+        let mut part = Vec::with_capacity(remaining.len());
+        let mut routed = Vec::with_capacity(remaining.len());
         let mut bytes = 0;
         while routed.len() < MAX_PART_MESSAGES
             && bytes < MAX_PART_BYTES
-            && let Some(queued) = rest.next()
+            && let Some(queued) = remaining.next()
         {
-            let before = routed.len();
+            let routed_before = routed.len();
             match self.route_request(part.len(), &queued.request, &mut routed) {
                 Ok(request_bytes) => {
                     bytes += request_bytes;
                     part.push(queued);
                 }
                 Err(error) => {
-                    routed.truncate(before);
+                    routed.truncate(routed_before);
                     let _ = queued.reply.send(Err(error));
                 }
             }
@@ -380,15 +380,15 @@ impl PipelineState {
             Ok(())
         };
         for message in &request.messages {
-            let known = LazyCell::new(|| self.plugins.cached_verdicts(message));
-            let drops = |subscription, count| self.is_dropped_for(message, subscription, count, &known);
-            let selected = self.routes.get_many(&message.tenant, (self.select)(message, &drops)?).into_iter();
+            let cached_verdicts = LazyCell::new(|| self.plugins.cached_verdicts(message));
+            let drops = |subscription, count| self.is_dropped_for(message, subscription, count, &cached_verdicts);
+            let selected = self.routes.get_many(&message.tenant, (self.selector)(message, &drops)?).into_iter();
             let selected = selected.map(|(route, kind)| (route, Cow::Borrowed(kind)));
             let catch_all = self.routes.catch_all().map(|route| (route, message.api.as_str().to_owned().into()));
             for (route, kind) in selected.chain(catch_all) {
                 let Some(topic) = self.topics.get_including_idle(&route.topic) else { continue };
                 let held = topic.has_held_messages(consumer::slot_of(&message.source));
-                if held || !self.is_dropped(message, &route, &known) {
+                if held || !self.is_dropped(message, &route, &cached_verdicts) {
                     add(message, held, RoutedMessage::new(index, message.clone(), route, kind))?;
                 }
             }
@@ -414,11 +414,11 @@ impl PipelineState {
         message: &Message,
         subscription: u64,
         count: usize,
-        known: &impl Deref<Target = CachedVerdicts>,
+        cached_verdicts: &impl Deref<Target = CachedVerdicts>,
     ) -> bool {
         let Some(route) = self.routes.get(&message.tenant, subscription) else { return false };
         let dropping_filter =
-            route.filters.first().filter(|filter| self.plugins.cached_verdict(known, filter) == Some(false));
+            route.filters.first().filter(|filter| self.plugins.cached_verdict(cached_verdicts, filter) == Some(false));
         dropping_filter.inspect(|filter| filter.record_cached_drops(count, &message.source)).is_some()
     }
 
@@ -427,12 +427,12 @@ impl PipelineState {
         &self,
         message: &Message,
         route: &SubscriptionRoute,
-        known: &impl Deref<Target = CachedVerdicts>,
+        cached_verdicts: &impl Deref<Target = CachedVerdicts>,
     ) -> bool {
         let verdict = |(step, filter)| {
             // Skip the cache where a canary has to be compared with the current version.
             let is_compared = route.canary_for(World::Filter, step, &message.source).is_some();
-            (!is_compared).then(|| self.plugins.cached_verdict(known, filter)).flatten()
+            (!is_compared).then(|| self.plugins.cached_verdict(cached_verdicts, filter)).flatten()
         };
         let mut verdicts = route.filters.iter().enumerate().map_while(verdict);
         let Some(dropping_filter) = verdicts.position(|passes| !passes) else { return false };
@@ -498,7 +498,7 @@ impl PipelineState {
             OnFault::Pass => RouteOutcome::Passed,
             OnFault::Hold => RouteOutcome::Held,
             OnFault::Drop => {
-                let consumers = self.topics.get(&route.topic).map_or(0, |topic| topic.active_consumers());
+                let consumers = self.topics.get(&route.topic).map_or(0, |topic| topic.active_consumer_count());
                 messages_dropped("plugin_fault").increment(consumers as u64);
                 RouteOutcome::Dropped
             }
@@ -513,34 +513,34 @@ impl PipelineState {
         routed: Vec<RoutedMessage>,
         newly_held: &mut NewlyHeld,
     ) -> Vec<(Change, CommitReply)> {
-        let mut records: Vec<Result<Vec<TopicMessage>, WriteError>> =
+        let mut topic_messages: Vec<Result<Vec<TopicMessage>, WriteError>> =
             batch.iter().map(|_| Ok(Vec::with_capacity(1))).collect();
         let (mut last, mut last_notification) = (None, None);
         for mut routed in routed {
-            if let Ok(list) = &mut records[routed.request] {
+            if let Ok(request_messages) = &mut topic_messages[routed.request_index] {
                 newly_held.track(&mut routed);
-                match self.build_record(&routed, &mut last) {
-                    Ok(Some(record)) if routed.is_notification => {
-                        self.add_notification(&routed, record, &mut last_notification, list)
+                match self.build_topic_message(&routed, &mut last) {
+                    Ok(Some(topic_message)) if routed.is_notification => {
+                        self.add_notification(&routed, topic_message, &mut last_notification, request_messages)
                     }
-                    Ok(record) => list.extend(record),
+                    Ok(topic_message) => request_messages.extend(topic_message),
                     // Drop the notification rather than fail the request, because the change that it reports has
                     // already happened.
                     Err(WriteError::FrameTooLarge { .. }) if routed.is_notification => {
                         messages_dropped("too_large").increment(1);
                     }
-                    Err(error) => records[routed.request] = Err(error),
+                    Err(error) => topic_messages[routed.request_index] = Err(error),
                 }
             }
         }
         let mut changes = Vec::with_capacity(batch.len());
-        for (queued, records) in batch.into_iter().zip(records) {
-            match records {
-                Ok(mut records) => {
-                    for record in &mut records {
-                        record.missed.clone_from(&queued.request.missed);
+        for (queued, topic_messages) in batch.into_iter().zip(topic_messages) {
+            match topic_messages {
+                Ok(mut topic_messages) => {
+                    for topic_message in &mut topic_messages {
+                        topic_message.missed.clone_from(&queued.request.missed);
                     }
-                    changes.push((Change { records, ..queued.request.change }, queued.reply));
+                    changes.push((Change { messages: topic_messages, ..queued.request.change }, queued.reply));
                 }
                 Err(error) => {
                     // The producer may have disconnected.
@@ -556,25 +556,25 @@ impl PipelineState {
     fn add_notification(
         &self,
         routed: &RoutedMessage,
-        record: TopicMessage,
+        topic_message: TopicMessage,
         last: &mut Option<(usize, u64)>,
-        records: &mut Vec<TopicMessage>,
+        topic_messages: &mut Vec<TopicMessage>,
     ) {
-        let key = (routed.request, routed.route.id);
-        let before = records.last_mut().filter(|before| *last == Some(key) && before.held.is_none());
+        let key = (routed.request_index, routed.route.id);
+        let previous = topic_messages.last_mut().filter(|previous| *last == Some(key) && previous.held.is_none());
         *last = Some(key);
-        if let Some(before) = before.filter(|_| record.held.is_none()) {
-            let joined: Bytes = [&before.body[..], b",", &routed.message.body].concat().into();
-            if self.check_frame(&record.topic, &joined).is_ok() {
-                before.body = joined;
+        if let Some(previous) = previous.filter(|_| topic_message.held.is_none()) {
+            let joined: Bytes = [&previous.body[..], b",", &routed.message.body].concat().into();
+            if self.check_frame(&topic_message.topic, &joined).is_ok() {
+                previous.body = joined;
                 return;
             }
         }
-        records.push(record);
+        topic_messages.push(topic_message);
     }
 
     /// `last` caches the previous stored form, which is reused for the same message and type.
-    fn build_record(
+    fn build_topic_message(
         &self,
         routed: &RoutedMessage,
         last: &mut Option<CachedStoredForm>,
@@ -586,7 +586,11 @@ impl PipelineState {
             RouteOutcome::Dropped => return Ok(None),
         };
         let body = match last {
-            Some((same, last_kind, form)) if Arc::ptr_eq(same, message) && last_kind == kind => form.clone(),
+            Some((cached_message, last_kind, stored_form))
+                if Arc::ptr_eq(cached_message, message) && last_kind == kind =>
+            {
+                stored_form.clone()
+            }
             _ => last.insert((message.clone(), kind.clone(), encode_message(message, kind, &message.body))).2.clone(),
         };
         let topic = routed.route.topic.clone();
@@ -605,9 +609,14 @@ impl PipelineState {
 }
 
 impl RoutedMessage {
-    fn new(request: usize, message: Arc<Message>, route: Arc<SubscriptionRoute>, kind: Cow<'static, str>) -> Self {
+    fn new(
+        request_index: usize,
+        message: Arc<Message>,
+        route: Arc<SubscriptionRoute>,
+        kind: Cow<'static, str>,
+    ) -> Self {
         Self {
-            request,
+            request_index,
             original: message.clone(),
             message,
             route,
@@ -649,7 +658,7 @@ impl NewlyHeld {
 type CachedStoredForm = (Arc<Message>, Cow<'static, str>, Bytes);
 
 impl QueuedRequest {
-    fn messages(&self) -> usize {
+    fn message_count(&self) -> usize {
         self.request.messages.len() + self.request.notifications.len()
     }
 

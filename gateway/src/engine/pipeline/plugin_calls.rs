@@ -26,7 +26,7 @@ struct CallMapping<'a> {
 
 struct CallTarget<'a> {
     /// Index into the routed messages.
-    routed: usize,
+    routed_index: usize,
     /// The subscription's own handle to the instance, which counts its messages.
     instance: &'a PluginInstance,
     /// Index into the results of the call.
@@ -70,7 +70,7 @@ impl<'a> PluginCalls<'a> {
             if !is_last(messages) {
                 messages.push(routed.message.clone());
             }
-            mappings[call].targets.push(CallTarget { routed: index, instance, result_index: messages.len() - 1 });
+            mappings[call].targets.push(CallTarget { routed_index: index, instance, result_index: messages.len() - 1 });
         }
     }
 }
@@ -80,23 +80,23 @@ impl CallMap<'_> {
     pub(super) fn resolve<T: Clone + Into<Verdict>>(
         self,
         routed: &[RoutedMessage],
-        responses: Vec<BatchResults<T>>,
+        batch_results: Vec<BatchResults<T>>,
     ) -> Vec<(usize, Result<T, PluginFault>)> {
         let (mut current_results, mut canary_results) = (Vec::new(), FastHashMap::default());
-        for (CallMapping { targets, to_canary }, BatchResults { results, cpu_time }) in
-            self.0.into_iter().zip(responses)
+        for (CallMapping { targets, to_canary }, BatchResults { per_message, cpu_time }) in
+            self.0.into_iter().zip(batch_results)
         {
             // Divide a call's CPU time evenly among its messages.
             let time = cpu_time / u32::try_from(targets.len().max(1)).unwrap_or(u32::MAX);
             let mut counted = 0;
-            for CallTarget { routed: index, instance, result_index } in targets {
+            for CallTarget { routed_index: index, instance, result_index } in targets {
                 // The sandbox has already counted each result once.
                 if result_index < counted {
-                    instance.record_shared_result(&results[result_index]);
+                    instance.record_shared_result(&per_message[result_index]);
                 }
                 counted = result_index + 1;
-                instance.record_result(&results[result_index], time);
-                let result: TimedResult<T> = (results[result_index].clone(), time);
+                instance.record_result(&per_message[result_index], time);
+                let result: TimedResult<T> = (per_message[result_index].clone(), time);
                 if to_canary {
                     canary_results.insert(index, result);
                 } else {

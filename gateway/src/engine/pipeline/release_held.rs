@@ -61,7 +61,7 @@ pub(super) struct PendingReleases {
     /// By topic row id.
     topics: BTreeMap<i64, (Arc<Topic>, ActiveQueues)>,
     /// The topic that was processed last, for round robin.
-    last_topic: i64,
+    last_topic_id: i64,
 }
 
 impl Pipeline {
@@ -122,8 +122,8 @@ impl PendingReleases {
 
     /// Takes the next topic, round robin.
     fn next_topic(&mut self) -> Option<(Arc<Topic>, ActiveQueues)> {
-        let (&next, _) = self.topics.range(self.last_topic + 1..).next().or(self.topics.first_key_value())?;
-        self.last_topic = next;
+        let (&next, _) = self.topics.range(self.last_topic_id + 1..).next().or(self.topics.first_key_value())?;
+        self.last_topic_id = next;
         self.topics.remove(&next)
     }
 }
@@ -153,8 +153,8 @@ impl PipelineState {
             return Ok(());
         }
         let ids: Vec<u64> = oldest.iter().map(|(id, _)| *id).collect();
-        let read = self.load_held(topic.key(), &ids).await;
-        let (mut releases, mut routed) = read.map_err(|error| {
+        let loaded = self.load_held(topic.key(), &ids).await;
+        let (mut releases, mut routed) = loaded.map_err(|error| {
             tracing::warn!(%error, cause = ?error, "cannot read held messages");
             WriteError::Failed
         })?;
@@ -162,7 +162,7 @@ impl PipelineState {
         self.run_transforms(&mut routed).await;
         fault_points::point("release-judged");
         let mut failed_slots = HashSet::new();
-        for RoutedMessage { request, original, message, kind, outcome, .. } in routed {
+        for RoutedMessage { request_index, original, message, kind, outcome, .. } in routed {
             let slot = consumer::slot_of(&original.source);
             // The frame size is not checked: a message accepted before the limit was lowered is still delivered.
             let body = (outcome == RouteOutcome::Passed).then(|| encode_message(&message, &kind, &message.body));
@@ -170,7 +170,7 @@ impl PipelineState {
                 // Later messages in this queue stay held, and are evaluated again after this one.
                 failed_slots.insert(slot);
             } else if !failed_slots.contains(&slot) {
-                releases.push(HeldRelease { id: ids[request], body });
+                releases.push(HeldRelease { id: ids[request_index], body });
             }
         }
         let mut released: HashMap<Slot, ReleaseSummary> = HashMap::new();
@@ -205,7 +205,7 @@ impl PipelineState {
         let mut routed = Vec::with_capacity(ids.len());
         for (id, stored, held) in self.bodies.read_held(ids).await? {
             let Some(route) = self.routes.get(&topic.tenant, held.subscription) else {
-                let consumers = self.topics.get(topic).map_or(0, |topic| topic.active_consumers());
+                let consumers = self.topics.get(topic).map_or(0, |topic| topic.active_consumer_count());
                 messages_dropped("subscription_deleted").increment(consumers as u64);
                 continue;
             };

@@ -51,10 +51,10 @@ impl PushConnector {
     /// # Errors
     /// The error names the setting that would allow the endpoint.
     pub(super) fn check(&self, endpoint: &PushEndpoint) -> Result<(), InvalidInput> {
-        let reach = self.allowed_addresses(endpoint);
+        let policy = self.allowed_addresses(endpoint);
         let reason = match endpoint.host.parse() {
-            Ok(address) => reach.check(address).err().map(|error| self.forbidden_reason(&error, endpoint)),
-            Err(_) => reach.is_empty().then(|| {
+            Ok(address) => policy.check(address).err().map(|error| self.forbidden_reason(&error, endpoint)),
+            Err(_) => policy.is_empty().then(|| {
                 let (scheme, host) = (endpoint.scheme, &endpoint.host);
                 format!(
                     "plain {scheme} is for push.allowed_networks only: add the address of {host} there, or set \
@@ -115,7 +115,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
     use crate::base::json::JsonLimits;
-    use crate::engine::push::target::PushTarget;
+    use crate::engine::push::target_options::PushTarget;
 
     #[test]
     fn forbidden_endpoints_name_the_setting() {

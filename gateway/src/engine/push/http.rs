@@ -134,9 +134,9 @@ impl HttpPushClient {
             if parts.status.is_success() {
                 return Ok(body);
             }
-            let next = parts.headers.get(LOCATION).filter(|_| parts.status.is_redirection());
-            uri = next
-                .and_then(|next| resolve_redirect(&uri, next.to_str().ok()?))
+            let location = parts.headers.get(LOCATION).filter(|_| parts.status.is_redirection());
+            uri = location
+                .and_then(|location| resolve_redirect(&uri, location.to_str().ok()?))
                 .ok_or_else(|| format!("answered {}", parts.status))?;
         }
         Err(format!("has more than {MAX_REDIRECTS} redirects"))
@@ -209,8 +209,8 @@ async fn check_response(response: Response<hyper::body::Incoming>, now_ms: i64) 
 
 /// 408, 425, 429 and 5xx are temporary. Other 3xx and 4xx statuses mean that the request or the address is wrong.
 fn classify_status(status: StatusCode) -> PushFailureKind {
-    let busy = [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_EARLY, StatusCode::TOO_MANY_REQUESTS];
-    if status.is_server_error() || busy.contains(&status) {
+    let temporary = [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_EARLY, StatusCode::TOO_MANY_REQUESTS];
+    if status.is_server_error() || temporary.contains(&status) {
         PushFailureKind::Unavailable
     } else {
         PushFailureKind::Refused
@@ -219,14 +219,14 @@ fn classify_status(status: StatusCode) -> PushFailureKind {
 
 /// `Retry-After` (RFC 9110, section 10.2.3): seconds, or a date.
 fn parse_retry_after(value: &str, now_ms: i64) -> Option<Duration> {
-    let wait = match value.parse() {
+    let delay = match value.parse() {
         Ok(seconds) => Duration::from_secs(seconds),
         Err(_) => {
-            let at = httpdate::parse_http_date(value).ok()?.duration_since(SystemTime::UNIX_EPOCH).ok()?;
-            at.saturating_sub(Duration::from_millis(now_ms.try_into().unwrap_or_default()))
+            let retry_at = httpdate::parse_http_date(value).ok()?.duration_since(SystemTime::UNIX_EPOCH).ok()?;
+            retry_at.saturating_sub(Duration::from_millis(now_ms.try_into().unwrap_or_default()))
         }
     };
-    Some(wait.min(MAX_RETRY_AFTER))
+    Some(delay.min(MAX_RETRY_AFTER))
 }
 
 /// Opens connections for hyper's pool.

@@ -4,13 +4,13 @@
 //! consumer like a WebSocket connection does. The task ends when the consumer is unsubscribed, by whatever means.
 
 mod connector;
-mod delivery_loop;
 pub(crate) mod endpoint;
+mod headers_and_body;
 mod http;
 pub(crate) mod mqtt;
+mod retry_loop;
 pub(crate) mod stream;
-pub(crate) mod target;
-mod topic_notifier;
+pub(crate) mod target_options;
 pub(crate) mod transport;
 
 use std::collections::BTreeMap;
@@ -25,12 +25,12 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use self::connector::PushConnector;
-use self::delivery_loop::{PushExit, PushSender, PushStatus};
 use self::endpoint::PushEndpoint;
+use self::headers_and_body::TopicNotifier;
 use self::mqtt::BrokerPool;
+use self::retry_loop::{PushExit, PushSender, PushStatus};
 use self::stream::{StreamSink, StreamTransport};
-use self::target::{PushTarget, TargetAddress};
-use self::topic_notifier::TopicNotifier;
+use self::target_options::{PushTarget, TargetAddress};
 use self::transport::{DeliveryOptions, PushNotifier, PushTransport};
 use super::backlog::{AttachRequest, BodyCache, ConsumerConnection, TopicKey};
 use super::consumer::ConsumerKind;
@@ -129,9 +129,9 @@ impl PushManager {
 
     /// Restarts the stored push consumers. Call this before clients can connect, so that no client attaches to one of
     /// them first.
-    pub async fn resume(&self, store: &SqlitePool) -> anyhow::Result<()> {
+    pub async fn resume(&self, readers: &SqlitePool) -> anyhow::Result<()> {
         let rows = sqlx::query("SELECT id, tenant, topic, non_persistent, consumer, created, target FROM push");
-        for row in rows.fetch_all(store).await? {
+        for row in rows.fetch_all(readers).await? {
             let (tenant, name) = (row.try_get::<&str, _>(1)?.into(), row.try_get::<&str, _>(2)?.into());
             let topic = Arc::new(TopicKey { tenant, name, non_persistent: row.try_get(3)? });
             let consumer: Box<str> = row.try_get::<&str, _>(4)?.into();

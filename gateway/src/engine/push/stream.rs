@@ -18,7 +18,7 @@ use crate::base::message::Tenant;
 const SCHEME: &str = "stream:";
 const PLACEHOLDERS: [&str; 2] = ["{source}", "{api}"];
 /// Limit on messages that wait for their commit.
-const WINDOW: usize = 256;
+const MAX_IN_FLIGHT: usize = 256;
 /// Characters that are percent-encoded in a placeholder's value, so that it cannot add a topic level or a wildcard.
 const TOPIC_LEVEL_ESCAPES: &AsciiSet = &CONTROLS.add(b'/').add(b'+').add(b'#').add(b'%');
 
@@ -29,20 +29,21 @@ pub trait StreamSink: Send + Sync {
 
     /// Publishes a message. The outer future resolves when the message is queued in order, the inner one when it is
     /// durable.
-    fn publish(&self, message: StreamMessage) -> BoxFuture<'static, BoxFuture<'static, Result<(), ForwardError>>>;
+    fn publish(&self, message: StreamMessage)
+    -> BoxFuture<'static, BoxFuture<'static, Result<(), StreamPublishError>>>;
 }
 
 /// Why a message could not be published to a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ForwardError {
+pub struct StreamPublishError {
     /// Whether the error persists until somebody changes a configuration.
     pub is_permanent: bool,
     /// A description for operators.
     pub reason: String,
 }
 
-impl From<ForwardError> for PushFailure {
-    fn from(ForwardError { is_permanent, reason }: ForwardError) -> Self {
+impl From<StreamPublishError> for PushFailure {
+    fn from(StreamPublishError { is_permanent, reason }: StreamPublishError) -> Self {
         Self::new(if is_permanent { PushFailureKind::Refused } else { PushFailureKind::Unavailable }, reason)
     }
 }
@@ -93,11 +94,12 @@ impl StreamAddress {
                 "must name a stream and a topic in it, as in stream:weather/{source}/{api}",
             ));
         };
-        let fixed = PLACEHOLDERS.iter().fold(topic.to_owned(), |topic, placeholder| topic.replace(placeholder, ""));
-        if fixed.contains(['{', '}']) {
+        let literal_text =
+            PLACEHOLDERS.iter().fold(topic.to_owned(), |topic, placeholder| topic.replace(placeholder, ""));
+        if literal_text.contains(['{', '}']) {
             return Err(InvalidInput::new("uri", "can have the placeholders {source} and {api} only"));
         }
-        if fixed.contains(['+', '#', '\0']) {
+        if literal_text.contains(['+', '#', '\0']) {
             return Err(InvalidInput::new("uri", "must have a topic without the wildcards + and #"));
         }
         if qos > 1 {
@@ -111,11 +113,11 @@ impl StreamAddress {
     }
 
     /// Fills in the template from a notification path such as `/edge/measurements/1001`.
-    fn topic_for(&self, notification: &str) -> String {
-        let mut parts = notification.splitn(4, '/').skip(2);
+    fn topic_for(&self, notification_path: &str) -> String {
+        let mut parts = notification_path.splitn(4, '/').skip(2);
         let (api, source) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
-        let level = |text| utf8_percent_encode(text, TOPIC_LEVEL_ESCAPES).to_string();
-        self.topic.replace("{api}", &level(api)).replace("{source}", &level(source))
+        let encode_level = |text| utf8_percent_encode(text, TOPIC_LEVEL_ESCAPES).to_string();
+        self.topic.replace("{api}", &encode_level(api)).replace("{source}", &encode_level(source))
     }
 }
 
@@ -132,31 +134,31 @@ pub(super) struct StreamTransport {
 
 impl PushTransport for StreamTransport {
     fn window(&self) -> usize {
-        WINDOW
+        MAX_IN_FLIGHT
     }
 
     fn send(&self, outgoing: OutgoingMessage) -> BoxFuture<'static, Result<(), PushFailure>> {
-        let notification = outgoing.headers.iter().find(|(name, _)| name == "Tidegate-Notification");
+        let notification_path = outgoing.headers.iter().find(|(name, _)| name == "Tidegate-Notification");
         let headers = self.headers.iter().filter_map(|(name, value)| Some((&**name, value.to_str().ok()?)));
-        let forwarded = StreamMessage {
+        let message = StreamMessage {
             stream: self.address.stream.clone(),
             tenant: self.tenant.clone(),
             publisher: self.consumer.clone(),
-            topic: self.address.topic_for(notification.map_or("", |(_, value)| value)),
+            topic: self.address.topic_for(notification_path.map_or("", |(_, value)| value)),
             payload: encode_payload(&outgoing, headers).into(),
             retained: self.address.retained,
             may_be_dropped: self.address.qos == 0,
         };
-        let (queued, next) = oneshot::channel();
-        let previous_queued = self.previous_queued.lock().replace(next);
+        let (queued_tx, queued_rx) = oneshot::channel();
+        let previous_queued = self.previous_queued.lock().replace(queued_rx);
         let streams = self.streams.clone();
         Box::pin(async move {
             if let Some(previous_queued) = previous_queued {
                 // Resolves when the previous message is queued or cancelled.
                 let _ = previous_queued.await;
             }
-            let receipt = streams.publish(forwarded).await;
-            drop(queued);
+            let receipt = streams.publish(message).await;
+            drop(queued_tx);
             Ok(receipt.await?)
         })
     }
@@ -169,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn placeholders_are_filled_from_the_description() {
+    fn placeholders_are_filled_from_the_notification_path() {
         for (uri, topic) in [
             ("stream:weather/{source}/{api}", "1001/measurements"),
             ("stream:weather/site/{api}/x", "site/measurements/x"),

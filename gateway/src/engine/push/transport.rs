@@ -96,9 +96,9 @@ impl PushFailure {
         Self { is_message_specific, ..self }
     }
 
-    /// The endpoint did not respond within `waited`.
-    pub(super) fn timed_out(waited: Duration) -> Self {
-        Self::new(PushFailureKind::Timeout, format!("no response within {} s", waited.as_secs_f64()))
+    /// The endpoint did not respond within `timeout`.
+    pub(super) fn timed_out(timeout: Duration) -> Self {
+        Self::new(PushFailureKind::Timeout, format!("no response within {} s", timeout.as_secs_f64()))
     }
 
     /// The delay after `attempts` consecutive failures: exponential backoff with full jitter, so that consumers that

@@ -21,7 +21,7 @@ pub struct Change {
     /// New events.
     pub events: Vec<ObjectRow>,
     /// New messages.
-    pub records: Vec<TopicMessage>,
+    pub messages: Vec<TopicMessage>,
     /// Skip full topics instead of rejecting all messages.
     pub skip_full: bool,
 }
@@ -163,13 +163,13 @@ impl Change {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        !self.has_rows() && self.records.is_empty()
+        !self.has_rows() && self.messages.is_empty()
     }
 
     pub(super) fn bytes(&self) -> usize {
         let objects = self.measurements.iter().chain(&self.events);
         objects.map(|row| row.body.len()).sum::<usize>()
             + self.statements.iter().map(Statement::bytes).sum::<usize>()
-            + self.records.iter().map(|record| record.body.len()).sum::<usize>()
+            + self.messages.iter().map(|message| message.body.len()).sum::<usize>()
     }
 }

@@ -61,7 +61,7 @@ pub(super) const MAINTENANCE_BACKOFF: Duration = Duration::from_secs(10);
 pub(super) struct CommitLoop {
     /// How long a commit may wait for others to share it.
     pub(super) max_delay: Duration,
-    pub(super) writing: WriteConnection,
+    pub(super) write_connection: WriteConnection,
     pub(super) ledger: Ledger,
     pub(super) full_topics: FullTopics,
     pub(super) clock: Clock,
@@ -85,7 +85,7 @@ pub(super) struct CommitLoop {
 pub(super) struct FailedAcks {
     pub(super) topic: Arc<Topic>,
     pub(super) ids: Vec<u64>,
-    pub(super) row: Option<Statement>,
+    pub(super) status_statement: Option<Statement>,
 }
 
 /// Pending maintenance of the database files.
@@ -136,12 +136,12 @@ impl CommitLoop {
                     let _ = reply.send(self.attach(&request).await);
                 }
                 Some(WriterCommand::Unsubscribe { key, consumer, reply }) => {
-                    let removed = self.ledger.remove_consumer(&mut self.writing, &key, &consumer).await;
+                    let removed = self.ledger.remove_consumer(&mut self.write_connection, &key, &consumer).await;
                     let _ = reply.send(removed.map_err(|error| to_write_error(&error)));
                 }
                 Some(WriterCommand::StoreSettings { scope, settings, reply }) => {
-                    let set = self.ledger.store_settings(&mut self.writing, scope, settings).await;
-                    let _ = reply.send(set.map_err(|error| to_write_error(&error)));
+                    let stored = self.ledger.store_settings(&mut self.write_connection, scope, settings).await;
+                    let _ = reply.send(stored.map_err(|error| to_write_error(&error)));
                 }
                 Some(WriterCommand::Release { topic, releases, reply }) => {
                     let staged = self.ledger.release(&topic, releases);
@@ -153,16 +153,16 @@ impl CommitLoop {
                 Some(WriterCommand::Changes { .. } | WriterCommand::Acknowledge(_)) | None => {}
             }
         }
-        match self.writing.disk_failed() {
+        match self.write_connection.disk_failure() {
             Some(error) => Err(error),
-            None => self.writing.close().await,
+            None => self.write_connection.close().await,
         }
     }
 
     /// Collects the queued commands for one commit, up to the next command that must run alone. Returns `None` if all
     /// senders are gone or the disk has failed.
     pub(super) async fn collect(&mut self) -> Option<Vec<CommitItem>> {
-        if self.writing.disk_failed().is_some() {
+        if self.write_connection.disk_failure().is_some() {
             return None;
         }
         let mut batch = self.take_due_acks();
@@ -171,22 +171,22 @@ impl CommitLoop {
         let mut delay_until = None;
         // An empty change is a barrier: its sender waits until everything before it is on disk.
         let mut has_barrier = false;
-        let mut acks = 0;
-        while batch.len() + acks < MAX_BATCH_COMMANDS && bytes < MAX_BATCH_BYTES {
+        let mut ack_count = 0;
+        while batch.len() + ack_count < MAX_BATCH_COMMANDS && bytes < MAX_BATCH_BYTES {
             if !self.max_delay.is_zero() && (batch.len() >= SKIP_DELAY_COMMANDS || bytes >= SKIP_DELAY_BYTES) {
                 delay_until = None;
             }
             let command = match self.queue.try_recv() {
                 Ok(command) => command,
                 Err(_) if batch.is_empty() => {
-                    acks = 0;
+                    ack_count = 0;
                     self.wait_for_command().await?
                 }
                 Err(_) => {
                     let Some(delay_until) = delay_until else { break };
                     // Release the permits early, so that the tenants' next batches can share this commit.
                     self.batch_permits.clear();
-                    let until = self.writing.flush_due().map_or(delay_until, |due| due.min(delay_until));
+                    let until = self.write_connection.flush_due().map_or(delay_until, |due| due.min(delay_until));
                     let Ok(Some(command)) = timeout_at(until, self.queue.recv()).await else { break };
                     command
                 }
@@ -211,7 +211,7 @@ impl CommitLoop {
                 WriterCommand::Acknowledge(acknowledgement) => {
                     fault_points::point("ack-received");
                     self.delayed_acks.push(acknowledgement);
-                    acks += 1;
+                    ack_count += 1;
                 }
                 WriterCommand::Attach { .. }
                 | WriterCommand::Unsubscribe { .. }
@@ -225,7 +225,7 @@ impl CommitLoop {
         }
         if has_barrier
             || self.exclusive_command.is_some()
-            || acks >= MAX_BATCH_COMMANDS
+            || ack_count >= MAX_BATCH_COMMANDS
             || self.delayed_acks.should_join(bytes)
         {
             batch.splice(..0, self.delayed_acks.take().into_iter().map(CommitItem::Acknowledge));
@@ -244,14 +244,14 @@ impl CommitLoop {
     pub(super) async fn wait_for_command(&mut self) -> Option<WriterCommand> {
         loop {
             self.maintain_wal().await;
-            if self.writing.disk_failed().is_some() {
+            if self.write_connection.disk_failure().is_some() {
                 return None;
             }
             self.health.mark_idle();
             let now = Instant::now();
             if let Some(deadline) = self.delayed_acks.deadline(self.max_delay) {
                 // Commit acknowledgements before any maintenance, which could otherwise expire an acknowledged message.
-                let until = self.writing.flush_due().map_or(deadline, |due| due.min(deadline));
+                let until = self.write_connection.flush_due().map_or(deadline, |due| due.min(deadline));
                 if now < until
                     && let Ok(Some(command)) = timeout_at(until, self.queue.recv()).await
                 {
@@ -263,17 +263,25 @@ impl CommitLoop {
             }
             let maintenance = (!self.maintenance.wal_warmed_up || !self.maintenance.vacuumed)
                 .then(|| self.maintenance.next_run_at.max(now + MAINTENANCE_IDLE_TIME));
-            let deletion = self
+            let cleanup = self
                 .ledger
                 .next_cleanup_in()
-                .map(|rest| self.maintenance.next_run_at.max(now + rest.max(CLEANUP_IDLE_TIME)));
+                .map(|until_cleanup| self.maintenance.next_run_at.max(now + until_cleanup.max(CLEANUP_IDLE_TIME)));
             let failed_acks = (!self.failed_acks.is_empty()).then_some(self.ack_retry_at);
             // Poll the lock. A gateway that is not ready may get no requests, so no commit would reveal that the lock
             // was released.
-            let lock = self.health.is_locked().then(|| now + RETRY_INTERVAL);
-            let rest = self.maintenance.release_memory_at;
-            let checkpoint = self.writing.has_failed_checkpoints().then(|| now + RETRY_INTERVAL);
-            let deadlines = [maintenance, deletion, failed_acks, lock, rest, checkpoint, self.writing.flush_due()];
+            let lock_check = self.health.is_locked().then(|| now + RETRY_INTERVAL);
+            let memory_release = self.maintenance.release_memory_at;
+            let checkpoint = self.write_connection.has_failed_checkpoints().then(|| now + RETRY_INTERVAL);
+            let deadlines = [
+                maintenance,
+                cleanup,
+                failed_acks,
+                lock_check,
+                memory_release,
+                checkpoint,
+                self.write_connection.flush_due(),
+            ];
             let Some(next) = deadlines.into_iter().flatten().min() else {
                 return self.queue.recv().await;
             };
@@ -285,27 +293,27 @@ impl CommitLoop {
             let failed_acks = self.take_due_acks();
             if !failed_acks.is_empty() {
                 self.commit(failed_acks).await;
-            } else if self.writing.flush_due().is_some_and(|due| due <= now) {
+            } else if self.write_connection.flush_due().is_some_and(|due| due <= now) {
                 self.flush().await;
-            } else if lock.is_some_and(|at| at <= now) {
-                if self.writing.can_lock().await {
+            } else if lock_check.is_some_and(|due| due <= now) {
+                if self.write_connection.can_lock().await {
                     self.record_success(false);
                 }
-            } else if deletion.is_some_and(|at| at <= now) {
+            } else if cleanup.is_some_and(|due| due <= now) {
                 let deleted = self.try_commit(&[]).await;
                 self.warn_on_error(deleted.map(drop), "cannot delete unneeded messages");
-            } else if rest.is_some_and(|at| at <= now) {
+            } else if memory_release.is_some_and(|due| due <= now) {
                 self.maintenance.release_memory_at = None;
                 memory::release_while_idle();
-            } else if maintenance.is_some_and(|at| at <= now) {
+            } else if maintenance.is_some_and(|due| due <= now) {
                 self.run_idle_maintenance().await;
             }
         }
     }
 
     async fn maintain_wal(&mut self) {
-        self.writing.maintain_wal().await;
-        if self.health.set_checkpoints_fail(self.writing.checkpoints_keep_failing()) {
+        self.write_connection.maintain_wal().await;
+        if self.health.set_checkpoints_fail(self.write_connection.checkpoints_keep_failing()) {
             // Producers may have been refused because the WAL was too long.
             self.record_success(false);
         }
@@ -314,11 +322,11 @@ impl CommitLoop {
     /// Maintenance that runs between commits, in small steps, even if the writer is never idle.
     pub(super) async fn run_busy_maintenance(&mut self) {
         self.maintain_wal().await;
-        if self.writing.flush_due().is_some_and(|due| due <= Instant::now()) {
+        if self.write_connection.flush_due().is_some_and(|due| due <= Instant::now()) {
             self.flush().await;
         }
         if self.maintenance.next_indexing_at <= Instant::now() {
-            let indexed = self.writing.index_measurements().await;
+            let indexed = self.write_connection.index_measurements().await;
             if indexed.is_err() {
                 self.maintenance.next_indexing_at = Instant::now() + MAINTENANCE_BACKOFF;
             }
@@ -329,7 +337,7 @@ impl CommitLoop {
         if self.maintenance.next_run_at <= Instant::now() {
             self.maintenance.next_run_at = Instant::now() + VACUUM_INTERVAL;
             let vacuumed = self
-                .writing
+                .write_connection
                 .vacuum_step(BUSY_VACUUM_PAGES)
                 .await
                 .map(|vacuumed| self.maintenance.needs_checkpoint |= vacuumed);
@@ -342,12 +350,12 @@ impl CommitLoop {
     pub(super) async fn run_idle_maintenance(&mut self) {
         if !self.maintenance.wal_warmed_up {
             self.maintenance.wal_warmed_up = true;
-            let warmed = self.writing.warm_up().await;
+            let warmed = self.write_connection.warm_up().await;
             memory::trim();
             return self.warn_on_error(warmed, "cannot warm up the write-ahead log");
         }
         for step in 0..MAX_IDLE_VACUUM_STEPS {
-            match self.writing.vacuum_step(IDLE_VACUUM_PAGES).await {
+            match self.write_connection.vacuum_step(IDLE_VACUUM_PAGES).await {
                 Ok(true) => {
                     self.maintenance.needs_checkpoint = true;
                     if !self.queue.is_empty() {
@@ -362,12 +370,13 @@ impl CommitLoop {
                 Err(error) => return self.warn_on_error(Err(error), "cannot release free pages of the database"),
             }
         }
-        let checkpointed = self.writing.checkpoint().map(|all| self.maintenance.needs_checkpoint = !all);
+        let checkpointed =
+            self.write_connection.checkpoint().map(|is_complete| self.maintenance.needs_checkpoint = !is_complete);
         self.warn_on_error(checkpointed, "cannot checkpoint the write-ahead log");
     }
 
     pub(super) async fn flush(&mut self) {
-        match self.writing.flush().await {
+        match self.write_connection.flush().await {
             Err(error @ StoreError::Unwritable(_)) => self.record_failure(&error),
             flushed => self.warn_on_error(flushed, "cannot flush commits"),
         }
@@ -386,8 +395,8 @@ impl CommitLoop {
             return Vec::new();
         }
         let failed_acks = self.failed_acks.drain();
-        let item = |((_, consumer), FailedAcks { topic, ids, row })| {
-            CommitItem::Acknowledge(AckBatch { topic, consumer, ids, row, queued_at: Instant::now() })
+        let item = |((_, consumer), FailedAcks { topic, ids, status_statement })| {
+            CommitItem::Acknowledge(AckBatch { topic, consumer, ids, status_statement, queued_at: Instant::now() })
         };
         failed_acks.map(item).collect()
     }
@@ -396,7 +405,7 @@ impl CommitLoop {
         #[cfg(debug_assertions)]
         let batch = crate::base::fault_points::answer_before_commit(
             batch,
-            |item| matches!(item, CommitItem::Change(change, _) if !change.records.is_empty()),
+            |item| matches!(item, CommitItem::Change(change, _) if !change.messages.is_empty()),
             |item| match item {
                 CommitItem::Change(change, reply) => {
                     let _ = reply.send(Ok(()));
@@ -445,15 +454,15 @@ impl CommitLoop {
         }
         match item {
             CommitItem::Change(..) => item.reply(Err(to_write_error(error))),
-            CommitItem::Acknowledge(AckBatch { topic, consumer, mut ids, row, .. }) => {
+            CommitItem::Acknowledge(AckBatch { topic, consumer, mut ids, status_statement, .. }) => {
                 self.ack_retry_at = Instant::now() + RETRY_INTERVAL;
                 let failed_acks = self.failed_acks.entry((topic.id, consumer)).or_insert_with(|| FailedAcks {
                     topic,
                     ids: Vec::new(),
-                    row: None,
+                    status_statement: None,
                 });
                 failed_acks.ids.append(&mut ids);
-                failed_acks.row = row.or(failed_acks.row.take());
+                failed_acks.status_statement = status_statement.or(failed_acks.status_statement.take());
             }
         }
     }
@@ -470,7 +479,7 @@ impl CommitLoop {
         for item in batch {
             outcomes.push(match self.stage(&mut staged, item) {
                 Ok(()) => Ok(()),
-                Err(StageError::Rejected(rejected)) => Err(rejected),
+                Err(StageError::Rejected(rejection)) => Err(rejection),
                 Err(StageError::NeedsNewBatch) => break,
             });
         }
@@ -483,7 +492,7 @@ impl CommitLoop {
     /// Commits a sealed batch and applies it to memory. `commands` is for the metrics.
     pub(super) async fn commit_staged(&mut self, staged: StagedBatch, commands: usize) -> Result<(), StoreError> {
         let started = Instant::now();
-        let committed = self.writing.commit(&staged.transaction).await;
+        let committed = self.write_connection.commit(&staged.transaction).await;
         if staged.transaction.effect == WriteEffect::Grows {
             self.growth.notify_one();
         }
@@ -527,7 +536,7 @@ impl CommitLoop {
         match item {
             CommitItem::Change(change, _) => {
                 let messages_before = staged.transaction.messages.len();
-                let appended = self.ledger.append(staged, &change.records, change.skip_full);
+                let appended = self.ledger.append(staged, &change.messages, change.skip_full);
                 match &appended {
                     Err(StageError::NeedsNewBatch) => return appended,
                     Err(StageError::Rejected(rejection)) => self.full_topics.record(rejection),
@@ -544,8 +553,8 @@ impl CommitLoop {
                 transaction.events.extend_from_slice(&change.events);
                 appended
             }
-            CommitItem::Acknowledge(AckBatch { topic, consumer, ids, row, .. }) => {
-                staged.transaction.statements.extend(row.clone());
+            CommitItem::Acknowledge(AckBatch { topic, consumer, ids, status_statement, .. }) => {
+                staged.transaction.statements.extend(status_statement.clone());
                 staged.acknowledge(topic, consumer, ids.clone());
                 Ok(())
             }
@@ -553,7 +562,7 @@ impl CommitLoop {
     }
 
     pub(super) async fn attach(&mut self, request: &AttachRequest) -> Result<ConsumerConnection, AttachError> {
-        self.ledger.resume(&mut self.writing, request).await.map_err(|error| to_write_error(&error))?;
+        self.ledger.unpark(&mut self.write_connection, request).await.map_err(|error| to_write_error(&error))?;
         if let Some(attached) = self.ledger.attach(request, self.limits.group) {
             return Ok(attached?);
         }
@@ -568,7 +577,7 @@ impl CommitLoop {
             _ => {}
         }
         let now_ms = self.clock.now_ms();
-        let created = self.ledger.create_consumer(&mut self.writing, key, consumer, now_ms).await;
+        let created = self.ledger.create_consumer(&mut self.write_connection, key, consumer, now_ms).await;
         created.map_err(|error| to_write_error(&error))?;
         Ok(self.ledger.attach(request, self.limits.group).expect("invariant: the consumer was just created")?)
     }
@@ -584,14 +593,14 @@ impl CommitItem {
 }
 
 /// Records the metrics of a commit.
-pub(super) fn count_commit(transaction: &Transaction, commands: usize, time: Duration) {
-    let count = counters();
-    count.commit_seconds.record(time);
-    count.commit_commands.record(commands as f64);
+pub(super) fn count_commit(transaction: &Transaction, commands: usize, duration: Duration) {
+    let metrics = counters();
+    metrics.commit_seconds.record(duration);
+    metrics.commit_commands.record(commands as f64);
     // A held message counts as appended when it is released.
     let appended = transaction.messages.iter().filter(|message| message.held.is_none());
-    count.messages_appended.increment(appended.count() as u64);
-    count.objects_stored.increment((transaction.measurements.len() + transaction.events.len()) as u64);
+    metrics.messages_appended.increment(appended.count() as u64);
+    metrics.objects_stored.increment((transaction.measurements.len() + transaction.events.len()) as u64);
 }
 
 pub(super) fn to_write_error(error: &StoreError) -> WriteError {

@@ -61,8 +61,8 @@ impl DelayedAcks {
         self.count.max(self.acks.len()) >= BUSY_COUNT
     }
 
-    fn have_waited(&self, time: Duration) -> bool {
-        self.acks.first().is_some_and(|ack| ack.queued_at.elapsed() >= time)
+    fn have_waited(&self, duration: Duration) -> bool {
+        self.acks.first().is_some_and(|ack| ack.queued_at.elapsed() >= duration)
     }
 
     fn topic_needs_space(&self, new_bytes: usize) -> bool {

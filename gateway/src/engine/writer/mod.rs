@@ -95,7 +95,7 @@ struct AckBatch {
     consumer: Box<str>,
     ids: Vec<u64>,
     /// A statement that records the delivery in the same commit. Only the newest one has to be executed.
-    row: Option<Statement>,
+    status_statement: Option<Statement>,
     queued_at: Instant,
 }
 
@@ -114,7 +114,7 @@ impl Writer {
     /// Starts the writer on its own thread, because commits block. After [`Writer::stop`] it closes the database and
     /// exits.
     pub fn spawn(
-        writing: WriteConnection,
+        write_connection: WriteConnection,
         ledger: Ledger,
         clock: Clock,
         limits: ConsumerLimits,
@@ -122,10 +122,10 @@ impl Writer {
         let (commands, queue) = mpsc::channel(QUEUE_CAPACITY);
         let (health, full_topics) = (WriterHealth::default(), FullTopics::default());
         let growth = Arc::new(Notify::new());
-        let worker = CommitLoop {
+        let commit_loop = CommitLoop {
             growth: growth.clone(),
-            max_delay: writing.max_commit_delay(),
-            writing,
+            max_delay: write_connection.max_commit_delay(),
+            write_connection,
             ledger,
             full_topics: full_topics.clone(),
             clock,
@@ -140,7 +140,7 @@ impl Writer {
             health: health.clone(),
         };
         let runtime = Handle::current();
-        let task = tokio::task::spawn_blocking(move || runtime.block_on(supervised("writer", worker.run())));
+        let task = tokio::task::spawn_blocking(move || runtime.block_on(supervised("writer", commit_loop.run())));
         (Self { commands, health, full_topics, growth }, task)
     }
 
@@ -205,12 +205,18 @@ impl Writer {
     }
 
     /// Like [`Writer::acknowledge`], and also executes `row` in the same commit.
-    pub async fn acknowledge_with(&self, topic: Arc<Topic>, consumer: Box<str>, ids: Vec<u64>, row: Option<Statement>) {
+    pub async fn acknowledge_with(
+        &self,
+        topic: Arc<Topic>,
+        consumer: Box<str>,
+        ids: Vec<u64>,
+        status_statement: Option<Statement>,
+    ) {
         if topic.key().non_persistent {
             return;
         }
         // If the writer is stopping, the acknowledgement is lost and the messages are redelivered.
-        let acknowledgement = AckBatch { topic, consumer, ids, row, queued_at: Instant::now() };
+        let acknowledgement = AckBatch { topic, consumer, ids, status_statement, queued_at: Instant::now() };
         let _ = self.commands.send(WriterCommand::Acknowledge(acknowledgement)).await;
     }
 
@@ -222,16 +228,16 @@ impl Writer {
     }
 
     /// Stores and activates the settings of a topic, which need not exist. Empty settings delete the stored ones.
-    pub async fn set_topic(&self, key: Arc<TopicKey>, settings: TopicSettings) -> Result<(), WriteError> {
-        self.set(SettingsScope::Topic(key), settings).await
+    pub async fn set_topic_settings(&self, key: Arc<TopicKey>, settings: TopicSettings) -> Result<(), WriteError> {
+        self.store_settings(SettingsScope::Topic(key), settings).await
     }
 
-    /// Stores a tenant's default settings for its topics; see [`Writer::set_topic`].
-    pub async fn set_tenant(&self, tenant: Tenant, settings: TopicSettings) -> Result<(), WriteError> {
-        self.set(SettingsScope::Tenant(tenant), settings).await
+    /// Stores a tenant's default settings for its topics; see [`Writer::set_topic_settings`].
+    pub async fn set_tenant_settings(&self, tenant: Tenant, settings: TopicSettings) -> Result<(), WriteError> {
+        self.store_settings(SettingsScope::Tenant(tenant), settings).await
     }
 
-    async fn set(&self, scope: SettingsScope, settings: TopicSettings) -> Result<(), WriteError> {
+    async fn store_settings(&self, scope: SettingsScope, settings: TopicSettings) -> Result<(), WriteError> {
         let (reply, result) = oneshot::channel();
         let _ = self.commands.send(WriterCommand::StoreSettings { scope, settings, reply }).await;
         result.await.unwrap_or(Err(WriteError::Stopping))

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 
-use super::tests::{NOW, TestWriter, key, record, records};
+use super::tests::{NOW, TestWriter, change_with, key, message};
 use super::*;
 use crate::engine::backlog::{OnFull, TopicMessage, message_id};
 
@@ -23,7 +23,7 @@ enum ModelStep {
     Disconnect(usize, usize),
     /// (topic, consumer, count, index): claims `count` messages or, if that is 0, acknowledges the one in flight at
     /// `index`.
-    Claim(usize, usize, usize, usize),
+    ClaimOrAcknowledge(usize, usize, usize, usize),
     Unsubscribe(usize, usize),
     Policy(usize, OnFull, u64),
     AdvanceClock(i64),
@@ -41,7 +41,7 @@ fn step() -> impl Strategy<Value = ModelStep> {
         5 => (topic.clone(), consumer.clone()).prop_map(|(t, c)| ModelStep::Connect(t, c)),
         2 => (topic.clone(), consumer.clone()).prop_map(|(t, c)| ModelStep::Disconnect(t, c)),
         14 => (topic.clone(), consumer.clone(), 0usize..3, 0usize..60)
-            .prop_map(|(t, c, n, i)| ModelStep::Claim(t, c, n, i)),
+            .prop_map(|(t, c, n, i)| ModelStep::ClaimOrAcknowledge(t, c, n, i)),
         1 => (topic.clone(), consumer).prop_map(|(t, c)| ModelStep::Unsubscribe(t, c)),
         3 => (topic, on_full, 50u64..400).prop_map(|(t, on_full, quota)| ModelStep::Policy(t, on_full, quota)),
         3 => (1i64..60).prop_map(|seconds| ModelStep::AdvanceClock(seconds * 1_000)),
@@ -76,10 +76,11 @@ type DeliveredId = (u64, bool);
 
 impl ModelConsumer {
     /// Records `count` missed messages, the newest of which is `id`.
-    fn miss(&mut self, id: u64, count: u64) {
-        let open = self.gaps.keys().copied().rfind(|id| !self.in_flight.contains(&(*id, true)));
-        let (before, missed) = open.and_then(|open| self.gaps.remove_entry(&open)).unwrap_or_default();
-        self.gaps.insert(before.max(id), missed + count);
+    fn record_missed(&mut self, id: u64, count: u64) {
+        let undelivered_gap = self.gaps.keys().copied().rfind(|id| !self.in_flight.contains(&(*id, true)));
+        let (previous_id, missed) =
+            undelivered_gap.and_then(|undelivered_gap| self.gaps.remove_entry(&undelivered_gap)).unwrap_or_default();
+        self.gaps.insert(previous_id.max(id), missed + count);
     }
 }
 
@@ -108,7 +109,7 @@ impl ModelTopic {
 
     fn oldest(&self) -> Option<(u64, i64)> {
         let firsts = [&self.messages, &self.held].into_iter().filter_map(BTreeMap::first_key_value);
-        firsts.map(|(id, (_, at_ms))| (*id, *at_ms)).min()
+        firsts.map(|(id, (_, created_ms))| (*id, *created_ms)).min()
     }
 
     /// Drops the oldest message while `should_drop` is true. Each consumer gets one gap for all of them.
@@ -127,13 +128,13 @@ impl ModelTopic {
             }
         }
         for (number, (last, count)) in missed {
-            self.consumers.get_mut(&number).unwrap().miss(last, count);
+            self.consumers.get_mut(&number).unwrap().record_missed(last, count);
         }
     }
 
     fn append(&mut self, next_id: &mut u64, len: usize, now_ms: i64) {
         for consumer in self.consumers.values_mut().filter(|consumer| consumer.parked) {
-            consumer.miss(0, 1);
+            consumer.record_missed(0, 1);
         }
         if self.has_active_consumers() {
             self.messages.insert(*next_id, (len as u64, now_ms));
@@ -157,8 +158,8 @@ impl ModelTopic {
                     let lagging = lagging.min_by_key(|consumer| consumer.backlog.first().copied());
                     // Parking does not free held messages.
                     let Some(consumer) = lagging else { return false };
-                    let owed = std::mem::take(&mut consumer.backlog);
-                    consumer.miss(*owed.last().unwrap(), owed.len() as u64);
+                    let dropped = std::mem::take(&mut consumer.backlog);
+                    consumer.record_missed(*dropped.last().unwrap(), dropped.len() as u64);
                     consumer.parked = !consumer.connected;
                     self.forget_unneeded();
                 }
@@ -168,14 +169,14 @@ impl ModelTopic {
     }
 
     fn expire(&mut self, now_ms: i64) {
-        self.drop_oldest(|topic| topic.oldest().is_some_and(|(_, at_ms)| at_ms + TTL_MS <= now_ms));
+        self.drop_oldest(|topic| topic.oldest().is_some_and(|(_, created_ms)| created_ms + TTL_MS <= now_ms));
     }
 }
 
 struct ModelTest {
     dir: tempfile::TempDir,
     /// `None` only during a restart.
-    gateway: Option<TestWriter>,
+    fixture: Option<TestWriter>,
     connections: BTreeMap<(usize, usize), ConsumerConnection>,
     topics: [ModelTopic; 2],
     next_id: u64,
@@ -185,27 +186,27 @@ fn topic_key(topic: usize) -> Arc<TopicKey> {
     key(&format!("t{topic}"))
 }
 
-fn name(consumer: usize) -> String {
+fn consumer_name(consumer: usize) -> String {
     format!("c{consumer}")
 }
 
 impl ModelTest {
     async fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let gateway = TestWriter::open_at(dir.path(), Clock::manual(NOW)).await;
+        let fixture = TestWriter::open_at(dir.path(), Clock::manual(NOW)).await;
         let gaps = TopicSettings { gap_messages: Some(true), ..TopicSettings::default() };
-        gateway.writer.set_tenant("t".into(), gaps).await.unwrap();
+        fixture.writer.set_tenant_settings("t".into(), gaps).await.unwrap();
         Self {
             dir,
-            gateway: Some(gateway),
+            fixture: Some(fixture),
             connections: BTreeMap::new(),
             topics: [ModelTopic::new(), ModelTopic::new()],
             next_id: 1,
         }
     }
 
-    fn gateway(&self) -> &TestWriter {
-        self.gateway.as_ref().unwrap()
+    fn fixture(&self) -> &TestWriter {
+        self.fixture.as_ref().unwrap()
     }
 
     async fn run(mut self, steps: Vec<ModelStep>) -> Result<(), TestCaseError> {
@@ -214,7 +215,7 @@ impl ModelTest {
             self.check().await?;
         }
         self.connections.clear();
-        self.gateway.take().unwrap().close().await;
+        self.fixture.take().unwrap().close().await;
         Ok(())
     }
 
@@ -229,11 +230,12 @@ impl ModelTest {
                     (consumer.connected, consumer.in_flight) = (false, BTreeSet::new());
                 }
             }
-            ModelStep::Claim(topic, consumer, max_messages, index) => {
-                self.claim(topic, consumer, max_messages, index).await?
+            ModelStep::ClaimOrAcknowledge(topic, consumer, max_messages, index) => {
+                self.claim_or_acknowledge(topic, consumer, max_messages, index).await?
             }
             ModelStep::Unsubscribe(topic, consumer) => {
-                let removed = self.gateway().writer.unsubscribe(topic_key(topic), &name(consumer)).await.unwrap();
+                let removed =
+                    self.fixture().writer.unsubscribe(topic_key(topic), &consumer_name(consumer)).await.unwrap();
                 prop_assert_eq!(removed, self.topics[topic].consumers.remove(&consumer).is_some());
                 self.connections.remove(&(topic, consumer));
                 self.topics[topic].forget_unneeded();
@@ -244,29 +246,29 @@ impl ModelTest {
             ModelStep::Policy(topic, on_full, quota) => {
                 let settings =
                     TopicSettings { quota_bytes: Some(quota), on_full: Some(on_full), ..TopicSettings::default() };
-                self.gateway().writer.set_topic(topic_key(topic), settings).await.unwrap();
+                self.fixture().writer.set_topic_settings(topic_key(topic), settings).await.unwrap();
                 (self.topics[topic].on_full, self.topics[topic].quota) = (on_full, quota);
             }
-            ModelStep::AdvanceClock(ms) => self.gateway().clock.advance(ms),
+            ModelStep::AdvanceClock(ms) => self.fixture().clock.advance(ms),
             ModelStep::Restart => {
                 self.connections.clear();
                 for consumer in self.topics.iter_mut().flat_map(|topic| topic.consumers.values_mut()) {
                     (consumer.connected, consumer.in_flight) = (false, BTreeSet::new());
                 }
-                let clock = self.gateway().clock.clone();
-                self.gateway.take().unwrap().close().await;
-                self.gateway = Some(TestWriter::open_at(self.dir.path(), clock).await);
+                let clock = self.fixture().clock.clone();
+                self.fixture.take().unwrap().close().await;
+                self.fixture = Some(TestWriter::open_at(self.dir.path(), clock).await);
             }
         }
         Ok(())
     }
 
     async fn append(&mut self, requests: Vec<Vec<(usize, usize, bool)>>) -> Result<(), TestCaseError> {
-        let record = |(topic, len, held): &(usize, usize, bool)| TopicMessage {
+        let to_message = |(topic, len, held): &(usize, usize, bool)| TopicMessage {
             held: held.then(|| super::tests::held(7)),
-            ..record(&topic_key(*topic), *len)
+            ..message(&topic_key(*topic), *len)
         };
-        let change = |request: &Vec<_>| records(request.iter().map(record).collect());
+        let change = |request: &Vec<_>| change_with(request.iter().map(to_message).collect());
         let (changes, replies): (Vec<_>, Vec<_>) = requests
             .iter()
             .map(|request| {
@@ -274,7 +276,7 @@ impl ModelTest {
                 ((change(request), reply), result)
             })
             .unzip();
-        self.gateway().writer.submit(changes, None).await;
+        self.fixture().writer.submit(changes, None).await;
         for (request, reply) in requests.into_iter().zip(replies) {
             let reply = reply.await.unwrap();
             let mut after = self.topics.clone();
@@ -288,7 +290,7 @@ impl ModelTest {
                 continue;
             }
             self.topics = after;
-            let now_ms = self.gateway().clock.now_ms();
+            let now_ms = self.fixture().clock.now_ms();
             for (topic, len, held) in request {
                 let topic = &mut self.topics[topic];
                 if held && topic.has_active_consumers() {
@@ -303,31 +305,31 @@ impl ModelTest {
     }
 
     async fn release(&mut self, topic: usize, releases: Vec<Option<usize>>) {
-        let Some(real_topic) = self.gateway().topics.get(&topic_key(topic)) else { return };
-        let now_ms = self.gateway().clock.now_ms();
-        let mut commands = Vec::new();
+        let Some(real_topic) = self.fixture().topics.get(&topic_key(topic)) else { return };
+        let now_ms = self.fixture().clock.now_ms();
+        let mut held_releases = Vec::new();
         for (id, len) in self.topics[topic].held.clone().into_keys().zip(releases) {
-            commands.push(HeldRelease { id, body: len.map(|len| vec![b'y'; len].into()) });
+            held_releases.push(HeldRelease { id, body: len.map(|len| vec![b'y'; len].into()) });
             self.topics[topic].held.remove(&id);
             if let Some(len) = len {
                 self.topics[topic].append(&mut self.next_id, len, now_ms);
             }
         }
-        self.gateway().writer.release(real_topic.clone(), commands.clone()).await.unwrap();
+        self.fixture().writer.release(real_topic.clone(), held_releases.clone()).await.unwrap();
         // Releasing the same messages again has no effect.
-        self.gateway().writer.release(real_topic, commands).await.unwrap();
+        self.fixture().writer.release(real_topic, held_releases).await.unwrap();
     }
 
     async fn connect(&mut self, topic: usize, consumer: usize) {
         if !self.connections.contains_key(&(topic, consumer)) {
-            let connection = self.gateway().attach(&topic_key(topic), &name(consumer)).await.unwrap();
+            let connection = self.fixture().attach(&topic_key(topic), &consumer_name(consumer)).await.unwrap();
             self.connections.insert((topic, consumer), connection);
             let consumer = self.topics[topic].consumers.entry(consumer).or_default();
             (consumer.connected, consumer.parked) = (true, false);
         }
     }
 
-    async fn claim(
+    async fn claim_or_acknowledge(
         &mut self,
         topic: usize,
         consumer: usize,
@@ -346,7 +348,7 @@ impl ModelTest {
             let claimed: Vec<DeliveredId> = ids.iter().map(|id| (message_id(*id), message_id(*id) != *id)).collect();
             prop_assert_eq!(&claimed, &expected);
             for ((_, body), (id, is_gap)) in
-                connection.read(&ids, &self.gateway().bodies).await.unwrap().iter().zip(&claimed)
+                connection.read(&ids, &self.fixture().bodies).await.unwrap().iter().zip(&claimed)
             {
                 if *is_gap {
                     let missed = format!("{{\"missed\":{},", model.gaps[id]);
@@ -364,9 +366,9 @@ impl ModelTest {
         let (id, is_gap) = *model.in_flight.iter().nth(index % model.in_flight.len()).unwrap();
         let delivered = if is_gap { id | 1 << 63 } else { id };
         let accepted = connection.acknowledge(delivered);
-        self.gateway()
+        self.fixture()
             .writer
-            .acknowledge(connection.topic().clone(), name(consumer).as_str().into(), vec![delivered])
+            .acknowledge(connection.topic().clone(), consumer_name(consumer).as_str().into(), vec![delivered])
             .await;
         let model = self.topics[topic].consumers.get_mut(&consumer).unwrap();
         model.in_flight.remove(&(id, is_gap));
@@ -378,25 +380,25 @@ impl ModelTest {
 
     /// Checks that memory, disk and the model agree.
     async fn check(&mut self) -> Result<(), TestCaseError> {
-        let Self { gateway: Some(gateway), topics, .. } = self else { unreachable!() };
+        let Self { fixture: Some(fixture), topics, .. } = self else { unreachable!() };
         // Garbage is deleted by the next commit.
         for _ in 0..2 {
-            gateway.writer.commit(Change::default()).await.unwrap();
+            fixture.writer.commit(Change::default()).await.unwrap();
         }
-        let now_ms = gateway.clock.now_ms();
+        let now_ms = fixture.clock.now_ms();
         for (index, topic) in topics.iter_mut().enumerate() {
             topic.expire(now_ms);
-            let Some(statistics) = gateway.topics.topic_statistics(&topic_key(index)) else {
+            let Some(statistics) = fixture.topics.topic_statistics(&topic_key(index)) else {
                 prop_assert!(topic.consumers.is_empty());
                 continue;
             };
-            let row = gateway.topics.get(&topic_key(index)).unwrap().row_id();
+            let row = fixture.topics.get(&topic_key(index)).unwrap().row_id();
             let sql = format!(
                 "SELECT coalesce(json_group_array(id), '[]'), coalesce(sum(length(body)), 0) FROM msg WHERE topic = \
                  {row}"
             );
             let (ids, bytes): (String, i64) =
-                sqlx::query_as(sqlx::AssertSqlSafe(sql)).fetch_one(&gateway.store).await.unwrap();
+                sqlx::query_as(sqlx::AssertSqlSafe(sql)).fetch_one(&fixture.readers).await.unwrap();
             let ids: BTreeSet<u64> = serde_json::from_str(&ids).unwrap();
             prop_assert_eq!(&ids, &topic.messages.keys().chain(topic.held.keys()).copied().collect());
             prop_assert_eq!((statistics.bytes, statistics.messages), (bytes.cast_unsigned(), ids.len() as u64));
@@ -406,7 +408,7 @@ impl ModelTest {
             prop_assert_eq!(statistics.bytes, topic.bytes());
             prop_assert_eq!(statistics.consumers.len(), topic.consumers.len());
             for (statistics, (consumer, model)) in statistics.consumers.iter().zip(&topic.consumers) {
-                prop_assert_eq!(&*statistics.name, name(*consumer));
+                prop_assert_eq!(&*statistics.name, consumer_name(*consumer));
                 let bytes: u64 = model.backlog.iter().map(|id| topic.messages[id].0).sum();
                 prop_assert_eq!(
                     (statistics.backlog_messages, statistics.backlog_bytes, statistics.parked),
@@ -461,11 +463,11 @@ async fn gap_older_than_one_in_flight_still_grows() {
         append(30, true),
         append(50, false),
         append(50, false),
-        ModelStep::Claim(0, 0, 2, 0),
+        ModelStep::ClaimOrAcknowledge(0, 0, 2, 0),
         ModelStep::Policy(0, OnFull::EvictOldest, 100),
         append(40, false),
         append(40, false),
-        ModelStep::Claim(0, 0, 2, 0),
+        ModelStep::ClaimOrAcknowledge(0, 0, 2, 0),
     ];
     ModelTest::new().await.run(steps).await.unwrap();
 }

@@ -87,8 +87,8 @@ static IRIS_BY_TERM: LazyLock<HashMap<&str, String>> = LazyLock::new(|| {
     let ngsi_ld = NGSI_LD_TERMS.split_whitespace().map(|term| (term, format!("{NGSI_LD}{term}")));
     let renamed = RENAMED_TERMS.iter().map(|(term, name)| (*term, format!("{NGSI_LD}{name}")));
     let geojson = GEOJSON_TERMS.split_whitespace().map(|term| (term, format!("{GEOJSON}{term}")));
-    let others = EXTERNAL_TERMS.iter().map(|(term, iri)| (*term, (*iri).to_owned()));
-    ngsi_ld.chain(renamed).chain(geojson).chain(others).collect()
+    let external = EXTERNAL_TERMS.iter().map(|(term, iri)| (*term, (*iri).to_owned()));
+    ngsi_ld.chain(renamed).chain(geojson).chain(external).collect()
 });
 
 static TERMS_BY_IRI: LazyLock<HashMap<&str, &str>> =

@@ -91,19 +91,19 @@ fn expand(
     known_terms: &HashMap<Box<str>, Box<str>>,
     depth: usize,
 ) -> String {
-    let term = |term: &str| {
-        if let Some(iri) = core::expand_prefix(term).or_else(|| core::expand(term)) {
+    let resolve_term = |resolve_term: &str| {
+        if let Some(iri) = core::expand_prefix(resolve_term).or_else(|| core::expand(resolve_term)) {
             return Some(iri.to_owned());
         }
-        match new_terms.get(term).filter(|_| term != defined_term && depth > 0) {
-            Some(name) => Some(expand(name, term, new_terms, known_terms, depth - 1)),
-            None => known_terms.get(term).map(ToString::to_string),
+        match new_terms.get(resolve_term).filter(|_| resolve_term != defined_term && depth > 0) {
+            Some(name) => Some(expand(name, resolve_term, new_terms, known_terms, depth - 1)),
+            None => known_terms.get(resolve_term).map(ToString::to_string),
         }
     };
     match name.split_once(':') {
         Some((_, rest)) if rest.starts_with("//") => name.to_owned(),
-        Some((prefix, rest)) => term(prefix).map_or_else(|| name.to_owned(), |namespace| namespace + rest),
-        None => term(name).unwrap_or_else(|| format!("{}{name}", core::DEFAULT_VOCABULARY)),
+        Some((prefix, rest)) => resolve_term(prefix).map_or_else(|| name.to_owned(), |namespace| namespace + rest),
+        None => resolve_term(name).unwrap_or_else(|| format!("{}{name}", core::DEFAULT_VOCABULARY)),
     }
 }
 

@@ -14,18 +14,18 @@ use crate::base::random::random;
 use crate::base::timestamps;
 use crate::http::json_response::ok;
 use crate::http::request::{PathParams, json_limits};
-use crate::ngsi::entities::parameters::QueryParameters;
+use crate::ngsi::entities::query_parameters::QueryParameters;
 use crate::ngsi::error::{Error, ErrorKind};
 use crate::ngsi::request::{NgsiCaller, ReadAccess, WriteAccess, read_json_body};
 use crate::ngsi::tenants::{TENANT_HEADER, header_tenant_name};
-use crate::ngsi::{AppState, NgsiApp};
+use crate::ngsi::{NgsiApp, NgsiAppExtractor};
 
 /// Maximum number of `url` parameters per request.
 const MAX_URLS: usize = 16;
 
 /// POST: hosts a context under a new URL or, with `url`, stores it as a copy of the document at that URL.
 pub(crate) async fn create(
-    State(app): AppState,
+    State(app): NgsiAppExtractor,
     WriteAccess(caller): WriteAccess,
     request: Request,
 ) -> Result<Response, Error> {
@@ -61,7 +61,7 @@ pub(crate) async fn create(
         let urls: Vec<_> = urls.iter().map(String::as_str).collect();
         app.contexts.store_copies(&caller.tenant, &urls, context).await?[0].id.to_string()
     };
-    Ok(caller.respond((StatusCode::CREATED, [(LOCATION, format!("{PATH}{id}"))])))
+    Ok(caller.response((StatusCode::CREATED, [(LOCATION, format!("{PATH}{id}"))])))
 }
 
 /// The distinct values of the repeatable parameter `url`.
@@ -72,7 +72,7 @@ fn original_urls(uri: &Uri) -> Result<Vec<String>, Error> {
             return Err(Error::new(ErrorKind::InvalidRequest, format!("'{name}' is not a parameter of this request")));
         }
         check_url(&url).map_err(|reason| Error::bad_request(format!("url: {reason}")))?;
-        if !urls.iter().any(|known| *known == url) {
+        if !urls.iter().any(|seen_url| *seen_url == url) {
             urls.push(url.into_owned());
         }
         if urls.len() > MAX_URLS {
@@ -85,7 +85,11 @@ fn original_urls(uri: &Uri) -> Result<Vec<String>, Error> {
 }
 
 /// GET: lists the contexts that the tenant can use.
-pub(crate) async fn list(State(app): AppState, ReadAccess(caller): ReadAccess, uri: Uri) -> Result<Response, Error> {
+pub(crate) async fn list(
+    State(app): NgsiAppExtractor,
+    ReadAccess(caller): ReadAccess,
+    uri: Uri,
+) -> Result<Response, Error> {
     let parameters = QueryParameters::parse(&uri, &["details", "kind"])?;
     let parse_kind = ContextKind::from_name;
     let kind = match parameters.get("kind") {
@@ -100,7 +104,7 @@ pub(crate) async fn list(State(app): AppState, ReadAccess(caller): ReadAccess, u
     let entries: Vec<_> = documents
         .map(|document| if details { describe(&caller, document) } else { json!(document_url(&caller, document)) })
         .collect();
-    Ok(caller.respond(ok(&json!(entries))))
+    Ok(caller.response(ok(&json!(entries))))
 }
 
 /// GET: returns one context.
@@ -109,7 +113,7 @@ pub(crate) async fn list(State(app): AppState, ReadAccess(caller): ReadAccess, u
 /// query parameters or a tenant header therefore needs no authentication. The context's id has 128 bits and is only
 /// listed to authorized users.
 pub(crate) async fn get(
-    State(app): AppState,
+    State(app): NgsiAppExtractor,
     PathParams(id): PathParams<String>,
     mut parts: Parts,
 ) -> Result<Response, Error> {
@@ -123,21 +127,21 @@ pub(crate) async fn get(
     let ReadAccess(caller) = ReadAccess::from_request_parts(&mut parts, &app).await?;
     let document = find_or_404(&app, &caller, &id)?;
     if QueryParameters::parse(&parts.uri, &["details"])?.flag("details")? {
-        return Ok(caller.respond(ok(&describe(&caller, &document))));
+        return Ok(caller.response(ok(&describe(&caller, &document))));
     }
-    Ok(caller.respond(ok(&json!({"@context": *document.body}))))
+    Ok(caller.response(ok(&json!({"@context": *document.body}))))
 }
 
 /// DELETE: deletes a context or, with `reload=true`, fetches it again.
 pub(crate) async fn delete(
-    State(app): AppState,
+    State(app): NgsiAppExtractor,
     WriteAccess(caller): WriteAccess,
     PathParams(id): PathParams<String>,
     uri: Uri,
 ) -> Result<Response, Error> {
     if QueryParameters::parse(&uri, &["reload"])?.flag("reload")? {
         reload(&app, &caller, &id).await?;
-        return Ok(caller.respond(StatusCode::NO_CONTENT));
+        return Ok(caller.response(StatusCode::NO_CONTENT));
     }
     let document = find_or_404(&app, &caller, &id)?;
     match document.source {
@@ -149,7 +153,7 @@ pub(crate) async fn delete(
         }
         ContextSource::BuiltIn => return Err(Error::bad_request("the core context is built in and cannot be deleted")),
     }
-    Ok(caller.respond(StatusCode::NO_CONTENT))
+    Ok(caller.response(StatusCode::NO_CONTENT))
 }
 
 async fn reload(app: &NgsiApp, caller: &NgsiCaller, id: &str) -> Result<(), Error> {

@@ -89,8 +89,8 @@ impl JsonLdContext {
         if let Some(name) = core::strip_default_vocabulary(iri).filter(|name| !self.terms.contains_key(&**name)) {
             return name;
         }
-        let own = self.prefixes.iter().map(|(namespace, prefix)| (&**namespace, &**prefix));
-        let prefixed = own.chain(core::PREFIXES).find_map(|(namespace, prefix)| {
+        let own_prefixes = self.prefixes.iter().map(|(namespace, prefix)| (&**namespace, &**prefix));
+        let prefixed = own_prefixes.chain(core::PREFIXES).find_map(|(namespace, prefix)| {
             let rest = iri.strip_prefix(namespace).filter(|rest| !rest.is_empty() && !rest.starts_with("//"))?;
             Some(format!("{prefix}:{rest}"))
         });

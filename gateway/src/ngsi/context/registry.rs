@@ -60,7 +60,7 @@ impl ContextKind {
     }
 
     pub(crate) fn from_name(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|(known, _)| *known == name).map(|(_, kind)| kind)
+        Self::ALL.into_iter().find(|(kind_name, _)| *kind_name == name).map(|(_, kind)| kind)
     }
 }
 
@@ -100,19 +100,19 @@ pub(crate) struct ContextDocument {
     pub(crate) created_ms: i64,
     /// The time of the last use, and the number of uses since startup. Not tracked for shared contexts, since the
     /// counts would reveal the activity of other tenants.
-    used: Mutex<(Option<i64>, u64)>,
+    usage_stats: Mutex<(Option<i64>, u64)>,
 }
 
 impl ContextDocument {
     fn new_shared(url: &str, source: ContextSource, body: Value, created_ms: i64) -> Arc<Self> {
         let (id, url, body) = (hash_id(url).into(), Some(url.into()), Arc::new(body));
-        Arc::new(Self { id, url, kind: ContextKind::Cached, source, body, created_ms, used: Mutex::default() })
+        Arc::new(Self { id, url, kind: ContextKind::Cached, source, body, created_ms, usage_stats: Mutex::default() })
     }
 
     /// The time of the last request that used this context, and the number of such requests. `None` for shared
     /// contexts.
     pub(crate) fn usage(&self) -> Option<(Option<i64>, u64)> {
-        (self.source == ContextSource::Stored).then(|| *self.used.lock())
+        (self.source == ContextSource::Stored).then(|| *self.usage_stats.lock())
     }
 }
 
@@ -169,7 +169,7 @@ impl ContextRegistry {
                 source: ContextSource::Stored,
                 body: Arc::new(serde_json::from_str(row.try_get(4)?)?),
                 created_ms: row.try_get(5)?,
-                used: Mutex::default(),
+                usage_stats: Mutex::default(),
             };
             documents.insert((row.try_get::<&str, _>(0)?.into(), id), Arc::new(document));
         }
@@ -206,19 +206,20 @@ impl ContextRegistry {
         let context_parts = split_parts(context_json)?;
         if context_parts.is_empty() {
             // All versions of the core context are equivalent, but responses link to the one the client named.
-            let core_url = context_json.as_array().and_then(|all| all.last()).unwrap_or(context_json).as_str();
+            let core_url =
+                context_json.as_array().and_then(|elements| elements.last()).unwrap_or(context_json).as_str();
             return Ok(core_url.map_or_else(|| self.core(), |url| Arc::new(self.core.with_url(url))));
         }
         let key = (tenant.clone(), Box::from(context_json.to_string()));
         if let Some(cached) = self.compiled().get(&key) {
-            self.count_use(&cached.documents);
+            self.record_use(&cached.documents);
             return Ok(cached.context.clone());
         }
         let url = if let [ContextPart::Url(url)] = context_parts[..] { url } else { "" };
         let generation = self.generation.load(Ordering::SeqCst);
         let mut terms = HashMap::new();
         let documents = self.collect_terms(tenant, context_json, &mut terms).await?;
-        self.count_use(&documents);
+        self.record_use(&documents);
         let context = Arc::new(JsonLdContext::new(url, terms));
         let mut compiled = self.compiled();
         if self.generation.load(Ordering::SeqCst) == generation {
@@ -239,23 +240,24 @@ impl ContextRegistry {
         urls: &[&str],
         body: Value,
     ) -> Result<Vec<Arc<ContextDocument>>, Error> {
-        let names = urls.iter().map(|url| (hash_id(url).into(), Some(Box::from(*url))));
-        self.add(tenant, names.collect(), ContextKind::Cached, body).await
+        let ids_and_urls = urls.iter().map(|url| (hash_id(url).into(), Some(Box::from(*url))));
+        self.add(tenant, ids_and_urls.collect(), ContextKind::Cached, body).await
     }
 
     /// Adds or replaces one context for each entry of `ids_and_urls`.
     async fn add(
         &self,
         tenant: &Tenant,
-        names: Vec<(Box<str>, Option<Box<str>>)>,
+        ids_and_urls: Vec<(Box<str>, Option<Box<str>>)>,
         kind: ContextKind,
         body: Value,
     ) -> Result<Vec<Arc<ContextDocument>>, Error> {
         let _guard = self.write_lock.lock().await;
         let count = {
             let documents = self.read();
-            let new = names.iter().filter(|(id, _)| !documents.contains_key(&(tenant.clone(), id.clone()))).count();
-            (new > 0).then(|| tenant_documents(&documents, tenant).count() + new)
+            let new_count =
+                ids_and_urls.iter().filter(|(id, _)| !documents.contains_key(&(tenant.clone(), id.clone()))).count();
+            (new_count > 0).then(|| tenant_documents(&documents, tenant).count() + new_count)
         };
         if count.is_some_and(|count| count > MAX_CONTEXTS_PER_TENANT) {
             let reason =
@@ -265,7 +267,7 @@ impl ContextRegistry {
         let text = |text: &str| Column::Text(text.to_owned());
         let (json, body, created_ms) = (body.to_string(), Arc::new(body), self.clock.now_ms());
         let (mut statements, mut added) = (Vec::new(), Vec::new());
-        for (id, url) in names {
+        for (id, url) in ids_and_urls {
             statements.push(Statement {
                 sql: "INSERT OR REPLACE INTO ngsi_context(tenant, id, url, kind, body, created)
                       VALUES (?, ?, ?, ?, ?, ?)",
@@ -278,8 +280,8 @@ impl ContextRegistry {
                     Column::Int(created_ms),
                 ],
             });
-            let (source, body, used) = (ContextSource::Stored, body.clone(), Mutex::default());
-            added.push(Arc::new(ContextDocument { id, url, kind, source, body, created_ms, used }));
+            let (source, body, usage_stats) = (ContextSource::Stored, body.clone(), Mutex::default());
+            added.push(Arc::new(ContextDocument { id, url, kind, source, body, created_ms, usage_stats }));
         }
         self.writer.commit_rows(statements).await?;
         self.write().extend(added.iter().map(|document| ((tenant.clone(), document.id.clone()), document.clone())));
@@ -355,11 +357,11 @@ impl ContextRegistry {
         terms: &mut HashMap<Box<str>, Box<str>>,
     ) -> Result<Vec<Arc<ContextDocument>>, Error> {
         let reversed_parts = |context: &Value| -> Result<Vec<PendingPart>, Error> {
-            let owned = |part| match part {
+            let to_pending = |part| match part {
                 ContextPart::Url(url) => PendingPart::Url(url.to_owned()),
                 ContextPart::Terms(definitions) => PendingPart::Terms(Map::clone(definitions)),
             };
-            Ok(split_parts(context)?.into_iter().rev().map(owned).collect())
+            Ok(split_parts(context)?.into_iter().rev().map(to_pending).collect())
         };
         let mut stack = reversed_parts(context)?;
         // Each document is read once, since documents may refer to each other.
@@ -386,11 +388,11 @@ impl ContextRegistry {
         Ok(documents)
     }
 
-    fn count_use(&self, documents: &[Arc<ContextDocument>]) {
+    fn record_use(&self, documents: &[Arc<ContextDocument>]) {
         for document in documents.iter().filter(|document| document.source == ContextSource::Stored) {
             let now_ms = self.clock.now_ms();
-            let mut used = document.used.lock();
-            *used = (Some(now_ms), used.1 + 1);
+            let mut usage_stats = document.usage_stats.lock();
+            *usage_stats = (Some(now_ms), usage_stats.1 + 1);
         }
     }
 

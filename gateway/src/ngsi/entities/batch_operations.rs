@@ -8,8 +8,8 @@ use hyper::StatusCode;
 use serde_json::{Value, json};
 
 use super::handlers::{overwrite_mode, respond_with_page};
-use super::parameters::QueryParameters;
 use super::query_body::QueryBody;
+use super::query_parameters::QueryParameters;
 use super::representation::Representation;
 use super::selection::EntitySelection;
 use super::{EntityChange, StoredEntity, commit_changes};
@@ -22,7 +22,7 @@ use crate::ngsi::entity::parse::{EntityFragment, EntityParser, NullPolicy, parse
 use crate::ngsi::entity::update::{OverwriteMode, create_entity};
 use crate::ngsi::error::{Error, ErrorKind};
 use crate::ngsi::request::{JsonLdBody, NgsiCaller, ReadAccess, WriteAccess, context_for_body, read_json_body};
-use crate::ngsi::{AppState, NgsiApp};
+use crate::ngsi::{NgsiApp, NgsiAppExtractor};
 
 /// The operation applied to each entity of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +52,7 @@ struct BatchOutcome {
 
 /// POST: creates, upserts, updates, merges or deletes entities.
 pub(crate) async fn batch_operation(
-    State(app): AppState,
+    State(app): NgsiAppExtractor,
     WriteAccess(caller): WriteAccess,
     PathParams(name): PathParams<String>,
     request: Request,
@@ -60,13 +60,13 @@ pub(crate) async fn batch_operation(
     let (parts, body) = request.into_parts();
     let (text, is_json_ld) = read_json_body(&app, &parts.headers, body).await?;
     let parameters = QueryParameters::parse(&parts.uri, &["options", "local"])?;
-    let existing = overwrite_mode(&parameters);
-    let updates = parameters.has_option("update") || existing == OverwriteMode::Keep;
+    let mode = overwrite_mode(&parameters);
+    let is_update = parameters.has_option("update") || mode == OverwriteMode::Keep;
     let (operation, options): (_, &[&str]) = match &*name {
         "create" => (BatchOperation::Create, &[]),
-        "upsert" if updates => (BatchOperation::Upsert(Some(existing)), &["update", "noOverwrite"]),
+        "upsert" if is_update => (BatchOperation::Upsert(Some(mode)), &["update", "noOverwrite"]),
         "upsert" => (BatchOperation::Upsert(None), &["replace"]),
-        "update" => (BatchOperation::Update(existing), &["update", "noOverwrite"]),
+        "update" => (BatchOperation::Update(mode), &["update", "noOverwrite"]),
         "merge" => (BatchOperation::Merge, &[]),
         "delete" => (BatchOperation::Delete, &[]),
         _ => return Err(Error::not_found(format!("there is no operation '{name}'"))),
@@ -79,7 +79,7 @@ pub(crate) async fn batch_operation(
     let mut outcome = BatchOutcome::default();
     let items = parse_items(&app, &caller, &parts.headers, &text, is_json_ld, operation, &mut outcome).await?;
     if items.is_empty() {
-        return Ok(caller.respond(outcome.into_http_response(operation)));
+        return Ok(caller.response(outcome.into_http_response(operation)));
     }
     if matches!(operation, BatchOperation::Create | BatchOperation::Upsert(_)) {
         app.tenants.create(&caller.tenant).await?;
@@ -96,7 +96,7 @@ pub(crate) async fn batch_operation(
         }
         apply_items(&app, tenant, operation, distinct, &mut outcome).await?;
     }
-    Ok(caller.respond(outcome.into_http_response(operation)))
+    Ok(caller.response(outcome.into_http_response(operation)))
 }
 
 impl BatchOutcome {
@@ -169,8 +169,8 @@ async fn parse_items(
             BatchOperation::Update(_) => NullPolicy::WholeAttributes,
             _ => NullPolicy::Reject,
         };
-        let reader = EntityParser::new(&context, &limits, nulls);
-        match reader.parse_fragment(&fields) {
+        let parser = EntityParser::new(&context, &limits, nulls);
+        match parser.parse_fragment(&fields) {
             Ok(fragment) => match fragment.id.clone() {
                 Some(id) => items.push(BatchItem { id, fragment: Some(fragment) }),
                 None => outcome.add_error("", &Error::bad_request("id: is missing")),
@@ -195,9 +195,9 @@ async fn apply_items(
         let before = app.entities.get(tenant, &id).await?;
         let is_new = before.is_none();
         match apply_operation(operation, before.as_ref(), fragment.as_ref(), now_ms) {
-            Ok((after, skipped)) => {
-                if skipped > 0 {
-                    let reason = format!("{skipped} attributes already exist and were not overwritten");
+            Ok((after, skipped_count)) => {
+                if skipped_count > 0 {
+                    let reason = format!("{skipped_count} attributes already exist and were not overwritten");
                     outcome.add_error(&id, &Error::bad_request(reason));
                 } else {
                     succeeded.push(id.clone());
@@ -240,7 +240,7 @@ fn apply_operation(
     let Some(fragment) = fragment else {
         return if before.is_some() { Ok((None, 0)) } else { Err(Error::not_found("there is no such entity")) };
     };
-    let existing = match (operation, before) {
+    let mode = match (operation, before) {
         (BatchOperation::Create, Some(_)) => {
             return Err(Error::new(ErrorKind::AlreadyExists, "the entity already exists"));
         }
@@ -251,29 +251,29 @@ fn apply_operation(
         (BatchOperation::Upsert(None), Some(before)) => {
             return Ok((Some(Entity { created_ms: before.entity.created_ms, ..create_entity(fragment, now_ms)? }), 0));
         }
-        (BatchOperation::Upsert(Some(existing)) | BatchOperation::Update(existing), Some(_)) => existing,
+        (BatchOperation::Upsert(Some(mode)) | BatchOperation::Update(mode), Some(_)) => mode,
         (BatchOperation::Merge | BatchOperation::Delete, Some(_)) => OverwriteMode::Merge,
     };
     let Some(before) = before else { return Ok((None, 0)) };
     let mut entity = Entity::clone(&before.entity);
-    let skipped = entity.apply_fragment(fragment, existing, now_ms)?.not_updated.len();
+    let skipped_count = entity.apply_fragment(fragment, mode, now_ms)?.not_updated.len();
     if entity != *before.entity {
         entity.modified_ms = now_ms;
     }
-    Ok((Some(entity), skipped))
+    Ok((Some(entity), skipped_count))
 }
 
 /// POST `query`: the same as a GET of entities, with the parameters in the body.
 pub(crate) async fn query(
-    State(app): AppState,
+    State(app): NgsiAppExtractor,
     ReadAccess(caller): ReadAccess,
     request: Request,
 ) -> Result<Response, Error> {
     let (parts, body) = request.into_parts();
     let JsonLdBody { text, context, .. } = JsonLdBody::read(&app, &caller, &parts.headers, body).await?;
     let body = QueryBody::parse(&text)?;
-    let known = [Representation::PARAMETERS, &QueryParameters::PAGING, &["local"]].concat();
-    let parameters = QueryParameters::parse(&parts.uri, &known)?;
+    let allowed = [Representation::PARAMETERS, &QueryParameters::PAGING, &["local"]].concat();
+    let parameters = QueryParameters::parse(&parts.uri, &allowed)?;
     let selection = EntitySelection::from_body(&body, parameters.flag("local")?, &context)?;
     let representation = Representation::from_request(&parameters, Some(&body), &parts.headers, context)?;
     respond_with_page(&app, &caller, selection, &representation, &parameters, "/ngsi-ld/v1/entityOperations/query")

@@ -49,9 +49,9 @@ pub(crate) async fn commit_changes(
     entity_changes: Vec<EntityChange>,
 ) -> Result<(), Error> {
     let PreparedChanges { request, cache_updates, throttled } = prepare_changes(app, tenant, entity_changes).await?;
-    let stored = app.pipeline.submit(tenant, request).await;
-    settle_throttled(app, throttled, stored.is_ok());
-    stored?;
+    let commit_result = app.pipeline.submit(tenant, request).await;
+    settle_throttled(app, throttled, commit_result.is_ok());
+    commit_result?;
     for CacheUpdate { id, stored, bytes } in cache_updates {
         app.entities.update_cache(tenant, &id, stored, bytes);
     }
@@ -59,9 +59,9 @@ pub(crate) async fn commit_changes(
 }
 
 /// Confirms or cancels throttled notifications, depending on whether their change was committed.
-pub(crate) fn settle_throttled(app: &NgsiApp, throttled: Vec<ThrottledMessages>, is_stored: bool) {
+pub(crate) fn settle_throttled(app: &NgsiApp, throttled: Vec<ThrottledMessages>, is_committed: bool) {
     if !throttled.is_empty() {
-        throttled.into_iter().for_each(|notification| notification.settle(is_stored));
+        throttled.into_iter().for_each(|messages| messages.settle(is_committed));
         app.timer_wakeup.notify_one();
     }
 }
@@ -74,7 +74,7 @@ pub(crate) async fn prepare_changes(
 ) -> Result<PreparedChanges, Error> {
     let now_ms = app.clock.now_ms();
     let new_count = entity_changes.iter().filter(|change| change.before.is_none()).count() as u64;
-    let mut row = if new_count > 0 { app.ids.allocate(new_count, &app.writer).await? } else { 0 };
+    let mut next_row_id = if new_count > 0 { app.ids.allocate(new_count, &app.writer).await? } else { 0 };
     let effect = if entity_changes.iter().all(|change| change.after.is_none()) {
         WriteEffect::Frees
     } else {
@@ -89,28 +89,28 @@ pub(crate) async fn prepare_changes(
         let id = entity.id.clone();
         let (stored, bytes) = match after {
             Some(entity) => {
-                let entity_row = before.as_ref().map_or(row, |before| before.row);
-                row += u64::from(before.is_none());
+                let entity_row_id = before.as_ref().map_or(next_row_id, |before| before.row_id);
+                next_row_id += u64::from(before.is_none());
                 let body = serde_json::to_string(&entity).expect("invariant: an entity serializes");
                 let bytes = body.len();
-                push_write_statements(tenant, entity_row, &entity, before.as_ref(), body, &mut statements);
-                (Some(StoredEntity { row: entity_row, entity: Arc::new(entity) }), bytes)
+                push_write_statements(tenant, entity_row_id, &entity, before.as_ref(), body, &mut statements);
+                (Some(StoredEntity { row_id: entity_row_id, entity: Arc::new(entity) }), bytes)
             }
             None => {
-                statements.extend(before.iter().flat_map(|before| delete_statements(before.row)));
+                statements.extend(before.iter().flat_map(|before| delete_statements(before.row_id)));
                 (None, 0)
             }
         };
         cache_updates.push(CacheUpdate { id, stored, bytes });
     }
     // Group by subscription: messages about several entities become one notification, and are throttled as one.
-    outgoing.sort_by_key(|(subscription, _)| subscription.row);
+    outgoing.sort_by_key(|(subscription, _)| subscription.row_id);
     let (mut notifications, mut throttled) = (Vec::new(), Vec::new());
-    for group in outgoing.chunk_by(|(one, _), (other, _)| one.row == other.row) {
+    for group in outgoing.chunk_by(|(a, _), (b, _)| a.row_id == b.row_id) {
         let (subscription, messages) = (&group[0].0, group.iter().map(|(_, message)| message.clone()));
-        let throttle = ThrottledMessages::new(subscription, app.clock.running_ms(), messages.clone());
-        if !throttle.as_ref().is_some_and(|throttle| throttle.is_held) {
-            notifications.extend(messages.map(|message| (subscription.row, message)));
+        let throttle = ThrottledMessages::new(subscription, app.clock.monotonic_ms(), messages.clone());
+        if !throttle.as_ref().is_some_and(|throttle| throttle.is_delayed) {
+            notifications.extend(messages.map(|message| (subscription.row_id, message)));
         }
         throttled.extend(throttle);
     }
@@ -166,13 +166,13 @@ async fn collect_notifications(
 /// Appends the statements that insert or update an entity and its type index.
 fn push_write_statements(
     tenant: &Tenant,
-    row: u64,
+    row_id: u64,
     entity: &Entity,
     before: Option<&StoredEntity>,
     body: String,
     statements: &mut Vec<Statement>,
 ) {
-    let id = Value::Int(row.cast_signed());
+    let id = Value::Int(row_id.cast_signed());
     if before.is_some() {
         let values = vec![Value::Text(body), id.clone()];
         statements.push(Statement { sql: "UPDATE ngsi_entity SET body = ? WHERE id = ?", values });
@@ -197,7 +197,7 @@ fn push_write_statements(
     }
 }
 
-fn delete_statements(row: u64) -> [Statement; 2] {
+fn delete_statements(row_id: u64) -> [Statement; 2] {
     ["DELETE FROM ngsi_entity WHERE id = ?", "DELETE FROM ngsi_type WHERE entity = ?"]
-        .map(|sql| Statement { sql, values: vec![Value::Int(row.cast_signed())] })
+        .map(|sql| Statement { sql, values: vec![Value::Int(row_id.cast_signed())] })
 }

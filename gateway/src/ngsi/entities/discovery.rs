@@ -8,7 +8,7 @@ use axum::response::Response;
 use hyper::{HeaderMap, Uri};
 use serde_json::{Value, json};
 
-use super::parameters::QueryParameters;
+use super::query_parameters::QueryParameters;
 use super::scan::{Candidates, EntityScan, EntitySearch};
 use super::type_index;
 use crate::http::request::PathParams;
@@ -18,14 +18,14 @@ use crate::ngsi::error::{Error, ErrorKind};
 use crate::ngsi::names::expand_name;
 use crate::ngsi::request::{NgsiCaller, ReadAccess, context_from_headers, negotiate_media_type, ok_response};
 use crate::ngsi::subscriptions::endpoint::MediaType;
-use crate::ngsi::{AppState, NgsiApp};
+use crate::ngsi::{NgsiApp, NgsiAppExtractor};
 
 /// The limit on distinct (type, attribute) pairs in one summary.
 const MAX_PAIRS: usize = 100_000;
 
 /// GET `types`
 pub(crate) async fn list_types(
-    State(app): AppState,
+    State(app): NgsiAppExtractor,
     ReadAccess(caller): ReadAccess,
     uri: Uri,
     headers: HeaderMap,
@@ -55,7 +55,7 @@ pub(crate) async fn list_types(
 
 /// GET `types/{type}`
 pub(crate) async fn get_type(
-    State(app): AppState,
+    State(app): NgsiAppExtractor,
     ReadAccess(caller): ReadAccess,
     PathParams(raw_name): PathParams<String>,
     uri: Uri,
@@ -75,13 +75,13 @@ pub(crate) async fn get_type(
     });
     Ok(request.respond(json!({
         "id": name, "type": "EntityTypeInfo", "typeName": request.context.compact(&name),
-        "entityCount": summary.entities, "attributeDetails": details.collect::<Value>(),
+        "entityCount": summary.entity_count, "attributeDetails": details.collect::<Value>(),
     })))
 }
 
 /// GET `attributes`
 pub(crate) async fn list_attributes(
-    State(app): AppState,
+    State(app): NgsiAppExtractor,
     ReadAccess(caller): ReadAccess,
     uri: Uri,
     headers: HeaderMap,
@@ -90,7 +90,7 @@ pub(crate) async fn list_attributes(
     let details = QueryParameters::parse(&uri, &["details", "local"])?.flag("details")?;
     let attributes = EntitySummary::scan(&app, &request.search(None)).await?.attributes;
     Ok(request.respond(if details {
-        attributes.iter().map(|(name, summary)| request.attribute(name, summary)).collect()
+        attributes.iter().map(|(name, summary)| request.describe_attribute(name, summary)).collect()
     } else {
         let names = request.compact_all(attributes.keys());
         json!({"id": "urn:ngsi-ld:AttributeList:local", "type": "AttributeList", "attributeList": names})
@@ -99,7 +99,7 @@ pub(crate) async fn list_attributes(
 
 /// GET `attributes/{name}`
 pub(crate) async fn get_attribute(
-    State(app): AppState,
+    State(app): NgsiAppExtractor,
     ReadAccess(caller): ReadAccess,
     PathParams(raw_name): PathParams<String>,
     uri: Uri,
@@ -111,8 +111,8 @@ pub(crate) async fn get_attribute(
     let summary = EntitySummary::scan(&app, &request.search(None)).await?;
     let summary = summary.attributes.get(&*name);
     let summary = summary.ok_or_else(|| Error::not_found(format!("no entity has the attribute {raw_name}")))?;
-    let mut body = request.attribute(&name, summary);
-    body["attributeCount"] = summary.instances.into();
+    let mut body = request.describe_attribute(&name, summary);
+    body["attributeCount"] = summary.instance_count.into();
     body["attributeTypes"] = json!(summary.kinds);
     Ok(request.respond(body))
 }
@@ -140,7 +140,7 @@ impl DiscoveryRequest {
         names.into_iter().map(|name| self.context.compact(name)).collect()
     }
 
-    fn attribute(&self, name: &str, summary: &AttributeSummary) -> Value {
+    fn describe_attribute(&self, name: &str, summary: &AttributeSummary) -> Value {
         json!({
             "id": name, "type": "Attribute", "attributeName": self.context.compact(name),
             "typeNames": self.compact_all(&summary.types),
@@ -155,7 +155,7 @@ impl DiscoveryRequest {
             };
             objects.iter_mut().for_each(|object| object["@context"] = self.context.reference().into());
         }
-        self.caller.respond(ok_response(self.accept, &self.context, body.to_string()))
+        self.caller.response(ok_response(self.accept, &self.context, body.to_string()))
     }
 }
 
@@ -164,19 +164,19 @@ impl DiscoveryRequest {
 struct EntitySummary {
     types: BTreeMap<Box<str>, TypeSummary>,
     attributes: BTreeMap<Box<str>, AttributeSummary>,
-    pairs: usize,
+    pair_count: usize,
 }
 
 #[derive(Default)]
 struct TypeSummary {
-    entities: usize,
+    entity_count: usize,
     /// Maps each attribute name to the kinds of its instances.
     attributes: BTreeMap<Box<str>, BTreeSet<&'static str>>,
 }
 
 #[derive(Default)]
 struct AttributeSummary {
-    instances: usize,
+    instance_count: usize,
     kinds: BTreeSet<&'static str>,
     types: BTreeSet<Box<str>>,
 }
@@ -185,7 +185,7 @@ impl EntitySummary {
     async fn scan(app: &NgsiApp, search: &EntitySearch) -> Result<Self, Error> {
         let (mut scan, mut summary) = (EntityScan::new(app, search), Self::default());
         while let Some(matches) = scan.next().await? {
-            matches.iter().try_for_each(|found| summary.add(&found.stored.entity))?;
+            matches.iter().try_for_each(|scan_match| summary.add(&scan_match.stored.entity))?;
         }
         Ok(summary)
     }
@@ -193,21 +193,21 @@ impl EntitySummary {
     fn add(&mut self, entity: &Entity) -> Result<(), Error> {
         for attribute in &entity.attributes {
             let summary = entry(&mut self.attributes, &attribute.name);
-            summary.instances += attribute.instances.len();
+            summary.instance_count += attribute.instances.len();
             summary.kinds.extend(attribute.instances.iter().map(|instance| instance.kind.name()));
         }
         for name in &entity.types {
             let summary = entry(&mut self.types, name);
-            summary.entities += 1;
+            summary.entity_count += 1;
             for attribute in &entity.attributes {
                 let kinds = entry(&mut summary.attributes, &attribute.name);
                 if kinds.is_empty() {
                     entry(&mut self.attributes, &attribute.name).types.insert(name.clone());
-                    self.pairs += 1;
+                    self.pair_count += 1;
                 }
                 kinds.extend(attribute.instances.iter().map(|instance| instance.kind.name()));
             }
-            if self.pairs > MAX_PAIRS {
+            if self.pair_count > MAX_PAIRS {
                 let reason = format!(
                     "the entities have more than {MAX_PAIRS} combinations of a type and an attribute; ask for \
                      types/{{type}}"

@@ -7,11 +7,11 @@ use hyper::{HeaderMap, StatusCode, Uri};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use serde_json::json;
 
-use super::parameters::QueryParameters;
+use super::query_parameters::QueryParameters;
 use super::representation::{Representation, requested_format};
 use super::selection::EntitySelection;
 use super::{EntityChange, StoredEntity, commit_changes, listing};
-use crate::base::json::{InvalidInput, push_field};
+use crate::base::json::{InvalidInput, write_field};
 use crate::base::timestamps;
 use crate::http::problem::{Problem, ProblemKind as Common};
 use crate::http::request::PathParams;
@@ -25,7 +25,7 @@ use crate::ngsi::names::{expand_name, is_uri};
 use crate::ngsi::query::types::TypeSelection;
 use crate::ngsi::request::{JsonLdBody, NgsiCaller, ReadAccess, WriteAccess, context_from_headers};
 use crate::ngsi::visibility::ACCESS_DENIED_MESSAGE;
-use crate::ngsi::{AppState, NgsiApp};
+use crate::ngsi::{NgsiApp, NgsiAppExtractor};
 
 const PATH: &str = "/ngsi-ld/v1/entities";
 /// Characters that would end a path segment, or are not allowed in one.
@@ -41,7 +41,7 @@ pub(crate) fn resource_location(path: &str, id: &str) -> String {
 
 /// POST: creates an entity.
 pub(crate) async fn create(
-    State(app): AppState,
+    State(app): NgsiAppExtractor,
     WriteAccess(caller): WriteAccess,
     request: Request,
 ) -> Result<Response, Error> {
@@ -56,19 +56,19 @@ pub(crate) async fn create(
         return Err(Error::new(ErrorKind::AlreadyExists, format!("the entity {id} already exists")));
     }
     commit_changes(&app, &caller.tenant, vec![EntityChange { before: None, after: Some(entity) }]).await?;
-    Ok(caller.respond((StatusCode::CREATED, [(LOCATION, resource_location(PATH, &id))])))
+    Ok(caller.response((StatusCode::CREATED, [(LOCATION, resource_location(PATH, &id))])))
 }
 
 /// GET: lists the entities that match a query.
 pub(crate) async fn list(
-    State(app): AppState,
+    State(app): NgsiAppExtractor,
     ReadAccess(caller): ReadAccess,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Error> {
     let context = context_from_headers(&app, &caller, &headers).await?;
-    let known = [EntitySelection::PARAMETERS, Representation::PARAMETERS, &QueryParameters::PAGING].concat();
-    let parameters = QueryParameters::parse(&uri, &known)?;
+    let allowed = [EntitySelection::PARAMETERS, Representation::PARAMETERS, &QueryParameters::PAGING].concat();
+    let parameters = QueryParameters::parse(&uri, &allowed)?;
     let representation = Representation::from_request(&parameters, None, &headers, context.clone())?;
     respond_with_page(
         &app,
@@ -92,16 +92,16 @@ pub(super) async fn respond_with_page(
 ) -> Result<Response, Error> {
     let page = parameters.page()?;
     caller.existing_tenant(app)?;
-    let found =
+    let entity_page =
         listing::find(app, &selection.with_projection(&representation.projection).into_search(caller), page).await?;
-    let mut response = representation.list_response(&found.entities);
-    parameters.add_paging_headers(path, page, found.total, response.headers_mut());
-    Ok(caller.respond(response))
+    let mut response = representation.list_response(&entity_page.entities);
+    parameters.add_paging_headers(path, page, entity_page.total, response.headers_mut());
+    Ok(caller.response(response))
 }
 
 /// GET: returns one entity.
 pub(crate) async fn get(
-    State(app): AppState,
+    State(app): NgsiAppExtractor,
     ReadAccess(caller): ReadAccess,
     PathParams(id): PathParams<String>,
     uri: Uri,
@@ -117,22 +117,22 @@ pub(crate) async fn get(
     if !representation.projection.shows_any_of(&entity) {
         return Err(Error::not_found(format!("{id} has none of the fields that attrs, pick or omit ask for")));
     }
-    Ok(caller.respond(representation.entity_response(&entity)))
+    Ok(caller.response(representation.entity_response(&entity)))
 }
 
 /// PUT: replaces an entity.
 pub(crate) async fn replace(
-    State(app): AppState,
+    State(app): NgsiAppExtractor,
     WriteAccess(caller): WriteAccess,
     PathParams(id): PathParams<String>,
     request: Request,
 ) -> Result<Response, Error> {
-    handle_entity_write(app, caller, id, request, WriteKind::Replace, |entity, mut new, _, now_ms| {
-        new.id.get_or_insert_with(|| entity.id.clone());
-        if new.types.is_empty() {
-            new.types.clone_from(&entity.types);
+    handle_entity_write(app, caller, id, request, WriteKind::Replace, |entity, mut fragment, _, now_ms| {
+        fragment.id.get_or_insert_with(|| entity.id.clone());
+        if fragment.types.is_empty() {
+            fragment.types.clone_from(&entity.types);
         }
-        *entity = Entity { created_ms: entity.created_ms, ..new_entity(&new, now_ms)? };
+        *entity = Entity { created_ms: entity.created_ms, ..new_entity(&fragment, now_ms)? };
         Ok(UpdateResult::default())
     })
     .await
@@ -140,43 +140,43 @@ pub(crate) async fn replace(
 
 /// PATCH: merges the body into an entity recursively.
 pub(crate) async fn merge(
-    State(app): AppState,
+    State(app): NgsiAppExtractor,
     WriteAccess(caller): WriteAccess,
     PathParams(id): PathParams<String>,
     request: Request,
 ) -> Result<Response, Error> {
-    handle_entity_write(app, caller, id, request, WriteKind::Merge, |entity, mut new, parameters, now_ms| {
-        apply_merge_parameters(entity, &mut new, parameters)?;
-        Ok(entity.apply_fragment(&new, OverwriteMode::Merge, now_ms)?)
+    handle_entity_write(app, caller, id, request, WriteKind::Merge, |entity, mut fragment, parameters, now_ms| {
+        apply_merge_parameters(entity, &mut fragment, parameters)?;
+        Ok(entity.apply_fragment(&fragment, OverwriteMode::Merge, now_ms)?)
     })
     .await
 }
 
 /// POST `attrs`: appends attributes.
 pub(crate) async fn append(
-    State(app): AppState,
+    State(app): NgsiAppExtractor,
     WriteAccess(caller): WriteAccess,
     PathParams(id): PathParams<String>,
     request: Request,
 ) -> Result<Response, Error> {
-    handle_entity_write(app, caller, id, request, WriteKind::Append, |entity, new, parameters, now_ms| {
-        Ok(entity.apply_fragment(&new, overwrite_mode(parameters), now_ms)?)
+    handle_entity_write(app, caller, id, request, WriteKind::Append, |entity, fragment, parameters, now_ms| {
+        Ok(entity.apply_fragment(&fragment, overwrite_mode(parameters), now_ms)?)
     })
     .await
 }
 
 /// PATCH `attrs`: replaces each given attribute as a whole.
 pub(crate) async fn update(
-    State(app): AppState,
+    State(app): NgsiAppExtractor,
     WriteAccess(caller): WriteAccess,
     PathParams(id): PathParams<String>,
     request: Request,
 ) -> Result<Response, Error> {
-    handle_entity_write(app, caller, id, request, WriteKind::Update, |entity, new, parameters, now_ms| {
-        let lacks_scope = new.scopes.is_some() && entity.scopes.is_empty();
-        let scopes = new.scopes.clone().filter(|_| !lacks_scope);
+    handle_entity_write(app, caller, id, request, WriteKind::Update, |entity, fragment, parameters, now_ms| {
+        let lacks_scope = fragment.scopes.is_some() && entity.scopes.is_empty();
+        let scopes = fragment.scopes.clone().filter(|_| !lacks_scope);
         let mut outcome =
-            entity.apply_fragment(&EntityFragment { scopes, ..new }, overwrite_mode(parameters), now_ms)?;
+            entity.apply_fragment(&EntityFragment { scopes, ..fragment }, overwrite_mode(parameters), now_ms)?;
         if lacks_scope {
             outcome.not_updated.push((SCOPE.into(), "the entity has no scope to replace"));
         }
@@ -223,34 +223,34 @@ async fn handle_entity_write(
     caller: NgsiCaller,
     id: String,
     request: Request,
-    write: WriteKind,
+    kind: WriteKind,
     change: impl FnOnce(&mut Entity, EntityFragment, &QueryParameters<'_>, i64) -> Result<UpdateResult, Error>,
 ) -> Result<Response, Error> {
     let (parts, body) = request.into_parts();
-    let parameters = match write {
+    let parameters = match kind {
         WriteKind::Replace => write_parameters(&parts.uri, &[], &[])?,
         WriteKind::Merge => write_parameters(&parts.uri, &["observedAt", "lang"], &[])?,
         WriteKind::Append | WriteKind::Update => write_parameters(&parts.uri, &[], &["noOverwrite"])?,
     };
     let document = JsonLdBody::read(&app, &caller, &parts.headers, body).await?;
-    let new = parse_fragment(&document, write.null_policy())?;
-    if new.id.as_deref().is_some_and(|new| new != id) {
+    let fragment = parse_fragment(&document, kind.null_policy())?;
+    if fragment.id.as_deref().is_some_and(|new_id| new_id != id) {
         return Err(Error::bad_request("id: cannot be changed"));
     }
-    let change = |entity: &mut Entity, now_ms| change(entity, new, &parameters, now_ms);
+    let change = |entity: &mut Entity, now_ms| change(entity, fragment, &parameters, now_ms);
     let outcome = modify_entity(&app, &caller, &id, &parameters, &document.context, change).await?;
     if outcome.not_updated.is_empty() {
-        return Ok(caller.respond(StatusCode::NO_CONTENT));
+        return Ok(caller.response(StatusCode::NO_CONTENT));
     }
     // Use expanded names, since the response has no context.
     let not_updated = outcome.not_updated.iter().map(|(name, reason)| json!({"attributeName": name, "reason": reason}));
     let body = json!({"updated": outcome.updated, "notUpdated": not_updated.collect::<Vec<_>>()});
-    Ok(caller.respond((StatusCode::MULTI_STATUS, crate::http::json_response::ok(&body))))
+    Ok(caller.response((StatusCode::MULTI_STATUS, crate::http::json_response::ok(&body))))
 }
 
 /// PATCH `attrs/{name}`: updates the given fields of an attribute and keeps the others.
 pub(crate) async fn patch_attribute(
-    State(app): AppState,
+    State(app): NgsiAppExtractor,
     WriteAccess(caller): WriteAccess,
     PathParams((id, name)): PathParams<(String, String)>,
     request: Request,
@@ -263,7 +263,7 @@ pub(crate) async fn patch_attribute(
 
 /// PUT `attrs/{name}`: replaces one instance of an attribute.
 pub(crate) async fn replace_attribute(
-    State(app): AppState,
+    State(app): NgsiAppExtractor,
     WriteAccess(caller): WriteAccess,
     PathParams((id, name)): PathParams<(String, String)>,
     request: Request,
@@ -292,25 +292,25 @@ async fn handle_attribute_write(
     let (parts, body) = request.into_parts();
     let parameters = write_parameters(&parts.uri, &[], &[])?;
     let document = JsonLdBody::read(&app, &caller, &parts.headers, body).await?;
-    let attribute = attribute_name(&document.context, &name)?;
+    let attribute = expand_attribute_name(&document.context, &name)?;
     let mut raw = Vec::new();
     for field in document.fields()?.iter().filter(|field| field.name != "@context") {
-        push_field(&field.name, field.raw, &mut raw);
+        write_field(&field.name, field.raw, &mut raw);
     }
     let raw = format!("{{{}}}", String::from_utf8_lossy(&raw));
     let nulls = if is_partial { NullPolicy::WholeAttributes } else { NullPolicy::Reject };
-    let reader = EntityParser::new(&document.context, &document.limits, nulls);
-    let new = reader.parse_instance(&name, &raw, is_partial)?;
+    let parser = EntityParser::new(&document.context, &document.limits, nulls);
+    let new = parser.parse_instance(&name, &raw, is_partial)?;
     let change = |entity: &mut Entity, now_ms| {
         if change(entity, &attribute, &new, now_ms)? { Ok(()) } else { Err(attribute_not_found(&id, &name)) }
     };
     modify_entity(&app, &caller, &id, &parameters, &document.context, change).await?;
-    Ok(caller.respond(StatusCode::NO_CONTENT))
+    Ok(caller.response(StatusCode::NO_CONTENT))
 }
 
 /// DELETE `attrs/{name}`: deletes one instance of an attribute, or all of them.
 pub(crate) async fn delete_attribute(
-    State(app): AppState,
+    State(app): NgsiAppExtractor,
     WriteAccess(caller): WriteAccess,
     PathParams((id, name)): PathParams<(String, String)>,
     uri: Uri,
@@ -327,17 +327,17 @@ pub(crate) async fn delete_attribute(
         let is_deleted = if name == SCOPE {
             !std::mem::take(&mut entity.scopes).is_empty()
         } else {
-            entity.delete_attribute(&attribute_name(&context, &name)?, dataset, delete_all)
+            entity.delete_attribute(&expand_attribute_name(&context, &name)?, dataset, delete_all)
         };
         if is_deleted { Ok(()) } else { Err(attribute_not_found(&id, &name)) }
     };
     modify_entity(&app, &caller, &id, &parameters, &context, change).await?;
-    Ok(caller.respond(StatusCode::NO_CONTENT))
+    Ok(caller.response(StatusCode::NO_CONTENT))
 }
 
 /// DELETE: deletes one entity.
 pub(crate) async fn delete(
-    State(app): AppState,
+    State(app): NgsiAppExtractor,
     WriteAccess(caller): WriteAccess,
     PathParams(id): PathParams<String>,
     uri: Uri,
@@ -348,7 +348,7 @@ pub(crate) async fn delete(
     let _lock = app.entities.lock(&caller.tenant, [&*id]).await;
     let before = find_or_404(&app, &caller, &id, &parameters, &context).await?;
     commit_changes(&app, &caller.tenant, vec![EntityChange { before: Some(before), after: None }]).await?;
-    Ok(caller.respond(StatusCode::NO_CONTENT))
+    Ok(caller.response(StatusCode::NO_CONTENT))
 }
 
 /// Locks an existing entity, applies `change`, and commits the result if it differs.
@@ -390,11 +390,11 @@ async fn find_or_404(
 }
 
 fn parse_fragment(document: &JsonLdBody, nulls: NullPolicy) -> Result<EntityFragment, Error> {
-    let reader = EntityParser::new(&document.context, &document.limits, nulls);
-    Ok(reader.parse_fragment(&document.fields()?)?)
+    let parser = EntityParser::new(&document.context, &document.limits, nulls);
+    Ok(parser.parse_fragment(&document.fields()?)?)
 }
 
-fn attribute_name(context: &JsonLdContext, name: &str) -> Result<String, Error> {
+fn expand_attribute_name(context: &JsonLdContext, name: &str) -> Result<String, Error> {
     if name == SCOPE {
         return Err(InvalidInput::new(SCOPE, "is not an attribute; change it through the entity").into());
     }
@@ -408,20 +408,20 @@ fn attribute_not_found(id: &str, name: &str) -> Error {
 /// Applies the parameters `observedAt` and `lang` of a merge to the attributes of the fragment.
 fn apply_merge_parameters(
     entity: &Entity,
-    new: &mut EntityFragment,
+    fragment: &mut EntityFragment,
     parameters: &QueryParameters<'_>,
 ) -> Result<(), Error> {
     if parameters.get("observedAt").is_some_and(|text| !text.ends_with('Z') || timestamps::parse(text).is_err()) {
         return Err(Error::bad_request("observedAt: must be a time in UTC, such as 2026-01-31T12:00:00Z"));
     }
-    for attribute in &mut new.attributes {
+    for attribute in &mut fragment.attributes {
         let Some(old) = entity.attribute(&attribute.name) else { continue };
         for instance in &mut attribute.instances {
             let Some(old) = old.instance(instance.dataset.as_deref()) else { continue };
             let needs_timestamp =
                 old.detail("observedAt").is_some() && instance.details.iter().all(|(name, _)| &**name != "observedAt");
             if let Some(time) = parameters.get("observedAt").filter(|_| needs_timestamp) {
-                instance.details.push(("observedAt".into(), Some(RawJson::from_string(time))));
+                instance.details.push(("observedAt".into(), Some(RawJson::text(time))));
             }
             let text = instance
                 .value

@@ -28,16 +28,16 @@ pub(crate) struct EntityPage {
 
 impl EntityPage {
     /// Adds the next entity of the list.
-    fn push(&mut self, found: ScanMatch, page: EntityPageRequest) -> Result<(), Error> {
+    fn push(&mut self, entity_match: ScanMatch, page: EntityPageRequest) -> Result<(), Error> {
         self.total += 1;
         if self.total > page.offset && self.entities.len() < page.limit {
-            self.bytes += found.bytes;
+            self.bytes += entity_match.bytes;
             if self.bytes > MAX_RESPONSE_BYTES {
                 let reason =
                     format!("the entities have more than {MAX_RESPONSE_BYTES} bytes; ask for fewer with limit");
                 return Err(Error::new(ErrorKind::TooManyResults, reason));
             }
-            self.entities.push(found.stored);
+            self.entities.push(entity_match.stored);
         }
         Ok(())
     }
@@ -53,13 +53,13 @@ pub(crate) async fn find(app: &NgsiApp, search: &EntitySearch, page: EntityPageR
     {
         return find_in_index(app, search, types, page).await;
     }
-    let (mut scan, mut found) = (EntityScan::new(app, search), EntityPage::default());
-    while (page.with_count || found.total <= page.offset + page.limit)
+    let (mut scan, mut result) = (EntityScan::new(app, search), EntityPage::default());
+    while (page.with_count || result.total <= page.offset + page.limit)
         && let Some(matches) = scan.next().await?
     {
-        matches.into_iter().try_for_each(|entity_match| found.push(entity_match, page))?;
+        matches.into_iter().try_for_each(|entity_match| result.push(entity_match, page))?;
     }
-    Ok(found)
+    Ok(result)
 }
 
 /// The fast path for a search that matches every entity of `types`: reads only the entities on the page.
@@ -69,21 +69,22 @@ async fn find_in_index(
     types: &[Box<str>],
     page: EntityPageRequest,
 ) -> Result<EntityPage, Error> {
-    let mut store = app.long_reads.begin_step().await?;
-    let count = if page.with_count { Some(type_index::count(&mut store, &search.tenant, types).await?) } else { None };
-    let first = match (page.limit, page.offset) {
+    let mut connection = app.long_reads.begin_step().await?;
+    let count =
+        if page.with_count { Some(type_index::count(&mut connection, &search.tenant, types).await?) } else { None };
+    let first_row_id = match (page.limit, page.offset) {
         (0, _) => None,
         (_, 0) => Some(0),
-        (_, offset) => type_index::row_at(&mut store, &search.tenant, types, offset).await?,
+        (_, offset) => type_index::row_at(&mut connection, &search.tenant, types, offset).await?,
     };
-    drop(store);
-    let mut found = EntityPage { total: page.offset, ..EntityPage::default() };
-    if let Some(first) = first {
+    drop(connection);
+    let mut result = EntityPage { total: page.offset, ..EntityPage::default() };
+    if let Some(first_row_id) = first_row_id {
         // One entity past the page shows whether there is a next page.
-        let mut scan = EntityScan::new(app, search).range(first, page.limit + 1);
+        let mut scan = EntityScan::new(app, search).range(first_row_id, page.limit + 1);
         while let Some(matches) = scan.next().await? {
-            matches.into_iter().try_for_each(|entity_match| found.push(entity_match, page))?;
+            matches.into_iter().try_for_each(|entity_match| result.push(entity_match, page))?;
         }
     }
-    Ok(EntityPage { total: count.unwrap_or(found.total), ..found })
+    Ok(EntityPage { total: count.unwrap_or(result.total), ..result })
 }

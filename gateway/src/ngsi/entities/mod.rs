@@ -5,9 +5,9 @@ mod commit;
 pub(crate) mod discovery;
 pub(crate) mod handlers;
 pub(crate) mod listing;
-pub(crate) mod parameters;
 pub(crate) mod purge;
 mod query_body;
+pub(crate) mod query_parameters;
 mod representation;
 pub(crate) mod scan;
 pub(crate) mod selection;
@@ -52,7 +52,7 @@ pub(crate) struct EntityStore {
 /// An entity with its row id.
 #[derive(Clone, Debug)]
 pub(crate) struct StoredEntity {
-    pub(crate) row: u64,
+    pub(crate) row_id: u64,
     pub(crate) entity: Arc<Entity>,
 }
 
@@ -117,7 +117,8 @@ impl EntityStore {
     }
 }
 
-fn parse_row(row: i64, body: &str) -> Result<StoredEntity, StoreError> {
-    let entity = serde_json::from_str(body).map_err(|error| StoreError::Damaged(format!("entity {row}: {error}")))?;
-    Ok(StoredEntity { row: row.cast_unsigned(), entity: Arc::new(entity) })
+fn parse_row(row_id: i64, body: &str) -> Result<StoredEntity, StoreError> {
+    let entity =
+        serde_json::from_str(body).map_err(|error| StoreError::Damaged(format!("entity {row_id}: {error}")))?;
+    Ok(StoredEntity { row_id: row_id.cast_unsigned(), entity: Arc::new(entity) })
 }

@@ -4,11 +4,11 @@ use axum::extract::State;
 use axum::response::Response;
 use hyper::{HeaderMap, StatusCode, Uri};
 
-use super::parameters::QueryParameters;
+use super::query_parameters::QueryParameters;
 use super::scan::EntityScan;
 use super::selection::EntitySelection;
 use super::{EntityChange, commit_changes};
-use crate::ngsi::AppState;
+use crate::ngsi::NgsiAppExtractor;
 use crate::ngsi::context::JsonLdContext;
 use crate::ngsi::entity::Entity;
 use crate::ngsi::error::Error;
@@ -60,22 +60,22 @@ impl PurgeTarget {
 
 /// Commits after each step of the scan, so a purge is not atomic. An interrupted purge can be repeated.
 pub(crate) async fn purge(
-    State(app): AppState,
+    State(app): NgsiAppExtractor,
     WriteAccess(caller): WriteAccess,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Error> {
     let context = context_from_headers(&app, &caller, &headers).await?;
-    let known = [EntitySelection::PARAMETERS, &["attrs", "drop", "keep"]].concat();
-    let parameters = QueryParameters::parse(&uri, &known)?;
-    parameters.refuse_empty(&known)?;
+    let allowed = [EntitySelection::PARAMETERS, &["attrs", "drop", "keep"]].concat();
+    let parameters = QueryParameters::parse(&uri, &allowed)?;
+    parameters.refuse_empty(&allowed)?;
     let selection = EntitySelection::from_parameters(&parameters, &context)?;
     let target = PurgeTarget::from_parameters(&parameters, &context)?;
     let tenant = caller.existing_tenant(&app)?;
     let search = selection.clone().into_search(&caller);
     let mut scan = EntityScan::new(&app, &search).without_deadline();
     while let Some(matches) = scan.next().await? {
-        let ids = || matches.iter().map(|found| &*found.stored.entity.id);
+        let ids = || matches.iter().map(|scan_match| &*scan_match.stored.entity.id);
         let _locks = app.entities.lock(tenant, ids()).await;
         let (mut changes, now_ms) = (Vec::new(), app.clock.now_ms());
         for id in ids() {
@@ -92,5 +92,5 @@ pub(crate) async fn purge(
             commit_changes(&app, tenant, changes).await?;
         }
     }
-    Ok(caller.respond(StatusCode::NO_CONTENT))
+    Ok(caller.response(StatusCode::NO_CONTENT))
 }

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 
-use super::parameters::UNSUPPORTED;
+use super::query_parameters::UNSUPPORTED;
 use crate::base::json::InvalidInput;
 
 const FIELDS: [&str; 14] = [

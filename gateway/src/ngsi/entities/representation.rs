@@ -7,8 +7,8 @@ use hyper::HeaderMap;
 use hyper::header::LINK;
 
 use super::StoredEntity;
-use super::parameters::QueryParameters;
 use super::query_body::QueryBody;
+use super::query_parameters::QueryParameters;
 use super::selection::expand_attrs;
 use crate::base::json::InvalidInput;
 use crate::ngsi::context::JsonLdContext;
@@ -101,7 +101,7 @@ impl Representation {
     }
 
     fn render(&self, entity: &Entity) -> String {
-        let view = EntityRenderer {
+        let renderer = EntityRenderer {
             context: &self.context,
             format: self.format,
             with_system_times: self.with_system_times,
@@ -110,7 +110,7 @@ impl Representation {
             language: self.language.as_deref(),
             related: None,
         };
-        let entity = view.render_entity(entity).finish();
+        let entity = renderer.entity(entity).finish();
         if self.accept == MediaType::GeoJson { to_feature(&entity, &self.geometry_property) } else { entity }
     }
 

@@ -67,9 +67,9 @@ pub(super) struct EntityScan<'a> {
     app: &'a NgsiApp,
     search: &'a EntitySearch,
     /// The id of the last row that was examined.
-    after: i64,
+    last_row_id: i64,
     /// The row ids for [`Candidates::Ids`], once they are looked up.
-    rows_of_ids: Option<Vec<i64>>,
+    resolved_row_ids: Option<Vec<i64>>,
     /// How many more candidates to examine. Only set for scans that are known to be short.
     remaining: Option<usize>,
     deadline: Option<Instant>,
@@ -81,13 +81,13 @@ impl<'a> EntityScan<'a> {
             Candidates::Ids(ids) => Some(ids.len()),
             Candidates::Types(_) => None,
         };
-        let deadline = Some(Instant::now() + app.long_reads.limit() * TIMEOUT_FACTOR);
-        Self { app, search, after: 0, rows_of_ids: None, remaining, deadline }
+        let deadline = Some(Instant::now() + app.long_reads.time_limit() * TIMEOUT_FACTOR);
+        Self { app, search, last_row_id: 0, resolved_row_ids: None, remaining, deadline }
     }
 
     /// Examines only `count` candidates, starting at `first_row_id`.
-    pub(super) fn range(self, first: i64, count: usize) -> Self {
-        Self { after: first - 1, remaining: Some(count), ..self }
+    pub(super) fn range(self, first_row_id: i64, count: usize) -> Self {
+        Self { last_row_id: first_row_id - 1, remaining: Some(count), ..self }
     }
 
     /// Removes the time limit, for work that must not stop halfway.
@@ -116,7 +116,7 @@ impl<'a> EntityScan<'a> {
             filter_rows(&rows, filter.as_ref())
         });
         let step = step.await.map_err(|_| Problem::internal("the query failed"))??;
-        self.after = step.last_row;
+        self.last_row_id = step.last_row_id;
         self.remaining = self.remaining.map(|remaining| remaining - step.examined);
         Ok(Some(step.matches))
     }
@@ -127,15 +127,17 @@ impl<'a> EntityScan<'a> {
         if limit == 0 {
             return Ok(Vec::new());
         }
-        let mut store = self.app.long_reads.begin_step().await?;
+        let mut connection = self.app.long_reads.begin_step().await?;
         let ids = match candidates {
-            Candidates::Types(types) => type_index::rows_after(&mut store, tenant, types, self.after, limit).await?,
+            Candidates::Types(types) => {
+                type_index::rows_after(&mut connection, tenant, types, self.last_row_id, limit).await?
+            }
             Candidates::Ids(ids) => {
-                let rows = match &mut self.rows_of_ids {
+                let rows = match &mut self.resolved_row_ids {
                     Some(rows) => rows,
-                    unknown => unknown.insert(type_index::rows_by_id(&mut store, tenant, ids).await?),
+                    unresolved => unresolved.insert(type_index::rows_by_id(&mut connection, tenant, ids).await?),
                 };
-                rows[rows.partition_point(|row| *row <= self.after)..].iter().take(limit).copied().collect()
+                rows[rows.partition_point(|row| *row <= self.last_row_id)..].iter().take(limit).copied().collect()
             }
         };
         // A hidden or deleted entity still yields a row, so that the scan moves past it.
@@ -143,10 +145,10 @@ impl<'a> EntityScan<'a> {
         visibility.push_condition(&mut query);
         query.push(" THEN body END FROM json_each(").push_bind(type_index::json_list(&ids));
         query.push(") AS wanted LEFT JOIN ngsi_entity ON ngsi_entity.id = wanted.value");
-        let mut found = query.build().fetch(&mut *store);
+        let mut row_stream = query.build().fetch(&mut *connection);
         let (mut rows, mut bytes) = (Vec::with_capacity(ids.len()), 0);
         while bytes < MAX_STEP_BYTES
-            && let Some(row) = found.try_next().await?
+            && let Some(row) = row_stream.try_next().await?
         {
             let row = RawEntityRow { id: row.try_get(0)?, body: row.try_get(1)? };
             bytes += row.body.as_ref().map_or(0, String::len);
@@ -165,7 +167,7 @@ struct RawEntityRow {
 struct ScanStep {
     matches: Vec<ScanMatch>,
     examined: usize,
-    last_row: i64,
+    last_row_id: i64,
 }
 
 fn filter_rows(rows: &[RawEntityRow], filter: Option<&EntityFilter>) -> Result<ScanStep, StoreError> {
@@ -177,7 +179,7 @@ fn filter_rows(rows: &[RawEntityRow], filter: Option<&EntityFilter>) -> Result<S
                 step.matches.push(ScanMatch { stored, bytes: body.len() });
             }
         }
-        (step.examined, step.last_row) = (step.examined + 1, *id);
+        (step.examined, step.last_row_id) = (step.examined + 1, *id);
         if started.elapsed() > MAX_STEP_TIME {
             break;
         }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use super::parameters::QueryParameters;
 use super::query_body::QueryBody;
+use super::query_parameters::QueryParameters;
 use super::scan::{Candidates, EntityFilter, EntitySearch};
 use crate::base::json::InvalidInput;
 use crate::ngsi::context::JsonLdContext;
@@ -13,10 +13,10 @@ use crate::ngsi::entity::Entity;
 use crate::ngsi::entity::render::Projection;
 use crate::ngsi::error::Error;
 use crate::ngsi::names::{expand_name, is_system_name, is_uri};
-use crate::ngsi::query::geometry::{GeoQuery, check_fields};
+use crate::ngsi::query::geo_query::{GeoQuery, check_fields};
+use crate::ngsi::query::q_language::{ValueQuery, compile_regex, refuse_double_repetition};
 use crate::ngsi::query::scopes::ScopeQuery;
 use crate::ngsi::query::types::TypeSelection;
-use crate::ngsi::query::values::{ValueQuery, compile_regex, refuse_double_repetition};
 use crate::ngsi::request::NgsiCaller;
 use crate::ngsi::subscriptions::spec::{EntitySelector, parse_geo_query, parse_selectors};
 
@@ -93,14 +93,16 @@ impl EntitySelection {
     /// # Errors
     /// If a field is invalid, or the query is too wide.
     pub(super) fn from_body(body: &QueryBody, is_local: bool, context: &JsonLdContext) -> Result<Self, Error> {
-        let any =
+        let match_all =
             || TypeSelection::parse("*", context).map(|types| EntitySelector { types, ids: Vec::new(), pattern: None });
         let parsed_geo_query = body.get("geoQ").map(|query| {
             check_fields(query)?;
             parse_geo_query(query, context)?.check_strict()
         });
         let selection = Self {
-            selectors: body.get("entities").map_or_else(|| Ok(vec![any()?]), |list| parse_selectors(list, context))?,
+            selectors: body
+                .get("entities")
+                .map_or_else(|| Ok(vec![match_all()?]), |list| parse_selectors(list, context))?,
             attributes: expand_attrs(body.list("attrs")?, context)?.into_iter().collect(),
             values: body.text("q")?.map(|query| ValueQuery::parse_encoded(query, context)).transpose()?,
             geo_query: parsed_geo_query.transpose().map_err(|error| error.within("geoQ"))?,
@@ -163,10 +165,10 @@ impl EntitySelection {
     /// Splits the conditions into an index lookup and a filter.
     pub(super) fn into_search(self, caller: &NgsiCaller) -> EntitySearch {
         let candidates = candidates(&self.selectors);
-        let by_type_alone = |selector: &EntitySelector| {
+        let is_type_only = |selector: &EntitySelector| {
             selector.ids.is_empty() && selector.pattern.is_none() && selector.types.is_union()
         };
-        let needs_filter = !self.selectors.iter().all(by_type_alone)
+        let needs_filter = !self.selectors.iter().all(is_type_only)
             || !self.attributes.is_empty()
             || self.values.is_some()
             || self.geo_query.is_some()

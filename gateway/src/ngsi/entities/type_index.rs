@@ -19,7 +19,11 @@ macro_rules! rows_of_types {
 }
 
 /// Counts the entities that have one of `types`.
-pub(super) async fn count(store: &mut SqliteConnection, tenant: &Tenant, types: &[Box<str>]) -> sqlx::Result<usize> {
+pub(super) async fn count(
+    connection: &mut SqliteConnection,
+    tenant: &Tenant,
+    types: &[Box<str>],
+) -> sqlx::Result<usize> {
     let query = match types {
         [name] => {
             sqlx::query_scalar("SELECT ifnull(sum(entities), 0) FROM ngsi_type_block WHERE tenant = ? AND type = ?")
@@ -30,13 +34,13 @@ pub(super) async fn count(store: &mut SqliteConnection, tenant: &Tenant, types: 
             .bind(tenant.as_str())
             .bind(json_list(types)),
     };
-    let count: i64 = query.fetch_one(store).await?;
+    let count: i64 = query.fetch_one(connection).await?;
     Ok(usize::try_from(count).unwrap_or_default())
 }
 
 /// The row at `offset` among the entities that have one of `types`, if there are that many.
 pub(super) async fn row_at(
-    store: &mut SqliteConnection,
+    connection: &mut SqliteConnection,
     tenant: &Tenant,
     types: &[Box<str>],
     offset: usize,
@@ -54,12 +58,12 @@ pub(super) async fn row_at(
         _ => (concat!(rows_of_types!(), " ORDER BY entity LIMIT 1 OFFSET ?3"), json_list(types)),
     };
     let offset = i64::try_from(offset).unwrap_or(i64::MAX);
-    sqlx::query_scalar(sql).bind(tenant.as_str()).bind(types).bind(offset).fetch_optional(store).await
+    sqlx::query_scalar(sql).bind(tenant.as_str()).bind(types).bind(offset).fetch_optional(connection).await
 }
 
 /// The first `limit` rows above `after` that have one of `types`.
 pub(super) async fn rows_after(
-    store: &mut SqliteConnection,
+    connection: &mut SqliteConnection,
     tenant: &Tenant,
     types: &[Box<str>],
     after: i64,
@@ -72,23 +76,23 @@ pub(super) async fn rows_after(
           SELECT entity FROM ngsi_type WHERE tenant = ?1 AND type = wanted.value AND entity > ?3 ORDER BY entity LIMIT ?4)
         ORDER BY 1 LIMIT ?4";
     let query = sqlx::query_scalar(sql).bind(tenant.as_str()).bind(json_list(types)).bind(after);
-    query.bind(i64::try_from(limit).unwrap_or(i64::MAX)).fetch_all(store).await
+    query.bind(i64::try_from(limit).unwrap_or(i64::MAX)).fetch_all(connection).await
 }
 
 /// The rows of the entities with these ids, ascending.
 pub(super) async fn rows_by_id(
-    store: &mut SqliteConnection,
+    connection: &mut SqliteConnection,
     tenant: &Tenant,
     ids: &[Box<str>],
 ) -> sqlx::Result<Vec<i64>> {
     let sql = "SELECT id FROM ngsi_entity WHERE tenant = ? AND name IN (SELECT value FROM json_each(?)) ORDER BY id";
-    sqlx::query_scalar(sql).bind(tenant.as_str()).bind(json_list(ids)).fetch_all(store).await
+    sqlx::query_scalar(sql).bind(tenant.as_str()).bind(json_list(ids)).fetch_all(connection).await
 }
 
 /// The types that at least one entity has.
-pub(super) async fn types(store: &mut SqliteConnection, tenant: &Tenant) -> sqlx::Result<Vec<String>> {
+pub(super) async fn types(connection: &mut SqliteConnection, tenant: &Tenant) -> sqlx::Result<Vec<String>> {
     let sql = "SELECT DISTINCT type FROM ngsi_type_block WHERE tenant = ? AND type != ? ORDER BY type";
-    sqlx::query_scalar(sql).bind(tenant.as_str()).bind(ANY_TYPE).fetch_all(store).await
+    sqlx::query_scalar(sql).bind(tenant.as_str()).bind(ANY_TYPE).fetch_all(connection).await
 }
 
 /// Serializes a list as an argument for `json_each`.

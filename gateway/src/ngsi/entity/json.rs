@@ -27,9 +27,9 @@ impl RawJson {
     }
 
     /// Creates a JSON string.
-    pub(crate) fn from_string(from_string: &str) -> Self {
-        let mut literal = Vec::with_capacity(from_string.len() + 2);
-        write_string(from_string, &mut literal);
+    pub(crate) fn text(text: &str) -> Self {
+        let mut literal = Vec::with_capacity(text.len() + 2);
+        write_string(text, &mut literal);
         let literal = String::from_utf8(literal).expect("invariant: the input was UTF-8");
         Self(RawValue::from_string(literal).expect("invariant: an escaped string is valid JSON"))
     }
@@ -71,22 +71,21 @@ impl PartialEq for RawJson {
 }
 
 /// Whether two JSON texts have the same value: 1 equals 1.0, and field order is ignored.
-fn is_equivalent(one: &str, other: &str) -> bool {
-    if one == other {
+fn is_equivalent(a: &str, b: &str) -> bool {
+    if a == b {
         return true;
     }
-    match (one.as_bytes().first(), other.as_bytes().first()) {
-        (Some(b'"'), Some(b'"')) => string(one, "") == string(other, ""),
+    match (a.as_bytes().first(), b.as_bytes().first()) {
+        (Some(b'"'), Some(b'"')) => string(a, "") == string(b, ""),
         (Some(b'['), Some(b'[')) => {
-            let (one, other) = (elements(one), elements(other));
-            one.len() == other.len() && one.iter().zip(other).all(|(one, other)| is_equivalent(one, other))
+            let (a, b) = (elements(a), elements(b));
+            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_equivalent(a, b))
         }
         (Some(b'{'), Some(b'{')) => {
-            let [one, other] = [one, other].map(|object| BTreeMap::from_iter(fields(object)));
-            one.keys().eq(other.keys())
-                && one.values().zip(other.values()).all(|(one, other)| is_equivalent(one, other))
+            let [a, b] = [a, b].map(|object| BTreeMap::from_iter(fields(object)));
+            a.keys().eq(b.keys()) && a.values().zip(b.values()).all(|(a, b)| is_equivalent(a, b))
         }
-        _ => is_number(one) && is_number(other) && compare_numbers(one, other).is_eq(),
+        _ => is_number(a) && is_number(b) && compare_numbers(a, b).is_eq(),
     }
 }
 
@@ -109,7 +108,7 @@ pub(crate) fn fields(text: &str) -> Vec<(Cow<'_, str>, &str)> {
 
 /// Returns the text of one field of an object.
 pub(crate) fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
-    fields(text).into_iter().rfind(|(known, _)| known == name).map(|(_, value)| value)
+    fields(text).into_iter().rfind(|(field_name, _)| field_name == name).map(|(_, value)| value)
 }
 
 /// The elements of a valid JSON text, as text. Empty unless it is an array.
@@ -130,13 +129,11 @@ mod tests {
 
     #[test]
     fn equivalent_json_is_equal() {
-        for (one, other) in
-            [("1", "1.0"), (r#"{"a":1,"b":[2]}"#, r#"{ "b": [2.0], "a": 1 }"#), (r#""a""#, r#""\u0061""#)]
-        {
-            assert_eq!(RawJson::new(one), RawJson::new(other));
+        for (a, b) in [("1", "1.0"), (r#"{"a":1,"b":[2]}"#, r#"{ "b": [2.0], "a": 1 }"#), (r#""a""#, r#""\u0061""#)] {
+            assert_eq!(RawJson::new(a), RawJson::new(b));
         }
         assert_ne!(RawJson::new("[1,2]"), RawJson::new("[2,1]"));
         assert_eq!(RawJson::new("{ \"a\" : 1.50 }").as_str(), r#"{"a":1.50}"#);
-        assert!(RawJson::from_string(NULL).is_null_marker() && !RawJson::from_string("a").is_null_marker());
+        assert!(RawJson::text(NULL).is_null_marker() && !RawJson::text("a").is_null_marker());
     }
 }

@@ -23,7 +23,7 @@ fn sort_by_weight(ranges: &str) -> Vec<&str> {
         (range.trim(), weight.trim().strip_prefix("q=").and_then(|weight| weight.parse().ok()).unwrap_or(1.0_f32))
     });
     let mut weighted: Vec<_> = weighted.filter(|(_, weight)| *weight > 0.0).collect();
-    weighted.sort_by(|(_, one), (_, other)| other.total_cmp(one));
+    weighted.sort_by(|(_, a), (_, b)| b.total_cmp(a));
     weighted.into_iter().map(|(range, _)| range).collect()
 }
 

@@ -136,7 +136,7 @@ impl Attribute {
 impl AttributeInstance {
     /// Returns a field that is not a sub-attribute, such as `observedAt`.
     pub(crate) fn detail(&self, name: &str) -> Option<&RawJson> {
-        self.details.iter().find(|(known, _)| &**known == name).map(|(_, value)| value)
+        self.details.iter().find(|(detail_name, _)| &**detail_name == name).map(|(_, value)| value)
     }
 
     /// Compares two instances, ignoring their creation and modification times.
@@ -152,13 +152,12 @@ pub(crate) fn find_attribute<'a>(attributes: &'a [Attribute], name: &str) -> Opt
     attributes.iter().find(|attribute| &*attribute.name == name)
 }
 
-fn have_same_content(one: &[Attribute], other: &[Attribute]) -> bool {
-    let same = |one: &Attribute, other: &Attribute| {
-        one.instances.len() == other.instances.len()
-            && one.instances.iter().all(|instance| {
-                other.instance(instance.dataset.as_deref()).is_some_and(|other| instance.has_same_content(other))
-            })
+fn have_same_content(a: &[Attribute], b: &[Attribute]) -> bool {
+    let have_same_instances = |a: &Attribute, b: &Attribute| {
+        a.instances.len() == b.instances.len()
+            && a.instances
+                .iter()
+                .all(|instance| b.instance(instance.dataset.as_deref()).is_some_and(|b| instance.has_same_content(b)))
     };
-    one.len() == other.len()
-        && one.iter().all(|one| find_attribute(other, &one.name).is_some_and(|other| same(one, other)))
+    a.len() == b.len() && a.iter().all(|a| find_attribute(b, &a.name).is_some_and(|b| have_same_instances(a, b)))
 }

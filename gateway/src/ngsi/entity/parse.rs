@@ -7,7 +7,7 @@ use crate::base::json::{InvalidInput, JsonFields, JsonLimits, for_each_element, 
 use crate::base::timestamps;
 use crate::ngsi::context::JsonLdContext;
 use crate::ngsi::names::{is_name, is_uri};
-use crate::ngsi::query::geometry;
+use crate::ngsi::query::geo_query;
 use crate::ngsi::query::scopes::is_scope;
 
 /// Fields that the gateway sets or adds to responses. They are ignored in requests.
@@ -103,7 +103,7 @@ impl NewInstance {
 
     /// Infers the kind of a plain value.
     fn infer_kind(value: &RawJson) -> AttributeKind {
-        if value.as_str().starts_with('{') && geometry::parse(&value.to_value()).is_ok() {
+        if value.as_str().starts_with('{') && geo_query::parse(&value.to_value()).is_ok() {
             AttributeKind::GeoProperty
         } else {
             AttributeKind::Property
@@ -115,7 +115,8 @@ impl NewAttribute {
     /// Builds a new stored attribute. Returns `None` if all its instances are deletions.
     pub(crate) fn create(&self, now_ms: i64) -> Result<Option<Attribute>, InvalidInput> {
         let instances = self.instances.iter().filter(|instance| !instance.is_deleted);
-        let instances: Vec<_> = instances.map(|one| one.create(&self.name, now_ms)).collect::<Result<_, _>>()?;
+        let instances: Vec<_> =
+            instances.map(|instance| instance.create(&self.name, now_ms)).collect::<Result<_, _>>()?;
         Ok((!instances.is_empty()).then(|| Attribute { name: self.name.clone(), instances }))
     }
 }
@@ -146,7 +147,7 @@ impl<'a> EntityParser<'a> {
                 }
                 name => {
                     let attribute = self.parse_attribute(name, field.raw)?;
-                    if fragment.attributes.iter().any(|known| known.name == attribute.name) {
+                    if fragment.attributes.iter().any(|existing| existing.name == attribute.name) {
                         return Err(InvalidInput::new(name, "occurs twice"));
                     }
                     fragment.attributes.push(attribute);
@@ -164,26 +165,26 @@ impl<'a> EntityParser<'a> {
         if self.depth > MAX_ATTRIBUTE_DEPTH {
             return Err(InvalidInput::new(name, format!("is nested in more than {MAX_ATTRIBUTE_DEPTH} attributes")));
         }
-        let within = |invalid: InvalidInput| invalid.within(name);
+        let add_path = |invalid: InvalidInput| invalid.within(name);
         let mut instances = Vec::new();
         if self.is_list_of_instances(raw) {
             for_each_element(raw, |raw| {
                 instances.push(self.parse_instance(name, raw, false)?);
                 Ok(())
             })
-            .map_err(within)?;
+            .map_err(add_path)?;
         } else if let Some(values) = values_by_dataset(raw, self.limits) {
-            for field in &JsonFields::from_validated(values, self.limits).map_err(within)? {
+            for field in &JsonFields::from_validated(values, self.limits).map_err(add_path)? {
                 let dataset = (field.name != NONE).then(|| Box::from(&*field.name));
-                instances.push(NewInstance { dataset, ..self.parse_instance(name, field.raw, false).map_err(within)? });
+                instances
+                    .push(NewInstance { dataset, ..self.parse_instance(name, field.raw, false).map_err(add_path)? });
             }
         } else {
-            instances.push(self.parse_instance(name, raw, false).map_err(within)?);
+            instances.push(self.parse_instance(name, raw, false).map_err(add_path)?);
         }
-        let duplicate = instances
-            .iter()
-            .enumerate()
-            .find(|(index, one)| instances[..*index].iter().any(|other: &NewInstance| other.dataset == one.dataset));
+        let duplicate = instances.iter().enumerate().find(|(index, instance)| {
+            instances[..*index].iter().any(|other: &NewInstance| other.dataset == instance.dataset)
+        });
         if let Some((_, duplicate)) = duplicate {
             let reason = match &duplicate.dataset {
                 Some(dataset) => format!("has two instances with the datasetId {dataset}"),
@@ -229,7 +230,7 @@ impl<'a> EntityParser<'a> {
         }
         let kind = NewInstance::infer_kind(&value);
         if kind != AttributeKind::GeoProperty && GEO_PROPERTIES.contains(&name) {
-            geometry::parse(&value.to_value())?;
+            geo_query::parse(&value.to_value())?;
         }
         let value =
             self.parse_value(if kind == AttributeKind::GeoProperty { kind } else { AttributeKind::Property }, raw)?;
@@ -289,7 +290,7 @@ impl<'a> EntityParser<'a> {
             && instance.kind != Some(AttributeKind::GeoProperty)
         {
             if !instance.is_typed {
-                geometry::parse(&value.to_value()).map_err(|invalid| invalid.within("value"))?;
+                geo_query::parse(&value.to_value()).map_err(|invalid| invalid.within("value"))?;
             }
             return Err(InvalidInput::new("type", "must be GeoProperty"));
         }
@@ -317,12 +318,12 @@ impl<'a> EntityParser<'a> {
                     tree =
                         serde_json::from_str(text).map_err(|_| InvalidInput::new("", "must be a GeoJSON geometry"))?;
                 }
-                geometry::parse(&tree)?;
+                geo_query::parse(&tree)?;
                 Ok(if value.as_str().starts_with('{') { value } else { RawJson::from(&tree) })
             }
             AttributeKind::Relationship => {
                 let objects = value.strings();
-                let all_strings = value.to_value().as_array().is_none_or(|all| all.len() == objects.len());
+                let all_strings = value.to_value().as_array().is_none_or(|elements| elements.len() == objects.len());
                 if objects.is_empty() || !all_strings || !objects.iter().all(|object| is_uri(object)) {
                     return Err(InvalidInput::new("", "must be a URI, or an array of URIs"));
                 }
@@ -330,7 +331,7 @@ impl<'a> EntityParser<'a> {
             }
             AttributeKind::LanguageProperty => {
                 let is_text = |value: &Value| {
-                    value.is_string() || value.as_array().is_some_and(|all| all.iter().all(Value::is_string))
+                    value.is_string() || value.as_array().is_some_and(|elements| elements.iter().all(Value::is_string))
                 };
                 let is_map = value.to_value().as_object().is_some_and(|map| {
                     !map.is_empty() && map.iter().all(|(language, text)| !language.is_empty() && is_text(text))
@@ -340,8 +341,8 @@ impl<'a> EntityParser<'a> {
             AttributeKind::VocabProperty => {
                 let expand = |name: &Value| Some(Value::String(self.context.expand(name.as_str()?).into_owned()));
                 let expanded = match value.to_value() {
-                    Value::Array(all) => all.iter().map(expand).collect::<Option<Vec<_>>>().map(Value::Array),
-                    one => expand(&one),
+                    Value::Array(elements) => elements.iter().map(expand).collect::<Option<Vec<_>>>().map(Value::Array),
+                    element => expand(&element),
                 };
                 expanded
                     .as_ref()
@@ -350,7 +351,7 @@ impl<'a> EntityParser<'a> {
             }
             AttributeKind::JsonProperty => match value.to_value() {
                 Value::Object(_) => Ok(value),
-                Value::Array(all) if all.iter().all(Value::is_object) => Ok(value),
+                Value::Array(elements) if elements.iter().all(Value::is_object) => Ok(value),
                 _ => Err(InvalidInput::new("", "must be an object, or an array of objects")),
             },
             AttributeKind::ListProperty => {
@@ -361,9 +362,11 @@ impl<'a> EntityParser<'a> {
                 }
             }
             AttributeKind::ListRelationship => {
-                let object = |one: &Value| one.as_str().or_else(|| one["object"].as_str()).map(str::to_owned);
+                let object =
+                    |element: &Value| element.as_str().or_else(|| element["object"].as_str()).map(str::to_owned);
                 let tree = value.to_value();
-                let objects = tree.as_array().and_then(|all| all.iter().map(object).collect::<Option<Vec<_>>>());
+                let objects =
+                    tree.as_array().and_then(|elements| elements.iter().map(object).collect::<Option<Vec<_>>>());
                 match objects.filter(|objects| objects.iter().all(|object| is_uri(object))) {
                     Some(objects) => Ok(RawJson::from(&Value::from(objects))),
                     None => Err(InvalidInput::new("", "must be an array of URIs")),
@@ -403,8 +406,8 @@ impl<'a> EntityParser<'a> {
             "observedAt" if !text.ends_with('Z') || timestamps::parse(&text).is_err() => {
                 Err(InvalidInput::new(name, "must be a time in UTC, such as 2026-01-31T12:00:00Z"))
             }
-            "observedAt" if text.contains(' ') => Ok(Some(RawJson::from_string(&text.replace(' ', "T")))),
-            "objectType" | "entityTypeSealed" => Ok(Some(RawJson::from_string(&self.context.expand(&text)))),
+            "observedAt" if text.contains(' ') => Ok(Some(RawJson::text(&text.replace(' ', "T")))),
+            "objectType" | "entityTypeSealed" => Ok(Some(RawJson::text(&self.context.expand(&text)))),
             _ => Ok(Some(RawJson::new(raw))),
         }
     }
@@ -423,11 +426,11 @@ impl<'a> EntityParser<'a> {
                 .and_then(|name| AttributeKind::from_name(&name));
             kind.is_some() || AttributeKind::ALL.iter().any(|kind| fields.get(kind.value_fields().0).is_some())
         };
-        let all = for_each_element(raw, |raw| {
+        let check_result = for_each_element(raw, |raw| {
             count += 1;
             if is_instance(raw) { Ok(()) } else { Err(InvalidInput::new("", "")) }
         });
-        raw.starts_with('[') && count > 0 && all.is_ok()
+        raw.starts_with('[') && count > 0 && check_result.is_ok()
     }
 
     fn parse_types(&self, raw: &str) -> Result<Vec<Box<str>>, InvalidInput> {
@@ -500,7 +503,7 @@ fn is_deletion(kind: AttributeKind, raw: &str) -> bool {
 fn has_null(value: &Value) -> bool {
     match value {
         Value::String(text) => text == NULL,
-        Value::Array(all) => all.iter().any(has_null),
+        Value::Array(elements) => elements.iter().any(has_null),
         Value::Object(fields) => fields.values().any(has_null),
         _ => false,
     }

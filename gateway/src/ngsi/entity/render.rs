@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::parse::NONE;
 use super::{AttributeInstance, AttributeKind, Entity, NULL, RawJson, language};
-use crate::base::json::{InvalidInput, push_field, push_string_field};
+use crate::base::json::{InvalidInput, write_field, write_string_field};
 use crate::base::timestamps;
 use crate::ngsi::context::JsonLdContext;
 use crate::ngsi::names::expand_name;
@@ -89,12 +89,12 @@ impl Projection {
 
     /// Whether to show a field: `id`, `type`, `scope` or an expanded attribute.
     fn includes(&self, name: &str) -> bool {
-        let among = |names: &[Box<str>]| names.iter().any(|known| &**known == name);
+        let is_listed = |names: &[Box<str>]| names.iter().any(|listed| &**listed == name);
         match self {
             Self::All => true,
-            Self::Attributes(names) => CORE_FIELDS.contains(&name) || among(names),
-            Self::Pick(names) => among(names),
-            Self::Omit(names) => !among(names),
+            Self::Attributes(names) => CORE_FIELDS.contains(&name) || is_listed(names),
+            Self::Pick(names) => is_listed(names),
+            Self::Omit(names) => !is_listed(names),
         }
     }
 
@@ -142,13 +142,13 @@ pub(crate) struct ObjectBuilder {
 impl ObjectBuilder {
     /// Adds a field whose value is JSON text.
     pub(crate) fn push(&mut self, name: &str, raw: &str) {
-        push_field(name, raw, &mut self.text);
+        write_field(name, raw, &mut self.text);
         self.field_count += 1;
     }
 
     /// Adds a string field.
     pub(crate) fn push_text(&mut self, name: &str, text: &str) {
-        push_string_field(name, text, &mut self.text);
+        write_string_field(name, text, &mut self.text);
         self.field_count += 1;
     }
 
@@ -157,7 +157,7 @@ impl ObjectBuilder {
         if let [text] = texts {
             return self.push_text(name, text.as_ref());
         }
-        self.push(name, &array(texts.iter().map(|text| RawJson::from_string(text.as_ref()).as_str().to_owned())));
+        self.push(name, &json_array(texts.iter().map(|text| RawJson::text(text.as_ref()).as_str().to_owned())));
     }
 
     pub(crate) fn finish(self) -> String {
@@ -166,7 +166,7 @@ impl ObjectBuilder {
     }
 }
 
-fn array(elements: impl Iterator<Item = String>) -> String {
+fn json_array(elements: impl Iterator<Item = String>) -> String {
     format!("[{}]", elements.collect::<Vec<_>>().join(","))
 }
 
@@ -186,9 +186,9 @@ impl<'a> EntityRenderer<'a> {
         }
     }
 
-    pub(crate) fn render_entity(&self, render_entity: &Entity) -> ObjectBuilder {
-        let mut object = self.render_header(render_entity, None);
-        for attribute in &render_entity.attributes {
+    pub(crate) fn entity(&self, entity: &Entity) -> ObjectBuilder {
+        let mut object = self.render_header(entity, None);
+        for attribute in &entity.attributes {
             self.push_attribute(&attribute.name, attribute.instances.iter().map(InstanceView::from), &mut object);
         }
         object
@@ -231,15 +231,15 @@ impl<'a> EntityRenderer<'a> {
         let views: Vec<_> = instances.filter(is_selected).collect();
         let value = match &views[..] {
             [] => return,
-            [one] => self.render_instance(one),
+            [view] => self.render_instance(view),
             _ if self.format == EntityFormat::Simplified => {
                 let mut by_dataset = ObjectBuilder::default();
-                views.iter().for_each(|one| by_dataset.push(dataset(one), &self.render_instance(one)));
+                views.iter().for_each(|view| by_dataset.push(dataset(view), &self.render_instance(view)));
                 let mut value = ObjectBuilder::default();
                 value.push("dataset", &by_dataset.finish());
                 value.finish()
             }
-            _ => array(views.iter().map(|one| self.render_instance(one))),
+            _ => json_array(views.iter().map(|view| self.render_instance(view))),
         };
         object.push(&self.context.compact(name), &value);
     }
@@ -252,7 +252,7 @@ impl<'a> EntityRenderer<'a> {
                 format!("{{\"{NONE}\":\"{NULL}\"}}")
             }
             Some(_) => format!("\"{NULL}\""),
-            None => self.render_value(kind, &instance.value),
+            None => self.value(kind, &instance.value),
         };
         // With a language, a LanguageProperty is shown as a Property.
         let ranges = self.language.filter(|_| kind == AttributeKind::LanguageProperty && !is_deleted);
@@ -283,10 +283,7 @@ impl<'a> EntityRenderer<'a> {
         }
         if let Some(previous) = previous {
             let text = ranges.and_then(|ranges| language::choose_language(previous.as_str(), ranges));
-            object.push(
-                previous_field,
-                &text.map_or_else(|| self.render_value(kind, previous), |(_, text)| text.to_owned()),
-            );
+            object.push(previous_field, &text.map_or_else(|| self.value(kind, previous), |(_, text)| text.to_owned()));
         }
         if let Some(dataset) = &instance.dataset {
             object.push_text("datasetId", dataset);
@@ -323,9 +320,9 @@ impl<'a> EntityRenderer<'a> {
             ..self.clone()
         };
         let objects = objects.strings();
-        let found = objects.iter().map(|id| Some(nested.render_entity(related.get(&**id)?).finish()));
-        let mut found: Vec<String> = found.collect::<Option<_>>()?;
-        Some(if found.len() == 1 { found.remove(0) } else { array(found.into_iter()) })
+        let rendered = objects.iter().map(|id| Some(nested.entity(related.get(&**id)?).finish()));
+        let mut rendered: Vec<String> = rendered.collect::<Option<_>>()?;
+        Some(if rendered.len() == 1 { rendered.remove(0) } else { json_array(rendered.into_iter()) })
     }
 
     /// Adds the details and sub-attributes of an instance.
@@ -345,21 +342,17 @@ impl<'a> EntityRenderer<'a> {
     }
 
     /// Renders a value, compacting vocabulary names with the client's context.
-    fn render_value(&self, kind: AttributeKind, render_value: &RawJson) -> String {
+    fn value(&self, kind: AttributeKind, value: &RawJson) -> String {
         match kind {
             AttributeKind::VocabProperty => {
-                let names: Vec<_> = render_value.strings();
-                let names =
-                    names.iter().map(|name| RawJson::from_string(&self.context.compact(name)).as_str().to_owned());
-                if render_value.as_str().starts_with('[') { array(names) } else { names.collect() }
+                let names: Vec<_> = value.strings();
+                let names = names.iter().map(|name| RawJson::text(&self.context.compact(name)).as_str().to_owned());
+                if value.as_str().starts_with('[') { json_array(names) } else { names.collect() }
             }
-            AttributeKind::ListRelationship => array(
-                render_value
-                    .strings()
-                    .iter()
-                    .map(|object| format!("{{\"object\":{}}}", RawJson::from_string(object).as_str())),
+            AttributeKind::ListRelationship => json_array(
+                value.strings().iter().map(|object| format!("{{\"object\":{}}}", RawJson::text(object).as_str())),
             ),
-            _ => render_value.as_str().to_owned(),
+            _ => value.as_str().to_owned(),
         }
     }
 
@@ -387,17 +380,17 @@ mod tests {
         "list":{"valueList":[1,2]},"route":{"objectList":["urn:a:3"]},"address":{"value":{"value":1}},
         "name":[{"value":"a"},{"value":"b","datasetId":"urn:d:1"}]}"#;
 
-    fn render(view: &EntityRenderer<'_>) -> String {
-        let (limits, context) = (JsonLimits::default(), view.context);
-        let members = json::JsonFields::parse(BODY.as_bytes(), &limits).unwrap();
-        let fragment = EntityParser::new(context, &limits, NullPolicy::Reject).parse_fragment(&members).unwrap();
-        view.render_entity(&create_entity(&fragment, 0).unwrap()).finish()
+    fn render(renderer: &EntityRenderer<'_>) -> String {
+        let (limits, context) = (JsonLimits::default(), renderer.context);
+        let fields = json::JsonFields::parse(BODY.as_bytes(), &limits).unwrap();
+        let fragment = EntityParser::new(context, &limits, NullPolicy::Reject).parse_fragment(&fields).unwrap();
+        renderer.entity(&create_entity(&fragment, 0).unwrap()).finish()
     }
 
     #[test]
     fn renders_each_format() {
         let context = context(&[("Room", "https://ex.org/Room")]);
-        let head = r#"{"id":"urn:a:1","type":["Room","Hall"],"scope":"/A","#;
+        let prefix = r#"{"id":"urn:a:1","type":["Room","Hall"],"scope":"/A","#;
         let normalized = r#""temperature":{"type":"Property","value":21.50,"unitCode":"CEL","accuracy":{"type":"Property","value":0.5}},
             "location":{"type":"GeoProperty","value":{"type":"Point","coordinates":[8.0,50.0]}},
             "isIn":{"type":"Relationship","object":"urn:a:2","objectType":"House"},
@@ -420,7 +413,7 @@ mod tests {
             (EntityFormat::Concise, concise),
             (EntityFormat::Simplified, simplified),
         ] {
-            let expected = RawJson::new(&format!("{head}{rest}"));
+            let expected = RawJson::new(&format!("{prefix}{rest}"));
             assert_eq!(
                 render(&EntityRenderer { format, ..EntityRenderer::new(&context) }),
                 expected.as_str(),
@@ -432,18 +425,22 @@ mod tests {
     #[test]
     fn selects_fields_datasets_and_languages() {
         let context = JsonLdContext::default();
-        let view = EntityRenderer { format: EntityFormat::Simplified, ..EntityRenderer::new(&context) };
-        let members = |names: &[&str]| Projection::expand_names(names.iter().copied(), &context, "pick").unwrap();
-        let pick = Projection::Pick(members(&["id", "name"]));
+        let renderer = EntityRenderer { format: EntityFormat::Simplified, ..EntityRenderer::new(&context) };
+        let expand = |names: &[&str]| Projection::expand_names(names.iter().copied(), &context, "pick").unwrap();
+        let pick = Projection::Pick(expand(&["id", "name"]));
         let datasets = [Box::from("urn:d:1")];
         assert_eq!(
-            render(&EntityRenderer { projection: &pick, datasets: &datasets, ..view.clone() }),
+            render(&EntityRenderer { projection: &pick, datasets: &datasets, ..renderer.clone() }),
             r#"{"id":"urn:a:1","name":"b"}"#
         );
-        let street = Projection::Attributes(members(&["street"]));
+        let street = Projection::Attributes(expand(&["street"]));
         for (language, text) in [("nl", "Straat"), ("fr-FR,nl;q=0.5", "Rue"), ("de", "Rue")] {
-            let shown = render(&EntityRenderer { projection: &street, language: Some(language), ..view.clone() });
-            assert_eq!(shown, format!(r#"{{"id":"urn:a:1","type":["Room","Hall"],"scope":"/A","street":"{text}"}}"#));
+            let rendered =
+                render(&EntityRenderer { projection: &street, language: Some(language), ..renderer.clone() });
+            assert_eq!(
+                rendered,
+                format!(r#"{{"id":"urn:a:1","type":["Room","Hall"],"scope":"/A","street":"{text}"}}"#)
+            );
         }
     }
 }

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use super::json::fields;
 use super::parse::{EntityFragment, NewAttribute, NewInstance};
 use super::{Attribute, AttributeInstance, AttributeKind, Entity, NULL, RawJson};
-use crate::base::json::{InvalidInput, push_field, string};
+use crate::base::json::{InvalidInput, string, write_field};
 use crate::ngsi::names::is_uri;
-use crate::ngsi::query::geometry;
+use crate::ngsi::query::geo_query;
 
 /// How to treat attributes that already exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,12 +67,12 @@ impl Entity {
     /// If a new attribute has no value.
     pub(crate) fn apply_fragment(
         &mut self,
-        new: &EntityFragment,
+        fragment: &EntityFragment,
         mode: OverwriteMode,
         now_ms: i64,
     ) -> Result<UpdateResult, InvalidInput> {
         let mut outcome = UpdateResult::default();
-        for attribute in &new.attributes {
+        for attribute in &fragment.attributes {
             if put_attribute(&mut self.attributes, attribute, mode, now_ms)? {
                 outcome.updated.push(attribute.name.clone());
             } else {
@@ -81,12 +81,12 @@ impl Entity {
                     .push((attribute.name.clone(), "the attribute already exists and was not overwritten"));
             }
         }
-        for name in &new.types {
+        for name in &fragment.types {
             if !self.types.contains(name) {
                 self.types.push(name.clone());
             }
         }
-        match &new.scopes {
+        match &fragment.scopes {
             Some(scopes) if mode != OverwriteMode::Keep => self.scopes.clone_from(scopes),
             Some(scopes) => {
                 let missing: Vec<_> = scopes.iter().filter(|scope| !self.scopes.contains(scope)).cloned().collect();
@@ -181,7 +181,7 @@ fn merge_instance(old: &mut AttributeInstance, new: &NewInstance, deep: bool, no
         old.kind = kind;
     }
     for (name, value) in &new.details {
-        old.details.retain(|(known, _)| known != name);
+        old.details.retain(|(detail_name, _)| detail_name != name);
         old.details.extend(value.clone().map(|value| (name.clone(), value)));
     }
     let mode = if deep { OverwriteMode::Merge } else { OverwriteMode::Replace };
@@ -195,8 +195,8 @@ fn merge_instance(old: &mut AttributeInstance, new: &NewInstance, deep: bool, no
 }
 
 /// Whether both kinds store their value in the same JSON field.
-fn have_same_value_field(one: AttributeKind, other: AttributeKind) -> bool {
-    one.value_fields() == other.value_fields()
+fn have_same_value_field(a: AttributeKind, b: AttributeKind) -> bool {
+    a.value_fields() == b.value_fields()
 }
 
 /// Whether `value` is a valid value for an attribute of this kind.
@@ -205,7 +205,7 @@ fn is_valid_for_kind(kind: AttributeKind, value: &RawJson) -> bool {
         AttributeKind::Property => true,
         AttributeKind::Relationship => value.strings().iter().all(|text| is_uri(text)) && !value.strings().is_empty(),
         AttributeKind::VocabProperty => !value.strings().is_empty(),
-        AttributeKind::GeoProperty => geometry::parse(&value.to_value()).is_ok(),
+        AttributeKind::GeoProperty => geo_query::parse(&value.to_value()).is_ok(),
         AttributeKind::LanguageProperty | AttributeKind::JsonProperty => value.as_str().starts_with('{'),
         AttributeKind::ListProperty | AttributeKind::ListRelationship => value.as_str().starts_with('['),
     }
@@ -232,7 +232,7 @@ fn merge_patch_text<'a>(old: &str, new: &'a str) -> Cow<'a, str> {
         }
     }
     let mut object = Vec::new();
-    merged.iter().for_each(|(name, value)| push_field(name, value, &mut object));
+    merged.iter().for_each(|(name, value)| write_field(name, value, &mut object));
     format!("{{{}}}", String::from_utf8_lossy(&object)).into()
 }
 
@@ -248,8 +248,9 @@ pub(crate) fn diff_attributes<'a>(
             changes.push((&*attribute.name, AttributeChange::Created));
             continue;
         };
-        let has = |one: &Attribute, dataset: &Option<Box<str>>| one.instance(dataset.as_deref()).is_some();
-        if old.instances.iter().any(|instance| !has(attribute, &instance.dataset)) {
+        let has_instance =
+            |attribute: &Attribute, dataset: &Option<Box<str>>| attribute.instance(dataset.as_deref()).is_some();
+        if old.instances.iter().any(|instance| !has_instance(attribute, &instance.dataset)) {
             changes.push((&attribute.name, AttributeChange::Deleted));
         }
         let is_new = |instance: &AttributeInstance| {
@@ -279,8 +280,8 @@ mod tests {
     fn fragment(attributes: &str, nulls: NullPolicy) -> EntityFragment {
         let (context, limits) = (JsonLdContext::default(), JsonLimits::default());
         let body = format!(r#"{{"id":"urn:a:1","type":"A"{attributes}}}"#);
-        let members = JsonFields::parse(body.as_bytes(), &limits).unwrap();
-        EntityParser::new(&context, &limits, nulls).parse_fragment(&members).unwrap()
+        let fields = JsonFields::parse(body.as_bytes(), &limits).unwrap();
+        EntityParser::new(&context, &limits, nulls).parse_fragment(&fields).unwrap()
     }
 
     fn entity(attributes: &str) -> Entity {
@@ -289,8 +290,8 @@ mod tests {
 
     fn render(entity: &Entity) -> Value {
         let context = JsonLdContext::default();
-        let view = EntityRenderer { format: EntityFormat::Concise, ..EntityRenderer::new(&context) };
-        let mut rendered: Value = serde_json::from_str(&view.render_entity(entity).finish()).unwrap();
+        let renderer = EntityRenderer { format: EntityFormat::Concise, ..EntityRenderer::new(&context) };
+        let mut rendered: Value = serde_json::from_str(&renderer.entity(entity).finish()).unwrap();
         rendered.as_object_mut().unwrap().retain(|name, _| name != "id" && name != "type");
         rendered
     }
@@ -336,18 +337,18 @@ mod tests {
         let old = entity(r#","same":1,"other":1,"gone":1,"many":[{"value":1},{"value":2,"datasetId":"urn:d:1"}]"#);
         let mut new = entity(r#","same":1.0,"other":{"value":1,"unitCode":"X"},"new":1,"many":{"value":1}"#);
         new.modified_ms = 9;
-        let mut found: Vec<_> = diff_attributes(Some(&old), Some(&new))
+        let mut changes: Vec<_> = diff_attributes(Some(&old), Some(&new))
             .into_iter()
             .map(|(name, change)| (name.rsplit('/').next().unwrap().to_owned(), change))
             .collect();
-        found.sort_by(|one, other| one.0.cmp(&other.0));
+        changes.sort_by(|a, b| a.0.cmp(&b.0));
         let expected = [
             ("gone", AttributeChange::Deleted),
             ("many", AttributeChange::Deleted),
             ("new", AttributeChange::Created),
             ("other", AttributeChange::Updated),
         ];
-        assert_eq!(found, expected.map(|(name, change)| (name.to_owned(), change)));
+        assert_eq!(changes, expected.map(|(name, change)| (name.to_owned(), change)));
         assert_eq!(diff_attributes(None, Some(&old)).len(), 4);
     }
 

@@ -28,8 +28,8 @@ pub(super) struct FieldHistory {
 struct TimedDigest(u64, i64);
 
 impl FieldHistory {
-    pub(super) async fn load(store: &SqlitePool, object: i64) -> sqlx::Result<Self> {
-        let query = sqlx::query_scalar("SELECT body FROM ngsi_mirror WHERE object = ?").bind(object);
+    pub(super) async fn load(store: &SqlitePool, object_id: i64) -> sqlx::Result<Self> {
+        let query = sqlx::query_scalar("SELECT body FROM ngsi_mirror WHERE object = ?").bind(object_id);
         let body: Option<String> = query.fetch_optional(store).await?;
         // Without a history, all fields of the next version count as changed.
         Ok(body.and_then(|body| serde_json::from_str(&body).ok()).unwrap_or_default())
@@ -37,11 +37,11 @@ impl FieldHistory {
 
     /// Builds the statement that stores the history. The statement does nothing if the object has been deleted in the
     /// meantime, since a trigger deletes the history along with the object.
-    pub(super) fn upsert_statement(&self, object: i64) -> Statement {
+    pub(super) fn upsert_statement(&self, object_id: i64) -> Statement {
         let body = serde_json::to_string(self).expect("invariant: a history serializes");
         Statement {
             sql: "INSERT OR REPLACE INTO ngsi_mirror(object, body) SELECT id, ? FROM managed_object WHERE id = ?",
-            values: vec![Value::Text(body), Value::Int(object)],
+            values: vec![Value::Text(body), Value::Int(object_id)],
         }
     }
 
@@ -60,7 +60,7 @@ impl FieldHistory {
         let (mut current, mut changed) = (BTreeMap::new(), Vec::new());
         for (name, value) in fields {
             let digest = value_digest(value);
-            let unchanged = self.fields.get(name).copied().filter(|TimedDigest(known, _)| *known == digest);
+            let unchanged = self.fields.get(name).copied().filter(|TimedDigest(old_digest, _)| *old_digest == digest);
             let recorded = unchanged.unwrap_or_else(|| {
                 changed.push(name);
                 TimedDigest(digest, updated_ms)

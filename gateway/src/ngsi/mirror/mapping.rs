@@ -13,7 +13,7 @@ use crate::ngsi::context::JsonLdContext;
 use crate::ngsi::entity::parse::{EntityFragment, NewAttribute, NewInstance};
 use crate::ngsi::entity::update::{OverwriteMode, create_entity};
 use crate::ngsi::entity::{AttributeInstance, AttributeKind, Entity, RawJson};
-use crate::ngsi::query::geometry;
+use crate::ngsi::query::geo_query;
 use crate::ngsi::visibility::MIRRORED_ID_PREFIX as ID;
 
 /// The type that every mirrored entity has.
@@ -99,7 +99,7 @@ const MAX_CLOCK_SKEW_MS: i64 = 3_600_000;
 pub(super) struct DeviceReport {
     pub(super) tenant: Tenant,
     /// The URI of the entity.
-    pub(super) entity: Box<str>,
+    pub(super) entity_id: Box<str>,
     is_managed_object: bool,
     /// `lastUpdated` of a managed object.
     updated_ms: Option<i64>,
@@ -115,12 +115,12 @@ impl DeviceReport {
 
     /// The id of the managed object.
     pub(super) fn object_id(&self) -> Option<i64> {
-        self.entity.strip_prefix(ID)?.parse().ok()
+        self.entity_id.strip_prefix(ID)?.parse().ok()
     }
 
     /// Whether [`DeviceReport::apply`] needs the object's history. Ordinary measurements do not, which saves a read.
     pub(super) fn needs_history(&self, before: &Entity) -> bool {
-        let has_no_time = |new| current_instance(before, new).is_some_and(|known| observed_ms(known).is_none());
+        let has_no_time = |new| current_instance(before, new).is_some_and(|current| observed_ms(current).is_none());
         let mut attributes = self.fragment.iter().flat_map(|fragment| &fragment.attributes);
         self.is_managed_object || attributes.any(has_no_time)
     }
@@ -138,12 +138,12 @@ impl DeviceReport {
             let fields = full_fragment.attributes.iter().filter_map(|new| Some((&*new.name, value(new)?)));
             let changed = history.record_version(fields, self.updated_ms.unwrap_or(now_ms), now_ms);
             // If an event already set the same value, keep its `observedAt`.
-            let is_known = |new: &NewAttribute| {
+            let is_unchanged = |new: &NewAttribute| {
                 before
                     .and_then(|before| current_instance(before, new))
-                    .is_some_and(|known| Some(&known.value) == value(new))
+                    .is_some_and(|current| Some(&current.value) == value(new))
             };
-            fragment.attributes.retain(|new| changed.contains(&&*new.name) && !is_known(new));
+            fragment.attributes.retain(|new| changed.contains(&&*new.name) && !is_unchanged(new));
         } else if let Some(before) = before {
             fragment.attributes.retain(|new| !is_older(new, before, history, now_ms));
         }
@@ -165,9 +165,11 @@ fn is_older(new: &NewAttribute, entity: &Entity, history: &FieldHistory, now_ms:
         time_ms(value.as_ref()?)
     };
     let new_ms = new.instances.first().and_then(observed);
-    let known_ms =
-        current_instance(entity, new).and_then(|known| observed_ms(known).or_else(|| history.changed_ms(&new.name)));
-    new_ms.zip(known_ms).is_some_and(|(new_ms, known_ms)| new_ms < known_ms && known_ms <= now_ms + MAX_CLOCK_SKEW_MS)
+    let current_ms = current_instance(entity, new)
+        .and_then(|current| observed_ms(current).or_else(|| history.changed_ms(&new.name)));
+    new_ms
+        .zip(current_ms)
+        .is_some_and(|(new_ms, current_ms)| new_ms < current_ms && current_ms <= now_ms + MAX_CLOCK_SKEW_MS)
 }
 
 /// The instance of the entity that `new` would replace.
@@ -207,7 +209,7 @@ pub(super) fn parse_notification(stored: &Bytes) -> Option<DeviceReport> {
         "managedobjects" => from_managed_object(tenant, source, body, None),
         "measurements" | "events" | "alarms" if !is_deletion => {
             let fields = parse_fields(body)?;
-            let observed = RawJson::from_string(&timestamps::format_ms(time_field(&fields, "time")?));
+            let observed = RawJson::text(&timestamps::format_ms(time_field(&fields, "time")?));
             let attributes =
                 if api == "measurements" { measurement_attributes(&fields) } else { event_attributes(&fields, api) };
             let observed_at = |attribute: NewAttribute| with_observed_at(attribute, &observed);
@@ -242,13 +244,13 @@ fn new_report(tenant: &str, source: &str, kind: Option<&str>, attributes: Vec<Ne
     // If two names are equal after sanitizing, the last one wins.
     let mut unique: Vec<NewAttribute> = Vec::with_capacity(attributes.len());
     for attribute in attributes {
-        unique.retain(|known| known.name != attribute.name);
+        unique.retain(|existing| existing.name != attribute.name);
         unique.push(attribute);
     }
     let fragment = EntityFragment { id: Some(id.clone()), types, scopes: None, attributes: unique };
     DeviceReport {
         tenant: tenant.into(),
-        entity: id,
+        entity_id: id,
         is_managed_object: false,
         updated_ms: None,
         fragment: Some(fragment),
@@ -270,8 +272,8 @@ fn measurement_attributes(measurement: &JsonFields<'_>) -> Vec<NewAttribute> {
             let mut attribute = new_attribute(&name, AttributeKind::Property, RawJson::new(value));
             let unit = fields.get("unit").and_then(|raw| string(raw, "unit").ok()).filter(|unit| !unit.is_empty());
             if let Some(unit) = unit {
-                let code = UNITS.iter().find(|(known, _)| *known == unit).map_or(&*unit, |(_, code)| code);
-                attribute.instances[0].details.push(("unitCode".into(), Some(RawJson::from_string(code))));
+                let code = UNITS.iter().find(|(symbol, _)| *symbol == unit).map_or(&*unit, |(_, code)| code);
+                attribute.instances[0].details.push(("unitCode".into(), Some(RawJson::text(code))));
             }
             attributes.push(attribute);
         }
@@ -283,11 +285,11 @@ fn measurement_attributes(measurement: &JsonFields<'_>) -> Vec<NewAttribute> {
 fn event_attributes(fields: &JsonFields<'_>, api: &str) -> Vec<NewAttribute> {
     let text = |name: &str| fields.get(name).and_then(|raw| string(raw, name).ok());
     let (Some(kind), Some(message)) = (text("type"), text("text")) else { return Vec::new() };
-    let mut event = new_attribute(&kind, AttributeKind::Property, RawJson::from_string(&message));
+    let mut event = new_attribute(&kind, AttributeKind::Property, RawJson::text(&message));
     if api == "alarms" {
         let alarm_fields = ["severity", "status"].into_iter().filter_map(|name| Some((name, text(name)?)));
         event.instances[0].attributes = alarm_fields
-            .map(|(name, value)| new_attribute(name, AttributeKind::Property, RawJson::from_string(&value)))
+            .map(|(name, value)| new_attribute(name, AttributeKind::Property, RawJson::text(&value)))
             .collect();
     }
     [event].into_iter().chain(location_attribute(fields)).collect()
@@ -301,7 +303,7 @@ fn location_attribute(fields: &JsonFields<'_>) -> Option<NewAttribute> {
     let alt = number("alt").map_or_else(String::new, |alt| format!(",{alt}"));
     let point = format!("{{\"type\":\"Point\",\"coordinates\":[{lng},{lat}{alt}]}}");
     let point = RawJson::new(&point);
-    geometry::parse(&point.to_value()).ok()?;
+    geo_query::parse(&point.to_value()).ok()?;
     let mut location = new_attribute("", AttributeKind::GeoProperty, point);
     location.name = expand_core("location");
     Some(location)
@@ -344,7 +346,7 @@ mod tests {
     }
 
     fn render(entity: &Entity) -> Value {
-        serde_json::from_str(&EntityRenderer::new(&JsonLdContext::default()).render_entity(entity).finish()).unwrap()
+        serde_json::from_str(&EntityRenderer::new(&JsonLdContext::default()).entity(entity).finish()).unwrap()
     }
 
     #[test]
@@ -370,7 +372,7 @@ mod tests {
             assert_eq!(report.tenant.as_str(), "t1");
             entity = report.apply(entity.as_ref(), &mut FieldHistory::default(), 1).unwrap();
         }
-        let at = "2026-12-01T09:00:00.000Z";
+        let observed_at = "2026-12-01T09:00:00.000Z";
         let expected = json!({
             "id": "urn:ngsi-ld:ManagedObject:17",
             "type": ["ManagedObject", "thin-edge_io"],
@@ -378,10 +380,10 @@ mod tests {
             "c8y_IsDevice": {"type": "Property", "value": {}},
             "c8y_location": {"type": "Property", "value": "hall 3"},
             "location": {"type": "GeoProperty", "value": {"type": "Point", "coordinates": [13.4, 52.5]}},
-            "c8y_Temperature_T": {"type": "Property", "value": 21.5, "unitCode": "CEL", "observedAt": at},
-            "flow_rate_1": {"type": "Property", "value": 3, "unitCode": "l/s", "observedAt": at},
+            "c8y_Temperature_T": {"type": "Property", "value": 21.5, "unitCode": "CEL", "observedAt": observed_at},
+            "flow_rate_1": {"type": "Property", "value": 3, "unitCode": "l/s", "observedAt": observed_at},
             "c8y_Hot": {
-                "type": "Property", "value": "too hot", "observedAt": at,
+                "type": "Property", "value": "too hot", "observedAt": observed_at,
                 "severity": {"type": "Property", "value": "MAJOR"}, "status": {"type": "Property", "value": "ACTIVE"},
             },
         });

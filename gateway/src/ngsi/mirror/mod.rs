@@ -51,11 +51,11 @@ pub(super) async fn start(app: &Arc<NgsiApp>) -> anyhow::Result<()> {
     // Without a consumer, changes were missed while the mirror was off, so all objects must be backfilled.
     let is_new = !app.topics.contains(&topic);
     let (sender, receiver) = mpsc::unbounded_channel();
-    app.pushes
+    app.push_manager
         .spawn_with_notifier(&topic, CONSUMER, Arc::new(MirrorNotifier(Arc::new(MirrorTransport(sender)))))
         .await?;
-    app.routes.send_everything_to(topic);
-    app.consumers.spawn(supervised("NGSI-LD mirror", run(app.clone(), receiver, is_new)));
+    app.routes.set_catch_all_topic(topic);
+    app.tasks.spawn(supervised("NGSI-LD mirror", run(app.clone(), receiver, is_new)));
     Ok(())
 }
 
@@ -121,7 +121,7 @@ async fn run(app: Arc<NgsiApp>, mut receiver: mpsc::UnboundedReceiver<QueuedMess
             }
         }
         let (mut replies, mut outcome) = (replies.into_iter(), Ok(()));
-        for tenant_reports in reports.chunk_by(|one, next| one.tenant == next.tenant) {
+        for tenant_reports in reports.chunk_by(|report, next| report.tenant == next.tenant) {
             if outcome.is_ok() {
                 outcome = apply_reports(&app, tenant_reports).await.map_err(|error| {
                     PushFailure::new(
@@ -141,10 +141,10 @@ async fn backfill(app: &NgsiApp, include_existing: bool) -> Result<(), Error> {
     let sql = "SELECT id, tenant, body, updated FROM managed_object WHERE id > ? AND (? OR NOT EXISTS
                  (SELECT 1 FROM ngsi_entity WHERE tenant = managed_object.tenant AND name = ? || managed_object.id))
                ORDER BY id LIMIT ?";
-    let (mut after, mut count) = (0_i64, 0);
+    let (mut last_id, mut count) = (0_i64, 0);
     loop {
         let rows = sqlx::query(sql)
-            .bind(after)
+            .bind(last_id)
             .bind(include_existing)
             .bind(ID)
             .bind(MAX_BATCH_SIZE as i64)
@@ -152,16 +152,16 @@ async fn backfill(app: &NgsiApp, include_existing: bool) -> Result<(), Error> {
             .await?;
         let mut reports = Vec::with_capacity(rows.len());
         for row in &rows {
-            after = row.try_get(0)?;
+            last_id = row.try_get(0)?;
             let body = format!("{{{}}}", String::from_utf8_lossy(row.try_get(2)?));
             reports.extend(from_managed_object(
                 row.try_get::<&str, _>(1)?,
-                &after.to_string(),
+                &last_id.to_string(),
                 &body,
                 Some(row.try_get(3)?),
             ));
         }
-        for tenant_reports in reports.chunk_by(|one, next| one.tenant == next.tenant) {
+        for tenant_reports in reports.chunk_by(|report, next| report.tenant == next.tenant) {
             apply_reports(app, tenant_reports).await?;
         }
         count += rows.len();
@@ -189,16 +189,16 @@ async fn load_object_report(app: &NgsiApp, report: &DeviceReport) -> Result<Opti
 /// Applies the reports of one tenant in order. Each report causes its own notifications.
 async fn apply_reports(app: &NgsiApp, reports: &[DeviceReport]) -> Result<(), Error> {
     let tenant = &reports[0].tenant;
-    let _locks = app.entities.lock(tenant, reports.iter().map(|report| &*report.entity)).await;
+    let _locks = app.entities.lock(tenant, reports.iter().map(|report| &*report.entity_id)).await;
     let mut throttled = Vec::new();
     let (mut requests, mut stored) = (Vec::new(), HashMap::<&str, (Option<StoredEntity>, usize)>::new());
     // The histories that this batch has changed, which are not in the database yet.
     let mut histories = HashMap::<i64, FieldHistory>::new();
     for report in reports {
         let Some(id) = report.object_id() else { continue };
-        let before = match stored.get(&*report.entity) {
-            Some((known, _)) => known.clone(),
-            None => app.entities.get(tenant, &report.entity).await?,
+        let before = match stored.get(&*report.entity_id) {
+            Some((cached, _)) => cached.clone(),
+            None => app.entities.get(tenant, &report.entity_id).await?,
         };
         let now_ms = app.clock.now_ms();
         let mut history = FieldHistory::default();
@@ -226,16 +226,17 @@ async fn apply_reports(app: &NgsiApp, reports: &[DeviceReport]) -> Result<(), Er
         }
         requests.push(prepared.request);
         throttled.push(prepared.throttled);
-        stored
-            .extend(prepared.cache_updates.into_iter().map(|update| (&*report.entity, (update.stored, update.bytes))));
+        stored.extend(
+            prepared.cache_updates.into_iter().map(|update| (&*report.entity_id, (update.stored, update.bytes))),
+        );
     }
     let outcomes = app.pipeline.queue_all(tenant, requests).await.outcomes().await;
     for (notifications, outcome) in throttled.into_iter().zip(&outcomes) {
         settle_throttled(app, notifications, outcome.is_ok());
     }
-    let failed = outcomes.into_iter().find_map(Result::err);
+    let first_error = outcomes.into_iter().find_map(Result::err);
     for (entity, (stored, bytes)) in stored {
-        app.entities.update_cache(tenant, entity, stored.filter(|_| failed.is_none()), bytes);
+        app.entities.update_cache(tenant, entity, stored.filter(|_| first_error.is_none()), bytes);
     }
-    failed.map_or(Ok(()), |error| Err(error.into()))
+    first_error.map_or(Ok(()), |error| Err(error.into()))
 }

@@ -26,18 +26,18 @@ impl TypeSelection {
 
     /// Whether an entity with these types matches.
     pub(crate) fn matches(&self, types: &[Box<str>]) -> bool {
-        self.0.iter().any(|all| all.iter().all(|required| types.contains(required)))
+        self.0.iter().any(|conjunction| conjunction.iter().all(|required| types.contains(required)))
     }
 
     /// Whether each alternative has at most one type, so that [`TypeSelection::required_types`] is exact.
     pub(crate) fn is_union(&self) -> bool {
-        self.0.iter().all(|all| all.len() <= 1)
+        self.0.iter().all(|conjunction| conjunction.len() <= 1)
     }
 
     /// Returns one type from each alternative; every matching entity has at least one of them. `None` if any type
     /// matches.
     pub(crate) fn required_types(&self) -> Option<Vec<&str>> {
-        self.0.iter().map(|all| all.first().map(|name| &**name)).collect()
+        self.0.iter().map(|conjunction| conjunction.first().map(|name| &**name)).collect()
     }
 }
 
@@ -49,26 +49,26 @@ struct TypeSelectionParser<'a> {
 
 impl TypeSelectionParser<'_> {
     fn parse_or(&mut self, depth: usize) -> Result<Vec<Vec<Box<str>>>, InvalidInput> {
-        let mut any = self.parse_and(depth)?;
+        let mut alternatives = self.parse_and(depth)?;
         while self.consume('|') || self.consume(',') {
-            any.extend(self.parse_and(depth)?);
+            alternatives.extend(self.parse_and(depth)?);
         }
-        Ok(any)
+        Ok(alternatives)
     }
 
     fn parse_and(&mut self, depth: usize) -> Result<Vec<Vec<Box<str>>>, InvalidInput> {
-        let mut all = self.parse_operand(depth)?;
+        let mut alternatives = self.parse_operand(depth)?;
         while self.consume(';') {
             let next = self.parse_operand(depth)?;
             // Check before multiplying out: a short expression can expand to more than fits in memory.
-            if all.len().saturating_mul(next.len()) > MAX_ALTERNATIVES {
+            if alternatives.len().saturating_mul(next.len()) > MAX_ALTERNATIVES {
                 return Err(InvalidInput::new("type", format!("expands to more than {MAX_ALTERNATIVES} alternatives")));
             }
-            let both =
-                |one: &Vec<Box<str>>| next.iter().map(|other| [&one[..], &other[..]].concat()).collect::<Vec<_>>();
-            all = all.iter().flat_map(both).collect();
+            let combine =
+                |left: &Vec<Box<str>>| next.iter().map(|right| [&left[..], &right[..]].concat()).collect::<Vec<_>>();
+            alternatives = alternatives.iter().flat_map(combine).collect();
         }
-        Ok(all)
+        Ok(alternatives)
     }
 
     fn parse_operand(&mut self, depth: usize) -> Result<Vec<Vec<Box<str>>>, InvalidInput> {

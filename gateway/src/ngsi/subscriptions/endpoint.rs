@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 use crate::base::json::InvalidInput;
 use crate::engine::push::endpoint;
 use crate::engine::push::mqtt::broker_uri::{BrokerProtocolVersion, MqttAddress as Broker};
-use crate::engine::push::target::parse_uri;
+use crate::engine::push::target_options::parse_uri;
 
 /// Headers that the gateway sets itself.
 const RESERVED_HEADERS: [&str; 8] =
@@ -71,8 +71,8 @@ impl NotificationEndpoint {
     /// Reports the first invalid field.
     pub(crate) fn parse(endpoint: &Value) -> Result<Self, InvalidInput> {
         let Value::Object(fields) = endpoint else { return Err(InvalidInput::new("", "must be an object with a uri")) };
-        let known = ["uri", "accept", "receiverInfo", "notifierInfo", "timeout", "cooldown"];
-        if let Some(name) = fields.keys().find(|name| !known.contains(&&***name)) {
+        let allowed = ["uri", "accept", "receiverInfo", "notifierInfo", "timeout", "cooldown"];
+        if let Some(name) = fields.keys().find(|name| !allowed.contains(&&***name)) {
             return Err(InvalidInput::new(name, "is not a field of an endpoint"));
         }
         let Some(uri) = fields.get("uri").and_then(Value::as_str) else {
@@ -82,7 +82,7 @@ impl NotificationEndpoint {
             None => MediaType::default(),
             Some(name) => MediaType::ALL
                 .into_iter()
-                .find(|(known, _)| name.as_str() == Some(known))
+                .find(|(type_name, _)| name.as_str() == Some(type_name))
                 .map(|(_, accept)| accept)
                 .ok_or_else(|| {
                     InvalidInput::new("accept", "must be application/json, application/ld+json or application/geo+json")
@@ -138,15 +138,17 @@ fn parse_pairs(fields: &Map<String, Value>, name: &str) -> Result<Vec<KeyValuePa
         let key = text(pair, "key").filter(|key| !key.is_empty())?;
         Some((key.into(), text(pair, "value")?.into()))
     };
-    let pairs: Option<Vec<KeyValuePair>> = list.as_array().and_then(|all| all.iter().map(pair).collect());
+    let pairs: Option<Vec<KeyValuePair>> = list.as_array().and_then(|elements| elements.iter().map(pair).collect());
     let pairs = pairs.filter(|pairs| pairs.len() <= MAX_PAIRS).ok_or_else(|| {
         InvalidInput::new(
             name,
             format!("must be an array of at most {MAX_PAIRS} objects with the string fields key and value"),
         )
     })?;
-    let duplicate =
-        pairs.iter().enumerate().find(|(index, (key, _))| pairs[..*index].iter().any(|(known, _)| known == key));
+    let duplicate = pairs
+        .iter()
+        .enumerate()
+        .find(|(index, (key, _))| pairs[..*index].iter().any(|(earlier_key, _)| earlier_key == key));
     match duplicate {
         Some((_, (key, _))) => Err(InvalidInput::new(name, format!("has '{key}' twice"))),
         None => Ok(pairs),
@@ -158,8 +160,8 @@ fn parse_notifier_info(pairs: &[KeyValuePair]) -> Result<(BrokerProtocolVersion,
     let (mut version, mut qos) = (BrokerProtocolVersion::V5, 0);
     for (key, value) in pairs {
         if key.eq_ignore_ascii_case("MQTT-Version") {
-            let known = BrokerProtocolVersion::ALL.into_iter().find(|(name, _)| value.eq_ignore_ascii_case(name));
-            version = known
+            let entry = BrokerProtocolVersion::ALL.into_iter().find(|(name, _)| value.eq_ignore_ascii_case(name));
+            version = entry
                 .map(|(_, version)| version)
                 .ok_or_else(|| InvalidInput::new("notifierInfo", "must have mqtt3.1.1 or mqtt5.0 as MQTT-Version"))?;
         } else if key.eq_ignore_ascii_case("MQTT-QoS") {

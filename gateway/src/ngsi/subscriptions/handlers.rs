@@ -31,17 +31,17 @@ use crate::ngsi::context::JsonLdContext;
 use crate::ngsi::context::registry::{self, implicit_id};
 use crate::ngsi::entities::handlers::resource_location;
 use crate::ngsi::entities::listing::EntityPageRequest;
-use crate::ngsi::entities::parameters::QueryParameters;
+use crate::ngsi::entities::query_parameters::QueryParameters;
 use crate::ngsi::entity::NULL;
 use crate::ngsi::error::{Error, ErrorKind};
 use crate::ngsi::names::is_uri;
-use crate::ngsi::query::values::ValueQuery;
+use crate::ngsi::query::q_language::ValueQuery;
 use crate::ngsi::request::{
     JsonLdBody, NgsiCaller, ReadAccess, WriteAccess, context_from_headers, negotiate_media_type, ok_response,
 };
 use crate::ngsi::subscriptions::endpoint::{EndpointAddress, MediaType};
 use crate::ngsi::visibility::{EntityVisibility, has_mirrored_entities};
-use crate::ngsi::{AppState, NgsiApp};
+use crate::ngsi::{NgsiApp, NgsiAppExtractor};
 use crate::plugin::World;
 use crate::store::{Statement, Value as Column};
 
@@ -49,7 +49,7 @@ const PATH: &str = "/ngsi-ld/v1/subscriptions";
 
 /// POST: creates a subscription.
 pub(crate) async fn create(
-    State(app): AppState,
+    State(app): NgsiAppExtractor,
     WriteAccess(caller): WriteAccess,
     request: Request,
 ) -> Result<Response, Error> {
@@ -74,18 +74,18 @@ pub(crate) async fn create(
     unsupported::check(&settings.fields)?;
     check_deliverable(&app, &settings)?;
     app.tenants.create(&caller.tenant).await?;
-    let row = app.ids.allocate(1, &app.writer).await?;
+    let row_id = app.ids.allocate(1, &app.writer).await?;
     let now_ms = app.clock.now_ms();
     let subscription =
-        Arc::new(NgsiSubscription::new(&id, row, &caller.tenant, now_ms, settings, DeliveryStatus::default()));
-    let loading = SubscriptionPluginLoader { registry: &app.registry, tenant: &caller.tenant, mode: LoadMode::Strict };
-    let route = build_route(loading, &subscription, extension).await?;
-    let _subscribing = app.subscription_lock.lock().await;
+        Arc::new(NgsiSubscription::new(&id, row_id, &caller.tenant, now_ms, settings, DeliveryStatus::default()));
+    let loader = SubscriptionPluginLoader { registry: &app.registry, tenant: &caller.tenant, mode: LoadMode::Strict };
+    let route = build_route(loader, &subscription, extension).await?;
+    let _guard = app.subscription_lock.lock().await;
     // The tenant may have been removed since the caller logged in.
     if caller.principal.is_some() && !app.auth.has_tenant(&caller.tenant) {
         return Err(AuthError::BadCredentials.into());
     }
-    loading.ensure_not_deleted(route.extension.plugins()).await?;
+    loader.ensure_not_deleted(route.extension.plugins()).await?;
     let limit = app.config.limits.subscriptions_per_tenant;
     if app.subscriptions.count(&caller.tenant) >= limit {
         let reason = format!("the limit of {limit} subscriptions is reached (limits.subscriptions_per_tenant)");
@@ -102,8 +102,8 @@ pub(crate) async fn create(
     let settings = subscription.settings();
     let (context, mut statements) = context_rows(&settings);
     statements.push(insert_statement(&subscription, &settings, context, &route.extension));
-    let stored = app.writer.commit_rows(statements).await;
-    if let Err(error) = stored {
+    let commit_result = app.writer.commit_rows(statements).await;
+    if let Err(error) = commit_result {
         // Without the subscription's row, the consumer would be orphaned.
         let _ = app.writer.unsubscribe(subscription.topic.clone(), CONSUMER).await;
         return Err(error.into());
@@ -111,12 +111,12 @@ pub(crate) async fn create(
     app.routes.insert(route);
     app.subscriptions.insert(subscription);
     app.timer_wakeup.notify_one();
-    Ok(caller.respond((StatusCode::CREATED, [(LOCATION, resource_location(PATH, &id))])))
+    Ok(caller.response((StatusCode::CREATED, [(LOCATION, resource_location(PATH, &id))])))
 }
 
 /// GET: lists one page of subscriptions.
 pub(crate) async fn list(
-    State(app): AppState,
+    State(app): NgsiAppExtractor,
     ReadAccess(caller): ReadAccess,
     uri: Uri,
     headers: HeaderMap,
@@ -130,18 +130,19 @@ pub(crate) async fn list(
     let page @ EntityPageRequest { offset, limit, .. } = parameters.page()?;
     let subscriptions = app.subscriptions.list(caller.existing_tenant(&app)?);
     let rendered = subscriptions.iter().skip(offset).take(limit);
-    let rendered: Vec<_> =
-        rendered.map(|one| render(&app, &caller, one, &context, accept, with_system_times).to_string()).collect();
+    let rendered: Vec<_> = rendered
+        .map(|subscription| render(&app, &caller, subscription, &context, accept, with_system_times).to_string())
+        .collect();
     let mut response = ok_response(accept, &context, format!("[{}]", rendered.join(",")));
     let page = EntityPageRequest { with_count: page.with_count || parameters.has_option("count"), ..page };
     parameters.add_paging_headers(PATH, page, subscriptions.len(), response.headers_mut());
     apply_preference(&headers, response.headers_mut());
-    Ok(caller.respond(response))
+    Ok(caller.response(response))
 }
 
 /// GET: returns one subscription.
 pub(crate) async fn get(
-    State(app): AppState,
+    State(app): NgsiAppExtractor,
     ReadAccess(caller): ReadAccess,
     PathParams(id): PathParams<String>,
     uri: Uri,
@@ -155,7 +156,7 @@ pub(crate) async fn get(
     let body = render(&app, &caller, &subscription, &context, accept, with_system_times).to_string();
     let mut response = ok_response(accept, &context, body);
     apply_preference(&headers, response.headers_mut());
-    Ok(caller.respond(response))
+    Ok(caller.response(response))
 }
 
 /// Checks the parameters of a GET; returns whether they ask for `createdAt`.
@@ -179,7 +180,7 @@ fn apply_preference(request_headers: &HeaderMap, response: &mut HeaderMap) {
 
 /// PATCH: replaces each given field as a whole.
 pub(crate) async fn update(
-    State(app): AppState,
+    State(app): NgsiAppExtractor,
     WriteAccess(caller): WriteAccess,
     PathParams(id): PathParams<String>,
     request: Request,
@@ -187,20 +188,21 @@ pub(crate) async fn update(
     let (parts, body) = request.into_parts();
     QueryParameters::parse(&parts.uri, &["local"])?;
     let document = JsonLdBody::read(&app, &caller, &parts.headers, body).await?;
-    let mut new = normalize_fields(parse_object(&document)?);
-    let _subscribing = app.subscription_lock.lock().await;
+    let mut patch = normalize_fields(parse_object(&document)?);
+    let _guard = app.subscription_lock.lock().await;
     let subscription = find_or_404(&app, &caller, &id)?;
-    if new.remove("id").is_some_and(|new| new != *id) {
+    if patch.remove("id").is_some_and(|new_id| new_id != *id) {
         return Err(Error::bad_request("id: cannot be changed"));
     }
-    let extension = new.remove("tidegate").map(|_| SubscriptionExtension::from_request(&document.text)).transpose()?;
+    let extension =
+        patch.remove("tidegate").map(|_| SubscriptionExtension::from_request(&document.text)).transpose()?;
     let old = subscription.settings();
     let subscriber = subscriber_after_change(&app, &caller, &old).await?;
-    restore_uri(&mut new, &old);
-    check_query(&mut new, &document.context, &old)?;
-    let changes_expiry = new.contains_key("expiresAt");
+    restore_uri(&mut patch, &old);
+    check_query(&mut patch, &document.context, &old)?;
+    let changes_expiry = patch.contains_key("expiresAt");
     let mut fields = old.fields.clone();
-    for (name, value) in translate_fields(&new, &document.context, &old.context) {
+    for (name, value) in translate_fields(&patch, &document.context, &old.context) {
         if value.is_null() || value == NULL {
             fields.remove(&name);
         } else {
@@ -217,9 +219,9 @@ pub(crate) async fn update(
     let route = match extension {
         None => None,
         Some(extension) => {
-            let loading =
+            let loader =
                 SubscriptionPluginLoader { registry: &app.registry, tenant: &caller.tenant, mode: LoadMode::Strict };
-            Some(build_route(loading, &subscription, extension).await?)
+            Some(build_route(loader, &subscription, extension).await?)
         }
     };
     let (context, mut statements) = context_rows(&settings);
@@ -229,12 +231,12 @@ pub(crate) async fn update(
             Column::Text(json!(settings.fields).to_string()),
             context,
             subscriber_column(&settings),
-            Column::Int(subscription.row.cast_signed()),
+            Column::Int(subscription.row_id.cast_signed()),
         ],
     });
     statements.extend(route.as_ref().map(|route| Statement {
         sql: "UPDATE ngsi_subscription SET plugins = ? WHERE id = ?",
-        values: vec![Column::Text(extension_json(&route.extension)), Column::Int(subscription.row.cast_signed())],
+        values: vec![Column::Text(extension_json(&route.extension)), Column::Int(subscription.row_id.cast_signed())],
     }));
     app.writer.commit_rows(statements).await?;
     if let Some(route) = route {
@@ -242,7 +244,7 @@ pub(crate) async fn update(
     }
     app.subscriptions.update(&subscription, settings);
     app.timer_wakeup.notify_one();
-    Ok(caller.respond(StatusCode::NO_CONTENT))
+    Ok(caller.response(StatusCode::NO_CONTENT))
 }
 
 /// Returns the user whose permissions apply to a subscription after `caller` has changed it.
@@ -269,20 +271,20 @@ async fn subscriber_after_change(
 
 /// DELETE: deletes a subscription and its undelivered notifications.
 pub(crate) async fn delete(
-    State(app): AppState,
+    State(app): NgsiAppExtractor,
     WriteAccess(caller): WriteAccess,
     PathParams(id): PathParams<String>,
     uri: Uri,
 ) -> Result<Response, Error> {
     QueryParameters::parse(&uri, &["local"])?;
-    let _subscribing = app.subscription_lock.lock().await;
+    let _guard = app.subscription_lock.lock().await;
     let subscription = find_or_404(&app, &caller, &id)?;
-    let values = vec![Column::Int(subscription.row.cast_signed())];
+    let values = vec![Column::Int(subscription.row_id.cast_signed())];
     app.writer.delete_rows(vec![Statement { sql: "DELETE FROM ngsi_subscription WHERE id = ?", values }]).await?;
     app.subscriptions.remove(&subscription);
-    app.routes.remove(&caller.tenant, subscription.row);
+    app.routes.remove(&caller.tenant, subscription.row_id);
     app.writer.unsubscribe(subscription.topic.clone(), CONSUMER).await?;
-    Ok(caller.respond(StatusCode::NO_CONTENT))
+    Ok(caller.response(StatusCode::NO_CONTENT))
 }
 
 /// Loads and activates the stored subscriptions at startup.
@@ -311,16 +313,15 @@ pub(crate) async fn resume(app: &Arc<NgsiApp>) -> anyhow::Result<()> {
         if extension.plugins().next().is_some() {
             with_plugins.push(subscription.clone());
         }
-        let loading =
-            SubscriptionPluginLoader { registry: &app.registry, tenant: &tenant, mode: LoadMode::Placeholder };
-        app.routes.insert(build_route(loading, &subscription, extension).await?);
+        let loader = SubscriptionPluginLoader { registry: &app.registry, tenant: &tenant, mode: LoadMode::Placeholder };
+        app.routes.insert(build_route(loader, &subscription, extension).await?);
         if let Err(error) = start_delivery(app, &subscription).await {
             tracing::error!(subscription = name, %tenant, ?error, "notifications cannot be sent");
         }
         app.subscriptions.insert(subscription);
     }
     if !with_plugins.is_empty() {
-        app.consumers.spawn(supervised("plugin loading", load_plugins(app.clone(), with_plugins)));
+        app.tasks.spawn(supervised("plugin loading", load_plugins(app.clone(), with_plugins)));
     }
     Ok(())
 }
@@ -342,17 +343,17 @@ impl StoredContexts {
     }
 
     fn resolve(&mut self, stored: &str) -> anyhow::Result<[Arc<JsonLdContext>; 2]> {
-        let [own_context, notification_context]: [(String, String); 2] = serde_json::from_str(stored)?;
+        let [subscription_context, notification_context]: [(String, String); 2] = serde_json::from_str(stored)?;
         let mut context = |key: (String, String)| {
-            if let Some(known) = self.compiled.get(&key) {
-                return Ok(known.clone());
+            if let Some(cached) = self.compiled.get(&key) {
+                return Ok(cached.clone());
             }
             let body = self.terms.get(&key.0).context("the stored context of a subscription is missing")?;
             let context = Arc::new(JsonLdContext::from_stored(&key.1, body)?);
             self.compiled.insert(key, context.clone());
             anyhow::Ok(context)
         };
-        Ok([context(own_context)?, context(notification_context)?])
+        Ok([context(subscription_context)?, context(notification_context)?])
     }
 }
 
@@ -373,20 +374,20 @@ fn context_rows(settings: &SubscriptionSettings) -> (Column, Vec<Statement>) {
 async fn load_plugins(app: Arc<NgsiApp>, with_plugins: Vec<Arc<NgsiSubscription>>) {
     for subscription in with_plugins {
         let tenant = &subscription.topic.tenant;
-        let Some(before) = app.routes.get(tenant, subscription.row) else { continue };
-        let loading = SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::Lenient };
+        let Some(before) = app.routes.get(tenant, subscription.row_id) else { continue };
+        let loader = SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::Lenient };
         let loaded =
-            app.stopping.run_until_cancelled(build_route(loading, &subscription, before.extension.clone())).await;
+            app.stopping.run_until_cancelled(build_route(loader, &subscription, before.extension.clone())).await;
         match loaded {
             None => return,
             Some(Ok(route)) => {
-                let subscribing = app.subscription_lock.lock().await;
+                let guard = app.subscription_lock.lock().await;
                 // A PATCH may have replaced the plugins in the meantime.
-                if app.routes.get(tenant, subscription.row).is_some_and(|current| Arc::ptr_eq(&current, &before)) {
+                if app.routes.get(tenant, subscription.row_id).is_some_and(|current| Arc::ptr_eq(&current, &before)) {
                     app.routes.replace(Arc::new(route));
                 }
-                drop(subscribing);
-                app.pipeline.release(tenant, [subscription.row]).await;
+                drop(guard);
+                app.pipeline.release(tenant, [subscription.row_id]).await;
             }
             Some(Err(error)) => {
                 tracing::error!(
@@ -403,26 +404,27 @@ async fn load_plugins(app: Arc<NgsiApp>, with_plugins: Vec<Arc<NgsiSubscription>
 /// Starts the push consumer that notifies the subscription's endpoint.
 async fn start_delivery(app: &NgsiApp, subscription: &Arc<NgsiSubscription>) -> Result<(), Error> {
     let notifier = SubscriptionNotifier::new(app, subscription.clone());
-    app.pushes.spawn_with_notifier(&subscription.topic, CONSUMER, Arc::new(notifier)).await?;
+    app.push_manager.spawn_with_notifier(&subscription.topic, CONSUMER, Arc::new(notifier)).await?;
     Ok(())
 }
 
 /// Loads the plugins of a subscription and builds its route for the engine.
 async fn build_route(
-    loading: SubscriptionPluginLoader<'_>,
+    loader: SubscriptionPluginLoader<'_>,
     subscription: &NgsiSubscription,
     mut extension: SubscriptionExtension,
 ) -> Result<SubscriptionRoute, PluginLoadError> {
-    let row = subscription.row;
-    let filters = loading.load_list(World::Filter, &mut extension.filters, row, "tidegate.filters").await?;
-    let transforms = loading.load_list(World::Transform, &mut extension.transforms, row, "tidegate.transforms").await?;
+    let row_id = subscription.row_id;
+    let filters = loader.load_list(World::Filter, &mut extension.filters, row_id, "tidegate.filters").await?;
+    let transforms =
+        loader.load_list(World::Transform, &mut extension.transforms, row_id, "tidegate.transforms").await?;
     let metadata = match &mut extension.metadata {
         None => None,
-        Some(reference) => Some(loading.load(World::Metadata, reference, row, "tidegate.metadata").await?),
+        Some(reference) => Some(loader.load(World::Metadata, reference, row_id, "tidegate.metadata").await?),
     };
     let topic = subscription.topic.clone();
     Ok(SubscriptionRoute {
-        id: row,
+        id: row_id,
         topic,
         extension,
         filters,
@@ -460,7 +462,7 @@ fn check_deliverable(app: &NgsiApp, settings: &SubscriptionSettings) -> Result<(
 
 fn check_endpoint(app: &NgsiApp, settings: &SubscriptionSettings) -> Result<(), Error> {
     let endpoint = &settings.spec.endpoint;
-    let checked = app.pushes.check(&endpoint.push_endpoint()).and_then(|()| match &endpoint.address {
+    let checked = app.push_manager.check(&endpoint.push_endpoint()).and_then(|()| match &endpoint.address {
         EndpointAddress::Mqtt(address) => address.check(),
         EndpointAddress::Http(_) => Ok(()),
     });
@@ -470,18 +472,18 @@ fn check_endpoint(app: &NgsiApp, settings: &SubscriptionSettings) -> Result<(), 
 /// Keeps the stored `q` if the client sends back what a GET returned. Rejects a `q` that cannot be expressed in the
 /// subscription's context.
 fn check_query(
-    new: &mut Map<String, Value>,
+    patch: &mut Map<String, Value>,
     context: &Arc<JsonLdContext>,
     old: &SubscriptionSettings,
 ) -> Result<(), Error> {
-    if new.get("q") == translate_fields(&old.fields, &old.context, context).get("q") {
-        new.remove("q");
+    if patch.get("q") == translate_fields(&old.fields, &old.context, context).get("q") {
+        patch.remove("q");
     }
-    match new.get("q").and_then(Value::as_str) {
+    match patch.get("q").and_then(Value::as_str) {
         Some(query) if ValueQuery::translate(query, context, &old.context).is_none() => {
-            let own_context = old.context.reference();
+            let subscription_context = old.context.reference();
             Err(Error::bad_request(format!(
-                "q: has a path for which the context of the subscription has no terms: {own_context}"
+                "q: has a path for which the context of the subscription has no terms: {subscription_context}"
             )))
         }
         _ => Ok(()),
@@ -510,7 +512,7 @@ fn insert_statement(
         sql: "INSERT INTO ngsi_subscription(id, tenant, name, context, body, plugins, status, created, subscriber)
               VALUES (?, ?, ?, ?, ?, ?, '{}', ?, ?)",
         values: vec![
-            Column::Int(subscription.row.cast_signed()),
+            Column::Int(subscription.row_id.cast_signed()),
             Column::Text(subscription.topic.tenant.to_string()),
             Column::Text(subscription.id.to_string()),
             context,
@@ -531,8 +533,8 @@ fn extension_json(extension: &SubscriptionExtension) -> String {
 }
 
 /// Restores the password in the endpoint URI if the client sends back the masked URI from a GET.
-fn restore_uri(new: &mut Map<String, Value>, old: &SubscriptionSettings) {
-    let uri = new.get_mut("notification").and_then(|notification| notification.pointer_mut("/endpoint/uri"));
+fn restore_uri(patch: &mut Map<String, Value>, old: &SubscriptionSettings) {
+    let uri = patch.get_mut("notification").and_then(|notification| notification.pointer_mut("/endpoint/uri"));
     if let (Some(uri), EndpointAddress::Mqtt(address)) = (uri, &old.spec.endpoint.address)
         && *uri == address.to_string()
     {
@@ -569,12 +571,12 @@ fn render(
             notification["endpoint"]["uri"] = address.to_string().into();
         }
     }
-    let route = app.routes.get(&subscription.topic.tenant, subscription.row);
+    let route = app.routes.get(&subscription.topic.tenant, subscription.row_id);
     if let Some(extension) = route.as_ref().and_then(|route| route.extension.to_json()) {
         rendered.insert("tidegate".to_owned(), serde_json::to_value(extension).unwrap_or_default());
     }
     if !caller.may_write() {
-        secrets::hide(&mut rendered);
+        secrets::mask_secrets(&mut rendered);
     }
     if with_system_times {
         rendered.insert("createdAt".to_owned(), timestamps::format_ms(subscription.created_ms).into());

@@ -37,7 +37,7 @@ const TOPIC_PREFIX: &str = "ngsi-ld:";
 
 /// Whether `topic` is the queue of a subscription.
 pub(crate) fn is_notification_queue(topic: &TopicKey) -> bool {
-    topic.name.strip_prefix(TOPIC_PREFIX).is_some_and(|row| row.parse::<u64>().is_ok())
+    topic.name.strip_prefix(TOPIC_PREFIX).is_some_and(|row_id| row_id.parse::<u64>().is_ok())
 }
 
 /// Limits log lines about lost notifications per second.
@@ -64,7 +64,7 @@ pub(crate) struct NgsiSubscription {
     /// A URI.
     pub(crate) id: Box<str>,
     /// The row id, taken from the gateway's object ids.
-    pub(crate) row: u64,
+    pub(crate) row_id: u64,
     /// The queue for this subscription's notifications.
     pub(crate) topic: Arc<TopicKey>,
     /// Milliseconds since the epoch.
@@ -104,17 +104,17 @@ impl<'a> EntityEvent<'a> {
 impl NgsiSubscription {
     pub(crate) fn new(
         id: &str,
-        row: u64,
+        row_id: u64,
         tenant: &Tenant,
         created_ms: i64,
         settings: SubscriptionSettings,
         status: DeliveryStatus,
     ) -> Self {
         let topic =
-            TopicKey { tenant: tenant.clone(), name: format!("{TOPIC_PREFIX}{row}").into(), non_persistent: false };
+            TopicKey { tenant: tenant.clone(), name: format!("{TOPIC_PREFIX}{row_id}").into(), non_persistent: false };
         Self {
             id: id.into(),
-            row,
+            row_id,
             topic: Arc::new(topic),
             created_ms,
             settings: RwLock::new(Arc::new(settings)),
@@ -150,7 +150,7 @@ impl NgsiSubscription {
 
     /// Builds the statement that stores the delivery status.
     pub(crate) fn status_statement(&self) -> Statement {
-        self.status().update_statement(self.row)
+        self.status().update_statement(self.row_id)
     }
 
     pub(crate) fn schedule(&self) -> MutexGuard<'_, NotificationSchedule> {

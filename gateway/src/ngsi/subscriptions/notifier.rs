@@ -14,7 +14,9 @@ use super::endpoint::{EndpointAddress, MediaType, NotificationEndpoint, check_he
 use super::payload::{API, CONTEXT_FIELD};
 use super::{NgsiSubscription, SubscriptionSettings};
 use crate::base::clock::Clock;
-use crate::base::json::{InvalidInput, JsonField, JsonFields, JsonLimits, for_each_element, push_string_field, string};
+use crate::base::json::{
+    InvalidInput, JsonField, JsonFields, JsonLimits, for_each_element, string, write_string_field,
+};
 use crate::base::message::{Action, Message};
 use crate::base::notification_frame;
 use crate::base::timestamps;
@@ -43,7 +45,7 @@ pub(crate) fn context_link(url: &str) -> String {
 /// Notifies the endpoint of one subscription.
 pub(crate) struct SubscriptionNotifier {
     subscription: Arc<NgsiSubscription>,
-    pushes: PushManager,
+    push_manager: PushManager,
     clock: Clock,
     routes: Arc<RoutingTable>,
     plugins: Plugins,
@@ -58,7 +60,7 @@ impl SubscriptionNotifier {
     pub(crate) fn new(app: &NgsiApp, subscription: Arc<NgsiSubscription>) -> Self {
         Self {
             subscription,
-            pushes: app.pushes.clone(),
+            push_manager: app.push_manager.clone(),
             clock: app.clock.clone(),
             routes: app.routes.clone(),
             plugins: app.plugins.clone(),
@@ -69,8 +71,8 @@ impl SubscriptionNotifier {
 
     fn build_delivery(&self, endpoint: &NotificationEndpoint) -> transport::DeliveryOptions {
         let transport = match &endpoint.address {
-            EndpointAddress::Http(uri) => self.pushes.http_transport(uri.clone(), endpoint.timeout),
-            EndpointAddress::Mqtt(broker) => self.pushes.mqtt_transport(broker.clone()),
+            EndpointAddress::Http(uri) => self.push_manager.http_transport(uri.clone(), endpoint.timeout),
+            EndpointAddress::Mqtt(broker) => self.push_manager.mqtt_transport(broker.clone()),
         };
         transport::DeliveryOptions {
             transport,
@@ -96,7 +98,7 @@ impl SubscriptionNotifier {
             time: "".into(),
             body,
         });
-        let failed = |fault: &PluginFault| {
+        let to_failure = |fault: &PluginFault| {
             let is_permanent = !matches!(
                 fault,
                 PluginFault::Loading | PluginFault::Stopped | PluginFault::Unavailable(_) | PluginFault::Quarantined(_)
@@ -104,22 +106,22 @@ impl SubscriptionNotifier {
             let kind = if is_permanent { PushFailureKind::Refused } else { PushFailureKind::Unavailable };
             PushFailure::new(kind, format!("tidegate.metadata: {fault}")).with_message_specific(is_permanent)
         };
-        let entries = self.plugins.describe(metadata, plugin_input).await.map_err(|fault| failed(&fault))?;
+        let entries = self.plugins.call_metadata(metadata, plugin_input).await.map_err(|fault| to_failure(&fault))?;
         let entries = JsonFields::parse(&entries, &JsonLimits::default()).and_then(|entries| {
             let entries = entries.iter().filter(|entry| !entry.name.eq_ignore_ascii_case("content-type"));
-            let entry = |entry: &JsonField<'_>| {
-                let value = string(entry.raw, &entry.name)?.into_owned();
-                let is_tenant_header = entry.name.eq_ignore_ascii_case(tenants::TENANT_HEADER);
+            let parse_entry = |parse_entry: &JsonField<'_>| {
+                let value = string(parse_entry.raw, &parse_entry.name)?.into_owned();
+                let is_tenant_header = parse_entry.name.eq_ignore_ascii_case(tenants::TENANT_HEADER);
                 // Drop the invalid header rather than fail the notification.
-                if let Err(reason) = check_header(&entry.name, &value)
+                if let Err(reason) = check_header(&parse_entry.name, &value)
                     && !is_tenant_header
                 {
                     tracing::warn!(subscription = %self.subscription.id, "tidegate.metadata {reason}; header omitted");
                     return Ok(None);
                 }
-                Ok(Some((entry.name.to_string().into(), value)))
+                Ok(Some((parse_entry.name.to_string().into(), value)))
             };
-            entries.filter_map(|one| entry(one).transpose()).collect::<Result<_, InvalidInput>>()
+            entries.filter_map(|entry| parse_entry(entry).transpose()).collect::<Result<_, InvalidInput>>()
         });
         let invalid = |error: InvalidInput| {
             PushFailure::new(PushFailureKind::Refused, format!("tidegate.metadata: {error}"))
@@ -153,15 +155,16 @@ impl SubscriptionNotifier {
         };
         let accept = settings.spec.endpoint.accept;
         let mut notification = ObjectBuilder::default();
-        let name = format!("urn:ngsi-ld:Notification:{}-{}", self.subscription.row, message_id(id));
+        let name = format!("urn:ngsi-ld:Notification:{}-{}", self.subscription.row_id, message_id(id));
         notification.push_text("id", &name);
         notification.push_text("type", "Notification");
         notification.push_text("subscriptionId", &self.subscription.id);
         notification.push_text("notifiedAt", &timestamps::format_ms(now_ms));
         notification.push("data", &data.render(accept));
         let mut headers = Vec::new();
-        let has_header =
-            |name: &str| settings.spec.endpoint.receiver_info.iter().any(|(known, _)| known.eq_ignore_ascii_case(name));
+        let has_header = |name: &str| {
+            settings.spec.endpoint.receiver_info.iter().any(|(header_name, _)| header_name.eq_ignore_ascii_case(name))
+        };
         if accept != MediaType::JsonLd && !has_header("link") {
             headers.push(("Link".into(), context_link(&data.context)));
         }
@@ -201,7 +204,7 @@ impl PushNotifier for SubscriptionNotifier {
     fn render<'a>(&'a self, id: u64, stored: &'a Bytes) -> BoxFuture<'a, Result<Option<OutgoingMessage>, PushFailure>> {
         async move {
             let Some(outgoing) = self.build_notification(id, stored)? else { return Ok(None) };
-            let route = self.routes.get(&self.subscription.topic.tenant, self.subscription.row);
+            let route = self.routes.get(&self.subscription.topic.tenant, self.subscription.row_id);
             match route.as_ref().and_then(|route| route.metadata.as_ref()) {
                 None => Ok(Some(outgoing)),
                 Some(metadata) => self.apply_metadata_plugin(outgoing, metadata).await.map(Some),
@@ -237,7 +240,7 @@ impl NotificationData {
         let mut data = Self { entities: Vec::new(), context: context.to_owned() };
         serde_json::from_str::<serde::de::IgnoredAny>(array).ok()?;
         let limits = JsonLimits { fields: usize::MAX, ..JsonLimits::default() };
-        let read = for_each_element(array, |raw| {
+        let parse_result = for_each_element(array, |raw| {
             let mut entity = ObjectBuilder::default();
             for field in &JsonFields::from_validated(raw, &limits)? {
                 if field.name == CONTEXT_FIELD {
@@ -249,7 +252,7 @@ impl NotificationData {
             data.entities.push(entity.finish());
             Ok(())
         });
-        read.is_ok().then_some(data)
+        parse_result.is_ok().then_some(data)
     }
 
     fn render(&self, accept: MediaType) -> String {
@@ -270,7 +273,7 @@ impl NotificationData {
 /// Appends `@context` to the text of a JSON object.
 pub(crate) fn with_context(object: &str, url: &str) -> String {
     let mut context = Vec::new();
-    push_string_field(CONTEXT_FIELD, url, &mut context);
+    write_string_field(CONTEXT_FIELD, url, &mut context);
     let context = String::from_utf8(context).expect("invariant: the input was UTF-8");
     let comma = if object.len() > 2 { "," } else { "" };
     format!("{}{comma}{context}}}", &object[..object.len() - 1])

@@ -45,15 +45,15 @@ impl SubscriptionSettings {
 
     /// Renders the current state of an entity.
     pub(crate) fn render_state(&self, entity: &Entity, related: &RelatedEntities) -> String {
-        self.finish(self.renderer(related).render_entity(entity))
+        self.finish(self.renderer(related).entity(entity))
     }
 
     /// Renders a related entity for a flat join.
     fn render_related(&self, entity: &Entity) -> String {
-        let renderer =
+        let object =
             EntityRenderer { projection: &Projection::All, datasets: &[], ..self.renderer(&RelatedEntities::new()) }
-                .render_entity(entity);
-        self.finish(renderer)
+                .entity(entity);
+        self.finish(object)
     }
 
     /// Renders the creation, update or deletion of an entity.
@@ -148,22 +148,22 @@ pub(crate) async fn load_related(
     spec: &SubscriptionSpec,
     entity: &Entity,
 ) -> Result<RelatedEntities, StoreError> {
-    let mut found = RelatedEntities::new();
+    let mut related = RelatedEntities::new();
     let mut next = relationship_targets(entity);
     for _ in 0..spec.join.map_or(0, |(_, levels)| levels) {
         for id in std::mem::take(&mut next) {
-            if found.len() == MAX_RELATED_ENTITIES || found.contains_key(&*id) || *id == *entity.id {
+            if related.len() == MAX_RELATED_ENTITIES || related.contains_key(&*id) || *id == *entity.id {
                 continue;
             }
             if visibility.includes(&app.store, tenant, &id).await?
                 && let Some(stored) = app.entities.get(tenant, &id).await?
             {
                 next.extend(relationship_targets(&stored.entity));
-                found.insert(id.into(), stored.entity);
+                related.insert(id.into(), stored.entity);
             }
         }
     }
-    Ok(found)
+    Ok(related)
 }
 
 fn relationship_targets(entity: &Entity) -> Vec<String> {
@@ -184,8 +184,9 @@ pub(crate) fn build_messages(
 ) -> Vec<Arc<Message>> {
     let is_flat_join = settings.spec.join.is_some_and(|(join, _)| join == JoinMode::Flat);
     let related_messages = related.values().filter(|_| is_flat_join && action != Action::Delete);
-    let related_messages =
-        related_messages.map(|other| build_message(subscription, other, action, settings.render_related(other)));
+    let related_messages = related_messages.map(|related_entity| {
+        build_message(subscription, related_entity, action, settings.render_related(related_entity))
+    });
     [build_message(subscription, entity, action, body)].into_iter().chain(related_messages).collect()
 }
 

@@ -7,19 +7,19 @@ const MASK: &str = "***";
 const PUBLIC_KEYS: [&str; 2] = ["MQTT-Version", "MQTT-QoS"];
 
 /// Masks a rendered subscription.
-pub(super) fn hide(subscription: &mut Map<String, Value>) {
+pub(super) fn mask_secrets(subscription: &mut Map<String, Value>) {
     let endpoint = subscription.get_mut("notification").and_then(|notification| notification.get_mut("endpoint"));
     if let Some(endpoint) = endpoint {
-        hide_in_endpoint(endpoint);
+        mask_endpoint(endpoint);
     }
     if let Some(extension) = subscription.get_mut("tidegate") {
-        hide_settings(extension);
+        mask_plugin_settings(extension);
     }
 }
 
-fn hide_in_endpoint(endpoint: &mut Value) {
+fn mask_endpoint(endpoint: &mut Value) {
     if let Some(Value::String(uri)) = endpoint.get_mut("uri") {
-        *uri = masked_uri(uri);
+        *uri = mask_uri(uri);
     }
     for (list, public_keys) in [("receiverInfo", &[][..]), ("notifierInfo", &PUBLIC_KEYS)] {
         for pair in endpoint.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
@@ -32,7 +32,7 @@ fn hide_in_endpoint(endpoint: &mut Value) {
 }
 
 /// Masks the query, and the user name as well as the password: some brokers take an access token as the user name.
-fn masked_uri(uri: &str) -> String {
+fn mask_uri(uri: &str) -> String {
     let Some((scheme, rest)) = uri.split_once("://") else { return MASK.to_owned() };
     let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
     let rest = authority.rsplit_once('@').map_or_else(|| rest.to_owned(), |(_, host)| format!("{MASK}@{host}{path}"));
@@ -43,12 +43,12 @@ fn masked_uri(uri: &str) -> String {
 }
 
 /// Masks the settings of all plugins. For example, a metadata plugin's settings can contain an `Authorization` header.
-fn hide_settings(value: &mut Value) {
+fn mask_plugin_settings(value: &mut Value) {
     match value {
-        Value::Array(elements) => elements.iter_mut().for_each(hide_settings),
+        Value::Array(elements) => elements.iter_mut().for_each(mask_plugin_settings),
         Value::Object(fields) => {
             for (name, field) in fields {
-                if name == "settings" { *field = MASK.into() } else { hide_settings(field) }
+                if name == "settings" { *field = MASK.into() } else { mask_plugin_settings(field) }
             }
         }
         _ => {}

@@ -15,10 +15,10 @@ use crate::ngsi::entity::parse::NONE;
 use crate::ngsi::entity::render::{EntityFormat, Projection};
 use crate::ngsi::entity::update::AttributeChange;
 use crate::ngsi::names::{expand_name, is_name, is_uri};
-use crate::ngsi::query::geometry::GeoQuery;
+use crate::ngsi::query::geo_query::GeoQuery;
+use crate::ngsi::query::q_language::{ValueQuery, compile_regex};
 use crate::ngsi::query::scopes::ScopeQuery;
 use crate::ngsi::query::types::TypeSelection;
-use crate::ngsi::query::values::{ValueQuery, compile_regex};
 
 /// Fields that the gateway sets. They are ignored in requests.
 pub(crate) const READ_ONLY_FIELDS: [&str; 3] = ["status", "createdAt", "modifiedAt"];
@@ -67,23 +67,29 @@ const MIN_INTERVAL_SECONDS: f64 = 0.001;
 pub(crate) struct NotificationTriggers {
     pub(crate) entity_created: bool,
     pub(crate) entity_deleted: bool,
-    created: bool,
-    updated: bool,
-    deleted: bool,
+    attribute_created: bool,
+    attribute_updated: bool,
+    attribute_deleted: bool,
 }
 
 impl Default for NotificationTriggers {
     fn default() -> Self {
-        Self { entity_created: false, entity_deleted: false, created: true, updated: true, deleted: false }
+        Self {
+            entity_created: false,
+            entity_deleted: false,
+            attribute_created: true,
+            attribute_updated: true,
+            attribute_deleted: false,
+        }
     }
 }
 
 impl NotificationTriggers {
     pub(crate) fn includes(self, change: AttributeChange) -> bool {
         match change {
-            AttributeChange::Created => self.created,
-            AttributeChange::Updated => self.updated,
-            AttributeChange::Deleted => self.deleted,
+            AttributeChange::Created => self.attribute_created,
+            AttributeChange::Updated => self.attribute_updated,
+            AttributeChange::Deleted => self.attribute_deleted,
         }
     }
 }
@@ -155,7 +161,7 @@ impl SubscriptionSpec {
     }
 
     pub(crate) fn watches(&self, name: &str) -> bool {
-        self.watched.as_ref().is_none_or(|watched| watched.iter().any(|known| &**known == name))
+        self.watched.as_ref().is_none_or(|watched| watched.iter().any(|watched_name| &**watched_name == name))
     }
 
     /// Parses a subscription that is written in the terms of `context`.
@@ -201,7 +207,7 @@ impl SubscriptionSpec {
         let datasets = match fields.get("datasetId") {
             None => Vec::new(),
             Some(value) => string_array(value)
-                .filter(|all| !all.is_empty() && all.iter().all(|id| *id == NONE || is_uri(id)))
+                .filter(|ids| !ids.is_empty() && ids.iter().all(|id| *id == NONE || is_uri(id)))
                 .ok_or_else(|| InvalidInput::new("datasetId", "must be an array of URIs and @none"))?
                 .into_iter()
                 .map(Box::from)
@@ -332,21 +338,21 @@ pub(crate) fn translate_fields(
     if from == &**to {
         return fields;
     }
-    let name = |name: &str| match name {
-        "*" | "id" | "type" | "scope" => name.to_owned(),
-        _ => to.compact(&from.expand(name)).into_owned(),
+    let translate_name = |translate_name: &str| match translate_name {
+        "*" | "id" | "type" | "scope" => translate_name.to_owned(),
+        _ => to.compact(&from.expand(translate_name)).into_owned(),
     };
     // Translate each name in a type selection, and keep the operators.
-    let selection = |text: &str| {
+    let translate_selection = |text: &str| {
         let mut translated = String::new();
         for part in text.split_inclusive(['(', ')', ';', '|', ',']) {
             let end = part.trim_end_matches(['(', ')', ';', '|', ',']);
-            translated += &if end.is_empty() { String::new() } else { name(end) };
+            translated += &if end.is_empty() { String::new() } else { translate_name(end) };
             translated += &part[end.len()..];
         }
         translated
     };
-    let each = |list: Option<&mut Value>, change: &dyn Fn(&str) -> String| {
+    let translate_each = |list: Option<&mut Value>, change: &dyn Fn(&str) -> String| {
         for value in list.and_then(Value::as_array_mut).into_iter().flatten() {
             if let Value::String(text) = value {
                 *text = change(text);
@@ -355,13 +361,13 @@ pub(crate) fn translate_fields(
     };
     for entity in fields.get_mut("entities").and_then(Value::as_array_mut).into_iter().flatten() {
         if let Some(Value::String(types)) = entity.get_mut("type") {
-            *types = selection(types);
+            *types = translate_selection(types);
         }
     }
-    each(fields.get_mut("watchedAttributes"), &name);
+    translate_each(fields.get_mut("watchedAttributes"), &translate_name);
     for list in ["expandValues", "jsonKeys"] {
         if let Some(Value::String(names)) = fields.get_mut(list) {
-            let translated = |one: &str| if is_name(one) { name(one) } else { one.to_owned() };
+            let translated = |entry: &str| if is_name(entry) { translate_name(entry) } else { entry.to_owned() };
             *names = names.split(',').map(str::trim).map(translated).collect::<Vec<_>>().join(",");
         }
     }
@@ -371,22 +377,22 @@ pub(crate) fn translate_fields(
         *query = translated;
     }
     if let Some(Value::String(property)) = fields.get_mut("geoQ").and_then(|query| query.get_mut("geoproperty")) {
-        *property = name(property);
+        *property = translate_name(property);
     }
     if let Some(notification) = fields.get_mut("notification") {
         for list in ["attributes", "pick", "omit"] {
-            each(notification.get_mut(list), &name);
+            translate_each(notification.get_mut(list), &translate_name);
         }
     }
     fields
 }
 
 pub(crate) fn parse_selectors(entities: &Value, context: &JsonLdContext) -> Result<Vec<EntitySelector>, InvalidInput> {
-    let Some(all) = entities.as_array().filter(|all| !all.is_empty()) else {
+    let Some(elements) = entities.as_array().filter(|elements| !elements.is_empty()) else {
         return Err(InvalidInput::new("entities", "must be an array with at least one object"));
     };
     let selector = |(index, entity): (usize, &Value)| {
-        let read = || {
+        let parse_selector = || {
             let Value::Object(fields) = entity else {
                 return Err(InvalidInput::new("", "must be an object with a type"));
             };
@@ -410,9 +416,9 @@ pub(crate) fn parse_selectors(entities: &Value, context: &JsonLdContext) -> Resu
                 ids: ids.into_iter().map(Box::from).collect(),
             })
         };
-        read().map_err(|error| error.within(&format!("entities[{index}]")))
+        parse_selector().map_err(|error| error.within(&format!("entities[{index}]")))
     };
-    all.iter().enumerate().map(selector).collect()
+    elements.iter().enumerate().map(selector).collect()
 }
 
 fn parse_triggers(fields: &Map<String, Value>) -> Result<NotificationTriggers, InvalidInput> {
@@ -424,18 +430,21 @@ fn parse_triggers(fields: &Map<String, Value>) -> Result<NotificationTriggers, I
     let mut triggers = NotificationTriggers {
         entity_created: false,
         entity_deleted: false,
-        created: false,
-        updated: false,
-        deleted: false,
+        attribute_created: false,
+        attribute_updated: false,
+        attribute_deleted: false,
     };
     for name in names {
         match name {
             "entityCreated" => triggers.entity_created = true,
             "entityDeleted" => triggers.entity_deleted = true,
-            "entityUpdated" => (triggers.created, triggers.updated, triggers.deleted) = (true, true, true),
-            "attributeCreated" => triggers.created = true,
-            "attributeUpdated" => triggers.updated = true,
-            "attributeDeleted" => triggers.deleted = true,
+            "entityUpdated" => {
+                (triggers.attribute_created, triggers.attribute_updated, triggers.attribute_deleted) =
+                    (true, true, true)
+            }
+            "attributeCreated" => triggers.attribute_created = true,
+            "attributeUpdated" => triggers.attribute_updated = true,
+            "attributeDeleted" => triggers.attribute_deleted = true,
             _ => return Err(invalid()),
         }
     }
@@ -500,7 +509,7 @@ mod tests {
     use super::*;
     use crate::ngsi::context::tests::context;
 
-    fn read(changes: &Value) -> Result<SubscriptionSpec, String> {
+    fn parse_with_changes(changes: &Value) -> Result<SubscriptionSpec, String> {
         let mut subscription = json!({
             "type": "Subscription", "entities": [{"type": "Room"}], "notification": {"endpoint": {"uri": "mqtt://h/t"}},
         });
@@ -544,7 +553,7 @@ mod tests {
             (json!({"notification.showChanges": true, "notification.format": "keyValues"}), "notification.showChanges"),
             (json!({"notification.endpoint": {"uri": "tcp://h:1883/t"}}), "notification.endpoint.uri"),
         ] {
-            let error = read(&changes).unwrap_err();
+            let error = parse_with_changes(&changes).unwrap_err();
             assert!(error.starts_with(&format!("{field}: ")), "{changes}: {error}");
         }
         for changes in [
@@ -553,7 +562,7 @@ mod tests {
             json!({"notification.timesSent": 5}),
             json!({"entities": null, "watchedAttributes": ["a"]}),
         ] {
-            read(&changes).unwrap();
+            parse_with_changes(&changes).unwrap();
         }
     }
 

@@ -52,20 +52,20 @@ impl DeliveryStatus {
 
     /// Builds the statement that stores this status for a subscription. The statement does nothing if a newer status is
     /// already stored.
-    pub(crate) fn update_statement(&self, row: u64) -> Statement {
+    pub(crate) fn update_statement(&self, row_id: u64) -> Statement {
         let status = serde_json::to_string(self).expect("invariant: numbers serialize");
         Statement {
             sql: "UPDATE ngsi_subscription SET status = ? WHERE id = ? AND coalesce(status ->> 'sent', 0) < ?",
-            values: vec![Column::Text(status), Column::Int(row.cast_signed()), Column::Int(self.sent.cast_signed())],
+            values: vec![Column::Text(status), Column::Int(row_id.cast_signed()), Column::Int(self.sent.cast_signed())],
         }
     }
 
     /// Adds the status fields to the subscription's `notification` object.
     pub(crate) fn write_fields(&self, notification: &mut Map<String, Value>) {
-        let Some(last) = self.last else { return };
+        let Some(last_attempt_ms) = self.last else { return };
         notification.insert("status".to_owned(), if self.fails { "failed" } else { "ok" }.into());
         notification.insert("timesSent".to_owned(), json!(self.sent));
-        notification.insert("lastNotification".to_owned(), timestamps::format_ms(last).into());
+        notification.insert("lastNotification".to_owned(), timestamps::format_ms(last_attempt_ms).into());
         if self.failed > 0 {
             notification.insert("timesFailed".to_owned(), json!(self.failed));
         }

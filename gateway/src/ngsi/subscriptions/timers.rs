@@ -23,7 +23,7 @@ const MAX_THROTTLED_ENTITIES: usize = 1_000;
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(3_600);
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The throttling and periodic state of one subscription. Times are from [`crate::base::clock::Clock::running_ms`].
+/// The throttling and periodic state of one subscription. Times are from [`crate::base::clock::Clock::monotonic_ms`].
 #[derive(Debug, Default)]
 pub(crate) struct NotificationSchedule {
     /// When the last notification was queued.
@@ -39,13 +39,13 @@ pub(crate) struct NotificationSchedule {
 impl NotificationSchedule {
     /// When the delayed messages may be sent.
     fn release_ms(&self, spec: &SubscriptionSpec) -> Option<i64> {
-        let throttling_ms = spec.throttling.map_or(0, millis);
+        let throttling_ms = spec.throttling.map_or(0, to_millis);
         self.last_ms.filter(|_| !self.throttled.is_empty()).map(|last_ms| last_ms + throttling_ms)
     }
 
     /// When the next periodic notification is due.
     fn due_ms(&self, spec: &SubscriptionSpec) -> Option<i64> {
-        Some(self.period_start_ms? + millis(spec.interval?))
+        Some(self.period_start_ms? + to_millis(spec.interval?))
     }
 }
 
@@ -54,7 +54,7 @@ pub(crate) struct ThrottledMessages {
     subscription: Arc<NgsiSubscription>,
     messages: Vec<Arc<Message>>,
     /// Whether the messages are delayed because the last notification is too recent.
-    pub(crate) is_held: bool,
+    pub(crate) is_delayed: bool,
     /// Older delayed messages about the same entities. They are restored if the commit fails.
     superseded: Vec<Arc<Message>>,
 }
@@ -67,7 +67,7 @@ impl ThrottledMessages {
         now_ms: i64,
         messages: impl Iterator<Item = Arc<Message>>,
     ) -> Option<Self> {
-        let throttling_ms = subscription.settings().spec.throttling.map(millis);
+        let throttling_ms = subscription.settings().spec.throttling.map(to_millis);
         let mut schedule = subscription.schedule();
         if throttling_ms.is_none() && schedule.throttled.is_empty() && !schedule.is_releasing {
             return None;
@@ -75,25 +75,25 @@ impl ThrottledMessages {
         let messages: Vec<_> = messages.collect();
         // Remove older messages about the same entities, so that they are not sent after these.
         let superseded =
-            messages.iter().filter_map(|messages| schedule.throttled.remove(messages.source.as_str())).collect();
+            messages.iter().filter_map(|message| schedule.throttled.remove(message.source.as_str())).collect();
         let is_early = schedule
             .last_ms
             .zip(throttling_ms)
             .is_some_and(|(last_ms, throttling_ms)| now_ms < last_ms + throttling_ms);
-        let is_held =
+        let is_delayed =
             schedule.is_releasing || is_early && schedule.throttled.len() + messages.len() <= MAX_THROTTLED_ENTITIES;
         // Messages that are sent early because of the limit do not postpone the delayed ones.
-        if !is_held && !is_early {
+        if !is_delayed && !is_early {
             schedule.last_ms = Some(now_ms);
         }
         drop(schedule);
-        Some(Self { subscription: subscription.clone(), messages, is_held, superseded })
+        Some(Self { subscription: subscription.clone(), messages, is_delayed, superseded })
     }
 
     /// Records the messages if their change was committed, and otherwise restores the superseded ones.
-    pub(crate) fn settle(self, is_stored: bool) {
+    pub(crate) fn settle(self, is_committed: bool) {
         let mut schedule = self.subscription.schedule();
-        if !is_stored {
+        if !is_committed {
             for old in self.superseded {
                 schedule.throttled.entry(old.source.as_str().into()).or_insert(old);
             }
@@ -101,7 +101,7 @@ impl ThrottledMessages {
         }
         for message in self.messages {
             let source = Box::from(message.source.as_str());
-            if self.is_held {
+            if self.is_delayed {
                 drop(schedule.throttled.insert(source, message))
             } else {
                 drop(schedule.throttled.remove(&source))
@@ -110,7 +110,7 @@ impl ThrottledMessages {
     }
 }
 
-fn millis(duration: Duration) -> i64 {
+fn to_millis(duration: Duration) -> i64 {
     duration.as_millis().try_into().unwrap_or(i64::MAX / 2)
 }
 
@@ -119,12 +119,12 @@ fn millis(duration: Duration) -> i64 {
 /// The period began with the last notification, or with the creation of the subscription. Both times are stored anyway,
 /// so a schedule costs no extra writes.
 pub(super) fn resume(app: &NgsiApp, subscription: &NgsiSubscription) {
-    let Some(interval_ms) = subscription.settings().spec.interval.map(millis) else { return };
+    let Some(interval_ms) = subscription.settings().spec.interval.map(to_millis) else { return };
     let period_start_ms = subscription.status().last_attempt_ms().unwrap_or(subscription.created_ms);
     let elapsed_ms = app.clock.now_ms().saturating_sub(period_start_ms);
     // After the clock was set back, the elapsed time is unknown. One early notification is better than none.
     let elapsed_ms = if elapsed_ms < 0 { interval_ms } else { elapsed_ms };
-    subscription.schedule().period_start_ms = Some(app.clock.running_ms() - elapsed_ms);
+    subscription.schedule().period_start_ms = Some(app.clock.monotonic_ms() - elapsed_ms);
 }
 
 /// The timer loop. Runs until the gateway stops.
@@ -138,11 +138,11 @@ pub(crate) async fn run(app: Arc<NgsiApp>) {
         }
         // Each pass visits all subscriptions, so limit the rate of passes however often the loop is woken.
         sleep(MIN_POLL_INTERVAL).await;
-        let mut next_ms = app.clock.running_ms() + millis(MAX_POLL_INTERVAL);
+        let mut next_ms = app.clock.monotonic_ms() + to_millis(MAX_POLL_INTERVAL);
         for subscription in app.subscriptions.all() {
             next_ms = process_due(&app, &subscription).await.map_or(next_ms, |due_ms| due_ms.min(next_ms));
         }
-        delay = Duration::from_millis((next_ms - app.clock.running_ms()).try_into().unwrap_or_default());
+        delay = Duration::from_millis((next_ms - app.clock.monotonic_ms()).try_into().unwrap_or_default());
     }
 }
 
@@ -159,7 +159,7 @@ async fn enqueue(app: &NgsiApp, subscription: &NgsiSubscription, messages: Vec<A
     if messages.is_empty() {
         return;
     }
-    let notifications = messages.into_iter().map(|message| (subscription.row, message)).collect();
+    let notifications = messages.into_iter().map(|message| (subscription.row_id, message)).collect();
     let request = PipelineRequest { notifications, ..PipelineRequest::default() };
     if let Err(error) = app.pipeline.submit(&subscription.topic.tenant, request).await {
         record_loss(app, subscription, &error.to_string()).await;
@@ -181,7 +181,7 @@ async fn store_status(app: &NgsiApp, subscription: &NgsiSubscription) {
 async fn process_due(app: &NgsiApp, subscription: &NgsiSubscription) -> Option<i64> {
     let settings = subscription.settings();
     let spec = &settings.spec;
-    let now_ms = app.clock.running_ms();
+    let now_ms = app.clock.monotonic_ms();
     let expiry_ms = spec.expires_ms.map(|expires_ms| now_ms + expires_ms - app.clock.now_ms());
     let has_backlog = || app.topics.get(&subscription.topic).is_some_and(|topic| topic.bytes() > 0);
     if expiry_ms.is_some_and(|expiry_ms| expiry_ms <= now_ms) {
@@ -240,12 +240,12 @@ async fn periodic_messages(app: &NgsiApp, subscription: &NgsiSubscription) -> Re
     let candidates = candidates(selectors);
     let search =
         EntitySearch { tenant: tenant.clone(), visibility: visibility.clone(), candidates, filter: Some(filter) };
-    let found = find(app, &search, page).await?;
-    if found.total > page.limit {
+    let entity_page = find(app, &search, page).await?;
+    if entity_page.total > page.limit {
         record_loss(app, subscription, "more entities match than limits.bulk_count; the newest are left out").await;
     }
     let mut messages = Vec::new();
-    for StoredEntity { entity, .. } in &found.entities {
+    for StoredEntity { entity, .. } in &entity_page.entities {
         let related = payload::load_related(app, tenant, &visibility, &settings.spec, entity).await?;
         let content = (Action::Update, settings.render_state(entity, &related));
         let entity_messages = payload::build_messages(subscription, &settings, entity, content, &related);

@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 
 use crate::ngsi::error::{Error, ErrorKind};
 use crate::ngsi::names::is_name;
-use crate::ngsi::query::geometry::check_fields;
+use crate::ngsi::query::geo_query::check_fields;
 
 /// The version of NGSI-LD that notifications follow.
 const VERSION: (u64, u64) = (1, 9);

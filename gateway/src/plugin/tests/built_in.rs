@@ -108,8 +108,8 @@ async fn long_batches_keep_their_order() {
         .map(|i| message(if i % 7 == 0 { "a" } else { "b" }, if i % 50 == 0 { &large } else { "{}" }))
         .collect();
     let results = plugins.filter_uncached(vec![(a, batch.clone()), (b.clone(), Vec::new()), (b, batch)]).await;
-    assert_eq!(results.iter().map(|batch_results| batch_results.results.len()).collect::<Vec<_>>(), [600, 0, 600]);
-    for (i, (a, b)) in results[0].results.iter().zip(&results[2].results).enumerate() {
+    assert_eq!(results.iter().map(|batch_results| batch_results.per_message.len()).collect::<Vec<_>>(), [600, 0, 600]);
+    for (i, (a, b)) in results[0].per_message.iter().zip(&results[2].per_message).enumerate() {
         assert_eq!((a, b), (&Ok(i % 7 == 0), &Ok(i % 7 != 0)), "{i}");
     }
 }
@@ -148,7 +148,7 @@ async fn each_filter_is_called_once_per_kind() {
     for kind in ["t1", "t2", "t1", "t2", "t1"] {
         let message = messages_of_types([kind]);
         let batches = filters.iter().map(|filter| (filter.clone(), message.clone())).collect();
-        let results = plugins.filter(batches).await.into_iter().flat_map(|batch_results| batch_results.results);
+        let results = plugins.filter(batches).await.into_iter().flat_map(|batch_results| batch_results.per_message);
         assert_eq!(results.filter(|verdict| *verdict == Ok(true)).count(), 1);
     }
     assert_eq!(calls(), 400);
@@ -170,7 +170,7 @@ async fn cache_keeps_instances_when_over_capacity() {
     for _ in 0..ROUNDS {
         let batches = filters.iter().map(|filter| (filter.clone(), messages(1))).collect();
         assert!(
-            plugins.filter_uncached(batches).await.iter().all(|batch_results| batch_results.results == [Ok(false)])
+            plugins.filter_uncached(batches).await.iter().all(|batch_results| batch_results.per_message == [Ok(false)])
         );
     }
     let created = plugins.usage(&"t1".into(), plugins.built_in(FILTER).id()).instances;

@@ -29,7 +29,7 @@ async fn memory_has_a_limit() {
 async fn wrong_number_of_results_is_a_fault() {
     let plugins = start_with_replacement(&quick_limits(), FILTER, "wrong-length");
     let instance = instance(&plugins, FILTER, "").await;
-    let expected = PluginFault::WrongLength { messages: 1, answers: 0 };
+    let expected = PluginFault::WrongLength { messages: 1, results: 0 };
     assert_eq!(run_filter(&plugins, &instance, messages(3)).await, vec![Err(expected); 3]);
 }
 
@@ -131,7 +131,7 @@ async fn call_of_the_wrong_world_is_refused() {
 
 #[tokio::test]
 async fn callers_wait_while_the_queue_is_full() {
-    let plugins = start(&PluginLimits { queue: 1, ..PluginLimits::default() });
+    let plugins = start(&PluginLimits { queue_length: 1, ..PluginLimits::default() });
     let filter = instance(&plugins, FILTER, "'a'").await;
     let callers = (0..50).map(|_| run_filter(&plugins, &filter, messages(16)));
     for results in futures_util::future::join_all(callers).await {
@@ -233,9 +233,9 @@ async fn hanging_configure_does_not_block_others() {
         }
         started.elapsed()
     };
-    let (looping, took) = tokio::join!(configure(r#""loop""#), others);
+    let (looping, elapsed) = tokio::join!(configure(r#""loop""#), others);
     assert!(matches!(looping, Err(PluginError::Fault { fault: PluginFault::Deadline, .. })));
-    assert!(took < Duration::from_millis(300), "{took:?}");
+    assert!(elapsed < Duration::from_millis(300), "{elapsed:?}");
     assert!(matches!(configure(r#""deep""#).await, Err(PluginError::Fault { fault: PluginFault::Trap(_), .. })));
 
     let start = load(&plugins, &component("faulty/loop-start")).await.unwrap();
@@ -246,7 +246,7 @@ async fn hanging_configure_does_not_block_others() {
 
 fn fault_count(plugins: &Plugins, plugin: BuiltInPlugin, kind: &str) -> u64 {
     let usage = plugins.usage(&"t1".into(), plugins.built_in(plugin).id());
-    usage.faults[PluginFault::KINDS.iter().position(|known| *known == kind).unwrap()]
+    usage.faults[PluginFault::KINDS.iter().position(|listed| *listed == kind).unwrap()]
 }
 
 #[tokio::test]
@@ -259,10 +259,10 @@ async fn repeated_failures_cause_quarantine() {
     let other = plugins.configure(&other.1, &other.0, "", 1).await.unwrap();
     let id = plugins.built_in(FILTER).id();
     // Five failures: the batch, and each message on retry.
-    let fault = PluginFault::WrongLength { messages: 1, answers: 0 };
+    let fault = PluginFault::WrongLength { messages: 1, results: 0 };
     assert_eq!(run_filter(&plugins, &filter, messages(4)).await, vec![Err(fault.clone()); 4]);
     assert_eq!(plugins.quarantine().get(&tenants[0], id), None);
-    let last = PluginFault::WrongLength { messages: 3, answers: 2 }.to_string();
+    let last = PluginFault::WrongLength { messages: 3, results: 2 }.to_string();
     let quarantined = PluginFault::Quarantined(last.as_str().into());
     let results = run_filter(&plugins, &filter, messages(3)).await;
     assert_eq!(results, vec![Err(quarantined.clone()); 3], "the failed batch reached the limit");
@@ -342,7 +342,7 @@ async fn usage_is_counted_by_tenant_and_version() {
     let id = uploaded.id().clone();
     drop((first, uploaded));
     let deadline = Instant::now() + Duration::from_secs(10);
-    while plugins.usages().iter().any(|(known, _)| *known == id) {
+    while plugins.usages().iter().any(|(listed, _)| *listed == id) {
         assert!(Instant::now() < deadline, "the usage of a dropped plugin is still listed");
         tokio::task::yield_now().await;
     }

@@ -76,7 +76,7 @@ async fn run_filter(
     instance: &PluginInstance,
     messages: Vec<Arc<Message>>,
 ) -> Vec<Result<bool, PluginFault>> {
-    plugins.filter_uncached(vec![(instance.clone(), messages)]).await.remove(0).results
+    plugins.filter_uncached(vec![(instance.clone(), messages)]).await.remove(0).per_message
 }
 
 async fn run_transform(
@@ -84,7 +84,7 @@ async fn run_transform(
     instance: &PluginInstance,
     messages: Vec<Arc<Message>>,
 ) -> Vec<Result<Bytes, PluginFault>> {
-    plugins.transform(vec![(instance.clone(), messages)]).await.remove(0).results
+    plugins.transform(vec![(instance.clone(), messages)]).await.remove(0).per_message
 }
 
 fn messages(count: usize) -> Vec<Arc<Message>> {
@@ -100,7 +100,7 @@ async fn run_filter_cached(
     instance: &PluginInstance,
     messages: Vec<Arc<Message>>,
 ) -> Vec<Result<bool, PluginFault>> {
-    plugins.filter(vec![(instance.clone(), messages)]).await.remove(0).results
+    plugins.filter(vec![(instance.clone(), messages)]).await.remove(0).per_message
 }
 
 fn messages_of_types<'a>(types: impl IntoIterator<Item = &'a str>) -> Vec<Arc<Message>> {

@@ -294,7 +294,7 @@ async fn script_instance_is_reused_for_other_settings() {
         let batches =
             filters.iter().map(|filter| (filter.clone(), messages_of_types([&*format!("t{kind}")]))).collect();
         let results =
-            plugins.filter_uncached(batches).await.into_iter().flat_map(|batch_results| batch_results.results);
+            plugins.filter_uncached(batches).await.into_iter().flat_map(|batch_results| batch_results.per_message);
         let passing: Vec<_> = results.enumerate().filter(|(_, verdict)| *verdict == Ok(true)).collect();
         assert_eq!(passing, [(kind, Ok(true))]);
     }

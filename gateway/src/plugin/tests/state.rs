@@ -74,11 +74,11 @@ fn guest_sees_only_the_current_batch() {
     use crate::plugin::tests::bindings::filter::tidegate::plugin::log;
     use crate::plugin::tests::bindings::filter::tidegate::plugin::log::Host as _;
     use crate::plugin::tests::bindings::filter::tidegate::plugin::types::ValueResult;
-    use crate::plugin::tests::host::{CallBatch, HostState};
+    use crate::plugin::tests::host_functions::{CallBatch, HostState};
 
     let plugin = start(&quick_limits()).built_in(FILTER).clone();
     let key = InstanceKey::new(&RandomState::new(), &"t1".into(), &plugin, "", None);
-    let mut host = HostState::new(&plugin.0.log_throttle, &PluginInstance::new(key, None), &quick_limits());
+    let mut host = HostState::new(&plugin.0.guest_log_throttle, &PluginInstance::new(key, None), &quick_limits());
     assert!(host.get(0, "/n".into()).is_err(), "no call is running");
     let bodies = (0..3).map(|n| message("", &format!(r#"{{"n":{n},"s":"é","o":{{"x":[1]}},"b":true,"z":null}}"#)));
     host.batch = Some(CallBatch::new(&Arc::new(bodies.collect()), 1..3));
@@ -94,5 +94,5 @@ fn guest_sees_only_the_current_batch() {
     for _ in 0..20 {
         host.write(log::Level::Info, "é".repeat(1000)).unwrap();
     }
-    assert!(plugin.0.log_throttle.try_pass(Instant::now()).is_none(), "the guest has used up its log budget");
+    assert!(plugin.0.guest_log_throttle.try_pass(Instant::now()).is_none(), "the guest has used up its log budget");
 }

@@ -3,7 +3,7 @@
 use super::*;
 
 /// A component that only imports an interface with a function `f`, in the binary format.
-fn importing(interface: &str) -> Vec<u8> {
+fn component_importing(interface: &str) -> Vec<u8> {
     let mut wasm = b"\0asm\x0d\0\x01\0".to_vec();
     // Type section: an instance type that declares `func()` and exports one as `f`.
     wasm.extend(b"\x07\x0e\x01\x42\x02\x01\x40\0\x01\0\x04\0\x01f\x01\0");
@@ -29,7 +29,7 @@ async fn world_is_detected_from_the_component() {
 }
 
 /// Replaces a name in the component with another of the same length.
-fn renamed(wasm: &[u8], from: &str, to: &str) -> Vec<u8> {
+fn replace_name(wasm: &[u8], from: &str, to: &str) -> Vec<u8> {
     assert_eq!(from.len(), to.len());
     let mut wasm = wasm.to_vec();
     let offsets: Vec<_> = (0..wasm.len()).filter(|offset| wasm[*offset..].starts_with(from.as_bytes())).collect();
@@ -45,8 +45,8 @@ async fn errors_say_what_to_change() {
     let plugins = start(&PluginLimits { component_bytes: 1 << 20, ..quick_limits() });
     let filter = component("type-filter");
     let longer = vec![0; (1 << 20) + 1];
-    let wrong_version = renamed(&filter, "tidegate:plugin/filtering@1.1.0", "tidegate:plugin/filtering@2.0.0");
-    let foreign = renamed(&filter, "tidegate:plugin/filtering@1.1.0", "somebody:plugin/filtering@1.1.0");
+    let wrong_version = replace_name(&filter, "tidegate:plugin/filtering@1.1.0", "tidegate:plugin/filtering@2.0.0");
+    let foreign = replace_name(&filter, "tidegate:plugin/filtering@1.1.0", "somebody:plugin/filtering@1.1.0");
     // An import section with one function of one type.
     let for_browsers = b"\0asm\x01\0\0\0\x01\x04\x01\x60\0\0\x02\x1d\x01\x18__wbindgen_placeholder__\x01f\0\0";
     let cases: [(&[u8], &str); 9] = [
@@ -57,7 +57,7 @@ async fn errors_say_what_to_change() {
         (&filter[..filter.len() / 2], "compilation failed: failed to parse"),
         (&longer, "it is longer than 1048576 bytes (plugins.max_bytes)"),
         (
-            &importing("wasi:cli/environment@0.2.0"),
+            &component_importing("wasi:cli/environment@0.2.0"),
             "exports neither tidegate:plugin/filtering nor tidegate:plugin/transforming",
         ),
         (&wrong_version, "it exports tidegate:plugin/filtering@2.0.0, and this gateway has version 1.1.0"),
@@ -78,7 +78,7 @@ async fn unsupported_import_is_named() {
         ("tidegate:plugin/types@2.0.0", "it imports tidegate:plugin/types@2.0.0, and this gateway has version 1.1.0"),
         ("tidegate:plugin/tides@1.1.0", "a filter may only import tidegate:plugin/{types, body-access, log}"),
     ] {
-        let reason = load(&plugins, &renamed(&filter, "tidegate:plugin/types@1.1.0", import)).await.unwrap_err();
+        let reason = load(&plugins, &replace_name(&filter, "tidegate:plugin/types@1.1.0", import)).await.unwrap_err();
         assert!(reason.contains(import) && reason.contains(expected), "{reason}");
     }
 }
@@ -155,7 +155,7 @@ async fn unused_compiled_code_is_deleted() {
     // A plugin that is already loaded keeps working.
     let filter = plugins.configure(&"t1".into(), &loaded, "", 1).await.unwrap();
     assert_eq!(run_filter(&plugins, &filter, messages(1)).await, [Ok(true)]);
-    let foreign = renamed(&one, "tidegate:plugin/transforming@1.1.0", "somebody:plugin/transforming@1.1.0");
+    let foreign = replace_name(&one, "tidegate:plugin/transforming@1.1.0", "somebody:plugin/transforming@1.1.0");
     load(&plugins, &foreign).await.unwrap_err();
     assert_eq!(count(), 2, "a rejected component leaves no file behind");
 }

@@ -4,21 +4,21 @@ use std::collections::HashSet;
 
 use rusqlite::types::Value;
 
-use super::pages::{PAGE, PageReader};
+use super::pages::{PAGE_SIZE, PageReader};
 use crate::store::wal_format::u32_at;
 
 /// The file header comes before the b-tree header of page 1.
 const FILE_HEADER_BYTES: usize = 100;
 /// Each overflow page starts with the number of the next one.
-const OVERFLOW_BYTES: usize = PAGE - 4;
+const OVERFLOW_BYTES: usize = PAGE_SIZE - 4;
 
 pub(super) struct BtreePage {
     page: Vec<u8>,
     /// True for a table with rowids. False for an index or a `WITHOUT ROWID` table.
     pub(super) has_rowids: bool,
     is_leaf: bool,
-    header: usize,
-    cells: Vec<usize>,
+    header_offset: usize,
+    cell_offsets: Vec<usize>,
 }
 
 /// A row or an index entry.
@@ -33,8 +33,8 @@ pub(super) struct BtreeRecord {
 impl BtreePage {
     pub(super) fn read(pages: &PageReader, number: u32) -> Option<Self> {
         let page = pages.read(number)?;
-        let header = if number == 1 { FILE_HEADER_BYTES } else { 0 };
-        let (has_rowids, is_leaf) = match page[header] {
+        let header_offset = if number == 1 { FILE_HEADER_BYTES } else { 0 };
+        let (has_rowids, is_leaf) = match page[header_offset] {
             2 => (false, false),
             5 => (true, false),
             10 => (false, true),
@@ -42,15 +42,15 @@ impl BtreePage {
             _ => return None,
         };
         let u16_at = |offset: usize| usize::from(u16::from_be_bytes([page[offset], page[offset + 1]]));
-        let first = header + if is_leaf { 8 } else { 12 };
-        let end = first + 2 * u16_at(header + 3);
-        if !(end..=PAGE).contains(&u16_at(header + 5)) {
+        let first = header_offset + if is_leaf { 8 } else { 12 };
+        let end = first + 2 * u16_at(header_offset + 3);
+        if !(end..=PAGE_SIZE).contains(&u16_at(header_offset + 5)) {
             return None;
         }
         // A pointer into the header is garbage. Map it out of bounds, so that it fails like any other bad pointer.
-        let cells =
-            (first..end).step_by(2).map(u16_at).map(|offset| if offset < end { PAGE } else { offset }).collect();
-        Some(Self { page, has_rowids, is_leaf, header, cells })
+        let cell_offsets =
+            (first..end).step_by(2).map(u16_at).map(|offset| if offset < end { PAGE_SIZE } else { offset }).collect();
+        Some(Self { page, has_rowids, is_leaf, header_offset, cell_offsets })
     }
 
     /// The child pages in key order. An unreadable pointer yields 0.
@@ -58,7 +58,12 @@ impl BtreePage {
         if self.is_leaf {
             return Vec::new();
         }
-        self.cells.iter().copied().chain([self.header + 8]).map(|offset| u32_at(&self.page, offset)).collect()
+        self.cell_offsets
+            .iter()
+            .copied()
+            .chain([self.header_offset + 8])
+            .map(|offset| u32_at(&self.page, offset))
+            .collect()
     }
 
     /// The records on this page. Interior pages of tables with rowids have none.
@@ -66,17 +71,17 @@ impl BtreePage {
         if self.has_rowids && !self.is_leaf {
             return Vec::new();
         }
-        self.cells.iter().map(|&offset| self.record(offset, pages)).collect()
+        self.cell_offsets.iter().map(|&offset| self.decode_record(offset, pages)).collect()
     }
 
-    fn record(&self, offset: usize, pages: &PageReader) -> Option<BtreeRecord> {
+    fn decode_record(&self, offset: usize, pages: &PageReader) -> Option<BtreeRecord> {
         let mut cell = self.page.get(offset + if self.is_leaf { 0 } else { 4 }..)?;
-        let length = usize::try_from(i32::try_from(varint(&mut cell)?).ok()?).ok()?;
-        let rowid = if self.has_rowids { Some(varint(&mut cell)?) } else { None };
-        let local = self.local_bytes(length);
-        let mut payload = cell.get(..local)?.to_vec();
+        let length = usize::try_from(i32::try_from(read_varint(&mut cell)?).ok()?).ok()?;
+        let rowid = if self.has_rowids { Some(read_varint(&mut cell)?) } else { None };
+        let local_length = self.local_bytes(length);
+        let mut payload = cell.get(..local_length)?.to_vec();
         let (mut overflow_pages, mut ends_in_blank_page) = (HashSet::new(), false);
-        let mut next = if local < length { u32_at(cell, local) } else { 0 };
+        let mut next = if local_length < length { u32_at(cell, local_length) } else { 0 };
         while payload.len() < length {
             let page = pages.read(next).filter(|_| overflow_pages.insert(next))?;
             let content = &page[4..4 + OVERFLOW_BYTES.min(length - payload.len())];
@@ -94,8 +99,8 @@ impl BtreePage {
 
     /// How much of a payload is stored in its cell.
     fn local_bytes(&self, length: usize) -> usize {
-        let max = if self.has_rowids { PAGE - 35 } else { (PAGE - 12) * 64 / 255 - 23 };
-        let min = (PAGE - 12) * 32 / 255 - 23;
+        let max = if self.has_rowids { PAGE_SIZE - 35 } else { (PAGE_SIZE - 12) * 64 / 255 - 23 };
+        let min = (PAGE_SIZE - 12) * 32 / 255 - 23;
         if length <= max {
             return length;
         }
@@ -106,12 +111,12 @@ impl BtreePage {
 
 fn decode_values(payload: &[u8]) -> Option<Vec<Value>> {
     let mut rest = payload;
-    let header_length = usize::try_from(varint(&mut rest)?).ok()?;
+    let header_length = usize::try_from(read_varint(&mut rest)?).ok()?;
     let mut types = payload.get(payload.len() - rest.len()..header_length)?;
     let mut body = &payload[header_length..];
     let mut values = Vec::new();
     while !types.is_empty() {
-        values.push(match usize::try_from(varint(&mut types)?).ok()? {
+        values.push(match usize::try_from(read_varint(&mut types)?).ok()? {
             0 => Value::Null,
             kind @ 1..=6 => {
                 let bytes = body.split_off(..[1, 2, 3, 4, 6, 8][kind - 1])?;
@@ -131,7 +136,7 @@ fn decode_values(payload: &[u8]) -> Option<Vec<Value>> {
     (body.is_empty() && !values.is_empty()).then_some(values)
 }
 
-fn varint(bytes: &mut &[u8]) -> Option<i64> {
+fn read_varint(bytes: &mut &[u8]) -> Option<i64> {
     let mut number = 0;
     for _ in 0..8 {
         let byte = *bytes.split_off_first()?;

@@ -22,7 +22,7 @@ const STEP_ROWS: u64 = 16_384;
 /// Copies the rows and repairs them. `target` must already have the schema, and the caller must sync it.
 pub(super) fn copy(
     pages: &PageReader,
-    free_space: &PageUsage,
+    page_usage: &PageUsage,
     schema: &RecoveredSchema,
     target: &Path,
     progress: &RecoveryProgress,
@@ -32,7 +32,7 @@ pub(super) fn copy(
     database.execute_batch("PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA cache_size = -8192; BEGIN")?;
     let known_roots: BTreeSet<u32> = schema.roots.values().copied().collect();
     let last_root = database.query_row("SELECT max(rootpage) FROM sqlite_schema", [], |row| row.get(0))?;
-    let source = DamagedFile { pages, free_space, known_roots: &known_roots, last_root };
+    let source = DamagedFile { pages, page_usage, known_roots: &known_roots, last_root };
 
     let targets = TargetTable::all(&database, schema)?;
     for target in &targets {
@@ -43,7 +43,7 @@ pub(super) fn copy(
     let trees: Vec<_> = targets.iter().map(|target| target.tree(schema)).collect();
     let mut copied = 0;
     progress.set("copying rows");
-    let (mut tallies, unidentified_pages) = source.scan(&trees, &mut |index, record| {
+    let (mut scan_counts, unidentified_pages) = source.scan(&trees, &mut |index, record| {
         fault_points::point("recover-row");
         copied += 1;
         if copied % STEP_ROWS == 0 {
@@ -52,20 +52,20 @@ pub(super) fn copy(
         }
         targets[index].insert(&database, record)
     })?;
-    if tallies.iter().all(|tally| tally.rows == 0) {
+    if scan_counts.iter().all(|counts| counts.rows == 0) {
         return Err(RecoverError::NothingReadable);
     }
 
     progress.set("rebuilding derived data");
-    let mut repaired = restore_from_indexes(&database, source, schema, &targets, &mut tallies)?;
+    let mut repaired = restore_from_indexes(&database, source, schema, &targets, &mut scan_counts)?;
     repaired.extend(repairs::run(&database, schema.version)?);
     let mut tables = Vec::new();
-    for (target, tally) in targets.iter().zip(tallies) {
+    for (target, counts) in targets.iter().zip(scan_counts) {
         if UNREPORTED.iter().all(|table| table.name != target.name) {
-            let count = format!("SELECT count(*) FROM \"{}\"", target.name);
-            let remaining = database.query_row(&count, [], |row| row.get::<_, i64>(0))?.cast_unsigned();
-            let (label, advice) = (target.label().to_owned(), target.table.advice);
-            tables.push(TableOutcome { label, advice, tally, removed: tally.rows.saturating_sub(remaining) });
+            let count_sql = format!("SELECT count(*) FROM \"{}\"", target.name);
+            let remaining = database.query_row(&count_sql, [], |row| row.get::<_, i64>(0))?.cast_unsigned();
+            let (label, advice) = (target.label().to_owned(), target.spec.advice);
+            tables.push(TableOutcome { label, advice, counts, removed: counts.rows.saturating_sub(remaining) });
         }
     }
     let has_users = database.query_row("SELECT EXISTS (SELECT 1 FROM user)", [], |row| row.get(0))?;
@@ -77,7 +77,7 @@ pub(super) fn copy(
         unidentified_pages,
         missing_pages: pages.missing_pages(),
         damaged_frames: pages.damaged_frames(),
-        has_unreadable_log: pages.has_unreadable_log(),
+        has_unreadable_wal: pages.has_unreadable_wal(),
     })
 }
 
@@ -87,21 +87,21 @@ fn restore_from_indexes(
     source: DamagedFile,
     schema: &RecoveredSchema,
     targets: &[TargetTable],
-    tallies: &mut [ScanCounts],
+    scan_counts: &mut [ScanCounts],
 ) -> rusqlite::Result<Vec<(&'static str, u64)>> {
     database.execute_batch(FALLBACK_TABLES)?;
     let mut partly_restored = Vec::new();
     for fallback in &FALLBACKS {
         let table = targets.iter().position(|target| target.name == fallback.table);
         let (Some(table), Some(&root)) = (table, schema.roots.get(fallback.tree)) else { continue };
-        let tally = &mut tallies[table];
-        if !tally.has_losses() && schema.roots.contains_key(fallback.table) {
+        let counts = &mut scan_counts[table];
+        if !counts.has_losses() && schema.roots.contains_key(fallback.table) {
             continue;
         }
         let layout = RecordLayout::new(fallback.has_rowids, fallback.types);
         let tree = TreeSpec { root: Some(root), layout, recognizes: |_| false, grants_access: false };
         let (mut insert, mut restored) = (database.prepare(fallback.insert)?, 0);
-        let (found, _) = source.scan(&[tree], &mut |_, mut record| {
+        let (index_counts, _) = source.scan(&[tree], &mut |_, mut record| {
             if let Some(rowid) = record.rowid {
                 record.values[0] = Value::Integer(rowid);
             }
@@ -110,9 +110,9 @@ fn restore_from_indexes(
         })?;
         match fallback.restores {
             RestoreScope::WholeRows => {
-                tally.rows += restored;
-                if !found[0].has_losses() {
-                    (tally.lost_rows, tally.lost_pages) = (0, 0);
+                counts.rows += restored;
+                if !index_counts[0].has_losses() {
+                    (counts.lost_rows, counts.lost_pages) = (0, 0);
                 }
             }
             RestoreScope::Partly(description) if restored > 0 => partly_restored.push((description, restored)),
@@ -125,7 +125,7 @@ fn restore_from_indexes(
 /// A table of the new database.
 struct TargetTable {
     name: String,
-    table: TableSpec,
+    spec: TableSpec,
     layout: RecordLayout,
     /// The column that is an alias of the rowid, and so is stored as NULL.
     rowid_column: Option<usize>,
@@ -159,7 +159,7 @@ impl TargetTable {
     }
 
     fn new(database: &Connection, schema: &RecoveredSchema, name: String, has_rowids: bool) -> rusqlite::Result<Self> {
-        let table = TABLES.into_iter().chain(UNREPORTED).find(|table| table.name == name).unwrap_or(UNLISTED);
+        let spec = TABLES.into_iter().chain(UNREPORTED).find(|table| table.name == name).unwrap_or(UNLISTED);
         // In storage order: in a `WITHOUT ROWID` table, the primary key comes first.
         let mut columns = database.prepare(
             "SELECT name, type, \"notnull\", ifnull(dflt_value, 'NULL'), pk > 0 FROM pragma_table_info(?1)
@@ -187,33 +187,30 @@ impl TargetTable {
         let layout =
             RecordLayout { has_rowids, columns: columns.iter().enumerate().map(stored_as).collect(), min_columns };
         let names = columns.iter().map(|column| format!("\"{}\"", column.name)).collect::<Vec<_>>().join(", ");
-        let insert = |stored: usize| {
+        let insert = |stored_columns: usize| {
             let value = |(index, column): (usize, &ColumnInfo)| {
-                format!("{} AS \"{}\"", if index < stored { "?" } else { &column.default }, column.name)
+                format!("{} AS \"{}\"", if index < stored_columns { "?" } else { &column.default }, column.name)
             };
             let values = columns.iter().enumerate().map(value).collect::<Vec<_>>().join(", ");
-            format!(
-                "INSERT OR IGNORE INTO \"{name}\"({names}) SELECT * FROM (SELECT {values}) WHERE {}",
-                table.valid_if
-            )
+            format!("INSERT OR IGNORE INTO \"{name}\"({names}) SELECT * FROM (SELECT {values}) WHERE {}", spec.valid_if)
         };
         let inserts = (min_columns..=columns.len()).map(insert).collect();
-        Ok(Self { name, table, layout, rowid_column, inserts })
+        Ok(Self { name, spec, layout, rowid_column, inserts })
     }
 
     fn label(&self) -> &str {
-        if self.table.label.is_empty() { &self.name } else { self.table.label }
+        if self.spec.label.is_empty() { &self.name } else { self.spec.label }
     }
 
     fn tree(&self, schema: &RecoveredSchema) -> TreeSpec {
-        let TableSpec { recognizes, grants_access, .. } = self.table;
+        let TableSpec { recognizes, grants_access, .. } = self.spec;
         TreeSpec { root: schema.roots.get(&self.name).copied(), layout: self.layout.clone(), recognizes, grants_access }
     }
 
     /// Returns false if the row is invalid or its key already exists.
     fn insert(&self, database: &Connection, mut record: BtreeRecord) -> rusqlite::Result<bool> {
         let is_garbled_text = |value: &Value| matches!(value, Value::Blob(bytes) if str::from_utf8(bytes).is_err());
-        let holds_text = !self.table.is_binary;
+        let holds_text = !self.spec.is_binary;
         if holds_text && (record.ends_in_blank_page || record.values.iter().any(is_garbled_text)) {
             return Ok(false);
         }

@@ -36,7 +36,7 @@ use self::page_usage::PageUsage;
 use self::pages::PageReader;
 use self::schema::RecoveredSchema;
 use super::backup::detach_copy;
-use super::disk_space::{available, file_len};
+use super::disk_space::{available_bytes, file_len};
 use super::{FILE_NAME, PAGE_BYTES, StoreError, check, connect_options};
 
 /// A recovery that finishes within this time reports no progress.
@@ -135,14 +135,14 @@ fn run(dir: &Path, progress: &RecoveryProgress) -> Result<RecoveryReport, Recove
     if is_intact(&file, &pages)? {
         return Ok(RecoveryReport::Intact);
     }
-    let free_space = PageUsage::read(&pages);
+    let page_usage = PageUsage::read(&pages);
     // Rebuilt indexes can be a little less dense than the old ones.
-    let used = u64::from(pages.count().saturating_sub(free_space.free_pages())) * PAGE_BYTES;
-    let (needed, available) = (used + used / 10 + OVERHEAD_BYTES, available(dir)?);
+    let used = u64::from(pages.page_count().saturating_sub(page_usage.free_pages())) * PAGE_BYTES;
+    let (needed, available) = (used + used / 10 + OVERHEAD_BYTES, available_bytes(dir)?);
     if available < needed {
         return Err(RecoverError::NoSpace { needed, available });
     }
-    match build(&pages, &free_space, &files, progress) {
+    match build(&pages, &page_usage, &files, progress) {
         Ok(report) => Ok(RecoveryReport::Recovered(files.install(&report)?)),
         Err(error) => {
             files.discard()?;
@@ -154,7 +154,7 @@ fn run(dir: &Path, progress: &RecoveryProgress) -> Result<RecoveryReport, Recove
 fn is_intact(file: &Path, pages: &PageReader) -> Result<bool, StoreError> {
     // SQLite would treat an empty file as a new database and delete its WAL. It would also ignore all commits after a
     // damaged WAL frame.
-    if file_len(file) == 0 || pages.has_damaged_log() {
+    if file_len(file) == 0 || pages.has_damaged_wal() {
         return Ok(false);
     }
     match Handle::current().block_on(check(file)) {
@@ -169,15 +169,15 @@ fn is_intact(file: &Path, pages: &PageReader) -> Result<bool, StoreError> {
 /// Writes the new database, and returns the text of the report.
 fn build(
     pages: &PageReader,
-    free_space: &PageUsage,
+    page_usage: &PageUsage,
     files: &RecoveryFiles,
     progress: &RecoveryProgress,
 ) -> Result<String, RecoverError> {
     progress.set("reading the schema");
-    let schema = RecoveredSchema::read(pages, free_space)?;
+    let schema = RecoveredSchema::read(pages, page_usage)?;
     let target = files.create()?;
     Handle::current().block_on(schema.create_in(&target))?;
-    let outcome = copy::copy(pages, free_space, &schema, &target, progress)?;
+    let outcome = copy::copy(pages, page_usage, &schema, &target, progress)?;
     Handle::current().block_on(skip_ids(&target))?;
     progress.set("checking the new database");
     match Handle::current().block_on(check(&target))?.into_iter().next() {

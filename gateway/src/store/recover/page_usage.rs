@@ -5,15 +5,15 @@
 
 use std::cell::RefCell;
 
-use super::pages::{PAGE, PageReader};
+use super::pages::{PAGE_SIZE, PageReader};
 use crate::store::wal_format::u32_at;
 
 const ENTRY_BYTES: usize = 5;
 /// Each pointer map page describes the pages up to the next pointer map page.
-const MAP_INTERVAL: u32 = (PAGE / ENTRY_BYTES) as u32 + 1;
+const MAP_INTERVAL: u32 = (PAGE_SIZE / ENTRY_BYTES) as u32 + 1;
 const FIRST_MAP_PAGE: u32 = 2;
 /// SQLite leaves the page at 1 GiB unused, for file locks.
-const LOCK_PAGE: u32 = (1 << 30) / PAGE as u32 + 1;
+const LOCK_PAGE: u32 = (1 << 30) / PAGE_SIZE as u32 + 1;
 const CACHED_MAP_PAGES: usize = 256;
 
 /// An entry of the pointer map.
@@ -39,15 +39,15 @@ pub(super) struct PageUsage<'a> {
 
 impl<'a> PageUsage<'a> {
     pub(super) fn read(pages: &'a PageReader) -> Self {
-        let mut space = Self {
+        let mut usage = Self {
             pages,
-            on_freelist: vec![false; pages.count() as usize + 1],
+            on_freelist: vec![false; pages.page_count() as usize + 1],
             free_pages: 0,
             freelist_is_complete: false,
             map_cache: RefCell::new(vec![(0, None); CACHED_MAP_PAGES]),
         };
-        space.freelist_is_complete = space.read_freelist() == Some(space.free_pages);
-        space
+        usage.freelist_is_complete = usage.read_freelist() == Some(usage.free_pages);
+        usage
     }
 
     /// Follows the freelist as far as it is valid. If it reaches the end, returns the length recorded in the file
@@ -76,7 +76,7 @@ impl<'a> PageUsage<'a> {
     /// is too damaged to tell.
     pub(super) fn is_free(&self, page: u32) -> [Option<bool>; 2] {
         let listed = self.on_freelist.get(page as usize) == Some(&true);
-        let by_map = self.use_of(page).map(|used| used == PageUse::Free);
+        let by_map = self.use_of(page).map(|page_use| page_use == PageUse::Free);
         [(listed || self.freelist_is_complete).then_some(listed), by_map]
     }
 
@@ -85,7 +85,7 @@ impl<'a> PageUsage<'a> {
         if page == 1 {
             return Some(PageUse::Root);
         }
-        if page == 0 || page > self.pages.count() || is_reserved(page) {
+        if page == 0 || page > self.pages.page_count() || is_reserved(page) {
             return None;
         }
         let group = (page - FIRST_MAP_PAGE) / MAP_INTERVAL;
@@ -94,13 +94,13 @@ impl<'a> PageUsage<'a> {
         let cached = &mut cache[group as usize % CACHED_MAP_PAGES];
         if cached.0 != map_page {
             // Validate the whole page: garbage can look like one valid entry, but not like a page full of them.
-            let last = self.pages.count().min(map_page.saturating_add(MAP_INTERVAL - 1));
+            let last = self.pages.page_count().min(map_page.saturating_add(MAP_INTERVAL - 1));
             let is_valid = |map: &Vec<u8>| {
-                (map_page + 1..=last).all(|page| page == LOCK_PAGE || entry(map, page - map_page).is_some())
+                (map_page + 1..=last).all(|page| page == LOCK_PAGE || decode_entry(map, page - map_page).is_some())
             };
             *cached = (map_page, self.pages.read(map_page).filter(is_valid));
         }
-        entry(cached.1.as_ref()?, page - map_page)
+        decode_entry(cached.1.as_ref()?, page - map_page)
     }
 }
 
@@ -109,7 +109,7 @@ pub(super) fn is_reserved(page: u32) -> bool {
     page == LOCK_PAGE || page % MAP_INTERVAL == FIRST_MAP_PAGE
 }
 
-fn entry(map: &[u8], distance: u32) -> Option<PageUse> {
+fn decode_entry(map: &[u8], distance: u32) -> Option<PageUse> {
     let offset = (distance as usize - 1) * ENTRY_BYTES;
     match (map[offset], u32_at(map, offset + 1)) {
         (1, 0) => Some(PageUse::Root),

@@ -7,9 +7,9 @@ use rusqlite::Connection;
 use crate::base::fault_points;
 
 /// The migration that added `measurement_recent`.
-const MEASUREMENT_INDEX: i64 = 12;
+const MEASUREMENT_INDEX_MIGRATION: i64 = 12;
 /// From this migration on, the insert trigger only indexes measurements up to a watermark.
-const INDEX_WATERMARK: i64 = 22;
+const INDEX_WATERMARK_MIGRATION: i64 = 22;
 
 struct Repair {
     /// The migration that added the tables involved.
@@ -71,7 +71,7 @@ const REPAIRS: &[Repair] = &[
          ON CONFLICT DO UPDATE SET v = max(v, excluded.v)",
     ),
     repair(
-        INDEX_WATERMARK,
+        INDEX_WATERMARK_MIGRATION,
         "",
         "UPDATE meta SET v = (SELECT ifnull(max(id), 0) FROM measurement) WHERE k = 'indexed_measurement'",
     ),
@@ -208,7 +208,7 @@ const REPAIRS: &[Repair] = &[
 
 /// Makes the insert trigger index every measurement that is copied, whatever the saved watermark says.
 pub(super) fn prepare(database: &Connection, version: i64) -> rusqlite::Result<()> {
-    if version >= INDEX_WATERMARK {
+    if version >= INDEX_WATERMARK_MIGRATION {
         database.execute("INSERT INTO meta(k, v) VALUES ('indexed_measurement', ?)", [i64::MAX])?;
     }
     Ok(())
@@ -233,7 +233,7 @@ pub(super) fn run(database: &Connection, version: i64) -> rusqlite::Result<Vec<(
 /// Moves the measurements copied so far into the index by source. Doing this in steps avoids a temporary file for
 /// sorting.
 pub(super) fn index_measurements(database: &Connection, version: i64) -> rusqlite::Result<()> {
-    if version < MEASUREMENT_INDEX {
+    if version < MEASUREMENT_INDEX_MIGRATION {
         return Ok(());
     }
     database.execute_batch(

@@ -31,24 +31,24 @@ pub(super) struct RecoverySummary {
     /// Pages missing from the end of a truncated file.
     pub(super) missing_pages: u32,
     pub(super) damaged_frames: u64,
-    pub(super) has_unreadable_log: bool,
+    pub(super) has_unreadable_wal: bool,
 }
 
 pub(super) struct TableOutcome {
     pub(super) label: String,
     pub(super) advice: &'static str,
-    pub(super) tally: ScanCounts,
+    pub(super) counts: ScanCounts,
     /// Rows that were readable, but were removed by a repair.
     pub(super) removed: u64,
 }
 
 impl TableOutcome {
     fn has_losses(&self) -> bool {
-        self.tally.has_losses() || self.removed > 0
+        self.counts.has_losses() || self.removed > 0
     }
 
     fn format_losses(&self) -> String {
-        let ScanCounts { rows, pages, lost_rows, lost_pages, .. } = self.tally;
+        let ScanCounts { rows, pages, lost_rows, lost_pages, .. } = self.counts;
         let counted = lost_rows + self.removed;
         let on_pages = format!("{lost_pages} unreadable {}", if lost_pages == 1 { "page" } else { "pages" });
         match (lost_pages, pages) {
@@ -62,13 +62,13 @@ impl TableOutcome {
 impl RecoverySummary {
     /// `damaged_name` is the new name of the damaged database.
     pub(super) fn render(&self, damaged_name: &str) -> String {
-        let shown: Vec<_> = self.tables.iter().filter(|table| table.tally.rows > 0 || table.has_losses()).collect();
+        let shown: Vec<_> = self.tables.iter().filter(|table| table.counts.rows > 0 || table.has_losses()).collect();
         let width = shown.iter().map(|table| table.label.len()).max().unwrap_or_default();
         let row = |label: &str, saved: &str, lost: &str| format!("{label:<width$}  {saved:>10}  {lost}");
         let mut lines = vec!["The database was damaged, and has been recovered.".to_owned(), String::new()];
         lines.push(row("DATA", "SAVED", "LOST"));
         for table in &shown {
-            lines.push(row(&table.label, &(table.tally.rows - table.removed).to_string(), &table.format_losses()));
+            lines.push(row(&table.label, &(table.counts.rows - table.removed).to_string(), &table.format_losses()));
         }
         lines.push(String::new());
         if !self.repaired.is_empty() {
@@ -104,7 +104,7 @@ impl RecoverySummary {
                 self.damaged_frames
             ));
         }
-        if self.has_unreadable_log {
+        if self.has_unreadable_wal {
             notes.push(
                 "The write-ahead log is unreadable or cut short. Its recent changes are lost, and are not counted \
                  above."
@@ -115,7 +115,7 @@ impl RecoverySummary {
             notes.push("No data was lost.".to_owned());
         }
         for table in &self.tables {
-            let (rows, label) = (table.tally.maybe_deleted.min(table.tally.rows - table.removed), &table.label);
+            let (rows, label) = (table.counts.maybe_deleted.min(table.counts.rows - table.removed), &table.label);
             if rows > 0 {
                 notes.push(format!("Of the saved {label}, up to {rows} may be outdated or may have been deleted."));
             }

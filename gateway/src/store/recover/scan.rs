@@ -79,7 +79,7 @@ type RecordSink<'a> = &'a mut dyn FnMut(usize, BtreeRecord) -> rusqlite::Result<
 #[derive(Clone, Copy)]
 pub(super) struct DamagedFile<'a> {
     pub(super) pages: &'a PageReader,
-    pub(super) free_space: &'a PageUsage<'a>,
+    pub(super) page_usage: &'a PageUsage<'a>,
     /// The roots of all trees in the schema, including those that are not being scanned.
     pub(super) known_roots: &'a BTreeSet<u32>,
     /// Roots come first in the file, so no page up to this one is free.
@@ -89,35 +89,35 @@ pub(super) struct DamagedFile<'a> {
 impl DamagedFile<'_> {
     /// Returns the counts for each tree, and the number of lost pages that could not be attributed to one.
     pub(super) fn scan(self, trees: &[TreeSpec], sink: RecordSink) -> rusqlite::Result<(Vec<ScanCounts>, usize)> {
-        let mut scan = Scanner {
+        let mut scanner = Scanner {
             source: self,
             trees,
             sink,
-            tallies: vec![ScanCounts::default(); trees.len()],
+            scan_counts: vec![ScanCounts::default(); trees.len()],
             unreadable: vec![BTreeSet::new(); trees.len()],
-            states: vec![PageState::Unvisited; self.pages.count() as usize + 1],
+            states: vec![PageState::Unvisited; self.pages.page_count() as usize + 1],
         };
         for tree in 0..trees.len() {
-            scan.walk(tree)?;
+            scanner.walk(tree)?;
         }
-        let is_incomplete = |&tree: &usize| trees[tree].root.is_none() || !scan.unreadable[tree].is_empty();
+        let is_incomplete = |&tree: &usize| trees[tree].root.is_none() || !scanner.unreadable[tree].is_empty();
         let incomplete: Vec<_> = (0..trees.len()).filter(is_incomplete).collect();
-        let mut interior = HashSet::new();
-        for page in (1..=self.pages.count()).filter(|&page| !is_reserved(page)) {
-            scan.adopt(page, &incomplete, &mut interior)?;
+        let mut interior_pages = HashSet::new();
+        for page in (1..=self.pages.page_count()).filter(|&page| !is_reserved(page)) {
+            scanner.adopt(page, &incomplete, &mut interior_pages)?;
         }
         for (index, tree) in trees.iter().enumerate() {
-            let held_rows = |page: &&u32| !tree.layout.has_rowids || !interior.contains(*page);
-            scan.tallies[index].lost_pages = scan.unreadable[index].iter().filter(held_rows).count() as u64;
+            let held_rows = |page: &&u32| !tree.layout.has_rowids || !interior_pages.contains(*page);
+            scanner.scan_counts[index].lost_pages = scanner.unreadable[index].iter().filter(held_rows).count() as u64;
         }
-        let unidentified = scan.states.iter().filter(|&&state| state == PageState::Unidentified).count();
-        Ok((scan.tallies, unidentified))
+        let unidentified = scanner.states.iter().filter(|&&state| state == PageState::Unidentified).count();
+        Ok((scanner.scan_counts, unidentified))
     }
 
     /// The root of a page's tree, if the pointer map is intact all the way up.
     fn root_of(&self, mut page: u32) -> Option<u32> {
         for _ in 0..MAX_DEPTH {
-            match self.free_space.use_of(page) {
+            match self.page_usage.use_of(page) {
                 Some(PageUse::ChildOf(parent)) => page = parent,
                 Some(PageUse::Root) => return Some(page),
                 _ => return self.known_roots.contains(&page).then_some(page),
@@ -138,7 +138,7 @@ struct Scanner<'a, 'b> {
     source: DamagedFile<'a>,
     trees: &'a [TreeSpec],
     sink: RecordSink<'b>,
-    tallies: Vec<ScanCounts>,
+    scan_counts: Vec<ScanCounts>,
     /// The unreadable pages of each tree.
     unreadable: Vec<BTreeSet<u32>>,
     /// Indexed by page number.
@@ -151,7 +151,7 @@ impl Scanner<'_, '_> {
         let mut stack: Vec<u32> = self.trees[tree].root.into_iter().collect();
         while let Some(page) = stack.pop() {
             // A damaged pointer can form a cycle, or lead to a free page.
-            let is_free = self.source.free_space.is_free(page);
+            let is_free = self.source.page_usage.is_free(page);
             let is_free = is_free.contains(&Some(true)) && !is_free.contains(&Some(false));
             if is_free || self.states.get(page as usize) != Some(&PageState::Unvisited) {
                 self.unreadable[tree].insert(page);
@@ -163,13 +163,13 @@ impl Scanner<'_, '_> {
     }
 
     /// Reads a page that no walk has reached, if it belongs to one of the trees. Adds its parent and root to
-    /// `interior`.
-    fn adopt(&mut self, page: u32, incomplete: &[usize], interior: &mut HashSet<u32>) -> rusqlite::Result<()> {
-        let DamagedFile { pages, free_space, known_roots, last_root } = self.source;
+    /// `interior_pages`.
+    fn adopt(&mut self, page: u32, incomplete: &[usize], interior_pages: &mut HashSet<u32>) -> rusqlite::Result<()> {
+        let DamagedFile { pages, page_usage, known_roots, last_root } = self.source;
         if self.states[page as usize] != PageState::Unvisited {
             return Ok(());
         }
-        let (is_free, page_use) = (free_space.is_free(page), free_space.use_of(page));
+        let (is_free, page_use) = (page_usage.is_free(page), page_usage.use_of(page));
         if is_free.contains(&Some(true)) || page_use == Some(PageUse::Overflow) {
             return Ok(());
         }
@@ -201,13 +201,13 @@ impl Scanner<'_, '_> {
                 match candidates[..] {
                     [] => return Ok(()),
                     [tree] if !(might_be_free && trees[tree].grants_access) => {
-                        let before = self.tallies[tree];
+                        let before = self.scan_counts[tree];
                         self.read(tree, page)?;
                         if might_be_free {
-                            let tally = &mut self.tallies[tree];
-                            tally.maybe_deleted += tally.rows - before.rows;
+                            let counts = &mut self.scan_counts[tree];
+                            counts.maybe_deleted += counts.rows - before.rows;
                             // Free pages hold old copies of live rows, which are no loss.
-                            tally.lost_rows = before.lost_rows;
+                            counts.lost_rows = before.lost_rows;
                         }
                         tree
                     }
@@ -219,9 +219,9 @@ impl Scanner<'_, '_> {
             }
         };
         if let Some(PageUse::ChildOf(parent)) = page_use {
-            interior.insert(parent);
+            interior_pages.insert(parent);
         }
-        interior.extend(self.trees[tree].root.filter(|&root| root != page));
+        interior_pages.extend(self.trees[tree].root.filter(|&root| root != page));
         Ok(())
     }
 
@@ -242,10 +242,10 @@ impl Scanner<'_, '_> {
             record.overflow_pages.iter().for_each(|&page| self.states[page as usize] = PageState::Done);
             saved += u64::from((self.sink)(tree, record)?);
         }
-        let tally = &mut self.tallies[tree];
-        tally.rows += saved;
-        tally.lost_rows += total - saved;
-        tally.pages += u64::from(total > 0);
+        let counts = &mut self.scan_counts[tree];
+        counts.rows += saved;
+        counts.lost_rows += total - saved;
+        counts.pages += u64::from(total > 0);
         Ok(node)
     }
 }

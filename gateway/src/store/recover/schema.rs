@@ -30,9 +30,9 @@ pub(super) struct RecoveredSchema {
 }
 
 impl RecoveredSchema {
-    pub(super) fn read(pages: &PageReader, free_space: &PageUsage) -> Result<Self, StoreError> {
+    pub(super) fn read(pages: &PageReader, page_usage: &PageUsage) -> Result<Self, StoreError> {
         use Type::{Blob, Integer, Text};
-        let source = DamagedFile { pages, free_space, known_roots: &BTreeSet::new(), last_root: 1 };
+        let source = DamagedFile { pages, page_usage, known_roots: &BTreeSet::new(), last_root: 1 };
         let tree = |root, types: &[Type]| TreeSpec {
             root,
             layout: RecordLayout::new(true, types),
@@ -40,15 +40,16 @@ impl RecoveredSchema {
             grants_access: false,
         };
         let (mut names, mut roots) = (BTreeSet::new(), HashMap::new());
-        let (tallies, _) = source.scan(&[tree(Some(1), &[Text, Text, Text, Integer, Text])], &mut |_, record| {
-            if let [_, Value::Text(name), _, Value::Integer(root), _] = &record.values[..] {
-                names.insert(name.clone());
-                if let Ok(root @ 2..) = u32::try_from(*root) {
-                    roots.entry(name.clone()).or_insert(root);
+        let (scan_counts, _) =
+            source.scan(&[tree(Some(1), &[Text, Text, Text, Integer, Text])], &mut |_, record| {
+                if let [_, Value::Text(name), _, Value::Integer(root), _] = &record.values[..] {
+                    names.insert(name.clone());
+                    if let Ok(root @ 2..) = u32::try_from(*root) {
+                        roots.entry(name.clone()).or_insert(root);
+                    }
                 }
-            }
-            Ok(true)
-        })?;
+                Ok(true)
+            })?;
         names.retain(|name| is_from_migration(name));
 
         let newest = MIGRATIONS.iter().map(|migration| migration.version).max().unwrap_or_default();
@@ -58,8 +59,8 @@ impl RecoveredSchema {
             let [Value::Integer(version), _, _, _, Value::Blob(checksum), _] = &record.values[..] else {
                 return Ok(false);
             };
-            let known = MIGRATIONS.iter().find(|migration| *migration.checksum == **checksum);
-            let version = known.map(|known| known.version).or((*version > newest).then_some(*version));
+            let migration = MIGRATIONS.iter().find(|migration| *migration.checksum == **checksum);
+            let version = migration.map(|migration| migration.version).or((*version > newest).then_some(*version));
             recorded = recorded.max(version);
             Ok(version.is_some())
         })?;
@@ -74,10 +75,15 @@ impl RecoveredSchema {
             Some(version) if !applied[0].has_losses() => version,
             _ if !names.iter().all(is_known) => return Err(StoreError::Newer),
             _ => {
-                let is_complete = !tallies[0].has_losses();
-                let matches =
-                    |all: &BTreeSet<String>| if is_complete { *all == names } else { all.is_superset(&names) };
-                history.names.iter().rfind(|(_, all)| matches(all)).map_or(newest, |(version, _)| *version)
+                let is_complete = !scan_counts[0].has_losses();
+                let matches = |version_names: &BTreeSet<String>| {
+                    if is_complete { *version_names == names } else { version_names.is_superset(&names) }
+                };
+                history
+                    .names
+                    .iter()
+                    .rfind(|(_, version_names)| matches(version_names))
+                    .map_or(newest, |(version, _)| *version)
             }
         };
         Ok(Self { version, roots, original_columns: history.original_columns })

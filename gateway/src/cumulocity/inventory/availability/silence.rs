@@ -26,7 +26,7 @@ const MAX_RECORD_DELAY_MS: i64 = 60_000;
 
 /// The stored counter and silent devices, and how much of the current run has been saved.
 struct SilenceState {
-    /// [`crate::base::clock::Clock::running_ms`] before the listeners opened.
+    /// [`crate::base::clock::Clock::monotonic_ms`] before the listeners opened.
     started_ms: i64,
     /// The counter's value at `started_ms`.
     base_ms: i64,
@@ -38,7 +38,7 @@ struct SilenceState {
 
 /// Restores the silence from earlier runs, and records that of this run. Call it before the listeners open.
 pub(crate) fn track_across_restarts(app: Arc<App>) -> impl Future<Output = ()> {
-    let started_ms = app.clock.running_ms();
+    let started_ms = app.clock.monotonic_ms();
     async move {
         let mut state = match SilenceState::restore(&app, started_ms).await {
             Ok(state) => state,
@@ -73,7 +73,7 @@ impl SilenceState {
 
     /// `silent` maps each device that is still silent to its interval.
     async fn save(&mut self, app: &App, silent: &HashMap<u64, i64>, is_stopping: bool) -> Result<(), WriteError> {
-        let uptime_ms = app.clock.running_ms() - self.started_ms;
+        let uptime_ms = app.clock.monotonic_ms() - self.started_ms;
         let is_due = |interval_ms: i64| is_stopping || uptime_ms >= (interval_ms / 8).min(MAX_RECORD_DELAY_MS);
         let added = silent.iter().filter(|(id, interval_ms)| !self.devices.contains(id) && is_due(**interval_ms));
         let added: Vec<u64> = added.map(|(id, _)| *id).collect();
@@ -116,12 +116,12 @@ impl AvailabilityMonitor {
     }
 
     /// Moves the time of a device's last message back by `silence_ms`, unless a message has arrived since `started_ms`.
-    fn extend_silence(&self, id: u64, earlier_ms: i64, started_ms: i64) {
+    fn extend_silence(&self, id: u64, silence_ms: i64, started_ms: i64) {
         if let Some(device) = self.read().get(&id) {
-            let earlier = |last_seen_ms: i64| {
-                (last_seen_ms <= started_ms).then(|| last_seen_ms.saturating_sub(earlier_ms).max(super::LONG_AGO_MS))
+            let move_back = |last_seen_ms: i64| {
+                (last_seen_ms <= started_ms).then(|| last_seen_ms.saturating_sub(silence_ms).max(super::LONG_AGO_MS))
             };
-            let _ = device.last_seen_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, earlier);
+            let _ = device.last_seen_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, move_back);
         }
     }
 }

@@ -20,7 +20,7 @@ const STOP_WORDS: &str = "\
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SearchTerms {
     /// At least one of these words must occur. Ignored if there are phrases.
-    any: BTreeSet<String>,
+    any_words: BTreeSet<String>,
     /// All of these phrases must occur.
     phrases: BTreeSet<String>,
     /// None of these words and phrases may occur.
@@ -33,7 +33,7 @@ impl SearchTerms {
     /// # Errors
     /// If it has too many words.
     pub fn parse(text: &str) -> Result<Self, InvalidInput> {
-        let mut words = Self::default();
+        let mut search = Self::default();
         let mut rest = text;
         while !rest.is_empty() {
             let excluded = rest.strip_prefix('-');
@@ -47,18 +47,18 @@ impl SearchTerms {
                     (&term[..end], &term[end..], false)
                 }
             };
-            words.add_term(term, excluded.is_some(), is_phrase);
-            if words.any.len() + words.phrases.len() + words.excluded.len() > MAX_WORDS {
+            search.add_term(term, excluded.is_some(), is_phrase);
+            if search.any_words.len() + search.phrases.len() + search.excluded.len() > MAX_WORDS {
                 return Err(InvalidInput::new("text", format!("has more than {MAX_WORDS} words")));
             }
             rest = after;
         }
-        Ok(words)
+        Ok(search)
     }
 
     fn add_term(&mut self, term: &str, is_excluded: bool, is_phrase: bool) {
-        let split = |char: char| !char.is_alphanumeric() && char != '_';
-        let words = term.split(split).filter(|word| !word.is_empty());
+        let is_separator = |char: char| !char.is_alphanumeric() && char != '_';
+        let words = term.split(is_separator).filter(|word| !word.is_empty());
         if is_phrase {
             let phrase = words.collect::<Vec<_>>().join(" ");
             let phrases = if is_excluded { &mut self.excluded } else { &mut self.phrases };
@@ -68,7 +68,7 @@ impl SearchTerms {
             return;
         }
         let is_stop_word = |word: &str| STOP_WORDS.split(' ').any(|stop| stop.eq_ignore_ascii_case(word));
-        let target = if is_excluded { &mut self.excluded } else { &mut self.any };
+        let target = if is_excluded { &mut self.excluded } else { &mut self.any_words };
         target.extend(words.filter(|word| !is_stop_word(word)).map(str::to_owned));
     }
 
@@ -79,12 +79,12 @@ impl SearchTerms {
         let join = |terms: &BTreeSet<String>, operator: &str| {
             terms.iter().map(|term| format!("\"{term}\"")).collect::<Vec<_>>().join(operator)
         };
-        let included = match (self.phrases.is_empty(), self.any.is_empty()) {
+        let included = match (self.phrases.is_empty(), self.any_words.is_empty()) {
             (true, true) => return None,
-            (true, false) => join(&self.any, " OR "),
+            (true, false) => join(&self.any_words, " OR "),
             (false, _) => {
                 let phrases = join(&self.phrases, " AND ");
-                COLUMNS.map(|field| format!("{field} : ({phrases})")).join(" OR ")
+                COLUMNS.map(|column| format!("{column} : ({phrases})")).join(" OR ")
             }
         };
         if self.excluded.is_empty() {

@@ -12,18 +12,18 @@ use futures_util::TryStreamExt as _;
 use sqlx::{QueryBuilder, Row as _, Sqlite, SqliteConnection};
 use tokio::time::Instant;
 
-use super::filter::InventoryFilter;
+use super::list_parameters::InventoryFilter;
 use super::property::{ObjectView, PropertyValue};
 use super::query_language::{Expression, SortOrder};
 use super::query_sql::{column, push_condition, push_order, split};
 use crate::cumulocity::device_data::list::{ListError, ListResult};
-use crate::cumulocity::device_data::stored::{id_column, id_list};
+use crate::cumulocity::device_data::table_mapping::{id_column, id_list};
 use crate::cumulocity::inventory::managed_object::ManagedObject;
 use crate::cumulocity::paging::PageRequest;
 use crate::store::LongReads;
 
 /// Objects per step, which is a few milliseconds of work.
-const CHUNK_OBJECTS: usize = 200;
+const OBJECTS_PER_CHUNK: usize = 200;
 
 /// Reads a page whose stored bodies total at most `max_bytes`.
 ///
@@ -36,9 +36,9 @@ pub async fn list(
     page: &PageRequest,
     max_bytes: usize,
 ) -> Result<ListResult<ManagedObject>, ListError> {
-    let found = find_page_ids(store, tenant, filter, page).await?;
-    let objects = load_objects(&mut *store.begin_step().await?, &found.objects, max_bytes).await?;
-    Ok(ListResult { objects, has_more: found.has_more, total: found.total })
+    let page_ids = find_page_ids(store, tenant, filter, page).await?;
+    let objects = load_objects(&mut *store.begin_step().await?, &page_ids.objects, max_bytes).await?;
+    Ok(ListResult { objects, has_more: page_ids.has_more, total: page_ids.total })
 }
 
 /// Counts the objects that match `filter`.
@@ -56,12 +56,12 @@ async fn find_page_ids(
     filter: &InventoryFilter,
     page: &PageRequest,
 ) -> Result<ListResult<u64>, ListError> {
-    let deadline = Instant::now() + store.limit();
+    let deadline = Instant::now() + store.time_limit();
     let mut split = split(&Expression::And(filter.conditions.clone()));
     let mut connection = store.begin_step().await?;
     let mut sql = QueryBuilder::new("SELECT key.id");
     push_where(tenant, filter, split.pushdown.as_ref(), &mut sql);
-    let is_sorted = filter.order.iter().all(|order| column(&order.by).is_some());
+    let is_sorted = filter.order.iter().all(|order| column(&order.property).is_some());
     push_order(if is_sorted { &filter.order } else { &[] }, &mut sql);
     if is_sorted && split.residual.is_none() {
         // One extra row shows whether there is a next page.
@@ -89,7 +89,7 @@ async fn find_page_ids(
     drop(connection);
     let order = if is_sorted { &[][..] } else { &filter.order[..] };
     let mut collector = PageCollector::new(order, page);
-    for chunk in candidates.chunks(CHUNK_OBJECTS) {
+    for chunk in candidates.chunks(OBJECTS_PER_CHUNK) {
         if Instant::now() > deadline {
             return Err(ListError::TimedOut);
         }
@@ -141,7 +141,7 @@ async fn evaluate_chunk(
         let (created_ms, updated_ms) = (row.try_get("created")?, row.try_get("updated")?);
         let object = ObjectView { id: id_column(&row, "id")?, created_ms, updated_ms, text: row.try_get("text")? };
         if residual.is_none_or(|residual| residual.matches(&object)) {
-            let keys = order.iter().map(|order| order.by.sort_key(&object, order.descending)).collect();
+            let keys = order.iter().map(|order| order.property.sort_key(&object, order.descending)).collect();
             sort_keys.insert(object.id, keys);
         }
     }
@@ -176,25 +176,25 @@ struct PageCollector<'a> {
     page: &'a PageRequest,
     /// The leading matches. Without sort keys, matches arrive in order, and those before the page are only counted.
     entries: Vec<(Vec<PropertyValue<'static>>, u64)>,
-    matched: u64,
+    match_count: u64,
 }
 
 impl<'a> PageCollector<'a> {
     fn new(order: &'a [SortOrder], page: &'a PageRequest) -> Self {
-        Self { order, page, entries: Vec::new(), matched: 0 }
+        Self { order, page, entries: Vec::new(), match_count: 0 }
     }
 
     fn push(&mut self, keys: &[PropertyValue<'static>], id: u64) {
-        self.matched += 1;
+        self.match_count += 1;
         let end = self.page.offset() + u64::from(self.page.size);
         if self.order.is_empty() {
-            if self.matched > self.page.offset() && self.matched <= end {
+            if self.match_count > self.page.offset() && self.match_count <= end {
                 self.entries.push((Vec::new(), id));
             }
             return;
         }
         self.entries.push((keys.to_vec(), id));
-        if self.entries.len() as u64 >= 2 * end + CHUNK_OBJECTS as u64 {
+        if self.entries.len() as u64 >= 2 * end + OBJECTS_PER_CHUNK as u64 {
             self.sort();
             self.entries.truncate(end as usize);
         }
@@ -207,7 +207,7 @@ impl<'a> PageCollector<'a> {
             let compare = |((order, left), right): ((&SortOrder, &PropertyValue<'static>), &PropertyValue<'static>)| {
                 if order.descending { right.cmp(left) } else { left.cmp(right) }
             };
-            order.iter().zip(left).zip(right).map(compare).find(|one| one.is_ne()).unwrap_or(Ordering::Equal)
+            order.iter().zip(left).zip(right).map(compare).find(|ordering| ordering.is_ne()).unwrap_or(Ordering::Equal)
         });
     }
 
@@ -215,7 +215,7 @@ impl<'a> PageCollector<'a> {
     fn is_complete(&self) -> bool {
         self.order.is_empty()
             && !self.page.wants_total()
-            && self.matched > self.page.offset() + u64::from(self.page.size)
+            && self.match_count > self.page.offset() + u64::from(self.page.size)
     }
 
     fn into_page(mut self) -> ListResult<u64> {
@@ -224,8 +224,8 @@ impl<'a> PageCollector<'a> {
         let objects = self.entries.iter().map(|(_, id)| *id).skip(skipped.try_into().unwrap_or(usize::MAX));
         ListResult {
             objects: objects.take(self.page.size as usize).collect(),
-            has_more: self.matched > self.page.offset() + u64::from(self.page.size),
-            total: self.page.wants_total().then_some(self.matched),
+            has_more: self.match_count > self.page.offset() + u64::from(self.page.size),
+            total: self.page.wants_total().then_some(self.match_count),
         }
     }
 }
@@ -269,11 +269,11 @@ mod tests {
     ) -> Result<ListResult<ManagedObject>, ListError> {
         let query: Vec<_> = form_urlencoded::parse(query.as_bytes()).collect();
         let (filter, page) = (InventoryFilter::parse(&query, inventory).unwrap(), PageRequest::parse(&query).unwrap());
-        let listed = list(&store.long_reads, "t", &filter, &page, MAX_BYTES).await?;
-        if let Some(total) = listed.total {
+        let list_result = list(&store.long_reads, "t", &filter, &page, MAX_BYTES).await?;
+        if let Some(total) = list_result.total {
             assert_eq!(count(&store.long_reads, "t", &filter).await.unwrap(), total);
         }
-        Ok(listed)
+        Ok(list_result)
     }
 
     #[tokio::test]
@@ -339,11 +339,11 @@ mod tests {
                 let mut seen = Vec::new();
                 for current in 1.. {
                     let query = format!("{query}&pageSize={size}&currentPage={current}&withTotalElements={total}");
-                    let listed = run_query(&store, &inventory, &query).await.unwrap();
-                    assert_eq!(listed.total, (total == "true").then_some(expected.len() as u64), "{query}");
-                    let empty = listed.objects.is_empty();
-                    seen.extend(listed.objects.into_iter().map(|object| object.id));
-                    assert_eq!(listed.has_more, seen.len() < expected.len(), "{query}");
+                    let list_result = run_query(&store, &inventory, &query).await.unwrap();
+                    assert_eq!(list_result.total, (total == "true").then_some(expected.len() as u64), "{query}");
+                    let empty = list_result.objects.is_empty();
+                    seen.extend(list_result.objects.into_iter().map(|object| object.id));
+                    assert_eq!(list_result.has_more, seen.len() < expected.len(), "{query}");
                     if empty {
                         break;
                     }
@@ -379,10 +379,10 @@ mod tests {
             (last, 1031, 100, true, None),
             (&format!("{last}&currentPage=13"), 344, 3, false, None),
         ] {
-            let listed = run_query(&store, &inventory, query).await.unwrap();
-            let ids: Vec<_> = listed.objects.iter().map(|object| object.id).collect();
+            let list_result = run_query(&store, &inventory, query).await.unwrap();
+            let ids: Vec<_> = list_result.objects.iter().map(|object| object.id).collect();
             assert_eq!((ids.first().copied().unwrap_or(0), ids.len()), (first, count), "{query}");
-            assert_eq!((listed.has_more, listed.total), (more, total), "{query}");
+            assert_eq!((list_result.has_more, list_result.total), (more, total), "{query}");
         }
     }
 
@@ -468,8 +468,8 @@ mod tests {
         let body = body.prop_map(|(name, kind, owner, other)| {
             let text = |name, value: Option<&str>| value.map(|value| format!("\"{name}\":\"{value}\""));
             let others = other.map(|value| format!("\"size\":{value},\"tags\":[{value}],\"a\":{value}"));
-            let members = [text("name", name), text("type", kind), text("owner", owner), others];
-            format!("{{{}}}", members.into_iter().flatten().collect::<Vec<_>>().join(","))
+            let fields = [text("name", name), text("type", kind), text("owner", owner), others];
+            format!("{{{}}}", fields.into_iter().flatten().collect::<Vec<_>>().join(","))
         });
         let bodies: Vec<_> = (0..60).map(|_| body.new_tree(&mut runner).unwrap().current()).collect();
         let (_dir, store) = store_with(&bodies).await;
@@ -488,15 +488,15 @@ mod tests {
             let InventoryQuery { filter, order } = InventoryQuery::parse(&text, &inventory).unwrap();
             let mut expected: Vec<_> =
                 objects.iter().filter(|object| filter.as_ref().is_none_or(|filter| filter.matches(object))).collect();
-            for SortOrder { by, descending } in order.iter().rev() {
-                let key = |object: &&ObjectView<'_>| by.sort_key(object, *descending);
+            for SortOrder { property, descending } in order.iter().rev() {
+                let key = |object: &&ObjectView<'_>| property.sort_key(object, *descending);
                 expected.sort_by(|a, b| if *descending { key(b).cmp(&key(a)) } else { key(a).cmp(&key(b)) });
             }
             let expected: Vec<_> = expected.into_iter().map(|object| object.id).collect();
             let filter =
                 InventoryFilter { conditions: filter.into_iter().collect(), order, ..InventoryFilter::default() };
-            let found = find_page_ids(&store.long_reads, "t", &filter, &PageRequest::first(100)).await.unwrap();
-            assert_eq!(found.objects, expected, "{text}");
+            let page_ids = find_page_ids(&store.long_reads, "t", &filter, &PageRequest::first(100)).await.unwrap();
+            assert_eq!(page_ids.objects, expected, "{text}");
         }
     }
 

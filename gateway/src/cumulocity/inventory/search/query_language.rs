@@ -44,7 +44,7 @@ pub struct InventoryQuery {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SortOrder {
     /// The property to sort by.
-    pub by: Property,
+    pub property: Property,
     /// Whether the largest value comes first.
     pub descending: bool,
 }
@@ -110,21 +110,21 @@ impl Expression {
     /// Evaluates the condition on `object`.
     #[must_use]
     pub fn matches(&self, object: &ObjectView<'_>) -> bool {
-        let any = |property: &Property, predicate: &dyn Fn(&PropertyValue<'_>) -> bool| {
+        let any_value = |property: &Property, predicate: &dyn Fn(&PropertyValue<'_>) -> bool| {
             let mut found = false;
             property.for_each_value(object, &mut |value| found = found || predicate(&value));
             found
         };
         match self {
-            Self::And(all) => all.iter().all(|inner| inner.matches(object)),
-            Self::Or(any) => any.iter().any(|inner| inner.matches(object)),
+            Self::And(operands) => operands.iter().all(|inner| inner.matches(object)),
+            Self::Or(operands) => operands.iter().any(|inner| inner.matches(object)),
             Self::Not(inner) => !inner.matches(object),
             Self::Compare(property, comparison, literal) => {
-                any(property, &|value| value.has_same_type(literal) && comparison.accepts(value.cmp(literal)))
+                any_value(property, &|value| value.has_same_type(literal) && comparison.accepts(value.cmp(literal)))
             }
             Self::Matches(Property::Id, wildcard) => wildcard.matches(&object.id.to_string()),
             Self::Matches(property, wildcard) => {
-                any(property, &|value| matches!(value, PropertyValue::Text(text) if wildcard.matches(text)))
+                any_value(property, &|value| matches!(value, PropertyValue::Text(text) if wildcard.matches(text)))
             }
             Self::Has(path) => has_path(object, path),
             Self::IdIn(ids) => ids.contains(&object.id),
@@ -153,7 +153,7 @@ impl InventoryQuery {
         if text.len() > MAX_QUERY_BYTES {
             return Err(InvalidInput::new(PARAMETER, format!("is longer than {MAX_QUERY_BYTES} bytes")));
         }
-        let mut parser = InventoryQueryParser { text, position: 0, terms: 0, inventory };
+        let mut parser = InventoryQueryParser { text, position: 0, term_count: 0, inventory };
         let (mut filter, mut order) = (None, None);
         while parser.peek_part().is_some() {
             if order.is_none() && parser.skip("$orderby=") {
@@ -163,7 +163,7 @@ impl InventoryQuery {
                 let is_empty = matches!(parser.peek_part(), None | Some('$'));
                 filter = Some(if is_empty { None } else { Some(parser.parse_or(0)?) });
             } else {
-                return Err(parser.expected("'and', 'or' or the end"));
+                return Err(parser.expected_error("'and', 'or' or the end"));
             }
         }
         Ok(Self { filter: filter.flatten(), order: order.unwrap_or_default() })
@@ -173,7 +173,7 @@ impl InventoryQuery {
 struct InventoryQueryParser<'a> {
     text: &'a str,
     position: usize,
-    terms: usize,
+    term_count: usize,
     inventory: &'a InventoryIndex,
 }
 
@@ -182,7 +182,7 @@ impl<'a> InventoryQueryParser<'a> {
         let mut order = Vec::new();
         loop {
             self.count_term()?;
-            let by = match &*self.parse_path()? {
+            let property = match &*self.parse_path()? {
                 // Only comparisons need the `.date` suffix.
                 "creationTime" => Property::Created,
                 "lastUpdated" => Property::Updated,
@@ -192,7 +192,7 @@ impl<'a> InventoryQueryParser<'a> {
             if !descending {
                 self.skip_word("asc");
             }
-            order.push(SortOrder { by, descending });
+            order.push(SortOrder { property, descending });
             if !self.skip(",") {
                 return Ok(order);
             }
@@ -211,18 +211,18 @@ impl<'a> InventoryQueryParser<'a> {
         &mut self,
         word: &str,
         depth: usize,
-        part: impl Fn(&mut Self, usize) -> Result<Expression, InvalidInput>,
+        parse_operand: impl Fn(&mut Self, usize) -> Result<Expression, InvalidInput>,
         join: impl Fn(Vec<Expression>) -> Expression,
     ) -> Result<Expression, InvalidInput> {
-        let first = part(self, depth)?;
+        let first = parse_operand(self, depth)?;
         if !self.skip_word(word) {
             return Ok(first);
         }
-        let mut all = vec![first, part(self, depth)?];
+        let mut operands = vec![first, parse_operand(self, depth)?];
         while self.skip_word(word) {
-            all.push(part(self, depth)?);
+            operands.push(parse_operand(self, depth)?);
         }
-        Ok(join(all))
+        Ok(join(operands))
     }
 
     fn parse_unary(&mut self, depth: usize) -> Result<Expression, InvalidInput> {
@@ -250,7 +250,7 @@ impl<'a> InventoryQueryParser<'a> {
         let path = self.parse_path()?;
         let property = Property::from_path(&path);
         let Some((_, comparison)) = Comparison::ALL.into_iter().find(|(word, _)| self.skip_word(word)) else {
-            return Err(self.expected("'eq', 'gt', 'ge', 'lt' or 'le'"));
+            return Err(self.expected_error("'eq', 'gt', 'ge', 'lt' or 'le'"));
         };
         let (text, is_quoted) = self.parse_value()?;
         if path == "text" && comparison == Comparison::Equal {
@@ -265,12 +265,12 @@ impl<'a> InventoryQueryParser<'a> {
     }
 
     fn parse_has_any(&mut self) -> Result<Expression, InvalidInput> {
-        let mut any = vec![self.parse_has()?];
+        let mut operands = vec![self.parse_has()?];
         while self.skip(",") {
             self.count_term()?;
-            any.push(self.parse_has()?);
+            operands.push(self.parse_has()?);
         }
-        Ok(Expression::Or(any))
+        Ok(Expression::Or(operands))
     }
 
     fn parse_has(&mut self) -> Result<Expression, InvalidInput> {
@@ -280,9 +280,9 @@ impl<'a> InventoryQueryParser<'a> {
     fn parse_by_group_id(&mut self) -> Result<Expression, InvalidInput> {
         let group = self.parse_path()?;
         let assets = Relation { side: LinkSide::Children, kind: LinkKind::Assets };
-        let members =
+        let child_ids =
             |group| self.inventory.related(group, assets, 0, usize::MAX).objects.into_iter().map(|(id, _)| id);
-        Ok(Expression::IdIn(Arc::new(parse_id(&group).into_iter().flat_map(members).collect())))
+        Ok(Expression::IdIn(Arc::new(parse_id(&group).into_iter().flat_map(child_ids).collect())))
     }
 
     fn parse_is_in_hierarchy_of(&mut self) -> Result<Expression, InvalidInput> {
@@ -292,8 +292,8 @@ impl<'a> InventoryQueryParser<'a> {
     }
 
     fn count_term(&mut self) -> Result<(), InvalidInput> {
-        self.terms += 1;
-        if self.terms > MAX_TERMS {
+        self.term_count += 1;
+        if self.term_count > MAX_TERMS {
             return Err(InvalidInput::new(PARAMETER, format!("has more than {MAX_TERMS} comparisons")));
         }
         Ok(())
@@ -304,12 +304,12 @@ impl<'a> InventoryQueryParser<'a> {
         if self.peek() == Some('\'') {
             return self.parse_quoted();
         }
-        let before = self.position;
+        let start_position = self.position;
         match self.next_word(",").filter(|word| !word.contains(['*', '"', '/', '[', '='])) {
             Some(word) => Ok(word.to_owned()),
             None => {
-                self.position = before;
-                Err(self.expected("the name of a property"))
+                self.position = start_position;
+                Err(self.expected_error("the name of a property"))
             }
         }
     }
@@ -317,7 +317,10 @@ impl<'a> InventoryQueryParser<'a> {
     /// Parses a value, and returns whether it was quoted.
     fn parse_value(&mut self) -> Result<(String, bool), InvalidInput> {
         if self.peek() != Some('\'') {
-            return self.next_word("").map(|word| (word.to_owned(), false)).ok_or_else(|| self.expected("a value"));
+            return self
+                .next_word("")
+                .map(|word| (word.to_owned(), false))
+                .ok_or_else(|| self.expected_error("a value"));
         }
         let quoted = self.parse_quoted()?;
         // Clients escape brackets and backslashes with `\`.
@@ -347,7 +350,7 @@ impl<'a> InventoryQueryParser<'a> {
             let rest = &self.text[self.position..];
             let Some(quote) = rest.find('\'') else {
                 self.position = self.text.len();
-                return Err(self.expected("a closing quote"));
+                return Err(self.expected_error("a closing quote"));
             };
             text.push_str(&rest[..quote]);
             self.position += quote + 1;
@@ -363,8 +366,8 @@ impl<'a> InventoryQueryParser<'a> {
     fn next_word(&mut self, delimiters: &str) -> Option<&'a str> {
         self.peek();
         let rest = &self.text[self.position..];
-        let ends = |char: char| char.is_whitespace() || "()'$".contains(char) || delimiters.contains(char);
-        let end = rest.find(ends).unwrap_or(rest.len());
+        let is_delimiter = |char: char| char.is_whitespace() || "()'$".contains(char) || delimiters.contains(char);
+        let end = rest.find(is_delimiter).unwrap_or(rest.len());
         self.position += end;
         Some(&rest[..end]).filter(|word| !word.is_empty())
     }
@@ -393,22 +396,22 @@ impl<'a> InventoryQueryParser<'a> {
 
     /// Skips a whole word: `or` matches, but the start of `order` does not.
     fn skip_word(&mut self, word: &str) -> bool {
-        let before = self.position;
+        let start_position = self.position;
         let found = self.next_word(",") == Some(word);
         if !found {
-            self.position = before;
+            self.position = start_position;
         }
         found
     }
 
     fn expect(&mut self, token: &str) -> Result<(), InvalidInput> {
-        if self.skip(token) { Ok(()) } else { Err(self.expected(&format!("'{token}'"))) }
+        if self.skip(token) { Ok(()) } else { Err(self.expected_error(&format!("'{token}'"))) }
     }
 
-    fn expected(&mut self, what: &str) -> InvalidInput {
+    fn expected_error(&mut self, description: &str) -> InvalidInput {
         self.peek();
         let column = self.text[..self.position].chars().count() + 1;
-        InvalidInput::new(PARAMETER, format!("{what} is expected at character {column}"))
+        InvalidInput::new(PARAMETER, format!("{description} is expected at character {column}"))
     }
 }
 
@@ -511,7 +514,7 @@ mod tests {
 
     #[test]
     fn filter_and_order_may_come_in_any_order() {
-        let order = |by: &str, descending| SortOrder { by: Property::from_path(by), descending };
+        let order = |property: &str, descending| SortOrder { property: Property::from_path(property), descending };
         for (query, filtered, expected) in [
             ("", false, vec![]),
             ("$filter=", false, vec![]),

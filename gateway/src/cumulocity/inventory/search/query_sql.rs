@@ -6,7 +6,7 @@ use sqlx::{QueryBuilder, Sqlite};
 
 use super::property::{Property, PropertyValue};
 use super::query_language::{Comparison, Expression, SortOrder};
-use crate::cumulocity::device_data::stored::id_list;
+use crate::cumulocity::device_data::table_mapping::id_list;
 
 /// An expression split into two parts whose conjunction is equivalent to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub struct SplitExpression {
 #[must_use]
 pub fn split(expression: &Expression) -> SplitExpression {
     let whole = || Some(expression.clone());
-    let pushdown = |is_in_sql| {
+    let push_down_if = |is_in_sql| {
         if is_in_sql {
             SplitExpression { pushdown: whole(), residual: None }
         } else {
@@ -32,26 +32,26 @@ pub fn split(expression: &Expression) -> SplitExpression {
         parts.iter().map(split).map(|part| (part.pushdown, part.residual)).unzip()
     };
     match expression {
-        Expression::And(all) => {
-            let (pushdown, residual) = parts(all);
+        Expression::And(operands) => {
+            let (pushdown, residual) = parts(operands);
             let residual: Vec<_> = residual.into_iter().flatten().collect();
             let pushdown = Some(Expression::And(pushdown.into_iter().flatten().collect()));
             SplitExpression { pushdown, residual: (!residual.is_empty()).then_some(Expression::And(residual)) }
         }
-        Expression::Or(any) => {
-            let (pushdown, residual) = parts(any);
+        Expression::Or(operands) => {
+            let (pushdown, residual) = parts(operands);
             let is_all_in_sql = residual.iter().all(Option::is_none);
             let pushdown = pushdown.into_iter().collect::<Option<_>>().map(Expression::Or);
             SplitExpression { pushdown, residual: if is_all_in_sql { None } else { whole() } }
         }
-        Expression::Not(inner) => pushdown(split(inner).residual.is_none()),
-        Expression::Compare(property, ..) => pushdown(column(property).is_some()),
+        Expression::Not(inner) => push_down_if(split(inner).residual.is_none()),
+        Expression::Compare(property, ..) => push_down_if(column(property).is_some()),
         Expression::Matches(property, wildcard) => match column(property) {
             Some(_) if !wildcard.is_like_exact() => SplitExpression { pushdown: whole(), residual: whole() },
-            column => pushdown(column.is_some()),
+            column => push_down_if(column.is_some()),
         },
-        Expression::Has(path) => pushdown(!path.contains('.')),
-        Expression::TextSearch(_) | Expression::IdIn(_) => pushdown(true),
+        Expression::Has(path) => push_down_if(!path.contains('.')),
+        Expression::TextSearch(_) | Expression::IdIn(_) => push_down_if(true),
     }
 }
 
@@ -74,8 +74,8 @@ pub fn column(property: &Property) -> Option<&'static str> {
 /// Appends a condition on the tenant's objects. `expression` must be the `pushdown` part from [`split`].
 pub fn push_condition(expression: &Expression, tenant: &str, sql: &mut QueryBuilder<Sqlite>) {
     match expression {
-        Expression::And(all) => push_chain(all, (" AND ", "1"), tenant, sql),
-        Expression::Or(any) => push_chain(any, (" OR ", "0"), tenant, sql),
+        Expression::And(operands) => push_chain(operands, (" AND ", "1"), tenant, sql),
+        Expression::Or(operands) => push_chain(operands, (" OR ", "0"), tenant, sql),
         Expression::Not(inner) => {
             sql.push("(");
             push_condition(inner, tenant, sql);
@@ -93,7 +93,7 @@ pub fn push_condition(expression: &Expression, tenant: &str, sql: &mut QueryBuil
             sql.push("key.shape IN (SELECT id FROM managed_object_shape WHERE tenant = ").push_bind(tenant.to_owned());
             sql.push(" AND instr(names, json_quote(").push_bind(name.to_string()).push(")) > 0)");
         }
-        Expression::TextSearch(words) => match words.to_fts_query() {
+        Expression::TextSearch(terms) => match terms.to_fts_query() {
             None => _ = sql.push("0"),
             Some(query) => {
                 sql.push("key.id IN (SELECT rowid FROM managed_object_text WHERE managed_object_text MATCH ");
@@ -147,9 +147,9 @@ fn push_comparison(
 /// Appends ORDER BY. All properties must be available in SQL.
 pub fn push_order(order: &[SortOrder], sql: &mut QueryBuilder<Sqlite>) {
     sql.push(" ORDER BY ");
-    for SortOrder { by, descending } in order {
-        sql.push(column(by).unwrap_or("NULL")).push(if *descending { " DESC" } else { "" });
-        if *by == Property::Id {
+    for SortOrder { property, descending } in order {
+        sql.push(column(property).unwrap_or("NULL")).push(if *descending { " DESC" } else { "" });
+        if *property == Property::Id {
             return;
         }
         sql.push(", ");

@@ -15,11 +15,11 @@ impl Wildcard {
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         text.contains('*').then(|| {
-            let (star_first, star_last) = (text.starts_with('*'), text.ends_with('*'));
+            let (starts_with_star, ends_with_star) = (text.starts_with('*'), text.ends_with('*'));
             Self {
                 parts: text.split('*').filter(|part| !part.is_empty()).map(|part| fold_case(part).into()).collect(),
-                anchored_at_start: star_last && !star_first,
-                anchored_at_end: star_first && !star_last,
+                anchored_at_start: ends_with_star && !starts_with_star,
+                anchored_at_end: starts_with_star && !ends_with_star,
             }
         })
     }
@@ -79,14 +79,14 @@ impl Wildcard {
 /// Converts to lower case, character by character. Non-ASCII characters, such as the Kelvin sign, are never mapped to
 /// ASCII.
 fn fold_case(text: &str) -> String {
-    let fold_case = |char: char| {
+    let fold_char = |char: char| {
         let mut lower = char.to_lowercase();
         match (lower.next(), lower.next()) {
-            (Some(one), None) if char.is_ascii() || !one.is_ascii() => one,
+            (Some(folded), None) if char.is_ascii() || !folded.is_ascii() => folded,
             _ => char,
         }
     };
-    text.chars().map(fold_case).collect()
+    text.chars().map(fold_char).collect()
 }
 
 #[cfg(test)]

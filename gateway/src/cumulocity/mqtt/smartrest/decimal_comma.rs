@@ -23,15 +23,15 @@ impl<'r> SplitNumber<'r> {
 
     /// Finds a decimal comma in the fields `lat,lng,alt,accuracy`. They are all numbers, so only an implausible
     /// position reveals one.
-    pub(super) fn in_position(fields: &'r [CsvField<'r>]) -> Option<Self> {
+    pub(super) fn detect_in_position(fields: &'r [CsvField<'r>]) -> Option<Self> {
         let pair = |index: usize| {
             Self::detect(fields.get(index)?, fields.get(index + 1)?).filter(|pair| is_integer(pair.whole))
         };
-        let first = pair(0).filter(|pair| unsigned(pair.whole).parse().is_ok_and(|degrees: u8| degrees <= 90))?;
+        let first = pair(0).filter(|pair| strip_sign(pair.whole).parse().is_ok_and(|degrees: u8| degrees <= 90))?;
         let is_invalid_longitude = first.fraction.parse::<f64>().is_ok_and(|degrees| degrees > 360.0);
         // No receiver reports whole degrees together with an altitude and an accuracy, except zeros for "unknown".
-        let is_known = |pair: Self| pair.whole != "0" || pair.fraction != "0";
-        (is_invalid_longitude || is_known(first) && pair(2).is_some_and(is_known)).then_some(first)
+        let is_non_zero = |pair: Self| pair.whole != "0" || pair.fraction != "0";
+        (is_invalid_longitude || is_non_zero(first) && pair(2).is_some_and(is_non_zero)).then_some(first)
     }
 
     /// Whether the second field is more likely a time: Unix time in seconds to nanoseconds, `20260101` or
@@ -65,12 +65,12 @@ fn is_digits(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-fn unsigned(text: &str) -> &str {
+fn strip_sign(text: &str) -> &str {
     text.strip_prefix(['-', '+']).unwrap_or(text)
 }
 
 fn is_integer(text: &str) -> bool {
-    is_digits(unsigned(text))
+    is_digits(strip_sign(text))
 }
 
 fn is_fraction(text: &str) -> bool {
@@ -80,7 +80,7 @@ fn is_fraction(text: &str) -> bool {
 
 /// Whether the text can precede the first thousands separator.
 fn is_first_group(text: &str) -> bool {
-    is_integer(text) && unsigned(text).len() <= 3 && !unsigned(text).starts_with('0')
+    is_integer(text) && strip_sign(text).len() <= 3 && !strip_sign(text).starts_with('0')
 }
 
 fn is_group(text: &str) -> bool {

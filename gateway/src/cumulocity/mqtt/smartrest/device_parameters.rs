@@ -10,7 +10,7 @@ use super::excerpt::quoted_excerpt;
 use super::json_builder::{JsonBuilder, to_json_number};
 use super::parameters::RowParameters;
 use super::task::{ApiCall, IngestCollection, RowTask};
-use super::telemetry::{base_object, with_later_events};
+use super::telemetry_builders::{base_object, with_later_events};
 use crate::base::json::{self, compare_numbers};
 
 const EVENT_TYPE: &str = "c8y_ParameterUpdate";
@@ -25,9 +25,9 @@ struct Setting {
 
 /// With change detection enabled, settings that equal the stored ones are ignored.
 pub(super) fn update(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
-    let text = row.text().map(str::to_owned);
-    let time = row.time();
-    let only_changes = row.text() == Some("true");
+    let text = row.next_text().map(str::to_owned);
+    let time = row.next_time();
+    let only_changes = row.next_text() == Some("true");
     let mut settings = Vec::new();
     while !row.is_at_end() {
         settings.push(parse_setting(row)?);
@@ -36,7 +36,7 @@ pub(super) fn update(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
     let text = text.unwrap_or_else(|| format!("Parameter '{}' was updated", first.path[0]));
     let event = base_object(row, EVENT_TYPE, time).text("text", &text);
     let path = row.device.path();
-    let store = move |device: String, later: &[Value]| {
+    let store_settings = move |device: String, later_events: &[Value]| {
         if only_changes {
             let mut current = LazyJson::Text(device.clone());
             settings.retain(|setting| !current.entry(&setting.path).equals(&setting.value));
@@ -46,7 +46,7 @@ pub(super) fn update(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
         }
         let (mut reported, mut stored, mut device) = (LazyJson::default(), LazyJson::default(), LazyJson::Text(device));
         for Setting { path, value } in settings {
-            if !later.iter().any(|event| path.iter().try_fold(event, |value, name| value.get(name)).is_some()) {
+            if !later_events.iter().any(|event| path.iter().try_fold(event, |value, name| value.get(name)).is_some()) {
                 // A PUT replaces whole fragments, so the rest of this one has to be sent along.
                 stored.fields().entry(path[0].clone()).or_insert_with(|| std::mem::take(device.entry(&path[..1])));
                 *stored.entry(&path) = LazyJson::Text(value.clone());
@@ -58,15 +58,15 @@ pub(super) fn update(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
         calls.extend((!stored.is_empty()).then(|| ApiCall::put(path, &stored)));
         RowTask::Send(calls)
     };
-    let read = ApiCall::get(&row.device.path(), &[]);
-    Ok(with_later_events(row, EVENT_TYPE, time, MAX_LATER_EVENTS, |later| {
-        RowTask::Read(read, Box::new(move |device| store(device, &later)))
+    let read_device = ApiCall::get(&row.device.path(), &[]);
+    Ok(with_later_events(row, EVENT_TYPE, time, MAX_LATER_EVENTS, |later_events| {
+        RowTask::Read(read_device, Box::new(move |device| store_settings(device, &later_events)))
     }))
 }
 
 /// Reads `path,type,value`.
 fn parse_setting(row: &mut RowParameters<'_>) -> Result<Setting, String> {
-    let [path, kind, text] = std::array::from_fn(|_| row.text().unwrap_or_default());
+    let [path, kind, text] = std::array::from_fn(|_| row.next_text().unwrap_or_default());
     let names = split_path(path)?;
     let type_mismatch =
         || format!("{path}: {} is not a valid value of type {}", quoted_excerpt(text), quoted_excerpt(kind));
@@ -85,10 +85,10 @@ fn parse_setting(row: &mut RowParameters<'_>) -> Result<Setting, String> {
 
 /// Splits a path at its dots.
 fn split_path(path: &str) -> Result<Vec<String>, String> {
-    const MAX: usize = 10;
+    const MAX_SEGMENTS: usize = 10;
     let names: Vec<String> = path.split('.').map(str::to_owned).collect();
-    if names.len() > MAX || names.iter().any(String::is_empty) {
-        return Err(format!("path: {} must be at most {MAX} names separated by dots", quoted_excerpt(path)));
+    if names.len() > MAX_SEGMENTS || names.iter().any(String::is_empty) {
+        return Err(format!("path: {} must be at most {MAX_SEGMENTS} names separated by dots", quoted_excerpt(path)));
     }
     Ok(names)
 }
@@ -128,12 +128,13 @@ impl LazyJson {
 
     /// Whether this is the same scalar as the JSON text `other`, regardless of notation.
     fn equals(&self, other: &str) -> bool {
-        let Self::Text(own) = self else { return false };
+        let Self::Text(this_text) = self else { return false };
         let is_number = |text: &str| text.starts_with(|first: char| first == '-' || first.is_ascii_digit());
-        if is_number(own) && is_number(other) {
-            return compare_numbers(own, other).is_eq();
+        if is_number(this_text) && is_number(other) {
+            return compare_numbers(this_text, other).is_eq();
         }
-        own == other || json::string(own, "").is_ok_and(|own| json::string(other, "") == Ok(own))
+        this_text == other
+            || json::string(this_text, "").is_ok_and(|this_text| json::string(other, "") == Ok(this_text))
     }
 }
 

@@ -9,7 +9,7 @@ use super::excerpt::quoted_excerpt;
 use super::json_builder::JsonBuilder;
 use super::parameters::RowParameters;
 use super::task::{ApiCall, RowTask};
-use super::telemetry::superseding_times;
+use super::telemetry_builders::superseding_times;
 use super::{TargetDevice, object_path};
 use crate::base::timestamps;
 use crate::cumulocity::inventory::external_id::ExternalId;
@@ -19,18 +19,19 @@ use crate::cumulocity::mqtt::rest_client::MAX_PAGE_SIZE;
 const SOFTWARE_LIST: &str = "c8y_SoftwareList";
 
 pub(super) fn create_child(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
-    let serial = row.required("childId")?;
-    let name = row.text().map_or_else(|| default_name(serial), str::to_owned);
-    let child = JsonBuilder::default().text("name", &name).text("type", row.text().unwrap_or("c8y_MQTTChildDevice"));
-    let is_device = row.text() != Some("false");
+    let serial = row.next_required("childId")?;
+    let name = row.next_text().map_or_else(|| default_name(serial), str::to_owned);
+    let child =
+        JsonBuilder::default().text("name", &name).text("type", row.next_text().unwrap_or("c8y_MQTTChildDevice"));
+    let is_device = row.next_text() != Some("false");
     let child = if is_device { child.value("c8y_IsDevice", "{}") } else { child };
     Ok(create_or_link(row.device, "childDevices", serial, child, false))
 }
 
 pub(super) fn create_service(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
-    let (serial, kind) = (row.required("externalId")?, row.required("serviceType")?);
-    let service = JsonBuilder::default().text("name", row.required("name")?).text("type", "c8y_Service");
-    let service = service.text("serviceType", kind).text("status", row.required("status")?);
+    let (serial, kind) = (row.next_required("externalId")?, row.next_required("serviceType")?);
+    let service = JsonBuilder::default().text("name", row.next_required("name")?).text("type", "c8y_Service");
+    let service = service.text("serviceType", kind).text("status", row.next_required("status")?);
     Ok(create_or_link(row.device, "childAdditions", serial, service, true))
 }
 
@@ -49,7 +50,7 @@ fn create_or_link(
     ExternalId { kind: SERIAL_TYPE.into(), value: serial.into() }.push_path(&mut path_bytes);
     let look_up = ApiCall::get(&String::from_utf8_lossy(&path_bytes), &[]);
     let create = ApiCall::post(path.clone(), &child.clone().list("externalIds", [external_id]));
-    let link_known = move |found: &Value| {
+    let link_existing = move |found: &Value| {
         let id = found["managedObject"]["id"].as_str()?;
         let mut calls = if update_existing { vec![ApiCall::put(object_path(id), &child)] } else { Vec::new() };
         // Some devices send the row to the topic of the service itself.
@@ -60,34 +61,34 @@ fn create_or_link(
         Some(RowTask::Send(calls))
     };
     RowTask::query_one(look_up.clone(), move |found| {
-        if let Some(link) = link_known(&found) {
+        if let Some(link) = link_existing(&found) {
             return Ok(link);
         }
         // The child may be registering itself concurrently.
         let retry = create.clone();
         let on_conflict = RowTask::query_one(look_up, move |found| {
-            Ok(link_known(&found).unwrap_or_else(|| RowTask::Send(vec![retry])))
+            Ok(link_existing(&found).unwrap_or_else(|| RowTask::Send(vec![retry])))
         });
         Ok(RowTask::CreateOrElse(create, Box::new(on_conflict)))
     })
 }
 
 /// Replies with the serials of the device's children. `serials` holds those from the pages before `page`.
-pub(super) fn list_children(device: String, page: usize, mut found: Vec<String>) -> RowTask {
-    let (size, number) = (MAX_PAGE_SIZE.to_string(), page.to_string());
-    let parameters = [("pageSize", &*size), ("currentPage", &*number)];
+pub(super) fn list_children(device: String, page: usize, mut serials: Vec<String>) -> RowTask {
+    let (size, page_number) = (MAX_PAGE_SIZE.to_string(), page.to_string());
+    let parameters = [("pageSize", &*size), ("currentPage", &*page_number)];
     let list = ApiCall::get(&format!("{}/childDevices", object_path(&device)), &parameters);
     RowTask::query_one(list, move |response| {
-        let listed = response["references"].as_array().map_or(&[][..], |children| children);
-        let ids = listed.iter().filter_map(|child| child["managedObject"]["id"].as_str());
+        let children = response["references"].as_array().map_or(&[][..], |children| children);
+        let ids = children.iter().filter_map(|child| child["managedObject"]["id"].as_str());
         let ids = ids.map(|id| ApiCall::get(&format!("/identity/globalIds/{id}/externalIds"), &[])).collect();
-        let is_last = listed.len() < MAX_PAGE_SIZE;
+        let is_last = children.len() < MAX_PAGE_SIZE;
         Ok(RowTask::query(ids, move |responses| {
-            found.extend(responses.iter().filter_map(find_serial));
+            serials.extend(responses.iter().filter_map(find_serial));
             Ok(if is_last {
-                RowTask::Reply(vec![write_row("106", found)])
+                RowTask::Reply(vec![write_row("106", serials)])
             } else {
-                list_children(device, page + 1, found)
+                list_children(device, page + 1, serials)
             })
         }))
     })
@@ -101,13 +102,13 @@ pub(super) fn find_serial(response: &Value) -> Option<String> {
 
 /// Replaces a fragment with the fields in the row.
 pub(super) fn set_fragment(row: &mut RowParameters<'_>, name: &str, field_names: &[&str]) -> Result<RowTask, String> {
-    let fragment = row.texts(field_names);
+    let fragment = row.next_texts(field_names);
     Ok(row.update_device(&JsonBuilder::default().value(name, fragment)))
 }
 
 /// Replaces a list of strings.
 pub(super) fn set_list(row: &mut RowParameters<'_>, name: &str) -> Result<RowTask, String> {
-    let list = JsonBuilder::default().texts(name, row.rest());
+    let list = JsonBuilder::default().texts(name, row.take_rest());
     Ok(row.update_device(&list))
 }
 
@@ -117,7 +118,7 @@ pub(super) fn set_or_remove_list(
     name: &str,
     normalize: impl Fn(&str) -> String,
 ) -> Result<RowTask, String> {
-    let values: Vec<String> = row.rest().map(normalize).collect();
+    let values: Vec<String> = row.take_rest().map(normalize).collect();
     let change = JsonBuilder::default();
     let change = match &*values {
         [] => change.value(name, "null"),
@@ -131,25 +132,25 @@ pub(super) fn set_software<const N: usize>(
     row: &mut RowParameters<'_>,
     field_names: [&str; N],
 ) -> Result<RowTask, String> {
-    let software = packages(row, field_names);
+    let software = read_packages(row, field_names);
     Ok(row.update_device(&JsonBuilder::default().list(SOFTWARE_LIST, software)))
 }
 
-fn packages<const N: usize>(row: &mut RowParameters<'_>, field_names: [&str; N]) -> Vec<JsonBuilder> {
+fn read_packages<const N: usize>(row: &mut RowParameters<'_>, field_names: [&str; N]) -> Vec<JsonBuilder> {
     let package = |fields: [&str; N]| {
         field_names.iter().zip(fields).fold(JsonBuilder::default(), |package, (name, field)| package.text(name, field))
     };
-    row.groups().into_iter().map(package).collect()
+    row.take_groups().into_iter().map(package).collect()
 }
 
 pub(super) fn add_software(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
-    let added = packages(row, ["name", "version", "softwareType", "url"]);
+    let added = read_packages(row, ["name", "version", "softwareType", "url"]);
     let added: Vec<Value> = added.iter().filter_map(|package| package.to_string().parse().ok()).collect();
     Ok(change_software(row.device, added.iter().map(package_key).collect(), added))
 }
 
 pub(super) fn remove_software(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
-    let removed = row.groups().into_iter().map(|key: [&str; 2]| key.map(str::to_owned)).collect();
+    let removed = row.take_groups().into_iter().map(|key: [&str; 2]| key.map(str::to_owned)).collect();
     Ok(change_software(row.device, removed, Vec::new()))
 }
 
@@ -170,7 +171,7 @@ fn package_key(package: &Value) -> [String; 2] {
 /// Sets the device's required interval, unless it is already set, because a user may have changed it.
 pub(super) fn set_required_interval(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
     const FRAGMENT: &str = "c8y_RequiredAvailability";
-    let minutes = row.required("interval")?;
+    let minutes = row.next_required("interval")?;
     row.refuse_decimal_comma("interval")?;
     let minutes: i64 =
         minutes.parse().map_err(|_| format!("interval: {} is not an integer", quoted_excerpt(minutes)))?;
@@ -185,24 +186,25 @@ pub(super) fn set_required_interval(row: &mut RowParameters<'_>) -> Result<RowTa
 }
 
 pub(super) fn set_configuration(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
-    let (kind, url) = (row.required("type")?, row.required("url")?);
-    let configuration = JsonBuilder::default().text("name", row.text().unwrap_or(kind)).text("type", kind);
-    let (name, time) = (format!("c8y_Configuration_{kind}"), row.time());
+    let (kind, url) = (row.next_required("type")?, row.next_required("url")?);
+    let configuration = JsonBuilder::default().text("name", row.next_text().unwrap_or(kind)).text("type", kind);
+    let (name, time) = (format!("c8y_Configuration_{kind}"), row.next_time());
     let update =
         row.update_device(&JsonBuilder::default().value(&name, configuration.text("url", url).text("time", time)));
-    let Some(later) = superseding_times(row, time) else { return Ok(update) };
+    let Some(superseding_range) = superseding_times(row, time) else { return Ok(update) };
     Ok(RowTask::query_one(ApiCall::get(&row.device.path(), &[]).optional(), move |device| {
         let stored = device[&name]["time"].as_str().and_then(|time| timestamps::parse_partial(time).ok());
-        Ok(if stored.is_some_and(|(ms, _)| later.contains(&ms)) { RowTask::Done } else { update })
+        Ok(if stored.is_some_and(|(ms, _)| superseding_range.contains(&ms)) { RowTask::Done } else { update })
     }))
 }
 
 pub(super) fn set_agent(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
-    let agent = JsonBuilder::default().text("name", row.required("name")?).text("version", row.required("version")?);
-    let agent = match row.text() {
+    let agent =
+        JsonBuilder::default().text("name", row.next_required("name")?).text("version", row.next_required("version")?);
+    let agent = match row.next_text() {
         Some(url) => agent.text("url", url),
         None => agent,
     };
-    let agent = agent.text("maintainer", row.required("maintainer")?);
+    let agent = agent.text("maintainer", row.next_required("maintainer")?);
     Ok(row.update_device(&JsonBuilder::default().value("c8y_Agent", agent)))
 }

@@ -10,13 +10,13 @@ pub(super) struct JsonBuilder(Vec<u8>);
 
 impl JsonBuilder {
     pub(super) fn text(mut self, name: &str, text: &str) -> Self {
-        json::push_string_field(name, text, &mut self.0);
+        json::write_string_field(name, text, &mut self.0);
         self
     }
 
     /// Adds a field whose value is already JSON.
     pub(super) fn value(mut self, name: &str, value: impl fmt::Display) -> Self {
-        json::push_field(name, &value.to_string(), &mut self.0);
+        json::write_field(name, &value.to_string(), &mut self.0);
         self
     }
 

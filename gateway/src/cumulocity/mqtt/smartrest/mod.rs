@@ -14,8 +14,8 @@ mod operation_rows;
 mod operations;
 mod parameters;
 mod task;
-mod telemetry;
-mod templates;
+mod telemetry_builders;
+mod template_table;
 #[cfg(test)]
 mod tests;
 
@@ -61,7 +61,7 @@ pub(in crate::cumulocity::mqtt) struct RowPublisher<'a> {
 impl<'a> RowPublisher<'a> {
     /// Counts refused rows or payloads. Never returns if the failure may be the gateway's fault.
     pub(in crate::cumulocity::mqtt) async fn refuse(self, failure: &RequestFailure, text: &'a [u8], count: usize) {
-        self.client.requests.refuse(failure, RefusalReason::InvalidRow, self.example(text), count).await;
+        self.client.rest_client.refuse(failure, RefusalReason::InvalidRow, self.example(text), count).await;
     }
 
     fn example(self, payload: &'a [u8]) -> RefusalExample<'a> {
@@ -103,7 +103,7 @@ pub(in crate::cumulocity::mqtt) struct RowReply {
 pub(in crate::cumulocity::mqtt) struct RowResults {
     pub(in crate::cumulocity::mqtt) replies: Vec<RowReply>,
     /// The device whose pending operations must be sent again as JSON, with those of its children.
-    pub(in crate::cumulocity::mqtt) resend: Option<u64>,
+    pub(in crate::cumulocity::mqtt) resend_device: Option<u64>,
 }
 
 /// Returns the name and type that a device declares, if its first publication starts with template 100.
@@ -146,7 +146,7 @@ trait RowBackend: Sync {
         &self,
         mode: &str,
         collection: IngestCollection,
-        new: &[JsonBuilder],
+        objects: &[JsonBuilder],
     ) -> impl Future<Output = Vec<Result<(), RequestFailure>>> + Send;
 
     fn send(&self, mode: &str, call: ApiCall) -> impl Future<Output = Result<Value, RequestFailure>> + Send;
@@ -155,7 +155,7 @@ trait RowBackend: Sync {
     fn get_text(&self, mode: &str, call: ApiCall) -> impl Future<Output = Result<String, RequestFailure>> + Send;
 
     /// Returns the failure to report if full topics have missed messages since the last call.
-    fn take_missed(&self) -> Option<RequestFailure>;
+    fn take_missed_failure(&self) -> Option<RequestFailure>;
 
     /// Counts a refused row. Never returns if the failure may be the gateway's fault.
     fn refuse_row(&self, failure: &RequestFailure, row: &[u8]) -> impl Future<Output = ()> + Send;
@@ -169,17 +169,17 @@ impl RowBackend for RowPublisher<'_> {
         &self,
         mode: &str,
         collection: IngestCollection,
-        new: &[JsonBuilder],
+        objects: &[JsonBuilder],
     ) -> Vec<Result<(), RequestFailure>> {
-        let requests = &self.client.requests;
+        let rest_client = &self.client.rest_client;
         let mut batch = ObjectBatch::for_collection(collection.name())
             .expect("invariant: measurements and events can be ingested directly");
         let parse = |object: &JsonBuilder| {
             let text = object.to_string();
-            Ok(batch.parse_and_push(&JsonFields::parse(text.as_bytes(), &requests.limits())?)?)
+            Ok(batch.parse_and_push(&JsonFields::parse(text.as_bytes(), &rest_client.parse_limits())?)?)
         };
-        let mut outcomes: Vec<Result<(), RequestFailure>> = new.iter().map(parse).collect();
-        let stored = requests.queue_each(mode, batch).await.await;
+        let mut outcomes: Vec<Result<(), RequestFailure>> = objects.iter().map(parse).collect();
+        let stored = rest_client.queue_each(mode, batch).await.await;
         for (outcome, stored) in outcomes.iter_mut().filter(|outcome| outcome.is_ok()).zip(stored) {
             *outcome = stored;
         }
@@ -189,17 +189,17 @@ impl RowBackend for RowPublisher<'_> {
     async fn send(&self, mode: &str, call: ApiCall) -> Result<Value, RequestFailure> {
         let ApiCall { method, path, body, .. } = call;
         if method == Method::GET {
-            return self.client.requests.send(mode, method, &path, body.into_bytes()).await;
+            return self.client.rest_client.send(mode, method, &path, body.into_bytes()).await;
         }
-        self.client.requests.send_ignoring_body(mode, method, &path, body.into_bytes()).await.map(|()| Value::Null)
+        self.client.rest_client.send_ignoring_body(mode, method, &path, body.into_bytes()).await.map(|()| Value::Null)
     }
 
     async fn get_text(&self, mode: &str, call: ApiCall) -> Result<String, RequestFailure> {
-        self.client.requests.get_text(mode, &call.path).await
+        self.client.rest_client.get_text(mode, &call.path).await
     }
 
-    fn take_missed(&self) -> Option<RequestFailure> {
-        self.client.requests.take_missed()
+    fn take_missed_failure(&self) -> Option<RequestFailure> {
+        self.client.rest_client.take_missed_failure()
     }
 
     async fn refuse_row(&self, failure: &RequestFailure, row: &[u8]) {
@@ -207,21 +207,21 @@ impl RowBackend for RowPublisher<'_> {
     }
 
     fn warn(&self, warning: &str, row: &[u8]) {
-        self.client.requests.count(RefusalReason::RowWarning, warning, self.example(row), 1);
+        self.client.rest_client.count(RefusalReason::RowWarning, warning, self.example(row), 1);
     }
 }
 
 struct RowExecutor<'a, A> {
-    api: &'a A,
+    backend: &'a A,
     mode: &'a str,
     /// New objects that have not been ingested yet, with their rows.
     pending: Vec<(RowLocation<'a>, JsonBuilder)>,
     pending_collection: IngestCollection,
     replies: Vec<RowReply>,
     reply_bytes: usize,
-    errors: usize,
+    error_count: usize,
     max_errors: usize,
-    resend: bool,
+    should_resend: bool,
 }
 
 /// Identifies a row in error messages.
@@ -234,30 +234,30 @@ struct RowLocation<'a> {
 }
 
 impl<'a, A: RowBackend> RowExecutor<'a, A> {
-    fn new(api: &'a A, mode: &'a str) -> Self {
+    fn new(backend: &'a A, mode: &'a str) -> Self {
         let (pending, replies, pending_collection) = (Vec::new(), Vec::new(), IngestCollection::Measurements);
         Self {
-            api,
+            backend,
             mode,
             pending,
             pending_collection,
             replies,
             reply_bytes: 0,
-            errors: 0,
+            error_count: 0,
             max_errors: MAX_ERRORS,
-            resend: false,
+            should_resend: false,
         }
     }
 
     async fn execute(mut self, device: &TargetDevice, now: &str, payloads: &'a [Option<Vec<u8>>]) -> RowResults {
         self.max_errors = MAX_ERRORS.max(payloads.len());
         // The device may just have been created.
-        if let Some(missed) = self.api.take_missed() {
+        if let Some(missed) = self.backend.take_missed_failure() {
             let text = payloads.first().and_then(Option::as_deref).unwrap_or_default();
             self.fail(&RowLocation { text, ..RowLocation::default() }, &missed).await;
         }
         // Only the first row can have created the device.
-        let known = TargetDevice { is_new: false, ..device.clone() };
+        let existing_device = TargetDevice { is_new: false, ..device.clone() };
         let mut device = device;
         for payload in payloads {
             let Some(payload) = payload else {
@@ -266,22 +266,22 @@ impl<'a, A: RowBackend> RowExecutor<'a, A> {
                     format!("the payload is longer than {MAX_PAYLOAD_BYTES} bytes; send fewer rows at a time"),
                 );
                 self.fail(&RowLocation::default(), &failure).await;
-                device = &known;
+                device = &existing_device;
                 continue;
             };
-            let has_several = csv::rows(payload).nth(1).is_some();
+            let has_several_rows = csv::rows(payload).nth(1).is_some();
             for (index, (row, text)) in csv::rows_with_text(payload).enumerate() {
-                self.row(has_several.then_some(index + 1), &row, text, device, now).await;
-                device = &known;
+                self.row(has_several_rows.then_some(index + 1), &row, text, device, now).await;
+                device = &existing_device;
             }
-            device = &known;
+            device = &existing_device;
         }
         self.flush_pending().await;
-        if self.errors > self.max_errors {
-            let text = format!("{} more errors are not shown", self.errors - self.max_errors);
+        if self.error_count > self.max_errors {
+            let text = format!("{} more errors are not shown", self.error_count - self.max_errors);
             self.replies.push(error_reply(&text));
         }
-        RowResults { replies: self.replies, resend: device.id.parse().ok().filter(|_| self.resend) }
+        RowResults { replies: self.replies, resend_device: device.id.parse().ok().filter(|_| self.should_resend) }
     }
 
     async fn row(&mut self, number: Option<usize>, row: &CsvRow<'_>, text: &'a [u8], device: &TargetDevice, now: &str) {
@@ -295,14 +295,14 @@ impl<'a, A: RowBackend> RowExecutor<'a, A> {
             return self.fail(&location, &RequestFailure::invalid(error)).await;
         }
         let mut parameters = RowParameters::new(fields, device, now);
-        let task = match templates::build_task(template, &mut parameters) {
+        let task = match template_table::build_task(template, &mut parameters) {
             Ok(task) => task,
-            Err(error) if error == templates::DEVICE_EXISTS => return self.reply_error(&location, &error),
-            Err(error) => return self.fail(&location, &RequestFailure::invalid(parameters.explain(error))).await,
+            Err(error) if error == template_table::DEVICE_EXISTS => return self.reply_error(&location, &error),
+            Err(error) => return self.fail(&location, &RequestFailure::invalid(parameters.add_time_hint(error))).await,
         };
-        for note in parameters.warnings() {
-            self.api.warn(&note, text);
-            self.reply_error(&location, &note);
+        for warning in parameters.into_warnings() {
+            self.backend.warn(&warning, text);
+            self.reply_error(&location, &warning);
         }
         if let RowTask::Create(collection, object) = task {
             if self.pending_collection != collection {
@@ -313,32 +313,32 @@ impl<'a, A: RowBackend> RowExecutor<'a, A> {
             return;
         }
         self.flush_pending().await;
-        let failure = self.run(task).await.err();
-        for failure in [self.api.take_missed(), failure].into_iter().flatten() {
+        let failure = self.run_task(task).await.err();
+        for failure in [self.backend.take_missed_failure(), failure].into_iter().flatten() {
             self.fail(&location, &failure).await;
         }
     }
 
-    async fn run(&mut self, mut task: RowTask) -> Result<(), RequestFailure> {
+    async fn run_task(&mut self, mut task: RowTask) -> Result<(), RequestFailure> {
         loop {
             task = match task {
                 RowTask::Done => return Ok(()),
                 RowTask::Create(collection, object) => RowTask::Send(vec![ApiCall::post(collection.path(), &object)]),
-                RowTask::CreateOrElse(call, on_conflict) => match self.api.send(self.mode, call).await {
+                RowTask::CreateOrElse(call, on_conflict) => match self.backend.send(self.mode, call).await {
                     Err(failure) if failure.status == StatusCode::CONFLICT => *on_conflict,
                     result => return result.map(drop),
                 },
                 RowTask::Send(calls) => RowTask::query(calls, |_| Ok(RowTask::Done)),
-                RowTask::Query(calls, then) => {
+                RowTask::Query(calls, continuation) => {
                     let mut responses = Vec::with_capacity(calls.len());
                     for call in calls {
                         responses.push(self.call_api(call).await?);
                     }
-                    then(responses).map_err(RequestFailure::invalid)?
+                    continuation(responses).map_err(RequestFailure::invalid)?
                 }
-                RowTask::Read(call, then) => then(self.api.get_text(self.mode, call).await?),
+                RowTask::Read(call, continuation) => continuation(self.backend.get_text(self.mode, call).await?),
                 RowTask::Resend(rows) => {
-                    self.resend = true;
+                    self.should_resend = true;
                     RowTask::Reply(rows)
                 }
                 RowTask::Reply(_) if self.replies.len() >= MAX_REPLIES || self.reply_bytes >= MAX_REPLY_BYTES => {
@@ -357,7 +357,7 @@ impl<'a, A: RowBackend> RowExecutor<'a, A> {
 
     async fn call_api(&self, call: ApiCall) -> Result<Value, RequestFailure> {
         let (is_get, is_optional) = (call.method == Method::GET, call.is_optional);
-        match self.api.send(self.mode, call).await {
+        match self.backend.send(self.mode, call).await {
             Err(failure) if is_get && failure.status == StatusCode::NOT_FOUND => Ok(Value::Null),
             Err(failure) if is_optional && failure.status == StatusCode::FORBIDDEN => Ok(Value::Null),
             response => response,
@@ -370,7 +370,7 @@ impl<'a, A: RowBackend> RowExecutor<'a, A> {
         if objects.is_empty() {
             return;
         }
-        let outcomes = self.api.ingest(self.mode, self.pending_collection, &objects).await;
+        let outcomes = self.backend.ingest(self.mode, self.pending_collection, &objects).await;
         for (location, outcome) in locations.iter().zip(outcomes) {
             if let Err(failure) = outcome {
                 self.fail(location, &failure).await;
@@ -380,14 +380,14 @@ impl<'a, A: RowBackend> RowExecutor<'a, A> {
 
     /// Counts a refused row and reports it to the device. Never returns if the failure may be the gateway's fault.
     async fn fail(&mut self, location: &RowLocation<'_>, failure: &RequestFailure) {
-        self.api.refuse_row(failure, location.text).await;
+        self.backend.refuse_row(failure, location.text).await;
         self.reply_error(location, &failure_text(failure));
     }
 
     /// Queues an error row for the device.
     fn reply_error(&mut self, location: &RowLocation<'_>, error: &str) {
-        self.errors += 1;
-        if self.errors > self.max_errors {
+        self.error_count += 1;
+        if self.error_count > self.max_errors {
             return;
         }
         let error = location.number.map_or(Cow::Borrowed(error), |number| format!("{error} (row {number})").into());
@@ -396,6 +396,6 @@ impl<'a, A: RowBackend> RowExecutor<'a, A> {
 }
 
 fn failure_text(failure: &RequestFailure) -> String {
-    let text = [&failure.message, &failure.error].into_iter().find(|text| !text.is_empty());
+    let text = [&failure.message, &failure.identifier].into_iter().find(|text| !text.is_empty());
     text.cloned().unwrap_or_else(|| failure.status.to_string())
 }

@@ -10,29 +10,31 @@ type FieldExtractor = fn(&Value) -> Option<Vec<String>>;
 /// Each template's number, fragment and fields. The first match wins.
 const TEMPLATES: &[(u16, &str, FieldExtractor)] = &[
     (510, "c8y_Restart", |_| Some(Vec::new())),
-    (511, "c8y_Command", |command| Some(texts(command, &["text"]))),
-    (513, "c8y_Configuration", |configuration| Some(texts(configuration, &["config"]))),
+    (511, "c8y_Command", |command| Some(field_texts(command, &["text"]))),
+    (513, "c8y_Configuration", |configuration| Some(field_texts(configuration, &["config"]))),
     (525, "c8y_Firmware", |firmware| {
         let is_patch = firmware["isPatch"] == true || firmware["isPatch"] == "true";
-        is_patch.then(|| texts(firmware, &["name", "version", "url", "dependency"]))
+        is_patch.then(|| field_texts(firmware, &["name", "version", "url", "dependency"]))
     }),
-    (515, "c8y_Firmware", |firmware| Some(texts(firmware, &["name", "version", "url"]))),
-    (516, "c8y_SoftwareList", |software| Some(all_texts(software, &["name", "version", "url"]))),
-    (517, "c8y_MeasurementRequestOperation", |request| Some(texts(request, &["requestName"]))),
-    (518, "c8y_Relay", |relay| Some(texts(relay, &["relayState"]))),
+    (515, "c8y_Firmware", |firmware| Some(field_texts(firmware, &["name", "version", "url"]))),
+    (516, "c8y_SoftwareList", |software| Some(element_field_texts(software, &["name", "version", "url"]))),
+    (517, "c8y_MeasurementRequestOperation", |request| Some(field_texts(request, &["requestName"]))),
+    (518, "c8y_Relay", |relay| Some(field_texts(relay, &["relayState"]))),
     (519, "c8y_RelayArray", |relays| Some(elements(relays).iter().map(text).collect())),
     (526, "c8y_UploadConfigFile", |file| file.get("type").map(|kind| vec![text(kind)])),
     (520, "c8y_UploadConfigFile", |_| Some(Vec::new())),
-    (524, "c8y_DownloadConfigFile", |file| file.get("type").map(|_| texts(file, &["url", "type"]))),
-    (521, "c8y_DownloadConfigFile", |file| Some(texts(file, &["url"]))),
+    (524, "c8y_DownloadConfigFile", |file| file.get("type").map(|_| field_texts(file, &["url", "type"]))),
+    (521, "c8y_DownloadConfigFile", |file| Some(field_texts(file, &["url"]))),
     (522, "c8y_LogfileRequest", |request| {
-        Some(texts(request, &["logFile", "dateFrom", "dateTo", "searchText", "maximumLines"]))
+        Some(field_texts(request, &["logFile", "dateFrom", "dateTo", "searchText", "maximumLines"]))
     }),
-    (523, "c8y_CommunicationMode", |mode| Some(texts(mode, &["mode"]))),
+    (523, "c8y_CommunicationMode", |mode| Some(field_texts(mode, &["mode"]))),
     (527, "c8y_DeviceProfile", |profile| Some(profile_fields(profile, &["name", "version", "url", "action"]))),
-    (529, "c8y_SoftwareUpdate", |software| has_types(software).then(|| all_texts(software, &TYPED_SOFTWARE_FIELDS))),
-    (528, "c8y_SoftwareUpdate", |software| Some(all_texts(software, &["name", "version", "url", "action"]))),
-    (530, "c8y_RemoteAccessConnect", |remote| Some(texts(remote, &["hostname", "port", "connectionKey"]))),
+    (529, "c8y_SoftwareUpdate", |software| {
+        has_types(software).then(|| element_field_texts(software, &TYPED_SOFTWARE_FIELDS))
+    }),
+    (528, "c8y_SoftwareUpdate", |software| Some(element_field_texts(software, &["name", "version", "url", "action"]))),
+    (530, "c8y_RemoteAccessConnect", |remote| Some(field_texts(remote, &["hostname", "port", "connectionKey"]))),
 ];
 /// The additional template for a device profile whose software has types.
 const PROFILE_WITH_TYPES: u16 = 531;
@@ -77,8 +79,8 @@ fn changed_parameters(operation: &Value) -> Option<Vec<String>> {
 
 fn push_parameters(path: &str, value: &Value, fields: &mut Vec<String>) {
     let kind = match value {
-        Value::Object(members) => {
-            return members.iter().for_each(|(name, value)| push_parameters(&format!("{path}.{name}"), value, fields));
+        Value::Object(object) => {
+            return object.iter().for_each(|(name, value)| push_parameters(&format!("{path}.{name}"), value, fields));
         }
         Value::Null => "",
         Value::Bool(_) => "b",
@@ -89,19 +91,19 @@ fn push_parameters(path: &str, value: &Value, fields: &mut Vec<String>) {
 }
 
 /// Returns the firmware, software and configurations of a device profile, each preceded by its marker.
-fn profile_fields(profile: &Value, software: &[&str]) -> Vec<String> {
+fn profile_fields(profile: &Value, software_fields: &[&str]) -> Vec<String> {
     let mut fields = Vec::new();
     if let Some(firmware) = profile.get("firmware").filter(|firmware| firmware.is_object()) {
         fields.push("$FW".to_owned());
-        fields.extend(texts(firmware, &["name", "version", "url"]));
+        fields.extend(field_texts(firmware, &["name", "version", "url"]));
         fields.push(firmware.get("isPatch").map_or_else(|| "false".to_owned(), text));
         fields.push(text(firmware.get("patchDependency").unwrap_or(&firmware["dependency"])));
     }
-    for (marker, name, names) in [("$SW", "software", software), ("$CONF", "configuration", &["url", "type"])] {
-        let listed = all_texts(&profile[name], names);
-        if !listed.is_empty() {
+    for (marker, name, names) in [("$SW", "software", software_fields), ("$CONF", "configuration", &["url", "type"])] {
+        let values = element_field_texts(&profile[name], names);
+        if !values.is_empty() {
             fields.push(marker.to_owned());
-            fields.extend(listed);
+            fields.extend(values);
         }
     }
     fields
@@ -115,11 +117,11 @@ fn elements(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], |elements| elements)
 }
 
-fn all_texts(list: &Value, names: &[&str]) -> Vec<String> {
-    elements(list).iter().flat_map(|element| texts(element, names)).collect()
+fn element_field_texts(list: &Value, names: &[&str]) -> Vec<String> {
+    elements(list).iter().flat_map(|element| field_texts(element, names)).collect()
 }
 
-fn texts(object: &Value, names: &[&str]) -> Vec<String> {
+fn field_texts(object: &Value, names: &[&str]) -> Vec<String> {
     names.iter().map(|name| text(&object[name])).collect()
 }
 

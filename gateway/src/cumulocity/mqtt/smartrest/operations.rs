@@ -24,12 +24,13 @@ pub(super) enum ReportedStatus {
 
 /// Sends the pending operations of the device and its descendants, oldest first.
 pub(super) fn send_pending(device: &TargetDevice) -> RowTask {
-    let (own_id, own_serial, size) = (device.id.clone(), device.serial.clone(), MAX_PAGE_SIZE.to_string());
-    let list = ApiCall::get(PATH, &[("agentId", &device.id), ("status", "PENDING"), ("pageSize", &size)]);
+    let (device_id, device_serial, page_size) = (device.id.clone(), device.serial.clone(), MAX_PAGE_SIZE.to_string());
+    let list = ApiCall::get(PATH, &[("agentId", &device.id), ("status", "PENDING"), ("pageSize", &page_size)]);
     RowTask::query_one(list, move |response| {
         let rows = operations_in(&response).iter().filter_map(|operation| {
-            let is_own = operation["deviceId"] == *own_id;
-            let serial = if is_own { Some(own_serial.clone()) } else { find_serial(&operation["deviceExternalIDs"]) };
+            let is_for_device = operation["deviceId"] == *device_id;
+            let serial =
+                if is_for_device { Some(device_serial.clone()) } else { find_serial(&operation["deviceExternalIDs"]) };
             operation_row(operation, &serial?)
         });
         Ok(RowTask::Resend(rows.collect()))
@@ -41,7 +42,7 @@ fn operations_in(response: &Value) -> &[Value] {
 }
 
 /// Builds the request for the oldest operation with this status and fragment.
-fn oldest_with(device: &str, status: &str, fragment: &str) -> ApiCall {
+fn oldest_operation_request(device: &str, status: &str, fragment: &str) -> ApiCall {
     ApiCall::get(PATH, &[("deviceId", device), ("status", status), ("fragmentType", fragment), ("pageSize", "1")])
 }
 
@@ -51,30 +52,30 @@ pub(super) fn update_oldest(
     status: &'static str,
     reported: ReportedStatus,
 ) -> Result<RowTask, String> {
-    let fragment = row.required("fragment")?;
-    let missing = format!("the device has no {status} operation with the fragment {}", quoted_excerpt(fragment));
+    let fragment = row.next_required("fragment")?;
+    let not_found = format!("the device has no {status} operation with the fragment {}", quoted_excerpt(fragment));
     let report = StatusReport::new(row, reported);
-    Ok(RowTask::query_one(oldest_with(&row.device.id, status, fragment), move |response| {
-        operations_in(&response).first().map(|operation| report.apply_to(operation)).ok_or(missing)
+    Ok(RowTask::query_one(oldest_operation_request(&row.device.id, status, fragment), move |response| {
+        operations_in(&response).first().map(|operation| report.apply_to(operation)).ok_or(not_found)
     }))
 }
 
 /// Updates the operation whose id is in the row.
 pub(super) fn update_by_id(row: &mut RowParameters<'_>, reported: ReportedStatus) -> Result<RowTask, String> {
-    let id = row.required("operationId")?;
-    let missing = format!("the device has no operation {}", quoted_excerpt(id));
-    let Some(id) = parse_id(id) else { return Err(missing) };
+    let id = row.next_required("operationId")?;
+    let not_found = format!("the device has no operation {}", quoted_excerpt(id));
+    let Some(id) = parse_id(id) else { return Err(not_found) };
     let (device, report) = (row.device.id.clone(), StatusReport::new(row, reported));
     Ok(RowTask::query_one(ApiCall::get(&format!("{PATH}/{id}"), &[]), move |operation| {
-        if operation["deviceId"] == *device { Ok(report.apply_to(&operation)) } else { Err(missing) }
+        if operation["deviceId"] == *device { Ok(report.apply_to(&operation)) } else { Err(not_found) }
     }))
 }
 
 /// Marks executing operations as failed after a device restart: all of them, or those with a given fragment.
 pub(super) fn fail_executing(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
-    let (fragment, size) = (row.text().unwrap_or_default(), MAX_PAGE_SIZE.to_string());
+    let (fragment, page_size) = (row.next_text().unwrap_or_default(), MAX_PAGE_SIZE.to_string());
     let parameters =
-        [("deviceId", &*row.device.id), ("status", "EXECUTING"), ("fragmentType", fragment), ("pageSize", &size)];
+        [("deviceId", &*row.device.id), ("status", "EXECUTING"), ("fragmentType", fragment), ("pageSize", &page_size)];
     let (list, report) = (ApiCall::get(PATH, &parameters), StatusReport::new(row, ReportedStatus::Failed));
     Ok(RowTask::query_one(list, move |response| {
         let executing = operations_in(&response).iter();
@@ -84,25 +85,25 @@ pub(super) fn fail_executing(row: &mut RowParameters<'_>) -> Result<RowTask, Str
 
 /// Records which device profile is applied. Unless the row names one, it is the profile of the executing operation.
 pub(super) fn set_profile(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
-    let is_executed = match row.required("profileExecuted")? {
+    let is_executed = match row.next_required("profileExecuted")? {
         "true" => true,
         "false" => false,
         other => return Err(format!("profileExecuted: {} is neither true nor false", quoted_excerpt(other))),
     };
-    let (given, path) = (row.text().map(str::to_owned), row.device.path());
-    let operation = oldest_with(&row.device.id, "EXECUTING", "c8y_DeviceProfile");
+    let (row_profile_id, path) = (row.next_text().map(str::to_owned), row.device.path());
+    let operation = oldest_operation_request(&row.device.id, "EXECUTING", "c8y_DeviceProfile");
     Ok(RowTask::query_one(operation, move |response| {
         let operation = &response["operations"][0];
-        let current = operation["profileId"].as_str();
-        let id = given.as_deref().or(current);
+        let operation_profile_id = operation["profileId"].as_str();
+        let id = row_profile_id.as_deref().or(operation_profile_id);
         if id.is_none() && operation.is_null() {
             return Err("no device profile is being applied, so the row must specify a profile id".to_owned());
         }
         // Not every operation names the profile that it was created from.
-        let name = operation["profileName"].as_str().filter(|_| current == id);
-        let known =
+        let name = operation["profileName"].as_str().filter(|_| operation_profile_id == id);
+        let present_fields =
             [("profileId", id), ("profileName", name)].into_iter().filter_map(|(field, text)| Some((field, text?)));
-        let profile = known.fold(JsonBuilder::default(), |profile, (field, text)| profile.text(field, text));
+        let profile = present_fields.fold(JsonBuilder::default(), |profile, (field, text)| profile.text(field, text));
         let profile = profile.value("profileExecuted", is_executed);
         Ok(RowTask::Send(vec![ApiCall::put(path, &JsonBuilder::default().value("c8y_Profile", profile))]))
     }))
@@ -121,7 +122,7 @@ impl StatusReport {
     fn new(row: &mut RowParameters<'_>, reported: ReportedStatus) -> Self {
         let fields = match reported {
             ReportedStatus::Executing => Vec::new(),
-            _ => row.groups().into_iter().map(|[field]| field.to_owned()).collect(),
+            _ => row.take_groups().into_iter().map(|[field]| field.to_owned()).collect(),
         };
         Self { reported, fields, device_path: row.device.path(), now: row.now.to_owned() }
     }

@@ -14,7 +14,7 @@ use crate::base::timestamps;
 pub(super) struct RowParameters<'r> {
     fields: Iter<'r, CsvField<'r>>,
     /// The field that was read last.
-    last: Option<&'r CsvField<'r>>,
+    last_field: Option<&'r CsvField<'r>>,
     /// The device that the row applies to.
     pub(super) device: &'r TargetDevice,
     /// The time at which the row arrived.
@@ -27,13 +27,13 @@ pub(super) struct RowParameters<'r> {
 
 impl<'r> RowParameters<'r> {
     pub(super) fn new(fields: &'r [CsvField<'r>], device: &'r TargetDevice, now: &'r str) -> Self {
-        Self { fields: fields.iter(), last: None, device, now, invalid_time: None, ambiguous_unit: None }
+        Self { fields: fields.iter(), last_field: None, device, now, invalid_time: None, ambiguous_unit: None }
     }
 
     /// Returns the next field, or `None` if it is empty.
-    pub(super) fn text(&mut self) -> Option<&'r str> {
-        self.last = self.fields.next();
-        self.last.map(|field| &**field).filter(|text| !text.is_empty())
+    pub(super) fn next_text(&mut self) -> Option<&'r str> {
+        self.last_field = self.fields.next();
+        self.last_field.map(|field| &**field).filter(|text| !text.is_empty())
     }
 
     /// The fields that have not been read yet.
@@ -45,22 +45,22 @@ impl<'r> RowParameters<'r> {
         self.unread().is_empty()
     }
 
-    pub(super) fn required(&mut self, name: &str) -> Result<&'r str, String> {
-        self.text().ok_or_else(|| format!("the parameter '{name}' is missing"))
+    pub(super) fn next_required(&mut self, name: &str) -> Result<&'r str, String> {
+        self.next_text().ok_or_else(|| format!("the parameter '{name}' is missing"))
     }
 
-    pub(super) fn number(&mut self, name: &str) -> Result<Option<String>, String> {
+    pub(super) fn next_number(&mut self, name: &str) -> Result<Option<String>, String> {
         let number = |text| to_json_number(text).ok_or_else(|| not_a_number(name, text));
-        self.text().map(number).transpose()
+        self.next_text().map(number).transpose()
     }
 
-    pub(super) fn required_number(&mut self, name: &str) -> Result<String, String> {
-        self.number(name)?.ok_or_else(|| format!("the parameter '{name}' is missing"))
+    pub(super) fn next_required_number(&mut self, name: &str) -> Result<String, String> {
+        self.next_number(name)?.ok_or_else(|| format!("the parameter '{name}' is missing"))
     }
 
     /// Reads a time. Falls back to the arrival time if it is missing or invalid, so that no data is lost.
-    pub(super) fn time(&mut self) -> &'r str {
-        let Some(text) = self.text() else { return self.now };
+    pub(super) fn next_time(&mut self) -> &'r str {
+        let Some(text) = self.next_text() else { return self.now };
         if timestamps::parse_partial(text).is_ok() {
             return text;
         }
@@ -72,7 +72,7 @@ impl<'r> RowParameters<'r> {
     pub(super) fn time_after(&mut self, name: &str) -> Result<&'r str, String> {
         match self.split_number() {
             Some(split) if !split.ends_with_timestamp() => Err(split.error(name)),
-            _ => Ok(self.time()),
+            _ => Ok(self.next_time()),
         }
     }
 
@@ -84,7 +84,7 @@ impl<'r> RowParameters<'r> {
             Some(split) => return Err(format!("{}; a numeric unit needs quotes", split.error(name))),
             None => {}
         }
-        Ok(self.text())
+        Ok(self.next_text())
     }
 
     /// Refuses a row such as `200,f,s,21,1,C`, in which the real unit has moved to the position of the time.
@@ -99,16 +99,16 @@ impl<'r> RowParameters<'r> {
     }
 
     fn split_number(&self) -> Option<SplitNumber<'r>> {
-        SplitNumber::detect(self.last?, self.unread().first()?)
+        SplitNumber::detect(self.last_field?, self.unread().first()?)
     }
 
     /// Consumes the remaining fields, skipping empty ones.
-    pub(super) fn rest(&mut self) -> impl Iterator<Item = &'r str> + use<'r> {
+    pub(super) fn take_rest(&mut self) -> impl Iterator<Item = &'r str> + use<'r> {
         std::mem::take(&mut self.fields).map(|field| &**field).filter(|text| !text.is_empty())
     }
 
     /// Consumes the remaining fields in groups of `N`. The last group is padded with empty strings.
-    pub(super) fn groups<const N: usize>(&mut self) -> Vec<[&'r str; N]> {
+    pub(super) fn take_groups<const N: usize>(&mut self) -> Vec<[&'r str; N]> {
         let fields = std::mem::take(&mut self.fields);
         let group =
             |group: &'r [CsvField<'r>]| std::array::from_fn(|index| group.get(index).map_or("", |field| &**field));
@@ -116,25 +116,25 @@ impl<'r> RowParameters<'r> {
     }
 
     /// Reads the next fields into an object with these field names, omitting empty ones.
-    pub(super) fn texts(&mut self, names: &[&str]) -> JsonBuilder {
-        names.iter().fold(JsonBuilder::default(), |object, name| match self.text() {
+    pub(super) fn next_texts(&mut self, names: &[&str]) -> JsonBuilder {
+        names.iter().fold(JsonBuilder::default(), |object, name| match self.next_text() {
             Some(text) => object.text(name, text),
             None => object,
         })
     }
 
     /// Builds a patch that removes the fragments named by the remaining fields.
-    pub(super) fn removal_patch(&mut self) -> Result<JsonBuilder, String> {
-        let patch = self.rest().fold(JsonBuilder::default(), |object, name| object.value(name, "null"));
+    pub(super) fn take_removal_patch(&mut self) -> Result<JsonBuilder, String> {
+        let patch = self.take_rest().fold(JsonBuilder::default(), |object, name| object.value(name, "null"));
         if patch.is_empty() { Err("the parameter 'fragment' is missing".to_owned()) } else { Ok(patch) }
     }
 
     /// Returns the warnings for a row that is executed nevertheless.
-    pub(super) fn warnings(mut self) -> Vec<String> {
+    pub(super) fn into_warnings(mut self) -> Vec<String> {
         let invalid_time = self
             .invalid_time
             .map(|text| format!("{} is not an ISO 8601 time, so the time of arrival was stored", quoted_excerpt(text)));
-        let unread = self.rest().next().map(|extra| {
+        let unread = self.take_rest().next().map(|extra| {
             format!("the template has no parameter for {}; a text with a comma needs quotes", quoted_excerpt(extra))
         });
         let unit = self.ambiguous_unit.map(|_| {
@@ -144,7 +144,7 @@ impl<'r> RowParameters<'r> {
     }
 
     /// Adds a hint to an error if the time was invalid, because omitting the time shifts all later fields.
-    pub(super) fn explain(&self, error: String) -> String {
+    pub(super) fn add_time_hint(&self, error: String) -> String {
         match self.invalid_time {
             Some(text) => format!("{error}; expected a time or an empty field instead of {}", quoted_excerpt(text)),
             None => error,

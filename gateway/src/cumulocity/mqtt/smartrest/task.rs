@@ -92,13 +92,16 @@ pub(super) enum RowTask {
 impl RowTask {
     pub(super) fn query(
         calls: Vec<ApiCall>,
-        then: impl FnOnce(Vec<Value>) -> Result<Self, String> + Send + 'static,
+        continuation: impl FnOnce(Vec<Value>) -> Result<Self, String> + Send + 'static,
     ) -> Self {
-        Self::Query(calls, Box::new(then))
+        Self::Query(calls, Box::new(continuation))
     }
 
     /// Like [`RowTask::query`], for one request.
-    pub(super) fn query_one(call: ApiCall, then: impl FnOnce(Value) -> Result<Self, String> + Send + 'static) -> Self {
-        Self::query(vec![call], |responses| then(responses.into_iter().next().unwrap_or_default()))
+    pub(super) fn query_one(
+        call: ApiCall,
+        continuation: impl FnOnce(Value) -> Result<Self, String> + Send + 'static,
+    ) -> Self {
+        Self::query(vec![call], |responses| continuation(responses.into_iter().next().unwrap_or_default()))
     }
 }

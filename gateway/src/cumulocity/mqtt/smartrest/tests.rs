@@ -12,7 +12,7 @@ const NOW: &str = "2026-05-01T10:00:00.000Z";
 #[derive(Default)]
 struct MockApi {
     responses: Vec<(&'static str, Result<Value, StatusCode>)>,
-    seen: Mutex<Vec<String>>,
+    recorded_requests: Mutex<Vec<String>>,
 }
 
 impl RowBackend for MockApi {
@@ -20,7 +20,7 @@ impl RowBackend for MockApi {
         self.send(mode, call).await.map(|response| response.to_string())
     }
 
-    fn take_missed(&self) -> Option<RequestFailure> {
+    fn take_missed_failure(&self) -> Option<RequestFailure> {
         None
     }
 
@@ -49,8 +49,12 @@ impl RowBackend for MockApi {
         }
         let response = self.responses.iter().find(|(prefix, _)| text.starts_with(prefix));
         let response = response.map_or(Ok(Value::Null), |(_, response)| response.clone());
-        self.seen.lock().push(text);
-        response.map_err(|status| RequestFailure { status, error: "x/Refused".to_owned(), message: "no".to_owned() })
+        self.recorded_requests.lock().push(text);
+        response.map_err(|status| RequestFailure {
+            status,
+            identifier: "x/Refused".to_owned(),
+            message: "no".to_owned(),
+        })
     }
 }
 
@@ -59,9 +63,9 @@ impl MockApi {
     async fn publish(&self, payload: &str) -> Vec<String> {
         let device = TargetDevice { id: "7".to_owned(), serial: "dev1".to_owned(), is_new: false };
         let replies = RowExecutor::new(self, "PERSISTENT").execute(&device, NOW, &[Some(payload.into())]).await.replies;
-        let mut all: Vec<String> = std::mem::take(&mut *self.seen.lock());
-        all.extend(replies.into_iter().map(|reply| format!("{}: {}", reply.topic, reply.text)));
-        all
+        let mut output: Vec<String> = std::mem::take(&mut *self.recorded_requests.lock());
+        output.extend(replies.into_iter().map(|reply| format!("{}: {}", reply.topic, reply.text)));
+        output
     }
 }
 
@@ -239,7 +243,7 @@ impl RowBackend for SwitchingApi {
         self.send(mode, call).await.map(|response| response.to_string())
     }
 
-    fn take_missed(&self) -> Option<RequestFailure> {
+    fn take_missed_failure(&self) -> Option<RequestFailure> {
         None
     }
 
@@ -248,7 +252,7 @@ impl RowBackend for SwitchingApi {
     fn warn(&self, _: &str, _: &[u8]) {}
 
     async fn send(&self, mode: &str, call: ApiCall) -> Result<Value, RequestFailure> {
-        let has_switched = self.0.seen.lock().iter().any(|call| !call.starts_with("GET"));
+        let has_switched = self.0.recorded_requests.lock().iter().any(|call| !call.starts_with("GET"));
         if has_switched { &self.1 } else { &self.0 }.send(mode, call).await
     }
 
@@ -275,7 +279,7 @@ async fn concurrently_created_child_is_linked() {
     let api = SwitchingApi(before(), MockApi { responses: created, ..MockApi::default() });
     let replies = RowExecutor::new(&api, "PERSISTENT").execute(&device, NOW, &[Some("101,c1".into())]).await.replies;
     assert_eq!(replies, []);
-    assert_eq!(*api.1.seen.lock(), [look_up, link]);
+    assert_eq!(*api.1.recorded_requests.lock(), [look_up, link]);
 
     // A persistent conflict is reported.
     let refused = before().publish("101,c1").await;

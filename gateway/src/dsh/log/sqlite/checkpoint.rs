@@ -55,7 +55,7 @@ impl PendingCheckpoint {
 
     /// Discards the pending latest values of a stream.
     pub(super) fn forget_stream(&mut self, stream: i64) {
-        self.latest.retain(|(other, _), _| *other != stream);
+        self.latest.retain(|(stream_id, _), _| *stream_id != stream);
     }
 
     /// Merges a failed checkpoint back in. Changes tracked since then take precedence.
@@ -67,9 +67,9 @@ impl PendingCheckpoint {
                 entry.insert(value);
             }
         }
-        for (partition, (next, bytes)) in earlier.partitions {
+        for (partition, (next_offset, bytes)) in earlier.partitions {
             let progress = self.partitions.entry(partition).or_default();
-            *progress = (progress.0.max(next), progress.1 + bytes);
+            *progress = (progress.0.max(next_offset), progress.1 + bytes);
         }
     }
 
@@ -94,9 +94,9 @@ impl PendingCheckpoint {
             if std::mem::replace(&mut is_done, true) {
                 return None;
             }
-            commit.extend(self.partitions.iter().map(|(partition, (next, bytes))| Statement {
+            commit.extend(self.partitions.iter().map(|(partition, (next_offset, bytes))| Statement {
                 sql: "UPDATE stream_partition SET saved = ?, bytes = bytes + ? WHERE id = ?",
-                values: vec![Value::Int(next.cast_signed()), Value::Int(*bytes as i64), Value::Int(*partition)],
+                values: vec![Value::Int(next_offset.cast_signed()), Value::Int(*bytes as i64), Value::Int(*partition)],
             }));
             if self.next_seq > 0 {
                 let sql = "UPDATE meta SET v = max(v, ?) WHERE k = 'record_seq'";

@@ -41,9 +41,9 @@ pub(super) async fn run(shared: Arc<SharedLogState>) {
         };
         // Start the next commit before forwarding these records, so that writing and fan-out overlap.
         if finished.is_none() || shared.is_commit_requested() {
-            let next = shared.take_batch();
-            if !next.is_empty() {
-                in_flight = Some(shared.start_commit(next).await);
+            let batch = shared.take_batch();
+            if !batch.is_empty() {
+                in_flight = Some(shared.start_commit(batch).await);
             }
         }
         match finished {
@@ -57,7 +57,7 @@ pub(super) async fn run(shared: Arc<SharedLogState>) {
 fn fail_records(records: Vec<QueuedRecord>, error: &WriteError) {
     for record in records {
         if record.publication.is_some() {
-            record.partition.order().held_back -= 1;
+            record.partition.order().awaiting_commit -= 1;
         }
         // Nobody waits for the outcome of a QoS 0 publication, so only this count shows its loss.
         if record.reply.send(Err(error.clone().into())).is_err() {
@@ -78,10 +78,10 @@ fn insert_statements(records: &[QueuedRecord]) -> impl Iterator<Item = Statement
         let (key, data) = (Value::Blob(envelopes.key.clone()), Value::Blob(envelopes.data.clone()));
         [Value::Int(partition.id(*offset)), Value::Int(*seq), Value::Int(*time_ms), key, data]
     };
-    let (many, rest) = records.as_chunks::<ROWS_PER_INSERT>();
-    let many =
-        many.iter().map(move |many| Statement { sql: &INSERT_MANY, values: many.iter().flat_map(row).collect() });
-    many.chain(rest.iter().map(move |one| Statement { sql: INSERT_ONE, values: row(one).into() }))
+    let (chunks, rest) = records.as_chunks::<ROWS_PER_INSERT>();
+    let chunks =
+        chunks.iter().map(move |chunk| Statement { sql: &INSERT_MANY, values: chunk.iter().flat_map(row).collect() });
+    chunks.chain(rest.iter().map(move |record| Statement { sql: INSERT_ONE, values: row(record).into() }))
 }
 
 impl SharedLogState {
@@ -107,12 +107,12 @@ impl SharedLogState {
     fn take_batch(&self) -> Vec<QueuedRecord> {
         let mut queue = self.queue();
         let mut bytes = 0;
-        let fits = queue.records.iter().take(MAX_COMMIT_RECORDS).take_while(|record| {
+        let fitting = queue.records.iter().take(MAX_COMMIT_RECORDS).take_while(|record| {
             let fits = bytes < MAX_COMMIT_BYTES;
             bytes += record.envelopes.bytes();
             fits
         });
-        let mut count = fits.count();
+        let mut count = fitting.count();
         count += queue.records[count..].iter().take_while(|record| record.joins_previous).count();
         // If records remain, keep the request set, since it may have been for one of them.
         self.commit_signal.is_requested.store(count < queue.records.len(), Ordering::Release);
@@ -127,12 +127,12 @@ impl SharedLogState {
                 new_partitions.push(partition.row);
                 let origin = Value::Text(partition.origin.to_string());
                 let number = Value::Int(partition.number.into());
-                let next = Value::Int(self.first_offset.cast_signed());
+                let first_offset = Value::Int(self.first_offset.cast_signed());
                 statements.push(Statement {
                     // The row already exists if the previous commit created it and `is_stored` is not yet set.
                     sql: "INSERT OR IGNORE INTO stream_partition(id, stream, origin, number, next, saved, bytes)
                           VALUES (?, ?, ?, ?, ?, 0, 0)",
-                    values: vec![Value::Int(partition.row), Value::Int(log.row), origin, number, next],
+                    values: vec![Value::Int(partition.row), Value::Int(log.row), origin, number, first_offset],
                 });
             }
         }
@@ -146,20 +146,20 @@ impl SharedLogState {
     fn finish_commit(&self, records: Vec<QueuedRecord>) {
         fault_points::point("records-written");
         counters().records_stored.increment(records.len() as u64);
-        let mut unsaved = self.unsaved();
+        let mut pending_checkpoint = self.pending_checkpoint();
         for record in &records {
             let QueuedRecord { log, partition, offset, seq, envelopes, publication, .. } = record;
             partition.is_stored.store(true, Ordering::Relaxed);
             partition.newest.store(*seq, Ordering::Relaxed);
             let id = partition.id(*offset);
-            unsaved.track_record(id, *seq, envelopes.bytes());
+            pending_checkpoint.track_record(id, *seq, envelopes.bytes());
             if let Some(publication) = publication.as_deref().filter(|_| log.keeps_latest) {
-                unsaved.track_latest(log.row, id, envelopes.bytes(), publication);
+                pending_checkpoint.track_latest(log.row, id, envelopes.bytes(), publication);
             }
         }
-        drop(unsaved);
+        drop(pending_checkpoint);
         self.has_new_records.store(true, Ordering::Release);
-        for same_log in records.chunk_by(|one, next| Arc::ptr_eq(&one.log, &next.log)) {
+        for same_log in records.chunk_by(|a, b| Arc::ptr_eq(&a.log, &b.log)) {
             let last = &same_log[same_log.len() - 1];
             last.log.newest.send_replace(LogMark(last.seq.cast_unsigned()));
         }
@@ -167,7 +167,7 @@ impl SharedLogState {
             if let Some(publication) = record.publication {
                 let mut order = record.partition.order();
                 record.log.sink.forward(*publication);
-                order.held_back -= 1;
+                order.awaiting_commit -= 1;
             }
             let _ = record.reply.send(Ok(record.partition.location(record.offset)));
         }

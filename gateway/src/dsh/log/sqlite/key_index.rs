@@ -36,14 +36,14 @@ const SIGNATURE_BYTES: usize = size_of::<u64>();
 const INDEX_INTERVAL: Duration = Duration::from_secs(2);
 
 struct SignatureBlock {
-    last: i64,
+    last_id: i64,
     /// Little-endian.
     signatures: Vec<u8>,
 }
 
 impl SignatureBlock {
-    fn first(&self) -> i64 {
-        self.last + 1 - (self.signatures.len() / SIGNATURE_BYTES) as i64
+    fn first_id(&self) -> i64 {
+        self.last_id + 1 - (self.signatures.len() / SIGNATURE_BYTES) as i64
     }
 }
 
@@ -72,7 +72,7 @@ impl SharedLogState {
 
     /// Returns the number of blocks added.
     async fn index_batch(&self) -> Result<usize, BackgroundJobError> {
-        let _deleting = self.delete_lock.lock().await;
+        let _delete_guard = self.delete_lock.lock().await;
         // The first and the last unindexed record of each partition that has enough of them for a block.
         let unindexed = sqlx::query_as(
             "SELECT first, last FROM (
@@ -86,14 +86,14 @@ impl SharedLogState {
         );
         let unindexed: Vec<(i64, i64)> = unindexed.bind(OFFSET_BITS).bind(IDS_PER_BLOCK).fetch_all(&self.store).await?;
         let mut statements = Vec::new();
-        for (mut next, last) in unindexed {
-            let end = record_id((last >> OFFSET_BITS) + 1, 0);
-            while statements.len() < BLOCKS_PER_BATCH && last - next + 1 >= IDS_PER_BLOCK {
-                let Some(block) = self.compute_block(next..end).await? else { break };
-                next = block.last + 1;
+        for (mut next_id, last_id) in unindexed {
+            let end = record_id((last_id >> OFFSET_BITS) + 1, 0);
+            while statements.len() < BLOCKS_PER_BATCH && last_id - next_id + 1 >= IDS_PER_BLOCK {
+                let Some(block) = self.compute_block(next_id..end).await? else { break };
+                next_id = block.last_id + 1;
                 statements.push(Statement {
                     sql: "INSERT INTO stream_key_index(id, signatures) VALUES (?, ?)",
-                    values: vec![Value::Int(block.last), Value::Blob(block.signatures.into())],
+                    values: vec![Value::Int(block.last_id), Value::Blob(block.signatures.into())],
                 });
             }
         }
@@ -116,13 +116,13 @@ impl SharedLogState {
             sqlx::query_as("SELECT id, signatures FROM stream_key_index WHERE id >= ? AND id < ? ORDER BY id LIMIT ?");
         let stored = stored.bind(ids.start).bind(ids.end).bind(BLOCKS_PER_BATCH as i64).fetch_all(&self.store).await?;
         let mut blocks: Vec<_> =
-            stored.into_iter().map(|(last, signatures)| SignatureBlock { last, signatures }).collect();
+            stored.into_iter().map(|(last_id, signatures)| SignatureBlock { last_id, signatures }).collect();
         if blocks.is_empty() {
             blocks.extend(self.compute_block(ids.clone()).await?);
         }
         let mut candidates = Vec::new();
         for block in &blocks {
-            for (id, signature) in (block.first()..).zip(block.signatures.as_chunks().0) {
+            for (id, signature) in (block.first_id()..).zip(block.signatures.as_chunks().0) {
                 if pattern.may_match(u64::from_le_bytes(*signature)) && id >= ids.start {
                     candidates.push(id);
                     if candidates.len() == max {
@@ -131,7 +131,7 @@ impl SharedLogState {
                 }
             }
         }
-        Ok(blocks.last().map(|block| (candidates, block.last)))
+        Ok(blocks.last().map(|block| (candidates, block.last_id)))
     }
 
     /// Computes the block that begins with the first record in a range of ids; `None` if there is no record.
@@ -155,7 +155,7 @@ impl SharedLogState {
         let mut signatures = vec![NO_KEY; IDS_PER_BLOCK as usize];
         let mut count = 0;
         for (position, length) in parse_numbers(positions).into_iter().zip(parse_numbers(lengths)) {
-            let found = if length > MAX_INLINE_KEY_BYTES {
+            let key_signature = if length > MAX_INLINE_KEY_BYTES {
                 let key =
                     sqlx::query_scalar("SELECT key FROM stream_record WHERE id = ?").bind(first + position as i64);
                 key.fetch_optional(&self.store).await?.map(|key: Vec<u8>| envelope_signature(&key))
@@ -164,12 +164,12 @@ impl SharedLogState {
             };
             // Only a damaged table returns an id outside of the range.
             if let Some(signature) = signatures.get_mut(position) {
-                *signature = found.unwrap_or(NO_KEY);
+                *signature = key_signature.unwrap_or(NO_KEY);
                 count = count.max(position + 1);
             }
         }
         let signatures = signatures[..count].iter().flat_map(|signature| signature.to_le_bytes()).collect();
-        Ok((count > 0).then(|| SignatureBlock { last: first + count as i64 - 1, signatures }))
+        Ok((count > 0).then(|| SignatureBlock { last_id: first + count as i64 - 1, signatures }))
     }
 }
 

@@ -40,54 +40,63 @@ pub(super) async fn run(shared: Arc<SharedLogState>, stop: CancellationToken) {
 /// A partition's usage and its stream's retention limits.
 struct PartitionRetention {
     stream: i64,
-    partition: i64,
-    saved: i64,
+    id: i64,
+    checkpointed_offset: i64,
     bytes: i64,
     /// `seq` and time of the first record.
     oldest: Option<(i64, i64)>,
-    seconds: i64,
+    retention_seconds: i64,
     max_bytes: i64,
 }
 
 impl SharedLogState {
     pub(super) async fn run_maintenance(self: &Arc<Self>) -> Result<(), BackgroundJobError> {
-        let deleted: Vec<i64> =
+        let deleted_streams: Vec<i64> =
             sqlx::query_scalar("SELECT id FROM stream WHERE name IS NULL").fetch_all(&self.store).await?;
-        for stream in deleted {
+        for stream in deleted_streams {
             self.delete_stream(stream).await?;
         }
-        let is_expired = |kept: &PartitionRetention, slack: i64| {
-            kept.oldest.is_some_and(|(_, time)| time < self.clock.expiry_cutoff_ms(kept.seconds * 1000) - slack)
+        let is_expired = |partition: &PartitionRetention, slack_ms: i64| {
+            partition.oldest.is_some_and(|(_, time)| {
+                time < self.clock.expiry_cutoff_ms(partition.retention_seconds * 1000) - slack_ms
+            })
         };
-        let kept = self.load_retention().await?;
+        let partitions = self.load_retention().await?;
         let is_full = |stream: i64| {
-            let in_stream = kept.iter().filter(|kept| kept.stream == stream);
-            let (bytes, max) = in_stream.fold((0, 0), |(bytes, _), kept| (bytes + kept.bytes, kept.max_bytes));
+            let in_stream = partitions.iter().filter(|partition| partition.stream == stream);
+            let (bytes, max) =
+                in_stream.fold((0, 0), |(bytes, _), partition| (bytes + partition.bytes, partition.max_bytes));
             bytes > max
         };
-        let due: Vec<_> = kept
+        let due: Vec<_> = partitions
             .iter()
-            .filter(|kept| is_expired(kept, kept.seconds * 1000 / SLACK_DIVISOR) || is_full(kept.stream))
+            .filter(|partition| {
+                is_expired(partition, partition.retention_seconds * 1000 / SLACK_DIVISOR) || is_full(partition.stream)
+            })
             .collect();
         // If the checkpoint fails because the store is full, records covered by earlier checkpoints can still be
         // deleted.
-        let saved =
-            if !due.is_empty() || self.unsaved().bytes >= CHECKPOINT_BYTES { self.checkpoint().await } else { Ok(()) };
-        let mut full: Vec<_> = due.iter().map(|kept| kept.stream).filter(|stream| is_full(*stream)).collect();
-        full.dedup();
-        for kept in due.iter().filter(|kept| is_expired(kept, 0)) {
+        let checkpoint_result = if !due.is_empty() || self.pending_checkpoint().bytes >= CHECKPOINT_BYTES {
+            self.checkpoint().await
+        } else {
+            Ok(())
+        };
+        let mut full_streams: Vec<_> =
+            due.iter().map(|partition| partition.stream).filter(|stream| is_full(*stream)).collect();
+        full_streams.dedup();
+        for partition in due.iter().filter(|partition| is_expired(partition, 0)) {
             while self
-                .delete_oldest(kept.partition, self.retention_cutoff_ms(kept.stream).await?, MAX_DELETE_BYTES)
+                .delete_oldest(partition.id, self.retention_cutoff_ms(partition.stream).await?, MAX_DELETE_BYTES)
                 .await?
                 > 0
             {
                 tokio::time::sleep(DELETE_INTERVAL).await;
             }
         }
-        for stream in full {
+        for stream in full_streams {
             self.enforce_size_limit(stream).await?;
         }
-        saved
+        checkpoint_result
     }
 
     /// Saves latest values and partition offsets, after which the covered records may be deleted.
@@ -98,26 +107,26 @@ impl SharedLogState {
     }
 
     async fn write_checkpoint(self: Arc<Self>) -> Result<(), BackgroundJobError> {
-        let _saving = self.checkpoint_lock.lock().await;
-        let unsaved = std::mem::take(&mut *self.unsaved());
-        let mut outcome = Ok(());
-        for statements in unsaved.statements() {
-            outcome = self.writer.commit_bookkeeping(statements).await;
-            if outcome.is_err() {
+        let _checkpoint_guard = self.checkpoint_lock.lock().await;
+        let pending_checkpoint = std::mem::take(&mut *self.pending_checkpoint());
+        let mut result = Ok(());
+        for statements in pending_checkpoint.statements() {
+            result = self.writer.commit_bookkeeping(statements).await;
+            if result.is_err() {
                 break;
             }
         }
-        if outcome.is_err() {
-            self.unsaved().restore(unsaved);
+        if result.is_err() {
+            self.pending_checkpoint().restore(pending_checkpoint);
         }
-        Ok(outcome?)
+        Ok(result?)
     }
 
     /// Returns the time before which records are expired. Read for each commit, since retention may be raised during a
     /// deletion.
     async fn retention_cutoff_ms(&self, stream: i64) -> sqlx::Result<i64> {
-        let seconds = sqlx::query_scalar("SELECT body ->> '$.retention.seconds' FROM stream WHERE id = ?");
-        let seconds: i64 = seconds.bind(stream).fetch_one(&self.store).await?;
+        let query = sqlx::query_scalar("SELECT body ->> '$.retention.seconds' FROM stream WHERE id = ?");
+        let seconds: i64 = query.bind(stream).fetch_one(&self.store).await?;
         Ok(self.clock.expiry_cutoff_ms(seconds * 1000))
     }
 
@@ -132,17 +141,17 @@ impl SharedLogState {
              WHERE stream.name IS NOT NULL ORDER BY stream.id",
         );
         let rows = rows.bind(OFFSET_BITS).fetch_all(&self.store).await?;
-        let unsaved = self.unsaved();
+        let pending_checkpoint = self.pending_checkpoint();
         let parse_row = |row: &sqlx::sqlite::SqliteRow| {
-            let partition = row.try_get(1)?;
+            let id = row.try_get(1)?;
             let (seq, time): (Option<i64>, Option<i64>) = (row.try_get(4)?, row.try_get(5)?);
             Ok(PartitionRetention {
                 stream: row.try_get(0)?,
-                partition,
-                saved: row.try_get(2)?,
-                bytes: row.try_get::<i64, _>(3)? + unsaved.partition_bytes(partition) as i64,
+                id,
+                checkpointed_offset: row.try_get(2)?,
+                bytes: row.try_get::<i64, _>(3)? + pending_checkpoint.partition_bytes(id) as i64,
                 oldest: seq.zip(time),
-                seconds: row.try_get(6)?,
+                retention_seconds: row.try_get(6)?,
                 max_bytes: row.try_get(7)?,
             })
         };
@@ -152,18 +161,20 @@ impl SharedLogState {
     /// Deletes a stream's oldest records until it fits its size limit. Each step deletes from the partition with the
     /// oldest record.
     async fn enforce_size_limit(&self, stream: i64) -> Result<(), BackgroundJobError> {
-        let mut slice = None;
+        let mut step_bytes = None;
         loop {
-            let mut kept = self.load_retention().await?;
-            kept.retain(|kept| kept.stream == stream);
-            let bytes: i64 = kept.iter().map(|kept| kept.bytes).sum();
-            let checkpointed = kept.iter().filter(|kept| kept.saved > 0);
-            let Some(oldest) = checkpointed.min_by_key(|kept| kept.oldest.map_or(i64::MAX, |(seq, _)| seq)) else {
+            let mut partitions = self.load_retention().await?;
+            partitions.retain(|partition| partition.stream == stream);
+            let bytes: i64 = partitions.iter().map(|partition| partition.bytes).sum();
+            let checkpointed = partitions.iter().filter(|partition| partition.checkpointed_offset > 0);
+            let Some(oldest) = checkpointed.min_by_key(|partition| partition.oldest.map_or(i64::MAX, |(seq, _)| seq))
+            else {
                 return Ok(());
             };
             let excess = bytes - oldest.max_bytes + oldest.max_bytes / SLACK_DIVISOR;
-            let slice = *slice.get_or_insert((excess / (4 * kept.len() as i64)).clamp(1, MAX_DELETE_BYTES));
-            if excess <= 0 || self.delete_oldest(oldest.partition, i64::MAX, slice).await? == 0 {
+            let step_bytes =
+                *step_bytes.get_or_insert((excess / (4 * partitions.len() as i64)).clamp(1, MAX_DELETE_BYTES));
+            if excess <= 0 || self.delete_oldest(oldest.id, i64::MAX, step_bytes).await? == 0 {
                 return Ok(());
             }
             tokio::time::sleep(DELETE_INTERVAL).await;
@@ -173,7 +184,7 @@ impl SharedLogState {
     /// Deletes up to about `max_bytes` of a partition's records from before `before_ms`, oldest first. Returns how many
     /// were deleted.
     async fn delete_oldest(&self, partition: i64, before_ms: i64, max_bytes: i64) -> Result<usize, BackgroundJobError> {
-        let _deleting = self.delete_lock.lock().await;
+        let _delete_guard = self.delete_lock.lock().await;
         // Never delete records that are not covered by a checkpoint.
         let rows: Vec<(i64, i64, i64)> = sqlx::query_as(
             "SELECT id, time, length(key) + length(data) FROM stream_record
@@ -185,14 +196,14 @@ impl SharedLogState {
         .fetch_all(&self.store)
         .await?;
         // The clock may have gone back, so treat every record before an expired one as expired.
-        let old = rows.iter().rposition(|(_, time, _)| *time < before_ms).map_or(0, |last| last + 1);
+        let expired_count = rows.iter().rposition(|(_, time, _)| *time < before_ms).map_or(0, |last| last + 1);
         let mut bytes = 0;
-        let count = rows[..old].iter().take_while(|(_, _, more)| {
+        let within_budget = rows[..expired_count].iter().take_while(|(_, _, size)| {
             let fits = bytes < max_bytes;
-            bytes += if fits { *more } else { 0 };
+            bytes += if fits { *size } else { 0 };
             fits
         });
-        let count = count.count();
+        let count = within_budget.count();
         let (Some((first, ..)), Some((last, ..))) =
             (rows.first(), count.checked_sub(1).and_then(|last| rows.get(last)))
         else {
@@ -215,11 +226,11 @@ impl SharedLogState {
     /// Deletes the remaining rows of a deleted stream, ending with its `stream` row.
     async fn delete_stream(&self, stream: i64) -> Result<(), BackgroundJobError> {
         {
-            let _saving = self.checkpoint_lock.lock().await;
-            self.unsaved().forget_stream(stream);
+            let _checkpoint_guard = self.checkpoint_lock.lock().await;
+            self.pending_checkpoint().forget_stream(stream);
         }
-        let saved = "UPDATE stream_partition SET saved = 1 << 40 WHERE stream = ?";
-        self.writer.commit_bookkeeping(vec![Statement { sql: saved, values: vec![Value::Int(stream)] }]).await?;
+        let sql = "UPDATE stream_partition SET saved = 1 << 40 WHERE stream = ?";
+        self.writer.commit_bookkeeping(vec![Statement { sql, values: vec![Value::Int(stream)] }]).await?;
         let partitions: Vec<i64> = sqlx::query_scalar("SELECT id FROM stream_partition WHERE stream = ?")
             .bind(stream)
             .fetch_all(&self.store)
@@ -237,8 +248,9 @@ impl SharedLogState {
             let stream_param = || vec![Value::Int(stream)];
             if latest.is_none() {
                 let statement = |sql| Statement { sql, values: stream_param() };
-                let rest = ["DELETE FROM stream_partition WHERE stream = ?", "DELETE FROM stream WHERE id = ?"];
-                return Ok(self.writer.delete_rows(rest.map(statement).into()).await?);
+                let final_deletes =
+                    ["DELETE FROM stream_partition WHERE stream = ?", "DELETE FROM stream WHERE id = ?"];
+                return Ok(self.writer.delete_rows(final_deletes.map(statement).into()).await?);
             }
             let delete_latest =
                 "DELETE FROM stream_latest WHERE rowid IN (SELECT rowid FROM stream_latest WHERE stream = ? LIMIT 100)";
@@ -248,7 +260,7 @@ impl SharedLogState {
     }
 
     /// Returns the topics whose latest values are in one of `partitions`.
-    pub(super) async fn latest_keys_in(
+    pub(super) async fn topics_with_latest_value_in(
         self: &Arc<Self>,
         stream: i64,
         partitions: &[i64],

@@ -85,8 +85,8 @@ struct SharedLogState {
     /// Also woken when the queue becomes non-empty.
     commit_signal: Arc<CommitSignal>,
     queue_capacity: Arc<Semaphore>,
-    unsaved: Mutex<PendingCheckpoint>,
-    next_partition: AtomicI64,
+    pending_checkpoint: Mutex<PendingCheckpoint>,
+    next_partition_row: AtomicI64,
     /// The first offset of new partitions. It is above 0 after a data loss, which may have destroyed a whole partition.
     first_offset: u64,
     /// Held during a checkpoint.
@@ -151,7 +151,7 @@ struct PartitionOrder {
     next_offset: u64,
     /// The number of publications that are waiting for their commit. While it is above 0, no record may be forwarded
     /// early.
-    held_back: usize,
+    awaiting_commit: usize,
 }
 
 /// A handle to the log of one stream.
@@ -199,7 +199,8 @@ impl RecordLog for SqliteLog {
     }
 
     fn latest_keys_from<'a>(&'a self, origin: &'a str) -> BoxFuture<'a, Result<Vec<Arc<str>>, BackgroundJobError>> {
-        async move { self.0.shared.latest_keys_in(self.0.row, &self.0.partition_rows(origin)).await }.boxed()
+        async move { self.0.shared.topics_with_latest_value_in(self.0.row, &self.0.partition_rows(origin)).await }
+            .boxed()
     }
 
     fn purge<'a>(&'a self, origin: &'a str) -> BoxFuture<'a, Result<(), BackgroundJobError>> {
@@ -307,7 +308,7 @@ impl StreamLog {
             let publication =
                 decoded.ok().map(|decoded| self.publication(decoded, partition.location(offset), time_ms));
             order.next_offset += 1;
-            order.held_back += usize::from(publication.is_some());
+            order.awaiting_commit += usize::from(publication.is_some());
             queue.next_seq += 1;
             let (reply, receipt) = AppendReceipt::new();
             receipts.push(receipt);
@@ -349,11 +350,11 @@ impl StreamLog {
         let time_ms = shared.clock.now_ms();
         let mut publication =
             decoded.ok().map(|decoded| self.publication(decoded, partition.location(offset), time_ms));
-        let early = publication.take_if(|publication| order.held_back == 0 && can_forward_early(publication));
+        let early = publication.take_if(|publication| order.awaiting_commit == 0 && can_forward_early(publication));
         let is_forwarded = early.is_some();
         match early {
             Some(early) => self.sink.forward(early),
-            None => order.held_back += usize::from(publication.is_some()),
+            None => order.awaiting_commit += usize::from(publication.is_some()),
         }
         let mut queue = shared.queue();
         let seq = queue.next_seq;
@@ -397,7 +398,7 @@ impl StreamLog {
         }
         let mut partitions = self.partitions.write();
         let partition = partitions.entry(key).or_insert_with(|| {
-            let row = self.shared.next_partition.fetch_add(1, Ordering::Relaxed);
+            let row = self.shared.next_partition_row.fetch_add(1, Ordering::Relaxed);
             Arc::new(Partition::new(row, origin.clone(), number, self.shared.first_offset, false))
         });
         partition.clone()
@@ -436,7 +437,7 @@ fn changes_latest(publication: &StreamPublication) -> bool {
 
 impl Partition {
     fn new(row: i64, origin: Arc<str>, number: u32, next_offset: u64, is_stored: bool) -> Self {
-        let order = Mutex::new(PartitionOrder { next_offset, held_back: 0 });
+        let order = Mutex::new(PartitionOrder { next_offset, awaiting_commit: 0 });
         Self { row, origin, number, is_stored: is_stored.into(), newest: 0.into(), order }
     }
 
@@ -481,7 +482,7 @@ impl SharedLogState {
         self.queue.lock()
     }
 
-    fn unsaved(&self) -> MutexGuard<'_, PendingCheckpoint> {
-        self.unsaved.lock()
+    fn pending_checkpoint(&self) -> MutexGuard<'_, PendingCheckpoint> {
+        self.pending_checkpoint.lock()
     }
 }

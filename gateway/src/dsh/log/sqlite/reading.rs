@@ -20,7 +20,7 @@ const MAX_READ_BYTES: usize = 4 << 20;
 struct PartitionStep {
     records: Vec<LogRecord>,
     /// The offset at which the next step begins.
-    next: u64,
+    next_offset: u64,
     /// The partition has no further match up to this mark. `None` at the end of the partition.
     searched_to: Option<LogMark>,
 }
@@ -42,11 +42,11 @@ impl StreamLog {
         let Some(partition) = self.partition_at(location) else {
             return Ok(SearchResult { records: Vec::new(), next: query.from.clone(), has_more: false });
         };
-        let PartitionStep { records, next, searched_to } =
+        let PartitionStep { records, next_offset, searched_to } =
             self.read_step(&partition, location.offset, pattern, max).await?;
         Ok(SearchResult {
             records,
-            next: ReadPosition::Offset(partition.location(next)),
+            next: ReadPosition::Offset(partition.location(next_offset)),
             has_more: searched_to.is_some(),
         })
     }
@@ -78,7 +78,7 @@ impl StreamLog {
             .min_by_key(|(searched_to, ..)| *searched_to)
         {
             let mut step = self.read_step(partition, *offset, pattern, max).await?;
-            (*searched_to, *offset) = (step.searched_to.unwrap_or(end), step.next);
+            (*searched_to, *offset) = (step.searched_to.unwrap_or(end), step.next_offset);
             step.records.retain(|record| record.mark <= end);
             records.append(&mut step.records);
             end = truncate_to_limits(&mut records, max).unwrap_or(end);
@@ -100,7 +100,7 @@ impl StreamLog {
         pattern: Option<KeyPattern>,
         max: usize,
     ) -> Result<PartitionStep, StoreError> {
-        let (query, searched) = match pattern {
+        let (query, searched_end) = match pattern {
             None => {
                 let sql =
                     "SELECT id, seq, time, key, data FROM stream_record WHERE id >= ? AND id < ? ORDER BY id LIMIT ?";
@@ -110,7 +110,7 @@ impl StreamLog {
             Some(pattern) => {
                 let range = partition.id(from)..partition.end_id();
                 let Some((ids, last)) = self.shared.find_candidates(range, pattern, max).await? else {
-                    return Ok(PartitionStep { records: Vec::new(), next: from, searched_to: None });
+                    return Ok(PartitionStep { records: Vec::new(), next_offset: from, searched_to: None });
                 };
                 let sql = "SELECT id, seq, time, key, data FROM stream_record
                            WHERE id IN (SELECT value FROM json_each(?)) ORDER BY id";
@@ -128,7 +128,7 @@ impl StreamLog {
         }
         drop(rows);
         let after_records = records.last().map_or(from, |last| last.location.offset + 1);
-        let (next, searched_to) = match searched {
+        let (next_offset, searched_to) = match searched_end {
             _ if bytes >= MAX_READ_BYTES || records.len() == max => {
                 (after_records, records.last().map(|last| last.mark))
             }
@@ -138,7 +138,7 @@ impl StreamLog {
             ),
             None => (after_records, None),
         };
-        Ok(PartitionStep { records, next, searched_to })
+        Ok(PartitionStep { records, next_offset, searched_to })
     }
 
     /// Finds the offset of the first record after `mark`. Searches from the end, since most readers are tailing the
@@ -153,7 +153,7 @@ impl StreamLog {
             // Exponential search backwards from the end, then binary search.
             let middle = if step > 0 { high.saturating_sub(step) } else { low + (high - low) / 2 }.max(low);
             match self.first_at_or_after(partition, middle).await? {
-                Some((offset, found)) if found <= mark => (low, step) = (offset + 1, 0),
+                Some((offset, found_mark)) if found_mark <= mark => (low, step) = (offset + 1, 0),
                 _ => (high, step) = (middle, step * 2),
             }
         }

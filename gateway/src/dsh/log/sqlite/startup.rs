@@ -48,8 +48,8 @@ impl SqliteLogs {
             queue: Mutex::new(CommitQueue { next_seq, records: Vec::new() }),
             commit_signal: Arc::default(),
             queue_capacity: Arc::new(Semaphore::new(QUEUE_CAPACITY_KIB)),
-            unsaved: Mutex::default(),
-            next_partition: next_partition.into(),
+            pending_checkpoint: Mutex::default(),
+            next_partition_row: next_partition.into(),
             first_offset: first_offset.unwrap_or(0).cast_unsigned(),
             checkpoint_lock: tokio::sync::Mutex::default(),
             delete_lock: tokio::sync::Mutex::default(),
@@ -76,7 +76,7 @@ impl SqliteLogs {
         if keeps_latest {
             self.0.load_latest(row, &partitions, &*sink).await?;
         }
-        let newest = self.0.replay_unsaved(row, keeps_latest, &partitions, &*sink).await?;
+        let newest = self.0.replay_since_checkpoint(row, keeps_latest, &partitions, &*sink).await?;
         let partitions = partitions.into_values();
         let log = StreamLog {
             shared: self.0.clone(),
@@ -111,13 +111,13 @@ impl SharedLogState {
              FROM stream_partition AS partition WHERE stream = ?2",
         );
         let rows = rows.bind(OFFSET_BITS).bind(stream).fetch_all(&self.store).await?;
-        let partition = |row: &SqliteRow| {
+        let parse_row = |row: &SqliteRow| {
             let (id, origin, next) = (row.try_get(0)?, row.try_get::<&str, _>(1)?, row.try_get::<i64, _>(3)?);
             let partition = Partition::new(id, origin.into(), row.try_get(2)?, next.cast_unsigned(), true);
             partition.newest.store(row.try_get::<Option<i64>, _>(4)?.unwrap_or_default(), Ordering::Relaxed);
             Ok((id, Arc::new(partition)))
         };
-        rows.iter().map(partition).collect()
+        rows.iter().map(parse_row).collect()
     }
 
     async fn load_latest(
@@ -139,7 +139,7 @@ impl SharedLogState {
     }
 
     /// Replays the records written since the last checkpoint. Returns the mark of the newest record.
-    async fn replay_unsaved(
+    async fn replay_since_checkpoint(
         &self,
         stream: i64,
         keeps_latest: bool,
@@ -158,23 +158,23 @@ impl SharedLogState {
         .bind(stream)
         .fetch(&self.store);
         while let Some(row) = rows.try_next().await? {
-            let Some(found) = record_from_row(&row, partitions)? else { continue };
+            let Some(record) = record_from_row(&row, partitions)? else { continue };
             let id: i64 = row.try_get(0)?;
-            let seq = found.mark.0.cast_signed();
+            let seq = record.mark.0.cast_signed();
             if let Some(partition) = partitions.get(&(id >> OFFSET_BITS)) {
                 let mut order = partition.order();
-                order.next_offset = order.next_offset.max(found.location.offset + 1);
+                order.next_offset = order.next_offset.max(record.location.offset + 1);
             }
-            newest = newest.max(found.mark);
-            self.unsaved().track_record(id, seq, found.bytes());
-            if keeps_latest && let Some(publication) = found.publication().ok().filter(changes_latest) {
-                changes.push((found.mark, id, found.bytes(), publication));
+            newest = newest.max(record.mark);
+            self.pending_checkpoint().track_record(id, seq, record.bytes());
+            if keeps_latest && let Some(publication) = record.publication().ok().filter(changes_latest) {
+                changes.push((record.mark, id, record.bytes(), publication));
             }
         }
         drop(rows);
         changes.sort_unstable_by_key(|(mark, ..)| *mark);
         for (_, id, bytes, publication) in changes {
-            self.unsaved().track_latest(stream, id, bytes, &publication);
+            self.pending_checkpoint().track_latest(stream, id, bytes, &publication);
             sink.forward(publication);
         }
         let mut queue = self.queue();

@@ -44,7 +44,7 @@ impl RecordingSink {
 struct TestLog {
     logs: SqliteLogs,
     log: SqliteLog,
-    client: Arc<RecordingSink>,
+    sink: Arc<RecordingSink>,
     latest: Vec<StreamPublication>,
     writer_task: tokio::task::JoinHandle<Result<(), StoreError>>,
     clock: Clock,
@@ -58,7 +58,7 @@ impl TestLog {
     async fn start_with(dir: &Path, retention: &'static str, config: &config::StoreConfig) -> Self {
         let Store { mut writer, readers, .. } = Store::open(dir, config).await.unwrap();
         let clock = Clock::manual(10 * HOUR_MS);
-        let limits = BacklogLimits { quota_bytes: 1, ttl_seconds: 1, tail_bytes: 0, volatile_bytes: 0 };
+        let limits = BacklogLimits { quota_bytes: 1, ttl_seconds: 1, cache_bytes: 0, non_persistent_quota_bytes: 0 };
         let ledger = Ledger::load(&mut writer, readers.clone(), limits, clock.clone()).await.unwrap();
         let limits =
             ConsumerLimits { max_topics: 1, max_consumers: 1, group: GroupLimits { window: 1, max_members: 1 } };
@@ -69,12 +69,13 @@ impl TestLog {
         // The tests run maintenance explicitly.
         stop.cancel();
         let logs = SqliteLogs::open(readers, writer, clock.clone(), 1 << 20, stop).await.unwrap();
-        let client = Arc::<RecordingSink>::default();
-        let log = logs.open_stream(1, true, client.clone()).await.unwrap();
-        let loaded = std::mem::take(&mut *client.0.lock());
-        let latest: BTreeMap<_, _> = loaded.into_iter().map(|one| (one.key.clone(), one)).collect();
-        let latest = latest.into_values().filter(|one| one.payload.is_some()).collect();
-        Self { logs, log, client, latest, writer_task, clock }
+        let sink = Arc::<RecordingSink>::default();
+        let log = logs.open_stream(1, true, sink.clone()).await.unwrap();
+        let loaded = std::mem::take(&mut *sink.0.lock());
+        let latest: BTreeMap<_, _> =
+            loaded.into_iter().map(|publication| (publication.key.clone(), publication)).collect();
+        let latest = latest.into_values().filter(|publication| publication.payload.is_some()).collect();
+        Self { logs, log, sink, latest, writer_task, clock }
     }
 
     async fn stop(self) {
@@ -96,9 +97,9 @@ impl TestLog {
     }
 
     /// Returns the key and payload of every record, in arrival order.
-    async fn all(&self) -> Vec<(String, Option<Bytes>)> {
+    async fn keys_and_payloads(&self) -> Vec<(String, Option<Bytes>)> {
         let records = self.read_all(LogMark(0), 10_000).await;
-        assert!(records.is_sorted_by(|one, next| one.mark < next.mark));
+        assert!(records.is_sorted_by(|a, b| a.mark < b.mark));
         records.iter().map(|record| key_and_payload(&record.publication().unwrap())).collect()
     }
 }
@@ -122,212 +123,219 @@ const UNLIMITED_RETENTION: &str = r#"{"retention":{"seconds":1000000000,"bytes":
 async fn cancelled_checkpoint_loses_no_latest_value() {
     const MORE_THAN_A_COMMIT: usize = 600;
     let dir = TempDir::new().unwrap();
-    let run = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
+    let fixture = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
     for number in 0..MORE_THAN_A_COMMIT {
-        drop(run.append("dsh", 0, record(&number.to_string(), Some(b"x"), true, 1)).await);
+        drop(fixture.append("dsh", 0, record(&number.to_string(), Some(b"x"), true, 1)).await);
     }
-    run.logs.flush().await;
-    drop(run.logs.0.checkpoint().now_or_never());
-    run.append("dsh", 0, record("later", Some(b"x"), true, 1)).await.await.unwrap();
-    run.logs.0.checkpoint().await.unwrap();
-    run.stop().await;
-    let run = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
-    assert_eq!(run.latest.len(), MORE_THAN_A_COMMIT + 1);
-    run.stop().await;
+    fixture.logs.flush().await;
+    drop(fixture.logs.0.checkpoint().now_or_never());
+    fixture.append("dsh", 0, record("later", Some(b"x"), true, 1)).await.await.unwrap();
+    fixture.logs.0.checkpoint().await.unwrap();
+    fixture.stop().await;
+    let fixture = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
+    assert_eq!(fixture.latest.len(), MORE_THAN_A_COMMIT + 1);
+    fixture.stop().await;
 }
 
 #[tokio::test]
 async fn offsets_are_sequential_across_restarts() {
     let dir = TempDir::new().unwrap();
-    let run = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
+    let fixture = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
     let mut receipts = Vec::new();
     for number in 0..10_u32 {
         let record = record(&number.to_string(), Some(b"x"), false, 1);
-        receipts.push((number, run.append("dsh", number % 2, record).await));
+        receipts.push((number, fixture.append("dsh", number % 2, record).await));
     }
     for (number, receipt) in receipts {
         let location = receipt.await.unwrap();
         assert_eq!((location.partition, location.offset), (number % 2, u64::from(number / 2)));
     }
     let in_order: Vec<_> = (0..10).map(|number| number.to_string()).collect();
-    assert_eq!(run.client.keys(), in_order);
-    run.stop().await;
-    let run = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
-    assert_eq!(run.all().await.into_iter().map(|(key, _)| key).collect::<Vec<_>>(), in_order);
-    let location = run.append("dsh", 0, record("a", None, false, 1)).await.await.unwrap();
+    assert_eq!(fixture.sink.keys(), in_order);
+    fixture.stop().await;
+    let fixture = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
+    assert_eq!(fixture.keys_and_payloads().await.into_iter().map(|(key, _)| key).collect::<Vec<_>>(), in_order);
+    let location = fixture.append("dsh", 0, record("a", None, false, 1)).await.await.unwrap();
     assert_eq!(location.offset, 5);
     let from = RecordLocation { offset: 3, ..location };
-    let read = run.log.read(&from, 2).await.unwrap();
-    assert_eq!(read.iter().map(|record| record.location.offset).collect::<Vec<_>>(), [3, 4]);
-    assert_eq!(run.log.read(&RecordLocation { offset: 6, ..from.clone() }, 2).await.unwrap(), []);
-    assert_eq!(run.log.read(&RecordLocation { partition: 7, ..from }, 2).await.unwrap(), []);
-    run.stop().await;
+    let records = fixture.log.read(&from, 2).await.unwrap();
+    assert_eq!(records.iter().map(|record| record.location.offset).collect::<Vec<_>>(), [3, 4]);
+    assert_eq!(fixture.log.read(&RecordLocation { offset: 6, ..from.clone() }, 2).await.unwrap(), []);
+    assert_eq!(fixture.log.read(&RecordLocation { partition: 7, ..from }, 2).await.unwrap(), []);
+    fixture.stop().await;
 }
 
 #[tokio::test]
 async fn search_after_a_mark_merges_all_partitions() {
     let dir = TempDir::new().unwrap();
-    let run = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
+    let fixture = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
     let mut last = None;
     for number in 0..200_u32 {
         let origin = if number % 50 == 7 { "plant1" } else { "dsh" };
-        last = Some(run.append(origin, number % 3, record(&number.to_string(), Some(b"x"), false, 1)).await);
+        last = Some(fixture.append(origin, number % 3, record(&number.to_string(), Some(b"x"), false, 1)).await);
     }
     last.unwrap().await.unwrap();
-    let all = run.read_all(LogMark(0), 1000).await;
-    assert_eq!(all.len(), 200);
-    for (at, record) in all.iter().enumerate() {
-        assert_eq!(run.read_all(record.mark, 5).await, all[at + 1..].iter().take(5).cloned().collect::<Vec<_>>());
+    let records = fixture.read_all(LogMark(0), 1000).await;
+    assert_eq!(records.len(), 200);
+    for (index, record) in records.iter().enumerate() {
+        assert_eq!(
+            fixture.read_all(record.mark, 5).await,
+            records[index + 1..].iter().take(5).cloned().collect::<Vec<_>>()
+        );
     }
-    assert_eq!(*run.log.watch_newest().borrow(), all[199].mark);
-    run.stop().await;
+    assert_eq!(*fixture.log.watch_newest().borrow(), records[199].mark);
+    fixture.stop().await;
 }
 
 #[tokio::test]
 async fn best_effort_is_forwarded_early_but_in_order() {
     let dir = TempDir::new().unwrap();
-    let run = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
+    let fixture = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
     // A best-effort record is forwarded before its commit.
-    let first = run.append("dsh", 0, record("early", Some(b"x"), false, 0)).await;
-    assert_eq!(run.client.keys(), ["early"]);
-    let reliable = run.append("dsh", 0, record("reliable", Some(b"x"), false, 1)).await;
-    let late = run.append("dsh", 0, record("late", Some(b"x"), false, 0)).await;
-    let other = run.append("dsh", 1, record("elsewhere", Some(b"x"), false, 0)).await;
+    let first = fixture.append("dsh", 0, record("early", Some(b"x"), false, 0)).await;
+    assert_eq!(fixture.sink.keys(), ["early"]);
+    let reliable = fixture.append("dsh", 0, record("reliable", Some(b"x"), false, 1)).await;
+    let late = fixture.append("dsh", 0, record("late", Some(b"x"), false, 0)).await;
+    let other = fixture.append("dsh", 1, record("elsewhere", Some(b"x"), false, 0)).await;
     for receipt in [first, reliable, late, other] {
         receipt.await.unwrap();
     }
-    let keys = run.client.keys();
+    let keys = fixture.sink.keys();
     let index_of = |key: &str| keys.iter().position(|other| other == key).unwrap();
     assert!(index_of("reliable") < index_of("late"), "{keys:?}");
     assert_eq!(keys.len(), 4, "each record is forwarded once: {keys:?}");
-    run.stop().await;
+    fixture.stop().await;
 }
 
 #[tokio::test]
 async fn raised_retention_applies_to_the_next_delete() {
     let dir = TempDir::new().unwrap();
-    let run = TestLog::start(dir.path(), r#"{"retention":{"seconds":1,"bytes":1000000000}}"#).await;
+    let fixture = TestLog::start(dir.path(), r#"{"retention":{"seconds":1,"bytes":1000000000}}"#).await;
     for _ in 0..1500 {
-        drop(run.append("dsh", 0, record("k", Some(b"x"), false, 1)).await);
+        drop(fixture.append("dsh", 0, record("k", Some(b"x"), false, 1)).await);
     }
-    run.logs.flush().await;
+    fixture.logs.flush().await;
     let sql = "CREATE TRIGGER meanwhile AFTER DELETE ON stream_record
                BEGIN UPDATE stream SET body = json_set(body, '$.retention.seconds', 7200); END";
-    run.logs.0.writer.commit_rows(vec![Statement { sql, values: Vec::new() }]).await.unwrap();
-    run.clock.advance(HOUR_MS);
-    run.logs.0.run_maintenance().await.unwrap();
-    assert_eq!(run.all().await.len(), 500);
-    run.stop().await;
+    fixture.logs.0.writer.commit_rows(vec![Statement { sql, values: Vec::new() }]).await.unwrap();
+    fixture.clock.advance(HOUR_MS);
+    fixture.logs.0.run_maintenance().await.unwrap();
+    assert_eq!(fixture.keys_and_payloads().await.len(), 500);
+    fixture.stop().await;
 }
 
 #[tokio::test]
 async fn append_condition_sees_all_earlier_records() {
     let dir = TempDir::new().unwrap();
-    let run = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
+    let fixture = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
     let append_if_there_are = async |count| {
         let deletion = RecordEntry::decode("dsh", record("k", None, false, 1));
-        run.log.append_if(&"dsh".into(), 0, deletion, &|| run.client.keys().len() == count).await
+        fixture.log.append_if(&"dsh".into(), 0, deletion, &|| fixture.sink.keys().len() == count).await
     };
-    drop(run.append("plant1", 0, record("k", Some(b"new"), true, 1)).await);
+    drop(fixture.append("plant1", 0, record("k", Some(b"new"), true, 1)).await);
     assert!(append_if_there_are(0).await.is_none());
     append_if_there_are(1).await.unwrap().await.unwrap();
-    assert_eq!(run.all().await, [("k".to_owned(), Some("new".into())), ("k".to_owned(), None)]);
-    run.stop().await;
+    assert_eq!(fixture.keys_and_payloads().await, [("k".to_owned(), Some("new".into())), ("k".to_owned(), None)]);
+    fixture.stop().await;
 }
 
 #[tokio::test]
 async fn deleted_stream_rejects_records_and_leaves_no_rows() {
     let dir = TempDir::new().unwrap();
-    let run = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
+    let fixture = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
     for number in 0..2500 {
-        drop(run.append("dsh", 0, record(&format!("k{number}"), Some(b"x"), true, 1)).await);
+        drop(fixture.append("dsh", 0, record(&format!("k{number}"), Some(b"x"), true, 1)).await);
     }
-    run.logs.0.checkpoint().await.unwrap();
-    run.log.close().await;
-    assert_eq!(run.append("dsh", 0, record("a", Some(b"x"), true, 1)).await.await, Err(RecordAppendError::Deleted));
+    fixture.logs.0.checkpoint().await.unwrap();
+    fixture.log.close().await;
+    assert_eq!(fixture.append("dsh", 0, record("a", Some(b"x"), true, 1)).await.await, Err(RecordAppendError::Deleted));
     let sql = "UPDATE stream SET name = NULL WHERE id = 1";
-    run.logs.0.writer.commit_rows(vec![Statement { sql, values: Vec::new() }]).await.unwrap();
-    run.logs.0.run_maintenance().await.unwrap();
-    run.logs.0.checkpoint().await.unwrap();
-    for count in [
+    fixture.logs.0.writer.commit_rows(vec![Statement { sql, values: Vec::new() }]).await.unwrap();
+    fixture.logs.0.run_maintenance().await.unwrap();
+    fixture.logs.0.checkpoint().await.unwrap();
+    for sql in [
         "SELECT count(*) FROM stream_record",
         "SELECT count(*) FROM stream_latest",
         "SELECT count(*) FROM stream_partition",
         "SELECT count(*) FROM stream",
     ] {
-        let left: i64 = sqlx::query_scalar(count).fetch_one(&run.logs.0.store).await.unwrap();
-        assert_eq!(left, 0, "{count}");
+        let remaining: i64 = sqlx::query_scalar(sql).fetch_one(&fixture.logs.0.store).await.unwrap();
+        assert_eq!(remaining, 0, "{sql}");
     }
-    run.stop().await;
+    fixture.stop().await;
 }
 
 #[tokio::test]
 async fn retention_keeps_offsets_and_latest_values() {
     let dir = TempDir::new().unwrap();
-    let run = TestLog::start(dir.path(), r#"{"retention":{"seconds":3600,"bytes":100000}}"#).await;
+    let fixture = TestLog::start(dir.path(), r#"{"retention":{"seconds":3600,"bytes":100000}}"#).await;
     for number in 0..100 {
-        run.append("dsh", 0, record(&format!("old/{number}"), Some(b"x"), number == 5, 1)).await.await.unwrap();
+        fixture.append("dsh", 0, record(&format!("old/{number}"), Some(b"x"), number == 5, 1)).await.await.unwrap();
     }
-    run.clock.advance(HOUR_MS + HOUR_MS / 32);
-    run.append("dsh", 0, record("new", Some(b"x"), false, 1)).await.await.unwrap();
-    run.logs.0.run_maintenance().await.unwrap();
-    assert_eq!(run.all().await.len(), 101, "expired records are kept until the slack has passed");
-    run.clock.advance(HOUR_MS / 32 + 1);
-    run.logs.0.run_maintenance().await.unwrap();
-    assert_eq!(run.all().await, [("new".to_owned(), Some("x".into()))]);
+    fixture.clock.advance(HOUR_MS + HOUR_MS / 32);
+    fixture.append("dsh", 0, record("new", Some(b"x"), false, 1)).await.await.unwrap();
+    fixture.logs.0.run_maintenance().await.unwrap();
+    assert_eq!(fixture.keys_and_payloads().await.len(), 101, "expired records are kept until the slack has passed");
+    fixture.clock.advance(HOUR_MS / 32 + 1);
+    fixture.logs.0.run_maintenance().await.unwrap();
+    assert_eq!(fixture.keys_and_payloads().await, [("new".to_owned(), Some("x".into()))]);
     // Records over the size limit are deleted, oldest first.
     for number in 0..300 {
         let partition = number % 3;
-        run.append("dsh", partition, record(&number.to_string(), Some(&[0; 1000]), false, 1)).await.await.unwrap();
+        fixture.append("dsh", partition, record(&number.to_string(), Some(&[0; 1000]), false, 1)).await.await.unwrap();
     }
-    run.logs.0.run_maintenance().await.unwrap();
-    let left = run.all().await;
-    assert!((80..100).contains(&left.len()), "{}", left.len());
-    assert_eq!(left.last().unwrap().0, "299");
-    assert!(left.iter().all(|(key, _)| key.parse::<u32>().unwrap() > 140), "{left:?}");
-    run.clock.advance(3 * HOUR_MS);
-    run.logs.0.run_maintenance().await.unwrap();
-    assert_eq!(run.all().await, []);
+    fixture.logs.0.run_maintenance().await.unwrap();
+    let remaining = fixture.keys_and_payloads().await;
+    assert!((80..100).contains(&remaining.len()), "{}", remaining.len());
+    assert_eq!(remaining.last().unwrap().0, "299");
+    assert!(remaining.iter().all(|(key, _)| key.parse::<u32>().unwrap() > 140), "{remaining:?}");
+    fixture.clock.advance(3 * HOUR_MS);
+    fixture.logs.0.run_maintenance().await.unwrap();
+    assert_eq!(fixture.keys_and_payloads().await, []);
     let bytes: i64 =
-        sqlx::query_scalar("SELECT sum(bytes) FROM stream_partition").fetch_one(&run.logs.0.store).await.unwrap();
+        sqlx::query_scalar("SELECT sum(bytes) FROM stream_partition").fetch_one(&fixture.logs.0.store).await.unwrap();
     assert_eq!(bytes, 0);
-    run.stop().await;
+    fixture.stop().await;
 
-    let run = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
-    assert_eq!(run.latest.iter().map(key_and_payload).collect::<Vec<_>>(), [("old/5".to_owned(), Some("x".into()))]);
-    let location = run.append("dsh", 0, record("a", Some(b"x"), false, 1)).await.await.unwrap();
+    let fixture = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
+    assert_eq!(
+        fixture.latest.iter().map(key_and_payload).collect::<Vec<_>>(),
+        [("old/5".to_owned(), Some("x".into()))]
+    );
+    let location = fixture.append("dsh", 0, record("a", Some(b"x"), false, 1)).await.await.unwrap();
     assert_eq!(location.offset, 201, "offsets are never reused");
-    assert_eq!(run.all().await.len(), 1);
-    run.stop().await;
+    assert_eq!(fixture.keys_and_payloads().await.len(), 1);
+    fixture.stop().await;
 }
 
 #[tokio::test]
 async fn retention_frees_space_in_a_full_store() {
     let dir = TempDir::new().unwrap();
     let config = config::StoreConfig { max_bytes: 3 << 20, ..config::StoreConfig::default() };
-    let run = TestLog::start_with(dir.path(), r#"{"retention":{"seconds":3600,"bytes":1000000000}}"#, &config).await;
+    let fixture =
+        TestLog::start_with(dir.path(), r#"{"retention":{"seconds":3600,"bytes":1000000000}}"#, &config).await;
     let mut number = 0;
     let write = async |number: u32| {
         let retained = number.is_multiple_of(50);
-        run.append("dsh", 0, record(&number.to_string(), Some(&[0; 5000]), retained, 1)).await.await
+        fixture.append("dsh", 0, record(&number.to_string(), Some(&[0; 5000]), retained, 1)).await.await
     };
     while write(number).await.is_ok() {
         number += 1;
     }
     assert!(number > 100, "{number}");
     assert_eq!(write(number).await, Err(crate::engine::writer::WriteError::StoreFull.into()));
-    run.clock.advance(2 * HOUR_MS);
-    run.logs.0.run_maintenance().await.unwrap();
-    assert_eq!(run.all().await, []);
+    fixture.clock.advance(2 * HOUR_MS);
+    fixture.logs.0.run_maintenance().await.unwrap();
+    assert_eq!(fixture.keys_and_payloads().await, []);
     write(number).await.unwrap();
-    run.stop().await;
+    fixture.stop().await;
 }
 
 /// One step of a random history: a publication (retained or not, empty, or a deletion), a checkpoint or a restart.
 #[derive(Clone, Debug)]
 enum TestStep {
     Publish { origin: bool, topic: u8, payload: Option<Vec<u8>>, retained: bool },
-    Save,
+    Checkpoint,
     Restart,
 }
 
@@ -336,7 +344,7 @@ fn steps() -> impl Strategy<Value = Vec<TestStep>> {
     let publish = (any::<bool>(), 0..4_u8, payload, proptest::bool::weighted(0.7))
         .prop_map(|(origin, topic, payload, retained)| TestStep::Publish { origin, topic, payload, retained });
     proptest::collection::vec(
-        prop_oneof![10 => publish, 1 => Just(TestStep::Save), 1 => Just(TestStep::Restart)],
+        prop_oneof![10 => publish, 1 => Just(TestStep::Checkpoint), 1 => Just(TestStep::Restart)],
         1..30,
     )
 }
@@ -349,38 +357,38 @@ proptest! {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         runtime.block_on(async {
             let dir = TempDir::new().unwrap();
-            let mut run = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
+            let mut fixture = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
             let mut expected = std::collections::BTreeMap::new();
             for step in steps {
                 match step {
                     TestStep::Publish { origin, topic, payload, retained } => {
                         let topic = topic.to_string();
                         let record = record(&topic, payload.as_deref(), retained, 0);
-                        run.append(if origin { "dsh" } else { "plant1" }, 0, record).await.await.unwrap();
+                        fixture.append(if origin { "dsh" } else { "plant1" }, 0, record).await.await.unwrap();
                         match payload {
                             None => drop(expected.remove(&topic)),
                             Some(payload) if retained => drop(expected.insert(topic, Some(Bytes::from(payload)))),
                             Some(_) => {}
                         }
                     }
-                    TestStep::Save => run.logs.0.checkpoint().await.unwrap(),
+                    TestStep::Checkpoint => fixture.logs.0.checkpoint().await.unwrap(),
                     TestStep::Restart => {
-                        run.stop().await;
-                        run = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
+                        fixture.stop().await;
+                        fixture = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
                         assert_eq!(
-                            run.latest.iter().map(key_and_payload).collect::<std::collections::BTreeMap<_, _>>(),
+                            fixture.latest.iter().map(key_and_payload).collect::<std::collections::BTreeMap<_, _>>(),
                             expected
                         );
                     }
                 }
             }
-            run.stop().await;
-            let run = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
+            fixture.stop().await;
+            let fixture = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
             assert_eq!(
-                run.latest.iter().map(key_and_payload).collect::<std::collections::BTreeMap<_, _>>(),
+                fixture.latest.iter().map(key_and_payload).collect::<std::collections::BTreeMap<_, _>>(),
                 expected
             );
-            run.stop().await;
+            fixture.stop().await;
         });
     }
 }

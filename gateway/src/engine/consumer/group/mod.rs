@@ -85,7 +85,7 @@ pub struct ConsumerGroup {
     limits: GroupLimits,
     max_open: usize,
     /// All messages below this id have been read from the topic: each is in `open` or acknowledged.
-    next: u64,
+    next_id: u64,
     members: BTreeMap<MemberId, Member>,
     last_member_id: MemberId,
     open: IdMap<OpenMessage>,
@@ -126,14 +126,14 @@ struct InFlightSlot {
 impl ConsumerGroup {
     /// Creates an empty group that needs `holes` and every message from `next` on.
     #[must_use]
-    pub fn new(kind: ConsumerKind, limits: GroupLimits, next: u64, holes: impl Iterator<Item = MessageRef>) -> Self {
+    pub fn new(kind: ConsumerKind, limits: GroupLimits, next_id: u64, holes: impl Iterator<Item = MessageRef>) -> Self {
         let mut open = IdMap::new();
         holes.for_each(|MessageRef { id, slot, len }| open.insert(id, OpenMessage { slot, len, delivered_to: None }));
         Self {
             kind,
             limits,
             max_open: MAX_OPEN_MESSAGES,
-            next,
+            next_id,
             members: BTreeMap::new(),
             last_member_id: 0,
             open,
@@ -156,8 +156,8 @@ impl ConsumerGroup {
 
     /// The next id to read from the topic. Every unacknowledged message below it is open.
     #[must_use]
-    pub fn next(&self) -> u64 {
-        self.next
+    pub fn next_id(&self) -> u64 {
+        self.next_id
     }
 
     /// The messages that were read from the topic and are not acknowledged, in ascending order.
@@ -210,14 +210,14 @@ impl ConsumerGroup {
         member: MemberId,
         max_messages: usize,
         max_bytes: usize,
-        list: impl FnOnce(u64) -> I,
+        messages_from: impl FnOnce(u64) -> I,
     ) -> Vec<u64>
     where
         I: Iterator<Item = MessageRef>,
     {
         let Some(Member { in_flight, .. }) = self.members.get(&member) else { return Vec::new() };
         let max_messages = max_messages.min(self.limits.window - in_flight);
-        self.read_ahead(member, max_messages, list(self.next));
+        self.read_ahead(member, max_messages, messages_from(self.next_id));
         let mut claimed = Vec::new();
         let mut budget = max_bytes;
         let Some(Member { ready, in_flight, .. }) = self.members.get_mut(&member) else { return claimed };
@@ -244,12 +244,12 @@ impl ConsumerGroup {
     }
 
     /// Reads new messages until `member` has `max_messages` ready, or too many are open.
-    fn read_ahead(&mut self, member: MemberId, max_messages: usize, mut list: impl Iterator<Item = MessageRef>) {
+    fn read_ahead(&mut self, member: MemberId, max_messages: usize, mut messages: impl Iterator<Item = MessageRef>) {
         while self.open.len() < self.max_open
             && self.members.get(&member).is_some_and(|member| member.ready.len() < max_messages)
-            && let Some(MessageRef { id, slot, len }) = list.next()
+            && let Some(MessageRef { id, slot, len }) = messages.next()
         {
-            self.next = id + 1;
+            self.next_id = id + 1;
             self.open.insert(id, OpenMessage { slot, len, delivered_to: None });
             self.assign(id, slot);
         }
@@ -303,7 +303,7 @@ impl ConsumerGroup {
     /// Discards the messages below `below`, including those in flight, unless `keep` returns true. Afterwards any
     /// member may be able to claim more.
     pub fn discard_below(&mut self, below: u64, keep: impl Fn(u64) -> bool) {
-        self.next = self.next.max(below);
+        self.next_id = self.next_id.max(below);
         let discarded = self
             .open
             .iter()
@@ -321,7 +321,7 @@ impl ConsumerGroup {
 
     /// Discards message `id` unless it has been delivered. Returns true if it had not been.
     pub fn discard(&mut self, id: u64) -> bool {
-        if id >= self.next {
+        if id >= self.next_id {
             return true;
         }
         let Some(&OpenMessage { slot, delivered_to: None, .. }) = self.open.get(id) else { return false };

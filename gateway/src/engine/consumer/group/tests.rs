@@ -447,5 +447,5 @@ proptest! {
 }
 
 fn acknowledge_in_cursor(cursor: &Cursor, ids: &[u64], topic: &[u64]) -> Cursor {
-    cursor.acknowledge(ids, |list_from, to| topic.iter().copied().filter(move |id| (list_from..to).contains(id)))
+    cursor.acknowledge(ids, |from, to| topic.iter().copied().filter(move |id| (from..to).contains(id)))
 }

@@ -72,7 +72,7 @@ pub(super) fn connection_failure(
 }
 
 /// Describes a refusal by the broker, with its reason code.
-pub(super) fn refusal_failure(what: &str, reason: &impl std::fmt::Debug, is_permanent: bool) -> PushFailure {
+pub(super) fn refusal_failure(subject: &str, reason: &impl std::fmt::Debug, is_permanent: bool) -> PushFailure {
     let kind = if is_permanent { PushFailureKind::Refused } else { PushFailureKind::Unavailable };
-    PushFailure::new(kind, format!("the broker refused the {what}: {reason:?}"))
+    PushFailure::new(kind, format!("the broker refused the {subject}: {reason:?}"))
 }

@@ -142,12 +142,12 @@ impl MqttAddress {
 /// Redacts the password.
 impl fmt::Display for MqttAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let hidden = self.login.password.is_some().then(|| {
+        let redacted_parts = self.login.password.is_some().then(|| {
             let (scheme, rest) = self.uri.split_once("://")?;
             let (login, _) = rest.split('/').next()?.rsplit_once('@')?;
             Some((scheme, login.split(':').next()?, &rest[login.len()..]))
         });
-        match hidden.flatten() {
+        match redacted_parts.flatten() {
             Some((scheme, user, rest)) => write!(f, "{scheme}://{user}:***{rest}"),
             None => f.write_str(&self.uri),
         }
@@ -162,7 +162,7 @@ impl fmt::Debug for MqttAddress {
 
 fn split_scheme(uri: &str) -> Option<(&'static str, &str)> {
     let (scheme, rest) = uri.split_once("://")?;
-    Some((["mqtt", "mqtts"].into_iter().find(|known| scheme.eq_ignore_ascii_case(known))?, rest))
+    Some((["mqtt", "mqtts"].into_iter().find(|candidate| scheme.eq_ignore_ascii_case(candidate))?, rest))
 }
 
 #[cfg(test)]

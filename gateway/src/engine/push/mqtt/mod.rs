@@ -39,7 +39,7 @@ use crate::base::supervisor::supervised;
 
 /// Limit on a consumer's publications in flight. It is large because the next ones wait for the last acknowledgement,
 /// which some brokers delay by 40 ms (Nagle's algorithm).
-const WINDOW: usize = 256;
+const MAX_IN_FLIGHT_PER_CONSUMER: usize = 256;
 /// Dedicated connections for consumers with QoS 0, per login. Brokers limit connections, and there may be thousands of
 /// consumers, so further ones publish with QoS 1 over the shared connection.
 const MAX_QOS_0_CONNECTIONS: usize = 64;
@@ -142,7 +142,7 @@ impl MqttTransport {
 
 impl PushTransport for MqttTransport {
     fn window(&self) -> usize {
-        WINDOW
+        MAX_IN_FLIGHT_PER_CONSUMER
     }
 
     fn send(&self, outgoing: OutgoingMessage) -> BoxFuture<'static, Result<(), PushFailure>> {

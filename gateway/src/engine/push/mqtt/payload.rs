@@ -4,7 +4,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use crate::base::json::{push_field, push_string_field, write_string};
+use crate::base::json::{write_field, write_string, write_string_field};
 use crate::engine::push::transport::OutgoingMessage;
 
 /// A JSON body is embedded as JSON, other text as a string, and binary data as a Base64 string. `Content-Type`
@@ -14,21 +14,21 @@ pub(crate) fn encode_payload<'a>(
     extra_headers: impl Iterator<Item = (&'a str, &'a str)>,
 ) -> Vec<u8> {
     let mut metadata = Vec::new();
-    push_string_field("Content-Type", outgoing.media_type, &mut metadata);
+    write_string_field("Content-Type", outgoing.media_type, &mut metadata);
     for (name, value) in outgoing.headers.iter().map(|(name, value)| (&**name, &**value)).chain(extra_headers) {
-        push_string_field(name, value, &mut metadata);
+        write_string_field(name, value, &mut metadata);
     }
     let mut message = Vec::with_capacity(outgoing.body.len() + metadata.len() + 32);
     message.extend_from_slice(b"{\"metadata\":{");
     message.extend_from_slice(&metadata);
     message.push(b'}');
     match str::from_utf8(&outgoing.body) {
-        Ok(json) if outgoing.media_type.ends_with("json") => push_field("body", json, &mut message),
+        Ok(json) if outgoing.media_type.ends_with("json") => write_field("body", json, &mut message),
         Ok(text) if outgoing.media_type.starts_with("text/") => {
             message.extend_from_slice(b",\"body\":");
             write_string(text, &mut message);
         }
-        _ => push_string_field("body", &STANDARD.encode(&outgoing.body), &mut message),
+        _ => write_string_field("body", &STANDARD.encode(&outgoing.body), &mut message),
     }
     message.push(b'}');
     message

@@ -230,14 +230,14 @@ impl BrokerLimits {
     /// Returns a failure if the message exceeds the broker's limits. Sending it would close the connection for all
     /// consumers.
     fn check_publication(&self, qos: u8, bytes: usize) -> Option<PushFailure> {
-        let is_too_long = bytes + MAX_PUBLISH_OVERHEAD > self.max_packet_bytes;
+        let is_too_large = bytes + MAX_PUBLISH_OVERHEAD > self.max_packet_bytes;
         let reason = if qos > self.max_qos {
             format!("the broker supports a qos of at most {}", self.max_qos)
-        } else if is_too_long {
+        } else if is_too_large {
             format!("the message is too long for the broker, whose limit is {} bytes", self.max_packet_bytes)
         } else {
             return None;
         };
-        Some(PushFailure::new(PushFailureKind::Refused, reason).with_message_specific(is_too_long))
+        Some(PushFailure::new(PushFailureKind::Refused, reason).with_message_specific(is_too_large))
     }
 }

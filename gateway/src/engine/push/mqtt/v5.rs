@@ -80,12 +80,14 @@ pub(super) async fn connect(
             }
         }
     };
-    let (packet, qos) = match properties {
+    let (max_packet_size, qos) = match properties {
         Some(ConnAckProperties { max_packet_size, max_qos, .. }) => (max_packet_size, max_qos),
         None => (None, None),
     };
-    let limits =
-        BrokerLimits { max_packet_bytes: packet.map_or(usize::MAX, |bytes| bytes as usize), max_qos: qos.unwrap_or(2) };
+    let limits = BrokerLimits {
+        max_packet_bytes: max_packet_size.map_or(usize::MAX, |bytes| bytes as usize),
+        max_qos: qos.unwrap_or(2),
+    };
     Ok(BrokerConnection { client: Box::new(client), driver: Box::pin(driver), limits })
 }
 

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use sqlx::Row as _;
 use sqlx::sqlite::SqliteRow;
 
-use crate::cumulocity::device_data::filter::ObjectFilter;
+use crate::cumulocity::device_data::list_parameters::ObjectFilter;
 
 /// The names of views that have the columns `time` and `id`, plus one column to search by.
 pub struct IndexViews {

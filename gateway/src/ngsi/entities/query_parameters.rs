@@ -49,17 +49,17 @@ impl<'a> QueryParameters<'a> {
 
     /// # Errors
     /// If a parameter is not in `known`, or has two different values and is not a list.
-    pub(crate) fn parse(uri: &'a Uri, known: &[&str]) -> Result<Self, Error> {
+    pub(crate) fn parse(uri: &'a Uri, allowed: &[&str]) -> Result<Self, Error> {
         let mut pairs: Vec<(Cow<'a, str>, Cow<'a, str>)> = Vec::new();
         for (name, value) in query(uri) {
-            if !known.contains(&&*name) {
+            if !allowed.contains(&&*name) {
                 return Err(if UNSUPPORTED.contains(&&*name) {
                     Error::bad_request(format!("{name}: is not supported"))
                 } else {
                     Error::new(ErrorKind::InvalidRequest, format!("'{name}' is not a parameter of this request"))
                 });
             }
-            match pairs.iter_mut().find(|(known, _)| *known == name) {
+            match pairs.iter_mut().find(|(seen_name, _)| *seen_name == name) {
                 None => pairs.push((name, value)),
                 Some((_, first)) if *first == value => {}
                 Some((_, list)) if LIST_PARAMETERS.contains(&&*name) => list.to_mut().extend([",", &value]),
@@ -99,8 +99,8 @@ impl<'a> QueryParameters<'a> {
     }
 
     /// Rejects values of `options` that are not in `known`.
-    pub(crate) fn check_options(&self, known: &[&str]) -> Result<(), Error> {
-        match self.list("options").into_iter().flatten().find(|option| !known.contains(option)) {
+    pub(crate) fn check_options(&self, allowed: &[&str]) -> Result<(), Error> {
+        match self.list("options").into_iter().flatten().find(|option| !allowed.contains(option)) {
             Some(option) => Err(Error::new(
                 ErrorKind::InvalidRequest,
                 format!("options: '{option}' is not an option of this request"),
@@ -141,8 +141,8 @@ impl<'a> QueryParameters<'a> {
         let media_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
         let media_type = media_type.unwrap_or("application/json").to_owned();
         let mut link = |offset: usize, relation: &str| {
-            let others = self.0.iter().filter(|(name, _)| !["limit", "offset"].contains(&&**name));
-            let mut query: Vec<_> = others.map(|(name, value)| (&**name, value.to_string())).collect();
+            let other_parameters = self.0.iter().filter(|(name, _)| !["limit", "offset"].contains(&&**name));
+            let mut query: Vec<_> = other_parameters.map(|(name, value)| (&**name, value.to_string())).collect();
             query.extend([("limit", page.limit.to_string()), ("offset", offset.to_string())]);
             query.sort_unstable();
             let query: Vec<_> =

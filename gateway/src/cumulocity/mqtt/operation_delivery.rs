@@ -37,10 +37,10 @@ pub(super) struct OperationTopic {
     device: Arc<DeviceIdentity>,
     /// The topic name that the client subscribed to.
     pub(super) topic: Arc<str>,
-    pub(super) acknowledged: bool,
+    pub(super) needs_ack: bool,
     announcements: Receiver<u64>,
     /// The pending operations that were already sent, mapped to their devices.
-    sent: HashMap<u64, u64>,
+    sent_operations: HashMap<u64, u64>,
     /// An announced device that has not yet been checked against this session.
     announced_device: Option<u64>,
     /// Whether there may be new operations.
@@ -51,15 +51,15 @@ pub(super) struct OperationTopic {
 
 impl OperationTopic {
     /// Starts with all pending operations.
-    pub(super) fn new(app: Arc<App>, device: Arc<DeviceIdentity>, topic: &str, acknowledged: bool) -> Self {
+    pub(super) fn new(app: Arc<App>, device: Arc<DeviceIdentity>, topic: &str, needs_ack: bool) -> Self {
         let announcements = app.new_operations.subscribe();
         Self {
             app,
             device,
             topic: topic.into(),
-            acknowledged,
+            needs_ack,
             announcements,
-            sent: HashMap::new(),
+            sent_operations: HashMap::new(),
             announced_device: None,
             needs_read: true,
             next_poll: None,
@@ -89,15 +89,15 @@ impl OperationTopic {
 
     /// Whether `device` is the client's device or one of its descendants.
     async fn is_own_device(&self, device: u64) -> bool {
-        let Ok(Some(own_id)) = self.device.find().await else { return false };
-        is_within(&self.app, device, own_id)
+        let Ok(Some(client_device_id)) = self.device.find().await else { return false };
+        is_within(&self.app, device, client_device_id)
     }
 
     /// Resends the pending operations of a device and its children. Does nothing on `s/ds`, where they are sent as
     /// replies to the requesting row.
     pub(super) fn resend(&mut self, device: u64) {
         if &*self.topic != DOWNSTREAM_TOPIC {
-            self.sent.retain(|_, target| !is_within(&self.app, *target, device));
+            self.sent_operations.retain(|_, target| !is_within(&self.app, *target, device));
             self.needs_read = true;
         }
     }
@@ -125,46 +125,50 @@ impl OperationTopic {
             return Ok(Vec::new());
         }
         self.next_poll = Some(Instant::now() + POLL_INTERVAL);
-        let Some(own_id) = self.device.find().await? else {
+        let Some(client_device_id) = self.device.find().await? else {
             self.next_poll = None;
             return Ok(Vec::new());
         };
-        let mut new = Vec::new();
+        let mut new_operations = Vec::new();
         for page in 1.. {
             let path = format!(
-                "/devicecontrol/operations?agentId={own_id}&status=PENDING&pageSize={MAX_PAGE_SIZE}&currentPage={page}"
+                "/devicecontrol/operations?agentId={client_device_id}&status=PENDING&pageSize={MAX_PAGE_SIZE}&currentPage={page}"
             );
-            let body = self.device.requests.get_text(PERSISTENT, &path).await?;
+            let body = self.device.rest_client.get_text(PERSISTENT, &path).await?;
             let OperationPage { operations } = serde_json::from_str(&body).map_err(|_| RequestFailure::unexpected())?;
             let mut operations: Vec<_> = operations.into_iter().map(PendingOperation::new).collect();
             let count = operations.len();
-            let listed: HashMap<_, _> = operations.iter().map(|one| (one.id("id"), one.id("deviceId"))).collect();
+            let listed: HashMap<_, _> =
+                operations.iter().map(|operation| (operation.id("id"), operation.id("deviceId"))).collect();
             // The highest id cannot serve as a watermark, because a lower id may be stored later.
-            new.extend(
-                operations.drain(..).filter(|operation| deliver && !self.sent.contains_key(&operation.id("id"))),
+            new_operations.extend(
+                operations
+                    .drain(..)
+                    .filter(|operation| deliver && !self.sent_operations.contains_key(&operation.id("id"))),
             );
             let is_last_page = count < MAX_PAGE_SIZE;
             if is_last_page && page == 1 {
-                self.sent = listed;
+                self.sent_operations = listed;
             } else {
                 // Keep the old entries, because pages shift as devices start operations.
-                self.sent.extend(listed);
+                self.sent_operations.extend(listed);
             }
-            if is_last_page || !new.is_empty() {
+            if is_last_page || !new_operations.is_empty() {
                 self.needs_read = !is_last_page;
                 // An operation may have shifted to a page that was already read.
                 self.next_poll = (page > 1).then(|| Instant::now() + POLL_INTERVAL);
                 break;
             }
         }
-        Ok(new)
+        Ok(new_operations)
     }
 }
 
 /// Whether `device` is `ancestor` or one of its descendants.
 fn is_within(app: &App, device: u64, ancestor: u64) -> bool {
-    let max = app.config.limits.ancestors;
-    device == ancestor || app.inventory.ancestor_ids(device, max).is_ok_and(|ancestors| ancestors.contains(&ancestor))
+    let max_ancestors = app.config.limits.ancestors;
+    device == ancestor
+        || app.inventory.ancestor_ids(device, max_ancestors).is_ok_and(|ancestors| ancestors.contains(&ancestor))
 }
 
 #[derive(Deserialize)]
@@ -199,12 +203,12 @@ impl PendingOperation {
         let (serial, mut fields) = (self.serial(), Vec::new());
         let copied = json::for_each_field(self.text.get(), |name, raw| {
             if name != "deviceExternalIDs" && (name != SOURCE || serial.is_none()) {
-                json::push_field(&name, raw, &mut fields);
+                json::write_field(&name, raw, &mut fields);
             }
             Ok(())
         });
         if let Some(serial) = serial {
-            json::push_field(SOURCE, &json!({"externalId": serial, "type": SERIAL_TYPE}).to_string(), &mut fields);
+            json::write_field(SOURCE, &json!({"externalId": serial, "type": SERIAL_TYPE}).to_string(), &mut fields);
         }
         copied.ok().map(|()| [b"{", &*fields, b"}"].concat())
     }

@@ -15,7 +15,7 @@ use super::statistics::AggregationFunction;
 use crate::access::Role;
 use crate::base::json::InvalidInput;
 use crate::cumulocity::AppState;
-use crate::cumulocity::device_data::filter::{ObjectFilter, TimeRange};
+use crate::cumulocity::device_data::list_parameters::{ObjectFilter, TimeRange};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::ownership;
 use crate::cumulocity::paging::{MAX_PAGE_BYTES, QueryParameters, flag_or, parameter};
@@ -67,29 +67,30 @@ fn parse_filter(query: &QueryParameters<'_>) -> Result<ObjectFilter, ApiError> {
         }
     }
     let time = TimeRange::parse(query, "dateFrom", "dateTo")?;
-    Ok(ObjectFilter { source: measurement::source_parameter(query), time, ..ObjectFilter::default() })
+    Ok(ObjectFilter { source: measurement::parse_source_parameter(query), time, ..ObjectFilter::default() })
 }
 
 fn parse_spec(query: &QueryParameters<'_>) -> Result<ChartSpec, ApiError> {
-    const INVALID: &str = "measurements/Invalid Data";
-    let (bad, invalid) = (StatusCode::BAD_REQUEST, StatusCode::UNPROCESSABLE_ENTITY);
-    let all = |name: &'static str| query.iter().filter(move |(other, _)| other == name).map(|(_, value)| &**value);
+    const INVALID_DATA: &str = "measurements/Invalid Data";
+    let (bad_request, unprocessable) = (StatusCode::BAD_REQUEST, StatusCode::UNPROCESSABLE_ENTITY);
+    let all_values =
+        |name: &'static str| query.iter().filter(move |(other, _)| other == name).map(|(_, value)| &**value);
     let interval = if let Some(text) = parameter(query, "aggregationInterval") {
         let reason = "must be a number from 1 to 999 followed by a unit (s, m, h, d, w, M, q or y), such as 15m";
         AggregationInterval::parse(text)
-            .ok_or_else(|| parameter_error(invalid, INVALID, "aggregationInterval", reason))?
+            .ok_or_else(|| parameter_error(unprocessable, INVALID_DATA, "aggregationInterval", reason))?
     } else if let Some(name) = parameter(query, "aggregationType") {
         let reason = "must be one of MINUTELY, HOURLY, DAILY";
-        let parameter_error = || parameter_error(bad, "measurements/Bad Request", "aggregationType", reason);
-        AggregationInterval::from_aggregation_type(name).ok_or_else(parameter_error)?
+        let to_error = || parameter_error(bad_request, "measurements/Bad Request", "aggregationType", reason);
+        AggregationInterval::from_aggregation_type(name).ok_or_else(to_error)?
     } else {
         AggregationInterval::Instant
     };
     let mut functions = Vec::new();
-    for name in all("aggregationFunction") {
+    for name in all_values("aggregationFunction") {
         let reason = format!("must be one of {}", AggregationFunction::ALL.map(AggregationFunction::name).join(", "));
-        let parameter_error = || parameter_error(bad, "measurements/Bad Request", "aggregationFunction", &reason);
-        let function = AggregationFunction::from_name(name).ok_or_else(parameter_error)?;
+        let to_error = || parameter_error(bad_request, "measurements/Bad Request", "aggregationFunction", &reason);
+        let function = AggregationFunction::from_name(name).ok_or_else(to_error)?;
         if !functions.contains(&function) {
             functions.push(function);
         }
@@ -98,15 +99,15 @@ fn parse_spec(query: &QueryParameters<'_>) -> Result<ChartSpec, ApiError> {
         functions.extend([AggregationFunction::Min, AggregationFunction::Max]);
     } else if interval == AggregationInterval::Instant {
         let reason = "needs aggregationInterval or aggregationType";
-        return Err(parameter_error(invalid, INVALID, "aggregationFunction", reason));
+        return Err(parameter_error(unprocessable, INVALID_DATA, "aggregationFunction", reason));
     }
-    let series: Vec<Box<str>> = all("series").map(Box::from).collect();
+    let series: Vec<Box<str>> = all_values("series").map(Box::from).collect();
     // Names may contain dots, so only the measurements themselves show where the fragment name ends.
     if series.iter().any(|name| !name.trim_matches('.').contains('.')) {
         let reason = "must have the form fragment.series, such as c8y_Temperature.T";
-        return Err(parameter_error(invalid, "measurement/Unprocessable Entity", "series", reason));
+        return Err(parameter_error(unprocessable, "measurement/Unprocessable Entity", "series", reason));
     }
-    Ok(ChartSpec { interval, functions, series, oldest_units: !flag_or(query, "revert", true) })
+    Ok(ChartSpec { interval, functions, series, use_oldest_units: !flag_or(query, "revert", true) })
 }
 
 fn parameter_error(status: StatusCode, error: &'static str, parameter: &str, reason: &str) -> ApiError {

@@ -14,21 +14,23 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
 
 use super::child_references::{ChildPost, ReferenceOptions, push_reference};
+use super::handlers::{
+    PATH, create_object, created_response, invalid_filter_error, load, not_found, push_object, render_page,
+};
 use super::managed_object::{ManagedObject, parse};
 use super::relation::{LinkKind, LinkSide, Relation};
-use super::requests::{PATH, create_object, created_response, invalid_data, load, not_found, push_object, render_page};
 use super::search::InventoryFilter;
 use super::{child_references as children, search};
 use crate::access::Role;
 use crate::base::json::InvalidInput;
 use crate::base::message::Tenant;
-use crate::cumulocity::device_data::stored::id_list;
+use crate::cumulocity::device_data::table_mapping::id_list;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::parse_id;
 use crate::cumulocity::ownership;
 use crate::cumulocity::paging::{MAX_PAGE_BYTES, PageEnvelope, PageRequest};
 use crate::cumulocity::processing_mode::{ProcessingMode, ProcessingOptions};
-use crate::cumulocity::request::processing_mode;
+use crate::cumulocity::request::parse_processing_options;
 use crate::cumulocity::response::{WriteResponse, read_response};
 use crate::cumulocity::{App, AppState};
 use crate::http::caller::Caller;
@@ -98,7 +100,7 @@ pub(crate) async fn create(
 ) -> Result<Response, ApiError> {
     ownership::require(&app, &caller, Role::InventoryAdmin, path.parent).await?;
     let (Parts { headers, extensions, .. }, body) = request.into_parts();
-    let mode = processing_mode(&headers, &extensions)?;
+    let mode = parse_processing_options(&headers, &extensions)?;
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let content_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let posted = children::parse_posted(content_type, &body, &json_limits(&app.config))?;
@@ -112,10 +114,10 @@ pub(crate) async fn create(
             check_link_limits(&app, tenant, parent, 1)?;
             let new = parse(&body, &caller.principal.user, &json_limits(&app.config))?;
             let now_ms = app.clock.now_ms();
-            let extra = |child| {
+            let extra_statements = |child| {
                 vec![insert_statement(path.kind, parent, &BTreeSet::from([child])), touch_statement([&parent], now_ms)]
             };
-            let (child, outcome) = create_object(&app, &caller, mode, new, extra).await?;
+            let (child, outcome) = create_object(&app, &caller, mode, new, extra_statements).await?;
             if outcome.stored {
                 app.inventory.link(path.kind, parent, child.id);
             }
@@ -127,10 +129,11 @@ pub(crate) async fn create(
             ownership::require(&app, &caller, Role::InventoryAdmin, [child]).await?;
             add_links(&app, tenant, path.kind, parent, BTreeSet::from([child])).await?;
             let child = load(&app, tenant, Some(child)).await?;
-            let base = &caller.base_url;
-            let location = Some(format!("{base}{PATH}/{parent}/{}/{}", path.kind.collection_name(), child.id));
-            let reply = WriteResponse { status: StatusCode::CREATED, location, media: "managedobjectreference" };
-            Ok(reply.respond(&headers, || {
+            let base_url = &caller.base_url;
+            let location = Some(format!("{base_url}{PATH}/{parent}/{}/{}", path.kind.collection_name(), child.id));
+            let response =
+                WriteResponse { status: StatusCode::CREATED, location, media_name: "managedobjectreference" };
+            Ok(response.respond(&headers, || {
                 let mut body = Vec::new();
                 path.push_child(&app, &caller, parent, ReferenceOptions::default(), &child, &mut body);
                 body
@@ -140,16 +143,16 @@ pub(crate) async fn create(
             check_mode(&mode)?;
             ownership::require(&app, &caller, Role::InventoryAdmin, children.iter().copied()).await?;
             add_links(&app, tenant, path.kind, parent, children.iter().copied().collect()).await?;
-            let base = &caller.base_url;
-            let url = format!("{base}{PATH}/{parent}/{}", path.kind.collection_name());
-            let reply = WriteResponse {
+            let base_url = &caller.base_url;
+            let url = format!("{base_url}{PATH}/{parent}/{}", path.kind.collection_name());
+            let response = WriteResponse {
                 status: StatusCode::CREATED,
                 location: None,
-                media: "managedobjectreferencecollection",
+                media_name: "managedobjectreferencecollection",
             };
-            Ok(reply.respond(&headers, || {
+            Ok(response.respond(&headers, || {
                 serde_json::json!({"self": url, "references": children.iter().map(|child| serde_json::json!({
-                    "managedObject": {"id": child.to_string(), "self": format!("{base}{PATH}/{child}")},
+                    "managedObject": {"id": child.to_string(), "self": format!("{base_url}{PATH}/{child}")},
                     "self": format!("{url}/{child}"),
                 })).collect::<Vec<_>>()})
                 .to_string()
@@ -176,11 +179,11 @@ async fn add_links(
     parent: u64,
     children: BTreeSet<u64>,
 ) -> Result<(), ApiError> {
-    let mut ends = children.clone();
-    if !ends.insert(parent) {
+    let mut linked_ids = children.clone();
+    if !linked_ids.insert(parent) {
         return Err(ApiError::unprocessable(format!("The managed object '{parent}' cannot be its own child.")));
     }
-    let _lock = app.object_locks.lock_all(ends).await;
+    let _lock = app.object_locks.lock_all(linked_ids).await;
     if !app.inventory.exists(tenant, parent) {
         return Err(not_found());
     }
@@ -188,17 +191,17 @@ async fn add_links(
         let message = format!("Finding device data from database failed : there is no managed object '{unknown}'");
         return Err(ApiError::not_found("inventory", message));
     }
-    let new: BTreeSet<u64> =
+    let new_children: BTreeSet<u64> =
         children.into_iter().filter(|child| !app.inventory.is_child(kind, parent, *child)).collect();
-    check_link_limits(app, tenant, parent, new.len())?;
-    if !new.is_empty() {
+    check_link_limits(app, tenant, parent, new_children.len())?;
+    if !new_children.is_empty() {
         let statements = vec![
-            insert_statement(kind, parent, &new),
-            touch_statement(new.iter().chain([&parent]), app.clock.now_ms()),
+            insert_statement(kind, parent, &new_children),
+            touch_statement(new_children.iter().chain([&parent]), app.clock.now_ms()),
         ];
         app.writer.commit_rows(statements).await?;
     }
-    for child in new {
+    for child in new_children {
         app.inventory.link(kind, parent, child);
     }
     Ok(())
@@ -257,21 +260,22 @@ pub(crate) async fn list(
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
     let options = ReferenceOptions::parse(&query);
-    let mut filter = InventoryFilter::parse_query(&query, &app.inventory).map_err(|error| invalid_data(&error))?;
+    let mut filter =
+        InventoryFilter::parse_query(&query, &app.inventory).map_err(|error| invalid_filter_error(&error))?;
     let children = app.inventory.related(parent, path.relation(), 0, usize::MAX);
     filter.restrict_to(children.objects.into_iter().map(|(child, _)| child).collect());
-    let listed = search::list(&app.long_reads, tenant.as_str(), &filter, &page, MAX_PAGE_BYTES).await?;
+    let list_result = search::list(&app.long_reads, tenant.as_str(), &filter, &page, MAX_PAGE_BYTES).await?;
     let url = format!("{}{PATH}/{parent}/{}", caller.base_url, path.kind.collection_name());
     let envelope = PageEnvelope {
         url: &url,
         query: &query,
         name: "references",
         page,
-        has_more: listed.has_more,
-        total: listed.total,
+        has_more: list_result.has_more,
+        total: list_result.total,
     };
     let push = |child: &ManagedObject, out: &mut Vec<u8>| path.push_child(&app, &caller, parent, options, child, out);
-    Ok(read_response(&headers, "managedobjectreferencecollection", render_page(&envelope, &listed, push)?))
+    Ok(read_response(&headers, "managedobjectreferencecollection", render_page(&envelope, &list_result, push)?))
 }
 
 /// GET: returns one child.
@@ -299,7 +303,7 @@ pub(crate) async fn delete(
     extensions: Extensions,
 ) -> Result<Response, ApiError> {
     ownership::require(&app, &caller, Role::InventoryAdmin, path.parent.into_iter().chain(path.child)).await?;
-    check_mode(&processing_mode(&headers, &extensions)?)?;
+    check_mode(&parse_processing_options(&headers, &extensions)?)?;
     let child = path.child.ok_or_else(not_found)?;
     remove_links(&app, &caller.principal.tenant, &path, BTreeSet::from([child])).await
 }
@@ -313,7 +317,7 @@ pub(crate) async fn delete_many(
 ) -> Result<Response, ApiError> {
     ownership::require(&app, &caller, Role::InventoryAdmin, path.parent).await?;
     let (Parts { headers, extensions, .. }, body) = request.into_parts();
-    check_mode(&processing_mode(&headers, &extensions)?)?;
+    check_mode(&parse_processing_options(&headers, &extensions)?)?;
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let children = children::parse_references(&body, &json_limits(&app.config))?;
     ownership::require(&app, &caller, Role::InventoryAdmin, path.parent.into_iter().chain(children.iter().copied()))

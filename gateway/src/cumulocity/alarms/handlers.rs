@@ -23,13 +23,13 @@ use crate::access::Role;
 use crate::base::json::{JsonFields, JsonLimits};
 use crate::base::message::{Action, Tenant};
 use crate::cumulocity::api::Api;
-use crate::cumulocity::device_data::filter::ObjectFilter;
 use crate::cumulocity::device_data::handlers::ApiObject;
 use crate::cumulocity::device_data::list;
+use crate::cumulocity::device_data::list_parameters::ObjectFilter;
 use crate::cumulocity::device_data::object_api::{ObjectApi, WriteRequest};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::inventory::availability::{self, with_fragments};
-use crate::cumulocity::inventory::requests as inventory;
+use crate::cumulocity::inventory::handlers as inventory;
 use crate::cumulocity::ownership;
 use crate::cumulocity::paging::flag;
 use crate::cumulocity::processing_mode::ProcessingOptions;
@@ -43,8 +43,8 @@ use crate::http::request::{acquire_list_connection, json_limits, query, read_bod
 use crate::store::{Statement, Value, WriteEffect};
 
 /// Maximum number of alarms, and of body bytes, in one commit of a bulk change. Each alarm may also update a device.
-const CHUNK_ALARMS: u32 = 50;
-const CHUNK_BYTES: usize = 8 << 20;
+const MAX_CHUNK_ALARMS: u32 = 50;
+const MAX_CHUNK_BYTES: usize = 8 << 20;
 
 const API: &ObjectApi = &ObjectApi {
     api: Api::Alarms,
@@ -79,30 +79,32 @@ pub(crate) async fn raise_all(
     app: &Arc<App>,
     caller: &Caller,
     mode: ProcessingOptions,
-    new: &[NewAlarm],
+    new_alarms: &[NewAlarm],
 ) -> Result<Vec<(u64, Bytes)>, ApiError> {
-    let principal = ownership::require(app, caller, API.admin_role, new.iter().map(|one| one.object.source)).await?;
-    let _lock = app.object_locks.lock_all(new.iter().map(|one| one.object.source).collect()).await;
-    API.check_sources(app, principal, new.iter().map(|one| one.object.source))?;
-    let first = app.ids.allocate(new.len() as u64, &app.writer).await?;
-    let mut changes = AlarmTransaction::new(app, caller, &principal.tenant, mode);
-    let mut raised = Vec::with_capacity(new.len());
-    for (id, one) in (first..).zip(new) {
-        raised.push(if app.availability.is_in_maintenance(one.object.source) {
-            (id, Alarm::new(id, one.clone(), changes.now_ms).to_json(app, caller))
+    let principal =
+        ownership::require(app, caller, API.admin_role, new_alarms.iter().map(|new_alarm| new_alarm.object.source))
+            .await?;
+    let _lock = app.object_locks.lock_all(new_alarms.iter().map(|new_alarm| new_alarm.object.source).collect()).await;
+    API.check_sources(app, principal, new_alarms.iter().map(|new_alarm| new_alarm.object.source))?;
+    let first_id = app.ids.allocate(new_alarms.len() as u64, &app.writer).await?;
+    let mut transaction = AlarmTransaction::new(app, caller, &principal.tenant, mode);
+    let mut raised = Vec::with_capacity(new_alarms.len());
+    for (id, new_alarm) in (first_id..).zip(new_alarms) {
+        raised.push(if app.availability.is_in_maintenance(new_alarm.object.source) {
+            (id, Alarm::new(id, new_alarm.clone(), transaction.now_ms).to_json(app, caller))
         } else {
-            changes.raise(id, one).await?
+            transaction.raise(id, new_alarm).await?
         });
     }
     // The device counts as active even if its alarms are rejected for lack of space.
-    app.availability.record_activity(new.iter().map(|one| one.object.source), &app.clock);
-    changes.submit().await?;
+    app.availability.record_activity(new_alarms.iter().map(|new_alarm| new_alarm.object.source), &app.clock);
+    transaction.submit().await?;
     Ok(raised)
 }
 
 /// GET: counts the alarms that match a filter.
 pub(crate) async fn count(State(app): AppState, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
-    let filter = API.read_filter(&app, &caller.principal.tenant, &query(&uri))?;
+    let filter = API.parse_read_filter(&app, &caller.principal.tenant, &query(&uri))?;
     let principal = ownership::require(&app, &caller, API.read_role, filter.sources()).await?;
     let mut store = acquire_list_connection(&app).await?;
     let count = list::count::<Alarm>(&mut *store, principal.tenant.as_str(), &filter).await?;
@@ -114,17 +116,17 @@ pub(crate) async fn upsert(State(app): AppState, caller: Caller, request: Reques
     let increment_count = flag(&query(request.uri()), "incrementCount");
     let WriteRequest { headers, mode, body } = API.receive_one(&app, request).await?;
     let (limits, max_bytes) = (json_limits(&app.config), app.config.limits.body_bytes);
-    let members = JsonFields::parse(&body, &limits)?;
+    let fields = JsonFields::parse(&body, &limits)?;
     let now_ms = app.clock.now_ms();
-    let new = alarm::parse_upsert(&members, now_ms)?;
+    let new = alarm::parse_upsert(&fields, now_ms)?;
     let source = new.object.source;
     ownership::require(&app, &caller, API.admin_role, [source]).await?;
     let _lock = app.object_locks.lock(source).await;
     API.check_sources(&app, &caller.principal, [source].into_iter()).map_err(ApiError::without_index)?;
     let before = alarm::find_open(&app.store, source, &new.object.kind).await?;
-    let mut changes = AlarmTransaction::new(&app, &caller, &caller.principal.tenant, mode);
+    let mut transaction = AlarmTransaction::new(&app, &caller, &caller.principal.tenant, mode);
     let after = match &before {
-        Some(before) => before.upserted(&members, increment_count, changes.now_ms, &limits, max_bytes)?,
+        Some(before) => before.apply_upsert(&fields, increment_count, transaction.now_ms, &limits, max_bytes)?,
         // The alarm's time defaults to its creation time.
         None => Some(Alarm::new(app.ids.allocate(1, &app.writer).await?, new, now_ms)),
     };
@@ -136,12 +138,12 @@ pub(crate) async fn upsert(State(app): AppState, caller: Caller, request: Reques
     let alarm = match after {
         // As in `raise_all`, alarms of a device in maintenance are only returned.
         Some(after) if before.is_none() && app.availability.is_in_maintenance(source) => after.to_json(&app, &caller),
-        Some(after) => changes.put(before.as_ref(), after)?,
+        Some(after) => transaction.put(before.as_ref(), after)?,
         None => previous.clone(),
     };
-    changes.submit().await?;
-    let reply = WriteResponse { status, location, media: "alarmupsertresponse" };
-    Ok(reply.respond(&headers, || {
+    transaction.submit().await?;
+    let response = WriteResponse { status, location, media_name: "alarmupsertresponse" };
+    Ok(response.respond(&headers, || {
         let parts: [&[u8]; 5] = [b"{\"alarm\":", &alarm, b",\"previousState\":", &previous, b"}"];
         parts.concat()
     }))
@@ -156,20 +158,20 @@ pub(crate) async fn update(
     request: Request,
 ) -> Result<Response, ApiError> {
     let WriteRequest { headers, mode, body: patch } = API.receive_one(&app, request).await?;
-    let (tenant, limit) = (&caller.principal.tenant, app.config.limits.body_bytes);
+    let (tenant, max_bytes) = (&caller.principal.tenant, app.config.limits.body_bytes);
     // The source is immutable. Everything else may change until the lock is held, so the alarm is loaded again.
     let Alarm { source, .. } = API.load_authorized(&app, &caller, API.admin_role, id).await?;
     let _lock = app.object_locks.lock(source).await;
     let before: Alarm = API.load(&app, tenant, id).await?;
-    let after = before.merge(&patch, app.clock.now_ms(), &json_limits(&app.config), limit)?;
-    let reply = WriteResponse { status: StatusCode::OK, location: None, media: API.names.one };
+    let after = before.merge(&patch, app.clock.now_ms(), &json_limits(&app.config), max_bytes)?;
+    let response = WriteResponse { status: StatusCode::OK, location: None, media_name: API.names.singular };
     let Some(after) = after else {
-        return Ok(reply.respond(&headers, || before.to_json(&app, &caller).to_vec()));
+        return Ok(response.respond(&headers, || before.to_json(&app, &caller).to_vec()));
     };
-    let mut changes = AlarmTransaction::new(&app, &caller, tenant, mode);
-    let body = changes.put(Some(&before), after)?;
-    changes.submit().await?;
-    Ok(reply.respond(&headers, || body.to_vec()))
+    let mut transaction = AlarmTransaction::new(&app, &caller, tenant, mode);
+    let body = transaction.put(Some(&before), after)?;
+    transaction.submit().await?;
+    Ok(response.respond(&headers, || body.to_vec()))
 }
 
 /// PUT: sets the status of all matching alarms. At least one filter is required, to prevent changing all alarms by
@@ -178,7 +180,7 @@ pub(crate) async fn update_all(State(app): AppState, caller: Caller, request: Re
     let tenant = &caller.require(API.admin_role)?.tenant;
     let (Parts { headers, extensions, uri, .. }, body) = request.into_parts();
     let mode = API.mode(&headers, &extensions)?;
-    let filter = API.update_filter(&app, &query(&uri))?;
+    let filter = API.parse_update_filter(&app, &query(&uri))?;
     if (ObjectFilter { revert: false, ..filter.clone() }) == ObjectFilter::default() {
         return Err(ApiError::unprocessable("At least one query parameter is needed to select alarms."));
     }
@@ -186,13 +188,13 @@ pub(crate) async fn update_all(State(app): AppState, caller: Caller, request: Re
     let status = alarm::parse_bulk_status(&body, &json_limits(&app.config))?;
     let mut chunks = AlarmChunks::new(&app, tenant, filter).await?;
     while let Some(alarms) = chunks.next().await? {
-        let mut changes = AlarmTransaction::new(&app, &caller, tenant, mode.clone());
+        let mut transaction = AlarmTransaction::new(&app, &caller, tenant, mode.clone());
         for before in alarms {
             if let Some(after) = before.with_status(status, app.clock.now_ms())? {
-                changes.put(Some(&before), after)?;
+                transaction.put(Some(&before), after)?;
             }
         }
-        changes.submit().await?;
+        transaction.submit().await?;
     }
     Ok(StatusCode::OK.into_response())
 }
@@ -207,14 +209,14 @@ pub(crate) async fn delete_all(
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(API.admin_role)?.tenant;
     let mode = API.mode(&headers, &extensions)?;
-    let filter = API.delete_filter(&app, &query(&uri))?;
+    let filter = API.parse_delete_filter(&app, &query(&uri))?;
     let mut chunks = AlarmChunks::new(&app, tenant, filter).await?;
     while mode.stores()
         && let Some(alarms) = chunks.next().await?
     {
-        let mut changes = AlarmTransaction::new(&app, &caller, tenant, mode.clone());
-        alarms.iter().for_each(|alarm| changes.delete(alarm));
-        changes.submit().await?;
+        let mut transaction = AlarmTransaction::new(&app, &caller, tenant, mode.clone());
+        alarms.iter().for_each(|alarm| transaction.delete(alarm));
+        transaction.submit().await?;
     }
     Ok(StatusCode::NO_CONTENT.into_response())
 }
@@ -228,17 +230,17 @@ pub(crate) async fn raise_internal(
     text: &str,
 ) -> Result<(), ApiError> {
     let _lock = app.object_locks.lock(source).await;
-    let mut changes = AlarmTransaction::internal(app, caller);
-    changes.raise_internal(source, kind, text).await?;
-    changes.submit().await
+    let mut transaction = AlarmTransaction::internal(app, caller);
+    transaction.raise_internal(source, kind, text).await?;
+    transaction.submit().await
 }
 
 /// Clears an alarm that originated in the gateway, if it is open.
 pub(crate) async fn clear_internal(app: &Arc<App>, caller: &Caller, source: u64, kind: &str) -> Result<(), ApiError> {
     let _lock = app.object_locks.lock(source).await;
-    let mut changes = AlarmTransaction::internal(app, caller);
-    changes.clear(source, kind).await?;
-    changes.submit().await
+    let mut transaction = AlarmTransaction::internal(app, caller);
+    transaction.clear(source, kind).await?;
+    transaction.submit().await
 }
 
 /// Iterates over the alarms that match a filter, in chunks. Alarms raised during the iteration are excluded.
@@ -262,14 +264,15 @@ impl<'a> AlarmChunks<'a> {
     async fn next(&mut self) -> Result<Option<Vec<Alarm>>, ApiError> {
         self.locks.clear();
         let (store, tenant) = (&self.app.store, self.tenant.as_str());
-        let found = list::ids_after::<Alarm>(store, tenant, &self.filter, self.remaining_ids, CHUNK_ALARMS).await?;
-        let Some((last, _)) = found.last() else { return Ok(None) };
-        self.locks = self.app.object_locks.lock_all(found.iter().map(|(_, source)| *source).collect()).await;
-        let ids: Vec<_> = found.iter().map(|(id, _)| *id).collect();
+        let ids_and_sources =
+            list::ids_after::<Alarm>(store, tenant, &self.filter, self.remaining_ids, MAX_CHUNK_ALARMS).await?;
+        let Some((last_id, _)) = ids_and_sources.last() else { return Ok(None) };
+        self.locks = self.app.object_locks.lock_all(ids_and_sources.iter().map(|(_, source)| *source).collect()).await;
+        let ids: Vec<_> = ids_and_sources.iter().map(|(id, _)| *id).collect();
         let mut store = store.acquire().await?;
-        let alarms = list::load_matching::<Alarm>(&mut store, tenant, &self.filter, &ids, CHUNK_BYTES).await?;
-        let is_truncated = alarms.iter().map(|alarm| alarm.body.len()).sum::<usize>() > CHUNK_BYTES;
-        self.remaining_ids.0 = alarms.last().filter(|_| is_truncated).map_or(*last, |alarm| alarm.id);
+        let alarms = list::load_matching::<Alarm>(&mut store, tenant, &self.filter, &ids, MAX_CHUNK_BYTES).await?;
+        let is_truncated = alarms.iter().map(|alarm| alarm.body.len()).sum::<usize>() > MAX_CHUNK_BYTES;
+        self.remaining_ids.0 = alarms.last().filter(|_| is_truncated).map_or(*last_id, |alarm| alarm.id);
         Ok(Some(alarms))
     }
 }
@@ -282,7 +285,7 @@ pub(super) struct AlarmTransaction<'a> {
     mode: ProcessingOptions,
     now_ms: i64,
     /// Open alarms by device and type, including the pending changes. `None` means that no such alarm is open.
-    open: HashMap<(u64, Box<str>), Option<Alarm>>,
+    open_alarms: HashMap<(u64, Box<str>), Option<Alarm>>,
     /// The change in the counts of open alarms, by device.
     count_deltas: BTreeMap<u64, OpenAlarmCounts>,
     /// The new availability of the device, if this commit changes it.
@@ -303,7 +306,7 @@ impl<'a> AlarmTransaction<'a> {
             request: mode.clone().into_request(),
             mode,
             now_ms: app.clock.now_ms(),
-            open: HashMap::new(),
+            open_alarms: HashMap::new(),
             count_deltas: BTreeMap::new(),
             availability: None,
             rows: BTreeMap::new(),
@@ -314,15 +317,15 @@ impl<'a> AlarmTransaction<'a> {
 
     /// Starts a transaction for the gateway's own changes, which must succeed even if a topic is full.
     pub(super) fn internal(app: &'a Arc<App>, caller: &'a Caller) -> Self {
-        let mut changes = Self::new(app, caller, &caller.principal.tenant, ProcessingOptions::persistent());
-        changes.request.change.skip_full = true;
-        changes
+        let mut transaction = Self::new(app, caller, &caller.principal.tenant, ProcessingOptions::persistent());
+        transaction.request.change.skip_full = true;
+        transaction
     }
 
     /// Adds a new alarm, or another occurrence of an open one. Returns the resulting id and body.
     async fn raise(&mut self, id: u64, new: &NewAlarm) -> Result<(u64, Bytes), ApiError> {
         let key = (new.object.source, new.object.kind.clone());
-        let open = match self.open.remove(&key) {
+        let open = match self.open_alarms.remove(&key) {
             Some(open) => open,
             // An alarm that is not stored has no earlier occurrences.
             None if !self.mode.stores() => None,
@@ -333,7 +336,7 @@ impl<'a> AlarmTransaction<'a> {
             None => Alarm::new(id, new.clone(), self.now_ms),
         };
         if self.mode.stores() {
-            self.open.insert(key, Some(after.clone()).filter(Alarm::is_open));
+            self.open_alarms.insert(key, Some(after.clone()).filter(Alarm::is_open));
         }
         let id = after.id;
         Ok((id, self.put(open.as_ref(), after)?))
@@ -371,7 +374,14 @@ impl<'a> AlarmTransaction<'a> {
         self.charge_bytes(body.len())?;
         let action = if before.is_some() { Action::Update } else { Action::Create };
         let kind = Some(after.kind.clone());
-        self.request.messages.push(API.message(self.tenant, action, after.source, kind, after.time(), body.clone()));
+        self.request.messages.push(API.build_message(
+            self.tenant,
+            action,
+            after.source,
+            kind,
+            after.time(),
+            body.clone(),
+        ));
         self.adjust_counts(before, Some(&after));
         self.rows.insert(after.id, after);
         Ok(body)
@@ -408,12 +418,12 @@ impl<'a> AlarmTransaction<'a> {
                 if delta == OpenAlarmCounts::default() && self.availability.is_none() {
                     continue;
                 }
-                let open = OpenAlarmCounts::load(&self.app.store, device).await?.plus(delta);
+                let counts = OpenAlarmCounts::load(&self.app.store, device).await?.plus(delta);
                 let before = inventory::load(self.app, self.tenant, Some(device)).await?;
                 self.charge_bytes(before.body.len())?;
                 // The counts are updated even if the device is already at its size limit.
                 let unlimited = JsonLimits { depth: usize::MAX, fields: usize::MAX, elements: usize::MAX };
-                let patch = open.to_patch();
+                let patch = counts.to_patch();
                 // Alarms do not count as a change of the device, so its `lastUpdated` stays.
                 let after = before.merge(patch.as_bytes(), before.updated_ms, &unlimited, usize::MAX)?;
                 let mut after = after.unwrap_or_else(|| before.clone());
@@ -422,7 +432,7 @@ impl<'a> AlarmTransaction<'a> {
                 }
                 if after.body != before.body {
                     let body = inventory::render(&after, self.caller);
-                    messages.push(inventory::message(self.tenant, &after, Action::Update, body));
+                    messages.push(inventory::build_message(self.tenant, &after, Action::Update, body));
                     self.request.change.statements.push(inventory::update_statement(&after));
                 }
             }
@@ -431,7 +441,7 @@ impl<'a> AlarmTransaction<'a> {
             if !self.rows.is_empty() {
                 let rows: Vec<_> = self.rows.values().map(|alarm| alarm.to_row(self.tenant.as_str())).collect();
                 let values = vec![Value::Text(serde_json::Value::from(rows).to_string())];
-                self.request.change.statements.push(Statement { sql: alarm::REPLACE, values });
+                self.request.change.statements.push(Statement { sql: alarm::REPLACE_SQL, values });
             }
             if !self.deleted.is_empty() {
                 self.request.change.effect = if self.rows.is_empty() { WriteEffect::Frees } else { WriteEffect::Grows };

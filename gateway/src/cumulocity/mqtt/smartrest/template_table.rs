@@ -5,7 +5,7 @@ use super::json_builder::JsonBuilder;
 use super::operations::ReportedStatus;
 use super::parameters::RowParameters;
 use super::task::{IngestCollection, RowTask};
-use super::{device_parameters, inventory, operation_rows, operations, telemetry};
+use super::{device_parameters, inventory, operation_rows, operations, telemetry_builders};
 
 type TemplateHandler = fn(&mut RowParameters<'_>) -> Result<RowTask, String>;
 
@@ -13,24 +13,24 @@ type TemplateHandler = fn(&mut RowParameters<'_>) -> Result<RowTask, String>;
 const TEMPLATES: &[(u16, TemplateHandler)] = &[
     (100, |row| {
         // The name and type were already used if the device had to be created.
-        let _name_and_type = (row.text(), row.text());
+        let _name_and_type = (row.next_text(), row.next_text());
         if row.device.is_new { Ok(RowTask::Done) } else { Err(DEVICE_EXISTS.to_owned()) }
     }),
     (101, inventory::create_child),
     (102, inventory::create_service),
     (104, |row| {
-        let status = row.required("status")?;
+        let status = row.next_required("status")?;
         Ok(row.update_device(&JsonBuilder::default().text("status", status)))
     }),
     (105, |row| Ok(inventory::list_children(row.device.id.clone(), 1, Vec::new()))),
     (107, |row| {
-        let removed = row.removal_patch()?;
+        let removed = row.take_removal_patch()?;
         Ok(row.update_device(&removed))
     }),
     (110, |row| inventory::set_fragment(row, "c8y_Hardware", &["serialNumber", "model", "revision"])),
     (111, |row| inventory::set_fragment(row, "c8y_Mobile", &["imei", "iccid", "imsi", "mcc", "mnc", "lac", "cellId"])),
     (112, |row| {
-        let position = telemetry::position(row)?;
+        let position = telemetry_builders::read_position(row)?;
         Ok(row.update_device(&JsonBuilder::default().value("c8y_Position", position)))
     }),
     (113, |row| inventory::set_fragment(row, "c8y_Configuration", &["config"])),
@@ -51,34 +51,36 @@ const TEMPLATES: &[(u16, TemplateHandler)] = &[
     (142, inventory::remove_software),
     (143, |row| inventory::set_or_remove_list(row, "c8y_SupportedSoftwareTypes", str::to_owned)),
     (150, |row| inventory::set_or_remove_list(row, "c8y_RemoteAccessSupportedProtocols", str::to_ascii_uppercase)),
-    (200, telemetry::measurement),
-    (201, telemetry::multi_series_measurement),
-    (210, telemetry::signal_strength),
-    (211, |row| telemetry::sensor(row, "temperature", "c8y_TemperatureMeasurement", "T", "C")),
-    (212, |row| telemetry::sensor(row, "battery", "c8y_Battery", "level", "%")),
-    (301, |row| telemetry::alarm(row, "CRITICAL")),
-    (302, |row| telemetry::alarm(row, "MAJOR")),
-    (303, |row| telemetry::alarm(row, "MINOR")),
-    (304, |row| telemetry::alarm(row, "WARNING")),
+    (200, telemetry_builders::create_measurement),
+    (201, telemetry_builders::create_multi_series_measurement),
+    (210, telemetry_builders::create_signal_strength),
+    (211, |row| {
+        telemetry_builders::create_sensor_measurement(row, "temperature", "c8y_TemperatureMeasurement", "T", "C")
+    }),
+    (212, |row| telemetry_builders::create_sensor_measurement(row, "battery", "c8y_Battery", "level", "%")),
+    (301, |row| telemetry_builders::raise_alarm(row, "CRITICAL")),
+    (302, |row| telemetry_builders::raise_alarm(row, "MAJOR")),
+    (303, |row| telemetry_builders::raise_alarm(row, "MINOR")),
+    (304, |row| telemetry_builders::raise_alarm(row, "WARNING")),
     (305, |row| {
-        let (kind, severity) = (row.required("type")?, row.required("severity")?);
-        Ok(telemetry::change_alarm(row, kind, JsonBuilder::default().text("severity", severity)))
+        let (kind, severity) = (row.next_required("type")?, row.next_required("severity")?);
+        Ok(telemetry_builders::change_alarm(row, kind, JsonBuilder::default().text("severity", severity)))
     }),
     (306, |row| {
-        let kind = row.required("type")?;
-        Ok(telemetry::change_alarm(row, kind, JsonBuilder::default().text("status", "CLEARED")))
+        let kind = row.next_required("type")?;
+        Ok(telemetry_builders::change_alarm(row, kind, JsonBuilder::default().text("status", "CLEARED")))
     }),
     (307, |row| {
-        let (kind, removed) = (row.required("type")?, row.removal_patch()?);
-        Ok(telemetry::change_alarm(row, kind, removed))
+        let (kind, removed) = (row.next_required("type")?, row.take_removal_patch()?);
+        Ok(telemetry_builders::change_alarm(row, kind, removed))
     }),
     (400, |row| {
-        let (kind, text) = (row.required("type")?, row.required("text")?);
-        Ok(RowTask::Create(IngestCollection::Events, telemetry::event(row, kind, text)))
+        let (kind, text) = (row.next_required("type")?, row.next_required("text")?);
+        Ok(RowTask::Create(IngestCollection::Events, telemetry_builders::build_event(row, kind, text)))
     }),
-    (401, |row| telemetry::location(row, false)),
-    (402, |row| telemetry::location(row, true)),
-    (407, telemetry::change_event),
+    (401, |row| telemetry_builders::create_location_event(row, false)),
+    (402, |row| telemetry_builders::create_location_event(row, true)),
+    (407, telemetry_builders::change_event),
     (408, device_parameters::update),
     (500, |row| Ok(operations::send_pending(row.device))),
     (501, |row| operations::update_oldest(row, "PENDING", ReportedStatus::Executing)),
@@ -99,7 +101,7 @@ pub(super) const DEVICE_EXISTS: &str = "Device already existing";
 /// Translates a row into its task.
 pub(super) fn build_task(template: &str, row: &mut RowParameters<'_>) -> Result<RowTask, String> {
     let number = template.parse().ok();
-    match TEMPLATES.iter().find(|(known, _)| Some(*known) == number) {
+    match TEMPLATES.iter().find(|(template_number, _)| Some(*template_number) == number) {
         Some((_, handler)) => handler(row),
         // Spreadsheets in some locales export CSV with these separators.
         None if template.trim_start_matches(|char: char| char.is_ascii_digit()).starts_with([';', '\t']) => {

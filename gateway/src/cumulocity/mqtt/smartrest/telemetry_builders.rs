@@ -39,10 +39,10 @@ fn check_fragment_name(fragment: &str) -> Result<&str, String> {
     Ok(fragment)
 }
 
-pub(super) fn measurement(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
-    let (fragment, series) = (check_fragment_name(row.required("fragment")?)?, row.required("series")?);
-    let value = value(row.required_number("value")?, row.unit_after("value")?);
-    let time = row.time();
+pub(super) fn create_measurement(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
+    let (fragment, series) = (check_fragment_name(row.next_required("fragment")?)?, row.next_required("series")?);
+    let value = value(row.next_required_number("value")?, row.unit_after("value")?);
+    let time = row.next_time();
     row.refuse_shifted_unit("value")?;
     let fragment_value = JsonBuilder::default().value(series, value);
     Ok(RowTask::Create(
@@ -51,19 +51,19 @@ pub(super) fn measurement(row: &mut RowParameters<'_>) -> Result<RowTask, String
     ))
 }
 
-pub(super) fn multi_series_measurement(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
-    let (kind, time) = (row.required("type")?, row.time());
+pub(super) fn create_multi_series_measurement(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
+    let (kind, time) = (row.next_required("type")?, row.next_time());
     let mut fragments: Vec<(&str, JsonBuilder)> = Vec::new();
     while !row.is_at_end() {
-        let [fragment, series, text] = std::array::from_fn(|_| row.text().unwrap_or_default());
+        let [fragment, series, text] = std::array::from_fn(|_| row.next_text().unwrap_or_default());
         if fragment.is_empty() || series.is_empty() {
             return Err("each value needs a fragment and a series".to_owned());
         }
         let fragment = check_fragment_name(fragment)?;
         let number = to_json_number(text).ok_or_else(|| not_a_number(series, text))?;
         let value = value(number, row.unit_after(series)?);
-        let known = fragments.iter().position(|(name, _)| *name == fragment);
-        let index = known.unwrap_or_else(|| {
+        let existing_index = fragments.iter().position(|(name, _)| *name == fragment);
+        let index = existing_index.unwrap_or_else(|| {
             fragments.push((fragment, JsonBuilder::default()));
             fragments.len() - 1
         });
@@ -81,11 +81,11 @@ pub(super) fn multi_series_measurement(row: &mut RowParameters<'_>) -> Result<Ro
     Ok(RowTask::Create(IngestCollection::Measurements, measurement))
 }
 
-pub(super) fn signal_strength(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
+pub(super) fn create_signal_strength(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
     const NAME: &str = "c8y_SignalStrength";
     let mut series = JsonBuilder::default();
     for (name, unit) in [("rssi", "dBm"), ("ber", "%")] {
-        if let Some(number) = row.number(name)? {
+        if let Some(number) = row.next_number(name)? {
             series = series.value(name, value(number, Some(unit)));
         }
     }
@@ -97,53 +97,53 @@ pub(super) fn signal_strength(row: &mut RowParameters<'_>) -> Result<RowTask, St
 }
 
 /// Creates a measurement with one series, whose fragment and series names are fixed by the template.
-pub(super) fn sensor(
+pub(super) fn create_sensor_measurement(
     row: &mut RowParameters<'_>,
     parameter: &str,
     name: &str,
     series: &str,
     unit: &str,
 ) -> Result<RowTask, String> {
-    let series = JsonBuilder::default().value(series, value(row.required_number(parameter)?, Some(unit)));
+    let series = JsonBuilder::default().value(series, value(row.next_required_number(parameter)?, Some(unit)));
     let time = row.time_after(parameter)?;
     Ok(RowTask::Create(IngestCollection::Measurements, base_object(row, name, time).value(name, series)))
 }
 
-pub(super) fn alarm(row: &mut RowParameters<'_>, severity: &str) -> Result<RowTask, String> {
-    let kind = row.required("type")?;
-    let text = row.text().map_or_else(|| format!("Alarm of type {kind} raised"), str::to_owned);
-    let time = row.time();
+pub(super) fn raise_alarm(row: &mut RowParameters<'_>, severity: &str) -> Result<RowTask, String> {
+    let kind = row.next_required("type")?;
+    let text = row.next_text().map_or_else(|| format!("Alarm of type {kind} raised"), str::to_owned);
+    let time = row.next_time();
     let alarm = base_object(row, kind, time).text("text", &text).text("severity", severity).text("status", "ACTIVE");
     Ok(RowTask::Send(vec![ApiCall::post("/alarm/alarms", &alarm)]))
 }
 
 /// Updates the open alarm of a type, preferring an active one.
 pub(super) fn change_alarm(row: &RowParameters<'_>, kind: &str, change: JsonBuilder) -> RowTask {
-    let missing = format!("the device has no open alarm of type {}", quoted_excerpt(kind));
+    let not_found = format!("the device has no open alarm of type {}", quoted_excerpt(kind));
     let list = |status| {
         let parameters = [("source", &*row.device.id), ("exactType", kind), ("status", status), ("pageSize", "1")];
         ApiCall::get("/alarm/alarms", &parameters)
     };
     RowTask::query(vec![list("ACTIVE"), list("ACKNOWLEDGED")], move |responses| {
-        let id = responses.iter().find_map(|response| response["alarms"][0]["id"].as_str()).ok_or(missing)?;
+        let id = responses.iter().find_map(|response| response["alarms"][0]["id"].as_str()).ok_or(not_found)?;
         Ok(RowTask::Send(vec![ApiCall::put(format!("/alarm/alarms/{id}"), &change)]))
     })
 }
 
 /// Builds an event whose time is the next field of the row.
-pub(super) fn event(row: &mut RowParameters<'_>, kind: &str, text: &str) -> JsonBuilder {
-    let time = row.time();
+pub(super) fn build_event(row: &mut RowParameters<'_>, kind: &str, text: &str) -> JsonBuilder {
+    let time = row.next_time();
     base_object(row, kind, time).text("text", text)
 }
 
 /// Reads the fields of `c8y_Position`.
-pub(super) fn position(row: &mut RowParameters<'_>) -> Result<JsonBuilder, String> {
-    if let Some(split) = SplitNumber::in_position(row.unread()) {
+pub(super) fn read_position(row: &mut RowParameters<'_>) -> Result<JsonBuilder, String> {
+    if let Some(split) = SplitNumber::detect_in_position(row.unread()) {
         return Err(split.error("lat"));
     }
     let mut position = JsonBuilder::default();
     for name in ["lat", "lng", "alt", "accuracy"] {
-        if let Some(number) = row.number(name)? {
+        if let Some(number) = row.next_number(name)? {
             position = position.value(name, number);
         }
     }
@@ -152,18 +152,18 @@ pub(super) fn position(row: &mut RowParameters<'_>) -> Result<JsonBuilder, Strin
 
 /// Creates a location event. If `update_device` is set, the position is also stored in the managed object, unless the
 /// device has reported a later position.
-pub(super) fn location(row: &mut RowParameters<'_>, update_device: bool) -> Result<RowTask, String> {
+pub(super) fn create_location_event(row: &mut RowParameters<'_>, update_device: bool) -> Result<RowTask, String> {
     const KIND: &str = "c8y_LocationUpdate";
-    let position = JsonBuilder::default().value("c8y_Position", position(row)?);
-    let time = row.time();
+    let position = JsonBuilder::default().value("c8y_Position", read_position(row)?);
+    let time = row.next_time();
     let event = base_object(row, KIND, time).text("text", "Location updated").merge(&position);
     if !update_device {
         return Ok(RowTask::Create(IngestCollection::Events, event));
     }
     let (event, update) =
         (ApiCall::post(IngestCollection::Events.path(), &event), ApiCall::put(row.device.path(), &position));
-    Ok(with_later_events(row, KIND, time, 1, |later| {
-        RowTask::Send(if later.is_empty() { vec![event, update] } else { vec![event] })
+    Ok(with_later_events(row, KIND, time, 1, |later_events| {
+        RowTask::Send(if later_events.is_empty() { vec![event, update] } else { vec![event] })
     }))
 }
 
@@ -183,25 +183,29 @@ pub(super) fn with_later_events(
     row: &RowParameters<'_>,
     kind: &str,
     time: &str,
-    count: usize,
-    then: impl FnOnce(Vec<Value>) -> RowTask + Send + 'static,
+    max_events: usize,
+    continuation: impl FnOnce(Vec<Value>) -> RowTask + Send + 'static,
 ) -> RowTask {
-    let Some(later) = superseding_times(row, time) else { return then(Vec::new()) };
-    let (from, to, count) = (timestamps::format_ms(later.start), timestamps::format_ms(later.end), count.to_string());
+    let Some(superseding_range) = superseding_times(row, time) else { return continuation(Vec::new()) };
+    let (from, to, max_events) = (
+        timestamps::format_ms(superseding_range.start),
+        timestamps::format_ms(superseding_range.end),
+        max_events.to_string(),
+    );
     let parameters =
-        [("source", &*row.device.id), ("type", kind), ("dateFrom", &from), ("dateTo", &to), ("pageSize", &count)];
+        [("source", &*row.device.id), ("type", kind), ("dateFrom", &from), ("dateTo", &to), ("pageSize", &max_events)];
     RowTask::query_one(ApiCall::get(IngestCollection::Events.path(), &parameters).optional(), |response| {
-        Ok(then(response["events"].as_array().cloned().unwrap_or_default()))
+        Ok(continuation(response["events"].as_array().cloned().unwrap_or_default()))
     })
 }
 
 /// Removes fragments from the newest event of a type.
 pub(super) fn change_event(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
-    let (kind, removed) = (row.required("type")?, row.removal_patch()?);
-    let missing = format!("the device has no event of type {}", quoted_excerpt(kind));
+    let (kind, removed) = (row.next_required("type")?, row.take_removal_patch()?);
+    let not_found = format!("the device has no event of type {}", quoted_excerpt(kind));
     let list = ApiCall::get("/event/events", &[("source", &row.device.id), ("type", kind), ("pageSize", "1")]);
     Ok(RowTask::query_one(list, move |response| {
-        let id = response["events"][0]["id"].as_str().ok_or(missing)?;
+        let id = response["events"][0]["id"].as_str().ok_or(not_found)?;
         Ok(RowTask::Send(vec![ApiCall::put(format!("/event/events/{id}"), &removed)]))
     }))
 }

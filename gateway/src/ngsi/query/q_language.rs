@@ -56,7 +56,7 @@ enum Predicate {
     /// `<`, `<=`, `>` or `>=`.
     Order {
         orders: &'static [Ordering],
-        than: Operand,
+        operand: Operand,
     },
     Matches {
         pattern: Regex,
@@ -172,8 +172,8 @@ fn split_path(path: &str) -> Vec<&str> {
 impl QueryNode {
     fn matches(&self, entity: &Entity) -> bool {
         match self {
-            Self::All(all) => all.iter().all(|node| node.matches(entity)),
-            Self::Any(any) => any.iter().any(|node| node.matches(entity)),
+            Self::All(nodes) => nodes.iter().all(|node| node.matches(entity)),
+            Self::Any(nodes) => nodes.iter().any(|node| node.matches(entity)),
             Self::Term(term) => term.matches(entity),
         }
     }
@@ -181,7 +181,7 @@ impl QueryNode {
     fn references_attribute(&self) -> bool {
         match self {
             Self::All(nodes) | Self::Any(nodes) => nodes.iter().any(Self::references_attribute),
-            Self::Term(term) => term.path.first().is_some_and(|step| !is_system_name(&step.raw)),
+            Self::Term(term) => term.path.first().is_some_and(|segment| !is_system_name(&segment.raw)),
         }
     }
 
@@ -191,7 +191,7 @@ impl QueryNode {
                 nodes.iter_mut().for_each(|node| node.expand_values(attributes, context));
             }
             Self::Term(QueryTerm { path, predicate: Predicate::Equals { expected, .. }, .. })
-                if path.iter().any(|step| attributes.iter().any(|name| **name == *step.expanded)) =>
+                if path.iter().any(|segment| attributes.iter().any(|name| **name == *segment.expanded)) =>
             {
                 // Keep the short form too, because only VocabProperties are stored expanded.
                 let expanded = expected.iter().filter_map(|expected| match expected {
@@ -211,13 +211,13 @@ impl QueryNode {
 impl QueryTerm {
     fn matches(&self, entity: &Entity) -> bool {
         let [first, rest @ ..] = &self.path[..] else { return false };
-        let times = match &*first.raw {
+        let system_time_ms = match &*first.raw {
             "createdAt" => Some(entity.created_ms),
             "modifiedAt" => Some(entity.modified_ms),
             _ => None,
         };
-        if let Some(time) = times.filter(|_| rest.is_empty()) {
-            return self.predicate.matches(&[RawJson::from_string(&timestamps::format_ms(time)).as_str()]);
+        if let Some(time) = system_time_ms.filter(|_| rest.is_empty()) {
+            return self.predicate.matches(&[RawJson::text(&timestamps::format_ms(time)).as_str()]);
         }
         find_attribute(&entity.attributes, &first.expanded)
             .is_some_and(|attribute| self.matches_attribute(attribute, rest))
@@ -242,9 +242,9 @@ impl QueryTerm {
             return self.matches_attribute(attribute, rest);
         }
         let detail = match &*next.raw {
-            "createdAt" => Some(RawJson::from_string(&timestamps::format_ms(instance.created_ms))),
-            "modifiedAt" => Some(RawJson::from_string(&timestamps::format_ms(instance.modified_ms))),
-            "datasetId" => instance.dataset.as_deref().map(RawJson::from_string),
+            "createdAt" => Some(RawJson::text(&timestamps::format_ms(instance.created_ms))),
+            "modifiedAt" => Some(RawJson::text(&timestamps::format_ms(instance.modified_ms))),
+            "datasetId" => instance.dataset.as_deref().map(RawJson::text),
             name => instance.detail(name).cloned(),
         };
         detail.filter(|_| rest.is_empty()).is_some_and(|value| self.predicate.matches(&[value.as_str()]))
@@ -272,8 +272,8 @@ impl Predicate {
             Self::Equals { expected, negated } => {
                 values.iter().any(|value| expected.iter().any(|expected| expected.matches(value))) != *negated
             }
-            Self::Order { orders, than } => {
-                values.iter().any(|value| than.compare(value).is_some_and(|order| orders.contains(&order)))
+            Self::Order { orders, operand } => {
+                values.iter().any(|value| operand.compare(value).is_some_and(|order| orders.contains(&order)))
             }
             Self::Matches { pattern, negated } => {
                 let mut texts = values.iter().filter_map(|value| string(value, "").ok()).peekable();
@@ -327,28 +327,28 @@ struct ValueQueryParser<'a> {
 impl<'a> ValueQueryParser<'a> {
     /// Parses alternatives separated by `|`. `;` binds more tightly than `|`.
     fn parse_or(&mut self, depth: usize) -> Result<QueryNode, InvalidInput> {
-        let mut any = vec![self.parse_and(depth)?];
+        let mut nodes = vec![self.parse_and(depth)?];
         while self.consume("|") {
-            any.push(self.parse_and(depth)?);
+            nodes.push(self.parse_and(depth)?);
         }
-        Ok(if any.len() == 1 { any.remove(0) } else { QueryNode::Any(any) })
+        Ok(if nodes.len() == 1 { nodes.remove(0) } else { QueryNode::Any(nodes) })
     }
 
     fn parse_and(&mut self, depth: usize) -> Result<QueryNode, InvalidInput> {
-        let mut all = vec![self.parse_group_or_term(depth)?];
+        let mut nodes = vec![self.parse_group_or_term(depth)?];
         while self.consume(";") {
-            all.push(self.parse_group_or_term(depth)?);
+            nodes.push(self.parse_group_or_term(depth)?);
         }
-        Ok(if all.len() == 1 { all.remove(0) } else { QueryNode::All(all) })
+        Ok(if nodes.len() == 1 { nodes.remove(0) } else { QueryNode::All(nodes) })
     }
 
     fn parse_group_or_term(&mut self, depth: usize) -> Result<QueryNode, InvalidInput> {
         if !self.consume("(") {
             return self.parse_term().map(QueryNode::Term);
         }
-        let inside =
+        let inner_depth =
             depth.checked_sub(1).ok_or_else(|| self.syntax_error("has parentheses that are nested too deeply"))?;
-        let node = self.parse_or(inside)?;
+        let node = self.parse_or(inner_depth)?;
         if self.consume(")") { Ok(node) } else { Err(self.syntax_error("is missing a closing )")) }
     }
 
@@ -361,7 +361,7 @@ impl<'a> ValueQueryParser<'a> {
         if self.rest().starts_with('{') {
             return Err(self.syntax_error("asks for linked entities with {}, which is not supported"));
         }
-        let path = self.parse_path(path.trim())?;
+        let path = self.path(path.trim())?;
         let value_path = if self.consume("[") {
             let inner = self.take_until(|char| char == ']');
             let names = inner.split('.').map(|name| name.trim_matches('"').into()).collect();
@@ -375,19 +375,19 @@ impl<'a> ValueQueryParser<'a> {
         Ok(QueryTerm { path, value_path, predicate: self.parse_predicate()? })
     }
 
-    fn parse_path(&self, parse_path: &str) -> Result<Vec<PathSegment>, InvalidInput> {
-        let step = |name: &str| {
+    fn path(&self, path: &str) -> Result<Vec<PathSegment>, InvalidInput> {
+        let parse_segment = |name: &str| {
             let expanded = expand_name(self.context, name, "q")?;
             Ok(PathSegment { raw: name.into(), expanded: expanded.into() })
         };
-        split_path(parse_path).into_iter().map(step).collect()
+        split_path(path).into_iter().map(parse_segment).collect()
     }
 
     fn parse_predicate(&mut self) -> Result<Predicate, InvalidInput> {
-        const AFTER: &[Ordering] = &[Ordering::Greater];
-        const FROM: &[Ordering] = &[Ordering::Greater, Ordering::Equal];
-        const BEFORE: &[Ordering] = &[Ordering::Less];
-        const TO: &[Ordering] = &[Ordering::Less, Ordering::Equal];
+        const GREATER: &[Ordering] = &[Ordering::Greater];
+        const GREATER_OR_EQUAL: &[Ordering] = &[Ordering::Greater, Ordering::Equal];
+        const LESS: &[Ordering] = &[Ordering::Less];
+        const LESS_OR_EQUAL: &[Ordering] = &[Ordering::Less, Ordering::Equal];
         for (operator, negated) in [("!~=", true), ("~=", false)] {
             if self.consume(operator) {
                 return Ok(Predicate::Matches { pattern: self.parse_pattern()?, negated });
@@ -398,25 +398,25 @@ impl<'a> ValueQueryParser<'a> {
                 return Ok(Predicate::Equals { expected: self.parse_value_list()?, negated });
             }
         }
-        for (operator, orders) in [(">=", FROM), ("<=", TO), (">", AFTER), ("<", BEFORE)] {
+        for (operator, orders) in [(">=", GREATER_OR_EQUAL), ("<=", LESS_OR_EQUAL), (">", GREATER), ("<", LESS)] {
             if self.consume(operator) {
-                return Ok(Predicate::Order { orders, than: self.parse_operand()? });
+                return Ok(Predicate::Order { orders, operand: self.parse_operand()? });
             }
         }
         Ok(Predicate::Exists)
     }
 
     fn parse_value_list(&mut self) -> Result<Vec<ExpectedValue>, InvalidInput> {
-        let mut all = Vec::new();
+        let mut expected = Vec::new();
         loop {
-            let one = self.parse_operand()?;
-            all.push(if self.consume("..") {
-                ExpectedValue::Range(one, self.parse_operand()?)
+            let operand = self.parse_operand()?;
+            expected.push(if self.consume("..") {
+                ExpectedValue::Range(operand, self.parse_operand()?)
             } else {
-                ExpectedValue::One(one)
+                ExpectedValue::One(operand)
             });
             if !self.consume(",") {
-                return Ok(all);
+                return Ok(expected);
             }
         }
     }
@@ -541,8 +541,8 @@ mod tests {
     fn entity(attributes: &str) -> Entity {
         let (context, limits) = (JsonLdContext::default(), JsonLimits::default());
         let body = format!(r#"{{"id":"urn:a:1","type":"A",{attributes}}}"#);
-        let reader = EntityParser::new(&context, &limits, NullPolicy::Reject);
-        create_entity(&reader.parse_fragment(&JsonFields::parse(body.as_bytes(), &limits).unwrap()).unwrap(), 0)
+        let parser = EntityParser::new(&context, &limits, NullPolicy::Reject);
+        create_entity(&parser.parse_fragment(&JsonFields::parse(body.as_bytes(), &limits).unwrap()).unwrap(), 0)
             .unwrap()
     }
 

@@ -146,8 +146,10 @@ impl PushTarget {
 
 fn parse_version(raw: &str) -> Result<BrokerProtocolVersion, InvalidInput> {
     let name = json::string(raw, "mqttVersion")?;
-    let known = BrokerProtocolVersion::ALL.into_iter().find(|(known, _)| *known == name);
-    known.map(|(_, version)| version).ok_or_else(|| InvalidInput::new("mqttVersion", "must be mqtt3.1.1 or mqtt5.0"))
+    let version_name = BrokerProtocolVersion::ALL.into_iter().find(|(version_name, _)| *version_name == name);
+    version_name
+        .map(|(_, version)| version)
+        .ok_or_else(|| InvalidInput::new("mqttVersion", "must be mqtt3.1.1 or mqtt5.0"))
 }
 
 fn parse_qos(raw: &str) -> Result<u8, InvalidInput> {
@@ -204,7 +206,7 @@ fn parse_headers(object: &str, limits: &JsonLimits) -> Result<Vec<(Box<str>, Hea
             return reject("must be visible ASCII text");
         };
         value.set_sensitive(true);
-        if headers.iter().any(|(known, _)| known.eq_ignore_ascii_case(&field.name)) {
+        if headers.iter().any(|(existing, _)| existing.eq_ignore_ascii_case(&field.name)) {
             return reject("occurs twice");
         }
         headers.push(((*field.name).into(), value));

@@ -1,4 +1,4 @@
-//! `/inventory/managedObjects` (Cumulocity OpenAPI). Links to children are in `child_requests`.
+//! `/inventory/managedObjects` (Cumulocity OpenAPI). Links to children are in `child_handlers`.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -28,11 +28,11 @@ use crate::cumulocity::device_data::list::ListResult;
 use crate::cumulocity::device_data::object::stored_text;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::deletion_body;
-use crate::cumulocity::notifications::subscription_requests::deactivate_for_sources;
+use crate::cumulocity::notifications::subscription_handlers::deactivate_for_sources;
 use crate::cumulocity::ownership;
 use crate::cumulocity::paging::{MAX_PAGE_BYTES, PageEnvelope, PageRequest, flag};
 use crate::cumulocity::processing_mode::ProcessingOptions;
-use crate::cumulocity::request::{PathId, processing_mode};
+use crate::cumulocity::request::{PathId, parse_processing_options};
 use crate::cumulocity::response::{WriteResponse, read_response};
 use crate::cumulocity::{App, AppState};
 use crate::engine::pipeline::PipelineRequest;
@@ -49,7 +49,7 @@ const MAX_DELETE_ATTEMPTS: usize = 8;
 /// Builds the response to the POST of an object, which has no references yet.
 pub(crate) fn created_response(caller: &Caller, object: &ManagedObject, headers: &HeaderMap) -> Response {
     let location = Some(format!("{}{PATH}/{}", caller.base_url, object.id));
-    WriteResponse { status: StatusCode::CREATED, location, media: "managedobject" }
+    WriteResponse { status: StatusCode::CREATED, location, media_name: "managedobject" }
         .respond(headers, || render(object, caller).to_vec())
 }
 
@@ -59,10 +59,10 @@ pub(crate) async fn create_object(
     caller: &Caller,
     mode: ProcessingOptions,
     new: NewManagedObject,
-    extra: impl FnOnce(u64) -> Vec<Statement>,
+    extra_statements: impl FnOnce(u64) -> Vec<Statement>,
 ) -> Result<(ManagedObject, SubmitOutcome), ApiError> {
     let (mut objects, outcome) =
-        create_objects(app, caller, mode, vec![new], extra).await.map_err(ApiError::without_index)?;
+        create_objects(app, caller, mode, vec![new], extra_statements).await.map_err(ApiError::without_index)?;
     Ok((objects.swap_remove(0), outcome))
 }
 
@@ -73,16 +73,17 @@ pub(crate) async fn create_objects(
     caller: &Caller,
     mode: ProcessingOptions,
     new: Vec<NewManagedObject>,
-    extra: impl FnOnce(u64) -> Vec<Statement>,
+    extra_statements: impl FnOnce(u64) -> Vec<Statement>,
 ) -> Result<(Vec<ManagedObject>, SubmitOutcome), ApiError> {
     let tenant = &caller.principal.tenant;
     check_object_limit(app, tenant, new.len())?;
-    let is_own = |new: &NewManagedObject| stored_text(&new.body, "owner").as_deref() == Some(&*caller.principal.user);
+    let is_owned_by_caller =
+        |new: &NewManagedObject| stored_text(&new.body, "owner").as_deref() == Some(&*caller.principal.user);
     // Users need no role to bind external ids to objects that they own.
-    if !new.iter().all(|new| new.external_ids.is_empty() || is_own(new)) {
+    if !new.iter().all(|new| new.external_ids.is_empty() || is_owned_by_caller(new)) {
         caller.require(Role::IdentityAdmin)?;
     }
-    let _external_ids = reserve_external_ids(app, tenant, &new).await?;
+    let _external_id_locks = reserve_external_ids(app, tenant, &new).await?;
     let first_id = app.ids.allocate(new.len() as u64, &app.writer).await?;
     let now_ms = app.clock.now_ms();
     let (mut objects, mut messages, mut statements) = (Vec::new(), Vec::new(), Vec::new());
@@ -92,10 +93,10 @@ pub(crate) async fn create_objects(
         object.body = app.availability.prepare_for_store(id, &object.body, &app.clock);
         statements.push(insert_statement(tenant, &object));
         statements.extend(external_ids.iter().map(|external_id| external_id.bind_statement(tenant, id)));
-        messages.push(message(tenant, &object, Action::Create, render(&object, caller)));
+        messages.push(build_message(tenant, &object, Action::Create, render(&object, caller)));
         objects.push(object);
     }
-    statements.extend(extra(first_id));
+    statements.extend(extra_statements(first_id));
     fault_points::point("creating-objects");
     let outcome = submit(app, tenant, mode, messages, Change::growing(statements)).await?;
     fault_points::point("created-objects");
@@ -125,8 +126,9 @@ async fn reserve_external_ids(
     tenant: &Tenant,
     new: &[NewManagedObject],
 ) -> Result<Vec<OwnedMutexGuard<()>>, ApiError> {
-    let all = new.iter().enumerate().flat_map(|(index, new)| new.external_ids.iter().map(move |id| (index, id)));
-    let (object_indexes, ids): (Vec<_>, Vec<_>) = all.map(|(index, id)| (index, id.clone())).unzip();
+    let indexed_ids =
+        new.iter().enumerate().flat_map(|(index, new)| new.external_ids.iter().map(move |id| (index, id)));
+    let (object_indexes, ids): (Vec<_>, Vec<_>) = indexed_ids.map(|(index, id)| (index, id.clone())).unzip();
     if ids.is_empty() {
         return Ok(Vec::new());
     }
@@ -160,27 +162,27 @@ pub(crate) async fn list(
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::InventoryRead)?.tenant;
     let query = query(&uri);
-    let filter = InventoryFilter::parse(&query, &app.inventory).map_err(|error| invalid_data(&error))?;
+    let filter = InventoryFilter::parse(&query, &app.inventory).map_err(|error| invalid_filter_error(&error))?;
     let page = PageRequest::parse(&query)?;
     let options = ReferenceOptions::parse(&query);
-    let listed = search::list(&app.long_reads, tenant.as_str(), &filter, &page, MAX_PAGE_BYTES).await?;
+    let list_result = search::list(&app.long_reads, tenant.as_str(), &filter, &page, MAX_PAGE_BYTES).await?;
     let url = format!("{}{PATH}", caller.base_url);
     let envelope = PageEnvelope {
         url: &url,
         query: &query,
         name: "managedObjects",
         page,
-        has_more: listed.has_more,
-        total: listed.total,
+        has_more: list_result.has_more,
+        total: list_result.total,
     };
     let push = |object: &ManagedObject, out: &mut Vec<u8>| push_object(&app, &caller, options, object, out);
-    Ok(read_response(&headers, "managedobjectcollection", render_page(&envelope, &listed, push)?))
+    Ok(read_response(&headers, "managedobjectcollection", render_page(&envelope, &list_result, push)?))
 }
 
 /// GET: counts the objects that match the parameters of [`InventoryFilter`].
 pub(crate) async fn count(State(app): AppState, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::InventoryRead)?.tenant;
-    let filter = InventoryFilter::parse(&query(&uri), &app.inventory).map_err(|error| invalid_data(&error))?;
+    let filter = InventoryFilter::parse(&query(&uri), &app.inventory).map_err(|error| invalid_filter_error(&error))?;
     let count = search::count(&app.long_reads, tenant.as_str(), &filter).await?;
     Ok(([(CONTENT_TYPE, "text/plain")], count.to_string()).into_response())
 }
@@ -188,12 +190,12 @@ pub(crate) async fn count(State(app): AppState, caller: Caller, uri: Uri) -> Res
 /// Renders a list response. The size is checked again, because the stored sizes do not include references.
 pub(crate) fn render_page(
     envelope: &PageEnvelope<'_>,
-    listed: &ListResult<ManagedObject>,
+    list_result: &ListResult<ManagedObject>,
     push: impl Fn(&ManagedObject, &mut Vec<u8>),
 ) -> Result<Vec<u8>, ApiError> {
     let mut elements = Vec::new();
     let mut bytes = 0;
-    for object in &listed.objects {
+    for object in &list_result.objects {
         let mut element = Vec::new();
         push(object, &mut element);
         bytes += element.len();
@@ -271,29 +273,29 @@ pub(crate) async fn update(
 ) -> Result<Response, ApiError> {
     ownership::require(&app, &caller, Role::InventoryAdmin, id).await?;
     let (Parts { headers, extensions, .. }, body) = request.into_parts();
-    let mode = processing_mode(&headers, &extensions)?;
+    let mode = parse_processing_options(&headers, &extensions)?;
     let limit = app.config.limits.body_bytes;
     let patch = read_body(&app, &headers, body, app.body_limit()).await?;
     let tenant = &caller.principal.tenant;
     let _lock = app.object_locks.lock(id.ok_or_else(not_found)?).await;
     let before = load(&app, tenant, id).await?;
-    let reply = WriteResponse { status: StatusCode::OK, location: None, media: "managedobject" };
+    let response = WriteResponse { status: StatusCode::OK, location: None, media_name: "managedobject" };
     let Some(mut after) = before.merge(&patch, app.clock.now_ms(), &json_limits(&app.config), limit)? else {
         app.availability.record_activity([before.id], &app.clock);
-        return Ok(reply.respond(&headers, || {
+        return Ok(response.respond(&headers, || {
             let mut body = Vec::new();
             before.render_unchanged(&caller.base_url, &mut body);
             body
         }));
     };
     after.body = app.availability.prepare_for_store(after.id, &after.body, &app.clock);
-    let messages = vec![message(tenant, &after, Action::Update, render(&after, &caller))];
+    let messages = vec![build_message(tenant, &after, Action::Update, render(&after, &caller))];
     let outcome = submit(&app, tenant, mode, messages, Change::growing(vec![update_statement(&after)])).await?;
     if outcome.stored {
         update_index(&app, tenant, &after);
     }
     outcome.published?;
-    Ok(reply.respond(&headers, || {
+    Ok(response.respond(&headers, || {
         let mut body = Vec::new();
         push_object(&app, &caller, ReferenceOptions::default(), &after, &mut body);
         body
@@ -310,7 +312,7 @@ pub(crate) async fn delete(
     extensions: Extensions,
 ) -> Result<Response, ApiError> {
     ownership::require(&app, &caller, Role::InventoryAdmin, id).await?;
-    let mode = processing_mode(&headers, &extensions)?;
+    let mode = parse_processing_options(&headers, &extensions)?;
     let query = query(&uri);
     let options = CascadeOptions { cascade: flag(&query, "cascade"), force: flag(&query, "forceCascade") };
     let tenant = &caller.principal.tenant;
@@ -389,9 +391,9 @@ async fn delete_objects(
     let mut messages = Vec::with_capacity(to_delete.len());
     for id in to_delete.iter().copied().filter(|id| *id != root).chain([root]) {
         let object = load(app, tenant, Some(id)).await?;
-        messages.push(message(tenant, &object, Action::Delete, deletion_body(id)));
+        messages.push(build_message(tenant, &object, Action::Delete, deletion_body(id)));
     }
-    let _subscribing = app.subscription_lock.lock().await;
+    let _subscription_guard = app.subscription_lock.lock().await;
     let outcome = submit(app, tenant, mode, messages, Change::freeing(inventory::delete_statements(to_delete))).await?;
     if outcome.stored {
         for id in to_delete {
@@ -408,7 +410,7 @@ pub(crate) fn not_found() -> ApiError {
 }
 
 /// The 422 error for an invalid list filter, in Cumulocity's wording.
-pub(crate) fn invalid_data(error: &InvalidInput) -> ApiError {
+pub(crate) fn invalid_filter_error(error: &InvalidInput) -> ApiError {
     let message = format!("Find by filter query failed : {error}");
     ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, "inventory/Invalid Data", message)
 }
@@ -445,7 +447,7 @@ fn type_value(object: &ManagedObject) -> Value {
 }
 
 /// Builds the notification message for an object.
-pub(crate) fn message(tenant: &Tenant, object: &ManagedObject, action: Action, body: Bytes) -> Arc<Message> {
+pub(crate) fn build_message(tenant: &Tenant, object: &ManagedObject, action: Action, body: Bytes) -> Arc<Message> {
     Arc::new(Message {
         tenant: tenant.clone(),
         api: Api::ManagedObjects.into(),
@@ -526,8 +528,8 @@ mod tests {
         let envelope = PageEnvelope { url: "", query: &[], name: "managedObjects", page, has_more: false, total: None };
         let mebibyte = |_: &ManagedObject, out: &mut Vec<u8>| out.resize(1 << 20, b'0');
         let rendered = |count| {
-            let listed = ListResult { objects: vec![object.clone(); count], has_more: false, total: None };
-            render_page(&envelope, &listed, mebibyte)
+            let list_result = ListResult { objects: vec![object.clone(); count], has_more: false, total: None };
+            render_page(&envelope, &list_result, mebibyte)
         };
         assert!(rendered(32).unwrap().len() > 32 << 20);
         assert!(format!("{:?}", rendered(33).unwrap_err()).contains("pageSize: the page is too large"));

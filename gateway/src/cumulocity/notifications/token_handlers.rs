@@ -25,8 +25,8 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
     let tenant = &caller.require(Role::Notification2Admin)?.tenant;
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
-    let (claims, minutes) = parse_request(&JsonFields::parse(&body, &json_limits(&app.config))?, tenant)?;
-    let token = app.tokens.mint(&claims, minutes, app.clock.now_ms()).map_err(|error| {
+    let (claims, lifetime_minutes) = parse_request(&JsonFields::parse(&body, &json_limits(&app.config))?, tenant)?;
+    let token = app.tokens.mint(&claims, lifetime_minutes, app.clock.now_ms()).map_err(|error| {
         tracing::error!(%error, "failed to issue a token");
         ApiError::from(error)
     })?;
@@ -36,9 +36,9 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
 
 /// Parses a token request. JSON null counts as absent. `signed` is accepted but ignored, because every token is signed.
 fn parse_request(fields: &JsonFields<'_>, tenant: &Tenant) -> Result<(ConsumerClaims, u64), InvalidInput> {
-    const KNOWN: [&str; 7] =
+    const KNOWN_FIELDS: [&str; 7] =
         ["subscriber", "subscription", "expiresInMinutes", "shared", "nonPersistent", "signed", "type"];
-    if let Some(unknown) = fields.iter().find(|member| !KNOWN.contains(&&*member.name)) {
+    if let Some(unknown) = fields.iter().find(|field| !KNOWN_FIELDS.contains(&&*field.name)) {
         return Err(InvalidInput::new(&unknown.name, "is not a known field of a token request"));
     }
     let name = |field: &str| {
@@ -54,7 +54,7 @@ fn parse_request(fields: &JsonFields<'_>, tenant: &Tenant) -> Result<(ConsumerCl
         shared: flag("shared")?,
         non_persistent: flag("nonPersistent")?,
     };
-    let minutes = match fields.get("expiresInMinutes") {
+    let lifetime_minutes = match fields.get("expiresInMinutes") {
         None | Some("0") => DEFAULT_LIFETIME_MINUTES,
         Some(raw) => {
             raw.parse().map_err(|_| InvalidInput::new("expiresInMinutes", "must be a whole number of minutes"))?
@@ -63,7 +63,7 @@ fn parse_request(fields: &JsonFields<'_>, tenant: &Tenant) -> Result<(ConsumerCl
     if fields.get("type").is_some_and(|kind| kind != "\"notification\"") {
         return Err(InvalidInput::new("type", "must be 'notification'"));
     }
-    Ok((claims, minutes))
+    Ok((claims, lifetime_minutes))
 }
 
 /// GET `/notification2/token?token=…`: returns the claims of a valid token. The Java client uses this.
@@ -110,7 +110,7 @@ impl VerificationError {
                 AuthError::Missing.into()
             }
             Self::Token(error) => {
-                count_refused(app, peer, &error).await;
+                count_refused_login(app, peer, &error).await;
                 error.into()
             }
         }
@@ -118,7 +118,7 @@ impl VerificationError {
 }
 
 /// Counts a login that failed with this error, and delays the refusal of a token that is not genuine.
-pub(crate) async fn count_refused(app: &App, peer: &ClientConnection, error: &ConsumerTokenError) {
+pub(crate) async fn count_refused_login(app: &App, peer: &ClientConnection, error: &ConsumerTokenError) {
     match error {
         ConsumerTokenError::Expired { .. } => app.refused_logins.count(peer, "token_expired"),
         _ => app.refused_logins.count_and_delay(peer, "token").await,

@@ -7,7 +7,7 @@ use super::full_text::SearchTerms;
 use super::property::{Property, PropertyValue};
 use super::query_language::{Comparison, Expression, InventoryQuery, SortOrder};
 use crate::base::json::InvalidInput;
-use crate::cumulocity::device_data::filter::text_parameter;
+use crate::cumulocity::device_data::list_parameters::text_parameter;
 use crate::cumulocity::fields::parse_id;
 use crate::cumulocity::inventory::hierarchy::InventoryIndex;
 use crate::cumulocity::inventory::relation::{LinkKind, LinkSide, Relation};
@@ -32,7 +32,7 @@ impl InventoryFilter {
     /// Selects all objects, newest first.
     #[must_use]
     pub fn newest_first() -> Self {
-        Self { order: vec![SortOrder { by: Property::Id, descending: true }], ..Self::default() }
+        Self { order: vec![SortOrder { property: Property::Id, descending: true }], ..Self::default() }
     }
 
     /// Parses the parameters. The first of a repeated parameter wins, and unknown parameters are ignored. As in
@@ -42,8 +42,8 @@ impl InventoryFilter {
     /// Names the parameter with an invalid value.
     pub fn parse(query: &page::QueryParameters<'_>, inventory: &InventoryIndex) -> Result<Self, InvalidInput> {
         let mut filter = Self::parse_query(query, inventory)?;
-        let words = text_parameter(query, "text")?.map(|text| SearchTerms::parse(&text)).transpose()?;
-        filter.conditions.extend(words.map(Expression::TextSearch));
+        let terms = text_parameter(query, "text")?.map(|text| SearchTerms::parse(&text)).transpose()?;
+        filter.conditions.extend(terms.map(Expression::TextSearch));
         filter.only_roots = flag(query, "onlyRoots");
         if parameter(query, "query").or(parameter(query, "q")).is_some() {
             return Ok(filter);
@@ -79,14 +79,14 @@ impl InventoryFilter {
     /// # Errors
     /// Describes the syntax error and its position.
     pub fn parse_query(query: &page::QueryParameters<'_>, inventory: &InventoryIndex) -> Result<Self, InvalidInput> {
-        let (text, devices) = match (parameter(query, "query"), parameter(query, "q")) {
+        let (text, only_devices) = match (parameter(query, "query"), parameter(query, "q")) {
             (Some(text), _) => (text, false),
             (None, Some(text)) => (text, true),
             (None, None) => return Ok(Self::default()),
         };
         let InventoryQuery { filter, order } = InventoryQuery::parse(text, inventory)?;
-        let devices = devices.then(|| Expression::Has("c8y_IsDevice".into()));
-        Ok(Self { conditions: devices.into_iter().chain(filter).collect(), order, ..Self::default() })
+        let device_condition = only_devices.then(|| Expression::Has("c8y_IsDevice".into()));
+        Ok(Self { conditions: device_condition.into_iter().chain(filter).collect(), order, ..Self::default() })
     }
 
     /// Restricts the result to these ids.

@@ -20,12 +20,12 @@ use crate::base::message::Action;
 use crate::cumulocity::AppState;
 use crate::cumulocity::device_data::list::ListResult;
 use crate::cumulocity::device_data::object::{push_object_end, push_object_start, push_time};
-use crate::cumulocity::device_data::stored::id_list;
+use crate::cumulocity::device_data::table_mapping::id_list;
 use crate::cumulocity::error::ApiError;
-use crate::cumulocity::inventory::managed_object::{ManagedObject, parse};
-use crate::cumulocity::inventory::requests::{
-    self, create_object, load, message, not_found, render, render_page, submit, update_statement,
+use crate::cumulocity::inventory::handlers::{
+    self, build_message, create_object, load, not_found, render, render_page, submit, update_statement,
 };
+use crate::cumulocity::inventory::managed_object::{ManagedObject, parse};
 use crate::cumulocity::inventory::search::{list as stored, parse_ids};
 use crate::cumulocity::ownership;
 use crate::cumulocity::paging::{MAX_PAGE_BYTES, PageEnvelope, PageRequest, QueryParameters, parameter};
@@ -59,29 +59,29 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
     };
     let mut upload = read_form(&app, &boundary, upload_body, "inventory").await?;
     let object = upload.object.take().ok_or_else(|| bad_request("The part 'object' is missing."))?;
-    let members = JsonFields::parse(&object, &json_limits(&app.config)).map_err(|error| error.within("object"))?;
-    if members.get("name").is_none() || members.get("type").is_none() {
+    let fields = JsonFields::parse(&object, &json_limits(&app.config)).map_err(|error| error.within("object"))?;
+    if fields.get("name").is_none() || fields.get("type").is_none() {
         return Err(bad_request("object: needs the fields 'name' and 'type'."));
     }
     let mut body = Vec::new();
-    for member in &members.without(&SERVER_FIELDS) {
-        json::push_field(&member.name, member.raw, &mut body);
+    for field in &fields.without(&SERVER_FIELDS) {
+        json::write_field(&field.name, field.raw, &mut body);
     }
-    json::push_string_field("c8y_IsBinary", "", &mut body);
-    json::push_string_field("contentType", &upload.media_type, &mut body);
-    json::push_field("length", &upload.content.length().to_string(), &mut body);
+    json::write_string_field("c8y_IsBinary", "", &mut body);
+    json::write_string_field("contentType", &upload.media_type, &mut body);
+    json::write_field("length", &upload.content.length().to_string(), &mut body);
     let body = [b"{", &body[..], b"}"].concat();
     let attach = |id| upload.content.attach_to(id);
     let new = parse(&body, &caller.principal.user, &json_limits(&app.config))?;
-    let (object, done) = create_object(&app, &caller, ProcessingOptions::persistent(), new, attach).await?;
-    done.published?;
+    let (object, outcome) = create_object(&app, &caller, ProcessingOptions::persistent(), new, attach).await?;
+    outcome.published?;
     Ok(upload_response(&caller, &object, &headers))
 }
 
 fn upload_response(caller: &Caller, object: &ManagedObject, headers: &HeaderMap) -> Response {
     let location = Some(format!("{}{PATH}/{}", caller.base_url, object.id));
-    let reply = WriteResponse { status: StatusCode::CREATED, location, media: "managedobject" };
-    reply.respond(headers, || {
+    let response = WriteResponse { status: StatusCode::CREATED, location, media_name: "managedobject" };
+    response.respond(headers, || {
         let mut body = Vec::new();
         write_binary(caller, object, &mut body);
         body
@@ -122,7 +122,7 @@ pub(crate) async fn replace(
     let limits = json_limits(&app.config);
     let after = before.merge(patch.as_bytes(), app.clock.now_ms(), &limits, app.config.limits.body_bytes)?;
     let after = after.unwrap_or(before);
-    let messages = vec![message(tenant, &after, Action::Update, render(&after, &caller))];
+    let messages = vec![build_message(tenant, &after, Action::Update, render(&after, &caller))];
     let mut statements = vec![update_statement(&after)];
     statements.extend(upload.content.attach_to(id));
     submit(&app, tenant, ProcessingOptions::persistent(), messages, Change::growing(statements)).await?.published?;
@@ -158,7 +158,7 @@ pub(crate) async fn delete(
     if !app.binaries.exists(object.id).await? {
         return Err(not_found());
     }
-    requests::delete(State(app), caller, PathId(id), uri, headers, Extensions::new()).await
+    handlers::delete(State(app), caller, PathId(id), uri, headers, Extensions::new()).await
 }
 
 /// GET: lists a page, filtered by `ids`, `type` and `owner`. The response always includes the number of pages.

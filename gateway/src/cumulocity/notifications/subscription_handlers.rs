@@ -32,13 +32,13 @@ pub(crate) const ROLE: Role = Role::Notification2Admin;
 /// GET `/notification2`: returns the API's links.
 pub(crate) async fn resource(caller: Caller, headers: HeaderMap) -> Result<Response, ApiError> {
     caller.require(ROLE)?;
-    let base = &caller.base_url;
+    let base_url = &caller.base_url;
     let body = serde_json::json!({
-        "self": format!("{base}/notification2"),
-        "notificationSubscriptions": {"self": format!("{base}{PATH}"), "subscriptions": null},
-        "notificationSubscriptionsBySource": format!("{base}{PATH}?source={{source}}"),
-        "notificationSubscriptionsBySourceAndContext": format!("{base}{PATH}?source={{source}}&context={{context}}"),
-        "notificationSubscriptionsByContext": format!("{base}{PATH}?context={{context}}"),
+        "self": format!("{base_url}/notification2"),
+        "notificationSubscriptions": {"self": format!("{base_url}{PATH}"), "subscriptions": null},
+        "notificationSubscriptionsBySource": format!("{base_url}{PATH}?source={{source}}"),
+        "notificationSubscriptionsBySourceAndContext": format!("{base_url}{PATH}?source={{source}}&context={{context}}"),
+        "notificationSubscriptionsByContext": format!("{base_url}{PATH}?context={{context}}"),
     });
     Ok(read_response(&headers, "notificationapi", body.to_string().into_bytes()))
 }
@@ -55,9 +55,9 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
 
 /// Rejects duplicate fields, which could silently replace a filter.
 fn reject_duplicate_fields(body: &[u8], limits: &JsonLimits) -> Result<(), InvalidInput> {
-    let members = JsonFields::parse(body, limits)?;
-    for member in members.iter().filter(|member| member.raw.starts_with('{')) {
-        JsonFields::from_validated(member.raw, limits).map_err(|error| error.within(&member.name))?;
+    let fields = JsonFields::parse(body, limits)?;
+    for field in fields.iter().filter(|field| field.raw.starts_with('{')) {
+        JsonFields::from_validated(field.raw, limits).map_err(|error| error.within(&field.name))?;
     }
     Ok(())
 }
@@ -73,11 +73,11 @@ async fn create_subscription(
     check_can_create(app, tenant, &subscription)?;
     subscription.id = app.ids.allocate(1, &app.writer).await?;
     // Load the plugins before taking the lock, so that other requests do not wait for them.
-    let loading = SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::Strict };
-    let route = build_route(loading, &subscription, extension).await?;
-    let _subscribing = app.subscription_lock.lock().await;
+    let loader = SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::Strict };
+    let route = build_route(loader, &subscription, extension).await?;
+    let _subscription_guard = app.subscription_lock.lock().await;
     check_can_create(app, tenant, &subscription)?;
-    loading.ensure_not_deleted(route.extension.plugins()).await?;
+    loader.ensure_not_deleted(route.extension.plugins()).await?;
     let statement = Statement {
         sql: "INSERT INTO subscription(id, tenant, source, body) VALUES (?, ?, ?, ?)",
         values: vec![
@@ -91,8 +91,8 @@ async fn create_subscription(
     let rendered = render(app, caller, &subscription, &route.extension);
     let location = Some(format!("{}{PATH}/{}", caller.base_url, subscription.id));
     app.activate_subscription(subscription, route);
-    let reply = WriteResponse { status: StatusCode::CREATED, location, media: "subscription" };
-    Ok(reply.respond(headers, || rendered.into_bytes()))
+    let response = WriteResponse { status: StatusCode::CREATED, location, media_name: "subscription" };
+    Ok(response.respond(headers, || rendered.into_bytes()))
 }
 
 /// GET: returns a page, filtered by `context`, `source`, `subscription` and `typeFilter`.
@@ -104,7 +104,7 @@ pub(crate) async fn list(
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(ROLE)?.tenant;
     let query = query(&uri);
-    let selector = SubscriptionSelector::parse(&query)?;
+    let selector = SubscriptionQuery::parse(&query)?;
     let (name, type_filter) = (parameter(&query, "subscription"), parameter(&query, "typeFilter"));
     let subscriptions = app.subscription_index.list(tenant, |subscription| {
         selector.matches(subscription)
@@ -120,8 +120,8 @@ pub(crate) async fn list(
     let has_more = page.offset() + (on_page.len() as u64) < total;
     let envelope = PageEnvelope { url: &url, query: &query, name: "subscriptions", page, has_more, total: Some(total) };
     let mut body = Vec::new();
-    let push = |one: &Arc<Subscription>, out: &mut Vec<u8>| {
-        out.extend_from_slice(render_active(&app, &caller, one).as_bytes());
+    let push = |subscription: &Arc<Subscription>, out: &mut Vec<u8>| {
+        out.extend_from_slice(render_active(&app, &caller, subscription).as_bytes());
     };
     envelope.render(on_page, push, &mut body);
     Ok(read_response(&headers, "subscriptioncollection", body))
@@ -144,7 +144,7 @@ pub(crate) async fn get(
 pub(crate) async fn delete(State(app): AppState, caller: Caller, PathId(id): PathId) -> Result<Response, ApiError> {
     caller.require(ROLE)?;
     let tenant = &caller.principal.tenant;
-    let _subscribing = app.subscription_lock.lock().await;
+    let _subscription_guard = app.subscription_lock.lock().await;
     let subscription = id.and_then(|id| app.subscription_index.get(tenant, id)).ok_or_else(not_found)?;
     remove(&app, tenant, &[subscription]).await
 }
@@ -152,7 +152,7 @@ pub(crate) async fn delete(State(app): AppState, caller: Caller, PathId(id): Pat
 /// DELETE: deletes all subscriptions of a source, or all in the tenant context.
 pub(crate) async fn delete_by_query(State(app): AppState, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
     caller.require(ROLE)?;
-    let mut selector = SubscriptionSelector::parse(&query(&uri))?;
+    let mut selector = SubscriptionQuery::parse(&query(&uri))?;
     // The context defaults to `mo`.
     let context = *selector.context.get_or_insert(SubscriptionContext::Mo);
     match (context, selector.source) {
@@ -162,7 +162,7 @@ pub(crate) async fn delete_by_query(State(app): AppState, caller: Caller, uri: U
         (SubscriptionContext::Tenant, Some(_)) => Err(ApiError::unprocessable("source: is only for the context 'mo'")),
         _ => {
             let tenant = &caller.principal.tenant;
-            let _subscribing = app.subscription_lock.lock().await;
+            let _subscription_guard = app.subscription_lock.lock().await;
             let subscriptions = app.subscription_index.list(tenant, |subscription| selector.matches(subscription));
             remove(&app, tenant, &subscriptions).await
         }
@@ -232,12 +232,12 @@ pub(crate) fn not_found() -> ApiError {
 }
 
 /// `context` and `source` of a query.
-struct SubscriptionSelector {
+struct SubscriptionQuery {
     context: Option<SubscriptionContext>,
     source: Option<u64>,
 }
 
-impl SubscriptionSelector {
+impl SubscriptionQuery {
     fn parse(query: &[(Cow<'_, str>, Cow<'_, str>)]) -> Result<Self, ApiError> {
         let context = match parameter(query, "context") {
             None => None,

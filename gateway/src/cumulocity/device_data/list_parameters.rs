@@ -165,8 +165,8 @@ pub(crate) fn text_parameter(query: &QueryParameters<'_>, name: &str) -> Result<
 
 /// Parses a comma-separated list parameter.
 pub(crate) fn list_parameter(query: &QueryParameters<'_>, name: &str) -> Vec<Box<str>> {
-    let texts = non_empty_parameter(query, name).unwrap_or_default().split(',').map(str::trim);
-    texts.filter(|text| !text.is_empty()).map(Box::from).collect()
+    let values = non_empty_parameter(query, name).unwrap_or_default().split(',').map(str::trim);
+    values.filter(|text| !text.is_empty()).map(Box::from).collect()
 }
 
 /// Rejects empty values, so that an unset variable in a script cannot turn a bulk change into an unfiltered one.
@@ -182,10 +182,10 @@ pub(crate) fn reject_empty_parameters(query: &QueryParameters<'_>) -> Result<(),
 ///
 /// # Errors
 /// Names the first unknown parameter.
-pub fn reject_unknown_parameters(query: &QueryParameters<'_>, known: &[&str]) -> Result<(), InvalidInput> {
-    match query.iter().find(|(name, _)| !known.contains(&&**name)) {
+pub fn reject_unknown_parameters(query: &QueryParameters<'_>, allowed: &[&str]) -> Result<(), InvalidInput> {
+    match query.iter().find(|(name, _)| !allowed.contains(&&**name)) {
         Some((name, _)) => {
-            Err(InvalidInput::new(name, format!("is not a parameter of this request; known: {}", known.join(", "))))
+            Err(InvalidInput::new(name, format!("is not a parameter of this request; known: {}", allowed.join(", "))))
         }
         None => Ok(()),
     }

@@ -14,8 +14,8 @@ use crate::access::Role;
 use crate::base::message::{Action, Tenant};
 use crate::base::timestamps;
 use crate::cumulocity::api::Api;
-use crate::cumulocity::device_data::filter::non_empty_parameter;
 use crate::cumulocity::device_data::handlers::{ApiObject, ObjectPage, delete_matching};
+use crate::cumulocity::device_data::list_parameters::non_empty_parameter;
 use crate::cumulocity::device_data::object_api::{ObjectApi, WriteRequest};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::ownership;
@@ -56,11 +56,11 @@ pub(crate) async fn list(
 ) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
     let query = query(&uri);
-    let filter = agents::restrict_to_agent(&app, &query, API.read_filter(&app, tenant, &query)?).await?;
+    let filter = agents::restrict_to_agent(&app, &query, API.parse_read_filter(&app, tenant, &query)?).await?;
     ownership::require(&app, &caller, API.read_role, filter.sources()).await?;
     let page = ObjectPage::<Operation>::read(&app, &caller, &query, &filter).await?;
     let external_ids = match non_empty_parameter(&query, agents::AGENT_PARAMETER) {
-        Some(_) => agents::external_ids(&app, &caller, page.objects()).await?,
+        Some(_) => agents::load_external_ids(&app, &caller, page.objects()).await?,
         None => HashMap::new(),
     };
     Ok(page.respond(&headers, |operation, out| {
@@ -85,7 +85,7 @@ pub(crate) async fn delete_all(
     let tenant = &caller.require(API.admin_role)?.tenant;
     let mode = API.mode(&headers, &extensions)?;
     let query = query(&uri);
-    let filter = agents::restrict_to_agent(&app, &query, API.delete_filter(&app, &query)?).await?;
+    let filter = agents::restrict_to_agent(&app, &query, API.parse_delete_filter(&app, &query)?).await?;
     delete_matching::<Operation>(&app, tenant, mode, filter).await
 }
 
@@ -94,8 +94,8 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
     let WriteRequest { headers, mode, body } = API.receive_one(&app, request).await?;
     let (id, body) = create_operation(&app, &caller, mode, &body).await?;
     let location = Some(format!("{}{}/{id}", caller.base_url, API.path));
-    let reply = WriteResponse { status: StatusCode::CREATED, location, media: API.names.one };
-    Ok(reply.respond(&headers, || body.to_vec()))
+    let response = WriteResponse { status: StatusCode::CREATED, location, media_name: API.names.singular };
+    Ok(response.respond(&headers, || body.to_vec()))
 }
 
 /// Stores and forwards a new operation, for any protocol. Returns its id and body.
@@ -129,7 +129,7 @@ pub(crate) async fn create_operation(
 
 /// Rejects an operation whose device does not exist in the tenant.
 pub(crate) fn check_device(app: &App, tenant: &Tenant, device: u64) -> Result<(), ApiError> {
-    if app.inventory.exists(tenant, device) { Ok(()) } else { Err(API.unknown_source("deviceId", device)) }
+    if app.inventory.exists(tenant, device) { Ok(()) } else { Err(API.unknown_source_error("deviceId", device)) }
 }
 
 /// PUT: updates the status and any results that the device reports.
@@ -140,10 +140,10 @@ pub(crate) async fn update(
     request: Request,
 ) -> Result<Response, ApiError> {
     let WriteRequest { headers, mode, body: patch } = API.receive_one(&app, request).await?;
-    let (tenant, limit) = (&caller.principal.tenant, app.config.limits.body_bytes);
+    let (tenant, max_bytes) = (&caller.principal.tenant, app.config.limits.body_bytes);
     let _lock = app.object_locks.lock(API.id(id)?).await;
     let before: Operation = API.load_authorized(&app, &caller, API.admin_role, id).await?;
-    let after = before.merge(&patch, &json_limits(&app.config), limit)?;
+    let after = before.merge(&patch, &json_limits(&app.config), max_bytes)?;
     let statement = Statement {
         sql: "UPDATE operation SET type = ?, status = ?, body = ? WHERE id = ?",
         values: vec![
@@ -155,8 +155,8 @@ pub(crate) async fn update(
     };
     let body = after.to_json(&app, &caller);
     submit(&app, tenant, mode, &after, Action::Update, body.clone(), statement).await?;
-    let reply = WriteResponse { status: StatusCode::OK, location: None, media: API.names.one };
-    Ok(reply.respond(&headers, || body.to_vec()))
+    let response = WriteResponse { status: StatusCode::OK, location: None, media_name: API.names.singular };
+    Ok(response.respond(&headers, || body.to_vec()))
 }
 
 async fn submit(
@@ -173,7 +173,7 @@ async fn submit(
         request.change.statements.push(statement);
     }
     let time = timestamps::format_ms(operation.created_ms).into();
-    request.messages.push(API.message(tenant, action, operation.device, operation.kind.clone(), time, body));
+    request.messages.push(API.build_message(tenant, action, operation.device, operation.kind.clone(), time, body));
     app.pipeline.submit(tenant, request).await?;
     if action == Action::Create {
         // Sending fails if no device is connected, which is fine.

@@ -151,7 +151,7 @@ impl PushSender<'_> {
                 (Some(options), Ok(stored)) => {
                     let next = if refusals.any_refused { &stored[..1] } else { &stored[..] };
                     let attempt = tokio::select! {
-                        attempt = self.attempt(&options, next) => attempt,
+                        attempt = self.send_batch(&options, next) => attempt,
                         () = async { self.stopping.cancelled().await; sleep(SHUTDOWN_GRACE).await } => {
                             return Err(PushExit::Stopping)
                         }
@@ -167,9 +167,9 @@ impl PushSender<'_> {
                         }
                         Err((_, failure)) => {
                             let delay = self.record_failure(&failure, &options).max(options.cooldown);
-                            if let Some(row) = self.notifier.status_statement() {
+                            if let Some(statement) = self.notifier.status_statement() {
                                 // If this fails, the next attempt stores the status.
-                                let _ = self.writer.commit_bookkeeping(vec![row]).await;
+                                let _ = self.writer.commit_bookkeeping(vec![statement]).await;
                             }
                             delay
                         }
@@ -192,7 +192,7 @@ impl PushSender<'_> {
     /// Sends all messages and acknowledges them in order up to the first failure, which is returned with its message
     /// id. Later messages are sent again even if they arrived, so that the endpoint ends up with them in the right
     /// order.
-    async fn attempt(&self, options: &DeliveryOptions, stored: &[(u64, Bytes)]) -> Result<(), (u64, PushFailure)> {
+    async fn send_batch(&self, options: &DeliveryOptions, stored: &[(u64, Bytes)]) -> Result<(), (u64, PushFailure)> {
         let mut in_flight = FuturesOrdered::new();
         for (id, stored) in stored {
             in_flight.push_back(match self.notifier.render(*id, stored).await {
@@ -224,10 +224,10 @@ impl PushSender<'_> {
 
     /// Clears the failure streak, and logs the recovery.
     fn record_success(&self, options: &DeliveryOptions) {
-        let before = std::mem::take(&mut *self.status.lock());
-        if before.since_ms.is_some() {
+        let streak = std::mem::take(&mut *self.status.lock());
+        if streak.since_ms.is_some() {
             self.log_throttled(options, |TopicKey { tenant, name, non_persistent }, consumer, endpoint, suppressed| {
-                let failures = before.attempts;
+                let failures = streak.attempts;
                 tracing::info!(
                     %tenant, topic = name, non_persistent, consumer, %endpoint, failures, suppressed,
                     "push delivery recovered"
@@ -253,7 +253,7 @@ impl PushSender<'_> {
         }
         let ids = self.connection.acknowledge_all(ids);
         if !ids.is_empty() {
-            let (topic, consumer) = (self.connection.topic().clone(), self.connection.consumer().into());
+            let (topic, consumer) = (self.connection.topic().clone(), self.connection.consumer_name().into());
             self.writer.acknowledge_with(topic, consumer, ids, self.notifier.status_statement()).await;
         }
     }
@@ -279,7 +279,7 @@ impl PushSender<'_> {
     /// Calls `log` with the topic, consumer, endpoint and number of suppressed lines, unless the rate limit is reached.
     fn log_throttled(&self, options: &DeliveryOptions, log: impl FnOnce(&TopicKey, &str, &PushEndpoint, u64)) {
         if let Some(suppressed) = FAILURE_LOG_THROTTLE.try_pass(Instant::now()) {
-            log(self.connection.topic().key(), self.connection.consumer(), &options.endpoint, suppressed);
+            log(self.connection.topic().key(), self.connection.consumer_name(), &options.endpoint, suppressed);
         }
     }
 }

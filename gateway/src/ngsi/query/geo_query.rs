@@ -103,11 +103,11 @@ impl GeoRelation {
                 _ => return invalid("must have maxDistance== or minDistance== with more than 0 metres"),
             }
         }
-        let is_plain = near == (None, None);
+        let has_no_distance = near == (None, None);
         Ok(match name {
-            "near" if is_plain => return invalid("near needs maxDistance== or minDistance=="),
+            "near" if has_no_distance => return invalid("near needs maxDistance== or minDistance=="),
             "near" => Self::Near { max_distance: near.0, min_distance: near.1 },
-            _ if !is_plain => return invalid("can only have a distance with near"),
+            _ if !has_no_distance => return invalid("can only have a distance with near"),
             "within" => Self::Within,
             "contains" => Self::Contains,
             "overlaps" => Self::Overlaps,
@@ -142,18 +142,18 @@ impl GeoRelation {
 
 /// Uses the haversine formula for two points. Other geometries are projected onto a plane, which is accurate enough
 /// over a few hundred kilometres.
-fn distance_metres(one: &Geometry<f64>, other: &Geometry<f64>) -> f64 {
-    if let (Geometry::Point(one), Geometry::Point(other)) = (one, other) {
-        return Haversine.distance(*one, *other);
+fn distance_metres(a: &Geometry<f64>, b: &Geometry<f64>) -> f64 {
+    if let (Geometry::Point(a), Geometry::Point(b)) = (a, b) {
+        return Haversine.distance(*a, *b);
     }
-    let latitude = geo::CoordsIter::coords_iter(other).next().map_or(0.0, |coord: Coord<f64>| coord.y);
+    let latitude = geo::CoordsIter::coords_iter(b).next().map_or(0.0, |coord: Coord<f64>| coord.y);
     let project = |geometry: &Geometry<f64>| {
         geometry.map_coords(|Coord { x, y }| Coord {
             x: x * METRES_PER_DEGREE * latitude.to_radians().cos(),
             y: y * METRES_PER_DEGREE,
         })
     };
-    Euclidean.distance(&project(one), &project(other))
+    Euclidean.distance(&project(a), &project(b))
 }
 
 /// Parses a GeoJSON geometry.
@@ -161,14 +161,14 @@ pub(crate) fn parse(value: &Value) -> Result<Geometry<f64>, InvalidInput> {
     let coordinates = &value["coordinates"];
     let mut points_left = MAX_POINTS;
     let geometry = match value["type"].as_str() {
-        Some("Point") => parse_position(coordinates, &mut points_left).map(|at| Point(at).into()),
+        Some("Point") => parse_position(coordinates, &mut points_left).map(|position| Point(position).into()),
         Some("MultiPoint") => parse_positions(coordinates, &mut points_left)
-            .map(|all| MultiPoint(all.into_iter().map(Point).collect()).into()),
+            .map(|positions| MultiPoint(positions.into_iter().map(Point).collect()).into()),
         Some("LineString") => parse_line(coordinates, 2, &mut points_left).map(Into::into),
-        Some("MultiLineString") => parse_each(coordinates, |one| parse_line(one, 2, &mut points_left))
+        Some("MultiLineString") => parse_each(coordinates, |coordinates| parse_line(coordinates, 2, &mut points_left))
             .map(|lines| MultiLineString(lines).into()),
         Some("Polygon") => parse_polygon(coordinates, &mut points_left).map(Into::into),
-        Some("MultiPolygon") => parse_each(coordinates, |one| parse_polygon(one, &mut points_left))
+        Some("MultiPolygon") => parse_each(coordinates, |coordinates| parse_polygon(coordinates, &mut points_left))
             .map(|polygons| MultiPolygon(polygons).into()),
         _ => Err("the type must be Point, LineString, Polygon, MultiPoint, MultiLineString or MultiPolygon".into()),
     };
@@ -178,9 +178,12 @@ pub(crate) fn parse(value: &Value) -> Result<Geometry<f64>, InvalidInput> {
 /// Why coordinates are invalid.
 type GeometryError = Cow<'static, str>;
 
-fn parse_each<T>(value: &Value, read: impl FnMut(&Value) -> Result<T, GeometryError>) -> Result<Vec<T>, GeometryError> {
+fn parse_each<T>(
+    value: &Value,
+    parse_element: impl FnMut(&Value) -> Result<T, GeometryError>,
+) -> Result<Vec<T>, GeometryError> {
     let list = value.as_array().filter(|list| !list.is_empty());
-    list.ok_or("the coordinates are missing, or not nested as the type requires")?.iter().map(read).collect()
+    list.ok_or("the coordinates are missing, or not nested as the type requires")?.iter().map(parse_element).collect()
 }
 
 /// Parses a longitude and a latitude. An optional altitude is ignored.
@@ -198,7 +201,7 @@ fn parse_position(value: &Value, points_left: &mut usize) -> Result<Coord<f64>, 
 }
 
 fn parse_positions(value: &Value, points_left: &mut usize) -> Result<Vec<Coord<f64>>, GeometryError> {
-    parse_each(value, |one| parse_position(one, points_left))
+    parse_each(value, |coordinates| parse_position(coordinates, points_left))
 }
 
 fn parse_line(value: &Value, min_points: usize, points_left: &mut usize) -> Result<LineString<f64>, GeometryError> {
@@ -210,7 +213,7 @@ fn parse_line(value: &Value, min_points: usize, points_left: &mut usize) -> Resu
 }
 
 fn parse_polygon(value: &Value, points_left: &mut usize) -> Result<Polygon<f64>, GeometryError> {
-    let mut rings = parse_each(value, |one| parse_line(one, 4, points_left))?;
+    let mut rings = parse_each(value, |coordinates| parse_line(coordinates, 4, points_left))?;
     if !rings.iter().all(LineString::is_closed) {
         return Err("the ring of a polygon must end with its first point".into());
     }

@@ -30,7 +30,7 @@ pub(super) struct RecordSelection {
     filter: Option<(String, TopicTree<()>)>,
     max_records: usize,
     /// Whether to keep streaming new records.
-    pub(super) follows: bool,
+    pub(super) is_following: bool,
     /// Whether the request specifies a start position.
     has_start: bool,
 }
@@ -39,7 +39,7 @@ pub(super) struct RecordSelection {
 pub(super) struct RecordPage {
     pub(super) records: Vec<LogRecord>,
     /// Whether more records may be available right now.
-    pub(super) more: bool,
+    pub(super) has_more: bool,
 }
 
 /// Rejects any query parameter that is not in `names`.
@@ -56,7 +56,7 @@ pub(super) fn check_parameter_names(
 }
 
 /// Parses the `max` parameter.
-pub(super) fn page_size(query: &[(Cow<'_, str>, Cow<'_, str>)]) -> Result<usize, InvalidInput> {
+pub(super) fn parse_page_size(query: &[(Cow<'_, str>, Cow<'_, str>)]) -> Result<usize, InvalidInput> {
     match parameter(query, "max").map(str::parse::<u64>) {
         None => Ok(DEFAULT_PAGE_SIZE),
         Some(Ok(max @ 1..=1000)) => Ok(max as usize),
@@ -91,14 +91,14 @@ impl RecordSelection {
             *tree.entry(filter) = Some(());
             Ok((filter.to_owned(), tree))
         });
-        let max_records = page_size(query)?;
-        let follows = match text("follow") {
+        let max_records = parse_page_size(query)?;
+        let is_following = match text("follow") {
             None | Some("false") => false,
             Some("true") => true,
             Some(_) => return Err(InvalidInput::new("follow", "must be true or false")),
         };
         let has_start = partition.is_some() || after.is_some();
-        Ok(Self { from, origin, filter: filter.transpose()?, max_records, follows, has_start })
+        Ok(Self { from, origin, filter: filter.transpose()?, max_records, is_following, has_start })
     }
 
     /// Without an explicit start position, follow only the records after `newest`.
@@ -127,13 +127,13 @@ impl RecordSelection {
                     bytes += record.bytes();
                     records.push(record);
                     if records.len() == self.max_records || bytes >= MAX_PAGE_BYTES {
-                        return Ok(RecordPage { records, more: true });
+                        return Ok(RecordPage { records, has_more: true });
                     }
                 }
             }
             self.from = next;
             if !has_more || scanned >= MAX_SCANNED_RECORDS {
-                return Ok(RecordPage { records, more: has_more });
+                return Ok(RecordPage { records, has_more });
             }
         }
     }

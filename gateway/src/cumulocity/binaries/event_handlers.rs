@@ -19,7 +19,7 @@ use crate::cumulocity::device_data::handlers::ApiObject as _;
 use crate::cumulocity::device_data::object::{raw_field, with_braces};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::events::event::Event;
-use crate::cumulocity::events::requests::submit_update;
+use crate::cumulocity::events::handlers::submit_update;
 use crate::cumulocity::fields::scalar_text;
 use crate::cumulocity::processing_mode::ProcessingOptions;
 use crate::cumulocity::request::PathId;
@@ -38,7 +38,7 @@ pub(crate) async fn create(
     PathId(id): PathId,
     request: Request,
 ) -> Result<Response, ApiError> {
-    store(&app, &caller, id, request, false).await
+    store_attachment(&app, &caller, id, request, false).await
 }
 
 /// PUT: adds or replaces the attachment.
@@ -48,10 +48,10 @@ pub(crate) async fn replace(
     PathId(id): PathId,
     request: Request,
 ) -> Result<Response, ApiError> {
-    store(&app, &caller, id, request, true).await
+    store_attachment(&app, &caller, id, request, true).await
 }
 
-async fn store(
+async fn store_attachment(
     app: &Arc<App>,
     caller: &Caller,
     id: Option<u64>,
@@ -68,8 +68,8 @@ async fn store(
     let (mut name, mut media_type) = (upload.name.take(), upload.media_type.clone());
     let limits = json_limits(&app.config);
     if let Some(object) = &upload.object {
-        let members = JsonFields::parse(object, &limits)?;
-        let text = |name: &str| members.get(name).map(|raw| scalar_text(raw, name)).transpose();
+        let fields = JsonFields::parse(object, &limits)?;
+        let text = |name: &str| fields.get(name).map(|raw| scalar_text(raw, name)).transpose();
         name = text("name")?.map(Into::into).or(name);
         media_type = text("type")?.map_or(media_type, Into::into);
     }
@@ -92,8 +92,8 @@ async fn store(
     let url = format!("{}/event/events/{id}/binaries", caller.base_url);
     let response_body =
         json!({"self": url, "source": id.to_string(), "type": media_type, "name": name, "length": length}).to_string();
-    let reply = WriteResponse { status: StatusCode::CREATED, location: Some(url), media: "event" };
-    Ok(reply.respond(&headers, || response_body.into_bytes()))
+    let response = WriteResponse { status: StatusCode::CREATED, location: Some(url), media_name: "event" };
+    Ok(response.respond(&headers, || response_body.into_bytes()))
 }
 
 /// An event has at most one attachment, and only a PUT may replace it.
@@ -130,8 +130,8 @@ pub(crate) async fn delete(State(app): AppState, caller: Caller, PathId(id): Pat
     let event: Event = Event::API.load_authorized(&app, &caller, Role::EventAdmin, id).await?;
     if app.binaries.exists(event.id).await? {
         let patch = json!({FRAGMENT: null}).to_string();
-        let (now_ms, limit) = (app.clock.now_ms(), app.config.limits.body_bytes);
-        let after = event.merge(patch.as_bytes(), now_ms, &json_limits(&app.config), limit)?;
+        let (now_ms, max_bytes) = (app.clock.now_ms(), app.config.limits.body_bytes);
+        let after = event.merge(patch.as_bytes(), now_ms, &json_limits(&app.config), max_bytes)?;
         submit_update(
             &app,
             &caller,

@@ -9,11 +9,11 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode};
 
 use super::child_references::ReferenceOptions;
-use super::managed_object::{ManagedObject, parse_fields};
-use super::requests::{
-    PATH, create_object, create_objects, created_response, load, message, not_found, push_object, render, render_page,
-    submit, update_index, update_statement,
+use super::handlers::{
+    PATH, build_message, create_object, create_objects, created_response, load, not_found, push_object, render,
+    render_page, submit, update_index, update_statement,
 };
+use super::managed_object::{ManagedObject, parse_fields};
 use crate::access::Role;
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
 use crate::base::message::Action;
@@ -21,7 +21,7 @@ use crate::cumulocity::device_data::list::ListResult;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::parse_id_value;
 use crate::cumulocity::paging::{PageEnvelope, PageRequest};
-use crate::cumulocity::request::{check_single_object_size, parse_elements, processing_mode};
+use crate::cumulocity::request::{check_single_object_size, parse_elements, parse_processing_options};
 use crate::cumulocity::response::WriteResponse;
 use crate::cumulocity::{App, AppState};
 use crate::engine::writer::Change;
@@ -40,20 +40,20 @@ const MAX_BULK_CREATE: usize = 50;
 pub(crate) async fn create(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
     caller.require(Role::InventoryAdmin).or_else(|_| caller.require(Role::InventoryCreate))?;
     let (Parts { headers, extensions, .. }, body) = request.into_parts();
-    let mode = processing_mode(&headers, &extensions)?;
+    let mode = parse_processing_options(&headers, &extensions)?;
     let body = read_body(&app, &headers, body, app.bulk_limit()).await?;
     let limits = json_limits(&app.config);
-    let members = JsonFields::parse(&body, &limits)?;
+    let fields = JsonFields::parse(&body, &limits)?;
     let owner = &caller.principal.user;
     let content_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
-    if is_collection(content_type, &members) {
-        let new = parse_items(&members, MAX_BULK_CREATE, &limits, |item| parse_fields(&item, owner, &limits))?;
+    if is_collection(content_type, &fields) {
+        let new = parse_items(&fields, MAX_BULK_CREATE, &limits, |item| parse_fields(&item, owner, &limits))?;
         let (objects, outcome) = create_objects(&app, &caller, mode, new, |_| Vec::new()).await?;
         outcome.published?;
         return Ok(collection_response(&app, &caller, &headers, objects));
     }
     check_single_object_size(&app, &body)?;
-    let new = parse_fields(&members, owner, &limits)?;
+    let new = parse_fields(&fields, owner, &limits)?;
     let (object, outcome) = create_object(&app, &caller, mode, new, |_| Vec::new()).await?;
     outcome.published?;
     Ok(created_response(&caller, &object, &headers))
@@ -63,11 +63,11 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
 pub(crate) async fn update(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::InventoryAdmin)?.tenant;
     let (Parts { headers, extensions, .. }, body) = request.into_parts();
-    let mode = processing_mode(&headers, &extensions)?;
+    let mode = parse_processing_options(&headers, &extensions)?;
     let (limits, config) = (json_limits(&app.config), &app.config.limits);
     let body = read_body(&app, &headers, body, app.bulk_limit()).await?;
-    let members = JsonFields::parse(&body, &limits)?;
-    let patches = parse_items(&members, limits.elements, &limits, |item| {
+    let fields = JsonFields::parse(&body, &limits)?;
+    let patches = parse_items(&fields, limits.elements, &limits, |item| {
         let id = item.get("id").ok_or_else(|| InvalidInput::new("id", "is missing"))?;
         Ok((parse_id_value(id, "id")?, item))
     })?;
@@ -89,7 +89,7 @@ pub(crate) async fn update(State(app): AppState, caller: Caller, request: Reques
         let mut after = after.map_err(|error| ApiError::from(error.within(&item_path(index))).at_index(index))?;
         if let Some(after) = &mut after {
             after.body = app.availability.prepare_for_store(*id, &after.body, &app.clock);
-            messages.push(message(tenant, after, Action::Update, render(after, &caller)));
+            messages.push(build_message(tenant, after, Action::Update, render(after, &caller)));
             statements.push(update_statement(after));
         }
         let object = after.unwrap_or(before);
@@ -110,20 +110,20 @@ pub(crate) async fn update(State(app): AppState, caller: Caller, request: Reques
 
 /// Whether a body is a collection, by its media type or by its structure. Without the structural check, a collection
 /// sent as plain JSON would be stored as a single object with a `managedObjects` fragment.
-fn is_collection(content_type: Option<&str>, members: &JsonFields<'_>) -> bool {
+fn is_collection(content_type: Option<&str>, fields: &JsonFields<'_>) -> bool {
     content_type.is_some_and(|media_type| media_type.to_ascii_lowercase().contains("managedobjectcollection"))
-        || (members.get(ARRAY_FIELD).is_some()
-            && members.iter().all(|member| member.name == ARRAY_FIELD || ENVELOPE_FIELDS.contains(&&*member.name)))
+        || (fields.get(ARRAY_FIELD).is_some()
+            && fields.iter().all(|field| field.name == ARRAY_FIELD || ENVELOPE_FIELDS.contains(&&*field.name)))
 }
 
 /// Parses the objects of a collection, which must not be empty.
 fn parse_items<'a, T>(
-    members: &JsonFields<'a>,
+    fields: &JsonFields<'a>,
     max_items: usize,
     limits: &JsonLimits,
     parse_item: impl Fn(JsonFields<'a>) -> Result<T, InvalidInput>,
 ) -> Result<Vec<T>, ApiError> {
-    let items = parse_elements(members, ARRAY_FIELD, max_items, limits, parse_item)?;
+    let items = parse_elements(fields, ARRAY_FIELD, max_items, limits, parse_item)?;
     if items.is_empty() {
         return Err(InvalidInput::new(ARRAY_FIELD, "must have at least one element").into());
     }
@@ -141,11 +141,11 @@ fn collection_response(app: &App, caller: &Caller, headers: &HeaderMap, objects:
     let page = PageRequest { current: 1, size, with_total_pages: true, with_total_elements: false };
     let total = Some(count as u64);
     let envelope = PageEnvelope { url: &url, query: &[], name: ARRAY_FIELD, page, has_more: false, total };
-    let listed = ListResult { objects, has_more: false, total };
+    let list_result = ListResult { objects, has_more: false, total };
     let push =
         |object: &ManagedObject, out: &mut Vec<u8>| push_object(app, caller, ReferenceOptions::default(), object, out);
-    WriteResponse { status: StatusCode::OK, location: None, media: "managedobjectcollection" }
-        .respond(headers, || render_page(&envelope, &listed, push).unwrap_or_default())
+    WriteResponse { status: StatusCode::OK, location: None, media_name: "managedobjectcollection" }
+        .respond(headers, || render_page(&envelope, &list_result, push).unwrap_or_default())
 }
 
 #[cfg(test)]
@@ -165,8 +165,8 @@ mod tests {
             (None, r#"{"managedObjects":null}"#, false),
             (None, r#"{"name":"a fragment of that name","managedObjects":[]}"#, false),
         ] {
-            let members = JsonFields::parse(body.as_bytes(), &JsonLimits::default()).unwrap();
-            assert_eq!(is_collection(content_type, &members), expected, "{body}");
+            let fields = JsonFields::parse(body.as_bytes(), &JsonLimits::default()).unwrap();
+            assert_eq!(is_collection(content_type, &fields), expected, "{body}");
         }
     }
 }

@@ -40,7 +40,11 @@ impl ApiObject for Measurement {
         self.render(&caller.base_url, out);
     }
 
-    fn alternative_format(objects: &[Self], app: &App, headers: &HeaderMap) -> Result<Option<Response>, ApiError> {
+    fn render_alternative_format(
+        objects: &[Self],
+        app: &App,
+        headers: &HeaderMap,
+    ) -> Result<Option<Response>, ApiError> {
         const CSV: &str = "text/csv";
         if !headers.get(ACCEPT).is_some_and(|accept| accept.as_bytes().starts_with(CSV.as_bytes())) {
             return Ok(None);

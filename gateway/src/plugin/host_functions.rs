@@ -101,16 +101,16 @@ impl HostState {
 pub(super) struct MemoryLimiter {
     memory_bytes: usize,
     memory_left: usize,
-    instances: usize,
+    max_instances: usize,
     /// Set once the guest has exceeded its memory limit.
-    pub(super) denied: bool,
+    pub(super) is_exceeded: bool,
 }
 
 impl MemoryLimiter {
     fn new(limits: &PluginLimits, is_script: bool) -> Self {
         let PluginLimits { memory_bytes, script_memory_bytes, core_instances, .. } = *limits;
         let memory_bytes = if is_script { script_memory_bytes } else { memory_bytes };
-        Self { memory_bytes, memory_left: memory_bytes, instances: core_instances, denied: false }
+        Self { memory_bytes, memory_left: memory_bytes, max_instances: core_instances, is_exceeded: false }
     }
 
     /// The total size of the instance's memories.
@@ -124,7 +124,7 @@ impl ResourceLimiter for MemoryLimiter {
         match self.memory_left.checked_sub(desired.saturating_sub(current)) {
             Some(left) => self.memory_left = left,
             None => {
-                self.denied = true;
+                self.is_exceeded = true;
                 wasmtime::bail!("memory limit reached");
             }
         }
@@ -137,7 +137,7 @@ impl ResourceLimiter for MemoryLimiter {
     }
 
     fn instances(&self) -> usize {
-        self.instances
+        self.max_instances
     }
 
     fn tables(&self) -> usize {

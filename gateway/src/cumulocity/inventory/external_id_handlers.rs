@@ -25,49 +25,49 @@ use crate::store::Statement;
 pub(crate) async fn create(
     State(app): AppState,
     caller: Caller,
-    PathId(object): PathId,
+    PathId(object_id): PathId,
     request: Request,
 ) -> Result<Response, ApiError> {
-    ownership::require(&app, &caller, Role::IdentityAdmin, object).await?;
+    ownership::require(&app, &caller, Role::IdentityAdmin, object_id).await?;
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let id = identity::parse(&body, &json_limits(&app.config))?;
-    let object = global_id(object)?;
-    bind(&app, &caller.principal.tenant, object, &id).await?;
+    let object_id = require_global_id(object_id)?;
+    bind(&app, &caller.principal.tenant, object_id, &id).await?;
     let mut location = caller.base_url.clone().into_bytes();
     id.push_path(&mut location);
     let location = String::from_utf8(location).ok();
-    Ok(WriteResponse { status: StatusCode::CREATED, location, media: "externalid" }.respond(&headers, || {
+    Ok(WriteResponse { status: StatusCode::CREATED, location, media_name: "externalid" }.respond(&headers, || {
         let mut body = Vec::new();
-        id.render(object, &caller.base_url, &mut body);
+        id.render(object_id, &caller.base_url, &mut body);
         body
     }))
 }
 
 /// Binds an external id to an object. Idempotent.
-async fn bind(app: &App, tenant: &Tenant, object: u64, id: &ExternalId) -> Result<(), ApiError> {
-    let _object = app.object_locks.lock(object).await;
-    let _id = app.external_id_locks.lock((tenant.clone(), id.clone())).await;
-    if !app.inventory.exists(tenant, object) {
-        let message = format!("Global id not found: there is no managed object '{object}'");
+async fn bind(app: &App, tenant: &Tenant, object_id: u64, id: &ExternalId) -> Result<(), ApiError> {
+    let _object_lock = app.object_locks.lock(object_id).await;
+    let _external_id_lock = app.external_id_locks.lock((tenant.clone(), id.clone())).await;
+    if !app.inventory.exists(tenant, object_id) {
+        let message = format!("Global id not found: there is no managed object '{object_id}'");
         return Err(ApiError::not_found("identity", message));
     }
     match identity::find(&app.store, tenant.as_str(), id).await? {
-        Some(bound) if bound == object => return Ok(()),
+        Some(bound) if bound == object_id => return Ok(()),
         Some(_) => return Err(id.conflict_error()),
         None => {}
     }
     let limit = app.config.limits.external_ids_per_object;
-    if identity::list_for_object(&app.store, object).await?.len() >= limit {
+    if identity::list_for_object(&app.store, object_id).await?.len() >= limit {
         return Err(identity::limit_error(limit));
     }
-    let statements = vec![id.bind_statement(tenant, object)];
+    let statements = vec![id.bind_statement(tenant, object_id)];
     app.writer.commit_rows(statements).await?;
     Ok(())
 }
 
 /// Returns the id from the path, or 422 if it is not a number.
-fn global_id(id: Option<u64>) -> Result<u64, ApiError> {
+fn require_global_id(id: Option<u64>) -> Result<u64, ApiError> {
     let invalid = || {
         let message = "The id of a managed object has to be a number.";
         ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, "identity/Invalid Data", message)
@@ -79,15 +79,15 @@ fn global_id(id: Option<u64>) -> Result<u64, ApiError> {
 pub(crate) async fn list(
     State(app): AppState,
     caller: Caller,
-    PathId(object): PathId,
+    PathId(object_id): PathId,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let tenant = &ownership::require(&app, &caller, Role::IdentityRead, object).await?.tenant;
-    let object = global_id(object)?;
-    let exists = app.inventory.exists(tenant, object);
-    let ids = if exists { identity::list_for_object(&app.store, object).await? } else { Vec::new() };
+    let tenant = &ownership::require(&app, &caller, Role::IdentityRead, object_id).await?.tenant;
+    let object_id = require_global_id(object_id)?;
+    let exists = app.inventory.exists(tenant, object_id);
+    let ids = if exists { identity::list_for_object(&app.store, object_id).await? } else { Vec::new() };
     let mut body = Vec::new();
-    identity::render_all(&ids, object, &caller.base_url, &mut body);
+    identity::render_all(&ids, object_id, &caller.base_url, &mut body);
     Ok(read_response(&headers, "externalidcollection", body))
 }
 
@@ -98,9 +98,13 @@ pub(crate) async fn search(State(app): AppState, caller: Caller, request: Reques
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let ids = identity::parse_search(&body, &json_limits(&app.config))?;
     let objects = identity::find_all(&app.store, tenant.as_str(), &ids).await?;
-    wait_until_indexed(&app, tenant, objects.iter().map(|(index, object)| (&ids[*index], *object))).await;
+    wait_until_indexed(&app, tenant, objects.iter().map(|(index, object_id)| (&ids[*index], *object_id))).await;
     let mut body = b"{".to_vec();
-    identity::push_array(objects.iter().map(|(index, object)| (&ids[*index], *object)), &caller.base_url, &mut body);
+    identity::push_array(
+        objects.iter().map(|(index, object_id)| (&ids[*index], *object_id)),
+        &caller.base_url,
+        &mut body,
+    );
     body.push(b'}');
     Ok(read_response(&headers, "externalidcollection", body))
 }
@@ -118,19 +122,19 @@ pub(crate) async fn get(
     let id = parse_path(path)?;
     // A new device asks whether it is registered, so the 404 comes before the permission check.
     let tenant = &caller.principal.tenant;
-    let object = identity::find(&app.store, tenant.as_str(), &id).await?.ok_or_else(not_found)?;
-    wait_until_indexed(&app, tenant, [(&id, object)]).await;
-    ownership::require(&app, &caller, Role::IdentityRead, [object]).await?;
+    let object_id = identity::find(&app.store, tenant.as_str(), &id).await?.ok_or_else(not_found)?;
+    wait_until_indexed(&app, tenant, [(&id, object_id)]).await;
+    ownership::require(&app, &caller, Role::IdentityRead, [object_id]).await?;
     let mut body = Vec::new();
-    id.render(object, &caller.base_url, &mut body);
+    id.render(object_id, &caller.base_url, &mut body);
     Ok(read_response(&headers, "externalid", body))
 }
 
 /// Waits until these objects are in the in-memory index, which other requests consult. A new object is stored slightly
 /// before it is indexed. The request that creates it holds the locks of its external ids until then.
 async fn wait_until_indexed(app: &App, tenant: &Tenant, found: impl IntoIterator<Item = (&ExternalId, u64)>) {
-    let new = found.into_iter().filter(|(_, object)| !app.inventory.exists(tenant, *object));
-    let pending: BTreeSet<_> = new.map(|(id, _)| (tenant.clone(), id.clone())).collect();
+    let unindexed = found.into_iter().filter(|(_, object_id)| !app.inventory.exists(tenant, *object_id));
+    let pending: BTreeSet<_> = unindexed.map(|(id, _)| (tenant.clone(), id.clone())).collect();
     for id in pending {
         drop(app.external_id_locks.lock(id).await);
     }
@@ -141,7 +145,7 @@ pub(crate) async fn delete(State(app): AppState, caller: Caller, path: ExternalI
     caller.require(Role::IdentityAdmin)?;
     let id = parse_path(path)?;
     let tenant = &caller.principal.tenant;
-    let _id = app.external_id_locks.lock((tenant.clone(), id.clone())).await;
+    let _external_id_lock = app.external_id_locks.lock((tenant.clone(), id.clone())).await;
     identity::find(&app.store, tenant.as_str(), &id).await?.ok_or_else(not_found)?;
     let statement = Statement {
         sql: "DELETE FROM external_id WHERE tenant = ? AND type = ? AND value = ?",

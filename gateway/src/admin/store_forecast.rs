@@ -16,13 +16,13 @@ use crate::store::{DatabaseSize, Statement, Value};
 const HOUR: Duration = Duration::from_secs(3_600);
 const DAY: Duration = Duration::from_secs(86_400);
 /// The delay after startup before the partial hour is first saved.
-const FIRST_CHECKPOINT: Duration = Duration::from_secs(60);
+const FIRST_SAVE_DELAY: Duration = Duration::from_secs(60);
 /// Several days of history, so that daily patterns average out.
 const HISTORY_HOURS: i64 = 72;
 /// The minimum history needed for a forecast.
 const MIN_HOURS: usize = 6;
 /// The number of hours trimmed from each end of the sorted history. A short burst can span two.
-const OUTLIERS: usize = 2;
+const OUTLIER_HOURS: usize = 2;
 /// How long the status and metrics endpoints wait for the database before omitting its statistics.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -61,8 +61,8 @@ impl StoreUsage {
             return Ok(None);
         }
         // Use the first measurement to arrive. The earliest timestamp could come from a device with a wrong clock.
-        let oldest = sqlx::query_scalar("SELECT time FROM measurement ORDER BY id LIMIT 1");
-        let oldest_ms: Option<i64> = oldest.fetch_optional(&app.store).await?;
+        let query = sqlx::query_scalar("SELECT time FROM measurement ORDER BY id LIMIT 1");
+        let oldest_ms: Option<i64> = query.fetch_optional(&app.store).await?;
         let retention = Duration::from_secs(app.config.retention.measurements_days.saturating_mul(DAY.as_secs()));
         let age = |ms: i64| Duration::from_millis(app.clock.now_ms().saturating_sub(ms).max(0).cast_unsigned());
         let expiry_starts_in = oldest_ms.map(|ms| retention.saturating_sub(age(ms)));
@@ -77,9 +77,9 @@ impl StoreUsage {
 fn time_until_full(growth: &[i64], free: u64, expiry_starts_in: Option<Duration>) -> Option<Duration> {
     // Growth that has ended should not raise an alarm for days.
     let last_day = &growth[growth.len().saturating_sub(24)..];
-    let per_hour = trimmed_mean(growth)?.min(trimmed_mean(last_day)?);
-    let per_hour = u64::try_from(per_hour).ok().filter(|bytes| *bytes > 0)?;
-    let full_in = Duration::from_secs(free.saturating_mul(HOUR.as_secs()) / per_hour);
+    let bytes_per_hour = trimmed_mean(growth)?.min(trimmed_mean(last_day)?);
+    let bytes_per_hour = u64::try_from(bytes_per_hour).ok().filter(|bytes| *bytes > 0)?;
+    let full_in = Duration::from_secs(free.saturating_mul(HOUR.as_secs()) / bytes_per_hour);
     let levels_off = expiry_starts_in.is_some_and(|start| start > HOUR && start < full_in);
     (!levels_off).then_some(full_in)
 }
@@ -90,7 +90,7 @@ fn trimmed_mean(growth: &[i64]) -> Option<i64> {
     }
     let mut sorted = growth.to_vec();
     sorted.sort_unstable();
-    let trimmed = &sorted[OUTLIERS..sorted.len() - OUTLIERS];
+    let trimmed = &sorted[OUTLIER_HOURS..sorted.len() - OUTLIER_HOURS];
     Some(trimmed.iter().copied().fold(0, i64::saturating_add) / trimmed.len() as i64)
 }
 
@@ -115,7 +115,7 @@ impl PartialHour {
         Ok(Self { elapsed: Duration::from_secs(seconds.try_into().unwrap_or_default()), bytes })
     }
 
-    fn statement(self) -> Statement {
+    fn save_statement(self) -> Statement {
         Statement {
             sql: "INSERT OR REPLACE INTO meta(k, v) VALUES ('partial_growth_seconds', ?), ('partial_growth_bytes', ?)",
             values: vec![Value::Int(self.elapsed.as_secs().cast_signed()), Value::Int(self.bytes)],
@@ -125,39 +125,41 @@ impl PartialHour {
     /// The delay until the next sample. It doubles after startup, so that at least half of a short run is saved, while
     /// a long run writes once an hour.
     fn next_interval(self, uptime: Duration) -> Duration {
-        uptime.max(FIRST_CHECKPOINT).min(HOUR.saturating_sub(self.elapsed))
+        uptime.max(FIRST_SAVE_DELAY).min(HOUR.saturating_sub(self.elapsed))
     }
 }
 
 /// Records the growth of each hour until the gateway stops.
 pub(crate) async fn record_growth(app: Arc<App>) {
-    let hours = async {
+    let record_hours = async {
         let mut partial = PartialHour::load(&app.store).await.unwrap_or_default();
-        let mut before = long_lived_bytes(&app).await;
+        let mut previous_bytes = long_lived_bytes(&app).await;
         let mut uptime = Duration::ZERO;
         loop {
             let interval = partial.next_interval(uptime);
             tokio::time::sleep(interval).await;
             uptime += interval;
-            let now = long_lived_bytes(&app).await;
-            let Some((before, now)) = std::mem::replace(&mut before, now).zip(now) else {
+            let current_bytes = long_lived_bytes(&app).await;
+            let Some((previous_bytes, current_bytes)) =
+                std::mem::replace(&mut previous_bytes, current_bytes).zip(current_bytes)
+            else {
                 // The next interval may be zero, if the hour is already complete.
-                tokio::time::sleep(FIRST_CHECKPOINT).await;
+                tokio::time::sleep(FIRST_SAVE_DELAY).await;
                 continue;
             };
             partial.elapsed += interval;
-            partial.bytes = partial.bytes.saturating_add(now - before);
-            let stored = if partial.elapsed >= HOUR {
+            partial.bytes = partial.bytes.saturating_add(current_bytes - previous_bytes);
+            let result = if partial.elapsed >= HOUR {
                 store_growth(&app, std::mem::take(&mut partial).bytes).await
             } else {
-                app.writer.commit_bookkeeping(vec![partial.statement()]).await.map_err(BackgroundJobError::from)
+                app.writer.commit_bookkeeping(vec![partial.save_statement()]).await.map_err(BackgroundJobError::from)
             };
-            if let Err(error) = stored {
+            if let Err(error) = result {
                 tracing::debug!(%error, "failed to record the store's growth");
             }
         }
     };
-    app.stopping.run_until_cancelled(hours).await;
+    app.stopping.run_until_cancelled(record_hours).await;
 }
 
 /// The bytes in use, excluding backlogs, which are limited by quotas and drained by consumers.
@@ -177,7 +179,7 @@ async fn store_growth(app: &App, bytes: i64) -> Result<(), BackgroundJobError> {
             values: vec![key(hour), Value::Int(bytes)],
         },
         Statement { sql: "DELETE FROM meta WHERE k = ?", values: vec![key(hour - HISTORY_HOURS)] },
-        PartialHour::default().statement(),
+        PartialHour::default().save_statement(),
     ];
     Ok(app.writer.commit_bookkeeping(statements).await?)
 }

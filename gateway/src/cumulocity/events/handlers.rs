@@ -67,13 +67,13 @@ pub(crate) async fn update(
     request: Request,
 ) -> Result<Response, ApiError> {
     let WriteRequest { headers, mode, body: patch } = API.receive_one(&app, request).await?;
-    let limit = app.config.limits.body_bytes;
+    let max_bytes = app.config.limits.body_bytes;
     let _lock = app.object_locks.lock(API.id(id)?).await;
     let before: Event = API.load_authorized(&app, &caller, API.admin_role, id).await?;
-    let reply = WriteResponse { status: StatusCode::OK, location: None, media: API.names.one };
-    let after = before.merge(&patch, app.clock.now_ms(), &json_limits(&app.config), limit)?;
+    let response = WriteResponse { status: StatusCode::OK, location: None, media_name: API.names.singular };
+    let after = before.merge(&patch, app.clock.now_ms(), &json_limits(&app.config), max_bytes)?;
     let body = submit_update(&app, &caller, mode, &after, Change::default()).await?;
-    Ok(reply.respond(&headers, || body.to_vec()))
+    Ok(response.respond(&headers, || body.to_vec()))
 }
 
 /// Stores and publishes an updated event according to `mode`, with `extra` in the same commit. Returns the event's
@@ -89,7 +89,7 @@ pub(crate) async fn submit_update(
     let body = after.to_json(app, caller);
     let mut request = mode.clone().into_request();
     let kind = Some(after.kind.clone());
-    request.messages.push(API.message(tenant, Action::Update, after.source, kind, after.time(), body.clone()));
+    request.messages.push(API.build_message(tenant, Action::Update, after.source, kind, after.time(), body.clone()));
     if mode.stores() {
         request.change = extra;
         request.change.statements.push(Statement {
