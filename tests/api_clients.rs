@@ -190,7 +190,7 @@ async fn invalid_token_request_errors_name_the_field() {
         (json!({"tenant": "plant", "relexp": 60}), 400, "relexp: "),
         (json!({"tenant": "plant", "claims": {"x/v0": {}}}), 400, MQTT_TOKENS),
         (json!({"tenant": "plant", "claims": {MQTT_TOKENS: {"relExp": 60}}}), 400, "relExp: is not a known field"),
-        (json!({"tenant": "plant", "claims": {MQTT_TOKENS: {"tenant": "other"}}}), 400, "tenant: must be"),
+        (json!({"tenant": "plant", "claims": {MQTT_TOKENS: {"tenant": "other"}}}), 400, "tenant: must match"),
         (
             json!({"tenant": "plant", "claims": {MQTT_TOKENS: {"claims": [claim("subscribe", "s", "#")]}}}),
             403,

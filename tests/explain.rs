@@ -190,7 +190,7 @@ async fn explain_command_prints_each_step() {
     let (succeeded, out, _) = gateway.run(&["explain", id], &format!("{saved:#}"));
     assert!(succeeded && out.matches("outcome: ").count() == 2 && out.contains("outcome: dropped"), "{out}");
     let (_, out, _) = run(&json!({"source": "99", "body": {}}));
-    assert!(out.contains("validated: no, ") && out.contains("selected: no, its source, '99', is neither"), "{out}");
+    assert!(out.contains("validated: no, ") && out.contains("selected: no, its source '99' is neither"), "{out}");
     let (succeeded, out, _) = gateway.run(&["plugin", "explain", id, "--json"], "{}");
     assert!(succeeded && serde_json::from_str::<Value>(&out).unwrap()["outcome"] == "refused", "{out}");
     let (succeeded, _, error) = gateway.run(&["plugin", "explain", id], "\n");

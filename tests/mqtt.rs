@@ -119,7 +119,7 @@ async fn refused_subscriptions_are_logged_with_a_reason() {
     assert_eq!(consumer.subscribe("notification2/other", 1).await, 0x80);
     assert_eq!(consumer.subscribe("notification2/pumps", 1).await, 1);
     for reason in
-        ["ROLE_NOTIFICATION_2_ADMIN", "without wildcards", "need an MQTT token", "for notification2/pumps alone"]
+        ["ROLE_NOTIFICATION_2_ADMIN", "without wildcards", "need an MQTT token", "only valid for notification2/pumps"]
     {
         eventually(reason, async || gateway.stderr().contains(reason).then_some(())).await;
     }

@@ -4,6 +4,7 @@
 pub mod access;
 mod data_api;
 pub mod error;
+mod limits;
 pub mod live;
 pub mod log;
 pub mod mqtt;

@@ -1,15 +1,15 @@
-//! The host side of a guest: its resource limits, the log, and access to the bodies of the current batch.
+//! The host side of a guest: the log, and access to the bodies of the current batch.
 
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
-use wasmtime::{ResourceLimiter, Result};
 
 use super::bindings::filter::tidegate::plugin::{body_access, log, types};
 use super::cpu_time::{CpuBudget, CpuStopwatch};
 use super::json_pointer::PointerValue;
+use super::memory_limiter::MemoryLimiter;
 use super::{PluginId, PluginInstance, PluginLimits, json_pointer as pointer};
 use crate::base::message::{Message, Tenant};
 use crate::base::telemetry::LogThrottle;
@@ -18,7 +18,6 @@ use crate::base::telemetry::LogThrottle;
 const MAX_TEXT_BYTES: usize = 512;
 /// The limit on log lines that are collected per call, for trials.
 const MAX_LOG_LINES: usize = 20;
-const MAX_TABLE_ELEMENTS: usize = 20_000;
 
 /// The messages of one call.
 #[derive(Clone)]
@@ -94,58 +93,6 @@ impl HostState {
             plugin: instance.plugin().id().clone(),
             tenant: instance.tenant().clone(),
         }
-    }
-}
-
-/// Limits the memories and tables of one instance.
-pub(super) struct MemoryLimiter {
-    memory_bytes: usize,
-    memory_left: usize,
-    max_instances: usize,
-    /// Set once the guest has exceeded its memory limit.
-    pub(super) is_exceeded: bool,
-}
-
-impl MemoryLimiter {
-    fn new(limits: &PluginLimits, is_script: bool) -> Self {
-        let PluginLimits { memory_bytes, script_memory_bytes, core_instances, .. } = *limits;
-        let memory_bytes = if is_script { script_memory_bytes } else { memory_bytes };
-        Self { memory_bytes, memory_left: memory_bytes, max_instances: core_instances, is_exceeded: false }
-    }
-
-    /// The total size of the instance's memories.
-    pub(super) fn used_bytes(&self) -> usize {
-        self.memory_bytes - self.memory_left
-    }
-}
-
-impl ResourceLimiter for MemoryLimiter {
-    fn memory_growing(&mut self, current: usize, desired: usize, _maximum: Option<usize>) -> Result<bool> {
-        match self.memory_left.checked_sub(desired.saturating_sub(current)) {
-            Some(left) => self.memory_left = left,
-            None => {
-                self.is_exceeded = true;
-                wasmtime::bail!("memory limit reached");
-            }
-        }
-        Ok(true)
-    }
-
-    fn table_growing(&mut self, _current: usize, desired: usize, _maximum: Option<usize>) -> Result<bool> {
-        wasmtime::ensure!(desired <= MAX_TABLE_ELEMENTS, "table limit reached");
-        Ok(true)
-    }
-
-    fn instances(&self) -> usize {
-        self.max_instances
-    }
-
-    fn tables(&self) -> usize {
-        10
-    }
-
-    fn memories(&self) -> usize {
-        4
     }
 }
 

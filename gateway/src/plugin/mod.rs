@@ -20,6 +20,7 @@ mod json_pointer;
 mod limits;
 mod loaded;
 mod loader;
+mod memory_limiter;
 mod metadata_call;
 mod outcome;
 pub mod precompiled;

@@ -3,6 +3,7 @@
 mod device_identity;
 mod device_session;
 mod json_topics;
+mod limits;
 mod object_batch;
 mod operation_delivery;
 mod publication_queue;

@@ -16,8 +16,9 @@ use tracing::Instrument as _;
 
 use super::device_identity::DeviceIdentity;
 use super::json_topics::{self, CachedSource};
+use super::limits::MAX_PAYLOAD_BYTES;
 use super::object_batch::ObjectBatch;
-use super::rest_client::{MAX_PAYLOAD_BYTES, RefusalExample, RequestFailure, UNKNOWN_TOPIC};
+use super::rest_client::{RefusalExample, RequestFailure, UNKNOWN_TOPIC};
 use super::smartrest::{RowPublisher, RowResults, write_row};
 use super::topic_names::{JsonTopic, PERSISTENT, RowTopic, topic_hint};
 use crate::base::telemetry::{EXAMPLE_BYTES, RefusalReason};

@@ -28,9 +28,6 @@ use crate::http::caller::Caller;
 use crate::http::problem::ProblemKind;
 use crate::http::request::json_limits;
 
-/// The largest payload that a device can publish. Cumulocity's limit is 16,184 bytes, but MQTT 3.1.1 cannot refuse a
-/// publication, so a file with a few hundred rows would be lost unnoticed. Each connection may buffer this much.
-pub(super) const MAX_PAYLOAD_BYTES: usize = 128 << 10;
 pub(super) const MAX_PAGE_SIZE: usize = 2_000;
 /// The largest response is a page of operations.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;

@@ -9,7 +9,8 @@ use futures_util::future::{BoxFuture, pending, select_all};
 
 use super::device_identity::DeviceIdentity;
 use super::device_session::DeviceSession;
-use super::rest_client::{LOGIN_REVOKED, MAX_PAYLOAD_BYTES, RestClient};
+use super::limits::MAX_PAYLOAD_BYTES;
+use super::rest_client::{LOGIN_REVOKED, RestClient};
 use super::temporary_consumer::{is_name_char, is_temporary, temporary_name};
 use super::topic_consumer::{NOTIFICATION_TOPIC_PREFIX, TopicConsumer};
 use super::topic_names::topic_hint;

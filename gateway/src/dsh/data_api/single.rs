@@ -11,15 +11,13 @@ use super::encoding::PayloadEncoding;
 use super::{AuthenticatedClient, bad_request, find_stream, forbidden, header_text, invalid_topic};
 use crate::dsh::access::permissions::split_topic;
 use crate::dsh::error::Error;
+use crate::dsh::limits::MAX_PAYLOAD_BYTES;
 use crate::dsh::live::check_key;
 use crate::dsh::log::Qos;
 use crate::dsh::streams::{NewPublication, StreamPublisher};
 use crate::dsh::{DshState, DshStateExtractor};
 use crate::http::problem::{Problem, ProblemKind};
 use crate::http::request::{PathParams, query, read_bytes};
-
-/// Matches the limit of the Data Services Hub.
-const MAX_PAYLOAD_BYTES: usize = 128 << 10;
 
 /// POST: publishes a value, which becomes the latest one unless `retained` is false.
 pub(crate) async fn publish(

@@ -15,12 +15,11 @@ use super::publish_queue::{PublishQueue, RoutedPublication};
 use crate::dsh::DshState;
 use crate::dsh::access::permissions::split_topic;
 use crate::dsh::access::tokens::MqttClaims;
+use crate::dsh::limits::MAX_PAYLOAD_BYTES;
 use crate::dsh::live::{check_filter, check_key};
 use crate::dsh::log::Qos;
 use crate::dsh::streams::NewPublication;
 use crate::mqtt::session::{DeliveryTag, DrainContext, IncomingPublication, Session, SessionEvent, SubscribeError};
-
-const MAX_PAYLOAD_BYTES: usize = 128 << 10;
 
 pub(super) struct DshSession {
     app: Arc<DshState>,

@@ -3,6 +3,7 @@
 //! They are loaded from the `push` table at startup, or created through the API. Each has a task that attaches to its
 //! consumer like a WebSocket connection does. The task ends when the consumer is unsubscribed, by whatever means.
 
+mod backoff;
 mod connector;
 pub(crate) mod endpoint;
 mod headers_and_body;

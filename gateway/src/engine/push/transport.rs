@@ -1,6 +1,5 @@
 //! The interfaces that push consumers of all protocols share. A [`PushNotifier`] renders a stored message as an
-//! [`OutgoingMessage`], a [`PushTransport`] sends it, and a [`PushFailure`] determines the backoff before the next
-//! attempt.
+//! [`OutgoingMessage`], a [`PushTransport`] sends it, and a [`PushFailure`] describes a failed attempt.
 
 use std::borrow::Cow;
 use std::future::pending;
@@ -12,10 +11,6 @@ use futures_util::future::BoxFuture;
 
 use super::endpoint::PushEndpoint;
 use crate::store::Statement;
-
-/// Upper bound of the backoff after the first failure.
-const INITIAL_BACKOFF: Duration = Duration::from_millis(500);
-const MIN_BACKOFF: Duration = Duration::from_millis(50);
 
 /// A message to push, independent of the protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -100,19 +95,6 @@ impl PushFailure {
     pub(super) fn timed_out(timeout: Duration) -> Self {
         Self::new(PushFailureKind::Timeout, format!("no response within {} s", timeout.as_secs_f64()))
     }
-
-    /// The delay after `attempts` consecutive failures: exponential backoff with full jitter, so that consumers that
-    /// failed together do not retry together. A permanent failure waits at least half of `max_backoff`. `jitter` is a
-    /// random number from 0 to 1.
-    pub(super) fn backoff(&self, attempts: u32, max_backoff: Duration, jitter: f64) -> Duration {
-        let delay = if self.kind.is_permanent() {
-            max_backoff.mul_f64(0.5 + jitter / 2.0)
-        } else {
-            let bound = INITIAL_BACKOFF.saturating_mul(1 << attempts.saturating_sub(1).min(20)).min(max_backoff);
-            bound.mul_f64(jitter).max(MIN_BACKOFF)
-        };
-        self.retry_after.map_or(delay, |requested| delay.max(requested + INITIAL_BACKOFF.mul_f64(jitter)))
-    }
 }
 
 /// The category of a failed attempt.
@@ -147,40 +129,5 @@ impl PushFailureKind {
     #[must_use]
     pub(crate) fn is_permanent(self) -> bool {
         matches!(self, Self::Refused | Self::Forbidden)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const MAX_BACKOFF: Duration = Duration::from_secs(60);
-
-    fn backoff_ms(attempts: u32, kind: PushFailureKind, requested: Option<u64>, jitter: f64) -> u128 {
-        let failure = PushFailure { retry_after: requested.map(Duration::from_secs), ..PushFailure::new(kind, "") };
-        failure.backoff(attempts, MAX_BACKOFF, jitter).as_millis()
-    }
-
-    #[test]
-    fn backoff_doubles_up_to_the_maximum_with_jitter() {
-        let unavailable = |attempts, jitter| backoff_ms(attempts, PushFailureKind::Unavailable, None, jitter);
-        let bounds = [1, 2, 3, 7, 8, 9, u32::MAX].map(|attempts| unavailable(attempts, 1.0));
-        assert_eq!(bounds, [500, 1_000, 2_000, 32_000, 60_000, 60_000, 60_000]);
-        assert_eq!([0.0, 0.5].map(|jitter| unavailable(8, jitter)), [50, 30_000]);
-    }
-
-    #[test]
-    fn permanent_failures_back_off_longest() {
-        for kind in [PushFailureKind::Refused, PushFailureKind::Forbidden] {
-            assert_eq!([0.0, 1.0].map(|jitter| backoff_ms(1, kind, None, jitter)), [30_000, 60_000]);
-        }
-    }
-
-    #[test]
-    fn retry_after_is_respected() {
-        assert_eq!(backoff_ms(1, PushFailureKind::Unavailable, Some(10), 0.5), 10_250);
-        assert_eq!(backoff_ms(1, PushFailureKind::Unavailable, Some(600), 0.0), 600_000);
-        assert_eq!(backoff_ms(8, PushFailureKind::Unavailable, Some(1), 1.0), 60_000);
-        assert_eq!(backoff_ms(1, PushFailureKind::Refused, Some(1), 0.0), 30_000);
     }
 }
