@@ -167,7 +167,7 @@ async fn start_with_free_pages(fault: &str) -> Gateway {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kill_during_vacuum_loses_nothing() {
-    for point in ["vacuum:3", "checkpoint"] {
+    for point in ["vacuum:3", "vacuum-checkpoint"] {
         let mut gateway = start_with_free_pages(&format!("kill-at:{point}")).await;
         let (code, stderr) = gateway.wait_for_failure().await;
         assert_eq!(code, None, "{point} was not reached:\n{stderr}");

@@ -349,7 +349,6 @@ impl WriteConnection {
 
     /// Runs a passive checkpoint, which is also when a vacuumed file shrinks. Returns whether the whole WAL was copied.
     pub fn checkpoint(&mut self) -> Result<bool, StoreError> {
-        fault_points::point("checkpoint");
         self.checkpoint_now()?;
         WalStatus::query(&self.direct_connection)
             .map(|wal_status| wal_status.checkpointed == wal_status.pages)

@@ -354,21 +354,26 @@ impl CommitLoop {
             memory::trim();
             return self.warn_on_error(warmed, "cannot warm up the write-ahead log");
         }
-        for step in 0..MAX_IDLE_VACUUM_STEPS {
+        let mut has_vacuumed = false;
+        for _ in 0..MAX_IDLE_VACUUM_STEPS {
             match self.write_connection.vacuum_step(IDLE_VACUUM_PAGES).await {
                 Ok(true) => {
+                    has_vacuumed = true;
                     self.maintenance.needs_checkpoint = true;
                     if !self.queue.is_empty() {
                         break;
                     }
                 }
-                Ok(false) if step == 0 && !self.maintenance.needs_checkpoint => {
+                Ok(false) if !self.maintenance.needs_checkpoint => {
                     self.maintenance.vacuumed = true;
                     return;
                 }
                 Ok(false) => break,
                 Err(error) => return self.warn_on_error(Err(error), "cannot release free pages of the database"),
             }
+        }
+        if has_vacuumed {
+            fault_points::point("vacuum-checkpoint");
         }
         let checkpointed =
             self.write_connection.checkpoint().map(|is_complete| self.maintenance.needs_checkpoint = !is_complete);
