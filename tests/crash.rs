@@ -330,10 +330,10 @@ impl CrashTest {
         for (name, known) in std::mem::take(&mut self.temp_consumers) {
             match (known, existing.contains(&*name)) {
                 (TempConsumerState::Subscribed, false) => {
-                    self.violations.push(format!("connected but missing: {name}"))
+                    self.violations.push(format!("connected but missing: {name}"));
                 }
                 (TempConsumerState::Unsubscribed, true) => {
-                    self.violations.push(format!("unsubscribed but still exists: {name}"))
+                    self.violations.push(format!("unsubscribed but still exists: {name}"));
                 }
                 (_, false) => {}
                 (_, true) => {

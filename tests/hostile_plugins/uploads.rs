@@ -134,8 +134,8 @@ async fn truncated_upload_leaves_no_files() {
     let before = gateway.compiled_files();
     let wasm = component("type-filter");
     let head = format!(
-        "POST {PATH}?name=a HTTP/1.1\r\nHost: {}\r\n{ADMIN_AUTH_HEADER}Content-Type: application/wasm\r\nContent-Length: \
-         {}\r\n\r\n",
+        "POST {PATH}?name=a HTTP/1.1\r\nHost: {}\r\n{ADMIN_AUTH_HEADER}Content-Type: \
+         application/wasm\r\nContent-Length: {}\r\n\r\n",
         gateway.addr,
         wasm.len()
     );

@@ -16,7 +16,7 @@ fn assert_matches(found: &Value, expected: &Value, label: &str) {
             "C" => assert_eq!(found, CORE_CONTEXT, "{label}"),
             "L(C)" => assert_eq!(*found, context_link(CORE_CONTEXT), "{label}"),
             _ if expected.starts_with("L(") => {
-                assert_eq!(*found, context_link(&expected[2..expected.len() - 1]), "{label}")
+                assert_eq!(*found, context_link(&expected[2..expected.len() - 1]), "{label}");
             }
             _ => assert_eq!(found, expected, "{label}"),
         },

@@ -228,11 +228,11 @@ impl PluginBench {
     fn check(&self) -> Result<()> {
         let verdicts = self.runtime.block_on(self.plugins.filter_uncached(self.batches(&self.filter, MAX_BATCH, 1)));
         ensure!(
-            verdicts[0].results.iter().all(|verdict| *verdict == Ok(true)),
+            verdicts[0].per_message.iter().all(|verdict| *verdict == Ok(true)),
             "type-filter does not pass every message"
         );
         let transformed = self.runtime.block_on(self.plugins.transform(self.batches(&self.transform, MAX_BATCH, 1)));
-        for (message, body) in self.messages.iter().zip(&transformed[0].results) {
+        for (message, body) in self.messages.iter().zip(&transformed[0].per_message) {
             let guest = body.as_ref().map_err(PluginFault::clone)?;
             ensure!(*guest == self.projected(message)?, "fragments-to-copy differs from the native code");
             ensure!(guest.len() < message.body.len(), "fragments-to-copy removes nothing");
@@ -245,7 +245,7 @@ impl PluginBench {
         for (version, UploadedFilter { name, source, settings, native_fn, limit }) in (1..).zip(&FILTERS) {
             let filter = self.upload("uploaded", version, *source, settings)?;
             let verdicts = self.runtime.block_on(self.plugins.filter_uncached(self.batches(&filter, MAX_BATCH, 1)));
-            for (message, verdict) in self.messages.iter().zip(&verdicts[0].results) {
+            for (message, verdict) in self.messages.iter().zip(&verdicts[0].per_message) {
                 ensure!(*verdict == Ok(native_fn(message)), "{name} differs from the native code");
             }
             self.compare_with_native(&filter, *native_fn, rounds, |size, costs| {
@@ -304,7 +304,7 @@ impl PluginBench {
         for number in 0..MEMORY_TEST_PLUGINS {
             let filter = filter(number)?;
             let verdicts = self.runtime.block_on(self.plugins.filter_uncached(self.batches(&filter, 1, 1)));
-            ensure!(verdicts[0].results[0].is_ok(), "{filter:?} failed");
+            ensure!(verdicts[0].per_message[0].is_ok(), "{filter:?} failed");
             held.push(filter);
         }
         ensure!(self.plugins.live_instances() >= MEMORY_TEST_PLUGINS, "not all {label} are live");
@@ -344,7 +344,7 @@ impl PluginBench {
     fn time_filter(&self, filter: &PluginInstance, size: usize, calls: usize) -> Result<Cost> {
         self.cost(filter, || {
             let verdicts = self.runtime.block_on(self.plugins.filter_uncached(self.batches(filter, size, calls)));
-            ensure!(verdicts.iter().flat_map(|answered| &answered.results).all(Result::is_ok), "{filter:?} failed");
+            ensure!(verdicts.iter().flat_map(|answered| &answered.per_message).all(Result::is_ok), "{filter:?} failed");
             Ok(size * calls)
         })
     }
@@ -355,7 +355,7 @@ impl PluginBench {
         let (before, started) = (thread_cpu_time()?, Instant::now());
         let messages = self.repeat_for_round(|| {
             let verdicts = self.runtime.block_on(self.plugins.filter(self.batches(&self.filter, size, 1)));
-            ensure!(verdicts[0].results.iter().all(|verdict| *verdict == Ok(true)), "type-filter failed");
+            ensure!(verdicts[0].per_message.iter().all(|verdict| *verdict == Ok(true)), "type-filter failed");
             Ok(size)
         })?;
         let used = thread_cpu_time()?.saturating_sub(before);
@@ -367,7 +367,7 @@ impl PluginBench {
             let batches = self.batches(&self.transform, size, calls);
             let bodies = self.runtime.block_on(self.plugins.transform(batches));
             ensure!(
-                bodies.iter().flat_map(|answered| &answered.results).all(Result::is_ok),
+                bodies.iter().flat_map(|answered| &answered.per_message).all(Result::is_ok),
                 "fragments-to-copy failed"
             );
             Ok(size * calls)

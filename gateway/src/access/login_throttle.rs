@@ -46,8 +46,8 @@ struct FailureCounts {
     pending: u32,
 }
 
-/// One login attempt. Dropping it counts as a failure unless [`LoginAttempt::record_success`] was called, so a client cannot
-/// avoid the count by disconnecting as soon as it can tell the outcome.
+/// One login attempt. Dropping it counts as a failure unless [`LoginAttempt::record_success`] was called, so a client
+/// cannot avoid the count by disconnecting as soon as it can tell the outcome.
 pub(crate) struct LoginAttempt {
     entry: Arc<ThrottleEntry>,
     is_failure: bool,

@@ -418,8 +418,8 @@ fn check_disk(usage: Option<StoreUsage>, config: &Config, evicted: u64) -> (Stri
             problems.push((
                 "filling",
                 format!(
-                    "{description}: deleting the oldest data does not free enough space; remove abandoned consumers, or \
-                     {capacity_advice}"
+                    "{description}: deleting the oldest data does not free enough space; remove abandoned consumers, \
+                     or {capacity_advice}"
                 ),
             ));
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
+use wasmtime::Result;
 
 use super::bindings::filter::tidegate::plugin::{body_access, log, types};
 use super::cpu_time::{CpuBudget, CpuStopwatch};

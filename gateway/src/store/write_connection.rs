@@ -108,8 +108,8 @@ impl WriteConnection {
         };
         let handle = connection.lock_handle().await?.as_raw_handle();
         #[allow(unsafe_code, reason = "the only way to commit without a thread switch per statement")]
-        // SAFETY: the handle stays open for as long as `connection` exists, which is dropped after `direct_connection`. The
-        // connection is in serialized mode, in which SQLite lets any thread use it at any time.
+        // SAFETY: the handle stays open for as long as `connection` exists, which is dropped after `direct_connection`.
+        // The connection is in serialized mode, in which SQLite lets any thread use it at any time.
         let direct_connection = unsafe { rusqlite::Connection::from_handle(handle.as_ptr()) }?;
         direct_connection.set_prepared_statement_cache_capacity(STATEMENT_CACHE_CAPACITY);
         let mut writer = Self {

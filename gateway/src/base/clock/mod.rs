@@ -1,8 +1,8 @@
 //! The gateway's only source of time, so that tests can control it. It provides wall-clock time, which may jump, and
 //! monotonic time, which does not.
 //!
-//! Code that expires data by age must use [`Clock::expiry_cutoff_ms`] or [`Clock::forward_jump_ms`], so that a clock jump
-//! does not expire anything.
+//! Code that expires data by age must use [`Clock::expiry_cutoff_ms`] or [`Clock::forward_jump_ms`], so that a clock
+//! jump does not expire anything.
 
 mod jumps;
 mod wall_clock;

@@ -130,7 +130,7 @@ impl<'a> DeviceClient<'a> {
             match timeout(REQUEST_TIMEOUT, self.mqtt.next()).await {
                 Ok(Ok(MqttEvent::Acknowledgement)) => drop(rows.pop_front()),
                 Ok(Ok(MqttEvent::Message(message))) => {
-                    self.print_response(&message, &prefix).map_err(ConnectError::Fatal)?
+                    self.print_response(&message, &prefix).map_err(ConnectError::Fatal)?;
                 }
                 Ok(Err(failure)) => return Err(failure),
                 Err(_) => return Err(ConnectError::Transient("timed out waiting for the gateway".to_owned())),

@@ -27,7 +27,8 @@ impl Subscription {
             }
             (_, _, _, Some(name_with_children)) if !is_own_source => {
                 format!(
-                    "its source is a descendant of the subscription's source, and the filter does not name '{name_with_children}'"
+                    "its source is a descendant of the subscription's source, and the filter does not name \
+                     '{name_with_children}'"
                 )
             }
             _ if !is_own_source => format!("{name} of descendants of a subscription's source are never forwarded"),

@@ -54,11 +54,8 @@ impl ConsumerConnection {
         let TopicLog { entries, consumers, .. } = &mut *log;
         let ConsumerState { cursor, gaps, connected, .. } = consumers.get_mut(&request.consumer)?;
         let connected = connected.get_or_insert_with(|| {
-            let holes = cursor
-                .holes
-                .iter()
-                .filter_map(|id| position(entries, *id))
-                .map(|index| entries[index].to_message_ref());
+            let holes =
+                cursor.holes.iter().filter_map(|id| position(entries, *id)).map(|index| entries[index].message_ref());
             ConnectedGroup {
                 group: ConsumerGroup::new(request.kind, limits, cursor.hi, holes),
                 pending_gaps: gaps.newest_first().collect(),
@@ -107,7 +104,7 @@ impl ConsumerConnection {
         let Some((connected, stats, gaps)) = self.connected_state(consumers) else { return Vec::new() };
         let messages_from = |next| {
             let start = entries.partition_point(|entry| entry.id < next);
-            entries.range(start..).map(TopicEntry::to_message_ref)
+            entries.range(start..).map(TopicEntry::message_ref)
         };
         let mut claimed = connected.claim(self.member, max_messages, max_bytes, messages_from);
         let redelivered = claimed.iter().filter(|id| stats.returned.remove(id)).count() as u64;

@@ -168,7 +168,7 @@ impl Ledger {
                 Ok(plan) => plans.push((topic, plan)),
                 Err(ReclaimError::NeedsNewBatch) => return Err(StageError::NeedsNewBatch),
                 Err(ReclaimError::Full { .. }) if skip_full || topic.key().is_subscription_owned() => {
-                    full_topics.push(topic.id)
+                    full_topics.push(topic.id);
                 }
                 Err(ReclaimError::Full { used, quota }) => {
                     let rejection = QuotaExceeded::new(&self.topics, topic.key(), used, quota, needed);

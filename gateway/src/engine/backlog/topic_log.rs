@@ -54,7 +54,7 @@ pub(super) struct TopicLog {
 const MAX_DEPARTED_CONSUMERS: usize = 1000;
 
 impl TopicEntry {
-    pub(super) fn to_message_ref(&self) -> MessageRef {
+    pub(super) fn message_ref(&self) -> MessageRef {
         MessageRef { id: self.id, slot: self.slot, len: self.len }
     }
 }

@@ -521,7 +521,7 @@ impl PipelineState {
                 newly_held.track(&mut routed);
                 match self.build_topic_message(&routed, &mut last) {
                     Ok(Some(topic_message)) if routed.is_notification => {
-                        self.add_notification(&routed, topic_message, &mut last_notification, request_messages)
+                        self.add_notification(&routed, topic_message, &mut last_notification, request_messages);
                     }
                     Ok(topic_message) => request_messages.extend(topic_message),
                     // Drop the notification rather than fail the request, because the change that it reports has

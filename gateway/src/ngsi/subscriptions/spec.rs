@@ -440,7 +440,7 @@ fn parse_triggers(fields: &Map<String, Value>) -> Result<NotificationTriggers, I
             "entityDeleted" => triggers.entity_deleted = true,
             "entityUpdated" => {
                 (triggers.attribute_created, triggers.attribute_updated, triggers.attribute_deleted) =
-                    (true, true, true)
+                    (true, true, true);
             }
             "attributeCreated" => triggers.attribute_created = true,
             "attributeUpdated" => triggers.attribute_updated = true,

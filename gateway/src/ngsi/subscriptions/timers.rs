@@ -102,9 +102,9 @@ impl ThrottledMessages {
         for message in self.messages {
             let source = Box::from(message.source.as_str());
             if self.is_delayed {
-                drop(schedule.throttled.insert(source, message))
+                drop(schedule.throttled.insert(source, message));
             } else {
-                drop(schedule.throttled.remove(&source))
+                drop(schedule.throttled.remove(&source));
             }
         }
     }

@@ -218,7 +218,7 @@ impl Property {
                 });
                 if let Some(path) = path.strip_suffix(DATE_SUFFIX) {
                     visit_path(object.text, path, &mut |raw| {
-                        PropertyValue::from_json_time(raw).into_iter().for_each(&mut *visit)
+                        PropertyValue::from_json_time(raw).into_iter().for_each(&mut *visit);
                     });
                 }
             }

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::base::message::SourceId;
-use crate::engine::consumer::{Cursor, source_slot};
+use crate::engine::consumer::{Cursor, slot_of};
 
 const NONE: [u64; 0] = [];
 const LIMITS: GroupLimits = GroupLimits { window: 2, max_members: 4 };
