@@ -59,7 +59,7 @@ impl Principal {
     }
 }
 
-/// Why a request was denied. The text is Cumulocity's `message` (Cumulocity REST, error responses) where one exists.
+/// Why a request was denied. Where Cumulocity has the same error, the text matches the `message` of its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AuthError {
     /// No credentials were sent.

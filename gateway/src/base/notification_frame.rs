@@ -32,7 +32,8 @@ pub fn encode_message(message: &Message, kind: &str, body: &[u8]) -> Bytes {
     }
 }
 
-/// The size of the delivered frame for `message` with this body, assuming the longest type name that it can have.
+/// An upper bound on the size of the delivered frame for `message` with this body. It assumes the longest `kind` (see
+/// [`encode_frame`]) of the message's API.
 #[must_use]
 pub fn frame_bytes(message: &Message, body: &[u8]) -> usize {
     let base64_bytes = || BASE64_HEADER.len() + 1 + base64::encoded_len(body.len(), true).unwrap_or(usize::MAX / 2);
@@ -77,7 +78,7 @@ fn header_parts<'a>(
 /// The parts of a stored frame, for transports that do not send the frame as it is.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ParsedNotification {
-    /// `/<tenant>/<type>/<source>`.
+    /// `/<tenant>/<kind>/<source>`.
     pub description: Bytes,
     /// The action, such as `CREATE`.
     pub action: Bytes,

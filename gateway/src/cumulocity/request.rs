@@ -29,7 +29,7 @@ impl<S: Sync> FromRequestParts<S> for PathId {
     }
 }
 
-/// Applies the size limit for single objects to a request that could have been a bulk request.
+/// Checks a single object against `limits.body_bytes`. Needed where the body was read with the larger bulk limit.
 pub(crate) fn check_single_object_size(app: &App, body: &[u8]) -> Result<(), ApiError> {
     let limit = app.config.limits.body_bytes;
     if body.len() > limit {
@@ -81,7 +81,8 @@ pub(crate) fn parse_elements<'a, T>(
     elements.into_iter().enumerate().map(parse).collect()
 }
 
-/// Returns a request's processing options. Only requests for MQTT publications have the extension `MissedTopics`.
+/// Returns a request's processing options. `extensions` contains `MissedTopics` only for the internal requests that are
+/// made for MQTT publications.
 pub(crate) fn parse_processing_options(
     headers: &HeaderMap,
     extensions: &Extensions,

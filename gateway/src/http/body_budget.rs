@@ -1,5 +1,5 @@
-//! A shared memory budget for large request bodies. A body holds its share until the response is sent, because the data
-//! derived from it takes several times its size.
+//! A shared memory budget for large request bodies. A request holds its share while it keeps the body or data derived
+//! from it, because that data can be several times the size of the body.
 //!
 //! The reader calls [`BodyBudget::reserve`] as data arrives. If the budget is exhausted, the request waits, and gets
 //! 503 after a timeout. One body at a time may overdraw the budget, so that partly received bodies cannot deadlock.

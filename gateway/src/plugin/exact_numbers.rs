@@ -16,7 +16,7 @@ pub(super) fn restore_digits(input: &str, output: String) -> Result<String, Stri
         return Ok(output);
     }
     let input_numbers = find_numbers(input);
-    // Group the input numbers by `f64` value, for each value that at least one number was rounded to.
+    // Map each `f64` that an input number was rounded to, to all the input numbers that parse as that `f64`.
     let mut rounded: HashMap<u64, Vec<&NumberToken<'_>>> = input_numbers
         .iter()
         .filter(|number| is_rounded(number.text))
@@ -59,11 +59,12 @@ fn precision_error(number: &str) -> String {
     format!("{number} has more digits than numbers in JavaScript, and the script would round it")
 }
 
-/// Whether the output has the rounded number inside a string, or has `null` for a number that is too large.
+/// Whether `output` still contains the rounded form of `number`, for example inside a string. For a number that
+/// overflows `f64`, that form is `null`.
 fn appears_rounded(number: &str, output: &str, input: &str) -> bool {
     let float: f64 = number.parse().unwrap_or_default();
     let text = if float.is_finite() { float.to_string() } else { "null".to_owned() };
-    // Shorter texts may occur by coincidence.
+    // Only trust a match of `null` or a long integer. Other text may occur by coincidence.
     let is_distinctive = !float.is_finite() || (text.len() > EXACT_DIGITS && !text.contains('.'));
     is_distinctive && output.contains(&text) && !input.contains(&text)
 }

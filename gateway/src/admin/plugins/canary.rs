@@ -172,7 +172,7 @@ async fn store_and_activate(
     fault_points::point("canary-changing");
     app.writer.commit_rows(vec![statement]).await?;
     fault_points::point("canary-changed");
-    // The subscription may have been deleted with its source.
+    // Deleting the source device also deletes the subscription, which may have happened during the commit.
     if app.routes.replace(route.clone()) { Ok(route) } else { Err(not_found()) }
 }
 

@@ -18,7 +18,7 @@ struct WrongDateSpan {
     to_ms: i64,
     /// The last time that the system clock showed.
     shown_ms: i64,
-    /// When the system clock showed `shown_ms`, according to the clock's current setting.
+    /// The gateway's wall-clock time when the system clock showed `shown_ms`, adjusted for later clock jumps.
     at_ms: i64,
 }
 
@@ -48,7 +48,8 @@ impl WrongDates {
         }
     }
 
-    /// The ranges of timestamps before `end_ms` that are really older than `age_ms` at `now_ms`.
+    /// Returns the ranges of expired timestamps: everything before `end_ms`, except the times that the unset system
+    /// clock showed within the last `age_ms`.
     pub(super) fn expired_ranges(&self, end_ms: i64, now_ms: i64, age_ms: i64) -> Vec<Range<i64>> {
         let unexpired_range = |span: &WrongDateSpan| {
             let from_ms = span.shown_ms.saturating_add(now_ms - span.at_ms).saturating_sub(age_ms);

@@ -46,14 +46,15 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of a response. A larger one fails with [`Error::InvalidResponse`].
 pub(crate) const MAX_RESPONSE_BYTES: usize = 1024 * 1024;
 
-/// Four times the largest WebSocket message that the gateway sends. A larger one closes the connection.
+/// Maximum size of a WebSocket message or MQTT packet: four times the default of `limits.frame_bytes`. Receiving a
+/// larger one closes the connection.
 const MAX_FRAME_BYTES: usize = 4 * 1024 * 1024;
 
 /// The `--help` heading for the connection options that all commands share.
 pub(crate) const GATEWAY_HEADING: &str = "Gateway";
 /// The default media type of requests and responses.
 const JSON: &str = "application/json";
-/// Elements per page. It is small enough that a page fits in [`MAX_RESPONSE_BYTES`], even if its elements include
+/// Elements per page. Small enough that a page fits in [`MAX_RESPONSE_BYTES`], even if each element includes plugin
 /// settings.
 const PAGE_SIZE: usize = 100;
 
@@ -88,7 +89,7 @@ pub(crate) enum Error {
     /// The gateway did not respond.
     #[error("the gateway cannot be reached: {0}")]
     Unreachable(String),
-    /// The response is too large or not JSON.
+    /// The response body is too large, incomplete or not JSON.
     #[error("{request}: cannot read the response: {reason}")]
     InvalidResponse {
         /// Method and path of the request.

@@ -146,7 +146,7 @@ pub(super) async fn check(args: PluginCheckArgs) -> anyhow::Result<Value> {
     });
     match sandbox.try_configure(settings.as_deref().map_or(EMPTY_SETTINGS, RawValue::get)).await {
         Ok(runner) => report["interest"] = json!(runner.interest()),
-        // Report this without failing, as an upload without settings does.
+        // Without `--settings`, report the error but do not fail. An upload without settings behaves the same way.
         Err(PluginError::Settings(text)) if settings.is_none() => report["configure"] = String::from(text).into(),
         Err(error) => return Err(to_rejection(error)),
     }
@@ -205,8 +205,8 @@ fn to_rejection(error: PluginError) -> anyhow::Error {
     samples::to_user_error(error).map_or_else(Into::into, Into::into)
 }
 
-/// The user's cache directory, per the XDG Base Directory Specification. Compiled code is trusted, so the directory
-/// must not belong to another user.
+/// The user's cache directory, per the XDG Base Directory Specification. Cached compiled code is trusted, so a
+/// directory shared with other users would be unsafe.
 fn user_cache_dir() -> Option<PathBuf> {
     let directory = |name| env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     let base = directory("XDG_CACHE_HOME").or_else(|| Some(directory("HOME")?.join(".cache")));

@@ -327,7 +327,7 @@ impl<'a> AlarmTransaction<'a> {
         let key = (new.object.source, new.object.kind.clone());
         let open = match self.open_alarms.remove(&key) {
             Some(open) => open,
-            // An alarm that is not stored has no earlier occurrences.
+            // Only de-duplicate if the processing mode stores the alarm.
             None if !self.mode.stores() => None,
             None => alarm::find_open(&self.app.store, key.0, &key.1).await?,
         };
@@ -387,8 +387,8 @@ impl<'a> AlarmTransaction<'a> {
         Ok(body)
     }
 
-    /// Counts `bytes` against the fan-out limit. A small request can produce large messages, through occurrences of a
-    /// large alarm or alarms of large devices.
+    /// Counts `bytes` against the fan-out limit. A small request can produce large messages: repeating an alarm
+    /// publishes the whole stored alarm, and a change in the alarm counts publishes the whole managed object.
     fn charge_bytes(&mut self, bytes: usize) -> Result<(), ApiError> {
         self.message_bytes += bytes;
         let limits = &self.app.config.limits;

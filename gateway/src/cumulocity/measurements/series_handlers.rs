@@ -102,7 +102,7 @@ fn parse_spec(query: &QueryParameters<'_>) -> Result<ChartSpec, ApiError> {
         return Err(parameter_error(unprocessable, INVALID_DATA, "aggregationFunction", reason));
     }
     let series: Vec<Box<str>> = all_values("series").map(Box::from).collect();
-    // Names may contain dots, so only the measurements themselves show where the fragment name ends.
+    // Only check that there is a dot. Fragment and series names may contain dots too, so we cannot split here.
     if series.iter().any(|name| !name.trim_matches('.').contains('.')) {
         let reason = "must have the form fragment.series, such as c8y_Temperature.T";
         return Err(parameter_error(unprocessable, "measurement/Unprocessable Entity", "series", reason));

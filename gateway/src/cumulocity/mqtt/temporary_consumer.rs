@@ -20,7 +20,7 @@ const MAX_CLIENT_ID_CHARS: usize = 64;
 /// The interval between attempts to remove a consumer while the store is failing.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Removes the consumer when it is dropped.
+/// A guard that removes the consumer on drop.
 pub(super) struct TemporaryConsumer {
     writer: Writer,
     topic: Arc<TopicKey>,

@@ -35,7 +35,7 @@ pub(super) struct DeliveryStats {
     pub(super) acknowledged: RateMeter,
     /// Time of the last acknowledgement, in ms since the epoch.
     pub(super) last_ack_ms: Option<i64>,
-    /// Set when a client closes its connection because a message is too large: the size of the largest message on that
+    /// If a client closed its connection because a message was too large, the size of the largest message sent on that
     /// connection. The next acknowledgement clears it.
     pub(super) oversized_bytes: Option<u64>,
     /// Messages that were still unacknowledged when their connection ended. Used to count redeliveries.
@@ -47,8 +47,8 @@ pub(super) struct ConnectedGroup {
     pub(super) unsubscribed: CancellationToken,
     /// Wakes the members when a change by one of them may let another claim messages.
     pub(super) group_changed: watch::Sender<()>,
-    /// Gaps that the group does not have yet. Offering one before the group reaches its id would send it ahead of older
-    /// messages.
+    /// Gap messages that have not been offered to the group yet. Each waits until the group reaches its id, so that it
+    /// is not sent ahead of older messages.
     pub(super) pending_gaps: BTreeSet<u64>,
 }
 
@@ -118,8 +118,8 @@ impl ConsumerState {
         connected.group_changed.send_replace(());
     }
 
-    /// Withdraws the newest gap that has not been delivered. A gap for held messages can be older than the gaps in
-    /// flight.
+    /// Withdraws the newest gap message that has not been delivered, and returns its id. This need not be the newest
+    /// gap overall: a gap that reports lost held messages can have a lower id than the gaps in flight.
     pub(super) fn withdraw_gap(&mut self) -> Option<u64> {
         let Self { gaps, connected, .. } = self;
         gaps.newest_first().find(|gap| connected.as_mut().is_none_or(|connected| connected.withdraw_gap(*gap)))

@@ -78,8 +78,8 @@ fn plan_eviction(log: &TopicLog, evicted_below: u64, shortfall: u64) -> Option<R
     Some(ReclaimPlan { evict_below: last?.0 + 1, freed_bytes, parked: Vec::new() })
 }
 
-/// Selects the slowest consumers until the messages that only they need free enough space. Returns `None` if parking
-/// all consumers is not enough, because held messages fill the rest of the quota.
+/// Selects consumers to park, slowest first, until dropping the messages that only they need frees `shortfall` bytes.
+/// Returns `None` if parking all consumers is not enough, because held messages fill the rest of the quota.
 fn plan_parking(log: &TopicLog, shortfall: u64) -> Option<ReclaimPlan> {
     let lagging =
         log.consumers.iter().filter_map(|(name, consumer)| Some((log.oldest_needed_by(consumer)?, name, consumer)));

@@ -14,7 +14,8 @@ pub struct Change {
     pub invalidates_series: bool,
     /// Statements for configuration rows and for objects that are updated in place.
     pub statements: Vec<Statement>,
-    /// The statements only append to a log, so no caller holds a lock until they are committed.
+    /// Set if the statements only append to a log. No caller then holds a lock while it waits for the commit, so the
+    /// commit may be delayed.
     pub only_appends: bool,
     /// New measurements.
     pub measurements: Vec<ObjectRow>,
@@ -105,13 +106,13 @@ pub enum AttachError {
     /// The consumer's existing connections exclude this one.
     #[error(transparent)]
     Busy(#[from] JoinError),
-    /// A new topic would exceed the tenant's limit, which is given.
+    /// A new topic would exceed `limits.topics_per_tenant`. The field is that limit.
     #[error(
         "the tenant has {0} topics with consumers, which is the maximum (limits.topics_per_tenant); raise the \
          limit, or unsubscribe the consumers of a topic that is no longer needed"
     )]
     TooManyTopics(usize),
-    /// A new consumer would exceed the topic's limit, which is given.
+    /// A new consumer would exceed `limits.consumers_per_topic`. The field is that limit.
     #[error(
         "the topic has {0} consumers, which is the maximum (limits.consumers_per_topic); raise the limit, or \
          unsubscribe one that is no longer needed"

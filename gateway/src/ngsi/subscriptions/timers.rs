@@ -17,7 +17,7 @@ use crate::ngsi::entities::scan::{EntityFilter, EntitySearch};
 use crate::ngsi::entities::selection::candidates;
 use crate::ngsi::error::Error;
 
-/// The limit on entities with a delayed message per subscription. Further messages are sent at once.
+/// Maximum number of entities per subscription that can have a delayed message. Further messages are sent at once.
 const MAX_THROTTLED_ENTITIES: usize = 1_000;
 /// The longest sleep between two passes over the subscriptions.
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(3_600);
@@ -49,7 +49,7 @@ impl NotificationSchedule {
     }
 }
 
-/// Messages for a throttled subscription whose change is not committed yet.
+/// Messages for a throttled subscription, from an entity change that is not committed yet.
 pub(crate) struct ThrottledMessages {
     subscription: Arc<NgsiSubscription>,
     messages: Vec<Arc<Message>>,
@@ -177,7 +177,7 @@ async fn store_status(app: &NgsiApp, subscription: &NgsiSubscription) {
     let _ = app.writer.commit_bookkeeping(vec![subscription.status_statement()]).await;
 }
 
-/// Queues the notifications that are due for a subscription. Returns when to check it again.
+/// Queues the notifications that are due for a subscription. Returns the monotonic time of its next check, if any.
 async fn process_due(app: &NgsiApp, subscription: &NgsiSubscription) -> Option<i64> {
     let settings = subscription.settings();
     let spec = &settings.spec;

@@ -1,5 +1,5 @@
-//! Adds up a device's silence across restarts, so that its alarm is raised even if the gateway restarts more often than
-//! the device's interval.
+//! Tracks how long each device has been silent across restarts, so that its unavailability alarm is raised even if the
+//! gateway never runs for the device's whole required interval (`c8y_RequiredAvailability`).
 //!
 //! Only running time counts, since the gateway receives nothing while it is off. The table `meta` stores the total
 //! running time as a counter, and for each silent device the counter's value when its silence began. Only devices that
@@ -36,7 +36,8 @@ struct SilenceState {
     saved_ms: i64,
 }
 
-/// Restores the silence from earlier runs, and records that of this run. Call it before the listeners open.
+/// Restores how long devices were silent in earlier runs, and keeps saving how long they are silent in this one. Call
+/// it before the listeners open.
 pub(crate) fn track_across_restarts(app: Arc<App>) -> impl Future<Output = ()> {
     let started_ms = app.clock.monotonic_ms();
     async move {
@@ -78,7 +79,8 @@ impl SilenceState {
         let added = silent.iter().filter(|(id, interval_ms)| !self.devices.contains(id) && is_due(**interval_ms));
         let added: Vec<u64> = added.map(|(id, _)| *id).collect();
         let removed: Vec<u64> = self.devices.iter().copied().filter(|id| !silent.contains_key(id)).collect();
-        // Saving at doubling intervals takes few writes, and a power cut loses at most half of a run.
+        // Save the counter each time the uptime doubles. This needs few writes, and a power cut loses at most half of
+        // this run's uptime.
         let is_counter_due = !self.devices.is_empty() && (is_stopping || uptime_ms >= 2 * self.saved_ms);
         if added.is_empty() && removed.is_empty() && !is_counter_due {
             return Ok(());

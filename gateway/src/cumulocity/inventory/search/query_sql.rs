@@ -1,6 +1,6 @@
-//! Pushes parts of a query down to SQL. The tables `managed_object_key` and `managed_object_shape` hold ids, times,
-//! names, types, owners and the field names of each object. The rest of the query is evaluated on the objects that SQL
-//! returns.
+//! Pushes parts of a query down to SQL. SQL can evaluate text searches and conditions on an object's id, creation and
+//! update times, name, type, owner and top-level field names. The rest of the query is evaluated on the objects that
+//! SQL returns.
 
 use sqlx::{QueryBuilder, Sqlite};
 

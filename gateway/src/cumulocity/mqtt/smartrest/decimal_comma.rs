@@ -29,17 +29,18 @@ impl<'r> SplitNumber<'r> {
         };
         let first = pair(0).filter(|pair| strip_sign(pair.whole).parse().is_ok_and(|degrees: u8| degrees <= 90))?;
         let is_invalid_longitude = first.fraction.parse::<f64>().is_ok_and(|degrees| degrees > 360.0);
-        // No receiver reports whole degrees together with an altitude and an accuracy, except zeros for "unknown".
+        // A split position, such as `51,15,6,9`, reads as whole degrees plus an altitude and an accuracy. Real GPS
+        // receivers do not report that, except with zeros for "unknown".
         let is_non_zero = |pair: Self| pair.whole != "0" || pair.fraction != "0";
         (is_invalid_longitude || is_non_zero(first) && pair(2).is_some_and(is_non_zero)).then_some(first)
     }
 
-    /// Whether the second field is more likely a time: Unix time in seconds to nanoseconds, `20260101` or
-    /// `20260101120000`.
+    /// Whether the second field looks like a timestamp rather than a fraction: Unix time (in s, ms, µs or ns),
+    /// `20260101` or `20260101120000`.
     pub(super) fn ends_with_timestamp(self) -> bool {
         match self.fraction.len() {
             8 => timestamps::parse_partial(self.fraction).is_ok(),
-            // A clock that was never set starts in the year 2000.
+            // Unix time around the year 2000, where some device clocks start if they were never set.
             9 => self.fraction.starts_with('9'),
             10 | 13 | 16 | 19 => self.fraction.starts_with('1'),
             14 => self.fraction.starts_with("20"),

@@ -69,8 +69,8 @@ impl MockApi {
     }
 }
 
-/// Publishes each row and compares the result. `@` stands for the device's path, and `$` for the common start of its
-/// objects.
+/// Publishes each row and compares the requests and replies with the expected ones. In the expected text, `@` stands
+/// for the device's path, and `$` for `"source":{"id":"7"},"type"`.
 async fn check(api: &MockApi, cases: &[(&str, &[&str])]) {
     for (row, expected) in cases {
         let expected: Vec<String> = expected
