@@ -260,7 +260,7 @@ mod tests {
             *tree.entry(&filter) = Some(());
             let mut found = Vec::new();
             for_each_match(&tree, &PublicationKey::parse(&key).unwrap(), &mut |topic, ()| {
-                found.push(full_topic(topic))
+                found.push(full_topic(topic));
             });
             assert_eq!(found, Vec::from_iter(expected), "{key} to {filter} in a tree");
         }

@@ -231,7 +231,7 @@ impl ModelTest {
                 }
             }
             ModelStep::ClaimOrAcknowledge(topic, consumer, max_messages, index) => {
-                self.claim_or_acknowledge(topic, consumer, max_messages, index).await?
+                self.claim_or_acknowledge(topic, consumer, max_messages, index).await?;
             }
             ModelStep::Unsubscribe(topic, consumer) => {
                 let removed =
