@@ -176,7 +176,7 @@ pub(crate) fn context_for_body(
             Err(Error::bad_request("@context: is missing, but application/ld+json requires it"))
         }
         (_, Some(_)) => {
-            Err(Error::bad_request("@context: is for application/ld+json only; send a Link header instead"))
+            Err(Error::bad_request("@context: is only allowed with application/ld+json; otherwise use a Link header"))
         }
         (url, None) => Ok(url.map_or(Value::Null, Value::String)),
     }
@@ -243,7 +243,7 @@ pub(crate) fn negotiate_media_type(headers: &HeaderMap, allow_geojson: bool) -> 
         available.filter_map(|(name, accept)| Some((accept, weight(name).filter(|weight| *weight > 0.0)?)));
     // `max_by` returns the last of equal weights, and the standard prefers the first.
     let best = acceptable.rev().max_by(|(_, a), (_, b)| a.total_cmp(b));
-    let reason = "Accept: application/json and application/ld+json are available.";
+    let reason = "Accept: must allow application/json or application/ld+json.";
     best.map(|(accept, _)| accept).ok_or_else(|| Problem::new(Common::NotAcceptable, reason).into())
 }
 

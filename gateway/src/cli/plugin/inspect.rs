@@ -50,7 +50,7 @@ struct TrialResponse {
 /// Fails if the gateway refuses the request, if a sample is invalid, or if the plugin fails on a message or on the
 /// batch of all messages.
 pub(crate) async fn run_try(gateway: &ClientArgs, name: &str, args: TryArgs, json: bool) -> anyhow::Result<()> {
-    let TryArgs { bench: PluginFileArgs { file, settings, world, config }, version, subscription, last } = args;
+    let TryArgs { plugin_file: PluginFileArgs { file, settings, world, config }, version, subscription, last } = args;
     let lookup = client_with_plugin(gateway, name).await;
     // The name may be a mistyped file name.
     let not_found_context =

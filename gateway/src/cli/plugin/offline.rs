@@ -33,7 +33,7 @@ use crate::plugin::{Plugin, PluginError, PluginId, PluginLimits, Plugins, TrialR
 #[derive(Args, Debug)]
 pub(super) struct TryArgs {
     #[command(flatten)]
-    pub(crate) bench: PluginFileArgs,
+    pub(crate) plugin_file: PluginFileArgs,
     /// For a gateway's plugin: version to use (default: latest)
     #[arg(long, value_name = "N", value_parser = parse_version)]
     pub(crate) version: Option<String>,
@@ -49,8 +49,8 @@ impl TryArgs {
     /// The argument as the name of a gateway's plugin, or `None` if it refers to a file.
     pub(crate) fn gateway_plugin_name(&self) -> Option<&str> {
         let has_gateway_options = self.version.is_some() || self.subscription.is_some();
-        let name = self.bench.file.to_str().filter(|name| is_valid_name(name))?;
-        (has_gateway_options || !self.bench.file.is_file()).then_some(name)
+        let name = self.plugin_file.file.to_str().filter(|name| is_valid_name(name))?;
+        (has_gateway_options || !self.plugin_file.file.is_file()).then_some(name)
     }
 }
 
@@ -58,7 +58,7 @@ impl TryArgs {
 #[derive(Args, Debug)]
 pub(super) struct PluginCheckArgs {
     #[command(flatten)]
-    bench: PluginFileArgs,
+    plugin_file: PluginFileArgs,
 }
 
 #[derive(Args, Debug)]
@@ -96,8 +96,9 @@ pub(super) async fn run_try(args: TryArgs) -> anyhow::Result<()> {
         "--version and --subscription are for plugins of the gateway: upload the file and pass its name; the upload \
          alone affects no subscription"
     );
-    let sandbox = LocalSandbox::open(&args.bench).await?;
-    let mut runner = sandbox.configure(args.bench.settings.as_deref().map_or(EMPTY_SETTINGS, RawValue::get)).await?;
+    let sandbox = LocalSandbox::open(&args.plugin_file).await?;
+    let mut runner =
+        sandbox.configure(args.plugin_file.settings.as_deref().map_or(EMPTY_SETTINGS, RawValue::get)).await?;
     let limits = json_limits(&sandbox.config);
     let mut verdicts = VerdictCounts::new(sandbox.plugin.world());
     for sample in sample_input::from_stdin() {
@@ -124,7 +125,9 @@ pub(crate) fn print_summary(verdicts: &VerdictCounts, batch: Option<BatchFault>)
     eprint(&verdicts.to_string());
     match (verdicts.faults(), batch) {
         (0, None) => Ok(()),
-        (0, Some(BatchFault { fault })) => bail!("the plugin fails on the same messages in a batch: {fault}"),
+        (0, Some(BatchFault { fault })) => {
+            bail!("the plugin handles each message alone, but fails on them as one batch: {fault}")
+        }
         (1, _) => bail!("the plugin failed on 1 message"),
         (faults, _) => bail!("the plugin failed on {faults} messages"),
     }
@@ -135,8 +138,8 @@ pub(crate) fn print_summary(verdicts: &VerdictCounts, batch: Option<BatchFault>)
 /// # Errors
 /// Fails if a gateway would refuse the plugin, or if the plugin rejects the given settings.
 pub(super) async fn check(args: PluginCheckArgs) -> anyhow::Result<Value> {
-    let PluginFileArgs { file, settings, .. } = &args.bench;
-    let sandbox = LocalSandbox::open(&args.bench).await?;
+    let PluginFileArgs { file, settings, .. } = &args.plugin_file;
+    let sandbox = LocalSandbox::open(&args.plugin_file).await?;
     let mut report = json!({
         "world": sandbox.plugin.world().name(),
         "language": detect_language(file).name(),

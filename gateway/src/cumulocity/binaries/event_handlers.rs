@@ -88,7 +88,7 @@ async fn store_attachment(
     let after = before.merge(patch.as_bytes(), app.clock.now_ms(), &limits, app.config.limits.body_bytes)?;
     let mut statements = upload.content.attach_to(id);
     statements.push(detach_if_event_deleted(id));
-    submit_update(app, caller, ProcessingOptions::persistent(), &after, Change::growing(statements)).await?;
+    submit_update(app, caller, ProcessingOptions::persistent(), &after, Change::writing_rows(statements)).await?;
     let url = format!("{}/event/events/{id}/binaries", caller.base_url);
     let response_body =
         json!({"self": url, "source": id.to_string(), "type": media_type, "name": name, "length": length}).to_string();
@@ -137,7 +137,7 @@ pub(crate) async fn delete(State(app): AppState, caller: Caller, PathId(id): Pat
             &caller,
             ProcessingOptions::persistent(),
             &after,
-            Change::freeing(vec![detach_statement(event.id)]),
+            Change::deleting_rows(vec![detach_statement(event.id)]),
         )
         .await?;
     }

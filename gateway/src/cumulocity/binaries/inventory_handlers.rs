@@ -125,7 +125,9 @@ pub(crate) async fn replace(
     let messages = vec![build_message(tenant, &after, Action::Update, render(&after, &caller))];
     let mut statements = vec![update_statement(&after)];
     statements.extend(upload.content.attach_to(id));
-    submit(&app, tenant, ProcessingOptions::persistent(), messages, Change::growing(statements)).await?.published?;
+    submit(&app, tenant, ProcessingOptions::persistent(), messages, Change::writing_rows(statements))
+        .await?
+        .published?;
     Ok(upload_response(&caller, &after, &headers))
 }
 

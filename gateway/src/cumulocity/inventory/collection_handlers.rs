@@ -100,7 +100,7 @@ pub(crate) async fn update(State(app): AppState, caller: Caller, request: Reques
         }
         objects.push(object);
     }
-    let outcome = submit(&app, tenant, mode, messages, Change::growing(statements)).await?;
+    let outcome = submit(&app, tenant, mode, messages, Change::writing_rows(statements)).await?;
     if outcome.stored {
         objects.iter().for_each(|object| update_index(&app, tenant, object));
     }

@@ -98,7 +98,7 @@ pub(crate) async fn create_objects(
     }
     statements.extend(extra_statements(first_id));
     fault_points::point("creating-objects");
-    let outcome = submit(app, tenant, mode, messages, Change::growing(statements)).await?;
+    let outcome = submit(app, tenant, mode, messages, Change::writing_rows(statements)).await?;
     fault_points::point("created-objects");
     if outcome.stored {
         objects.iter().for_each(|object| update_index(app, tenant, object));
@@ -290,7 +290,7 @@ pub(crate) async fn update(
     };
     after.body = app.availability.prepare_for_store(after.id, &after.body, &app.clock);
     let messages = vec![build_message(tenant, &after, Action::Update, render(&after, &caller))];
-    let outcome = submit(&app, tenant, mode, messages, Change::growing(vec![update_statement(&after)])).await?;
+    let outcome = submit(&app, tenant, mode, messages, Change::writing_rows(vec![update_statement(&after)])).await?;
     if outcome.stored {
         update_index(&app, tenant, &after);
     }
@@ -394,7 +394,8 @@ async fn delete_objects(
         messages.push(build_message(tenant, &object, Action::Delete, deletion_body(id)));
     }
     let _subscription_guard = app.subscription_lock.lock().await;
-    let outcome = submit(app, tenant, mode, messages, Change::freeing(inventory::delete_statements(to_delete))).await?;
+    let outcome =
+        submit(app, tenant, mode, messages, Change::deleting_rows(inventory::delete_statements(to_delete))).await?;
     if outcome.stored {
         for id in to_delete {
             app.inventory.remove(*id);

@@ -226,7 +226,7 @@ async fn process_one(
         Some(payload) => json_topic.execute(app, device, payload).await,
         None => Err(payload_too_large()),
     };
-    let missed = device.rest_client.take_missed_failure();
+    let missed = device.rest_client.take_full_topic_failure();
     Some(refuse(device, &outcome.err().or(missed)?, publication).await)
 }
 
@@ -254,7 +254,7 @@ async fn ingest_batch(
     }
     // Parsing may have created the device.
     if let Some(first) = valid.first()
-        && let Some(missed) = device.rest_client.take_missed_failure()
+        && let Some(missed) = device.rest_client.take_full_topic_failure()
     {
         replies.push(refuse(&device, &missed, first).await);
     }

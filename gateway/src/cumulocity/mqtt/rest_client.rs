@@ -48,7 +48,7 @@ pub(super) struct RestClient {
     pub(super) tenant: Option<Tenant>,
     base_url: String,
     abort_signal: Arc<AbortSignal>,
-    /// The full topics that missed messages since the last call of [`RestClient::take_missed_failure`].
+    /// The full topics that missed messages since the last call of [`RestClient::take_full_topic_failure`].
     missed_topics: MissedTopics,
 }
 
@@ -157,7 +157,7 @@ impl RestClient {
     /// Sends a request. `mode` is the value of `X-Cumulocity-Processing-Mode`. An empty response is returned as `null`.
     ///
     /// Never returns if the user was removed. The connection is then closed, see [`RestClient::abort_reason`]. A full
-    /// topic does not fail the request, see [`RestClient::take_missed_failure`].
+    /// topic does not fail the request, see [`RestClient::take_full_topic_failure`].
     pub(super) async fn send(
         &self,
         mode: &str,
@@ -216,7 +216,7 @@ impl RestClient {
     }
 
     /// Returns the failure to report if full topics have missed messages since the last call.
-    pub(super) fn take_missed_failure(&self) -> Option<RequestFailure> {
+    pub(super) fn take_full_topic_failure(&self) -> Option<RequestFailure> {
         report_missed(&self.app, &self.missed_topics.take())
     }
 

@@ -143,13 +143,13 @@ impl From<sqlx::Error> for BackgroundJobError {
 impl Change {
     /// Creates a change that adds or updates rows.
     #[must_use]
-    pub fn growing(statements: Vec<Statement>) -> Self {
+    pub fn writing_rows(statements: Vec<Statement>) -> Self {
         Self { statements, ..Self::default() }
     }
 
     /// Creates a change that deletes data.
     #[must_use]
-    pub fn freeing(statements: Vec<Statement>) -> Self {
+    pub fn deleting_rows(statements: Vec<Statement>) -> Self {
         Self { effect: WriteEffect::Frees, statements, ..Self::default() }
     }
 

@@ -186,12 +186,12 @@ impl Writer {
 
     /// Commits statements that add or change rows. A full store refuses them.
     pub async fn commit_rows(&self, statements: Vec<Statement>) -> Result<(), WriteError> {
-        self.commit(Change::growing(statements)).await
+        self.commit(Change::writing_rows(statements)).await
     }
 
     /// Commits statements that delete data, also in a full store.
     pub async fn delete_rows(&self, statements: Vec<Statement>) -> Result<(), WriteError> {
-        self.commit(Change::freeing(statements)).await
+        self.commit(Change::deleting_rows(statements)).await
     }
 
     /// Commits statements that record progress, also in a full store.

@@ -119,7 +119,7 @@ pub(super) fn expand_prefix(name: &str) -> Option<&'static str> {
 }
 
 /// Whether `url` is one of the URLs of the core context.
-pub(super) fn is_url(url: &str) -> bool {
+pub(super) fn is_core_context_url(url: &str) -> bool {
     let version = url.strip_prefix(URL_STEM).and_then(|rest| rest.strip_suffix(".jsonld"));
     version.is_some_and(|version| VERSIONS.contains(&version))
 }
@@ -151,9 +151,12 @@ mod tests {
 
     #[test]
     fn only_known_urls_are_the_core_context() {
-        assert!(is_url(DEFAULT_URL) && is_url("https://uri.etsi.org/ngsi-ld/v1/ngsi-ld-core-context.jsonld"));
+        assert!(
+            is_core_context_url(DEFAULT_URL)
+                && is_core_context_url("https://uri.etsi.org/ngsi-ld/v1/ngsi-ld-core-context.jsonld")
+        );
         for other in ["-non-existing.jsonld", "-v1.10.jsonld", "-v1.8"] {
-            assert!(!is_url(&format!("{URL_STEM}{other}")), "{other}");
+            assert!(!is_core_context_url(&format!("{URL_STEM}{other}")), "{other}");
         }
     }
 }

@@ -26,11 +26,11 @@ pub(super) fn split_parts(context: &Value) -> Result<Vec<ContextPart<'_>>, Error
     let mut parts = Vec::new();
     for part in elements {
         match part {
-            Value::String(url) if core::is_url(url) => {}
+            Value::String(url) if core::is_core_context_url(url) => {}
             Value::String(url) => parts.push(ContextPart::Url(url)),
             Value::Object(terms) => {
                 match terms.get("@import") {
-                    Some(Value::String(url)) if !core::is_url(url) => parts.push(ContextPart::Url(url)),
+                    Some(Value::String(url)) if !core::is_core_context_url(url) => parts.push(ContextPart::Url(url)),
                     None | Some(Value::String(_)) => {}
                     Some(_) => return Err(Error::bad_request("@context: @import must be a URL")),
                 }
@@ -91,13 +91,13 @@ fn expand(
     known_terms: &HashMap<Box<str>, Box<str>>,
     depth: usize,
 ) -> String {
-    let resolve_term = |resolve_term: &str| {
-        if let Some(iri) = core::expand_prefix(resolve_term).or_else(|| core::expand(resolve_term)) {
+    let resolve_term = |term: &str| {
+        if let Some(iri) = core::expand_prefix(term).or_else(|| core::expand(term)) {
             return Some(iri.to_owned());
         }
-        match new_terms.get(resolve_term).filter(|_| resolve_term != defined_term && depth > 0) {
-            Some(name) => Some(expand(name, resolve_term, new_terms, known_terms, depth - 1)),
-            None => known_terms.get(resolve_term).map(ToString::to_string),
+        match new_terms.get(term).filter(|_| term != defined_term && depth > 0) {
+            Some(name) => Some(expand(name, term, new_terms, known_terms, depth - 1)),
+            None => known_terms.get(term).map(ToString::to_string),
         }
     };
     match name.split_once(':') {

@@ -177,7 +177,7 @@ impl ContextRegistry {
         let mut shared = BTreeMap::new();
         for (url, body) in preloaded.map_or_else(|| Ok(HashMap::new()), preload)? {
             // Files cannot redefine the core context.
-            if !core::is_url(&url) {
+            if !core::is_core_context_url(&url) {
                 shared.insert(url.clone(), ContextDocument::new_shared(&url, ContextSource::Preloaded, body, now_ms));
             }
         }
@@ -317,7 +317,7 @@ impl ContextRegistry {
 
     /// Finds a context by its id or URL. A tenant's copy takes precedence over a preloaded one.
     pub(crate) fn get(&self, tenant: &Tenant, name: &str) -> Option<Arc<ContextDocument>> {
-        let name = if core::is_url(name) { core::LISTED_URL } else { name };
+        let name = if core::is_core_context_url(name) { core::LISTED_URL } else { name };
         let documents = self.read();
         let by_id = |id: &str| documents.get(&(tenant.clone(), id.into()));
         let found = by_id(name)
@@ -435,7 +435,7 @@ pub(crate) fn check_url(url: &str) -> Result<(), String> {
         Err(format!(
             "must be an absolute URL of at most {MAX_URL_BYTES} bytes, such as https://example.org/rooms.jsonld"
         ))
-    } else if core::is_url(url) {
+    } else if core::is_core_context_url(url) {
         Err("is the core context, which is built in and cannot be replaced".to_owned())
     } else {
         Ok(())

@@ -15,9 +15,10 @@ impl<'r> SplitNumber<'r> {
     /// Finds `21,5`, `1,5e-3`, `1.234,5` and `1,234.5`. Quotes show that the fields are meant to be separate.
     pub(super) fn detect(whole: &'r CsvField<'r>, fraction: &'r CsvField<'r>) -> Option<Self> {
         let has_thousands = |text: &str| text.split_once('.').is_some_and(|(a, b)| is_first_group(a) && is_group(b));
-        let ends_thousands = |text: &str| text.split_once('.').is_some_and(|(a, b)| is_group(a) && is_digits(b));
+        let is_last_group_with_decimals =
+            |text: &str| text.split_once('.').is_some_and(|(a, b)| is_group(a) && is_digits(b));
         let is_split = (is_integer(whole) || has_thousands(whole)) && is_fraction(fraction)
-            || is_first_group(whole) && ends_thousands(fraction);
+            || is_first_group(whole) && is_last_group_with_decimals(fraction);
         (is_split && !is_quoted(whole) && !is_quoted(fraction)).then_some(Self { whole, fraction })
     }
 

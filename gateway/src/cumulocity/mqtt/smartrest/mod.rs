@@ -156,7 +156,7 @@ trait RowBackend: Sync {
     fn get_text(&self, mode: &str, call: ApiCall) -> impl Future<Output = Result<String, RequestFailure>> + Send;
 
     /// Returns the failure to report if full topics have missed messages since the last call.
-    fn take_missed_failure(&self) -> Option<RequestFailure>;
+    fn take_full_topic_failure(&self) -> Option<RequestFailure>;
 
     /// Counts a refused row. Never returns if the failure may be the gateway's fault.
     fn refuse_row(&self, failure: &RequestFailure, row: &[u8]) -> impl Future<Output = ()> + Send;
@@ -199,8 +199,8 @@ impl RowBackend for RowPublisher<'_> {
         self.client.rest_client.get_text(mode, &call.path).await
     }
 
-    fn take_missed_failure(&self) -> Option<RequestFailure> {
-        self.client.rest_client.take_missed_failure()
+    fn take_full_topic_failure(&self) -> Option<RequestFailure> {
+        self.client.rest_client.take_full_topic_failure()
     }
 
     async fn refuse_row(&self, failure: &RequestFailure, row: &[u8]) {
@@ -253,7 +253,7 @@ impl<'a, A: RowBackend> RowExecutor<'a, A> {
     async fn execute(mut self, device: &TargetDevice, now: &str, payloads: &'a [Option<Vec<u8>>]) -> RowResults {
         self.max_errors = MAX_ERRORS.max(payloads.len());
         // The device may just have been created.
-        if let Some(missed) = self.backend.take_missed_failure() {
+        if let Some(missed) = self.backend.take_full_topic_failure() {
             let text = payloads.first().and_then(Option::as_deref).unwrap_or_default();
             self.fail(&RowLocation { text, ..RowLocation::default() }, &missed).await;
         }
@@ -315,7 +315,7 @@ impl<'a, A: RowBackend> RowExecutor<'a, A> {
         }
         self.flush_pending().await;
         let failure = self.run_task(task).await.err();
-        for failure in [self.backend.take_missed_failure(), failure].into_iter().flatten() {
+        for failure in [self.backend.take_full_topic_failure(), failure].into_iter().flatten() {
             self.fail(&location, &failure).await;
         }
     }

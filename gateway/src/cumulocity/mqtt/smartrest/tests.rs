@@ -20,7 +20,7 @@ impl RowBackend for MockApi {
         self.send(mode, call).await.map(|response| response.to_string())
     }
 
-    fn take_missed_failure(&self) -> Option<RequestFailure> {
+    fn take_full_topic_failure(&self) -> Option<RequestFailure> {
         None
     }
 
@@ -243,7 +243,7 @@ impl RowBackend for SwitchingApi {
         self.send(mode, call).await.map(|response| response.to_string())
     }
 
-    fn take_missed_failure(&self) -> Option<RequestFailure> {
+    fn take_full_topic_failure(&self) -> Option<RequestFailure> {
         None
     }
 
