@@ -64,10 +64,11 @@ async fn each_message_updates_last_message_time() {
     let monitored = json!({"c8y_RequiredAvailability": {"responseInterval": 60}, "c8y_Connection": {"status": "MINE"}});
     let mut last = gateway.put(&path, &monitored).await.expect(200).json();
     assert_eq!(availability_of(&last)[..2], [Some("AVAILABLE"), Some("DISCONNECTED")]);
-    let messages: [&dyn Fn() -> TestRequest; 4] = [
+    let messages: [&dyn Fn() -> TestRequest; 5] = [
         &|| gateway.post_measurement(&measurement(&device, "t", 1)),
         &|| gateway.post("/event/events", &event(&device, "t", "x")),
         &|| gateway.post("/alarm/alarms", &alarm(&device, "t", "MAJOR")),
+        &|| gateway.post("/alarm/alarms/upsert", &alarm(&device, "t", "MINOR")),
         &|| gateway.put(&path, &json!({})),
     ];
     for message in messages {
