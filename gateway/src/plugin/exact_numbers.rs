@@ -66,7 +66,7 @@ fn appears_rounded(number: &str, output: &str, input: &str) -> bool {
     let text = if float.is_finite() { float.to_string() } else { "null".to_owned() };
     // Only trust a match of `null` or a long integer. Other text may occur by coincidence.
     let is_distinctive = !float.is_finite() || (text.len() > EXACT_DIGITS && !text.contains('.'));
-    is_distinctive && output.contains(&text) && !input.contains(&text)
+    is_distinctive && output.matches(&text).count() > input.matches(&text).count()
 }
 
 /// A fast check that rules out most bodies.
@@ -133,6 +133,7 @@ mod tests {
             (r#"{"a":8949020000012345678,"b":8949020000012345679}"#, r#"{"c":8949020000012345000}"#),
             (r#"{"a":8949020000012345678}"#, r#"{"a":"ICCID 8949020000012345000"}"#),
             (r#"{"a":1e400}"#, r#"{"a":null}"#),
+            (r#"{"a":1e400,"b":null}"#, r#"{"a":null,"b":null}"#),
         ] {
             let error = restore_digits(input, output.to_owned()).unwrap_err();
             assert!(error.contains("has more digits than numbers in JavaScript"), "{input}: {error}");
