@@ -176,7 +176,7 @@ pub(crate) fn context_for_body(
             Err(Error::bad_request("@context: is missing, but application/ld+json requires it"))
         }
         (_, Some(_)) => {
-            Err(Error::bad_request("@context: is only allowed with application/ld+json; otherwise use a Link header"))
+            Err(Error::bad_request("@context: is allowed with application/ld+json only; otherwise use a Link header"))
         }
         (url, None) => Ok(url.map_or(Value::Null, Value::String)),
     }

@@ -5,7 +5,7 @@
 //! module uses wasmtime.
 
 mod bindings;
-mod built_in;
+mod built_in_loader;
 mod code_cache;
 pub mod compile_target;
 pub mod compiler;
@@ -43,8 +43,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::OnceCell;
 
-pub use self::built_in::{BuiltInPlugin, built_ins};
-use self::built_in::{COMPONENTS, read_replacement, recorded_digest};
+pub use self::built_in_loader::{BuiltInPlugin, built_ins};
+use self::built_in_loader::{COMPONENTS, read_replacement, recorded_digest};
 pub use self::code_cache::digest;
 use self::compiler::Compiler;
 use self::guest::{FilterCall, InstanceProperties, TransformCall};

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::PluginLimits;
-use super::built_in::COMPONENTS;
+use super::built_in_loader::COMPONENTS;
 use super::code_cache::{precompiled_file_name, write_atomically};
 use super::compile_target::CompileTarget;
 use super::compiler::precompile;

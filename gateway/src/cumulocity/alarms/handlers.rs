@@ -141,7 +141,7 @@ pub(crate) async fn upsert(State(app): AppState, caller: Caller, request: Reques
         Some(after) => transaction.put(before.as_ref(), after)?,
         None => previous.clone(),
     };
-    app.availability.record_activity([source].into_iter(), &app.clock);
+    app.availability.record_activity([source], &app.clock);
     transaction.submit().await?;
     let response = WriteResponse { status, location, media_name: "alarmupsertresponse" };
     Ok(response.respond(&headers, || {
