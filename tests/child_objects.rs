@@ -581,7 +581,10 @@ async fn lists_can_include_descendants() {
             let found = sources(&format!("{path}?source={agent}{flags}"), array, "/source/id").await;
             assert_eq!(found, expected, "{path} {flags}");
         }
-        gateway.get(&format!("{path}?withSourceAssets=true")).await.expect_error(422, "withSourceAssets: is only");
+        gateway
+            .get(&format!("{path}?withSourceAssets=true"))
+            .await
+            .expect_error(422, "withSourceAssets: requires the parameter source");
     }
     let operations = "/devicecontrol/operations";
     assert_eq!(sources(&format!("{operations}?agentId={agent}"), "operations", "/deviceId").await, ids[..3]);
