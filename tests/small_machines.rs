@@ -99,8 +99,12 @@ async fn updates_of_one_object_do_not_each_wait_for_the_delay() {
 
 // This includes the binary's own code: most of the code that runs at startup is not needed later.
 #[tokio::test]
-async fn idle_gateway_releases_startup_memory() {
+async fn idle_gateway_releases_heap_memory() {
     let gateway = Gateway::start().await;
+    let device = gateway.device("pump").await;
+    let mut large = measurement(&device, "t", 1);
+    large["note"] = json!("x".repeat(500_000));
+    gateway.post_measurement(&json!({"measurements": vec![large; 24]})).await.expect(201);
     eventually("a quarter of the heap at its peak is released", async || {
         let file_backed = gateway.metric("process_file_backed_memory_bytes").await;
         let anonymous = gateway.metric("process_anonymous_memory_bytes").await;
@@ -109,8 +113,7 @@ async fn idle_gateway_releases_startup_memory() {
         (anonymous < peak_anonymous * 0.75).then_some(())
     })
     .await;
-    let device = gateway.device("pump").await;
-    gateway.measure(&device, "t", 1).await;
+    gateway.measure(&device, "t", 2).await;
 }
 
 // Hashing the first password takes 7 MiB.

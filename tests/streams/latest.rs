@@ -66,7 +66,7 @@ async fn status_warns_before_latest_values_are_full() {
         retain(&gateway, &number.to_string(), &"x".repeat(1000)).await;
     }
     let (is_healthy, printed, _) = gateway.run(&["status"], "");
-    assert!(!is_healthy && printed.contains("for 7 topics") && printed.contains("raise dsh.latest_bytes"), "{printed}");
+    assert!(!is_healthy && printed.contains("(7 topics)") && printed.contains("raise dsh.latest_bytes"), "{printed}");
     assert_eq!(gateway.metric("tidegate_stream_latest_values").await, 7.0);
     assert_eq!(gateway.metric("tidegate_stream_latest_bytes").await, level().await["bytes"].as_f64().unwrap());
     retain(&gateway, "still room", &"x".repeat(1000)).await;
