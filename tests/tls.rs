@@ -173,6 +173,10 @@ async fn client_commands_verify_the_server_certificate() {
         assert!(!program.wait().await.success());
         assert!(program.stderr().contains(expected), "{}", program.stderr());
     }
+    let send = ["device", "send", "pump", "200,a,b,1"];
+    let mut program = spawn_client(&gateway, &format!("http://{plain}"), None, "send", &send);
+    assert!(!program.wait().await.success());
+    assert!(program.stderr().contains("does not speak plain HTTP"), "{}", program.stderr());
     let with_system_list = test_ca.file("ca.pem").to_str().unwrap().to_owned();
     let env: Vec<_> =
         [("SSL_CERT_FILE", with_system_list.as_str()), ("TIDEGATE_USER", USER), ("TIDEGATE_PASSWORD", PASSWORD)]

@@ -348,3 +348,28 @@ async fn error_suggests_3_1_1_if_the_broker_lacks_mqtt_5() {
         assert!(error.contains("set mqttVersion") && error.contains("mqtt3.1.1"), "{error}");
     }
 }
+
+#[tokio::test]
+async fn connection_reset_is_reported_without_a_decoding_prefix() {
+    let (gateway, device) = start_gateway("").await;
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let uri = format!("mqtt://{}/a", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        while let Ok((socket, _)) = listener.accept().await {
+            // Closing a socket with unread data resets the connection.
+            let _ = socket.peek(&mut [0]).await;
+        }
+    });
+    let paths = [
+        create_mqtt_consumer(&gateway, "v3", &uri, "mqtt3.1.1", 1).await,
+        create_mqtt_consumer(&gateway, "v5", &uri, "mqtt5.0", 1).await,
+    ];
+    gateway.measure(&device, "t", 1).await;
+    for path in paths {
+        let consumer = eventually("the reset is reported", async || {
+            Some(gateway.get(&path).await.expect(200).text()).filter(|text| text.contains("reset by peer"))
+        })
+        .await;
+        assert!(!consumer.contains("serialization"), "{consumer}");
+    }
+}

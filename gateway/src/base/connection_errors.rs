@@ -4,6 +4,7 @@ use std::error::Error;
 use std::io;
 
 use rustls::{CertificateError, InvalidMessage};
+use tokio_tungstenite::tungstenite::error::ProtocolError;
 
 use super::tls::is_ca_used_as_end_entity;
 
@@ -26,9 +27,7 @@ impl Misconfiguration {
     /// Returns the misconfiguration that caused `error`, if it is a known one.
     pub(crate) fn detect(error: &(dyn Error + 'static)) -> Option<Self> {
         let Some(tls_error) = find_cause::<rustls::Error>(error) else {
-            let is_not_http =
-                |error: &hyper::Error| error.is_parse() && !error.is_parse_status() && !error.is_parse_too_large();
-            return find_cause(error).is_some_and(is_not_http).then_some(Self::NoPlainHttp);
+            return is_not_http(error).then_some(Self::NoPlainHttp);
         };
         match tls_error {
             rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => Some(Self::NoTls),
@@ -39,6 +38,13 @@ impl Misconfiguration {
             other => is_ca_used_as_end_entity(other).then_some(Self::SelfSigned),
         }
     }
+}
+
+/// Whether the response to an HTTP request or a WebSocket handshake was not HTTP.
+fn is_not_http(error: &(dyn Error + 'static)) -> bool {
+    let is_unparsable =
+        |error: &hyper::Error| error.is_parse() && !error.is_parse_status() && !error.is_parse_too_large();
+    find_cause(error).is_some_and(is_unparsable) || matches!(find_cause(error), Some(ProtocolError::HttparseError(_)))
 }
 
 /// Whether `error` or any error in its chain has the type `E`.

@@ -59,6 +59,10 @@ pub(super) async fn connect(
         ))) => PushFailure::new(PushFailureKind::Unreachable, "the broker refused the message: PacketTooLarge")
             .with_message_specific(true),
         ConnectionError::Timeout(_) => PushFailure::timed_out(timeout),
+        // This variant does not expose its cause as a `source`.
+        ConnectionError::MqttState(StateError::Deserialization(PacketError::Io(error))) => {
+            connection_failure(&connector, &error, &login.endpoint)
+        }
         error => connection_failure(&connector, &error, &login.endpoint),
     };
     let properties = loop {
