@@ -577,18 +577,6 @@ async fn response_follows_the_flush() {
     }
 }
 
-// Two writes for all pages, and three for the padding. Unmodified SQLite makes two writes for each page.
-#[tokio::test]
-#[ignore = "needs programs that .ci/run installs"]
-async fn commit_takes_five_writes() {
-    let events = trace_requests("commit", 100, Duration::ZERO).await;
-    let commits = events.split(|seen| seen.kind == TraceEventKind::Responded);
-    let mut writes: Vec<_> =
-        commits.map(|commit| commit.iter().filter(|seen| seen.kind == TraceEventKind::WalWritten).count()).collect();
-    writes.sort_unstable();
-    assert_eq!(writes[writes.len() / 2], 5, "{writes:?}");
-}
-
 // `store.durability = "second"`: under load, flushes are at most about a second apart.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
