@@ -67,7 +67,7 @@ fn errors_are_reported_with_their_cause() {
         ["pass", "pass", "fault", "pass"]
     );
     let (succeeded, out, error) = faulty("first-alone");
-    assert!(!succeeded && error.contains("in a batch: message 2 gives drop"), "{error}");
+    assert!(!succeeded && error.contains("as one batch: message 2 gives drop"), "{error}");
     assert!(json_lines(&out).iter().all(|line| line["verdict"] == "pass"), "{out}");
     let (succeeded, out, _) = faulty("loop");
     assert!(!succeeded && json_lines(&out).iter().all(|line| line["fault"]["kind"] == "deadline"), "{out}");
