@@ -10,7 +10,7 @@ pub(super) fn not_an_object(text: &str, error: &InvalidInput) -> InvalidInput {
     InvalidInput::unreadable("", format!("{}, but line {line} starts with something else: {cause}", error.reason))
 }
 
-/// Converts the parser's error, which has the line and column, and appends the likely cause.
+/// Converts the parser's error, which includes line and column numbers, and appends the likely cause.
 pub(crate) fn explain_syntax_error(text: &str, error: &serde_json::Error) -> InvalidInput {
     let line_start: usize = text.split_inclusive('\n').take(error.line().saturating_sub(1)).map(str::len).sum();
     let offset = (line_start + error.column()).saturating_sub(1);

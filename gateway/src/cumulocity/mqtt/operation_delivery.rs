@@ -41,7 +41,7 @@ pub(super) struct OperationTopic {
     announcements: Receiver<u64>,
     /// The pending operations that were already sent, mapped to their devices.
     sent_operations: HashMap<u64, u64>,
-    /// An announced device that has not yet been checked against this session.
+    /// A device with a new operation, until it is known whether the MQTT client receives its operations.
     announced_device: Option<u64>,
     /// Whether there may be new operations.
     needs_read: bool,
