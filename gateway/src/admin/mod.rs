@@ -4,7 +4,7 @@
 mod backup;
 mod device_registration;
 mod endpoint_health;
-pub mod eviction;
+pub mod full_store_eviction;
 pub(crate) mod full_topic_alarms;
 mod health;
 mod messaging_management;
@@ -15,7 +15,7 @@ pub mod plugins;
 mod push_consumers;
 pub mod retention;
 pub mod routes;
-mod status_checks;
+mod status;
 pub(crate) mod store_forecast;
 pub mod tenant_cleanup;
 pub(crate) mod tenants;

@@ -10,7 +10,7 @@ use hyper::{HeaderMap, Uri};
 use super::plugins::{canary, explain, handlers as plugins, trial};
 use super::{
     AdminState, backup, device_registration as devices, health, messaging_management as messaging, metrics, openapi,
-    push_consumers as push, status_checks, tenants, topics, users,
+    push_consumers as push, status, tenants, topics, users,
 };
 use crate::cumulocity::error::ApiError;
 use crate::http::routes::{HttpRoute, route};
@@ -68,7 +68,7 @@ pub fn router(app: &Arc<AdminState>) -> Router {
 
 /// The 404 fallback. Clients check the error identifier to detect whether a microservice is installed.
 async fn not_found(uri: Uri, headers: HeaderMap) -> Response {
-    if let Some(response) = ngsi::unsupported::response(uri.path(), &headers) {
+    if let Some(response) = ngsi::unknown_paths::response(uri.path(), &headers) {
         return response;
     }
     let api = if uri.path().starts_with("/service/") { "microservice" } else { "general" };
@@ -177,7 +177,7 @@ fn stateless_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
         route("/health/live", "GET", get(health::live)),
         route("/health/ready", "GET", get(health::ready)),
         route("/metrics", "GET", get(metrics::get)),
-        route("/tidegate/v1/status", "GET", get(status_checks::get)),
+        route("/tidegate/v1/status", "GET", get(status::get)),
         route("/openapi.json", "GET", get(openapi::document)),
     ]
     .into_iter()

@@ -1,10 +1,9 @@
 //! The `tidegate` command line.
 
-mod accounts;
 mod api_client;
+mod backup_check_recover;
 pub(crate) mod client;
 mod context;
-mod database;
 mod demo;
 mod device;
 mod listen;
@@ -13,7 +12,9 @@ mod output;
 mod plugin;
 mod serve;
 mod status;
+mod subscriptions;
 mod topics;
+mod users_and_tenants;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -21,17 +22,18 @@ use std::time::Duration;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 
-use self::accounts::{TenantArgs, UserArgs};
 use self::api_client::ApiClientArgs;
+use self::backup_check_recover::{BackupArgs, CheckArgs, RecoverArgs};
 use self::context::ContextArgs;
-use self::database::{BackupArgs, CheckArgs, RecoverArgs};
 use self::demo::DemoArgs;
 use self::device::DeviceArgs;
 use self::listen::ListenArgs;
 use self::plugin::{ExplainArgs, PluginArgs};
 use self::serve::ServeArgs;
 use self::status::StatusArgs;
-use self::topics::{ConsumersArgs, SubscriptionsArgs, TopicsArgs};
+use self::subscriptions::SubscriptionsArgs;
+use self::topics::{ConsumersArgs, TopicsArgs};
+use self::users_and_tenants::{TenantArgs, UserArgs};
 use crate::cli::output::StdoutClosed;
 use crate::plugin::compiler;
 
@@ -113,19 +115,19 @@ pub fn main() -> ExitCode {
         Some(Command::Listen(args)) => run(listen::run(args)),
         Some(Command::Demo(args)) => run(demo::run(args)),
         Some(Command::Device(args)) => run(device::run(args)),
-        Some(Command::User(args)) => run(accounts::run_user(args)),
-        Some(Command::Tenant(args)) => run(accounts::run_tenant(args)),
+        Some(Command::User(args)) => run(users_and_tenants::run_user(args)),
+        Some(Command::Tenant(args)) => run(users_and_tenants::run_tenant(args)),
         Some(Command::ApiClient(args)) => run(api_client::run(args)),
         Some(Command::Context(args)) => run(context::run(args)),
         Some(Command::Status(args)) => run(status::run(args)),
         Some(Command::Topics(args)) => run(topics::run_topics(args)),
-        Some(Command::Subscriptions(args)) => run(topics::run_subscriptions(args)),
+        Some(Command::Subscriptions(args)) => run(subscriptions::run_subscriptions(args)),
         Some(Command::Consumers(args)) => run(topics::run_consumers(args)),
         Some(Command::Explain(args)) => run(plugin::explain(args)),
         Some(Command::Plugin(args)) => run(plugin::run(args)),
-        Some(Command::Backup(args)) => run(database::backup(args)),
-        Some(Command::Check(args)) => run(database::check(args)),
-        Some(Command::Recover(args)) => run(database::recover(args)),
+        Some(Command::Backup(args)) => run(backup_check_recover::backup(args)),
+        Some(Command::Check(args)) => run(backup_check_recover::check(args)),
+        Some(Command::Recover(args)) => run(backup_check_recover::recover(args)),
         Some(Command::Completions { shell }) => manual::print_completions(&Cli::command(), shell),
         Some(Command::ManPages { directory }) => manual::write_pages(&Cli::command(), &directory),
     };

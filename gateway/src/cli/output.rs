@@ -71,3 +71,15 @@ pub(crate) fn eprint(line: &str) {
     // If standard error is closed, there is nowhere to report it.
     let _ = writeln!(io::stderr(), "{line}");
 }
+
+/// Prints the JSON response or the table. An empty table prints `empty_notice` on standard error instead, so that empty
+/// standard output means no rows.
+pub(crate) fn print_result(json: bool, response: Value, table: &[String], empty_notice: &str) -> anyhow::Result<()> {
+    if json {
+        return print(&[response]);
+    }
+    if table.len() > 1 {
+        return print(table);
+    }
+    writeln!(io::stderr(), "{empty_notice}").context("cannot write to standard error")
+}

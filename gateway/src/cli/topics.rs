@@ -1,16 +1,12 @@
-//! `tidegate topics`, `tidegate consumers` and `tidegate subscriptions`: inspect and manage them on a running gateway.
-
-use std::io::{self, Write as _};
+//! `tidegate topics` and `tidegate consumers`: inspect and manage them on a running gateway.
 
 use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand};
-use hyper::StatusCode;
 use serde_json::{Map, Value, json};
 
 use super::client::{ClientArgs, GatewayClient};
-use super::plugin::rollout;
 use crate::base::timestamps::format_duration;
-use crate::cli::output::{cell, parse_subscription_id, plugin_name, print, table, text};
+use crate::cli::output::{cell, print, print_result, table, text};
 use crate::http::request::encode_path_segment;
 
 const TOPICS_PATH: &str = "/tidegate/v1/topics";
@@ -82,28 +78,6 @@ enum ConsumersCommand {
     },
 }
 
-/// `tidegate subscriptions`
-#[derive(Args, Debug)]
-pub(crate) struct SubscriptionsArgs {
-    #[command(flatten)]
-    gateway: ClientArgs,
-    /// Print the gateway's responses as JSON, including each subscription's canary
-    #[arg(long)]
-    json: bool,
-    #[command(subcommand)]
-    command: Option<SubscriptionsCommand>,
-}
-
-#[derive(Subcommand, Debug)]
-enum SubscriptionsCommand {
-    /// Delete all subscriptions that feed a topic; its consumers and pending messages remain
-    Remove {
-        /// Topic name, which is also the name of its subscriptions
-        #[arg(long, value_name = "NAME")]
-        topic: String,
-    },
-}
-
 /// Runs `tidegate topics`.
 ///
 /// # Errors
@@ -160,37 +134,6 @@ pub(crate) async fn run_consumers(args: ConsumersArgs) -> anyhow::Result<()> {
     print_result(common.json, json!({"topics": topics}), &table, "there are no consumers")
 }
 
-/// Runs `tidegate subscriptions`.
-///
-/// # Errors
-/// The same as for [`run_topics`].
-pub(crate) async fn run_subscriptions(args: SubscriptionsArgs) -> anyhow::Result<()> {
-    let SubscriptionsArgs { gateway, json, command } = args;
-    let client = gateway.client()?;
-    let mut subscriptions = client.get_all_pages("/notification2/subscriptions", "subscriptions").await?;
-    if let Some(SubscriptionsCommand::Remove { topic }) = command {
-        subscriptions.retain(|entry| entry["subscription"] == *topic);
-        if subscriptions.is_empty() {
-            bail!("there is no subscription '{topic}'; `tidegate subscriptions` lists them");
-        }
-        for id in subscriptions.iter().map(|entry| text(&entry["id"])) {
-            client.delete(&format!("/notification2/subscriptions/{}", encode_path_segment(id))).await?;
-            print(&[format!("deleted subscription {id} of topic {topic}")])?;
-        }
-        return Ok(());
-    }
-    for subscription in subscriptions.iter_mut().filter(|entry| explicit_plugins(entry).next().is_some()) {
-        let id = parse_subscription_id(text(&subscription["id"])).map_err(anyhow::Error::msg)?;
-        match client.get(&rollout::canary_path(id)).await {
-            Ok(canary) => subscription["canary"] = canary,
-            Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
-    let table = subscription_table(&subscriptions);
-    print_result(json, json!({"subscriptions": subscriptions}), &table, "there are no subscriptions")
-}
-
 impl CommonArgs {
     async fn fetch_topics(&self, client: &GatewayClient) -> anyhow::Result<Vec<Value>> {
         Ok(client.get_all_pages(&self.path_with_tenant(TOPICS_PATH), "topics").await?)
@@ -202,18 +145,6 @@ impl CommonArgs {
             None => path.to_owned(),
         }
     }
-}
-
-/// Prints the JSON response or the table. An empty table prints `empty_notice` on standard error instead, so that empty
-/// standard output means no rows.
-fn print_result(json: bool, response: Value, table: &[String], empty_notice: &str) -> anyhow::Result<()> {
-    if json {
-        return print(&[response]);
-    }
-    if table.len() > 1 {
-        return print(table);
-    }
-    writeln!(io::stderr(), "{empty_notice}").context("cannot write to standard error")
 }
 
 /// Converts a command-line value to JSON. The gateway validates it.
@@ -285,58 +216,6 @@ fn consumer_table(topics: &[Value]) -> Vec<String> {
         })
     });
     table(HEADERS, 5, rows)
-}
-
-fn subscription_table(subscriptions: &[Value]) -> Vec<String> {
-    const HEADERS: &[&str] = &["ID", "TOPIC", "PERSISTENCE", "CONTEXT", "SOURCE", "APIS", "TYPES", "PLUGINS", "CANARY"];
-    let row = |entry: &Value| {
-        let persistence = if entry["nonPersistent"] == true { "non-persistent" } else { "persistent" };
-        let plugins = all_plugin_names(entry);
-        let plugins = if plugins.is_empty() { "-".to_owned() } else { plugins.join(", ") };
-        let filter = &entry["subscriptionFilter"];
-        let apis: Vec<_> = filter["apis"].as_array().into_iter().flatten().map(text).collect();
-        // The source of a tenant subscription is the tenant itself.
-        let source = if entry["context"] == "mo" { &entry["source"]["id"] } else { &Value::Null };
-        vec![
-            cell(&entry["id"]),
-            cell(&entry["subscription"]),
-            persistence.to_owned(),
-            cell(&entry["context"]),
-            cell(source),
-            if apis.is_empty() { "*".to_owned() } else { apis.join(",") },
-            cell(&filter["typeFilter"]),
-            plugins,
-            canary_cell(&entry["canary"]),
-        ]
-    };
-    table(HEADERS, HEADERS.len(), subscriptions.iter().map(row))
-}
-
-/// All plugins that a subscription's messages pass through, in order, including the implicit built-in ones.
-fn all_plugin_names(subscription: &Value) -> Vec<String> {
-    let type_filter = subscription["subscriptionFilter"].get("typeFilter").map(|_| "type-filter".to_owned());
-    let mut steps: Vec<_> = type_filter.into_iter().chain(explicit_plugins(subscription).map(plugin_name)).collect();
-    let copy_step = "fragments-to-copy".to_owned();
-    if subscription.get("fragmentsToCopy").is_some() && !steps.contains(&copy_step) {
-        steps.push(copy_step);
-    }
-    steps
-}
-
-/// The plugins that a subscription lists, in evaluation order.
-fn explicit_plugins(subscription: &Value) -> impl Iterator<Item = &Value> {
-    ["filters", "transforms"]
-        .into_iter()
-        .flat_map(|list| subscription["tidegate"][list].as_array().into_iter().flatten())
-}
-
-fn canary_cell(canary: &Value) -> String {
-    let (current, rolled_back) = (&canary["plugin"], &canary["rolledBack"]);
-    match (current.is_null(), rolled_back.is_null()) {
-        (false, _) => format!("{} on {}", plugin_name(canary), canary["share"]),
-        (true, false) => format!("{} was rolled back", plugin_name(rolled_back)),
-        (true, true) => "-".to_owned(),
-    }
 }
 
 fn state_cell(consumer: &Value) -> String {

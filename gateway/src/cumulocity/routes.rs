@@ -7,7 +7,7 @@ use axum::routing::{get, post};
 use super::alarms::alarm::Alarm;
 use super::alarms::handlers as alarms;
 use super::binaries::{event_handlers as attachments, inventory_handlers as files};
-use super::device_data::{handlers, ingest};
+use super::device_data::{delete_handlers, get_handlers, ingest};
 use super::events::event::Event;
 use super::events::handlers as events;
 use super::inventory::relation::LinkKind;
@@ -77,12 +77,12 @@ fn object_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
         route(
             "/measurement/measurements/{id}",
             "GET, DELETE",
-            get(handlers::get::<Measurement>).delete(handlers::delete::<Measurement>),
+            get(get_handlers::get::<Measurement>).delete(delete_handlers::delete::<Measurement>),
         ),
         route(
             "/event/events/{id}",
             "GET, PUT, DELETE",
-            get(handlers::get::<Event>).put(events::update).delete(handlers::delete::<Event>),
+            get(get_handlers::get::<Event>).put(events::update).delete(delete_handlers::delete::<Event>),
         ),
         route(
             "/event/events/{id}/binaries",
@@ -92,17 +92,21 @@ fn object_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
         route(
             "/alarm/alarms",
             "GET, POST, PUT, DELETE",
-            get(handlers::list::<Alarm>).post(alarms::create).put(alarms::update_all).delete(alarms::delete_all),
+            get(get_handlers::list::<Alarm>).post(alarms::create).put(alarms::update_all).delete(alarms::delete_all),
         ),
         route("/alarm/alarms/count", "GET", get(alarms::count)),
         route("/alarm/alarms/upsert", "POST", post(alarms::upsert)),
-        route("/alarm/alarms/{id}", "GET, PUT", get(handlers::get::<Alarm>).put(alarms::update)),
+        route("/alarm/alarms/{id}", "GET, PUT", get(get_handlers::get::<Alarm>).put(alarms::update)),
         route(
             "/devicecontrol/operations",
             "GET, POST, DELETE",
             get(operations::list).post(operations::create).delete(operations::delete_all),
         ),
-        route("/devicecontrol/operations/{id}", "GET, PUT", get(handlers::get::<Operation>).put(operations::update)),
+        route(
+            "/devicecontrol/operations/{id}",
+            "GET, PUT",
+            get(get_handlers::get::<Operation>).put(operations::update),
+        ),
     ]
     .into_iter()
 }
@@ -138,9 +142,9 @@ pub(crate) fn stateless_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
         route(
             "/measurement/measurements",
             "GET, POST, DELETE",
-            get(handlers::list::<Measurement>)
+            get(get_handlers::list::<Measurement>)
                 .post(ingest::create::<Measurement>)
-                .delete(handlers::delete_all::<Measurement>),
+                .delete(delete_handlers::delete_all::<Measurement>),
         ),
         route("/measurement/measurements/series", "GET", get(series_handlers::series)),
         route("/inventory/managedObjects/{id}/supportedSeries", "GET", get(supported_series::series)),
@@ -148,7 +152,7 @@ pub(crate) fn stateless_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
         route(
             "/event/events",
             "GET, POST, DELETE",
-            get(handlers::list::<Event>).post(ingest::create::<Event>).delete(handlers::delete_all::<Event>),
+            get(get_handlers::list::<Event>).post(ingest::create::<Event>).delete(delete_handlers::delete_all::<Event>),
         ),
         route("/notification2", "GET", get(subscriptions::resource)),
         route("/notification2/token", "GET, POST", get(tokens::get).post(tokens::create)),

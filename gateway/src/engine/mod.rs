@@ -7,6 +7,7 @@
 pub mod backlog;
 pub mod canary;
 pub mod consumer;
+pub mod consumer_websocket;
 pub mod delivery;
 pub mod held_retries;
 mod id_map;
@@ -18,5 +19,4 @@ pub mod push;
 pub mod quarantine_storage;
 pub mod routing_table;
 pub mod subscription_extension;
-pub mod websocket;
 pub mod writer;

@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use super::socket::{MonitoredSocket, ReadRateCheck};
+use super::dead_and_slow_peers::{MonitoredSocket, ReadRateCheck};
 use crate::access::ClientConnection;
 use crate::base::telemetry::tls_handshakes_failed;
 

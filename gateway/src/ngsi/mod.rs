@@ -2,7 +2,7 @@
 
 pub(crate) mod context;
 pub(crate) mod entities;
-pub(crate) mod entity;
+pub(crate) mod entity_model;
 pub mod error;
 mod middleware;
 mod mirror;
@@ -13,7 +13,7 @@ pub mod routes;
 mod source_identity;
 pub(crate) mod subscriptions;
 pub mod tenants;
-pub(crate) mod unsupported;
+pub(crate) mod unknown_paths;
 mod visibility;
 
 use std::ops::Deref;
@@ -60,19 +60,19 @@ impl NgsiApp {
             shared,
         };
         let app = Arc::new(app);
-        subscriptions::handlers::resume(&app).await?;
+        subscriptions::startup::resume(&app).await?;
         mirror::start(&app).await?;
         Ok(app)
     }
 
     /// Persists state that is only in memory. Call it at shutdown, after the last request.
     pub async fn flush(&self) {
-        subscriptions::timers::flush(self).await;
+        subscriptions::throttling_and_intervals::flush(self).await;
     }
 
     /// Starts the task that sends periodic and throttled notifications.
     pub fn start(self: &Arc<Self>) {
-        self.tasks.spawn(supervised("NGSI-LD timers", subscriptions::timers::run(self.clone())));
+        self.tasks.spawn(supervised("NGSI-LD timers", subscriptions::throttling_and_intervals::run(self.clone())));
     }
 }
 

@@ -18,7 +18,7 @@ use super::bindings::transform::{Transform, TransformPre};
 use super::compiler::compilation_counter;
 use super::guest::Guest;
 use super::host_functions::HostState;
-use super::usage::{PluginUsage, TenantUsage};
+use super::usage_and_failures::{PluginUsage, TenantUsage};
 use crate::base::message::Tenant;
 use crate::base::telemetry::LogThrottle;
 

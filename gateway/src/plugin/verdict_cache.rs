@@ -95,7 +95,7 @@ mod tests {
 
     use super::*;
     use crate::base::message::{Action, ApiName};
-    use crate::plugin::instance::InstanceKey;
+    use crate::plugin::configured_plugin::InstanceKey;
     use crate::plugin::{Plugin, PluginId, World};
 
     #[test]

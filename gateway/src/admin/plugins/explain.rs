@@ -12,10 +12,10 @@ use hyper::http::request::Parts;
 use serde::Serialize;
 use serde_json::Value;
 
+use super::sample_validation::{self, ValidationFailure};
 use super::samples;
 use super::samples::{MessageMeta, RenderedBody, TrialOutcome};
 use super::trial::acquire_permit;
-use super::validation::{self, ValidationFailure};
 use crate::access::Role;
 use crate::admin::{AdminState, AdminStateExtractor, topics};
 use crate::base::json::JsonFields;
@@ -112,9 +112,9 @@ pub(crate) async fn explain(
     let limits = json_limits(&app.config);
     let sample = JsonFields::parse(&body, &limits)?;
     let message = Arc::new(samples::parse_message(tenant, &sample, &limits)?);
-    let request_body = validation::request_body(&sample, &message);
+    let request_body = sample_validation::request_body(&sample, &message);
     let refusal = match request_body {
-        Some(body) => validation::validate_sample(&app.cumulocity, &caller, &message, body).await?,
+        Some(body) => sample_validation::validate_sample(&app.cumulocity, &caller, &message, body).await?,
         None => None,
     };
     let index = match_index(&app, &route, &message)?;

@@ -3,6 +3,6 @@
 pub(crate) mod canary;
 pub(crate) mod explain;
 pub(crate) mod handlers;
+pub(crate) mod sample_validation;
 pub mod samples;
 pub(crate) mod trial;
-pub(crate) mod validation;

@@ -3,6 +3,7 @@
 //! reference for operators; tests compare it with this module.
 
 mod allowed_values;
+mod defaults;
 mod load;
 mod profile;
 mod settings;

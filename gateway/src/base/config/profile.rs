@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::Config;
-use super::settings::{KIB, MIB};
+use super::defaults::{KIB, MIB};
 
 /// The class of device that the defaults are chosen for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

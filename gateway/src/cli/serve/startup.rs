@@ -13,7 +13,7 @@ use super::first_start::{FirstAdmin, create_first_admin};
 use crate::access::accounts::load_users;
 use crate::access::{Authenticator, ConsumerTokens, KeyKind, LoginTokens, SigningKey};
 use crate::admin::AdminState;
-use crate::admin::eviction::Eviction;
+use crate::admin::full_store_eviction::Eviction;
 use crate::admin::plugins::trial;
 use crate::admin::retention::RetentionTask;
 use crate::admin::tenant_cleanup::TenantCleanup;

@@ -6,9 +6,8 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use bytes::Bytes;
 
-use super::handlers::ApiObject;
 use super::object::NewObject;
-use super::object_api::WriteRequest;
+use super::object_api::{ApiObject, WriteRequest};
 use crate::base::json::{InvalidInput, JsonFields};
 use crate::base::message::{Action, Message};
 use crate::cumulocity::error::ApiError;

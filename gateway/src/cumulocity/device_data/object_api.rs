@@ -49,6 +49,31 @@ pub(crate) struct ObjectApi {
     pub(crate) delete_sql: &'static str,
 }
 
+/// An object type that a REST API serves.
+pub(crate) trait ApiObject: StoredObject + 'static {
+    /// The description of its API.
+    const API: &'static ObjectApi;
+
+    /// Appends the object's JSON.
+    fn write_json(&self, app: &App, caller: &Caller, out: &mut Vec<u8>);
+
+    /// Returns the object's JSON.
+    fn to_json(&self, app: &App, caller: &Caller) -> Bytes {
+        let mut json = Vec::new();
+        self.write_json(app, caller, &mut json);
+        json.into()
+    }
+
+    /// Renders a page in a format other than JSON, if the client prefers one that the API supports.
+    fn render_alternative_format(
+        _objects: &[Self],
+        _app: &App,
+        _headers: &HeaderMap,
+    ) -> Result<Option<Response>, ApiError> {
+        Ok(None)
+    }
+}
+
 /// A request that changes data, with its body parsed as `T`.
 pub(crate) struct WriteRequest<T> {
     pub(crate) headers: HeaderMap,

@@ -6,10 +6,10 @@ use sqlx::sqlite::SqliteRow;
 
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
 use crate::cumulocity::device_data::list_parameters::{ObjectFilter, non_empty_parameter};
-use crate::cumulocity::device_data::merge::{UpdateRules, merge};
 use crate::cumulocity::device_data::object;
 use crate::cumulocity::device_data::object::{ApiNames, NewObject, parse_source_id};
 use crate::cumulocity::device_data::table_mapping::{StoredObject, body_column, id_column, text_column};
+use crate::cumulocity::device_data::update_rules::{UpdateRules, merge};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::check_name;
 use crate::cumulocity::paging::QueryParameters;

@@ -19,8 +19,8 @@ use crate::base::fast_hash::FastHashMap;
 use crate::base::json::{InvalidInput, JsonLimits};
 use crate::base::message::Tenant;
 use crate::base::{json, timestamps};
-use crate::cumulocity::device_data::merge::merge;
 use crate::cumulocity::device_data::object::{raw_field, with_braces};
+use crate::cumulocity::device_data::update_rules::merge;
 
 /// The fragment that enables monitoring: `{"responseInterval": MINUTES}`.
 pub(crate) const REQUIRED_AVAILABILITY: &str = "c8y_RequiredAvailability";

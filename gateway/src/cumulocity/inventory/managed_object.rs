@@ -15,10 +15,10 @@ use super::{availability, external_id};
 use crate::base::json;
 use crate::base::json::{InvalidInput, JsonField, JsonFields, JsonLimits};
 use crate::base::message::Tenant;
-use crate::cumulocity::device_data::merge::{FieldUpdate, merge};
 use crate::cumulocity::device_data::object;
 use crate::cumulocity::device_data::object::{parse_time, raw_field, stored_text};
 use crate::cumulocity::device_data::table_mapping::id_list;
+use crate::cumulocity::device_data::update_rules::{FieldUpdate, merge};
 use crate::cumulocity::fields::{MANAGED_OBJECT_PATH, check_name, push_self, scalar_text};
 use crate::store::{Statement, Value};
 

@@ -5,13 +5,16 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::subscription::Subscription;
+use crate::base::json::InvalidInput;
 use crate::base::message::{Action, Message};
 use crate::base::timestamps;
 use crate::cumulocity::App;
 use crate::cumulocity::alarms::alarm::Alarm;
 use crate::cumulocity::api::Api;
-use crate::cumulocity::device_data::handlers::{map_sample_error, newest_messages as newest_of};
+use crate::cumulocity::device_data::list::{self, ListError};
 use crate::cumulocity::device_data::list_parameters::{ObjectFilter, TimeRange};
+use crate::cumulocity::device_data::message::message_from_body;
+use crate::cumulocity::device_data::object_api::ApiObject;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::events::event::Event;
 use crate::cumulocity::inventory::relation::LinkKind;
@@ -20,6 +23,7 @@ use crate::cumulocity::measurements::measurement::Measurement;
 use crate::cumulocity::operations::operation::Operation;
 use crate::cumulocity::paging::{MAX_PAGE_BYTES, PageRequest};
 use crate::http::caller::Caller;
+use crate::http::request::acquire_list_connection;
 
 /// Returns messages for the newest stored objects that the subscription matches, ignoring its plugins, in time order.
 pub(crate) async fn newest_matching(
@@ -35,10 +39,10 @@ pub(crate) async fn newest_matching(
         let filter =
             || selection.filter(subscription).resolve_descendants(&app.inventory, app.config.limits.bulk_count);
         let messages = match api {
-            Api::Measurements => newest_of::<Measurement>(app, caller, filter()?, (max_count, bytes_left)).await,
-            Api::Events => newest_of::<Event>(app, caller, filter()?, (max_count, bytes_left)).await,
-            Api::Alarms => newest_of::<Alarm>(app, caller, filter()?, (max_count, bytes_left)).await,
-            Api::Operations => newest_of::<Operation>(app, caller, filter()?, (max_count, bytes_left)).await,
+            Api::Measurements => newest_messages::<Measurement>(app, caller, filter()?, (max_count, bytes_left)).await,
+            Api::Events => newest_messages::<Event>(app, caller, filter()?, (max_count, bytes_left)).await,
+            Api::Alarms => newest_messages::<Alarm>(app, caller, filter()?, (max_count, bytes_left)).await,
+            Api::Operations => newest_messages::<Operation>(app, caller, filter()?, (max_count, bytes_left)).await,
             Api::ManagedObjects => {
                 managed_object_messages(app, caller, subscription, selection.action, (max_count, bytes_left)).await
             }
@@ -98,4 +102,35 @@ async fn managed_object_messages(
     };
     let message = |object| inventory::build_message(tenant, object, action, inventory::render(object, caller));
     Ok(objects.iter().map(message).collect())
+}
+
+/// Returns the CREATE messages of the newest objects that match `filter`, newest first. Their total size is at most
+/// `max_bytes`.
+async fn newest_messages<T: ApiObject>(
+    app: &App,
+    caller: &Caller,
+    filter: ObjectFilter,
+    (max_count, max_bytes): (u32, usize),
+) -> Result<Vec<Arc<Message>>, ApiError> {
+    let tenant = &caller.principal.tenant;
+    let filter = ObjectFilter { revert: !T::NEWEST_FIRST, ..filter };
+    let page = PageRequest::first(max_count);
+    let mut store = acquire_list_connection(app).await?;
+    let list_result =
+        list::list::<T>(&mut store, tenant.as_str(), &filter, &page, max_bytes).await.map_err(map_sample_error)?;
+    drop(store);
+    let message =
+        |object: &T| Ok(Arc::new(message_from_body(tenant, T::API.api, Action::Create, &object.to_json(app, caller))?));
+    list_result.objects.iter().map(message).collect()
+}
+
+/// Converts a list error for a request that has `last` instead of `pageSize`.
+fn map_sample_error(error: ListError) -> ApiError {
+    match error {
+        ListError::TooLarge { .. } => {
+            InvalidInput::new("last", format!("the objects have more than {MAX_PAGE_BYTES} bytes, ask for fewer"))
+                .into()
+        }
+        error => error.into(),
+    }
 }

@@ -16,9 +16,9 @@ use crate::base::random::random;
 use crate::base::telemetry::ConnectionGuard;
 use crate::cumulocity::AppState;
 use crate::cumulocity::error::ApiError;
+use crate::engine::consumer_websocket;
+use crate::engine::consumer_websocket::WebSocketOptions;
 use crate::engine::delivery::Delivery;
-use crate::engine::websocket;
-use crate::engine::websocket::WebSocketOptions;
 use crate::http::caller::client_connection;
 use crate::http::problem::Problem;
 use crate::http::request::query;
@@ -50,10 +50,10 @@ pub(crate) async fn connect(State(app): AppState, mut request: Request) -> Resul
     app.tasks.spawn(async move {
         // If the peer has already gone, dropping `delivery` detaches it from the consumer.
         let Ok(upgraded) = upgrade.await else { return };
-        let config = Some(websocket::config(max_frame_bytes));
+        let config = Some(consumer_websocket::config(max_frame_bytes));
         let _connection_guard = ConnectionGuard::new("websocket");
         let socket = WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, config).await;
-        websocket::serve(socket, delivery, writer, options).await;
+        consumer_websocket::serve(socket, delivery, writer, options).await;
     });
     Ok(response)
 }

@@ -9,10 +9,10 @@ use crate::base::json;
 use crate::base::json::{InvalidInput, JsonField, JsonFields, JsonLimits};
 use crate::cumulocity::alarms::alarm::parse_enum;
 use crate::cumulocity::device_data::list_parameters::{ObjectFilter, list_parameter, non_empty_parameter};
-use crate::cumulocity::device_data::merge::{UpdateRules, merge};
 use crate::cumulocity::device_data::object;
 use crate::cumulocity::device_data::object::ApiNames;
 use crate::cumulocity::device_data::table_mapping::{StoredObject, body_column, id_column};
+use crate::cumulocity::device_data::update_rules::{UpdateRules, merge};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::{
     check_name, missing_fields_error, parse_id_value, push_decimal, push_text, scalar_text,

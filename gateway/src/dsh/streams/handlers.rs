@@ -56,7 +56,7 @@ pub(crate) async fn put(
     if let Some(stream) = app.streams.get(&name) {
         let current = stream.settings();
         let settings = current.clone().merge_json(&body, &json_limits(&app.config))?;
-        current.check_update(&settings)?;
+        check_update(&current, &settings)?;
         app.streams.update_settings(&stream, settings).await?;
         return Ok(ok(&render(&caller, &stream)));
     }
@@ -84,6 +84,22 @@ pub(crate) async fn delete(
     let stream = app.stream(&name)?;
     app.streams.remove(&stream).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// Rejects changes to the settings that determine partitioning or whether latest values are kept.
+fn check_update(current: &StreamSettings, new: &StreamSettings) -> Result<(), InvalidInput> {
+    let changed = [
+        ("canRetain", current.can_retain != new.can_retain),
+        ("partitions", current.partitions != new.partitions),
+        ("partitioner", current.partitioner != new.partitioner),
+    ];
+    match changed.iter().find(|(_, changed)| *changed) {
+        Some((name, _)) => Err(InvalidInput::new(
+            name,
+            "cannot change while the stream exists; delete the stream first, or create another",
+        )),
+        None => Ok(()),
+    }
 }
 
 /// The name must be valid both as an MQTT topic level and as part of a Kafka topic name.

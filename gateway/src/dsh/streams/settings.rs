@@ -81,25 +81,6 @@ impl StreamSettings {
         Ok(self)
     }
 
-    /// Rejects changes to the settings that determine partitioning or whether latest values are kept.
-    ///
-    /// # Errors
-    /// The error names the immutable field.
-    pub fn check_update(&self, new: &Self) -> Result<(), InvalidInput> {
-        let changed = [
-            ("canRetain", self.can_retain != new.can_retain),
-            ("partitions", self.partitions != new.partitions),
-            ("partitioner", self.partitioner != new.partitioner),
-        ];
-        match changed.iter().find(|(_, changed)| *changed) {
-            Some((name, _)) => Err(InvalidInput::new(
-                name,
-                "cannot change while the stream exists; delete the stream first, or create another",
-            )),
-            None => Ok(()),
-        }
-    }
-
     /// Serializes to the format that [`StreamSettings::merge_json`] accepts.
     #[must_use]
     pub fn to_json(&self) -> Value {

@@ -17,9 +17,9 @@ use crate::base::json::{InvalidInput, JsonFields, JsonLimits, for_each_element, 
 use crate::base::message::Tenant;
 use crate::http::json_response::ok;
 use crate::http::request::{PathParams, json_limits};
-use crate::ngsi::entity::Entity;
-use crate::ngsi::entity::parse::{EntityFragment, EntityParser, NullPolicy, parse_id};
-use crate::ngsi::entity::update::{OverwriteMode, create_entity};
+use crate::ngsi::entity_model::Entity;
+use crate::ngsi::entity_model::parse::{EntityFragment, EntityParser, NullPolicy, parse_id};
+use crate::ngsi::entity_model::update::{OverwriteMode, create_entity};
 use crate::ngsi::error::{Error, ErrorKind};
 use crate::ngsi::request::{JsonLdBody, NgsiCaller, ReadAccess, WriteAccess, context_for_body, read_json_body};
 use crate::ngsi::{NgsiApp, NgsiAppExtractor};

@@ -8,10 +8,11 @@ use crate::base::message::{Action, Message, Tenant};
 use crate::engine::pipeline::PipelineRequest;
 use crate::engine::writer::Change;
 use crate::ngsi::NgsiApp;
-use crate::ngsi::entity::Entity;
+use crate::ngsi::entity_model::Entity;
 use crate::ngsi::error::Error;
-use crate::ngsi::subscriptions::timers::ThrottledMessages;
-use crate::ngsi::subscriptions::{EntityEvent, NgsiSubscription, payload};
+use crate::ngsi::subscriptions::throttling_and_intervals::ThrottledMessages;
+use crate::ngsi::subscriptions::triggers::EntityEvent;
+use crate::ngsi::subscriptions::{NgsiSubscription, payload};
 use crate::store::{Statement, StoreError, Value, WriteEffect};
 
 /// The creation, update or deletion of one entity.

@@ -13,7 +13,7 @@ use super::scan::{Candidates, EntityScan, EntitySearch};
 use super::type_index;
 use crate::http::request::PathParams;
 use crate::ngsi::context::JsonLdContext;
-use crate::ngsi::entity::Entity;
+use crate::ngsi::entity_model::Entity;
 use crate::ngsi::error::{Error, ErrorKind};
 use crate::ngsi::names::expand_name;
 use crate::ngsi::request::{NgsiCaller, ReadAccess, context_from_headers, negotiate_media_type, ok_response};

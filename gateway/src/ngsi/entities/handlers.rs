@@ -16,10 +16,10 @@ use crate::base::timestamps;
 use crate::http::problem::{Problem, ProblemKind as Common};
 use crate::http::request::PathParams;
 use crate::ngsi::context::JsonLdContext;
-use crate::ngsi::entity::parse::{EntityFragment, EntityParser, NewInstance, NullPolicy};
-use crate::ngsi::entity::render::EntityFormat;
-use crate::ngsi::entity::update::{OverwriteMode, UpdateResult, create_entity as new_entity};
-use crate::ngsi::entity::{AttributeKind, Entity, RawJson};
+use crate::ngsi::entity_model::parse::{EntityFragment, EntityParser, NewInstance, NullPolicy};
+use crate::ngsi::entity_model::render::EntityFormat;
+use crate::ngsi::entity_model::update::{OverwriteMode, UpdateResult, create_entity as new_entity};
+use crate::ngsi::entity_model::{AttributeKind, Entity, RawJson};
 use crate::ngsi::error::{Error, ErrorKind};
 use crate::ngsi::names::{expand_name, is_uri};
 use crate::ngsi::query::types::TypeSelection;
@@ -274,7 +274,7 @@ pub(crate) async fn replace_attribute(
             .and_then(|attribute| attribute.instances.iter_mut().find(|instance| instance.dataset == new.dataset));
         let Some(old) = old else { return Ok(false) };
         let new = new.create(name, now_ms)?;
-        *old = crate::ngsi::entity::AttributeInstance { created_ms: old.created_ms, ..new };
+        *old = crate::ngsi::entity_model::AttributeInstance { created_ms: old.created_ms, ..new };
         Ok(true)
     })
     .await

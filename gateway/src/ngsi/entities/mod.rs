@@ -23,7 +23,7 @@ use sqlx::{Row as _, SqlitePool};
 use tokio::sync::{OwnedMutexGuard, Semaphore};
 
 pub(crate) use self::commit::{EntityChange, commit_changes, prepare_changes, settle_throttled};
-use super::entity::Entity;
+use super::entity_model::Entity;
 use crate::base::locks::KeyedLocks;
 use crate::base::message::Tenant;
 use crate::engine::writer::{BackgroundJobError, Writer};

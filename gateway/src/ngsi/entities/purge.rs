@@ -10,7 +10,7 @@ use super::selection::EntitySelection;
 use super::{EntityChange, commit_changes};
 use crate::ngsi::NgsiAppExtractor;
 use crate::ngsi::context::JsonLdContext;
-use crate::ngsi::entity::Entity;
+use crate::ngsi::entity_model::Entity;
 use crate::ngsi::error::Error;
 use crate::ngsi::names::{expand_name, is_system_name};
 use crate::ngsi::request::{WriteAccess, context_from_headers};

@@ -15,7 +15,7 @@ use super::{StoredEntity, parse_row};
 use crate::base::message::Tenant;
 use crate::http::problem::Problem;
 use crate::ngsi::NgsiApp;
-use crate::ngsi::entity::Entity;
+use crate::ngsi::entity_model::Entity;
 use crate::ngsi::error::Error;
 use crate::ngsi::visibility::EntityVisibility;
 use crate::store::StoreError;

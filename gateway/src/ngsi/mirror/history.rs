@@ -10,7 +10,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use sqlx::SqlitePool;
 
-use crate::ngsi::entity::RawJson;
+use crate::ngsi::entity_model::RawJson;
 use crate::store::{Statement, Value};
 
 /// The history of one managed object. It is stored in the same commit as the entity.

@@ -10,9 +10,9 @@ use crate::base::message::{Action, Tenant};
 use crate::base::notification_frame::ParsedNotification;
 use crate::base::timestamps;
 use crate::ngsi::context::JsonLdContext;
-use crate::ngsi::entity::parse::{EntityFragment, NewAttribute, NewInstance};
-use crate::ngsi::entity::update::{OverwriteMode, create_entity};
-use crate::ngsi::entity::{AttributeInstance, AttributeKind, Entity, RawJson};
+use crate::ngsi::entity_model::parse::{EntityFragment, NewAttribute, NewInstance};
+use crate::ngsi::entity_model::update::{OverwriteMode, create_entity};
+use crate::ngsi::entity_model::{AttributeInstance, AttributeKind, Entity, RawJson};
 use crate::ngsi::query::geo_query;
 use crate::ngsi::visibility::MIRRORED_ID_PREFIX as ID;
 
@@ -339,7 +339,7 @@ mod tests {
 
     use super::*;
     use crate::base::notification_frame::encode_frame;
-    use crate::ngsi::entity::render::EntityRenderer;
+    use crate::ngsi::entity_model::render::EntityRenderer;
 
     fn report(api: &str, action: Action, body: &Value) -> Option<DeviceReport> {
         parse_notification(&encode_frame(&"t1".into(), api, "17", action, "", body.to_string().as_bytes()))

@@ -9,7 +9,7 @@ use geo::{
 use serde_json::{Value, json};
 
 use crate::base::json::InvalidInput;
-use crate::ngsi::entity::{AttributeKind, Entity};
+use crate::ngsi::entity_model::{AttributeKind, Entity};
 
 /// The length of one degree of latitude, at the mean radius of the earth.
 const METRES_PER_DEGREE: f64 = 111_195.08;

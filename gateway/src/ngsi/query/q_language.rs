@@ -9,8 +9,8 @@ use regex_lite::Regex;
 use crate::base::json::{InvalidInput, boolean, compare_numbers, string};
 use crate::base::timestamps;
 use crate::ngsi::context::JsonLdContext;
-use crate::ngsi::entity::json::{elements, field, fields, is_number};
-use crate::ngsi::entity::{Attribute, AttributeInstance, AttributeKind, Entity, RawJson, find_attribute};
+use crate::ngsi::entity_model::json::{elements, field, fields, is_number};
+use crate::ngsi::entity_model::{Attribute, AttributeInstance, AttributeKind, Entity, RawJson, find_attribute};
 use crate::ngsi::names::{expand_name, is_system_name};
 
 /// Limits on the number of terms, and on the nesting of parentheses.
@@ -535,8 +535,8 @@ mod tests {
 
     use super::*;
     use crate::base::json::{JsonFields, JsonLimits};
-    use crate::ngsi::entity::parse::{EntityParser, NullPolicy};
-    use crate::ngsi::entity::update::create_entity;
+    use crate::ngsi::entity_model::parse::{EntityParser, NullPolicy};
+    use crate::ngsi::entity_model::update::create_entity;
 
     fn entity(attributes: &str) -> Entity {
         let (context, limits) = (JsonLdContext::default(), JsonLimits::default());

@@ -7,7 +7,7 @@ use parking_lot::RwLock;
 
 use super::{NgsiSubscription, SubscriptionSettings};
 use crate::base::message::Tenant;
-use crate::ngsi::entity::Entity;
+use crate::ngsi::entity_model::Entity;
 
 /// The subscriptions of all tenants.
 #[derive(Default)]

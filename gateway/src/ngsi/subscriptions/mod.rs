@@ -1,4 +1,4 @@
-//! Active subscriptions, and the rules for which changes trigger a notification.
+//! Active subscriptions with their settings and runtime state.
 
 pub(crate) mod endpoint;
 pub(crate) mod handlers;
@@ -7,8 +7,10 @@ pub(crate) mod notifier;
 pub(crate) mod payload;
 mod secrets;
 pub(crate) mod spec;
+pub(crate) mod startup;
 pub(crate) mod status;
-pub(crate) mod timers;
+pub(crate) mod throttling_and_intervals;
+pub(crate) mod triggers;
 mod unsupported;
 
 use std::sync::{Arc, LazyLock};
@@ -20,10 +22,8 @@ use tokio::sync::Notify;
 
 use self::spec::SubscriptionSpec;
 use self::status::DeliveryStatus;
-use self::timers::NotificationSchedule;
+use self::throttling_and_intervals::NotificationSchedule;
 use super::context::JsonLdContext;
-use super::entity::Entity;
-use super::entity::update::{AttributeChange, diff_attributes};
 use crate::base::message::Tenant;
 use crate::base::telemetry::LogThrottle;
 use crate::engine::backlog::TopicKey;
@@ -76,29 +76,6 @@ pub(crate) struct NgsiSubscription {
     pub(crate) status: Mutex<DeliveryStatus>,
     /// The state of throttled and periodic notifications.
     pub(crate) schedule: Mutex<NotificationSchedule>,
-}
-
-/// The creation, update or deletion of an entity.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct EntityEvent<'a> {
-    /// `None` if the entity was created.
-    pub(crate) before: Option<&'a Entity>,
-    /// `None` if the entity was deleted.
-    pub(crate) after: Option<&'a Entity>,
-    /// Milliseconds since the epoch.
-    pub(crate) now_ms: i64,
-}
-
-impl<'a> EntityEvent<'a> {
-    /// The state that subscriptions are matched against: the new one, or the last one for a deletion.
-    pub(crate) fn entity(&self) -> Option<&'a Entity> {
-        self.after.or(self.before)
-    }
-
-    /// The changed attributes.
-    pub(crate) fn changes(&self) -> Vec<(&'a str, AttributeChange)> {
-        diff_attributes(self.before, self.after)
-    }
 }
 
 impl NgsiSubscription {
@@ -155,35 +132,5 @@ impl NgsiSubscription {
 
     pub(crate) fn schedule(&self) -> MutexGuard<'_, NotificationSchedule> {
         self.schedule.lock()
-    }
-}
-
-impl SubscriptionSpec {
-    /// Whether the subscription is neither paused nor expired.
-    pub(crate) fn is_active_at(&self, now_ms: i64) -> bool {
-        self.is_active && !self.is_expired(now_ms)
-    }
-
-    pub(crate) fn is_expired(&self, now_ms: i64) -> bool {
-        self.expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms)
-    }
-
-    /// Whether an event triggers a notification.
-    pub(crate) fn should_notify(&self, event: &EntityEvent<'_>, changes: &[(&str, AttributeChange)]) -> bool {
-        let Some(entity) = event.entity() else { return false };
-        let triggers = self.triggers;
-        let is_triggered = match (event.before, event.after) {
-            (None, _) if triggers.entity_created => true,
-            (_, None) if triggers.entity_deleted => true,
-            _ => changes.iter().any(|(_, change)| triggers.includes(*change)),
-        };
-        let is_watched = match (event.before, event.after) {
-            (Some(_), Some(_)) => changes.iter().any(|(name, change)| triggers.includes(*change) && self.watches(name)),
-            _ => self.watched.is_none() || entity.attributes.iter().any(|attribute| self.watches(&attribute.name)),
-        };
-        // Creating an entity without attributes yields no attribute change, but still counts as `attributeCreated`.
-        let is_empty_creation =
-            entity.attributes.is_empty() && event.before.is_none() && triggers.includes(AttributeChange::Created);
-        self.interval.is_none() && (is_triggered || is_empty_creation) && is_watched && self.matches(entity)
     }
 }

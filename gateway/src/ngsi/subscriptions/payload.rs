@@ -4,13 +4,14 @@
 use std::sync::Arc;
 
 use super::spec::{JoinMode, SubscriptionSpec};
-use super::{EntityEvent, NgsiSubscription, SubscriptionSettings};
+use super::triggers::EntityEvent;
+use super::{NgsiSubscription, SubscriptionSettings};
 use crate::base::message::{Action, ApiName, Message, Tenant};
 use crate::base::notification_frame::frame_bytes;
 use crate::ngsi::NgsiApp;
-use crate::ngsi::entity::render::{EntityRenderer, InstanceView, ObjectBuilder, Projection, RelatedEntities};
-use crate::ngsi::entity::update::AttributeChange;
-use crate::ngsi::entity::{Attribute, AttributeInstance, AttributeKind, Entity};
+use crate::ngsi::entity_model::render::{EntityRenderer, InstanceView, ObjectBuilder, Projection, RelatedEntities};
+use crate::ngsi::entity_model::update::AttributeChange;
+use crate::ngsi::entity_model::{Attribute, AttributeInstance, AttributeKind, Entity};
 use crate::ngsi::visibility::EntityVisibility;
 use crate::store::StoreError;
 

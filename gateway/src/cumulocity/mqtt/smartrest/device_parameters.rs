@@ -10,7 +10,7 @@ use super::excerpt::quoted_excerpt;
 use super::json_builder::{JsonBuilder, to_json_number};
 use super::parameters::RowParameters;
 use super::task::{ApiCall, IngestCollection, RowTask};
-use super::telemetry_builders::{base_object, with_later_events};
+use super::telemetry_templates::{base_object, with_later_events};
 use crate::base::json::{self, compare_numbers};
 
 const EVENT_TYPE: &str = "c8y_ParameterUpdate";

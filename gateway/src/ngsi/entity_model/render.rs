@@ -370,8 +370,8 @@ mod tests {
     use super::*;
     use crate::base::json::{self, JsonLimits};
     use crate::ngsi::context::tests::context;
-    use crate::ngsi::entity::parse::{EntityParser, NullPolicy};
-    use crate::ngsi::entity::update::create_entity;
+    use crate::ngsi::entity_model::parse::{EntityParser, NullPolicy};
+    use crate::ngsi::entity_model::update::create_entity;
 
     const BODY: &str = r#"{"id":"urn:a:1","type":["Room","Hall"],"scope":"/A",
         "temperature":{"type":"Property","value":21.50,"unitCode":"CEL","accuracy":{"value":0.5}},

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::instance_cache::StatefulPermit;
 use super::outcome::{PluginFault, Verdict};
-use super::usage::TenantUsage;
+use super::usage_and_failures::TenantUsage;
 use super::{Plugin, PluginUsage};
 use crate::base::message::{SourceId, Tenant};
 

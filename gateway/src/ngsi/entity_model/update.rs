@@ -274,8 +274,8 @@ mod tests {
     use super::*;
     use crate::base::json::{JsonFields, JsonLimits};
     use crate::ngsi::context::JsonLdContext;
-    use crate::ngsi::entity::parse::{EntityParser, NullPolicy};
-    use crate::ngsi::entity::render::{EntityFormat, EntityRenderer};
+    use crate::ngsi::entity_model::parse::{EntityParser, NullPolicy};
+    use crate::ngsi::entity_model::render::{EntityFormat, EntityRenderer};
 
     fn fragment(attributes: &str, nulls: NullPolicy) -> EntityFragment {
         let (context, limits) = (JsonLdContext::default(), JsonLimits::default());

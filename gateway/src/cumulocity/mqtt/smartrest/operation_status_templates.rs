@@ -4,9 +4,9 @@ use serde_json::Value;
 
 use super::TargetDevice;
 use super::excerpt::quoted_excerpt;
-use super::inventory::find_serial;
+use super::inventory_templates::find_serial;
 use super::json_builder::JsonBuilder;
-use super::operation_rows::operation_row;
+use super::outgoing_operations::operation_row;
 use super::parameters::RowParameters;
 use super::task::{ApiCall, RowTask};
 use crate::cumulocity::fields::parse_id;

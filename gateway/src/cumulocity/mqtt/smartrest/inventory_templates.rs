@@ -9,7 +9,7 @@ use super::excerpt::quoted_excerpt;
 use super::json_builder::JsonBuilder;
 use super::parameters::RowParameters;
 use super::task::{ApiCall, RowTask};
-use super::telemetry_builders::superseding_times;
+use super::telemetry_templates::superseding_times;
 use super::{TargetDevice, object_path};
 use crate::base::timestamps;
 use crate::cumulocity::inventory::external_id::ExternalId;

@@ -9,7 +9,7 @@ use clap::Args;
 use hyper::Method;
 use tempfile::NamedTempFile;
 
-use super::accounts::{ResolvedTarget, TargetArgs, lock_database};
+use super::users_and_tenants::{ResolvedTarget, TargetArgs, lock_database};
 use crate::base::data_dir::{self, lock};
 use crate::cli::output::{eprint, print};
 use crate::store;

@@ -1,0 +1,193 @@
+//! The default value of every setting. `profile.rs` overrides some of them.
+
+use std::net::SocketAddr;
+
+use super::Profile;
+use super::settings::{
+    BacklogConfig, ConsumerConfig, DshConfig, Durability, FullStorePolicy, HttpConfig, LimitsConfig, ListenAddr,
+    LogConfig, LogFormat, MetricsConfig, MqttConfig, NgsiAuth, NgsiConfig, PluginEngine, PluginsConfig, PushConfig,
+    RetentionConfig, StoreConfig,
+};
+
+pub(super) const KIB: usize = 1_024;
+pub(super) const MIB: usize = 1_024 * KIB;
+
+impl Default for HttpConfig {
+    fn default() -> Self {
+        Self {
+            addr: ListenAddr::At(SocketAddr::from(([127, 0, 0, 1], 8080))),
+            https_addr: ListenAddr::Off,
+            tls_cert: None,
+            tls_key: None,
+            allow_plain: false,
+            public_url: None,
+            cors_origins: None,
+        }
+    }
+}
+
+impl Default for MqttConfig {
+    fn default() -> Self {
+        Self { addr: None, mqtts_addr: None, allow_plain: false, client_ca: None, client_tenant: "edge".to_owned() }
+    }
+}
+
+impl Default for LimitsConfig {
+    fn default() -> Self {
+        Self {
+            profile: Profile::Standard,
+            body_bytes: MIB,
+            bulk_bytes: 16 * MIB,
+            binary_bytes: 50 * MIB,
+            frame_bytes: MIB,
+            fan_out_messages: 100_000,
+            fan_out_bytes: 64 * MIB,
+            json_depth: 64,
+            bulk_count: 10_000,
+            connections: 4_096,
+            objects_per_tenant: 100_000,
+            links_per_tenant: 1_000_000,
+            children_per_object: 10_000,
+            ancestors: 1_000,
+            external_ids_per_object: 100,
+            tenants: 100,
+            users_per_tenant: 1_000,
+            subscriptions_per_tenant: 10_000,
+            topics_per_tenant: 10_000,
+            consumers_per_topic: 1_000,
+            clients_per_consumer: 100,
+            push_consumers: 1_000,
+            admission: 4_096,
+            request_seconds: 30,
+            unsent_bytes: 64 * MIB,
+            answer_bytes_per_second: 16 * KIB as u64,
+        }
+    }
+}
+
+impl Default for BacklogConfig {
+    fn default() -> Self {
+        Self {
+            quota_bytes: 25 * MIB as u64,
+            ttl_seconds: 36 * 60 * 60,
+            tail_bytes: 16 * MIB,
+            volatile_bytes: MIB as u64,
+        }
+    }
+}
+
+impl Default for ConsumerConfig {
+    fn default() -> Self {
+        Self { window: 1_000, idle_seconds: 300, dead_seconds: 30 }
+    }
+}
+
+impl Default for PushConfig {
+    fn default() -> Self {
+        Self {
+            allowed_networks: None,
+            allow_plain: false,
+            ca: None,
+            connections_per_endpoint: 4,
+            timeout_seconds: 30,
+            retry_seconds: 60,
+        }
+    }
+}
+
+impl Default for PluginsConfig {
+    fn default() -> Self {
+        Self {
+            engine: PluginEngine::Auto,
+            builtin_dir: None,
+            compiled_dir: None,
+            memory_bytes: 16 * MIB,
+            script_memory_bytes: 32 * MIB,
+            stack_bytes: 256 * KIB,
+            call_ms: 50,
+            configure_ms: 1000,
+            output_bytes: MIB,
+            copy_bytes: 4 * MIB,
+            instances: 1_000,
+            idle_seconds: 60,
+            max_bytes: 4 * MIB as u64,
+            max_instances: 20,
+            compile_seconds: 60,
+            compile_bytes: 1_024 * MIB as u64,
+            canary_messages: 20,
+            canary_fault_percent: 5,
+            versions_per_tenant: 200,
+            tenant_bytes: 64 * MIB as u64,
+            retry_seconds: 300,
+            quarantine_faults: 20,
+            quarantine_seconds: 60,
+        }
+    }
+}
+
+impl Default for RetentionConfig {
+    fn default() -> Self {
+        Self {
+            measurements_days: 60,
+            events_days: 60,
+            alarms_days: 60,
+            operations_days: 60,
+            when_full: FullStorePolicy::Refuse,
+        }
+    }
+}
+
+impl Default for DshConfig {
+    fn default() -> Self {
+        Self {
+            streams: 100,
+            api_clients: 1_000,
+            messages_per_second: 10,
+            mqtts_port: 0,
+            stalled_seconds: 30,
+            record_bytes: MIB,
+            latest_bytes: 32 * MIB,
+        }
+    }
+}
+
+impl Default for NgsiConfig {
+    fn default() -> Self {
+        Self {
+            auth: NgsiAuth::Basic,
+            allow_open: false,
+            tenants: 100,
+            contexts: None,
+            fetch_contexts: false,
+            mirror: false,
+        }
+    }
+}
+
+impl Default for StoreConfig {
+    fn default() -> Self {
+        Self {
+            max_bytes: 2_048 * MIB as u64,
+            reserve_bytes: 16 * MIB as u64,
+            wal_bytes: 64 * MIB as u64,
+            read_seconds: 10,
+            cache_bytes: 8_000 * KIB as u64,
+            durability: Durability::Commit,
+            max_commit_delay_ms: 0,
+            backup_before_upgrade: false,
+            recover_at_start: false,
+        }
+    }
+}
+
+impl Default for MetricsConfig {
+    fn default() -> Self {
+        Self { public: false, topics: 1_000, consumers: 1_000 }
+    }
+}
+
+impl Default for LogConfig {
+    fn default() -> Self {
+        Self { filter: "info".into(), format: LogFormat::Text }
+    }
+}

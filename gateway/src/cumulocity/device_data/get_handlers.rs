@@ -1,0 +1,87 @@
+//! The GET handlers that the APIs of measurements, events, alarms and operations share.
+
+use axum::extract::State;
+use axum::response::Response;
+use hyper::{HeaderMap, Uri};
+
+use super::list;
+use super::list::ListResult;
+use super::list_parameters::ObjectFilter;
+use super::object_api::ApiObject;
+use crate::cumulocity::error::ApiError;
+use crate::cumulocity::ownership;
+use crate::cumulocity::paging::{MAX_PAGE_BYTES, PageEnvelope, PageRequest, QueryParameters};
+use crate::cumulocity::request::PathId;
+use crate::cumulocity::response::read_response;
+use crate::cumulocity::{App, AppState};
+use crate::http::caller::Caller;
+use crate::http::request::{acquire_list_connection, query};
+
+/// GET: returns one object.
+pub(crate) async fn get<T: ApiObject>(
+    State(app): AppState,
+    caller: Caller,
+    PathId(id): PathId,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    let object: T = T::API.load_authorized(&app, &caller, T::API.read_role, id).await?;
+    Ok(read_response(&headers, T::API.names.singular, object.to_json(&app, &caller).into()))
+}
+
+/// GET: returns a page of objects.
+pub(crate) async fn list<T: ApiObject>(
+    State(app): AppState,
+    caller: Caller,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    let query = query(&uri);
+    let filter = T::API.parse_read_filter(&app, &caller.principal.tenant, &query)?;
+    ownership::require(&app, &caller, T::API.read_role, filter.sources()).await?;
+    let page = ObjectPage::<T>::read(&app, &caller, &query, &filter).await?;
+    if let Some(response) = T::render_alternative_format(page.objects(), &app, &headers)? {
+        return Ok(response);
+    }
+    Ok(page.respond(&headers, |object, out| object.write_json(&app, &caller, out)))
+}
+
+/// One page of a list request.
+pub(crate) struct ObjectPage<'a, T> {
+    caller: &'a Caller,
+    query: &'a QueryParameters<'a>,
+    page: PageRequest,
+    list_result: ListResult<T>,
+}
+
+impl<'a, T: ApiObject> ObjectPage<'a, T> {
+    pub(crate) async fn read(
+        app: &App,
+        caller: &'a Caller,
+        query: &'a QueryParameters<'a>,
+        filter: &ObjectFilter,
+    ) -> Result<Self, ApiError> {
+        let page = PageRequest::parse(query)?;
+        let mut store = acquire_list_connection(app).await?;
+        let list_result =
+            list::list(&mut store, caller.principal.tenant.as_str(), filter, &page, MAX_PAGE_BYTES).await?;
+        Ok(Self { caller, query, page, list_result })
+    }
+
+    pub(crate) fn objects(&self) -> &[T] {
+        &self.list_result.objects
+    }
+
+    /// Builds the response. `push` appends the JSON of one object.
+    pub(crate) fn respond(&self, headers: &HeaderMap, push: impl FnMut(&T, &mut Vec<u8>)) -> Response {
+        let url = format!("{}{}", self.caller.base_url, T::API.path);
+        let (has_more, total) = (self.list_result.has_more, self.list_result.total);
+        let (query, page) = (self.query, self.page);
+        let mut body = Vec::new();
+        PageEnvelope { url: &url, query, name: T::API.names.plural, page, has_more, total }.render(
+            self.objects(),
+            push,
+            &mut body,
+        );
+        read_response(headers, T::API.names.collection, body)
+    }
+}

@@ -1,0 +1,101 @@
+//! The task that processes a tenant's queue: collects requests into batches, and takes each batch through the stages.
+
+use std::future::ready;
+use std::sync::Arc;
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+
+use super::release_held::{PendingReleases, ReleaseRequest};
+use super::topic_messages::NewlyHeld;
+use super::{MAX_BATCH_BYTES, MAX_BATCH_MESSAGES, PipelineState, QueuedRequest};
+use crate::base::fault_points;
+
+/// With this many requests queued, a batch starts without waiting for the previous commit.
+const EARLY_BATCH_REQUESTS: usize = 32;
+
+/// Processes a tenant's queue until it is closed, alternating between batches of requests and of releases.
+///
+/// A batch starts when the previous one is committed, so that it can grow in the meantime: a commit costs about the
+/// same for one message as for a hundred. If [`EARLY_BATCH_REQUESTS`] requests are already queued, they are processed
+/// during that commit.
+pub(super) async fn run_tenant_queue(
+    state: Arc<PipelineState>,
+    mut requests: mpsc::Receiver<QueuedRequest>,
+    mut release_requests: mpsc::Receiver<ReleaseRequest>,
+) {
+    let permits = Arc::new(Semaphore::new(1));
+    let mut releases = PendingReleases::default();
+    loop {
+        let next = tokio::select! {
+            biased;
+            Some(release_request) = release_requests.recv() => {
+                releases.add(release_request);
+                continue;
+            }
+            next = requests.recv() => Some(next),
+            () = ready(()), if !releases.is_empty() => None,
+        };
+        match next {
+            Some(Some(first)) => collect_and_process_batch(&state, first, &mut requests, &permits).await,
+            Some(None) => return,
+            None => {}
+        }
+        if !releases.is_empty() {
+            state.run_release_batch(&mut releases).await;
+        }
+    }
+}
+
+async fn collect_and_process_batch(
+    state: &PipelineState,
+    first: QueuedRequest,
+    requests: &mut mpsc::Receiver<QueuedRequest>,
+    permits: &Arc<Semaphore>,
+) {
+    fault_points::point("admitted");
+    let permit = if requests.len() < EARLY_BATCH_REQUESTS { permits.clone().acquire_owned().await.ok() } else { None };
+    let mut messages = first.message_count();
+    let mut bytes = first.bytes();
+    let mut batch = Vec::with_capacity(MAX_BATCH_MESSAGES.min(1 + requests.len()));
+    batch.push(first);
+    while messages < MAX_BATCH_MESSAGES
+        && bytes < MAX_BATCH_BYTES
+        && let Ok(queued) = requests.try_recv()
+    {
+        messages += queued.message_count();
+        bytes += queued.bytes();
+        batch.push(queued);
+    }
+    state.process_batch(batch, permit).await;
+}
+
+impl PipelineState {
+    async fn process_batch(&self, batch: Vec<QueuedRequest>, mut permit: Option<OwnedSemaphorePermit>) {
+        let mut remaining = batch.into_iter();
+        while remaining.len() > 0 {
+            let (part, mut routed) = self.route(&mut remaining);
+            self.run_filters(&mut routed).await;
+            self.run_transforms(&mut routed).await;
+            fault_points::point("judged");
+            let permit = if remaining.len() == 0 { permit.take() } else { None };
+            let mut newly_held = NewlyHeld::default();
+            let changes = self.build_changes(part, routed, &mut newly_held);
+            self.writer.submit(changes, permit).await;
+            if !newly_held.0.is_empty() {
+                // Wait for the commit, so that later messages of these sources see the held ones.
+                self.writer.wait_until_written().await;
+            }
+        }
+    }
+}
+
+impl QueuedRequest {
+    fn message_count(&self) -> usize {
+        self.request.messages.len() + self.request.notifications.len()
+    }
+
+    fn bytes(&self) -> usize {
+        let notifications = self.request.notifications.iter().map(|(_, message)| message);
+        self.request.messages.iter().chain(notifications).map(|message| message.body.len()).sum()
+    }
+}

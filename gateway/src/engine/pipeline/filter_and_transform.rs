@@ -1,0 +1,77 @@
+//! Runs the filters and transforms of a batch, and applies `onFault` when a plugin fails.
+
+use std::ptr;
+use std::sync::Arc;
+
+use super::plugin_calls::PluginCalls;
+use super::{PipelineState, RouteOutcome, RoutedMessage};
+use crate::base::message::Message;
+use crate::base::telemetry::messages_dropped;
+use crate::engine::routing_table::SubscriptionRoute;
+use crate::engine::subscription_extension::OnFault;
+use crate::plugin::{PluginFault, World};
+
+impl PipelineState {
+    /// Runs each route's filters in order, until one drops the message. Each step is batched across all routes.
+    pub(super) async fn run_filters(&self, routed: &mut [RoutedMessage]) {
+        loop {
+            let PluginCalls { calls, call_map } = PluginCalls::new(routed, World::Filter, |routed| routed.step);
+            if calls.is_empty() {
+                return;
+            }
+            let verdicts = self.plugins.filter(calls).await;
+            for (index, verdict) in call_map.resolve(routed, verdicts) {
+                routed[index].outcome = match verdict {
+                    Ok(true) => RouteOutcome::Passed,
+                    Ok(false) => RouteOutcome::Dropped,
+                    Err(fault) => self.outcome_of_fault(&routed[index].route, &fault),
+                };
+                routed[index].step += usize::from(routed[index].outcome == RouteOutcome::Passed);
+            }
+        }
+    }
+
+    /// Runs each route's transforms in order on the messages that passed its filters.
+    pub(super) async fn run_transforms(&self, routed: &mut [RoutedMessage]) {
+        // The last (input, output) pair, so that routes with the same result can share one message.
+        let mut last: Option<(Arc<Message>, Arc<Message>)> = None;
+        for step in 0.. {
+            let PluginCalls { calls, call_map } = PluginCalls::new(routed, World::Transform, |_| step);
+            if calls.is_empty() {
+                return;
+            }
+            let bodies = self.plugins.transform(calls).await;
+            for (index, body) in call_map.resolve(routed, bodies) {
+                match body {
+                    Ok(body) => {
+                        let before = &routed[index].message;
+                        let transformed = match &last {
+                            Some((input, transformed))
+                                if Arc::ptr_eq(input, before) && ptr::eq(&*transformed.body, &*body) =>
+                            {
+                                transformed.clone()
+                            }
+                            _ => Arc::new(Message { body, ..Message::clone(before) }),
+                        };
+                        last = Some((before.clone(), transformed.clone()));
+                        routed[index].message = transformed;
+                    }
+                    Err(fault) => routed[index].outcome = self.outcome_of_fault(&routed[index].route, &fault),
+                }
+            }
+        }
+    }
+
+    /// Applies the route's `onFault` policy. The sandbox has already logged and counted the fault.
+    fn outcome_of_fault(&self, route: &SubscriptionRoute, fault: &PluginFault) -> RouteOutcome {
+        match route.on_fault(fault) {
+            OnFault::Pass => RouteOutcome::Passed,
+            OnFault::Hold => RouteOutcome::Held,
+            OnFault::Drop => {
+                let consumers = self.topics.get(&route.topic).map_or(0, |topic| topic.active_consumer_count());
+                messages_dropped("plugin_fault").increment(consumers as u64);
+                RouteOutcome::Dropped
+            }
+        }
+    }
+}
