@@ -1,4 +1,4 @@
-//! `/tidegate/v1/consumers`: consumers whose messages are pushed over HTTP or MQTT, or into a stream.
+//! `/tidegate/v1/consumers`: consumers whose messages are pushed over HTTP or MQTT, into a stream or to Kafka.
 
 use std::sync::Arc;
 
@@ -20,7 +20,6 @@ use crate::cumulocity::notifications::subscription::check_name;
 use crate::cumulocity::paging::PageRequest;
 use crate::cumulocity::request::render_json_page;
 use crate::cumulocity::response::read_response;
-use crate::dsh::streams::Stream;
 use crate::engine::backlog::TopicKey;
 use crate::engine::push::PushConsumer;
 use crate::engine::push::target_options::PushTarget;
@@ -44,9 +43,9 @@ pub(crate) async fn create(
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let PushConsumerRequest { topic, consumer, target } =
         PushConsumerRequest::parse(&body, tenant, &json_limits(&app.config))?;
-    if target.is_stream() {
+    if target.is_stream_or_kafka() {
         caller.require(Role::TidegateStreamData)?;
-        if let Some(stream) = target_stream(&app, &target) {
+        if let Some(stream) = target.stream_name().and_then(|name| app.dsh.streams.get(name)) {
             stream.check_tenant(tenant).map_err(Problem::from)?;
         }
     }
@@ -97,13 +96,6 @@ pub(crate) async fn delete(
     let push_consumer = find(&app, &caller, &id)?;
     app.writer.unsubscribe(push_consumer.topic.clone(), &push_consumer.consumer).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
-}
-
-/// The stream that `target` writes to, if it exists.
-fn target_stream(app: &AdminState, target: &PushTarget) -> Option<Arc<Stream>> {
-    let rendered = target.to_redacted_json();
-    let (name, _) = rendered["uri"].as_str()?.strip_prefix("stream:")?.split_once('/')?;
-    app.dsh.streams.get(name)
 }
 
 fn find(app: &AdminState, caller: &Caller, id: &str) -> Result<Arc<PushConsumer>, ApiError> {

@@ -8,11 +8,11 @@ use hyper::http::uri::Scheme;
 /// The key by which consumers share connections. It has no secrets, so it can be logged.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct PushEndpoint {
-    /// `http`, `https`, `mqtt` or `mqtts`. Destinations inside the gateway have other schemes.
+    /// `http`, `https`, `mqtt` or `mqtts`. Destinations that need no connection of their own have other schemes.
     pub scheme: &'static str,
     /// A host name or an IP address, without brackets.
     pub host: String,
-    /// 0 for a destination inside the gateway.
+    /// 0 for a destination that needs no connection of its own, such as a stream or a Kafka topic.
     pub port: u16,
 }
 
@@ -35,6 +35,9 @@ impl fmt::Display for PushEndpoint {
         let Self { scheme, host, port } = self;
         if *port == 0 {
             return write!(f, "{scheme}:{host}");
+        }
+        if host.contains(':') {
+            return write!(f, "{scheme}://[{host}]:{port}");
         }
         write!(f, "{scheme}://{host}:{port}")
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
-use super::transport::{DeliveryOptions, OutgoingMessage, PushFailure, PushNotifier};
+use super::transport::{DeliveryOptions, NOTIFICATION_HEADER, OutgoingMessage, PushFailure, PushNotifier};
 use crate::base::notification_frame::ParsedNotification;
 use crate::engine::backlog::{TopicKey, message_id};
 
@@ -28,7 +28,7 @@ impl PushNotifier for TopicNotifier {
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
         let headers = vec![
             ("Tidegate-Message-Id".into(), message_id(id).to_string()),
-            ("Tidegate-Notification".into(), text(&description)),
+            (NOTIFICATION_HEADER.into(), text(&description)),
             ("Tidegate-Action".into(), text(&action)),
             ("Tidegate-Subscription".into(), self.topic.name.to_string()),
             ("Tidegate-Subscriber".into(), self.consumer.to_string()),

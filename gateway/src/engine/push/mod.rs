@@ -1,4 +1,4 @@
-//! Push consumers, which send their messages to an HTTP endpoint, an MQTT broker or a stream.
+//! Push consumers, which send their messages to an HTTP endpoint, an MQTT broker, a stream or a Kafka topic.
 //!
 //! They are loaded from the `push` table at startup, or created through the API. Each has a task that attaches to its
 //! consumer like a WebSocket connection does. The task ends when the consumer is unsubscribed, by whatever means.
@@ -8,6 +8,7 @@ mod connector;
 pub(crate) mod endpoint;
 mod headers_and_body;
 mod http;
+pub(crate) mod kafka;
 pub(crate) mod mqtt;
 mod retry_loop;
 pub(crate) mod stream;
@@ -28,6 +29,7 @@ use tokio_util::task::TaskTracker;
 use self::connector::PushConnector;
 use self::endpoint::PushEndpoint;
 use self::headers_and_body::TopicNotifier;
+use self::kafka::{KafkaSink, KafkaTransport};
 use self::mqtt::BrokerPool;
 use self::retry_loop::{PushExit, PushSender, PushStatus};
 use self::stream::{StreamSink, StreamTransport};
@@ -87,6 +89,7 @@ struct PushManagerState {
     http: http::HttpPushClient,
     brokers: BrokerPool,
     streams: Arc<dyn StreamSink>,
+    kafka: Arc<dyn KafkaSink>,
     writer: Writer,
     bodies: BodyCache,
     clock: Clock,
@@ -110,6 +113,7 @@ impl PushManager {
         stopping: CancellationToken,
         tasks: TaskTracker,
         streams: Arc<dyn StreamSink>,
+        kafka: Arc<dyn KafkaSink>,
     ) -> anyhow::Result<Self> {
         let connector = PushConnector::new(&config.push)?;
         Ok(Self(Arc::new(PushManagerState {
@@ -117,6 +121,7 @@ impl PushManager {
             brokers: BrokerPool::new(&config.push, connector.clone(), tasks.clone()),
             connector,
             streams,
+            kafka,
             writer,
             bodies,
             clock,
@@ -183,6 +188,10 @@ impl PushManager {
                 return Err(InvalidInput::new("push.uri", format!("there is no stream '{}'", address.stream)).into());
             }
             TargetAddress::Stream(_) => {}
+            TargetAddress::Kafka(address) => {
+                let checked = self.0.kafka.check(&topic.tenant, &address.topic);
+                checked.map_err(|reason| InvalidInput::new("push.uri", reason))?;
+            }
             _ => self.0.connector.check(&target.endpoint()).map_err(|error| error.within("push"))?,
         }
         if self.consumers().len() >= self.0.max_consumers {
@@ -303,6 +312,13 @@ impl PushManager {
                 tenant: push.topic.tenant.clone(),
                 consumer: push.consumer.clone(),
                 previous_queued: Mutex::default(),
+            }),
+            TargetAddress::Kafka(address) => Arc::new(KafkaTransport {
+                kafka: self.0.kafka.clone(),
+                address: address.clone(),
+                headers: headers.clone(),
+                tenant: push.topic.tenant.clone(),
+                consumer: push.consumer.clone(),
             }),
             TargetAddress::Http(uri) => self.0.http.transport(uri.clone(), headers, None),
             TargetAddress::Mqtt(address) => self.0.brokers.transport(address.clone(), headers.clone()),

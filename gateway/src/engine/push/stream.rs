@@ -11,7 +11,7 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use tokio::sync::oneshot;
 
 use super::mqtt::payload::encode_payload;
-use super::transport::{OutgoingMessage, PushFailure, PushFailureKind, PushTransport};
+use super::transport::{NotificationPath, OutgoingMessage, PushFailure, PushFailureKind, PushTransport, text_headers};
 use crate::base::json::InvalidInput;
 use crate::base::message::Tenant;
 
@@ -112,10 +112,8 @@ impl StreamAddress {
         format!("{SCHEME}{}/{}", self.stream, self.topic)
     }
 
-    /// Fills in the template from a notification path such as `/edge/measurements/1001`.
-    fn topic_for(&self, notification_path: &str) -> String {
-        let mut parts = notification_path.splitn(4, '/').skip(2);
-        let (api, source) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+    /// Fills in the template.
+    fn topic_for(&self, NotificationPath { api, source }: NotificationPath<'_>) -> String {
         let encode_level = |text| utf8_percent_encode(text, TOPIC_LEVEL_ESCAPES).to_string();
         self.topic.replace("{api}", &encode_level(api)).replace("{source}", &encode_level(source))
     }
@@ -138,14 +136,12 @@ impl PushTransport for StreamTransport {
     }
 
     fn send(&self, outgoing: OutgoingMessage) -> BoxFuture<'static, Result<(), PushFailure>> {
-        let notification_path = outgoing.headers.iter().find(|(name, _)| name == "Tidegate-Notification");
-        let headers = self.headers.iter().filter_map(|(name, value)| Some((&**name, value.to_str().ok()?)));
         let message = StreamMessage {
             stream: self.address.stream.clone(),
             tenant: self.tenant.clone(),
             publisher: self.consumer.clone(),
-            topic: self.address.topic_for(notification_path.map_or("", |(_, value)| value)),
-            payload: encode_payload(&outgoing, headers).into(),
+            topic: self.address.topic_for(outgoing.notification_path()),
+            payload: encode_payload(&outgoing, text_headers(&self.headers)).into(),
             retained: self.address.retained,
             may_be_dropped: self.address.qos == 0,
         };
@@ -179,10 +175,10 @@ mod tests {
         ] {
             let address = StreamAddress::parse(uri, 1, false).unwrap();
             assert_eq!((&*address.stream, &*address.to_uri()), ("weather", uri));
-            assert_eq!(address.topic_for("/edge/measurements/1001"), topic);
+            assert_eq!(address.topic_for(NotificationPath::parse("/edge/measurements/1001")), topic);
         }
         let address = StreamAddress::parse("stream:s/{source}", 0, true).unwrap();
-        assert_eq!(address.topic_for("/edge/a/urn:x/1+#%"), "urn:x%2F1%2B%23%25");
+        assert_eq!(address.topic_for(NotificationPath::parse("/edge/a/urn:x/1+#%")), "urn:x%2F1%2B%23%25");
     }
 
     #[test]

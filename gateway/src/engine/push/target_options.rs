@@ -6,6 +6,7 @@ use rustls::pki_types::ServerName;
 use serde_json::{Value, json};
 
 use super::endpoint::PushEndpoint;
+use super::kafka::KafkaAddress;
 use super::mqtt::broker_uri::{self, BrokerProtocolVersion};
 use super::stream;
 use crate::base::json;
@@ -21,7 +22,7 @@ const RESERVED_HEADERS: [&str; 9] =
     ["connection", "date", "expect", "host", "keep-alive", "te", "trailer", "transfer-encoding", "upgrade"];
 const RESERVED_PREFIXES: [&str; 3] = ["content-", "proxy-", "tidegate-"];
 
-/// Fields that HTTP targets do not accept.
+/// Fields that HTTP and Kafka targets do not accept.
 const MQTT_FIELDS: [&str; 2] = ["mqttVersion", "qos"];
 const RETAINED_FIELD: &str = "retained";
 
@@ -34,6 +35,8 @@ pub(crate) enum TargetAddress {
     Mqtt(broker_uri::MqttAddress),
     /// `stream`.
     Stream(stream::StreamAddress),
+    /// `kafka`.
+    Kafka(KafkaAddress),
 }
 
 /// Where a push consumer sends its messages, and which headers it adds.
@@ -45,10 +48,19 @@ pub struct PushTarget {
 }
 
 impl PushTarget {
-    /// Whether the target is a stream of this gateway.
+    /// Whether the target is a stream of this gateway or a Kafka topic.
     #[must_use]
-    pub fn is_stream(&self) -> bool {
-        matches!(self.address, TargetAddress::Stream(_))
+    pub fn is_stream_or_kafka(&self) -> bool {
+        matches!(self.address, TargetAddress::Stream(_) | TargetAddress::Kafka(_))
+    }
+
+    /// The name of the stream, if the target has a `stream:` URI.
+    #[must_use]
+    pub fn stream_name(&self) -> Option<&str> {
+        match &self.address {
+            TargetAddress::Stream(address) => Some(&address.stream),
+            _ => None,
+        }
     }
 
     /// Parses the JSON object `{"uri", "headers", "mqttVersion", "qos", "retained"}`. Only `uri` is required.
@@ -70,23 +82,28 @@ impl PushTarget {
             .get("headers")
             .map_or(Ok(Vec::new()), |raw| parse_headers(raw, limits).map_err(|error| error.within("headers")))?;
         let is_stream = stream::StreamAddress::matches_scheme(&uri);
-        if !is_stream && fields.get(RETAINED_FIELD).is_some() {
-            return Err(InvalidInput::new(RETAINED_FIELD, "only applies to targets with a stream: URI"));
+        if !is_stream && !KafkaAddress::is_stream_topic(&uri) && fields.get(RETAINED_FIELD).is_some() {
+            let reason = "only applies to targets with a stream: URI, or with kafka:stream.NAME.TENANT";
+            return Err(InvalidInput::new(RETAINED_FIELD, reason));
         }
+        let retained = fields.get(RETAINED_FIELD).map_or(Ok(false), |raw| json::boolean(raw, RETAINED_FIELD))?;
         let address = if is_stream {
             if fields.get("mqttVersion").is_some() {
                 return Err(InvalidInput::new("mqttVersion", "is for endpoints with mqtt:// or mqtts:// only"));
             }
             let qos = fields.get("qos").map_or(Ok(1), parse_qos)?;
-            let retained = fields.get(RETAINED_FIELD).map_or(Ok(false), |raw| json::boolean(raw, RETAINED_FIELD))?;
             TargetAddress::Stream(stream::StreamAddress::parse(&uri, qos, retained)?)
         } else if broker_uri::MqttAddress::matches_scheme(&uri) {
             let version = fields.get("mqttVersion").map_or(Ok(BrokerProtocolVersion::V5), parse_version)?;
             let qos = fields.get("qos").map_or(Ok(1), parse_qos)?;
             TargetAddress::Mqtt(broker_uri::MqttAddress::parse(&uri, version, qos)?)
         } else {
-            let address = TargetAddress::Http(parse_uri(&uri)?);
-            headers.iter_mut().for_each(|(name, _)| name.make_ascii_lowercase());
+            let address = if KafkaAddress::matches_scheme(&uri) {
+                TargetAddress::Kafka(KafkaAddress::parse(&uri, retained)?)
+            } else {
+                headers.iter_mut().for_each(|(name, _)| name.make_ascii_lowercase());
+                TargetAddress::Http(parse_uri(&uri)?)
+            };
             if let Some(name) = MQTT_FIELDS.into_iter().find(|name| fields.get(name).is_some()) {
                 return Err(InvalidInput::new(name, "is for endpoints with mqtt:// or mqtts:// only"));
             }
@@ -102,6 +119,7 @@ impl PushTarget {
             TargetAddress::Http(uri) => uri.to_string(),
             TargetAddress::Mqtt(address) => address.unredacted().to_owned(),
             TargetAddress::Stream(address) => address.to_uri(),
+            TargetAddress::Kafka(address) => address.to_uri(),
         };
         self.render(&uri, |value| String::from_utf8_lossy(value.as_bytes()).into_owned()).to_string()
     }
@@ -113,6 +131,7 @@ impl PushTarget {
             TargetAddress::Http(uri) => uri.to_string(),
             TargetAddress::Mqtt(address) => address.to_string(),
             TargetAddress::Stream(address) => address.to_uri(),
+            TargetAddress::Kafka(address) => address.to_uri(),
         };
         self.render(&uri, |_| "***".to_owned())
     }
@@ -129,6 +148,9 @@ impl PushTarget {
             target["qos"] = address.qos.into();
             target[RETAINED_FIELD] = address.retained.into();
         }
+        if let TargetAddress::Kafka(KafkaAddress { retained: Some(retained), .. }) = &self.address {
+            target[RETAINED_FIELD] = (*retained).into();
+        }
         target
     }
 
@@ -140,6 +162,7 @@ impl PushTarget {
             TargetAddress::Stream(address) => {
                 PushEndpoint { scheme: "stream", host: address.stream.to_string(), port: 0 }
             }
+            TargetAddress::Kafka(address) => PushEndpoint { scheme: "kafka", host: address.topic.to_string(), port: 0 },
         }
     }
 }
@@ -168,7 +191,7 @@ pub(crate) fn parse_uri(text: &str) -> Result<Uri, InvalidInput> {
         return Err(uri_too_long());
     }
     let Some(authority) = uri.authority().filter(|_| matches!(uri.scheme_str(), Some("http" | "https"))) else {
-        return reject("must begin with https://, http://, mqtts:// or mqtt:// and a host, or with stream:");
+        return reject("must begin with https://, http://, mqtts:// or mqtt:// and a host, or with stream: or kafka:");
     };
     if authority.as_str().contains('@') {
         return reject("must not contain a user; put credentials in headers");
@@ -234,7 +257,7 @@ mod tests {
         let target =
             parse(r#"{"uri":"https://[2001:db8::1]/a?b=c","headers":{"Authorization":"Bearer \"x\"","X-A":""}}"#);
         let reparsed = parse(&target.unwrap().to_stored_json()).unwrap();
-        assert_eq!(reparsed.endpoint().to_string(), "https://2001:db8::1:443");
+        assert_eq!(reparsed.endpoint().to_string(), "https://[2001:db8::1]:443");
         assert_eq!(
             reparsed.to_stored_json(),
             r#"{"headers":{"authorization":"Bearer \"x\"","x-a":""},"uri":"https://[2001:db8::1]/a?b=c"}"#
@@ -247,6 +270,17 @@ mod tests {
         let shown =
             json!({"uri": "mqtt://u:***@h/t", "headers": {"X-Site": "***"}, "mqttVersion": "mqtt3.1.1", "qos": 0});
         assert_eq!(reparsed.to_redacted_json(), shown);
+    }
+
+    #[test]
+    fn kafka_target_round_trips_through_its_stored_form() {
+        for stored in [
+            r#"{"headers":{"X-Site":"a"},"uri":"kafka:readings"}"#,
+            r#"{"headers":{},"retained":true,"uri":"kafka:stream.weather.edge"}"#,
+        ] {
+            assert_eq!(parse(stored).unwrap().to_stored_json(), stored);
+        }
+        assert_eq!(parse(r#"{"uri":"kafka:readings"}"#).unwrap().endpoint().to_string(), "kafka:readings");
     }
 
     #[test]
@@ -266,6 +300,11 @@ mod tests {
             (r#"{"uri":"https://a.example","url":""}"#, "url"),
             (r#"{"uri":"https://a.example","qos":1}"#, "qos"),
             (r#"{"uri":"https://a.example","mqttVersion":"mqtt5.0"}"#, "mqttVersion"),
+            (r#"{"uri":"kafka:"}"#, "uri"),
+            (r#"{"uri":"kafka:readings","retained":true}"#, "retained"),
+            (r#"{"uri":"kafka:stream.weather.edge","retained":1}"#, "retained"),
+            (r#"{"uri":"kafka:stream.weather.edge","qos":1}"#, "qos"),
+            (r#"{"uri":"kafka:readings","mqttVersion":"mqtt5.0"}"#, "mqttVersion"),
             (r#"{"uri":"mqtt://a.example"}"#, "uri"),
             (r#"{"uri":"mqtt://a.example/t","qos":3}"#, "qos"),
             (r#"{"uri":"mqtt://a.example/t","qos":"1"}"#, "qos"),

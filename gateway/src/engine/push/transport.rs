@@ -3,23 +3,64 @@
 
 use std::borrow::Cow;
 use std::future::pending;
+use std::iter::once;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use hyper::header::HeaderValue;
 
 use super::endpoint::PushEndpoint;
 use crate::store::Statement;
 
+/// The header that holds a [`NotificationPath`].
+pub(super) const NOTIFICATION_HEADER: &str = "Tidegate-Notification";
+
 /// A message to push, independent of the protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct OutgoingMessage {
-    /// Metadata, sent as HTTP headers or inside the MQTT payload.
+    /// Metadata, sent as HTTP or Kafka headers, or inside the MQTT payload.
     pub headers: Vec<(Cow<'static, str>, String)>,
     /// The media type of the body.
     pub media_type: &'static str,
     pub body: Bytes,
+}
+
+impl OutgoingMessage {
+    /// `Content-Type`, the message's headers and then `extra_headers`, which are the consumer's own.
+    pub(super) fn metadata<'a>(
+        &'a self,
+        extra_headers: impl Iterator<Item = (&'a str, &'a str)>,
+    ) -> impl Iterator<Item = (&'a str, &'a str)> {
+        let headers = self.headers.iter().map(|(name, value)| (&**name, &**value));
+        once(("Content-Type", self.media_type)).chain(headers).chain(extra_headers)
+    }
+
+    /// The message's API and source. Both are empty if it has no [`NOTIFICATION_HEADER`].
+    pub(super) fn notification_path(&self) -> NotificationPath<'_> {
+        let header = self.headers.iter().find(|(name, _)| name == NOTIFICATION_HEADER);
+        NotificationPath::parse(header.map_or("", |(_, value)| value))
+    }
+}
+
+/// The parts of a path such as `/edge/measurements/1001` that follow the tenant.
+#[derive(Clone, Copy)]
+pub(super) struct NotificationPath<'a> {
+    pub api: &'a str,
+    pub source: &'a str,
+}
+
+impl<'a> NotificationPath<'a> {
+    pub(super) fn parse(path: &'a str) -> Self {
+        let mut parts = path.splitn(4, '/').skip(2);
+        Self { api: parts.next().unwrap_or_default(), source: parts.next().unwrap_or_default() }
+    }
+}
+
+/// A consumer's own headers as text.
+pub(super) fn text_headers(headers: &[(Box<str>, HeaderValue)]) -> impl Iterator<Item = (&str, &str)> {
+    headers.iter().filter_map(|(name, value)| Some((&**name, value.to_str().ok()?)))
 }
 
 /// The current settings for delivering to an endpoint.

@@ -14,8 +14,7 @@ pub(crate) fn encode_payload<'a>(
     extra_headers: impl Iterator<Item = (&'a str, &'a str)>,
 ) -> Vec<u8> {
     let mut metadata = Vec::new();
-    write_string_field("Content-Type", outgoing.media_type, &mut metadata);
-    for (name, value) in outgoing.headers.iter().map(|(name, value)| (&**name, &**value)).chain(extra_headers) {
+    for (name, value) in outgoing.metadata(extra_headers) {
         write_string_field(name, value, &mut metadata);
     }
     let mut message = Vec::with_capacity(outgoing.body.len() + metadata.len() + 32);
