@@ -2,6 +2,7 @@
 //! can name the source.
 
 use std::fmt;
+use std::net::Ipv6Addr;
 use std::ops::RangeInclusive;
 
 use ::config::{Value, ValueKind};
@@ -25,6 +26,12 @@ pub(super) enum ValueRule {
     Origins,
     /// Networks and addresses, separated by commas.
     Networks,
+    /// Kafka brokers, separated by commas.
+    Brokers,
+    /// Text that is not empty.
+    Text,
+    /// Like `Text`, but errors do not quote it.
+    Secret,
     /// A path.
     Path,
     /// The name of a tenant.
@@ -131,6 +138,20 @@ pub(super) const KEYS: &[(&str, ValueRule)] = &[
     ("dsh.stalled_seconds", ValueRule::Number(1..=3_600)),
     ("dsh.record_bytes", ValueRule::Number(1_024..=16 * MIB)),
     ("dsh.latest_bytes", ValueRule::Number(1_024..=16 * GIB)),
+    ("kafka.bootstrap_servers", ValueRule::Brokers),
+    ("kafka.tls", ValueRule::Flag),
+    ("kafka.ca", ValueRule::Path),
+    ("kafka.client_cert", ValueRule::Path),
+    ("kafka.client_key", ValueRule::Path),
+    ("kafka.sasl_mechanism", ValueRule::Choice(&["none", "plain", "scram-sha-256", "scram-sha-512"])),
+    ("kafka.username", ValueRule::Text),
+    ("kafka.password", ValueRule::Secret),
+    ("kafka.properties_file", ValueRule::Path),
+    ("kafka.acknowledge", ValueRule::Choice(&["disk", "cluster"])),
+    ("kafka.spool_bytes", ValueRule::Number(64 * KIB..=16 * GIB)),
+    ("kafka.timeout_seconds", ValueRule::Number(1..=600)),
+    ("kafka.discovery_seconds", ValueRule::Number(1..=3_600)),
+    ("kafka.replication_factor", ValueRule::Number(0..=32_767)),
     ("ngsi.auth", ValueRule::Choice(&["basic", "none"])),
     ("ngsi.allow_open", ValueRule::Flag),
     ("ngsi.tenants", ValueRule::Number(1..=100_000)),
@@ -188,7 +209,7 @@ pub(super) fn nearest_key(key: &str) -> &'static str {
 impl ValueRule {
     /// Whether the value is a list: a comma-separated string or, in a file, an array.
     pub(super) fn is_list(&self) -> bool {
-        matches!(self, Self::Origins | Self::Networks | Self::Filter)
+        matches!(self, Self::Origins | Self::Networks | Self::Brokers | Self::Filter)
     }
 
     /// Whether `value` has the right type and is in range.
@@ -213,7 +234,10 @@ impl ValueRule {
             (Self::Url, ValueKind::String(text)) => is_url(text),
             (Self::Origins, ValueKind::String(text)) => text.split(',').all(|origin| is_origin(origin.trim())),
             (Self::Networks, ValueKind::String(text)) => Networks::parse(text).is_some(),
-            (Self::Path, ValueKind::String(text)) => !text.is_empty() && !text.contains('\0'),
+            (Self::Brokers, ValueKind::String(text)) => text.split(',').all(|broker| is_broker(broker.trim())),
+            (Self::Path | Self::Text | Self::Secret, ValueKind::String(text)) => {
+                !text.is_empty() && !text.contains('\0')
+            }
             (Self::Tenant, ValueKind::String(text)) => {
                 !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit())
             }
@@ -240,6 +264,10 @@ impl fmt::Display for ValueRule {
             Self::Networks => f.write_str(
                 "networks or IP addresses, in a list or separated by commas, as in 10.0.0.0/8,fd00::/8,192.168.1.7",
             ),
+            Self::Brokers => f.write_str(
+                "brokers as HOST or HOST:PORT, in a list or separated by commas, as in kafka1.example:9092,10.0.0.7",
+            ),
+            Self::Text | Self::Secret => f.write_str("non-empty text, which needs quotes in a file"),
             Self::Path => f.write_str("a path"),
             Self::Tenant => f.write_str("the name of a tenant: lower-case letters and digits"),
             Self::Filter => f.write_str("a log filter, as in info or warn,tidegate=debug"),
@@ -262,4 +290,18 @@ fn is_url(text: &str) -> bool {
 /// Whether `text` is an origin as browsers send it: a URL without a path or a trailing slash.
 fn is_origin(text: &str) -> bool {
     is_url(text) && text.bytes().filter(|byte| *byte == b'/').count() == 2
+}
+
+/// Whether `text` is a host name, an IPv4 address or an IPv6 address in brackets, with an optional port.
+fn is_broker(text: &str) -> bool {
+    let (host, port) = match text.rsplit_once(':') {
+        Some((host, port)) if !text.ends_with(']') => (host, Some(port)),
+        _ => (text, None),
+    };
+    let is_host = match host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
+        Some(address) => address.parse::<Ipv6Addr>().is_ok(),
+        // Container names may contain underscores.
+        None => !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte)),
+    };
+    is_host && port.is_none_or(|port| !port.starts_with('+') && port.parse::<u16>().is_ok_and(|port| port != 0))
 }

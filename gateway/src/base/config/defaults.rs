@@ -2,12 +2,12 @@
 
 use std::net::SocketAddr;
 
-use super::Profile;
 use super::settings::{
     BacklogConfig, ConsumerConfig, DshConfig, Durability, FullStorePolicy, HttpConfig, LimitsConfig, ListenAddr,
     LogConfig, LogFormat, MetricsConfig, MqttConfig, NgsiAuth, NgsiConfig, PluginEngine, PluginsConfig, PushConfig,
     RetentionConfig, StoreConfig,
 };
+use super::{KafkaAcknowledgement, KafkaConfig, Profile, SaslMechanism};
 
 pub(super) const KIB: usize = 1_024;
 pub(super) const MIB: usize = 1_024 * KIB;
@@ -147,6 +147,27 @@ impl Default for DshConfig {
             stalled_seconds: 30,
             record_bytes: MIB,
             latest_bytes: 32 * MIB,
+        }
+    }
+}
+
+impl Default for KafkaConfig {
+    fn default() -> Self {
+        Self {
+            bootstrap_servers: None,
+            tls: false,
+            ca: None,
+            client_cert: None,
+            client_key: None,
+            sasl_mechanism: SaslMechanism::None,
+            username: None,
+            password: None,
+            properties_file: None,
+            acknowledge: KafkaAcknowledgement::Disk,
+            spool_bytes: 64 * MIB,
+            timeout_seconds: 20,
+            discovery_seconds: 5,
+            replication_factor: 0,
         }
     }
 }

@@ -64,7 +64,7 @@ pub enum ConfigError {
         key: String,
         /// A description of the accepted values.
         expected: String,
-        /// The value as it was written.
+        /// The value as it was written, or a description of it if it may contain a password.
         found: String,
     },
     /// The sources could not be merged.
@@ -86,7 +86,7 @@ impl Config {
             let source = FileSource::from_str(&read_file(path, &origin)?, FileFormat::Toml);
             let syntax_error = |error: ::config::ConfigError| ConfigError::Syntax {
                 origin: origin.clone(),
-                reason: error.to_string(),
+                reason: without_source_excerpt(&error.to_string()),
             };
             let mut values = Vec::new();
             flatten("", source.collect().map_err(syntax_error)?, &mut values);
@@ -114,6 +114,13 @@ impl Config {
         let merged = Merged::builder().add_source(defaults).add_source(explicit).build().map_err(merge_error)?;
         merged.try_deserialize().map_err(merge_error)
     }
+}
+
+/// Removes the quoted line from a TOML error, and keeps its position and cause. In a file that does not parse, any line
+/// could be part of a password.
+fn without_source_excerpt(message: &str) -> String {
+    let is_excerpt = |line: &str| line.trim_start_matches(|c: char| c == ' ' || c.is_ascii_digit()).starts_with('|');
+    message.lines().filter(|line| !is_excerpt(line)).collect::<Vec<_>>().join(": ")
 }
 
 /// Converts a list to the comma-separated string that the environment uses. An empty list leaves the key unset.
@@ -224,10 +231,13 @@ fn validate(
                 let is_invalid =
                     |item: &&Value| matches!(item.kind, ValueKind::Array(_)) || !rule.accepts(item, source);
                 let invalid_item = items.iter().find(is_invalid);
-                invalid_item
-                    .map_or_else(|| "an empty list".to_owned(), |item| format!("a list with {}", describe_value(item)))
+                invalid_item.map_or_else(
+                    || "an empty list".to_owned(),
+                    |item| format!("a list with {}", describe_rejected(rule, item)),
+                )
             }
-            _ => describe_value(&value),
+            (Some(rule), _) => describe_rejected(rule, &value),
+            (None, _) => describe_value(&value),
         };
         return Err(ConfigError::Value { origin: origin(&key), key, expected, found });
     }
@@ -243,10 +253,28 @@ fn misplaced_key_hint(key: &str) -> Option<&'static str> {
     match name.as_str() {
         "data" | "datadir" | "datadirectory" | "datapath" => Some("the data directory is set by the option --data"),
         "readyfile" => Some("use the option --ready-file"),
-        "password" | "adminpassword" => {
+        "password" | "adminpassword" if !key.to_lowercase().contains("kafka") => {
             Some("TIDEGATE_ADMIN_PASSWORD sets the first password, and 'tidegate user password' changes it")
         }
         _ => None,
+    }
+}
+
+/// Describes a value that `rule` rejected, without quoting a password.
+fn describe_rejected(rule: &ValueRule, value: &Value) -> String {
+    match (rule, &value.kind) {
+        (_, ValueKind::Table(_) | ValueKind::Array(_)) => describe_value(value),
+        (ValueRule::Secret, ValueKind::String(text)) if text.is_empty() => describe_value(value),
+        (ValueRule::Secret, ValueKind::String(_)) => "text with a NUL character".to_owned(),
+        (ValueRule::Secret, _) => "a value without quotes".to_owned(),
+        (ValueRule::Brokers, ValueKind::String(text)) if text.contains('@') => {
+            "an address with a login; use kafka.username and kafka.password for that".to_owned()
+        }
+        (ValueRule::Brokers, ValueKind::String(text)) if text.contains("://") => format!(
+            "{}; remove the prefix that ends in ://, and select the protocol with kafka.tls and kafka.sasl_mechanism",
+            describe_value(value)
+        ),
+        _ => describe_value(value),
     }
 }
 

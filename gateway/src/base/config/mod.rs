@@ -4,13 +4,17 @@
 
 mod allowed_values;
 mod defaults;
+mod kafka;
 mod load;
 mod profile;
+mod secret;
 mod settings;
 
 pub(crate) use allowed_values::allowed_range;
+pub use kafka::{KafkaAcknowledgement, KafkaConfig, SaslMechanism};
 pub use load::ConfigError;
 pub use profile::Profile;
+pub use secret::Secret;
 pub use settings::*;
 
 #[cfg(test)]

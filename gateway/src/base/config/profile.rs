@@ -43,6 +43,7 @@ impl Config {
         // Compiling the JavaScript engine allocates 160 MiB, of which half is used.
         config.plugins.compile_bytes = 192 * MIB as u64;
         config.dsh.latest_bytes = 4 * MIB;
+        config.kafka.spool_bytes = 16 * MIB;
         config.store.cache_bytes = 512 * KIB as u64;
         config
     }

@@ -7,7 +7,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::Profile;
+use super::{KafkaConfig, Profile};
 
 /// The complete configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,6 +29,8 @@ pub struct Config {
     pub plugins: PluginsConfig,
     /// Streams and the Messaging API.
     pub dsh: DshConfig,
+    /// The Kafka cluster that backs the streams.
+    pub kafka: KafkaConfig,
     /// NGSI-LD.
     pub ngsi: NgsiConfig,
     /// How long objects are kept.

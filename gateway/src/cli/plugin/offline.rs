@@ -20,6 +20,7 @@ use crate::access::DEFAULT_TENANT;
 use crate::admin::plugins::samples;
 use crate::admin::plugins::samples::{BatchFault, TrialOutcome, VerdictCounts};
 use crate::base::config::Config;
+use crate::base::current_process::environment;
 use crate::base::current_process::executable_path;
 use crate::base::message::Tenant;
 use crate::cli::output::{eprint, parse_subscription_id, print};
@@ -170,7 +171,7 @@ struct LocalSandbox {
 impl LocalSandbox {
     async fn open(args: &PluginFileArgs) -> anyhow::Result<Self> {
         let PluginFileArgs { file, world, config, .. } = args;
-        let config = Config::load(config.as_deref(), env::vars())?;
+        let config = Config::load(config.as_deref(), environment())?;
         let body = fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
         let source = plugin_source(detect_language(file), *world, &body)?;
         let (cache, temp_dir) = match user_cache_dir() {
