@@ -10,6 +10,7 @@
 //! - `BENCH_MINUTES` sets the duration of `soak` (default 10).
 //! - `BENCH_BACKLOG` sets the size of the backlog at the restart (default 1,000,000 messages).
 //! - `BENCH_BINARY` names a binary to measure instead of this build's.
+//! - `BENCH_KAFKA` is the address of a Kafka broker. Without it, `kafka` is skipped.
 
 mod builds;
 mod chart;
@@ -22,6 +23,7 @@ mod gateway;
 mod http_client;
 mod inbox;
 mod inventory_lists;
+mod kafka;
 mod load;
 mod measurement_lists;
 mod mqtt_consumer;
@@ -38,6 +40,7 @@ mod scenario;
 mod soak;
 mod startup_and_memory;
 mod stats;
+mod stream_client;
 mod streams;
 mod websocket_consumer;
 
@@ -83,7 +86,7 @@ struct Plan {
     /// The number of measurements in the two gateways whose lists are compared.
     measurements: [usize; 2],
     /// The number of latest values in the two streams that are compared. Their logs are compared with ten times as many
-    /// records.
+    /// records, and so are the Kafka topics that are replayed.
     latest_values: [usize; 2],
     soak_duration: Duration,
 }
@@ -91,7 +94,7 @@ struct Plan {
 /// The name of a part on the command line, and the function that measures it.
 type Part = (&'static str, fn(&Plan, &mut Report) -> Result<()>);
 
-const PARTS: [Part; 14] = [
+const PARTS: [Part; 15] = [
     ("posts", posts::measure),
     ("plugins", plugins::measure),
     ("filters", filters::measure),
@@ -103,6 +106,7 @@ const PARTS: [Part; 14] = [
     ("entities", entity_notifications::measure),
     ("queries", entity_queries::measure),
     ("streams", streams::measure),
+    ("kafka", kafka::measure),
     ("wear", flash_wear::measure),
     ("builds", builds::measure),
     ("soak", soak::measure),

@@ -42,6 +42,15 @@ impl ChildGuard {
         cpu(format!("/proc/{}/task", self.0.id()))
     }
 
+    /// Unlike [`ChildGuard::cpu`], includes threads that have exited, but has a resolution of only 10 ms.
+    pub(crate) fn total_cpu(&self) -> Result<Duration> {
+        let statistics = std::fs::read_to_string(format!("/proc/{}/stat", self.0.id()))?;
+        let (_, after_name) = statistics.rsplit_once(") ").context("no process name")?;
+        // The fields `utime` and `stime`.
+        let ticks = after_name.split(' ').skip(11).take(2).map(str::parse::<u64>).sum::<Result<u64, _>>()?;
+        Ok(Duration::from_millis(10 * ticks))
+    }
+
     pub(crate) fn has_children(&self) -> Result<bool> {
         let mut threads = std::fs::read_dir(format!("/proc/{}/task", self.0.id()))?.flatten();
         Ok(threads.any(|thread| std::fs::read(thread.path().join("children")).is_ok_and(|ids| !ids.is_empty())))

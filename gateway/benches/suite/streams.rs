@@ -5,38 +5,27 @@
 //! Memory per value is the growth of the whole process divided by the count. It includes SQLite's cache and other fixed
 //! costs of several MB, which dominate at the smaller size.
 
-use std::io::{BufReader, Read as _, Write as _};
-use std::net::TcpStream;
+use std::io::{BufReader, Write as _};
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use flowsdk::mqtt_serde::control_packet::MqttControlPacket as _;
-use flowsdk::mqtt_serde::mqttv3::publish::MqttPublish;
 use flowsdk::mqtt_serde::mqttv3::subscribe::{MqttSubscribe, SubscriptionTopic};
 use serde_json::{Value, json};
 
 use crate::Plan;
 use crate::gateway::{Gateway, USER};
-use crate::http_client::{HttpClient, ParsedResponse, get, post};
-use crate::mqtt_consumer::{log_in_with, read_packet};
+use crate::http_client::{HttpClient, get, post};
+use crate::mqtt_consumer::read_packet;
 use crate::report::{Report, Row, log_progress};
 use crate::stats::median;
+use crate::stream_client::{
+    BATCH, PAYLOAD, SETTINGS, connect, create_stream, create_token, encode, exchange, get_json, publish,
+    send_expecting_success, topic, wait_until_idle,
+};
 
 const STREAM: &str = "/tidegate/v1/streams/s";
-const SETTINGS: [(&str, &str); 3] = [
-    ("TIDEGATE_MQTT__ADDR", "127.0.0.1:0"),
-    ("TIDEGATE_DSH__MESSAGES_PER_SECOND", "1000000"),
-    ("TIDEGATE_DSH__LATEST_BYTES", "1073741824"),
-];
-const PAYLOAD: [u8; 64] = [b'x'; 64];
-/// Values in a page, records in a bulk request, and publications in one write to the socket.
-const BATCH: usize = 1_000;
-const PUBACK_BYTES: usize = 4;
-/// The gateway counts as idle after it has used next to no CPU for this long. Its background tasks run more often.
-const QUIET: Duration = Duration::from_millis(2_500);
-const QUIET_CPU: Duration = Duration::from_millis(50);
-const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A name, a unit, and the value; `None` if the binary lacks the feature.
 type Metric = (&'static str, &'static str, Option<f64>);
@@ -82,10 +71,10 @@ fn latest_values(plan: &Plan, data: &Path, count: usize) -> Result<Vec<Metric>> 
     let empty = gateway.process.memory()?.anonymous;
     let per_value =
         |gateway: &Gateway| Ok::<_, anyhow::Error>((gateway.process.memory()?.anonymous - empty) * 1e6 / count as f64);
-    publish(&gateway, &token, 0..2, true)?;
+    publish(&gateway, &token, encode("s", 0..2, true))?;
     let has_pages =
         get_json(&mut HttpClient::connect(gateway.http)?, &format!("{STREAM}/latest?max=1"))?["more"] == true;
-    publish(&gateway, &token, 2..count, true)?;
+    publish(&gateway, &token, encode("s", 2..count, true))?;
     wait_until_idle(&gateway)?;
     let written = per_value(&gateway)?;
     gateway.stop()?;
@@ -110,7 +99,7 @@ fn latest_values(plan: &Plan, data: &Path, count: usize) -> Result<Vec<Metric>> 
 fn records(plan: &Plan, data: &Path, count: usize) -> Result<Vec<Metric>> {
     let (gateway, token) = start(data)?;
     let (began, cpu, disk) = (Instant::now(), gateway.process.cpu(), gateway.process.written_bytes()?);
-    publish(&gateway, &token, 0..count, false)?;
+    publish(&gateway, &token, encode("s", 0..count, false))?;
     let took = began.elapsed();
     // Indexing is part of what a write costs.
     wait_until_idle(&gateway)?;
@@ -169,48 +158,12 @@ fn posts(plan: &Plan, data: &Path, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-fn topic(number: usize) -> String {
-    format!("site{}/dev{}/temp", number % 10, number / 10)
-}
-
 /// Starts a gateway with the stream, and returns it with an MQTT token for all of the stream's topics.
 fn start(data: &Path) -> Result<(Gateway, String)> {
     let gateway = Gateway::start_with(data, &SETTINGS)?;
     let mut client = HttpClient::connect(gateway.http)?;
-    let acl = ["publish", "subscribe"].map(|action| json!({"action": action, "stream": "s", "topic": "#"}));
-    for (path, body) in [
-        (STREAM, json!({"retention": {"bytes": 1_u64 << 30}})),
-        ("/tidegate/v1/api-clients/plant", json!({"acl": acl})),
-    ] {
-        send_expecting_success(&mut client, &post(USER, path, "", &body.to_string()).replacen("POST", "PUT", 1))?;
-    }
-    let key = client.create("/tidegate/v1/api-clients/plant/key", &json!({}))?;
-    let mut token = |path: &str, header: String, body: Value| {
-        let body = body.to_string();
-        let head =
-            format!("POST {path} HTTP/1.1\r\nHost: tidegate.local\r\n{header}\r\nContent-Length: {}", body.len());
-        send_expecting_success(&mut client, &format!("{head}\r\n\r\n{body}"))
-    };
-    let key = key["apikey"].as_str().context("no API key")?;
-    let rest = token("/auth/v0/token", format!("apikey: {key}"), json!({"tenant": "plant"}))?;
-    let request = json!({"tenant": "plant", "id": "bench"});
-    Ok((gateway, token("/datastreams/v0/mqtt/token", format!("Authorization: Bearer {rest}"), request)?))
-}
-
-fn exchange(client: &mut HttpClient, request: &str) -> Result<(u16, String)> {
-    let response = client.exchange(request.as_bytes())?;
-    let ParsedResponse { status, body } = ParsedResponse::parse(&response)?.context("incomplete response")?;
-    Ok((status, String::from_utf8_lossy(&response[body]).into_owned()))
-}
-
-fn send_expecting_success(client: &mut HttpClient, request: &str) -> Result<String> {
-    let (status, body) = exchange(client, request)?;
-    ensure!(matches!(status, 200 | 201), "{}: {status} {body}", request.lines().next().unwrap_or_default());
-    Ok(body)
-}
-
-fn get_json(client: &mut HttpClient, path: &str) -> Result<Value> {
-    Ok(serde_json::from_str(&send_expecting_success(client, &get(USER, path))?)?)
+    create_stream(&mut client, "s")?;
+    Ok((gateway, create_token(&mut client, "s")?))
 }
 
 /// Reads all pages of a list that has `count` items in `field`. Returns the milliseconds of each request.
@@ -231,28 +184,6 @@ fn read_all_pages(client: &mut HttpClient, path: &str, field: &str, count: usize
     }
 }
 
-fn connect(gateway: &Gateway, token: &str) -> Result<TcpStream> {
-    log_in_with(gateway.mqtt.context("the gateway has no MQTT listener")?, "bench", "bench", token)
-}
-
-/// Publishes to these topics at QoS 1, with up to two batches in flight.
-fn publish(gateway: &Gateway, token: &str, numbers: std::ops::Range<usize>, retain: bool) -> Result<()> {
-    let (mut stream, mut packets, mut in_flight) = (connect(gateway, token)?, Vec::new(), 0);
-    for first in numbers.clone().step_by(BATCH) {
-        let batch = first..numbers.end.min(first + BATCH);
-        packets.clear();
-        for number in batch.clone() {
-            let (topic, id) = (format!("/tt/s/{}", topic(number)), u16::try_from(number % (2 * BATCH) + 1)?);
-            let packet = MqttPublish::new(topic, 1, PAYLOAD.to_vec(), Some(id), retain, false).to_bytes();
-            packets.extend(packet.map_err(|error| anyhow!("{error:?}"))?);
-        }
-        stream.write_all(&packets)?;
-        stream.read_exact(&mut vec![0; in_flight * PUBACK_BYTES])?;
-        in_flight = batch.len();
-    }
-    Ok(stream.read_exact(&mut vec![0; in_flight * PUBACK_BYTES])?)
-}
-
 /// Milliseconds from SUBSCRIBE until the last latest value has arrived.
 fn subscribe(gateway: &Gateway, token: &str, count: usize) -> Result<f64> {
     let mut stream = connect(gateway, token)?;
@@ -265,16 +196,4 @@ fn subscribe(gateway: &Gateway, token: &str, count: usize) -> Result<f64> {
         read_packet(&mut stream)?;
     }
     Ok(began.elapsed().as_secs_f64() * 1e3)
-}
-
-fn wait_until_idle(gateway: &Gateway) -> Result<()> {
-    let deadline = Instant::now() + IDLE_TIMEOUT;
-    loop {
-        let before = gateway.process.cpu();
-        std::thread::sleep(QUIET);
-        if gateway.process.cpu().saturating_sub(before) < QUIET_CPU {
-            return Ok(());
-        }
-        ensure!(Instant::now() < deadline, "the gateway is still busy after {IDLE_TIMEOUT:?}");
-    }
 }
