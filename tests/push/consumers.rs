@@ -251,3 +251,16 @@ async fn push_consumers_are_per_tenant_and_drain_when_it_is_removed() {
         assert_eq!(count_rows(&mut database, table).await, 0, "{table}");
     }
 }
+
+#[tokio::test]
+async fn kafka_target_needs_the_stream_role_and_a_cluster() {
+    let gateway = Gateway::start().await;
+    let request = consumer_request("uplink", "kafka:readings");
+    gateway.add_user("edge", "pusher", "ROLE_NOTIFICATION_2_ADMIN").await;
+    gateway.post(PATH, &request).user("pusher", PASSWORD).await.expect_error(403, "ROLE_TIDEGATE_STREAM_DATA");
+    let refusal = gateway.post(PATH, &request).await.expect(422).text();
+    assert!(refusal.contains("push.uri: ") && refusal.contains("kafka.bootstrap_servers"), "{refusal}");
+    let with_host = consumer_request("uplink", "kafka://broker.example/readings");
+    gateway.post(PATH, &with_host).await.expect_error(422, "push.uri: must name only a topic");
+    assert_eq!(gateway.get(PATH).await.expect(200).json()["consumers"], json!([]));
+}

@@ -105,6 +105,7 @@ impl PushManager {
     ///
     /// # Errors
     /// Fails if `push.ca` cannot be loaded.
+    #[expect(clippy::too_many_arguments, reason = "called once, and each argument has its own type")]
     pub fn new(
         config: &Config,
         writer: Writer,

@@ -188,8 +188,8 @@ mod tests {
             ("mqtt://:p@h/t", "mqtt://h:1883", None, Some("p"), "t"),
             ("mqtt://a%3Ab:p%3Aq%40r@h/t", "mqtt://h:1883", Some("a:b"), Some("p:q@r"), "t"),
             ("mqtt://u:p:q@h/t", "mqtt://h:1883", Some("u"), Some("p:q"), "t"),
-            ("mqtt://[::1]/t", "mqtt://::1:1883", None, None, "t"),
-            ("mqtt://[::1]:1885/t", "mqtt://::1:1885", None, None, "t"),
+            ("mqtt://[::1]/t", "mqtt://[::1]:1883", None, None, "t"),
+            ("mqtt://[::1]:1885/t", "mqtt://[::1]:1885", None, None, "t"),
             ("mqtt://h/../a%20b/%C3%A4", "mqtt://h:1883", None, None, "../a b/ä"),
         ] {
             let MqttAddress { login, topic: found, .. } = parse(uri).unwrap();

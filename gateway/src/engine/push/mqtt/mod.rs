@@ -33,7 +33,7 @@ use tokio_util::task::TaskTracker;
 use self::broker_uri::{BrokerLogin, MqttAddress};
 use self::publish_loop::{BrokerPublication, BrokerPublisher, PublishOutcome};
 use super::connector::PushConnector;
-use super::transport::{OutgoingMessage, PushFailure, PushFailureKind, PushTransport};
+use super::transport::{OutgoingMessage, PushFailure, PushFailureKind, PushTransport, text_headers};
 use crate::base::config;
 use crate::base::supervisor::supervised;
 
@@ -147,7 +147,7 @@ impl PushTransport for MqttTransport {
 
     fn send(&self, outgoing: OutgoingMessage) -> BoxFuture<'static, Result<(), PushFailure>> {
         // The header values were validated as ASCII.
-        let headers = self.headers.iter().filter_map(|(name, value)| Some((&**name, value.to_str().ok()?)));
+        let headers = text_headers(&self.headers);
         let payload = payload::encode_payload(&outgoing, headers).into();
         let (reply, result) = oneshot::channel();
         let (queue, qos) = self.route();
