@@ -38,6 +38,7 @@ mod listen_command;
 mod local_plugin_commands;
 mod measurement_series;
 mod measurements;
+mod messaging_copy;
 mod messaging_http;
 mod messaging_mqtt;
 mod monitoring;

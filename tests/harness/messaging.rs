@@ -1,10 +1,13 @@
 //! API clients and tokens of the Messaging API.
 
+use std::fs;
+use std::process::Output;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use serde_json::{Value, json};
 
-use super::{Gateway, TestRequest};
+use super::{Gateway, PASSWORD, TestRequest};
 
 impl Gateway {
     /// Creates an API client with access to topics such as `weather/a/#`, and returns its API key.
@@ -39,6 +42,26 @@ impl Gateway {
         let rest_token = self.request_rest_token(key, &json!({"tenant": tenant})).await.expect(200).text();
         self.request_mqtt_token(&rest_token, &json!({"tenant": tenant, "id": client_id})).await.expect(200).text()
     }
+}
+
+/// Gives `to` the signing keys, streams and API clients of `from`, so that both accept the same tokens. This restarts
+/// `to`, which changes its MQTT port.
+pub(crate) async fn share_messaging_setup(from: &Gateway, to: &mut Gateway) {
+    to.stop().await;
+    for key in ["keys/messaging-rest.key", "keys/messaging-mqtt.key"] {
+        fs::copy(from.data_dir().join(key), to.data_dir().join(key)).unwrap();
+    }
+    to.start_process().await;
+    let (succeeded, _, stderr) = copy_messaging_setup(from, to, &[]);
+    assert!(succeeded, "{stderr}");
+}
+
+/// Runs `tidegate messaging copy`. Returns whether it succeeded, its stdout and its stderr.
+pub(crate) fn copy_messaging_setup(from: &Gateway, to: &Gateway, options: &[&str]) -> (bool, String, String) {
+    let mut command = from.cli_command(&["messaging", "copy", "--to", &format!("http://{}", to.addr)], "");
+    let Output { status, stdout, stderr } =
+        command.args(options).env("TIDEGATE_TO_PASSWORD", PASSWORD).output().unwrap();
+    (status.success(), String::from_utf8(stdout).unwrap(), String::from_utf8(stderr).unwrap())
 }
 
 /// Decodes a token's claims with the standard base64 alphabet, as real clients do.

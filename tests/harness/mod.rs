@@ -31,7 +31,7 @@ pub(crate) use fixtures::{
 };
 pub(crate) use gateway::{ChildProcess, Gateway, GatewayBuilder, PASSWORD, Producer, USER};
 pub(crate) use http_client::{Body, HttpClient, basic_auth};
-pub(crate) use messaging::claims;
+pub(crate) use messaging::{claims, copy_messaging_setup, share_messaging_setup};
 pub(crate) use mock_broker::{BrokerAction, MockBroker, ReceivedPublish};
 pub(crate) use mock_endpoint::{MockEndpoint, MockReply, ReceivedPush};
 pub(crate) use mqtt_client::MqttClient;

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::{Context as _, bail};
-use bytes::Bytes;
+use anyhow::bail;
 use clap::{Args, Subcommand};
-use hyper::{Method, StatusCode};
+use hyper::StatusCode;
 use serde_json::{Value, json};
 
 use super::client::{ClientArgs, GatewayClient};
 use crate::cli::output::{cell, eprint, print, table, text};
 use crate::http::request::encode_path_segment;
 
-const API_CLIENTS_PATH: &str = "/tidegate/v1/api-clients";
+pub(super) const API_CLIENTS_PATH: &str = "/tidegate/v1/api-clients";
+pub(super) const STREAMS_PATH: &str = "/tidegate/v1/streams";
 
 /// `tidegate api-client`
 #[derive(Args, Debug)]
@@ -143,7 +143,7 @@ async fn set_permissions(client: &GatewayClient, id: &str, topics: &PermissionAr
     client.put(&client_path(id), &topics.to_json()).await?;
     let streams: BTreeSet<_> = topics.publish.iter().chain(&topics.subscribe).map(|topic| &topic.stream).collect();
     for stream in streams {
-        let path = format!("/tidegate/v1/streams/{}", encode_path_segment(stream));
+        let path = stream_path(stream);
         if let Ok(false) = exists(client, &path).await {
             eprint(&format!("warning: there is no stream {stream} yet; create it with PUT {path}"));
         }
@@ -168,9 +168,7 @@ async fn rotate_key(client: &GatewayClient, id: &str) -> anyhow::Result<()> {
 
 async fn list(client: &GatewayClient, json: bool) -> anyhow::Result<()> {
     // With many permissions, the list can exceed the size limit of `GatewayClient::get`.
-    let mut response = Vec::new();
-    client.download(Method::GET, API_CLIENTS_PATH, Bytes::new(), &mut response).await?;
-    let response: Value = serde_json::from_slice(&response).context("the gateway's response is not JSON")?;
+    let response = client.get_unlimited(API_CLIENTS_PATH).await?;
     if json {
         return print(&[response]);
     }
@@ -192,7 +190,11 @@ async fn list(client: &GatewayClient, json: bool) -> anyhow::Result<()> {
     print(&table(&["ID", "KEY", "PUBLISH", "SUBSCRIBE"], 4, rows))
 }
 
-fn client_path(id: &str) -> String {
+pub(super) fn stream_path(name: &str) -> String {
+    format!("{STREAMS_PATH}/{}", encode_path_segment(name))
+}
+
+pub(super) fn client_path(id: &str) -> String {
     format!("{API_CLIENTS_PATH}/{}", encode_path_segment(id))
 }
 

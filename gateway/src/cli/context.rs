@@ -4,9 +4,7 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use bytes::Bytes;
 use clap::{Args, Subcommand};
-use hyper::Method;
 use hyper::header::{HeaderName, HeaderValue};
 use serde_json::Value;
 
@@ -73,7 +71,7 @@ pub(crate) async fn run(args: ContextArgs) -> anyhow::Result<()> {
         ContextCommand::Add { file, urls } => add(&client, &file, &urls).await,
         ContextCommand::List { json } => list(&client, json).await,
         ContextCommand::Show { context } => {
-            print(&[format!("{:#}", fetch_json(&client, &context_path(&context)).await?)])
+            print(&[format!("{:#}", client.get_unlimited(&context_path(&context)).await?)])
         }
         ContextCommand::Remove { contexts } => {
             for context in contexts {
@@ -104,7 +102,7 @@ fn read_document(file: &Path) -> anyhow::Result<String> {
 }
 
 async fn list(client: &GatewayClient, json: bool) -> anyhow::Result<()> {
-    let contexts = fetch_json(client, &format!("{CONTEXTS_PATH}?details=true")).await?;
+    let contexts = client.get_unlimited(&format!("{CONTEXTS_PATH}?details=true")).await?;
     if json {
         return print(&[contexts]);
     }
@@ -113,13 +111,6 @@ async fn list(client: &GatewayClient, json: bool) -> anyhow::Result<()> {
         vec![cell(&context["URL"]), cell(&context["kind"]), source, cell(&context["numberOfHits"])]
     };
     print(&table(&["URL", "KIND", "SOURCE", "USES"], 3, contexts.as_array().into_iter().flatten().map(row)))
-}
-
-/// Fetches JSON without the size limit of [`GatewayClient::get`], which contexts and their list can exceed.
-async fn fetch_json(client: &GatewayClient, path: &str) -> anyhow::Result<Value> {
-    let mut body = Vec::new();
-    client.download(Method::GET, path, Bytes::new(), &mut body).await?;
-    serde_json::from_slice(&body).context("the gateway's response is not JSON")
 }
 
 fn context_path(context: &str) -> String {

@@ -8,6 +8,7 @@ mod demo;
 mod device;
 mod listen;
 mod manual;
+mod messaging;
 mod output;
 mod plugin;
 mod serve;
@@ -28,6 +29,7 @@ use self::context::ContextArgs;
 use self::demo::DemoArgs;
 use self::device::DeviceArgs;
 use self::listen::ListenArgs;
+use self::messaging::MessagingArgs;
 use self::plugin::{ExplainArgs, PluginArgs};
 use self::serve::ServeArgs;
 use self::status::StatusArgs;
@@ -65,6 +67,8 @@ enum Command {
     Tenant(TenantArgs),
     /// Manage Messaging API clients and their permissions
     ApiClient(ApiClientArgs),
+    /// Copy streams and Messaging API clients to another gateway
+    Messaging(MessagingArgs),
     /// Manage the JSON-LD contexts for NGSI-LD
     Context(ContextArgs),
     /// Show the health of a running gateway; exits with 1 if something needs attention
@@ -118,6 +122,7 @@ pub fn main() -> ExitCode {
         Some(Command::User(args)) => run(users_and_tenants::run_user(args)),
         Some(Command::Tenant(args)) => run(users_and_tenants::run_tenant(args)),
         Some(Command::ApiClient(args)) => run(api_client::run(args)),
+        Some(Command::Messaging(args)) => run(messaging::run(args)),
         Some(Command::Context(args)) => run(context::run(args)),
         Some(Command::Status(args)) => run(status::run(args)),
         Some(Command::Topics(args)) => run(topics::run_topics(args)),

@@ -288,6 +288,13 @@ impl GatewayClient {
         self.send(Method::GET, path, Bytes::new()).await
     }
 
+    /// Fetches `path` as JSON, without the size limit of [`GatewayClient::get`].
+    pub(crate) async fn get_unlimited(&self, path: &str) -> anyhow::Result<Value> {
+        let mut body = Vec::new();
+        self.download(Method::GET, path, Bytes::new(), &mut body).await?;
+        serde_json::from_slice(&body).context("the gateway's response is not JSON")
+    }
+
     /// Fetches every page of a collection and concatenates the arrays in the field `name`.
     pub(crate) async fn get_all_pages(&self, path: &str, name: &str) -> Result<Vec<Value>, Error> {
         let separator = if path.contains('?') { '&' } else { '?' };

@@ -2,31 +2,33 @@
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use hyper::StatusCode;
 use hyper::header::CACHE_CONTROL;
 use hyper::http::request::Parts;
+use hyper::{StatusCode, Uri};
 use serde_json::{Value, json};
 
-use super::api_clients::{ApiClient, ApiClientError};
+use super::api_clients::{ApiClient, ApiClientCredentials, ApiClientError};
 use super::permissions::Permissions;
 use crate::access::Role;
-use crate::base::json::{InvalidInput, JsonFields};
+use crate::base::json::{self, InvalidInput, JsonFields};
 use crate::base::timestamps;
 use crate::dsh::DshStateExtractor;
 use crate::dsh::error::Error;
 use crate::http::caller::Caller;
 use crate::http::json_response::{created, ok};
 use crate::http::problem::{Problem, ProblemKind};
-use crate::http::request::{PathParams, json_limits, read_body};
+use crate::http::request::{PathParams, json_limits, parameter, query, read_body};
 
 const PATH: &str = "/tidegate/v1/api-clients";
 const ROLE: Role = Role::TidegateStreamAdmin;
 
 /// GET: lists all API clients.
-pub(crate) async fn list(State(app): DshStateExtractor, caller: Caller) -> Result<Response, Error> {
+pub(crate) async fn list(State(app): DshStateExtractor, caller: Caller, uri: Uri) -> Result<Response, Error> {
     caller.require(ROLE)?;
-    let clients: Vec<_> = app.access.clients.list().iter().map(|client| render(&caller, client)).collect();
-    Ok(ok(&json!({"self": format!("{}{PATH}", caller.base_url), "apiClients": clients})))
+    let with_credentials = requests_credentials(&uri)?;
+    let clients = app.access.clients.list();
+    let clients: Vec<_> = clients.iter().map(|client| render(&caller, client, with_credentials)).collect();
+    Ok(uncacheable(&json!({"self": format!("{}{PATH}", caller.base_url), "apiClients": clients})))
 }
 
 /// GET: returns one API client.
@@ -34,13 +36,14 @@ pub(crate) async fn get(
     State(app): DshStateExtractor,
     caller: Caller,
     PathParams(id): PathParams<String>,
+    uri: Uri,
 ) -> Result<Response, Error> {
     caller.require(ROLE)?;
     let client = app.access.clients.get(&id).ok_or(ApiClientError::NotFound)?;
-    Ok(ok(&render(&caller, &client)))
+    Ok(uncacheable(&render(&caller, &client, requests_credentials(&uri)?)))
 }
 
-/// PUT: creates an API client or replaces its ACL.
+/// PUT: creates an API client or replaces its ACL, and its credentials if the body has any.
 pub(crate) async fn put(
     State(app): DshStateExtractor,
     caller: Caller,
@@ -53,12 +56,14 @@ pub(crate) async fn put(
     let limits = json_limits(&app.config);
     // Ignore read-only fields, so that a GET response can be sent back.
     let fields = JsonFields::parse(&body, &limits)?.without(&["id", "self", "creationTime", "hasKey"]);
-    fields.reject_unknown(&["acl"])?;
+    fields.reject_unknown(&["acl", "credentials"])?;
     let missing = || InvalidInput::new("acl", "is required; [] allows nothing");
     let acl = Permissions::parse_entries(fields.get("acl").ok_or_else(missing)?, "acl")?;
+    let credentials = fields.get("credentials").map(|raw| ApiClientCredentials::parse(raw, &limits));
+    let credentials = credentials.transpose().map_err(|error| error.within("credentials"))?;
     let (limit, now_ms) = (app.config.dsh.api_clients, app.clock.now_ms());
-    let (client, is_new) = app.access.clients.put(&app.writer, &id, acl, limit, now_ms).await?;
-    let body = render(&caller, &client);
+    let (client, is_new) = app.access.clients.put(&app.writer, &id, acl, credentials, limit, now_ms).await?;
+    let body = render(&caller, &client, false);
     if !is_new {
         return Ok(ok(&body));
     }
@@ -84,17 +89,30 @@ pub(crate) async fn rotate_key(
 ) -> Result<Response, Error> {
     caller.require(ROLE)?;
     let key = app.access.clients.rotate_key(&app.writer, &id).await?;
-    Ok(([(CACHE_CONTROL, "no-store")], ok(&json!({"apikey": key}))).into_response())
+    Ok(uncacheable(&json!({"apikey": key})))
 }
 
-fn render(caller: &Caller, client: &ApiClient) -> Value {
-    json!({
+fn requests_credentials(uri: &Uri) -> Result<bool, InvalidInput> {
+    parameter(&query(uri), "credentials").map_or(Ok(false), |value| json::boolean(value, "credentials"))
+}
+
+/// A 200 response that may contain secrets.
+fn uncacheable(body: &Value) -> Response {
+    ([(CACHE_CONTROL, "no-store")], ok(body)).into_response()
+}
+
+fn render(caller: &Caller, client: &ApiClient, with_credentials: bool) -> Value {
+    let mut body = json!({
         "id": &*client.id,
         "self": format!("{}{PATH}/{}", caller.base_url, client.id),
         "creationTime": timestamps::format_ms(client.created_ms),
         "hasKey": client.key_hash.is_some(),
         "acl": client.acl.to_entries(),
-    })
+    });
+    if with_credentials {
+        body["credentials"] = client.credentials_json();
+    }
+    body
 }
 
 impl From<ApiClientError> for Error {

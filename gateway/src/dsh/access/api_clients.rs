@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use aws_lc_rs::{constant_time, digest};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use sqlx::{Row as _, SqlitePool};
@@ -11,12 +13,14 @@ use tokio::sync::Mutex;
 
 use super::permissions::Permissions;
 use crate::access::generate_password;
-use crate::base::json::InvalidInput;
+use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits};
 use crate::base::random::random;
 use crate::engine::writer::{WriteError, Writer};
 use crate::store::{Statement, Value};
 
 const MAX_ID_CHARS: usize = 64;
+/// Some clients parse the generation as a signed 32-bit integer.
+const MAX_GENERATION: u32 = i32::MAX.cast_unsigned();
 /// Size limit of an API client's permissions when serialized as claims. After base64 encoding they still fit into a
 /// token.
 const MAX_ACL_BYTES: usize = 32 << 10;
@@ -34,6 +38,37 @@ pub struct ApiClient {
     pub key_hash: Option<Box<[u8]>>,
     /// Creation time, in milliseconds since the epoch.
     pub created_ms: i64,
+}
+
+impl ApiClient {
+    /// Serializes the credentials to the format that [`ApiClientCredentials::parse`] accepts.
+    #[must_use]
+    pub fn credentials_json(&self) -> serde_json::Value {
+        let key_hash = self.key_hash.as_deref().map(|hash| STANDARD.encode(hash));
+        serde_json::json!({"generation": self.generation, "keyHash": key_hash})
+    }
+}
+
+/// What another gateway needs, besides the signing keys, to accept an API client's tokens and API key.
+pub struct ApiClientCredentials {
+    generation: u32,
+    key_hash: Option<Box<[u8]>>,
+}
+
+impl ApiClientCredentials {
+    /// Parses the JSON object `{"generation", "keyHash"}`. Without `keyHash`, the API client has no API key.
+    ///
+    /// # Errors
+    /// The error names the invalid field.
+    pub fn parse(object: &str, limits: &JsonLimits) -> Result<Self, InvalidInput> {
+        let fields = JsonFields::from_validated(object, limits)?;
+        fields.reject_unknown(&["generation", "keyHash"])?;
+        let generation = fields.get("generation").and_then(|raw| raw.parse().ok());
+        let generation = generation.filter(|generation| *generation <= MAX_GENERATION).ok_or_else(|| {
+            InvalidInput::new("generation", format!("must be a whole number from 0 to {MAX_GENERATION}"))
+        })?;
+        Ok(Self { generation, key_hash: fields.get("keyHash").map(parse_key_hash).transpose()? })
+    }
 }
 
 /// The registry of API clients.
@@ -116,6 +151,8 @@ impl ApiClients {
 
     /// Creates an API client or replaces its ACL. Returns the client and whether it was created.
     ///
+    /// `credentials` replace the client's own. If they have another generation, all of its tokens are revoked.
+    ///
     /// # Errors
     /// Fails if the id or ACL is invalid, a new client would exceed `limit`, or the write fails.
     pub async fn put(
@@ -123,6 +160,7 @@ impl ApiClients {
         writer: &Writer,
         id: &str,
         acl: Permissions,
+        credentials: Option<ApiClientCredentials>,
         limit: usize,
         now_ms: i64,
     ) -> Result<(Arc<ApiClient>, bool), ApiClientError> {
@@ -137,17 +175,19 @@ impl ApiClients {
         if is_new && self.read().len() >= limit {
             return Err(ApiClientError::TooMany(limit));
         }
-        let client = match existing.as_deref() {
+        let mut client = match existing.as_deref() {
             Some(existing) => ApiClient { acl, ..existing.clone() },
             None => ApiClient {
                 id: id.into(),
-                // Some clients parse the generation as a signed 32-bit integer.
-                generation: u32::from_be_bytes(random()) >> 1,
+                generation: u32::from_be_bytes(random()) & MAX_GENERATION,
                 acl,
                 key_hash: None,
                 created_ms: now_ms,
             },
         };
+        if let Some(ApiClientCredentials { generation, key_hash }) = credentials {
+            (client.generation, client.key_hash) = (generation, key_hash);
+        }
         Ok((self.store(writer, client).await?, is_new))
     }
 
@@ -204,6 +244,13 @@ impl ApiClients {
 
 fn hash_key(key: &[u8]) -> Box<[u8]> {
     digest::digest(&digest::SHA256, key).as_ref().into()
+}
+
+fn parse_key_hash(raw: &str) -> Result<Box<[u8]>, InvalidInput> {
+    match STANDARD.decode(&*json::string(raw, "keyHash")?) {
+        Ok(hash) if hash.len() == digest::SHA256_OUTPUT_LEN => Ok(hash.into()),
+        _ => Err(InvalidInput::new("keyHash", "must be a SHA-256 hash in Base64, as GET ?credentials=true returns it")),
+    }
 }
 
 fn check_id(id: &str) -> Result<(), InvalidInput> {
