@@ -213,7 +213,7 @@ mod tests {
         let messages = sink.0.lock().clone();
         assert_eq!(messages.iter().map(|message| &*message.key).collect::<Vec<_>>(), ["urn:x/1%", "2"]);
         let KafkaMessage { topic, tenant, publisher, value, headers, retained, .. } = &messages[1];
-        assert_eq!((&**topic, &**tenant, &**publisher), ("stream.weather.edge", "edge", "uplink"));
+        assert_eq!((&**topic, tenant.as_str(), &**publisher), ("stream.weather.edge", "edge", "uplink"));
         assert_eq!((&value[..], *retained), (&b"21"[..], true));
         let headers: Vec<_> = headers.iter().map(|(name, value)| format!("{name}: {value}")).collect();
         assert_eq!(headers, ["Content-Type: text/plain", "Tidegate-Notification: /edge/events/2", "X-Site: north"]);
