@@ -14,6 +14,7 @@ use sqlx::Connection as _;
 use crate::harness::{
     Gateway, MockEndpoint, MockReply, PASSWORD, component, eventually, measurement_subscription, typed_subscription,
 };
+use crate::observability::documented_kafka_metrics;
 use crate::plugin_registry::upload;
 
 /// The series and labels that Prometheus adds for each target.
@@ -110,12 +111,16 @@ fn parse_query(query: &str) -> (Vec<(String, String)>, Vec<String>) {
 #[tokio::test]
 async fn dashboard_and_alerts_use_existing_metrics() {
     let gateway = gateway_with_problems().await;
-    let series = eventually("the plugin fault and held message metrics exist", async || {
+    let mut series = eventually("the plugin fault and held message metrics exist", async || {
         let series = scrape_series(&gateway).await;
         (series.contains_key("tidegate_plugin_faults_total") && series.contains_key("tidegate_messages_held"))
             .then_some(series)
     })
     .await;
+    // This gateway does not use Kafka, so those rules are checked against the reference.
+    for (name, labels) in documented_kafka_metrics() {
+        series.insert(name, labels.into_iter().map(|label| (label, BTreeSet::new())).collect());
+    }
     let legend = Regex::new(r"\{\{ ?(?:\$labels\.)?([a-z_]+) ?\}\}").unwrap();
     let matcher = Regex::new(r#"([a-z_]+)(?:=~|!~|!=|=)"([^"]*)""#).unwrap();
     let dashboard = dashboard();

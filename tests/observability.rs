@@ -11,6 +11,8 @@ use crate::harness::{
 };
 use crate::plugin_registry::upload;
 
+const KAFKA_PREFIX: &str = "tidegate_kafka_";
+
 /// A metric family, as described by `/metrics` or by docs/metrics.md.
 #[derive(Debug, PartialEq, Eq)]
 struct MetricFamily {
@@ -35,6 +37,12 @@ fn documented_families() -> BTreeMap<String, MetricFamily> {
         assert!(families.insert(name.trim_matches('`').to_owned(), family).is_none(), "documented twice: {name}");
     }
     families
+}
+
+/// The name and labels of each documented metric that exists only with Kafka.
+pub(crate) fn documented_kafka_metrics() -> impl Iterator<Item = (String, BTreeSet<String>)> {
+    let families = documented_families().into_iter();
+    families.filter(|(name, _)| name.starts_with(KAFKA_PREFIX)).map(|(name, family)| (name, family.labels))
 }
 
 /// Parses a sample line into its name, labels and value.
@@ -113,7 +121,8 @@ async fn reference_lists_exactly_the_exported_metrics() {
     })
     .await;
     for (name, family) in &documented {
-        assert_eq!(exported.get(name), Some(family), "{name}");
+        // This gateway does not use Kafka.
+        assert_eq!(exported.get(name), (!name.starts_with(KAFKA_PREFIX)).then_some(family), "{name}");
     }
     let undocumented: Vec<_> = exported.keys().filter(|name| !documented.contains_key(*name)).collect();
     assert!(undocumented.is_empty(), "not documented: {undocumented:?}");

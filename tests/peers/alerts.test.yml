@@ -82,6 +82,18 @@ tests:
       - {series: 'tidegate_consumer_endpoint_failing{job="tidegate", instance="good", topic="pumps", consumer="slow"}', values: 0x90}
       - {series: 'tidegate_consumer_parked{job="tidegate", instance="bad", topic="pumps", consumer="left"}', values: 1x90}
       - {series: 'tidegate_consumer_parked{job="tidegate", instance="good", topic="pumps", consumer="slow"}', values: 0x90}
+      - {series: 'tidegate_kafka_connected{job="tidegate", instance="bad"}', values: 0x90}
+      - {series: 'tidegate_kafka_connected{job="tidegate", instance="good"}', values: 0x1 1x88}
+      - {series: 'tidegate_kafka_spool_limit_bytes{job="tidegate", instance="bad"}', values: 100x90}
+      - {series: 'tidegate_kafka_spool_limit_bytes{job="tidegate", instance="good"}', values: 100x90}
+      - {series: 'tidegate_kafka_spool_bytes{job="tidegate", instance="bad", stream="weather"}', values: 81x90}
+      - {series: 'tidegate_kafka_spool_bytes{job="tidegate", instance="good", stream="weather"}', values: 80x90}
+      - {series: 'tidegate_kafka_lag_records{job="tidegate", instance="bad", stream="weather"}', values: 10001x90}
+      - {series: 'tidegate_kafka_lag_records{job="tidegate", instance="good", stream="weather"}', values: 10000x90}
+      - {series: 'tidegate_kafka_problems{job="tidegate", instance="bad", stream="weather"}', values: 1x90}
+      - {series: 'tidegate_kafka_problems{job="tidegate", instance="good", stream="weather"}', values: 0x90}
+      - {series: 'tidegate_kafka_records_dropped_total{job="tidegate", instance="bad", reason="expired"}', values: 0+1x90}
+      - {series: 'tidegate_kafka_records_dropped_total{job="tidegate", instance="good", reason="expired"}', values: 7x90}
     promql_expr_test:
       - eval_time: 80m
         expr: ALERTS{instance="good"}
@@ -113,6 +125,11 @@ tests:
           - {labels: '{alertname="TidegateOutOfDescriptors"}', value: 1}
           - {labels: '{alertname="TidegateClockWrong"}', value: 1}
           - {labels: '{alertname="TidegateLoginsRefused"}', value: 1}
+          - {labels: '{alertname="TidegateKafkaDisconnected"}', value: 1}
+          - {labels: '{alertname="TidegateKafkaSpoolNearlyFull"}', value: 1}
+          - {labels: '{alertname="TidegateKafkaLags"}', value: 1}
+          - {labels: '{alertname="TidegateKafkaTopicProblem"}', value: 1}
+          - {labels: '{alertname="TidegateKafkaRecordsDropped"}', value: 1}
     alert_rule_test:
       - eval_time: 80m
         alertname: TidegateConsumerLags

@@ -191,6 +191,54 @@ groups:
           summary: The latest values of stream {{ $labels.stream }} on {{ $labels.instance }} use {{ $value | humanizePercentage }} of their limit.
           description: When they are full, retained messages for new topics are refused. Clear some latest values, or raise dsh.latest_bytes.
 
+      - alert: TidegateKafkaDisconnected
+        expr: tidegate_kafka_connected == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Tidegate on {{ $labels.instance }} is not connected to Kafka.
+          description: >-
+            `tidegate status` shows the error. Check the cluster, the network and the settings under `[kafka]`. The
+            gateway keeps publications in its spools, and sends them when the connection returns.
+
+      - alert: TidegateKafkaSpoolNearlyFull
+        expr: tidegate_kafka_spool_bytes / on (job, instance) group_left tidegate_kafka_spool_limit_bytes > 0.8
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The Kafka spool of stream {{ $labels.stream }} on {{ $labels.instance }} is {{ $value | humanizePercentage }} full.
+          description: >-
+            When it is full, publications to the stream are refused. `tidegate status` shows why the records do not
+            reach Kafka. If you need more time, raise kafka.spool_bytes.
+
+      - alert: TidegateKafkaLags
+        expr: tidegate_kafka_lag_records > 10000
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Stream {{ $labels.stream }} on {{ $labels.instance }} is {{ $value }} records behind Kafka.
+          description: >-
+            Subscribers get these records late. A new gateway lags until it has caught up. Otherwise, check
+            `tidegate status` for problems, and whether the disk or the network is too slow for the stream's traffic.
+
+      - alert: TidegateKafkaTopicProblem
+        expr: tidegate_kafka_problems > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A Kafka topic of stream {{ $labels.stream }} on {{ $labels.instance }} has a problem.
+          description: >-
+            `tidegate status` names the topic, the cause and the fix. Usually a permission is missing, or the topic has
+            the wrong number of partitions.
+
+      - alert: TidegateKafkaRecordsDropped
+        expr: sum by (job, instance, reason) (increase(tidegate_kafka_records_dropped_total[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: Tidegate on {{ $labels.instance }} is dropping records from or to Kafka ({{ $labels.reason }}).
+          description: >-
+            `tidegate status` shows the stream and the cause. docs/kafka.md says how Kafka clients must write records.
+
       - alert: TidegateDiskNearlyFull
         expr: tidegate_disk_available_bytes < tidegate_database_limit_bytes - tidegate_database_bytes and tidegate_store_deletes_oldest == 0
         for: 10m

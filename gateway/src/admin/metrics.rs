@@ -17,6 +17,7 @@ use crate::access::Role;
 use crate::base::config::FullStorePolicy;
 use crate::base::telemetry::escape_label;
 use crate::cumulocity::error::ApiError;
+use crate::dsh::kafka::{Connection, KafkaStatus};
 use crate::engine::backlog::{ConsumerStatistics, OnFull, TopicKey, TopicStatistics};
 use crate::http::caller::Caller;
 use crate::http::problem::Problem;
@@ -63,6 +64,9 @@ fn observe(app: &AdminState, usage: Option<StoreUsage>) {
         gauge!("tidegate_stream_latest_bytes", "stream" => escape_label(&stream.name)).set(usage.bytes as f64);
         gauge!("tidegate_stream_latest_values", "stream" => escape_label(&stream.name)).set(usage.values as f64);
     }
+    if let Some(status) = app.dsh.streams.kafka_status() {
+        observe_kafka(&status);
+    }
     if let Some(StoreUsage { size, used, capacity, full_in }) = usage {
         gauge!("tidegate_store_used_bytes").set(used as f64);
         gauge!("tidegate_store_capacity_bytes").set(capacity as f64);
@@ -101,6 +105,19 @@ fn memory_limit() -> Option<u64> {
     }
     // The packaged systemd service cannot read /proc/meminfo.
     nix::sys::sysinfo::sysinfo().ok().map(|machine| machine.ram_total())
+}
+
+fn observe_kafka(status: &KafkaStatus) {
+    let is_connected = matches!(status.connection, Connection::Connected);
+    gauge!("tidegate_kafka_connected").set(f64::from(u8::from(is_connected)));
+    gauge!("tidegate_kafka_spool_limit_bytes").set(status.spool_limit_bytes as f64);
+    for stream in &status.streams {
+        let labels = [("stream", escape_label(&stream.name))];
+        gauge!("tidegate_kafka_spool_records", &labels).set(stream.spool_records as f64);
+        gauge!("tidegate_kafka_spool_bytes", &labels).set(stream.spool_bytes as f64);
+        gauge!("tidegate_kafka_lag_records", &labels).set(stream.lag as f64);
+        gauge!("tidegate_kafka_problems", &labels).set(stream.problems.len() as f64);
+    }
 }
 
 /// A built-in plugin's series are aggregated over all tenants. An uploaded plugin's series are removed when it is
@@ -205,6 +222,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use crate::base::telemetry::render_snapshot;
+    use crate::dsh::kafka::StreamStatus;
     use crate::engine::backlog::{HeldStatistics, TopicPolicy};
 
     fn topic(name: &str, bytes: u64, consumers: &[(&str, u64)]) -> TopicStatistics {
@@ -236,6 +254,33 @@ mod tests {
             rate_in: 0.0,
             rate_out: 0.0,
             consumers: consumers.iter().map(consumer).collect(),
+        }
+    }
+
+    #[test]
+    fn kafka_gauges_follow_the_status() {
+        for (connection, connected) in
+            [(Connection::Connected, 1), (Connection::Connecting, 0), (Connection::Failed("refused".to_owned()), 0)]
+        {
+            let (name, problems) = ("a".into(), vec!["denied".to_owned()]);
+            let stream = StreamStatus { name, spool_records: 2, spool_bytes: 3, lag: 4, problems, dropped: Vec::new() };
+            let status = KafkaStatus {
+                bootstrap_servers: "k1".to_owned(),
+                connection,
+                spool_limit_bytes: 5,
+                streams: vec![stream],
+            };
+            let text = render_snapshot(|| observe_kafka(&status));
+            for line in [
+                &*format!("tidegate_kafka_connected {connected}"),
+                r#"tidegate_kafka_problems{stream="a"} 1"#,
+                r#"tidegate_kafka_spool_records{stream="a"} 2"#,
+                r#"tidegate_kafka_spool_bytes{stream="a"} 3"#,
+                r#"tidegate_kafka_lag_records{stream="a"} 4"#,
+                "tidegate_kafka_spool_limit_bytes 5",
+            ] {
+                assert!(text.lines().any(|actual| actual == line), "{line} is not in\n{text}");
+            }
         }
     }
 

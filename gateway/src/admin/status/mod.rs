@@ -3,6 +3,8 @@
 //! Everything except the database's size and growth comes from memory, so the report works while the disk rejects
 //! writes, and with thousands of topics.
 
+mod kafka;
+
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -38,7 +40,8 @@ const NEARLY_FULL_PERCENT: u64 = 80;
 const EVICTION_FAILING_PERCENT: u64 = 93;
 /// Report a store that will be full within this time, which leaves operators time to react after a weekend.
 const FULL_WARNING_HORIZON: Duration = Duration::from_secs(7 * 86_400);
-/// How long a refused publication counts as a problem: long enough for a check that runs every few minutes to see it.
+/// How long a refused publication or a dropped Kafka record counts as a problem: long enough for a check that runs
+/// every few minutes to see it.
 const REFUSAL_WARNING_PERIOD: Duration = Duration::from_secs(15 * 60);
 /// A consumer is behind when its oldest message is older than this, or than a quarter of the topic's TTL.
 const BEHIND_THRESHOLD_MS: u64 = 3_600_000;
@@ -106,6 +109,9 @@ fn collect_status(
         let (summary, mut problems) = check_streams(usages, app.config.dsh.latest_bytes as u64);
         problems.extend(check_open_streams(app));
         lines.extend(section_lines("streams", (summary, problems)));
+        if let Some(status) = app.dsh.streams.kafka_status() {
+            lines.extend(section_lines("kafka", kafka::check_kafka(&status, Instant::now())));
+        }
         lines.extend(section_lines("disk", check_disk(usage, &app.config, objects_evicted())));
     }
     lines
