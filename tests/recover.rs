@@ -257,6 +257,45 @@ async fn damage_to_pages_without_rows_loses_nothing() {
 }
 
 #[tokio::test]
+async fn kafka_spool_survives_and_rows_of_lost_streams_are_removed() {
+    const TABLES: [&str; 4] = ["kafka_spool", "kafka_run", "kafka_position", "kafka_deletion"];
+    let mut gateway = Gateway::start().await;
+    gateway.put(STREAM, &json!({})).await.expect(201);
+    gateway.stop().await;
+    let open = || Connection::open(database(&gateway)).unwrap();
+    let number = |sql: &str| open().query_row(sql, [], |row| row.get::<_, i64>(0)).unwrap();
+    // Recovery does not decode the blobs, so any bytes will do.
+    let add_rows = |stream: i64, after_seq: i64| {
+        let sql = format!(
+            "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n WHERE i < 40)
+             INSERT INTO kafka_spool
+               SELECT {after_seq} + i, {stream}, 'dsh', 0, unhex(printf('%.*c', 400 * i, 'f')) FROM n;
+             INSERT INTO kafka_run VALUES ({stream}, {after_seq}, -7, 0);
+             INSERT INTO kafka_position VALUES ({stream}, 'dsh', 0, x'08ff01');
+             INSERT INTO kafka_deletion VALUES ({stream}, -1, 0, 'dsh', 0);"
+        );
+        open().execute_batch(&sql).unwrap();
+    };
+    add_rows(number("SELECT id FROM stream"), 1 << 50);
+    let expected = TABLES.map(|table| rows(&open(), table));
+    add_rows(999, 1000);
+    open().execute_batch("INSERT INTO stream_superseded VALUES (999 << 40)").unwrap();
+    let (is_intact, findings, _) = run(&gateway, "check", &[]).await;
+    assert!(!is_intact, "{findings}");
+    assert_contains(&findings, &["spool of stream 999", "runs of", "positions of", "deletions of"]);
+
+    // Without the root, the spool's other pages must be recognized by their content.
+    let root = number("SELECT pageno FROM dbstat WHERE name = 'kafka_spool' AND path = '/' AND pagetype = 'internal'");
+    write_at(&database(&gateway), (root.cast_unsigned() - 1) * PAGE_BYTES, &[0; PAGE_BYTES as usize]);
+    assert_contains(&recover(&gateway).await, &["Kafka spool removed because their stream is lost: 40\n"]);
+    for (table, expected) in TABLES.iter().zip(expected) {
+        assert!(rows(&open(), table) == expected, "{table}");
+    }
+    assert_eq!(number("SELECT count(*) FROM stream_superseded"), 0);
+    assert!(number("SELECT v FROM meta WHERE k = 'record_seq'") > (1 << 50) + 40);
+}
+
+#[tokio::test]
 async fn messages_survive_the_loss_of_topics_consumers_and_devices() {
     let mut fixture = RecoveryFixture::new().await;
     fixture.zero(&fixture.pages(

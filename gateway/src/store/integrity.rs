@@ -32,7 +32,7 @@ struct ConsistencyRule {
     query: &'static str,
 }
 
-const RULES: [ConsistencyRule; 19] = [
+const RULES: [ConsistencyRule; 20] = [
     ConsistencyRule {
         since_migration: 1,
         violation: "a consumer without its topic",
@@ -149,6 +149,15 @@ const RULES: [ConsistencyRule; 19] = [
         query: "SELECT 'record ' || id FROM (
                   SELECT id, seq, lag(seq, 1, 0) OVER (PARTITION BY id >> 40 ORDER BY id) AS before FROM stream_record)
                 WHERE seq <= before",
+    },
+    ConsistencyRule {
+        since_migration: 26,
+        violation: "Kafka data of a stream that does not exist",
+        query: "SELECT kind || ' of stream ' || stream FROM (
+                  SELECT 'spool' AS kind, stream FROM kafka_spool UNION SELECT 'runs', stream FROM kafka_run
+                  UNION SELECT 'positions', stream FROM kafka_position
+                  UNION SELECT 'deletions', stream FROM kafka_deletion)
+                WHERE stream NOT IN (SELECT id FROM stream)",
     },
     ConsistencyRule {
         since_migration: 13,

@@ -10,6 +10,7 @@ use crate::base::fault_points;
 const MEASUREMENT_INDEX_MIGRATION: i64 = 12;
 /// From this migration on, the insert trigger only indexes measurements up to a watermark.
 const INDEX_WATERMARK_MIGRATION: i64 = 22;
+const KAFKA_MIGRATION: i64 = 26;
 
 struct Repair {
     /// The migration that added the tables involved.
@@ -69,6 +70,13 @@ const REPAIRS: &[Repair] = &[
         "",
         "INSERT INTO meta(k, v) SELECT 'record_seq', ifnull(max(seq), 0) + 1 FROM stream_record WHERE true
          ON CONFLICT DO UPDATE SET v = max(v, excluded.v)",
+    ),
+    // The spool keeps records that retention has deleted from the log.
+    repair(
+        KAFKA_MIGRATION,
+        "",
+        "UPDATE meta SET v = max(v, (SELECT ifnull(max(seq), 0) + 1 FROM kafka_spool),
+           (SELECT ifnull(max(first_seq), 0) + 1 FROM kafka_run)) WHERE k = 'record_seq'",
     ),
     repair(
         INDEX_WATERMARK_MIGRATION,
@@ -182,6 +190,16 @@ const REPAIRS: &[Repair] = &[
            next = max(next, (SELECT ifnull(max(id) - (p.id << 40) + 1, 0) FROM stream_record
                              WHERE id BETWEEN p.id << 40 AND ((p.id + 1) << 40) - 1))",
     ),
+    // Kafka. A new stream or partition can get the id of a lost one, and must not inherit its rows.
+    repair(
+        KAFKA_MIGRATION,
+        "batches in the Kafka spool removed because their stream is lost",
+        "DELETE FROM kafka_spool WHERE stream NOT IN (SELECT id FROM stream)",
+    ),
+    repair(KAFKA_MIGRATION, "", "DELETE FROM kafka_run WHERE stream NOT IN (SELECT id FROM stream)"),
+    repair(KAFKA_MIGRATION, "", "DELETE FROM kafka_position WHERE stream NOT IN (SELECT id FROM stream)"),
+    repair(KAFKA_MIGRATION, "", "DELETE FROM kafka_deletion WHERE stream NOT IN (SELECT id FROM stream)"),
+    repair(KAFKA_MIGRATION, "", "DELETE FROM stream_superseded WHERE id NOT IN (SELECT id FROM stream_record)"),
     // NGSI-LD.
     repair(
         20,

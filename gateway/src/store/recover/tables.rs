@@ -42,7 +42,7 @@ const FIELDS_BODY: &str = "json_valid('{' || body || '}')";
 pub(super) const UNLISTED: TableSpec = TableSpec { is_binary: true, ..table("", "", ANY) };
 
 /// In the order of the report.
-pub(super) const TABLES: [TableSpec; 34] = [
+pub(super) const TABLES: [TableSpec; 39] = [
     TableSpec {
         // Indexes by tenant have three values too, but no NULL.
         recognizes: |values| values.len() == 4 || values.get(2) == Some(&Value::Null),
@@ -116,6 +116,20 @@ pub(super) const TABLES: [TableSpec; 34] = [
     table("stream_partition", "stream partitions", ANY),
     TableSpec { is_binary: true, ..table("stream_record", "stream records", ANY) },
     TableSpec { is_binary: true, ..table("stream_latest", "latest values of streams", ANY) },
+    table("stream_superseded", "marks of superseded stream records", ANY),
+    TableSpec {
+        is_binary: true,
+        advice: "Lost records of the Kafka spool may never reach Kafka. Publish them again if you need them there.",
+        ..table("kafka_spool", "batches in the Kafka spool", "number >= 0 AND length(records) > 0")
+    },
+    TableSpec {
+        is_binary: true,
+        advice: "Kafka partitions whose position is lost are read again from their start.",
+        ..table("kafka_position", "positions in Kafka partitions", "number >= 0")
+    },
+    // A garbled sequence number must not overflow the counter that a repair derives from it.
+    table("kafka_run", "Kafka producer runs", "first_seq BETWEEN 0 AND 1 << 62"),
+    table("kafka_deletion", "remembered deletions of latest values", "number >= 0"),
     table("ngsi_entity", "NGSI-LD entities", JSON_BODY),
     TableSpec {
         advice: "Create lost NGSI-LD subscriptions again.",
