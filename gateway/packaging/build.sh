@@ -6,6 +6,9 @@
 # The binary is built first (default profile: dist), unless --binary names an existing one. If the binary cannot run on
 # this machine or has no plugin compiler, use --native to name a tidegate that runs here and was built with
 # --features all-processors. OPTIONs, such as --deb-version, are passed to cargo deb.
+#
+# For x86-64 and aarch64, the binary is built with --features kafka. That needs the Debian packages make, g++, pkg-config
+# and libssl-dev. The header of cross.sh lists the packages for cross-compiling.
 set -euo pipefail
 
 profile=dist target='' binary='' native=''
@@ -23,7 +26,13 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 products=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
 if [[ -z $binary ]]; then
-  cargo build --locked --profile "$profile" ${target:+--target "$target"}
+  (
+    # shellcheck source=gateway/packaging/kafka.sh
+    source gateway/packaging/kafka.sh
+    features=()
+    if prepare_kafka_build "$target"; then features=(--features kafka); fi
+    cargo build --locked --profile "$profile" ${target:+--target "$target"} "${features[@]}"
+  )
   binary=$products/${target:+$target/}${profile/#dev/debug}/tidegate
 fi
 : "${native:=$binary}"

@@ -5,15 +5,18 @@
 #   gateway/packaging/cross.sh [--profile PROFILE] [--measure] [native|without-compiler|aarch64|armv7]...
 #
 # The binaries are left in target/programs. The default profile is dist. --measure also prints each binary's size, start
-# time and memory use.
+# time and memory use. The builds native and aarch64 include the Kafka client.
 #
 # All four builds take an hour on two cores, so .ci/run does not run this script. On Debian and its derivatives it needs
 # these packages; qemu runs the foreign binaries:
 #   dpkg --add-architecture arm64 && dpkg --add-architecture armhf && apt-get update
 #   apt-get install gcc-aarch64-linux-gnu gcc-arm-linux-gnueabihf qemu-user-static binfmt-support \
-#     libc6:arm64 libgcc-s1:arm64 libc6:armhf libgcc-s1:armhf curl mosquitto mosquitto-clients
+#     libc6:arm64 libgcc-s1:arm64 libc6:armhf libgcc-s1:armhf curl mosquitto mosquitto-clients \
+#     make pkg-config g++ libssl-dev g++-aarch64-linux-gnu libssl-dev:arm64
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+# shellcheck source=gateway/packaging/kafka.sh
+source gateway/packaging/kafka.sh
 
 target_dir=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
 profile='' measure=false target='' builds=()
@@ -40,6 +43,9 @@ build() (
     [[ -x /usr/bin/rustc && -d /usr/lib/rustlib/src/rust ]] || fail "no compiler: 'rustup target add $target' gets one"
     export RUSTC=/usr/bin/rustc RUSTC_BOOTSTRAP=1
     set -- -Zbuild-std "$@"
+  fi
+  if [[ $name != without-compiler ]] && prepare_kafka_build "$target"; then
+    set -- "$@" --features kafka
   fi
   cargo build --locked --profile "$chosen" ${target:+--target "$target"} --bin tidegate "$@"
   install -D "$target_dir/$target/${chosen/#dev/debug}/tidegate" "$programs/$name/tidegate"
