@@ -32,6 +32,7 @@ mod http;
 mod identity;
 mod inventory;
 mod javascript_plugins;
+mod kafka;
 mod layout;
 mod limits;
 mod listen_command;

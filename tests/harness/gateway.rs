@@ -528,7 +528,7 @@ fn read_lossy(file: &Path) -> String {
 }
 
 /// Port 0 on a random loopback address. Nothing else binds to that address, so the port is still free after a restart.
-fn loopback() -> SocketAddr {
+pub(crate) fn loopback() -> SocketAddr {
     if !cfg!(target_os = "linux") {
         return ([127, 0, 0, 1], 0).into();
     }

@@ -29,7 +29,7 @@ pub(crate) use fixtures::{
     TIME, alarm, event, measurement, measurement_subscription, object_subscription, operation, tenant_subscription,
     typed_subscription, value_of,
 };
-pub(crate) use gateway::{ChildProcess, Gateway, GatewayBuilder, PASSWORD, Producer, USER};
+pub(crate) use gateway::{ChildProcess, Gateway, GatewayBuilder, PASSWORD, Producer, USER, loopback};
 pub(crate) use http_client::{Body, HttpClient, basic_auth};
 pub(crate) use messaging::{claims, copy_messaging_setup, share_messaging_setup};
 pub(crate) use mock_broker::{BrokerAction, MockBroker, ReceivedPublish};
