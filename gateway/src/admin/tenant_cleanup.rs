@@ -153,8 +153,8 @@ mod tests {
         let (writer, _) = Writer::spawn(writer, ledger, clock.clone(), limits);
         let inventory_index = Arc::new(InventoryIndex::default());
         let stop = CancellationToken::new();
-        let logs = SqliteLogs::open(readers.clone(), writer.clone(), clock.clone(), 1 << 20, stop).await.unwrap();
-        let streams = Arc::new(StreamRegistry::load(&readers, writer.clone(), logs, 1 << 20).await.unwrap());
+        let logs = SqliteLogs::open(readers.clone(), writer.clone(), clock.clone(), 1 << 20, None, stop).await.unwrap();
+        let streams = Arc::new(StreamRegistry::load(&readers, writer.clone(), logs, 1 << 20, None).await.unwrap());
         let ngsi = Arc::new(NgsiTenantData::new(readers.clone(), writer.clone()));
         let cleanup = TenantCleanup { store: readers, writer, topics, inventory_index, streams, ngsi, clock };
         cleanup.sql("INSERT INTO tenant(name, created, removed) VALUES ('gone', 0, 1000000)").await;

@@ -4,6 +4,7 @@
 pub mod access;
 mod data_api;
 pub mod error;
+pub mod kafka;
 mod limits;
 pub mod live;
 pub mod log;

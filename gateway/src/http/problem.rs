@@ -10,7 +10,7 @@ use crate::engine::consumer::JoinError;
 use crate::engine::plugin_loading::PluginLoadError;
 use crate::engine::plugin_registry::RegistryError;
 use crate::engine::push::CreatePushError;
-use crate::engine::writer::{AttachError, WriteError};
+use crate::engine::writer::{AttachError, BackgroundJobError, WriteError};
 use crate::plugin::{PluginError, PluginFault};
 use crate::store::{BackupError, StoreError};
 
@@ -298,6 +298,15 @@ impl From<StoreError> for Problem {
         }
         tracing::error!(%error, cause = ?error, "the store failed");
         Self::internal("the store failed")
+    }
+}
+
+impl From<BackgroundJobError> for Problem {
+    fn from(error: BackgroundJobError) -> Self {
+        match error {
+            BackgroundJobError::Read(error) => error.into(),
+            BackgroundJobError::Write(error) => error.into(),
+        }
     }
 }
 

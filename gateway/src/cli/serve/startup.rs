@@ -33,6 +33,7 @@ use crate::cumulocity::{self, notifications};
 use crate::dsh;
 use crate::dsh::access::AccessControl;
 use crate::dsh::access::endpoint::TlsPorts;
+use crate::dsh::kafka::Kafka;
 use crate::dsh::log::sqlite::SqliteLogs;
 use crate::dsh::streams::StreamRegistry;
 use crate::engine::backlog::{BacklogLimits, Ledger};
@@ -75,6 +76,7 @@ pub(super) async fn start_components(
     listeners: String,
 ) -> anyhow::Result<StartedGateway> {
     let clock = Clock::for_data_dir(data_dir);
+    let kafka_client = dsh::kafka::client::create(&config)?;
     // Validate existing keys before writing anything, since a bad key aborts the start. Missing keys are created only
     // after the database, so that a key without a database reliably means that the database was lost.
     KeyKind::ALL.into_iter().try_for_each(|kind| SigningKey::check(data_dir, kind))?;
@@ -144,9 +146,14 @@ pub(super) async fn start_components(
         "plugin quarantine",
         quarantine_storage::persist_changes(plugins.clone(), writer.clone(), stopping.clone()),
     ));
-    let record_bytes = config.dsh.record_bytes;
-    let logs = SqliteLogs::open(readers.clone(), writer.clone(), clock.clone(), record_bytes, stopping.clone()).await?;
-    let streams = Arc::new(StreamRegistry::load(&readers, writer.clone(), logs, config.dsh.latest_bytes).await?);
+    let tasks = TaskTracker::new();
+    let kafka =
+        kafka_client.map(|client| Kafka::start(client, &config, clock.clone(), stopping.clone(), tasks.clone()));
+    let (record_bytes, replication) = (config.dsh.record_bytes, kafka.as_deref().map(Kafka::replication_options));
+    let logs =
+        SqliteLogs::open(readers.clone(), writer.clone(), clock.clone(), record_bytes, replication, stopping.clone())
+            .await?;
+    let streams = Arc::new(StreamRegistry::load(&readers, writer.clone(), logs, config.dsh.latest_bytes, kafka).await?);
     let ngsi = Arc::new(NgsiTenantData::new(readers.clone(), writer.clone()));
     let tenant_cleanup = TenantCleanup {
         store: readers.clone(),
@@ -160,7 +167,6 @@ pub(super) async fn start_components(
     tokio::spawn(supervised("tenant removal", tenant_cleanup.run(stopping.clone())));
     let binaries = Arc::new(BlobStore::new(readers.clone(), writer.clone()));
     tokio::spawn(supervised("file cleanup", binaries.clone().run_cleanup(stopping.clone())));
-    let tasks = TaskTracker::new();
     let push_manager = PushManager::new(
         &config,
         writer.clone(),
@@ -168,6 +174,7 @@ pub(super) async fn start_components(
         clock.clone(),
         stopping.clone(),
         tasks.clone(),
+        streams.clone(),
         streams.clone(),
     )?;
     push_manager.resume(&readers).await?;

@@ -81,18 +81,8 @@ impl LiveStream {
     ///
     /// Must be called once per publication, in partition order. The key must have passed [`check_key`].
     pub fn forward(&self, publication: StreamPublication) {
-        let Ok(key) = PublicationKey::parse(&publication.key) else { return };
         let mut state = self.state();
-        let mut dropped_count = 0;
-        for_each_delivery(&state.subscribers, &key, |topic, mut inboxes| {
-            let packet = self.encode_packet(topic, &publication);
-            if inboxes.len() > 1 {
-                // A client may match the topic through several filters.
-                inboxes.sort_unstable_by_key(|inbox| Arc::as_ptr(inbox));
-                inboxes.dedup_by_key(|inbox| Arc::as_ptr(inbox));
-            }
-            dropped_count += inboxes.iter().filter(|inbox| !inbox.push(&self.stream, &publication, &packet)).count();
-        });
+        self.deliver(&state, &publication);
         state.change_count += 1;
         let change = state.change_count;
         if publication.payload.is_none() {
@@ -100,7 +90,25 @@ impl LiveStream {
         } else if publication.retained {
             state.latest.put(publication, change);
         }
-        drop(state);
+    }
+
+    /// Like [`Self::forward`], but leaves the latest value as it is.
+    pub fn forward_superseded(&self, publication: &StreamPublication) {
+        self.deliver(&self.state(), publication);
+    }
+
+    fn deliver(&self, state: &LiveState, publication: &StreamPublication) {
+        let Ok(key) = PublicationKey::parse(&publication.key) else { return };
+        let mut dropped_count = 0;
+        for_each_delivery(&state.subscribers, &key, |topic, mut inboxes| {
+            let packet = self.encode_packet(topic, publication);
+            if inboxes.len() > 1 {
+                // A client may match the topic through several filters.
+                inboxes.sort_unstable_by_key(|inbox| Arc::as_ptr(inbox));
+                inboxes.dedup_by_key(|inbox| Arc::as_ptr(inbox));
+            }
+            dropped_count += inboxes.iter().filter(|inbox| !inbox.push(&self.stream, publication, &packet)).count();
+        });
         if dropped_count > 0 {
             messages_dropped("slow_client").increment(dropped_count as u64);
         }

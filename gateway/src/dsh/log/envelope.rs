@@ -65,21 +65,17 @@ pub(crate) struct DataEnvelope {
 /// The reason why a record is invalid. Services can still read it from the log, but it is not delivered to clients and
 /// does not become a latest value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.description())]
 pub enum RecordFault {
     /// The key does not decode as a `KeyEnvelope`.
-    #[error("the key is not a KeyEnvelope")]
     InvalidKeyEnvelope,
     /// The data does not decode as a `DataEnvelope`.
-    #[error("the data is not a DataEnvelope")]
     InvalidDataEnvelope,
     /// The header is missing or has no tenant.
-    #[error("the key envelope does not name a tenant")]
     MissingTenant,
     /// The header's tenant differs from the record's origin.
-    #[error("the key envelope names a tenant other than the one that wrote the record")]
     WrongTenant,
     /// The key has misplaced wildcards or is too long.
-    #[error("the key within the key envelope is neither a valid topic nor a valid wildcard key")]
     InvalidTopic,
 }
 
@@ -89,6 +85,16 @@ impl RecordFault {
 
     pub(crate) fn reason(self) -> &'static str {
         Self::REASONS[self as usize]
+    }
+
+    pub(crate) fn description(self) -> &'static str {
+        match self {
+            Self::InvalidKeyEnvelope => "the key is not a KeyEnvelope",
+            Self::InvalidDataEnvelope => "the data is not a DataEnvelope",
+            Self::MissingTenant => "the key envelope does not name a tenant",
+            Self::WrongTenant => "the key envelope names a tenant other than the one that wrote the record",
+            Self::InvalidTopic => "the key within the key envelope is neither a valid topic nor a valid wildcard key",
+        }
     }
 }
 
@@ -117,6 +123,15 @@ impl RecordEntry {
     /// Creates an entry from envelopes that `origin` encoded.
     pub(crate) fn decode(origin: &str, envelopes: Envelopes) -> Self {
         Self { decoded: decode_envelopes(origin, &envelopes), envelopes }
+    }
+
+    /// The reason why the record is invalid, if it is.
+    pub(crate) fn fault(&self) -> Option<RecordFault> {
+        self.decoded.as_ref().err().copied()
+    }
+
+    pub(crate) fn into_envelopes(self) -> Envelopes {
+        self.envelopes
     }
 
     /// Creates an entry by encoding new envelopes.

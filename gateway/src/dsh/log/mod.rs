@@ -119,6 +119,9 @@ pub trait PublicationSink: Send + Sync {
     /// Must not block.
     fn forward(&self, publication: StreamPublication);
 
+    /// Like [`Self::forward`], for a publication that must leave the latest value as it is.
+    fn forward_superseded(&self, publication: &StreamPublication);
+
     /// Returns the index of the first change that would exceed the memory limit for latest values. A change is a key
     /// with the length of its payload, or with `None` if it clears the value.
     fn first_over_limit(&self, changes: &[(&str, Option<usize>)]) -> Option<usize>;
@@ -196,6 +199,23 @@ pub enum RecordAppendError {
     /// The latest values would exceed `dsh.latest_bytes`.
     #[error("the latest values of the stream are at their memory limit; clear some, or raise dsh.latest_bytes")]
     LatestFull,
+    /// The record exceeds the size limit of its Kafka topic.
+    #[error(
+        "the record has {bytes} bytes with its envelopes, which is too large for its Kafka topic; raise the topic's \
+         max.message.bytes"
+    )]
+    TooLargeForKafka {
+        /// The size of the record with its envelopes.
+        bytes: usize,
+    },
+    /// The spool stayed at `kafka.spool_bytes` for `kafka.timeout_seconds`.
+    #[error("the stream's spool for Kafka is full (kafka.spool_bytes); 'tidegate status' shows why Kafka is behind")]
+    SpoolFull,
+    /// The record is in the spool, but Kafka has not confirmed it in time.
+    #[error(
+        "Kafka has not confirmed the record within kafka.timeout_seconds; the gateway has stored it and keeps trying"
+    )]
+    Unconfirmed,
     /// The write failed.
     #[error(transparent)]
     Store(#[from] writer::WriteError),
@@ -204,8 +224,12 @@ pub enum RecordAppendError {
 impl From<RecordAppendError> for Problem {
     fn from(error: RecordAppendError) -> Self {
         match error {
-            RecordAppendError::Deleted => Self::unavailable(error.to_string()),
-            RecordAppendError::TooLarge { .. } => Self::too_large(error.to_string()),
+            RecordAppendError::Deleted | RecordAppendError::SpoolFull | RecordAppendError::Unconfirmed => {
+                Self::unavailable(error.to_string())
+            }
+            RecordAppendError::TooLarge { .. } | RecordAppendError::TooLargeForKafka { .. } => {
+                Self::too_large(error.to_string())
+            }
             RecordAppendError::LatestFull => Self::new(ProblemKind::StoreFull, error.to_string()),
             RecordAppendError::Store(error) => error.into(),
         }

@@ -216,11 +216,13 @@ impl PublishQueue {
     fn record_refusal(&self, in_flight: &InFlightPublication, error: &RecordAppendError) {
         let reason = match error {
             RecordAppendError::Deleted => RefusalReason::UnknownTopic,
-            RecordAppendError::TooLarge { .. } => RefusalReason::TooLarge,
+            RecordAppendError::TooLarge { .. } | RecordAppendError::TooLargeForKafka { .. } => RefusalReason::TooLarge,
             RecordAppendError::LatestFull => RefusalReason::LatestFull,
-            RecordAppendError::Store(_) if in_flight.qos == Qos::BestEffort => RefusalReason::Interrupted,
+            RecordAppendError::Store(_) | RecordAppendError::SpoolFull if in_flight.qos == Qos::BestEffort => {
+                RefusalReason::Interrupted
+            }
             // Not a loss: the client will resend it.
-            RecordAppendError::Store(_) => return,
+            RecordAppendError::Store(_) | RecordAppendError::SpoolFull | RecordAppendError::Unconfirmed => return,
         };
         let (topic, explanation) =
             (&format!("{TOPIC_PREFIX}/{}/{}", in_flight.stream.name, in_flight.key), &error.to_string());

@@ -41,7 +41,12 @@ impl stream::StreamSink for StreamRegistry {
         let to_outcome = |result| match result {
             Ok(_) => Ok(()),
             Err(error) => {
-                let is_permanent = matches!(error, RecordAppendError::TooLarge { .. } | RecordAppendError::Deleted);
+                let is_permanent = matches!(
+                    error,
+                    RecordAppendError::TooLarge { .. }
+                        | RecordAppendError::TooLargeForKafka { .. }
+                        | RecordAppendError::Deleted
+                );
                 Err(StreamPublishError { is_permanent, reason: error.to_string() })
             }
         };

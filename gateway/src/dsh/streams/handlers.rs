@@ -67,9 +67,10 @@ pub(crate) async fn put(
         return Err(Problem::new(ProblemKind::Invalid, message).into());
     }
     let now_ms = app.clock.now_ms();
-    app.streams.insert_row(*next_row, &name, now_ms, &settings).await?;
-    let stream = app.streams.open(*next_row, &name, now_ms, settings).await?;
+    let row = *next_row;
+    app.streams.insert_row(row, &name, now_ms, &settings).await?;
     *next_row += 1;
+    let stream = app.streams.open(row, &name, now_ms, settings).await?;
     Ok(created(&render(&caller, &stream)))
 }
 

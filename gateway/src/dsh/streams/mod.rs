@@ -2,6 +2,7 @@
 
 mod forwarding;
 pub(crate) mod handlers;
+mod kafka_push;
 mod publishing;
 mod settings;
 
@@ -14,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::publishing::{NewPublication, NewRecord, StreamPublisher};
 pub use self::settings::{StreamRetention, StreamSettings};
+use super::kafka::{Kafka, KafkaStatus};
 use super::live::LiveStream;
 use super::log::sqlite::SqliteLogs;
 use super::log::{
@@ -35,6 +37,7 @@ pub struct StreamRegistry {
     writer: Writer,
     /// `dsh.latest_bytes`
     max_latest_bytes: usize,
+    kafka: Option<Arc<Kafka>>,
 }
 
 /// A stream: a partitioned log with latest values and subscribers.
@@ -48,7 +51,7 @@ pub struct Stream {
     log: Box<dyn RecordLog>,
     row: i64,
     created_ms: i64,
-    settings: RwLock<StreamSettings>,
+    settings: Arc<RwLock<StreamSettings>>,
 }
 
 /// The caller's tenant is not in the stream's list of tenants.
@@ -71,6 +74,10 @@ impl From<TenantNotListed> for Problem {
 impl PublicationSink for LiveStream {
     fn forward(&self, publication: StreamPublication) {
         self.forward(publication);
+    }
+
+    fn forward_superseded(&self, publication: &StreamPublication) {
+        self.forward_superseded(publication);
     }
 
     fn first_over_limit(&self, changes: &[(&str, Option<usize>)]) -> Option<usize> {
@@ -132,10 +139,12 @@ impl StreamRegistry {
         writer: Writer,
         logs: SqliteLogs,
         max_latest_bytes: usize,
-    ) -> Result<Self, StoreError> {
+        kafka: Option<Arc<Kafka>>,
+    ) -> Result<Self, BackgroundJobError> {
         let next_row: i64 = sqlx::query_scalar("SELECT ifnull(max(id), 0) + 1 FROM stream").fetch_one(store).await?;
         let rows = sqlx::query("SELECT id, name, created, body FROM stream WHERE name IS NOT NULL");
-        let streams = Self { by_name: RwLock::default(), next_row: next_row.into(), logs, writer, max_latest_bytes };
+        let streams =
+            Self { by_name: RwLock::default(), next_row: next_row.into(), logs, writer, max_latest_bytes, kafka };
         for row in rows.fetch_all(store).await? {
             let (name, body): (&str, &str) = (row.try_get(1)?, row.try_get(3)?);
             let settings = StreamSettings::default().merge_json(body.as_bytes(), &JsonLimits::default());
@@ -148,6 +157,12 @@ impl StreamRegistry {
     /// Waits until all earlier publications have been committed or have failed.
     pub async fn flush(&self) {
         self.logs.flush().await;
+    }
+
+    /// The state of the connection and of each stream, if Kafka is configured.
+    #[must_use]
+    pub fn kafka_status(&self) -> Option<KafkaStatus> {
+        self.kafka.as_deref().map(Kafka::status)
     }
 
     /// Looks up a stream by name.
@@ -176,18 +191,15 @@ impl StreamRegistry {
         name: &str,
         created_ms: i64,
         settings: StreamSettings,
-    ) -> Result<Arc<Stream>, StoreError> {
+    ) -> Result<Arc<Stream>, BackgroundJobError> {
         let (name, live): (Arc<str>, _) = (name.into(), Arc::new(LiveStream::new(name, self.max_latest_bytes)));
         let log = self.logs.open_stream(row, settings.can_retain, live.clone()).await?;
-        let stream = Stream {
-            name: name.clone(),
-            live,
-            deleted: CancellationToken::new(),
-            log: Box::new(log),
-            row,
-            created_ms,
-            settings: settings.into(),
-        };
+        let (settings, deleted) = (Arc::new(RwLock::new(settings)), CancellationToken::new());
+        if let (Some(kafka), Some(replica)) = (&self.kafka, log.replica()) {
+            let settings = settings.clone();
+            kafka.add_stream(name.clone(), replica, Box::new(move || settings.read().topic_settings()), &deleted);
+        }
+        let stream = Stream { name: name.clone(), live, deleted, log: Box::new(log), row, created_ms, settings };
         let stream = Arc::new(stream);
         self.by_name.write().insert(name, stream.clone());
         Ok(stream)

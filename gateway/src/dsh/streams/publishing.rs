@@ -31,7 +31,10 @@ impl StreamPublisher {
         Self { origin: tenant.into(), headers: EncodedKeyHeaders::new(tenant, name) }
     }
 
-    fn encode_entry(&self, NewPublication { key, payload, retained, qos, tracing }: NewPublication) -> RecordEntry {
+    pub(super) fn encode_entry(
+        &self,
+        NewPublication { key, payload, retained, qos, tracing }: NewPublication,
+    ) -> RecordEntry {
         RecordEntry::encode(&self.headers, key, retained, qos, DataEnvelope { payload, tracing })
     }
 }
@@ -120,7 +123,7 @@ impl Stream {
         }
     }
 
-    fn partition(&self, key: &str) -> u32 {
+    pub(super) fn partition(&self, key: &str) -> u32 {
         let settings = self.settings();
         settings.partitioner.partition(key, settings.partitions)
     }

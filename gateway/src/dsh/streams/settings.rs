@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use crate::access::accounts::check_tenant_name;
 use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits};
+use crate::dsh::kafka::client::TopicSettings;
 use crate::dsh::log::partitioner::Partitioner;
 
 const PARTITIONS: RangeInclusive<u64> = 1..=128;
@@ -79,6 +80,16 @@ impl StreamSettings {
             self.tenants = fields.get("tenants").map(parse_tenants).transpose()?.map(Arc::new);
         }
         Ok(self)
+    }
+
+    /// The settings for a new Kafka topic of the stream.
+    pub(super) fn topic_settings(&self) -> TopicSettings {
+        let StreamRetention { seconds, bytes } = self.retention;
+        TopicSettings {
+            partitions: self.partitions,
+            retention_ms: seconds * 1000,
+            retention_bytes: bytes.div_ceil(self.partitions.into()),
+        }
     }
 
     /// Serializes to the format that [`StreamSettings::merge_json`] accepts.

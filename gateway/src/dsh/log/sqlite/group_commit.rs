@@ -9,7 +9,8 @@ use tokio::select;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use super::{QueuedRecord, SharedLogState};
+use super::replication::Replication;
+use super::{QueuedRecord, RecordSource, SharedLogState};
 use crate::base::fault_points;
 use crate::base::telemetry::counters;
 use crate::base::telemetry::{RefusalReason, RefusedPublication};
@@ -22,8 +23,15 @@ pub(super) const MAX_COMMIT_RECORDS: usize = 1024;
 /// No more records are added to a commit once it reaches this size.
 const MAX_COMMIT_BYTES: usize = 1 << 20;
 
-/// Records handed to the writer, and the channel that reports their outcome.
-type InFlightCommit = (Vec<QueuedRecord>, oneshot::Receiver<Result<(), WriteError>>);
+/// Records that were handed to the writer.
+struct Commit {
+    records: Vec<QueuedRecord>,
+    /// How much each stream's spool grows.
+    spool_growth: Vec<(Arc<Replication>, usize)>,
+}
+
+/// A commit and the channel that reports its outcome.
+type InFlightCommit = (Commit, oneshot::Receiver<Result<(), WriteError>>);
 
 /// How long to delay records that no caller is waiting for, so that they share a commit.
 const LINGER: Duration = Duration::from_millis(50);
@@ -33,7 +41,7 @@ pub(super) async fn run(shared: Arc<SharedLogState>) {
     let mut in_flight: Option<InFlightCommit> = None;
     loop {
         let finished = match in_flight.take() {
-            Some((records, outcome)) => Some((records, outcome.await.unwrap_or(Err(WriteError::Stopping)))),
+            Some((commit, outcome)) => Some((commit, outcome.await.unwrap_or(Err(WriteError::Stopping)))),
             None => {
                 shared.wait_until_due().await;
                 None
@@ -47,8 +55,8 @@ pub(super) async fn run(shared: Arc<SharedLogState>) {
             }
         }
         match finished {
-            Some((records, Ok(()))) => shared.finish_commit(records),
-            Some((records, Err(error))) => fail_records(records, &error),
+            Some((commit, Ok(()))) => shared.finish_commit(commit),
+            Some((commit, Err(error))) => fail_records(commit.records, &error),
             None => {}
         }
     }
@@ -59,8 +67,11 @@ fn fail_records(records: Vec<QueuedRecord>, error: &WriteError) {
         if record.publication.is_some() {
             record.partition.order().awaiting_commit -= 1;
         }
+        if let Some(replication) = &record.log.replication {
+            replication.abort(&record);
+        }
         // Nobody waits for the outcome of a QoS 0 publication, so only this count shows its loss.
-        if record.reply.send(Err(error.clone().into())).is_err() {
+        if record.reply.send(Err(error.clone().into())).is_err() && matches!(record.source, RecordSource::Local) {
             let (reason, explanation) = (RefusalReason::Interrupted, &error.to_string());
             RefusedPublication { reason, tenant: None, client: "", topic: "", payload: &[], explanation }.record(1);
         }
@@ -119,7 +130,7 @@ impl SharedLogState {
         queue.records.drain(..count).collect()
     }
 
-    async fn start_commit(&self, records: Vec<QueuedRecord>) -> InFlightCommit {
+    async fn start_commit(&self, mut records: Vec<QueuedRecord>) -> InFlightCommit {
         let mut statements = Vec::new();
         let mut new_partitions = Vec::new();
         for QueuedRecord { log, partition, .. } in &records {
@@ -136,14 +147,22 @@ impl SharedLogState {
                 });
             }
         }
+        let mut spool_growth = Vec::new();
+        for same_log in records.chunk_by_mut(|a, b| Arc::ptr_eq(&a.log, &b.log)) {
+            if let Some(replication) = same_log[0].log.replication.clone() {
+                let bytes = replication.prepare_commit(same_log, &mut statements);
+                spool_growth.push((replication, bytes));
+            }
+        }
         statements.extend(insert_statements(&records));
+        statements.extend(records.iter_mut().filter_map(|record| record.statement.take().map(|statement| *statement)));
         let (reply, outcome) = oneshot::channel();
         self.writer.submit(vec![(Change { statements, only_appends: true, ..Change::default() }, reply)], None).await;
-        (records, outcome)
+        (Commit { records, spool_growth }, outcome)
     }
 
     /// Handles a successful commit: forwards the publications and resolves the receipts.
-    fn finish_commit(&self, records: Vec<QueuedRecord>) {
+    fn finish_commit(&self, Commit { records, spool_growth }: Commit) {
         fault_points::point("records-written");
         counters().records_stored.increment(records.len() as u64);
         let mut pending_checkpoint = self.pending_checkpoint();
@@ -153,7 +172,7 @@ impl SharedLogState {
             partition.newest.store(*seq, Ordering::Relaxed);
             let id = partition.id(*offset);
             pending_checkpoint.track_record(id, *seq, envelopes.bytes());
-            if let Some(publication) = publication.as_deref().filter(|_| log.keeps_latest) {
+            if let Some(publication) = publication.as_deref().filter(|_| log.keeps_latest && !record.is_superseded) {
                 pending_checkpoint.track_latest(log.row, id, envelopes.bytes(), publication);
             }
         }
@@ -163,13 +182,26 @@ impl SharedLogState {
             let last = &same_log[same_log.len() - 1];
             last.log.newest.send_replace(LogMark(last.seq.cast_unsigned()));
         }
+        for (replication, bytes) in spool_growth {
+            replication.spool.grow(bytes);
+        }
         for record in records {
             if let Some(publication) = record.publication {
                 let mut order = record.partition.order();
-                record.log.sink.forward(*publication);
+                match record.source {
+                    _ if !record.is_superseded => record.log.sink.forward(*publication),
+                    RecordSource::Imported { is_history: true, .. } => {}
+                    _ => record.log.sink.forward_superseded(&publication),
+                }
                 order.awaiting_commit -= 1;
             }
-            let _ = record.reply.send(Ok(record.partition.location(record.offset)));
+            let location = record.partition.location(record.offset);
+            match (&record.log.replication, record.source) {
+                (Some(replication), RecordSource::Local) => {
+                    replication.spool.enqueue(location, record.seq, record.reply);
+                }
+                _ => drop(record.reply.send(Ok(location))),
+            }
         }
     }
 }

@@ -16,7 +16,8 @@
 //!
 //! A partition is a contiguous range of ids, so reading by offset needs no index. `seq` (a [`LogMark`]) orders records
 //! across partitions. In `meta`, `record_seq` is a lower bound for the next `seq`, and `first_offset` is where new
-//! partitions start. After a possible data loss, `first_offset` and each `next` are moved forward.
+//! partitions start. After a possible data loss, `first_offset` and each `next` are moved forward. Streams that are
+//! backed by Kafka have further tables (see `replication`).
 //!
 //! # Invariants
 //!
@@ -39,6 +40,7 @@ mod group_commit;
 mod key_index;
 mod maintenance;
 mod reading;
+pub mod replication;
 mod startup;
 #[cfg(test)]
 mod tests;
@@ -54,6 +56,7 @@ use sqlx::SqlitePool;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use self::checkpoint::PendingCheckpoint;
+use self::replication::{Replication, ReplicationOptions};
 use super::envelope::{DecodedRecord, RecordEntry};
 use super::record::{Envelopes, LogMark, LogRecord, Qos, RecordLocation, StreamPublication};
 use super::{
@@ -64,7 +67,7 @@ use crate::base::clock::Clock;
 use crate::base::fast_hash::FastHashMap;
 use crate::base::telemetry::invalid_records;
 use crate::engine::writer::{BackgroundJobError, Writer};
-use crate::store::StoreError;
+use crate::store::{Statement, StoreError};
 
 /// The number of low bits of a record id that hold the offset.
 const OFFSET_BITS: u32 = 40;
@@ -81,6 +84,8 @@ struct SharedLogState {
     clock: Clock,
     /// `dsh.record_bytes`
     max_record_bytes: usize,
+    /// Set if the streams are backed by Kafka.
+    replication: Option<ReplicationOptions>,
     queue: Mutex<CommitQueue>,
     /// Also woken when the queue becomes non-empty.
     commit_signal: Arc<CommitSignal>,
@@ -113,11 +118,24 @@ struct QueuedRecord {
     envelopes: Envelopes,
     /// Forwarded after the commit. `None` if it was forwarded early or the record is invalid.
     publication: Option<Box<StreamPublication>>,
+    source: RecordSource,
+    /// Whether the record must leave the latest value as it is, although it asks for a change.
+    is_superseded: bool,
+    /// Executed in the record's commit.
+    statement: Option<Box<Statement>>,
     reply: ReceiptSender,
     /// Whether this record must be in the same commit as the previous one.
     joins_previous: bool,
     /// The last record of a batch holds the permit for all of them.
     _permit: Option<OwnedSemaphorePermit>,
+}
+
+#[derive(Clone, Copy)]
+enum RecordSource {
+    /// Written at this gateway.
+    Local,
+    /// Read from Kafka. The fields are those of [`replication::ImportedRecord`].
+    Imported { echoed_seq: i64, is_history: bool },
 }
 
 /// The log of one stream.
@@ -131,6 +149,7 @@ struct StreamLog {
     sink: Arc<dyn PublicationSink>,
     /// All records up to this mark are committed and reflected in their partitions' `newest`.
     newest: watch::Sender<LogMark>,
+    replication: Option<Arc<Replication>>,
 }
 
 /// By origin and number.
@@ -215,19 +234,34 @@ impl RecordLog for SqliteLog {
 
 impl StreamLog {
     fn append(self: &Arc<Self>, origin: &Arc<str>, number: u32, entry: RecordEntry) -> PendingAppend {
-        if let Err(error) = self.check(&entry) {
+        if let Err(error) = self.check(origin, &entry) {
             return ready(AppendReceipt::failure(error)).left_future();
         }
         let kib = queue_kib(&entry).min(QUEUE_CAPACITY_KIB) as u32;
-        if let Ok(permit) = self.shared.queue_capacity.clone().try_acquire_many_owned(kib) {
+        if !self.replication.as_ref().is_some_and(|replication| replication.spool.is_full())
+            && let Ok(permit) = self.shared.queue_capacity.clone().try_acquire_many_owned(kib)
+        {
             return ready(self.enqueue(origin, number, entry, permit)).left_future();
         }
         let (log, origin) = (self.clone(), origin.clone());
-        let enqueue = move |permit| match permit {
-            Ok(permit) => log.enqueue(&origin, number, entry, permit),
-            Err(_) => AppendReceipt::failure(RecordAppendError::Deleted),
+        let enqueue = async move {
+            log.wait_for_spool().await?;
+            let permit = log.shared.reserve(kib as usize).await?;
+            Ok(log.enqueue(&origin, number, entry, permit))
         };
-        self.shared.queue_capacity.clone().acquire_many_owned(kib).map(enqueue).boxed().right_future()
+        enqueue.map(|receipt| receipt.unwrap_or_else(AppendReceipt::failure)).boxed().right_future()
+    }
+
+    /// Applies backpressure while Kafka is too far behind.
+    async fn wait_for_spool(&self) -> Result<(), RecordAppendError> {
+        match &self.replication {
+            Some(replication) => replication.spool.wait_for_capacity().await,
+            None => Ok(()),
+        }
+    }
+
+    fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Acquire)
     }
 
     async fn append_all(
@@ -237,7 +271,7 @@ impl StreamLog {
     ) -> Result<Vec<RecordLocation>, BatchAppendError> {
         let (mut changes, mut positions) = (Vec::new(), Vec::new());
         for (position, (_, entry)) in records.iter().enumerate() {
-            self.check_size(entry).map_err(|error| BatchAppendError { record: Some(position), error })?;
+            self.check_size(origin, entry).map_err(|error| BatchAppendError { record: Some(position), error })?;
             if let Some(change) = self.latest_value_change(entry) {
                 changes.push(change);
                 positions.push(position);
@@ -247,14 +281,8 @@ impl StreamLog {
             return Err(BatchAppendError { record: Some(positions[change]), error: RecordAppendError::LatestFull });
         }
         records.iter().for_each(|(_, entry)| count_fault(entry));
-        let kib = records.iter().map(|(_, entry)| queue_kib(entry)).sum::<usize>().min(QUEUE_CAPACITY_KIB);
-        let permit = self
-            .shared
-            .queue_capacity
-            .clone()
-            .acquire_many_owned(kib as u32)
-            .await
-            .map_err(|_| RecordAppendError::Deleted)?;
+        self.wait_for_spool().await?;
+        let permit = self.shared.reserve(records.iter().map(|(_, entry)| queue_kib(entry)).sum()).await?;
         let mut locations = Vec::with_capacity(records.len());
         for receipt in self.enqueue_all(origin, records, permit)? {
             locations.push(receipt.await?);
@@ -262,8 +290,8 @@ impl StreamLog {
         Ok(locations)
     }
 
-    fn check(&self, entry: &RecordEntry) -> Result<(), RecordAppendError> {
-        self.check_size(entry)?;
+    fn check(&self, origin: &str, entry: &RecordEntry) -> Result<(), RecordAppendError> {
+        self.check_size(origin, entry)?;
         count_fault(entry);
         match self.latest_value_change(entry) {
             Some(change) if self.sink.first_over_limit(&[change]).is_some() => Err(RecordAppendError::LatestFull),
@@ -271,9 +299,12 @@ impl StreamLog {
         }
     }
 
-    fn check_size(&self, entry: &RecordEntry) -> Result<(), RecordAppendError> {
+    fn check_size(&self, origin: &str, entry: &RecordEntry) -> Result<(), RecordAppendError> {
         let (bytes, limit) = (entry.envelopes.bytes(), self.shared.max_record_bytes);
-        if bytes > limit { Err(RecordAppendError::TooLarge { bytes, limit }) } else { Ok(()) }
+        if bytes > limit {
+            return Err(RecordAppendError::TooLarge { bytes, limit });
+        }
+        self.replication.as_ref().map_or(Ok(()), |replication| replication.spool.check_size(origin, bytes))
     }
 
     /// The key whose latest value a record sets or clears, and the length of the new payload.
@@ -296,7 +327,7 @@ impl StreamLog {
         // Lock the partitions in ascending order, so that two batches cannot deadlock.
         let mut orders: BTreeMap<_, _> =
             partitions.iter().map(|(number, partition)| (*number, (partition, partition.order()))).collect();
-        if self.is_closed.load(Ordering::Acquire) {
+        if self.is_closed() {
             return Err(RecordAppendError::Deleted);
         }
         let (count, time_ms, mut permit) = (records.len(), self.shared.clock.now_ms(), Some(permit));
@@ -320,6 +351,9 @@ impl StreamLog {
                 time_ms,
                 envelopes,
                 publication: publication.map(Box::new),
+                source: RecordSource::Local,
+                is_superseded: false,
+                statement: None,
                 reply,
                 joins_previous: position > 0,
                 _permit: permit.take_if(|_| position + 1 == count),
@@ -342,7 +376,7 @@ impl StreamLog {
         let partition = self.partition(origin, number);
         let mut order = partition.order();
         // `close` waits for every permit, so a record that passes this check is committed before `close` returns.
-        if self.is_closed.load(Ordering::Acquire) {
+        if self.is_closed() {
             return AppendReceipt::failure(RecordAppendError::Deleted);
         }
         let offset = order.next_offset;
@@ -367,6 +401,9 @@ impl StreamLog {
             time_ms,
             envelopes,
             publication: publication.map(Box::new),
+            source: RecordSource::Local,
+            is_superseded: false,
+            statement: None,
             reply,
             joins_previous: false,
             _permit: Some(permit),
@@ -476,6 +513,19 @@ impl SharedLogState {
         self.commit_signal.request();
         // Queued records hold permits until their commit ends.
         self.queue_capacity.clone().acquire_many_owned(QUEUE_CAPACITY_KIB as u32).await.ok()
+    }
+
+    /// Waits until the queue has capacity for records that take `kib` permits.
+    async fn reserve(&self, kib: usize) -> Result<OwnedSemaphorePermit, RecordAppendError> {
+        let permit = self.queue_capacity.clone().acquire_many_owned(kib.min(QUEUE_CAPACITY_KIB) as u32);
+        permit.await.map_err(|_| RecordAppendError::Deleted)
+    }
+
+    /// Takes `count` sequence numbers that no record will get, and returns the first.
+    fn reserve_seqs(&self, count: i64) -> i64 {
+        let mut queue = self.queue();
+        queue.next_seq += count;
+        queue.next_seq - count
     }
 
     fn queue(&self) -> MutexGuard<'_, CommitQueue> {

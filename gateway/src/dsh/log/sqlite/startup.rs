@@ -11,6 +11,7 @@ use sqlx::{Row as _, SqlitePool};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
+use super::replication::{Replication, ReplicationOptions, Versions};
 use super::{
     CommitQueue, OFFSET_BITS, Partition, QUEUE_CAPACITY_KIB, SharedLogState, SqliteLog, SqliteLogs, StreamLog,
     changes_latest, group_commit, key_index, maintenance, offset_of,
@@ -18,8 +19,8 @@ use super::{
 use crate::base::clock::Clock;
 use crate::base::supervisor::supervised;
 use crate::dsh::log::PublicationSink;
-use crate::dsh::log::record::{LogMark, LogRecord};
-use crate::engine::writer::Writer;
+use crate::dsh::log::record::{LogMark, LogRecord, StreamPublication};
+use crate::engine::writer::{BackgroundJobError, Writer};
 use crate::store::StoreError;
 
 impl SqliteLogs {
@@ -33,9 +34,11 @@ impl SqliteLogs {
         writer: Writer,
         clock: Clock,
         max_record_bytes: usize,
+        replication: Option<ReplicationOptions>,
         stop: CancellationToken,
     ) -> Result<Self, StoreError> {
-        let next_seq = sqlx::query_scalar("SELECT v FROM meta WHERE k = 'record_seq'").fetch_one(&store).await?;
+        let sql = "SELECT max(v, (SELECT ifnull(max(seq), 0) + 1 FROM kafka_spool)) FROM meta WHERE k = 'record_seq'";
+        let next_seq = sqlx::query_scalar(sql).fetch_one(&store).await?;
         let next_partition: i64 =
             sqlx::query_scalar("SELECT ifnull(max(id), 0) + 1 FROM stream_partition").fetch_one(&store).await?;
         let first_offset: Option<i64> =
@@ -45,6 +48,7 @@ impl SqliteLogs {
             writer,
             clock,
             max_record_bytes,
+            replication,
             queue: Mutex::new(CommitQueue { next_seq, records: Vec::new() }),
             commit_signal: Arc::default(),
             queue_capacity: Arc::new(Semaphore::new(QUEUE_CAPACITY_KIB)),
@@ -65,18 +69,32 @@ impl SqliteLogs {
     /// `sink`.
     ///
     /// # Errors
-    /// Fails if the database cannot be read.
+    /// Fails if the database cannot be read, or the start of a run with Kafka cannot be written.
     pub async fn open_stream(
         &self,
         row: i64,
         keeps_latest: bool,
         sink: Arc<dyn PublicationSink>,
-    ) -> Result<SqliteLog, StoreError> {
+    ) -> Result<SqliteLog, BackgroundJobError> {
         let partitions = self.0.load_partitions(row).await?;
+        let mut versions = match self.0.replication {
+            Some(_) => Some(Versions::load(&self.0.store, row).await?),
+            None => None,
+        };
+        let mut restore = |publication| {
+            if let Some(versions) = &mut versions {
+                versions.restore(&publication);
+            }
+            sink.forward(publication);
+        };
         if keeps_latest {
-            self.0.load_latest(row, &partitions, &*sink).await?;
+            self.0.load_latest(row, &partitions, &mut restore).await?;
         }
-        let newest = self.0.replay_since_checkpoint(row, keeps_latest, &partitions, &*sink).await?;
+        let newest = self.0.replay_since_checkpoint(row, keeps_latest, &partitions, &mut restore).await?;
+        let replication = match self.0.replication.zip(versions) {
+            Some((options, versions)) => Some(Arc::new(Replication::open(&self.0, row, options, versions).await?)),
+            None => Replication::suspend(&self.0, row).await.map(|()| None)?,
+        };
         let partitions = partitions.into_values();
         let log = StreamLog {
             shared: self.0.clone(),
@@ -88,6 +106,7 @@ impl SqliteLogs {
             ),
             sink,
             newest: watch::Sender::new(newest),
+            replication,
         };
         Ok(SqliteLog(Arc::new(log)))
     }
@@ -124,7 +143,7 @@ impl SharedLogState {
         &self,
         stream: i64,
         partitions: &HashMap<i64, Arc<Partition>>,
-        sink: &dyn PublicationSink,
+        restore: &mut impl FnMut(StreamPublication),
     ) -> Result<(), StoreError> {
         let mut rows = sqlx::query("SELECT record, 0, time, key, data FROM stream_latest WHERE stream = ?")
             .bind(stream)
@@ -132,7 +151,7 @@ impl SharedLogState {
         while let Some(row) = rows.try_next().await? {
             // Only valid records are saved in this table.
             if let Some(publication) = record_from_row(&row, partitions)?.and_then(|record| record.publication().ok()) {
-                sink.forward(publication);
+                restore(publication);
             }
         }
         Ok(())
@@ -144,12 +163,13 @@ impl SharedLogState {
         stream: i64,
         keeps_latest: bool,
         partitions: &HashMap<i64, Arc<Partition>>,
-        sink: &dyn PublicationSink,
+        restore: &mut impl FnMut(StreamPublication),
     ) -> Result<LogMark, StoreError> {
         let mut changes = Vec::new();
         let mut newest = LogMark(self.queue().next_seq.cast_unsigned() - 1);
         let mut rows = sqlx::query(
-            "SELECT record.id, record.seq, record.time, record.key, record.data
+            "SELECT record.id, record.seq, record.time, record.key, record.data,
+                    record.id IN (SELECT id FROM stream_superseded)
              FROM stream_partition AS partition CROSS JOIN stream_record AS record
              ON record.id >= (partition.id << ?1) + partition.saved AND record.id < (partition.id + 1) << ?1
              WHERE partition.stream = ?2",
@@ -167,7 +187,11 @@ impl SharedLogState {
             }
             newest = newest.max(record.mark);
             self.pending_checkpoint().track_record(id, seq, record.bytes());
-            if keeps_latest && let Some(publication) = record.publication().ok().filter(changes_latest) {
+            let is_superseded: bool = row.try_get(5)?;
+            if keeps_latest
+                && !is_superseded
+                && let Some(publication) = record.publication().ok().filter(changes_latest)
+            {
                 changes.push((record.mark, id, record.bytes(), publication));
             }
         }
@@ -175,7 +199,7 @@ impl SharedLogState {
         changes.sort_unstable_by_key(|(mark, ..)| *mark);
         for (_, id, bytes, publication) in changes {
             self.pending_checkpoint().track_latest(stream, id, bytes, &publication);
-            sink.forward(publication);
+            restore(publication);
         }
         let mut queue = self.queue();
         queue.next_seq = queue.next_seq.max(newest.0.cast_signed() + 1);

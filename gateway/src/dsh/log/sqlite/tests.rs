@@ -29,6 +29,10 @@ impl PublicationSink for RecordingSink {
         self.0.lock().push(publication);
     }
 
+    fn forward_superseded(&self, _: &StreamPublication) {
+        unreachable!("these logs import nothing");
+    }
+
     fn first_over_limit(&self, _: &[(&str, Option<usize>)]) -> Option<usize> {
         None
     }
@@ -68,7 +72,7 @@ impl TestLog {
         let stop = CancellationToken::new();
         // The tests run maintenance explicitly.
         stop.cancel();
-        let logs = SqliteLogs::open(readers, writer, clock.clone(), 1 << 20, stop).await.unwrap();
+        let logs = SqliteLogs::open(readers, writer, clock.clone(), 1 << 20, None, stop).await.unwrap();
         let sink = Arc::<RecordingSink>::default();
         let log = logs.open_stream(1, true, sink.clone()).await.unwrap();
         let loaded = std::mem::take(&mut *sink.0.lock());

@@ -1,0 +1,75 @@
+//! The task of one Kafka partition, which sends and receives concurrently.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use prost::Message as _;
+use tokio::sync::watch;
+
+use super::position::PartitionPosition;
+use super::receiving::Receiver;
+use super::status::Subject;
+use super::topics::{KafkaStream, TopicState};
+use crate::base::supervisor::supervised;
+use crate::dsh::log::sqlite::replication::PartitionId;
+
+/// Delay after the database could not be read.
+pub(super) const STORE_RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// What the sending and the receiving half share.
+pub(super) struct Partition {
+    pub(super) stream: Arc<KafkaStream>,
+    /// The name of the Kafka topic.
+    pub(super) topic: Arc<str>,
+    pub(super) id: PartitionId,
+    pub(super) topic_state: watch::Receiver<Option<TopicState>>,
+    /// The `seq` up to which the sender is done with the spool, and since when.
+    pub(super) sent: watch::Sender<(i64, Instant)>,
+    /// The `seq` up to which local records are known to be in Kafka, from the stored position and from their echoes.
+    pub(super) known_seq: watch::Sender<i64>,
+    /// Whether the partition has been read to its end at least once.
+    pub(super) is_caught_up: watch::Sender<bool>,
+}
+
+pub(super) fn spawn(
+    stream: Arc<KafkaStream>,
+    topic: Arc<str>,
+    id: PartitionId,
+    topic_state: watch::Receiver<Option<TopicState>>,
+) {
+    let tasks = stream.kafka.tasks.clone();
+    let partition = Partition {
+        stream,
+        topic,
+        id,
+        topic_state,
+        sent: watch::Sender::new((0, Instant::now())),
+        known_seq: watch::Sender::default(),
+        is_caught_up: watch::Sender::default(),
+    };
+    tasks.spawn(supervised("Kafka partition", async move {
+        let stopped = &partition.stream.stopped;
+        if let Some(position) = stopped.run_until_cancelled(partition.load_position()).await {
+            let receiver = Receiver::new(&partition, position);
+            tokio::join!(stopped.run_until_cancelled(super::sending::run(&partition)), receiver.run());
+        }
+    }));
+}
+
+impl Partition {
+    async fn load_position(&self) -> PartitionPosition {
+        loop {
+            match self.stream.replica.load_position(&self.id).await {
+                // A position that a recovery has garbled only makes us read the partition again.
+                Ok(stored) => return PartitionPosition::decode(&*stored.unwrap_or_default()).unwrap_or_default(),
+                Err(error) => self.report_read_problem(&error),
+            }
+            tokio::time::sleep(STORE_RETRY_DELAY).await;
+        }
+    }
+
+    pub(super) fn report_read_problem(&self, cause: &dyn std::fmt::Display) {
+        let problem = format!("The Kafka topic {} is not being read: {cause}.", self.topic);
+        self.stream.health.report(Subject::Reading(self.id.clone()), problem);
+    }
+}

@@ -1,0 +1,83 @@
+//! Appends records that other writers have put into Kafka.
+
+use std::sync::Arc;
+
+use super::PartitionId;
+use crate::dsh::log::sqlite::{QueuedRecord, RecordSource, StreamLog, changes_latest, queue_kib};
+use crate::dsh::log::{AppendReceipt, RecordAppendError, RecordEntry};
+use crate::store::Statement;
+
+/// A record that was read from Kafka.
+pub struct ImportedRecord {
+    /// The record, which must be valid.
+    pub entry: RecordEntry,
+    /// Its timestamp in Kafka.
+    pub time_ms: i64,
+    /// Local records of the partition up to this `seq` precede it in Kafka, and all others follow it.
+    pub echoed_seq: i64,
+    /// Whether it is too old to be delivered, unless it changes a latest value.
+    pub is_history: bool,
+}
+
+impl StreamLog {
+    /// See [`super::Replica::import`].
+    pub(super) async fn import(
+        self: &Arc<Self>,
+        (origin, number): &PartitionId,
+        records: Vec<ImportedRecord>,
+        position: Statement,
+    ) -> Result<u64, RecordAppendError> {
+        let is_over_limit = self.over_latest_limit(&records);
+        let over_limit_count = is_over_limit.iter().filter(|is_over| **is_over).count();
+        let mut permit = Some(self.shared.reserve(records.iter().map(|record| queue_kib(&record.entry)).sum()).await?);
+        let (partition, count, mut position) = (self.partition(origin, *number), records.len(), Some(position));
+        // All records are in one commit, so the receipt of the last one stands for all.
+        let mut last_receipt = None;
+        {
+            let mut order = partition.order();
+            if self.is_closed() {
+                return Err(RecordAppendError::Deleted);
+            }
+            let mut queue = self.shared.queue();
+            for (index, (record, is_superseded)) in records.into_iter().zip(is_over_limit).enumerate() {
+                let ImportedRecord { entry: RecordEntry { envelopes, decoded }, time_ms, echoed_seq, is_history } =
+                    record;
+                let (offset, seq, is_last) = (order.next_offset, queue.next_seq, index + 1 == count);
+                let publication = decoded
+                    .ok()
+                    .map(|decoded| self.publication(decoded, partition.location(offset), time_ms))
+                    .filter(|publication| !is_history || (self.keeps_latest && changes_latest(publication)));
+                order.next_offset += 1;
+                order.awaiting_commit += usize::from(publication.is_some());
+                queue.next_seq += 1;
+                let (reply, receipt) = AppendReceipt::new();
+                last_receipt = Some(receipt);
+                queue.records.push(QueuedRecord {
+                    log: self.clone(),
+                    partition: partition.clone(),
+                    offset,
+                    seq,
+                    time_ms,
+                    envelopes,
+                    publication: publication.map(Box::new),
+                    source: RecordSource::Imported { echoed_seq, is_history },
+                    is_superseded,
+                    statement: position.take_if(|_| is_last).map(Box::new),
+                    reply,
+                    joins_previous: index > 0,
+                    _permit: permit.take_if(|_| is_last),
+                });
+            }
+        }
+        self.shared.commit_signal.request();
+        last_receipt.expect("invariant: an import has at least one record").await?;
+        Ok(over_limit_count as u64)
+    }
+
+    /// Whether each record would exceed `dsh.latest_bytes`. Kafka cannot be told to take such a record back.
+    fn over_latest_limit(&self, records: &[ImportedRecord]) -> Vec<bool> {
+        // Each is checked against the committed values only, so one import can exceed the limit by its own size.
+        let changes = records.iter().map(|record| self.latest_value_change(&record.entry));
+        changes.map(|change| change.is_some_and(|change| self.sink.first_over_limit(&[change]).is_some())).collect()
+    }
+}
