@@ -2,6 +2,12 @@
 //!
 //! `BENCH_KAFKA` is the address of a broker without TLS or authentication, and the gateway needs the feature `kafka`.
 //! Each run leaves two new topics on the broker, `stream.bench*.dsh`, with about 400 MB in total.
+//!
+//! ```text
+//! KAFKA_JARS=~/.cache/tidegate-ci/kafka KAFKA_JAVA_OPTIONS=-Xmx1g \
+//!   tests/kafka/start-broker target/tmp/kafka 127.0.0.1:19092 127.0.0.1:19093 &
+//! BENCH_KAFKA=127.0.0.1:19092 cargo bench --features kafka --bench suite -- kafka
+//! ```
 
 use std::path::Path;
 use std::process::{Command, Stdio};
