@@ -106,11 +106,11 @@ async fn missing_permissions_are_reported_until_they_are_granted() {
     let fixture = StreamFixture::with_stream(&config, &stream, &json!({})).await;
     let (own, other) = (fixture.topic("edge"), fixture.topic("plant1"));
     fixture.write(&[transient("a", "0")]).await;
-    fixture.wait_for_status(&[&own, "create"]).await;
+    fixture.wait_for_status(&[&own, "created"]).await;
 
     kafka.grant(&user, &stream, &["CREATE"]).await;
     eventually("the topic is created", async || kafka.partitions(&own).await).await;
-    fixture.wait_for_status(&[&own, "write"]).await;
+    fixture.wait_for_status(&[&own, "stay in the spool", "Write"]).await;
     fixture.write(&[transient("a", "1")]).await;
 
     let allowed = unique_name();
@@ -129,7 +129,7 @@ async fn missing_permissions_are_reported_until_they_are_granted() {
 
     kafka.create(&other, 1).await;
     kafka.write(&other, &[retained("b", "2")]).await;
-    fixture.wait_for_status(&[&other, "read"]).await;
+    fixture.wait_for_status(&[&other, "permission Read"]).await;
     assert_eq!(fixture.latest().await, [""; 0]);
     kafka.grant(&user, &stream, &["READ"]).await;
     fixture.synchronize(&mut kafka).await;
