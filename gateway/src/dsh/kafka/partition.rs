@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use prost::Message as _;
 use tokio::sync::watch;
 
-use super::position::PartitionPosition;
+use super::position::{IdHeader, PartitionPosition};
 use super::receiving::Receiver;
 use super::status::Subject;
 use super::topics::{KafkaStream, TopicState};
@@ -22,6 +22,7 @@ pub(super) struct Partition {
     /// The name of the Kafka topic.
     pub(super) topic: Arc<str>,
     pub(super) id: PartitionId,
+    pub(super) id_header: IdHeader,
     pub(super) topic_state: watch::Receiver<Option<TopicState>>,
     /// The `seq` up to which the sender is done with the spool, and since when.
     pub(super) sent: watch::Sender<(i64, Instant)>,
@@ -39,6 +40,7 @@ pub(super) fn spawn(
 ) {
     let tasks = stream.kafka.tasks.clone();
     let partition = Partition {
+        id_header: IdHeader::for_partition(&topic, id.1),
         stream,
         topic,
         id,

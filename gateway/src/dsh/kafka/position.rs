@@ -1,27 +1,53 @@
 //! The stored progress in one Kafka partition, and the decision whether a record that was read is new.
 
+use std::hash::Hasher as _;
 use std::ops::Range;
 
 use prost::Message;
+use siphasher::sip::SipHasher13;
 
 use super::client::FetchedRecord;
-use crate::dsh::log::sqlite::replication::RecordId;
+use crate::dsh::log::sqlite::replication::{RecordId, SpooledRecord};
 
 /// The number of other gateways' runs in a partition whose duplicates are recognized.
 const MAX_WRITERS: usize = 64;
 /// Marks a record that is sent after records with a higher `seq`, and so must not be taken for a duplicate.
 const LATE_SUFFIX: &str = "-late";
 
-/// The value of the header that identifies a record.
-pub(super) fn format_id_header(RecordId { run, seq }: RecordId, is_late: bool) -> String {
-    format!("{run:016x}-{seq}{}", if is_late { LATE_SUFFIX } else { "" })
-}
+/// The header that identifies a gateway's record: `RUN-SEQ-CHECKSUM`.
+///
+/// Stream processors copy headers to the records that they derive. Those must not be taken for the original, so the
+/// checksum covers the partition and the contents.
+pub(super) struct IdHeader(SipHasher13);
 
-fn parse_id_header(header: &[u8]) -> Option<(RecordId, bool)> {
-    let text = str::from_utf8(header).ok()?;
-    let (text, is_late) = text.strip_suffix(LATE_SUFFIX).map_or((text, false), |text| (text, true));
-    let (run, seq) = text.split_once('-')?;
-    Some((RecordId { run: u64::from_str_radix(run, 16).ok()?, seq: seq.parse().ok()? }, is_late))
+impl IdHeader {
+    pub(super) fn for_partition(topic: &str, number: u32) -> Self {
+        let mut hasher = SipHasher13::new();
+        hasher.write(format!("{topic}/{number}/").as_bytes());
+        Self(hasher)
+    }
+
+    fn checksum(&self, key: &[u8], value: &[u8]) -> u32 {
+        let mut hasher = self.0;
+        hasher.write(key);
+        hasher.write(value);
+        hasher.finish() as u32
+    }
+
+    pub(super) fn format(&self, record: &SpooledRecord, is_late: bool) -> String {
+        let (SpooledRecord { run, seq, key, data, .. }, suffix) = (record, if is_late { LATE_SUFFIX } else { "" });
+        format!("{run:016x}-{seq}-{:08x}{suffix}", self.checksum(key, data))
+    }
+
+    /// Returns the id of a gateway's record, and whether the record is late.
+    pub(super) fn parse(&self, record: &FetchedRecord) -> Option<(RecordId, bool)> {
+        let text = str::from_utf8(record.id_header.as_ref()?).ok()?;
+        let (text, is_late) = text.strip_suffix(LATE_SUFFIX).map_or((text, false), |text| (text, true));
+        let (run, (seq, checksum)) = text.split_once('-').and_then(|(run, rest)| Some((run, rest.split_once('-')?)))?;
+        let id = RecordId { run: u64::from_str_radix(run, 16).ok()?, seq: seq.parse().ok()? };
+        let is_original = u32::from_str_radix(checksum, 16) == Ok(self.checksum(&record.key, record.value.as_ref()?));
+        is_original.then_some((id, is_late))
+    }
 }
 
 /// Stored in `kafka_position`.
@@ -100,6 +126,7 @@ impl PartitionPosition {
     pub(super) fn advance(
         &mut self,
         record: &FetchedRecord,
+        header: &IdHeader,
         is_local: impl Fn(RecordId) -> bool,
     ) -> Result<bool, Discontinuity> {
         let stamp = RecordStamp { offset: record.offset, time_ms: record.time_ms };
@@ -108,7 +135,7 @@ impl PartitionPosition {
             return if differs { Err(Discontinuity::Replaced) } else { Ok(false) };
         }
         (self.next_offset, self.last_record) = (Some(record.offset + 1), Some(stamp));
-        Ok(match record.id_header.as_deref().and_then(parse_id_header) {
+        Ok(match header.parse(record) {
             None => true,
             Some((id, _)) if is_local(id) => {
                 self.echoed_seq = self.echoed_seq.max(id.seq);
@@ -140,10 +167,29 @@ mod tests {
 
     const LOCAL_RUN: u64 = u64::MAX;
 
+    fn header() -> IdHeader {
+        IdHeader::for_partition("stream.a.dsh", 1)
+    }
+
+    fn gateway_record(run: u64, seq: i64, is_late: bool) -> FetchedRecord {
+        let spooled = SpooledRecord { run, seq, time_ms: 0, key: "key".into(), data: "value".into() };
+        let id_header = Some(header().format(&spooled, is_late).into());
+        FetchedRecord { key: spooled.key, value: Some(spooled.data), id_header, ..FetchedRecord::default() }
+    }
+
     fn read(position: &mut PartitionPosition, run: u64, seq: i64, is_late: bool) -> bool {
-        let id_header = Some(format_id_header(RecordId { run, seq }, is_late).into());
-        let record = FetchedRecord { offset: position.next_offset.unwrap_or(0), id_header, ..FetchedRecord::default() };
-        position.advance(&record, |id| id.run == LOCAL_RUN).unwrap()
+        let record = FetchedRecord { offset: position.next_offset.unwrap_or(0), ..gateway_record(run, seq, is_late) };
+        position.advance(&record, &header(), |id| id.run == LOCAL_RUN).unwrap()
+    }
+
+    #[test]
+    fn copied_header_does_not_identify_a_derived_record() {
+        let original = gateway_record(1, 1, false);
+        assert!(header().parse(&original).is_some());
+        assert_eq!(IdHeader::for_partition("stream.a.edge", 1).parse(&original), None);
+        assert_eq!(IdHeader::for_partition("stream.a.dsh", 2).parse(&original), None);
+        assert_eq!(header().parse(&FetchedRecord { key: "other".into(), ..original.clone() }), None);
+        assert_eq!(header().parse(&FetchedRecord { value: Some("other".into()), ..original }), None);
     }
 
     #[test]
@@ -178,7 +224,7 @@ mod tests {
         let record = |offset, time_ms| FetchedRecord { offset, time_ms: Some(time_ms), ..FetchedRecord::default() };
         let mut position = PartitionPosition::default();
         assert_eq!(position.resume(&(7..20)), (7, None));
-        assert_eq!(position.advance(&record(9, 100), |_| false), Ok(true));
+        assert_eq!(position.advance(&record(9, 100), &header(), |_| false), Ok(true));
         for (available, expected) in [
             (7..10, (9, None)),
             (10..10, (10, None)),
@@ -187,16 +233,16 @@ mod tests {
         ] {
             assert_eq!(position.clone().resume(&available), expected, "{available:?}");
         }
-        assert_eq!(position.advance(&record(9, 100), |_| false), Ok(false));
-        assert_eq!(position.advance(&record(9, 101), |_| false), Err(Discontinuity::Replaced));
+        assert_eq!(position.advance(&record(9, 100), &header(), |_| false), Ok(false));
+        assert_eq!(position.advance(&record(9, 101), &header(), |_| false), Err(Discontinuity::Replaced));
     }
 
     proptest! {
         #[test]
         fn id_header_round_trips(run: u64, seq in 0..i64::MAX, is_late: bool, garbage: Vec<u8>) {
-            let id = RecordId { run, seq };
-            prop_assert_eq!(parse_id_header(format_id_header(id, is_late).as_bytes()), Some((id, is_late)));
-            prop_assert_eq!(parse_id_header(&[b"x", &garbage[..]].concat()), None);
+            let record = gateway_record(run, seq, is_late);
+            prop_assert_eq!(header().parse(&record), Some((RecordId { run, seq }, is_late)));
+            prop_assert_eq!(header().parse(&FetchedRecord { id_header: Some(garbage.into()), ..record }), None);
         }
     }
 }

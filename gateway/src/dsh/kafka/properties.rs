@@ -13,7 +13,7 @@ use crate::base::text_encoding::decode;
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// Properties on which the delivery guarantees depend, with their aliases.
-const RESERVED: [&str; 18] = [
+const RESERVED: [&str; 19] = [
     "acks",
     "allow.auto.create.topics",
     "auto.commit.enable",
@@ -24,6 +24,7 @@ const RESERVED: [&str; 18] = [
     "enable.auto.commit",
     "enable.idempotence",
     "enable.partition.eof",
+    "message.max.bytes",
     "message.send.max.retries",
     "message.timeout.ms",
     "metadata.broker.list",

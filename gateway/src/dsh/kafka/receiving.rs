@@ -145,7 +145,7 @@ impl<'a> Receiver<'a> {
         let Partition { stream, id, .. } = self.partition;
         let (mut position, mut imported, mut dropped) = (self.position.clone(), Vec::new(), BTreeMap::new());
         for record in records {
-            match position.advance(&record, |id| stream.replica.is_local(id)) {
+            match position.advance(&record, &self.partition.id_header, |id| stream.replica.is_local(id)) {
                 Ok(false) => {}
                 Ok(true) => match self.decode(record, position.echoed_seq) {
                     Ok(record) => imported.push(record),

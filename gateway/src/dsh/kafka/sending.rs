@@ -9,11 +9,10 @@ use tokio::time::{sleep, timeout};
 
 use super::client::{ClientError, ClientErrorKind, OutgoingRecord, ProducerKind, RECORD_ID_HEADER};
 use super::partition::{Partition, STORE_RETRY_DELAY};
-use super::position::format_id_header;
 use super::status::{DropReason, Subject};
 use super::topics::{BATCH_OVERHEAD_BYTES, RECORD_OVERHEAD_BYTES};
 use crate::dsh::log::RecordAppendError;
-use crate::dsh::log::sqlite::replication::{RecordId, SpooledRecord};
+use crate::dsh::log::sqlite::replication::SpooledRecord;
 
 const MAX_BATCH_BYTES: usize = 512 << 10;
 /// How long the records of an earlier run wait for the receiver to find out which of them Kafka already has.
@@ -141,10 +140,9 @@ impl Sender<'_> {
         highest_written: i64,
         keeps_time: bool,
     ) -> Vec<(usize, ClientError)> {
-        let Partition { stream, topic, id: (_, number), .. } = self.partition;
-        let id_header =
-            |&&SpooledRecord { run, seq, .. }| format_id_header(RecordId { run, seq }, seq < highest_written);
-        let headers: Vec<_> = batch.iter().map(id_header).collect();
+        let Partition { stream, topic, id: (_, number), id_header, .. } = self.partition;
+        let headers: Vec<_> =
+            batch.iter().map(|record| id_header.format(record, record.seq < highest_written)).collect();
         let records = batch.iter().zip(&headers).map(|(record, header)| OutgoingRecord {
             partition: Some(*number),
             time_ms: keeps_time.then_some(record.time_ms),
@@ -186,7 +184,7 @@ fn wire_bytes(record: &SpooledRecord) -> usize {
 fn explain(error: &ClientError) -> String {
     match error.kind {
         ClientErrorKind::Forbidden => format!("{error}; grant the gateway's user the permission Write"),
-        ClientErrorKind::InvalidTimestamp => format!("{error}; set the gateway's clock"),
+        ClientErrorKind::InvalidTimestamp => format!("{error}; check the gateway's clock"),
         _ => error.to_string(),
     }
 }

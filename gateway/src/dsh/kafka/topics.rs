@@ -206,7 +206,7 @@ impl KafkaStream {
         let mut state = topic.state.borrow().clone().unwrap_or_default();
         let was_writable = std::mem::replace(&mut state.is_writable, is_written && partitions == expected);
         if state.is_writable && (!was_writable || refreshes_limits) {
-            state.max_batch_bytes = client.max_message_bytes(name).await;
+            state.max_batch_bytes = client.max_message_bytes(name).await.or(state.max_batch_bytes);
             let overhead = BATCH_OVERHEAD_BYTES + RECORD_OVERHEAD_BYTES;
             let max_record_bytes = state.max_batch_bytes.map_or(usize::MAX, |bytes| bytes.saturating_sub(overhead));
             self.replica.set_max_record_bytes(origin, max_record_bytes);

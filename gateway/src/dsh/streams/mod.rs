@@ -244,10 +244,13 @@ impl StreamRegistry {
     pub async fn purge_tenant(&self, tenant: &str) -> Result<(), BackgroundJobError> {
         let gateway = StreamPublisher::client(DEFAULT_TENANT, "tidegate");
         for stream in self.list() {
+            // A receipt may wait for Kafka, so they are not awaited one by one.
+            let mut receipts = Vec::new();
             for key in stream.log.latest_keys_from(tenant).await? {
-                if let Some(receipt) = stream.delete_latest(&gateway, &key, tenant).await
-                    && let Err(log::RecordAppendError::Store(error)) = receipt.await
-                {
+                receipts.extend(stream.delete_latest(&gateway, &key, tenant).await);
+            }
+            for receipt in receipts {
+                if let Err(log::RecordAppendError::Store(error)) = receipt.await {
                     return Err(error.into());
                 }
             }

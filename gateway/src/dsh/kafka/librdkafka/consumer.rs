@@ -1,5 +1,6 @@
 //! Reads all partitions with one consumer on its own thread, and passes the records on by partition.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 use std::time::{Duration, Instant};
@@ -7,7 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::error::{KafkaResult, RDKafkaErrorCode};
-use rdkafka::message::{BorrowedMessage, Headers as _};
+use rdkafka::message::{BorrowedHeaders, BorrowedMessage, Headers as _};
 use rdkafka::{Message as _, Offset, TopicPartitionList};
 use tokio::sync::mpsc;
 
@@ -35,6 +36,8 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(100);
 /// Limits on the records that are passed on in one step, across all partitions.
 const MAX_STEP_RECORDS: usize = 4096;
 const MAX_STEP_BYTES: usize = 1 << 20;
+/// Longer values are not ours, and are not copied.
+const MAX_ID_HEADER_BYTES: usize = 64;
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
 /// Shortly after an assignment, the library may still report the position of the previous one.
 const POSITION_SETTLE_TIME: Duration = Duration::from_secs(3);
@@ -180,9 +183,14 @@ fn copy_record(message: &BorrowedMessage<'_>) -> FetchedRecord {
         time_ms: message.timestamp().to_millis(),
         key: Bytes::copy_from_slice(message.key().unwrap_or_default()),
         value: message.payload().map(Bytes::copy_from_slice),
-        id_header: message.headers().and_then(|headers| {
-            let header = headers.iter().find(|header| header.key == RECORD_ID_HEADER)?;
-            header.value.map(Bytes::copy_from_slice)
-        }),
+        id_header: message.headers().and_then(id_header),
     }
+}
+
+/// A gateway writes this header first.
+fn id_header(headers: &BorrowedHeaders) -> Option<Bytes> {
+    // rdkafka panics if a header's name is not UTF-8, and every restart would read the same record again.
+    let header = catch_unwind(AssertUnwindSafe(|| headers.try_get(0))).ok()??;
+    let value = header.value.filter(|value| header.key == RECORD_ID_HEADER && value.len() <= MAX_ID_HEADER_BYTES);
+    value.map(Bytes::copy_from_slice)
 }

@@ -21,6 +21,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use self::consumer::PartitionConsumer;
 use self::producer::RecordProducer;
+use super::TOPIC_PREFIX;
 use super::client::{
     ClientError, ClientErrorKind, FetchedBatch, KafkaClient, OutgoingRecord, ProducerKind, TopicSettings,
 };
@@ -49,6 +50,7 @@ pub(super) struct Librdkafka {
     partitions: PartitionConsumer,
     spool_producer: RecordProducer,
     push_producer: RecordProducer,
+    stream_push_producer: RecordProducer,
     admin_config: ClientConfig,
     replication_factor: i32,
     query_permits: Semaphore,
@@ -77,6 +79,7 @@ impl Librdkafka {
             consumer,
             spool_producer,
             push_producer: RecordProducer::new(producer_config(config.push.timeout_seconds * 1000, true)),
+            stream_push_producer: RecordProducer::new(producer_config(config.push.timeout_seconds * 1000, false)),
             admin_config: client_config(&[], &properties),
             replication_factor: Some(config.kafka.replication_factor.into()).filter(|count| *count > 0).unwrap_or(-1),
             query_permits: Semaphore::new(MAX_QUERIES),
@@ -185,6 +188,7 @@ impl KafkaClient for Librdkafka {
     ) -> BoxFuture<'static, Vec<(usize, ClientError)>> {
         match producer {
             ProducerKind::Spool => self.spool_producer.send(topic, records),
+            ProducerKind::Push if topic.starts_with(TOPIC_PREFIX) => self.stream_push_producer.send(topic, records),
             ProducerKind::Push => self.push_producer.send(topic, records),
         }
     }
@@ -239,7 +243,10 @@ impl From<KafkaError> for ClientError {
                 ClientErrorKind::UnknownTopic
             }
             Some(Code::MessageSizeTooLarge | Code::MessageBatchTooLarge) => ClientErrorKind::TooLarge,
-            Some(Code::InvalidTimestamp) => ClientErrorKind::InvalidTimestamp,
+            // If a batch has several bad timestamps, librdkafka replaces the code by the other two.
+            Some(Code::InvalidTimestamp | Code::InvalidRecord | Code::InvalidDifferentRecord) => {
+                ClientErrorKind::InvalidTimestamp
+            }
             _ => ClientErrorKind::Other,
         };
         Self { kind, message: code.map_or_else(|| error.to_string(), |code| code.to_string()) }

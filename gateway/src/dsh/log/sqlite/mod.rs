@@ -228,7 +228,13 @@ impl RecordLog for SqliteLog {
 
     fn close(&self) -> BoxFuture<'_, ()> {
         self.0.is_closed.store(true, Ordering::Release);
-        self.0.shared.flush().map(drop).boxed()
+        async move {
+            self.0.shared.flush().await;
+            if let Some(replication) = &self.0.replication {
+                replication.spool.fail_receipts(None, &RecordAppendError::Deleted);
+            }
+        }
+        .boxed()
     }
 }
 

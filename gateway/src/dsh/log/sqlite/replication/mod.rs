@@ -72,7 +72,7 @@ impl Replication {
         options: ReplicationOptions,
         mut versions: Versions,
     ) -> Result<Self, BackgroundJobError> {
-        let runs = Runs::begin(shared, stream).await?;
+        let runs = Runs::begin(shared, stream, &mut versions).await?;
         let spool = Spool::load(&shared.store, stream, options, |partition, record| {
             if let Ok(decoded) = RecordEntry::decode(&partition.0, record.envelopes()).decoded {
                 versions.mark_local(&decoded.key, partition, record.time_ms, record.seq);
@@ -202,7 +202,7 @@ impl Replica {
 
     /// Fails the receipts that have waited too long for Kafka.
     pub fn expire_receipts(&self) {
-        self.state.spool.expire_receipts();
+        self.state.spool.fail_receipts(Some(tokio::time::Instant::now()), &RecordAppendError::Unconfirmed);
     }
 
     /// Reads about `max_bytes` of a partition's spooled records from the start of `seqs`.

@@ -11,6 +11,7 @@ use futures_util::TryStreamExt as _;
 
 use super::PartitionId;
 use super::spool::{self, RecordId, SpooledRecord};
+use super::versions::{Version, Versions};
 use crate::base::random::random;
 use crate::dsh::log::sqlite::{OFFSET_BITS, SharedLogState};
 use crate::engine::writer::BackgroundJobError;
@@ -29,7 +30,11 @@ pub(super) struct Runs {
 
 impl Runs {
     /// Starts a new run. Latest values that were set without Kafka are spooled in the same commit.
-    pub(super) async fn begin(shared: &Arc<SharedLogState>, stream: i64) -> Result<Self, BackgroundJobError> {
+    pub(super) async fn begin(
+        shared: &Arc<SharedLogState>,
+        stream: i64,
+        versions: &mut Versions,
+    ) -> Result<Self, BackgroundJobError> {
         let earlier: Vec<(i64, Option<i64>, i64)> =
             sqlx::query_as("SELECT first_seq, run, started FROM kafka_run WHERE stream = ? ORDER BY first_seq")
                 .bind(stream)
@@ -38,8 +43,8 @@ impl Runs {
         let current = u64::from_le_bytes(random());
         let first_seq = shared.reserve_seqs(1);
         let mut statements = match earlier.last() {
-            None => spool_latest_values(shared, stream, current, i64::MIN).await?,
-            Some((_, None, started_ms)) => spool_latest_values(shared, stream, current, *started_ms).await?,
+            None => spool_latest_values(shared, stream, current, i64::MIN, versions).await?,
+            Some((_, None, started_ms)) => spool_latest_values(shared, stream, current, *started_ms, versions).await?,
             Some(_) => Vec::new(),
         };
         statements.extend(run_statements(shared, stream, first_seq, Value::Int(current.cast_signed())));
@@ -106,10 +111,11 @@ async fn spool_latest_values(
     stream: i64,
     run: u64,
     since_ms: i64,
+    versions: &mut Versions,
 ) -> Result<Vec<Statement>, BackgroundJobError> {
     shared.checkpoint().await?;
-    let mut rows = sqlx::query_as::<_, (String, u32, i64, Vec<u8>, Vec<u8>)>(
-        "SELECT origin, number, time, key, data
+    let mut rows = sqlx::query_as::<_, (String, u32, String, Vec<u8>, Vec<u8>)>(
+        "SELECT origin, number, topic, key, data
          FROM stream_latest AS latest JOIN stream_partition AS partition ON partition.id = record >> ?
          WHERE latest.stream = ? AND time >= ? ORDER BY record",
     )
@@ -118,9 +124,14 @@ async fn spool_latest_values(
     .bind(since_ms)
     .fetch(&shared.store);
     let mut by_partition: BTreeMap<PartitionId, Vec<SpooledRecord>> = BTreeMap::new();
-    while let Some((origin, number, time_ms, key, data)) = rows.try_next().await? {
-        let record = SpooledRecord { run, seq: shared.reserve_seqs(1), time_ms, key: key.into(), data: data.into() };
-        by_partition.entry((origin.into(), number)).or_default().push(record);
+    // Kafka's retention goes by the timestamp, and would delete old values at once.
+    let time_ms = shared.clock.now_ms();
+    while let Some((origin, number, topic, key, data)) = rows.try_next().await? {
+        let (partition, seq): (PartitionId, _) = ((origin.into(), number), shared.reserve_seqs(1));
+        let version = Version { time_ms, partition: partition.clone(), local_seq: seq, is_deletion: false };
+        versions.set(&topic, version, &mut Vec::new());
+        let record = SpooledRecord { run, seq, time_ms, key: key.into(), data: data.into() };
+        by_partition.entry(partition).or_default().push(record);
     }
     let rows = by_partition.iter().flat_map(|(partition, records)| {
         records.chunks(VALUES_PER_ROW).map(|records| spool::insert_row(stream, partition, records.to_vec()).0)

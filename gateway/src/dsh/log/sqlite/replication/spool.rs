@@ -258,12 +258,14 @@ impl Spool {
         }
     }
 
-    pub(super) fn expire_receipts(&self) {
-        let now = Instant::now();
+    /// Fails the receipts whose deadline is not after `until`, or all of them.
+    pub(in crate::dsh::log::sqlite) fn fail_receipts(&self, until: Option<Instant>, error: &RecordAppendError) {
         for partition in self.partitions.read().values() {
             let mut receipts = partition.receipts.lock();
-            while let Some(receipt) = receipts.pop_front_if(|receipt| receipt.deadline <= now) {
-                let _ = receipt.reply.send(Err(RecordAppendError::Unconfirmed));
+            while let Some(receipt) =
+                receipts.pop_front_if(|receipt| until.is_none_or(|until| receipt.deadline <= until))
+            {
+                let _ = receipt.reply.send(Err(error.clone()));
             }
         }
     }
