@@ -17,7 +17,7 @@ use crate::access::Role;
 use crate::base::config::FullStorePolicy;
 use crate::base::telemetry::escape_label;
 use crate::cumulocity::error::ApiError;
-use crate::dsh::kafka::{Connection, KafkaStatus};
+use crate::dsh::kafka::{ConnectionState, KafkaStatus};
 use crate::engine::backlog::{ConsumerStatistics, OnFull, TopicKey, TopicStatistics};
 use crate::http::caller::Caller;
 use crate::http::problem::Problem;
@@ -108,7 +108,7 @@ fn memory_limit() -> Option<u64> {
 }
 
 fn observe_kafka(status: &KafkaStatus) {
-    let is_connected = matches!(status.connection, Connection::Connected);
+    let is_connected = matches!(status.connection, ConnectionState::Connected);
     gauge!("tidegate_kafka_connected").set(f64::from(u8::from(is_connected)));
     gauge!("tidegate_kafka_spool_limit_bytes").set(status.spool_limit_bytes as f64);
     for stream in &status.streams {
@@ -259,9 +259,11 @@ mod tests {
 
     #[test]
     fn kafka_gauges_follow_the_status() {
-        for (connection, connected) in
-            [(Connection::Connected, 1), (Connection::Connecting, 0), (Connection::Failed("refused".to_owned()), 0)]
-        {
+        for (connection, connected) in [
+            (ConnectionState::Connected, 1),
+            (ConnectionState::Connecting, 0),
+            (ConnectionState::Failed("refused".to_owned()), 0),
+        ] {
             let (name, problems) = ("a".into(), vec!["denied".to_owned()]);
             let stream = StreamStatus { name, spool_records: 2, spool_bytes: 3, lag: 4, problems, dropped: Vec::new() };
             let status = KafkaStatus {

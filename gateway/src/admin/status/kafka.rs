@@ -6,9 +6,9 @@ use std::time::Instant;
 
 use super::{NEARLY_FULL_PERCENT, REFUSAL_WARNING_PERIOD, StatusProblems, abbreviate_list, format_bytes, percent};
 use crate::base::timestamps::format_duration;
-use crate::dsh::kafka::{Connection, DroppedRecords, KafkaStatus};
+use crate::dsh::kafka::{ConnectionState, DroppedRecords, KafkaStatus};
 
-/// Returns the summary, and the problems with the most severe first.
+/// Returns the summary and the problems. The most severe problem is first.
 pub(super) fn check_kafka(status: &KafkaStatus, now: Instant) -> (String, StatusProblems) {
     let servers = &status.bootstrap_servers;
     let spool = match status.streams.iter().map(|stream| stream.spool_records).sum::<u64>() {
@@ -18,15 +18,15 @@ pub(super) fn check_kafka(status: &KafkaStatus, now: Instant) -> (String, Status
     let lag: u64 = status.streams.iter().map(|stream| stream.lag).sum();
     // Without a connection the lag is unknown.
     let overview = match &status.connection {
-        Connection::Connected => format!("connected to {servers}; {spool}; lag {lag}"),
-        Connection::Connecting => format!("not connected yet, trying {servers}; {spool}"),
-        Connection::Failed(error) => format!("not connected, trying {servers}: {error}; {spool}"),
+        ConnectionState::Connected => format!("connected to {servers}; {spool}; lag {lag}"),
+        ConnectionState::Connecting => format!("not connected yet, trying {servers}; {spool}"),
+        ConnectionState::Failed(error) => format!("not connected, trying {servers}: {error}; {spool}"),
     };
     let mut problems = check_spools(status);
     let stream_problems = status.streams.iter().flat_map(|stream| &stream.problems);
     problems.extend(stream_problems.map(|problem| ("faulty", problem.clone())));
     problems.extend(check_recent_drops(status, now));
-    if !matches!(status.connection, Connection::Connected) {
+    if !matches!(status.connection, ConnectionState::Connected) {
         problems.insert(0, ("offline", overview.clone()));
     } else if let Some((_, first)) = problems.first_mut() {
         // Problems replace the summary, but an operator who fixes one still needs to watch the spool and the lag.
@@ -104,27 +104,27 @@ mod tests {
         StreamStatus { name: name.into(), spool_records, spool_bytes, lag, problems: Vec::new(), dropped: Vec::new() }
     }
 
-    fn status(connection: Connection, streams: Vec<StreamStatus>) -> KafkaStatus {
+    fn status(connection: ConnectionState, streams: Vec<StreamStatus>) -> KafkaStatus {
         KafkaStatus { bootstrap_servers: "k1:9092".to_owned(), connection, spool_limit_bytes: 1_000, streams }
     }
 
-    fn check(connection: Connection, streams: Vec<StreamStatus>) -> (String, StatusProblems) {
+    fn check(connection: ConnectionState, streams: Vec<StreamStatus>) -> (String, StatusProblems) {
         check_kafka(&status(connection, streams), Instant::now())
     }
 
     #[test]
     fn summary_adds_up_all_streams() {
-        let idle = check(Connection::Connected, Vec::new());
+        let idle = check(ConnectionState::Connected, Vec::new());
         assert_eq!(idle, ("connected to k1:9092; spool empty; lag 0".to_owned(), Vec::new()));
-        let busy = check(Connection::Connected, vec![stream("a", 2, 799, 10), stream("b", 3, 799, 20)]);
+        let busy = check(ConnectionState::Connected, vec![stream("a", 2, 799, 10), stream("b", 3, 799, 20)]);
         assert_eq!(busy, ("connected to k1:9092; 5 records in the spool; lag 30".to_owned(), Vec::new()));
     }
 
     #[test]
     fn missing_connection_is_the_first_problem() {
-        let (_, problems) = check(Connection::Connecting, Vec::new());
+        let (_, problems) = check(ConnectionState::Connecting, Vec::new());
         assert_eq!(problems, [("offline", "not connected yet, trying k1:9092; spool empty".to_owned())]);
-        let (_, problems) = check(Connection::Failed("refused".to_owned()), vec![stream("a", 7, 1_000, 0)]);
+        let (_, problems) = check(ConnectionState::Failed("refused".to_owned()), vec![stream("a", 7, 1_000, 0)]);
         let expected = "not connected, trying k1:9092: refused; 7 records in the spool";
         assert_eq!((&problems[0], problems[1].0), (&("offline", expected.to_owned()), "full"));
     }
@@ -132,7 +132,7 @@ mod tests {
     #[test]
     fn spools_are_reported_from_80_percent() {
         let streams = [("a", 799), ("b", 800), ("c", 1_000), ("d", 999)].map(|(name, bytes)| stream(name, 1, bytes, 0));
-        let (_, problems) = check(Connection::Connected, streams.into());
+        let (_, problems) = check(ConnectionState::Connected, streams.into());
         let starts: Vec<_> =
             problems.iter().map(|(state, text)| (*state, text.split(" (").next().unwrap_or_default())).collect();
         let expected = [
@@ -147,7 +147,10 @@ mod tests {
     fn each_problem_gets_a_line_and_the_first_shows_spool_and_lag() {
         let faulty = StreamStatus { problems: vec!["one".to_owned(), "two".to_owned()], ..stream("a", 2, 0, 4) };
         let first = "one (connected to k1:9092; 2 records in the spool; lag 4)".to_owned();
-        assert_eq!(check(Connection::Connected, vec![faulty]).1, [("faulty", first), ("faulty", "two".to_owned())]);
+        assert_eq!(
+            check(ConnectionState::Connected, vec![faulty]).1,
+            [("faulty", first), ("faulty", "two".to_owned())]
+        );
     }
 
     #[test]
@@ -158,7 +161,7 @@ mod tests {
             StreamStatus { dropped: vec![dropped], ..stream(name, 0, 0, 0) }
         };
         let later = start + Duration::from_secs(60);
-        let status = status(Connection::Connected, vec![dropping("a", 3, start), dropping("b", 1, later)]);
+        let status = status(ConnectionState::Connected, vec![dropping("a", 3, start), dropping("b", 1, later)]);
         let (_, problems) = check_kafka(&status, later + Duration::from_secs(5));
         let newest =
             "1 record of stream b dropped since startup (null_value), most recently 5 s ago: the value is null";

@@ -27,8 +27,8 @@ pub trait KafkaClient: Send + Sync {
         partitions: u32,
     ) -> BoxFuture<'a, Result<Vec<Option<Range<i64>>>, ClientError>>;
 
-    /// Queues records at once and in order. Resolves to the indexes and errors of those that were not written, in
-    /// ascending order.
+    /// Queues the records in order, before the future is polled. Resolves to the indexes and errors of those that were
+    /// not written, in ascending order.
     fn produce(
         &self,
         producer: ProducerKind,
@@ -55,7 +55,7 @@ pub struct TopicSettings {
     pub retention_bytes: u64,
 }
 
-/// Both producers are idempotent and wait for all in-sync replicas.
+/// Selects a producer. Both kinds are idempotent and wait for all in-sync replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProducerKind {
     /// Retries forever, because only the library's own retries are free of duplicates.

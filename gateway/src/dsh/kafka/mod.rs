@@ -7,6 +7,9 @@
 //! Every gateway reads every partition, without a consumer group, and keeps its positions in its own database. The
 //! local half is `dsh::log::sqlite::replication`. Each partition has its own task, so a topic that cannot be written or
 //! read holds up no other.
+//!
+//! A stream has one topic for each *origin*, which is `dsh` or a tenant. `seq` is a record's sequence number in the
+//! local log. A *run* is one opening of a stream. An *echo* is a local record that is read back from Kafka.
 
 pub mod client;
 #[cfg(feature = "kafka")]
@@ -34,7 +37,7 @@ use tokio_util::task::TaskTracker;
 
 use self::client::{ClientErrorKind, KafkaClient, OutgoingRecord, ProducerKind, TopicSettings};
 use self::status::DropReason;
-pub use self::status::{Connection, DroppedRecords, KafkaStatus, StreamStatus};
+pub use self::status::{ConnectionState, DroppedRecords, KafkaStatus, StreamStatus};
 use self::topics::KafkaStream;
 use super::log::sqlite::replication::{Replica, ReplicationOptions};
 use crate::base::clock::Clock;
@@ -44,7 +47,7 @@ use crate::engine::push::kafka::KafkaPushError;
 
 /// The prefix of all topics that belong to streams.
 pub(super) const TOPIC_PREFIX: &str = "stream.";
-/// Lets a new topic reach all brokers, and lets several requests for a listing share one.
+/// The delay before each topic listing. It lets a new topic reach all brokers, and coalesces requests for a listing.
 const DISCOVERY_DELAY: Duration = Duration::from_millis(200);
 
 /// The number of partitions of each topic, by stream and origin.
@@ -64,7 +67,7 @@ pub struct Kafka {
     /// `dsh.record_bytes`
     max_record_bytes: usize,
     clock: Clock,
-    connection: Mutex<Connection>,
+    connection: Mutex<ConnectionState>,
     /// `None` while the cluster does not answer.
     listing: watch::Sender<Option<Arc<TopicListing>>>,
     /// Requests a listing before the next one is due.
@@ -75,7 +78,7 @@ pub struct Kafka {
 }
 
 impl Kafka {
-    /// Starts looking for topics. Positions are saved by tasks on `tasks` when `stopping` is cancelled.
+    /// Starts topic discovery. `tasks` tracks the partition tasks, which save their positions on `stopping`.
     pub fn start(
         client: Arc<dyn KafkaClient>,
         config: &Config,
@@ -96,7 +99,7 @@ impl Kafka {
             },
             max_record_bytes: config.dsh.record_bytes,
             clock,
-            connection: Connection::Connecting.into(),
+            connection: ConnectionState::Connecting.into(),
             listing: watch::Sender::default(),
             discovery_request: Notify::new(),
             streams: Mutex::default(),
@@ -143,7 +146,7 @@ impl Kafka {
         KafkaStatus { bootstrap_servers, connection, spool_limit_bytes, streams }
     }
 
-    /// Has a stream's topic for `origin` created if it is missing.
+    /// Requests the creation of a stream's topic for `origin`, if the topic is missing. Does not wait for it.
     ///
     /// # Errors
     /// Says why the topic cannot be written to yet.
@@ -152,9 +155,9 @@ impl Kafka {
         stream.ok_or("the stream was deleted")?.prepare_topic(origin)
     }
 
-    /// The reason why the cluster does not answer, if it does not.
+    /// The error of the last topic listing, if it failed.
     pub(super) fn connection_error(&self) -> Option<String> {
-        if let Connection::Failed(reason) = &*self.connection.lock() { Some(reason.clone()) } else { None }
+        if let ConnectionState::Failed(reason) = &*self.connection.lock() { Some(reason.clone()) } else { None }
     }
 
     /// Writes a push consumer's record, bypassing the spool.
@@ -178,8 +181,8 @@ impl Kafka {
     async fn run_discovery(self: Arc<Self>, interval: Duration) {
         loop {
             let (listing, connection) = match self.client.list_topics().await {
-                Ok(topics) => (Some(Arc::new(group_by_stream(&topics))), Connection::Connected),
-                Err(error) => (None, Connection::Failed(error.message)),
+                Ok(topics) => (Some(Arc::new(group_by_stream(&topics))), ConnectionState::Connected),
+                Err(error) => (None, ConnectionState::Failed(error.message)),
             };
             let is_connected = listing.is_some();
             self.set_connection(connection);
@@ -191,11 +194,12 @@ impl Kafka {
         }
     }
 
-    fn set_connection(&self, connection: Connection) {
+    fn set_connection(&self, connection: ConnectionState) {
         let servers = &self.bootstrap_servers;
         match (std::mem::replace(&mut *self.connection.lock(), connection.clone()), connection) {
-            (Connection::Connected, Connection::Connected) | (Connection::Failed(_), Connection::Failed(_)) => {}
-            (_, Connection::Failed(reason)) => {
+            (ConnectionState::Connected, ConnectionState::Connected)
+            | (ConnectionState::Failed(_), ConnectionState::Failed(_)) => {}
+            (_, ConnectionState::Failed(reason)) => {
                 tracing::warn!(servers, reason, "cannot connect to Kafka; records are spooled");
             }
             _ => tracing::info!(servers, "connected to Kafka"),

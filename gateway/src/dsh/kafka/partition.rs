@@ -7,8 +7,8 @@ use prost::Message as _;
 use tokio::sync::watch;
 
 use super::position::{IdHeader, PartitionPosition};
-use super::receiving::Receiver;
-use super::status::Subject;
+use super::receiving::PartitionImporter;
+use super::status::ProblemKey;
 use super::topics::{KafkaStream, TopicState};
 use crate::base::supervisor::supervised;
 use crate::dsh::log::sqlite::replication::PartitionId;
@@ -24,10 +24,10 @@ pub(super) struct Partition {
     pub(super) id: PartitionId,
     pub(super) id_header: IdHeader,
     pub(super) topic_state: watch::Receiver<Option<TopicState>>,
-    /// The `seq` up to which the sender is done with the spool, and since when.
+    /// The `seq` up to which spooled records have been written or dropped, and when it last advanced.
     pub(super) sent: watch::Sender<(i64, Instant)>,
     /// The `seq` up to which local records are known to be in Kafka, from the stored position and from their echoes.
-    pub(super) known_seq: watch::Sender<i64>,
+    pub(super) confirmed_seq: watch::Sender<i64>,
     /// Whether the partition has been read to its end at least once.
     pub(super) is_caught_up: watch::Sender<bool>,
 }
@@ -46,13 +46,13 @@ pub(super) fn spawn(
         id,
         topic_state,
         sent: watch::Sender::new((0, Instant::now())),
-        known_seq: watch::Sender::default(),
+        confirmed_seq: watch::Sender::default(),
         is_caught_up: watch::Sender::default(),
     };
     tasks.spawn(supervised("Kafka partition", async move {
         let stopped = &partition.stream.stopped;
         if let Some(position) = stopped.run_until_cancelled(partition.load_position()).await {
-            let receiver = Receiver::new(&partition, position);
+            let receiver = PartitionImporter::new(&partition, position);
             tokio::join!(stopped.run_until_cancelled(super::sending::run(&partition)), receiver.run());
         }
     }));
@@ -62,7 +62,7 @@ impl Partition {
     async fn load_position(&self) -> PartitionPosition {
         loop {
             match self.stream.replica.load_position(&self.id).await {
-                // A position that a recovery has garbled only makes us read the partition again.
+                // If a database recovery has damaged the position, we read the partition from its start.
                 Ok(stored) => return PartitionPosition::decode(&*stored.unwrap_or_default()).unwrap_or_default(),
                 Err(error) => self.report_read_problem(&error),
             }
@@ -72,6 +72,6 @@ impl Partition {
 
     pub(super) fn report_read_problem(&self, cause: &dyn std::fmt::Display) {
         let problem = format!("The Kafka topic {} is not being read: {cause}.", self.topic);
-        self.stream.health.report(Subject::Reading(self.id.clone()), problem);
+        self.stream.health.report(ProblemKey::Reading(self.id.clone()), problem);
     }
 }

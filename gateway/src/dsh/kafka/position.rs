@@ -9,8 +9,8 @@ use siphasher::sip::SipHasher13;
 use super::client::FetchedRecord;
 use crate::dsh::log::sqlite::replication::{RecordId, SpooledRecord};
 
-/// The number of other gateways' runs in a partition whose duplicates are recognized.
-const MAX_WRITERS: usize = 64;
+/// How many runs of other gateways are tracked per partition to detect duplicates.
+const MAX_RUNS: usize = 64;
 /// Marks a record that is sent after records with a higher `seq`, and so must not be taken for a duplicate.
 const LATE_SUFFIX: &str = "-late";
 
@@ -56,7 +56,7 @@ pub(super) struct PartitionPosition {
     /// `None` until the partition is first read.
     #[prost(int64, optional, tag = "1")]
     pub(super) next_offset: Option<i64>,
-    /// Read again after each interruption. If it differs, the topic is no longer the one that we were reading.
+    /// This record is read again after each interruption. If it differs, the topic has been replaced.
     #[prost(message, optional, tag = "2")]
     last_record: Option<RecordStamp>,
     /// Local records up to this `seq` have been read back, or will never be.
@@ -67,7 +67,7 @@ pub(super) struct PartitionPosition {
     pub(super) sent_seq: i64,
     /// The most recent writer is last.
     #[prost(message, repeated, tag = "5")]
-    writers: Vec<WriterProgress>,
+    runs: Vec<RunProgress>,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -80,7 +80,7 @@ struct RecordStamp {
 
 /// The highest `seq` that was read from another gateway's run.
 #[derive(Clone, Copy, PartialEq, Message)]
-struct WriterProgress {
+struct RunProgress {
     #[prost(fixed64, tag = "1")]
     run: u64,
     #[prost(int64, tag = "2")]
@@ -93,14 +93,14 @@ pub(super) enum Discontinuity {
     /// Kafka has deleted this many records that were not read.
     Expired(u64),
     /// The topic was deleted and created again, or has lost its newest records.
-    Replaced,
+    TopicReplaced,
 }
 
 impl PartitionPosition {
     /// Returns the offset at which to start reading, given the offsets that exist.
     pub(super) fn resume(&mut self, available: &Range<i64>) -> (i64, Option<Discontinuity>) {
         let discontinuity = match self.next_offset {
-            Some(next) if next > available.end => Some(Discontinuity::Replaced),
+            Some(next) if next > available.end => Some(Discontinuity::TopicReplaced),
             Some(next) if next < available.start => Some(Discontinuity::Expired(available.start.abs_diff(next))),
             _ => None,
         };
@@ -132,7 +132,7 @@ impl PartitionPosition {
         let stamp = RecordStamp { offset: record.offset, time_ms: record.time_ms };
         if self.next_offset.is_some_and(|next| record.offset < next) {
             let differs = self.last_record.is_some_and(|last| last != stamp && last.offset <= stamp.offset);
-            return if differs { Err(Discontinuity::Replaced) } else { Ok(false) };
+            return if differs { Err(Discontinuity::TopicReplaced) } else { Ok(false) };
         }
         (self.next_offset, self.last_record) = (Some(record.offset + 1), Some(stamp));
         Ok(match header.parse(record) {
@@ -141,18 +141,17 @@ impl PartitionPosition {
                 self.echoed_seq = self.echoed_seq.max(id.seq);
                 false
             }
-            Some((id, is_late)) => self.note_writer(id) || is_late,
+            Some((id, is_late)) => self.advance_run(id) || is_late,
         })
     }
 
     /// Returns whether `id` follows all earlier records of its run.
-    fn note_writer(&mut self, RecordId { run, seq }: RecordId) -> bool {
-        let previous =
-            self.writers.iter().rposition(|writer| writer.run == run).map(|index| self.writers.remove(index));
-        if self.writers.len() == MAX_WRITERS {
-            self.writers.remove(0);
+    fn advance_run(&mut self, RecordId { run, seq }: RecordId) -> bool {
+        let previous = self.runs.iter().rposition(|known| known.run == run).map(|index| self.runs.remove(index));
+        if self.runs.len() == MAX_RUNS {
+            self.runs.remove(0);
         }
-        self.writers.push(WriterProgress { run, seq: previous.map_or(seq, |previous| previous.seq.max(seq)) });
+        self.runs.push(RunProgress { run, seq: previous.map_or(seq, |previous| previous.seq.max(seq)) });
         previous.is_none_or(|previous| seq > previous.seq)
     }
 }
@@ -213,10 +212,10 @@ mod tests {
     #[test]
     fn least_recent_writer_is_forgotten() {
         let mut position = PartitionPosition::default();
-        assert!((0..=MAX_WRITERS as u64).all(|run| read(&mut position, run, 1, false)));
+        assert!((0..=MAX_RUNS as u64).all(|run| read(&mut position, run, 1, false)));
         assert!(!read(&mut position, 1, 1, false));
         assert!(read(&mut position, 0, 1, false));
-        assert_eq!(position.writers.len(), MAX_WRITERS);
+        assert_eq!(position.runs.len(), MAX_RUNS);
     }
 
     #[test]
@@ -229,12 +228,12 @@ mod tests {
             (7..10, (9, None)),
             (10..10, (10, None)),
             (13..20, (13, Some(Discontinuity::Expired(3)))),
-            (0..9, (0, Some(Discontinuity::Replaced))),
+            (0..9, (0, Some(Discontinuity::TopicReplaced))),
         ] {
             assert_eq!(position.clone().resume(&available), expected, "{available:?}");
         }
         assert_eq!(position.advance(&record(9, 100), &header(), |_| false), Ok(false));
-        assert_eq!(position.advance(&record(9, 101), &header(), |_| false), Err(Discontinuity::Replaced));
+        assert_eq!(position.advance(&record(9, 101), &header(), |_| false), Err(Discontinuity::TopicReplaced));
     }
 
     proptest! {

@@ -12,40 +12,40 @@ use tokio::time::sleep_until;
 use super::client::{FetchedBatch, FetchedRecord};
 use super::partition::Partition;
 use super::position::{Discontinuity, PartitionPosition};
-use super::status::{DropReason, Subject};
+use super::status::{DropReason, ProblemKey};
 use super::topics::TopicState;
 use crate::dsh::log::sqlite::replication::ImportedRecord;
 use crate::dsh::log::{Envelopes, RecordEntry};
 
-/// How often progress is stored that no imported record has stored. A crash only makes us read those records again.
+/// How often the position is saved if no import has saved it. After a crash, we only read some records again.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
-/// The same while the spool needs the space.
+/// Replaces [`SAVE_INTERVAL`] while the spool is at least half full, because saving also frees spool space.
 const URGENT_SAVE_INTERVAL: Duration = Duration::from_millis(20);
 /// A partition that has records but delivers none for this long is reported.
 const STALL_TIME: Duration = Duration::from_secs(10);
 /// Timestamps from 1970 to about the year 8300. Others are replaced by the arrival time.
 const PLAUSIBLE_TIMES_MS: Range<i64> = 1..200_000_000_000_000;
 
-pub(super) struct Receiver<'a> {
+pub(super) struct PartitionImporter<'a> {
     partition: &'a Partition,
-    /// Includes only records that are stored or need not be.
+    /// Advances only past records that have been committed or skipped.
     position: PartitionPosition,
     /// The position and the released part of the spool, as they were last stored.
     saved: (PartitionPosition, i64),
     /// `None` while the partition is not being read.
     batches: Option<mpsc::Receiver<FetchedBatch>>,
-    /// Offsets that were requested earlier are too old to resume from.
+    /// When reading was interrupted. Resuming needs offsets that were requested after this time.
     interrupted_at: Option<Instant>,
     /// The partition's offsets, and when they were requested.
     available: Option<(Instant, Range<i64>)>,
     /// The end of the partition when we first saw it.
-    history_end: Option<i64>,
+    backfill_end: Option<i64>,
     stalled_since: Option<Instant>,
 }
 
-impl<'a> Receiver<'a> {
+impl<'a> PartitionImporter<'a> {
     pub(super) fn new(partition: &'a Partition, position: PartitionPosition) -> Self {
-        partition.known_seq.send_replace(position.sent_seq.max(position.echoed_seq));
+        partition.confirmed_seq.send_replace(position.sent_seq.max(position.echoed_seq));
         Self {
             partition,
             saved: (position.clone(), 0),
@@ -53,7 +53,7 @@ impl<'a> Receiver<'a> {
             batches: None,
             interrupted_at: None,
             available: None,
-            history_end: None,
+            backfill_end: None,
             stalled_since: None,
         }
     }
@@ -97,11 +97,11 @@ impl<'a> Receiver<'a> {
         let Partition { stream, topic, id, .. } = self.partition;
         let Some(state) = state else {
             (self.batches, self.available, self.stalled_since) = (None, None, None);
-            return stream.health.resolve(&Subject::Reading(id.clone()));
+            return stream.health.resolve(&ProblemKey::Reading(id.clone()));
         };
         let Some((requested_at, ranges)) = state.offsets else { return };
         let Some(range) = ranges.into_iter().nth(id.1 as usize).flatten() else { return };
-        self.history_end.get_or_insert(range.end);
+        self.backfill_end.get_or_insert(range.end);
         if self.batches.is_none() && self.interrupted_at.is_none_or(|at| at < requested_at) {
             let (offset, discontinuity) = self.position.resume(&range);
             discontinuity.into_iter().for_each(|discontinuity| self.report(discontinuity));
@@ -111,7 +111,7 @@ impl<'a> Receiver<'a> {
         if self.lag() == 0 {
             self.note_progress();
         } else if self.stalled_since.get_or_insert_with(Instant::now).elapsed() >= STALL_TIME
-            && stream.health.problem(&Subject::Reading(id.clone())).is_none()
+            && stream.health.problem(&ProblemKey::Reading(id.clone())).is_none()
         {
             let cause = stream.kafka.client.last_fetch_error().unwrap_or_else(|| "no records arrive".to_owned());
             self.partition
@@ -121,7 +121,7 @@ impl<'a> Receiver<'a> {
 
     fn note_progress(&mut self) {
         self.stalled_since = None;
-        self.partition.stream.health.resolve(&Subject::Reading(self.partition.id.clone()));
+        self.partition.stream.health.resolve(&ProblemKey::Reading(self.partition.id.clone()));
     }
 
     fn lag(&self) -> u64 {
@@ -130,9 +130,9 @@ impl<'a> Receiver<'a> {
     }
 
     fn publish_progress(&mut self) {
-        let Partition { stream, id, sent, known_seq, is_caught_up, .. } = self.partition;
+        let Partition { stream, id, sent, confirmed_seq, is_caught_up, .. } = self.partition;
         stream.health.set_lag(id, self.lag());
-        known_seq.send_replace(self.position.sent_seq.max(self.position.echoed_seq));
+        confirmed_seq.send_replace(self.position.sent_seq.max(self.position.echoed_seq));
         let Some((requested_at, _)) = self.available.as_ref().filter(|_| self.lag() == 0) else { return };
         is_caught_up.send_replace(true);
         // We have read everything that was sent, so the records without an echo were rejected or deleted.
@@ -190,9 +190,10 @@ impl<'a> Receiver<'a> {
         entry.fault().map_or(Ok(()), Err)?;
         let time_ms = record.time_ms.filter(|time_ms| PLAUSIBLE_TIMES_MS.contains(time_ms));
         let time_ms = time_ms.unwrap_or_else(|| stream.kafka.clock.now_ms());
-        // Neither test suffices alone: a topic can appear with new records in it, and a new record can have an old time.
-        let is_history = self.history_end.is_some_and(|end| record.offset < end) && time_ms < stream.opened_ms;
-        Ok(ImportedRecord { entry, time_ms, echoed_seq, is_history })
+        // Both conditions are needed: a topic can be discovered with new records already in it, and a new record can
+        // have an old timestamp.
+        let is_backfill = self.backfill_end.is_some_and(|end| record.offset < end) && time_ms < stream.opened_ms;
+        Ok(ImportedRecord { entry, time_ms, echoed_seq, is_backfill })
     }
 
     fn report(&mut self, discontinuity: Discontinuity) {
@@ -202,12 +203,12 @@ impl<'a> Receiver<'a> {
                 stream.health.count_dropped(DropReason::EXPIRED, count);
                 format!("Kafka deleted records of the topic {topic} before the gateway read them; raise its retention.")
             }
-            Discontinuity::Replaced => format!(
+            Discontinuity::TopicReplaced => format!(
                 "The Kafka topic {topic} was deleted and created again, or has lost records; the gateway reads it from \
                  its start."
             ),
         };
-        stream.health.report(Subject::Incident(origin.clone()), incident);
+        stream.health.report(ProblemKey::Incident(origin.clone()), incident);
     }
 
     /// The `seq` up to which the spool can be deleted. A record is normally kept until its echo, so that a restart

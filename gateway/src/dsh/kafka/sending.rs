@@ -9,19 +9,19 @@ use tokio::time::{sleep, timeout};
 
 use super::client::{ClientError, ClientErrorKind, OutgoingRecord, ProducerKind, RECORD_ID_HEADER};
 use super::partition::{Partition, STORE_RETRY_DELAY};
-use super::status::{DropReason, Subject};
+use super::status::{DropReason, ProblemKey};
 use super::topics::{BATCH_OVERHEAD_BYTES, RECORD_OVERHEAD_BYTES};
 use crate::dsh::log::RecordAppendError;
 use crate::dsh::log::sqlite::replication::SpooledRecord;
 
 const MAX_BATCH_BYTES: usize = 512 << 10;
-/// How long the records of an earlier run wait for the receiver to find out which of them Kafka already has.
+/// How long to delay an earlier run's records, while the receiver finds out which of them Kafka already has.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(15);
 /// The client retries silently, so a batch that takes this long is reported.
 const SLOW_BATCH_TIME: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
-struct Sender<'a> {
+struct SpoolSender<'a> {
     partition: &'a Partition,
     /// Lowered when Kafka refuses a batch, in case the topic's limit is not known.
     max_batch_bytes: usize,
@@ -29,7 +29,8 @@ struct Sender<'a> {
 
 /// Sends for as long as the stream is open.
 pub(super) async fn run(partition: &Partition) {
-    let (replica, mut sender) = (&partition.stream.replica, Sender { partition, max_batch_bytes: MAX_BATCH_BYTES });
+    let (replica, mut sender) =
+        (&partition.stream.replica, SpoolSender { partition, max_batch_bytes: MAX_BATCH_BYTES });
     let (mut newest, mut has_waited) = (replica.partition_spool(&partition.id).watch_newest(), false);
     loop {
         let sent_seq = partition.sent.borrow().0;
@@ -46,8 +47,8 @@ pub(super) async fn run(partition: &Partition) {
                 continue;
             }
         };
-        let known_seq = *partition.known_seq.borrow();
-        let known = records.partition_point(|record| record.seq <= known_seq);
+        let confirmed_seq = *partition.confirmed_seq.borrow();
+        let known = records.partition_point(|record| record.seq <= confirmed_seq);
         if known > 0 {
             sender.settle(&records[..known], &Ok(()));
         } else if !has_waited && !replica.is_current_run(records[0].run) {
@@ -58,16 +59,16 @@ pub(super) async fn run(partition: &Partition) {
         } else {
             let mut rest = &records[..];
             while !rest.is_empty() {
-                rest = &rest[sender.send_first(rest).await..];
+                rest = &rest[sender.send_next_batch(rest).await..];
             }
         }
     }
 }
 
-impl Sender<'_> {
+impl SpoolSender<'_> {
     /// Sends one batch from the start of `records` until each of its records is written or dropped, and returns their
     /// number.
-    async fn send_first(&mut self, records: &[SpooledRecord]) -> usize {
+    async fn send_next_batch(&mut self, records: &[SpooledRecord]) -> usize {
         let count = self.batch_len(records.iter()).await;
         let (mut pending, mut rejected): (Vec<_>, _) = (records[..count].iter().collect(), Vec::new());
         let (mut highest_written, mut keeps_time) = (0, true);
@@ -88,9 +89,10 @@ impl Sender<'_> {
                     }
                     self.max_batch_bytes = batch.iter().copied().map(wire_bytes).sum::<usize>() / 2;
                 }
-                // The record was written while our clock was wrong.
+                // The record was spooled while our clock was wrong, so retry with the current time.
                 ClientErrorKind::InvalidTimestamp if keeps_time => keeps_time = false,
-                // An overtaken record is retried at once, because after a restart it would be taken for written.
+                // Part of the batch was written. Retry without a delay: after a restart, a failed record would be
+                // assumed to be in Kafka if a later one is.
                 _ if last_written.is_some() => {}
                 _ => {
                     self.report(&explain(error));
@@ -99,14 +101,15 @@ impl Sender<'_> {
             }
             pending.splice(..0, failures.iter().map(|(index, _)| batch[*index]));
         }
-        self.partition.stream.health.resolve(&Subject::Writing(self.partition.id.clone()));
+        self.partition.stream.health.resolve(&ProblemKey::Writing(self.partition.id.clone()));
         self.partition.stream.health.count_dropped(DropReason::REJECTED, rejected.len() as u64);
         let is_rejected = |record: &SpooledRecord| rejected.binary_search(&record.seq).is_ok();
         for same in records[..count].chunk_by(|a, b| !is_rejected(a) && !is_rejected(b)) {
             let too_large = RecordAppendError::TooLargeForKafka { bytes: same[0].key.len() + same[0].data.len() };
             self.settle(same, &if is_rejected(&same[0]) { Err(too_large) } else { Ok(()) });
         }
-        // The limit may have been raised, and an oversized record says nothing about it.
+        // Grow the batch size again: the topic's limit may have been raised, or a single oversized record may have
+        // caused the refusal.
         self.max_batch_bytes = (self.max_batch_bytes + self.max_batch_bytes / 8 + 64).min(MAX_BATCH_BYTES);
         count
     }
@@ -123,11 +126,11 @@ impl Sender<'_> {
         fitting.count().max(1)
     }
 
-    /// Returns the topic's size limit, if it is known.
+    /// Waits until the topic can be written to, and returns its size limit if that is known.
     async fn wait_until_writable(&self) -> Option<usize> {
         let mut state = self.partition.topic_state.clone();
         let writable = state.wait_for(|state| state.as_ref().is_some_and(|state| state.is_writable)).await;
-        match writable.map(|state| state.as_ref()?.max_batch_bytes) {
+        match writable.map(|state| state.as_ref()?.max_message_bytes) {
             Ok(limit) => limit,
             // The stream is being stopped.
             Err(_) => std::future::pending().await,
@@ -173,7 +176,7 @@ impl Sender<'_> {
     fn report(&self, cause: &dyn std::fmt::Display) {
         let Partition { stream, topic, id, .. } = self.partition;
         let problem = format!("Records for the Kafka topic {topic} stay in the spool: {cause}.");
-        stream.health.report(Subject::Writing(id.clone()), problem);
+        stream.health.report(ProblemKey::Writing(id.clone()), problem);
     }
 }
 

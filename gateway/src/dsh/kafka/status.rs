@@ -19,7 +19,7 @@ pub struct KafkaStatus {
     /// `kafka.bootstrap_servers`
     pub bootstrap_servers: String,
     /// The outcome of the last attempt to list the topics.
-    pub connection: Connection,
+    pub connection: ConnectionState,
     /// `kafka.spool_bytes`
     pub spool_limit_bytes: usize,
     /// Sorted by name.
@@ -28,7 +28,7 @@ pub struct KafkaStatus {
 
 /// The state of the connection to the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Connection {
+pub enum ConnectionState {
     /// The first attempt has not ended.
     Connecting,
     /// The cluster answers.
@@ -48,9 +48,9 @@ pub struct StreamStatus {
     pub spool_bytes: usize,
     /// The number of records in Kafka that have not been read.
     pub lag: u64,
-    /// Sentences that name the topic, the cause and the way out.
+    /// Sentences that name the topic, the cause and the fix.
     pub problems: Vec<String>,
-    /// Since the gateway started.
+    /// The records that were dropped since the gateway started.
     pub dropped: Vec<DroppedRecords>,
 }
 
@@ -75,7 +75,7 @@ impl DropReason {
     pub(super) const NULL_VALUE: Self = Self("null_value", "the value is null; to delete, write an empty DataEnvelope");
     pub(super) const TOO_LARGE: Self = Self("too_large", "the record is larger than dsh.record_bytes");
     pub(super) const LATEST_FULL: Self =
-        Self("latest_full", "the record was delivered, but the latest values are at dsh.latest_bytes");
+        Self("latest_full", "the record was delivered, but the latest values have reached dsh.latest_bytes");
     pub(super) const EXPIRED: Self = Self("expired", "Kafka deleted the record before the gateway read it");
     pub(super) const REJECTED: Self =
         Self("rejected", "the spooled record is larger than the Kafka topic's max.message.bytes");
@@ -97,7 +97,7 @@ impl From<RecordFault> for DropReason {
 
 /// What a problem is about. A new problem replaces the previous one of the same subject.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Subject {
+pub(super) enum ProblemKey {
     /// The topic of this origin.
     Topic(Arc<str>),
     /// The query for the offsets of this origin's topic.
@@ -111,13 +111,13 @@ pub(super) enum Subject {
 /// Collects one stream's problems, and logs each once.
 #[derive(Default)]
 pub(super) struct StreamHealth {
-    problems: Mutex<BTreeMap<Subject, (String, Instant)>>,
+    problems: Mutex<BTreeMap<ProblemKey, (String, Instant)>>,
     dropped: Mutex<BTreeMap<DropReason, (u64, Instant)>>,
     lags: Mutex<BTreeMap<PartitionId, u64>>,
 }
 
 impl StreamHealth {
-    pub(super) fn report(&self, subject: Subject, problem: String) {
+    pub(super) fn report(&self, subject: ProblemKey, problem: String) {
         let mut problems = self.problems.lock();
         if !problems.values().any(|(known, since)| *known == problem && since.elapsed() < INCIDENT_DURATION) {
             tracing::warn!(problem, "Kafka needs attention");
@@ -125,11 +125,11 @@ impl StreamHealth {
         problems.insert(subject, (problem, Instant::now()));
     }
 
-    pub(super) fn resolve(&self, subject: &Subject) {
+    pub(super) fn resolve(&self, subject: &ProblemKey) {
         self.problems.lock().remove(subject);
     }
 
-    pub(super) fn problem(&self, subject: &Subject) -> Option<String> {
+    pub(super) fn problem(&self, subject: &ProblemKey) -> Option<String> {
         self.problems.lock().get(subject).map(|(problem, _)| problem.clone())
     }
 
@@ -150,7 +150,7 @@ impl StreamHealth {
     pub(super) fn status(&self, name: Arc<str>, spool: (u64, usize), is_connected: bool) -> StreamStatus {
         let problems = self.problems.lock();
         let current = problems.iter().filter(|(subject, (_, since))| match subject {
-            Subject::Incident(_) => since.elapsed() < INCIDENT_DURATION,
+            ProblemKey::Incident(_) => since.elapsed() < INCIDENT_DURATION,
             _ => is_connected,
         });
         let texts: BTreeSet<_> = current.map(|(_, (problem, _))| problem.clone()).collect();

@@ -12,14 +12,14 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::client::TopicSettings;
-use super::status::{Connection, StreamHealth, StreamStatus, Subject};
+use super::status::{ConnectionState, ProblemKey, StreamHealth, StreamStatus};
 use super::{Kafka, TOPIC_PREFIX};
 use crate::dsh::log::EXTERNAL_ORIGIN;
 use crate::dsh::log::sqlite::replication::Replica;
 
 /// Limit on the partitions that are read for one stream, across all of its topics.
 const MAX_PARTITIONS: u32 = 4096;
-/// What Kafka adds to the key and value of a record, and to the records of a batch, at most.
+/// Upper bounds for the bytes that Kafka's format adds to each record and to each batch.
 pub(super) const RECORD_OVERHEAD_BYTES: usize = 90;
 pub(super) const BATCH_OVERHEAD_BYTES: usize = 70;
 const CREATE_INTERVAL: Duration = Duration::from_secs(3);
@@ -47,11 +47,11 @@ pub(super) struct KafkaStream {
 /// What is known about a topic that exists.
 #[derive(Clone, Default)]
 pub(super) struct TopicState {
-    /// Whether it has as many partitions as the stream.
+    /// Whether the gateway writes to the topic, and the topic has as many partitions as the stream.
     pub(super) is_writable: bool,
     /// `max.message.bytes`
-    pub(super) max_batch_bytes: Option<usize>,
-    /// When the offsets were requested, and those of each partition.
+    pub(super) max_message_bytes: Option<usize>,
+    /// When the offsets were requested, and the offset range of each partition.
     pub(super) offsets: Option<(Instant, Vec<Option<Range<i64>>>)>,
 }
 
@@ -89,8 +89,8 @@ impl KafkaStream {
         }
     }
 
-    pub(super) fn status(&self, connection: &Connection) -> StreamStatus {
-        self.health.status(self.name.clone(), self.replica.spool_usage(), *connection == Connection::Connected)
+    pub(super) fn status(&self, connection: &ConnectionState) -> StreamStatus {
+        self.health.status(self.name.clone(), self.replica.spool_usage(), *connection == ConnectionState::Connected)
     }
 
     /// See [`Kafka::prepare_topic`].
@@ -101,7 +101,7 @@ impl KafkaStream {
         if self.writable_origins.lock().contains(origin) {
             return Ok(());
         }
-        let problem = self.health.problem(&Subject::Topic(origin.into()));
+        let problem = self.health.problem(&ProblemKey::Topic(origin.into()));
         Err(problem.unwrap_or_else(|| "the Kafka topic is being created".to_owned()))
     }
 
@@ -152,7 +152,7 @@ impl KafkaStream {
                  {MAX_PARTITIONS} partitions; delete topics of the stream and restart the gateway.",
                 self.name
             );
-            self.health.report(Subject::Topic(origin), problem);
+            self.health.report(ProblemKey::Topic(origin), problem);
         }
         for (origin, partitions) in &listed {
             self.start_tasks(topics, origin, *partitions);
@@ -197,18 +197,18 @@ impl KafkaStream {
         if is_written && partitions != expected {
             let problem = format!(
                 "The Kafka topic {name} has {partitions} partitions, but the stream has {expected}, so nothing is \
-                 written to it; create the topic or the stream again with the same number as the other."
+                 written to it; recreate the topic or the stream so that the numbers match."
             );
-            self.health.report(Subject::Topic(origin.clone()), problem);
+            self.health.report(ProblemKey::Topic(origin.clone()), problem);
         } else {
-            self.health.resolve(&Subject::Topic(origin.clone()));
+            self.health.resolve(&ProblemKey::Topic(origin.clone()));
         }
         let mut state = topic.state.borrow().clone().unwrap_or_default();
         let was_writable = std::mem::replace(&mut state.is_writable, is_written && partitions == expected);
         if state.is_writable && (!was_writable || refreshes_limits) {
-            state.max_batch_bytes = client.max_message_bytes(name).await.or(state.max_batch_bytes);
+            state.max_message_bytes = client.max_message_bytes(name).await.or(state.max_message_bytes);
             let overhead = BATCH_OVERHEAD_BYTES + RECORD_OVERHEAD_BYTES;
-            let max_record_bytes = state.max_batch_bytes.map_or(usize::MAX, |bytes| bytes.saturating_sub(overhead));
+            let max_record_bytes = state.max_message_bytes.map_or(usize::MAX, |bytes| bytes.saturating_sub(overhead));
             self.replica.set_max_record_bytes(origin, max_record_bytes);
         }
         // Writing need not wait for the offsets.
@@ -217,25 +217,25 @@ impl KafkaStream {
         match client.offset_ranges(name, partitions).await {
             Ok(ranges) => {
                 topic.have_offsets_failed = false;
-                self.health.resolve(&Subject::Offsets(origin.clone()));
+                self.health.resolve(&ProblemKey::Offsets(origin.clone()));
                 self.set_state(topic, Some(TopicState { offsets: Some((requested_at, ranges)), ..state }));
             }
             // A new topic or a change of leader can make a single attempt fail.
             Err(_) if !std::mem::replace(&mut topic.have_offsets_failed, true) => {}
             Err(error) => {
                 let problem = format!("The offsets of the Kafka topic {name} cannot be read: {error}.");
-                self.health.report(Subject::Offsets(origin.clone()), problem);
+                self.health.report(ProblemKey::Offsets(origin.clone()), problem);
             }
         }
     }
 
     async fn update_missing(&self, topic: &mut Topic, is_written: bool) {
-        let (name, subject) = (topic.name.clone(), Subject::Topic(topic.origin.clone()));
+        let (name, subject) = (topic.name.clone(), ProblemKey::Topic(topic.origin.clone()));
         if topic.state.borrow().is_some() {
             let incident =
                 format!("The Kafka topic {name} was deleted, or the gateway's user may no longer describe it.");
-            self.health.report(Subject::Incident(topic.origin.clone()), incident);
-            self.health.resolve(&Subject::Offsets(topic.origin.clone()));
+            self.health.report(ProblemKey::Incident(topic.origin.clone()), incident);
+            self.health.resolve(&ProblemKey::Offsets(topic.origin.clone()));
             self.set_state(topic, None);
         }
         if !is_written || topic.last_create_attempt.is_some_and(|at| at.elapsed() < CREATE_INTERVAL) {

@@ -12,7 +12,7 @@ use rdkafka::message::{BorrowedHeaders, BorrowedMessage, Headers as _};
 use rdkafka::{Message as _, Offset, TopicPartitionList};
 use tokio::sync::mpsc;
 
-use super::ErrorLog;
+use super::LastErrors;
 use crate::base::supervisor::supervised_thread;
 use crate::dsh::kafka::client::{FetchedBatch, FetchedRecord, RECORD_ID_HEADER};
 
@@ -20,7 +20,7 @@ pub(super) const PROPERTIES: [(&str, &str); 9] = [
     // The library requires a group, but the consumer never joins it or commits to it.
     ("group.id", "tidegate"),
     ("enable.auto.commit", "false"),
-    // Records that were skipped have to be counted.
+    // An automatic reset would skip expired records without letting us count them.
     ("auto.offset.reset", "error"),
     // These four keep the memory flat while catching up.
     ("queued.max.messages.kbytes", "4096"),
@@ -36,7 +36,7 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(100);
 /// Limits on the records that are passed on in one step, across all partitions.
 const MAX_STEP_RECORDS: usize = 4096;
 const MAX_STEP_BYTES: usize = 1 << 20;
-/// Longer values are not ours, and are not copied.
+/// A longer header value cannot come from a gateway, so it is not copied.
 const MAX_ID_HEADER_BYTES: usize = 64;
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
 /// Shortly after an assignment, the library may still report the position of the previous one.
@@ -73,7 +73,7 @@ impl Assignment {
 pub(super) struct PartitionConsumer(Sender<Assignment>);
 
 impl PartitionConsumer {
-    pub(super) fn spawn(consumer: Arc<BaseConsumer<ErrorLog>>) -> std::io::Result<Self> {
+    pub(super) fn spawn(consumer: Arc<BaseConsumer<LastErrors>>) -> std::io::Result<Self> {
         let (sender, requests) = channel();
         let poller = Poller { consumer, assignments: Vec::new() };
         let thread = std::thread::Builder::new().name("kafka-consumer".into());
@@ -90,7 +90,7 @@ impl PartitionConsumer {
 }
 
 struct Poller {
-    consumer: Arc<BaseConsumer<ErrorLog>>,
+    consumer: Arc<BaseConsumer<LastErrors>>,
     /// Sorted by topic and partition.
     assignments: Vec<Assignment>,
 }
@@ -187,7 +187,7 @@ fn copy_record(message: &BorrowedMessage<'_>) -> FetchedRecord {
     }
 }
 
-/// A gateway writes this header first.
+/// Looks only at the first header, which is where a gateway puts the record id.
 fn id_header(headers: &BorrowedHeaders) -> Option<Bytes> {
     // rdkafka panics if a header's name is not UTF-8, and every restart would read the same record again.
     let header = catch_unwind(AssertUnwindSafe(|| headers.try_get(0))).ok()??;

@@ -45,8 +45,8 @@ const COMMON_DEFAULTS: [(&str, &str); 6] = [
 ];
 
 pub(super) struct Librdkafka {
-    /// Also answers queries.
-    consumer: Arc<BaseConsumer<ErrorLog>>,
+    /// Also used for metadata and offset queries.
+    consumer: Arc<BaseConsumer<LastErrors>>,
     partitions: PartitionConsumer,
     spool_producer: RecordProducer,
     push_producer: RecordProducer,
@@ -64,7 +64,7 @@ impl Librdkafka {
         let properties = properties::from_config(&config.kafka)?;
         let consumer_config = client_config(&consumer::PROPERTIES, &properties);
         let consumer: Arc<BaseConsumer<_>> =
-            Arc::new(consumer_config.create_with_context(ErrorLog::default()).map_err(explain_startup_error)?);
+            Arc::new(consumer_config.create_with_context(LastErrors::default()).map_err(explain_startup_error)?);
         let producer_config = |timeout_ms: u64, may_create_topics: bool| {
             let mut config = client_config(&producer::PROPERTIES, &properties);
             config.set("message.timeout.ms", timeout_ms.to_string());
@@ -89,7 +89,7 @@ impl Librdkafka {
 
     async fn query<T: Send + 'static>(
         &self,
-        query: impl FnOnce(&BaseConsumer<ErrorLog>) -> KafkaResult<T> + Send + 'static,
+        query: impl FnOnce(&BaseConsumer<LastErrors>) -> KafkaResult<T> + Send + 'static,
     ) -> Result<T, ClientError> {
         let (_permit, consumer) = (self.query_permits.acquire().await, self.consumer.clone());
         on_thread(move || query(&consumer)).await
@@ -117,7 +117,7 @@ impl KafkaClient for Librdkafka {
             let topics = metadata.topics().iter().filter(|topic| !topic.partitions().is_empty());
             Ok(topics.map(|topic| (topic.name().to_owned(), topic.partitions().len() as u32)).collect())
         });
-        // The query itself only times out. The cause was reported separately.
+        // A failed query only reports a timeout. The cause arrives through the error callback.
         let with_cause = |error: ClientError| {
             let cause = self.consumer.context().connection.lock().clone();
             ClientError { message: cause.unwrap_or(error.message), ..error }
@@ -243,7 +243,7 @@ impl From<KafkaError> for ClientError {
                 ClientErrorKind::UnknownTopic
             }
             Some(Code::MessageSizeTooLarge | Code::MessageBatchTooLarge) => ClientErrorKind::TooLarge,
-            // If a batch has several bad timestamps, librdkafka replaces the code by the other two.
+            // If a batch has several bad timestamps, librdkafka reports one of the last two codes instead.
             Some(Code::InvalidTimestamp | Code::InvalidRecord | Code::InvalidDifferentRecord) => {
                 ClientErrorKind::InvalidTimestamp
             }
@@ -255,12 +255,12 @@ impl From<KafkaError> for ClientError {
 
 /// Keeps the last errors that librdkafka has reported outside of any request.
 #[derive(Default)]
-struct ErrorLog {
+struct LastErrors {
     connection: Mutex<Option<String>>,
     other: Mutex<Option<String>>,
 }
 
-impl ClientContext for ErrorLog {
+impl ClientContext for LastErrors {
     // The status reports failures once, whereas the library logs every attempt.
     fn log(&self, _: RDKafkaLogLevel, facility: &str, text: &str) {
         tracing::debug!(facility, text, "librdkafka");
@@ -281,4 +281,4 @@ impl ClientContext for ErrorLog {
     }
 }
 
-impl ConsumerContext for ErrorLog {}
+impl ConsumerContext for LastErrors {}

@@ -12,7 +12,7 @@ use rdkafka::producer::{BaseRecord, Producer as _, ProducerContext, ThreadedProd
 use rdkafka::{ClientConfig, ClientContext};
 use tokio::sync::oneshot;
 
-use super::ErrorLog;
+use super::LastErrors;
 use crate::dsh::kafka::client::{ClientError, OutgoingRecord};
 
 pub(super) const PROPERTIES: [(&str, &str); 5] = [
@@ -95,7 +95,7 @@ impl Drop for DeliveryReports {
 }
 
 #[derive(Default)]
-pub(super) struct DeliveryContext(ErrorLog);
+pub(super) struct DeliveryContext(LastErrors);
 
 impl ClientContext for DeliveryContext {
     fn log(&self, level: RDKafkaLogLevel, facility: &str, text: &str) {

@@ -190,7 +190,7 @@ impl SharedLogState {
                 let mut order = record.partition.order();
                 match record.source {
                     _ if !record.is_superseded => record.log.sink.forward(*publication),
-                    RecordSource::Imported { is_history: true, .. } => {}
+                    RecordSource::Imported { is_backfill: true, .. } => {}
                     _ => record.log.sink.forward_superseded(&publication),
                 }
                 order.awaiting_commit -= 1;

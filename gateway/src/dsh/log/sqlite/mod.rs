@@ -135,7 +135,7 @@ enum RecordSource {
     /// Written at this gateway.
     Local,
     /// Read from Kafka. The fields are those of [`replication::ImportedRecord`].
-    Imported { echoed_seq: i64, is_history: bool },
+    Imported { echoed_seq: i64, is_backfill: bool },
 }
 
 /// The log of one stream.

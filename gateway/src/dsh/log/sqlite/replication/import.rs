@@ -15,8 +15,8 @@ pub struct ImportedRecord {
     pub time_ms: i64,
     /// Local records of the partition up to this `seq` precede it in Kafka, and all others follow it.
     pub echoed_seq: i64,
-    /// Whether it is too old to be delivered, unless it changes a latest value.
-    pub is_history: bool,
+    /// Whether it predates the opening of the stream. If so, it is delivered only if it changes a latest value.
+    pub is_backfill: bool,
 }
 
 impl StreamLog {
@@ -40,13 +40,13 @@ impl StreamLog {
             }
             let mut queue = self.shared.queue();
             for (index, (record, is_superseded)) in records.into_iter().zip(is_over_limit).enumerate() {
-                let ImportedRecord { entry: RecordEntry { envelopes, decoded }, time_ms, echoed_seq, is_history } =
+                let ImportedRecord { entry: RecordEntry { envelopes, decoded }, time_ms, echoed_seq, is_backfill } =
                     record;
                 let (offset, seq, is_last) = (order.next_offset, queue.next_seq, index + 1 == count);
                 let publication = decoded
                     .ok()
                     .map(|decoded| self.publication(decoded, partition.location(offset), time_ms))
-                    .filter(|publication| !is_history || (self.keeps_latest && changes_latest(publication)));
+                    .filter(|publication| !is_backfill || (self.keeps_latest && changes_latest(publication)));
                 order.next_offset += 1;
                 order.awaiting_commit += usize::from(publication.is_some());
                 queue.next_seq += 1;
@@ -60,7 +60,7 @@ impl StreamLog {
                     time_ms,
                     envelopes,
                     publication: publication.map(Box::new),
-                    source: RecordSource::Imported { echoed_seq, is_history },
+                    source: RecordSource::Imported { echoed_seq, is_backfill },
                     is_superseded,
                     statement: position.take_if(|_| is_last).map(Box::new),
                     reply,
@@ -74,7 +74,7 @@ impl StreamLog {
         Ok(over_limit_count as u64)
     }
 
-    /// Whether each record would exceed `dsh.latest_bytes`. Kafka cannot be told to take such a record back.
+    /// Whether each record would exceed `dsh.latest_bytes`. It is already in Kafka, so it cannot be refused.
     fn over_latest_limit(&self, records: &[ImportedRecord]) -> Vec<bool> {
         // Each is checked against the committed values only, so one import can exceed the limit by its own size.
         let changes = records.iter().map(|record| self.latest_value_change(&record.entry));

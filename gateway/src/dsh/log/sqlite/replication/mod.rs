@@ -3,6 +3,9 @@
 //! The log stays the only source for subscribers and readers. Local records are also copied to the spool, and records
 //! of other writers are imported into the log.
 //!
+//! A *run* is one opening of a stream. An *echo* is a local record that is read back from Kafka. A *receipt* is the
+//! future that a publisher awaits before it acknowledges a record.
+//!
 //! # Stored format
 //!
 //! | table | one row per | contents |
@@ -148,13 +151,13 @@ impl SqliteLog {
 }
 
 impl Replica {
-    /// Whether a record in Kafka was written to this log before it was sent.
+    /// Whether a record from Kafka was spooled by this log, and so must not be imported.
     #[must_use]
     pub fn is_local(&self, id: RecordId) -> bool {
         self.state.runs.contains(id)
     }
 
-    /// Whether a run began when the stream was last opened.
+    /// Whether `run` is the run that began when the stream was last opened.
     #[must_use]
     pub fn is_current_run(&self, run: u64) -> bool {
         self.state.runs.current() == run
@@ -183,7 +186,7 @@ impl Replica {
         self.state.spool.usage()
     }
 
-    /// Whether the spool should drop delivered records without waiting for their echo.
+    /// Whether the spool should drop sent records without waiting for their echo.
     #[must_use]
     pub fn is_spool_half_full(&self) -> bool {
         self.state.spool.is_half_full()

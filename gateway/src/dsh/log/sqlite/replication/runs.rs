@@ -124,7 +124,7 @@ async fn spool_latest_values(
     .bind(since_ms)
     .fetch(&shared.store);
     let mut by_partition: BTreeMap<PartitionId, Vec<SpooledRecord>> = BTreeMap::new();
-    // Kafka's retention goes by the timestamp, and would delete old values at once.
+    // Use the current time. With their original timestamps, Kafka's retention could delete old values at once.
     let time_ms = shared.clock.now_ms();
     while let Some((origin, number, topic, key, data)) = rows.try_next().await? {
         let (partition, seq): (PartitionId, _) = ((origin.into(), number), shared.reserve_seqs(1));

@@ -125,7 +125,7 @@ impl PartitionSpool {
         }
     }
 
-    /// Makes a record visible to the sender. This comes last, so that it cannot be settled before it is counted.
+    /// Counts a record and then makes it visible to the sender, so that it cannot be settled before it is counted.
     fn push(&self, seq: i64) {
         self.unsettled.fetch_add(1, Ordering::Relaxed);
         self.newest_seq.send_replace(seq);
@@ -214,7 +214,7 @@ impl Spool {
         self.has_size_refusal.swap(false, Ordering::Relaxed)
     }
 
-    /// Refuses a record that Kafka would refuse, while its writer can still be told.
+    /// Refuses a record that Kafka would refuse, while the publisher can still get an error.
     pub(in crate::dsh::log::sqlite) fn check_size(&self, origin: &str, bytes: usize) -> Result<(), RecordAppendError> {
         if self.max_record_bytes.read().get(origin).is_some_and(|limit| bytes > *limit) {
             self.has_size_refusal.store(true, Ordering::Relaxed);

@@ -1,6 +1,6 @@
 //! Decides conflicts between latest values, so that all gateways end up with the same value.
 //!
-//! A gateway applies its own changes at once, before it knows their place in Kafka. The outcome must still depend only
+//! A gateway applies its own changes at once, before it knows their order in Kafka. The outcome must still depend only
 //! on what Kafka holds: within a partition the last record wins, and between partitions the newest timestamp.
 
 use std::collections::HashMap;
@@ -29,7 +29,7 @@ pub(super) struct Version {
 /// The versions of a stream's latest values and recent deletions.
 pub(in crate::dsh::log::sqlite) struct Versions {
     stream: i64,
-    /// By hash, so that the size of an entry does not depend on its key. A collision can only misjudge a conflict.
+    /// By hash, so that an entry's size does not depend on its key. At worst, a collision picks the wrong winner.
     by_key: HashMap<u64, Version>,
     /// An upper bound for the deletions in `by_key` and in the database.
     deletion_count: usize,
@@ -61,7 +61,7 @@ impl Versions {
         self.by_key.insert(hash_key(key), version);
     }
 
-    /// Notes at startup that a spooled record is the key's last change, if it is.
+    /// At startup, marks the key's version as local if this spooled record is its last change.
     pub(super) fn mark_local(&mut self, key: &str, partition: &PartitionId, time_ms: i64, seq: i64) {
         let current = self.by_key.get_mut(&hash_key(key));
         if let Some(current) = current.filter(|current| current.time_ms == time_ms && current.partition == *partition) {
