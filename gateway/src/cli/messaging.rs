@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use hyper::StatusCode;
 use serde_json::Value;
 
-use super::api_client::{API_CLIENTS_PATH, STREAMS_PATH, client_path, stream_path};
+use super::api_client_commands::{API_CLIENTS_PATH, STREAMS_PATH, client_path, stream_path};
 use super::client::{self, ClientArgs, GatewayClient};
 use crate::cli::output::{StdoutClosed, eprint, print, text};
 

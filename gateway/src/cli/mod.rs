@@ -1,9 +1,9 @@
 //! The `tidegate` command line.
 
-mod api_client;
+mod api_client_commands;
 mod backup_check_recover;
 pub(crate) mod client;
-mod context;
+mod context_commands;
 mod demo;
 mod device;
 mod listen;
@@ -11,10 +11,10 @@ mod manual;
 mod messaging;
 mod output;
 mod plugin;
+mod print_status;
 mod serve;
-mod status;
-mod subscriptions;
-mod topics;
+mod subscription_commands;
+mod topic_commands;
 mod users_and_tenants;
 
 use std::path::PathBuf;
@@ -23,18 +23,18 @@ use std::time::Duration;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 
-use self::api_client::ApiClientArgs;
+use self::api_client_commands::ApiClientArgs;
 use self::backup_check_recover::{BackupArgs, CheckArgs, RecoverArgs};
-use self::context::ContextArgs;
+use self::context_commands::ContextArgs;
 use self::demo::DemoArgs;
 use self::device::DeviceArgs;
 use self::listen::ListenArgs;
 use self::messaging::MessagingArgs;
 use self::plugin::{ExplainArgs, PluginArgs};
+use self::print_status::StatusArgs;
 use self::serve::ServeArgs;
-use self::status::StatusArgs;
-use self::subscriptions::SubscriptionsArgs;
-use self::topics::{ConsumersArgs, TopicsArgs};
+use self::subscription_commands::SubscriptionsArgs;
+use self::topic_commands::{ConsumersArgs, TopicsArgs};
 use self::users_and_tenants::{TenantArgs, UserArgs};
 use crate::cli::output::StdoutClosed;
 use crate::plugin::compiler;
@@ -121,13 +121,13 @@ pub fn main() -> ExitCode {
         Some(Command::Device(args)) => run(device::run(args)),
         Some(Command::User(args)) => run(users_and_tenants::run_user(args)),
         Some(Command::Tenant(args)) => run(users_and_tenants::run_tenant(args)),
-        Some(Command::ApiClient(args)) => run(api_client::run(args)),
+        Some(Command::ApiClient(args)) => run(api_client_commands::run(args)),
         Some(Command::Messaging(args)) => run(messaging::run(args)),
-        Some(Command::Context(args)) => run(context::run(args)),
-        Some(Command::Status(args)) => run(status::run(args)),
-        Some(Command::Topics(args)) => run(topics::run_topics(args)),
-        Some(Command::Subscriptions(args)) => run(subscriptions::run_subscriptions(args)),
-        Some(Command::Consumers(args)) => run(topics::run_consumers(args)),
+        Some(Command::Context(args)) => run(context_commands::run(args)),
+        Some(Command::Status(args)) => run(print_status::run(args)),
+        Some(Command::Topics(args)) => run(topic_commands::run_topics(args)),
+        Some(Command::Subscriptions(args)) => run(subscription_commands::run_subscriptions(args)),
+        Some(Command::Consumers(args)) => run(topic_commands::run_consumers(args)),
         Some(Command::Explain(args)) => run(plugin::explain(args)),
         Some(Command::Plugin(args)) => run(plugin::run(args)),
         Some(Command::Backup(args)) => run(backup_check_recover::backup(args)),

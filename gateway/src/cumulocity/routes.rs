@@ -12,7 +12,7 @@ use super::events::event::Event;
 use super::events::handlers as events;
 use super::inventory::relation::LinkKind;
 use super::inventory::{
-    child_handlers as children, collection_handlers as collection, external_id_handlers as identity,
+    child_handlers as children, create_and_bulk_handlers as collection, external_id_handlers as identity,
     handlers as inventory,
 };
 use super::measurements::measurement::Measurement;

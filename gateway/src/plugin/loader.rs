@@ -14,7 +14,7 @@ use wasmtime::component::Component;
 use super::code_cache::CodeCache;
 use super::compiler::Compiler;
 use super::fair_lock::TenantFairLock;
-use super::loaded::{LoadedPlugin, Plugin, PluginId, World};
+use super::linked_plugin::{LoadedPlugin, Plugin, PluginId, World};
 use super::{PluginError, PluginFault, PluginLimits, code_cache as cache};
 
 /// The first bytes of a component and of a core module: magic number, version and layer (component model, "Component

@@ -3,7 +3,7 @@
 pub mod availability;
 pub(crate) mod child_handlers;
 pub mod child_references;
-pub(crate) mod collection_handlers;
+pub(crate) mod create_and_bulk_handlers;
 pub mod external_id;
 pub(crate) mod external_id_handlers;
 pub(crate) mod handlers;

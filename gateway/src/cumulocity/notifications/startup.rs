@@ -12,9 +12,9 @@ use super::subscription_index::SubscriptionIndex;
 use super::subscription_plugins::build_route;
 use crate::base::message::Tenant;
 use crate::cumulocity::App;
-use crate::engine::plugin_loading::{LoadMode, PluginLoadError, SubscriptionPluginLoader};
 use crate::engine::plugin_registry::PluginRegistry;
 use crate::engine::routing_table::RoutingTable;
+use crate::engine::subscription_plugin_loader::{LoadMode, PluginLoadError, SubscriptionPluginLoader};
 
 /// Plugins of this many subscriptions per tenant load concurrently, so precompiled ones do not wait for those that need
 /// compiling.

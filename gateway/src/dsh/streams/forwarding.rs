@@ -6,7 +6,7 @@ use futures_util::future::{BoxFuture, ready};
 use super::{NewPublication, StreamPublisher, StreamRegistry};
 use crate::dsh::live::check_key;
 use crate::dsh::log::{EXTERNAL_ORIGIN, Qos, RecordAppendError};
-use crate::engine::push::stream::{self, StreamMessage, StreamPublishError};
+use crate::engine::push::stream_transport::{self as stream, StreamMessage, StreamPublishError};
 
 impl stream::StreamSink for StreamRegistry {
     fn has_stream(&self, name: &str) -> bool {

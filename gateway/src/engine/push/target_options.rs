@@ -6,9 +6,9 @@ use rustls::pki_types::ServerName;
 use serde_json::{Value, json};
 
 use super::endpoint::PushEndpoint;
-use super::kafka::KafkaAddress;
+use super::kafka_transport::KafkaAddress;
 use super::mqtt::broker_uri::{self, BrokerProtocolVersion};
-use super::stream;
+use super::stream_transport;
 use crate::base::json;
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
 
@@ -34,7 +34,7 @@ pub(crate) enum TargetAddress {
     /// `mqtt` or `mqtts`.
     Mqtt(broker_uri::MqttAddress),
     /// `stream`.
-    Stream(stream::StreamAddress),
+    Stream(stream_transport::StreamAddress),
     /// `kafka`.
     Kafka(KafkaAddress),
 }
@@ -81,7 +81,7 @@ impl PushTarget {
         let mut headers = fields
             .get("headers")
             .map_or(Ok(Vec::new()), |raw| parse_headers(raw, limits).map_err(|error| error.within("headers")))?;
-        let is_stream = stream::StreamAddress::matches_scheme(&uri);
+        let is_stream = stream_transport::StreamAddress::matches_scheme(&uri);
         if !is_stream && !KafkaAddress::is_stream_topic(&uri) && fields.get(RETAINED_FIELD).is_some() {
             let reason = "only applies to targets with a stream: URI, or with kafka:stream.NAME.TENANT";
             return Err(InvalidInput::new(RETAINED_FIELD, reason));
@@ -92,7 +92,7 @@ impl PushTarget {
                 return Err(InvalidInput::new("mqttVersion", "is for endpoints with mqtt:// or mqtts:// only"));
             }
             let qos = fields.get("qos").map_or(Ok(1), parse_qos)?;
-            TargetAddress::Stream(stream::StreamAddress::parse(&uri, qos, retained)?)
+            TargetAddress::Stream(stream_transport::StreamAddress::parse(&uri, qos, retained)?)
         } else if broker_uri::MqttAddress::matches_scheme(&uri) {
             let version = fields.get("mqttVersion").map_or(Ok(BrokerProtocolVersion::V5), parse_version)?;
             let qos = fields.get("qos").map_or(Ok(1), parse_qos)?;

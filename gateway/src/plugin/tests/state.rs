@@ -1,8 +1,10 @@
 //! Tests of plugins that keep state.
 
+use std::hash::RandomState;
 use std::time::Instant;
 
 use super::*;
+use crate::plugin::configured_plugin::InstanceKey;
 
 #[tokio::test]
 async fn stateful_instance_belongs_to_one_subscription() {

@@ -1,5 +1,7 @@
 //! Tests of upload validation, and of the cleanup of unused versions.
 
+use std::collections::HashSet;
+
 use super::*;
 
 /// A component that only imports an interface with a function `f`, in the binary format.

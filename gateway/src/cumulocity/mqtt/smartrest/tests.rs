@@ -1,10 +1,15 @@
 //! Tests each template, down to the requests that it sends.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+use hyper::StatusCode;
 use parking_lot::Mutex;
-use serde_json::json;
+use serde_json::{Value, json};
 
+use super::executor::{RowBackend, RowExecutor};
+use super::json_builder::JsonBuilder;
+use super::task::{ApiCall, IngestCollection};
 use super::*;
+use crate::cumulocity::mqtt::rest_client::RequestFailure;
 
 const NOW: &str = "2026-05-01T10:00:00.000Z";
 

@@ -1,5 +1,5 @@
 //! Sessions of MQTT clients. A client with a consumer token reads that token's topic, and a user reads the topics that
-//! its role allows.
+//! its role allows. Device traffic is passed on to [`DeviceSession`].
 
 use std::borrow::Cow;
 use std::sync::Arc;

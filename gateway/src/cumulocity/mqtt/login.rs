@@ -1,0 +1,166 @@
+//! Authenticates MQTT clients by token, password or certificate, and opens their sessions.
+
+use std::sync::Arc;
+
+use axum::Router;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+
+use super::consumer_session::ClientSession;
+use super::device_identity::serial_from_client_id;
+use super::rest_client::RestClient;
+use crate::access::accounts::device_user_name;
+use crate::access::{AuthError, ConsumerClaims, ConsumerTokenError, Principal, SessionLogin};
+use crate::base::json::{MAX_NAME_CHARS, is_too_long};
+use crate::base::message::Tenant;
+use crate::cumulocity::App;
+use crate::cumulocity::error::ApiError;
+use crate::cumulocity::notifications::token_handlers::count_refused_login;
+use crate::mqtt::client_ids::ClientIds;
+use crate::mqtt::refusal::{ConnectRefusal, RefusalCode};
+use crate::mqtt::session::{MqttLogin, OpenedSession, Session, SessionFactory};
+
+/// Creates users for devices that log in with a certificate.
+pub trait DeviceRegistrar: Send + Sync {
+    /// Creates the user for a device that has none yet.
+    fn register<'a>(&'a self, tenant: &'a Tenant, id: &'a str) -> BoxFuture<'a, Result<(), ApiError>>;
+}
+
+/// Opens sessions for clients with a consumer token as the password, for users, and for devices with a certificate.
+pub struct CumulocitySessionFactory {
+    app: Arc<App>,
+    registrar: Arc<dyn DeviceRegistrar>,
+    /// The REST API, which executes what devices publish.
+    router: Router,
+    /// The prefix of links in the objects that devices create.
+    base_url: String,
+}
+
+enum ClientIdentity {
+    Consumer(ConsumerClaims),
+    User(Principal),
+}
+
+impl SessionFactory for CumulocitySessionFactory {
+    fn open<'a>(
+        &'a self,
+        login: &'a MqttLogin,
+        client_ids: &'a ClientIds,
+    ) -> BoxFuture<'a, Result<Option<OpenedSession>, ConnectRefusal>> {
+        async move {
+            let Some(identity) = self.identify(login).await? else { return Ok(None) };
+            // Only the last component can contain a slash, so the key is unambiguous.
+            let id = match &identity {
+                ClientIdentity::Consumer(ConsumerClaims { tenant, subscription, subscriber, .. }) => {
+                    format!("token/{tenant}/{subscription}/{subscriber}/{}", login.client_id)
+                }
+                // Only the serial identifies a device. The rest of the client id is ignored.
+                ClientIdentity::User(Principal { tenant, user, .. }) => {
+                    // A token names its consumer, but a user's session is found by the client id.
+                    if !login.has_client_id && !login.clean_session {
+                        return Err(ConnectRefusal::new(
+                            RefusalCode::ClientId,
+                            "a client without an id needs a clean session",
+                        ));
+                    }
+                    let serial = serial_from_client_id(&login.client_id);
+                    if serial.is_empty() || is_too_long(serial) {
+                        let reason =
+                            format!("the client id must contain a device id of 1 to {MAX_NAME_CHARS} characters");
+                        return Err(ConnectRefusal::new(RefusalCode::ClientId, reason));
+                    }
+                    format!("user/{tenant}/{user}/{serial}")
+                }
+            };
+            let lease = client_ids.acquire(&id).await?;
+            let session = match identity {
+                ClientIdentity::Consumer(claims) => ClientSession::for_token(self.app.clone(), login, claims).await?,
+                ClientIdentity::User(principal) => {
+                    let tenant = principal.tenant.clone();
+                    let Some(user) = SessionLogin::new(&self.app.auth, principal) else { return Ok(None) };
+                    let rest_client =
+                        RestClient::new(self.app.clone(), self.router.clone(), user, self.base_url.clone());
+                    ClientSession::for_user(self.app.clone(), login, tenant, rest_client)
+                }
+            };
+            Ok(Some((Box::new(session) as Box<dyn Session>, lease)))
+        }
+        .boxed()
+    }
+}
+
+impl CumulocitySessionFactory {
+    /// Creates the factory. `router` serves the REST API of `app`.
+    #[must_use]
+    pub fn new(app: Arc<App>, registrar: Arc<dyn DeviceRegistrar>, router: Router, base_url: String) -> Self {
+        Self { app, registrar, router, base_url }
+    }
+
+    async fn identify(&self, login: &MqttLogin) -> Result<Option<ClientIdentity>, ConnectRefusal> {
+        if let (Some(name), None) = (&login.certificate_name, &login.password) {
+            return Ok(Some(ClientIdentity::User(self.certificate_principal(login, name).await?)));
+        }
+        let password = login.password.as_deref().unwrap_or_default();
+        if let Some(token) = login.token().filter(|token| token.matches('.').count() == 2) {
+            match self.app.tokens.verify(token, self.app.clock.now_ms()) {
+                Ok(claims) => return Ok(Some(ClientIdentity::Consumer(claims))),
+                Err(error @ ConsumerTokenError::Expired { .. }) => {
+                    count_refused_login(&self.app, &login.peer, &error).await;
+                    return Err(ConnectRefusal::new(RefusalCode::Credentials, error.to_string()));
+                }
+                // It may be a password that only looks like a token.
+                Err(_) => {}
+            }
+        }
+        let Some(user) = &login.user else {
+            match login.password {
+                Some(_) => self.app.refused_logins.count_and_delay(&login.peer, AuthError::ForeignToken.reason()).await,
+                None => self.app.refused_logins.count(&login.peer, AuthError::Missing.reason()),
+            }
+            return Ok(None);
+        };
+        match self.app.auth.login(user, password, &login.peer).await {
+            Ok(principal) => Ok(Some(ClientIdentity::User(principal))),
+            Err(error @ AuthError::Busy) => {
+                self.app.refused_logins.count(&login.peer, error.reason());
+                Err(ConnectRefusal::new(RefusalCode::Unavailable, error.to_string()))
+            }
+            Err(error) => {
+                self.app.refused_logins.count_and_delay(&login.peer, error.reason()).await;
+                Ok(None)
+            }
+        }
+    }
+
+    /// Returns the user of the device that a certificate names, registering the device if necessary.
+    async fn certificate_principal(&self, login: &MqttLogin, name: &str) -> Result<Principal, ConnectRefusal> {
+        let refuse = |reason: String| {
+            self.app.refused_logins.count(&login.peer, "certificate");
+            ConnectRefusal::new(RefusalCode::NotAuthorized, reason)
+        };
+        if name.is_empty() {
+            return Err(refuse(
+                "the client's certificate does not name a device: it needs one common name (CN)".into(),
+            ));
+        }
+        if !login.has_client_id || serial_from_client_id(&login.client_id) != name {
+            let name = name.escape_debug();
+            return Err(refuse(format!(
+                "the client's certificate is for '{name}', so the client id has to be d:{name}"
+            )));
+        }
+        let tenant: Tenant = self.app.config.mqtt.client_tenant.as_str().into();
+        if !self.app.auth.has_tenant(&tenant) {
+            return Err(refuse(format!("there is no tenant '{tenant}', which mqtt.client_tenant names")));
+        }
+        let user = device_user_name(name);
+        if let Some(principal) = self.app.auth.principal(&tenant, &user) {
+            return Ok(principal);
+        }
+        self.registrar.register(&tenant, name).await.map_err(|error| match error.is_temporary() {
+            true => ConnectRefusal::new(RefusalCode::Unavailable, error.to_string()),
+            false => refuse(error.to_string()),
+        })?;
+        self.app.auth.principal(&tenant, &user).ok_or_else(|| refuse("the user of the device was removed".into()))
+    }
+}
