@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 24] = files![
+const FILES: [(&str, &str); 25] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -39,6 +39,7 @@ const FILES: [(&str, &str); 24] = files![
     "0023_key_index",
     "0024_entity_counts",
     "0025_mirror_history",
+    "0026_kafka",
 ];
 
 pub(crate) static MIGRATIONS: LazyLock<Migrator> =
@@ -73,7 +74,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 24] = [
+    const RELEASED: [(i64, &str); 25] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -98,5 +99,6 @@ mod tests {
         (23, "e8d95ceeb26c"),
         (24, "3175adebc017"),
         (25, "3d11b005d0c0"),
+        (26, "e82b3dd59259"),
     ];
 }

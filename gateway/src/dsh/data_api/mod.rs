@@ -1,6 +1,6 @@
 //! `/data/v0`: publishing and reading latest values over HTTP, authenticated with an MQTT token.
 
-mod encoding;
+mod content_types;
 pub(crate) mod multi;
 pub(crate) mod single;
 

@@ -9,7 +9,7 @@ use hyper::HeaderMap;
 use hyper::header::{ACCEPT, CONTENT_TYPE};
 use hyper::http::request::Parts;
 
-use super::encoding::PayloadEncoding;
+use super::content_types::PayloadEncoding;
 use super::{AuthenticatedClient, find_stream, forbidden, header_text};
 use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits, for_each_element, write_string};
 use crate::dsh::access::permissions::split_topic;

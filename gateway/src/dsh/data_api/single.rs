@@ -7,7 +7,7 @@ use hyper::header::{ACCEPT, CONTENT_TYPE};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
 
-use super::encoding::PayloadEncoding;
+use super::content_types::PayloadEncoding;
 use super::{AuthenticatedClient, bad_request, find_stream, forbidden, header_text, invalid_topic};
 use crate::dsh::access::permissions::split_topic;
 use crate::dsh::error::Error;

@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 
 use super::handlers::{overwrite_mode, respond_with_page};
 use super::query_body::QueryBody;
+use super::query_conditions::EntitySelection;
 use super::query_parameters::QueryParameters;
 use super::representation::Representation;
-use super::selection::EntitySelection;
 use super::{EntityChange, StoredEntity, commit_changes};
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits, for_each_element, string};
 use crate::base::message::Tenant;

@@ -7,9 +7,9 @@ use hyper::{HeaderMap, StatusCode, Uri};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use serde_json::json;
 
+use super::query_conditions::EntitySelection;
 use super::query_parameters::QueryParameters;
 use super::representation::{Representation, requested_format};
-use super::selection::EntitySelection;
 use super::{EntityChange, StoredEntity, commit_changes, listing};
 use crate::base::json::{InvalidInput, write_field};
 use crate::base::timestamps;

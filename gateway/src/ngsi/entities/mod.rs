@@ -7,10 +7,10 @@ pub(crate) mod handlers;
 pub(crate) mod listing;
 pub(crate) mod purge;
 mod query_body;
+pub(crate) mod query_conditions;
 pub(crate) mod query_parameters;
 mod representation;
 pub(crate) mod scan;
-pub(crate) mod selection;
 mod type_index;
 
 use std::collections::BTreeSet;

@@ -4,9 +4,9 @@ use axum::extract::State;
 use axum::response::Response;
 use hyper::{HeaderMap, StatusCode, Uri};
 
+use super::query_conditions::EntitySelection;
 use super::query_parameters::QueryParameters;
 use super::scan::EntityScan;
-use super::selection::EntitySelection;
 use super::{EntityChange, commit_changes};
 use crate::ngsi::NgsiAppExtractor;
 use crate::ngsi::context::JsonLdContext;

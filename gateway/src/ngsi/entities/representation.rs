@@ -8,8 +8,8 @@ use hyper::header::LINK;
 
 use super::StoredEntity;
 use super::query_body::QueryBody;
+use super::query_conditions::expand_attrs;
 use super::query_parameters::QueryParameters;
-use super::selection::expand_attrs;
 use crate::base::json::InvalidInput;
 use crate::ngsi::context::JsonLdContext;
 use crate::ngsi::entity_model::Entity;

@@ -13,8 +13,8 @@ use crate::engine::pipeline::PipelineRequest;
 use crate::ngsi::NgsiApp;
 use crate::ngsi::entities::StoredEntity;
 use crate::ngsi::entities::listing::{EntityPageRequest, find};
+use crate::ngsi::entities::query_conditions::candidates;
 use crate::ngsi::entities::scan::{EntityFilter, EntitySearch};
-use crate::ngsi::entities::selection::candidates;
 use crate::ngsi::error::Error;
 
 /// Maximum number of entities per subscription that can have a delayed message. Further messages are sent at once.

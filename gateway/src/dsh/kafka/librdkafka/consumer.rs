@@ -134,7 +134,7 @@ impl Poller {
             match self.consumer.poll(if count == 0 { POLL_TIMEOUT } else { Duration::ZERO }) {
                 None => break,
                 Some(Err(error)) => {
-                    is_out_of_range |= error.rdkafka_error_code() == Some(RDKafkaErrorCode::AutoOffsetReset)
+                    is_out_of_range |= error.rdkafka_error_code() == Some(RDKafkaErrorCode::AutoOffsetReset);
                 }
                 Some(Ok(message)) => {
                     bytes += message.key_len() + message.payload_len();

@@ -73,7 +73,8 @@ impl Librdkafka {
         };
         // A topic that the broker creates by itself would not have the stream's partitions.
         let spool_producer = RecordProducer::new(producer_config(0, false));
-        spool_producer.get().map_err(explain_startup_error)?;
+        // Creating the producer now makes invalid properties fail the start.
+        drop(spool_producer.get().map_err(explain_startup_error)?);
         Ok(Self {
             partitions: PartitionConsumer::spawn(consumer.clone())?,
             consumer,
