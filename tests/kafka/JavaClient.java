@@ -56,6 +56,10 @@ public class JavaClient {
         while (partitions.stream().anyMatch(partition -> consumer.position(partition) < ends.get(partition))) {
             for (var record : consumer.poll(Duration.ofMillis(100))) {
                 var key = Envelopes.KeyEnvelope.parseFrom(record.key());
+                // The test writes a marker to every partition.
+                if (key.getKey().startsWith("marker/")) {
+                    continue;
+                }
                 var value = Envelopes.DataEnvelope.parseFrom(record.value());
                 if (record.partition() != partition(key.getKey(), levels, partitions.size())) {
                     throw new AssertionError(key.getKey() + " is in the wrong partition: " + record.partition());

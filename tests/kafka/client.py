@@ -104,7 +104,7 @@ def encode(topic, record):
     return {
         "key": to_bytes(record["rawKey"]) if "rawKey" in record else key.SerializeToString(),
         "value": to_bytes(record["rawValue"]) if "rawValue" in record else value.SerializeToString(),
-        "headers": {name: to_bytes(text) for name, text in record.get("headers", {}).items()},
+        "headers": [(to_bytes(name), to_bytes(text)) for name, text in record.get("headers", {}).items()],
         "partition": record.get("partition", 0),
         "timestamp": record.get("timestamp", 0),
     }

@@ -152,3 +152,33 @@ async fn acknowledgements_can_wait_for_the_cluster() {
     payloads.retain(|payload| payload != "0");
     assert_eq!(payloads, ["1", "3", "4"]);
 }
+
+#[tokio::test]
+#[ignore = "needs programs that .ci/run installs"]
+async fn deleting_a_stream_releases_writers_that_wait_for_the_cluster() {
+    let mut proxy = BrokerProxy::started().await;
+    proxy.stop().await;
+    let fixture = StreamFixture::start(&config(proxy.addr(), "acknowledge = 'cluster'\ntimeout_seconds = 600")).await;
+    let delete = async {
+        fixture.wait_for_metric("tidegate_kafka_spool_records", 2.0).await;
+        fixture.gateway.delete(&fixture.path("")).await.expect(204);
+    };
+    let (response, ()) = tokio::join!(fixture.post(&numbered("a", 0..2)).into_future(), delete);
+    response.expect_error(503, "deleted");
+}
+
+#[tokio::test]
+#[ignore = "needs programs that .ci/run installs"]
+async fn records_whose_timestamps_are_refused_get_the_current_time() {
+    let (mut kafka, mut proxy) = (KafkaClient::start(), BrokerProxy::started().await);
+    proxy.stop().await;
+    let fixture = StreamFixture::start(&config(proxy.addr(), "")).await;
+    let topic = fixture.topic("edge");
+    kafka.create_with(&topic, 4, serde_json::json!({"message.timestamp.before.max.ms": "3000"})).await;
+    fixture.write(&numbered("a", 0..5)).await;
+    // The records' age is the condition here.
+    tokio::time::sleep(std::time::Duration::from_millis(3100)).await;
+    proxy.start().await;
+    fixture.wait_for_empty_spool().await;
+    assert_eq!(kafka.payloads(&topic).await, numbers(0..5));
+}

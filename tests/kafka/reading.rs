@@ -199,3 +199,23 @@ async fn new_gateway_and_recreated_stream_rebuild_the_latest_values() {
     second.synchronize(&mut kafka).await;
     assert_eq!(second.latest().await, ["device=2", "other=3", "own=4"]);
 }
+
+#[tokio::test]
+#[ignore = "needs programs that .ci/run installs"]
+async fn headers_of_other_producers_do_not_hide_their_records() {
+    let mut kafka = KafkaClient::start();
+    let fixture = StreamFixture::start(&default_config()).await;
+    let (topic, mut subscriber) = (fixture.topic("edge"), fixture.subscriber("a").await);
+    fixture.write(&[transient("a", "original")]).await;
+    fixture.wait_for_empty_spool().await;
+    let original = kafka.read(&topic).await.remove(0);
+    // Stream processors copy the headers of their input. The second header's name is not UTF-8.
+    let records = [
+        ("derived", original["headers"].clone()),
+        ("binary", json!({"\u{ff}": "1"})),
+        ("long", json!({"tidegate-record": "1".repeat(1000)})),
+    ]
+    .map(|(payload, headers)| json!({"key": "a", "payload": payload, "headers": headers, "partition": original["partition"]}));
+    kafka.write(&topic, &records).await;
+    assert_eq!(fixture.received(&mut subscriber, &mut kafka).await, ["a=original", "a=derived", "a=binary", "a=long"]);
+}

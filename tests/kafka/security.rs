@@ -130,6 +130,7 @@ async fn missing_permissions_are_reported_until_they_are_granted() {
     kafka.create(&other, 1).await;
     kafka.write(&other, &[retained("b", "2")]).await;
     fixture.wait_for_status(&[&other, "permission Read"]).await;
+    assert_eq!(fixture.gateway.metric("tidegate_kafka_lag_records").await, 3.0, "two echoes and the new record");
     assert_eq!(fixture.latest().await, [""; 0]);
     kafka.grant(&user, &stream, &["READ"]).await;
     fixture.synchronize(&mut kafka).await;

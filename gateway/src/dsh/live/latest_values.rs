@@ -68,15 +68,17 @@ impl LatestValueStore {
         self.bytes -= self.set_mut(key).remove(key).map_or(0, |removed| removed.memory_bytes());
     }
 
-    /// The position of the first change that would exceed `limit` if all were applied in order. A change is a key with
-    /// the length of its payload, or with `None` if it clears the value.
-    pub(super) fn first_over_limit(&self, changes: &[(&str, Option<usize>)], limit: usize) -> Option<usize> {
+    /// The positions of the changes that would exceed `limit` if all others were applied in order. A change is a key
+    /// with the length of its payload, or with `None` if it clears the value.
+    pub(super) fn over_limit(&self, changes: &[(&str, Option<usize>)], limit: usize) -> Vec<usize> {
+        let mut positions = Vec::new();
         let (mut used_bytes, mut changed) = (self.bytes, HashMap::new());
         for (position, &(key, payload_bytes)) in changes.iter().enumerate() {
             let old_bytes = changed.get(key).copied().unwrap_or_else(|| self.get(key).map(LatestValue::memory_bytes));
             let new_bytes = payload_bytes.map(|bytes| memory_bytes(key, bytes));
             if new_bytes.is_some_and(|new_bytes| !fits(used_bytes, old_bytes, new_bytes, limit)) {
-                return Some(position);
+                positions.push(position);
+                continue;
             }
             used_bytes = used_bytes + new_bytes.unwrap_or(0) - old_bytes.unwrap_or(0);
             // Avoid allocating for a single publication.
@@ -84,7 +86,7 @@ impl LatestValueStore {
                 changed.insert(key, new_bytes);
             }
         }
-        None
+        positions
     }
 
     pub(super) fn get(&self, key: &str) -> Option<&LatestValue> {
@@ -257,9 +259,8 @@ mod tests {
 
     #[test]
     fn replacements_may_use_twice_the_limit() {
-        let is_accepted = |latest: &LatestValueStore, key, bytes, limit| {
-            latest.first_over_limit(&[(key, Some(bytes))], limit).is_none()
-        };
+        let is_accepted =
+            |latest: &LatestValueStore, key, bytes, limit| latest.over_limit(&[(key, Some(bytes))], limit).is_empty();
         let mut latest = store_with(&["a/b", "a/#"]);
         let limit = latest.bytes + 1_100;
         assert!(is_accepted(&latest, "a/c", 100, limit));
@@ -277,9 +278,9 @@ mod tests {
     fn batched_changes_share_the_limit() {
         let (latest, limit) = (LatestValueStore::default(), 2 * memory_bytes("a", 100));
         let [a, b, c] = ["a", "b", "c"].map(|key| (key, Some(100)));
-        assert_eq!(latest.first_over_limit(&[a, b, c], limit), Some(2));
-        assert_eq!(latest.first_over_limit(&[a, a, a, b], limit), None);
-        assert_eq!(latest.first_over_limit(&[a, b, ("a", None), c, a], limit), Some(4));
+        assert_eq!(latest.over_limit(&[a, b, c, a, c], limit), [2, 4]);
+        assert_eq!(latest.over_limit(&[a, a, a, b], limit), [0; 0]);
+        assert_eq!(latest.over_limit(&[a, b, ("a", None), c, a], limit), [4]);
     }
 
     proptest! {

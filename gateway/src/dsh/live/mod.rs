@@ -114,10 +114,10 @@ impl LiveStream {
         }
     }
 
-    /// Returns the index of the first change that would exceed `dsh.latest_bytes`. A change is a key with the length of
+    /// Returns the indexes of the changes that would exceed `dsh.latest_bytes`. A change is a key with the length of
     /// its payload, or with `None` if it clears the value. Uncommitted records are not counted.
-    pub fn first_over_limit(&self, changes: &[(&str, Option<usize>)]) -> Option<usize> {
-        self.state().latest.first_over_limit(changes, self.max_latest_bytes)
+    pub fn over_limit(&self, changes: &[(&str, Option<usize>)]) -> Vec<usize> {
+        self.state().latest.over_limit(changes, self.max_latest_bytes)
     }
 
     /// Returns the memory usage of the latest values.

@@ -122,9 +122,9 @@ pub trait PublicationSink: Send + Sync {
     /// Like [`Self::forward`], for a publication that must leave the latest value as it is.
     fn forward_superseded(&self, publication: &StreamPublication);
 
-    /// Returns the index of the first change that would exceed the memory limit for latest values. A change is a key
+    /// Returns the indexes of the changes that would exceed the memory limit for latest values. A change is a key
     /// with the length of its payload, or with `None` if it clears the value.
-    fn first_over_limit(&self, changes: &[(&str, Option<usize>)]) -> Option<usize>;
+    fn over_limit(&self, changes: &[(&str, Option<usize>)]) -> Vec<usize>;
 }
 
 /// Resolves to the record's location once it is committed.

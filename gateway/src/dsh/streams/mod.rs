@@ -80,8 +80,8 @@ impl PublicationSink for LiveStream {
         self.forward_superseded(publication);
     }
 
-    fn first_over_limit(&self, changes: &[(&str, Option<usize>)]) -> Option<usize> {
-        self.first_over_limit(changes)
+    fn over_limit(&self, changes: &[(&str, Option<usize>)]) -> Vec<usize> {
+        self.over_limit(changes)
     }
 }
 

@@ -5,11 +5,10 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, ready};
 use parking_lot::Mutex;
-use rdkafka::config::RDKafkaLogLevel;
-use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
+use rdkafka::ClientConfig;
+use rdkafka::error::{KafkaError, KafkaResult};
 use rdkafka::message::{DeliveryResult, Header, OwnedHeaders};
 use rdkafka::producer::{BaseRecord, Producer as _, ProducerContext, ThreadedProducer};
-use rdkafka::{ClientConfig, ClientContext};
 use tokio::sync::oneshot;
 
 use super::LastErrors;
@@ -29,7 +28,7 @@ type Failures = Vec<(usize, ClientError)>;
 /// A producer that is created on first use, and again after a fatal error.
 pub(super) struct RecordProducer {
     config: ClientConfig,
-    producer: Mutex<Option<ThreadedProducer<DeliveryContext>>>,
+    producer: Mutex<Option<ThreadedProducer<LastErrors>>>,
 }
 
 impl RecordProducer {
@@ -37,11 +36,11 @@ impl RecordProducer {
         Self { config, producer: Mutex::default() }
     }
 
-    pub(super) fn get(&self) -> KafkaResult<ThreadedProducer<DeliveryContext>> {
+    pub(super) fn get(&self) -> KafkaResult<ThreadedProducer<LastErrors>> {
         let mut producer = self.producer.lock();
         match producer.as_ref().filter(|producer| producer.client().fatal_error().is_none()) {
             Some(producer) => Ok(producer.clone()),
-            None => Ok(producer.insert(self.config.create_with_context(DeliveryContext::default())?).clone()),
+            None => Ok(producer.insert(self.config.create_with_context(LastErrors::default())?).clone()),
         }
     }
 
@@ -74,7 +73,16 @@ impl RecordProducer {
                 break;
             }
         }
-        failures.map(|failures| failures.expect("invariant: dropping the reports sends them")).boxed()
+        let explain = move |failures: Result<Failures, _>| {
+            let mut failures = failures.expect("invariant: dropping the reports sends them");
+            // After a fatal error, records fail with a code that does not say what happened.
+            if let Some((code, message)) = producer.client().fatal_error() {
+                let cause = ClientError { message, ..KafkaError::Global(code).into() };
+                failures.iter_mut().for_each(|(_, error)| *error = cause.clone());
+            }
+            failures
+        };
+        failures.map(explain).boxed()
     }
 }
 
@@ -94,29 +102,12 @@ impl Drop for DeliveryReports {
     }
 }
 
-#[derive(Default)]
-pub(super) struct DeliveryContext(LastErrors);
-
-impl ClientContext for DeliveryContext {
-    fn log(&self, level: RDKafkaLogLevel, facility: &str, text: &str) {
-        self.0.log(level, facility, text);
-    }
-
-    fn error(&self, error: KafkaError, reason: &str) {
-        self.0.error(error, reason);
-    }
-}
-
-impl ProducerContext for DeliveryContext {
+impl ProducerContext for LastErrors {
     type DeliveryOpaque = Box<(Arc<DeliveryReports>, usize)>;
 
     fn delivery(&self, result: &DeliveryResult<'_>, record: Self::DeliveryOpaque) {
-        let (Err((cause, _)), (reports, index)) = (result, &*record) else { return };
-        let mut error = ClientError::from(cause.clone());
-        // After a fatal error, records fail with a code that does not say what happened.
-        if let Some(RDKafkaErrorCode::PurgeQueue | RDKafkaErrorCode::Fatal) = cause.rdkafka_error_code() {
-            error.message = self.0.other.lock().clone().unwrap_or(error.message);
+        if let (Err((error, _)), (reports, index)) = (result, &*record) {
+            reports.failures.lock().push((*index, error.clone().into()));
         }
-        reports.failures.lock().push((*index, error));
     }
 }

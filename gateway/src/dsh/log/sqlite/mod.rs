@@ -283,7 +283,7 @@ impl StreamLog {
                 positions.push(position);
             }
         }
-        if let Some(change) = self.sink.first_over_limit(&changes) {
+        if let Some(&change) = self.sink.over_limit(&changes).first() {
             return Err(BatchAppendError { record: Some(positions[change]), error: RecordAppendError::LatestFull });
         }
         records.iter().for_each(|(_, entry)| count_fault(entry));
@@ -300,7 +300,7 @@ impl StreamLog {
         self.check_size(origin, entry)?;
         count_fault(entry);
         match self.latest_value_change(entry) {
-            Some(change) if self.sink.first_over_limit(&[change]).is_some() => Err(RecordAppendError::LatestFull),
+            Some(change) if !self.sink.over_limit(&[change]).is_empty() => Err(RecordAppendError::LatestFull),
             _ => Ok(()),
         }
     }

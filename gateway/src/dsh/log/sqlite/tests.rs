@@ -33,8 +33,8 @@ impl PublicationSink for RecordingSink {
         unreachable!("these logs import nothing");
     }
 
-    fn first_over_limit(&self, _: &[(&str, Option<usize>)]) -> Option<usize> {
-        None
+    fn over_limit(&self, _: &[(&str, Option<usize>)]) -> Vec<usize> {
+        Vec::new()
     }
 }
 

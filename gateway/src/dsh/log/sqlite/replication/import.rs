@@ -27,8 +27,7 @@ impl StreamLog {
         records: Vec<ImportedRecord>,
         position: Statement,
     ) -> Result<u64, RecordAppendError> {
-        let is_over_limit = self.over_latest_limit(&records);
-        let over_limit_count = is_over_limit.iter().filter(|is_over| **is_over).count();
+        let over_limit = self.over_latest_limit(&records);
         let mut permit = Some(self.shared.reserve(records.iter().map(|record| queue_kib(&record.entry)).sum()).await?);
         let (partition, count, mut position) = (self.partition(origin, *number), records.len(), Some(position));
         // All records are in one commit, so the receipt of the last one stands for all.
@@ -39,7 +38,7 @@ impl StreamLog {
                 return Err(RecordAppendError::Deleted);
             }
             let mut queue = self.shared.queue();
-            for (index, (record, is_superseded)) in records.into_iter().zip(is_over_limit).enumerate() {
+            for (index, record) in records.into_iter().enumerate() {
                 let ImportedRecord { entry: RecordEntry { envelopes, decoded }, time_ms, echoed_seq, is_backfill } =
                     record;
                 let (offset, seq, is_last) = (order.next_offset, queue.next_seq, index + 1 == count);
@@ -61,7 +60,7 @@ impl StreamLog {
                     envelopes,
                     publication: publication.map(Box::new),
                     source: RecordSource::Imported { echoed_seq, is_backfill },
-                    is_superseded,
+                    is_superseded: over_limit.binary_search(&index).is_ok(),
                     statement: position.take_if(|_| is_last).map(Box::new),
                     reply,
                     joins_previous: index > 0,
@@ -71,13 +70,14 @@ impl StreamLog {
         }
         self.shared.commit_signal.request();
         last_receipt.expect("invariant: an import has at least one record").await?;
-        Ok(over_limit_count as u64)
+        Ok(over_limit.len() as u64)
     }
 
-    /// Whether each record would exceed `dsh.latest_bytes`. It is already in Kafka, so it cannot be refused.
-    fn over_latest_limit(&self, records: &[ImportedRecord]) -> Vec<bool> {
-        // Each is checked against the committed values only, so one import can exceed the limit by its own size.
-        let changes = records.iter().map(|record| self.latest_value_change(&record.entry));
-        changes.map(|change| change.is_some_and(|change| self.sink.first_over_limit(&[change]).is_some())).collect()
+    /// The indexes of the records that would exceed `dsh.latest_bytes`. They cannot be refused, as local ones are.
+    fn over_latest_limit(&self, records: &[ImportedRecord]) -> Vec<usize> {
+        let records = records.iter().enumerate();
+        let (indexes, changes): (Vec<_>, Vec<_>) =
+            records.filter_map(|(index, record)| Some((index, self.latest_value_change(&record.entry)?))).unzip();
+        self.sink.over_limit(&changes).into_iter().map(|position| indexes[position]).collect()
     }
 }
