@@ -155,16 +155,26 @@ async fn acknowledgements_can_wait_for_the_cluster() {
 
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn deleting_a_stream_releases_writers_that_wait_for_the_cluster() {
+async fn deleting_a_stream_releases_writers_that_wait_for_kafka() {
     let mut proxy = BrokerProxy::started().await;
     proxy.stop().await;
-    let fixture = StreamFixture::start(&config(proxy.addr(), "acknowledge = 'cluster'\ntimeout_seconds = 600")).await;
-    let delete = async {
-        fixture.wait_for_metric("tidegate_kafka_spool_records", 2.0).await;
-        fixture.gateway.delete(&fixture.path("")).await.expect(204);
+    let settings = "acknowledge = 'cluster'\ntimeout_seconds = 600\nspool_bytes = 65536";
+    let fixture = StreamFixture::start(&config(proxy.addr(), settings)).await;
+    let post = async || {
+        fixture.post(&[transient("a", &"x".repeat(70_000))]).await.expect_error(503, "deleted");
     };
-    let (response, ()) = tokio::join!(fixture.post(&numbered("a", 0..2)).into_future(), delete);
-    response.expect_error(503, "deleted");
+    let post_again_and_delete = async {
+        fixture.wait_for_metric("tidegate_kafka_spool_records", 1.0).await;
+        // The second request waits for space in the spool, which nothing shows. If it is late, it gets 404.
+        let (records, path) = ([transient("a", "1")], fixture.path(""));
+        let delete = async {
+            fixture.wait_for_status(&["spool"]).await;
+            fixture.gateway.delete(&path).await.expect(204);
+        };
+        let (second, ()) = tokio::join!(fixture.post(&records).into_future(), delete);
+        assert!(matches!(second.status, 503 | 404), "{}", second.status);
+    };
+    tokio::join!(post(), post_again_and_delete);
 }
 
 #[tokio::test]

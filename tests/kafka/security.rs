@@ -149,6 +149,8 @@ async fn bad_properties_file_prevents_the_start() {
         (None, "kafka.properties"),
         (Some("no.such.property=1"), "no.such.property"),
         (Some("compression.type=zip"), "compression"),
+        (Some("compression.type=\"lz4\""), "remove the quotes"),
+        (Some("security.protocol=ssl\nssl.ca.location=missing.pem"), "kafka.ca must name a readable PEM file"),
         (Some("acks=1"), "acks"),
         (Some("enable.idempotence=false"), "enable.idempotence"),
         (Some(&*format!("linger.ms=5\nsasl.password {KAFKA_PASSWORD}")), "line 2"),

@@ -37,6 +37,7 @@ async fn first_records_travel_in_both_directions() {
     fixture.wait_for_status(&["spool empty"]).await;
     let printed = paste(gateway, consume).await;
     assert!(printed.contains("house/kitchen\n") && printed.ends_with("21\n"), "{printed}");
+    fs::copy(source("docs/envelopes.proto"), gateway.path("envelopes.proto")).unwrap();
     paste(gateway, produce).await;
     eventually("the value arrives", async || {
         (fixture.latest().await == ["house/hall=19", "house/kitchen=21"]).then_some(())

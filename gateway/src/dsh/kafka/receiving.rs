@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use metrics::counter;
@@ -14,6 +15,7 @@ use super::partition::Partition;
 use super::position::{Discontinuity, PartitionPosition};
 use super::status::{DropReason, ProblemKey};
 use super::topics::TopicState;
+use crate::base::telemetry::LogThrottle;
 use crate::dsh::log::sqlite::replication::ImportedRecord;
 use crate::dsh::log::{Envelopes, RecordEntry};
 
@@ -25,6 +27,8 @@ const URGENT_SAVE_INTERVAL: Duration = Duration::from_millis(20);
 const STALL_TIME: Duration = Duration::from_secs(10);
 /// Timestamps from 1970 to about the year 8300. Others are replaced by the arrival time.
 const PLAUSIBLE_TIMES_MS: Range<i64> = 1..200_000_000_000_000;
+
+static DROP_LOG_THROTTLE: LazyLock<LogThrottle> = LazyLock::new(|| LogThrottle::new(5));
 
 pub(super) struct PartitionImporter<'a> {
     partition: &'a Partition,
@@ -145,11 +149,12 @@ impl<'a> PartitionImporter<'a> {
         let Partition { stream, id, .. } = self.partition;
         let (mut position, mut imported, mut dropped) = (self.position.clone(), Vec::new(), BTreeMap::new());
         for record in records {
+            let offset = record.offset;
             match position.advance(&record, &self.partition.id_header, |id| stream.replica.is_local(id)) {
                 Ok(false) => {}
                 Ok(true) => match self.decode(record, position.echoed_seq) {
                     Ok(record) => imported.push(record),
-                    Err(reason) => *dropped.entry(reason).or_default() += 1,
+                    Err(reason) => dropped.entry(reason).or_insert((offset, 0)).1 += 1,
                 },
                 Err(discontinuity) => {
                     self.report(discontinuity);
@@ -173,7 +178,13 @@ impl<'a> PartitionImporter<'a> {
             self.saved.0 = position.clone();
             counter!("tidegate_kafka_records_received_total").increment(count);
         }
-        dropped.into_iter().for_each(|(reason, count)| stream.health.count_dropped(reason, count));
+        for (reason, (first_offset, count)) in dropped {
+            stream.health.count_dropped(reason, count);
+            if let Some(suppressed) = DROP_LOG_THROTTLE.try_pass(Instant::now()) {
+                let (topic, partition, reason) = (&*self.partition.topic, id.1, reason.description());
+                tracing::warn!(topic, partition, first_offset, count, reason, suppressed, "dropped records from Kafka");
+            }
+        }
         if position.next_offset > self.position.next_offset {
             self.note_progress();
         }

@@ -80,6 +80,10 @@ impl DropReason {
     pub(super) const REJECTED: Self =
         Self("rejected", "the spooled record is larger than the Kafka topic's max.message.bytes");
 
+    pub(super) fn description(self) -> &'static str {
+        self.1
+    }
+
     /// Registers the counters at zero, so that alerts see their first increase.
     pub(super) fn register() {
         let own = [Self::NULL_VALUE, Self::TOO_LARGE, Self::LATEST_FULL, Self::EXPIRED, Self::REJECTED];

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::client::TopicSettings;
+use super::client::{ClientErrorKind, TopicSettings};
 use super::status::{ConnectionState, ProblemKey, StreamHealth, StreamStatus};
 use super::{Kafka, TOPIC_PREFIX};
 use crate::dsh::log::EXTERNAL_ORIGIN;
@@ -247,11 +247,17 @@ impl KafkaStream {
                 format!("The Kafka topic {name} exists, but the gateway's user lacks the permission Describe for it.")
             }
             Ok(_) => return self.kafka.discovery_request.notify_one(),
-            Err(error) => format!(
-                "The Kafka topic {name} is missing and cannot be created: {error}; create it with {} partitions, and \
-                 grant the gateway's user Describe, Read and Write.",
-                settings.partitions
-            ),
+            Err(error) => {
+                let remedy = match error.kind {
+                    ClientErrorKind::Forbidden => "and grant the gateway's user Describe, Read and Write",
+                    _ => "or check kafka.replication_factor",
+                };
+                format!(
+                    "The Kafka topic {name} is missing and cannot be created: {error}; create it with {} partitions, \
+                     {remedy}.",
+                    settings.partitions
+                )
+            }
         };
         self.health.report(subject, problem);
     }

@@ -44,6 +44,13 @@ const COMMON_DEFAULTS: [(&str, &str); 6] = [
     ("enable.metrics.push", "false"),
 ];
 
+/// The properties that name files, with their settings.
+const FILE_SETTINGS: [(&str, &str); 3] = [
+    ("ssl.ca.location", "kafka.ca"),
+    ("ssl.certificate.location", "kafka.client_cert"),
+    ("ssl.key.location", "kafka.client_key"),
+];
+
 pub(super) struct Librdkafka {
     /// Also used for metadata and offset queries.
     consumer: Arc<BaseConsumer<LastErrors>>,
@@ -217,9 +224,13 @@ fn explain_startup_error(error: KafkaError) -> anyhow::Error {
     match error {
         KafkaError::ClientConfig(_, reason, name, value) => {
             let reason = reason.replace(&format!("\"{value}\""), "\"***\"");
-            anyhow!("kafka.properties_file: librdkafka does not accept the property {name}: {reason}")
+            let hint = if value.starts_with(['"', '\'']) { "; remove the quotes around the value" } else { "" };
+            anyhow!("kafka.properties_file: librdkafka does not accept the property {name}: {reason}{hint}")
         }
-        KafkaError::ClientCreation(reason) => anyhow!("the settings in [kafka] cannot be used: {}", reason.trim()),
+        KafkaError::ClientCreation(reason) => match FILE_SETTINGS.iter().find(|(name, _)| reason.contains(name)) {
+            Some((_, key)) => anyhow!("{key} must name a readable PEM file: {}", reason.trim()),
+            None => anyhow!("the settings in [kafka] cannot be used: {}", reason.trim()),
+        },
         _ => anyhow!("the settings in [kafka] contain a NUL character"),
     }
 }

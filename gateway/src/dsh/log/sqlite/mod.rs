@@ -231,7 +231,7 @@ impl RecordLog for SqliteLog {
         async move {
             self.0.shared.flush().await;
             if let Some(replication) = &self.0.replication {
-                replication.spool.fail_receipts(None, &RecordAppendError::Deleted);
+                replication.spool.close();
             }
         }
         .boxed()

@@ -258,8 +258,14 @@ impl Spool {
         }
     }
 
+    /// Ends all waiting, when the stream is deleted. Writers that waited for capacity then find the log closed.
+    pub(in crate::dsh::log::sqlite) fn close(&self) {
+        self.fail_receipts(None, &RecordAppendError::Deleted);
+        self.bytes.send_replace(0);
+    }
+
     /// Fails the receipts whose deadline is not after `until`, or all of them.
-    pub(in crate::dsh::log::sqlite) fn fail_receipts(&self, until: Option<Instant>, error: &RecordAppendError) {
+    pub(super) fn fail_receipts(&self, until: Option<Instant>, error: &RecordAppendError) {
         for partition in self.partitions.read().values() {
             let mut receipts = partition.receipts.lock();
             while let Some(receipt) =
