@@ -215,7 +215,9 @@ async fn headers_of_other_producers_do_not_hide_their_records() {
         ("binary", json!({"\u{ff}": "1"})),
         ("long", json!({"tidegate-record": "1".repeat(1000)})),
     ]
-    .map(|(payload, headers)| json!({"key": "a", "payload": payload, "headers": headers, "partition": original["partition"]}));
+    .map(|(payload, headers)| {
+        json!({"key": "a", "payload": payload, "headers": headers, "partition": original["partition"]})
+    });
     kafka.write(&topic, &records).await;
     assert_eq!(fixture.received(&mut subscriber, &mut kafka).await, ["a=original", "a=derived", "a=binary", "a=long"]);
 }

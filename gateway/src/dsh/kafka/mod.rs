@@ -36,10 +36,12 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use self::client::{ClientErrorKind, KafkaClient, OutgoingRecord, ProducerKind, TopicSettings};
+use self::partition::Partition;
+use self::receiving::PartitionImporter;
 use self::status::DropReason;
 pub use self::status::{ConnectionState, DroppedRecords, KafkaStatus, StreamStatus};
-use self::topics::KafkaStream;
-use super::log::sqlite::replication::{Replica, ReplicationOptions};
+use self::topics::{KafkaStream, TopicState};
+use super::log::sqlite::replication::{PartitionId, Replica, ReplicationOptions};
 use crate::base::clock::Clock;
 use crate::base::config::{Config, KafkaAcknowledgement};
 use crate::base::supervisor::supervised;
@@ -205,6 +207,23 @@ impl Kafka {
             _ => tracing::info!(servers, "connected to Kafka"),
         }
     }
+}
+
+/// Starts the task that sends to and receives from one partition.
+fn spawn_partition(
+    stream: Arc<KafkaStream>,
+    topic: Arc<str>,
+    id: PartitionId,
+    topic_state: watch::Receiver<Option<TopicState>>,
+) {
+    let (tasks, partition) = (stream.kafka.tasks.clone(), Partition::new(stream, topic, id, topic_state));
+    tasks.spawn(supervised("Kafka partition", async move {
+        let stopped = &partition.stream.stopped;
+        if let Some(position) = stopped.run_until_cancelled(partition.load_position()).await {
+            let importer = PartitionImporter::new(&partition, position);
+            tokio::join!(stopped.run_until_cancelled(sending::run(&partition)), importer.run());
+        }
+    }));
 }
 
 fn group_by_stream(topics: &[(String, u32)]) -> TopicListing {

@@ -1,4 +1,4 @@
-//! The task of one Kafka partition, which sends and receives concurrently.
+//! The state of one Kafka partition, which `sending.rs` and `receiving.rs` share.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -7,10 +7,8 @@ use prost::Message as _;
 use tokio::sync::watch;
 
 use super::position::{IdHeader, PartitionPosition};
-use super::receiving::PartitionImporter;
 use super::status::ProblemKey;
 use super::topics::{KafkaStream, TopicState};
-use crate::base::supervisor::supervised;
 use crate::dsh::log::sqlite::replication::PartitionId;
 
 /// Delay after the database could not be read.
@@ -32,34 +30,26 @@ pub(super) struct Partition {
     pub(super) is_caught_up: watch::Sender<bool>,
 }
 
-pub(super) fn spawn(
-    stream: Arc<KafkaStream>,
-    topic: Arc<str>,
-    id: PartitionId,
-    topic_state: watch::Receiver<Option<TopicState>>,
-) {
-    let tasks = stream.kafka.tasks.clone();
-    let partition = Partition {
-        id_header: IdHeader::for_partition(&topic, id.1),
-        stream,
-        topic,
-        id,
-        topic_state,
-        sent: watch::Sender::new((0, Instant::now())),
-        confirmed_seq: watch::Sender::default(),
-        is_caught_up: watch::Sender::default(),
-    };
-    tasks.spawn(supervised("Kafka partition", async move {
-        let stopped = &partition.stream.stopped;
-        if let Some(position) = stopped.run_until_cancelled(partition.load_position()).await {
-            let receiver = PartitionImporter::new(&partition, position);
-            tokio::join!(stopped.run_until_cancelled(super::sending::run(&partition)), receiver.run());
-        }
-    }));
-}
-
 impl Partition {
-    async fn load_position(&self) -> PartitionPosition {
+    pub(super) fn new(
+        stream: Arc<KafkaStream>,
+        topic: Arc<str>,
+        id: PartitionId,
+        topic_state: watch::Receiver<Option<TopicState>>,
+    ) -> Self {
+        Self {
+            id_header: IdHeader::for_partition(&topic, id.1),
+            stream,
+            topic,
+            id,
+            topic_state,
+            sent: watch::Sender::new((0, Instant::now())),
+            confirmed_seq: watch::Sender::default(),
+            is_caught_up: watch::Sender::default(),
+        }
+    }
+
+    pub(super) async fn load_position(&self) -> PartitionPosition {
         loop {
             match self.stream.replica.load_position(&self.id).await {
                 // If a database recovery has damaged the position, we read the partition from its start.

@@ -180,12 +180,7 @@ impl KafkaStream {
             have_offsets_failed: false,
         });
         for number in topic.task_count..partitions {
-            super::partition::spawn(
-                self.clone(),
-                topic.name.clone(),
-                (origin.clone(), number),
-                topic.state.subscribe(),
-            );
+            super::spawn_partition(self.clone(), topic.name.clone(), (origin.clone(), number), topic.state.subscribe());
         }
         topic.task_count = topic.task_count.max(partitions);
     }

@@ -221,7 +221,8 @@ mod tests {
             clock_offsets in any::<[i8; 2]>(),
         ) {
             let origin = |index: usize, action| if action == 2 { 1 - index } else { index };
-            let steps: Vec<_> = steps.into_iter().map(|(index, action)| (index, action, origin(index, action))).collect();
+            let steps: Vec<_> =
+                steps.into_iter().map(|(index, action)| (index, action, origin(index, action))).collect();
             let (values, _) = simulate(&steps, clock_offsets.map(i64::from));
             prop_assert_eq!(&values, &vec![values[0]; 3]);
         }
