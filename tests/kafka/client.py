@@ -5,7 +5,9 @@ fields. Raw bytes are written as Latin-1 text. `envelopes_pb2` must be generated
 """
 
 import json
+import subprocess
 import sys
+import tempfile
 import time
 
 from confluent_kafka import (
@@ -104,10 +106,20 @@ def encode(topic, record):
     return {
         "key": to_bytes(record["rawKey"]) if "rawKey" in record else key.SerializeToString(),
         "value": to_bytes(record["rawValue"]) if "rawValue" in record else value.SerializeToString(),
-        "headers": [(to_bytes(name), to_bytes(text)) for name, text in record.get("headers", {}).items()],
+        "headers": {name: to_bytes(text) for name, text in record.get("headers", {}).items()},
         "partition": record.get("partition", 0),
         "timestamp": record.get("timestamp", 0),
     }
+
+
+def write_with_kcat(topic, fields):
+    """confluent-kafka cannot write a header name that is not UTF-8."""
+    command = ["kcat", "-P", "-b", sys.argv[1], "-t", topic, "-p", str(fields["partition"]), "-k", fields["key"]]
+    for name, data in fields["headers"].items():
+        command += ["-H", to_bytes(name) + b"=" + data]
+    with tempfile.NamedTemporaryFile(buffering=0) as value:
+        value.write(fields["value"])
+        subprocess.run([*command, value.name], check=True, timeout=TIMEOUT)
 
 
 def write(topic, records, compression="none", transaction=None):
@@ -121,7 +133,12 @@ def write(topic, records, compression="none", transaction=None):
     producer.list_topics(topic, TIMEOUT)
     errors = []
     for record in records:
-        producer.produce(topic, **encode(topic, record), on_delivery=lambda error, _: errors.append(error))
+        fields = encode(topic, record)
+        if all(name.isascii() for name in fields["headers"]):
+            producer.produce(topic, **fields, on_delivery=lambda error, _: errors.append(error))
+        else:
+            producer.flush(TIMEOUT)
+            write_with_kcat(topic, fields)
     assert producer.flush(TIMEOUT) == 0 and not any(errors), errors
     if transaction:
         getattr(producer, f"{transaction}_transaction")(TIMEOUT)
