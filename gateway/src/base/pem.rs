@@ -2,17 +2,14 @@
 //! with byte order marks inside, or indented. Nothing is skipped silently: unreadable content is an error that names
 //! its line.
 
-use std::fs::File;
-use std::io::Read as _;
 use std::path::Path;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, bail};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use super::text_encoding::{BYTE_ORDER_MARK, decode};
+use super::text_encoding::{BYTE_ORDER_MARK, decode, read_small_file};
 
-const MAX_FILE_BYTES: u64 = 1024 * 1024;
 /// Maximum length of the label in `-----BEGIN LABEL-----`. All known labels are shorter.
 const MAX_LABEL_BYTES: usize = 40;
 const BEGIN: &str = "-----BEGIN ";
@@ -85,9 +82,7 @@ pub(super) fn read_private_key(file: &Path) -> anyhow::Result<PrivateKeyDer<'sta
 const DER_SEQUENCE_TAG: u8 = 0x30;
 
 fn read_text(file: &Path) -> anyhow::Result<String> {
-    let mut bytes = Vec::new();
-    File::open(file)?.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
-    ensure!(bytes.len() as u64 <= MAX_FILE_BYTES, "the file is larger than 1 MiB");
+    let bytes = read_small_file(file)?;
     // Comments between the certificates may be in any encoding.
     let text = decode(bytes).unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned());
     // Concatenated files can have a byte order mark in the middle.

@@ -1,6 +1,27 @@
-//! Decodes text files in the encodings that editors and shells commonly save.
+//! Reads and decodes text files in the encodings that editors and shells commonly save.
 
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::path::Path;
 use std::string::FromUtf8Error;
+
+/// Maximum size of a file that [`read_small_file`] accepts.
+pub(crate) const MAX_FILE_BYTES: u64 = 1 << 20;
+
+/// Reads a file with settings or certificates. The limit keeps a wrong path from filling the memory.
+pub(crate) fn read_small_file(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > MAX_FILE_BYTES {
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, "the file is larger than 1 MiB"));
+    }
+    Ok(bytes)
+}
+
+/// Like [`read_small_file`], followed by [`decode`].
+pub(crate) fn read_small_text(path: &Path) -> io::Result<String> {
+    decode(read_small_file(path)?).map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "the file is not UTF-8"))
+}
 
 /// Decodes a file as UTF-8, or as UTF-16 if it starts with a UTF-16 byte order mark. The mark is removed.
 ///

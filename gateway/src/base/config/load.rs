@@ -1,17 +1,13 @@
 //! Loads the configuration: reads each source, validates it separately, and merges them.
 
-use std::fs::File;
-use std::io::{self, Read as _};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use ::config::{Config as Merged, Environment, File as FileSource, FileFormat, Map, Source, Value, ValueKind};
 
 use super::Config;
 use super::allowed_values::{ConfigSource, KEYS, ValueRule, nearest_key, rule_for};
-use crate::base::text_encoding::decode;
-
-/// Maximum size of the configuration file.
-const MAX_FILE_BYTES: u64 = 1_024 * 1_024;
+use crate::base::text_encoding::read_small_text;
 
 const PREFIX: &str = "TIDEGATE_";
 const SEPARATOR: &str = "__";
@@ -83,7 +79,8 @@ impl Config {
         let mut builder = Merged::builder();
         if let Some(path) = file {
             let origin = path.display().to_string();
-            let source = FileSource::from_str(&read_file(path, &origin)?, FileFormat::Toml);
+            let text = read_small_text(path).map_err(|reason| ConfigError::Read { origin: origin.clone(), reason })?;
+            let source = FileSource::from_str(&text, FileFormat::Toml);
             let syntax_error = |error: ::config::ConfigError| ConfigError::Syntax {
                 origin: origin.clone(),
                 reason: without_source_excerpt(&error.to_string()),
@@ -148,16 +145,6 @@ fn resolve_relative_paths(file: &Path, values: &[(String, Value)]) -> Vec<(Strin
 #[allow(clippy::needless_pass_by_value, reason = "the signature that map_err needs")]
 fn merge_error(error: ::config::ConfigError) -> ConfigError {
     ConfigError::Merge(error.to_string())
-}
-
-fn read_file(path: &Path, origin: &str) -> Result<String, ConfigError> {
-    let read_error = |reason| ConfigError::Read { origin: origin.to_owned(), reason };
-    let mut text = Vec::new();
-    File::open(path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut text)).map_err(read_error)?;
-    if text.len() as u64 > MAX_FILE_BYTES {
-        return Err(read_error(io::Error::new(io::ErrorKind::FileTooLarge, "the file is larger than 1 MiB")));
-    }
-    decode(text).map_err(|_| read_error(io::Error::new(io::ErrorKind::InvalidData, "the file is not UTF-8")))
 }
 
 /// Selects the environment variables that are configuration keys.
@@ -295,6 +282,7 @@ mod tests {
 
     use super::*;
     use crate::base::config::{LogFormat, Profile};
+    use crate::base::text_encoding::MAX_FILE_BYTES;
 
     fn from_file(text: &str) -> Result<Config, ConfigError> {
         from_both(text, &[])

@@ -1,16 +1,11 @@
 //! Translates the `kafka` settings into librdkafka's properties.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::Read as _;
-use std::path::Path;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, bail};
 
 use crate::base::config::{KafkaConfig, SaslMechanism};
-use crate::base::text_encoding::decode;
-
-const MAX_FILE_BYTES: u64 = 1 << 20;
+use crate::base::text_encoding::read_small_text;
 
 /// Properties on which the delivery guarantees depend, with their aliases.
 const RESERVED: [&str; 19] = [
@@ -69,17 +64,10 @@ pub fn from_config(config: &KafkaConfig) -> anyhow::Result<Properties> {
     let mut properties: Properties =
         settings.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();
     if let Some(file) = &config.properties_file {
-        let extra = read_file(file).and_then(|text| parse(&text));
+        let extra = read_small_text(file).map_err(anyhow::Error::from).and_then(|text| parse(&text));
         properties.extend(extra.with_context(|| format!("cannot use kafka.properties_file {}", file.display()))?);
     }
     Ok(properties)
-}
-
-fn read_file(path: &Path) -> anyhow::Result<String> {
-    let mut bytes = Vec::new();
-    File::open(path)?.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
-    ensure!(bytes.len() as u64 <= MAX_FILE_BYTES, "the file is larger than 1 MiB");
-    decode(bytes).ok().context("the file is not UTF-8")
 }
 
 /// Errors never quote a value or a malformed line, which may hold a secret.
@@ -111,6 +99,7 @@ mod tests {
 
     use super::*;
     use crate::base::config::Config;
+    use crate::base::text_encoding::MAX_FILE_BYTES;
 
     fn from_file(contents: &[u8]) -> Result<Properties, String> {
         let file = tempfile::NamedTempFile::new().unwrap();
