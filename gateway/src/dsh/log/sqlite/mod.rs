@@ -108,6 +108,42 @@ struct CommitQueue {
     records: Vec<QueuedRecord>,
 }
 
+impl CommitQueue {
+    /// Gives a record its partition's next offset and the next `seq`, and queues it as a local record on its own. The
+    /// caller sets the fields in which its record differs from that.
+    fn push(
+        &mut self,
+        log: &Arc<StreamLog>,
+        partition: &Arc<Partition>,
+        order: &mut PartitionOrder,
+        time_ms: i64,
+        envelopes: Envelopes,
+        publication: Option<StreamPublication>,
+    ) -> (&mut QueuedRecord, AppendReceipt) {
+        let (offset, seq) = (order.next_offset, self.next_seq);
+        order.next_offset += 1;
+        order.awaiting_commit += usize::from(publication.is_some());
+        self.next_seq += 1;
+        let (reply, receipt) = AppendReceipt::new();
+        let record = QueuedRecord {
+            log: log.clone(),
+            partition: partition.clone(),
+            offset,
+            seq,
+            time_ms,
+            envelopes,
+            publication: publication.map(Box::new),
+            source: RecordSource::Local,
+            is_superseded: false,
+            statement: None,
+            reply,
+            joins_previous: false,
+            permit: None,
+        };
+        (self.records.push_mut(record), receipt)
+    }
+}
+
 /// A record that is waiting for its commit.
 struct QueuedRecord {
     log: Arc<StreamLog>,
@@ -127,7 +163,7 @@ struct QueuedRecord {
     /// Whether this record must be in the same commit as the previous one.
     joins_previous: bool,
     /// The last record of a batch holds the permit for all of them.
-    _permit: Option<OwnedSemaphorePermit>,
+    permit: Option<OwnedSemaphorePermit>,
 }
 
 #[derive(Clone, Copy)]
@@ -341,29 +377,12 @@ impl StreamLog {
         let mut queue = self.shared.queue();
         for (position, (number, RecordEntry { envelopes, decoded })) in records.into_iter().enumerate() {
             let (partition, order) = orders.get_mut(&number).expect("invariant: each partition was locked above");
-            let (offset, seq) = (order.next_offset, queue.next_seq);
-            let publication =
-                decoded.ok().map(|decoded| self.publication(decoded, partition.location(offset), time_ms));
-            order.next_offset += 1;
-            order.awaiting_commit += usize::from(publication.is_some());
-            queue.next_seq += 1;
-            let (reply, receipt) = AppendReceipt::new();
+            let location = partition.location(order.next_offset);
+            let publication = decoded.ok().map(|decoded| self.publication(decoded, location, time_ms));
+            let (queued, receipt) = queue.push(self, partition, order, time_ms, envelopes, publication);
+            queued.joins_previous = position > 0;
+            queued.permit = permit.take_if(|_| position + 1 == count);
             receipts.push(receipt);
-            queue.records.push(QueuedRecord {
-                log: self.clone(),
-                partition: Arc::clone(partition),
-                offset,
-                seq,
-                time_ms,
-                envelopes,
-                publication: publication.map(Box::new),
-                source: RecordSource::Local,
-                is_superseded: false,
-                statement: None,
-                reply,
-                joins_previous: position > 0,
-                _permit: permit.take_if(|_| position + 1 == count),
-            });
         }
         drop((queue, orders));
         self.shared.commit_signal.request();
@@ -378,7 +397,6 @@ impl StreamLog {
         permit: OwnedSemaphorePermit,
     ) -> AppendReceipt {
         let (shared, RecordEntry { envelopes, decoded }) = (&self.shared, entry);
-        let (reply, mut receipt) = AppendReceipt::new();
         let partition = self.partition(origin, number);
         let mut order = partition.order();
         // `close` waits for every permit, so a record that passes this check is committed before `close` returns.
@@ -386,34 +404,17 @@ impl StreamLog {
             return AppendReceipt::failure(RecordAppendError::Deleted);
         }
         let offset = order.next_offset;
-        order.next_offset += 1;
         let time_ms = shared.clock.now_ms();
         let mut publication =
             decoded.ok().map(|decoded| self.publication(decoded, partition.location(offset), time_ms));
         let early = publication.take_if(|publication| order.awaiting_commit == 0 && can_forward_early(publication));
         let is_forwarded = early.is_some();
-        match early {
-            Some(early) => self.sink.forward(early),
-            None => order.awaiting_commit += usize::from(publication.is_some()),
+        if let Some(early) = early {
+            self.sink.forward(early);
         }
         let mut queue = shared.queue();
-        let seq = queue.next_seq;
-        queue.next_seq += 1;
-        queue.records.push(QueuedRecord {
-            log: self.clone(),
-            partition: partition.clone(),
-            offset,
-            seq,
-            time_ms,
-            envelopes,
-            publication: publication.map(Box::new),
-            source: RecordSource::Local,
-            is_superseded: false,
-            statement: None,
-            reply,
-            joins_previous: false,
-            _permit: Some(permit),
-        });
+        let (queued, mut receipt) = queue.push(self, &partition, &mut order, time_ms, envelopes, publication);
+        queued.permit = Some(permit);
         let (is_first, is_full) = (queue.records.len() == 1, queue.records.len() >= group_commit::MAX_COMMIT_RECORDS);
         drop((queue, order));
         if !is_forwarded || is_full {

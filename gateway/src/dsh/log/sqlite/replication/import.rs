@@ -3,19 +3,19 @@
 use std::sync::Arc;
 
 use super::PartitionId;
-use crate::dsh::log::sqlite::{QueuedRecord, RecordSource, StreamLog, changes_latest, queue_kib};
-use crate::dsh::log::{AppendReceipt, RecordAppendError, RecordEntry};
+use crate::dsh::log::sqlite::{RecordSource, StreamLog, changes_latest, queue_kib};
+use crate::dsh::log::{RecordAppendError, RecordEntry};
 use crate::store::Statement;
 
 /// A record that was read from Kafka.
 pub struct ImportedRecord {
     /// The record, which must be valid.
     pub entry: RecordEntry,
-    /// Its timestamp in Kafka.
+    /// The record's timestamp in Kafka.
     pub time_ms: i64,
     /// Local records of the partition up to this `seq` precede it in Kafka, and all others follow it.
     pub echoed_seq: i64,
-    /// Whether it predates the opening of the stream. If so, it is delivered only if it changes a latest value.
+    /// Whether the record predates the opening of the stream. If so, it is delivered only if it changes a latest value.
     pub is_backfill: bool,
 }
 
@@ -41,31 +41,18 @@ impl StreamLog {
             for (index, record) in records.into_iter().enumerate() {
                 let ImportedRecord { entry: RecordEntry { envelopes, decoded }, time_ms, echoed_seq, is_backfill } =
                     record;
-                let (offset, seq, is_last) = (order.next_offset, queue.next_seq, index + 1 == count);
+                let (offset, is_last) = (order.next_offset, index + 1 == count);
                 let publication = decoded
                     .ok()
                     .map(|decoded| self.publication(decoded, partition.location(offset), time_ms))
                     .filter(|publication| !is_backfill || (self.keeps_latest && changes_latest(publication)));
-                order.next_offset += 1;
-                order.awaiting_commit += usize::from(publication.is_some());
-                queue.next_seq += 1;
-                let (reply, receipt) = AppendReceipt::new();
+                let (queued, receipt) = queue.push(self, &partition, &mut order, time_ms, envelopes, publication);
+                queued.source = RecordSource::Imported { echoed_seq, is_backfill };
+                queued.is_superseded = over_limit.binary_search(&index).is_ok();
+                queued.statement = position.take_if(|_| is_last).map(Box::new);
+                queued.joins_previous = index > 0;
+                queued.permit = permit.take_if(|_| is_last);
                 last_receipt = Some(receipt);
-                queue.records.push(QueuedRecord {
-                    log: self.clone(),
-                    partition: partition.clone(),
-                    offset,
-                    seq,
-                    time_ms,
-                    envelopes,
-                    publication: publication.map(Box::new),
-                    source: RecordSource::Imported { echoed_seq, is_backfill },
-                    is_superseded: over_limit.binary_search(&index).is_ok(),
-                    statement: position.take_if(|_| is_last).map(Box::new),
-                    reply,
-                    joins_previous: index > 0,
-                    _permit: permit.take_if(|_| is_last),
-                });
             }
         }
         self.shared.commit_signal.request();
