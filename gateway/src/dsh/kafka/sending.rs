@@ -1,7 +1,6 @@
 //! Sends one partition's spool to Kafka, in order, with one batch in flight.
 
 use std::pin::pin;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use metrics::counter;
@@ -82,7 +81,7 @@ impl SpoolSender<'_> {
             let Some((_, error)) = failures.first() else { continue };
             match error.kind {
                 ClientErrorKind::TooLarge => {
-                    self.partition.stream.are_limits_stale.store(true, Ordering::Relaxed);
+                    self.partition.stream.replica.note_size_refusal();
                     if let [record] = batch[..] {
                         rejected.push(record.seq);
                         continue;

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use metrics::counter;
+use metrics::{Counter, counter};
 use parking_lot::Mutex;
 
+use crate::base::telemetry::register_at_zero;
 use crate::dsh::log::RecordFault;
 use crate::dsh::log::sqlite::replication::PartitionId;
 
@@ -87,10 +88,13 @@ impl DropReason {
     /// Registers the counters at zero, so that alerts see their first increase.
     pub(super) fn register() {
         let own = [Self::NULL_VALUE, Self::TOO_LARGE, Self::LATEST_FULL, Self::EXPIRED, Self::REJECTED];
-        for reason in own.map(|reason| reason.0).into_iter().chain(RecordFault::REASONS) {
-            counter!("tidegate_kafka_records_dropped_total", "reason" => reason).increment(0);
-        }
+        register_at_zero(records_dropped, &own.map(|reason| reason.0));
+        register_at_zero(records_dropped, &RecordFault::REASONS);
     }
+}
+
+fn records_dropped(reason: &'static str) -> Counter {
+    counter!("tidegate_kafka_records_dropped_total", "reason" => reason)
 }
 
 impl From<RecordFault> for DropReason {
@@ -139,7 +143,7 @@ impl StreamHealth {
 
     pub(super) fn count_dropped(&self, reason: DropReason, count: u64) {
         if count > 0 {
-            counter!("tidegate_kafka_records_dropped_total", "reason" => reason.0).increment(count);
+            records_dropped(reason.0).increment(count);
             let mut dropped = self.dropped.lock();
             let earlier = dropped.get(&reason).map_or(0, |(count, _)| *count);
             dropped.insert(reason, (earlier + count, Instant::now()));

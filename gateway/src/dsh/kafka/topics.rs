@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
@@ -40,8 +39,6 @@ pub(super) struct KafkaStream {
     pushed_origins: Mutex<BTreeSet<Arc<str>>>,
     push_origin_added: Notify,
     writable_origins: Mutex<BTreeSet<Arc<str>>>,
-    /// Whether a topic's size limit may have changed.
-    pub(super) are_limits_stale: AtomicBool,
 }
 
 /// What is known about a topic that exists.
@@ -85,7 +82,6 @@ impl KafkaStream {
             pushed_origins: Mutex::default(),
             push_origin_added: Notify::new(),
             writable_origins: Mutex::default(),
-            are_limits_stale: false.into(),
         }
     }
 
@@ -157,7 +153,7 @@ impl KafkaStream {
         for (origin, partitions) in &listed {
             self.start_tasks(topics, origin, *partitions);
         }
-        let refreshes_limits = self.replica.take_size_refusal() | self.are_limits_stale.swap(false, Ordering::Relaxed);
+        let refreshes_limits = self.replica.take_size_refusal();
         let (listed, written) = (&listed, &written);
         join_all(topics.values_mut().map(|topic| async move {
             let is_written = written.contains(&topic.origin);
@@ -225,7 +221,7 @@ impl KafkaStream {
     }
 
     async fn update_missing(&self, topic: &mut Topic, is_written: bool) {
-        let (name, subject) = (topic.name.clone(), ProblemKey::Topic(topic.origin.clone()));
+        let (name, key) = (topic.name.clone(), ProblemKey::Topic(topic.origin.clone()));
         if topic.state.borrow().is_some() {
             let incident =
                 format!("The Kafka topic {name} was deleted, or the gateway's user may no longer describe it.");
@@ -254,7 +250,7 @@ impl KafkaStream {
                 )
             }
         };
-        self.health.report(subject, problem);
+        self.health.report(key, problem);
     }
 
     fn set_state(&self, topic: &Topic, state: Option<TopicState>) {

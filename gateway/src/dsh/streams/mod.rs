@@ -244,7 +244,7 @@ impl StreamRegistry {
     pub async fn purge_tenant(&self, tenant: &str) -> Result<(), BackgroundJobError> {
         let gateway = StreamPublisher::client(DEFAULT_TENANT, "tidegate");
         for stream in self.list() {
-            // A receipt may wait for Kafka, so they are not awaited one by one.
+            // Queue all deletions before awaiting them, because each receipt may wait for Kafka.
             let mut receipts = Vec::new();
             for key in stream.log.latest_keys_from(tenant).await? {
                 receipts.extend(stream.delete_latest(&gateway, &key, tenant).await);

@@ -197,7 +197,13 @@ impl Replica {
         self.state.spool.set_max_record_bytes(origin, max_bytes);
     }
 
-    /// Whether a record was refused because of [`Self::set_max_record_bytes`] since the last call.
+    /// Notes that Kafka has refused a record or batch for its size.
+    pub fn note_size_refusal(&self) {
+        self.state.spool.note_size_refusal();
+    }
+
+    /// Whether the log or Kafka has refused a record for its size since the last call. The known size limits of the
+    /// topics may then be out of date.
     #[must_use]
     pub fn take_size_refusal(&self) -> bool {
         self.state.spool.take_size_refusal()

@@ -210,6 +210,10 @@ impl Spool {
         self.max_record_bytes.write().insert(origin.clone(), max_bytes);
     }
 
+    pub(super) fn note_size_refusal(&self) {
+        self.has_size_refusal.store(true, Ordering::Relaxed);
+    }
+
     pub(super) fn take_size_refusal(&self) -> bool {
         self.has_size_refusal.swap(false, Ordering::Relaxed)
     }
@@ -217,7 +221,7 @@ impl Spool {
     /// Refuses a record that Kafka would refuse, while the publisher can still get an error.
     pub(in crate::dsh::log::sqlite) fn check_size(&self, origin: &str, bytes: usize) -> Result<(), RecordAppendError> {
         if self.max_record_bytes.read().get(origin).is_some_and(|limit| bytes > *limit) {
-            self.has_size_refusal.store(true, Ordering::Relaxed);
+            self.note_size_refusal();
             return Err(RecordAppendError::TooLargeForKafka { bytes });
         }
         Ok(())
