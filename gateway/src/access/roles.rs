@@ -76,6 +76,10 @@ roles! {
     TidegateOperator = "ROLE_TIDEGATE_OPERATOR",
         "read metrics, create backups, and read and change the topic settings of all tenants; exists in tenant \
          `edge`.";
+    TidegateMqttAdmin = "ROLE_TIDEGATE_MQTT_ADMIN",
+        "use all ordinary MQTT topics, and manage the broker's clients, sessions and permissions.";
+    TidegateNotificationRead = "ROLE_TIDEGATE_NOTIFICATION_READ",
+        "read the messages of subscriptions live, without a durable consumer.";
 }
 
 /// The error for an unknown role name.

@@ -36,6 +36,8 @@ pub(super) enum ValueRule {
     Path,
     /// The name of a tenant.
     Tenant,
+    /// The name of a user, optionally after a tenant and a slash.
+    User,
     /// A log filter.
     Filter,
     /// One of these words.
@@ -52,6 +54,7 @@ pub(super) enum ConfigSource {
 const KIB: u64 = 1_024;
 const MIB: u64 = 1_024 * KIB;
 const GIB: u64 = 1_024 * MIB;
+const YEAR_SECONDS: u64 = 365 * 86_400;
 
 /// All keys. The upper bound of a byte range is the point where the value stops limiting anything on a gateway with a
 /// few gigabytes of memory.
@@ -68,6 +71,16 @@ pub(super) const KEYS: &[(&str, ValueRule)] = &[
     ("mqtt.allow_plain", ValueRule::Flag),
     ("mqtt.client_ca", ValueRule::Path),
     ("mqtt.client_tenant", ValueRule::Tenant),
+    ("mqtt.anonymous_user", ValueRule::User),
+    ("mqtt.payload_bytes", ValueRule::Number(KIB..=16 * MIB)),
+    ("mqtt.retained_bytes", ValueRule::Number(KIB..=16 * GIB)),
+    ("mqtt.sessions_per_tenant", ValueRule::Number(1..=1_000_000)),
+    ("mqtt.subscriptions_per_client", ValueRule::Number(1..=50_000)),
+    ("mqtt.queue_bytes", ValueRule::Number(KIB..=16 * GIB)),
+    ("mqtt.queue_seconds", ValueRule::Number(1..=YEAR_SECONDS)),
+    ("mqtt.session_seconds", ValueRule::Number(1..=10 * YEAR_SECONDS)),
+    ("mqtt.in_flight", ValueRule::Number(1..=1_024)),
+    ("mqtt.keep_alive_seconds", ValueRule::Number(0..=65_535)),
     ("limits.profile", ValueRule::Choice(&["standard", "small"])),
     ("limits.body_bytes", ValueRule::Number(1..=256 * MIB)),
     ("limits.bulk_bytes", ValueRule::Number(1..=256 * MIB)),
@@ -238,9 +251,8 @@ impl ValueRule {
             (Self::Path | Self::Text | Self::Secret, ValueKind::String(text)) => {
                 !text.is_empty() && !text.contains('\0')
             }
-            (Self::Tenant, ValueKind::String(text)) => {
-                !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit())
-            }
+            (Self::Tenant, ValueKind::String(text)) => is_tenant(text),
+            (Self::User, ValueKind::String(text)) => is_user(text),
             (Self::Filter, ValueKind::String(text)) => !text.is_empty() && text.parse::<Targets>().is_ok(),
             (Self::Choice(words), ValueKind::String(text)) => words.contains(&text.as_str()),
             _ => false,
@@ -270,10 +282,24 @@ impl fmt::Display for ValueRule {
             Self::Text | Self::Secret => f.write_str("non-empty text, which needs quotes in a file"),
             Self::Path => f.write_str("a path"),
             Self::Tenant => f.write_str("the name of a tenant: lower-case letters and digits"),
+            Self::User => f.write_str("a user name as USER or TENANT/USER, as in devices or plant1/devices"),
             Self::Filter => f.write_str("a log filter, as in info or warn,tidegate=debug"),
             Self::Choice(words) => f.write_str(&words.join(" or ")),
         }
     }
+}
+
+fn is_tenant(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit())
+}
+
+/// Whether `text` has the form `USER` or `TENANT/USER`. The user need not exist yet.
+fn is_user(text: &str) -> bool {
+    let name = match text.split_once('/') {
+        Some((tenant, name)) if is_tenant(tenant) => name,
+        _ => text,
+    };
+    !name.is_empty() && !name.contains(|c: char| matches!(c, '/' | ':') || c.is_control())
 }
 
 /// Whether `text` is a scheme, a host, and optionally a port and a path. Links are built by appending an absolute path

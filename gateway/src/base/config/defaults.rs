@@ -11,6 +11,7 @@ use super::{KafkaAcknowledgement, KafkaConfig, Profile, SaslMechanism};
 
 pub(super) const KIB: usize = 1_024;
 pub(super) const MIB: usize = 1_024 * KIB;
+const DAY_SECONDS: u32 = 86_400;
 
 impl Default for HttpConfig {
     fn default() -> Self {
@@ -28,7 +29,23 @@ impl Default for HttpConfig {
 
 impl Default for MqttConfig {
     fn default() -> Self {
-        Self { addr: None, mqtts_addr: None, allow_plain: false, client_ca: None, client_tenant: "edge".to_owned() }
+        Self {
+            addr: None,
+            mqtts_addr: None,
+            allow_plain: false,
+            client_ca: None,
+            client_tenant: "edge".to_owned(),
+            anonymous_user: None,
+            payload_bytes: MIB,
+            retained_bytes: 32 * MIB,
+            sessions_per_tenant: 10_000,
+            subscriptions_per_client: 10_000,
+            queue_bytes: 16 * MIB,
+            queue_seconds: 7 * DAY_SECONDS,
+            session_seconds: 30 * DAY_SECONDS,
+            in_flight: 256,
+            keep_alive_seconds: 0,
+        }
     }
 }
 

@@ -254,6 +254,9 @@ fn describe_rejected(rule: &ValueRule, value: &Value) -> String {
         (ValueRule::Secret, ValueKind::String(text)) if text.is_empty() => describe_value(value),
         (ValueRule::Secret, ValueKind::String(_)) => "text with a NUL character".to_owned(),
         (ValueRule::Secret, _) => "a value without quotes".to_owned(),
+        (ValueRule::User, ValueKind::String(text)) if text.contains(':') => {
+            "a name with a colon; leave out the password".to_owned()
+        }
         (ValueRule::Brokers, ValueKind::String(text)) if text.contains('@') => {
             "an address with a login; use kafka.username and kafka.password for that".to_owned()
         }

@@ -78,6 +78,26 @@ pub struct MqttConfig {
     pub client_ca: Option<PathBuf>,
     /// The tenant of devices that log in with a client certificate.
     pub client_tenant: String,
+    /// The user, as `USER` or `TENANT/USER`, that clients without credentials are treated as.
+    pub anonymous_user: Option<String>,
+    /// Maximum size of a payload on an ordinary topic.
+    pub payload_bytes: usize,
+    /// Memory for the retained messages of a tenant.
+    pub retained_bytes: usize,
+    /// Maximum persistent sessions per tenant.
+    pub sessions_per_tenant: usize,
+    /// Maximum subscriptions per client.
+    pub subscriptions_per_client: usize,
+    /// Maximum size of a session's queue.
+    pub queue_bytes: usize,
+    /// Maximum time that a message waits in a queue.
+    pub queue_seconds: u32,
+    /// Maximum time that an offline session is kept.
+    pub session_seconds: u32,
+    /// Maximum unacknowledged messages to a client.
+    pub in_flight: u16,
+    /// Maximum keep-alive interval of MQTT 5 clients, or 0 for no limit.
+    pub keep_alive_seconds: u16,
 }
 
 /// The address of a listener, written as an IP address and a port, or `off`.
