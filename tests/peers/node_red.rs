@@ -1,6 +1,7 @@
 //! Runs flows in an unmodified Node-RED.
 
 use std::fs;
+use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -63,7 +64,7 @@ impl Drop for NodeRed {
     fn drop(&mut self) {
         // `ChildProcess` shows only standard error, but Node-RED logs to standard output.
         if std::thread::panicking() {
-            eprintln!("--- Node-RED's log:\n{}", self.log());
+            let _ = writeln!(std::io::stderr(), "--- Node-RED's log:\n{}", self.log());
         }
     }
 }
