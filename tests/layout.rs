@@ -6,8 +6,21 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// See `gateway/ARCHITECTURE.md`.
-const FOLDERS: [&str; 12] =
-    ["base", "store", "access", "plugin", "engine", "http", "mqtt", "cumulocity", "dsh", "ngsi", "admin", "cli"];
+const FOLDERS: [&str; 13] = [
+    "base",
+    "store",
+    "access",
+    "plugin",
+    "engine",
+    "http",
+    "mqtt",
+    "broker",
+    "cumulocity",
+    "dsh",
+    "ngsi",
+    "admin",
+    "cli",
+];
 /// Each protocol family must work without the others.
 const PROTOCOL_FAMILIES: [&str; 3] = ["cumulocity", "dsh", "ngsi"];
 /// Keeps the top level small enough to read at a glance.

@@ -7,14 +7,15 @@
 //! - [`store`]: the SQLite database.
 //! - [`access`]: tenants, users, roles and tokens.
 //! - [`plugin`]: the WebAssembly sandbox.
-//! - [`line`]: the message path. [`engine::pipeline`] leads to the disk, and [`engine::delivery`] from there to the
+//! - [`engine`]: the message path. [`engine::pipeline`] leads to the disk, and [`engine::delivery`] from there to the
 //!   consumers.
 //! - [`http`]: HTTP listeners, and code shared by all handlers.
 //! - [`mqtt`]: the MQTT server, shared by all protocol families.
+//! - [`broker`]: the MQTT broker for ordinary topics.
 //! - [`cumulocity`]: the Cumulocity protocol family: ingest APIs and Notifications 2.0.
 //! - [`dsh`]: the Data Services Hub protocol family: streams and the Messaging API.
 //! - [`ngsi`]: the NGSI-LD protocol family: entities, queries and subscriptions.
-//! - [`operate`]: the `/tidegate/v1` API, health, metrics and background jobs.
+//! - [`admin`]: the `/tidegate/v1` API, health, metrics and background jobs.
 //! - [`cli`]: the commands. `serve` assembles the gateway.
 //!
 //! `gateway/ARCHITECTURE.md` explains the reasons for this structure.
@@ -22,6 +23,7 @@
 pub mod access;
 pub mod admin;
 pub mod base;
+pub mod broker;
 pub mod cli;
 pub mod cumulocity;
 pub mod dsh;

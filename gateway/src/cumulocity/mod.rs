@@ -37,6 +37,7 @@ use self::notifications::subscription_index::SubscriptionIndex;
 use crate::access::ConsumerTokens;
 use crate::base::locks::KeyedLocks;
 use crate::base::message::Tenant;
+use crate::broker::Broker;
 use crate::engine::routing_table::SubscriptionRoute;
 use crate::http::shared_state::{HandlerState, SharedState};
 
@@ -44,6 +45,8 @@ use crate::http::shared_state::{HandlerState, SharedState};
 pub struct App {
     /// The state that all protocol families share.
     pub shared: Arc<SharedState>,
+    /// The MQTT broker, which shares the connections of users.
+    pub broker: Arc<Broker>,
     /// The in-memory index of managed objects.
     pub inventory: Arc<InventoryIndex>,
     /// The availability of monitored devices.

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::refusal::{ConnectRefusal, RefusalCode};
+use super::codec::{Reason, ReasonCode};
 
 /// How long to wait for the older connection to end.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,7 +36,7 @@ impl ClientIds {
     ///
     /// # Errors
     /// Fails if the current holder does not release the id in time.
-    pub async fn acquire(&self, id: &str) -> Result<ClientIdLease, ConnectRefusal> {
+    pub async fn acquire(&self, id: &str) -> Result<ClientIdLease, Reason> {
         let acquire = async {
             loop {
                 let signals = {
@@ -55,9 +55,7 @@ impl ClientIds {
             }
         };
         let timeout_reason = "another connection has this client id and did not close in time";
-        timeout(TAKEOVER_TIMEOUT, acquire)
-            .await
-            .map_err(|_| ConnectRefusal::new(RefusalCode::Unavailable, timeout_reason))
+        timeout(TAKEOVER_TIMEOUT, acquire).await.map_err(|_| Reason::new(ReasonCode::ServerUnavailable, timeout_reason))
     }
 }
 

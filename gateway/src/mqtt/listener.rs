@@ -9,7 +9,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use super::MqttServer;
-use super::refusal::log_refusal;
+use super::refusal_log::log_refusal;
 use crate::base::client_certificates::rejection_reason;
 use crate::base::common_name::common_name;
 use crate::http::accept::{self, Acceptor, ConnectionLimits};

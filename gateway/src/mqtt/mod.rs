@@ -1,17 +1,15 @@
-//! The MQTT 3.1 and 3.1.1 server: listeners, packet codec and connection loop. Each protocol family supplies a session
-//! that implements publishing and subscribing for its clients.
+//! The MQTT 3.1, 3.1.1 and 5 server: listeners, packet codec, connection loop and topic matching. The broker and the
+//! protocol families supply sessions that implement publishing and subscribing.
 
 pub mod client_ids;
-mod connect_packet;
+pub mod codec;
 mod connection;
 pub mod listener;
-mod packet_ids;
-mod packets;
-pub mod refusal;
+pub mod message;
+mod refusal_log;
 mod server;
 pub mod session;
-mod socket_buffers;
+pub mod topics;
 pub mod websocket;
 
-pub use packets::publish_packet;
-pub use server::MqttServer;
+pub use server::{MqttServer, ServerLimits};

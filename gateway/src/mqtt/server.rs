@@ -8,14 +8,25 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::client_ids::ClientIds;
+use super::codec::{Reason, ReasonCode};
 use super::connection;
-use super::refusal::{ConnectRefusal, RefusalCode};
 use super::session::{MqttLogin, OpenedSession, SessionFactory};
 use crate::access::ClientConnection;
 use crate::base::telemetry::ConnectionGuard;
 
 /// How long connections may take to end when the gateway stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The limits that apply to the clients of all protocol families.
+#[derive(Clone, Copy)]
+pub struct ServerLimits {
+    /// Clients must send CONNECT within this time.
+    pub connect_timeout: Duration,
+    /// `mqtt.keep_alive_seconds`
+    pub max_keep_alive_seconds: u16,
+    /// `mqtt.payload_bytes`
+    pub max_payload_bytes: usize,
+}
 
 /// The MQTT server. Cheap to clone.
 #[derive(Clone)]
@@ -24,18 +35,17 @@ pub struct MqttServer(Arc<Inner>);
 struct Inner {
     session_factories: Vec<Box<dyn SessionFactory>>,
     client_ids: ClientIds,
-    connect_timeout: Duration,
+    limits: ServerLimits,
     stopping: CancellationToken,
     connections: TaskTracker,
 }
 
 impl MqttServer {
-    /// Creates a server with one session factory per protocol family. Clients must send CONNECT within
-    /// `connect_timeout`.
+    /// Creates a server with one session factory per protocol family.
     #[must_use]
-    pub fn new(session_factories: Vec<Box<dyn SessionFactory>>, connect_timeout: Duration) -> Self {
+    pub fn new(session_factories: Vec<Box<dyn SessionFactory>>, limits: ServerLimits) -> Self {
         let (client_ids, stopping, connections) = (ClientIds::default(), CancellationToken::new(), TaskTracker::new());
-        Self(Arc::new(Inner { session_factories, client_ids, connect_timeout, stopping, connections }))
+        Self(Arc::new(Inner { session_factories, client_ids, limits, stopping, connections }))
     }
 
     /// Serves a connection in a new task. See [`MqttLogin`] for `certificate`.
@@ -51,25 +61,25 @@ impl MqttServer {
     }
 
     /// Opens a session with the first protocol family that recognizes the client.
-    pub(super) async fn open_session(&self, login: &MqttLogin) -> Result<OpenedSession, ConnectRefusal> {
+    pub(super) async fn open_session(&self, login: &MqttLogin) -> Result<OpenedSession, Reason> {
         for factory in &self.0.session_factories {
             if let Some(opened) = factory.open(login, &self.0.client_ids).await? {
                 return Ok(opened);
             }
         }
         let reason = match (&login.user, &login.password) {
-            (None, None) => "the client sent no user name, password or certificate",
+            (None, None) => "the client sent no user name, password or certificate, and mqtt.anonymous_user is not set",
             (None, Some(_)) => "the client sent no user name, and its password is not a token of this gateway",
             (Some(_), None) => "the client sent a user name but no password",
             (Some(_), Some(_)) => {
                 "the client sent an unknown user, a wrong password, or a token not issued by this gateway"
             }
         };
-        Err(ConnectRefusal::new(RefusalCode::Credentials, reason))
+        Err(Reason::new(ReasonCode::BadUserNameOrPassword, reason))
     }
 
-    pub(super) fn connect_timeout(&self) -> Duration {
-        self.0.connect_timeout
+    pub(super) fn limits(&self) -> ServerLimits {
+        self.0.limits
     }
 
     pub(super) fn stopping(&self) -> &CancellationToken {

@@ -1,6 +1,5 @@
-//! The traits that a protocol family implements to serve MQTT clients.
+//! The traits that the broker and the protocol families implement to serve MQTT clients.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +8,8 @@ use futures_util::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
 use super::client_ids::{ClientIdLease, ClientIds};
-use super::refusal::ConnectRefusal;
+use super::codec::{AckType, IncomingPublication, LastWill, PacketAck, ProtocolVersion, Reason, SubscribeRequest};
+use super::message::MessageDelivery;
 use crate::access::ClientConnection;
 
 /// The identity and credentials that a client presents when it connects.
@@ -20,8 +20,14 @@ pub struct MqttLogin {
     pub client_id: String,
     /// Whether the client sent a client id.
     pub has_client_id: bool,
-    /// The clean-session flag.
-    pub clean_session: bool,
+    /// The protocol version.
+    pub version: ProtocolVersion,
+    /// Whether the client identified itself as a bridge, as Mosquitto does.
+    pub is_bridge: bool,
+    /// Whether to discard an existing session.
+    pub clean_start: bool,
+    /// How long the client wants its session to outlast the connection.
+    pub session_expiry_seconds: u32,
     /// The user name, unless it is missing or empty.
     pub user: Option<String>,
     /// The password, unless it is missing or empty.
@@ -50,25 +56,23 @@ pub trait SessionFactory: Send + Sync {
         &'a self,
         login: &'a MqttLogin,
         client_ids: &'a ClientIds,
-    ) -> BoxFuture<'a, Result<Option<OpenedSession>, ConnectRefusal>>;
+    ) -> BoxFuture<'a, Result<Option<OpenedSession>, Reason>>;
 }
 
-/// A message published by a client.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct IncomingPublication {
-    /// The topic.
-    pub topic: String,
-    /// The payload, or `None` if it exceeded [`Session::max_payload_bytes`].
-    pub payload: Option<Vec<u8>>,
-    /// The packet id, unless the quality of service is 0.
-    pub packet_id: Option<u16>,
-    /// The quality of service.
-    pub qos: u8,
-    /// The retain flag.
-    pub retained: bool,
+/// The state in which a session starts, for the CONNACK.
+#[derive(Default)]
+pub struct SessionStart {
+    /// Whether the session of an earlier connection was resumed.
+    pub is_resumed: bool,
+    /// How long the session will outlast the connection.
+    pub expiry_seconds: u32,
+    /// The packet ids of QoS 2 publications from earlier connections that await their PUBREL.
+    pub awaiting_pubrel: Vec<u16>,
+    /// Whether the client can use the broker's topics, with wildcards and shared subscriptions.
+    pub has_ordinary_topics: bool,
 }
 
-/// A message to send to the client.
+/// A message to send to the client. The connection assigns its packet id, so a later connection cannot resume it.
 pub struct OutgoingPublication {
     /// The topic.
     pub topic: Arc<str>,
@@ -78,6 +82,8 @@ pub struct OutgoingPublication {
     pub tag: DeliveryTag,
     /// Whether to send the message with QoS 1 instead of QoS 0.
     pub needs_ack: bool,
+    /// The identifier of the subscription, if the client set one.
+    pub subscription_id: Option<u32>,
 }
 
 /// Identifies an outgoing message to its session.
@@ -87,12 +93,12 @@ pub type DeliveryTag = (u32, u64);
 #[derive(Debug, PartialEq, Eq)]
 pub enum SubscribeError {
     /// Reject this filter and keep the connection.
-    Topic(Cow<'static, str>),
+    Topic(Reason),
     /// Close the connection.
-    Connection(Cow<'static, str>),
+    Connection(Reason),
 }
 
-impl<T: Into<Cow<'static, str>>> From<T> for SubscribeError {
+impl<T: Into<Reason>> From<T> for SubscribeError {
     fn from(reason: T) -> Self {
         Self::Topic(reason.into())
     }
@@ -102,12 +108,30 @@ impl<T: Into<Cow<'static, str>>> From<T> for SubscribeError {
 pub enum SessionEvent {
     /// A message to send to the client.
     Message(OutgoingPublication),
-    /// Encoded packets to send, possibly shared with other clients. They are not acknowledged to the session.
+    /// A message to send to the client, which is acknowledged through [`Session::acknowledge_packets`].
+    Delivery(MessageDelivery),
+    /// A PUBREL to send, for the QoS 2 delivery with this packet id.
+    Release(u16),
+    /// Encoded MQTT 3 packets to send, possibly shared with other clients. They are not acknowledged to the session.
     Packets(Bytes),
-    /// The oldest pending publication is complete: its effect was committed, or it was refused.
+    /// The oldest pending publication is complete: its effect was committed.
     Published,
+    /// The oldest pending publication is complete, and matched no subscription.
+    Unmatched,
+    /// The oldest pending publication was refused. MQTT 3 cannot tell the client so, and acknowledges it.
+    Refused(Reason),
     /// The connection must be closed, for the given reason.
-    End(Cow<'static, str>),
+    End(Reason),
+}
+
+/// How a connection ended.
+pub struct Disconnection {
+    /// The will, unless the client disconnected normally.
+    pub will: Option<LastWill>,
+    /// A new session expiry interval from the client's DISCONNECT.
+    pub session_expiry_seconds: Option<u32>,
+    /// Whether the gateway is stopping.
+    pub is_stopping: bool,
 }
 
 /// The state that a session needs to finish its publications after its connection has ended.
@@ -120,11 +144,16 @@ pub struct DrainContext {
     pub has_unread: bool,
 }
 
-/// The protocol family's side of one client connection.
+/// What one client connection publishes to and receives from.
 pub trait Session: Send {
     /// The client id to log, if it differs from the one in the CONNECT.
     fn client_id(&self) -> Option<&str> {
         None
+    }
+
+    /// Called once, before the CONNACK is sent.
+    fn start(&mut self) -> SessionStart {
+        SessionStart::default()
     }
 
     /// The size limit for payloads that the client publishes.
@@ -134,7 +163,13 @@ pub trait Session: Send {
     ///
     /// # Errors
     /// Fails if the publication is not allowed and the client must be disconnected.
-    fn publish(&mut self, publication: IncomingPublication) -> Result<(), Cow<'static, str>>;
+    fn publish(&mut self, publication: IncomingPublication) -> Result<(), Reason>;
+
+    /// Forgets a QoS 2 publication at its PUBREL. Returns `true` if that needs a commit, which is then queued and
+    /// completed like a publication.
+    fn release(&mut self, _packet_id: u16) -> bool {
+        false
+    }
 
     /// Whether the connection must pause handling packets until the session has made progress.
     fn is_busy(&self) -> bool {
@@ -153,9 +188,9 @@ pub trait Session: Send {
         Box::pin(async {})
     }
 
-    /// Whether the client's will is published.
-    fn supports_will(&self) -> bool {
-        true
+    /// Called when the connection has ended. Returns the will if it is to be published now.
+    fn close(&mut self, _disconnection: Disconnection) -> Option<IncomingPublication> {
+        None
     }
 
     /// How long writes to the client may make no progress. The default is no limit.
@@ -166,19 +201,46 @@ pub trait Session: Send {
     /// Called when the client is disconnected because of the write timeout.
     fn on_write_timeout(&mut self) {}
 
-    /// Subscribes to `filter`. `needs_ack` is whether the client requested a QoS above 0. Returns whether QoS 1 is
-    /// granted.
-    fn subscribe<'a>(&'a mut self, filter: &'a str, needs_ack: bool) -> BoxFuture<'a, Result<bool, SubscribeError>>;
+    /// Subscribes to a filter. Returns the granted QoS.
+    fn subscribe<'a>(&'a mut self, request: &'a SubscribeRequest) -> BoxFuture<'a, Result<u8, SubscribeError>>;
 
-    /// Unsubscribes from `filter`.
-    fn unsubscribe(&mut self, filter: &str);
+    /// Unsubscribes from `filter`. Returns whether the subscription existed.
+    fn unsubscribe(&mut self, filter: &str) -> bool;
 
-    /// Reports that these messages were delivered.
+    /// Makes the changes of a SUBSCRIBE or UNSUBSCRIBE durable, before it is acknowledged.
+    fn store_subscriptions(&mut self) -> BoxFuture<'_, Result<(), Reason>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    /// Reports that these [`SessionEvent::Message`]s were delivered.
     fn acknowledge(&mut self, tags: Vec<DeliveryTag>) -> BoxFuture<'_, ()>;
 
-    /// Waits until [`Session::take_events`] may have events. Cancel safe.
-    fn ready(&mut self) -> BoxFuture<'_, ()>;
+    /// Applies the client's acknowledgements of [`SessionEvent::Delivery`]s. Returns the packet ids of the PUBRECs that
+    /// matched no delivery.
+    ///
+    /// # Errors
+    /// Fails if the session never sends with QoS 2, but the client acknowledges such a message.
+    fn acknowledge_packets(&mut self, acks: &[PacketAck]) -> Result<Vec<u16>, Reason> {
+        match acks.iter().find(|ack| ack.kind != AckType::PubAck) {
+            Some(ack) => Err(Reason::protocol_error(format_args!("unexpected {:?} packet", ack.kind))),
+            None => Ok(Vec::new()),
+        }
+    }
+
+    /// Reports that a message exceeded the client's maximum packet size, and was discarded.
+    fn on_too_large(&mut self, _topic: &str) {}
+
+    /// The number of [`SessionEvent::Delivery`]s that count towards the client's receive maximum.
+    fn in_flight(&self) -> usize {
+        0
+    }
+
+    /// Waits until [`Session::take_events`] may have events for this `send_quota`. Cancel safe.
+    fn ready(&mut self, send_quota: usize) -> BoxFuture<'_, ()>;
 
     /// Returns the events since the last call. The future is always polled to completion.
-    fn take_events(&mut self) -> BoxFuture<'_, Vec<SessionEvent>>;
+    ///
+    /// `send_quota` is the number of further QoS 1 and 2 messages that the client accepts. Deliveries must not exceed
+    /// it. The connection queues other messages that exceed it, so the session should stop producing them at 0.
+    fn take_events(&mut self, send_quota: usize) -> BoxFuture<'_, Vec<SessionEvent>>;
 }

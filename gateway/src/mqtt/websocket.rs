@@ -18,17 +18,18 @@ use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message};
 
 use super::MqttServer;
+use super::codec::decode::MAX_PUBLISH_HEADER_BYTES;
 use crate::http::caller::client_connection;
 use crate::http::problem::Problem;
 use crate::http::websocket_upgrade;
 
 /// The path of the endpoint.
 pub(crate) const PATH: &str = "/mqtt";
-/// The subprotocols of MQTT 3.1.1 and 3.1. Either is accepted for both versions.
+/// The subprotocol of MQTT 3.1.1 and 5, and that of 3.1. Either is accepted for all versions.
 const SUBPROTOCOL: &str = "mqtt";
 const SUBPROTOCOL_3_1: &str = "mqttv3.1";
-/// Message boundaries need not match packet boundaries.
-const MAX_INCOMING_MESSAGE_BYTES: usize = 1 << 20;
+/// Incoming messages may always be this large, even if `mqtt.payload_bytes` is lower. They can hold several packets.
+const MIN_MESSAGE_LIMIT_BYTES: usize = 1 << 20;
 /// Kept small, so that a slow reader still shows progress.
 const MAX_OUTGOING_MESSAGE_BYTES: usize = 16 << 10;
 
@@ -53,9 +54,10 @@ fn connect(server: &MqttServer, mut request: Request) -> Result<Response, Proble
     let server = server.clone();
     tokio::spawn(async move {
         let Ok(upgraded) = upgrade.await else { return };
+        let max_bytes = MIN_MESSAGE_LIMIT_BYTES.max(server.limits().max_payload_bytes + MAX_PUBLISH_HEADER_BYTES);
         let config = WebSocketConfig::default()
-            .max_message_size(Some(MAX_INCOMING_MESSAGE_BYTES))
-            .max_frame_size(Some(MAX_INCOMING_MESSAGE_BYTES))
+            .max_message_size(Some(max_bytes))
+            .max_frame_size(Some(max_bytes))
             .read_buffer_size(4 << 10)
             .write_buffer_size(0);
         let socket = WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(config)).await;

@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 25] = files![
+const FILES: [(&str, &str); 26] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -40,6 +40,7 @@ const FILES: [(&str, &str); 25] = files![
     "0024_entity_counts",
     "0025_mirror_history",
     "0026_kafka",
+    "0027_mqtt_broker",
 ];
 
 pub(crate) static MIGRATIONS: LazyLock<Migrator> =
@@ -74,7 +75,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 25] = [
+    const RELEASED: [(i64, &str); 26] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -100,5 +101,6 @@ mod tests {
         (24, "3175adebc017"),
         (25, "3d11b005d0c0"),
         (26, "e82b3dd59259"),
+        (27, "ebcf701f095c"),
     ];
 }

@@ -152,7 +152,11 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     let device_sessions = CumulocitySessionFactory::new(app.cumulocity.clone(), app.clone(), router.clone(), base_url);
     let mqtt_server = mqtt::MqttServer::new(
         vec![Box::new(dsh::mqtt::DshSessionFactory(app.dsh.clone())), Box::new(device_sessions)],
-        limits.head_timeout,
+        mqtt::ServerLimits {
+            connect_timeout: limits.head_timeout,
+            max_keep_alive_seconds: app.config.mqtt.keep_alive_seconds,
+            max_payload_bytes: app.config.mqtt.payload_bytes,
+        },
     );
     let router = router.merge(mqtt::websocket::router(mqtt_server.clone(), ApiError::from));
     let handlers = HttpHandlers { router, fast_routes: fast_routes(&app.cumulocity).into() };
@@ -212,6 +216,7 @@ async fn shut_down(
     // Do this first, because some requests are waiting for a release of held messages.
     app.pipeline.stop_releases();
     tokio::join!(listener_task, mqtt_server.stop()).0?;
+    app.broker.flush().await;
     app.ngsi.flush().await;
     app.pipeline.drain().await;
     app.dsh.streams.flush().await;

@@ -25,6 +25,7 @@ use crate::base::memory;
 use crate::base::message::Tenant;
 use crate::base::supervisor::supervised;
 use crate::base::telemetry;
+use crate::broker::Broker;
 use crate::cumulocity::binaries::blob_store::BlobStore;
 use crate::cumulocity::inventory::availability::AvailabilityMonitor;
 use crate::cumulocity::inventory::managed_object;
@@ -226,6 +227,7 @@ pub(super) async fn start_components(
     let dsh = dsh::DshState { core: shared.clone(), streams, access, closing: CancellationToken::new() };
     let ngsi = ngsi::NgsiApp::load(shared.clone(), &ngsi).await?;
     let cumulocity = cumulocity::App {
+        broker: Broker::start(&shared).await?,
         shared,
         inventory,
         availability,

@@ -10,14 +10,15 @@ use super::consumer_session::ClientSession;
 use super::device_identity::serial_from_client_id;
 use super::rest_client::RestClient;
 use crate::access::accounts::device_user_name;
-use crate::access::{AuthError, ConsumerClaims, ConsumerTokenError, Principal, SessionLogin};
+use crate::access::{AuthError, ConsumerClaims, ConsumerTokenError, DEFAULT_TENANT, Principal, SessionLogin};
 use crate::base::json::{MAX_NAME_CHARS, is_too_long};
 use crate::base::message::Tenant;
+use crate::broker::BrokerSession;
 use crate::cumulocity::App;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::notifications::token_handlers::count_refused_login;
 use crate::mqtt::client_ids::ClientIds;
-use crate::mqtt::refusal::{ConnectRefusal, RefusalCode};
+use crate::mqtt::codec::{ProtocolVersion, Reason, ReasonCode};
 use crate::mqtt::session::{MqttLogin, OpenedSession, Session, SessionFactory};
 
 /// Creates users for devices that log in with a certificate.
@@ -46,7 +47,7 @@ impl SessionFactory for CumulocitySessionFactory {
         &'a self,
         login: &'a MqttLogin,
         client_ids: &'a ClientIds,
-    ) -> BoxFuture<'a, Result<Option<OpenedSession>, ConnectRefusal>> {
+    ) -> BoxFuture<'a, Result<Option<OpenedSession>, Reason>> {
         async move {
             let Some(identity) = self.identify(login).await? else { return Ok(None) };
             // Only the last component can contain a slash, so the key is unambiguous.
@@ -54,12 +55,11 @@ impl SessionFactory for CumulocitySessionFactory {
                 ClientIdentity::Consumer(ConsumerClaims { tenant, subscription, subscriber, .. }) => {
                     format!("token/{tenant}/{subscription}/{subscriber}/{}", login.client_id)
                 }
-                // Only the serial identifies a device. The rest of the client id is ignored.
                 ClientIdentity::User(Principal { tenant, user, .. }) => {
                     // A token names its consumer, but a user's session is found by the client id.
-                    if !login.has_client_id && !login.clean_session {
-                        return Err(ConnectRefusal::new(
-                            RefusalCode::ClientId,
+                    if !login.has_client_id && !login.clean_start && login.version != ProtocolVersion::V5 {
+                        return Err(Reason::new(
+                            ReasonCode::ClientIdNotValid,
                             "a client without an id needs a clean session",
                         ));
                     }
@@ -67,23 +67,28 @@ impl SessionFactory for CumulocitySessionFactory {
                     if serial.is_empty() || is_too_long(serial) {
                         let reason =
                             format!("the client id must contain a device id of 1 to {MAX_NAME_CHARS} characters");
-                        return Err(ConnectRefusal::new(RefusalCode::ClientId, reason));
+                        return Err(Reason::new(ReasonCode::ClientIdNotValid, reason));
                     }
-                    format!("user/{tenant}/{user}/{serial}")
+                    // Only the serial identifies a Cumulocity device. Other clients may use colons for anything.
+                    let name = if login.client_id.starts_with("d:") { serial } else { &login.client_id };
+                    format!("user/{tenant}/{user}/{name}")
                 }
             };
             let lease = client_ids.acquire(&id).await?;
-            let session = match identity {
-                ClientIdentity::Consumer(claims) => ClientSession::for_token(self.app.clone(), login, claims).await?,
+            let session: Box<dyn Session> = match identity {
+                ClientIdentity::Consumer(claims) => {
+                    Box::new(ClientSession::for_token(self.app.clone(), login, claims).await?)
+                }
                 ClientIdentity::User(principal) => {
                     let tenant = principal.tenant.clone();
                     let Some(user) = SessionLogin::new(&self.app.auth, principal) else { return Ok(None) };
                     let rest_client =
-                        RestClient::new(self.app.clone(), self.router.clone(), user, self.base_url.clone());
-                    ClientSession::for_user(self.app.clone(), login, tenant, rest_client)
+                        RestClient::new(self.app.clone(), self.router.clone(), user.clone(), self.base_url.clone());
+                    let reserved = Box::new(ClientSession::for_user(self.app.clone(), login, tenant, rest_client));
+                    Box::new(BrokerSession::open(self.app.broker.clone(), login, user, reserved).await?)
                 }
             };
-            Ok(Some((Box::new(session) as Box<dyn Session>, lease)))
+            Ok(Some((session, lease)))
         }
         .boxed()
     }
@@ -96,9 +101,14 @@ impl CumulocitySessionFactory {
         Self { app, registrar, router, base_url }
     }
 
-    async fn identify(&self, login: &MqttLogin) -> Result<Option<ClientIdentity>, ConnectRefusal> {
+    async fn identify(&self, login: &MqttLogin) -> Result<Option<ClientIdentity>, Reason> {
         if let (Some(name), None) = (&login.certificate_name, &login.password) {
             return Ok(Some(ClientIdentity::User(self.certificate_principal(login, name).await?)));
+        }
+        if let (None, None, Some(name)) = (&login.user, &login.password, &self.app.config.mqtt.anonymous_user) {
+            let (tenant, user) = name.split_once('/').unwrap_or((DEFAULT_TENANT, name));
+            let missing = || Reason::new(ReasonCode::NotAuthorized, "mqtt.anonymous_user names no existing user");
+            return Ok(Some(ClientIdentity::User(self.app.auth.principal(&tenant.into(), user).ok_or_else(missing)?)));
         }
         let password = login.password.as_deref().unwrap_or_default();
         if let Some(token) = login.token().filter(|token| token.matches('.').count() == 2) {
@@ -106,7 +116,7 @@ impl CumulocitySessionFactory {
                 Ok(claims) => return Ok(Some(ClientIdentity::Consumer(claims))),
                 Err(error @ ConsumerTokenError::Expired { .. }) => {
                     count_refused_login(&self.app, &login.peer, &error).await;
-                    return Err(ConnectRefusal::new(RefusalCode::Credentials, error.to_string()));
+                    return Err(Reason::new(ReasonCode::BadUserNameOrPassword, error.to_string()));
                 }
                 // It may be a password that only looks like a token.
                 Err(_) => {}
@@ -123,7 +133,7 @@ impl CumulocitySessionFactory {
             Ok(principal) => Ok(Some(ClientIdentity::User(principal))),
             Err(error @ AuthError::Busy) => {
                 self.app.refused_logins.count(&login.peer, error.reason());
-                Err(ConnectRefusal::new(RefusalCode::Unavailable, error.to_string()))
+                Err(Reason::new(ReasonCode::ServerUnavailable, error.to_string()))
             }
             Err(error) => {
                 self.app.refused_logins.count_and_delay(&login.peer, error.reason()).await;
@@ -133,10 +143,10 @@ impl CumulocitySessionFactory {
     }
 
     /// Returns the user of the device that a certificate names, registering the device if necessary.
-    async fn certificate_principal(&self, login: &MqttLogin, name: &str) -> Result<Principal, ConnectRefusal> {
+    async fn certificate_principal(&self, login: &MqttLogin, name: &str) -> Result<Principal, Reason> {
         let refuse = |reason: String| {
             self.app.refused_logins.count(&login.peer, "certificate");
-            ConnectRefusal::new(RefusalCode::NotAuthorized, reason)
+            Reason::new(ReasonCode::NotAuthorized, reason)
         };
         if name.is_empty() {
             return Err(refuse(
@@ -158,7 +168,7 @@ impl CumulocitySessionFactory {
             return Ok(principal);
         }
         self.registrar.register(&tenant, name).await.map_err(|error| match error.is_temporary() {
-            true => ConnectRefusal::new(RefusalCode::Unavailable, error.to_string()),
+            true => Reason::new(ReasonCode::ServerUnavailable, error.to_string()),
             false => refuse(error.to_string()),
         })?;
         self.app.auth.principal(&tenant, &user).ok_or_else(|| refuse("the user of the device was removed".into()))

@@ -15,11 +15,11 @@ use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits, for_each_ele
 use crate::dsh::access::permissions::split_topic;
 use crate::dsh::access::token_handlers::invalid_request;
 use crate::dsh::error::Error;
-use crate::dsh::live::check_filter;
 use crate::dsh::{DshState, DshStateExtractor};
 use crate::http::problem::{Problem, ProblemKind};
 use crate::http::request::{PathParams, read_body};
 use crate::http::response_budget::SafeToRetry;
+use crate::mqtt::topics::check_filter;
 
 const MAX_BODY_BYTES: usize = 64 << 10;
 const MAX_FILTERS: usize = 100;

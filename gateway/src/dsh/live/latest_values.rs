@@ -3,15 +3,59 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use super::value_set::{LatestValue, ValueSet, memory_bytes};
-use super::wildcards::{PublicationKey, TopicFilter, expand};
-use crate::dsh::log::StreamPublication;
+use super::wildcards::{PublicationKey, expand};
+use crate::dsh::log::{Qos, StreamPublication};
+use crate::mqtt::topics::{ARC_BYTES, Keyed, TopicFilter, ValueSet, fits_limit, value_bytes};
+
+/// The latest value of a key.
+#[derive(Debug)]
+pub struct LatestValue {
+    /// The topic relative to the stream, or the key of a wildcard publication.
+    pub key: Arc<str>,
+    /// A copy, so that the value does not keep alive the buffer that it arrived in.
+    pub payload: Box<[u8]>,
+    /// The record's quality of service.
+    pub qos: Qos,
+    /// The origin of its record.
+    pub origin: Arc<str>,
+    /// The partition of its record.
+    pub partition: u32,
+    /// The offset of its record.
+    pub offset: u64,
+    /// Arrival time, in milliseconds since the epoch.
+    pub time_ms: i64,
+    /// The stream's change number when the value was stored.
+    change: u64,
+}
+
+impl Keyed for LatestValue {
+    fn key(&self) -> &str {
+        &self.key
+    }
+}
+
+impl LatestValue {
+    fn new(StreamPublication { key, payload, qos, location, time_ms, .. }: StreamPublication, change: u64) -> Self {
+        let payload = payload.as_deref().unwrap_or_default().into();
+        let (origin, partition, offset) = (location.origin, location.partition, location.offset);
+        Self { key, payload, qos, origin, partition, offset, time_ms, change }
+    }
+
+    fn memory_bytes(&self) -> usize {
+        memory_bytes(&self.key, self.payload.len())
+    }
+}
+
+/// Estimates the memory used by a value with this key and payload length.
+fn memory_bytes(key: &str, payload_bytes: usize) -> usize {
+    value_bytes::<LatestValue>([ARC_BYTES + key.len(), payload_bytes])
+}
 
 #[derive(Default)]
 pub(super) struct LatestValueStore {
-    topics: ValueSet,
+    topics: ValueSet<LatestValue>,
     /// Retained wildcard publications. They apply to topics that have no value of their own.
-    wildcards: ValueSet,
+    wildcards: ValueSet<LatestValue>,
     /// Memory used by both sets.
     bytes: usize,
 }
@@ -36,15 +80,6 @@ pub struct ScanCursor {
 impl ScanCursor {
     pub(super) fn after(value: &LatestValue) -> Self {
         Self { wildcard_level: value.key.split('/').position(|level| level == "#"), key: value.key.clone() }
-    }
-}
-
-/// Whether a value of `new_bytes` fits when `used_bytes` are taken. Replacements may use twice the limit, so that
-/// existing topics keep working in a full stream.
-fn fits(used_bytes: usize, old_bytes: Option<usize>, new_bytes: usize, limit: usize) -> bool {
-    match old_bytes {
-        Some(old_bytes) => new_bytes <= old_bytes || used_bytes + new_bytes - old_bytes <= limit.saturating_mul(2),
-        None => used_bytes + new_bytes <= limit,
     }
 }
 
@@ -76,7 +111,7 @@ impl LatestValueStore {
         for (position, &(key, payload_bytes)) in changes.iter().enumerate() {
             let old_bytes = changed.get(key).copied().unwrap_or_else(|| self.get(key).map(LatestValue::memory_bytes));
             let new_bytes = payload_bytes.map(|bytes| memory_bytes(key, bytes));
-            if new_bytes.is_some_and(|new_bytes| !fits(used_bytes, old_bytes, new_bytes, limit)) {
+            if new_bytes.is_some_and(|new_bytes| !fits_limit(used_bytes, old_bytes, new_bytes, limit)) {
                 positions.push(position);
                 continue;
             }
@@ -93,7 +128,7 @@ impl LatestValueStore {
         if key.contains('#') { &self.wildcards } else { &self.topics }.get(key).map(Arc::as_ref)
     }
 
-    fn set_mut(&mut self, key: &str) -> &mut ValueSet {
+    fn set_mut(&mut self, key: &str) -> &mut ValueSet<LatestValue> {
         if key.contains('#') { &mut self.wildcards } else { &mut self.topics }
     }
 
@@ -112,11 +147,11 @@ impl LatestValueStore {
         let mut after = cursor.map(|cursor| &*cursor.key);
         if let Some(first) = cursor.map_or(Some(0), |cursor| cursor.wildcard_level) {
             let mut after = after.take();
-            for level in (first..=filter.levels.len()).take_while(|_| self.wildcards.len() > 0) {
+            for level in (first..=filter.levels.len()).take_while(|_| !self.wildcards.is_empty()) {
                 let levels = [&filter.levels[..level], &["#"]].concat();
                 let visit = |value| found.extend(self.expand_wildcard(value, filter, until));
-                if let Some(key) = self.wildcards.scan((&levels, true), after.take(), &mut steps, visit) {
-                    return Some(ScanCursor { wildcard_level: Some(level), key });
+                if let Some(last) = self.wildcards.scan((&levels, true), after.take(), &mut steps, visit) {
+                    return Some(ScanCursor { wildcard_level: Some(level), key: last.key.clone() });
                 }
             }
         }
@@ -125,7 +160,7 @@ impl LatestValueStore {
                 found.push(LatestMatch { value: value.clone(), expanded: None });
             }
         });
-        last.map(|key| ScanCursor { wildcard_level: None, key })
+        last.map(|last| ScanCursor { wildcard_level: None, key: last.key.clone() })
     }
 
     /// Expands a wildcard publication for `filter`. If several expand to the same topic, the longest prefix wins, then
@@ -169,7 +204,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::dsh::log::{Qos, RecordLocation};
+    use crate::dsh::log::RecordLocation;
 
     fn value(key: &str) -> StreamPublication {
         StreamPublication {

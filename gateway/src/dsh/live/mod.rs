@@ -2,8 +2,6 @@
 
 mod latest_values;
 mod subscriber_inbox;
-mod topic_tree;
-mod value_set;
 mod wildcards;
 
 use std::collections::BTreeMap;
@@ -12,20 +10,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
-pub use self::latest_values::ScanCursor;
 use self::latest_values::{LatestMatch, LatestValueStore};
+pub use self::latest_values::{LatestValue, ScanCursor};
 pub use self::subscriber_inbox::{
     InboxItem, MissedRanges, PartitionKey, PendingLatestValues, SubscriberInbox, may_be_dropped,
 };
-pub use self::topic_tree::{TopicTree, estimated_bytes};
-pub use self::value_set::LatestValue;
-use self::value_set::compare_keys;
-use self::wildcards::TopicFilter;
-pub use self::wildcards::{PublicationKey, check_filter, check_key, for_each_match};
+pub use self::wildcards::{PublicationKey, check_key, for_each_match};
 use super::access::permissions::TOPIC_PREFIX;
 use super::log::StreamPublication;
 use crate::base::telemetry::messages_dropped;
-use crate::mqtt::publish_packet;
+use crate::mqtt::codec::publish_packet;
+use crate::mqtt::topics::{TopicFilter, TopicTree, compare_keys};
 
 /// Keys examined per lock acquisition. A scan blocks all other activity on the stream.
 const KEYS_PER_LOCK: usize = 256;

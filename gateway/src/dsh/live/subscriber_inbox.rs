@@ -10,8 +10,8 @@ use futures_util::task::AtomicWaker;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::latest_values::ScanCursor;
-use super::topic_tree::TopicTree;
 use crate::dsh::log::{Qos, StreamPublication};
+use crate::mqtt::topics::TopicTree;
 
 /// Limits on the number and total size of queued packets.
 const MAX_PACKETS: usize = 4_096;

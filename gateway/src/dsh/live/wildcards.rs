@@ -1,12 +1,7 @@
 //! Wildcard publications: which filters a key like `a/#` matches, and on which topic it is delivered. Wildcards in
 //! filters follow the ordinary MQTT rules.
 
-use super::topic_tree::TopicTree;
-
-/// Maximum number of levels in a key or filter.
-const MAX_LEVELS: usize = 128;
-/// Maximum length of a key or filter, so that a topic combined from both still fits MQTT's length limit.
-const MAX_NAME_BYTES: usize = 16 << 10;
+use crate::mqtt::topics::{TopicFilter, TopicTree, check_name, is_plain};
 
 /// The key of a publication.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,50 +17,12 @@ pub enum PublicationKey<'a> {
     },
 }
 
-/// A parsed subscription filter.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct TopicFilter<'a> {
-    pub(super) levels: Vec<&'a str>,
-    /// Whether a `#` follows `levels`.
-    pub(super) ends_with_hash: bool,
-}
-
 /// Validates the key of an ordinary or wildcard publication.
 ///
 /// # Errors
 /// Returns the reason why the key is invalid.
 pub fn check_key(key: &str) -> Result<(), &'static str> {
     if is_plain(key) { Ok(()) } else { PublicationKey::parse(key).map(|_| ()) }
-}
-
-/// Fast path: most keys are too short to exceed a limit and have no special characters.
-fn is_plain(key: &str) -> bool {
-    key.len() < MAX_LEVELS && key.bytes().all(|byte| matches!(byte, b' '..=b'~') && !matches!(byte, b'#' | b'+'))
-}
-
-/// Validates a subscription filter.
-///
-/// # Errors
-/// Returns the reason why the filter is invalid.
-pub fn check_filter(filter: &str) -> Result<(), &'static str> {
-    TopicFilter::parse(filter).map(|_| ())
-}
-
-/// Clients may disconnect when a topic contains such a character (MQTT 3.1.1, 1.5.3), and Mosquitto's clients do. A
-/// latest value on such a topic would disconnect them at every subscription.
-fn is_forbidden_char(char: char) -> bool {
-    char.is_control() || matches!(char, '\u{fdd0}'..='\u{fdef}') || u32::from(char) & 0xfffe == 0xfffe
-}
-
-fn split_levels(name: &str) -> Result<Vec<&str>, &'static str> {
-    if name.len() > MAX_NAME_BYTES {
-        return Err("it is longer than 16 KiB");
-    }
-    if name.contains(is_forbidden_char) {
-        return Err("it contains a control character or a Unicode noncharacter");
-    }
-    let levels: Vec<_> = name.split('/').take(MAX_LEVELS + 1).collect();
-    if levels.len() > MAX_LEVELS { Err("it has more than 128 levels") } else { Ok(levels) }
 }
 
 impl<'a> PublicationKey<'a> {
@@ -77,7 +34,8 @@ impl<'a> PublicationKey<'a> {
         if is_plain(key) {
             return Ok(Self::Topic(key.split('/').collect()));
         }
-        let mut levels = split_levels(key)?;
+        check_name(key)?;
+        let mut levels: Vec<_> = key.split('/').collect();
         let wildcard = levels.iter().position(|level| *level == "#");
         if levels.iter().enumerate().any(|(index, level)| Some(index) != wildcard && level.contains(['+', '#'])) {
             return Err("it must not contain +, and may contain only one #, as a whole level");
@@ -90,20 +48,6 @@ impl<'a> PublicationKey<'a> {
             return Err("at most one level can follow its #");
         }
         Ok(Self::Wildcard { prefix: levels, suffix })
-    }
-}
-
-impl<'a> TopicFilter<'a> {
-    pub(super) fn parse(filter: &'a str) -> Result<Self, &'static str> {
-        let mut levels = split_levels(filter)?;
-        let ends_with_hash = levels.last() == Some(&"#");
-        if ends_with_hash {
-            levels.pop();
-        }
-        if levels.iter().any(|level| level.contains('#') || (level.contains('+') && *level != "+")) {
-            return Err("+ must be a whole level, and # must be the whole last level");
-        }
-        Ok(Self { levels, ends_with_hash })
     }
 }
 
@@ -145,7 +89,9 @@ pub fn for_each_match<'a, T>(
     visit: &mut impl FnMut(&[&'a str], &'a T),
 ) {
     match key {
-        PublicationKey::Topic(levels) => match_topic(filters, levels, &mut |value| visit(levels, value)),
+        PublicationKey::Topic(levels) => {
+            filters.for_each_filter_of(levels.iter().copied(), &mut |value| visit(levels, value));
+        }
         PublicationKey::Wildcard { prefix, suffix } => {
             let mut nodes = vec![filters];
             for level in prefix {
@@ -153,21 +99,6 @@ pub fn for_each_match<'a, T>(
             }
             for node in nodes {
                 match_wildcard(node, None, *suffix, &mut prefix.clone(), visit);
-            }
-        }
-    }
-}
-
-/// Visits the filters that match an ordinary topic under the MQTT rules.
-fn match_topic<'a, T>(node: &'a TopicTree<T>, levels: &[&str], visit: &mut impl FnMut(&'a T)) {
-    if let Some(value) = node.child("#").and_then(|hash_node| hash_node.value.as_ref()) {
-        visit(value);
-    }
-    match levels.split_first() {
-        None => node.value.iter().for_each(visit),
-        Some((level, rest)) => {
-            for next in [node.child(level), node.child("+")].into_iter().flatten() {
-                match_topic(next, rest, visit);
             }
         }
     }
@@ -182,7 +113,7 @@ fn match_wildcard<'a, T>(
     topic: &mut Vec<&'a str>,
     visit: &mut impl FnMut(&[&'a str], &'a T),
 ) {
-    if let Some(value) = &node.value {
+    if let Some(value) = node.value() {
         match (suffix, last) {
             (None, _) => visit(topic, value),
             (Some(suffix), Some("+")) => {
@@ -196,14 +127,14 @@ fn match_wildcard<'a, T>(
             _ => {}
         }
     }
-    for (level, node) in &node.children {
-        if &**level == "#" {
+    for (level, node) in node.children() {
+        if level == "#" {
             let length = topic.len();
             topic.extend(suffix);
-            node.value.iter().for_each(|value| visit(topic, value));
+            node.value().into_iter().for_each(|value| visit(topic, value));
             topic.truncate(length);
         } else {
-            topic.push(if &**level == "+" { "" } else { level });
+            topic.push(if level == "+" { "" } else { level });
             match_wildcard(node, Some(level), suffix, topic, visit);
             topic.pop();
         }
@@ -219,6 +150,7 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
+    use crate::mqtt::topics::check_filter;
 
     /// The full topic in stream `s`.
     fn full_topic(topic: &[&str]) -> String {

@@ -75,7 +75,8 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::dsh::live::{PublicationKey, TopicTree, for_each_match};
+    use crate::dsh::live::{PublicationKey, for_each_match};
+    use crate::mqtt::topics::TopicTree;
 
     #[test]
     fn stored_format_is_stable() {

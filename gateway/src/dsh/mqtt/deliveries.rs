@@ -7,18 +7,14 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 
 use crate::base::telemetry::messages_dropped;
-use crate::dsh::live::{
-    InboxItem, MissedRanges, PublicationKey, SubscriberInbox, TopicTree, estimated_bytes, for_each_match,
-    may_be_dropped,
-};
+use crate::dsh::live::{InboxItem, MissedRanges, PublicationKey, SubscriberInbox, for_each_match, may_be_dropped};
 use crate::dsh::log::{LogMark, LogRecord, RecordLocation};
 use crate::dsh::streams::{Stream, StreamRegistry};
+use crate::mqtt::topics::{MAX_CLIENT_FILTER_BYTES, TopicTree, estimated_bytes};
 use crate::store::StoreError;
 
-/// Per-client limits on subscriptions and on the memory of their filters. The memory suffices for the maximum number of
-/// five-level filters.
+/// The limit on the subscriptions of one client.
 const MAX_SUBSCRIPTIONS: usize = 10_000;
-const MAX_FILTER_BYTES: usize = 32 << 20;
 /// Packets are returned in batches of about this size.
 const MAX_BATCH_BYTES: usize = 64 << 10;
 /// Records read from the log per replay step.
@@ -56,7 +52,7 @@ impl ClientSubscriptions {
             if self.subscriptions.len() >= MAX_SUBSCRIPTIONS {
                 return Err(format!("a client can have at most {MAX_SUBSCRIPTIONS} subscriptions"));
             }
-            if self.filter_bytes + bytes > MAX_FILTER_BYTES {
+            if self.filter_bytes + bytes > MAX_CLIENT_FILTER_BYTES {
                 return Err(
                     "the client's filters have too many levels in total; use fewer filters, with wildcards".to_owned()
                 );
@@ -71,14 +67,15 @@ impl ClientSubscriptions {
 
     /// Whether the client must receive its pending latest values before it may subscribe again.
     pub(super) fn is_backlogged(&self) -> bool {
-        self.pending_filter_bytes > MAX_FILTER_BYTES
+        self.pending_filter_bytes > MAX_CLIENT_FILTER_BYTES
     }
 
-    pub(super) fn unsubscribe(&mut self, stream: &str, filter: &str) {
-        if let Some(subscription) = self.subscriptions.remove(&(stream.into(), filter.into())) {
-            subscription.stream.live.unsubscribe(filter, &self.inbox);
-            self.filter_bytes -= estimated_bytes(filter);
-        }
+    /// Returns whether the subscription existed.
+    pub(super) fn unsubscribe(&mut self, stream: &str, filter: &str) -> bool {
+        let Some(subscription) = self.subscriptions.remove(&(stream.into(), filter.into())) else { return false };
+        subscription.stream.live.unsubscribe(filter, &self.inbox);
+        self.filter_bytes -= estimated_bytes(filter);
+        true
     }
 
     /// Ready when there is something to send.

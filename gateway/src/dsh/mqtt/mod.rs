@@ -14,7 +14,7 @@ use super::DshState;
 use super::access::token_handlers::count_refused_token;
 use super::access::tokens::MessagingTokenError;
 use crate::mqtt::client_ids::ClientIds;
-use crate::mqtt::refusal::{ConnectRefusal, RefusalCode};
+use crate::mqtt::codec::{ProtocolVersion, Reason, ReasonCode};
 use crate::mqtt::session::{MqttLogin, OpenedSession, Session, SessionFactory};
 
 /// Opens sessions for clients with an MQTT token, ignoring their user name and client id.
@@ -25,7 +25,7 @@ impl SessionFactory for DshSessionFactory {
         &'a self,
         login: &'a MqttLogin,
         client_ids: &'a ClientIds,
-    ) -> BoxFuture<'a, Result<Option<OpenedSession>, ConnectRefusal>> {
+    ) -> BoxFuture<'a, Result<Option<OpenedSession>, Reason>> {
         async move {
             let Self(app) = self;
             let Some(token) = login.token() else {
@@ -40,12 +40,17 @@ impl SessionFactory for DshSessionFactory {
                 ) => {
                     count_refused_token(app, &login.peer, &error).await;
                     let is_wrong_kind = matches!(error, MessagingTokenError::ExpectedMqttToken);
-                    let code = if is_wrong_kind { RefusalCode::Credentials } else { RefusalCode::NotAuthorized };
-                    return Err(ConnectRefusal::new(code, error.to_string()));
+                    let code =
+                        if is_wrong_kind { ReasonCode::BadUserNameOrPassword } else { ReasonCode::NotAuthorized };
+                    return Err(Reason::new(code, error.to_string()));
                 }
                 // The credential may belong to another protocol family.
                 Err(_) => return Ok(None),
             };
+            if login.version == ProtocolVersion::V5 {
+                let text = "the Messaging API does not support MQTT 5: use MQTT 3.1.1";
+                return Err(Reason::new(ReasonCode::UnsupportedProtocolVersion, text));
+            }
             // The key is unambiguous, since neither name can contain a slash.
             let lease = client_ids.acquire(&format!("dsh/{}/{}", claims.tenant, claims.client_id)).await?;
             let session: Box<dyn Session> = Box::new(DshSession::new(app.clone(), claims));

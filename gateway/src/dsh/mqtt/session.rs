@@ -1,6 +1,5 @@
 //! The MQTT session of a Messaging API client: authorizes its publications and subscriptions.
 
-use std::borrow::Cow;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
@@ -16,10 +15,12 @@ use crate::dsh::DshState;
 use crate::dsh::access::permissions::split_topic;
 use crate::dsh::access::tokens::MqttClaims;
 use crate::dsh::limits::MAX_PAYLOAD_BYTES;
-use crate::dsh::live::{check_filter, check_key};
+use crate::dsh::live::check_key;
 use crate::dsh::log::Qos;
 use crate::dsh::streams::NewPublication;
-use crate::mqtt::session::{DeliveryTag, DrainContext, IncomingPublication, Session, SessionEvent, SubscribeError};
+use crate::mqtt::codec::{IncomingPublication, Reason, SubscribeRequest};
+use crate::mqtt::session::{DeliveryTag, DrainContext, Session, SessionEvent, SubscribeError};
+use crate::mqtt::topics::check_filter;
 
 pub(super) struct DshSession {
     app: Arc<DshState>,
@@ -37,12 +38,12 @@ impl DshSession {
     }
 
     /// A connection stays open after its token expires, but not after its API client is deleted.
-    fn check_client(&self) -> Result<(), Cow<'static, str>> {
+    fn check_client(&self) -> Result<(), Reason> {
         let client = self.app.access.clients.get_with_generation(&self.claims.tenant, self.claims.generation);
         client.map(drop).ok_or("the API client was deleted".into())
     }
 
-    fn validate_publication(&self, publication: IncomingPublication) -> Result<RoutedPublication, Cow<'static, str>> {
+    fn validate_publication(&self, publication: IncomingPublication) -> Result<RoutedPublication, Reason> {
         let IncomingPublication { mut topic, payload, qos, retained, .. } = publication;
         if qos > 1 {
             return Err("the client published with QoS 2, which the Messaging API does not support".into());
@@ -73,7 +74,7 @@ impl Session for DshSession {
         MAX_PAYLOAD_BYTES
     }
 
-    fn publish(&mut self, publication: IncomingPublication) -> Result<(), Cow<'static, str>> {
+    fn publish(&mut self, publication: IncomingPublication) -> Result<(), Reason> {
         self.check_client()?;
         let routed = self.validate_publication(publication)?;
         self.publications.push(routed);
@@ -116,10 +117,6 @@ impl Session for DshSession {
         .boxed()
     }
 
-    fn supports_will(&self) -> bool {
-        false
-    }
-
     fn write_timeout(&self) -> Option<Duration> {
         Some(Duration::from_secs(self.app.config.dsh.stalled_seconds))
     }
@@ -128,7 +125,10 @@ impl Session for DshSession {
         self.deliveries.count_undelivered();
     }
 
-    fn subscribe<'a>(&'a mut self, filter: &'a str, _needs_ack: bool) -> BoxFuture<'a, Result<bool, SubscribeError>> {
+    fn subscribe<'a>(
+        &'a mut self,
+        SubscribeRequest { filter, .. }: &'a SubscribeRequest,
+    ) -> BoxFuture<'a, Result<u8, SubscribeError>> {
         async move {
             self.check_client().map_err(SubscribeError::Connection)?;
             if !self.claims.permissions.may_subscribe(filter) {
@@ -140,22 +140,21 @@ impl Session for DshSession {
             let stream = self.app.streams.get(stream).ok_or("there is no such stream")?;
             self.deliveries.subscribe(stream, relative_filter)?;
             // Always grant QoS 0, regardless of the requested level.
-            Ok(false)
+            Ok(0)
         }
         .boxed()
     }
 
-    fn unsubscribe(&mut self, filter: &str) {
-        if let Some((stream, relative_filter)) = split_topic(filter) {
-            self.deliveries.unsubscribe(stream, relative_filter);
-        }
+    fn unsubscribe(&mut self, filter: &str) -> bool {
+        split_topic(filter)
+            .is_some_and(|(stream, relative_filter)| self.deliveries.unsubscribe(stream, relative_filter))
     }
 
     fn acknowledge(&mut self, _tags: Vec<DeliveryTag>) -> BoxFuture<'_, ()> {
         async {}.boxed()
     }
 
-    fn ready(&mut self) -> BoxFuture<'_, ()> {
+    fn ready(&mut self, _send_quota: usize) -> BoxFuture<'_, ()> {
         poll_fn(move |context| {
             let published = self.publications.poll_ready(context);
             if published.is_ready() { published } else { self.deliveries.poll_ready(context) }
@@ -163,7 +162,7 @@ impl Session for DshSession {
         .boxed()
     }
 
-    fn take_events(&mut self) -> BoxFuture<'_, Vec<SessionEvent>> {
+    fn take_events(&mut self, _send_quota: usize) -> BoxFuture<'_, Vec<SessionEvent>> {
         async {
             if let Err(reason) = self.check_client() {
                 return vec![SessionEvent::End(reason)];
@@ -178,7 +177,7 @@ impl Session for DshSession {
                 // When the client resubscribes, it finds out which streams still exist.
                 end_reason = Some("a subscribed stream was deleted".into());
             }
-            events.extend(end_reason.map(SessionEvent::End));
+            events.extend(end_reason.map(|reason| SessionEvent::End(reason.into())));
             events
         }
         .boxed()

@@ -2,7 +2,8 @@
 
 use crate::base::json::InvalidInput;
 use crate::dsh::access::permissions::split_topic;
-use crate::dsh::live::{check_filter, check_key};
+use crate::dsh::live::check_key;
+use crate::mqtt::topics::check_filter;
 
 /// Checks the key of a new record.
 pub(super) fn check_record_key(key: &str) -> Result<(), InvalidInput> {

@@ -7,11 +7,12 @@ use prost::Message as _;
 
 use super::key_validation;
 use crate::base::json::InvalidInput;
-use crate::dsh::live::{PublicationKey, TopicTree, for_each_match};
+use crate::dsh::live::{PublicationKey, for_each_match};
 use crate::dsh::log::envelope::KeyEnvelope;
 use crate::dsh::log::{EXTERNAL_ORIGIN, LogMark, LogRecord, ReadPosition, RecordLocation, SearchQuery, SearchResult};
 use crate::dsh::streams::Stream;
 use crate::http::request::parameter;
+use crate::mqtt::topics::TopicTree;
 use crate::store::StoreError;
 
 const PARAMETERS: [&str; 7] = ["origin", "partition", "offset", "after", "key", "max", "follow"];

@@ -169,12 +169,12 @@ impl TopicRegistry {
     }
 
     /// Backlog time, in ms.
-    pub(super) fn now_ms(&self) -> i64 {
+    pub(crate) fn now_ms(&self) -> i64 {
         self.backlog_clock().0
     }
 
     /// Converts backlog time to wall time.
-    pub(super) fn to_wall_ms(&self, ms: i64) -> i64 {
+    pub(crate) fn to_wall_ms(&self, ms: i64) -> i64 {
         self.backlog_clock().1.to_wall_ms(ms)
     }
 

@@ -1,4 +1,4 @@
-//! An ordered set of latest values, and filter scans over it.
+//! An ordered set of retained values, and filter scans over it.
 //!
 //! The set has one entry per key instead of a node per level, which would take several times the memory of a small
 //! value. Keys sort level by level, so keys with a common prefix are adjacent and a scan can skip them together.
@@ -9,55 +9,26 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use crate::dsh::log::{Qos, StreamPublication};
-
 /// The reference counts in front of the contents of an `Arc`.
-const ARC_BYTES: usize = 2 * size_of::<usize>();
+pub const ARC_BYTES: usize = 2 * size_of::<usize>();
 /// A value's share of the B-tree's nodes when they are half full, as they are after inserts in key order.
 const SLOT_BYTES: usize = 24;
 /// Sorts after `/` and before every other character of a key.
 const AFTER_SEPARATOR: char = '\u{1}';
 
-/// The latest value of a key.
-#[derive(Debug)]
-pub struct LatestValue {
-    /// The topic relative to the stream, or the key of a wildcard publication.
-    pub key: Arc<str>,
-    /// A copy, so that the value does not keep alive the buffer that it arrived in.
-    pub payload: Box<[u8]>,
-    /// The record's quality of service.
-    pub qos: Qos,
-    /// The origin of its record.
-    pub origin: Arc<str>,
-    /// The partition of its record.
-    pub partition: u32,
-    /// The offset of its record.
-    pub offset: u64,
-    /// Arrival time, in milliseconds since the epoch.
-    pub time_ms: i64,
-    /// The stream's change number when the value was stored.
-    pub(super) change: u64,
+/// Estimates the memory of a `T` in a set, if it owns heap blocks of these sizes.
+pub fn value_bytes<T>(blocks: impl IntoIterator<Item = usize>) -> usize {
+    SLOT_BYTES + resident_bytes(ARC_BYTES + size_of::<T>()) + blocks.into_iter().map(resident_bytes).sum::<usize>()
 }
 
-impl LatestValue {
-    pub(super) fn new(
-        StreamPublication { key, payload, qos, location, time_ms, .. }: StreamPublication,
-        change: u64,
-    ) -> Self {
-        let payload = payload.as_deref().unwrap_or_default().into();
-        let (origin, partition, offset) = (location.origin, location.partition, location.offset);
-        Self { key, payload, qos, origin, partition, offset, time_ms, change }
+/// Whether a value of `new_bytes` fits when `used_bytes` are taken. Replacements may use twice the limit, so that
+/// existing topics keep working in a full set.
+#[must_use]
+pub fn fits_limit(used_bytes: usize, old_bytes: Option<usize>, new_bytes: usize, limit: usize) -> bool {
+    match old_bytes {
+        Some(old_bytes) => new_bytes <= old_bytes || used_bytes + new_bytes - old_bytes <= limit.saturating_mul(2),
+        None => used_bytes + new_bytes <= limit,
     }
-
-    pub(super) fn memory_bytes(&self) -> usize {
-        memory_bytes(&self.key, self.payload.len())
-    }
-}
-
-/// Estimates the memory used by a value with this key and payload length.
-pub(super) fn memory_bytes(key: &str, payload_bytes: usize) -> usize {
-    let blocks = [ARC_BYTES + size_of::<LatestValue>(), ARC_BYTES + key.len(), payload_bytes];
-    SLOT_BYTES + blocks.into_iter().map(resident_bytes).sum::<usize>()
 }
 
 /// The resident size of an allocation. mimalloc has four size classes for each power of two; of a large block, only the
@@ -67,7 +38,8 @@ fn resident_bytes(bytes: usize) -> usize {
 }
 
 /// The sort key of the set. Using a trait object allows lookups by `&str` under an ordering other than `str`'s.
-trait Keyed {
+pub trait Keyed {
+    /// The value's topic.
     fn key(&self) -> &str;
 }
 
@@ -98,7 +70,8 @@ impl PartialEq for dyn Keyed + '_ {
 impl Eq for dyn Keyed + '_ {}
 
 /// Compares level by level, which is the same as sorting `/` before all other characters.
-pub(super) fn compare_keys(left: &str, right: &str) -> Ordering {
+#[must_use]
+pub fn compare_keys(left: &str, right: &str) -> Ordering {
     let rank = |byte: u8| if byte == b'/' { 0 } else { byte };
     let (left, right) = (left.as_bytes(), right.as_bytes());
     let mut index = 0;
@@ -111,80 +84,101 @@ pub(super) fn compare_keys(left: &str, right: &str) -> Ordering {
     left.len().cmp(&right.len())
 }
 
-struct Slot(Arc<LatestValue>);
+struct Slot<T>(Arc<T>);
 
-impl Keyed for Slot {
+impl<T: Keyed> Keyed for Slot<T> {
     fn key(&self) -> &str {
-        &self.0.key
+        self.0.key()
     }
 }
 
-impl<'a> Borrow<dyn Keyed + 'a> for Slot {
+impl<'a, T: Keyed + 'a> Borrow<dyn Keyed + 'a> for Slot<T> {
     fn borrow(&self) -> &(dyn Keyed + 'a) {
         self
     }
 }
 
-impl Ord for Slot {
+impl<T: Keyed> Ord for Slot<T> {
     fn cmp(&self, other: &Self) -> Ordering {
         compare_keys(self.key(), other.key())
     }
 }
 
-impl PartialOrd for Slot {
+impl<T: Keyed> PartialOrd for Slot<T> {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for Slot {
+impl<T: Keyed> PartialEq for Slot<T> {
     fn eq(&self, other: &Self) -> bool {
         self.key() == other.key()
     }
 }
 
-impl Eq for Slot {}
+impl<T: Keyed> Eq for Slot<T> {}
 
 /// Values by key.
-#[derive(Default)]
-pub(super) struct ValueSet(BTreeSet<Slot>);
+pub struct ValueSet<T>(BTreeSet<Slot<T>>);
 
-impl ValueSet {
-    pub(super) fn len(&self) -> usize {
+impl<T> Default for ValueSet<T> {
+    fn default() -> Self {
+        Self(BTreeSet::new())
+    }
+}
+
+impl<T: Keyed> ValueSet<T> {
+    /// The number of values.
+    #[must_use]
+    pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    pub(super) fn get(&self, key: &str) -> Option<&Arc<LatestValue>> {
+    /// Whether there are no values.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// All values, in key order.
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<T>> {
+        self.0.iter().map(|slot| &slot.0)
+    }
+
+    /// The value with exactly this key.
+    #[must_use]
+    pub fn get(&self, key: &str) -> Option<&Arc<T>> {
         self.0.get(&key as &dyn Keyed).map(|slot| &slot.0)
     }
 
     /// Returns the replaced value, if any.
-    pub(super) fn insert(&mut self, value: LatestValue) -> Option<Arc<LatestValue>> {
+    pub fn insert(&mut self, value: T) -> Option<Arc<T>> {
         self.0.replace(Slot(Arc::new(value))).map(|slot| slot.0)
     }
 
-    pub(super) fn remove(&mut self, key: &str) -> Option<Arc<LatestValue>> {
+    /// Returns the removed value, if any.
+    pub fn remove(&mut self, key: &str) -> Option<Arc<T>> {
         self.0.take(&key as &dyn Keyed).map(|slot| slot.0)
     }
 
     /// Visits the values after the key `after` that match a filter with these levels, followed by `#` if
     /// `ends_with_hash`.
     ///
-    /// Each examined key decrements `steps`, which must not be 0. When it reaches 0, returns the key after which to
-    /// resume.
-    pub(super) fn scan<'a>(
+    /// Each examined key decrements `steps`, which must not be 0. When it reaches 0, returns the value after whose key
+    /// to resume.
+    pub fn scan<'a>(
         &'a self,
         (levels, ends_with_hash): (&[&str], bool),
         after: Option<&str>,
         steps: &mut usize,
-        mut visit: impl FnMut(&'a Arc<LatestValue>),
-    ) -> Option<Arc<str>> {
+        mut visit: impl FnMut(&'a Arc<T>),
+    ) -> Option<&'a Arc<T>> {
         let range_from = |start: Bound<&dyn Keyed>| self.0.range::<dyn Keyed, _>((start, Bound::Unbounded));
         let mut slots =
             range_from(after.as_ref().map_or(Bound::Unbounded, |after| Bound::Excluded(after as &dyn Keyed)));
         loop {
             let Slot(value) = slots.next()?;
-            match scan_action(levels, ends_with_hash, &value.key) {
+            match scan_action(levels, ends_with_hash, value.key()) {
                 KeyScanAction::Visit => visit(value),
                 KeyScanAction::Next => {}
                 KeyScanAction::Seek(key) => slots = range_from(Bound::Included(&key.as_str())),
@@ -192,7 +186,7 @@ impl ValueSet {
             }
             *steps -= 1;
             if *steps == 0 {
-                return Some(value.key.clone());
+                return Some(value);
             }
         }
     }

@@ -13,6 +13,9 @@ const READ_CHUNK_BYTES: std::ops::RangeInclusive<usize> = 2 << 10..=64 << 10;
 /// The capacity that an empty write buffer keeps.
 const IDLE_WRITE_BUFFER_BYTES: usize = 4 << 10;
 
+/// How long to wait for the final write when closing.
+pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// The read half of a connection.
 pub(super) struct BufferedReader<S> {
     half: ReadHalf<S>,

@@ -4,12 +4,15 @@ use std::collections::BTreeMap;
 
 /// Approximate memory of a node that is an only child.
 const LEVEL_BYTES: usize = 640;
+/// The limit on the [estimated memory](estimated_bytes) of one client's filters. It suffices for 10,000 filters with five
+/// levels.
+pub const MAX_CLIENT_FILTER_BYTES: usize = 32 << 20;
 
 /// A trie node. Operations recurse once per level, so callers must limit the depth of names.
 #[derive(Debug)]
 pub struct TopicTree<T> {
-    pub(super) value: Option<T>,
-    pub(super) children: BTreeMap<Box<str>, TopicTree<T>>,
+    value: Option<T>,
+    children: BTreeMap<Box<str>, TopicTree<T>>,
 }
 
 /// Estimates the memory that `name` uses in a tree if it shares no level with other names.
@@ -24,8 +27,38 @@ impl<T> Default for TopicTree<T> {
 }
 
 impl<T> TopicTree<T> {
-    pub(super) fn child(&self, level: &str) -> Option<&Self> {
+    /// The value of the name that ends at this node.
+    pub fn value(&self) -> Option<&T> {
+        self.value.as_ref()
+    }
+
+    /// The node for the next level.
+    pub fn child(&self, level: &str) -> Option<&Self> {
         self.children.get(level)
+    }
+
+    /// The nodes for all next levels.
+    pub fn children(&self) -> impl Iterator<Item = (&str, &Self)> {
+        self.children.iter().map(|(level, node)| (&**level, node))
+    }
+
+    /// Visits the values of the filters that match the topic with these levels.
+    pub fn for_each_filter_of<'a, 'l>(
+        &'a self,
+        mut levels: impl Iterator<Item = &'l str> + Clone,
+        visit: &mut impl FnMut(&'a T),
+    ) {
+        if let Some(value) = self.child("#").and_then(Self::value) {
+            visit(value);
+        }
+        match levels.next() {
+            None => self.value.iter().for_each(visit),
+            Some(level) => {
+                for next in [self.child(level), self.child("+")].into_iter().flatten() {
+                    next.for_each_filter_of(levels.clone(), visit);
+                }
+            }
+        }
     }
 
     /// Returns the slot for `name`, creating nodes as needed.
@@ -41,13 +74,13 @@ impl<T> TopicTree<T> {
     }
 
     /// Calls `visit` with each value.
-    pub(super) fn for_each(&self, visit: &mut impl FnMut(&T)) {
+    pub fn for_each(&self, visit: &mut impl FnMut(&T)) {
         self.value.iter().for_each(&mut *visit);
         self.children.values().for_each(|node| node.for_each(visit));
     }
 
     /// Updates the slot for `name` if it exists, then prunes empty nodes.
-    pub(super) fn update(&mut self, name: &str, update: impl FnOnce(&mut Option<T>)) {
+    pub fn update(&mut self, name: &str, update: impl FnOnce(&mut Option<T>)) {
         let (level, rest) = name.split_once('/').map_or((name, None), |(level, rest)| (level, Some(rest)));
         let Some(node) = self.children.get_mut(level) else { return };
         match rest {

@@ -1,14 +1,16 @@
-//! Allocates packet ids for outgoing QoS 1 messages.
+//! Allocates packet ids for outgoing QoS 1 messages, unless their session assigns one.
 
 use std::collections::VecDeque;
 
-use super::session::DeliveryTag;
+use crate::mqtt::message::MAX_SESSION_PACKET_ID;
+use crate::mqtt::session::DeliveryTag;
 
 /// An id is reused only when more than this many are free, so that a duplicate PUBACK does not acknowledge a different
 /// message.
 const REUSE_DISTANCE: usize = 256;
+const FIRST_ID: u16 = MAX_SESSION_PACKET_ID + 1;
 
-/// Maps the ids in use, starting at 1, to their delivery tags. It grows to the peak number in use and does not shrink.
+/// Maps the ids in use to their delivery tags. It grows to the peak number in use and does not shrink.
 #[derive(Default)]
 pub(super) struct PacketIds {
     tags: Vec<Option<DeliveryTag>>,
@@ -24,10 +26,10 @@ impl PacketIds {
 
     /// Allocates an id for a message. Returns `None` if all are in use.
     pub(super) fn allocate(&mut self, tag: DeliveryTag) -> Option<u16> {
-        let next = u16::try_from(self.tags.len() + 1).ok();
+        let next = u16::try_from(self.tags.len() + usize::from(FIRST_ID)).ok();
         if self.free.len() > REUSE_DISTANCE || next.is_none() {
             let id = self.free.pop_front()?;
-            self.tags[usize::from(id) - 1] = Some(tag);
+            self.tags[usize::from(id - FIRST_ID)] = Some(tag);
             return Some(id);
         }
         self.tags.push(Some(tag));
@@ -36,7 +38,7 @@ impl PacketIds {
 
     /// Frees an acknowledged id and returns its delivery tag, or `None` if the id is not in use.
     pub(super) fn release(&mut self, id: u16) -> Option<DeliveryTag> {
-        let tag = self.tags.get_mut(usize::from(id).checked_sub(1)?)?.take()?;
+        let tag = self.tags.get_mut(usize::from(id.checked_sub(FIRST_ID)?))?.take()?;
         self.free.push_back(id);
         Some(tag)
     }
@@ -50,9 +52,9 @@ mod tests {
     #[test]
     fn ids_are_not_reused_immediately() {
         let mut ids = PacketIds::default();
-        assert_eq!((ids.allocate((0, 10)), ids.allocate((0, 11)), ids.len()), (Some(1), Some(2), 2));
-        assert_eq!((ids.release(1), ids.release(1), ids.release(0), ids.release(3)), (Some((0, 10)), None, None, None));
-        assert_eq!((ids.allocate((0, 12)), ids.len()), (Some(3), 2), "id 1 is not reused yet");
+        assert_eq!((ids.allocate((0, 10)), ids.allocate((0, 11)), ids.len()), (Some(FIRST_ID), Some(FIRST_ID + 1), 2));
+        assert_eq!([FIRST_ID, FIRST_ID, 0, FIRST_ID + 2].map(|id| ids.release(id)), [Some((0, 10)), None, None, None]);
+        assert_eq!((ids.allocate((0, 12)), ids.len()), (Some(FIRST_ID + 2), 2), "the first id is not reused yet");
         for number in 0..1_000 {
             let id = ids.allocate((0, number)).unwrap();
             assert_eq!(ids.release(id), Some((0, number)));
@@ -66,9 +68,9 @@ mod tests {
         let mut allocated: Vec<u16> = (0..u64::from(u16::MAX)).filter_map(|number| ids.allocate((0, number))).collect();
         allocated.sort_unstable();
         allocated.dedup();
-        assert_eq!((allocated.len(), allocated.first(), allocated.last()), (65_535, Some(&1), Some(&u16::MAX)));
+        assert_eq!((allocated.len(), allocated.first(), allocated.last()), (61_439, Some(&FIRST_ID), Some(&u16::MAX)));
         assert_eq!(ids.allocate((1, 0)), None);
-        assert_eq!(ids.release(700), Some((0, 699)));
-        assert_eq!(ids.allocate((1, 1)), Some(700));
+        assert_eq!(ids.release(FIRST_ID + 700), Some((0, 700)));
+        assert_eq!(ids.allocate((1, 1)), Some(FIRST_ID + 700));
     }
 }

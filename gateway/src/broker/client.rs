@@ -1,0 +1,452 @@
+//! The connection of a user to the broker. It passes reserved topics on to the session of a protocol family.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::Poll;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+
+use super::drops::DropReason;
+use super::pending_writes::QueuedWrite;
+use super::reserved_topics::is_reserved;
+use super::service::Broker;
+use super::session_state::{ClientLink, ClientSignals};
+use super::state::session_removed;
+use super::stored::reading::read_messages;
+use super::subscriptions::{FilterKind, SessionId};
+use crate::access::SessionLogin;
+use crate::engine::writer::WriteError;
+use crate::mqtt::codec::{
+    IncomingPublication, PacketAck, ProtocolVersion, Reason, ReasonCode, RetainHandling, SubscribeRequest,
+};
+use crate::mqtt::message::ApplicationMessage;
+use crate::mqtt::session::{
+    DeliveryTag, Disconnection, MqttLogin, Session, SessionEvent, SessionStart, SubscribeError,
+};
+
+/// A publication or PUBREL that has not been reported to the connection as complete.
+enum PendingCompletion {
+    /// The session for reserved topics will report it.
+    Reserved,
+    Done(SessionEvent),
+    /// It is in the write queue. The flag tells whether it has a receiver.
+    Writing(bool),
+}
+
+/// The broker's side of one connection.
+pub struct BrokerSession {
+    broker: Arc<Broker>,
+    id: SessionId,
+    signals: Arc<ClientSignals>,
+    version: ProtocolVersion,
+    is_bridge: bool,
+    max_payload_bytes: usize,
+    start: SessionStart,
+    is_persistent: bool,
+    is_closed: bool,
+    /// Serves the reserved topics. It is not polled until the client uses one.
+    reserved: Box<dyn Session>,
+    uses_reserved: bool,
+    /// Completions from `reserved` that wait for earlier ones.
+    reserved_completions: VecDeque<SessionEvent>,
+    /// Oldest first.
+    pending: VecDeque<PendingCompletion>,
+    /// The number of writes that were queued, and of those that were reported to the connection.
+    queued_writes: usize,
+    reported_writes: usize,
+    in_flight: usize,
+}
+
+impl BrokerSession {
+    /// Resumes or creates the session of a user's client. The caller must hold the lease on the client id.
+    ///
+    /// # Errors
+    /// Fails if the user is gone, or the tenant has too many persistent sessions.
+    pub async fn open(
+        broker: Arc<Broker>,
+        login: &MqttLogin,
+        user: SessionLogin,
+        reserved: Box<dyn Session>,
+    ) -> Result<Self, Reason> {
+        let signals = Arc::<ClientSignals>::default();
+        let (id, start, flushed, max_payload_bytes) = {
+            // Checking the user under the lock ensures that a concurrent removal finds the session.
+            let mut state = broker.state.lock();
+            let principal = user.principal().ok_or(Reason::new(ReasonCode::NotAuthorized, "the user has changed"))?;
+            let link =
+                ClientLink { signals: signals.clone(), login: user, peer: login.peer.clone(), version: login.version };
+            let (id, start, needs_flush) = state.connect(login, principal, link, broker.now_ms())?;
+            (id, start, needs_flush.then(|| state.writes.flush(Some(id))), state.config.payload_bytes)
+        };
+        let mut session = Self {
+            broker,
+            id,
+            signals,
+            version: login.version,
+            is_bridge: login.is_bridge,
+            max_payload_bytes,
+            is_persistent: start.expiry_seconds > 0,
+            start,
+            is_closed: false,
+            reserved,
+            uses_reserved: false,
+            reserved_completions: VecDeque::new(),
+            pending: VecDeque::new(),
+            queued_writes: 0,
+            reported_writes: 0,
+            in_flight: 0,
+        };
+        if let Some(flushed) = flushed {
+            // Clients must be able to connect while the store is full, if only to empty it. The write is retried.
+            let _ = flushed.await;
+        }
+        if session.start.is_resumed {
+            session.resume().await;
+        }
+        Ok(session)
+    }
+
+    /// Restores the QoS 2 packet ids and the subscriptions to reserved topics.
+    async fn resume(&mut self) {
+        let mut requests = Vec::new();
+        if let Some(session) = self.broker.state.lock().sessions.get(&self.id) {
+            self.start.awaiting_pubrel.extend(&session.awaiting_pubrel);
+            for (filter, &options) in &session.subscriptions {
+                if matches!(FilterKind::parse(filter), Ok(FilterKind::Reserved)) {
+                    let (filter, retain_handling) = (filter.to_string(), RetainHandling::Never);
+                    requests.push(SubscribeRequest { filter, options, retain_handling });
+                }
+            }
+        }
+        for request in requests {
+            self.uses_reserved = true;
+            if let Err(SubscribeError::Topic(reason) | SubscribeError::Connection(reason)) =
+                self.reserved.subscribe(&request).await
+            {
+                tracing::warn!(topic = request.filter, %reason, "cannot restore a subscription of an MQTT session");
+            }
+        }
+    }
+
+    /// A Cumulocity device that mistypes a topic expects to be told on its error topic.
+    fn is_cumulocity_device(&self) -> bool {
+        let state = self.broker.state.lock();
+        let session = state.sessions.get(&self.id);
+        session.is_some_and(|session| !session.access.may_publish_anything() && !session.subscriptions.is_empty())
+    }
+
+    fn limit_for_reserved(&mut self, mut publication: IncomingPublication) -> IncomingPublication {
+        self.uses_reserved = true;
+        publication.payload.take_if(|payload| payload.len() > self.reserved.max_payload_bytes());
+        publication
+    }
+
+    /// Converts a publication, or refuses it if its payload is too large.
+    fn to_message(&self, publication: IncomingPublication) -> Result<ApplicationMessage, Reason> {
+        let IncomingPublication { topic, payload, qos, retained: retain, properties, .. } = publication;
+        let payload = payload.filter(|payload| payload.len() <= self.max_payload_bytes);
+        let is_oversized = payload.is_none();
+        let message = ApplicationMessage {
+            topic,
+            payload: payload.unwrap_or_default(),
+            qos: qos.into(),
+            retain,
+            time_ms: self.broker.now_ms(),
+            expiry_seconds: properties.expiry_seconds,
+            properties: properties.encoded,
+        };
+        if is_oversized { Err(self.broker.state.lock().refuse_oversized(self.id, &message)) } else { Ok(message) }
+    }
+
+    fn publish_ordinary(&mut self, publication: IncomingPublication) -> Result<PendingCompletion, Reason> {
+        let (qos, packet_id) = (publication.qos, publication.packet_id);
+        let message = match self.to_message(publication) {
+            Ok(message) => message,
+            Err(reason) => return Ok(PendingCompletion::Done(SessionEvent::Refused(reason))),
+        };
+        let mut state = self.broker.state.lock();
+        let mut routed = match state.route(self.id, message) {
+            Ok(routed) => routed,
+            // The message may fit later, so an MQTT 3 client should resend it instead of taking it for stored.
+            Err(reason)
+                if reason.code == ReasonCode::QuotaExceeded && qos > 0 && self.version != ProtocolVersion::V5 =>
+            {
+                return Err(reason);
+            }
+            Err(reason) => return Ok(PendingCompletion::Done(SessionEvent::Refused(reason))),
+        };
+        routed.qos_2_id = packet_id.filter(|_| qos == 2 && self.is_persistent).map(|packet_id| (self.id, packet_id));
+        let has_receiver = !routed.receivers.is_empty();
+        if !routed.needs_commit() && self.signals.completed_writes.load(Ordering::Acquire) == self.queued_writes {
+            state.deliver(routed, None);
+            return Ok(PendingCompletion::Done(success(has_receiver)));
+        }
+        state.writes.push(QueuedWrite::Publication(self.signals.clone(), routed));
+        self.queued_writes += 1;
+        Ok(PendingCompletion::Writing(has_receiver))
+    }
+
+    /// Whether the oldest pending publication has completed or failed.
+    fn has_completion(&self) -> bool {
+        match self.pending.front() {
+            None => false,
+            Some(PendingCompletion::Reserved) => !self.reserved_completions.is_empty(),
+            Some(PendingCompletion::Done(_)) => true,
+            Some(PendingCompletion::Writing(_)) => self.signals.write_error.get().is_some() || self.has_written(),
+        }
+    }
+
+    fn has_written(&self) -> bool {
+        self.signals.completed_writes.load(Ordering::Acquire) > self.reported_writes
+    }
+
+    /// Reports completions in the order of the publications, up to the first failure.
+    fn take_completions(&mut self, events: &mut Vec<SessionEvent>) -> Result<(), Reason> {
+        while self.has_completion() {
+            if let (Some(PendingCompletion::Writing(_)), Some(error)) =
+                (self.pending.front(), self.signals.write_error.get())
+                && !self.has_written()
+            {
+                return Err(write_failure(error));
+            }
+            events.extend(match self.pending.pop_front() {
+                Some(PendingCompletion::Done(event)) => Some(event),
+                Some(PendingCompletion::Writing(has_receiver)) => {
+                    self.reported_writes += 1;
+                    Some(success(has_receiver))
+                }
+                Some(PendingCompletion::Reserved) | None => self.reserved_completions.pop_front(),
+            });
+        }
+        Ok(())
+    }
+
+    /// Takes the next packets from the session's queue.
+    async fn take_deliveries(&mut self, quota: usize) -> Result<Vec<SessionEvent>, Reason> {
+        let ids = {
+            let mut state = self.broker.state.lock();
+            if !state.can_send(self.id, quota) {
+                return Ok(Vec::new());
+            }
+            state.sessions.get_mut(&self.id).ok_or_else(session_removed)?.queue.ids_to_read()
+        };
+        if !ids.is_empty() {
+            // Boxed, so that this rare path does not enlarge the future of every call.
+            let read = Box::pin(read_messages(&self.broker.store, &ids)).await.map_err(|error| {
+                tracing::error!(%error, cause = ?error, "cannot read the queue of an MQTT session");
+                Reason::from("the session's queue cannot be read")
+            })?;
+            let mut state = self.broker.state.lock();
+            let unreadable = state.sessions.get_mut(&self.id).ok_or_else(session_removed)?.queue.cache(&read);
+            state.count_drops(self.id, DropReason::Unreadable, unreadable);
+        }
+        let (mut events, now_ms) = (Vec::new(), self.broker.now_ms());
+        self.in_flight = self.broker.state.lock().send(self.id, quota, now_ms, &mut events);
+        let is_qos_2 = |event: &SessionEvent| !matches!(event, SessionEvent::Delivery(sent) if sent.options.qos < 2);
+        if self.is_persistent && events.iter().any(is_qos_2) {
+            self.flush().await.map_err(|error| write_failure(&error))?;
+        }
+        Ok(events)
+    }
+
+    /// Commits the session's changes.
+    fn flush(&self) -> impl Future<Output = Result<(), WriteError>> + use<> {
+        self.broker.state.lock().writes.flush(Some(self.id))
+    }
+}
+
+fn success(has_receiver: bool) -> SessionEvent {
+    if has_receiver { SessionEvent::Published } else { SessionEvent::Unmatched }
+}
+
+fn write_failure(error: &WriteError) -> Reason {
+    let code = match error {
+        WriteError::StoreFull => ReasonCode::QuotaExceeded,
+        WriteError::Stopping => ReasonCode::ServerShuttingDown,
+        _ => ReasonCode::ImplementationSpecificError,
+    };
+    Reason::new(code, format!("cannot store the message or session: {error}"))
+}
+
+impl Session for BrokerSession {
+    fn start(&mut self) -> SessionStart {
+        std::mem::take(&mut self.start)
+    }
+
+    fn max_payload_bytes(&self) -> usize {
+        self.max_payload_bytes.max(self.reserved.max_payload_bytes())
+    }
+
+    fn publish(&mut self, publication: IncomingPublication) -> Result<(), Reason> {
+        let pending = if is_reserved(&publication.topic) || (self.uses_reserved && self.is_cumulocity_device()) {
+            let publication = self.limit_for_reserved(publication);
+            self.reserved.publish(publication).map(|()| PendingCompletion::Reserved)
+        } else {
+            self.publish_ordinary(publication)
+        };
+        self.pending.push_back(pending?);
+        Ok(())
+    }
+
+    fn release(&mut self, packet_id: u16) -> bool {
+        let mut state = self.broker.state.lock();
+        let is_stored =
+            state.sessions.get(&self.id).is_some_and(|session| session.awaiting_pubrel.contains(&packet_id));
+        // A client that does not wait for the PUBREC can release an id whose commit is still running.
+        let may_be_stored =
+            self.is_persistent && self.signals.completed_writes.load(Ordering::Acquire) < self.queued_writes;
+        if is_stored || may_be_stored {
+            state.writes.push(QueuedWrite::Release(self.signals.clone(), self.id, packet_id));
+            self.queued_writes += 1;
+            self.pending.push_back(PendingCompletion::Writing(true));
+        }
+        is_stored || may_be_stored
+    }
+
+    fn close(&mut self, mut disconnection: Disconnection) -> Option<IncomingPublication> {
+        self.is_closed = true;
+        let will = disconnection.will.take_if(|will| !is_reserved(&will.publication.topic));
+        let will = will.and_then(|will| Some((will.delay_seconds, self.to_message(will.publication).ok()?)));
+        let now_ms = self.broker.now_ms();
+        self.broker.state.lock().disconnect(self.id, will, disconnection.session_expiry_seconds, now_ms);
+        self.reserved.close(disconnection)
+    }
+
+    fn write_timeout(&self) -> Option<Duration> {
+        self.reserved.write_timeout()
+    }
+
+    fn on_write_timeout(&mut self) {
+        self.reserved.on_write_timeout();
+    }
+
+    fn subscribe<'a>(&'a mut self, request: &'a SubscribeRequest) -> BoxFuture<'a, Result<u8, SubscribeError>> {
+        async move {
+            let SubscribeRequest { filter, mut options, retain_handling } = request.clone();
+            let invalid =
+                |error| Reason::new(ReasonCode::TopicFilterInvalid, format!("the filter is invalid: {error}"));
+            let kind = FilterKind::parse(&filter).map_err(invalid)?;
+            match kind {
+                FilterKind::Reserved => {
+                    self.uses_reserved = true;
+                    options.qos = self.reserved.subscribe(request).await?;
+                }
+                // A bridge would send its own messages back and forth, and must pass the retain flag on.
+                FilterKind::Ordinary { group: None, .. } if self.is_bridge => {
+                    (options.no_local, options.retain_as_published) = (true, true);
+                }
+                FilterKind::Ordinary { .. } => {}
+            }
+            let subscribed = self.broker.state.lock().subscribe(self.id, (&filter, kind), options, retain_handling);
+            if subscribed.is_err() {
+                self.reserved.unsubscribe(&filter);
+            }
+            Ok(subscribed.map(|()| options.qos)?)
+        }
+        .boxed()
+    }
+
+    fn unsubscribe(&mut self, filter: &str) -> bool {
+        self.reserved.unsubscribe(filter);
+        self.broker.state.lock().unsubscribe(self.id, filter)
+    }
+
+    fn store_subscriptions(&mut self) -> BoxFuture<'_, Result<(), Reason>> {
+        async move {
+            if !self.is_persistent {
+                return Ok(());
+            }
+            let Err(error) = self.flush().await else { return Ok(()) };
+            // A consumer of a reserved topic is stored on its own, and must be able to empty a full store.
+            let state = self.broker.state.lock();
+            let is_needed = state.sessions.get(&self.id).is_some_and(|session| session.has_ordinary_subscriptions());
+            if is_needed { Err(write_failure(&error)) } else { Ok(()) }
+        }
+        .boxed()
+    }
+
+    fn acknowledge(&mut self, tags: Vec<DeliveryTag>) -> BoxFuture<'_, ()> {
+        self.reserved.acknowledge(tags)
+    }
+
+    fn acknowledge_packets(&mut self, acks: &[PacketAck]) -> Result<Vec<u16>, Reason> {
+        let unknown;
+        (unknown, self.in_flight) = self.broker.state.lock().acknowledge(self.id, acks);
+        Ok(unknown)
+    }
+
+    fn on_too_large(&mut self, topic: &str) {
+        if is_reserved(topic) {
+            self.reserved.on_too_large(topic);
+        } else {
+            self.broker.state.lock().count_drops(self.id, DropReason::TooLarge, 1);
+        }
+    }
+
+    fn in_flight(&self) -> usize {
+        self.in_flight
+    }
+
+    fn ready(&mut self, send_quota: usize) -> BoxFuture<'_, ()> {
+        if self.has_completion() {
+            return async {}.boxed();
+        }
+        let awaits_write = matches!(self.pending.front(), Some(PendingCompletion::Writing(_)));
+        let Self { broker, id, signals, is_closed, reported_writes, reserved, uses_reserved, .. } = self;
+        let mut reserved = uses_reserved.then(|| reserved.ready(send_quota));
+        poll_fn(move |context| {
+            signals.waker.register(context.waker());
+            let has_result = signals.completed_writes.load(Ordering::Acquire) > *reported_writes
+                || signals.write_error.get().is_some();
+            // The reserved session makes progress only while it is polled, so it comes first.
+            let is_ready = reserved.as_mut().is_some_and(|ready| ready.poll_unpin(context).is_ready())
+                || (awaits_write && has_result)
+                || (!*is_closed && (signals.end.get().is_some() || broker.state.lock().can_send(*id, send_quota)));
+            if is_ready { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .boxed()
+    }
+
+    fn take_events(&mut self, mut send_quota: usize) -> BoxFuture<'_, Vec<SessionEvent>> {
+        async move {
+            let (mut events, mut end) = (Vec::new(), self.signals.end.get().filter(|_| !self.is_closed).cloned());
+            for event in if self.uses_reserved { self.reserved.take_events(send_quota).await } else { Vec::new() } {
+                match event {
+                    SessionEvent::Published | SessionEvent::Unmatched | SessionEvent::Refused(_) => {
+                        self.reserved_completions.push_back(event);
+                    }
+                    SessionEvent::End(reason) => end = end.or(Some(reason)),
+                    event => {
+                        let uses_quota = matches!(&event, SessionEvent::Message(message) if message.needs_ack);
+                        send_quota = send_quota.saturating_sub(uses_quota.into());
+                        events.push(event);
+                    }
+                }
+            }
+            end = end.or(self.take_completions(&mut events).err());
+            if end.is_none() && !self.is_closed {
+                match self.take_deliveries(send_quota).await {
+                    Ok(deliveries) if events.is_empty() => events = deliveries,
+                    Ok(deliveries) => events.extend(deliveries),
+                    Err(reason) => end = Some(reason),
+                }
+            }
+            events.extend(end.map(SessionEvent::End));
+            events
+        }
+        .boxed()
+    }
+}
+
+impl Drop for BrokerSession {
+    /// Releases the session if the login was cancelled before the CONNACK.
+    fn drop(&mut self) {
+        if !self.is_closed {
+            self.broker.state.lock().disconnect(self.id, None, None, self.broker.now_ms());
+        }
+    }
+}

@@ -1,0 +1,162 @@
+#![allow(clippy::unwrap_used, reason = "tests")]
+use std::collections::{BTreeMap, BTreeSet};
+
+use proptest::prelude::*;
+
+use super::*;
+
+const MAX_IN_FLIGHT: usize = 5;
+
+/// A persistent session, its disk, and a client that follows the protocol. A message's topic is its id.
+#[derive(Default)]
+struct Model {
+    queue: SessionQueue,
+    unreferenced: UnreferencedIds,
+    /// The stored messages with their QoS, and the stored progress.
+    rows: BTreeMap<i64, u8>,
+    progress: (i64, Vec<InFlightRecord>),
+    /// The QoS of each published message.
+    published: Vec<u8>,
+    received: Vec<i64>,
+    awaiting_release: BTreeSet<u16>,
+    /// Acknowledgements that have not reached the broker yet.
+    acks: VecDeque<PacketAck>,
+}
+
+fn contents(id: i64) -> Arc<ApplicationMessage> {
+    Arc::new(ApplicationMessage { topic: id.to_string(), ..ApplicationMessage::default() })
+}
+
+impl Model {
+    fn queued(&self, id: i64, qos: u8, cached: Option<Arc<ApplicationMessage>>) -> QueuedMessage {
+        let stored = StoredMessage { id, time_ms: 0, bytes: 1, unreferenced: self.unreferenced.clone() };
+        QueuedMessage { cached, stored: Some(Arc::new(stored)), options: DeliveryOptions { qos, ..Default::default() } }
+    }
+
+    fn publish(&mut self, qos: u8) {
+        self.published.push(qos);
+        let id = self.published.len() as i64;
+        self.rows.insert(id, qos);
+        self.queue.push(self.queued(id, qos, Some(contents(id))), true);
+    }
+
+    fn delete_unreferenced(&mut self) {
+        let unreferenced = std::mem::take(&mut *self.unreferenced.lock());
+        self.rows.retain(|id, _| !unreferenced.contains(id));
+    }
+
+    fn send(&mut self, receive_maximum: usize) {
+        let ids = self.queue.ids_to_read();
+        self.queue.cache(&ids.iter().map(|id| (*id, self.rows.contains_key(id).then(|| contents(*id)))).collect());
+        let quota = receive_maximum.saturating_sub(self.queue.used_quota());
+        let (window, mut events) = (SendWindow { quota, max_in_flight: MAX_IN_FLIGHT }, Vec::new());
+        let can_send = self.queue.can_send(window);
+        self.queue.send(window, true, 0, |_| true, &mut events);
+        assert_eq!(can_send, !events.is_empty());
+        assert!(self.queue.used_quota() <= receive_maximum && self.queue.in_flight_count() <= MAX_IN_FLIGHT);
+        for event in events {
+            let (kind, packet_id) = match event {
+                SessionEvent::Release(packet_id) => {
+                    self.awaiting_release.remove(&packet_id);
+                    (AckType::PubComp, packet_id)
+                }
+                SessionEvent::Delivery(MessageDelivery { message, options, packet_id, .. }) => {
+                    if options.qos == 1 || self.awaiting_release.insert(packet_id) {
+                        self.received.push(message.topic.parse().unwrap());
+                    }
+                    (if options.qos == 1 { AckType::PubAck } else { AckType::PubRec }, packet_id)
+                }
+                _ => unreachable!("a queue produces no other events"),
+            };
+            if kind != AckType::PubAck {
+                self.progress = self.queue.progress();
+            }
+            self.acks.push_back(PacketAck { kind, packet_id, is_error: false });
+        }
+    }
+
+    fn acknowledge_one(&mut self) {
+        if let Some(ack) = self.acks.pop_front() {
+            assert!(self.queue.acknowledge(ack));
+        }
+    }
+
+    fn reconnect(&mut self) {
+        self.acks.clear();
+        self.queue.disconnect();
+    }
+
+    fn crash(&mut self) {
+        self.unreferenced = Arc::default();
+        self.queue = SessionQueue::restore(self.progress.0, &self.progress.1);
+        for (&id, &qos) in &self.rows {
+            self.queue.restore_message(&self.progress.1, id, self.queued(id, qos, None));
+        }
+        self.reconnect();
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(500))]
+
+    #[test]
+    fn qos_2_arrives_once_and_qos_1_at_least_once(
+        steps in prop::collection::vec(0..13u8, 0..150),
+        receive_maximum in 1..8usize,
+    ) {
+        let mut model = Model::default();
+        for step in steps {
+            match step {
+                0 | 1 => model.publish(step + 1),
+                2..=4 => model.send(receive_maximum),
+                5..=8 => model.acknowledge_one(),
+                9 => model.progress = model.queue.progress(),
+                10 => model.delete_unreferenced(),
+                11 => model.reconnect(),
+                _ => model.crash(),
+            }
+        }
+        for _ in 0..4 * model.published.len() {
+            model.send(receive_maximum);
+            model.acknowledge_one();
+        }
+        let mut first_arrivals = Vec::new();
+        for id in &model.received {
+            if first_arrivals.contains(id) {
+                prop_assert_eq!(model.published[*id as usize - 1], 1, "message {} arrived twice", id);
+            } else {
+                first_arrivals.push(*id);
+            }
+        }
+        prop_assert_eq!(first_arrivals, (1..=model.published.len() as i64).collect::<Vec<_>>());
+        model.delete_unreferenced();
+        prop_assert!(model.rows.is_empty() && model.awaiting_release.is_empty() && model.queue.waiting_bytes() == 0);
+    }
+}
+
+#[test]
+fn packet_id_is_not_reused_while_in_flight() {
+    let mut model = Model::default();
+    model.publish(1);
+    model.send(10);
+    let oldest = model.acks.pop_front().unwrap();
+    for _ in 0..MAX_SESSION_PACKET_ID {
+        model.publish(1);
+        model.send(10);
+        model.acknowledge_one();
+    }
+    assert_eq!(model.queue.waiting_count(), 1, "the last message waits for the id of the first");
+    assert!(model.queue.acknowledge(oldest));
+    model.send(10);
+    assert_eq!(model.acks[0].packet_id, oldest.packet_id);
+}
+
+#[test]
+fn unreadable_messages_are_skipped() {
+    let mut model = Model::default();
+    (0..4).for_each(|_| model.publish(1));
+    model.reconnect();
+    model.rows.retain(|id, _| id % 2 == 0);
+    (0..2).for_each(|_| model.send(10));
+    assert_eq!(model.received, [2, 4]);
+}

@@ -1,0 +1,32 @@
+//! Tells the topics of the gateway's other APIs from ordinary ones.
+
+const PREFIXES: [&str; 7] = ["s/", "t/", "q/", "c/", "notification2/", "/tt/", "$"];
+const TOPICS: [&str; 3] = ["error", "devicecontrol/notifications", "notification/operations"];
+/// Cumulocity's JSON topics, which may follow a slash and a processing mode.
+const JSON_PREFIXES: [&str; 4] =
+    ["alarm/alarms/", "event/events/", "measurement/measurements/", "inventory/managedObjects/"];
+const JSON_MODE_PREFIXES: [&str; 4] = ["/t/", "/q/", "/c/", "/"];
+
+/// Whether a topic, or a filter without `$share/GROUP/`, is reserved.
+pub(super) fn is_reserved(name: &str) -> bool {
+    let without_mode = JSON_MODE_PREFIXES.iter().find_map(|prefix| name.strip_prefix(prefix)).unwrap_or(name);
+    PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+        || TOPICS.contains(&name)
+        || JSON_PREFIXES.iter().any(|prefix| without_mode.starts_with(prefix))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_documented_topics_are_reserved() {
+        for name in ["s/us", "t/event/events/create", "/event/events/create", "/q/alarm/alarms/x", "error", "$SYS/#"] {
+            assert!(is_reserved(name), "{name}");
+        }
+        for name in ["s", "stat/plug", "/s/us", "/t/x", "alarm/hall", "error/pump", "event/events", "tt/x", "#", "+/us"]
+        {
+            assert!(!is_reserved(name), "{name}");
+        }
+    }
+}

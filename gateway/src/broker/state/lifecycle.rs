@@ -1,0 +1,265 @@
+//! Creates, resumes, expires and removes sessions, and changes their subscriptions.
+
+use super::{BrokerState, session_removed};
+use crate::access::Principal;
+use crate::base::message::Tenant;
+use crate::broker::drops::DropReason;
+use crate::broker::session_state::{ClientLink, RetainedScan, SessionState};
+use crate::broker::subscriptions::{FilterKind, SessionId};
+use crate::mqtt::codec::{ProtocolVersion, Reason, ReasonCode, RetainHandling, SubscriptionOptions};
+use crate::mqtt::message::ApplicationMessage;
+use crate::mqtt::session::{MqttLogin, SessionStart};
+use crate::mqtt::topics::{MAX_CLIENT_FILTER_BYTES, estimated_bytes};
+
+/// How often old messages are removed from idle queues, and expired ones from the retained messages.
+const CLEANUP_INTERVAL_MS: i64 = 60_000;
+/// Each run of `expire` visits all sessions, so deadlines that are close together share one.
+const MIN_EXPIRY_INTERVAL_MS: i64 = 100;
+
+impl BrokerState {
+    /// Resumes or creates the session of a client that holds the lease on its client id. Also returns whether the
+    /// client must wait for a flush: to make the change durable, or to let an earlier connection's will go first.
+    pub(in crate::broker) fn connect(
+        &mut self,
+        login: &MqttLogin,
+        Principal { tenant, user, .. }: Principal,
+        link: ClientLink,
+        now_ms: i64,
+    ) -> Result<(SessionId, SessionStart, bool), Reason> {
+        let key = (login.client_id.as_str().into(), user);
+        let existing = self.tenants.get(&tenant).and_then(|tenant| tenant.sessions.get(&key)).copied();
+        let resumed = existing.filter(|id| self.sessions.get(id).is_some_and(|old| may_resume(old, login, now_ms)));
+        let expiry_seconds = login.session_expiry_seconds.min(self.config.session_seconds);
+        if existing.is_none() && expiry_seconds > 0 {
+            self.reserve_persistent_session(&tenant, now_ms)?;
+        }
+        if let Some(replaced) = existing.filter(|_| resumed.is_none()) {
+            self.remove_session(replaced, now_ms);
+        }
+        let id = resumed.unwrap_or_else(|| {
+            let id = SessionId(self.last_session_id + 1);
+            self.insert_session(id, SessionState::new(tenant, key.1, key.0));
+            id
+        });
+        let session = self.sessions.get_mut(&id).ok_or_else(session_removed)?;
+        (session.link, session.since_ms, session.will) = (Some(link), now_ms, None);
+        session.expiry_seconds = expiry_seconds;
+        self.writes.mark_session(id, session, None);
+        let start = SessionStart {
+            is_resumed: resumed.is_some(),
+            expiry_seconds,
+            has_ordinary_topics: true,
+            ..Default::default()
+        };
+        Ok((id, start, session.is_on_disk() || existing.is_some() || self.writes.will_count > 0))
+    }
+
+    /// Makes sure that the tenant can have another persistent session. Clients that ask for one with a random id would
+    /// otherwise use up the limit, so the oldest session that holds nothing is removed.
+    fn reserve_persistent_session(&mut self, tenant: &Tenant, now_ms: i64) -> Result<(), Reason> {
+        let limit = self.config.sessions_per_tenant;
+        let persistent = || self.sessions_of(tenant).filter(|(_, session)| session.is_persistent());
+        if self.tenants.get(tenant).is_none_or(|tenant| tenant.sessions.len() < limit) || persistent().count() < limit {
+            return Ok(());
+        }
+        let dispensable = persistent().filter(|(_, session)| session.link.is_none() && session.is_dispensable());
+        let Some((oldest, _)) = dispensable.min_by_key(|(_, session)| session.since_ms) else {
+            let text = format!(
+                "the tenant has {limit} persistent sessions, which is the maximum (mqtt.sessions_per_tenant); raise \
+                 the limit, remove a session, or connect with a clean session"
+            );
+            return Err(Reason::new(ReasonCode::QuotaExceeded, text));
+        };
+        self.remove_session(oldest, now_ms);
+        Ok(())
+    }
+
+    /// Adds a new or restored session.
+    pub(in crate::broker) fn insert_session(&mut self, id: SessionId, mut session: SessionState) {
+        session.access = self.access_of(&session);
+        let tenant = self.tenants.entry(session.tenant.clone()).or_default();
+        tenant.sessions.insert((session.client_id.clone(), session.user.clone()), id);
+        for (filter, options) in &session.subscriptions {
+            session.filter_bytes += estimated_bytes(filter);
+            if let Ok(kind) = FilterKind::parse(filter) {
+                tenant.subscriptions.insert(kind, id, *options);
+            }
+        }
+        self.last_session_id = self.last_session_id.max(id.0);
+        self.sessions.insert(id, Box::new(session));
+    }
+
+    /// Ends a session's connection. `will` has its delay in seconds.
+    pub(in crate::broker) fn disconnect(
+        &mut self,
+        id: SessionId,
+        will: Option<(u32, ApplicationMessage)>,
+        new_expiry_seconds: Option<u32>,
+        now_ms: i64,
+    ) {
+        let Some(session) = self.sessions.get_mut(&id) else { return };
+        let is_logged_in = session.link.take().is_some_and(|link| link.login.principal().is_some());
+        session.since_ms = now_ms;
+        if let Some(seconds) = new_expiry_seconds.filter(|_| session.is_persistent()) {
+            session.expiry_seconds = seconds.min(self.config.session_seconds);
+        }
+        let will = will.filter(|_| is_logged_in);
+        session.will = will.map(|(delay, will)| (now_ms + i64::from(delay) * 1_000, Box::new(will)));
+        if !session.is_persistent() {
+            return self.remove_session(id, now_ms);
+        }
+        session.queue.disconnect();
+        self.writes.mark_session(id, session, None);
+        self.publish_due_will(id, now_ms);
+        let deadline_ms = self.sessions.get(&id).and_then(|session| session.next_deadline_ms());
+        if let Some(deadline_ms) = deadline_ms.filter(|deadline_ms| *deadline_ms < self.next_expiry_ms) {
+            self.next_expiry_ms = deadline_ms;
+            self.writes.wakeup.notify_one();
+        }
+    }
+
+    fn publish_due_will(&mut self, id: SessionId, now_ms: i64) {
+        let Some(session) = self.sessions.get_mut(&id) else { return };
+        if let Some((_, will)) = session.will.take_if(|(due_ms, _)| *due_ms <= now_ms) {
+            self.writes.mark_session(id, session, None);
+            self.publish_will(id, *will, now_ms);
+        }
+    }
+
+    /// Deletes an offline session, and publishes its will.
+    fn remove_session(&mut self, id: SessionId, now_ms: i64) {
+        if let Some((_, will)) = self.sessions.get_mut(&id).and_then(|session| session.will.take()) {
+            self.publish_will(id, *will, now_ms);
+        }
+        let Some(session) = self.sessions.remove(&id) else { return };
+        if let Some(tenant) = self.tenants.get_mut(&session.tenant) {
+            session.subscriptions.keys().for_each(|filter| tenant.subscriptions.remove(filter, id));
+            tenant.sessions.remove(&(session.client_id.clone(), session.user.clone()));
+        }
+        if session.is_on_disk() {
+            self.writes.mark_session_deleted(id);
+        }
+    }
+
+    /// Ends a session that its client still wanted, and counts its messages as dropped. A connected one ends with its
+    /// connection, which is closed.
+    pub(in crate::broker) fn end_session(&mut self, id: SessionId, now_ms: i64) {
+        let Some(session) = self.sessions.get_mut(&id) else { return };
+        let lost = session.queue.waiting_count() + session.queue.in_flight_count();
+        session.count_drops(&mut self.drops, DropReason::SessionEnded, lost);
+        let Some(link) = &session.link else { return self.remove_session(id, now_ms) };
+        link.close(session_removed());
+        // Its first commit may still be running.
+        session.has_row |= session.is_persistent();
+        session.expiry_seconds = 0;
+        self.writes.mark_session(id, session, None);
+    }
+
+    /// Applies a change of a user's roles, permissions or password, or its removal.
+    pub(in crate::broker) fn refresh_user(&mut self, tenant: &Tenant, user: &str, now_ms: i64) {
+        let exists = self.auth.principal(tenant, user).is_some();
+        if let Some(tenant) = self.tenants.get_mut(tenant).filter(|_| !exists) {
+            tenant.permissions.remove(user);
+        }
+        let sessions = self.sessions_of(tenant).filter(|(_, session)| *session.user == *user);
+        for (id, access) in sessions.map(|(id, session)| (id, self.access_of(session))).collect::<Vec<_>>() {
+            let Some(session) = self.sessions.get_mut(&id) else { continue };
+            session.access = access;
+            if let Some(link) = session.link.as_ref().filter(|link| link.login.principal().is_none()) {
+                link.close(Reason::new(ReasonCode::NotAuthorized, "the user was removed, or its password was changed"));
+            }
+            if !exists {
+                self.end_session(id, now_ms);
+            }
+        }
+    }
+
+    /// Publishes due wills, and removes expired sessions and messages.
+    pub(in crate::broker) fn expire(&mut self, now_ms: i64) {
+        let (mut due, cutoff_ms) = (Vec::new(), self.queue_cutoff_ms(now_ms));
+        for (id, session) in &mut self.sessions {
+            let dropped = session.queue.drop_older_than(cutoff_ms);
+            session.count_drops(&mut self.drops, DropReason::QueueAge, dropped);
+            self.writes.mark_progress(*id, session);
+            if session.next_deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now_ms) {
+                due.push((*id, session.expires_ms().is_some_and(|expires_ms| expires_ms <= now_ms)));
+            }
+        }
+        for (id, is_expired) in due {
+            if is_expired { self.end_session(id, now_ms) } else { self.publish_due_will(id, now_ms) }
+        }
+        for (name, tenant) in &mut self.tenants {
+            for topic in tenant.retained.remove_expired(now_ms) {
+                self.writes.mark_retained(name, topic);
+            }
+        }
+        let next_cleanup_ms = now_ms + CLEANUP_INTERVAL_MS.min(i64::from(self.config.queue_seconds) * 1_000);
+        let deadlines = self.sessions.values().filter_map(|session| session.next_deadline_ms());
+        self.next_expiry_ms = deadlines.fold(next_cleanup_ms, i64::min).max(now_ms + MIN_EXPIRY_INTERVAL_MS);
+    }
+
+    /// Adds or replaces a subscription. `name` is the filter as the client wrote it.
+    pub(in crate::broker) fn subscribe(
+        &mut self,
+        id: SessionId,
+        (name, kind): (&str, FilterKind<'_>),
+        options: SubscriptionOptions,
+        retain_handling: RetainHandling,
+    ) -> Result<(), Reason> {
+        let session = self.sessions.get_mut(&id).ok_or_else(session_removed)?;
+        let tenant = self.tenants.get_mut(&session.tenant).ok_or_else(session_removed)?;
+        if matches!(kind, FilterKind::Ordinary { filter, .. } if !session.access.may_receive(filter)) {
+            let text = "the user may not subscribe to this filter; allow it with: tidegate mqtt allow USER --subscribe";
+            return Err(Reason::new(ReasonCode::NotAuthorized, format!("{text} FILTER")));
+        }
+        if !session.subscriptions.contains_key(name) {
+            let (limit, bytes) = (self.config.subscriptions_per_client, session.filter_bytes + estimated_bytes(name));
+            if session.subscriptions.len() >= limit {
+                let text = format!("a client can have at most {limit} subscriptions (mqtt.subscriptions_per_client)");
+                return Err(Reason::new(ReasonCode::QuotaExceeded, text));
+            }
+            if bytes > MAX_CLIENT_FILTER_BYTES {
+                let text = "the client's filters have too many levels in total; use fewer filters, with wildcards";
+                return Err(Reason::new(ReasonCode::QuotaExceeded, text));
+            }
+            session.filter_bytes = bytes;
+        }
+        let previous = session.subscriptions.insert(name.into(), options);
+        if previous != Some(options) {
+            tenant.subscriptions.insert(kind, id, options);
+            self.writes.mark_session(id, session, Some(name));
+        }
+        let wants_retained = retain_handling == RetainHandling::Always
+            || (retain_handling == RetainHandling::IfNew && previous.is_none());
+        if wants_retained && matches!(kind, FilterKind::Ordinary { group: None, .. }) {
+            if previous.is_some() {
+                session.retained_scans.retain(|scan| *scan.filter != *name);
+            }
+            let until = tenant.retained.change_count();
+            session.retained_scans.push_back(RetainedScan { filter: name.into(), options, until, after: None });
+        }
+        Ok(())
+    }
+
+    /// Removes a subscription. Returns whether it existed. Messages that are already queued are still delivered.
+    pub(in crate::broker) fn unsubscribe(&mut self, id: SessionId, name: &str) -> bool {
+        let Some(session) = self.sessions.get_mut(&id) else { return false };
+        if session.subscriptions.remove(name).is_none() {
+            return false;
+        }
+        session.filter_bytes -= estimated_bytes(name);
+        session.retained_scans.retain(|scan| *scan.filter != *name);
+        if let Some(tenant) = self.tenants.get_mut(&session.tenant) {
+            tenant.subscriptions.remove(name, id);
+        }
+        self.writes.mark_session(id, session, Some(name));
+        true
+    }
+}
+
+fn may_resume(session: &SessionState, login: &MqttLogin, now_ms: i64) -> bool {
+    // Cumulocity's MQTT 3 clients expect no session. They may not be ready for messages before they have subscribed.
+    let is_cumulocity_client =
+        login.version != ProtocolVersion::V5 && !session.subscriptions.is_empty() && session.is_dispensable();
+    !login.clean_start && !is_cumulocity_client && session.expires_ms().is_some_and(|expires_ms| now_ms < expires_ms)
+}

@@ -1,0 +1,20 @@
+//! The broker's tables.
+//!
+//! | table | one row per | contents |
+//! |---|---|---|
+//! | `mqtt_session` | persistent session | its owner, expiry, delayed will and progress |
+//! | `mqtt_subscription` | session and filter | the options |
+//! | `mqtt_received` | session and packet id | a QoS 2 publication that awaits its PUBREL |
+//! | `mqtt_message` | message | an [`ApplicationMessage`](crate::mqtt::message::ApplicationMessage) and its receivers |
+//! | `mqtt_retained` | tenant and topic | an `ApplicationMessage` |
+//! | `mqtt_permission` | user | its filters, as JSON |
+//!
+//! Blobs are protobuf messages (`encoding.rs`). A message is written once, with the list of its receivers, and is never
+//! updated. A session's queue consists of the messages that name it and have an id above its `sent_through`. Its
+//! `in_flight` lists the earlier ones whose handshake is not complete. A message is deleted when no session needs it.
+//!
+//! Progress and deletions can be written in either order, and startup deletes rows that nothing refers to.
+
+mod encoding;
+pub(super) mod reading;
+pub(super) mod statements;

@@ -1,0 +1,155 @@
+//! Handles the packets that a client sends.
+
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::handshake::RECEIVE_MAXIMUM;
+use super::{Connection, ConnectionEnd, PendingPublication, SYS_TOPIC_PREFIX};
+use crate::mqtt::codec::decode::ClientPacket;
+use crate::mqtt::codec::encode::put_pingresp;
+use crate::mqtt::codec::{AckType, IncomingPublication, PacketAck, Reason, ReasonCode, SubscribeRequest};
+use crate::mqtt::message::MAX_SESSION_PACKET_ID;
+use crate::mqtt::refusal_log::REFUSAL_LOG_THROTTLE;
+use crate::mqtt::session::{DeliveryTag, SubscribeError};
+
+/// Acknowledgements that are passed to the session together.
+#[derive(Default)]
+struct AckBatch {
+    /// Those for packet ids that the connection assigned.
+    tags: Vec<DeliveryTag>,
+    /// Those for packet ids that the session assigned.
+    packets: Vec<PacketAck>,
+}
+
+impl<S: AsyncRead + AsyncWrite> Connection<S> {
+    /// Handles all complete packets in the read buffer.
+    pub(super) async fn handle_packets(&mut self) -> Result<(), ConnectionEnd> {
+        let (mut acks, buffered_before) = (AckBatch::default(), self.outgoing.buffer.len());
+        let handled = self.handle_buffered_packets(&mut acks).await;
+        let acknowledged = self.pass_acks(&mut acks).await;
+        self.response_bytes += self.outgoing.buffer.len() - buffered_before;
+        handled.and(acknowledged.map_err(Into::into))
+    }
+
+    async fn handle_buffered_packets(&mut self, acks: &mut AckBatch) -> Result<(), ConnectionEnd> {
+        loop {
+            self.is_paused = self.session.is_busy();
+            if self.is_paused {
+                return Ok(());
+            }
+            let Some(packet) = self.decoder.decode(&mut self.incoming.buffer)? else { return Ok(()) };
+            match packet {
+                ClientPacket::Publish(publication) => self.publish(publication)?,
+                ClientPacket::Ack(ack) => match ack.kind {
+                    AckType::PubRel => self.release(ack.packet_id),
+                    AckType::PubAck if ack.packet_id > MAX_SESSION_PACKET_ID => {
+                        acks.tags.extend(self.unacknowledged.release(ack.packet_id));
+                    }
+                    _ => acks.packets.push(ack),
+                },
+                // Boxed, so that these rare packets do not enlarge the future of every connection.
+                ClientPacket::Subscribe { packet_id, requests } => {
+                    Box::pin(self.subscribe(packet_id, requests)).await?
+                }
+                ClientPacket::Unsubscribe { packet_id, filters } => {
+                    Box::pin(self.unsubscribe(packet_id, filters, acks)).await?;
+                }
+                ClientPacket::Ping => put_pingresp(&mut self.outgoing.buffer),
+                ClientPacket::Disconnect { session_expiry_seconds: Some(1..), .. } if !self.has_session_expiry => {
+                    let text = "the DISCONNECT has a session expiry interval, but the CONNECT had none";
+                    return Err(Reason::protocol_error(text).into());
+                }
+                ClientPacket::Disconnect { publishes_will, session_expiry_seconds } => {
+                    return Err(ConnectionEnd::Disconnected { publishes_will, session_expiry_seconds });
+                }
+            }
+        }
+    }
+
+    async fn pass_acks(&mut self, acks: &mut AckBatch) -> Result<(), Reason> {
+        let AckBatch { tags, packets } = std::mem::take(acks);
+        if !tags.is_empty() {
+            self.session.acknowledge(tags).await;
+        }
+        if !packets.is_empty() {
+            for packet_id in self.session.acknowledge_packets(&packets)? {
+                self.put_ack(AckType::PubRel, packet_id, ReasonCode::PacketIdNotFound);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn publish(&mut self, publication: IncomingPublication) -> Result<(), Reason> {
+        let ack = match (publication.qos, publication.packet_id) {
+            (1, Some(id)) => Some((AckType::PubAck, id)),
+            (2, Some(id)) => {
+                if !self.awaiting_pubrel.insert(id) {
+                    // A duplicate. Do not process it again, but repeat the PUBREC if the original has completed.
+                    if !self.pending.iter().any(|pending| pending.ack == Some((AckType::PubRec, id))) {
+                        self.put_ack(AckType::PubRec, id, ReasonCode::Success);
+                    }
+                    return Ok(());
+                }
+                if self.encoder.is_v5() && self.awaiting_pubrel.len() > RECEIVE_MAXIMUM.into() {
+                    let text = format_args!("more than {RECEIVE_MAXIMUM} publications await their PUBREL");
+                    return Err(Reason::violation(ReasonCode::ReceiveMaximumExceeded, text));
+                }
+                Some((AckType::PubRec, id))
+            }
+            _ => None,
+        };
+        if publication.topic.starts_with(SYS_TOPIC_PREFIX) {
+            self.pending.push_back(PendingPublication { ack, bytes: 0, is_ignored: true });
+            if self.pending.len() == 1 {
+                self.complete_oldest(ReasonCode::NoMatchingSubscribers, "");
+            }
+            return Ok(());
+        }
+        let IncomingPublication { topic, payload, properties, .. } = &publication;
+        let bytes = topic.len() + payload.as_ref().map_or(0, Vec::len) + properties.encoded.len();
+        self.session.publish(publication)?;
+        self.pending.push_back(PendingPublication { ack, bytes, is_ignored: false });
+        self.pending_bytes += bytes;
+        Ok(())
+    }
+
+    /// Handles a PUBREL.
+    fn release(&mut self, packet_id: u16) {
+        if !self.awaiting_pubrel.remove(&packet_id) {
+            self.put_ack(AckType::PubComp, packet_id, ReasonCode::PacketIdNotFound);
+        } else if self.session.release(packet_id) {
+            let ack = Some((AckType::PubComp, packet_id));
+            self.pending.push_back(PendingPublication { ack, bytes: 0, is_ignored: false });
+        } else {
+            self.put_ack(AckType::PubComp, packet_id, ReasonCode::Success);
+        }
+    }
+
+    async fn subscribe(&mut self, packet_id: u16, requests: Vec<SubscribeRequest>) -> Result<(), Reason> {
+        let mut results = Vec::with_capacity(requests.len());
+        for request in &requests {
+            results.push(match self.session.subscribe(request).await {
+                Ok(qos) => Ok(qos),
+                Err(SubscribeError::Connection(reason)) => return Err(reason),
+                Err(SubscribeError::Topic(reason)) => {
+                    if let Some(suppressed) = REFUSAL_LOG_THROTTLE.try_pass(std::time::Instant::now()) {
+                        let (client, topic) = (&self.client_id, &request.filter);
+                        tracing::warn!(client, topic, %reason, suppressed, "an MQTT subscription was refused");
+                    }
+                    Err(reason)
+                }
+            });
+        }
+        self.session.store_subscriptions().await?;
+        self.encoder.put_suback(&mut self.outgoing.buffer, packet_id, &results);
+        Ok(())
+    }
+
+    async fn unsubscribe(&mut self, packet_id: u16, filters: Vec<String>, acks: &mut AckBatch) -> Result<(), Reason> {
+        // Flush acknowledgements first, to avoid redelivery.
+        self.pass_acks(acks).await?;
+        let existed: Vec<bool> = filters.iter().map(|filter| self.session.unsubscribe(filter)).collect();
+        self.session.store_subscriptions().await?;
+        self.encoder.put_unsuback(&mut self.outgoing.buffer, packet_id, &existed);
+        Ok(())
+    }
+}

@@ -1,0 +1,155 @@
+//! Turns a session's events into packets for the client.
+
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::{Connection, ConnectionEnd, PendingPublication};
+use crate::mqtt::codec::encode::Publish;
+use crate::mqtt::codec::{AckType, PacketAck, Reason, ReasonCode};
+use crate::mqtt::message::MessageDelivery;
+use crate::mqtt::session::SessionEvent;
+
+/// An estimate of the bytes that a PUBLISH adds to its topic and payload.
+const PUBLISH_OVERHEAD_BYTES: usize = 16;
+
+impl<S: AsyncRead + AsyncWrite> Connection<S> {
+    /// The number of further QoS 1 and 2 messages that the client accepts.
+    pub(super) fn send_quota(&self) -> usize {
+        let in_flight = self.unacknowledged.len() + self.session.in_flight();
+        usize::from(self.encoder.client().receive_maximum).saturating_sub(in_flight)
+    }
+
+    /// Takes the session's events and writes the resulting packets.
+    pub(super) async fn handle_session_events(&mut self) -> Result<(), ConnectionEnd> {
+        let events = self.session.take_events(self.send_quota()).await;
+        let event_bytes = |event: &SessionEvent| match event {
+            SessionEvent::Message(message) => PUBLISH_OVERHEAD_BYTES + message.topic.len() + message.payload.len(),
+            SessionEvent::Delivery(delivery) => PUBLISH_OVERHEAD_BYTES + delivery.message.bytes(),
+            SessionEvent::Packets(packets) => packets.len(),
+            _ => 0,
+        };
+        // Reserve once, to avoid repeated reallocation.
+        self.outgoing.buffer.reserve(events.iter().map(event_bytes).sum());
+        for event in events {
+            match event {
+                SessionEvent::Message(message) => {
+                    self.waiting.push_back(message);
+                    self.send_waiting()?;
+                }
+                SessionEvent::Delivery(delivery) => self.send_delivery(&delivery)?,
+                SessionEvent::Release(packet_id) => self.put_ack(AckType::PubRel, packet_id, ReasonCode::Success),
+                SessionEvent::Packets(packets) => self.outgoing.buffer.extend_from_slice(&packets),
+                completion => self.handle_completion(completion)?,
+            }
+        }
+        if self.is_paused { self.handle_packets().await } else { Ok(()) }
+    }
+
+    /// Like [`Connection::handle_session_events`], but drops outgoing messages. Returns `false` if the session has
+    /// ended.
+    pub(super) async fn handle_completions(&mut self) -> bool {
+        for event in self.session.take_events(0).await {
+            if self.handle_completion(event).is_err() {
+                // Abandon the remaining publications without acknowledging them.
+                self.pending.clear();
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Handles an event that completes a publication or ends the session, and ignores the others.
+    fn handle_completion(&mut self, event: SessionEvent) -> Result<(), Reason> {
+        match event {
+            SessionEvent::Published => self.complete_oldest(ReasonCode::Success, ""),
+            SessionEvent::Unmatched => self.complete_oldest(ReasonCode::NoMatchingSubscribers, ""),
+            SessionEvent::Refused(reason) => self.complete_oldest(reason.code, &reason.text),
+            SessionEvent::End(reason) => return Err(reason),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Acknowledges the oldest publication, and the ignored ones that follow it.
+    pub(super) fn complete_oldest(&mut self, mut code: ReasonCode, mut text: &str) {
+        let mut completed = self.pending.pop_front();
+        while let Some(PendingPublication { ack, bytes, .. }) = completed {
+            self.pending_bytes -= bytes;
+            if let Some((kind, packet_id)) = ack {
+                self.encoder.put_ack(&mut self.outgoing.buffer, kind, packet_id, code, text);
+                // No PUBREL follows a PUBREC that reports an error.
+                if kind == AckType::PubRec && self.encoder.is_v5() && code.is_error() {
+                    self.awaiting_pubrel.remove(&packet_id);
+                }
+            }
+            completed = self.pending.pop_front_if(|next| next.is_ignored);
+            (code, text) = (ReasonCode::NoMatchingSubscribers, "");
+        }
+    }
+
+    pub(super) fn put_ack(&mut self, kind: AckType, packet_id: u16, code: ReasonCode) {
+        self.encoder.put_ack(&mut self.outgoing.buffer, kind, packet_id, code, "");
+    }
+
+    /// Writes the waiting messages, as far as the client's receive maximum allows.
+    pub(super) fn send_waiting(&mut self) -> Result<(), ConnectionEnd> {
+        loop {
+            let has_quota = self.send_quota() > 0;
+            let Some(message) = self.waiting.pop_front_if(|message| has_quota || !message.needs_ack) else {
+                return Ok(());
+            };
+            let packet_id = match message.needs_ack {
+                true => self.unacknowledged.allocate(message.tag).ok_or(ConnectionEnd::TooManyUnacknowledged)?,
+                false => 0,
+            };
+            let publish = Publish {
+                topic: &message.topic,
+                payload: &message.payload,
+                qos: message.needs_ack.into(),
+                packet_id,
+                subscription_ids: message.subscription_id.as_slice(),
+                ..Publish::default()
+            };
+            let is_discarded = self.encoder.put_publish(&mut self.outgoing.buffer, &publish).is_err();
+            if is_discarded {
+                self.session.on_too_large(&message.topic);
+                self.unacknowledged.release(packet_id);
+            }
+            if is_discarded || !message.needs_ack {
+                self.unsent.push(message.tag);
+            }
+        }
+    }
+
+    fn send_delivery(&mut self, delivery: &MessageDelivery) -> Result<(), Reason> {
+        let &MessageDelivery { ref message, ref options, packet_id, is_duplicate, expiry_seconds } = delivery;
+        let publish = Publish {
+            topic: &message.topic,
+            payload: &message.payload,
+            qos: options.qos,
+            packet_id,
+            retain: options.retain,
+            is_duplicate,
+            expiry_seconds,
+            subscription_ids: &options.subscription_ids,
+            properties: &message.properties,
+        };
+        if self.encoder.put_publish(&mut self.outgoing.buffer, &publish).is_err() {
+            // The standard requires us to continue as if the client had received the message.
+            self.session.on_too_large(&message.topic);
+            if options.qos > 0 {
+                let kind = if options.qos == 1 { AckType::PubAck } else { AckType::PubRec };
+                self.session.acknowledge_packets(&[PacketAck { kind, packet_id, is_error: true }])?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Called when the write buffer has been fully written. QoS 0 messages now count as delivered.
+    pub(super) async fn on_flushed(&mut self) {
+        self.response_bytes = 0;
+        if !self.unsent.is_empty() {
+            let sent = std::mem::take(&mut self.unsent);
+            self.session.acknowledge(sent).await;
+        }
+    }
+}
