@@ -268,8 +268,8 @@ async fn a_consumer_unsubscribes_in_band() {
     assert_eq!(values(&[recreated.next().await]), [3]);
 }
 
-// Notifications 2.0, "WebSocket timeouts": only text messages in either direction and the client's pings keep a
-// connection alive.
+// Notifications 2.0, "WebSocket timeouts": text messages in either direction and the client's pings keep a connection
+// alive. So do pongs, because browsers cannot send pings.
 #[tokio::test]
 async fn idle_connections_are_closed() {
     let (gateway, device) = start_with_topic("[consumer]\nidle_seconds = 3").await;
@@ -280,6 +280,7 @@ async fn idle_connections_are_closed() {
     let mut sending = gateway.consumer("Sub1", "subC").await;
     let mut receiving = gateway.consumer("Busy", "subA").await;
     let mut ponging = gateway.consumer("Sub1", "subD").await;
+    let mut browser = gateway.consumer("Sub1", "subE").await;
     let activity = async {
         for value in 1..=16 {
             tokio::time::sleep(Duration::from_millis(250)).await;
@@ -289,11 +290,17 @@ async fn idle_connections_are_closed() {
             gateway.measure(&other, "t", value).await;
         }
     };
-    let ((), code) = tokio::join!(activity, idle.wait_for_close());
-    assert_eq!((code, ponging.wait_for_close().await), (Some(1001), Some(1001)));
+    // A client answers the gateway's pings only while it reads.
+    tokio::select! {
+        () = activity => {}
+        frame = browser.try_next() => panic!("a client that answers pings got {frame:?}"),
+    }
     assert_eq!(values(&receiving.take(16).await), (1..=16).collect::<Vec<_>>());
     measure(&gateway, &device, 1..=1).await;
-    assert_eq!(values(&[pinging.receive().await, sending.receive().await]), [1, 1]);
+    for client in [&mut pinging, &mut sending, &mut ponging, &mut browser] {
+        assert_eq!(values(&[client.receive().await]), [1]);
+    }
+    assert_eq!(idle.wait_for_close().await, Some(1001));
 }
 
 /// Sends 24 MB to the topic.

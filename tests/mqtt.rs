@@ -5,6 +5,7 @@ mod client_ids;
 mod logins;
 mod protocol_rules;
 mod version_3_1;
+mod version_5;
 
 use std::fs;
 
@@ -55,7 +56,7 @@ async fn refused_logins_get_the_right_return_code() {
     })
     .await;
 
-    // Level 5 is MQTT 5. A Mosquitto bridge sends level 4 with the highest bit set.
+    // A Mosquitto bridge sends level 4 with the highest bit set.
     let connect = |level: u8| {
         let mut connect = b"\x10\x24\x00\x04MQTT\x04\xc2\x00\x3c\x00\x03br1\x00\x0aedge/admin\x00".to_vec();
         connect[8] = level;
@@ -64,14 +65,15 @@ async fn refused_logins_get_the_right_return_code() {
         connect[1] = u8::try_from(connect.len() - 2).unwrap();
         connect
     };
-    for (level, code) in [(0x84, 0), (4, 0), (5, 1), (6, 1)] {
+    for (level, code) in [(0x84, 0), (4, 0), (6, 1)] {
         let mut stream = TcpStream::connect(addr).await.unwrap();
         tokio::io::AsyncWriteExt::write_all(&mut stream, &connect(level)).await.unwrap();
         let mut connack = [0; 4];
         tokio::io::AsyncReadExt::read_exact(&mut stream, &mut connack).await.unwrap();
         assert_eq!(connack, [0x20, 2, 0, code], "level {level}");
     }
-    eventually("the reason is logged", async || gateway.stderr().contains("use MQTT 3.1.1").then_some(())).await;
+    eventually("the reason is logged", async || gateway.stderr().contains("use MQTT 5, 3.1.1 or 3.1").then_some(()))
+        .await;
 }
 
 #[tokio::test]
@@ -110,8 +112,11 @@ async fn refused_subscriptions_are_logged_with_a_reason() {
     let addr = gateway.listener_addr("mqtt");
     let mut reader = MqttClient::connect(addr, "me", "edge/reader", PASSWORD).await.unwrap();
     assert_eq!(reader.subscribe("notification2/pumps", 1).await, 0x80);
+    for filter in ["pumps", "#"] {
+        assert_eq!(reader.subscribe(filter, 1).await, 0x80, "{filter}");
+    }
     let mut client = connect_as_admin(&gateway, "mosq-1").await;
-    for filter in ["notification2/#", "notification2/a b", "pumps", "#", "/tt/s/#"] {
+    for filter in ["notification2/#", "notification2/a b", "s/us", "/tt/s/#"] {
         assert_eq!(client.subscribe(filter, 1).await, 0x80, "{filter}");
     }
     let token = gateway.token("pumps", "billing").await;
@@ -150,7 +155,10 @@ async fn same_client_id_takes_over_and_others_are_refused() {
     let _other = connect_as_admin(&gateway, "d:pump2").await;
     let mut replacement = connect_as_admin(&gateway, "pump1").await;
     assert_eq!(device.next().await, None, "both client ids name the same device");
-    assert_eq!(replacement.subscribe("s/ds", 1).await, 1);
+    let mut others = [connect_as_admin(&gateway, "a:pump1").await, connect_as_admin(&gateway, "b:pump1").await];
+    for client in others.iter_mut().chain([&mut replacement]) {
+        assert_eq!(client.subscribe("s/ds", 1).await, 1, "ids with other prefixes replace no connection");
+    }
 }
 
 #[tokio::test]

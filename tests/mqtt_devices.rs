@@ -95,7 +95,7 @@ async fn burst_is_stored_and_invalid_messages_are_reported() {
         invalid_id = if value == 150 { id } else { invalid_id };
     }
     client.publish("measurement/measurements/create", 1, "x".repeat(131_073)).await;
-    client.publish("nonsense", 1, "{}").await;
+    client.publish("s/nonsense", 1, "{}").await;
     let mut errors = Vec::new();
     let mut acknowledged = 0;
     while acknowledged < 302 || errors.len() < 3 {
@@ -107,7 +107,7 @@ async fn burst_is_stored_and_invalid_messages_are_reported() {
     }
     assert_eq!(errors[0]["messageId"], json!(invalid_id));
     assert!(errors[1]["message"].as_str().unwrap().contains("longer than 131072 bytes"), "{errors:?}");
-    assert!(errors[2]["message"].as_str().unwrap().contains("'nonsense'"), "{errors:?}");
+    assert!(errors[2]["message"].as_str().unwrap().contains("'s/nonsense'"), "{errors:?}");
     for value in (1..=300).filter(|value| *value != 150) {
         assert_eq!(consumer.receive().await.json()["c8y_T"]["T"]["value"], value);
     }
@@ -120,7 +120,7 @@ async fn errors_are_published_before_the_puback() {
     let mut client = connect_device(&gateway, "pump1").await;
     for (errors, topic, payload, count) in [
         ("error", "measurement/measurements/create", "{}", 100),
-        ("error", "nonsense", "{}", 2),
+        ("error", "s/nonsense", "{}", 2),
         ("s/e", "s/us", "999", 150),
     ] {
         assert_eq!(client.subscribe(errors, 0).await, 0);

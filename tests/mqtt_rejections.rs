@@ -286,8 +286,8 @@ async fn rejections_are_counted_by_reason_and_shown_in_status() {
     let (is_healthy, printed) = run_status(&gateway);
     assert!(is_healthy && printed.contains("'1' was stored as the unit"), "{printed}");
 
-    client.publish("hall/temp", 0, "20.5").await;
-    send(&mut client, "hall/temp", "21.5").await;
+    client.publish("s/temp", 0, "20.5").await;
+    send(&mut client, "s/temp", "21.5").await;
     send(&mut client, "s/us", &"999\n".repeat(200)).await;
     send(&mut client, "s/us", "211,1\n211,warm\n211,2").await;
     send(&mut client, "s/us", &temperature_rows(0..30_000)).await;
@@ -298,7 +298,7 @@ async fn rejections_are_counted_by_reason_and_shown_in_status() {
     let (is_healthy, printed) = run_status(&gateway);
     assert!(!is_healthy && !printed.contains("hunter2"), "{printed}");
     for (reason, count, example) in [
-        ("unknown_topic", 2, "client 'pump1', topic 'hall/temp', payload '21.5': Devices cannot publish to"),
+        ("unknown_topic", 2, "client 'pump1', topic 's/temp', payload '21.5': Devices cannot publish to"),
         ("invalid_row", 201, "topic 's/us', payload '211,warm': temperature: 'warm' is not a number"),
         ("too_large", 1, "topic 's/us': the payload is longer than 131072 bytes"),
         ("invalid_json", 1, r#"payload '{"a":\u001b[2J,"pass…'"#),
@@ -316,7 +316,7 @@ async fn rejections_are_visible_only_with_access_to_the_tenant() {
     let (plant1, plant2) = (gateway.tenant("plant1").await, gateway.tenant("plant2").await);
     gateway.add_user("edge", "watcher", "ROLE_TIDEGATE_METRICS_READ").await;
     gateway.add_user("plant1", "watcher", "ROLE_TENANT_STATISTICS_READ").await;
-    send(&mut connect(&gateway, "pump1", &plant1).await, "recipes", "sugar").await;
+    send(&mut connect(&gateway, "pump1", &plant1).await, "s/recipes", "sugar").await;
     for (user, sees_count, sees_example) in [
         (USER, true, true),
         (&*plant1, true, true),

@@ -311,7 +311,8 @@ async fn log_has_fields_for_consumer_connects_and_disconnects() {
     assert_connect_and_disconnect_logged(&gateway, "subD", "unsubscribed").await;
     gateway.set_env("TIDEGATE_CONSUMER__IDLE_SECONDS", "1");
     gateway.restart().await;
-    gateway.consumer("Sub1", "subB").await.wait_for_close().await;
+    // This client does not read, so it answers no pings.
+    let _idle = gateway.consumer("Sub1", "subB").await;
     assert_connect_and_disconnect_logged(&gateway, "subB", "idle").await;
     let all: Vec<_> = json_log(&gateway).iter().map(|line| line["fields"]["message"].clone()).collect();
     for event in ["serving", "stopping", "stopped"] {
@@ -324,7 +325,7 @@ async fn log_has_fields_for_consumer_connects_and_disconnects() {
 async fn log_lines_of_an_mqtt_connection_name_the_client_in_a_span() {
     let gateway = Gateway::with_config("[log]\nformat = 'json'\nfilter = 'warn'").await;
     let mut client = MqttClient::connect(gateway.listener_addr("mqtt"), "d:pump7", USER, PASSWORD).await.unwrap();
-    client.subscribe("no/such/topic", 0).await;
+    client.subscribe("s/no/such/topic", 0).await;
     let is_refusal = |line: &Value| line["fields"]["message"] == "an MQTT subscription was refused";
     let line = eventually("the refusal is logged", async || json_log(&gateway).into_iter().find(is_refusal)).await;
     assert_eq!(line["span"], json!({"name": "mqtt", "client": "d:pump7"}));
@@ -377,7 +378,7 @@ async fn log_has_no_secrets_and_no_line_per_message() {
 async fn status_reports_problems_and_sets_the_exit_code() {
     let gateway = Gateway::with_config("[push]\nallowed_networks = '127.0.0.1'\n").await;
     let (is_healthy, stdout, error) = gateway.run(&["status"], "");
-    assert!(is_healthy && stdout.contains("accepting requests") && stdout.lines().count() == 6, "{stdout}{error}");
+    assert!(is_healthy && stdout.contains("accepting requests") && stdout.lines().count() == 7, "{stdout}{error}");
     let device = gateway.device("pump").await;
     gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     let closed_port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();

@@ -148,6 +148,7 @@ impl Consumer {
                 match self.socket.next().await.expect("the connection ended").unwrap() {
                     Message::Pong(_) => return,
                     Message::Text(text) => self.buffered.push_back(Frame::parse(&text)),
+                    Message::Ping(_) => {}
                     other => panic!("{other:?}"),
                 }
             }

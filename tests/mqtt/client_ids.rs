@@ -19,7 +19,7 @@ async fn consumer_names(gateway: &Gateway) -> Vec<String> {
     names
 }
 
-async fn wait_for_consumers(gateway: &Gateway, expected: &[&str]) {
+pub(super) async fn wait_for_consumers(gateway: &Gateway, expected: &[&str]) {
     eventually("the other consumers are removed", async || (consumer_names(gateway).await == expected).then_some(()))
         .await;
 }

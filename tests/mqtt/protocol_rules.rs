@@ -116,7 +116,10 @@ async fn empty_client_ids_do_not_take_over_each_other() {
 
 #[tokio::test]
 async fn subscribe_grants_only_supported_topics() {
-    let (_gateway, mut device, mut consumer) = start_with_clients().await;
+    let (gateway, _, mut consumer) = start_with_clients().await;
+    // This user has no permission for ordinary topics.
+    gateway.add_user("edge", "pump", "ROLE_INVENTORY_CREATE").await;
+    let mut device = MqttClient::connect(gateway.listener_addr("mqtt"), "pump2", "edge/pump", PASSWORD).await.unwrap();
     let filters_for =
         |topic: &str| [topic, "test/nosubscribe", "$SYS/#", "$SYS/broker/uptime", "+/+", "#"].map(str::to_owned);
     for (client, topic) in [(&mut device, "error"), (&mut consumer, "notification2/all")] {

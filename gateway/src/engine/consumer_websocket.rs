@@ -1,4 +1,5 @@
-//! Serves a consumer's WebSocket: sends frames, reads acknowledgements, and closes idle connections.
+//! Serves a consumer's WebSocket: sends frames, reads acknowledgements, pings quiet clients, and closes the
+//! connections of those that do not answer.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -7,6 +8,7 @@ use std::pin::pin;
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{FutureExt as _, SinkExt as _, StreamExt as _};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -31,11 +33,13 @@ const MAX_INCOMING_BYTES: usize = 64 << 10;
 const MAX_ACKS_PER_READ: usize = 1024;
 /// How long to wait for the peer during the closing handshake.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The longest time between pings on a quiet connection. Proxies commonly close a connection after 60 quiet seconds.
+const MAX_PING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The options of a consumer's connection.
 #[derive(Clone, Debug)]
 pub struct WebSocketOptions {
-    /// The connection is closed after this time without a text message in either direction or a ping.
+    /// The connection is closed after this time without a text message in either direction, a ping or a pong.
     pub idle_timeout: Duration,
     /// Cancelled when the gateway stops.
     pub stopping: CancellationToken,
@@ -97,7 +101,7 @@ struct SocketWriter<S> {
     sink: SplitSink<WebSocketStream<S>, Message>,
     outbox: VecDeque<Message>,
     flushed: bool,
-    /// When a frame was last passed to the socket.
+    /// When a text frame was last passed to the socket.
     last_sent: Instant,
     /// Size of the largest frame passed to the socket.
     max_sent_bytes: usize,
@@ -169,7 +173,9 @@ where
     // Create these futures once, or each iteration would take locks that all connections share.
     let mut stopping = pin!(options.stopping.child_token().cancelled_owned());
     let mut unsubscribed = pin!(delivery.connection.unsubscribed().clone().cancelled_owned());
-    let mut idle = pin!(sleep(options.idle_timeout));
+    // Browsers cannot send pings, but they answer ours.
+    let ping_interval = MAX_PING_INTERVAL.min(options.idle_timeout / 3);
+    let mut idle_check = pin!(sleep(ping_interval));
     let mut last_received = Instant::now();
     // Whether the topic may have messages that have not been claimed yet.
     let mut may_have_more = true;
@@ -222,10 +228,21 @@ where
                 }
             }
             changed = delivery.connection.changed(), if !may_have_more => may_have_more = changed,
-            () = &mut idle => match last_received.max(outgoing.last_sent) + options.idle_timeout {
-                due if due <= Instant::now() => return WebSocketCloseReason::CloseWith(CloseCode::Away, "idle"),
-                due => idle.as_mut().reset(due),
-            },
+            () = &mut idle_check => {
+                let (last_activity, now) = (last_received.max(outgoing.last_sent), Instant::now());
+                let (mut next_ping, deadline) = (last_activity + ping_interval, last_activity + options.idle_timeout);
+                if deadline <= now {
+                    return WebSocketCloseReason::CloseWith(CloseCode::Away, "idle");
+                }
+                if next_ping <= now {
+                    // Pings must not pile up for a client that does not read.
+                    if outgoing.outbox.is_empty() {
+                        outgoing.outbox.push_back(Message::Ping(Bytes::new()));
+                    }
+                    next_ping = now + ping_interval;
+                }
+                idle_check.as_mut().reset(next_ping.min(deadline));
+            }
         }
     }
 }
@@ -294,9 +311,9 @@ where
                 }
             }
             // Tungstenite replies to pings by itself, ahead of the frames that are queued here.
-            Message::Ping(_) => received.has_activity = true,
+            Message::Ping(_) | Message::Pong(_) => received.has_activity = true,
             Message::Binary(_) => acknowledgements_ignored("binary").increment(1),
-            Message::Pong(_) | Message::Frame(_) => {}
+            Message::Frame(_) => {}
             Message::Close(frame) => {
                 received.closed = Some(frame.map(|frame| frame.code));
                 break;
@@ -326,8 +343,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> SocketWriter<S> {
             poll_fn(|context| self.sink.poll_ready_unpin(context)).await?;
             if let Some(message) = self.outbox.pop_front() {
                 self.max_sent_bytes = self.max_sent_bytes.max(message.len());
+                if message.is_text() {
+                    self.last_sent = Instant::now();
+                }
                 self.sink.start_send_unpin(message)?;
-                self.last_sent = Instant::now();
             }
         }
         self.sink.flush().await?;

@@ -68,6 +68,16 @@ fn append_with_id(mut frame: String, id: u64, stored: &str) -> String {
     frame
 }
 
+/// Returns the body of a stored form. A transform's output that is not JSON becomes a JSON string, which contains
+/// Base64 if the output is binary.
+fn json_body(stored: &Bytes) -> Bytes {
+    let ParsedNotification { body, media_type, .. } = ParsedNotification::parse(stored);
+    if media_type == "application/json" {
+        return body;
+    }
+    serde_json::Value::from(to_text(&stored[find_blank_line(stored).end..])).to_string().into()
+}
+
 /// A stored form is UTF-8, unless it was corrupted on disk.
 fn to_text(stored: &[u8]) -> Cow<'_, str> {
     // The lossy conversion is much slower, even for valid input.
@@ -149,7 +159,21 @@ impl Delivery {
         .await
     }
 
+    /// Returns the ids of the next messages, and their bodies as JSON. Gap messages have an id but no body here,
+    /// because without header lines they would look like data.
+    pub async fn next_json(&mut self) -> Result<(Vec<u64>, Vec<Bytes>), StoreError> {
+        let messages = self.claim_stored().await?;
+        let bodies =
+            messages.iter().filter(|(id, _)| backlog::message_id(*id) == *id).map(|(_, stored)| json_body(stored));
+        Ok((messages.iter().map(|(id, _)| *id).collect(), bodies.collect()))
+    }
+
     async fn claim(&mut self, render: impl Fn(u64, &str) -> String) -> Result<Vec<(u64, String)>, StoreError> {
+        let render = |(id, stored): (u64, Bytes)| (id, render(id, &to_text(&stored)));
+        Ok(self.claim_stored().await?.into_iter().map(render).collect())
+    }
+
+    async fn claim_stored(&mut self) -> Result<Vec<(u64, Bytes)>, StoreError> {
         loop {
             let ids = self.connection.claim(MAX_PAGE_MESSAGES, MAX_PAGE_BYTES);
             let stored = self.connection.read(&ids, &self.bodies).await?;
@@ -157,8 +181,7 @@ impl Delivery {
                 // All claimed messages were dropped in the meantime, but later ones may exist.
                 continue;
             }
-            let render = |(id, stored): (u64, Bytes)| (id, render(id, &to_text(&stored)));
-            return Ok(stored.into_iter().map(render).collect());
+            return Ok(stored);
         }
     }
 
@@ -183,6 +206,21 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
     use crate::base::notification_frame::{encode_message, frame_bytes};
+
+    #[test]
+    fn json_body_is_always_json() {
+        let cases: [(&[u8], &str); 5] = [
+            (br#"{"a": 1.10}"#, r#"{"a": 1.10}"#),
+            (b"21.5", "21.5"),
+            (b"a,\"b\"\n\nc", r#""a,\"b\"\n\nc""#),
+            (b"", r#""""#),
+            // The Base64 text of these bytes would also be a JSON number.
+            (b"\xd7\x6d\xf8", r#""1234""#),
+        ];
+        for (body, expected) in cases {
+            assert_eq!(json_body(&encode_message(&Message::example(Bytes::new()), "events", body)), expected);
+        }
+    }
 
     #[test]
     fn frame_has_the_documented_lines() {

@@ -251,7 +251,7 @@ pub struct BacklogConfig {
 pub struct ConsumerConfig {
     /// Maximum unacknowledged messages per connection. Delivery pauses at this limit.
     pub window: usize,
-    /// A connection is closed after this long without a text frame in either direction or a ping from the client.
+    /// A connection is closed after this long without a text frame in either direction, a ping or a pong.
     pub idle_seconds: u64,
     /// A connection is closed, and its slot freed, after this long without a TCP response from the peer.
     pub dead_seconds: u64,

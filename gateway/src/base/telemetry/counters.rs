@@ -11,7 +11,7 @@ use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 use super::refused_publications::RefusalReason;
 
 const IGNORED_ACK_REASONS: [&str; 3] = ["unknown", "garbage", "binary"];
-const DROP_REASONS: [&str; 9] = [
+const DROP_REASONS: [&str; 10] = [
     "expired",
     "evicted",
     "parked",
@@ -21,6 +21,7 @@ const DROP_REASONS: [&str; 9] = [
     "subscription_deleted",
     "slow_client",
     "stalled_client",
+    "too_large",
 ];
 const LOGIN_REFUSAL_REASONS: [&str; 6] = ["credentials", "missing", "busy", "token", "token_expired", "certificate"];
 const REQUEST_REFUSAL_REASONS: [&str; 9] =

@@ -1,29 +1,32 @@
 //! Sessions of MQTT clients. A client with a consumer token reads that token's topic, and a user reads the topics that
 //! its role allows. Device traffic is passed on to [`DeviceSession`].
 
-use std::borrow::Cow;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, pending, select_all};
 
 use super::device_identity::DeviceIdentity;
 use super::device_session::DeviceSession;
+use super::json_readers::{JSON_TOPIC_SUFFIX, JsonReaders};
 use super::limits::MAX_PAYLOAD_BYTES;
-use super::rest_client::{LOGIN_REVOKED, RestClient};
+use super::rest_client::{RestClient, login_revoked};
 use super::temporary_consumer::{is_name_char, is_temporary, temporary_name};
 use super::topic_consumer::{NOTIFICATION_TOPIC_PREFIX, TopicConsumer};
 use super::topic_names::topic_hint;
 use crate::access::{ConsumerClaims, Principal, Role};
 use crate::base::message::Tenant;
-use crate::base::telemetry::{RefusalReason, RefusedPublication};
+use crate::base::telemetry::{RefusalReason, RefusedPublication, messages_dropped};
 use crate::cumulocity::App;
 use crate::cumulocity::notifications::consumer_login::attach_request;
 use crate::cumulocity::notifications::subscription::check_name;
 use crate::engine::backlog::{AttachRequest, TopicKey};
 use crate::engine::consumer::ConsumerKind;
-use crate::mqtt::refusal::{ConnectRefusal, RefusalCode};
-use crate::mqtt::session::{DeliveryTag, IncomingPublication, MqttLogin, Session, SessionEvent, SubscribeError};
+use crate::mqtt::codec::{
+    IncomingPublication, ProtocolVersion, Reason, ReasonCode, SubscribeRequest, SubscriptionOptions,
+};
+use crate::mqtt::session::{DeliveryTag, Disconnection, MqttLogin, Session, SessionEvent, SubscribeError};
 
 const MAX_TOPICS_PER_CLIENT: usize = 100;
 const MAX_CONSUMER_NAME_CHARS: usize = 255;
@@ -31,13 +34,14 @@ const MAX_CONSUMER_NAME_CHARS: usize = 255;
 pub(super) struct ClientSession {
     app: Arc<App>,
     client_id: Box<str>,
-    clean_session: bool,
+    /// Whether the client wants nothing to outlast its connection.
+    is_clean_session: bool,
     role: ClientRole,
     consumers: Vec<TopicConsumer>,
+    /// `None` unless the client has subscribed to a JSON topic.
+    json_readers: Option<JsonReaders>,
     /// The number of the most recently attached consumer.
     last_consumer_number: u32,
-    /// Set when the connection must be closed.
-    close_reason: Option<Cow<'static, str>>,
 }
 
 enum ClientRole {
@@ -50,16 +54,16 @@ enum ClientRole {
 impl ClientSession {
     /// An exclusive consumer is attached at once, so that a second client is refused at CONNECT. A shared consumer is
     /// attached at SUBSCRIBE, because its share of messages would be stuck if the client never subscribed.
-    pub(super) async fn for_token(
-        app: Arc<App>,
-        login: &MqttLogin,
-        claims: ConsumerClaims,
-    ) -> Result<Self, ConnectRefusal> {
+    pub(super) async fn for_token(app: Arc<App>, login: &MqttLogin, claims: ConsumerClaims) -> Result<Self, Reason> {
         let request = attach_request(&app, &claims, login.client_id.as_str().into())
-            .map_err(|reason| ConnectRefusal::new(RefusalCode::Credentials, reason))?;
+            .map_err(|reason| Reason::new(ReasonCode::BadUserNameOrPassword, reason))?;
         let mut session = Self::new(app, login, ClientRole::Consumer(claims));
         if request.kind == ConsumerKind::Exclusive {
-            let refuse = |reason| ConnectRefusal::new(RefusalCode::NotAuthorized, reason);
+            // MQTT 3 clients get "not authorized" for every cause.
+            let refuse = |reason: Reason| match (login.version, reason.code) {
+                (ProtocolVersion::V5, ReasonCode::QuotaExceeded) => reason,
+                _ => Reason { code: ReasonCode::NotAuthorized, ..reason },
+            };
             session.attach(request).await.map_err(refuse)?;
         }
         Ok(session)
@@ -72,16 +76,25 @@ impl ClientSession {
     }
 
     fn new(app: Arc<App>, login: &MqttLogin, role: ClientRole) -> Self {
-        let (client_id, clean_session) = (login.client_id.as_str().into(), login.clean_session);
-        Self { app, client_id, clean_session, role, consumers: Vec::new(), last_consumer_number: 0, close_reason: None }
+        let client_id = login.client_id.as_str().into();
+        let is_clean_session = login.session_expiry_seconds == 0 || !login.has_client_id;
+        Self {
+            app,
+            client_id,
+            is_clean_session,
+            role,
+            consumers: Vec::new(),
+            json_readers: None,
+            last_consumer_number: 0,
+        }
     }
 
     /// Returns the name of a user's consumer. A client id of letters and digits, like the consumer names in tokens, is
     /// durable regardless of the clean-session flag. Other ids follow the flag, because libraries generate a new one
     /// for each run, and abandoned durable consumers would fill the topic.
-    fn consumer_name(&self) -> Result<Box<str>, Cow<'static, str>> {
+    fn consumer_name(&self) -> Result<Box<str>, Reason> {
         let id = &self.client_id;
-        if self.clean_session && check_name("subscriber", id).is_err() {
+        if self.is_clean_session && check_name("subscriber", id).is_err() {
             Ok(temporary_name(id))
         } else if id.len() <= MAX_CONSUMER_NAME_CHARS && id.chars().all(is_name_char) {
             Ok(id.clone())
@@ -96,7 +109,7 @@ impl ClientSession {
 
     /// Deletes the durable consumer named after the client id on this topic, as a clean session requires. A consumer
     /// that is in use is kept.
-    async fn discard_durable_consumer(&mut self, topic: &Arc<TopicKey>) -> Result<(), Cow<'static, str>> {
+    async fn discard_durable_consumer(&mut self, topic: &Arc<TopicKey>) -> Result<(), Reason> {
         let consumers = self.app.topics.topic_statistics(topic).map(|topic| topic.consumers).unwrap_or_default();
         if consumers.iter().any(|consumer| consumer.name == self.client_id && consumer.clients == 0) {
             self.app.writer.unsubscribe(topic.clone(), &self.client_id).await.map_err(|error| error.to_string())?;
@@ -104,51 +117,104 @@ impl ClientSession {
         Ok(())
     }
 
-    async fn attach(&mut self, request: AttachRequest) -> Result<&mut TopicConsumer, Cow<'static, str>> {
+    async fn attach(&mut self, request: AttachRequest) -> Result<&mut TopicConsumer, Reason> {
         self.last_consumer_number += 1;
-        let consumer = TopicConsumer::attach(&self.app, request, self.last_consumer_number)
-            .await
-            .map_err(|error| error.to_string())?;
+        let consumer = TopicConsumer::attach(&self.app, request, self.last_consumer_number).await?;
         self.consumers.push(consumer);
         Ok(self.consumers.last_mut().expect("invariant: just pushed"))
     }
 
     /// Returns the request to attach to a topic, if the client is allowed to consume it.
-    fn consumer_request(&self, name: &str) -> Result<AttachRequest, Cow<'static, str>> {
+    fn consumer_request(&self, name: &str) -> Result<AttachRequest, Reason> {
         match &self.role {
             ClientRole::Consumer(claims) if claims.subscription == name => {
-                attach_request(&self.app, claims, self.client_id.clone()).map_err(Into::into)
+                attach_request(&self.app, claims, self.client_id.clone()).map_err(not_authorized)
             }
-            ClientRole::Consumer(claims) => {
-                Err(format!("the token is only valid for {NOTIFICATION_TOPIC_PREFIX}{}", claims.subscription).into())
-            }
+            ClientRole::Consumer(claims) => Err(not_authorized(format!(
+                "the token is only valid for {NOTIFICATION_TOPIC_PREFIX}{}",
+                claims.subscription
+            ))),
             ClientRole::User(rest_client, _) => {
-                let principal = authorize_consumer(rest_client)?;
-                check_name("subscription", name).map_err(|error| error.to_string())?;
-                let topic = |non_persistent| {
-                    Arc::new(TopicKey { tenant: principal.tenant.clone(), name: name.into(), non_persistent })
-                };
-                // A persistent and a non-persistent topic can share this name, and only a token can choose between
-                // them.
-                let routes = &self.app.routes;
-                let non_persistent = routes.has_route_to(&topic(true)) && !routes.has_route_to(&topic(false));
-                let (consumer, member_name) = (self.consumer_name()?, self.client_id.clone());
-                Ok(AttachRequest {
-                    topic: topic(non_persistent),
-                    consumer,
-                    kind: ConsumerKind::Exclusive,
-                    member: member_name,
-                })
+                let topic = self.user_topic(&authorize_consumer(rest_client)?, name)?;
+                let (consumer, member) = (self.consumer_name()?, self.client_id.clone());
+                Ok(AttachRequest { topic, consumer, kind: ConsumerKind::Exclusive, member })
             }
         }
+    }
+
+    /// Returns the topic that a user reads under this subscription name.
+    fn user_topic(&self, principal: &Principal, name: &str) -> Result<Arc<TopicKey>, Reason> {
+        check_name("subscription", name)
+            .map_err(|error| Reason::new(ReasonCode::TopicFilterInvalid, error.to_string()))?;
+        let topic = |non_persistent| TopicKey { tenant: principal.tenant.clone(), name: name.into(), non_persistent };
+        // A persistent and a non-persistent topic can share this name, and only a token can choose between them.
+        let routes = &self.app.routes;
+        Ok(Arc::new(topic(routes.has_route_to(&topic(true)) && !routes.has_route_to(&topic(false)))))
+    }
+
+    fn check_topic_limit(&self) -> Result<(), Reason> {
+        if self.consumers.len() + self.json_readers.as_ref().map_or(0, JsonReaders::len) < MAX_TOPICS_PER_CLIENT {
+            return Ok(());
+        }
+        let explanation = format!("a client can have at most {MAX_TOPICS_PER_CLIENT} topics");
+        Err(Reason::new(ReasonCode::QuotaExceeded, explanation))
+    }
+
+    /// Subscribes to the JSON topic of the subscription `name`.
+    async fn subscribe_to_json(&mut self, name: &str, subscription: &SubscribeRequest) -> Result<(), Reason> {
+        let ClientRole::User(rest_client, _) = &self.role else {
+            return Err(not_authorized("a consumer token cannot read JSON topics; log in as a user"));
+        };
+        let topic = self.user_topic(&authorize_json_reader(rest_client)?, name)?;
+        let (filter, id) = (&subscription.filter, subscription.options.identifier);
+        if self.json_readers.as_mut().is_some_and(|readers| readers.resubscribe(filter, id)) {
+            return Ok(());
+        }
+        self.check_topic_limit()?;
+        let (consumer, member) = (temporary_name(&self.client_id), self.client_id.clone());
+        let request = AttachRequest { topic, consumer, kind: ConsumerKind::Exclusive, member };
+        let readers = self.json_readers.get_or_insert_with(|| JsonReaders::new(&self.app));
+        let subscribed = readers.subscribe(&self.app, filter, id, request).await;
+        self.json_readers.take_if(|readers| readers.len() == 0);
+        subscribed
+    }
+
+    /// Checks that a user still exists, and still has the roles for its subscriptions.
+    fn check_access(&self) -> Result<(), Reason> {
+        let ClientRole::User(rest_client, _) = &self.role else { return Ok(()) };
+        rest_client.abort_reason().map_or(Ok(()), Err)?;
+        if !self.consumers.is_empty() {
+            authorize_consumer(rest_client)?;
+        } else if self.json_readers.is_some() {
+            authorize_json_reader(rest_client)?;
+        }
+        Ok(())
     }
 }
 
 /// Returns the user, if it currently has the role to consume.
-fn authorize_consumer(rest_client: &RestClient) -> Result<Principal, Cow<'static, str>> {
-    let principal = rest_client.login.principal().ok_or(LOGIN_REVOKED)?;
-    principal.require(Role::Notification2Admin).map_err(|error| error.to_string())?;
+fn authorize_consumer(rest_client: &RestClient) -> Result<Principal, Reason> {
+    let principal = rest_client.login.principal().ok_or_else(login_revoked)?;
+    match principal.require(Role::Notification2Admin) {
+        Ok(()) => Ok(principal),
+        Err(error) if principal.allows(Role::TidegateNotificationRead) => Err(not_authorized(format_args!(
+            "{error} This user can subscribe to {NOTIFICATION_TOPIC_PREFIX}SUBSCRIPTION{JSON_TOPIC_SUFFIX}."
+        ))),
+        Err(error) => Err(not_authorized(error)),
+    }
+}
+
+/// Returns the user, if it currently has a role to read JSON topics.
+fn authorize_json_reader(rest_client: &RestClient) -> Result<Principal, Reason> {
+    let principal = rest_client.login.principal().ok_or_else(login_revoked)?;
+    if !principal.allows(Role::Notification2Admin) {
+        principal.require(Role::TidegateNotificationRead).map_err(not_authorized)?;
+    }
     Ok(principal)
+}
+
+fn not_authorized(explanation: impl std::fmt::Display) -> Reason {
+    Reason::new(ReasonCode::NotAuthorized, explanation.to_string())
 }
 
 impl Session for ClientSession {
@@ -160,9 +226,10 @@ impl Session for ClientSession {
         }
     }
 
-    fn publish(&mut self, publication: IncomingPublication) -> Result<(), Cow<'static, str>> {
+    fn publish(&mut self, mut publication: IncomingPublication) -> Result<(), Reason> {
         let (tenant, explanation) = match &mut self.role {
             ClientRole::User(_, Some(device)) => {
+                publication.payload.take_if(|payload| payload.len() > MAX_PAYLOAD_BYTES);
                 device.publish(publication);
                 return Ok(());
             }
@@ -176,35 +243,57 @@ impl Session for ClientSession {
         let (client, topic) = (&*self.client_id, &*publication.topic);
         let payload = publication.payload.as_deref().unwrap_or_default();
         RefusedPublication { reason: RefusalReason::Forbidden, tenant, client, topic, payload, explanation }.record(1);
-        Err(explanation.into())
+        Err(not_authorized(explanation))
     }
 
-    fn supports_will(&self) -> bool {
-        matches!(self.role, ClientRole::User(_, Some(_)))
+    fn close(&mut self, disconnection: Disconnection) -> Option<IncomingPublication> {
+        let is_device = matches!(self.role, ClientRole::User(_, Some(_)));
+        let will = disconnection.will.filter(|_| is_device && !disconnection.is_stopping)?;
+        Some(IncomingPublication { packet_id: None, qos: 0, retained: false, ..will.publication })
     }
 
-    fn subscribe<'a>(&'a mut self, filter: &'a str, needs_ack: bool) -> BoxFuture<'a, Result<bool, SubscribeError>> {
+    fn write_timeout(&self) -> Option<Duration> {
+        self.json_readers.as_ref().map(|_| Duration::from_secs(self.app.config.consumer.idle_seconds))
+    }
+
+    fn on_write_timeout(&mut self) {
+        self.json_readers.iter().for_each(JsonReaders::on_write_timeout);
+    }
+
+    fn on_too_large(&mut self, topic: &str) {
+        // A discarded operation is not lost, because it stays pending.
+        if topic.starts_with(NOTIFICATION_TOPIC_PREFIX) {
+            messages_dropped("too_large").increment(1);
+        }
+    }
+
+    fn subscribe<'a>(&'a mut self, request: &'a SubscribeRequest) -> BoxFuture<'a, Result<u8, SubscribeError>> {
         async move {
+            let filter = request.filter.as_str();
+            let options = SubscriptionOptions { qos: request.options.qos.min(1), ..request.options };
             if let ClientRole::User(_, Some(device)) = &mut self.role
-                && device.subscribe(filter, needs_ack).await
+                && device.subscribe(filter, options).await
             {
-                return Ok(needs_ack);
+                return Ok(options.qos);
             }
             let Some(name) = filter.strip_prefix(NOTIFICATION_TOPIC_PREFIX) else {
                 let device_topics = "s/ds, s/e, error or another topic for devices";
-                return Err(format!(
+                let explanation = format!(
                     "the topic must be {NOTIFICATION_TOPIC_PREFIX}SUBSCRIPTION, {device_topics}, without wildcards.{}",
                     topic_hint(filter)
-                )
-                .into());
+                );
+                return Err(Reason::new(ReasonCode::TopicFilterInvalid, explanation).into());
             };
+            if let Some(name) = name.strip_suffix(JSON_TOPIC_SUFFIX) {
+                self.subscribe_to_json(name, request).await?;
+                // Nothing is redelivered to a JSON reader, so acknowledgements would have no effect.
+                return Ok(0);
+            }
             let index = self.consumers.iter().position(|consumer| &*consumer.topic == filter);
             let consumer = match index {
                 Some(index) => &mut self.consumers[index],
-                None if self.consumers.len() >= MAX_TOPICS_PER_CLIENT => {
-                    return Err(format!("a client can have at most {MAX_TOPICS_PER_CLIENT} topics").into());
-                }
                 None => {
+                    self.check_topic_limit()?;
                     let request = self.consumer_request(name)?;
                     if is_temporary(&request.consumer) {
                         self.discard_durable_consumer(&request.topic).await?;
@@ -212,17 +301,22 @@ impl Session for ClientSession {
                     self.attach(request).await?
                 }
             };
-            (consumer.subscribed, consumer.needs_ack) = (true, needs_ack);
-            Ok(needs_ack)
+            consumer.subscription = Some(options);
+            Ok(options.qos)
         }
         .boxed()
     }
 
-    fn unsubscribe(&mut self, filter: &str) {
+    fn unsubscribe(&mut self, filter: &str) -> bool {
+        if self.json_readers.as_mut().is_some_and(|readers| readers.unsubscribe(filter)) {
+            self.json_readers.take_if(|readers| readers.len() == 0);
+            return true;
+        }
         // A durable consumer is kept. Unacknowledged messages are redelivered when the client resubscribes.
-        self.consumers.retain(|consumer| &*consumer.topic != filter);
-        if let ClientRole::User(_, Some(device)) = &mut self.role {
-            device.unsubscribe(filter);
+        let consumer = self.consumers.extract_if(.., |consumer| &*consumer.topic == filter).next();
+        match &mut self.role {
+            ClientRole::User(_, Some(device)) if consumer.is_none() => device.unsubscribe(filter),
+            _ => consumer.is_some_and(|consumer| consumer.subscription.is_some()),
         }
     }
 
@@ -239,16 +333,14 @@ impl Session for ClientSession {
         .boxed()
     }
 
-    fn ready(&mut self) -> BoxFuture<'_, ()> {
-        if self.close_reason.is_some() {
-            return async {}.boxed();
-        }
-        let consumers = self.consumers.iter_mut().map(|consumer| consumer.ready().boxed());
+    fn ready(&mut self, send_quota: usize) -> BoxFuture<'_, ()> {
+        let consumers = self.consumers.iter_mut().map(|consumer| consumer.ready(send_quota).boxed());
         // Poll the device first, so that a busy consumer cannot starve its publications.
         let mut sources: Vec<_> = match &mut self.role {
             ClientRole::User(rest_client, device) => {
-                let device = device.iter_mut().map(|device| device.ready().boxed());
-                device.chain([rest_client.aborted().boxed()]).chain(consumers).collect()
+                let device = device.iter_mut().map(|device| device.ready(send_quota).boxed());
+                let json_readers = self.json_readers.iter().map(|readers| readers.ready().boxed());
+                device.chain([rest_client.aborted().boxed()]).chain(consumers).chain(json_readers).collect()
             }
             ClientRole::Consumer(_) => consumers.collect(),
         };
@@ -259,32 +351,29 @@ impl Session for ClientSession {
         }
     }
 
-    fn take_events(&mut self) -> BoxFuture<'_, Vec<SessionEvent>> {
+    fn take_events(&mut self, send_quota: usize) -> BoxFuture<'_, Vec<SessionEvent>> {
         async move {
-            if let ClientRole::User(rest_client, _) = &self.role {
-                let missing_role_error = || self.consumers.first().and_then(|_| authorize_consumer(rest_client).err());
-                if let Some(reason) = rest_client.abort_reason().or_else(missing_role_error) {
-                    return vec![SessionEvent::End(reason)];
-                }
+            if let Err(reason) = self.check_access() {
+                return vec![SessionEvent::End(reason)];
             }
             let mut events = Vec::new();
-            if let Some(unsubscribed) = self.consumers.extract_if(.., |consumer| consumer.is_unsubscribed()).last() {
-                // The client reconnects and starts with new messages.
-                self.close_reason = Some(format!("{} was unsubscribed", unsubscribed.topic).into());
-            }
+            // After its consumer was unsubscribed, the client reconnects and starts with new messages.
+            let unsubscribed = self.consumers.extract_if(.., |consumer| consumer.is_unsubscribed()).last();
+            let mut close_reason = unsubscribed.map(|consumer| consumer.unsubscribed_reason());
             for consumer in &mut self.consumers {
-                match consumer.take_messages().await {
+                // Boxed, so that clients without consumers do not allocate this large future.
+                match Box::pin(consumer.take_messages(send_quota)).await {
                     Ok(messages) => events.extend(messages.into_iter().map(SessionEvent::Message)),
-                    Err(error) => {
-                        tracing::error!(%error, cause = ?error, "failed to read the backlog");
-                        self.close_reason = Some("the backlog cannot be read".into());
-                    }
+                    Err(reason) => close_reason = Some(reason),
                 }
             }
-            if let ClientRole::User(_, Some(device)) = &mut self.role {
-                events.extend(device.take_events().await);
+            if let Some(readers) = &self.json_readers {
+                close_reason = readers.take_messages(&mut events).or(close_reason);
             }
-            events.extend(self.close_reason.take().map(SessionEvent::End));
+            if let ClientRole::User(_, Some(device)) = &mut self.role {
+                events.extend(device.take_events(send_quota).await);
+            }
+            events.extend(close_reason.map(SessionEvent::End));
             events
         }
         .boxed()

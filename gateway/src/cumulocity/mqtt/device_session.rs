@@ -13,17 +13,17 @@ use super::publication_queue::{
 };
 use super::rest_client::RequestFailure;
 use super::smartrest::{DOWNSTREAM_TOPIC, ERROR_TOPIC as ROW_ERRORS};
+use super::topic_consumer::UNTRACKED;
 use crate::base::telemetry::LogThrottle;
 use crate::cumulocity::App;
-use crate::mqtt::session::{IncomingPublication, OutgoingPublication, SessionEvent};
+use crate::mqtt::codec::{IncomingPublication, SubscriptionOptions};
+use crate::mqtt::session::{OutgoingPublication, SessionEvent};
 
 /// The topics on which devices receive replies.
 const REPLY_TOPICS: [&str; 6] =
     [ERROR_TOPIC, CREDENTIALS_TOPIC, DOWNSTREAM_TOPIC, ROW_ERRORS, TOKEN_TOPIC, TEMPLATE_TOPIC];
 /// The prefix of topics for custom SmartREST templates. Devices subscribe to them, but nothing is ever published there.
 const CUSTOM_TEMPLATE_PREFIX: &str = "s/dc/";
-/// The placeholder receipt for messages whose acknowledgement is not tracked.
-const NO_RECEIPT: (u32, u64) = (0, 0);
 
 /// Rate-limits the log lines for errors that the device has not subscribed to.
 static UNDELIVERED_ERROR_LOG: LazyLock<LogThrottle> = LazyLock::new(|| LogThrottle::new(5));
@@ -33,8 +33,8 @@ pub(super) struct DeviceSession {
     device: Arc<DeviceIdentity>,
     publications: PublicationQueue,
     operation_topics: Vec<OperationTopic>,
-    /// The subscribed topics of [`REPLY_TOPICS`], each with whether the client acknowledges messages.
-    reply_topics: Vec<(&'static str, bool)>,
+    /// The subscribed topics of [`REPLY_TOPICS`], with their options.
+    reply_topics: Vec<(&'static str, SubscriptionOptions)>,
 }
 
 impl DeviceSession {
@@ -49,13 +49,13 @@ impl DeviceSession {
     }
 
     /// Subscribes the device to a topic. Returns `false` if devices have no such topic.
-    pub(super) async fn subscribe(&mut self, filter: &str, needs_ack: bool) -> bool {
+    pub(super) async fn subscribe(&mut self, filter: &str, options: SubscriptionOptions) -> bool {
         self.unsubscribe(filter);
         let reply_topic = REPLY_TOPICS.into_iter().find(|topic| *topic == filter);
-        self.reply_topics.extend(reply_topic.map(|topic| (topic, needs_ack)));
+        self.reply_topics.extend(reply_topic.map(|topic| (topic, options)));
         let has_operations = filter == DOWNSTREAM_TOPIC || JSON_TOPICS.contains(&filter);
         if has_operations {
-            let mut operation_topic = OperationTopic::new(self.app.clone(), self.device.clone(), filter, needs_ack);
+            let mut operation_topic = OperationTopic::new(self.app.clone(), self.device.clone(), filter, options);
             if filter == DOWNSTREAM_TOPIC
                 && let Err(failure) = operation_topic.skip_pending().await
             {
@@ -66,32 +66,38 @@ impl DeviceSession {
         has_operations || reply_topic.is_some() || filter.starts_with(CUSTOM_TEMPLATE_PREFIX)
     }
 
-    pub(super) fn unsubscribe(&mut self, filter: &str) {
+    /// Returns whether the device was subscribed.
+    pub(super) fn unsubscribe(&mut self, filter: &str) -> bool {
+        let count_before = self.reply_topics.len() + self.operation_topics.len();
         self.reply_topics.retain(|(topic, _)| *topic != filter);
         self.operation_topics.retain(|operation_topic| &*operation_topic.topic != filter);
+        self.reply_topics.len() + self.operation_topics.len() < count_before
+            || filter.starts_with(CUSTOM_TEMPLATE_PREFIX)
     }
 
     /// Waits until there may be events to take. Cancel-safe.
-    pub(super) async fn ready(&mut self) {
-        if self.operation_topics.is_empty() {
+    pub(super) async fn ready(&mut self, send_quota: usize) {
+        let open_topics = self.operation_topics.iter_mut().filter(|topic| topic.can_send(send_quota));
+        let operations: Vec<_> = open_topics.map(|topic| topic.ready().boxed()).collect();
+        if operations.is_empty() {
             return self.publications.ready().await;
         }
         select! {
             () = self.publications.ready() => {}
-            _ = select_all(self.operation_topics.iter_mut().map(|operation_topic| operation_topic.ready().boxed())) => {}
+            _ = select_all(operations) => {}
         }
     }
 
-    pub(super) async fn take_events(&mut self) -> Vec<SessionEvent> {
+    pub(super) async fn take_events(&mut self, send_quota: usize) -> Vec<SessionEvent> {
         if self.publications.has_failed {
             return vec![SessionEvent::End("failed to process a publication".into())];
         }
-        let BatchResult { publication_count, replies, resend_device } = self.publications.take_completed();
+        let BatchResult { publication_count, replies, mut refusals, resend_device } =
+            self.publications.take_completed();
         let mut events = Vec::with_capacity(publication_count + replies.len());
         for DeviceReply { topic, payload } in replies {
-            if let Some((topic, needs_ack)) = self.reply_topics.iter().find(|(subscribed, _)| *subscribed == topic) {
-                let (topic, needs_ack) = ((*topic).into(), *needs_ack);
-                events.push(SessionEvent::Message(OutgoingPublication { topic, payload, tag: NO_RECEIPT, needs_ack }));
+            if let Some((_, options)) = self.reply_topics.iter().find(|(subscribed, _)| *subscribed == topic) {
+                events.push(message_event(topic.into(), payload, *options));
             } else if [ERROR_TOPIC, ROW_ERRORS].contains(&topic)
                 && let Some(suppressed) = UNDELIVERED_ERROR_LOG.try_pass(std::time::Instant::now())
             {
@@ -105,25 +111,31 @@ impl DeviceSession {
             }
         }
         // Acknowledge after the errors, because a device may disconnect as soon as everything is acknowledged.
-        events.extend(std::iter::repeat_with(|| SessionEvent::Published).take(publication_count));
+        let outcome = |index| refusals.remove(&index).map_or(SessionEvent::Published, SessionEvent::Refused);
+        events.extend((0..publication_count).map(outcome));
         for operation_topic in &mut self.operation_topics {
             if let Some(device) = resend_device {
                 operation_topic.resend(device);
             }
-            match operation_topic.take_new().await {
+            if !operation_topic.needs_read() || !operation_topic.can_send(send_quota) {
+                continue;
+            }
+            // Boxed, so that this large future is not allocated at every wake-up.
+            match Box::pin(operation_topic.take_new()).await {
                 Ok(new_operations) => events.extend(new_operations.iter().filter_map(|operation| {
-                    Some(SessionEvent::Message(OutgoingPublication {
-                        topic: operation_topic.topic.clone(),
-                        payload: operation_topic.payload(operation)?,
-                        tag: NO_RECEIPT,
-                        needs_ack: operation_topic.needs_ack,
-                    }))
+                    let payload = operation_topic.payload(operation)?;
+                    Some(message_event(operation_topic.topic.clone(), payload, operation_topic.options))
                 })),
                 Err(failure) => log_read_failure(&self.device, &failure),
             }
         }
         events
     }
+}
+
+fn message_event(topic: Arc<str>, payload: Vec<u8>, options: SubscriptionOptions) -> SessionEvent {
+    let (needs_ack, subscription_id) = (options.qos > 0, options.identifier);
+    SessionEvent::Message(OutgoingPublication { topic, payload, tag: UNTRACKED, needs_ack, subscription_id })
 }
 
 fn log_read_failure(device: &DeviceIdentity, failure: &RequestFailure) {

@@ -3,6 +3,7 @@
 mod consumer_session;
 mod device_identity;
 mod device_session;
+mod json_readers;
 mod json_topics;
 mod limits;
 mod login;

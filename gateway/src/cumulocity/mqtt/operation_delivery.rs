@@ -18,6 +18,7 @@ use super::smartrest::{DOWNSTREAM_TOPIC, operation_row};
 use super::topic_names::PERSISTENT;
 use crate::base::json;
 use crate::cumulocity::App;
+use crate::mqtt::codec::SubscriptionOptions;
 
 /// The topics on which devices get operations as JSON.
 pub(super) const JSON_TOPICS: [&str; 2] = ["devicecontrol/notifications", "notification/operations"];
@@ -37,7 +38,7 @@ pub(super) struct OperationTopic {
     device: Arc<DeviceIdentity>,
     /// The topic name that the client subscribed to.
     pub(super) topic: Arc<str>,
-    pub(super) needs_ack: bool,
+    pub(super) options: SubscriptionOptions,
     announcements: Receiver<u64>,
     /// The pending operations that were already sent, mapped to their devices.
     sent_operations: HashMap<u64, u64>,
@@ -51,19 +52,29 @@ pub(super) struct OperationTopic {
 
 impl OperationTopic {
     /// Starts with all pending operations.
-    pub(super) fn new(app: Arc<App>, device: Arc<DeviceIdentity>, topic: &str, needs_ack: bool) -> Self {
+    pub(super) fn new(app: Arc<App>, device: Arc<DeviceIdentity>, topic: &str, options: SubscriptionOptions) -> Self {
         let announcements = app.new_operations.subscribe();
         Self {
             app,
             device,
             topic: topic.into(),
-            needs_ack,
+            options,
             announcements,
             sent_operations: HashMap::new(),
             announced_device: None,
             needs_read: true,
             next_poll: None,
         }
+    }
+
+    /// Whether the client accepts more operations.
+    pub(super) fn can_send(&self, send_quota: usize) -> bool {
+        self.options.qos == 0 || send_quota > 0
+    }
+
+    /// Whether [`OperationTopic::take_new`] may return operations.
+    pub(super) fn needs_read(&self) -> bool {
+        self.needs_read
     }
 
     /// Waits until there may be new operations. Cancel-safe.

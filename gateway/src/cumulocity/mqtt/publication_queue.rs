@@ -1,7 +1,7 @@
 //! Processes a device's publications in order. Queued publications are batched where they can share one request, and
 //! therefore one commit.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::future::{pending, ready};
 use std::string::FromUtf8Error;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use super::topic_names::{JsonTopic, PERSISTENT, RowTopic, topic_hint};
 use crate::base::telemetry::{EXAMPLE_BYTES, RefusalReason};
 use crate::base::text_encoding::decode;
 use crate::cumulocity::App;
-use crate::mqtt::session::IncomingPublication;
+use crate::mqtt::codec::{IncomingPublication, Reason};
 
 const MAX_BATCH_PUBLICATIONS: usize = 256;
 /// Batches of new objects are small, because one is parsed while others are being stored, and each is acknowledged as a
@@ -54,8 +54,46 @@ pub(super) struct BatchResult {
     /// The number of completed publications.
     pub(super) publication_count: usize,
     pub(super) replies: Vec<DeviceReply>,
+    /// Why publications were refused, by their index in the batch.
+    pub(super) refusals: BTreeMap<usize, Reason>,
     /// The device whose pending operations must be sent again as JSON, with those of its children.
     pub(super) resend_device: Option<u64>,
+}
+
+impl BatchResult {
+    fn new(publication_count: usize) -> Self {
+        Self { publication_count, ..Self::default() }
+    }
+
+    /// Counts the failure of the publication at `index`, and adds the error for the device. Never returns if the
+    /// failure may be the gateway's fault.
+    async fn refuse(
+        &mut self,
+        device: &DeviceIdentity,
+        index: usize,
+        failed: FailedPublication<'_>,
+        failure: &RequestFailure,
+    ) {
+        let FailedPublication { topic, payload, packet_id } = failed;
+        let example = RefusalExample { client: &device.serial, topic, payload };
+        device.rest_client.refuse(failure, RefusalReason::InvalidJson, example, 1).await;
+        let payload = json_topics::error_payload(failure, packet_id).to_string().into();
+        self.replies.push(DeviceReply { topic: ERROR_TOPIC, payload });
+        self.refusals.extend(failure.ack_reason().map(|reason| (index, reason)));
+    }
+}
+
+/// The parts of a publication that its error and the status report show.
+struct FailedPublication<'a> {
+    topic: &'a str,
+    payload: &'a [u8],
+    packet_id: Option<u16>,
+}
+
+impl<'a> From<&'a IncomingPublication> for FailedPublication<'a> {
+    fn from(publication: &'a IncomingPublication) -> Self {
+        Self { topic: &publication.topic, payload: payload_of(publication), packet_id: publication.packet_id }
+    }
 }
 
 /// The second phase of a batch, which waits until the batch is stored.
@@ -150,11 +188,16 @@ impl PublicationQueue {
                 (None, Some(topic)) => {
                     let name = std::mem::take(&mut batch[0].topic);
                     let payloads: Vec<_> = batch.into_iter().map(|publication| publication.payload).collect();
-                    let RowResults { replies, resend_device } =
+                    let RowResults { replies, refusals, resend_device } =
                         topic.execute(RowPublisher { client: &device, topic: &name }, &payloads).await;
                     let replies =
                         replies.into_iter().map(|reply| DeviceReply { topic: reply.topic, payload: reply.text.into() });
-                    BatchResult { publication_count: payloads.len(), replies: replies.collect(), resend_device }
+                    BatchResult {
+                        publication_count: payloads.len(),
+                        replies: replies.collect(),
+                        refusals,
+                        resend_device,
+                    }
                 }
                 (None, None) => process_other_topic(device, batch.remove(0)).await,
             };
@@ -179,7 +222,7 @@ impl Drop for PublicationQueue {
             let (topic, payload) =
                 example.map_or(("", &[][..]), |publication| (&*publication.topic, payload_of(publication)));
             let example = RefusalExample { client: &self.device.serial, topic, payload };
-            self.device.rest_client.count(RefusalReason::Interrupted, &reason, example, lost);
+            self.device.rest_client.count(RefusalReason::Interrupted, &reason.text, example, lost);
         }
     }
 }
@@ -208,26 +251,28 @@ async fn process_json_batch(
     {
         return ingest_batch(app, device, json_topic, objects, batch).await;
     }
-    let mut replies = Vec::new();
-    for publication in &batch {
-        replies.extend(process_one(&app, &device, &json_topic, publication).await);
+    let mut result = BatchResult::new(batch.len());
+    for (index, publication) in batch.iter().enumerate() {
+        if let Err(failure) = process_one(&app, &device, &json_topic, publication).await {
+            result.refuse(&device, index, publication.into(), &failure).await;
+        }
     }
-    PendingCommit(ready(BatchResult { publication_count: batch.len(), replies, resend_device: None }).boxed())
+    PendingCommit(ready(result).boxed())
 }
 
-/// Processes one publication, and returns the error reply, if any.
+/// Processes one publication. A full topic is also reported as a failure.
 async fn process_one(
     app: &Arc<App>,
     device: &DeviceIdentity,
     json_topic: &JsonTopic,
     publication: &IncomingPublication,
-) -> Option<DeviceReply> {
+) -> Result<(), RequestFailure> {
     let outcome = match &publication.payload {
         Some(payload) => json_topic.execute(app, device, payload).await,
         None => Err(payload_too_large()),
     };
     let missed = device.rest_client.take_full_topic_failure();
-    Some(refuse(device, &outcome.err().or(missed)?, publication).await)
+    outcome.and(missed.map_or(Ok(()), Err))
 }
 
 /// Ingests a batch of publications that each create one object.
@@ -238,54 +283,54 @@ async fn ingest_batch(
     mut objects: ObjectBatch,
     batch: Vec<IncomingPublication>,
 ) -> PendingCommit {
-    let (publication_count, mut replies) = (batch.len(), Vec::new());
-    // The publications whose objects are in `objects`.
-    let mut valid = Vec::with_capacity(publication_count);
+    let mut result = BatchResult::new(batch.len());
+    // The publications whose objects are in `objects`, with their indexes in the batch.
+    let mut valid = Vec::with_capacity(batch.len());
     let mut cached = CachedSource::default();
-    for publication in batch {
+    for (index, publication) in batch.into_iter().enumerate() {
         let parsed = match &publication.payload {
             Some(payload) => json_topic.parse_into(&app, &device, &mut cached, payload, &mut objects).await,
             None => Err(payload_too_large()),
         };
         match parsed {
-            Ok(()) => valid.push(publication),
-            Err(failure) => replies.push(refuse(&device, &failure, &publication).await),
+            Ok(()) => valid.push((index, publication)),
+            Err(failure) => result.refuse(&device, index, (&publication).into(), &failure).await,
         }
     }
     // Parsing may have created the device.
-    if let Some(first) = valid.first()
+    if let Some((index, first)) = valid.first()
         && let Some(missed) = device.rest_client.take_full_topic_failure()
     {
-        replies.push(refuse(&device, &missed, first).await);
+        result.refuse(&device, *index, first.into(), &missed).await;
     }
     let stored = device.rest_client.queue_each(json_topic.mode, objects).await;
     if cached.is_stale(&device) {
         // The device was deleted while it was sending. Retrying the failed publications creates the device again. Wait
         // for them here, so that later publications cannot overtake them.
-        for (publication, outcome) in valid.iter().zip(stored.await) {
-            replies.extend(match outcome {
-                Ok(()) => None,
-                Err(failure) if failure.status == StatusCode::UNPROCESSABLE_ENTITY => {
-                    process_one(&app, &device, &json_topic, publication).await
-                }
-                Err(failure) => Some(refuse(&device, &failure, publication).await),
-            });
-        }
-        return PendingCommit(ready(BatchResult { publication_count, replies, resend_device: None }).boxed());
-    }
-    // Keep only prefixes, so that the next payloads can reuse this memory while it is in the CPU cache.
-    let topic = valid.first_mut().map(|first| std::mem::take(&mut first.topic)).unwrap_or_default();
-    let prefixes: Vec<_> = valid
-        .iter()
-        .map(|publication| (publication.packet_id, PayloadPrefix::objects(payload_of(publication))))
-        .collect();
-    let commit = async move {
-        for (outcome, (packet_id, prefix)) in stored.await.into_iter().zip(prefixes) {
+        for ((index, publication), mut outcome) in valid.iter().zip(stored.await) {
+            if outcome.as_ref().is_err_and(|failure| failure.status == StatusCode::UNPROCESSABLE_ENTITY) {
+                outcome = process_one(&app, &device, &json_topic, publication).await;
+            }
             if let Err(failure) = outcome {
-                replies.push(refuse_payload(&device, &failure, &topic, prefix.bytes(), packet_id).await);
+                result.refuse(&device, *index, publication.into(), &failure).await;
             }
         }
-        BatchResult { publication_count, replies, resend_device: None }
+        return PendingCommit(ready(result).boxed());
+    }
+    // Keep only prefixes, so that the next payloads can reuse this memory while it is in the CPU cache.
+    let topic = valid.first_mut().map(|(_, first)| std::mem::take(&mut first.topic)).unwrap_or_default();
+    let prefixes: Vec<_> = valid
+        .iter()
+        .map(|(index, publication)| (*index, publication.packet_id, PayloadPrefix::objects(payload_of(publication))))
+        .collect();
+    let commit = async move {
+        for (outcome, (index, packet_id, prefix)) in stored.await.into_iter().zip(prefixes) {
+            if let Err(failure) = outcome {
+                let failed = FailedPublication { topic: &topic, payload: prefix.bytes(), packet_id };
+                result.refuse(&device, index, failed, &failure).await;
+            }
+        }
+        result
     };
     PendingCommit(commit.boxed())
 }
@@ -305,23 +350,6 @@ impl PayloadPrefix {
     }
 }
 
-async fn refuse(device: &DeviceIdentity, failure: &RequestFailure, publication: &IncomingPublication) -> DeviceReply {
-    refuse_payload(device, failure, &publication.topic, payload_of(publication), publication.packet_id).await
-}
-
-/// Counts a refusal and returns the error for the device. Never returns if the failure may be the gateway's fault.
-async fn refuse_payload(
-    device: &DeviceIdentity,
-    failure: &RequestFailure,
-    topic: &str,
-    payload: &[u8],
-    packet_id: Option<u16>,
-) -> DeviceReply {
-    let example = RefusalExample { client: &device.serial, topic, payload };
-    device.rest_client.refuse(failure, RefusalReason::InvalidJson, example, 1).await;
-    DeviceReply { topic: ERROR_TOPIC, payload: json_topics::error_payload(failure, packet_id).to_string().into() }
-}
-
 /// Processes a publication on any other topic.
 async fn process_other_topic(device: Arc<DeviceIdentity>, publication: IncomingPublication) -> BatchResult {
     let is_empty = publication.payload.as_ref().is_some_and(Vec::is_empty);
@@ -339,18 +367,23 @@ async fn process_other_topic(device: Arc<DeviceIdentity>, publication: IncomingP
             Ok(vec![row_reply(TEMPLATE_TOPIC, "41", [&topic[CUSTOM_TEMPLATE_PREFIX.len()..]])])
         }
         topic => {
+            let hint = match topic_hint(topic) {
+                "" => " An administrator can allow ordinary topics with `tidegate mqtt allow`.",
+                hint => hint,
+            };
             let message = format!(
-                "Devices cannot publish to '{topic}'. Use s/us, or a topic such as measurement/measurements/create.{}",
-                topic_hint(topic)
+                "Devices cannot publish to '{topic}'. Use s/us, or a topic such as \
+                 measurement/measurements/create.{hint}"
             );
             Err(RequestFailure { status: StatusCode::NOT_FOUND, identifier: UNKNOWN_TOPIC.to_owned(), message })
         }
     };
-    let replies = match outcome {
-        Ok(replies) => replies,
-        Err(failure) => vec![refuse(&device, &failure, &publication).await],
-    };
-    BatchResult { publication_count: 1, replies, resend_device: None }
+    let mut result = BatchResult::new(1);
+    match outcome {
+        Ok(replies) => result.replies = replies,
+        Err(failure) => result.refuse(&device, 0, (&publication).into(), &failure).await,
+    }
+    result
 }
 
 /// Returns the credentials of a new device once it has been accepted. Until then, the device has to poll.

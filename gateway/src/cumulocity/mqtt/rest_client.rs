@@ -1,7 +1,6 @@
 //! An in-process client for the REST API, so that an MQTT publication has the same effect as the equivalent HTTP
 //! request.
 
-use std::borrow::Cow;
 use std::future::pending;
 use std::sync::{Arc, OnceLock};
 
@@ -27,13 +26,16 @@ use crate::engine::writer::WriteError;
 use crate::http::caller::Caller;
 use crate::http::problem::ProblemKind;
 use crate::http::request::json_limits;
+use crate::mqtt::codec::{Reason, ReasonCode};
 
 pub(super) const MAX_PAGE_SIZE: usize = 2_000;
 /// The largest response is a page of operations.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
 /// The reason for closing the connection of a user whose login is no longer valid.
-pub(super) const LOGIN_REVOKED: &str = "the user was removed, or its password was changed";
+pub(super) fn login_revoked() -> Reason {
+    Reason::new(ReasonCode::NotAuthorized, "the user was removed, or its password was changed")
+}
 
 /// The error identifier for a topic that devices cannot publish to.
 pub(super) const UNKNOWN_TOPIC: &str = "mqtt/Not Found";
@@ -56,7 +58,7 @@ pub(super) struct RestClient {
 /// it.
 #[derive(Default)]
 struct AbortSignal {
-    reason: OnceLock<Cow<'static, str>>,
+    reason: OnceLock<Reason>,
     cancelled: CancellationToken,
 }
 
@@ -91,6 +93,25 @@ impl RequestFailure {
 
     pub(super) fn from_kind(kind: ProblemKind, message: impl Into<String>) -> Self {
         Self { status: kind.status(), identifier: kind.identifier().to_owned(), message: message.into() }
+    }
+
+    /// The explanation for the client, which is never empty.
+    pub(super) fn text(&self) -> String {
+        let text = [&self.message, &self.identifier].into_iter().find(|text| !text.is_empty());
+        text.cloned().unwrap_or_else(|| self.status.to_string())
+    }
+
+    /// Returns the reason for a negative acknowledgement, or `None` if the data was stored despite this failure.
+    pub(super) fn ack_reason(&self) -> Option<Reason> {
+        let code = match self.refusal_reason(RefusalReason::InvalidJson) {
+            Some(RefusalReason::TopicFull) => return None,
+            Some(RefusalReason::Forbidden) => ReasonCode::NotAuthorized,
+            Some(RefusalReason::UnknownTopic) => ReasonCode::TopicNameInvalid,
+            Some(RefusalReason::TooLarge) => ReasonCode::QuotaExceeded,
+            _ if matches!(self.status.as_u16(), 400 | 415 | 422) => ReasonCode::PayloadFormatInvalid,
+            _ => ReasonCode::ImplementationSpecificError,
+        };
+        Some(Reason::new(code, self.text()))
     }
 
     /// Returns the reason to record if the publication can be acknowledged despite this failure. `invalid_reason` is
@@ -228,7 +249,7 @@ impl RestClient {
     async fn caller(&self) -> Caller {
         match self.login.principal() {
             Some(principal) => Caller { principal, base_url: self.base_url.clone() },
-            None => self.abort(LOGIN_REVOKED).await,
+            None => self.abort(login_revoked()).await,
         }
     }
 
@@ -291,7 +312,7 @@ impl RestClient {
 
     /// Ends the connection without any further acknowledgement. Never returns, so later publications cannot overtake
     /// this one.
-    async fn abort<T>(&self, reason: impl Into<Cow<'static, str>>) -> T {
+    async fn abort<T>(&self, reason: impl Into<Reason>) -> T {
         let _ = self.abort_signal.reason.set(reason.into());
         self.abort_signal.cancelled.cancel();
         pending().await
@@ -303,9 +324,9 @@ impl RestClient {
     }
 
     /// Returns the reason if the connection must be closed.
-    pub(super) fn abort_reason(&self) -> Option<Cow<'static, str>> {
+    pub(super) fn abort_reason(&self) -> Option<Reason> {
         let reason = self.abort_signal.reason.get().cloned();
-        reason.or_else(|| self.login.principal().is_none().then_some(LOGIN_REVOKED.into()))
+        reason.or_else(|| self.login.principal().is_none().then(login_revoked))
     }
 }
 

@@ -7,6 +7,7 @@ use super::smartrest::{
     RowPublisher, RowReply, RowResults, TargetDevice, child_row, declared_name_and_type, error_reply, execute,
 };
 use super::topic_names::{PERSISTENT, RowTopic};
+use crate::mqtt::codec::Reason;
 
 impl RowTopic {
     /// Executes the rows of a batch of publications. A payload that was too large is `None`.
@@ -14,9 +15,10 @@ impl RowTopic {
         let first_payload = payloads.first().and_then(Option::as_deref).unwrap_or_default();
         match self.resolve_device(publisher, first_payload).await {
             Ok(device) => execute(publisher, &device, self.mode, payloads).await,
-            Err(DeviceResolutionError { failure, reply }) => {
+            Err(DeviceResolutionError { failure, reply, reason }) => {
                 publisher.refuse(&failure, first_payload, payloads.len()).await;
-                RowResults { replies: vec![reply], resend_device: None }
+                let refusals = (0..payloads.len()).filter_map(|index| Some((index, reason.clone()?))).collect();
+                RowResults { replies: vec![reply], refusals, resend_device: None }
             }
         }
     }
@@ -49,10 +51,9 @@ impl RowTopic {
                 let results = execute(publisher, &device, PERSISTENT, &[row]).await;
                 found = client.look_up(SERIAL_TYPE, serial).await?;
                 if let (None, Some(reply)) = (found, results.replies.into_iter().next_back()) {
-                    return Err(DeviceResolutionError {
-                        failure: RequestFailure::invalid(format!("the child '{serial}' cannot be created")),
-                        reply,
-                    });
+                    let failure = RequestFailure::invalid(format!("the child '{serial}' cannot be created"));
+                    let reason = results.refusals.into_values().next().or_else(|| failure.ack_reason());
+                    return Err(DeviceResolutionError { failure, reply, reason });
                 }
             }
             device = TargetDevice { is_new, ..existing_device(found.ok_or_else(RequestFailure::unexpected)?, serial) };
@@ -65,10 +66,12 @@ impl RowTopic {
 struct DeviceResolutionError {
     failure: RequestFailure,
     reply: RowReply,
+    /// The reason in the negative acknowledgements.
+    reason: Option<Reason>,
 }
 
 impl From<RequestFailure> for DeviceResolutionError {
     fn from(failure: RequestFailure) -> Self {
-        Self { reply: error_reply(&failure.message), failure }
+        Self { reply: error_reply(&failure.message), reason: failure.ack_reason(), failure }
     }
 }

@@ -2,16 +2,21 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::temporary_consumer::{TemporaryConsumer, is_temporary};
 use crate::cumulocity::App;
 use crate::engine::backlog::AttachRequest;
 use crate::engine::delivery::Delivery;
 use crate::engine::writer::AttachError;
-use crate::mqtt::session::OutgoingPublication;
+use crate::mqtt::codec::{Reason, ReasonCode, SubscriptionOptions};
+use crate::mqtt::session::{DeliveryTag, OutgoingPublication};
 use crate::store::StoreError;
 
 /// The MQTT topic of a subscription is this prefix followed by the subscription's name.
 pub(super) const NOTIFICATION_TOPIC_PREFIX: &str = "notification2/";
+/// The tag of messages whose acknowledgement is not tracked. Consumers are numbered from 1.
+pub(super) const UNTRACKED: DeliveryTag = (0, 0);
 
 /// A topic that a client has subscribed to.
 pub(super) struct TopicConsumer {
@@ -19,10 +24,8 @@ pub(super) struct TopicConsumer {
     pub(super) number: u32,
     /// The MQTT topic name.
     pub(super) topic: Arc<str>,
-    /// Whether the client acknowledges messages.
-    pub(super) needs_ack: bool,
-    /// Whether the client has sent SUBSCRIBE. A token's exclusive consumer is already attached at CONNECT.
-    pub(super) subscribed: bool,
+    /// `None` until the client sends SUBSCRIBE. A token's exclusive consumer is already attached at CONNECT.
+    pub(super) subscription: Option<SubscriptionOptions>,
     delivery: Delivery,
     /// Whether the topic may have unread messages.
     may_have_messages: bool,
@@ -30,23 +33,15 @@ pub(super) struct TopicConsumer {
 }
 
 impl TopicConsumer {
-    pub(super) async fn attach(app: &App, request: AttachRequest, number: u32) -> Result<Self, AttachError> {
+    pub(super) async fn attach(app: &App, request: AttachRequest, number: u32) -> Result<Self, Reason> {
         let topic = format!("{NOTIFICATION_TOPIC_PREFIX}{}", request.topic.name).into();
-        let connection = app.writer.attach(request).await?;
+        let connection = app.writer.attach(request).await.map_err(|error| attach_refusal(&error))?;
         let (key, name) = (connection.topic().key(), connection.consumer_name());
         // The consumers of a non-persistent topic end with their connections anyway.
         let temporary =
             (is_temporary(name) && !key.non_persistent).then(|| TemporaryConsumer::new(app, key.clone(), name.into()));
         let delivery = Delivery::new(connection, app.bodies.clone(), &app.epochs);
-        Ok(Self {
-            number,
-            topic,
-            needs_ack: true,
-            subscribed: false,
-            delivery,
-            may_have_messages: true,
-            _temporary: temporary,
-        })
+        Ok(Self { number, topic, subscription: None, delivery, may_have_messages: true, _temporary: temporary })
     }
 
     /// Whether the consumer was unsubscribed, which deletes it.
@@ -54,9 +49,20 @@ impl TopicConsumer {
         self.delivery.connection.unsubscribed().is_cancelled()
     }
 
+    /// Why the connection is closed once the consumer is unsubscribed.
+    pub(super) fn unsubscribed_reason(&self) -> Reason {
+        Reason::new(ReasonCode::AdministrativeAction, format!("{} was unsubscribed", self.topic))
+    }
+
+    /// Returns the subscription if the client accepts more of its messages.
+    fn open_subscription(&self, send_quota: usize) -> Option<SubscriptionOptions> {
+        self.subscription.filter(|options| options.qos == 0 || send_quota > 0)
+    }
+
     /// Waits until there may be messages to take. Cancel-safe.
-    pub(super) async fn ready(&mut self) {
-        if self.may_have_messages && self.subscribed {
+    pub(super) async fn ready(&mut self, send_quota: usize) {
+        let can_send = self.open_subscription(send_quota).is_some();
+        if self.may_have_messages && can_send {
             return;
         }
         let unsubscribed = self.delivery.connection.unsubscribed().clone();
@@ -64,7 +70,7 @@ impl TopicConsumer {
             tokio::select! {
                 () = unsubscribed.cancelled() => return,
                 changed = self.delivery.connection.changed() => match changed {
-                    true if self.subscribed => {
+                    true if can_send => {
                         self.may_have_messages = true;
                         return;
                     }
@@ -76,20 +82,37 @@ impl TopicConsumer {
         }
     }
 
-    /// Returns the next messages, if the client has subscribed.
-    pub(super) async fn take_messages(&mut self) -> Result<Vec<OutgoingPublication>, StoreError> {
-        if !self.may_have_messages || !self.subscribed {
+    /// Returns the next messages, if the client accepts them.
+    pub(super) async fn take_messages(&mut self, send_quota: usize) -> Result<Vec<OutgoingPublication>, Reason> {
+        let Some(options) = self.open_subscription(send_quota).filter(|_| self.may_have_messages) else {
             return Ok(Vec::new());
-        }
-        let messages = self.delivery.next_messages().await?;
+        };
+        let messages = self.delivery.next_messages().await.map_err(|error| read_failure(&error))?;
         self.may_have_messages = !messages.is_empty();
         let message = |(id, payload): (u64, String)| OutgoingPublication {
             topic: self.topic.clone(),
             payload: payload.into_bytes(),
             tag: (self.number, id),
-            needs_ack: self.needs_ack,
+            needs_ack: options.qos > 0,
+            subscription_id: options.identifier,
         };
         Ok(messages.into_iter().map(message).collect())
+    }
+
+    /// Waits for the next messages, acknowledges them, and returns their bodies as JSON.
+    pub(super) async fn next_json(&mut self, app: &App) -> Result<Vec<Bytes>, Reason> {
+        while !self.is_unsubscribed() {
+            let (ids, bodies) = self.delivery.next_json().await.map_err(|error| read_failure(&error))?;
+            if !ids.is_empty() {
+                self.acknowledge(app, ids).await;
+                return Ok(bodies);
+            }
+            let unsubscribed = self.delivery.connection.unsubscribed().clone();
+            if unsubscribed.run_until_cancelled(self.delivery.connection.changed()).await != Some(true) {
+                break;
+            }
+        }
+        Err(self.unsubscribed_reason())
     }
 
     /// Records the client's acknowledgements.
@@ -103,4 +126,17 @@ impl TopicConsumer {
                 .await;
         }
     }
+}
+
+fn attach_refusal(error: &AttachError) -> Reason {
+    let code = match error {
+        AttachError::TooManyTopics(_) | AttachError::TooManyConsumers(_) => ReasonCode::QuotaExceeded,
+        AttachError::Busy(_) | AttachError::Refused(_) => ReasonCode::ImplementationSpecificError,
+    };
+    Reason::new(code, error.to_string())
+}
+
+fn read_failure(error: &StoreError) -> Reason {
+    tracing::error!(%error, cause = ?error, "failed to read the backlog");
+    "the backlog cannot be read".into()
 }

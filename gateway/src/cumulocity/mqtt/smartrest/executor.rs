@@ -1,6 +1,7 @@
 //! Executes the rows that a device publishes, and collects the replies and error rows.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::future::Future;
 
 use hyper::{Method, StatusCode};
@@ -21,6 +22,7 @@ use crate::cumulocity::mqtt::limits::MAX_PAYLOAD_BYTES;
 use crate::cumulocity::mqtt::object_batch::ObjectBatch;
 use crate::cumulocity::mqtt::rest_client::{RefusalExample, RequestFailure};
 use crate::http::problem::ProblemKind;
+use crate::mqtt::codec::Reason;
 
 /// The topic on which devices receive operations and replies as rows.
 pub(in crate::cumulocity::mqtt) const DOWNSTREAM_TOPIC: &str = "s/ds";
@@ -83,6 +85,8 @@ pub(in crate::cumulocity::mqtt) struct RowReply {
 #[derive(Debug, Default)]
 pub(in crate::cumulocity::mqtt) struct RowResults {
     pub(in crate::cumulocity::mqtt) replies: Vec<RowReply>,
+    /// The first refused row of each publication that has one, by the publication's index in the batch.
+    pub(in crate::cumulocity::mqtt) refusals: BTreeMap<usize, Reason>,
     /// The device whose pending operations must be sent again as JSON, with those of its children.
     pub(in crate::cumulocity::mqtt) resend_device: Option<u64>,
 }
@@ -200,6 +204,8 @@ pub(super) struct RowExecutor<'a, A> {
     pending_collection: IngestCollection,
     replies: Vec<RowReply>,
     reply_bytes: usize,
+    /// The number and reason of the first refused row, by the index of its publication.
+    refusals: BTreeMap<usize, (Option<usize>, Reason)>,
     error_count: usize,
     max_errors: usize,
     should_resend: bool,
@@ -208,10 +214,19 @@ pub(super) struct RowExecutor<'a, A> {
 /// Identifies a row in error messages.
 #[derive(Clone, Debug, Default)]
 struct RowLocation<'a> {
+    /// The index of its publication in the batch.
+    publication: usize,
     /// Starts at 1. `None` if the payload has only one row.
     number: Option<usize>,
     template: String,
     text: &'a [u8],
+}
+
+impl RowLocation<'_> {
+    /// Adds the row number to an error, if the payload has several rows.
+    fn describe<'e>(&self, error: &'e str) -> Cow<'e, str> {
+        self.number.map_or(Cow::Borrowed(error), |number| format!("{error} (row {number})").into())
+    }
 }
 
 impl<'a, A: RowBackend> RowExecutor<'a, A> {
@@ -224,6 +239,7 @@ impl<'a, A: RowBackend> RowExecutor<'a, A> {
             pending_collection,
             replies,
             reply_bytes: 0,
+            refusals: BTreeMap::new(),
             error_count: 0,
             max_errors: MAX_ERRORS,
             should_resend: false,
@@ -245,19 +261,21 @@ impl<'a, A: RowBackend> RowExecutor<'a, A> {
         // Only the first row can have created the device.
         let existing_device = TargetDevice { is_new: false, ..device.clone() };
         let mut device = device;
-        for payload in payloads {
+        for (publication, payload) in payloads.iter().enumerate() {
             let Some(payload) = payload else {
                 let failure = RequestFailure::from_kind(
                     ProblemKind::TooLarge,
                     format!("the payload is longer than {MAX_PAYLOAD_BYTES} bytes; send fewer rows at a time"),
                 );
-                self.fail(&RowLocation::default(), &failure).await;
+                self.fail(&RowLocation { publication, ..RowLocation::default() }, &failure).await;
                 device = &existing_device;
                 continue;
             };
             let has_several_rows = csv::rows(payload).nth(1).is_some();
             for (index, (row, text)) in csv::rows_with_text(payload).enumerate() {
-                self.row(has_several_rows.then_some(index + 1), &row, text, device, now).await;
+                let number = has_several_rows.then_some(index + 1);
+                let template = excerpt(row.fields.first().map_or("", |template| template));
+                self.row(RowLocation { publication, number, template, text }, &row, device, now).await;
                 device = &existing_device;
             }
             device = &existing_device;
@@ -267,13 +285,17 @@ impl<'a, A: RowBackend> RowExecutor<'a, A> {
             let text = format!("{} more errors are not shown", self.error_count - self.max_errors);
             self.replies.push(error_reply(&text));
         }
-        RowResults { replies: self.replies, resend_device: device.id.parse().ok().filter(|_| self.should_resend) }
+        let refusals = self.refusals.into_iter().map(|(publication, (_, reason))| (publication, reason)).collect();
+        RowResults {
+            replies: self.replies,
+            refusals,
+            resend_device: device.id.parse().ok().filter(|_| self.should_resend),
+        }
     }
 
-    async fn row(&mut self, number: Option<usize>, row: &CsvRow<'_>, text: &'a [u8], device: &TargetDevice, now: &str) {
+    async fn row(&mut self, location: RowLocation<'a>, row: &CsvRow<'_>, device: &TargetDevice, now: &str) {
         let (template, fields) =
             row.fields.split_first().map_or(("", &[][..]), |(template, fields)| (&**template, fields));
-        let location = RowLocation { number, template: excerpt(template), text };
         if let Some(error) = row.error {
             return self.fail(&location, &RequestFailure::invalid(error)).await;
         }
@@ -287,7 +309,7 @@ impl<'a, A: RowBackend> RowExecutor<'a, A> {
             Err(error) => return self.fail(&location, &RequestFailure::invalid(parameters.add_time_hint(error))).await,
         };
         for warning in parameters.into_warnings() {
-            self.backend.warn(&warning, text);
+            self.backend.warn(&warning, location.text);
             self.reply_error(&location, &warning);
         }
         if let RowTask::Create(collection, object) = task {
@@ -367,7 +389,13 @@ impl<'a, A: RowBackend> RowExecutor<'a, A> {
     /// Counts a refused row and reports it to the device. Never returns if the failure may be the gateway's fault.
     async fn fail(&mut self, location: &RowLocation<'_>, failure: &RequestFailure) {
         self.backend.refuse_row(failure, location.text).await;
-        self.reply_error(location, &failure_text(failure));
+        self.reply_error(location, &failure.text());
+        // Pending rows fail after the rows that follow them.
+        let is_first = self.refusals.get(&location.publication).is_none_or(|(number, _)| location.number < *number);
+        if is_first && let Some(Reason { code, text }) = failure.ack_reason() {
+            let reason = Reason::new(code, location.describe(&text).into_owned());
+            self.refusals.insert(location.publication, (location.number, reason));
+        }
     }
 
     /// Queues an error row for the device.
@@ -376,12 +404,7 @@ impl<'a, A: RowBackend> RowExecutor<'a, A> {
         if self.error_count > self.max_errors {
             return;
         }
-        let error = location.number.map_or(Cow::Borrowed(error), |number| format!("{error} (row {number})").into());
+        let error = location.describe(error);
         self.replies.push(RowReply { topic: ERROR_TOPIC, text: write_row("41", [&*location.template, &*error]) });
     }
-}
-
-fn failure_text(failure: &RequestFailure) -> String {
-    let text = [&failure.message, &failure.identifier].into_iter().find(|text| !text.is_empty());
-    text.cloned().unwrap_or_else(|| failure.status.to_string())
 }
