@@ -9,8 +9,11 @@
 //! - node, bash, curl, make, clang, lld, Mosquitto and its clients, Debian's `prometheus` package and rumqttd 0.20.0.
 //! - A compiler for the `wasm32-unknown-unknown` target (`plugins/build.sh --install`).
 
+mod broker_libraries;
+mod broker_programs;
 mod client_calls;
 mod client_script;
+mod dashboards;
 mod disk;
 mod listeners;
 mod manual;

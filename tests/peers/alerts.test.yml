@@ -94,6 +94,10 @@ tests:
       - {series: 'tidegate_kafka_problems{job="tidegate", instance="good", stream="weather"}', values: 0x90}
       - {series: 'tidegate_kafka_records_dropped_total{job="tidegate", instance="bad", reason="expired"}', values: 0+1x90}
       - {series: 'tidegate_kafka_records_dropped_total{job="tidegate", instance="good", reason="expired"}', values: 7x90}
+      - {series: 'tidegate_mqtt_messages_dropped_total{job="tidegate", instance="bad", reason="queue_full"}', values: 0+1x90}
+      - {series: 'tidegate_mqtt_messages_dropped_total{job="tidegate", instance="good", reason="queue_full"}', values: 7x90}
+      - {series: 'tidegate_mqtt_messages_dropped_total{job="tidegate", instance="good", reason="message_expired"}', values: 0+1x90}
+      - {series: 'tidegate_mqtt_messages_dropped_total{job="tidegate", instance="good", reason="forbidden"}', values: 0+1x90}
     promql_expr_test:
       - eval_time: 80m
         expr: ALERTS{instance="good"}
@@ -108,6 +112,7 @@ tests:
           - {labels: '{alertname="TidegateTopicNearlyFull"}', value: 1}
           - {labels: '{alertname="TidegateMessagesExpireSoon"}', value: 1}
           - {labels: '{alertname="TidegateMessagesLost"}', value: 1}
+          - {labels: '{alertname="TidegateMqttMessagesDropped"}', value: 1}
           - {labels: '{alertname="TidegateConsumerLags"}', value: 1}
           - {labels: '{alertname="TidegateConsumerParked"}', value: 1}
           - {labels: '{alertname="TidegateEndpointFails"}', value: 1}

@@ -13,6 +13,10 @@ fn paste(gateway: &Gateway, page: &str, heading: &str, prelude: &str) -> String 
     let chapter = manual.split(&format!("\n## {heading}\n")).nth(1).unwrap().split("\n## ").next().unwrap();
     let commands: String = chapter.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
     assert!(commands.contains("mosquitto_sub") && commands.contains("curl"), "{commands}");
+    run_in_shell(gateway, prelude, &commands)
+}
+
+fn run_in_shell(gateway: &Gateway, prelude: &str, commands: &str) -> String {
     let output = Command::new("bash")
         // Debian installs the broker in /usr/sbin, which is not in every user's PATH.
         .args(["-c", &format!("set -e\nPATH=$PATH:/usr/sbin\n{prelude}\n{commands}")])
@@ -25,16 +29,28 @@ fn paste(gateway: &Gateway, page: &str, heading: &str, prelude: &str) -> String 
     stdout.into_owned()
 }
 
+/// Shell functions that point Mosquitto's clients at the gateway, because the default port may be taken.
+fn mosquitto_clients(gateway: &Gateway) -> String {
+    let mqtt = gateway.listener_addr("mqtt");
+    let wrapper = |name| format!("{name}() {{ timeout 60 {name} -h {} -p {} \"$@\"; }}\n", mqtt.ip(), mqtt.port());
+    ["mosquitto_pub", "mosquitto_sub"].map(wrapper).concat()
+}
+
+#[tokio::test]
+#[ignore = "needs programs that .ci/run installs"]
+async fn first_broker_example_works() {
+    let gateway = Gateway::start().await;
+    let page = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/broker.md"));
+    let commands = page.split("```sh\n").nth(1).unwrap().split("```").next().unwrap();
+    assert_eq!(run_in_shell(&gateway, &mosquitto_clients(&gateway), commands), "hall/temp 21.5\n");
+}
+
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
 async fn messaging_api_tutorial_works() {
     let gateway = Gateway::start().await;
-    // The default port may be taken.
-    let mqtt = gateway.listener_addr("mqtt");
-    let client_wrapper =
-        |name: &str| format!("{name}() {{ command {name} -h {} -p {} \"$@\"; }}\n", mqtt.ip(), mqtt.port());
     let program = format!("tidegate() {{ '{}' \"$@\"; }}\n", crate::harness::binary());
-    let prelude = [program, client_wrapper("mosquitto_pub"), client_wrapper("mosquitto_sub")].concat();
+    let prelude = program + &mosquitto_clients(&gateway);
     let stdout = paste(&gateway, "messaging-api.md", "The first message", &prelude);
     assert!(stdout.contains("/tt/weather/utrecht/t 21.5\n") && stdout.ends_with("22.5"), "{stdout}");
 }

@@ -4,10 +4,16 @@ use std::panic::AssertUnwindSafe;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use flowsdk::mqtt_serde::control_packet::MqttPacket;
+use flowsdk::mqtt_serde::mqttv5::publish::MqttPublish;
 use futures_util::FutureExt as _;
 use serde_json::Value;
 
-use crate::harness::{Consumer, Gateway, MqttClient, TestRequest, TestResponse, USER, eventually, with_timeout};
+use crate::harness::{
+    Consumer, Gateway, Mqtt5Client, Mqtt5Login, MqttClient, TestRequest, TestResponse, USER, eventually, with_timeout,
+};
+
+/// The expiry interval of persistent MQTT sessions.
+pub(super) const SESSION_SECONDS: u32 = 86_400;
 
 pub(super) struct Client<'a> {
     pub(super) gateway: &'a Gateway,
@@ -33,6 +39,11 @@ pub(super) async fn publish(mqtt: &mut MqttClient, topic: &str, payload: String)
         Some(MqttPacket::PubAck3(_)) => Ok(()),
         other => bail!("expected PUBACK, got {other:?}"),
     }
+}
+
+/// The number that is the payload of a message.
+pub(super) fn number_in(message: &MqttPublish) -> Result<u64> {
+    str::from_utf8(&message.payload)?.parse().with_context(|| format!("no number in {message:?}"))
 }
 
 /// A string field of a JSON object.
@@ -79,6 +90,21 @@ impl Client<'_> {
     pub(super) async fn mqtt(&self, client_id: &str, password: &str) -> Result<MqttClient> {
         let connected = MqttClient::connect(self.gateway.listener_addr("mqtt"), client_id, USER, password).await;
         connected.map_err(|code| anyhow!("the MQTT connection was refused with code {code}"))
+    }
+
+    /// Connects with MQTT 5, and resumes the client's session if it has one.
+    pub(super) async fn mqtt5(&self, client_id: &str, session_seconds: u32) -> Result<Mqtt5Client> {
+        let login = Mqtt5Login::new(client_id).user(USER, &self.password).persistent(session_seconds);
+        let connected = login.try_connect(self.gateway.listener_addr("mqtt")).await;
+        connected.map_err(|refusal| anyhow!("the MQTT connection was refused: {refusal:?}"))
+    }
+
+    /// Creates a persistent MQTT session with one subscription, and leaves it offline.
+    pub(super) async fn create_session(&self, client_id: &str, filter: &str, qos: u8) -> Result<()> {
+        let mut mqtt = self.mqtt5(client_id, SESSION_SECONDS).await?;
+        ensure!(mqtt.subscribe(filter, qos).await == qos, "the subscription to {filter} was refused");
+        mqtt.disconnect().await;
+        Ok(())
     }
 
     /// Connects as soon as the gateway has closed the consumer's previous connection.

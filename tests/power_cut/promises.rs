@@ -6,9 +6,12 @@
 //!   returns an error for any other violation, such as a reused id.
 
 mod entities;
+mod exactly_once;
 pub(super) mod messages;
 mod mqtt;
 mod rest;
+mod retained;
+mod sessions;
 mod streams;
 mod tokens;
 mod upgrade;
@@ -40,8 +43,17 @@ macro_rules! promise {
 }
 
 /// Every scenario runs and checks all of these.
-pub(super) const PROMISES: &[Promise] =
-    &[promise!(rest), promise!(mqtt), MESSAGES, promise!(streams), promise!(entities), promise!(tokens)];
+pub(super) const PROMISES: &[Promise] = &[
+    promise!(rest),
+    promise!(mqtt),
+    MESSAGES,
+    promise!(streams),
+    promise!(entities),
+    promise!(tokens),
+    promise!(retained),
+    promise!(sessions),
+    promise!(exactly_once),
+];
 
 pub(super) const MESSAGES: Promise = promise!(messages);
 

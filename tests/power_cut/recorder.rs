@@ -17,6 +17,7 @@ use futures_util::future::join_all;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::client::{Client, catch_panic};
@@ -78,6 +79,17 @@ impl Workload<'_> {
         let time_ms = self.recorder.started.elapsed().as_millis() as u64;
         self.recorder.process().observe(Event::Confirmed { promise, fact, time_ms });
         self.recorder.sample_wal_index();
+    }
+
+    /// What this promise has recorded so far, oldest first.
+    pub(super) fn facts<Fact: DeserializeOwned>(&self) -> Vec<Fact> {
+        let observed = self.recorder.process().observed.borrow();
+        let events = self.recorder.events.iter().chain(observed.iter().map(|(_, event)| event));
+        let own_fact = |event: &Event| match event {
+            Event::Confirmed { promise, fact, .. } if promise == self.promise => Some(Fact::deserialize(fact).unwrap()),
+            _ => None,
+        };
+        events.filter_map(own_fact).collect()
     }
 }
 

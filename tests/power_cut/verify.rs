@@ -45,6 +45,8 @@ pub(super) struct Check<'a> {
     pub(super) setup: &'a Value,
     /// The data directory.
     pub(super) data: PathBuf,
+    /// Whether the scenario allows the cut to lose the most recent confirmations.
+    pub(super) has_grace_period: bool,
     confirmations: Vec<Confirmation<&'a Value>>,
     checked: usize,
     lost: Vec<String>,
@@ -157,8 +159,8 @@ async fn check_promises(
             .filter(|(name, ..)| *name == promise.name)
             .map(|(_, fact, time_ms)| Confirmation { fact: *fact, must_survive: time_ms + scenario.grace_ms <= cut_ms })
             .collect();
-        let data = machine.root().join(DATA);
-        let mut check = Check { client, setup, data, confirmations, checked: 0, lost: Vec::new() };
+        let (data, has_grace_period) = (machine.root().join(DATA), scenario.grace_ms > 0);
+        let mut check = Check { client, setup, data, has_grace_period, confirmations, checked: 0, lost: Vec::new() };
         if let Err(error) = catch_panic((promise.check)(&mut check)).await {
             outcome.problems.push(format!("{}: {error:#}", promise.name));
         }

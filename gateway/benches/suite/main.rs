@@ -12,6 +12,7 @@
 //! - `BENCH_BINARY` names a binary to measure instead of this build's.
 //! - `BENCH_KAFKA` is the address of a Kafka broker. Without it, `kafka` is skipped.
 
+mod broker;
 mod builds;
 mod chart;
 mod entity_notifications;
@@ -81,6 +82,10 @@ struct Plan {
     subscriptions: [usize; 2],
     /// Consumers that are connected at the same time.
     connected_consumers: usize,
+    /// MQTT clients whose memory is measured.
+    idle_clients: usize,
+    /// Non-matching subscriptions to ordinary MQTT topics.
+    broker_subscriptions: usize,
     /// The number of devices, or entities, in the two gateways whose lists are compared.
     inventory: [usize; 2],
     /// The number of measurements in the two gateways whose lists are compared.
@@ -94,7 +99,7 @@ struct Plan {
 /// The name of a part on the command line, and the function that measures it.
 type Part = (&'static str, fn(&Plan, &mut Report) -> Result<()>);
 
-const PARTS: [Part; 15] = [
+const PARTS: [Part; 16] = [
     ("posts", posts::measure),
     ("plugins", plugins::measure),
     ("filters", filters::measure),
@@ -103,6 +108,7 @@ const PARTS: [Part; 15] = [
     ("scale", scale::measure),
     ("lists", measure_lists),
     ("devices", mqtt_devices::measure),
+    ("broker", broker::measure),
     ("entities", entity_notifications::measure),
     ("queries", entity_queries::measure),
     ("streams", streams::measure),
@@ -156,6 +162,8 @@ impl Plan {
             backlog: env_number("BENCH_BACKLOG")?.unwrap_or(if quick { 100_000 } else { 1_000_000 }),
             subscriptions: if quick { [100, 1_000] } else { [1_000, 10_000] },
             connected_consumers: if quick { 100 } else { 1_000 },
+            idle_clients: if quick { 1_000 } else { 10_000 },
+            broker_subscriptions: if quick { 10_000 } else { 100_000 },
             measurements: if quick { [10_000, 100_000] } else { [100_000, 1_000_000] },
             inventory: if quick { [1_000, 10_000] } else { [10_000, 100_000] },
             latest_values: if quick { [1_000, 10_000] } else { [10_000, 100_000] },

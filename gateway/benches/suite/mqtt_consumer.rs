@@ -11,10 +11,10 @@ use flowsdk::mqtt_serde::mqttv3::connect::MqttConnect;
 use crate::gateway::{PASSWORD, USER};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-const CONNACK: [u8; 4] = [0x20, 2, 0, 0];
+pub(crate) const CONNACK: [u8; 4] = [0x20, 2, 0, 0];
 const SUBACK: [u8; 5] = [0x90, 3, 0, 1, 1];
 const PUBLISH: u8 = 0x30;
-const PUBACK: [u8; 2] = [0x40, 2];
+pub(crate) const PUBACK: [u8; 2] = [0x40, 2];
 
 pub(crate) struct MqttConsumer(TcpStream);
 
@@ -64,17 +64,22 @@ pub(crate) fn log_in(to: SocketAddr, id: &str) -> Result<TcpStream> {
 }
 
 pub(crate) fn log_in_with(to: SocketAddr, id: &str, user: &str, password: &str) -> Result<TcpStream> {
-    let mut stream = TcpStream::connect_timeout(&to, TIMEOUT)?;
-    stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
-    let mut connect = MqttConnect::new(id.to_owned(), 0, false);
-    (connect.username, connect.password) = (Some(user.to_owned()), Some(password.into()));
-    stream.write_all(&connect.to_bytes().map_err(|error| anyhow!("{error:?}"))?)?;
+    let mut stream = send_connect(to, MqttConnect::new(id.to_owned(), 0, false), user, password)?;
     expect(&mut stream, CONNACK)?;
     Ok(stream)
 }
 
-fn expect<const N: usize>(stream: &mut TcpStream, expected: [u8; N]) -> Result<()> {
+/// Opens a connection and sends `connect` with these credentials.
+pub(crate) fn send_connect(to: SocketAddr, mut connect: MqttConnect, user: &str, password: &str) -> Result<TcpStream> {
+    let mut stream = TcpStream::connect_timeout(&to, TIMEOUT)?;
+    stream.set_nodelay(true)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    (connect.username, connect.password) = (Some(user.to_owned()), Some(password.into()));
+    stream.write_all(&connect.to_bytes().map_err(|error| anyhow!("{error:?}"))?)?;
+    Ok(stream)
+}
+
+pub(crate) fn expect<const N: usize>(stream: &mut TcpStream, expected: [u8; N]) -> Result<()> {
     let mut reply = [0; N];
     stream.read_exact(&mut reply)?;
     ensure!(reply == expected, "the reply is {reply:x?}, not {expected:x?}");

@@ -73,6 +73,15 @@ groups:
             Start the consumer. If you need more time, raise the time to live: `tidegate topics set {{ $labels.topic }}
             --ttl-seconds N`.
 
+      - alert: TidegateMqttMessagesDropped
+        expr: sum by (job, instance, reason) (increase(tidegate_mqtt_messages_dropped_total{reason!~"message_expired|forbidden"}[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: The MQTT broker on {{ $labels.instance }} is dropping messages ({{ $labels.reason }}).
+          description: >-
+            `tidegate status` names the client and the fix, and `tidegate mqtt sessions` shows the queues. Usually a
+            client with a persistent session is offline or too slow.
+
       - alert: TidegateMessagesLost
         expr: sum by (job, instance, reason) (increase(tidegate_messages_dropped_total{reason=~"expired|full|plugin_fault"}[10m])) > 0
         labels: {severity: critical}

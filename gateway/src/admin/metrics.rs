@@ -13,9 +13,10 @@ use metrics::{counter, gauge};
 use super::endpoint_health::EndpointHealth;
 use super::store_forecast::StoreUsage;
 use super::{AdminState, AdminStateExtractor, health};
-use crate::access::Role;
+use crate::access::{DEFAULT_TENANT, Role};
 use crate::base::config::FullStorePolicy;
 use crate::base::telemetry::escape_label;
+use crate::broker::TenantStatistics;
 use crate::cumulocity::error::ApiError;
 use crate::dsh::kafka::{ConnectionState, KafkaStatus};
 use crate::engine::backlog::{ConsumerStatistics, OnFull, TopicKey, TopicStatistics};
@@ -64,6 +65,9 @@ fn observe(app: &AdminState, usage: Option<StoreUsage>) {
         gauge!("tidegate_stream_latest_bytes", "stream" => escape_label(&stream.name)).set(usage.bytes as f64);
         gauge!("tidegate_stream_latest_values", "stream" => escape_label(&stream.name)).set(usage.values as f64);
     }
+    gauge!("tidegate_mqtt_sessions_limit").set(app.config.mqtt.sessions_per_tenant as f64);
+    gauge!("tidegate_mqtt_retained_limit_bytes").set(app.config.mqtt.retained_bytes as f64);
+    observe_broker(&app.broker.statistics());
     if let Some(status) = app.dsh.streams.kafka_status() {
         observe_kafka(&status);
     }
@@ -105,6 +109,23 @@ fn memory_limit() -> Option<u64> {
     }
     // The packaged systemd service cannot read /proc/meminfo.
     nix::sys::sysinfo::sysinfo().ok().map(|machine| machine.ram_total())
+}
+
+fn observe_broker(tenants: &[TenantStatistics]) {
+    let observe = |name: &'static str, value: fn(&TenantStatistics) -> usize| {
+        // The default tenant has series even before its first client, so that dashboards show 0 instead of no data.
+        gauge!(name, "tenant" => DEFAULT_TENANT).set(0.0);
+        for statistics in tenants {
+            gauge!(name, "tenant" => escape_label(statistics.tenant.as_str())).set(value(statistics) as f64);
+        }
+    };
+    observe("tidegate_mqtt_clients", |tenant| tenant.clients);
+    observe("tidegate_mqtt_sessions", |tenant| tenant.sessions);
+    observe("tidegate_mqtt_subscriptions", |tenant| tenant.subscriptions);
+    observe("tidegate_mqtt_queued_messages", |tenant| tenant.queued_messages);
+    observe("tidegate_mqtt_queued_bytes", |tenant| tenant.queued_bytes);
+    observe("tidegate_mqtt_retained_messages", |tenant| tenant.retained_messages);
+    observe("tidegate_mqtt_retained_bytes", |tenant| tenant.retained_bytes);
 }
 
 fn observe_kafka(status: &KafkaStatus) {

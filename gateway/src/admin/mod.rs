@@ -9,6 +9,7 @@ pub(crate) mod full_topic_alarms;
 mod health;
 mod messaging_management;
 mod metrics;
+mod mqtt_broker;
 mod openapi;
 pub(crate) mod pagination;
 pub mod plugins;

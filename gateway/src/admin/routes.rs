@@ -9,8 +9,8 @@ use hyper::{HeaderMap, Uri};
 
 use super::plugins::{canary, explain, handlers as plugins, trial};
 use super::{
-    AdminState, backup, device_registration as devices, health, messaging_management as messaging, metrics, openapi,
-    push_consumers as push, status, tenants, topics, users,
+    AdminState, backup, device_registration as devices, health, messaging_management as messaging, metrics,
+    mqtt_broker, openapi, push_consumers as push, status, tenants, topics, users,
 };
 use crate::cumulocity::error::ApiError;
 use crate::http::routes::{HttpRoute, route};
@@ -78,7 +78,12 @@ async fn not_found(uri: Uri, headers: HeaderMap) -> Response {
 /// Routes whose handlers take locks or change in-memory state, and so run in their own task.
 fn stateful_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
     let backup_route = route("/tidegate/v1/backup", "POST", post(backup::create));
-    subscription_routes().chain(account_routes()).chain(topic_routes()).chain(plugin_routes()).chain([backup_route])
+    subscription_routes()
+        .chain(account_routes())
+        .chain(topic_routes())
+        .chain(broker_routes())
+        .chain(plugin_routes())
+        .chain([backup_route])
 }
 
 /// Tidegate's extensions for subscriptions and consumers.
@@ -148,6 +153,26 @@ fn topic_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
         messaging(&format!("/{TOPIC}"), "GET", get(messaging::get_topic)),
         messaging(&format!("/{TOPIC}/subscribers"), "GET", get(messaging::list_subscribers)),
         messaging(&format!("/{TOPIC}/subscribers/{{subscriber}}"), "DELETE", delete(messaging::unsubscribe)),
+    ]
+    .into_iter()
+}
+
+/// The MQTT broker.
+fn broker_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
+    [
+        route("/tidegate/v1/mqtt/clients", "GET", get(mqtt_broker::list_clients)),
+        route("/tidegate/v1/mqtt/clients/{clientId}", "DELETE", delete(mqtt_broker::disconnect)),
+        route("/tidegate/v1/mqtt/sessions", "GET", get(mqtt_broker::list_sessions)),
+        route("/tidegate/v1/mqtt/sessions/{clientId}", "DELETE", delete(mqtt_broker::delete_session)),
+        route("/tidegate/v1/mqtt/retained", "GET", get(mqtt_broker::list_retained)),
+        route("/tidegate/v1/mqtt/permissions", "GET", get(mqtt_broker::list_permissions)),
+        route(
+            "/tidegate/v1/mqtt/permissions/{user}",
+            "GET, PUT, DELETE",
+            get(mqtt_broker::get_permissions)
+                .put(mqtt_broker::update_permissions)
+                .delete(mqtt_broker::delete_permissions),
+        ),
     ]
     .into_iter()
 }

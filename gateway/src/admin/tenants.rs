@@ -51,6 +51,7 @@ pub(crate) async fn create(
     let statements = tenant_table(&app).add(&tenant, &account, now_ms).await?;
     app.writer.commit_rows(statements).await?;
     app.auth.put_user(account.row.clone()).expect("invariant: the name was checked and the hash is fresh");
+    app.broker.refresh_user(&tenant, &account.row.name);
     let row = TenantRow { name: tenant, created_ms: now_ms };
     let mut body = render(&caller, &row);
     body["adminName"] = account.row.name.into();
@@ -114,6 +115,7 @@ pub(crate) async fn delete(
     let plugins = app.registry.list(&tenant).await?;
     app.writer.delete_rows(statements).await?;
     app.auth.remove_tenant(&tenant);
+    app.broker.remove_tenant(&tenant);
     app.ngsi.subscriptions.remove_all(&tenant);
     for route in app.routes.list(&tenant) {
         app.deactivate_subscription(&tenant, route.id);

@@ -110,6 +110,7 @@ pub(crate) async fn delete(
     let statements = user_table(&app, tenant).remove(&name).await?;
     app.writer.delete_rows(statements).await?;
     app.auth.remove_user(tenant, &name);
+    app.broker.refresh_user(tenant, &name);
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -266,14 +267,16 @@ async fn update_user(
     Ok(account)
 }
 
-/// Commits `statements`, then updates the user in the authenticator.
+/// Commits `statements`, then updates the user in the authenticator and the broker.
 pub(super) async fn store_and_activate(
     app: &AdminState,
     account: Account,
     statements: Vec<Statement>,
 ) -> Result<(), ApiError> {
     app.writer.commit_rows(statements).await?;
+    let (tenant, name) = (account.row.tenant.clone(), account.row.name.clone());
     app.auth.put_user(account.row).expect("invariant: the name was checked and the hash is fresh or was loaded");
+    app.broker.refresh_user(&tenant, &name);
     Ok(())
 }
 

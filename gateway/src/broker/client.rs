@@ -27,6 +27,7 @@ use crate::mqtt::message::ApplicationMessage;
 use crate::mqtt::session::{
     DeliveryTag, Disconnection, MqttLogin, Session, SessionEvent, SessionStart, SubscribeError,
 };
+use crate::mqtt::topics::SYS_PREFIX;
 
 /// A publication or PUBREL that has not been reported to the connection as complete.
 enum PendingCompletion {
@@ -112,8 +113,9 @@ impl BrokerSession {
 
     /// Restores the QoS 2 packet ids and the subscriptions to reserved topics.
     async fn resume(&mut self) {
-        let mut requests = Vec::new();
+        let (mut requests, mut is_dispensable) = (Vec::new(), false);
         if let Some(session) = self.broker.state.lock().sessions.get(&self.id) {
+            is_dispensable = session.is_dispensable();
             self.start.awaiting_pubrel.extend(&session.awaiting_pubrel);
             for (filter, &options) in &session.subscriptions {
                 if matches!(FilterKind::parse(filter), Ok(FilterKind::Reserved)) {
@@ -128,6 +130,8 @@ impl BrokerSession {
                 self.reserved.subscribe(&request).await
             {
                 tracing::warn!(topic = request.filter, %reason, "cannot restore a subscription of an MQTT session");
+                // A client that finds no session subscribes again, and so learns of the problem.
+                self.start.is_resumed &= !is_dispensable;
             }
         }
     }
@@ -331,6 +335,10 @@ impl Session for BrokerSession {
                 |error| Reason::new(ReasonCode::TopicFilterInvalid, format!("the filter is invalid: {error}"));
             let kind = FilterKind::parse(&filter).map_err(invalid)?;
             match kind {
+                FilterKind::Reserved if filter.starts_with(SYS_PREFIX) => {
+                    let text = "the gateway has no $SYS topics; use tidegate status or the metrics instead";
+                    return Err(Reason::new(ReasonCode::UnspecifiedError, text).into());
+                }
                 FilterKind::Reserved => {
                     self.uses_reserved = true;
                     options.qos = self.reserved.subscribe(request).await?;
@@ -375,7 +383,7 @@ impl Session for BrokerSession {
 
     fn acknowledge_packets(&mut self, acks: &[PacketAck]) -> Result<Vec<u16>, Reason> {
         let unknown;
-        (unknown, self.in_flight) = self.broker.state.lock().acknowledge(self.id, acks);
+        (unknown, self.in_flight) = self.broker.state.lock().acknowledge(self.id, acks)?;
         Ok(unknown)
     }
 

@@ -1,6 +1,9 @@
 //! Tells the topics of the gateway's other APIs from ordinary ones.
 
-const PREFIXES: [&str; 7] = ["s/", "t/", "q/", "c/", "notification2/", "/tt/", "$"];
+use crate::mqtt::topics::SYS_PREFIX;
+
+pub(super) const SHARE_PREFIX: &str = "$share/";
+const PREFIXES: [&str; 8] = ["s/", "t/", "q/", "c/", "notification2/", "/tt/", SYS_PREFIX, SHARE_PREFIX];
 const TOPICS: [&str; 3] = ["error", "devicecontrol/notifications", "notification/operations"];
 /// Cumulocity's JSON topics, which may follow a slash and a processing mode.
 const JSON_PREFIXES: [&str; 4] =
@@ -24,7 +27,8 @@ mod tests {
         for name in ["s/us", "t/event/events/create", "/event/events/create", "/q/alarm/alarms/x", "error", "$SYS/#"] {
             assert!(is_reserved(name), "{name}");
         }
-        for name in ["s", "stat/plug", "/s/us", "/t/x", "alarm/hall", "error/pump", "event/events", "tt/x", "#", "+/us"]
+        for name in
+            ["s", "stat/plug", "/s/us", "/t/x", "alarm/hall", "error/pump", "event/events", "$aws/x", "#", "+/us"]
         {
             assert!(!is_reserved(name), "{name}");
         }

@@ -149,7 +149,9 @@ impl SessionState {
     pub(super) fn scan_retained(&mut self, retained: &RetainedMessages, now_ms: i64) {
         let Some(scan) = self.retained_scans.front_mut() else { return };
         let visit = |message: &Arc<ApplicationMessage>| {
-            if !message.is_expired(now_ms) && self.access.may_receive(&message.topic) {
+            // A filter that starts with a wildcard does not match a topic that starts with `$`.
+            let is_match = !message.topic.starts_with('$') || scan.filter.starts_with('$');
+            if is_match && !message.is_expired(now_ms) && self.access.may_receive(&message.topic) {
                 let options = DeliveryOptions {
                     qos: scan.options.qos.min(message.qos as u8),
                     retain: true,

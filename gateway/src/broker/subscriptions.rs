@@ -2,12 +2,10 @@
 
 use std::cell::Cell;
 
-use super::reserved_topics::is_reserved;
+use super::reserved_topics::{SHARE_PREFIX, is_reserved};
 use crate::mqtt::codec::SubscriptionOptions;
 use crate::mqtt::message::{ApplicationMessage, DeliveryOptions};
 use crate::mqtt::topics::{TopicTree, check_filter};
-
-const SHARE_PREFIX: &str = "$share/";
 
 /// Identifies a session. It is also the row id of a persistent one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -140,7 +138,11 @@ impl SubscriptionTree {
             let is_durable = state.is_persistent && options.qos > 0;
             (is_durable || state.is_connected).then_some(Receiver { session, options, is_durable })
         };
-        self.0.for_each_filter_of(message.topic.split('/'), &mut |FilterSubscribers { unshared, groups }| {
+        // A filter that starts with a wildcard does not match a topic that starts with `$`.
+        let mut levels = message.topic.split('/').peekable();
+        let root = levels.next_if(|first| first.starts_with('$')).map_or(Some(&self.0), |first| self.0.child(first));
+        let Some(root) = root else { return Vec::new() };
+        root.for_each_filter_of(levels, &mut |FilterSubscribers { unshared, groups }| {
             list_count += usize::from(!unshared.is_empty()) + groups.len();
             receivers.reserve(unshared.len() + groups.len());
             let chosen = groups.iter().filter_map(|group| group.choose(&availability));

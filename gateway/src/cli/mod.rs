@@ -9,6 +9,7 @@ mod device;
 mod listen;
 mod manual;
 mod messaging;
+mod mqtt_commands;
 mod output;
 mod plugin;
 mod print_status;
@@ -30,6 +31,7 @@ use self::demo::DemoArgs;
 use self::device::DeviceArgs;
 use self::listen::ListenArgs;
 use self::messaging::MessagingArgs;
+use self::mqtt_commands::MqttArgs;
 use self::plugin::{ExplainArgs, PluginArgs};
 use self::print_status::StatusArgs;
 use self::serve::ServeArgs;
@@ -65,6 +67,8 @@ enum Command {
     User(UserArgs),
     /// Add, remove and list tenants
     Tenant(TenantArgs),
+    /// Manage the MQTT broker's clients, sessions and permissions, and list retained messages
+    Mqtt(MqttArgs),
     /// Manage Messaging API clients and their permissions
     ApiClient(ApiClientArgs),
     /// Copy streams and Messaging API clients to another gateway
@@ -121,6 +125,7 @@ pub fn main() -> ExitCode {
         Some(Command::Device(args)) => run(device::run(args)),
         Some(Command::User(args)) => run(users_and_tenants::run_user(args)),
         Some(Command::Tenant(args)) => run(users_and_tenants::run_tenant(args)),
+        Some(Command::Mqtt(args)) => run(mqtt_commands::run(args)),
         Some(Command::ApiClient(args)) => run(api_client_commands::run(args)),
         Some(Command::Messaging(args)) => run(messaging::run(args)),
         Some(Command::Context(args)) => run(context_commands::run(args)),

@@ -32,6 +32,7 @@ pub(crate) enum SystemKind {
     Http,
     HttpBatched,
     HttpFiltered,
+    OrdinaryTopic,
     Nats,
     NatsSyncAlways,
     Mosquitto,
@@ -39,16 +40,19 @@ pub(crate) enum SystemKind {
 }
 
 use SystemKind::{
-    Http, HttpBatched, HttpFiltered, Mosquitto, MqttPersistent, MqttTransient, Nats, NatsSyncAlways, Rumqttd,
+    Http, HttpBatched, HttpFiltered, Mosquitto, MqttPersistent, MqttTransient, Nats, NatsSyncAlways, OrdinaryTopic,
+    Rumqttd,
 };
 
 pub(crate) const PUBLISHED_SYSTEMS: [SystemKind; 8] =
     [MqttTransient, MqttPersistent, Http, HttpBatched, Nats, NatsSyncAlways, Mosquitto, Rumqttd];
 pub(crate) const ALL_SYSTEMS: [SystemKind; 9] =
     [MqttTransient, MqttPersistent, Http, HttpBatched, HttpFiltered, Nats, NatsSyncAlways, Mosquitto, Rumqttd];
+/// The systems that are compared on an ordinary topic.
+pub(crate) const TOPIC_SYSTEMS: [SystemKind; 3] = [OrdinaryTopic, Mosquitto, Rumqttd];
 
 /// The pairs whose rates are divided, with the minimum ratio for each of [`CASES`] if there is a target.
-const RATIOS: [(SystemKind, SystemKind, Option<[f64; 3]>); 9] = [
+const RATIOS: [(SystemKind, SystemKind, Option<[f64; 3]>); 11] = [
     (MqttTransient, Nats, Some([1.0, 1.5, 3.0])),
     (MqttTransient, NatsSyncAlways, None),
     (MqttTransient, Mosquitto, Some([2.0, 3.0, 5.0])),
@@ -58,6 +62,8 @@ const RATIOS: [(SystemKind, SystemKind, Option<[f64; 3]>); 9] = [
     (Http, Mosquitto, Some([1.0; 3])),
     (HttpBatched, Nats, Some([1.0, 1.5, 3.0])),
     (HttpBatched, Mosquitto, Some([1.0; 3])),
+    (OrdinaryTopic, Mosquitto, Some([2.0, 4.5, 8.0])),
+    (OrdinaryTopic, Rumqttd, Some([1.0; 3])),
 ];
 
 impl SystemKind {
@@ -68,6 +74,7 @@ impl SystemKind {
             Http => "Tidegate HTTP",
             HttpBatched => "Tidegate HTTP, 16 per request",
             HttpFiltered => "Tidegate HTTP with a typeFilter",
+            OrdinaryTopic => "Tidegate",
             Nats => "NATS JetStream",
             NatsSyncAlways => "NATS JetStream, sync always",
             Mosquitto => "Mosquitto",
@@ -77,7 +84,7 @@ impl SystemKind {
 
     fn peer(self) -> Option<&'static Peer> {
         match self {
-            MqttTransient | MqttPersistent | Http | HttpBatched | HttpFiltered => None,
+            MqttTransient | MqttPersistent | Http | HttpBatched | HttpFiltered | OrdinaryTopic => None,
             Nats | NatsSyncAlways => Some(&peer::NATS),
             Mosquitto => Some(&peer::MOSQUITTO),
             Rumqttd => Some(&peer::RUMQTTD),
@@ -91,6 +98,7 @@ impl SystemKind {
             Http => Box::new(TidegateHttp::start(setup, 1, None)?),
             HttpBatched => Box::new(TidegateHttp::start(setup, 16, None)?),
             HttpFiltered => Box::new(TidegateHttp::start(setup, 1, Some(&type_filter()))?),
+            OrdinaryTopic => Box::new(mqtt_brokers::start_tidegate(setup)?),
             Nats => Box::new(JetStream::start(setup, FlushPolicy::Default)?),
             NatsSyncAlways => Box::new(JetStream::start(setup, FlushPolicy::Always)?),
             Mosquitto => Box::new(mqtt_brokers::start_mosquitto(setup)?),
@@ -175,7 +183,8 @@ impl<'a> Comparison<'a> {
             let costs = results[0].map(SystemResult::costs).unwrap_or_default();
             [&[system.label.clone()][..], &rates, &costs].concat()
         });
-        let ratios = RATIOS.map(|(ours, peer, targets)| {
+        let is_compared = |kind: SystemKind| self.systems.iter().any(|system| system.kind == kind);
+        let ratios = RATIOS.into_iter().filter(|(ours, ..)| is_compared(*ours)).map(|(ours, peer, targets)| {
             let cells = CASES.iter().enumerate().map(|(index, (consumers, _))| {
                 let target = targets.map(|targets| targets[index]);
                 self.ratio(ours, peer, *consumers, target).unwrap_or(NOT_MEASURED.to_owned())

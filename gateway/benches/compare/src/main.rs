@@ -2,7 +2,7 @@
 //! `cargo run --release --manifest-path gateway/benches/compare/Cargo.toml`. That page describes the method and how to
 //! install the peers.
 //!
-//! - `-- brokers` or `-- fanout` runs one comparison and only prints its results.
+//! - `-- brokers`, `-- topics` or `-- fanout` runs one comparison and only prints its results.
 //! - `-- --quick` uses short rounds and less data, and only prints the results.
 //! - `BENCH_BINARY` names the gateway to measure. By default, `cargo build --release` builds it.
 //! - `BENCH_SUITE` names the suite's executable. By default, `cargo bench --bench suite --no-run` builds it.
@@ -55,7 +55,7 @@ use std::process::ExitCode;
 
 use anyhow::{Result, bail};
 
-use comparison::Comparison;
+use comparison::{Comparison, SystemKind};
 use executables::binary;
 use report::{Report, describe_machine, log_progress};
 
@@ -90,13 +90,8 @@ fn run(failures: &mut Failures) -> Result<()> {
     let quick = !flags.is_empty();
     match parts[..] {
         [] => publish::run(quick, failures),
-        ["brokers"] => {
-            let systems = comparison::installed(&comparison::ALL_SYSTEMS, failures);
-            executables::build_gateway()?;
-            let machine = describe_machine();
-            let comparison = Comparison::measure(&systems, quick, failures);
-            Ok(write!(io::stdout(), "{machine}\n{}\n{}", comparison.summary(), comparison.details())?)
-        }
+        ["brokers"] => print_comparison(&comparison::ALL_SYSTEMS, quick, failures),
+        ["topics"] => print_comparison(&comparison::TOPIC_SYSTEMS, quick, failures),
         ["fanout"] => {
             peer::MOSQUITTO.version()?;
             executables::build_gateway()?;
@@ -104,6 +99,14 @@ fn run(failures: &mut Failures) -> Result<()> {
             failures.check("fanout", fanout::measure(quick, &mut report));
             Ok(report.print()?)
         }
-        _ => bail!("usage: compare [--quick] [brokers | fanout]"),
+        _ => bail!("usage: compare [--quick] [brokers | topics | fanout]"),
     }
+}
+
+fn print_comparison(kinds: &[SystemKind], quick: bool, failures: &mut Failures) -> Result<()> {
+    let systems = comparison::installed(kinds, failures);
+    executables::build_gateway()?;
+    let machine = describe_machine();
+    let comparison = Comparison::measure(&systems, quick, failures);
+    Ok(write!(io::stdout(), "{machine}\n{}\n{}", comparison.summary(), comparison.details())?)
 }

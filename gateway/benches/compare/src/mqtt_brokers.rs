@@ -1,11 +1,13 @@
-//! Mosquitto and rumqttd, with QoS 1 in both directions and a persistent session for each consumer.
+//! MQTT brokers on an ordinary topic, with QoS 1 in both directions and a persistent session for each consumer.
 //!
-//! Both acknowledge messages from memory. Mosquitto saves its sessions periodically; rumqttd keeps nothing on disk.
+//! Tidegate flushes each message before its PUBACK. The others acknowledge messages from memory: Mosquitto saves its
+//! sessions periodically, and rumqttd keeps nothing on disk.
 
 use std::net::SocketAddr;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 
+use crate::gateway::{Gateway, PASSWORD, USER};
 use crate::mqtt_clients::{Login, MqttSystem};
 use crate::peer::{MOSQUITTO, RUMQTTD};
 use crate::process::ChildGuard;
@@ -22,11 +24,19 @@ pub(crate) fn mosquitto_config(address: SocketAddr) -> String {
     )
 }
 
+pub(crate) fn start_tidegate(setup: &Setup<'_>) -> Result<MqttSystem> {
+    // A full queue drops its oldest messages, so a queue must hold the messages of a whole round.
+    let settings = [("TIDEGATE_MQTT__ADDR", "127.0.0.1:0"), ("TIDEGATE_MQTT__QUEUE_BYTES", "1073741824")];
+    let gateway = Gateway::start_with(setup.dir, &settings)?;
+    let address = gateway.mqtt.context("the gateway has no MQTT listener")?;
+    connect((gateway.process, address), Some((USER, PASSWORD)), setup)
+}
+
 pub(crate) fn start_mosquitto(setup: &Setup<'_>) -> Result<MqttSystem> {
     // The default is 20 messages in flight to each consumer.
     let extra =
         format!("max_inflight_messages {IN_FLIGHT}\npersistence true\npersistence_location {}/\n", setup.dir.display());
-    connect(MOSQUITTO.start(setup.dir, |address| mosquitto_config(address) + &extra)?, setup)
+    connect(MOSQUITTO.start(setup.dir, |address| mosquitto_config(address) + &extra)?, None, setup)
 }
 
 pub(crate) fn start_rumqttd(setup: &Setup<'_>) -> Result<MqttSystem> {
@@ -40,11 +50,16 @@ pub(crate) fn start_rumqttd(setup: &Setup<'_>) -> Result<MqttSystem> {
              max_inflight_count = {IN_FLIGHT}\n"
         )
     };
-    connect(RUMQTTD.start(setup.dir, config)?, setup)
+    connect(RUMQTTD.start(setup.dir, config)?, None, setup)
 }
 
-fn connect((server, address): (ChildGuard, SocketAddr), setup: &Setup<'_>) -> Result<MqttSystem> {
-    let login = |client_id: String| Login { client_id, credentials: None };
+fn connect(
+    (server, address): (ChildGuard, SocketAddr),
+    credentials: Option<(&str, &str)>,
+    setup: &Setup<'_>,
+) -> Result<MqttSystem> {
+    let credentials = credentials.map(|(user, password)| (user.to_owned(), password.to_owned()));
+    let login = |client_id: String| Login { client_id, credentials: credentials.clone() };
     let consumers = (0..setup.consumers).map(|number| login(format!("consumer{number}"))).collect();
     MqttSystem::connect(server, address, (login("publisher".to_owned()), TOPIC), (consumers, TOPIC), setup)
 }

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, anyhow, ensure};
 
-use crate::comparison::{self, Comparison, PUBLISHED_SYSTEMS};
+use crate::comparison::{self, Comparison, PUBLISHED_SYSTEMS, TOPIC_SYSTEMS};
 use crate::executables::{binary, build_gateway, build_suite};
 use crate::page::{self, NOT_MEASURED, Page, table};
 use crate::report::{Cells, NOT_MET, Report, describe_machine, log_progress};
@@ -22,7 +22,17 @@ struct SuiteSection {
     rows: &'static [&'static str],
 }
 
-const SUITE_SECTIONS: [SuiteSection; 4] = [
+const SUITE_SECTIONS: [SuiteSection; 5] = [
+    SuiteSection {
+        name: "broker",
+        parts: &["broker"],
+        rows: &[
+            "* idle clients, clean session",
+            "* idle clients, persistent session",
+            "publication to a clean session, *",
+            "publication to a persistent session, *",
+        ],
+    },
     SuiteSection {
         name: "resources",
         parts: &["box", "footprint"],
@@ -100,15 +110,18 @@ type Sections = Vec<(&'static str, String)>;
 /// Measures everything and writes the page. With `quick`, prints the page instead.
 pub(crate) fn run(quick: bool, failures: &mut Failures) -> Result<()> {
     // Report missing markers and peers before the long builds and measurements.
-    let names = ["machine", "brokers", "fanout"].into_iter().chain(SUITE_SECTIONS.map(|section| section.name));
+    let names =
+        ["machine", "brokers", "topics", "fanout"].into_iter().chain(SUITE_SECTIONS.map(|section| section.name));
     fill_page(&names.map(|name| (name, String::new())).collect())?;
     let systems = comparison::installed(&PUBLISHED_SYSTEMS, failures);
+    let topic_systems = comparison::installed(&TOPIC_SYSTEMS, failures);
     let suite = failures.check("suite", build_suite());
     build_gateway()?;
 
     let mut progress = Progress::new();
     progress.add("machine", format!("```\n{}```\n", describe_machine()));
     progress.add("brokers", Comparison::measure(&systems, quick, failures).summary());
+    progress.add("topics", Comparison::measure(&topic_systems, quick, failures).summary());
     let mut report = Report::new(false);
     let fanout = failures.check("fanout", fanout::measure(quick, &mut report));
     let rows = report.cells().chain(fanout.is_none().then(|| text_row("remaining cases", NOT_MEASURED)));

@@ -10,6 +10,7 @@ use axum::response::Response;
 use serde_json::{Value, json};
 
 use super::kafka_checks::check_kafka;
+use super::mqtt_checks::{check_anonymous_user, check_broker};
 use crate::access::{Principal, Role};
 use crate::admin::endpoint_health::{EndpointHealth, FailingEndpoint};
 use crate::admin::metrics::system_time;
@@ -36,7 +37,7 @@ pub(super) const NEARLY_FULL_PERCENT: u64 = 80;
 const EVICTION_FAILING_PERCENT: u64 = 93;
 /// Report a store that will be full within this time, which leaves operators time to react after a weekend.
 const FULL_WARNING_HORIZON: Duration = Duration::from_secs(7 * 86_400);
-/// How long a refused publication or a dropped Kafka record counts as a problem: long enough for a check that runs
+/// How long a refused publication or a dropped message or record counts as a problem: long enough for a check that runs
 /// every few minutes to see it.
 pub(super) const REFUSAL_WARNING_PERIOD: Duration = Duration::from_secs(15 * 60);
 /// A consumer is behind when its oldest message is older than this, or than a quarter of the topic's TTL.
@@ -95,6 +96,11 @@ fn collect_status(
     let mut refusals = refusal_summaries();
     refusals.retain(|summary| sees_all_tenants || summary.tenant.as_ref() == Some(own_tenant));
     lines.extend(section_lines("publications", check_publications(refusals, principal, &names, Instant::now())));
+    let mut broker_stats = app.broker.statistics();
+    broker_stats.retain(|statistics| sees_all_tenants || statistics.tenant == *own_tenant);
+    let (summary, mut problems) = check_broker(&broker_stats, &app.config.mqtt, principal, Instant::now());
+    problems.extend(check_anonymous_user(&app.config.mqtt, &app.auth, tenant_filter));
+    lines.extend(section_lines("mqtt", (summary, problems)));
     lines.extend(section_lines("topics", check_topics(&topic_stats, &names)));
     lines.extend(section_lines("consumers", check_consumers(&topic_stats, &endpoints.failing_consumers(), &names)));
     lines.extend(section_lines("endpoints", check_endpoints(&endpoints, &names)));
@@ -462,7 +468,7 @@ pub(super) fn format_bytes(bytes: u64) -> String {
     if tenths < 100 { format!("{}.{} {unit}", tenths / 10, tenths % 10) } else { format!("{} {unit}", tenths / 10) }
 }
 
-fn pluralize(count: usize, noun: &str) -> String {
+pub(super) fn pluralize(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 

@@ -5,8 +5,9 @@
 
 mod checks;
 mod kafka_checks;
+mod mqtt_checks;
 
 pub(crate) use self::checks::get;
 use self::checks::{
-    NEARLY_FULL_PERCENT, REFUSAL_WARNING_PERIOD, StatusProblems, abbreviate_list, format_bytes, percent,
+    NEARLY_FULL_PERCENT, REFUSAL_WARNING_PERIOD, StatusProblems, abbreviate_list, format_bytes, percent, pluralize,
 };

@@ -416,6 +416,18 @@ mod tests {
     }
 
     #[test]
+    fn anonymous_user_is_a_name_with_an_optional_tenant() {
+        const NAME: &str = "TIDEGATE_MQTT__ANONYMOUS_USER";
+        for user in ["devices", "plant1/Hall lamps", "42"] {
+            assert_eq!(from_env(&[(NAME, user)]).unwrap().mqtt.anonymous_user.as_deref(), Some(user));
+        }
+        for user in ["", "/devices", "plant1/", "Plant/devices", "a/b/c", "a\nb", "devices:secret"] {
+            let error = env_error(NAME, user);
+            assert!(error.contains("USER or TENANT/USER") && !error.contains("secret"), "{error}");
+        }
+    }
+
+    #[test]
     fn wrong_type_error_names_accepted_values() {
         for (text, suffix) in [
             ("[consumer]\nwindow = \"5\"", "consumer.window must be a whole number from 1 to 10000, not \"5\""),

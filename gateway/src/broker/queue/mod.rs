@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use crate::base::fast_hash::FastHashMap;
-use crate::mqtt::codec::{AckType, PacketAck};
+use crate::mqtt::codec::{AckType, PacketAck, Reason};
 use crate::mqtt::message::{ApplicationMessage, DeliveryOptions, MAX_SESSION_PACKET_ID, MessageDelivery};
 use crate::mqtt::session::SessionEvent;
 
@@ -357,19 +357,24 @@ impl SessionQueue {
         }
     }
 
-    /// Applies a PUBACK, PUBREC or PUBCOMP. Returns `false` if no message in flight expects it.
-    pub(super) fn acknowledge(&mut self, PacketAck { kind, packet_id, is_error }: PacketAck) -> bool {
-        let Some(index) = self.in_flight.iter().position(|entry| entry.packet_id == packet_id) else { return false };
+    /// Applies a PUBACK, PUBREC or PUBCOMP. Returns `false` if no message in flight has its packet id.
+    pub(super) fn acknowledge(&mut self, PacketAck { kind, packet_id, is_error }: PacketAck) -> Result<bool, Reason> {
+        let Some(index) = self.in_flight.iter().position(|entry| entry.packet_id == packet_id) else {
+            return Ok(false);
+        };
         let entry = &mut self.in_flight[index];
         let is_released = matches!(entry.step, HandshakeStep::SendRelease | HandshakeStep::AwaitComplete);
         match (kind, entry.qos) {
             (AckType::PubRec, 2) if !is_error => (entry.message, entry.step) = (None, HandshakeStep::SendRelease),
             (AckType::PubAck, 1) | (AckType::PubRec, 2) => drop(self.in_flight.remove(index)),
             (AckType::PubComp, 2) if is_released => drop(self.in_flight.remove(index)),
-            _ => return false,
+            (_, qos) => {
+                let text = format_args!("unexpected {kind:?} packet for the QoS {qos} message {packet_id}");
+                return Err(Reason::protocol_error(text));
+            }
         }
         self.has_progressed = true;
-        true
+        Ok(true)
     }
 }
 

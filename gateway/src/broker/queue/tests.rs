@@ -77,7 +77,7 @@ impl Model {
 
     fn acknowledge_one(&mut self) {
         if let Some(ack) = self.acks.pop_front() {
-            assert!(self.queue.acknowledge(ack));
+            assert_eq!(self.queue.acknowledge(ack), Ok(true));
         }
     }
 
@@ -146,7 +146,7 @@ fn packet_id_is_not_reused_while_in_flight() {
         model.acknowledge_one();
     }
     assert_eq!(model.queue.waiting_count(), 1, "the last message waits for the id of the first");
-    assert!(model.queue.acknowledge(oldest));
+    assert_eq!(model.queue.acknowledge(oldest), Ok(true));
     model.send(10);
     assert_eq!(model.acks[0].packet_id, oldest.packet_id);
 }

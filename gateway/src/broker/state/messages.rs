@@ -136,16 +136,20 @@ impl BrokerState {
 
     /// Applies a client's acknowledgements. Returns the packet ids of the PUBRECs that matched no message, and how many
     /// messages now count towards the client's receive maximum.
-    pub(in crate::broker) fn acknowledge(&mut self, id: SessionId, acks: &[PacketAck]) -> (Vec<u16>, usize) {
-        let Some(session) = self.sessions.get_mut(&id) else { return (Vec::new(), 0) };
+    pub(in crate::broker) fn acknowledge(
+        &mut self,
+        id: SessionId,
+        acks: &[PacketAck],
+    ) -> Result<(Vec<u16>, usize), Reason> {
+        let Some(session) = self.sessions.get_mut(&id) else { return Ok((Vec::new(), 0)) };
         let mut unknown = Vec::new();
-        for ack in acks {
-            if !session.queue.acknowledge(*ack) && ack.kind == AckType::PubRec && !ack.is_error {
-                unknown.push(ack.packet_id);
-            }
-        }
+        let applied = acks.iter().try_for_each(|ack| {
+            let is_known = session.queue.acknowledge(*ack)?;
+            unknown.extend((!is_known && ack.kind == AckType::PubRec && !ack.is_error).then_some(ack.packet_id));
+            Ok(())
+        });
         self.writes.mark_progress(id, session);
-        (unknown, session.queue.used_quota())
+        applied.map(|()| (unknown, session.queue.used_quota()))
     }
 
     pub(in crate::broker) fn count_drops(&mut self, id: SessionId, reason: DropReason, count: usize) {

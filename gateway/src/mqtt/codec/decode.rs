@@ -74,7 +74,7 @@ impl PacketDecoder {
         Self { version, max_payload_bytes, bytes_to_skip: 0, topic_aliases: Vec::new() }
     }
 
-    /// The maximum packet size that MQTT 5 clients are told.
+    /// The maximum packet size in the CONNACK of an MQTT 5 client.
     pub(crate) fn max_packet_bytes(&self) -> usize {
         self.max_payload_bytes + MAX_PUBLISH_HEADER_BYTES
     }

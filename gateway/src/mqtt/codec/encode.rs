@@ -234,7 +234,7 @@ impl PacketEncoder {
         self.put_packet(out, first, header, &properties, payload);
     }
 
-    /// Writes a packet. MQTT 3 clients do not receive `properties`.
+    /// Writes a packet, unless it is too large for the client. MQTT 3 clients do not receive `properties`.
     fn put_packet(&self, out: &mut Vec<u8>, first: u8, header: &[u8], properties: &[u8], payload: &[u8]) {
         let mut body = header.to_vec();
         if self.is_v5() {
@@ -242,9 +242,11 @@ impl PacketEncoder {
             body.extend_from_slice(properties);
         }
         body.extend_from_slice(payload);
-        out.push(first);
-        put_variable_integer(out, body.len());
-        out.append(&mut body);
+        if self.fits(body.len()) {
+            out.push(first);
+            put_variable_integer(out, body.len());
+            out.append(&mut body);
+        }
     }
 }
 

@@ -124,6 +124,12 @@ async fn open_session(
         has_ordinary_topics: start.has_ordinary_topics,
     };
     encoder.put_connack(out, &connack);
+    if out.is_empty() {
+        return Err(Reason::new(
+            ReasonCode::PacketTooLarge,
+            "the client's maximum packet size is too small for a CONNACK",
+        ));
+    }
     let keep_alive = Duration::from_secs(lowered_keep_alive.unwrap_or(requested).into());
     Ok(AcceptedClient {
         client_id: session.client_id().map_or(login.client_id, str::to_owned),

@@ -3,13 +3,14 @@
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::handshake::RECEIVE_MAXIMUM;
-use super::{Connection, ConnectionEnd, PendingPublication, SYS_TOPIC_PREFIX};
+use super::{Connection, ConnectionEnd, PendingPublication};
 use crate::mqtt::codec::decode::ClientPacket;
 use crate::mqtt::codec::encode::put_pingresp;
 use crate::mqtt::codec::{AckType, IncomingPublication, PacketAck, Reason, ReasonCode, SubscribeRequest};
 use crate::mqtt::message::MAX_SESSION_PACKET_ID;
 use crate::mqtt::refusal_log::REFUSAL_LOG_THROTTLE;
 use crate::mqtt::session::{DeliveryTag, SubscribeError};
+use crate::mqtt::topics::SYS_PREFIX;
 
 /// Acknowledgements that are passed to the session together.
 #[derive(Default)]
@@ -48,7 +49,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
                 },
                 // Boxed, so that these rare packets do not enlarge the future of every connection.
                 ClientPacket::Subscribe { packet_id, requests } => {
-                    Box::pin(self.subscribe(packet_id, requests)).await?
+                    Box::pin(self.subscribe(packet_id, requests)).await?;
                 }
                 ClientPacket::Unsubscribe { packet_id, filters } => {
                     Box::pin(self.unsubscribe(packet_id, filters, acks)).await?;
@@ -97,7 +98,8 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
             }
             _ => None,
         };
-        if publication.topic.starts_with(SYS_TOPIC_PREFIX) {
+        // Bridges publish their state there, and would reconnect forever without an acknowledgement.
+        if publication.topic.starts_with(SYS_PREFIX) {
             self.pending.push_back(PendingPublication { ack, bytes: 0, is_ignored: true });
             if self.pending.len() == 1 {
                 self.complete_oldest(ReasonCode::NoMatchingSubscribers, "");

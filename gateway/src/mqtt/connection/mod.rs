@@ -41,9 +41,6 @@ const TAKEOVER_READ_TIMEOUT: Duration = Duration::from_secs(5);
 const TAKEOVER_IDLE_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long pending publications may take to complete after a disconnect.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(60);
-/// Bridges publish their state under this prefix. We acknowledge and ignore those messages, or the bridges would
-/// reconnect forever.
-const SYS_TOPIC_PREFIX: &str = "$SYS/";
 const DISCONNECT_LOGS_PER_SECOND: u32 = 20;
 
 static DISCONNECT_LOG_THROTTLE: LazyLock<LogThrottle> = LazyLock::new(|| LogThrottle::new(DISCONNECT_LOGS_PER_SECOND));
@@ -303,7 +300,11 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
         }
         let _ = timeout(CLOSE_TIMEOUT, self.outgoing.close()).await;
         // The session must be gone before the next connection with this client id opens one.
-        drop((self, lease));
+        drop((self.session, lease));
+        // Closing a socket with unread input resets the connection, which can discard the DISCONNECT.
+        if self.encoder.is_v5() && matches!(end, ConnectionEnd::Rejected(_)) {
+            let _ = timeout(CLOSE_TIMEOUT, self.incoming.discard_rest()).await;
+        }
     }
 
     /// Completes rate-limited publications, which the client need not wait for. The socket is kept, so that the

@@ -56,6 +56,13 @@ impl<S: AsyncRead> BufferedReader<S> {
         }
         Ok(bytes > 0)
     }
+
+    /// Reads until the stream ends or fails.
+    pub(super) async fn discard_rest(&mut self) {
+        while let Ok(true) = self.fill().await {
+            self.buffer.clear();
+        }
+    }
 }
 
 impl<S: AsyncWrite> BufferedWriter<S> {

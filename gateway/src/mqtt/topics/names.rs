@@ -3,10 +3,12 @@
 use crate::mqtt::codec::decode::check_wildcards;
 use crate::mqtt::codec::is_forbidden_char;
 
+/// The prefix of the topics on which other brokers publish their statistics.
+pub const SYS_PREFIX: &str = "$SYS/";
 /// Maximum number of levels in a topic or filter.
 const MAX_LEVELS: usize = 128;
 /// Maximum length of a topic or filter. A stream's topic can combine both, and must still fit MQTT's length limit.
-const MAX_NAME_BYTES: usize = 16 << 10;
+pub const MAX_NAME_BYTES: usize = 16 << 10;
 
 /// A parsed subscription filter.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -11,6 +11,7 @@ const MEASUREMENT_INDEX_MIGRATION: i64 = 12;
 /// From this migration on, the insert trigger only indexes measurements up to a watermark.
 const INDEX_WATERMARK_MIGRATION: i64 = 22;
 const KAFKA_MIGRATION: i64 = 26;
+const BROKER_MIGRATION: i64 = 27;
 
 struct Repair {
     /// The migration that added the tables involved.
@@ -200,6 +201,18 @@ const REPAIRS: &[Repair] = &[
     repair(KAFKA_MIGRATION, "", "DELETE FROM kafka_position WHERE stream NOT IN (SELECT id FROM stream)"),
     repair(KAFKA_MIGRATION, "", "DELETE FROM kafka_deletion WHERE stream NOT IN (SELECT id FROM stream)"),
     repair(KAFKA_MIGRATION, "", "DELETE FROM stream_superseded WHERE id NOT IN (SELECT id FROM stream_record)"),
+    // The MQTT broker. A new user with the name of a lost one must not inherit its rows. The broker itself deletes the
+    // subscriptions and messages of missing sessions.
+    repair(
+        BROKER_MIGRATION,
+        "MQTT permissions removed because their user is lost",
+        "DELETE FROM mqtt_permission WHERE (tenant, user) NOT IN (SELECT tenant, name FROM user)",
+    ),
+    repair(
+        BROKER_MIGRATION,
+        "MQTT sessions removed because their user is lost",
+        "DELETE FROM mqtt_session WHERE (tenant, user) NOT IN (SELECT tenant, name FROM user)",
+    ),
     // NGSI-LD.
     repair(
         20,

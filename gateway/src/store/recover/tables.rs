@@ -42,7 +42,7 @@ const FIELDS_BODY: &str = "json_valid('{' || body || '}')";
 pub(super) const UNLISTED: TableSpec = TableSpec { is_binary: true, ..table("", "", ANY) };
 
 /// In the order of the report.
-pub(super) const TABLES: [TableSpec; 39] = [
+pub(super) const TABLES: [TableSpec; 45] = [
     TableSpec {
         // Indexes by tenant have three values too, but no NULL.
         recognizes: |values| values.len() == 4 || values.get(2) == Some(&Value::Null),
@@ -130,6 +130,33 @@ pub(super) const TABLES: [TableSpec; 39] = [
     // A garbled sequence number must not overflow the counter that a repair derives from it.
     table("kafka_run", "Kafka producer runs", "first_seq BETWEEN 0 AND 1 << 62"),
     table("kafka_deletion", "remembered deletions of latest values", "number >= 0"),
+    TableSpec {
+        grants_access: true,
+        recognizes: |values| starts_with(&values[2], "{\"publish\":"),
+        advice: "Grant lost MQTT permissions again with `tidegate mqtt allow`.",
+        ..table("mqtt_permission", "MQTT permissions", "json_valid(filters)")
+    },
+    TableSpec {
+        is_binary: true,
+        ..table(
+            "mqtt_session",
+            "MQTT sessions",
+            "expiry_seconds BETWEEN 0 AND 0xffffffff AND sent_through BETWEEN 0 AND 1 << 62",
+        )
+    },
+    TableSpec {
+        // The index of `stream_partition` has the same column types, but no NULL.
+        recognizes: |values| values[3] == Value::Null,
+        advice: "MQTT clients whose subscriptions are lost get no messages until they subscribe again.",
+        ..table("mqtt_subscription", "MQTT subscriptions", "options BETWEEN 0 AND 15 AND options & 3 < 3")
+    },
+    // Indistinguishable from several indexes.
+    TableSpec {
+        recognizes: |_| false,
+        ..table("mqtt_received", "open QoS 2 handshakes", "packet_id BETWEEN 1 AND 65535")
+    },
+    TableSpec { is_binary: true, ..table("mqtt_message", "queued MQTT messages", ANY) },
+    TableSpec { is_binary: true, ..table("mqtt_retained", "retained MQTT messages", ANY) },
     table("ngsi_entity", "NGSI-LD entities", JSON_BODY),
     TableSpec {
         advice: "Create lost NGSI-LD subscriptions again.",
