@@ -282,7 +282,7 @@ async fn status_reports_drops_limits_and_a_missing_anonymous_user() {
     .await;
     assert_contains(&summary, &["ok: 2 clients, 1 persistent session, 0 queued messages"]);
 
-    for id in ["logger", "b", "c"] {
+    for id in ["logger", "a", "b"] {
         leave_session(&gateway, id, &plant, &format!("{id}/#")).await;
     }
     assert!(status(&gateway, &plant).await.starts_with("ok: 0 clients, 3 persistent sessions"));

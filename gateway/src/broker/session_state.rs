@@ -8,10 +8,11 @@ use futures_util::task::AtomicWaker;
 
 use super::drops::{DropReason, DropStatistics};
 use super::permissions::TopicAccess;
-use super::queue::SessionQueue;
+use super::queue::{SendWindow, SessionQueue};
 use super::retained::RetainedMessages;
 use super::subscriptions::{Availability, FilterKind};
 use crate::access::{ClientConnection, SessionLogin};
+use crate::base::config::MqttConfig;
 use crate::base::message::Tenant;
 use crate::engine::writer::WriteError;
 use crate::mqtt::codec::{ProtocolVersion, Reason, SubscriptionOptions};
@@ -138,6 +139,10 @@ impl SessionState {
         let (is_connected, is_persistent) = (self.link.is_some(), self.is_persistent());
         ((is_connected || is_persistent) && self.access.may_receive(topic))
             .then_some(Availability { is_connected, is_persistent })
+    }
+
+    pub(super) fn window(&self, quota: usize, config: &MqttConfig) -> SendWindow {
+        SendWindow { quota, max_in_flight: config.in_flight.into(), awaits_retained: !self.retained_scans.is_empty() }
     }
 
     /// Whether [`SessionState::scan_retained`] has work.

@@ -102,6 +102,8 @@ pub(super) struct SendWindow {
     pub(super) quota: usize,
     /// `mqtt.in_flight`
     pub(super) max_in_flight: usize,
+    /// Whether retained messages are still being looked up. Live messages must not overtake them.
+    pub(super) awaits_retained: bool,
 }
 
 #[derive(Default)]
@@ -287,7 +289,8 @@ impl SessionQueue {
         // Ids are assigned in a cycle, so only the oldest one can be in the way.
         let is_id_free = self.in_flight.front().is_none_or(|oldest| oldest.packet_id != self.next_packet_id());
         let has_capacity = window.quota > 0 && self.in_flight.len() < window.max_in_flight && is_id_free;
-        self.retained.front().or(self.waiting.front()).is_some_and(|next| next.options.qos == 0 || has_capacity)
+        let next = self.retained.front().or(self.waiting.front().filter(|_| !window.awaits_retained));
+        next.is_some_and(|next| next.options.qos == 0 || has_capacity)
     }
 
     fn has_step(&self, step: HandshakeStep) -> bool {

@@ -49,7 +49,8 @@ impl Model {
         let ids = self.queue.ids_to_read();
         self.queue.cache(&ids.iter().map(|id| (*id, self.rows.contains_key(id).then(|| contents(*id)))).collect());
         let quota = receive_maximum.saturating_sub(self.queue.used_quota());
-        let (window, mut events) = (SendWindow { quota, max_in_flight: MAX_IN_FLIGHT }, Vec::new());
+        let (window, mut events) =
+            (SendWindow { quota, max_in_flight: MAX_IN_FLIGHT, awaits_retained: false }, Vec::new());
         let can_send = self.queue.can_send(window);
         self.queue.send(window, true, 0, |_| true, &mut events);
         assert_eq!(can_send, !events.is_empty());

@@ -7,7 +7,7 @@ use crate::base::message::Tenant;
 use crate::base::telemetry::{LogThrottle, RefusalReason, RefusedPublication};
 use crate::broker::drops::DropReason;
 use crate::broker::pending_writes::{QueuedWrite, RoutedMessage};
-use crate::broker::queue::{QueuedMessage, SendWindow, StoredMessage};
+use crate::broker::queue::{QueuedMessage, StoredMessage};
 use crate::broker::subscriptions::SessionId;
 use crate::mqtt::codec::{AckType, PacketAck, Reason, ReasonCode};
 use crate::mqtt::message::ApplicationMessage;
@@ -90,14 +90,12 @@ impl BrokerState {
         now_ms - i64::from(self.config.queue_seconds) * 1_000
     }
 
-    fn window(&self, quota: usize) -> SendWindow {
-        SendWindow { quota, max_in_flight: self.config.in_flight.into() }
-    }
-
     /// Whether [`BrokerState::send`] would make progress.
     pub(in crate::broker) fn can_send(&self, id: SessionId, quota: usize) -> bool {
         let session = self.sessions.get(&id);
-        session.is_some_and(|session| session.needs_retained_scan() || session.queue.can_send(self.window(quota)))
+        session.is_some_and(|session| {
+            session.needs_retained_scan() || session.queue.can_send(session.window(quota, &self.config))
+        })
     }
 
     /// Appends a session's next packets to `events`. Returns how many messages now count towards the client's receive
@@ -109,13 +107,14 @@ impl BrokerState {
         now_ms: i64,
         events: &mut Vec<SessionEvent>,
     ) -> usize {
-        let (window, cutoff_ms, first_event) = (self.window(quota), self.queue_cutoff_ms(now_ms), events.len());
+        let (cutoff_ms, first_event) = (self.queue_cutoff_ms(now_ms), events.len());
         let Some(session) = self.sessions.get_mut(&id) else { return 0 };
         if session.needs_retained_scan()
             && let Some(tenant) = self.tenants.get(&session.tenant)
         {
             session.scan_retained(&tenant.retained, now_ms);
         }
+        let window = session.window(quota, &self.config);
         let too_old = session.queue.drop_older_than(cutoff_ms);
         let (mut expired, mut forbidden, may_resend) = (0, 0, session.is_persistent());
         let admit = |message: &ApplicationMessage| {

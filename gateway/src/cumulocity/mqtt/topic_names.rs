@@ -91,6 +91,8 @@ pub(super) fn topic_hint(topic: &str) -> &'static str {
         " Stream topics need an MQTT token of the Messaging API as the password."
     } else if topic.starts_with("devicecontrol/operations") {
         " Use the templates 501 to 507 on s/us to change the status of operations."
+    } else if ["s/", "t/", "q/", "c/"].iter().any(|prefix| topic.starts_with(prefix)) {
+        " Topics that start with s/, t/, q/ or c/ are reserved for Cumulocity's devices; start your own with another level."
     } else {
         ""
     }
