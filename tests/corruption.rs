@@ -293,3 +293,17 @@ async fn lost_partition_does_not_reuse_offsets() {
     }
     assert!(offsets.is_sorted_by(|earlier, later| earlier < later), "{offsets:?}");
 }
+
+#[tokio::test]
+async fn power_cut_at_the_end_of_a_clean_stop_is_not_reported_as_a_loss() {
+    let (mut gateway, ..) = killed_gateway("").await;
+    let index = gateway.data_dir().join("tidegate.db-shm");
+    let outdated_index = fs::read(&index).unwrap();
+    gateway.start_process().await;
+    gateway.stop().await;
+    // The log was emptied on the disk, but neither file was deleted yet.
+    fs::write(wal(&gateway), "").unwrap();
+    fs::write(&index, outdated_index).unwrap();
+    gateway.start_process().await;
+    assert!(!gateway.stderr().contains("are lost"), "{}", gateway.stderr());
+}

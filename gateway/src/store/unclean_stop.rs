@@ -58,6 +58,8 @@ pub(super) async fn begin_run(
     let was_running = marked.await?.rows_affected() == 0;
     let loss = match (wal, durability) {
         (None, _) if was_running => Some(DataLoss::MissingWal),
+        // A power cut during a clean stop can leave the emptied WAL with an outdated index.
+        (Some(wal), _) if wal.is_empty && !was_running => None,
         (Some(wal), Durability::Commit) if wal.has_lost_commits => Some(DataLoss::DamagedWal),
         (Some(wal), Durability::Second) if wal.has_lost_commits => Some(DataLoss::UnflushedWal),
         _ => None,

@@ -27,6 +27,8 @@ pub(super) struct WalInspection {
     commit_ends: [u64; COMMIT_FRAMES_PER_COMMIT + 1],
     /// SQLite will skip complete commits, not just one that was still being written.
     pub(super) has_lost_commits: bool,
+    /// The file is too short for a header.
+    pub(super) is_empty: bool,
 }
 
 impl WalInspection {
@@ -50,7 +52,7 @@ impl WalInspection {
         let mut inspection = Self::default();
         let mut header = [0; WAL_HEADER_BYTES];
         if !try_read_exact(&mut wal, &mut header)? {
-            return Ok((inspection, None));
+            return Ok((Self { is_empty: true, ..inspection }, None));
         }
         // Dropped at the first invalid frame, where SQLite stops.
         let mut validator = FrameValidator::new(&header);
