@@ -151,13 +151,13 @@ async fn readme_tutorial_works() {
     let printed = gateway.stdout();
     let export = printed.lines().find(|line| line.trim_start().starts_with("export TIDEGATE_URL")).unwrap();
     let readme = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/README.md"));
-    let section = readme.split("\n## The first message\n").nth(1).unwrap().split("\n## ").next().unwrap();
+    let section = readme.split("\n## The first message\n").nth(1).unwrap().split("\n## Limits\n").next().unwrap();
     let blocks: Vec<_> = section.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
-    assert_eq!(blocks.len(), 4);
+    assert_eq!(blocks.len(), 5);
     // Tests run in parallel, so the MQTT listener is not on the clients' default port.
     let mqtt = gateway.listener_addr("mqtt");
     let clients = ["mosquitto_pub", "mosquitto_sub"]
         .map(|name| format!("{name}() {{ command {name} -h {} -p {} \"$@\"; }}\n", mqtt.ip(), mqtt.port()));
     let printed = paste_tutorial(&gateway, &format!("{}{export}\n{}", clients.concat(), blocks.concat())).await;
-    assert!(printed.contains("\nCREATE\nmessage-id:"), "{printed}");
+    assert!(printed.contains("hall/temp 21.5\n") && printed.contains("\nCREATE\nmessage-id:"), "{printed}");
 }

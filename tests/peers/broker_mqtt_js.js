@@ -17,7 +17,7 @@ const client = mqtt.connect(address, {
   will: spec.will,
   // Reconnecting would hide that the broker has closed the connection.
   reconnectPeriod: 0,
-  ...withProperties({ sessionExpiryInterval: spec.persistent ? 3600 : 0, topicAliasMaximum: 10 }),
+  ...withProperties({ sessionExpiryInterval: spec.persistent ? 3600 : 0 }),
 });
 
 client.on("connect", async ({ sessionPresent }) => {

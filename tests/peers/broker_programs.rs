@@ -142,7 +142,7 @@ async fn node_red_subscribes_and_publishes_in_both_versions() {
             ["broker", "in", "convert", "out"].map(|node| format!("{node}{version}"));
         flow.extend([
             json!({
-                "id": broker, "type": "mqtt-broker", "broker": addr.ip(), "port": addr.port(), "clientid": broker,
+                "id": broker, "type": "mqtt-broker", "broker": addr.ip(), "port": addr.port(), "clientid": format!("node-red{version}"),
                 "protocolVersion": version,
                 "willTopic": format!("out/{version}"), "willQos": "1", "willPayload": "gone",
             }),
@@ -165,7 +165,7 @@ async fn node_red_subscribes_and_publishes_in_both_versions() {
     let node_red = NodeRed::start(&gateway, &json!(flow), &credentials).await;
     wait_for_subscription(&gateway, "watcher").await;
     for version in [4, 5] {
-        wait_for_subscription(&gateway, &format!("broker{version}")).await;
+        wait_for_subscription(&gateway, &format!("node-red{version}")).await;
         run(&gateway, &format!(r#"mosquitto_pub {options} -q 2 -t in/{version} -m '{{"celsius":20}}'"#)).await;
         wait_for_output(&watcher, &format!("out/{version} 2 0 68\n")).await;
     }

@@ -720,7 +720,7 @@ proptest! {
         let (encoder, reason) = (PacketEncoder::new(client), Reason::new(ReasonCode::NotAuthorized, text.clone()));
         let check = |bytes: Vec<u8>, may_explain: bool, packet: &dyn Fn(Vec<Property>) -> MqttPacket| {
             let explained = packet(vec![Property::ReasonString(text.clone())]);
-            let fits = reference_encode(&explained, V5).len() <= max_packet_bytes as usize;
+            let fits = reference_encode(&explained, version).len() <= max_packet_bytes as usize;
             let expected = if may_explain && fits { explained } else { packet(Vec::new()) };
             assert_eq!(reference_decode(&bytes, version), convert(expected, version));
             assert!(bytes.len() <= max_packet_bytes as usize);
