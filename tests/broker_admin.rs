@@ -219,16 +219,22 @@ async fn permissions_and_roles_apply_to_open_connections() {
         (json!({"subscribe": [1]}), "must be an array"),
         (json!({"subscribe": ["a/#/b"]}), "subscribe"),
         (json!({"publish": too_many}), "100"),
+        (json!({"publish": ["tele/%c/#"]}), "{client}"),
+        (json!({"publish": ["t/#"]}), "reserved"),
         (json!({"read": ["#"]}), "read"),
         (json!({"user": "admin"}), "user"),
     ] {
         gateway.put(&path, &body).await.expect_error(422, expected);
     }
     assert_mqtt_fails(&gateway, &["allow", "devices"], "--publish");
+    assert_mqtt_fails(&gateway, &["allow", "edge/devices", "--publish", "#"], "omit the tenant");
 
     let mut device = connect(&gateway, "lamp", "devices").await;
     assert_eq!(device.subscribe("cmnd/lamp/#", 0).await, REFUSED);
-    mqtt(&gateway, &["allow", "devices", "--publish", "a/#", "--publish", "b", "--subscribe", "cmnd/{client}/#"]);
+    mqtt(&gateway, &["allow", "devices", "--publish", "a/#", "--publish", "b", "--publish", "old"]);
+    mqtt(&gateway, &["allow", "devices", "--publish", "b", "--subscribe", "cmnd/{client}/#"]);
+    mqtt(&gateway, &["revoke", "devices", "--publish", "old"]);
+    assert_mqtt_fails(&gateway, &["revoke", "devices", "--subscribe", "b"], "does not have the filter");
     assert_eq!(device.subscribe("cmnd/lamp/#", 0).await, 0);
     assert_eq!(device.subscribe("cmnd/heater/#", 0).await, REFUSED);
     let roles = |roles: Value| gateway.put("/user/edge/users/devices", &json!({"roles": roles}));

@@ -1,4 +1,4 @@
-//! The JSON topics for dashboards: `notification2/NAME/json`.
+//! The topics for dashboards: `notification2/NAME/json`.
 
 use flowsdk::mqtt_serde::control_packet::MqttPacket;
 use flowsdk::mqtt_serde::mqttv5::Property;
@@ -92,7 +92,7 @@ async fn readers_get_plain_json_and_leave_durable_consumers_alone() {
     gateway.measure(&device, "t", 4).await;
     assert_eq!(value_of(&next_json(&mut reader).await), 4);
 
-    // Non-persistent subscriptions have a JSON topic too.
+    // Non-persistent subscriptions have a dashboard topic too.
     let mut non_persistent = measurement_subscription("memory", &device);
     non_persistent["nonPersistent"] = true.into();
     gateway.subscribe(&non_persistent).await;

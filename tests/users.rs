@@ -253,10 +253,7 @@ async fn user_command_works_offline_and_over_rest() {
     ] {
         let (succeeded, _, stderr) =
             run_user_command(&gateway, &[&["roles", "ann"], change].concat(), &rest_env, "roles").await;
-        assert!(
-            succeeded && stderr.contains("has no roles, so nearly every request will be refused") == roles.is_empty(),
-            "{stderr}"
-        );
+        assert!(succeeded && stderr.contains("has no roles") == roles.is_empty(), "{stderr}");
         let ann = gateway.get("/user/edge/users/ann").await.expect(200).json();
         assert_eq!(role_ids(&ann).join(","), roles, "{change:?}");
     }

@@ -219,3 +219,33 @@ async fn a_full_store_acknowledges_nothing_and_can_be_drained() {
     .await;
     assert_eq!(line(&archive.receive().await), "log again", "no unacknowledged message was queued");
 }
+
+#[tokio::test]
+async fn a_retained_message_that_does_not_fit_the_store_blocks_no_other() {
+    let mut broker = TestBroker::with_config("[store]\nmax_bytes = 2097152\n[mqtt]\npayload_bytes = 3000000").await;
+    for (topic, bytes) in [("a", 1), ("big", 2_500_000), ("z", 1)] {
+        broker
+            .publisher
+            .start_publishing(MqttPublish { retain: true, ..publication(topic, 0, vec![b'x'; bytes]) })
+            .await;
+    }
+    broker.wait_for_rows("mqtt_retained", 2).await;
+    broker.retain("later", "y").await;
+    broker.restart().await;
+    assert_eq!(broker.retained("#").await, ["a x", "later y", "z x"]);
+}
+
+#[tokio::test]
+async fn unacknowledged_retained_messages_are_sent_again_after_a_kill() {
+    let mut broker = TestBroker::start().await;
+    broker.retain("hall/temp", "21").await;
+    let mut client = broker.new_session("panel", "hall/#", 1).await;
+    client.message().await;
+    broker.kill_and_restart().await;
+    let mut client = broker.resume("panel").await;
+    assert_eq!(broker.drain(&mut client, "hall/marker").await, ["hall/temp 21"]);
+    client.ping().await;
+    broker.restart().await;
+    let mut client = broker.resume("panel").await;
+    assert!(broker.drain(&mut client, "hall/marker").await.is_empty(), "it was acknowledged");
+}

@@ -58,7 +58,7 @@ async fn connack_announces_limits_and_explains_refusals() {
         assert!(explanation(refusal.properties.as_ref().unwrap()).contains(text), "{refusal:?}");
     }
 
-    // Cumulocity devices are told why a publication is refused, unless they decline explanations.
+    // Cumulocity devices learn why a publication is refused, unless they decline explanations.
     let invalid = || publication("s/us", 1, "211,warm");
     let (code, properties) = broker.client("pump1").await.publish_packet(invalid()).await;
     assert!(code >= 0x80 && explanation(&properties).contains("'warm' is not a number"), "{code:#x} {properties:?}");

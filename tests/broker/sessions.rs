@@ -208,3 +208,16 @@ async fn subscriptions_survive_a_crash_with_their_options() {
     assert_eq!(mixed.message().await.topic_name, "s/e");
     assert!(!broker.mqtt3_client("reserved3", false).await.session_present, "it has only reserved subscriptions");
 }
+
+#[tokio::test]
+async fn a_client_that_has_stopped_reading_can_be_disconnected() {
+    let mut broker = TestBroker::start().await;
+    let _stalled = broker.new_session("stalled", "bulk", 0).await;
+    // More than the socket buffers hold, so that messages stay in the queue.
+    for _ in 0..30 {
+        broker.publish("bulk", 1, vec![0; 1 << 20]).await;
+    }
+    assert_ne!(broker.session("stalled").await.unwrap()["queued"], 0);
+    broker.gateway.delete("/tidegate/v1/mqtt/clients/stalled").await.expect(204);
+    broker.wait_until_offline("stalled").await;
+}

@@ -91,15 +91,15 @@ pub struct TenantStatistics {
 impl Broker {
     /// Lists a tenant's sessions, sorted by client id and user.
     pub fn sessions(&self, tenant: &Tenant) -> Vec<SessionSummary> {
-        let offset_ms = self.topics.to_wall_ms(0);
+        let offset_ms = self.clock.to_wall_ms(0);
         let summary = |(id, session): (SessionId, &SessionState)| SessionSummary {
             id,
             user: session.user.clone(),
             client_id: session.client_id.clone(),
             is_persistent: session.is_persistent(),
-            connection: session.link.as_ref().map(|link| ConnectionSummary {
-                address: link.peer.to_string(),
-                version: link.version,
+            connection: session.connection.as_ref().map(|connection| ConnectionSummary {
+                address: connection.peer.to_string(),
+                version: connection.version,
                 since_ms: session.since_ms + offset_ms,
             }),
             expires_ms: session.expires_ms().map(|expires_ms| expires_ms + offset_ms),
@@ -115,8 +115,8 @@ impl Broker {
 
     /// Closes a session's connection, if it has one.
     pub fn disconnect(&self, id: SessionId) {
-        if let Some(link) = self.state.lock().sessions.get(&id).and_then(|session| session.link.as_ref()) {
-            link.close(Reason::new(ReasonCode::AdministrativeAction, "an administrator closed the connection"));
+        if let Some(connection) = self.state.lock().sessions.get(&id).and_then(|session| session.connection.as_ref()) {
+            connection.close(Reason::new(ReasonCode::AdministrativeAction, "an administrator closed the connection"));
         }
     }
 
@@ -127,7 +127,7 @@ impl Broker {
     pub async fn remove_session(&self, id: SessionId) -> Result<(), WriteError> {
         let flushed = {
             let mut state = self.state.lock();
-            state.end_session(id, self.now_ms());
+            state.discard_session(id, self.now_ms());
             state.writes.flush(Some(id))
         };
         flushed.await
@@ -142,7 +142,7 @@ impl Broker {
         after: Option<&str>,
         limit: usize,
     ) -> (Vec<RetainedSummary>, Option<String>) {
-        let (now_ms, offset_ms) = (self.now_ms(), self.topics.to_wall_ms(0));
+        let (now_ms, offset_ms) = (self.now_ms(), self.clock.to_wall_ms(0));
         let (mut page, mut bytes, mut after) = (Vec::<RetainedSummary>::new(), 0, after.map(str::to_owned));
         for _ in 0..MAX_PAGE_STEPS {
             let mut found = Vec::new();
@@ -232,7 +232,7 @@ impl Broker {
                 drops: state.drops.of_tenant(name),
             });
             for (_, session) in state.sessions_of(name) {
-                statistics.clients += usize::from(session.link.is_some());
+                statistics.clients += usize::from(session.connection.is_some());
                 statistics.sessions += usize::from(session.is_persistent());
                 statistics.subscriptions += session.subscriptions.len();
                 statistics.queued_messages += session.queue.waiting_count();

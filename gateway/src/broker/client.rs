@@ -14,7 +14,7 @@ use super::drops::DropReason;
 use super::pending_writes::QueuedWrite;
 use super::reserved_topics::is_reserved;
 use super::service::Broker;
-use super::session_state::{ClientLink, ClientSignals};
+use super::session_state::{ClientSignals, SessionConnection};
 use super::state::session_removed;
 use super::stored::reading::read_messages;
 use super::subscriptions::{FilterKind, SessionId};
@@ -25,7 +25,7 @@ use crate::mqtt::codec::{
 };
 use crate::mqtt::message::ApplicationMessage;
 use crate::mqtt::session::{
-    DeliveryTag, Disconnection, MqttLogin, Session, SessionEvent, SessionStart, SubscribeError,
+    DeliveryTag, Disconnection, MqttLogin, Session, SessionEvent, SessionStart, SubscribeError, login_revoked,
 };
 use crate::mqtt::topics::SYS_PREFIX;
 
@@ -34,8 +34,10 @@ enum PendingCompletion {
     /// The session for reserved topics will report it.
     Reserved,
     Done(SessionEvent),
-    /// It is in the write queue. The flag tells whether it has a receiver.
-    Writing(bool),
+    /// It is in the write queue.
+    Writing {
+        has_receiver: bool,
+    },
 }
 
 /// The broker's side of one connection.
@@ -77,10 +79,14 @@ impl BrokerSession {
         let (id, start, flushed, max_payload_bytes) = {
             // Checking the user under the lock ensures that a concurrent removal finds the session.
             let mut state = broker.state.lock();
-            let principal = user.principal().ok_or(Reason::new(ReasonCode::NotAuthorized, "the user has changed"))?;
-            let link =
-                ClientLink { signals: signals.clone(), login: user, peer: login.peer.clone(), version: login.version };
-            let (id, start, needs_flush) = state.connect(login, principal, link, broker.now_ms())?;
+            let principal = user.principal().ok_or_else(login_revoked)?;
+            let connection = SessionConnection {
+                signals: signals.clone(),
+                login: user,
+                peer: login.peer.clone(),
+                version: login.version,
+            };
+            let (id, start, needs_flush) = state.connect(login, principal, connection, broker.now_ms())?;
             (id, start, needs_flush.then(|| state.writes.flush(Some(id))), state.config.payload_bytes)
         };
         let mut session = Self {
@@ -136,17 +142,11 @@ impl BrokerSession {
         }
     }
 
-    /// A Cumulocity device that mistypes a topic expects to be told on its error topic.
-    fn is_cumulocity_device(&self) -> bool {
+    /// A Cumulocity device that mistypes a topic expects an explanation on its error topic.
+    fn reports_refusals_as_device(&self) -> bool {
         let state = self.broker.state.lock();
         let session = state.sessions.get(&self.id);
         session.is_some_and(|session| !session.access.may_publish_anything() && !session.subscriptions.is_empty())
-    }
-
-    fn limit_for_reserved(&mut self, mut publication: IncomingPublication) -> IncomingPublication {
-        self.uses_reserved = true;
-        publication.payload.take_if(|payload| payload.len() > self.reserved.max_payload_bytes());
-        publication
     }
 
     /// Converts a publication, or refuses it if its payload is too large.
@@ -191,7 +191,7 @@ impl BrokerSession {
         }
         state.writes.push(QueuedWrite::Publication(self.signals.clone(), routed));
         self.queued_writes += 1;
-        Ok(PendingCompletion::Writing(has_receiver))
+        Ok(PendingCompletion::Writing { has_receiver })
     }
 
     /// Whether the oldest pending publication has completed or failed.
@@ -200,7 +200,7 @@ impl BrokerSession {
             None => false,
             Some(PendingCompletion::Reserved) => !self.reserved_completions.is_empty(),
             Some(PendingCompletion::Done(_)) => true,
-            Some(PendingCompletion::Writing(_)) => self.signals.write_error.get().is_some() || self.has_written(),
+            Some(PendingCompletion::Writing { .. }) => self.signals.write_error.get().is_some() || self.has_written(),
         }
     }
 
@@ -211,7 +211,7 @@ impl BrokerSession {
     /// Reports completions in the order of the publications, up to the first failure.
     fn take_completions(&mut self, events: &mut Vec<SessionEvent>) -> Result<(), Reason> {
         while self.has_completion() {
-            if let (Some(PendingCompletion::Writing(_)), Some(error)) =
+            if let (Some(PendingCompletion::Writing { .. }), Some(error)) =
                 (self.pending.front(), self.signals.write_error.get())
                 && !self.has_written()
             {
@@ -219,7 +219,7 @@ impl BrokerSession {
             }
             events.extend(match self.pending.pop_front() {
                 Some(PendingCompletion::Done(event)) => Some(event),
-                Some(PendingCompletion::Writing(has_receiver)) => {
+                Some(PendingCompletion::Writing { has_receiver }) => {
                     self.reported_writes += 1;
                     Some(success(has_receiver))
                 }
@@ -286,8 +286,8 @@ impl Session for BrokerSession {
     }
 
     fn publish(&mut self, publication: IncomingPublication) -> Result<(), Reason> {
-        let pending = if is_reserved(&publication.topic) || (self.uses_reserved && self.is_cumulocity_device()) {
-            let publication = self.limit_for_reserved(publication);
+        let pending = if is_reserved(&publication.topic) || (self.uses_reserved && self.reports_refusals_as_device()) {
+            self.uses_reserved = true;
             self.reserved.publish(publication).map(|()| PendingCompletion::Reserved)
         } else {
             self.publish_ordinary(publication)
@@ -306,7 +306,7 @@ impl Session for BrokerSession {
         if is_stored || may_be_stored {
             state.writes.push(QueuedWrite::Release(self.signals.clone(), self.id, packet_id));
             self.queued_writes += 1;
-            self.pending.push_back(PendingCompletion::Writing(true));
+            self.pending.push_back(PendingCompletion::Writing { has_receiver: true });
         }
         is_stored || may_be_stored
     }
@@ -403,7 +403,7 @@ impl Session for BrokerSession {
         if self.has_completion() {
             return async {}.boxed();
         }
-        let awaits_write = matches!(self.pending.front(), Some(PendingCompletion::Writing(_)));
+        let awaits_write = matches!(self.pending.front(), Some(PendingCompletion::Writing { .. }));
         let Self { broker, id, signals, is_closed, reported_writes, reserved, uses_reserved, .. } = self;
         let mut reserved = uses_reserved.then(|| reserved.ready(send_quota));
         poll_fn(move |context| {
@@ -415,6 +415,14 @@ impl Session for BrokerSession {
                 || (awaits_write && has_result)
                 || (!*is_closed && (signals.end.get().is_some() || broker.state.lock().can_send(*id, send_quota)));
             if is_ready { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .boxed()
+    }
+
+    fn ended(&mut self) -> BoxFuture<'_, Reason> {
+        poll_fn(|context| {
+            self.signals.waker.register(context.waker());
+            self.signals.end.get().cloned().map_or(Poll::Pending, Poll::Ready)
         })
         .boxed()
     }

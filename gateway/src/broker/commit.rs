@@ -18,21 +18,25 @@ use crate::base::fault_points;
 use crate::base::message::Tenant;
 use crate::base::telemetry::{RefusalReason, RefusedPublication};
 use crate::engine::writer::{Change, WriteError, Writer};
+use crate::mqtt::message::ApplicationMessage;
 use crate::store::Statement;
 
 /// Limits on the queued writes in one commit. The size limit applies again to retained messages that nobody waits for.
 const MAX_WRITES: usize = 4_096;
 const MAX_BYTES: usize = 4 << 20;
+/// The size of a [`RetainedBatch`], unless it has only one message.
+const MAX_BATCH_BYTES: usize = 64 << 10;
 /// When the dirty state is written again after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A full store refuses statements that add data. The others are a separate change, so that subscribers can still empty
-/// their queues. Both changes usually share a transaction.
+/// their queues. All changes usually share a transaction.
 #[derive(Default)]
 pub(super) struct Commit {
     writes: Vec<QueuedWrite>,
     adding: Vec<Statement>,
     freeing: Vec<Statement>,
+    retained_batches: Vec<RetainedBatch>,
     /// The dirty state that the statements write, in case it has to be written again.
     dirty: DirtyState,
     deleted_messages: Vec<i64>,
@@ -40,8 +44,19 @@ pub(super) struct Commit {
     growing_sessions: BTreeSet<SessionId>,
 }
 
-/// The results of the two changes.
+/// Retained messages that nobody waits for. Each batch is a change of its own, so that a message that never fits into
+/// the store does not make other writes fail.
+#[derive(Default)]
+struct RetainedBatch {
+    topics: Vec<(Tenant, String)>,
+    statements: Vec<Statement>,
+    bytes: usize,
+}
+
+/// The results of the changes.
 pub(super) struct CommitOutcome {
+    /// The topics of the retained batches that failed.
+    unstored_retained: Vec<(Tenant, String)>,
     adding: Result<(), WriteError>,
     freeing: Result<(), WriteError>,
 }
@@ -131,15 +146,21 @@ impl Commit {
         self.dirty.deleted_sessions.append(deleted);
     }
 
-    /// Returns the number of bytes that it adds.
-    fn add_retained(&mut self, state: &BrokerState, (tenant, topic): (Tenant, String)) -> usize {
-        let message = state.tenants.get(&tenant).and_then(|tenant| tenant.retained.get(&topic));
-        match message {
+    fn add_retained(&mut self, state: &BrokerState, (tenant, topic): (Tenant, String)) {
+        match state.retained_message(&tenant, &topic) {
             Some(message) => self.adding.push(statements::put_retained(&tenant, message)),
             None => self.freeing.push(statements::delete_retained(&tenant, &topic)),
         }
         self.dirty.retained.insert((tenant, topic));
-        message.map_or(0, |message| message.bytes())
+    }
+
+    fn add_to_retained_batch(&mut self, tenant: Tenant, message: &ApplicationMessage) {
+        let open_batch = self.retained_batches.pop_if(|last| last.bytes + message.bytes() <= MAX_BATCH_BYTES);
+        let mut batch = open_batch.unwrap_or_default();
+        batch.bytes += message.bytes();
+        batch.statements.push(statements::put_retained(&tenant, message));
+        batch.topics.push((tenant, message.topic.clone()));
+        self.retained_batches.push(batch);
     }
 
     fn add_all_dirty(&mut self, state: &mut BrokerState, max_retained_bytes: usize) {
@@ -150,9 +171,14 @@ impl Commit {
         self.deleted_messages = std::mem::take(&mut state.writes.unreferenced.lock());
         let mut bytes = 0;
         while bytes < max_retained_bytes
-            && let Some(key) = state.writes.dirty.retained.pop_first()
+            && let Some((tenant, topic)) = state.writes.dirty.retained.pop_first()
         {
-            bytes += self.add_retained(state, key);
+            if let Some(message) = state.retained_message(&tenant, &topic) {
+                bytes += message.bytes();
+                self.add_to_retained_batch(tenant, message);
+            } else {
+                self.add_retained(state, (tenant, topic));
+            }
         }
         state.writes.due_at = (!state.writes.dirty.retained.is_empty()).then(Instant::now);
     }
@@ -178,12 +204,19 @@ impl Commit {
         };
         let adding = add_change(Change::writing_rows(std::mem::take(&mut self.adding)));
         let freeing = add_change(Change::deleting_rows(std::mem::take(&mut self.freeing)));
+        let add_batch = |batch: RetainedBatch| (batch.topics, add_change(Change::writing_rows(batch.statements)));
+        let batches: Vec<_> = self.retained_batches.drain(..).map(add_batch).collect();
         let has_changes = !changes.is_empty();
         if has_changes {
             fault_points::point("mqtt-staged");
         }
         writer.submit(changes, None).await;
-        let outcome = CommitOutcome { adding: adding.await, freeing: freeing.await };
+        let mut outcome = CommitOutcome { adding: adding.await, freeing: freeing.await, unstored_retained: Vec::new() };
+        for (topics, result) in batches {
+            if result.await.is_err() {
+                outcome.unstored_retained.extend(topics);
+            }
+        }
         if has_changes {
             fault_points::point("mqtt-committed");
         }
@@ -214,6 +247,9 @@ impl Commit {
                 }
             }
             writes.dirty.retained.append(&mut dirty.retained);
+        }
+        if outcome.result(true).is_err() || !outcome.unstored_retained.is_empty() {
+            writes.dirty.retained.extend(outcome.unstored_retained.iter().cloned());
             // A deadline that has passed would retry in a tight loop.
             let now = Instant::now();
             writes.due_at = writes.due_at.filter(|due_at| *due_at > now).or(Some(now + RETRY_DELAY));
@@ -262,7 +298,7 @@ fn complete(
                 }
                 deliver(state, routed, row_id);
             } else if routed.message.qos == 0 {
-                // The client resends only the others.
+                // The client resends QoS 1 and 2 publications, so only QoS 0 is lost.
                 let (topic, payload, tenant) = (&*routed.message.topic, &*routed.message.payload, Some(&routed.tenant));
                 let (reason, explanation) = (RefusalReason::Interrupted, "an earlier publication could not be stored");
                 RefusedPublication { reason, tenant, client: "", topic, payload, explanation }.record(1);

@@ -37,5 +37,6 @@ pub use self::administration::{ConnectionSummary, RetainedSummary, SessionSummar
 pub use self::client::BrokerSession;
 pub use self::drops::{DropReason, DropSummary};
 pub use self::permissions::TopicPermissions;
+pub use self::reserved_topics::is_reserved;
 pub use self::service::Broker;
 pub use self::subscriptions::SessionId;

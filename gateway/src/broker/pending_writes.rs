@@ -101,7 +101,7 @@ impl PendingWrites {
 
     /// Marks a session as changed, and with `filter` also that subscription.
     pub(super) fn mark_session(&mut self, id: SessionId, session: &SessionState, filter: Option<&str>) {
-        if session.is_on_disk() {
+        if session.must_be_stored() {
             self.dirty.sessions.entry(id).or_default().extend(filter.map(Box::from));
             self.schedule();
         }
@@ -109,7 +109,7 @@ impl PendingWrites {
 
     /// Marks a session as changed if its queue has progressed.
     pub(super) fn mark_progress(&mut self, id: SessionId, session: &mut SessionState) {
-        if session.queue.take_has_progressed() {
+        if session.take_has_progressed() {
             self.mark_session(id, session, None);
         }
     }

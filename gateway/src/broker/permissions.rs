@@ -51,9 +51,12 @@ fn check_pattern(filter: &str) -> Result<(), String> {
     }
     check_filter(filter).map_err(|reason| format!("is not a topic filter: {reason}"))?;
     if is_reserved(filter) {
-        return Err("is a reserved topic, for which the user needs a role instead".to_owned());
+        return Err(
+            "is reserved for another API, which uses roles; start ordinary topics with another level".to_owned()
+        );
     }
-    if filter.replace(USER, "").replace(CLIENT, "").contains(['{', '}']) {
+    let has_mosquitto_placeholder = filter.split('/').any(|level| matches!(level, "%u" | "%c"));
+    if has_mosquitto_placeholder || filter.replace(USER, "").replace(CLIENT, "").contains(['{', '}']) {
         return Err(format!("has an unknown placeholder; use {USER} or {CLIENT}"));
     }
     Ok(())

@@ -11,7 +11,8 @@ const JSON_PREFIXES: [&str; 4] =
 const JSON_MODE_PREFIXES: [&str; 4] = ["/t/", "/q/", "/c/", "/"];
 
 /// Whether a topic, or a filter without `$share/GROUP/`, is reserved.
-pub(super) fn is_reserved(name: &str) -> bool {
+#[must_use]
+pub fn is_reserved(name: &str) -> bool {
     let without_mode = JSON_MODE_PREFIXES.iter().find_map(|prefix| name.strip_prefix(prefix)).unwrap_or(name);
     PREFIXES.iter().any(|prefix| name.starts_with(prefix))
         || TOPICS.contains(&name)

@@ -22,7 +22,7 @@ pub struct Broker {
     pub(super) store: SqlitePool,
     pub(super) writer: Writer,
     /// Provides backlog time, which continues across restarts and ignores jumps of the system clock.
-    pub(super) topics: TopicRegistry,
+    pub(super) clock: TopicRegistry,
 }
 
 impl Broker {
@@ -31,11 +31,11 @@ impl Broker {
     /// # Errors
     /// Fails if the database cannot be read.
     pub async fn start(shared: &SharedState) -> Result<Arc<Self>, StoreError> {
-        let (store, writer, topics) = (shared.store.clone(), shared.writer.clone(), shared.topics.clone());
+        let (store, writer, clock) = (shared.store.clone(), shared.writer.clone(), shared.topics.clone());
         let mut state = BrokerState::new(shared.config.mqtt.clone(), shared.auth.clone());
-        let last_message_id = load(&store, &mut state, topics.now_ms()).await?;
+        let last_message_id = load(&store, &mut state, clock.now_ms()).await?;
         state.writes.schedule();
-        let broker = Arc::new(Self { state: Mutex::new(state), store, writer, topics });
+        let broker = Arc::new(Self { state: Mutex::new(state), store, writer, clock });
         let commits = shared.stopping.clone().run_until_cancelled_owned(broker.clone().run(last_message_id));
         tokio::spawn(supervised("MQTT broker", commits));
         Ok(broker)
@@ -50,7 +50,7 @@ impl Broker {
     }
 
     pub(super) fn now_ms(&self) -> i64 {
-        self.topics.now_ms()
+        self.clock.now_ms()
     }
 
     async fn run(self: Arc<Self>, mut last_message_id: i64) {

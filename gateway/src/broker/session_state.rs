@@ -32,14 +32,14 @@ pub(super) struct ClientSignals {
 }
 
 /// The current connection of a session.
-pub(super) struct ClientLink {
+pub(super) struct SessionConnection {
     pub(super) signals: Arc<ClientSignals>,
     pub(super) login: SessionLogin,
     pub(super) peer: ClientConnection,
     pub(super) version: ProtocolVersion,
 }
 
-impl ClientLink {
+impl SessionConnection {
     pub(super) fn close(&self, reason: Reason) {
         let _ = self.signals.end.set(reason);
         self.signals.waker.wake();
@@ -63,7 +63,7 @@ pub(super) struct SessionState {
     pub(super) access: TopicAccess,
     /// 0 if the session ends with its connection.
     pub(super) expiry_seconds: u32,
-    pub(super) link: Option<ClientLink>,
+    pub(super) connection: Option<SessionConnection>,
     /// When the client last connected or disconnected.
     pub(super) since_ms: i64,
     /// A delayed will and when it is due.
@@ -73,6 +73,9 @@ pub(super) struct SessionState {
     /// The estimated memory of `subscriptions`.
     pub(super) filter_bytes: usize,
     pub(super) retained_scans: VecDeque<RetainedScan>,
+    /// The filters whose retained messages the client has not all acknowledged. Those messages are not stored for the
+    /// session, so they are looked up again after a restart.
+    pub(super) awaiting_retained: BTreeSet<Box<str>>,
     pub(super) queue: SessionQueue,
     /// The committed packet ids of the client's QoS 2 publications that await their PUBREL.
     pub(super) awaiting_pubrel: BTreeSet<u16>,
@@ -91,12 +94,13 @@ impl SessionState {
             client_id,
             access: TopicAccess::default(),
             expiry_seconds: 0,
-            link: None,
+            connection: None,
             since_ms: 0,
             will: None,
             subscriptions: BTreeMap::new(),
             filter_bytes: 0,
             retained_scans: VecDeque::new(),
+            awaiting_retained: BTreeSet::new(),
             queue: SessionQueue::default(),
             awaiting_pubrel: BTreeSet::new(),
             has_row: false,
@@ -110,13 +114,13 @@ impl SessionState {
 
     /// Whether changes must be written. A stored session can be resumed with the expiry interval 0, and startup must
     /// then find that interval.
-    pub(super) fn is_on_disk(&self) -> bool {
+    pub(super) fn must_be_stored(&self) -> bool {
         self.is_persistent() || self.has_row
     }
 
     /// When the session expires, if it is offline.
     pub(super) fn expires_ms(&self) -> Option<i64> {
-        self.link.is_none().then(|| self.since_ms + i64::from(self.expiry_seconds) * 1_000)
+        self.connection.is_none().then(|| self.since_ms + i64::from(self.expiry_seconds) * 1_000)
     }
 
     /// When the session expires or its will is due.
@@ -136,13 +140,24 @@ impl SessionState {
 
     /// Returns `None` if the session cannot or may not receive a message on this topic.
     pub(super) fn availability(&self, topic: &str) -> Option<Availability> {
-        let (is_connected, is_persistent) = (self.link.is_some(), self.is_persistent());
+        let (is_connected, is_persistent) = (self.connection.is_some(), self.is_persistent());
         ((is_connected || is_persistent) && self.access.may_receive(topic))
             .then_some(Availability { is_connected, is_persistent })
     }
 
     pub(super) fn window(&self, quota: usize, config: &MqttConfig) -> SendWindow {
         SendWindow { quota, max_in_flight: config.in_flight.into(), awaits_retained: !self.retained_scans.is_empty() }
+    }
+
+    /// Whether the stored part of the queue may have changed since the last call.
+    pub(super) fn take_has_progressed(&mut self) -> bool {
+        let has_all_retained = !self.awaiting_retained.is_empty()
+            && self.retained_scans.is_empty()
+            && !self.queue.has_unstored_to_confirm();
+        if has_all_retained {
+            self.awaiting_retained.clear();
+        }
+        self.queue.take_has_progressed() || has_all_retained
     }
 
     /// Whether [`SessionState::scan_retained`] has work.

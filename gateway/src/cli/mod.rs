@@ -44,8 +44,8 @@ use crate::plugin::compiler;
 /// The status that a shell reports for a process killed by SIGPIPE: 128 plus the signal number.
 const SIGPIPE_EXIT_CODE: u8 = 141;
 
-/// An edge gateway: receives device data over HTTP and MQTT, filters it with sandboxed plugins, and stores it until
-/// every consumer has acknowledged it.
+/// An edge gateway and MQTT broker: receives device data over HTTP and MQTT, filters it with sandboxed plugins, and
+/// stores it until every consumer has acknowledged it.
 #[derive(Parser)]
 #[command(version, about)]
 struct Cli {

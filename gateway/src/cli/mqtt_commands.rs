@@ -1,17 +1,18 @@
 //! `tidegate mqtt`: inspect and manage the broker's clients, sessions, retained messages and topic permissions.
 
 use anyhow::{Context as _, bail};
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use hyper::StatusCode;
 use serde_json::{Value, json};
 
 use super::client::{ClientArgs, GatewayClient};
+use crate::broker::TopicPermissions;
 use crate::cli::output::{cell, print, print_result, table, text};
 use crate::cumulocity::paging::MAX_PAGE_SIZE;
 use crate::http::request::encode_path_segment;
 
 const PATH: &str = "/tidegate/v1/mqtt";
-/// Longer payloads and lists of filters are shortened in tables.
+/// Longer topics, payloads and lists of filters are shortened in tables.
 const MAX_CELL_CHARS: usize = 80;
 
 /// `tidegate mqtt`
@@ -44,20 +45,11 @@ enum MqttCommand {
     RemoveSession(ClientSelection),
     /// List the topics that users may publish and subscribe to
     Permissions,
-    /// Replace the topics that a user may publish and subscribe to; this also applies to open connections
-    Allow {
-        /// User name, without the tenant
-        #[arg(value_name = "USER")]
-        name: String,
-        #[command(flatten)]
-        filters: FilterArgs,
-    },
-    /// Remove all topic permissions of a user
-    Revoke {
-        /// User name, without the tenant
-        #[arg(value_name = "USER")]
-        name: String,
-    },
+    /// Let a user publish or subscribe to more topics; this also applies to open connections
+    #[command(group(ArgGroup::new("filters").args(["publish", "subscribe"]).required(true).multiple(true)))]
+    Allow(PermissionArgs),
+    /// Remove these filters from a user's permissions, or all of them if none is given
+    Revoke(PermissionArgs),
 }
 
 #[derive(Args, Debug)]
@@ -65,18 +57,20 @@ struct ClientSelection {
     /// Client id
     client: String,
     /// The client's user, if several users have a client with this id
-    #[arg(long, value_name = "USER")]
+    #[arg(long, value_name = "USER", value_parser = parse_user)]
     client_user: Option<String>,
 }
 
 #[derive(Args, Debug)]
-#[group(required = true, multiple = true)]
-struct FilterArgs {
-    /// Allow publishing to these topics, such as 'tele/{client}/#'; {user} and {client} stand for the user name and the
-    /// client id; can be repeated
+struct PermissionArgs {
+    /// User name, without the tenant
+    #[arg(value_name = "USER", value_parser = parse_user)]
+    name: String,
+    /// Topics to publish to, such as 'sensors/{user}/#'; {user} and {client} stand for the user name and the client id;
+    /// can be repeated
     #[arg(long, value_name = "FILTER")]
     publish: Vec<String>,
-    /// Allow receiving messages from these topics; can be repeated
+    /// Topics to receive messages from; can be repeated
     #[arg(long, value_name = "FILTER")]
     subscribe: Vec<String>,
 }
@@ -115,16 +109,62 @@ pub(crate) async fn run(MqttArgs { gateway, json, command }: MqttArgs) -> anyhow
             let notice = "no user has topic permissions; grant some with `tidegate mqtt allow`";
             print_result(json, json!({"permissions": users}), &permission_table(&users), notice)
         }
-        MqttCommand::Allow { name, filters: FilterArgs { publish, subscribe } } => {
-            let body = json!({"publish": publish, "subscribe": subscribe});
-            let stored = client.put(&permissions_path(&name), &body).await?;
-            if json { print(&[stored]) } else { print(&permission_table(&[stored])) }
-        }
-        MqttCommand::Revoke { name } => {
+        MqttCommand::Revoke(PermissionArgs { name, publish, subscribe })
+            if publish.is_empty() && subscribe.is_empty() =>
+        {
             client.delete(&permissions_path(&name)).await?;
             print(&[format!("removed the topic permissions of {name}")])
         }
+        MqttCommand::Revoke(PermissionArgs { name, publish, subscribe }) => {
+            update_permissions(&client, &name, json, |permissions| {
+                remove_filters(&mut permissions.publish, &publish)?;
+                remove_filters(&mut permissions.subscribe, &subscribe)
+            })
+            .await
+        }
+        MqttCommand::Allow(PermissionArgs { name, publish, subscribe }) => {
+            update_permissions(&client, &name, json, |permissions| {
+                add_filters(&mut permissions.publish, &publish);
+                add_filters(&mut permissions.subscribe, &subscribe);
+                Ok(())
+            })
+            .await
+        }
     }
+}
+
+fn parse_user(name: &str) -> Result<String, &'static str> {
+    if name.contains('/') { Err("omit the tenant; the command applies to your own") } else { Ok(name.to_owned()) }
+}
+
+/// Changes a user's permissions with `edit`, and prints the result.
+async fn update_permissions(
+    client: &GatewayClient,
+    user: &str,
+    json: bool,
+    edit: impl FnOnce(&mut TopicPermissions) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let path = permissions_path(user);
+    let mut permissions = serde_json::from_value(client.get_unlimited(&path).await?)?;
+    edit(&mut permissions)?;
+    let stored = client.put(&path, &permissions).await?;
+    if json { print(&[stored]) } else { print(&permission_table(&[stored])) }
+}
+
+fn add_filters(filters: &mut Vec<String>, added: &[String]) {
+    for filter in added {
+        if !filters.contains(filter) {
+            filters.push(filter.clone());
+        }
+    }
+}
+
+fn remove_filters(filters: &mut Vec<String>, removed: &[String]) -> anyhow::Result<()> {
+    if let Some(missing) = removed.iter().find(|filter| !filters.contains(filter)) {
+        bail!("the user does not have the filter {missing:?}; `tidegate mqtt permissions` lists the filters");
+    }
+    filters.retain(|filter| !removed.contains(filter));
+    Ok(())
 }
 
 impl ClientSelection {
@@ -208,7 +248,7 @@ fn session_table(sessions: &[Value]) -> Vec<String> {
 fn retained_table(messages: &[Value]) -> Vec<String> {
     let rows = messages.iter().map(|message| {
         let payload = message["payload"].as_str().map_or_else(|| "(binary)".to_owned(), shorten);
-        let mut row = Vec::from(["topic", "time", "qos", "bytes"].map(|name| cell(&message[name])));
+        let mut row = Vec::from(["topic", "time", "qos", "bytes"].map(|name| shorten(&cell(&message[name]))));
         row.push(payload.replace(['\n', '\r', '\t'], " "));
         row
     });

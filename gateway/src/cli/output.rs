@@ -63,7 +63,9 @@ pub(crate) fn table(headers: &[&str], left_aligned: usize, rows: impl Iterator<I
 }
 
 fn sanitize_row(row: Vec<String>) -> Vec<String> {
-    row.into_iter().map(|cell| cell.replace(char::is_control, "\u{fffd}")).collect()
+    // Line separators and bidirectional controls would rearrange the rest of the row.
+    let is_unsafe = |char: char| char.is_control() || matches!(char, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    row.into_iter().map(|cell| cell.replace(is_unsafe, "\u{fffd}")).collect()
 }
 
 pub(crate) fn eprint(line: &str) {

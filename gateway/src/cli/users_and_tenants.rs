@@ -131,8 +131,8 @@ fn format_roles(roles: &[String]) -> String {
 fn warn_if_no_roles(name: &str, roles: &[String]) {
     if roles.is_empty() {
         eprint(&format!(
-            "{name} has no roles, so nearly every request will be refused with 403; grant some with 'tidegate user \
-             roles {name} --add ROLE,…'. A user that only needs MQTT topics gets them with 'tidegate mqtt allow'"
+            "{name} has no roles. For MQTT topics it needs none: allow them with 'tidegate mqtt allow {name}'. For the \
+             other APIs, grant some with 'tidegate user roles {name} --add ROLE,…'"
         ));
     }
 }

@@ -79,3 +79,5 @@ pub struct MessageDelivery {
 /// A session assigns the packet ids up to this one, and keeps them across connections. The connection assigns the
 /// higher ones.
 pub const MAX_SESSION_PACKET_ID: u16 = 4_096;
+/// A queued message counts towards `mqtt.queue_bytes` as its size plus this, which bounds the number of small ones.
+pub const QUEUE_ENTRY_BYTES: usize = 128;

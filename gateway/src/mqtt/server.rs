@@ -48,7 +48,7 @@ impl MqttServer {
         Self(Arc::new(Inner { session_factories, client_ids, limits, stopping, connections }))
     }
 
-    /// Serves a connection in a new task. See [`MqttLogin`] for `certificate`.
+    /// Serves a connection in a new task. See [`MqttLogin`] for `certificate_name`.
     pub(super) fn spawn_connection<S>(&self, stream: S, peer: ClientConnection, certificate_name: Option<String>)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,

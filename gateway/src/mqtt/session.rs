@@ -8,7 +8,9 @@ use futures_util::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
 use super::client_ids::{ClientIdLease, ClientIds};
-use super::codec::{AckType, IncomingPublication, LastWill, PacketAck, ProtocolVersion, Reason, SubscribeRequest};
+use super::codec::{
+    AckType, IncomingPublication, LastWill, PacketAck, ProtocolVersion, Reason, ReasonCode, SubscribeRequest,
+};
 use super::message::MessageDelivery;
 use crate::access::ClientConnection;
 
@@ -238,9 +240,21 @@ pub trait Session: Send {
     /// Waits until [`Session::take_events`] may have events for this `send_quota`. Cancel safe.
     fn ready(&mut self, send_quota: usize) -> BoxFuture<'_, ()>;
 
+    /// Waits until the connection must close. It is polled instead of [`Session::ready`] while the client accepts no
+    /// more data. Cancel safe.
+    fn ended(&mut self) -> BoxFuture<'_, Reason> {
+        Box::pin(std::future::pending())
+    }
+
     /// Returns the events since the last call. The future is always polled to completion.
     ///
     /// `send_quota` is the number of further QoS 1 and 2 messages that the client accepts. Deliveries must not exceed
     /// it. The connection queues other messages that exceed it, so the session should stop producing them at 0.
     fn take_events(&mut self, send_quota: usize) -> BoxFuture<'_, Vec<SessionEvent>>;
+}
+
+/// The reason for ending the connection of a user whose login is no longer valid.
+#[must_use]
+pub fn login_revoked() -> Reason {
+    Reason::new(ReasonCode::NotAuthorized, "the user was removed, or its password was changed")
 }

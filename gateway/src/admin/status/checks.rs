@@ -440,7 +440,7 @@ fn check_disk(usage: Option<StoreUsage>, config: &Config, evicted: u64) -> (Stri
         ));
     }
     if percent >= NEARLY_FULL_PERCENT || full_in.is_some_and(|time| time <= FULL_WARNING_HORIZON) {
-        let remedies = "lower retention.measurements_days, or set retention.when_full = \"delete-oldest\"";
+        let remedies = "remove unused MQTT sessions, lower retention.measurements_days, or set retention.when_full = \"delete-oldest\"";
         problems.push(("filling", format!("{description}: {capacity_advice}, {remedies}")));
     }
     (description, problems)

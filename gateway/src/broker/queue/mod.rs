@@ -7,11 +7,11 @@ use parking_lot::Mutex;
 
 use crate::base::fast_hash::FastHashMap;
 use crate::mqtt::codec::{AckType, PacketAck, Reason};
-use crate::mqtt::message::{ApplicationMessage, DeliveryOptions, MAX_SESSION_PACKET_ID, MessageDelivery};
+use crate::mqtt::message::{
+    ApplicationMessage, DeliveryOptions, MAX_SESSION_PACKET_ID, MessageDelivery, QUEUE_ENTRY_BYTES,
+};
 use crate::mqtt::session::SessionEvent;
 
-/// Each message counts with this much more than its size, which bounds the number of small messages.
-const ENTRY_BYTES: usize = 128;
 /// A stored message stays in memory only if the queue before it is shorter than this.
 const MAX_CACHED_BYTES: usize = 1 << 20;
 /// Messages are sent in batches of about this size.
@@ -46,9 +46,9 @@ pub(super) struct QueuedMessage {
 impl QueuedMessage {
     fn time_and_size(&self) -> (i64, usize) {
         match (&self.stored, &self.cached) {
-            (Some(stored), _) => (stored.time_ms, ENTRY_BYTES + stored.bytes),
-            (None, Some(message)) => (message.time_ms, ENTRY_BYTES + message.bytes()),
-            (None, None) => (0, ENTRY_BYTES),
+            (Some(stored), _) => (stored.time_ms, QUEUE_ENTRY_BYTES + stored.bytes),
+            (None, Some(message)) => (message.time_ms, QUEUE_ENTRY_BYTES + message.bytes()),
+            (None, None) => (0, QUEUE_ENTRY_BYTES),
         }
     }
 
@@ -183,6 +183,12 @@ impl SessionQueue {
         !self.retained.is_empty()
     }
 
+    /// Whether a restart would lose a message that the client has yet to acknowledge.
+    pub(super) fn has_unstored_to_confirm(&self) -> bool {
+        let mut in_flight = self.in_flight.iter().filter_map(|entry| entry.message.as_ref());
+        self.has_retained() || in_flight.any(|message| message.stored.is_none())
+    }
+
     pub(super) fn push_retained(&mut self, message: Arc<ApplicationMessage>, options: DeliveryOptions) {
         self.retained.push_back(QueuedMessage { cached: Some(message), stored: None, options });
     }
@@ -277,7 +283,7 @@ impl SessionQueue {
         let dropped = resends.count();
         self.has_progressed |= dropped > 0;
         self.skip_impossible_resends();
-        // One that is further back is read again, and dropped, once it is the oldest.
+        // An unreadable message further back is dropped when it reaches the front.
         dropped + self.drop_while(|queue| queue.waiting.front().is_some_and(is_unreadable))
     }
 

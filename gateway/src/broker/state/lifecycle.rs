@@ -4,11 +4,11 @@ use super::{BrokerState, session_removed};
 use crate::access::Principal;
 use crate::base::message::Tenant;
 use crate::broker::drops::DropReason;
-use crate::broker::session_state::{ClientLink, RetainedScan, SessionState};
+use crate::broker::session_state::{RetainedScan, SessionConnection, SessionState};
 use crate::broker::subscriptions::{FilterKind, SessionId};
 use crate::mqtt::codec::{ProtocolVersion, Reason, ReasonCode, RetainHandling, SubscriptionOptions};
 use crate::mqtt::message::ApplicationMessage;
-use crate::mqtt::session::{MqttLogin, SessionStart};
+use crate::mqtt::session::{MqttLogin, SessionStart, login_revoked};
 use crate::mqtt::topics::{MAX_CLIENT_FILTER_BYTES, estimated_bytes};
 
 /// How often old messages are removed from idle queues, and expired ones from the retained messages.
@@ -23,7 +23,7 @@ impl BrokerState {
         &mut self,
         login: &MqttLogin,
         Principal { tenant, user, .. }: Principal,
-        link: ClientLink,
+        connection: SessionConnection,
         now_ms: i64,
     ) -> Result<(SessionId, SessionStart, bool), Reason> {
         let key = (login.client_id.as_str().into(), user);
@@ -34,7 +34,7 @@ impl BrokerState {
             self.reserve_persistent_session(&tenant, now_ms)?;
         }
         if let Some(replaced) = existing.filter(|_| resumed.is_none()) {
-            self.remove_session(replaced, now_ms);
+            self.delete_offline_session(replaced, now_ms);
         }
         let id = resumed.unwrap_or_else(|| {
             let id = SessionId(self.last_session_id + 1);
@@ -42,7 +42,7 @@ impl BrokerState {
             id
         });
         let session = self.sessions.get_mut(&id).ok_or_else(session_removed)?;
-        (session.link, session.since_ms, session.will) = (Some(link), now_ms, None);
+        (session.connection, session.since_ms, session.will) = (Some(connection), now_ms, None);
         session.expiry_seconds = expiry_seconds;
         self.writes.mark_session(id, session, None);
         let start = SessionStart {
@@ -51,7 +51,7 @@ impl BrokerState {
             has_ordinary_topics: true,
             ..Default::default()
         };
-        Ok((id, start, session.is_on_disk() || existing.is_some() || self.writes.will_count > 0))
+        Ok((id, start, session.must_be_stored() || existing.is_some() || self.writes.will_count > 0))
     }
 
     /// Makes sure that the tenant can have another persistent session. Clients that ask for one with a random id would
@@ -62,7 +62,7 @@ impl BrokerState {
         if self.tenants.get(tenant).is_none_or(|tenant| tenant.sessions.len() < limit) || persistent().count() < limit {
             return Ok(());
         }
-        let dispensable = persistent().filter(|(_, session)| session.link.is_none() && session.is_dispensable());
+        let dispensable = persistent().filter(|(_, session)| session.connection.is_none() && session.is_dispensable());
         let Some((oldest, _)) = dispensable.min_by_key(|(_, session)| session.since_ms) else {
             let text = format!(
                 "the tenant has {limit} persistent sessions, which is the maximum (mqtt.sessions_per_tenant); raise \
@@ -70,7 +70,7 @@ impl BrokerState {
             );
             return Err(Reason::new(ReasonCode::QuotaExceeded, text));
         };
-        self.remove_session(oldest, now_ms);
+        self.delete_offline_session(oldest, now_ms);
         Ok(())
     }
 
@@ -83,6 +83,10 @@ impl BrokerState {
             session.filter_bytes += estimated_bytes(filter);
             if let Ok(kind) = FilterKind::parse(filter) {
                 tenant.subscriptions.insert(kind, id, *options);
+            }
+            if session.awaiting_retained.contains(filter) {
+                let (filter, until) = (filter.clone(), tenant.retained.change_count());
+                session.retained_scans.push_back(RetainedScan { filter, options: *options, until, after: None });
             }
         }
         self.last_session_id = self.last_session_id.max(id.0);
@@ -98,7 +102,7 @@ impl BrokerState {
         now_ms: i64,
     ) {
         let Some(session) = self.sessions.get_mut(&id) else { return };
-        let is_logged_in = session.link.take().is_some_and(|link| link.login.principal().is_some());
+        let is_logged_in = session.connection.take().is_some_and(|connection| connection.login.principal().is_some());
         session.since_ms = now_ms;
         if let Some(seconds) = new_expiry_seconds.filter(|_| session.is_persistent()) {
             session.expiry_seconds = seconds.min(self.config.session_seconds);
@@ -106,7 +110,7 @@ impl BrokerState {
         let will = will.filter(|_| is_logged_in);
         session.will = will.map(|(delay, will)| (now_ms + i64::from(delay) * 1_000, Box::new(will)));
         if !session.is_persistent() {
-            return self.remove_session(id, now_ms);
+            return self.delete_offline_session(id, now_ms);
         }
         session.queue.disconnect();
         self.writes.mark_session(id, session, None);
@@ -127,7 +131,7 @@ impl BrokerState {
     }
 
     /// Deletes an offline session, and publishes its will.
-    fn remove_session(&mut self, id: SessionId, now_ms: i64) {
+    fn delete_offline_session(&mut self, id: SessionId, now_ms: i64) {
         if let Some((_, will)) = self.sessions.get_mut(&id).and_then(|session| session.will.take()) {
             self.publish_will(id, *will, now_ms);
         }
@@ -136,19 +140,19 @@ impl BrokerState {
             session.subscriptions.keys().for_each(|filter| tenant.subscriptions.remove(filter, id));
             tenant.sessions.remove(&(session.client_id.clone(), session.user.clone()));
         }
-        if session.is_on_disk() {
+        if session.must_be_stored() {
             self.writes.mark_session_deleted(id);
         }
     }
 
     /// Ends a session that its client still wanted, and counts its messages as dropped. A connected one ends with its
     /// connection, which is closed.
-    pub(in crate::broker) fn end_session(&mut self, id: SessionId, now_ms: i64) {
+    pub(in crate::broker) fn discard_session(&mut self, id: SessionId, now_ms: i64) {
         let Some(session) = self.sessions.get_mut(&id) else { return };
         let lost = session.queue.waiting_count() + session.queue.in_flight_count();
         session.count_drops(&mut self.drops, DropReason::SessionEnded, lost);
-        let Some(link) = &session.link else { return self.remove_session(id, now_ms) };
-        link.close(session_removed());
+        let Some(connection) = &session.connection else { return self.delete_offline_session(id, now_ms) };
+        connection.close(session_removed());
         // Its first commit may still be running.
         session.has_row |= session.is_persistent();
         session.expiry_seconds = 0;
@@ -165,11 +169,13 @@ impl BrokerState {
         for (id, access) in sessions.map(|(id, session)| (id, self.access_of(session))).collect::<Vec<_>>() {
             let Some(session) = self.sessions.get_mut(&id) else { continue };
             session.access = access;
-            if let Some(link) = session.link.as_ref().filter(|link| link.login.principal().is_none()) {
-                link.close(Reason::new(ReasonCode::NotAuthorized, "the user was removed, or its password was changed"));
+            if let Some(connection) =
+                session.connection.as_ref().filter(|connection| connection.login.principal().is_none())
+            {
+                connection.close(login_revoked());
             }
             if !exists {
-                self.end_session(id, now_ms);
+                self.discard_session(id, now_ms);
             }
         }
     }
@@ -186,7 +192,7 @@ impl BrokerState {
             }
         }
         for (id, is_expired) in due {
-            if is_expired { self.end_session(id, now_ms) } else { self.publish_due_will(id, now_ms) }
+            if is_expired { self.discard_session(id, now_ms) } else { self.publish_due_will(id, now_ms) }
         }
         for (name, tenant) in &mut self.tenants {
             for topic in tenant.retained.remove_expired(now_ms) {
@@ -209,8 +215,9 @@ impl BrokerState {
         let session = self.sessions.get_mut(&id).ok_or_else(session_removed)?;
         let tenant = self.tenants.get_mut(&session.tenant).ok_or_else(session_removed)?;
         if matches!(kind, FilterKind::Ordinary { filter, .. } if !session.access.may_receive(filter)) {
-            let text = "the user may not subscribe to this filter; allow it with: tidegate mqtt allow USER --subscribe";
-            return Err(Reason::new(ReasonCode::NotAuthorized, format!("{text} FILTER")));
+            let command = format!("tidegate mqtt allow {} --subscribe FILTER", session.user);
+            let text = format!("the user may not subscribe to this filter; allow it with: {command}");
+            return Err(Reason::new(ReasonCode::NotAuthorized, text));
         }
         if !session.subscriptions.contains_key(name) {
             let (limit, bytes) = (self.config.subscriptions_per_client, session.filter_bytes + estimated_bytes(name));
@@ -237,6 +244,10 @@ impl BrokerState {
             }
             let until = tenant.retained.change_count();
             session.retained_scans.push_back(RetainedScan { filter: name.into(), options, until, after: None });
+            if options.qos > 0 && session.is_persistent() && tenant.retained.count() > 0 {
+                session.awaiting_retained.insert(name.into());
+                self.writes.mark_session(id, session, None);
+            }
         }
         Ok(())
     }
@@ -248,6 +259,7 @@ impl BrokerState {
             return false;
         }
         session.filter_bytes -= estimated_bytes(name);
+        session.awaiting_retained.remove(name);
         session.retained_scans.retain(|scan| *scan.filter != *name);
         if let Some(tenant) = self.tenants.get_mut(&session.tenant) {
             tenant.subscriptions.remove(name, id);

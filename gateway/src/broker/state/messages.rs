@@ -28,8 +28,9 @@ impl BrokerState {
         let refusal = if let Err(error) = check_name(&message.topic) {
             Some((RefusalReason::UnknownTopic, ReasonCode::TopicNameInvalid, format!("the topic is invalid: {error}")))
         } else if !session.access.may_publish(&message.topic) {
-            let text = "the user may not publish to this topic; allow it with: tidegate mqtt allow USER --publish";
-            Some((RefusalReason::Forbidden, ReasonCode::NotAuthorized, format!("{text} FILTER")))
+            let command = format!("tidegate mqtt allow {} --publish FILTER", session.user);
+            let text = format!("the user may not publish to this topic; allow it with: {command}");
+            Some((RefusalReason::Forbidden, ReasonCode::NotAuthorized, text))
         } else if message.retain && !tenant.retained.has_capacity_for(&message, self.config.retained_bytes) {
             let text = "the retained messages have reached mqtt.retained_bytes; delete some, or raise the limit";
             Some((RefusalReason::LatestFull, ReasonCode::QuotaExceeded, text.to_owned()))
@@ -72,16 +73,18 @@ impl BrokerState {
         for receiver in routed.receivers {
             // During the commit, the session may have ended or gone offline.
             let Some(session) = self.sessions.get_mut(&receiver.session) else { continue };
-            if session.link.is_none() && receiver.options.qos == 0 {
+            if session.connection.is_none() && receiver.options.qos == 0 {
                 continue;
             }
             let (cached, stored) = (Some(routed.message.clone()), stored.filter(|_| receiver.is_durable).cloned());
-            session.queue.push(QueuedMessage { cached, stored, options: receiver.options }, session.link.is_some());
+            session
+                .queue
+                .push(QueuedMessage { cached, stored, options: receiver.options }, session.connection.is_some());
             let dropped = session.queue.drop_excess(self.config.queue_bytes);
             session.count_drops(&mut self.drops, DropReason::QueueFull, dropped);
             self.writes.mark_progress(receiver.session, session);
-            if let Some(link) = &session.link {
-                link.signals.waker.wake();
+            if let Some(connection) = &session.connection {
+                connection.signals.waker.wake();
             }
         }
     }

@@ -19,6 +19,7 @@ use crate::base::config::MqttConfig;
 use crate::base::fast_hash::FastHashMap;
 use crate::base::message::Tenant;
 use crate::mqtt::codec::{Reason, ReasonCode};
+use crate::mqtt::message::ApplicationMessage;
 
 /// A client id and a user name. Including the user keeps one user from taking over another's session.
 pub(super) type SessionKey = (Arc<str>, Arc<str>);
@@ -75,6 +76,10 @@ impl BrokerState {
     pub(super) fn sessions_of(&self, tenant: &Tenant) -> impl Iterator<Item = (SessionId, &SessionState)> {
         let ids = self.tenants.get(tenant).into_iter().flat_map(|tenant| tenant.sessions.values());
         ids.filter_map(|id| Some((*id, &**self.sessions.get(id)?)))
+    }
+
+    pub(super) fn retained_message(&self, tenant: &Tenant, topic: &str) -> Option<&ApplicationMessage> {
+        Some(self.tenants.get(tenant)?.retained.get(topic)?)
     }
 
     /// What a session may do, according to its user's current roles and permissions.

@@ -35,6 +35,9 @@ pub(super) struct ReceiverRecord {
 pub(super) struct InFlightList {
     #[prost(message, repeated, tag = "1")]
     pub(super) messages: Vec<InFlightRecord>,
+    /// The filters whose retained messages the client has not all acknowledged.
+    #[prost(string, repeated, tag = "2")]
+    pub(super) awaiting_retained: Vec<String>,
 }
 
 /// Encodes `mqtt_subscription.options`.

@@ -30,7 +30,7 @@ pub(in crate::broker) async fn load(
     state: &mut BrokerState,
     now_ms: i64,
 ) -> Result<i64, StoreError> {
-    load_topics(store, state).await?;
+    load_permissions_and_retained(store, state).await?;
     let mut sessions = load_sessions(store, state, now_ms).await?;
     let mut last_message_id = sessions.values().map(|(session, _)| session.queue.progress().0).max().unwrap_or(0);
     let mut rows = sqlx::query("SELECT id, time, receivers FROM mqtt_message ORDER BY id").fetch(store);
@@ -64,7 +64,7 @@ pub(in crate::broker) async fn load(
 }
 
 /// Loads the permissions and the retained messages.
-async fn load_topics(store: &SqlitePool, state: &mut BrokerState) -> Result<(), StoreError> {
+async fn load_permissions_and_retained(store: &SqlitePool, state: &mut BrokerState) -> Result<(), StoreError> {
     let rows: Vec<(String, String, String)> =
         sqlx::query_as("SELECT tenant, user, filters FROM mqtt_permission").fetch_all(store).await?;
     for (tenant, user, filters) in rows {
@@ -97,6 +97,7 @@ async fn load_sessions(store: &SqlitePool, state: &mut BrokerState, now_ms: i64)
         session.since_ms = disconnected_ms.map_or(now_ms, |disconnected_ms| disconnected_ms.min(now_ms));
         session.will = row.try_get::<Option<i64>, _>("will_due")?.zip(will.map(Box::new));
         session.queue = SessionQueue::restore(row.try_get("sent_through")?, &in_flight.messages);
+        session.awaiting_retained = in_flight.awaiting_retained.into_iter().map(Box::from).collect();
         if disconnected_ms.is_none() {
             // The time of the crash is unknown, so the expiry interval starts now.
             state.writes.mark_session(SessionId(id), &session, None);

@@ -24,6 +24,7 @@ fn text(text: &str) -> Value {
 
 pub(in crate::broker) fn put_session(id: SessionId, session: &SessionState) -> Statement {
     let (sent_through, messages) = session.queue.progress();
+    let awaiting_retained = session.awaiting_retained.iter().map(ToString::to_string).collect();
     let (will_due, will) = match &session.will {
         Some((due_ms, will)) => (Value::Int(*due_ms), blob(&**will)),
         None => (Value::Null, Value::Null),
@@ -37,11 +38,11 @@ pub(in crate::broker) fn put_session(id: SessionId, session: &SessionState) -> S
             text(&session.user),
             text(&session.client_id),
             Value::Int(session.expiry_seconds.into()),
-            if session.link.is_some() { Value::Null } else { Value::Int(session.since_ms) },
+            if session.connection.is_some() { Value::Null } else { Value::Int(session.since_ms) },
             will_due,
             will,
             Value::Int(sent_through),
-            blob(&InFlightList { messages }),
+            blob(&InFlightList { messages, awaiting_retained }),
         ],
     }
 }

@@ -24,8 +24,7 @@ use crate::base::notification_frame::BASE64_HEADER;
 
 /// Time allowed for the closing handshake before the socket is dropped.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pings keep an idle connection open (the gateway closes it after 300 s). If nothing arrives between two pings, the
-/// connection is considered lost.
+/// Pings detect a broken connection. If nothing arrives between two pings, the connection is considered lost.
 const PING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Identifies a consumer and selects its transport.

@@ -92,7 +92,10 @@ impl Listeners {
     /// The banner line that says where MQTT clients connect. `configured` is the `mqtt.addr` setting.
     pub(super) fn mqtt_banner_line(&self, configured: Option<ListenAddr>) -> String {
         match (&self.mqtt, &self.mqtts, configured) {
-            (Some(plain), _, _) => format!("MQTT clients connect to {}", plain.addr),
+            (Some(plain), Some(tls), _) => {
+                format!("MQTT clients connect to {}, or to {} with TLS", plain.addr, tls.addr)
+            }
+            (Some(plain), None, _) => format!("MQTT clients connect to {}", plain.addr),
             (None, Some(tls), _) => format!("MQTT clients connect to {} with TLS", tls.addr),
             (None, None, Some(_)) => "MQTT is off, except over WebSocket".to_owned(),
             (None, None, None) => {

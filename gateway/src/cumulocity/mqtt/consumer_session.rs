@@ -9,15 +9,16 @@ use futures_util::future::{BoxFuture, pending, select_all};
 
 use super::device_identity::DeviceIdentity;
 use super::device_session::DeviceSession;
-use super::json_readers::{JSON_TOPIC_SUFFIX, JsonReaders};
+use super::json_readers::{DASHBOARD_TOPIC_SUFFIX, JsonReaders};
 use super::limits::MAX_PAYLOAD_BYTES;
-use super::rest_client::{RestClient, login_revoked};
+use super::rest_client::RestClient;
 use super::temporary_consumer::{is_name_char, is_temporary, temporary_name};
 use super::topic_consumer::{NOTIFICATION_TOPIC_PREFIX, TopicConsumer};
 use super::topic_names::topic_hint;
 use crate::access::{ConsumerClaims, Principal, Role};
 use crate::base::message::Tenant;
 use crate::base::telemetry::{RefusalReason, RefusedPublication, messages_dropped};
+use crate::broker::is_reserved;
 use crate::cumulocity::App;
 use crate::cumulocity::notifications::consumer_login::attach_request;
 use crate::cumulocity::notifications::subscription::check_name;
@@ -26,6 +27,7 @@ use crate::engine::consumer::ConsumerKind;
 use crate::mqtt::codec::{
     IncomingPublication, ProtocolVersion, Reason, ReasonCode, SubscribeRequest, SubscriptionOptions,
 };
+use crate::mqtt::session::login_revoked;
 use crate::mqtt::session::{DeliveryTag, Disconnection, MqttLogin, Session, SessionEvent, SubscribeError};
 
 const MAX_TOPICS_PER_CLIENT: usize = 100;
@@ -38,7 +40,7 @@ pub(super) struct ClientSession {
     is_clean_session: bool,
     role: ClientRole,
     consumers: Vec<TopicConsumer>,
-    /// `None` unless the client has subscribed to a JSON topic.
+    /// `None` unless the client has subscribed to a dashboard topic.
     json_readers: Option<JsonReaders>,
     /// The number of the most recently attached consumer.
     last_consumer_number: u32,
@@ -71,7 +73,7 @@ impl ClientSession {
 
     pub(super) fn for_user(app: Arc<App>, login: &MqttLogin, tenant: Tenant, rest_client: RestClient) -> Self {
         let identity = || DeviceIdentity::new(app.clone(), tenant, rest_client.clone(), &login.client_id);
-        let device = login.has_client_id.then(|| Box::new(DeviceSession::new_operations(app.clone(), identity())));
+        let device = login.has_client_id.then(|| Box::new(DeviceSession::new(app.clone(), identity())));
         Self::new(app, login, ClientRole::User(rest_client, device))
     }
 
@@ -160,10 +162,10 @@ impl ClientSession {
         Err(Reason::new(ReasonCode::QuotaExceeded, explanation))
     }
 
-    /// Subscribes to the JSON topic of the subscription `name`.
+    /// Subscribes to the dashboard topic of the subscription `name`.
     async fn subscribe_to_json(&mut self, name: &str, subscription: &SubscribeRequest) -> Result<(), Reason> {
         let ClientRole::User(rest_client, _) = &self.role else {
-            return Err(not_authorized("a consumer token cannot read JSON topics; log in as a user"));
+            return Err(not_authorized("a consumer token cannot read dashboard topics; log in as a user"));
         };
         let topic = self.user_topic(&authorize_json_reader(rest_client)?, name)?;
         let (filter, id) = (&subscription.filter, subscription.options.identifier);
@@ -198,13 +200,13 @@ fn authorize_consumer(rest_client: &RestClient) -> Result<Principal, Reason> {
     match principal.require(Role::Notification2Admin) {
         Ok(()) => Ok(principal),
         Err(error) if principal.allows(Role::TidegateNotificationRead) => Err(not_authorized(format_args!(
-            "{error} This user can subscribe to {NOTIFICATION_TOPIC_PREFIX}SUBSCRIPTION{JSON_TOPIC_SUFFIX}."
+            "{error} This user can subscribe to {NOTIFICATION_TOPIC_PREFIX}SUBSCRIPTION{DASHBOARD_TOPIC_SUFFIX}."
         ))),
         Err(error) => Err(not_authorized(error)),
     }
 }
 
-/// Returns the user, if it currently has a role to read JSON topics.
+/// Returns the user, if it currently has a role to read dashboard topics.
 fn authorize_json_reader(rest_client: &RestClient) -> Result<Principal, Reason> {
     let principal = rest_client.login.principal().ok_or_else(login_revoked)?;
     if !principal.allows(Role::Notification2Admin) {
@@ -235,7 +237,8 @@ impl Session for ClientSession {
             }
             ClientRole::User(rest_client, None) => (
                 rest_client.tenant.as_ref(),
-                "the client id names the device, so set one, as with mosquitto_pub -i d:pump1",
+                "this topic is reserved for Cumulocity's devices. The client id names the device, so set one, as with \
+                 mosquitto_pub -i d:pump1, or start the topic with another level",
             ),
             ClientRole::Consumer(claims) => (Some(&claims.tenant), "consumers cannot publish messages"),
         };
@@ -280,11 +283,11 @@ impl Session for ClientSession {
                 let device_topics = "s/ds, s/e, error or another topic for devices";
                 let explanation = format!(
                     "the topic must be {NOTIFICATION_TOPIC_PREFIX}SUBSCRIPTION, {device_topics}, without wildcards.{}",
-                    topic_hint(filter)
+                    topic_hint(filter, is_reserved(filter))
                 );
                 return Err(Reason::new(ReasonCode::TopicFilterInvalid, explanation).into());
             };
-            if let Some(name) = name.strip_suffix(JSON_TOPIC_SUFFIX) {
+            if let Some(name) = name.strip_suffix(DASHBOARD_TOPIC_SUFFIX) {
                 self.subscribe_to_json(name, request).await?;
                 // Nothing is redelivered to a JSON reader, so acknowledgements would have no effect.
                 return Ok(0);

@@ -38,7 +38,7 @@ pub(super) struct DeviceSession {
 }
 
 impl DeviceSession {
-    pub(super) fn new_operations(app: Arc<App>, device: DeviceIdentity) -> Self {
+    pub(super) fn new(app: Arc<App>, device: DeviceIdentity) -> Self {
         let device = Arc::new(device);
         let publications = PublicationQueue::objects(app.clone(), device.clone());
         Self { app, device, publications, operation_topics: Vec::new(), reply_topics: Vec::new() }

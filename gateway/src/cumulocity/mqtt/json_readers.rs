@@ -19,16 +19,15 @@ use crate::base::telemetry::messages_dropped;
 use crate::cumulocity::App;
 use crate::engine::backlog::{AttachRequest, TopicKey};
 use crate::mqtt::codec::{Reason, ReasonCode};
+use crate::mqtt::message::QUEUE_ENTRY_BYTES;
 use crate::mqtt::session::{OutgoingPublication, SessionEvent};
 
 /// Follows the subscription's name in the MQTT topic.
-pub(super) const JSON_TOPIC_SUFFIX: &str = "/json";
-/// What a message counts towards `mqtt.queue_bytes` besides its payload, as in the broker's queues.
-const MESSAGE_OVERHEAD_BYTES: usize = 128;
+pub(super) const DASHBOARD_TOPIC_SUFFIX: &str = "/json";
 /// Limit on the bytes that are passed to the connection at a time. The last message may exceed it.
 const MAX_PAGE_BYTES: usize = 128 << 10;
 
-/// The JSON topics that one client has subscribed to.
+/// The dashboard topics that one client has subscribed to.
 pub(super) struct JsonReaders {
     inbox: Arc<Inbox>,
     readers: Vec<JsonReader>,
@@ -136,7 +135,7 @@ impl JsonReaders {
     }
 }
 
-/// Keeps half of a topic's places free for durable consumers.
+/// Keeps half of `limits.consumers_per_topic` free for durable consumers.
 fn check_consumer_limit(app: &App, topic: &TopicKey, new_consumers: usize) -> Result<(), Reason> {
     let consumers = app.topics.topic_statistics(topic).map(|topic| topic.consumers).unwrap_or_default();
     let max_temporary = app.config.limits.consumers_per_topic / 2;
@@ -173,7 +172,7 @@ impl Inbox {
     fn push(&self, topic: &Arc<str>, payloads: Vec<Bytes>) {
         let mut state = self.state.lock();
         for payload in payloads {
-            state.bytes += payload.len() + MESSAGE_OVERHEAD_BYTES;
+            state.bytes += payload.len() + QUEUE_ENTRY_BYTES;
             state.messages.push_back((topic.clone(), payload));
         }
         let count_before = state.messages.len();
@@ -190,6 +189,6 @@ impl Inbox {
 
 impl InboxState {
     fn pop(&mut self) -> Option<(Arc<str>, Bytes)> {
-        self.messages.pop_front().inspect(|(_, payload)| self.bytes -= payload.len() + MESSAGE_OVERHEAD_BYTES)
+        self.messages.pop_front().inspect(|(_, payload)| self.bytes -= payload.len() + QUEUE_ENTRY_BYTES)
     }
 }

@@ -65,8 +65,9 @@ impl SessionFactory for CumulocitySessionFactory {
                     }
                     let serial = serial_from_client_id(&login.client_id);
                     if serial.is_empty() || is_too_long(serial) {
-                        let reason =
-                            format!("the client id must contain a device id of 1 to {MAX_NAME_CHARS} characters");
+                        let reason = format!(
+                            "the client id, or its part after a colon, must have 1 to {MAX_NAME_CHARS} characters"
+                        );
                         return Err(Reason::new(ReasonCode::ClientIdNotValid, reason));
                     }
                     // Only the serial identifies a Cumulocity device. Other clients may use colons for anything.

@@ -23,6 +23,7 @@ use super::smartrest::{RowPublisher, RowResults, write_row};
 use super::topic_names::{JsonTopic, PERSISTENT, RowTopic, topic_hint};
 use crate::base::telemetry::{EXAMPLE_BYTES, RefusalReason};
 use crate::base::text_encoding::decode;
+use crate::broker::is_reserved;
 use crate::cumulocity::App;
 use crate::mqtt::codec::{IncomingPublication, Reason};
 
@@ -367,10 +368,7 @@ async fn process_other_topic(device: Arc<DeviceIdentity>, publication: IncomingP
             Ok(vec![row_reply(TEMPLATE_TOPIC, "41", [&topic[CUSTOM_TEMPLATE_PREFIX.len()..]])])
         }
         topic => {
-            let hint = match topic_hint(topic) {
-                "" => " An administrator can allow ordinary topics with `tidegate mqtt allow`.",
-                hint => hint,
-            };
+            let hint = topic_hint(topic, is_reserved(topic));
             let message = format!(
                 "Devices cannot publish to '{topic}'. Use s/us, or a topic such as \
                  measurement/measurements/create.{hint}"

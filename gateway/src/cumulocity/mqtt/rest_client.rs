@@ -27,15 +27,11 @@ use crate::http::caller::Caller;
 use crate::http::problem::ProblemKind;
 use crate::http::request::json_limits;
 use crate::mqtt::codec::{Reason, ReasonCode};
+use crate::mqtt::session::login_revoked;
 
 pub(super) const MAX_PAGE_SIZE: usize = 2_000;
 /// The largest response is a page of operations.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
-
-/// The reason for closing the connection of a user whose login is no longer valid.
-pub(super) fn login_revoked() -> Reason {
-    Reason::new(ReasonCode::NotAuthorized, "the user was removed, or its password was changed")
-}
 
 /// The error identifier for a topic that devices cannot publish to.
 pub(super) const UNKNOWN_TOPIC: &str = "mqtt/Not Found";

@@ -85,16 +85,16 @@ impl RowTopic {
     }
 }
 
-/// Returns a hint for an unsupported topic whose purpose is recognisable. It is appended to a sentence.
-pub(super) fn topic_hint(topic: &str) -> &'static str {
+/// Returns a hint for a topic that cannot be used. It is appended to a sentence.
+pub(super) fn topic_hint(topic: &str, is_reserved: bool) -> &'static str {
     if topic.starts_with("/tt/") {
         " Stream topics need an MQTT token of the Messaging API as the password."
     } else if topic.starts_with("devicecontrol/operations") {
         " Use the templates 501 to 507 on s/us to change the status of operations."
-    } else if ["s/", "t/", "q/", "c/"].iter().any(|prefix| topic.starts_with(prefix)) {
-        " Topics that start with s/, t/, q/ or c/ are reserved for Cumulocity's devices; start your own with another level."
+    } else if is_reserved {
+        " This name is reserved for Cumulocity's API; start an ordinary topic with another level."
     } else {
-        ""
+        " Ordinary topics need a user's login, and a permission from `tidegate mqtt allow`."
     }
 }
 

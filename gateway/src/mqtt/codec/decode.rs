@@ -80,7 +80,8 @@ impl PacketDecoder {
     }
 
     /// Decodes the next complete packet in `buffer`. An oversized payload is skipped instead of closing the connection,
-    /// because the client would resend it after every reconnect.
+    /// because the client would resend it after every reconnect. An MQTT 5 client knows the maximum packet size, and
+    /// must keep to it.
     pub(crate) fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<ClientPacket>, Reason> {
         let skipped = self.bytes_to_skip.min(buffer.len());
         buffer.advance(skipped);

@@ -98,7 +98,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
             }
             _ => None,
         };
-        // Bridges publish their state there, and would reconnect forever without an acknowledgement.
+        // Bridges publish their state under `$SYS/`, and would reconnect forever without an acknowledgement.
         if publication.topic.starts_with(SYS_PREFIX) {
             self.pending.push_back(PendingPublication { ack, bytes: 0, is_ignored: true });
             if self.pending.len() == 1 {

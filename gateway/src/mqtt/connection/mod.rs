@@ -206,6 +206,13 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
                 write_timeout = write_timeout.or(keep_alive_timeout);
             }
             let Self { incoming, outgoing, session, .. } = &mut *self;
+            let session_ready = async {
+                if !can_poll_session {
+                    return Err(session.ended().await);
+                }
+                session.ready(send_quota).await;
+                Ok(())
+            };
             tokio::select! {
                 () = &mut stopping => return Err(ConnectionEnd::Stopping),
                 () = &mut taken_over => {
@@ -225,7 +232,10 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
                     }
                     self.on_flushed().await;
                 }
-                () = session.ready(send_quota), if can_poll_session => self.handle_session_events().await?,
+                ready = session_ready => {
+                    ready?;
+                    self.handle_session_events().await?;
+                }
                 () = &mut keep_alive, if keep_alive_timeout.is_some() => {
                     match last_read_at + keep_alive_timeout.unwrap_or_default() {
                         due if due <= Instant::now() => return Err(ConnectionEnd::KeepAliveTimeout),
