@@ -173,7 +173,7 @@ impl BrokerSession {
             Err(reason) => return Ok(PendingCompletion::Done(SessionEvent::Refused(reason))),
         };
         let mut state = self.broker.state.lock();
-        let mut routed = match state.route(self.id, message) {
+        let mut routed = match state.route_publication(self.id, message) {
             Ok(routed) => routed,
             // The message may fit later, so an MQTT 3 client should resend it instead of taking it for stored.
             Err(reason)

@@ -121,7 +121,7 @@ impl SubscriptionTree {
     }
 
     /// Returns each session that gets the message, once. `availability` is `None` for a session that may not.
-    pub(super) fn route(
+    pub(super) fn receivers_of(
         &self,
         message: &ApplicationMessage,
         publisher: SessionId,

@@ -18,7 +18,7 @@ static REFUSAL_LOG_THROTTLE: LazyLock<LogThrottle> = LazyLock::new(|| LogThrottl
 
 impl BrokerState {
     /// Checks a publication, updates the retained message, and chooses the receivers. Refusals are counted and logged.
-    pub(in crate::broker) fn route(
+    pub(in crate::broker) fn route_publication(
         &mut self,
         publisher: SessionId,
         message: ApplicationMessage,
@@ -48,7 +48,7 @@ impl BrokerState {
             self.writes.mark_retained(&session.tenant, message.topic.clone());
         }
         let availability = |id| self.sessions.get(&id)?.availability(&message.topic);
-        let receivers = tenant.subscriptions.route(&message, publisher, availability);
+        let receivers = tenant.subscriptions.receivers_of(&message, publisher, availability);
         Ok(RoutedMessage { tenant: session.tenant.clone(), message, receivers, qos_2_id: None })
     }
 
@@ -63,7 +63,7 @@ impl BrokerState {
 
     /// The will is queued even if it needs no commit, so that it follows the client's other publications.
     pub(super) fn publish_will(&mut self, publisher: SessionId, will: ApplicationMessage, now_ms: i64) {
-        if let Ok(routed) = self.route(publisher, ApplicationMessage { time_ms: now_ms, ..will }) {
+        if let Ok(routed) = self.route_publication(publisher, ApplicationMessage { time_ms: now_ms, ..will }) {
             self.writes.push(QueuedWrite::Will(routed));
         }
     }
