@@ -93,8 +93,10 @@ fn check_encoding(decoded: &DecodedStream, client: ClientCapabilities, will: Opt
     if let Some(reason) = decoded.violation.as_ref().filter(|_| encoder.is_v5()) {
         let mut out = Vec::new();
         encoder.put_disconnect(&mut out, reason);
-        assert!(out.len() <= max_packet_bytes.max(MIN_DISCONNECT_BYTES));
-        assert!(matches!(decoder.decode(&mut BytesMut::from(&out[..])), Ok(Some(ClientPacket::Disconnect { .. }))));
+        assert!(out.len() <= max_packet_bytes);
+        let is_sent =
+            matches!(decoder.decode(&mut BytesMut::from(&out[..])), Ok(Some(ClientPacket::Disconnect { .. })));
+        assert_eq!(is_sent, max_packet_bytes >= MIN_DISCONNECT_BYTES);
     }
 }
 

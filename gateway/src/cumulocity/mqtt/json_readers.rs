@@ -143,7 +143,7 @@ fn check_consumer_limit(app: &App, topic: &TopicKey, new_consumers: usize) -> Re
         return Ok(());
     }
     let explanation = format!(
-        "the topic has {max_temporary} temporary consumers, which is the maximum for JSON readers (half of \
+        "the topic has {max_temporary} temporary consumers, which is the maximum for dashboards (half of \
          limits.consumers_per_topic); raise the limit, or disconnect another reader"
     );
     Err(Reason::new(ReasonCode::QuotaExceeded, explanation))
