@@ -1,6 +1,6 @@
 //! A trie of values keyed by the levels of a topic or filter.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 
 /// Approximate memory of a node that is an only child.
 const LEVEL_BYTES: usize = 640;
@@ -12,7 +12,10 @@ pub const MAX_CLIENT_FILTER_BYTES: usize = 32 << 20;
 #[derive(Debug)]
 pub struct TopicTree<T> {
     value: Option<T>,
-    children: BTreeMap<Box<str>, TopicTree<T>>,
+    children: HashMap<Box<str>, TopicTree<T>>,
+    /// Whether `+` and `#` have been among the children. Most nodes have neither, and so need only one lookup.
+    may_have_plus: bool,
+    may_have_hash: bool,
 }
 
 /// Estimates the memory that `name` uses in a tree if it shares no level with other names.
@@ -22,7 +25,7 @@ pub fn estimated_bytes(name: &str) -> usize {
 
 impl<T> Default for TopicTree<T> {
     fn default() -> Self {
-        Self { value: None, children: BTreeMap::new() }
+        Self { value: None, children: HashMap::new(), may_have_plus: false, may_have_hash: false }
     }
 }
 
@@ -37,9 +40,11 @@ impl<T> TopicTree<T> {
         self.children.get(level)
     }
 
-    /// The nodes for all next levels.
+    /// The nodes for all next levels, sorted by level.
     pub fn children(&self) -> impl Iterator<Item = (&str, &Self)> {
-        self.children.iter().map(|(level, node)| (&**level, node))
+        let mut children: Vec<_> = self.children.iter().map(|(level, node)| (&**level, node)).collect();
+        children.sort_unstable_by_key(|(level, _)| *level);
+        children.into_iter()
     }
 
     /// Visits the values of the filters that match the topic with these levels.
@@ -48,13 +53,16 @@ impl<T> TopicTree<T> {
         mut levels: impl Iterator<Item = &'l str> + Clone,
         visit: &mut impl FnMut(&'a T),
     ) {
-        if let Some(value) = self.child("#").and_then(Self::value) {
+        if self.may_have_hash
+            && let Some(value) = self.child("#").and_then(Self::value)
+        {
             visit(value);
         }
         match levels.next() {
             None => self.value.iter().for_each(visit),
             Some(level) => {
-                for next in [self.child(level), self.child("+")].into_iter().flatten() {
+                let plus = if self.may_have_plus { self.child("+") } else { None };
+                for next in [self.child(level), plus].into_iter().flatten() {
                     next.for_each_filter_of(levels.clone(), visit);
                 }
             }
@@ -67,6 +75,8 @@ impl<T> TopicTree<T> {
         for level in name.split('/') {
             if !node.children.contains_key(level) {
                 node.children.insert(level.into(), Self::default());
+                node.may_have_plus |= level == "+";
+                node.may_have_hash |= level == "#";
             }
             node = node.children.get_mut(level).expect("invariant: the child was inserted above");
         }
@@ -89,6 +99,10 @@ impl<T> TopicTree<T> {
         }
         if node.value.is_none() && node.children.is_empty() {
             self.children.remove(level);
+            // A map keeps its capacity, which the limits on filters would not count.
+            if self.children.len() < self.children.capacity() / 4 {
+                self.children.shrink_to_fit();
+            }
         }
     }
 }
