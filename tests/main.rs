@@ -33,6 +33,7 @@ mod held_messages;
 mod hostile_plugins;
 mod http;
 mod identity;
+mod inputs;
 mod inventory;
 mod javascript_plugins;
 mod kafka;

@@ -1,0 +1,123 @@
+//! Inputs: raw messages that a decoder turns into measurements, events, alarms and inventory updates. See
+//! `docs/inputs.md`.
+
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use crate::harness::{Gateway, Mqtt5Client, Mqtt5Login, TEST_TIMEOUT, TestRequest, eventually};
+use crate::plugin_registry;
+
+pub(crate) const INPUTS: &str = "/tidegate/v1/inputs";
+
+/// An input that decodes the gateway's own topics with `plugin`.
+pub(crate) fn input(filter: &str, plugin: &str) -> Value {
+    json!({"topic": filter, "decoder": {"plugin": plugin}})
+}
+
+/// An input with the built-in `json` decoder. The first wildcard of `filter` names the device.
+pub(crate) fn json_input(filter: &str) -> Value {
+    json!({"topic": filter, "decoder": {"plugin": "json", "settings": {"device": "{1}"}}})
+}
+
+/// Adds the top-level `fields` to an input.
+pub(crate) fn with_fields(mut input: Value, fields: &Value) -> Value {
+    input.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+    input
+}
+
+pub(crate) fn put_input(gateway: &Gateway, name: &str, input: &Value) -> TestRequest {
+    gateway.put(&format!("{INPUTS}/{name}"), input)
+}
+
+/// Creates an input, and returns it as the gateway renders it.
+pub(crate) async fn create_input(gateway: &Gateway, name: &str, input: &Value) -> Value {
+    put_input(gateway, name, input).await.expect(201).json()
+}
+
+/// Uploads a script. `query` is the plugin name, optionally followed by more parameters, as in `mine&world=decoder`.
+pub(crate) fn upload_script(gateway: &Gateway, query: &str, script: &str) -> TestRequest {
+    gateway.call("POST", &format!("{}?name={query}", plugin_registry::PATH)).body("text/javascript", script.to_owned())
+}
+
+/// The `status` of an input.
+pub(crate) async fn input_status(gateway: &Gateway, name: &str) -> Value {
+    gateway.get(&format!("{INPUTS}/{name}")).await.expect(200).json()["status"].take()
+}
+
+/// Waits until the status of an input has all fields of `expected`, and returns the status. Nested objects may also
+/// have further fields.
+pub(crate) async fn wait_for_status(gateway: &Gateway, name: &str, expected: &Value) -> Value {
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    loop {
+        let status = input_status(gateway, name).await;
+        if has_fields(&status, expected) {
+            return status;
+        }
+        assert!(Instant::now() < deadline, "timed out waiting for {expected} in the status of {name}: {status}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+fn has_fields(value: &Value, expected: &Value) -> bool {
+    match expected.as_object() {
+        Some(fields) => fields.iter().all(|(name, expected)| has_fields(&value[name], expected)),
+        None => value == expected,
+    }
+}
+
+/// The first 100 held messages of an input.
+pub(crate) async fn held_messages(gateway: &Gateway, name: &str) -> Vec<Value> {
+    gateway.get(&format!("{INPUTS}/{name}/held")).await.expect(200).json()["messages"].as_array().unwrap().clone()
+}
+
+/// The id of the device with this external id of the type `c8y_Serial`.
+pub(crate) async fn find_device(gateway: &Gateway, external_id: &str) -> Option<String> {
+    let response = gateway.get(&format!("/identity/externalIds/c8y_Serial/{}", external_id.replace('/', "%2F"))).await;
+    (response.status != 404).then(|| response.expect(200).json()["managedObject"]["id"].as_str().unwrap().to_owned())
+}
+
+/// Creates a device with an external id of the type `c8y_Serial`, and returns its id.
+pub(crate) async fn register_device(gateway: &Gateway, name: &str, external_id: &str) -> String {
+    let device = gateway.device(name).await;
+    let body = json!({"externalId": external_id, "type": "c8y_Serial"});
+    gateway.post(&format!("/identity/globalIds/{device}/externalIds"), &body).await.expect(201);
+    device
+}
+
+/// The stored measurements of the device with this external id, oldest first. Empty if there is no such device.
+pub(crate) async fn measurements_of(gateway: &Gateway, external_id: &str) -> Vec<Value> {
+    const PAGE_SIZE: usize = 2000;
+    let Some(device) = find_device(gateway, external_id).await else { return Vec::new() };
+    let mut all = Vec::new();
+    for page in 1.. {
+        let path = format!("/measurement/measurements?source={device}&pageSize={PAGE_SIZE}&currentPage={page}");
+        let found = gateway.get(&path).await.expect(200).json()["measurements"].as_array().unwrap().clone();
+        let is_last = found.len() < PAGE_SIZE;
+        all.extend(found);
+        if is_last {
+            break;
+        }
+    }
+    // Ids follow the order of creation, whereas the list is sorted by the measurements' own times.
+    all.sort_by_key(|measurement| measurement["id"].as_str().unwrap().parse::<u64>().unwrap());
+    all
+}
+
+/// Waits until the device with this external id has at least `count` measurements. Returns all, oldest first.
+pub(crate) async fn wait_for_measurements(gateway: &Gateway, external_id: &str, count: usize) -> Vec<Value> {
+    eventually(&format!("{count} measurements of {external_id}"), async || {
+        Some(measurements_of(gateway, external_id).await).filter(|all| all.len() >= count)
+    })
+    .await
+}
+
+/// Connects to the gateway's broker as the administrator.
+pub(crate) async fn connect(gateway: &Gateway, client_id: &str) -> Mqtt5Client {
+    Mqtt5Login::new(client_id).connect(gateway.listener_addr("mqtt")).await
+}
+
+/// Publishes with QoS 1. The message must be accepted, and an input counts as a subscriber.
+pub(crate) async fn publish(client: &mut Mqtt5Client, topic: &str, payload: impl Into<Vec<u8>>) {
+    assert_eq!(client.publish(topic, 1, payload).await, 0, "the reason code for {topic}");
+}
