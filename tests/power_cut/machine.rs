@@ -30,11 +30,15 @@ pub(super) struct Machine {
 impl Machine {
     pub(super) async fn new() -> Self {
         let mut gateway = Gateway::start().await;
-        // The old databases use this plugin. It is compiled once here, and not for each image.
+        // The old databases and the workloads use these plugins. They are compiled once here, and not for each image.
         let mut subscription = measurement_subscription("Sub1", &gateway.device("pump").await);
-        subscription["tidegate"] =
-            json!({"filters": [{"plugin": "threshold", "settings": {"value": "/a", "above": 0}}]});
+        subscription["tidegate"] = json!({
+            "filters": [{"plugin": "threshold", "settings": {"value": "/a", "above": 0}}],
+            "transforms": [{"plugin": "window", "settings": {"seconds": 60}}],
+        });
         gateway.subscribe(&subscription).await;
+        let input = json!({"topic": "unused", "decoder": {"plugin": "json"}});
+        gateway.put("/tidegate/v1/inputs/unused", &input).await.expect(201);
         gateway.stop().await;
         Self { installed: Self::on_disk(&gateway), gateway }
     }

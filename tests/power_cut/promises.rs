@@ -7,6 +7,7 @@
 
 mod entities;
 mod exactly_once;
+mod inputs;
 pub(super) mod messages;
 mod mqtt;
 mod rest;
@@ -53,6 +54,7 @@ pub(super) const PROMISES: &[Promise] = &[
     promise!(retained),
     promise!(sessions),
     promise!(exactly_once),
+    promise!(inputs),
 ];
 
 pub(super) const MESSAGES: Promise = promise!(messages);

@@ -108,6 +108,8 @@ impl Scenario {
         recorder.start(Flushes::Slow).await;
         match self.script {
             Script::FirstStart(_) | Script::Upgrade(_) => {
+                // If this start has created the data directory, it still lacks the plugins that the workloads use.
+                machine.link_compiled_plugins();
                 recorder.begin(Load);
                 recorder.prepare().await;
                 recorder.load(FEW_ROUNDS).await;
