@@ -26,9 +26,13 @@ pub(crate) struct ReceivedMessages {
 impl ReceivedMessages {
     /// Records a message that arrived at `now`.
     pub(crate) fn record(&mut self, body: &[u8], sent: &SendTimes, now: Instant) {
+        self.record_number(sequence_number(body), sent, now);
+    }
+
+    /// Records a message by its sequence number, which is `None` if the message has none.
+    pub(crate) fn record_number(&mut self, number: Option<u64>, sent: &SendTimes, now: Instant) {
         self.messages += 1;
-        let delay =
-            sequence_number(body).filter(|number| self.is_new(*number)).and_then(|number| sent.elapsed(number, now));
+        let delay = number.filter(|number| self.is_new(*number)).and_then(|number| sent.elapsed(number, now));
         match delay {
             Some(delay) => self.delays.push(delay.as_secs_f64() * 1e3),
             None => self.unexpected += 1,

@@ -34,8 +34,12 @@ impl ChildGuard {
         &mut self.0
     }
 
+    pub(crate) fn id(&self) -> u32 {
+        self.0.id()
+    }
+
     pub(crate) fn memory(&self) -> Result<MemoryUsage> {
-        memory(&self.0.id().to_string())
+        memory(&self.id().to_string())
     }
 
     pub(crate) fn cpu(&self) -> Duration {

@@ -2,14 +2,18 @@
 //! `cargo run --release --manifest-path gateway/benches/compare/Cargo.toml`. That page describes the method and how to
 //! install the peers.
 //!
-//! - `-- brokers`, `-- topics` or `-- fanout` runs one comparison and only prints its results.
+//! - `-- brokers`, `-- topics`, `-- inputs` or `-- fanout` runs one comparison and only prints its results.
+//! - `-- inputs --write` also replaces the section about inputs.
+//! - `-- profile json`, `-- profile javascript` or `-- profile window` puts load on one input, for a profiler.
 //! - `-- --quick` uses short rounds and less data, and only prints the results.
 //! - `BENCH_BINARY` names the gateway to measure. By default, `cargo build --release` builds it.
 //! - `BENCH_SUITE` names the suite's executable. By default, `cargo bench --bench suite --no-run` builds it.
 
+mod admin_requests;
 mod comparison;
 mod executables;
 mod fanout;
+mod inputs;
 mod jetstream;
 mod mqtt_brokers;
 mod mqtt_clients;
@@ -92,6 +96,12 @@ fn run(failures: &mut Failures) -> Result<()> {
         [] => publish::run(quick, failures),
         ["brokers"] => print_comparison(&comparison::ALL_SYSTEMS, quick, failures),
         ["topics"] => print_comparison(&comparison::TOPIC_SYSTEMS, quick, failures),
+        ["inputs"] => publish::run_inputs(quick, false, failures),
+        ["inputs", "--write"] if !quick => publish::run_inputs(quick, true, failures),
+        ["profile", load] => {
+            executables::build_gateway()?;
+            inputs::profile(load, quick)
+        }
         ["fanout"] => {
             peer::MOSQUITTO.version()?;
             executables::build_gateway()?;
@@ -99,7 +109,9 @@ fn run(failures: &mut Failures) -> Result<()> {
             failures.check("fanout", fanout::measure(quick, &mut report));
             Ok(report.print()?)
         }
-        _ => bail!("usage: compare [--quick] [brokers | topics | fanout]"),
+        _ => bail!(
+            "usage: compare [--quick] [brokers | topics | inputs | fanout | profile LOAD], or compare inputs --write"
+        ),
     }
 }
 

@@ -43,7 +43,12 @@ impl MqttSystem {
             let mut inboxes = Vec::new();
             for login in consumers {
                 let inbox = Inbox::default();
-                consume(address, login, filter, inbox.clone(), setup.sent.clone()).await?;
+                let (received, sent) = (inbox.clone(), setup.sent.clone());
+                let record = move |payload: &[u8]| {
+                    received.lock().record(payload, &sent, Instant::now());
+                    Ok(())
+                };
+                consume(address, login, filter, inbox.clone(), record).await?;
                 inboxes.push(inbox);
             }
             let (publisher, mut events) = client(address, publisher);
@@ -77,7 +82,8 @@ impl System for MqttSystem {
     }
 }
 
-fn client(server: SocketAddr, login: Login) -> (AsyncClient, EventLoop) {
+/// Creates a client with a persistent session. It connects when its event loop is polled.
+pub(crate) fn client(server: SocketAddr, login: Login) -> (AsyncClient, EventLoop) {
     let mut options = MqttOptions::new(login.client_id, (server.ip().to_string(), server.port()));
     options.set_clean_session(false).set_inflight(IN_FLIGHT as u16);
     // Batch pending publications into one write, as the NATS client does. By default each is written separately.
@@ -93,8 +99,15 @@ fn client(server: SocketAddr, login: Login) -> (AsyncClient, EventLoop) {
     (client, events)
 }
 
-/// Subscribes, and spawns a task that records and acknowledges the messages.
-async fn consume(server: SocketAddr, login: Login, topic: &str, inbox: Inbox, sent: Arc<SendTimes>) -> Result<()> {
+/// Subscribes, and spawns a task that passes each payload to `record` and acknowledges it. If the task fails, `inbox`
+/// gets the error.
+pub(crate) async fn consume(
+    server: SocketAddr,
+    login: Login,
+    topic: &str,
+    inbox: Inbox,
+    mut record: impl FnMut(&[u8]) -> Result<()> + Send + 'static,
+) -> Result<()> {
     let (client, mut events) = client(server, login);
     client.subscribe(topic, QoS::AtLeastOnce).await?;
     while !matches!(events.poll().await?, Event::Incoming(Incoming::SubAck(_))) {}
@@ -104,7 +117,7 @@ async fn consume(server: SocketAddr, login: Login, topic: &str, inbox: Inbox, se
         let outcome: Result<()> = async {
             loop {
                 if let Event::Incoming(Incoming::Publish(message)) = events.poll().await? {
-                    inbox.lock().record(&message.payload, &sent, Instant::now());
+                    record(&message.payload)?;
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! Finds the other brokers in `PATH`, and starts them on a free loopback port.
+//! Finds the other brokers and Node-RED in `PATH`, and starts them on a free loopback port.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -11,9 +11,11 @@ use anyhow::{Context, Result, ensure};
 
 use crate::process::ChildGuard;
 
-const READY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The file in a server's directory that receives its output.
+pub(crate) const LOG_FILE: &str = "log";
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A broker that Tidegate is compared with.
+/// A server that Tidegate is compared with.
 pub(crate) struct Peer {
     program: &'static str,
     /// The option that precedes the path of the configuration file.
@@ -50,6 +52,13 @@ pub(crate) const RUMQTTD: Peer = Peer {
     install_command: "cargo install --locked --path tests/peers/rumqttd",
 };
 
+pub(crate) const NODE_RED: Peer = Peer {
+    program: "node-red",
+    config_option: Some("--settings"),
+    version: VersionSource::Option("--version"),
+    install_command: "npm install --global node-red@4.1.18",
+};
+
 impl Peer {
     /// The peer's version. If the peer is missing, the error says how to install it.
     pub(crate) fn version(&self) -> Result<String> {
@@ -82,7 +91,7 @@ impl Peer {
     ) -> Result<(ChildGuard, SocketAddr)> {
         std::fs::create_dir(dir)?;
         let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
-        let (config_path, log_path) = (dir.join("config"), dir.join("log"));
+        let (config_path, log_path) = (dir.join("config"), dir.join(LOG_FILE));
         std::fs::write(&config_path, config(address))?;
         let log = File::create(&log_path)?;
         let mut command = Command::new(self.program);

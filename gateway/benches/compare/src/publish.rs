@@ -11,7 +11,7 @@ use crate::comparison::{self, Comparison, PUBLISHED_SYSTEMS, TOPIC_SYSTEMS};
 use crate::executables::{binary, build_gateway, build_suite};
 use crate::page::{self, NOT_MEASURED, Page, table};
 use crate::report::{Cells, NOT_MET, Report, describe_machine, log_progress};
-use crate::{Failures, fanout};
+use crate::{Failures, fanout, inputs};
 
 /// A table of results from the suite.
 struct SuiteSection {
@@ -110,8 +110,9 @@ type Sections = Vec<(&'static str, String)>;
 /// Measures everything and writes the page. With `quick`, prints the page instead.
 pub(crate) fn run(quick: bool, failures: &mut Failures) -> Result<()> {
     // Report missing markers and peers before the long builds and measurements.
-    let names =
-        ["machine", "brokers", "topics", "fanout"].into_iter().chain(SUITE_SECTIONS.map(|section| section.name));
+    let names = ["machine", "brokers", "topics", "inputs", "fanout"]
+        .into_iter()
+        .chain(SUITE_SECTIONS.map(|section| section.name));
     fill_page(&names.map(|name| (name, String::new())).collect())?;
     let systems = comparison::installed(&PUBLISHED_SYSTEMS, failures);
     let topic_systems = comparison::installed(&TOPIC_SYSTEMS, failures);
@@ -122,6 +123,7 @@ pub(crate) fn run(quick: bool, failures: &mut Failures) -> Result<()> {
     progress.add("machine", format!("```\n{}```\n", describe_machine()));
     progress.add("brokers", Comparison::measure(&systems, quick, failures).summary());
     progress.add("topics", Comparison::measure(&topic_systems, quick, failures).summary());
+    progress.add("inputs", inputs_table(quick, failures));
     let mut report = Report::new(false);
     let fanout = failures.check("fanout", fanout::measure(quick, &mut report));
     let rows = report.cells().chain(fanout.is_none().then(|| text_row("remaining cases", NOT_MEASURED)));
@@ -146,6 +148,33 @@ pub(crate) fn run(quick: bool, failures: &mut Failures) -> Result<()> {
     page.write()?;
     progress.log(&format!("wrote {}", page::PATH));
     Ok(())
+}
+
+/// Measures only the inputs, and prints their section. With `write`, also replaces that section of the page.
+pub(crate) fn run_inputs(quick: bool, write: bool, failures: &mut Failures) -> Result<()> {
+    fill_page(&vec![("inputs", String::new())])?;
+    build_gateway()?;
+    let machine = describe_machine();
+    let section =
+        format!("{}\nThese rows are from a separate run:\n\n```\n{machine}```\n", inputs_table(quick, failures));
+    io::stdout().write_all(section.as_bytes())?;
+    if write {
+        ensure!(failures.0.is_empty(), "{} is unchanged, because the run failed", page::PATH);
+        fill_page(&vec![("inputs", section)])?.write()?;
+        log_progress(&format!("wrote {}", page::PATH));
+    }
+    Ok(())
+}
+
+fn inputs_table(quick: bool, failures: &mut Failures) -> String {
+    let mut report = Report::new(false);
+    let mut missing = Vec::new();
+    for (name, measure) in inputs::BENCHMARKS {
+        if failures.check(name, measure(quick, &mut report)).is_none() {
+            missing.push(text_row(name, NOT_MEASURED));
+        }
+    }
+    results_table(report.cells().chain(missing))
 }
 
 fn fill_page(sections: &Sections) -> Result<Page> {

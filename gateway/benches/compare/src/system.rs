@@ -25,7 +25,7 @@ pub(crate) const IN_FLIGHT: usize = 256;
 pub(crate) const DEVICES: usize = 1_000;
 
 /// How long the consumers may take to receive everything that was published.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The parameters for starting a system.
 pub(crate) struct Setup<'a> {
@@ -66,8 +66,7 @@ impl fmt::Display for RoundResult {
 
 /// Publishes for `duration`, and waits until every consumer has received every message exactly once.
 pub(crate) fn run_round(system: &dyn System, sent: &Arc<SendTimes>, duration: Duration) -> Result<RoundResult> {
-    // Dirty pages from another system's round would slow down a system that flushes.
-    ensure!(Command::new("sync").status()?.success(), "`sync` failed");
+    flush_disks()?;
     sent.clear();
     let (server, client) = (system.server().cpu(), process::cpu(OWN_THREADS));
     let started = Instant::now();
@@ -90,6 +89,12 @@ pub(crate) fn run_round(system: &dyn System, sent: &Arc<SendTimes>, duration: Du
         server_cpu,
         client_cpu,
     })
+}
+
+/// Call this before a round. Dirty pages from another system's round would slow down a system that flushes.
+pub(crate) fn flush_disks() -> Result<()> {
+    ensure!(Command::new("sync").status()?.success(), "`sync` failed");
+    Ok(())
 }
 
 /// The threads of this process.

@@ -2,13 +2,14 @@
 
 use std::path::Path;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use serde_json::{Value, json};
 
 use super::Server;
 use super::clients::{Credentials, MAX_CLIENTS};
+use crate::admin_requests::{exchange, put};
 use crate::gateway::Gateway;
-use crate::http_client::{HttpClient, ParsedResponse};
+use crate::http_client::HttpClient;
 
 pub(super) fn start(data: &Path) -> Result<Server> {
     let variables = [("TIDEGATE_MQTT__ADDR", "127.0.0.1:0"), ("TIDEGATE_DSH__MESSAGES_PER_SECOND", "1000000")];
@@ -32,13 +33,6 @@ pub(super) fn start(data: &Path) -> Result<Server> {
     Ok(Server { process: gateway.process, address, credentials })
 }
 
-/// Sends JSON as the administrator.
-fn put(client: &mut HttpClient, path: &str, body: &Value) -> Result<()> {
-    let request =
-        crate::http_client::post(crate::gateway::USER, path, "Content-Type: application/json\r\n", &body.to_string());
-    exchange(client, &request.replacen("POST", "PUT", 1)).map(drop).context(path.to_owned())
-}
-
 /// Requests a token, which is the whole response body.
 fn token(client: &mut HttpClient, path: &str, authorization: &str, body: &Value) -> Result<String> {
     let body = body.to_string();
@@ -47,12 +41,4 @@ fn token(client: &mut HttpClient, path: &str, authorization: &str, body: &Value)
         "POST {path} HTTP/1.1\r\nHost: tidegate.local\r\n{authorization}\r\nContent-Length: {length}\r\n\r\n{body}"
     );
     exchange(client, &request).context(path.to_owned())
-}
-
-fn exchange(client: &mut HttpClient, request: &str) -> Result<String> {
-    let response = client.exchange(request.as_bytes())?;
-    let parsed = ParsedResponse::parse(&response)?.context("incomplete response")?;
-    let body = String::from_utf8_lossy(&response[parsed.body]).into_owned();
-    ensure!(matches!(parsed.status, 200 | 201), "{} {body}", parsed.status);
-    Ok(body)
 }

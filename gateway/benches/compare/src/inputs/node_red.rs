@@ -1,0 +1,87 @@
+//! Starts Mosquitto, and Node-RED with a flow that maps readings to measurements. Neither stores anything.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use serde_json::{Value, json};
+
+use super::clients::Server;
+use super::decoding::MAX_UNDELIVERED;
+use super::readings::{FILTER, MAPPING};
+use crate::mqtt_brokers::mosquitto_config;
+use crate::mqtt_clients::Login;
+use crate::peer::{LOG_FILE, MOSQUITTO, NODE_RED};
+
+const OUTPUT_TOPIC: &str = "measurements";
+const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(60);
+
+const FUNCTION_BODY: &str = "
+const payload = toMeasurement(msg.payload, new Date());
+payload.source = { id: msg.topic.split('/')[1] };
+return { payload };
+";
+
+/// Starts both servers in new subdirectories of `dir`, and waits until the flow has subscribed.
+pub(super) fn start(dir: &Path) -> Result<Server> {
+    let (mosquitto_dir, node_red_dir) = (dir.join("mosquitto"), dir.join("node-red"));
+    // With the default of 20 messages in flight, Node-RED would mostly wait for the next ones.
+    let extra = format!("max_inflight_messages {MAX_UNDELIVERED}\nlog_type error\nlog_type subscribe\n");
+    let (mosquitto, address) = MOSQUITTO.start(&mosquitto_dir, |address| mosquitto_config(address) + &extra)?;
+    let flow_file = dir.join("flows.json");
+    std::fs::write(&flow_file, flow(address).to_string())?;
+    let settings = |http: SocketAddr| {
+        let settings = json!({
+            "uiHost": http.ip().to_string(),
+            "uiPort": http.port(),
+            "userDir": node_red_dir,
+            "flowFile": flow_file,
+            "credentialSecret": false,
+            // The editor would use memory. It is also the part that looks for updates.
+            "httpAdminRoot": false,
+            "externalModules": {"autoInstall": false, "palette": {"allowInstall": false}},
+            "telemetry": {"enabled": false, "updateNotification": false},
+        });
+        format!("module.exports = {settings};")
+    };
+    let (node_red, _) = NODE_RED.start(&node_red_dir, settings)?;
+    let deadline = Instant::now() + SUBSCRIBE_TIMEOUT;
+    while !std::fs::read_to_string(mosquitto_dir.join(LOG_FILE))?.contains(FILTER) {
+        ensure!(
+            Instant::now() < deadline,
+            "Node-RED did not subscribe: {}",
+            std::fs::read_to_string(node_red_dir.join(LOG_FILE))?
+        );
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    Ok(Server {
+        processes: vec![mosquitto, node_red],
+        address,
+        credentials: None,
+        subscriber: Login { client_id: "subscriber".to_owned(), credentials: None },
+        output_topic: OUTPUT_TOPIC.to_owned(),
+    })
+}
+
+fn flow(broker: SocketAddr) -> Value {
+    json!([
+        {"id": "tab", "type": "tab"},
+        {
+            "id": "broker", "type": "mqtt-broker", "broker": broker.ip().to_string(), "port": broker.port(),
+            "clientid": "node-red", "protocolVersion": 4,
+        },
+        {
+            "id": "in", "z": "tab", "type": "mqtt in", "broker": "broker", "topic": FILTER, "qos": "1",
+            "datatype": "json", "wires": [["map"]],
+        },
+        {
+            "id": "map", "z": "tab", "type": "function", "func": format!("{MAPPING}{FUNCTION_BODY}"), "outputs": 1,
+            "wires": [["out"]],
+        },
+        {
+            "id": "out", "z": "tab", "type": "mqtt out", "broker": "broker", "topic": OUTPUT_TOPIC, "qos": "1",
+            "retain": "false", "wires": [],
+        },
+    ])
+}

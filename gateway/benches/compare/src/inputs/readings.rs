@@ -1,0 +1,86 @@
+//! The readings that the plugs publish, and the measurements that they must become.
+
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+
+use anyhow::{Result, ensure};
+use memchr::memmem;
+use serde_json::Value;
+
+/// The filter that matches the topics of all plugs.
+pub(super) const FILTER: &str = "tele/+/SENSOR";
+
+/// The mapping of the decoder `json`, for a reading whose numbers are one level deep. The JavaScript decoder and
+/// Node-RED's function node both run this code.
+pub(super) const MAPPING: &str = "
+function toMeasurement(reading, time) {
+  const measurement = { type: 'telemetry', time };
+  for (const name in reading) {
+    const sensor = reading[name];
+    if (typeof sensor !== 'object') continue;
+    const fragment = (measurement[name] = {});
+    for (const series in sensor) {
+      if (typeof sensor[series] === 'number') fragment[series] = { value: sensor[series] };
+    }
+  }
+  return measurement;
+}
+";
+
+/// The numbers that are the same in each reading, by their path in the measurement.
+const CONSTANT_SERIES: [(&str, f64); 5] = [
+    ("/ENERGY/Total", 12.345),
+    ("/ENERGY/Power", 45.0),
+    ("/ENERGY/Voltage", 230.0),
+    ("/ENERGY/Current", 0.196),
+    ("/DS18B20/Temperature", 21.5),
+];
+
+pub(super) fn topic(plug: usize) -> String {
+    format!("tele/plug{plug}/SENSOR")
+}
+
+/// A reading in Tasmota's format. Its counter is the sequence number.
+pub(super) fn payload(time: &str, number: u64) -> String {
+    format!(
+        concat!(
+            r#"{{"Time":"{}","COUNTER":{{"C1":{}}},"#,
+            r#""ENERGY":{{"Total":12.345,"Power":45,"Voltage":230,"Current":0.196}},"#,
+            r#""DS18B20":{{"Id":"0316A2794B21","Temperature":21.5}},"TempUnit":"C"}}"#
+        ),
+        time, number
+    )
+}
+
+/// Formats a time as Tasmota does, without a zone.
+pub(super) fn format_time(time: jiff::Timestamp) -> String {
+    time.strftime("%Y-%m-%dT%H:%M:%S").to_string()
+}
+
+/// Finds the sequence number in a measurement. Parsing all of it would take CPU time from the servers.
+pub(super) fn sequence_number(measurement: &[u8]) -> Option<u64> {
+    const MARKER: &[u8] = br#""C1":{"value":"#;
+    let rest = &measurement[memmem::find(measurement, MARKER)? + MARKER.len()..];
+    let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
+    std::str::from_utf8(&rest[..digits]).ok()?.parse().ok()
+}
+
+/// Checks that a system has applied the whole mapping.
+pub(super) fn check_measurement(body: &[u8]) -> Result<()> {
+    let measurement: Value = serde_json::from_slice(body)?;
+    let has_series =
+        |(path, value): &(&str, f64)| measurement.pointer(path).is_some_and(|series| series["value"] == *value);
+    let is_complete = measurement["type"] == "telemetry"
+        && measurement["time"].is_string()
+        && CONSTANT_SERIES.iter().all(has_series)
+        && sequence_number(body).is_some();
+    ensure!(is_complete, "the measurement does not match the reading: {measurement}");
+    Ok(())
+}
+
+/// The plug of each of `count` readings, in random order. All plugs have the same share. A seed always gives the same
+/// order.
+pub(super) fn shuffled_plugs(plugs: usize, count: usize, seed: u64) -> Vec<usize> {
+    let mut numbers: Vec<usize> = (0..count).collect();
+    numbers.sort_by_cached_key(|number| BuildHasherDefault::<DefaultHasher>::new().hash_one((seed, *number)));
+    numbers.into_iter().map(|number| number % plugs).collect()
+}
