@@ -1,14 +1,40 @@
 //! Inputs: raw messages that a decoder turns into measurements, events, alarms and inventory updates. See
 //! `docs/inputs.md`.
 
+mod common_devices;
+mod devices;
+pub(crate) mod durability;
+mod faults;
+pub(crate) mod limits;
+mod routing;
+
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::harness::{Gateway, Mqtt5Client, Mqtt5Login, TEST_TIMEOUT, TestRequest, eventually};
+use crate::harness::{Gateway, Mqtt5Client, Mqtt5Login, TEST_TIMEOUT, TestRequest, eventually, value_of};
 use crate::plugin_registry;
 
 pub(crate) const INPUTS: &str = "/tidegate/v1/inputs";
+
+/// A decoder whose payload is its result, a JSON array of [`decoded_object`]s.
+const VERBATIM: &str = "export function onMessage(msg) { return JSON.parse(new TextDecoder().decode(msg.payload)) }";
+
+/// An object as a JavaScript decoder returns it.
+fn decoded_object(kind: &str, external_id: &str, payload: &Value) -> Value {
+    let source = json!([{"externalId": external_id, "type": "c8y_Serial"}]);
+    json!({"cumulocityType": kind, "externalSource": source, "payload": payload})
+}
+
+/// A [`decoded_object`] for a measurement that [`value_of`] can read.
+fn decoded_measurement(external_id: &str, value: u64) -> Value {
+    decoded_object("measurement", external_id, &json!({"type": "t", "c8y_Reading": {"R": {"value": value}}}))
+}
+
+/// A payload that the `json` decoder turns into a measurement that [`value_of`] can read.
+pub(crate) fn reading(value: u64) -> String {
+    json!({"c8y_Reading": {"R": value}}).to_string()
+}
 
 /// An input that decodes the gateway's own topics with `plugin`.
 pub(crate) fn input(filter: &str, plugin: &str) -> Value {
@@ -120,4 +146,41 @@ pub(crate) async fn connect(gateway: &Gateway, client_id: &str) -> Mqtt5Client {
 /// Publishes with QoS 1. The message must be accepted, and an input counts as a subscriber.
 pub(crate) async fn publish(client: &mut Mqtt5Client, topic: &str, payload: impl Into<Vec<u8>>) {
     assert_eq!(client.publish(topic, 1, payload).await, 0, "the reason code for {topic}");
+}
+
+/// Like [`wait_for_measurements`], but returns the values of [`reading`]s.
+pub(crate) async fn wait_for_values(gateway: &Gateway, external_id: &str, count: usize) -> Vec<u64> {
+    wait_for_measurements(gateway, external_id, count).await.iter().map(value_of).collect()
+}
+
+/// Publishes to an idle input with `onFault: "drop"`, and waits until the message is decoded. Returns the reason if it
+/// is dropped instead.
+async fn try_decode(gateway: &Gateway, name: &str, topic: &str, payload: impl Into<Vec<u8>>) -> Result<(), String> {
+    let before = input_status(gateway, name).await;
+    publish(&mut connect(gateway, "").await, topic, payload).await;
+    eventually(&format!("{name} decodes or drops the message to {topic}"), async || {
+        let status = input_status(gateway, name).await;
+        if status["dropped"]["fault"] != before["dropped"]["fault"] {
+            return Some(Err(status["lastFault"]["reason"].as_str().unwrap().to_owned()));
+        }
+        (status["decoded"] != before["decoded"]).then_some(Ok(()))
+    })
+    .await
+}
+
+/// Asserts that [`try_decode`] has failed for a reason that contains `text`.
+#[track_caller]
+fn assert_fault(result: Result<(), String>, text: &str) {
+    let reason = result.expect_err(text);
+    assert!(reason.contains(text), "{text:?} is not in {reason:?}");
+}
+
+/// Makes an input drop the messages that its decoder fails on.
+fn dropping(input: Value) -> Value {
+    with_fields(input, &json!({"onFault": "drop"}))
+}
+
+/// The objects in a collection such as `/event/events`. `path` includes a query.
+async fn list(gateway: &Gateway, path: &str, field: &str) -> Vec<Value> {
+    gateway.get(&format!("{path}&pageSize=2000")).await.expect(200).json()[field].as_array().unwrap().clone()
 }

@@ -65,6 +65,7 @@ mod plugin_registry;
 mod plugin_trials;
 mod power_cut;
 mod precompiled_plugins;
+mod processors;
 mod push;
 mod quarantine;
 mod random_workload;

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::harness::{ChildProcess, PASSWORD, TEST_TIMEOUT};
+use crate::inputs::durability::InputLoad;
 
 const FAULT: &str = "TIDEGATE_FAULT";
 
@@ -74,6 +75,23 @@ async fn kill_at_any_stage_loses_and_duplicates_nothing() {
     }
     let accepted = run.accepted();
     assert_no_violations(seed, accepted, &run.finish().await);
+}
+
+#[tokio::test]
+async fn kill_around_the_commit_of_an_input_decodes_each_message_once() {
+    let mut gateway = Gateway::start().await;
+    let mut load = InputLoad::new(&gateway).await;
+    for point in ["input-decoded:5", "input-committed:5"] {
+        gateway.stop().await;
+        gateway.set_env(FAULT, &format!("kill-at:{point}"));
+        gateway.start_process().await;
+        load.run(&gateway, async {}).await;
+        let (code, stderr) = gateway.wait_for_failure().await;
+        assert_eq!(code, None, "{point} was not reached:\n{stderr}");
+        gateway.set_env(FAULT, "");
+        gateway.start_process().await;
+        load.verify(&gateway).await;
+    }
 }
 
 // An offline consumer fills the store until it refuses messages, and reconnects later.
