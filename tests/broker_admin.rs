@@ -378,7 +378,8 @@ async fn upgrade_gives_only_administrators_the_new_roles() {
         let response = gateway.get("/user/currentUser").user(user, PASSWORD).await.expect(200);
         column(&response.json()["effectiveRoles"], "id")
     };
-    assert_contains(&roles(ADMIN).await.to_string(), &["ROLE_TIDEGATE_MQTT_ADMIN", "ROLE_TIDEGATE_NOTIFICATION_READ"]);
+    let new_roles = ["ROLE_TIDEGATE_MQTT_ADMIN", "ROLE_TIDEGATE_NOTIFICATION_READ", "ROLE_TIDEGATE_INPUT_ADMIN"];
+    assert_contains(&roles(ADMIN).await.to_string(), &new_roles);
     assert_eq!(roles("reader").await, json!(["ROLE_ALARM_READ"]));
     assert_eq!(connect(&gateway, "panel", ADMIN).await.subscribe("#", 1).await, 1);
     assert_eq!(connect(&gateway, "panel", "reader").await.subscribe("#", 1).await, REFUSED);

@@ -1,12 +1,14 @@
 //! Inputs: raw messages that a decoder turns into measurements, events, alarms and inventory updates. See
 //! `docs/inputs.md`.
 
+mod administration;
 mod common_devices;
 mod devices;
 pub(crate) mod durability;
 mod faults;
 pub(crate) mod limits;
 mod routing;
+mod sources;
 
 use std::time::{Duration, Instant};
 

@@ -14,6 +14,7 @@ use sqlx::Connection as _;
 use crate::harness::{
     Gateway, MockEndpoint, MockReply, PASSWORD, component, eventually, measurement_subscription, typed_subscription,
 };
+use crate::inputs::{create_input, json_input};
 use crate::observability::documented_kafka_metrics;
 use crate::plugin_registry::upload;
 
@@ -72,6 +73,7 @@ pub(crate) async fn gateway_with_problems() -> Gateway {
     consumer.receive().await;
     consumer.close().await;
     gateway.put("/tidegate/v1/streams/weather", &json!({})).await.expect(201);
+    create_input(&gateway, "plugs", &json_input("tele/+")).await;
     gateway.get("/metrics").anonymous().await.expect(401);
     gateway
 }

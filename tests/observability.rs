@@ -9,6 +9,7 @@ use crate::harness::{
     Gateway, GatewayBuilder, MqttClient, PASSWORD, USER, component, eventually, measurement, measurement_subscription,
     typed_subscription,
 };
+use crate::inputs::{create_input, json_input};
 use crate::plugin_registry::upload;
 
 const KAFKA_PREFIX: &str = "tidegate_kafka_";
@@ -114,6 +115,7 @@ async fn reference_lists_exactly_the_exported_metrics() {
     subscription["tidegate"] = json!({"filters": [{"plugin": "mine"}]});
     gateway.subscribe(&subscription).await;
     gateway.put("/tidegate/v1/streams/weather", &json!({})).await.expect(201);
+    create_input(&gateway, "plugs", &json_input("tele/+")).await;
     let documented = documented_families();
     let exported = eventually("retention has run once", async || {
         let exported = parse_families(&gateway.get("/metrics").await.expect(200).text());

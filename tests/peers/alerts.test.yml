@@ -98,6 +98,15 @@ tests:
       - {series: 'tidegate_mqtt_messages_dropped_total{job="tidegate", instance="good", reason="queue_full"}', values: 7x90}
       - {series: 'tidegate_mqtt_messages_dropped_total{job="tidegate", instance="good", reason="message_expired"}', values: 0+1x90}
       - {series: 'tidegate_mqtt_messages_dropped_total{job="tidegate", instance="good", reason="forbidden"}', values: 0+1x90}
+      - {series: 'tidegate_input_held_messages{job="tidegate", instance="bad", input="plugs"}', values: 3x90}
+      - {series: 'tidegate_input_held_messages{job="tidegate", instance="good", input="plugs"}', values: 0x90}
+      - {series: 'tidegate_input_messages_dropped_total{job="tidegate", instance="bad", input="plugs", reason="fault"}', values: 0+1x90}
+      - {series: 'tidegate_input_messages_dropped_total{job="tidegate", instance="good", input="plugs", reason="quota"}', values: 7x90}
+      - {series: 'tidegate_input_messages_dropped_total{job="tidegate", instance="good", input="plugs", reason="discarded"}', values: 0+1x90}
+      - {series: 'tidegate_input_messages_refused_total{job="tidegate", instance="bad", input="plugs"}', values: 0+1x90}
+      - {series: 'tidegate_input_messages_refused_total{job="tidegate", instance="good", input="plugs"}', values: 7x90}
+      - {series: 'tidegate_input_failing{job="tidegate", instance="bad", input="plugs"}', values: 1x90}
+      - {series: 'tidegate_input_failing{job="tidegate", instance="good", input="plugs"}', values: 0x90}
     promql_expr_test:
       - eval_time: 80m
         expr: ALERTS{instance="good"}
@@ -117,6 +126,10 @@ tests:
           - {labels: '{alertname="TidegateConsumerParked"}', value: 1}
           - {labels: '{alertname="TidegateEndpointFails"}', value: 1}
           - {labels: '{alertname="TidegateMessagesHeld"}', value: 1}
+          - {labels: '{alertname="TidegateInputHoldsMessages"}', value: 1}
+          - {labels: '{alertname="TidegateInputDropsMessages"}', value: 1}
+          - {labels: '{alertname="TidegateInputRefusesMessages"}', value: 1}
+          - {labels: '{alertname="TidegateInputFails"}', value: 1}
           - {labels: '{alertname="TidegatePluginQuarantined"}', value: 1}
           - {labels: '{alertname="TidegatePluginFails"}', value: 1}
           - {labels: '{alertname="TidegateCommitsSlow"}', value: 1}

@@ -136,6 +136,44 @@ groups:
             `tidegate plugin list` shows the failing plugin, and `tidegate plugin show NAME --version N` shows its
             error. Switch the subscription to a working version: `tidegate plugin roll ID NAME VERSION`.
 
+      - alert: TidegateInputHoldsMessages
+        expr: tidegate_input_held_messages > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Input {{ $labels.input }} on {{ $labels.instance }} holds {{ $value }} messages because decoding failed.
+          description: >-
+            `tidegate input held {{ $labels.input }}` shows the payloads and errors. Fix the decoder with `tidegate input
+            update`, or delete the messages that fail with `tidegate input discard {{ $labels.input }}`.
+
+      - alert: TidegateInputDropsMessages
+        expr: increase(tidegate_input_messages_dropped_total{reason=~"fault|quota"}[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: Input {{ $labels.input }} on {{ $labels.instance }} is dropping messages ({{ $labels.reason }}).
+          description: >-
+            `tidegate input show {{ $labels.input }}` prints the last fault with its payload. If the reason is quota,
+            clear the held messages, or raise the quota with `tidegate input update {{ $labels.input }} --quota-bytes N`.
+
+      - alert: TidegateInputRefusesMessages
+        expr: increase(tidegate_input_messages_refused_total[15m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: Input {{ $labels.input }} on {{ $labels.instance }} is full, and refuses messages.
+          description: >-
+            `tidegate input held {{ $labels.input }}` shows whether held messages fill it. Clear them, or raise the quota
+            with `tidegate input update {{ $labels.input }} --quota-bytes N`.
+
+      - alert: TidegateInputFails
+        expr: tidegate_input_failing == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Input {{ $labels.input }} on {{ $labels.instance }} cannot read its source or store its results.
+          description: >-
+            `tidegate input show {{ $labels.input }}` prints the error. Check the other broker, its login, the stream or
+            the disk. The input retries automatically.
+
       - alert: TidegatePluginQuarantined
         expr: tidegate_plugin_quarantined > 0
         labels: {severity: warning}

@@ -11,7 +11,9 @@ use hyper::header::CONTENT_TYPE;
 use metrics::{counter, gauge};
 
 use super::endpoint_health::EndpointHealth;
+use super::inputs::metrics::observe_inputs;
 use super::store_forecast::StoreUsage;
+use super::topics::monitored_statistics;
 use super::{AdminState, AdminStateExtractor, health};
 use crate::access::{DEFAULT_TENANT, Role};
 use crate::base::config::FullStorePolicy;
@@ -68,6 +70,7 @@ fn observe(app: &AdminState, usage: Option<StoreUsage>) {
     gauge!("tidegate_mqtt_sessions_limit").set(app.config.mqtt.sessions_per_tenant as f64);
     gauge!("tidegate_mqtt_retained_limit_bytes").set(app.config.mqtt.retained_bytes as f64);
     observe_broker(&app.broker.statistics());
+    observe_inputs(&app.inputs, app.config.metrics.topics);
     if let Some(status) = app.dsh.streams.kafka_status() {
         observe_kafka(&status);
     }
@@ -86,7 +89,7 @@ fn observe(app: &AdminState, usage: Option<StoreUsage>) {
     if let Some(bytes) = memory_limit() {
         gauge!("tidegate_memory_limit_bytes").set(bytes as f64);
     }
-    let topics = app.topics.statistics(None);
+    let topics = monitored_statistics(app, None);
     let endpoints = EndpointHealth::collect(app, &topics);
     gauge!("tidegate_endpoints").set((endpoints.push_consumer_count + endpoints.subscriptions.len()) as f64);
     gauge!("tidegate_endpoints_failing").set(endpoints.failing.len() as f64);
@@ -155,6 +158,7 @@ fn observe_plugins(plugins: &Plugins) {
         counter!("tidegate_plugin_instances_made_total", &labels).absolute(usage.instances);
         counter!("tidegate_plugin_messages_total", &labels).absolute(usage.messages);
         counter!("tidegate_plugin_messages_dropped_total", &labels).absolute(usage.dropped);
+        counter!("tidegate_plugin_messages_late_total", &labels).absolute(usage.late);
         let microseconds = u64::try_from(usage.cpu_time.as_micros()).unwrap_or(u64::MAX);
         counter!("tidegate_plugin_processor_microseconds_total", &labels).absolute(microseconds);
         gauge!("tidegate_plugin_memory_bytes", &labels).set(usage.memory_bytes as f64);

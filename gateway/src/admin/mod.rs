@@ -7,6 +7,7 @@ mod endpoint_health;
 pub mod full_store_eviction;
 pub(crate) mod full_topic_alarms;
 mod health;
+pub(crate) mod inputs;
 mod messaging_management;
 mod metrics;
 mod mqtt_broker;
@@ -22,12 +23,14 @@ pub mod tenant_cleanup;
 pub(crate) mod tenants;
 mod topics;
 mod users;
+mod webhooks;
 
 use std::ops::Deref;
 use std::sync::Arc;
 
 use axum::extract::State;
 
+use crate::input::Inputs;
 use crate::base::locks::{KeyedLocks, KeyedSemaphore};
 use crate::base::message::Tenant;
 use crate::base::telemetry::MetricsExporter;
@@ -45,6 +48,8 @@ pub struct AdminState {
     pub dsh: Arc<dsh::DshState>,
     /// The NGSI-LD API.
     pub ngsi: Arc<ngsi::NgsiApp>,
+    /// The inputs of all tenants.
+    pub(crate) inputs: Inputs,
     /// Per-tenant locks for changes to users and settings. The default tenant's lock also guards the set of tenants.
     pub account_locks: KeyedLocks<Tenant>,
     /// Limits concurrent plugin trials.

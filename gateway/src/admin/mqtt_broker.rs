@@ -9,7 +9,7 @@ use hyper::http::request::Parts;
 use hyper::{StatusCode, Uri};
 use serde_json::{Value, json};
 
-use super::pagination::paginate;
+use super::pagination::{paginate, parse_limit};
 use super::users::user_table;
 use crate::access::Role;
 use crate::admin::{AdminState, AdminStateExtractor};
@@ -29,9 +29,6 @@ use crate::mqtt::topics::TopicFilter;
 
 const ROLE: Role = Role::TidegateMqttAdmin;
 const PATH: &str = "/tidegate/v1/mqtt";
-
-const DEFAULT_RETAINED_LIMIT: usize = 100;
-const MAX_RETAINED_LIMIT: usize = 1_000;
 
 /// GET `/clients`: lists a page of connected clients.
 pub(crate) async fn list_clients(
@@ -91,10 +88,7 @@ pub(crate) async fn list_retained(
     reject_unknown_parameters(&query, &["filter", "after", "limit"])?;
     let filter = TopicFilter::parse(parameter(&query, "filter").unwrap_or("#"))
         .map_err(|reason| InvalidInput::new("filter", format!("is not a valid topic filter: {reason}")))?;
-    let limit = parameter(&query, "limit").map_or(Some(DEFAULT_RETAINED_LIMIT), |text| text.parse().ok());
-    let limit = limit
-        .filter(|limit| (1..=MAX_RETAINED_LIMIT).contains(limit))
-        .ok_or_else(|| InvalidInput::new("limit", format!("must be a whole number from 1 to {MAX_RETAINED_LIMIT}")))?;
+    let limit = parse_limit(parameter(&query, "limit"))? as usize;
     let (messages, next) = app.broker.retained(tenant, &filter, parameter(&query, "after"), limit);
     let mut body = json!({});
     body["messages"] = messages.iter().map(render_retained).collect();

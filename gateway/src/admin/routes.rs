@@ -7,10 +7,11 @@ use axum::routing::{delete, get, post, put};
 use axum::{Router, middleware};
 use hyper::{HeaderMap, Uri};
 
+use super::inputs::handlers as inputs;
 use super::plugins::{canary, explain, handlers as plugins, trial};
 use super::{
     AdminState, backup, device_registration as devices, health, messaging_management as messaging, metrics,
-    mqtt_broker, openapi, push_consumers as push, status, tenants, topics, users,
+    mqtt_broker, openapi, push_consumers as push, status, tenants, topics, users, webhooks,
 };
 use crate::cumulocity::error::ApiError;
 use crate::http::routes::{HttpRoute, route};
@@ -82,7 +83,9 @@ fn stateful_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
         .chain(account_routes())
         .chain(topic_routes())
         .chain(broker_routes())
+        .chain(input_routes())
         .chain(plugin_routes())
+        .chain(webhook_routes())
         .chain([backup_route])
 }
 
@@ -173,6 +176,28 @@ fn broker_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
                 .put(mqtt_broker::update_permissions)
                 .delete(mqtt_broker::delete_permissions),
         ),
+    ]
+    .into_iter()
+}
+
+/// Inputs and their messages.
+fn input_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
+    const INPUT: &str = "/tidegate/v1/inputs/{name}";
+    [
+        route("/tidegate/v1/inputs", "GET", get(inputs::list)),
+        route(INPUT, "GET, PUT, DELETE", get(inputs::get).put(inputs::put).delete(inputs::delete)),
+        route(format!("{INPUT}/samples"), "GET", get(inputs::list_samples)),
+        route(format!("{INPUT}/held"), "GET, DELETE", get(inputs::list_held).delete(inputs::discard_held)),
+        route(format!("{INPUT}/release"), "POST", post(inputs::release)),
+    ]
+    .into_iter()
+}
+
+/// The webhooks of inputs, without and with a topic.
+fn webhook_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
+    [
+        route("/tidegate/v1/webhooks/{tenant}/{name}", "POST", post(webhooks::receive)),
+        route("/tidegate/v1/webhooks/{tenant}/{name}/{*topic}", "POST", post(webhooks::receive)),
     ]
     .into_iter()
 }

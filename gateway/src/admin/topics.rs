@@ -33,6 +33,8 @@ use crate::http::json_response::ok;
 use crate::http::request::{PathParams, encode_path_segment, json_limits, parameter, query, read_body};
 
 const PATH: &str = "/tidegate/v1/topics";
+/// A message for a processor is held until it is processed. Beyond this age, the processor counts as failing.
+const MAX_PROCESSING_MS: u64 = 5_000;
 
 /// GET: lists a page of the topics that have subscriptions, consumers or settings, sorted by name.
 pub(crate) async fn list(
@@ -210,6 +212,18 @@ pub(crate) fn list_topics(app: &AdminState, tenant: &Tenant, name: &str) -> BTre
         topics.entry(key).or_default();
     }
     topics.retain(|key, _| key.name.contains(name));
+    topics
+}
+
+/// The statistics of one tenant's topics or of all, in which messages count as held only if a plugin is failing.
+pub(crate) fn monitored_statistics(app: &AdminState, tenant: Option<&Tenant>) -> Vec<TopicStatistics> {
+    let mut topics = app.topics.statistics(tenant);
+    for TopicStatistics { key, held, .. } in &mut topics {
+        held.retain(|subscription, held| {
+            let has_processors = app.routes.get(&key.tenant, *subscription).is_some_and(|route| route.has_processors());
+            !has_processors || held.oldest_age_ms.is_some_and(|age_ms| age_ms >= MAX_PROCESSING_MS)
+        });
+    }
     topics
 }
 

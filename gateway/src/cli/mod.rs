@@ -6,6 +6,7 @@ pub(crate) mod client;
 mod context_commands;
 mod demo;
 mod device;
+mod input_commands;
 mod listen;
 mod manual;
 mod messaging;
@@ -29,6 +30,7 @@ use self::backup_check_recover::{BackupArgs, CheckArgs, RecoverArgs};
 use self::context_commands::ContextArgs;
 use self::demo::DemoArgs;
 use self::device::DeviceArgs;
+use self::input_commands::InputArgs;
 use self::listen::ListenArgs;
 use self::messaging::MessagingArgs;
 use self::mqtt_commands::MqttArgs;
@@ -69,6 +71,8 @@ enum Command {
     Tenant(TenantArgs),
     /// Manage the MQTT broker's clients, sessions and permissions, and list retained messages
     Mqtt(MqttArgs),
+    /// Manage inputs, which decode the payloads of devices, and show their raw messages
+    Input(InputArgs),
     /// Manage Messaging API clients and their permissions
     ApiClient(ApiClientArgs),
     /// Copy streams and Messaging API clients to another gateway
@@ -126,6 +130,7 @@ pub fn main() -> ExitCode {
         Some(Command::User(args)) => run(users_and_tenants::run_user(args)),
         Some(Command::Tenant(args)) => run(users_and_tenants::run_tenant(args)),
         Some(Command::Mqtt(args)) => run(mqtt_commands::run(args)),
+        Some(Command::Input(args)) => run(input_commands::run(args)),
         Some(Command::ApiClient(args)) => run(api_client_commands::run(args)),
         Some(Command::Messaging(args)) => run(messaging::run(args)),
         Some(Command::Context(args)) => run(context_commands::run(args)),

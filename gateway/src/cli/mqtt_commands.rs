@@ -8,7 +8,6 @@ use serde_json::{Value, json};
 use super::client::{ClientArgs, GatewayClient};
 use crate::broker::TopicPermissions;
 use crate::cli::output::{cell, print, print_result, table, text};
-use crate::cumulocity::paging::MAX_PAGE_SIZE;
 use crate::http::request::encode_path_segment;
 
 const PATH: &str = "/tidegate/v1/mqtt";
@@ -83,11 +82,11 @@ pub(crate) async fn run(MqttArgs { gateway, json, command }: MqttArgs) -> anyhow
     let client = gateway.client()?;
     match command {
         MqttCommand::Clients => {
-            let clients = fetch_pages(&client, "clients").await?;
+            let clients = client.get_all_pages(&format!("{PATH}/clients"), "clients").await?;
             print_result(json, json!({"clients": clients}), &client_table(&clients), "no clients are connected")
         }
         MqttCommand::Sessions => {
-            let sessions = fetch_pages(&client, "sessions").await?;
+            let sessions = client.get_all_pages(&format!("{PATH}/sessions"), "sessions").await?;
             let table = session_table(&sessions);
             print_result(json, json!({"sessions": sessions}), &table, "there are no persistent sessions")
         }
@@ -186,20 +185,6 @@ impl ClientSelection {
 
 fn permissions_path(user: &str) -> String {
     format!("{PATH}/permissions/{}", encode_path_segment(user))
-}
-
-/// Fetches all clients or sessions. Long ids and filters can exceed the size limit of `GatewayClient::get_all_pages`.
-async fn fetch_pages(client: &GatewayClient, name: &str) -> anyhow::Result<Vec<Value>> {
-    let mut elements = Vec::new();
-    for number in 1.. {
-        let path = format!("{PATH}/{name}?pageSize={MAX_PAGE_SIZE}&currentPage={number}");
-        let mut page = client.get_unlimited(&path).await?;
-        elements.extend(take_array(&mut page, name)?);
-        if page["next"].is_null() {
-            break;
-        }
-    }
-    Ok(elements)
 }
 
 async fn fetch_retained(client: &GatewayClient, filter: &str) -> anyhow::Result<Vec<Value>> {

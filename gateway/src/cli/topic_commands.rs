@@ -136,7 +136,7 @@ pub(crate) async fn run_consumers(args: ConsumersArgs) -> anyhow::Result<()> {
 
 impl CommonArgs {
     async fn fetch_topics(&self, client: &GatewayClient) -> anyhow::Result<Vec<Value>> {
-        Ok(client.get_all_pages(&self.path_with_tenant(TOPICS_PATH), "topics").await?)
+        client.get_all_pages(&self.path_with_tenant(TOPICS_PATH), "topics").await
     }
 
     fn path_with_tenant(&self, path: &str) -> String {

@@ -157,7 +157,7 @@ enum TenantCommand {
         #[arg(long, value_name = "NAME", default_value = DEFAULT_ADMIN_NAME)]
         admin: String,
     },
-    /// Remove a tenant with its users and subscriptions; the name cannot be reused
+    /// Remove a tenant with its users, inputs and subscriptions; the name cannot be reused
     Remove {
         /// Tenant name
         name: String,

@@ -32,7 +32,7 @@ struct ConsistencyRule {
     query: &'static str,
 }
 
-const RULES: [ConsistencyRule; 20] = [
+const RULES: [ConsistencyRule; 25] = [
     ConsistencyRule {
         since_migration: 1,
         violation: "a consumer without its topic",
@@ -158,6 +158,34 @@ const RULES: [ConsistencyRule; 20] = [
                   UNION SELECT 'positions', stream FROM kafka_position
                   UNION SELECT 'deletions', stream FROM kafka_deletion)
                 WHERE stream NOT IN (SELECT id FROM stream)",
+    },
+    ConsistencyRule {
+        since_migration: 28,
+        violation: "an input that cannot be read",
+        query: "SELECT 'input ' || id FROM input WHERE NOT json_valid(body)",
+    },
+    ConsistencyRule {
+        since_migration: 28,
+        violation: "an input whose id would be assigned again",
+        query: "SELECT 'input ' || id FROM input WHERE id >= (SELECT v FROM meta WHERE k = 'object_id')",
+    },
+    ConsistencyRule {
+        since_migration: 28,
+        violation: "messages of an input that does not exist",
+        query: "SELECT 'input ' || input FROM (SELECT input FROM input_message UNION SELECT input FROM input_held)
+                WHERE input NOT IN (SELECT id FROM input)",
+    },
+    ConsistencyRule {
+        since_migration: 28,
+        violation: "an input that holds a message beyond its position",
+        query: "SELECT 'input ' || id FROM input AS i
+                WHERE position < (SELECT max(seq) FROM input_held WHERE input = i.id)",
+    },
+    ConsistencyRule {
+        since_migration: 28,
+        violation: "plugin state of an input or subscription that does not exist",
+        query: "SELECT DISTINCT 'owner ' || owner FROM plugin_state
+                WHERE owner NOT IN (SELECT id FROM input UNION ALL SELECT id FROM subscription)",
     },
     ConsistencyRule {
         since_migration: 13,

@@ -119,6 +119,7 @@ impl TenantTable<'_> {
         Ok(vec![
             Statement { sql: "DELETE FROM user WHERE tenant = ?", values: vec![tenant()] },
             Statement { sql: "DELETE FROM new_device WHERE tenant = ?", values: vec![tenant()] },
+            Statement { sql: "DELETE FROM input WHERE tenant = ?", values: vec![tenant()] },
             Statement { sql: "DELETE FROM subscription WHERE tenant = ?", values: vec![tenant()] },
             Statement { sql: "DELETE FROM ngsi_subscription WHERE tenant = ?", values: vec![tenant()] },
             Statement { sql: "DELETE FROM mqtt_retained WHERE tenant = ?", values: vec![tenant()] },

@@ -9,12 +9,14 @@ use axum::extract::State;
 use axum::response::Response;
 use serde_json::{Value, json};
 
+use super::input_checks::check_inputs;
 use super::kafka_checks::check_kafka;
 use super::mqtt_checks::{check_anonymous_user, check_broker};
 use crate::access::{Principal, Role};
 use crate::admin::endpoint_health::{EndpointHealth, FailingEndpoint};
 use crate::admin::metrics::system_time;
 use crate::admin::store_forecast::StoreUsage;
+use crate::admin::topics::monitored_statistics;
 use crate::admin::{AdminState, AdminStateExtractor, health};
 use crate::base::config::{Config, FullStorePolicy};
 use crate::base::message::Tenant;
@@ -89,7 +91,7 @@ fn collect_status(
 ) -> Vec<StatusLine> {
     let own_tenant = &principal.tenant;
     let tenant_filter = (!sees_all_tenants).then_some(own_tenant);
-    let topic_stats = app.topics.statistics(tenant_filter);
+    let topic_stats = monitored_statistics(app, tenant_filter);
     let endpoints = EndpointHealth::collect(app, &topic_stats);
     let names = DisplayNames { own_tenant, subscriptions: &endpoints.subscriptions };
     let mut lines = section_lines("gateway", check_gateway(app, sees_all_tenants));
@@ -101,6 +103,7 @@ fn collect_status(
     let (summary, mut problems) = check_broker(&broker_stats, &app.config.mqtt, principal, Instant::now());
     problems.extend(check_anonymous_user(&app.config.mqtt, &app.auth, tenant_filter));
     lines.extend(section_lines("mqtt", (summary, problems)));
+    lines.extend(section_lines("inputs", check_inputs(&app.inputs.list(tenant_filter), principal, app.clock.now_ms())));
     lines.extend(section_lines("topics", check_topics(&topic_stats, &names)));
     lines.extend(section_lines("consumers", check_consumers(&topic_stats, &endpoints.failing_consumers(), &names)));
     lines.extend(section_lines("endpoints", check_endpoints(&endpoints, &names)));
@@ -444,6 +447,11 @@ fn check_disk(usage: Option<StoreUsage>, config: &Config, evicted: u64) -> (Stri
         problems.push(("filling", format!("{description}: {capacity_advice}, {remedies}")));
     }
     (description, problems)
+}
+
+/// Names the tenant, unless it is the viewer's.
+pub(super) fn tenant_suffix(tenant: &Tenant, viewer: &Principal) -> String {
+    if *tenant == viewer.tenant { String::new() } else { format!(" of tenant {tenant}") }
 }
 
 pub(super) fn percent(part: u64, whole: u64) -> u64 {

@@ -4,10 +4,12 @@
 //! writes, and with thousands of topics.
 
 mod checks;
+mod input_checks;
 mod kafka_checks;
 mod mqtt_checks;
 
 pub(crate) use self::checks::get;
 use self::checks::{
     NEARLY_FULL_PERCENT, REFUSAL_WARNING_PERIOD, StatusProblems, abbreviate_list, format_bytes, percent, pluralize,
+    tenant_suffix,
 };

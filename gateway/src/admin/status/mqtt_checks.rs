@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use super::{
     NEARLY_FULL_PERCENT, REFUSAL_WARNING_PERIOD, StatusProblems, abbreviate_list, format_bytes, percent, pluralize,
+    tenant_suffix,
 };
 use crate::access::{Authenticator, DEFAULT_TENANT, Principal, Role};
 use crate::base::config::MqttConfig;
@@ -117,9 +118,4 @@ fn check_limits(statistics: &TenantStatistics, config: &MqttConfig, viewer: &Pri
         problems.push(("filling", description));
     }
     problems
-}
-
-/// Names the tenant, unless it is the viewer's.
-fn tenant_suffix(tenant: &Tenant, viewer: &Principal) -> String {
-    if *tenant == viewer.tenant { String::new() } else { format!(" of tenant {tenant}") }
 }

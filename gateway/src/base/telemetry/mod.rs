@@ -29,6 +29,7 @@ pub(crate) use refused_publications::{
     EXAMPLE_BYTES, RefusalReason, RefusalSummary, RefusedPublication, refusal_summaries,
 };
 
+pub(crate) use self::log_escaping::escape as escape_controls;
 use self::log_escaping::{EscapedFields, EscapedJson};
 use super::config::{LogConfig, LogFormat};
 

@@ -35,6 +35,7 @@ use crate::access::DEFAULT_TENANT;
 use crate::base::connection_errors::{Misconfiguration, is_caused_by, root_cause};
 use crate::base::outgoing_connections::{AddressPolicy, OutgoingStream, RemoteHost};
 use crate::base::tls;
+use crate::cumulocity::paging::MAX_PAGE_SIZE;
 
 pub(crate) mod consumer;
 pub(crate) mod mqtt;
@@ -54,9 +55,6 @@ const MAX_FRAME_BYTES: usize = 4 * 1024 * 1024;
 pub(crate) const GATEWAY_HEADING: &str = "Gateway";
 /// The default media type of requests and responses.
 const JSON: &str = "application/json";
-/// Elements per page. Small enough that a page fits in [`MAX_RESPONSE_BYTES`], even if each element includes plugin
-/// settings.
-const PAGE_SIZE: usize = 100;
 
 /// A WebSocket to the gateway.
 type Socket = WebSocketStream<Box<dyn OutgoingStream>>;
@@ -296,15 +294,21 @@ impl GatewayClient {
     }
 
     /// Fetches every page of a collection and concatenates the arrays in the field `name`.
-    pub(crate) async fn get_all_pages(&self, path: &str, name: &str) -> Result<Vec<Value>, Error> {
+    pub(crate) async fn get_all_pages(&self, path: &str, name: &str) -> anyhow::Result<Vec<Value>> {
         let separator = if path.contains('?') { '&' } else { '?' };
         let mut all_elements = Vec::new();
-        for page in 1.. {
-            let response = self.get(&format!("{path}{separator}pageSize={PAGE_SIZE}&currentPage={page}")).await?;
-            match response[name].as_array() {
-                Some(elements) if !elements.is_empty() => all_elements.extend_from_slice(elements),
-                _ => break,
+        for number in 1.. {
+            let path = format!("{path}{separator}pageSize={MAX_PAGE_SIZE}&currentPage={number}");
+            // Plugin settings, client ids and filters can exceed the size limit of other responses.
+            let page = tokio::time::timeout(REQUEST_TIMEOUT, self.get_unlimited(&path)).await;
+            let mut page = page.map_err(|_| timeout_error())??;
+            let elements = page.get_mut(name).and_then(Value::as_array_mut);
+            let elements =
+                elements.with_context(|| format!("the response has no list of {name}: check TIDEGATE_URL"))?;
+            if elements.is_empty() {
+                break;
             }
+            all_elements.append(elements);
         }
         Ok(all_elements)
     }

@@ -12,6 +12,7 @@ const MEASUREMENT_INDEX_MIGRATION: i64 = 12;
 const INDEX_WATERMARK_MIGRATION: i64 = 22;
 const KAFKA_MIGRATION: i64 = 26;
 const BROKER_MIGRATION: i64 = 27;
+const INPUT_MIGRATION: i64 = 28;
 
 struct Repair {
     /// The migration that added the tables involved.
@@ -26,6 +27,7 @@ const fn repair(since_migration: i64, description: &'static str, sql: &'static s
 }
 
 const OUT_OF_ORDER: &str = "stream records removed because their order is damaged";
+const INPUT_IS_LOST: &str = "raw messages removed because their input is lost";
 
 /// In order: later repairs rely on earlier ones.
 const REPAIRS: &[Repair] = &[
@@ -65,6 +67,11 @@ const REPAIRS: &[Repair] = &[
         "",
         "UPDATE meta SET v = max(v, (SELECT ifnull(max(id), 0) + 1 FROM ngsi_entity),
            (SELECT ifnull(max(id), 0) + 1 FROM ngsi_subscription)) WHERE k = 'object_id'",
+    ),
+    repair(
+        INPUT_MIGRATION,
+        "",
+        "UPDATE meta SET v = max(v, (SELECT ifnull(max(id), 0) + 1 FROM input)) WHERE k = 'object_id'",
     ),
     repair(
         18,
@@ -212,6 +219,21 @@ const REPAIRS: &[Repair] = &[
         BROKER_MIGRATION,
         "MQTT sessions removed because their user is lost",
         "DELETE FROM mqtt_session WHERE (tenant, user) NOT IN (SELECT tenant, name FROM user)",
+    ),
+    // Inputs. A new input or subscription can get the id of a lost one, and must not inherit its rows.
+    repair(INPUT_MIGRATION, INPUT_IS_LOST, "DELETE FROM input_message WHERE input NOT IN (SELECT id FROM input)"),
+    repair(INPUT_MIGRATION, INPUT_IS_LOST, "DELETE FROM input_held WHERE input NOT IN (SELECT id FROM input)"),
+    repair(
+        INPUT_MIGRATION,
+        "",
+        "DELETE FROM plugin_state WHERE owner NOT IN (SELECT id FROM input UNION ALL SELECT id FROM subscription)",
+    ),
+    // Otherwise a message would be held twice under one number, and the input could never commit again.
+    repair(
+        INPUT_MIGRATION,
+        "",
+        "UPDATE input AS i
+         SET position = max(position, (SELECT ifnull(max(seq), 0) FROM input_held WHERE input = i.id))",
     ),
     // NGSI-LD.
     repair(

@@ -1,7 +1,10 @@
 //! Per-table rules for recovery. A table that is not listed is copied as it is.
 
+use prost::Message as _;
 use rusqlite::types::Type::{self, Integer, Text};
 use rusqlite::types::Value;
+
+use crate::base::raw_message::RawMessage;
 
 /// Tables that triggers, repairs or the running gateway rebuild from other tables.
 pub(super) const DERIVED: [&str; 9] = [
@@ -39,10 +42,12 @@ const fn table(name: &'static str, label: &'static str, valid_if: &'static str) 
 const ANY: &str = "true";
 const JSON_BODY: &str = "json_valid(body)";
 const FIELDS_BODY: &str = "json_valid('{' || body || '}')";
+/// A garbled number must not overflow the input's position.
+const INPUT_SEQ: &str = "seq BETWEEN 1 AND 1 << 62";
 pub(super) const UNLISTED: TableSpec = TableSpec { is_binary: true, ..table("", "", ANY) };
 
 /// In the order of the report.
-pub(super) const TABLES: [TableSpec; 45] = [
+pub(super) const TABLES: [TableSpec; 49] = [
     TableSpec {
         // Indexes by tenant have three values too, but no NULL.
         recognizes: |values| values.len() == 4 || values.get(2) == Some(&Value::Null),
@@ -157,6 +162,25 @@ pub(super) const TABLES: [TableSpec; 45] = [
     },
     TableSpec { is_binary: true, ..table("mqtt_message", "queued MQTT messages", ANY) },
     TableSpec { is_binary: true, ..table("mqtt_retained", "retained MQTT messages", ANY) },
+    TableSpec {
+        // A deleted webhook must not accept its secret again.
+        grants_access: true,
+        advice: "Create lost inputs again with `tidegate input create`: until then, their messages are not decoded.",
+        ..table("input", "inputs", "json_valid(body) AND position BETWEEN 0 AND 1 << 62 AND created_devices >= 0")
+    },
+    TableSpec {
+        is_binary: true,
+        // `plugin_state` has the same column types.
+        recognizes: |values| is_raw_message(&values[2]),
+        ..table("input_message", "waiting messages and samples of inputs", INPUT_SEQ)
+    },
+    TableSpec { is_binary: true, ..table("input_held", "held messages of inputs", INPUT_SEQ) },
+    TableSpec {
+        is_binary: true,
+        recognizes: |values| !is_raw_message(&values[2]),
+        advice: "Decoders and processors may continue with an earlier state or none, so aggregates may be wrong once.",
+        ..table("plugin_state", "saved states of decoders and processors", "segment BETWEEN 1 AND 1 << 62")
+    },
     table("ngsi_entity", "NGSI-LD entities", JSON_BODY),
     TableSpec {
         advice: "Create lost NGSI-LD subscriptions again.",
@@ -179,6 +203,10 @@ pub(super) const UNREPORTED: [TableSpec; 2] = [
 
 fn starts_with(value: &Value, prefix: &str) -> bool {
     matches!(value, Value::Text(text) if text.starts_with(prefix))
+}
+
+fn is_raw_message(value: &Value) -> bool {
+    matches!(value, Value::Blob(bytes) if RawMessage::decode(&**bytes).is_ok_and(|raw| !raw.transport.is_empty()))
 }
 
 /// An index or derived table that holds a second copy of the identifying columns of `table`. It is read only if that

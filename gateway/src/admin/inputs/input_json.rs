@@ -1,0 +1,92 @@
+//! The JSON form of an input.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::INPUTS_PATH;
+use super::raw_json::render_raw;
+use crate::base::timestamps::format_ms;
+use crate::engine::subscription_extension::PluginRef;
+use crate::input::{Input, InputFault, InputStatistics};
+
+/// An input as the API renders and accepts it.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct InputJson {
+    /// All fields but the decoder.
+    #[serde(flatten)]
+    pub(crate) fields: Value,
+    /// Kept apart, because a [`Value`] would change the digits of the numbers in its settings.
+    pub(crate) decoder: PluginRef,
+}
+
+impl InputJson {
+    /// Renders an input without the message of its last fault, which can be large.
+    pub(super) fn summary(input: &Input, base_url: &str) -> Self {
+        Self::new(input, base_url, &input.queue.statistics())
+    }
+
+    pub(super) fn complete(input: &Input, base_url: &str) -> Self {
+        let statistics = input.queue.statistics();
+        let mut rendered = Self::new(input, base_url, &statistics);
+        if let Some(fault) = &statistics.last_fault {
+            rendered.fields["status"]["lastFault"]["message"] = render_raw(&fault.message);
+        }
+        rendered
+    }
+
+    fn new(input: &Input, base_url: &str, statistics: &InputStatistics) -> Self {
+        let active = input.active();
+        let (spec, name) = (&active.spec, &*input.queue.name);
+        let mut fields = json!({
+            "name": name,
+            "self": format!("{base_url}{INPUTS_PATH}/{name}"),
+            "topic": spec.topic,
+            "onFault": spec.on_fault,
+            "createDevices": spec.create_devices,
+            "maxDevices": spec.max_devices,
+            "quotaBytes": input.quota_bytes(),
+            "onFull": if spec.rejects_when_full { "reject" } else { "evict-oldest" },
+            "status": render_status(statistics),
+        });
+        if let Some(template) = &spec.source_key {
+            fields["sourceKey"] = template.as_str().into();
+        }
+        if let Some((field, source)) = spec.source.render(base_url, &input.queue.tenant, name) {
+            fields[field] = source;
+        }
+        Self { fields, decoder: spec.decoder.clone() }
+    }
+
+    pub(crate) fn to_text(&self) -> String {
+        serde_json::to_string(self).expect("invariant: the fields are an object")
+    }
+}
+
+fn render_status(statistics: &InputStatistics) -> Value {
+    let mut status = json!({
+        "received": statistics.received,
+        "decoded": statistics.decoded,
+        "objects": statistics.objects,
+        "faults": statistics.faults,
+        "dropped": {
+            "fault": statistics.dropped_on_fault,
+            "quota": statistics.dropped_for_quota,
+            "discarded": statistics.discarded,
+        },
+        "refused": statistics.refused,
+        "waitingMessages": statistics.waiting_messages,
+        "heldMessages": statistics.held_messages,
+        "bytes": statistics.bytes,
+        "sourcesWithState": statistics.sources_with_state,
+        "createdDevices": statistics.created_devices,
+    });
+    if let Some(InputFault { time_ms, reason, .. }) = &statistics.last_fault {
+        status["lastFault"] = json!({"time": format_ms(*time_ms), "reason": reason});
+    }
+    for (name, error) in [("connectionError", &statistics.connection_error), ("storeError", &statistics.store_error)] {
+        if let Some(error) = error {
+            status[name] = error.as_str().into();
+        }
+    }
+    status
+}

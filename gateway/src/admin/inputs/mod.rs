@@ -1,0 +1,26 @@
+//! `/tidegate/v1/inputs`: the inputs of the caller's tenant. `admin::plugins` has the routes for explain and canaries.
+
+pub(super) mod handlers;
+pub(crate) mod input_json;
+pub(super) mod metrics;
+pub(crate) mod raw_json;
+
+use std::sync::Arc;
+
+use crate::access::Role;
+use crate::admin::AdminState;
+use crate::cumulocity::error::ApiError;
+use crate::http::caller::Caller;
+use crate::input::Input;
+
+pub(crate) const INPUTS_PATH: &str = "/tidegate/v1/inputs";
+const ROLE: Role = Role::TidegateInputAdmin;
+
+/// Checks that the caller may manage inputs, and looks one up in the caller's tenant.
+pub(crate) fn find_input(app: &AdminState, caller: &Caller, name: &str) -> Result<Arc<Input>, ApiError> {
+    app.inputs.get(&caller.require(ROLE)?.tenant, name).ok_or_else(no_such_input)
+}
+
+fn no_such_input() -> ApiError {
+    ApiError::not_found("input", "There is no such input. `tidegate input list` lists them.")
+}

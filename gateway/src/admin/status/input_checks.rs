@@ -1,0 +1,133 @@
+//! The `inputs` lines of the status: held, dropped and refused messages, and inputs that cannot read or store.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{REFUSAL_WARNING_PERIOD, StatusProblems, format_bytes, pluralize, tenant_suffix};
+use crate::access::{Principal, Role};
+use crate::base::timestamps::format_duration;
+use crate::input::{Input, InputStatistics};
+
+/// Decoders choose their error texts, which can be longer than a screen.
+const MAX_REASON_CHARS: usize = 160;
+/// The states of inputs, most severe first.
+const STATES: [&str; 4] = ["failing", "dropped", "refused", "held"];
+
+/// Returns the summary and the problems of `inputs`, as `viewer` may see them.
+pub(super) fn check_inputs(inputs: &[Arc<Input>], viewer: &Principal, now_ms: i64) -> (String, StatusProblems) {
+    if inputs.is_empty() {
+        return (String::new(), Vec::new());
+    }
+    let (mut problems, mut waiting, mut decoded, mut dropped, mut refused) = (Vec::new(), 0, 0, 0, 0);
+    for input in inputs {
+        let (tenant, name, statistics) = (&input.queue.tenant, &input.queue.name, input.queue.statistics());
+        // Errors can quote payloads, which the metrics and statistics roles may not read.
+        let sees_errors = (*tenant == viewer.tenant && viewer.allows(Role::TidegateInputAdmin))
+            || viewer.allows(Role::TidegateOperator);
+        let suffix = tenant_suffix(tenant, viewer);
+        let found = check_input(name, &statistics, sees_errors, now_ms).into_iter();
+        problems.extend(found.map(|(state, text)| (state, format!("{name}{suffix}: {text}"))));
+        waiting += statistics.waiting_messages;
+        decoded += statistics.decoded;
+        dropped += statistics.dropped_on_fault + statistics.dropped_for_quota + statistics.discarded;
+        refused += statistics.refused;
+    }
+    problems.sort_by_key(|(state, _)| STATES.iter().position(|known| known == state));
+    let summary = format!(
+        "{}, {} waiting; since startup {decoded} decoded, {dropped} dropped, {refused} refused",
+        pluralize(inputs.len(), "input"),
+        pluralize(waiting, "message")
+    );
+    (summary, problems)
+}
+
+fn check_input(name: &str, statistics: &InputStatistics, sees_errors: bool, now_ms: i64) -> StatusProblems {
+    let cause = |error: &str| match error.char_indices().nth(MAX_REASON_CHARS) {
+        _ if !sees_errors => String::new(),
+        Some((end, _)) => format!(": {}…", &error[..end]),
+        None => format!(": {error}"),
+    };
+    let recent = |time_ms: i64| {
+        let age = Duration::from_millis(now_ms.abs_diff(time_ms));
+        (age < REFUSAL_WARNING_PERIOD).then(|| format!("{} ago", format_duration(age.as_secs())))
+    };
+    let messages = |count: u64| pluralize(usize::try_from(count).unwrap_or(usize::MAX), "message");
+    let mut problems = Vec::new();
+    if let Some(error) = &statistics.store_error {
+        problems.push(("failing", format!("cannot store decoded objects, and keeps trying{}", cause(error))));
+    }
+    if let Some(error) = &statistics.connection_error {
+        problems.push(("failing", format!("cannot read its broker or stream, and keeps trying{}", cause(error))));
+    }
+    let fault = statistics.last_fault.as_ref();
+    let reason = fault.map(|fault| cause(&fault.reason)).unwrap_or_default();
+    if statistics.held_messages > 0 {
+        let (count, size) = (pluralize(statistics.held_messages, "message"), format_bytes(statistics.bytes));
+        problems.push(("held", format!("{count} held ({size}){reason}; see `tidegate input held {name}`")));
+    } else if statistics.dropped_on_fault > 0
+        && let Some(age) = fault.and_then(|fault| recent(fault.time_ms))
+    {
+        let text = format!(
+            "{} dropped since startup because decoding failed, most recently {age}{reason}; see `tidegate input show \
+             {name}`",
+            messages(statistics.dropped_on_fault)
+        );
+        problems.push(("dropped", text));
+    }
+    if let Some(age) = statistics.last_full_ms.and_then(recent) {
+        let counts = [("dropped", statistics.dropped_for_quota), ("refused", statistics.refused)];
+        for (state, count) in counts.into_iter().filter(|(_, count)| *count > 0) {
+            let text = format!(
+                "{} {state} since startup because the input was full, most recently {age}: clear its held messages, \
+                 or raise the quota with `tidegate input update {name} --quota-bytes N`",
+                messages(count)
+            );
+            problems.push((state, text));
+        }
+    }
+    problems
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::input::InputFault;
+
+    const WARNING_MS: i64 = 15 * 60_000;
+
+    fn with_fault(reason: &str) -> InputStatistics {
+        let fault = InputFault { time_ms: 0, reason: reason.to_owned(), message: Arc::default() };
+        InputStatistics { last_fault: Some(fault), ..InputStatistics::default() }
+    }
+
+    #[test]
+    fn only_recent_losses_are_problems() {
+        let statistics = InputStatistics {
+            dropped_on_fault: 1,
+            dropped_for_quota: 2,
+            refused: 3,
+            last_full_ms: Some(0),
+            ..with_fault("bad")
+        };
+        let problems = check_input("plugs", &statistics, true, WARNING_MS - 1);
+        let states: Vec<_> = problems.iter().map(|(state, text)| format!("{state} {}", &text[..1])).collect();
+        assert_eq!(states, ["dropped 1", "dropped 2", "refused 3"]);
+        assert_eq!(check_input("plugs", &statistics, true, WARNING_MS), []);
+    }
+
+    #[test]
+    fn errors_are_shortened_or_hidden() {
+        let error = "ä".repeat(1_000);
+        let statistics = InputStatistics {
+            held_messages: 1,
+            connection_error: Some(error.clone()),
+            store_error: Some(error.clone()),
+            ..with_fault(&error)
+        };
+        for (sees_errors, chars) in [(true, MAX_REASON_CHARS), (false, 0)] {
+            let problems = check_input("plugs", &statistics, sees_errors, WARNING_MS);
+            let shown: Vec<_> = problems.iter().map(|(state, text)| (*state, text.matches('ä').count())).collect();
+            assert_eq!(shown, [("failing", chars), ("failing", chars), ("held", chars)]);
+        }
+    }
+}

@@ -1,0 +1,248 @@
+//! `tidegate input`: manage inputs, and look at their raw messages.
+
+mod display;
+mod options;
+
+use anyhow::{Context as _, bail};
+use bytes::Bytes;
+use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, Subcommand};
+use hyper::{Method, StatusCode};
+use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
+
+use self::display::{input_lines, input_table, message_lines};
+use self::options::{DecoderChoice, InputOptions};
+use super::client::{self, ClientArgs, GatewayClient};
+use super::output::{cell, eprint, print, print_result, text};
+use super::plugin::arguments::detect_language;
+use super::plugin::upload;
+use crate::admin::inputs::INPUTS_PATH;
+use crate::admin::inputs::input_json::InputJson;
+use crate::engine::plugin_registry::PluginLanguage;
+use crate::engine::subscription_extension::{PluginRef, PluginSettings};
+use crate::http::request::encode_path_segment;
+use crate::plugin::World;
+
+/// `tidegate input`
+#[derive(Args, Debug)]
+pub(crate) struct InputArgs {
+    #[command(flatten)]
+    gateway: ClientArgs,
+    /// Print the gateway's response as JSON
+    #[arg(long, global = true)]
+    json: bool,
+    #[command(subcommand)]
+    command: InputCommand,
+}
+
+#[derive(Subcommand, Debug)]
+enum InputCommand {
+    /// List the inputs with their message counts
+    List,
+    /// Show an input's fields, counters and errors, and its last fault with the payload
+    Show(InputName),
+    /// Create an input; --decoder is required
+    Create(Box<DefinitionArgs>),
+    /// Change the given options of an input, and decode its held messages again
+    Update(Box<DefinitionArgs>),
+    /// Delete an input with its waiting and held messages; the devices that it created stay
+    Delete(InputName),
+    /// Print the last messages that an input received
+    Samples(InputName),
+    /// Print the oldest held messages with their errors
+    Held {
+        #[command(flatten)]
+        input: InputName,
+        /// How many messages to print, up to 1000
+        #[arg(long, value_name = "N", default_value_t = 100)]
+        limit: u32,
+    },
+    /// Delete the held messages that cannot be decoded, so that those behind them continue
+    Discard {
+        #[command(flatten)]
+        input: InputName,
+        /// Delete all held messages, including those that only wait behind another
+        #[arg(long)]
+        all: bool,
+    },
+    /// Decode the held messages again now
+    Release(InputName),
+}
+
+#[derive(Args, Debug)]
+struct InputName {
+    /// Input name
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    name: String,
+}
+
+impl InputName {
+    fn path(&self, rest: &str) -> String {
+        format!("{INPUTS_PATH}/{}{rest}", encode_path_segment(&self.name))
+    }
+}
+
+#[derive(Args, Debug)]
+struct DefinitionArgs {
+    #[command(flatten)]
+    input: InputName,
+    #[command(flatten)]
+    options: InputOptions,
+}
+
+/// Runs `tidegate input`.
+///
+/// # Errors
+/// Fails if the gateway is unreachable or refuses the request, or if a file cannot be read.
+pub(crate) async fn run(InputArgs { gateway, json, command }: InputArgs) -> anyhow::Result<()> {
+    let client = gateway.client()?;
+    match command {
+        InputCommand::List => {
+            let inputs = client.get_all_pages(INPUTS_PATH, "inputs").await?;
+            let notice = "there are no inputs; add one with `tidegate input create`";
+            print_result(json, json!({"inputs": inputs}), &input_table(&inputs), notice)
+        }
+        InputCommand::Show(input) => {
+            let found: InputJson = request(&client, Method::GET, &input.path(""), None).await?;
+            if json { print(&[found.to_text()]) } else { print(&input_lines(&found)) }
+        }
+        InputCommand::Create(definition) => create(&client, &definition, json).await,
+        InputCommand::Update(definition) => update(&client, &definition, json).await,
+        InputCommand::Delete(input) => {
+            client.delete(&input.path("")).await?;
+            if json { Ok(()) } else { print(&[format!("deleted the input {}", input.name)]) }
+        }
+        InputCommand::Samples(input) => {
+            let response = client.get_unlimited(&input.path("/samples")).await?;
+            print_messages(json, response, "the input has not received a message yet")
+        }
+        InputCommand::Held { input, limit } => {
+            let response = client.get_unlimited(&input.path(&format!("/held?limit={limit}"))).await?;
+            print_messages(json, response, "no messages are held")
+        }
+        InputCommand::Discard { input, all } => {
+            let path = input.path(&format!("/held?all={all}"));
+            let response: Value = request(&client, Method::DELETE, &path, None).await?;
+            let line = format!("held messages: {} discarded", response["discarded"]);
+            print(&[if json { response.to_string() } else { line }])
+        }
+        InputCommand::Release(input) => {
+            let response: Value = request(&client, Method::POST, &input.path("/release"), None).await?;
+            let line = format!("held messages: {} decoded, {} still held", response["decoded"], response["held"]);
+            print(&[if json { response.to_string() } else { line }])
+        }
+    }
+}
+
+async fn create(client: &GatewayClient, definition: &DefinitionArgs, json: bool) -> anyhow::Result<()> {
+    let DefinitionArgs { input, options } = definition;
+    match client.get_unlimited(&input.path("")).await {
+        Ok(_) => bail!("the input {0} already exists; change it with `tidegate input update {0}`", input.name),
+        Err(error) if error.downcast_ref().and_then(client::Error::status) == Some(StatusCode::NOT_FOUND) => {}
+        Err(error) => return Err(error),
+    }
+    let created = store(client, input, options, json!({}), None).await?;
+    if json { print(&[created.to_text()]) } else { print(&stored_lines("created", &created)) }
+}
+
+async fn update(client: &GatewayClient, definition: &DefinitionArgs, json: bool) -> anyhow::Result<()> {
+    let DefinitionArgs { input, options } = definition;
+    let InputJson { mut fields, decoder } = request(client, Method::GET, &input.path(""), None).await?;
+    // The status can hold a payload that exceeds the size limit of a request.
+    let before = fields["status"].take();
+    let mut updated = store(client, input, options, fields, Some(decoder)).await?;
+    if !json {
+        print(&stored_lines("updated", &updated))?;
+    }
+    if before["heldMessages"] != 0 {
+        // The gateway retries by itself after a change. This waits until it has finished.
+        request::<Value>(client, Method::POST, &input.path("/release"), None).await?;
+        updated.fields["status"] = client.get_unlimited(&input.path("")).await?["status"].take();
+        if !json {
+            print(&[describe_release(&input.name, &before, &updated.fields["status"])])?;
+        }
+    }
+    if json { print(&[updated.to_text()]) } else { Ok(()) }
+}
+
+/// Applies the options to an input's fields and decoder, and stores the result.
+async fn store(
+    client: &GatewayClient,
+    input: &InputName,
+    options: &InputOptions,
+    mut fields: Value,
+    decoder: Option<PluginRef>,
+) -> anyhow::Result<InputJson> {
+    let generated_secret = options.apply(&mut fields)?;
+    let settings = match &options.settings {
+        Some(settings) => PluginSettings::new(settings.get())?,
+        None => decoder.as_ref().map(|decoder| decoder.settings.clone()).unwrap_or_default(),
+    };
+    let (plugin, version) = match (&options.decoder, decoder) {
+        (Some(choice), _) => resolve_decoder(client, choice, &settings).await?,
+        (None, Some(decoder)) => (decoder.plugin, decoder.version),
+        (None, None) => bail!("--decoder is required, such as --decoder json; `tidegate plugin list` lists them"),
+    };
+    let body = InputJson { fields, decoder: PluginRef { plugin, version, settings } };
+    let mut stored: InputJson = request(client, Method::PUT, &input.path(""), Some(&body)).await?;
+    if let Some(secret) = generated_secret {
+        stored.fields["webhook"]["secret"] = secret.into();
+    }
+    Ok(stored)
+}
+
+/// Returns the decoder's name and version. A file is uploaded first.
+async fn resolve_decoder(
+    client: &GatewayClient,
+    choice: &DecoderChoice,
+    settings: &PluginSettings,
+) -> anyhow::Result<(String, Option<u32>)> {
+    let file = match choice {
+        DecoderChoice::Named(name, version) => return Ok((name.clone(), *version)),
+        DecoderChoice::File(file) => file,
+    };
+    let world = (detect_language(file) == PluginLanguage::JavaScript).then_some(World::Decoder);
+    let settings = RawValue::from_string(settings.as_str().to_owned())?;
+    let uploaded = upload(client, file, None, world, Some(settings)).await?;
+    let (name, version) = (text(&uploaded["name"]), cell(&uploaded["version"]));
+    eprint(&format!("uploaded {} as {name} {version}", file.display()));
+    Ok((name.to_owned(), Some(version.parse().context("the gateway's response has no version")?)))
+}
+
+fn stored_lines(verb: &str, InputJson { fields, .. }: &InputJson) -> Vec<String> {
+    let (mut lines, webhook) = (vec![format!("{verb} the input {}", text(&fields["name"]))], &fields["webhook"]);
+    lines.extend(webhook["url"].as_str().map(|url| format!("webhook URL: {url}")));
+    lines.extend(webhook["secret"].as_str().map(|secret| format!("webhook secret: {secret} (it is not shown again)")));
+    lines
+}
+
+/// Compares an input's status before and after a change.
+fn describe_release(name: &str, before: &Value, after: &Value) -> String {
+    let held = |status: &Value| status["heldMessages"].as_u64().unwrap_or_default();
+    let lost =
+        |status: &Value| ["fault", "quota"].iter().filter_map(|why| status["dropped"][why].as_u64()).sum::<u64>();
+    let released = held(before).saturating_sub(held(after));
+    let dropped = lost(after).saturating_sub(lost(before)).min(released);
+    let hint = if held(after) > 0 { format!("; see `tidegate input held {name}`") } else { String::new() };
+    format!("held messages: {} decoded, {dropped} dropped, {} still held{hint}", released - dropped, held(after))
+}
+
+fn print_messages(json: bool, response: Value, empty_notice: &str) -> anyhow::Result<()> {
+    let lines: Vec<_> = response["messages"].as_array().into_iter().flatten().flat_map(message_lines).collect();
+    print_result(json, response, &lines, empty_notice)
+}
+
+/// Sends a request without a time or size limit, because the gateway may have to compile a decoder or decode many
+/// messages, and responses contain payloads.
+async fn request<T: DeserializeOwned>(
+    client: &GatewayClient,
+    method: Method,
+    path: &str,
+    body: Option<&InputJson>,
+) -> anyhow::Result<T> {
+    let (body, mut response) = (body.map(|body| Bytes::from(body.to_text())).unwrap_or_default(), Vec::new());
+    client.download(method, path, body, &mut response).await?;
+    serde_json::from_slice(&response).context("cannot read the gateway's response: check TIDEGATE_URL")
+}

@@ -1,0 +1,183 @@
+//! The options of `tidegate input create` and `update`, and how they change an input's fields.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, ensure};
+use clap::{ArgGroup, Args};
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
+
+use crate::access::generate_password;
+use crate::base::text_encoding::read_small_text;
+use crate::cli::plugin::arguments::{parse_raw_json, parse_version};
+
+/// The value of an option that resets its field.
+const DEFAULT: &str = "default";
+const SOURCE_FIELDS: [&str; 3] = ["webhook", "broker", "stream"];
+const SOURCE_HEADING: &str = "Source";
+
+/// The fields of an input. Those without an option keep their value.
+#[derive(Args, Debug)]
+#[command(group(ArgGroup::new("source").args(["local", "webhook", "broker", "stream"])))]
+pub(super) struct InputOptions {
+    /// MQTT filter, such as 'tele/+/SENSOR'; a webhook or stream needs none
+    #[arg(long, value_name = "FILTER")]
+    topic: Option<String>,
+    /// Plugin name for its latest version, NAME@VERSION, or a .js or .wasm file to upload first
+    #[arg(long, value_name = "PLUGIN", value_parser = parse_decoder)]
+    pub(super) decoder: Option<DecoderChoice>,
+    /// JSON settings of the decoder
+    #[arg(long, value_name = "JSON", value_parser = parse_raw_json)]
+    pub(super) settings: Option<Box<RawValue>>,
+    /// What happens to a message that cannot be decoded (default: hold)
+    #[arg(long, value_name = "POLICY", value_parser = ["hold", "drop"])]
+    on_fault: Option<String>,
+    /// Template that tells the sources of messages apart, such as '{1}' or '{/device/id}', or `default`
+    #[arg(long, value_name = "TEMPLATE")]
+    source_key: Option<String>,
+    /// Whether to create unknown devices (default: true)
+    #[arg(long, value_name = "BOOL")]
+    create_devices: Option<bool>,
+    /// How many devices the input may create (default: 10000)
+    #[arg(long, value_name = "N")]
+    max_devices: Option<u64>,
+    /// Maximum size of the waiting and held messages, or `default` for backlog.quota_bytes
+    #[arg(long, value_name = "BYTES", value_parser = parse_quota)]
+    quota_bytes: Option<Value>,
+    /// What happens when the quota is reached (default: evict-oldest)
+    #[arg(long, value_name = "POLICY", value_parser = ["evict-oldest", "reject"])]
+    on_full: Option<String>,
+
+    /// Read the gateway's own MQTT topics (the default for a new input)
+    #[arg(long, help_heading = SOURCE_HEADING, requires = "topic")]
+    local: bool,
+    /// Receive HTTP requests; the secret is read from TIDEGATE_WEBHOOK_SECRET, or generated and printed
+    #[arg(long, help_heading = SOURCE_HEADING)]
+    webhook: bool,
+    /// Read the webhook's secret from this file
+    #[arg(long, help_heading = SOURCE_HEADING, value_name = "FILE")]
+    webhook_secret_file: Option<PathBuf>,
+    /// Replace the webhook's secret with a generated one, and print it
+    #[arg(long, help_heading = SOURCE_HEADING, conflicts_with = "webhook_secret_file")]
+    new_secret: bool,
+    /// Subscribe at another broker, such as mqtts://host:8883; the password is read from TIDEGATE_BROKER_PASSWORD
+    #[arg(long, help_heading = SOURCE_HEADING, value_name = "URL")]
+    broker: Option<String>,
+    /// User at the other broker; the password is read from TIDEGATE_BROKER_PASSWORD
+    #[arg(long, help_heading = SOURCE_HEADING, value_name = "USER")]
+    broker_user: Option<String>,
+    /// Read the password for the other broker from this file
+    #[arg(long, help_heading = SOURCE_HEADING, value_name = "FILE")]
+    broker_password_file: Option<PathBuf>,
+    /// Client id at the other broker (default: a generated one)
+    #[arg(long, help_heading = SOURCE_HEADING, value_name = "ID")]
+    broker_client_id: Option<String>,
+    /// Protocol version for the other broker (default: mqtt3.1.1)
+    #[arg(long, help_heading = SOURCE_HEADING, value_name = "VERSION", value_parser = ["mqtt3.1.1", "mqtt5.0"])]
+    broker_version: Option<String>,
+    /// Read a stream
+    #[arg(long, help_heading = SOURCE_HEADING, value_name = "NAME")]
+    stream: Option<String>,
+}
+
+/// The value of `--decoder`.
+#[derive(Clone, Debug)]
+pub(super) enum DecoderChoice {
+    /// A plugin of the gateway. Without a version, it is the latest.
+    Named(String, Option<u32>),
+    File(PathBuf),
+}
+
+impl InputOptions {
+    /// Applies all options but those of the decoder. Returns the webhook's secret if it generated one.
+    pub(super) fn apply(&self, fields: &mut Value) -> anyhow::Result<Option<String>> {
+        let source_key = self.source_key.as_deref().map(|key| if key == DEFAULT { Value::Null } else { key.into() });
+        for (name, value) in [
+            ("topic", self.topic.as_deref().map(Value::from)),
+            ("onFault", self.on_fault.as_deref().map(Value::from)),
+            ("sourceKey", source_key),
+            ("createDevices", self.create_devices.map(Value::from)),
+            ("maxDevices", self.max_devices.map(Value::from)),
+            ("quotaBytes", self.quota_bytes.clone()),
+            ("onFull", self.on_full.as_deref().map(Value::from)),
+        ] {
+            if let Some(value) = value {
+                fields[name] = value;
+            }
+        }
+        self.select_source(fields);
+        self.apply_to_broker(fields)?;
+        self.apply_to_webhook(fields)
+    }
+
+    fn select_source(&self, fields: &mut Value) {
+        let selected = [self.webhook, self.broker.is_some(), self.stream.is_some()];
+        if self.local || selected.contains(&true) {
+            for (name, _) in SOURCE_FIELDS.into_iter().zip(selected).filter(|(_, is_selected)| !is_selected) {
+                fields[name] = Value::Null;
+            }
+        }
+        if self.webhook {
+            fields["webhook"] = json!({});
+        } else if let Some(url) = &self.broker {
+            fields["broker"]["url"] = url.as_str().into();
+        } else if let Some(stream) = &self.stream {
+            fields["stream"] = stream.as_str().into();
+        }
+    }
+
+    fn apply_to_broker(&self, fields: &mut Value) -> anyhow::Result<()> {
+        let names_login = self.broker.is_some() || self.broker_user.is_some();
+        let password = read_secret(self.broker_password_file.as_deref(), "TIDEGATE_BROKER_PASSWORD", names_login)?;
+        for (name, value) in [
+            ("user", &self.broker_user),
+            ("password", &password),
+            ("clientId", &self.broker_client_id),
+            ("version", &self.broker_version),
+        ] {
+            if let Some(value) = value {
+                ensure!(fields["broker"].is_object(), "the input does not read another broker: add --broker URL");
+                fields["broker"][name] = value.as_str().into();
+            }
+        }
+        Ok(())
+    }
+
+    fn apply_to_webhook(&self, fields: &mut Value) -> anyhow::Result<Option<String>> {
+        let generated = self.new_secret.then(generate_password);
+        let given = read_secret(self.webhook_secret_file.as_deref(), "TIDEGATE_WEBHOOK_SECRET", self.webhook)?;
+        if let Some(secret) = generated.clone().or(given) {
+            ensure!(fields["webhook"].is_object(), "the input is not a webhook: add --webhook");
+            fields["webhook"]["secret"] = secret.into();
+        }
+        Ok(generated)
+    }
+}
+
+/// Reads a secret from a file, or else from an environment variable. The variable only counts if an option calls for
+/// it, because it may still be set from a command for another input.
+fn read_secret(file: Option<&Path>, variable: &str, uses_variable: bool) -> anyhow::Result<Option<String>> {
+    let Some(file) = file else {
+        return Ok(std::env::var(variable).ok().filter(|secret| uses_variable && !secret.is_empty()));
+    };
+    let text = read_small_text(file).with_context(|| format!("cannot read {}", file.display()))?;
+    Ok(Some(text.trim_end_matches(['\r', '\n']).to_owned()))
+}
+
+fn parse_decoder(text: &str) -> Result<DecoderChoice, &'static str> {
+    // Plugin names have no dots.
+    let extension = Path::new(text).extension().map(|extension| extension.to_string_lossy().to_lowercase());
+    match (extension.as_deref(), text.split_once('@')) {
+        (Some("js" | "wasm"), _) => Ok(DecoderChoice::File(text.into())),
+        (_, Some((name, version))) => Ok(DecoderChoice::Named(name.to_owned(), parse_version(version)?.parse().ok())),
+        (Some(_), None) => Err("the name of a decoder's file must end in .js or .wasm"),
+        (None, None) => Ok(DecoderChoice::Named(text.to_owned(), None)),
+    }
+}
+
+fn parse_quota(text: &str) -> Result<Value, &'static str> {
+    if text == DEFAULT {
+        return Ok(Value::Null);
+    }
+    text.parse::<u64>().map(Value::from).map_err(|_| "expected a number of bytes, or 'default'")
+}
