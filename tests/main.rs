@@ -35,6 +35,7 @@ mod http;
 mod identity;
 mod inputs;
 mod inventory;
+mod javascript_decoders;
 mod javascript_plugins;
 mod kafka;
 mod layout;

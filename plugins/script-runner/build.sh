@@ -12,7 +12,7 @@ mkdir -p "$work/wit/deps"
 cp ../../wit/script-runner/runner.wit "$work/wit/"
 cp ../../wit/plugin.wit "$work/wit/deps/"
 npm install --prefix "$work" --ignore-scripts --no-audit --no-fund --silent "$componentize_qjs"
-"$work/node_modules/.bin/componentize-qjs" --wit "$work/wit" --world script-runner --js runner.js \
+"$work/node_modules/.bin/componentize-qjs" --wit "$work/wit" --world script-runner --js main.js \
   --sync --stub-wasi --minify --output ../../gateway/components/script-runner.wasm
 
 cd ../../gateway/components

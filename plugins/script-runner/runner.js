@@ -2,7 +2,8 @@
 //
 // The text is compiled once, by `configure`. What it throws is a fault of that message alone.
 
-import log from "tidegate:plugin/log@1.0.0";
+import log from "tidegate:plugin/log@1.2.0";
+import sourceAccess from "tidegate:plugin/source-access@1.2.0";
 
 /** Sources whose state is kept; the least recently seen one is forgotten first. */
 const SOURCES = 10_000;
@@ -32,6 +33,23 @@ class Message {
       this.#parsed = JSON.parse(this.#body);
     }
     return this.#parsed;
+  }
+
+  get externalId() {
+    return sourceAccess.externalId(String(this.source).toWellFormed());
+  }
+
+  get sourceName() {
+    return sourceAccess.name(String(this.source).toWellFormed());
+  }
+
+  // Scripts may use these two names for properties of their own.
+  set externalId(value) {
+    Object.defineProperty(this, "externalId", { value, writable: true, enumerable: true, configurable: true });
+  }
+
+  set sourceName(value) {
+    Object.defineProperty(this, "sourceName", { value, writable: true, enumerable: true, configurable: true });
   }
 
   toJSON() {
@@ -268,4 +286,12 @@ function newBody(returned) {
 
 function refusePromise(returned) {
   if (returned instanceof Promise) throw new TypeError("the function returned a promise: it must not be async");
+}
+
+// -- Shared with decoders and processors; runner.d.ts has the types
+
+export { EngineDate, Message, describe, frozen, inspect, uncompiled };
+
+export function setClock(time) {
+  instant = time;
 }

@@ -1,0 +1,80 @@
+// Checks and serializes the values that scripts return.
+
+import { EngineDate, describe, inspect } from "./runner.js";
+
+/**
+ * @param {unknown} value
+ * @returns {value is Record<string, any>}
+ */
+export function isObject(value) {
+  return typeof value === "object" && value !== null && !Array.isArray(value);
+}
+
+/**
+ * Formats a value briefly, for an error message.
+ * @param {unknown} value
+ */
+export function quote(value) {
+  const text = typeof value === "string" ? JSON.stringify(value) : inspect(value);
+  return text.length > 60 ? `${text.slice(0, 60)}…` : text;
+}
+
+/**
+ * A function may return nothing, one result or an array of results.
+ * @param {unknown} returned
+ * @returns {unknown[]}
+ */
+export function asList(returned) {
+  if (Array.isArray(returned)) return returned;
+  return returned === undefined || returned === null ? [] : [returned];
+}
+
+/** @param {unknown} value */
+export function refusePromise(value) {
+  if (value instanceof Promise) throw new TypeError("the function returned a promise; return the result itself");
+}
+
+/**
+ * Like `JSON.stringify`, but throws instead of writing `null` for NaN, an infinity or an invalid date.
+ * @param {object} value
+ * @param {string} name What to call the value in an error.
+ */
+export function toJson(value, name) {
+  const text = JSON.stringify(value);
+  if (text === undefined) throw new TypeError(`${name} cannot be converted to JSON`);
+  if (text.includes("null")) refuseNonFinite(value, name);
+  return text;
+}
+
+/**
+ * @param {any} value
+ * @param {string} path
+ */
+function refuseNonFinite(value, path) {
+  if (typeof value === "number") {
+    if (!Number.isFinite(value)) throw new TypeError(`${path} is ${value}, which JSON cannot represent`);
+  } else if (value instanceof EngineDate) {
+    if (Number.isNaN(value.getTime())) throw new TypeError(`${path} is an invalid date`);
+  } else if (typeof value === "object" && value !== null && typeof value.toJSON !== "function") {
+    for (const key of Object.keys(value)) refuseNonFinite(value[key], `${path}.${key}`);
+  }
+}
+
+/** A payload that cannot be decoded. It is reported without a position, because the script is not at fault. */
+export class PayloadError extends Error {}
+
+/** The first frame of an error from `JSON.parse`, whose position is in the JSON text and not in the script. */
+const JSON_FRAME = /^.*<input>.*\n(?=\s*at parse \(native\))/;
+
+/**
+ * Formats an exception as the fault of a message.
+ * @param {unknown} error
+ */
+export function faultText(error) {
+  if (error instanceof PayloadError) return error.message.toWellFormed();
+  if (error instanceof SyntaxError && JSON_FRAME.test(error.stack ?? "")) {
+    error.stack = error.stack?.replace(JSON_FRAME, "");
+    error.message = `invalid JSON: ${error.message}`;
+  }
+  return describe(error).toWellFormed();
+}

@@ -1,0 +1,39 @@
+// The types of runner.js, and of the built-in functions that QuickJS has in addition to ES2022.
+
+/** The `scripting` interface, which runs filters and transforms. */
+export const scripting: object;
+
+/** The engine's `Date`, which is faster than the replacement that scripts see. */
+export const EngineDate: DateConstructor;
+
+/** A message as filters, transforms and processors see it. */
+export class Message {
+  constructor(api: string, source: string, type: string | null, action: string, time: string | null, body: string);
+  readonly body: unknown;
+  static hasReadBody(message: Message): boolean;
+}
+
+/** Formats an exception, with its position in the script. */
+export function describe(error: unknown): string;
+/** Freezes a value recursively. */
+export function frozen<T>(value: T): T;
+/** Formats any value, as `console.log` does. */
+export function inspect(value: unknown): string;
+/** Explains why a script could not be loaded. The script's first line must have been compiled as line 3. */
+export function uncompiled(error: unknown, text: string, exporting: boolean): string;
+/** Sets what `Date.now()` returns. Without a time, it throws. */
+export function setClock(time: number | undefined): void;
+
+declare global {
+  interface String {
+    toWellFormed(): string;
+  }
+  interface Uint8Array {
+    toBase64(): string;
+    toHex(): string;
+  }
+  interface Uint8ArrayConstructor {
+    fromBase64(text: string): Uint8Array<ArrayBuffer>;
+    fromHex(text: string): Uint8Array<ArrayBuffer>;
+  }
+}
