@@ -77,10 +77,10 @@ async fn plugin_list_shows_held_messages_and_quarantine() {
         let line =
             eventually("the quarantine", async || row(command, "broken").filter(|line| !line.ends_with('-'))).await;
         assert_eq!(words(&line)[..3], ["broken", "filter", "1"], "{line}");
-        assert_eq!(words(&line)[5..7], ["1", "1"], "one subscription and one held message: {line}");
+        assert_eq!(words(&line)[5..8], ["1", "0", "1"], "one subscription, no input and one held message: {line}");
     }
     let line = row(&["plugin", "list"], "threshold").unwrap();
-    assert_eq!(words(&line)[2..], ["built-in", "-", "-", "1", "1", "-", "-", "-"], "{line}");
+    assert_eq!(words(&line)[2..], ["built-in", "-", "-", "1", "0", "1", "-", "-", "-"], "{line}");
 
     let (succeeded, out, error) = gateway.run(&["plugin", "usage", &id], "");
     assert!(succeeded, "{error}");

@@ -21,6 +21,7 @@ mod consumers;
 mod corruption;
 mod crash;
 mod dashboards;
+mod decoder_rollout;
 mod demo;
 mod device_command;
 mod device_registration;

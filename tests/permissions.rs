@@ -30,7 +30,7 @@ enum Access {
 }
 
 const STATISTICS: Access = Roles("TENANT_STATISTICS_READ TIDEGATE_METRICS_READ TIDEGATE_OPERATOR");
-const PLUGIN_READERS: Access = Roles("TIDEGATE_PLUGIN_ADMIN NOTIFICATION_2_ADMIN");
+const PLUGIN_READERS: Access = Roles("TIDEGATE_PLUGIN_ADMIN NOTIFICATION_2_ADMIN TIDEGATE_INPUT_ADMIN");
 
 /// Methods, path, and the access required for an object that the caller does not own.
 const TABLE: &[(&str, &str, Access)] = &[
@@ -138,6 +138,9 @@ const TABLE: &[(&str, &str, Access)] = &[
     ("GET DELETE", "/tidegate/v1/consumers/{id}", Roles("NOTIFICATION_2_ADMIN")),
     ("GET", "/tidegate/v1/inputs", Roles("TIDEGATE_INPUT_ADMIN")),
     ("GET PUT DELETE", "/tidegate/v1/inputs/{name}", Roles("TIDEGATE_INPUT_ADMIN")),
+    ("GET PUT DELETE", "/tidegate/v1/inputs/{name}/canary", Roles("TIDEGATE_INPUT_ADMIN")),
+    ("POST", "/tidegate/v1/inputs/{name}/canary/promote", Roles("TIDEGATE_INPUT_ADMIN")),
+    ("POST", "/tidegate/v1/inputs/{name}/explain", Roles("TIDEGATE_INPUT_ADMIN")),
     ("GET DELETE", "/tidegate/v1/inputs/{name}/held", Roles("TIDEGATE_INPUT_ADMIN")),
     ("POST", "/tidegate/v1/inputs/{name}/release", Roles("TIDEGATE_INPUT_ADMIN")),
     ("GET", "/tidegate/v1/inputs/{name}/samples", Roles("TIDEGATE_INPUT_ADMIN")),
@@ -175,7 +178,7 @@ const TABLE: &[(&str, &str, Access)] = &[
     ("GET PUT DELETE", "/tidegate/v1/subscriptions/{id}/canary", Roles("NOTIFICATION_2_ADMIN")),
     ("POST", "/tidegate/v1/subscriptions/{id}/canary/promote", Roles("NOTIFICATION_2_ADMIN")),
     ("POST", "/tidegate/v1/subscriptions/{id}/explain", Roles("NOTIFICATION_2_ADMIN")),
-    ("GET", "/tidegate/v1/subscriptions/{id}/usage", PLUGIN_READERS),
+    ("GET", "/tidegate/v1/subscriptions/{id}/usage", Roles("TIDEGATE_PLUGIN_ADMIN NOTIFICATION_2_ADMIN")),
     ("GET", "/tidegate/v1/status", STATISTICS),
     ("GET POST", "/tidegate/v1/tenants", Roles("TENANT_MANAGEMENT_ADMIN")),
     ("GET DELETE", "/tidegate/v1/tenants/{id}", Roles("TENANT_MANAGEMENT_ADMIN")),

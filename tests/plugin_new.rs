@@ -37,6 +37,10 @@ async fn project_has_all_files_and_no_placeholders() {
     for (language, world, expected) in [
         ("rust", "filter", &[".cargo/config.toml", "Cargo.toml", "src/lib.rs", "wit/plugin.wit"][..]),
         ("rust", "transform", &[".cargo/config.toml", "Cargo.toml", "src/lib.rs", "wit/plugin.wit"]),
+        ("rust", "decoder", &[".cargo/config.toml", "Cargo.toml", "src/lib.rs", "wit/plugin.wit"]),
+        ("rust", "processor", &[".cargo/config.toml", "Cargo.toml", "src/lib.rs", "wit/plugin.wit"]),
+        ("js", "decoder", &["js-decoder.js"]),
+        ("js", "processor", &["js-processor.js"]),
         ("js", "filter", &["js-filter.js"]),
         ("js", "transform", &["js-transform.js"]),
         ("rust", "metadata", &[".cargo/config.toml", "Cargo.toml", "src/lib.rs", "wit/plugin.wit"]),
@@ -101,6 +105,12 @@ async fn existing_directory_and_invalid_names_are_rejected() {
 #[tokio::test]
 async fn missing_template_error_suggests_another_language() {
     let directory = tempfile::tempdir().unwrap();
-    let (succeeded, _, error) = plugin_new(directory.path(), &["--lang", "c", "--world", "metadata", "a"]).await;
-    assert!(!succeeded && error.contains("--lang rust") && !directory.path().join("a").exists(), "{error}");
+    for (language, world, hint) in [
+        ("c", "metadata", "use --lang rust"),
+        ("c", "decoder", "use --lang js or --lang rust"),
+        ("python", "processor", "use --lang js or --lang rust"),
+    ] {
+        let (succeeded, _, error) = plugin_new(directory.path(), &["--lang", language, "--world", world, "a"]).await;
+        assert!(!succeeded && error.contains(hint) && !directory.path().join("a").exists(), "{error}");
+    }
 }

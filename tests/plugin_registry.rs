@@ -184,7 +184,7 @@ async fn invalid_upload_is_rejected_with_a_reason() {
         ("", wasm.clone(), "name: must name the plugin"),
         ("type-filter", wasm.clone(), "is built in"),
         ("mine&world=transform", wasm.clone(), "world: is 'transform', but the component is for the world 'filter'"),
-        ("mine&world=x", wasm.clone(), "world: must be 'filter', 'transform' or 'metadata'"),
+        ("mine&world=x", wasm.clone(), "world: must be 'filter', 'transform', 'decoder', 'processor' or 'metadata'"),
         (
             "mine&settings={",
             wasm.clone(),
@@ -609,7 +609,7 @@ async fn plugins_are_managed_from_the_cli() {
     fs::write(file("hot.js"), "(message) => true").unwrap();
     let (succeeded, _, error) = run("upload hot.js").await;
     assert!(
-        !succeeded && error.contains("world: must say whether the script is a 'filter' or a 'transform'"),
+        !succeeded && error.contains("world: must say whether the script is a 'filter', a 'transform', a 'decoder'"),
         "{error}"
     );
     fs::write(file("hot.js"), "export default function filter(message) { return true; }").unwrap();

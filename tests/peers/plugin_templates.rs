@@ -1,5 +1,5 @@
 //! Builds the projects that `tidegate plugin new` creates with the commands in their READMEs, then uploads and uses the
-//! plugins.
+//! plugins. `decoder_rollout.rs` covers the decoder and the processor in JavaScript.
 
 use std::env;
 use std::fs;
@@ -7,7 +7,7 @@ use std::iter;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::harness::{ChildProcess, Gateway, MockEndpoint, TIME, measurement_subscription};
@@ -119,15 +119,32 @@ async fn rust_template_works() {
         project.component(&format!("{target}/wasm32-unknown-unknown/release/plugin.wasm"))
     };
     assert_plugins_work(WASM, build("filter").await, build("transform").await).await;
-    assert_metadata_plugin_works(build("metadata").await).await;
-}
-
-/// Uploads a metadata plugin and checks that its header is sent with a notification.
-async fn assert_metadata_plugin_works(metadata: Vec<u8>) {
     let gateway =
         Gateway::with_config("[push]\nallowed_networks = \"127.0.0.0/8\"\n[plugins]\ncompile_seconds = 600\n").await;
-    let upload = gateway.call("POST", "/tidegate/v1/plugins?name=my-metadata").body(WASM, metadata);
-    upload.send().await.unwrap().expect(201);
+    for world in ["metadata", "decoder", "processor"] {
+        let upload = gateway.call("POST", &format!("/tidegate/v1/plugins?name=my-{world}"));
+        upload.body(WASM, build(world).await).send().await.unwrap().expect(201);
+    }
+    assert_metadata_plugin_works(&gateway).await;
+    let decoded =
+        try_on_samples(&gateway, "decoder", &["--filter", "sensors/+", "--settings", r#"{"unit": "C"}"#]).await;
+    assert_eq!(decoded[0]["objects"][0]["externalId"], "hall", "{decoded:?}");
+    let processed = try_on_samples(&gateway, "processor", &["--settings", r#"{"limit": 20}"#]).await;
+    let mean = &processed[3]["messages"][0]["body"]["c8y_Temperature"]["T"]["value"];
+    assert_eq!(mean.as_f64(), Some(21.0), "{processed:?}");
+}
+
+/// Tries the uploaded plugin of this world on the samples of its template, and returns the results.
+async fn try_on_samples(gateway: &Gateway, world: &str, options: &[&str]) -> Vec<Value> {
+    let project = PluginProject::new("rust", world).await;
+    let samples = fs::read_to_string(project.path().join("messages.jsonl")).unwrap();
+    let (succeeded, out, error) = gateway.run(&[&["plugin", "try", &project.name], options].concat(), &samples);
+    assert!(succeeded, "{out}{error}");
+    out.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+}
+
+/// Checks that the header of the uploaded metadata plugin is sent with a notification.
+async fn assert_metadata_plugin_works(gateway: &Gateway) {
     let mut endpoint = MockEndpoint::start().await;
     let subscription = json!({
         "type": "Subscription", "entities": [{"type": "Room"}], "notification": {"endpoint": {"uri": endpoint.url("/")}},

@@ -8,7 +8,7 @@ use axum::{Router, middleware};
 use hyper::{HeaderMap, Uri};
 
 use super::inputs::handlers as inputs;
-use super::plugins::{canary, explain, handlers as plugins, trial};
+use super::plugins::{canary, explain, handlers as plugins, input_canary, input_explain, trial};
 use super::{
     AdminState, backup, device_registration as devices, health, messaging_management as messaging, metrics,
     mqtt_broker, openapi, push_consumers as push, status, tenants, topics, users, webhooks,
@@ -189,6 +189,12 @@ fn input_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
         route(format!("{INPUT}/samples"), "GET", get(inputs::list_samples)),
         route(format!("{INPUT}/held"), "GET, DELETE", get(inputs::list_held).delete(inputs::discard_held)),
         route(format!("{INPUT}/release"), "POST", post(inputs::release)),
+        route(
+            format!("{INPUT}/canary"),
+            "GET, PUT, DELETE",
+            get(input_canary::get).put(input_canary::update).delete(input_canary::delete),
+        ),
+        route(format!("{INPUT}/canary/promote"), "POST", post(input_canary::promote)),
     ]
     .into_iter()
 }
@@ -220,6 +226,7 @@ fn plugin_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
 fn stateless_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
     [
         route("/tidegate/v1/subscriptions/{id}/explain", "POST", post(explain::explain)),
+        route("/tidegate/v1/inputs/{name}/explain", "POST", post(input_explain::explain)),
         route("/tidegate/v1/plugins/{name}/versions/{version}/try", "POST", post(trial::try_plugin)),
         route("/user/roles", "GET", get(users::list_roles)),
         route("/user/roles/{id}", "GET", get(users::get_role)),

@@ -3,31 +3,34 @@
 //!
 //! Versions switch atomically between messages: each message looks up its route once and keeps it to the end.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use hyper::StatusCode;
-use hyper::header::CONTENT_TYPE;
 use hyper::http::request::Parts;
-use serde::Serialize;
+use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
+use super::canary_response::CanaryView;
+use super::input_canary;
 use crate::admin::{AdminState, AdminStateExtractor};
+use crate::base::fault_points;
 use crate::base::json::InvalidInput;
 use crate::base::message::Tenant;
 use crate::base::telemetry::canaries_rolled_back;
-use crate::base::{fault_points, timestamps};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::parse_id;
 use crate::cumulocity::notifications::subscription_handlers::{ROLE, not_found};
-use crate::engine::canary::{CanaryLimits, CanaryStatistics, StartCanaryRequest, VersionStatistics};
+use crate::engine::canary::{CanaryLimits, StartCanaryRequest, check_shared_state};
 use crate::engine::routing_table::SubscriptionRoute;
-use crate::engine::subscription_extension::{CanaryRollback, CanarySpec, PluginPosition, PluginRef, PluginSettings};
+use crate::engine::subscription_extension::{CanaryRollback, CanarySpec, PluginRef};
 use crate::engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use crate::http::caller::Caller;
 use crate::http::request::{PathParams, json_limits, read_body};
+use crate::plugin::World;
 use crate::store::{Statement, Value};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -61,6 +64,11 @@ pub(crate) async fn update(
     // Load the plugin before taking the lock, so that other requests do not wait for it.
     let loader = SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::Strict };
     let instance = loader.load_canary(old_route.id, &mut canary).await?;
+    if canary.place.world == World::Transform
+        && let Some(current) = old_route.transforms.get(canary.place.at)
+    {
+        check_shared_state(current, &instance)?;
+    }
     if old_route.extension.plugin_at(canary.place) == Some(&canary.named) {
         let message = format!("is already the subscription's version at {}", canary.place);
         return Err(InvalidInput::new("version", message).into());
@@ -105,19 +113,31 @@ pub(crate) async fn promote(
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// Rolls back canaries that fail too often. Runs until the gateway stops.
+/// Rolls back the canaries of subscriptions and inputs that fail too often. Runs until the gateway stops.
 pub(crate) async fn roll_back_failing_canaries(app: Arc<AdminState>) {
     let limits = CanaryLimits {
         min_messages: app.config.plugins.canary_messages,
         max_fault_percent: app.config.plugins.canary_fault_percent,
     };
     let stopping = app.stopping.clone();
+    // An input changes only between two batches. A slow decoder must not delay other rollbacks, so each has a task.
+    let mut input_rollbacks: HashMap<u64, JoinHandle<()>> = HashMap::new();
     while stopping.run_until_cancelled(sleep(CHECK_INTERVAL)).await.is_some() {
         for route in app.routes.routes_with_canaries() {
             if let Some(canary) = &route.canary
                 && let Some(reason) = canary.statistics().rollback_reason(limits)
             {
                 roll_back(&app, &route, reason).await;
+            }
+        }
+        input_rollbacks.retain(|_, task| !task.is_finished());
+        for input in app.inputs.list(None) {
+            let active = input.active();
+            if let Some(reason) = active.canary.as_ref().and_then(|canary| canary.statistics().rollback_reason(limits))
+            {
+                input_rollbacks
+                    .entry(input.queue.id)
+                    .or_insert_with(|| tokio::spawn(input_canary::roll_back(app.clone(), input, active, reason)));
             }
         }
     }
@@ -182,107 +202,14 @@ fn canary_response(
     route: &SubscriptionRoute,
     replaced: Option<&CanarySpec>,
 ) -> Response {
-    let SubscriptionRoute { extension, canary: active, .. } = route;
-    let replaced = replaced.map(|canary| &canary.named);
-    let canary = extension.canary.as_ref().map(|canary| {
-        let CanarySpec { place: position, named: PluginRef { plugin, version, settings }, share, since_ms } = canary;
-        let (version, share, position, since) = (*version, *share, *position, timestamps::format_ms(*since_ms));
-        let current = extension.plugin_at(position);
-        RenderedCanary { plugin, version, settings, share, place: position, since, current, replaced }
-    });
-    let comparison = active.as_ref().map(|active| {
-        let elapsed_ms = i64::try_from(active.started_at().elapsed().as_millis()).unwrap_or(i64::MAX);
-        CanaryComparison::new(active.statistics(), timestamps::format_ms(app.clock.now_ms() - elapsed_ms))
-    });
-    let rolled_back = extension.rolled_back.as_ref().map(|rolled_back| {
-        let CanaryRollback { plugin, version, at_ms, reason } = rolled_back;
-        RenderedRollback { plugin, version: *version, at: timestamps::format_ms(*at_ms), reason }
-    });
-    let link = format!("{}/tidegate/v1/subscriptions/{}/canary", caller.base_url, route.id);
-    let body = CanaryResponse { link, canary, comparison, rolled_back };
-    let body = serde_json::to_string(&body).expect("invariant: strings and numbers serialize");
-    ([(CONTENT_TYPE, "application/json")], body).into_response()
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct CanaryResponse<'a> {
-    #[serde(rename = "self")]
-    link: String,
-    #[serde(flatten)]
-    canary: Option<RenderedCanary<'a>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    comparison: Option<CanaryComparison>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    rolled_back: Option<RenderedRollback<'a>>,
-}
-
-#[derive(Serialize)]
-struct RenderedCanary<'a> {
-    plugin: &'a str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    version: Option<u32>,
-    settings: &'a PluginSettings,
-    share: f64,
-    place: PluginPosition,
-    since: String,
-    /// The version that the canary would replace.
-    current: Option<&'a PluginRef>,
-    /// The previous canary.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    replaced: Option<&'a PluginRef>,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct CanaryComparison {
-    since: String,
-    messages: u64,
-    equal: u64,
-    passes_more: u64,
-    drops_more: u64,
-    bodies_differ: u64,
-    current: RenderedVersionStats,
-    canary: RenderedVersionStats,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    last_fault: Option<String>,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct RenderedVersionStats {
-    faults: u64,
-    processor_microseconds: u64,
-}
-
-impl From<VersionStatistics> for RenderedVersionStats {
-    fn from(VersionStatistics { faults, cpu_time }: VersionStatistics) -> Self {
-        Self { faults, processor_microseconds: u64::try_from(cpu_time.as_micros()).unwrap_or(u64::MAX) }
-    }
-}
-
-#[derive(Serialize)]
-struct RenderedRollback<'a> {
-    plugin: &'a str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    version: Option<u32>,
-    at: String,
-    reason: &'a str,
-}
-
-impl CanaryComparison {
-    fn new(stats: CanaryStatistics, since: String) -> Self {
-        let CanaryStatistics { messages, equal, passes_more, drops_more, bodies_differ, .. } = stats;
-        Self {
-            since,
-            messages,
-            equal,
-            passes_more,
-            drops_more,
-            bodies_differ,
-            current: stats.current.into(),
-            canary: stats.canary.into(),
-            last_fault: stats.last_fault.map(|fault| fault.to_string()),
-        }
-    }
+    let canary = route.extension.canary.as_ref();
+    let view = CanaryView {
+        link: format!("{}/tidegate/v1/subscriptions/{}/canary", caller.base_url, route.id),
+        canary,
+        active: route.canary.as_ref(),
+        current: canary.and_then(|canary| route.extension.plugin_at(canary.place)),
+        replaced,
+        rolled_back: route.extension.rolled_back.as_ref(),
+    };
+    view.render(app.clock.now_ms())
 }

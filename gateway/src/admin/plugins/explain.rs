@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::Instant;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
@@ -12,10 +12,11 @@ use hyper::http::request::Parts;
 use serde::Serialize;
 use serde_json::Value;
 
+use super::fresh_instance::{FreshInstance, PluginStep};
 use super::sample_validation::{self, ValidationFailure};
 use super::samples;
-use super::samples::{MessageMeta, RenderedBody, TrialOutcome};
-use super::trial::acquire_permit;
+use super::samples::{EmittedMessage, MessageMeta, RenderedBody};
+use super::trial::{acquire_permit, reached_limit};
 use crate::access::Role;
 use crate::admin::{AdminState, AdminStateExtractor, topics};
 use crate::base::json::JsonFields;
@@ -30,7 +31,7 @@ use crate::engine::routing_table::SubscriptionRoute;
 use crate::engine::subscription_extension::OnFault;
 use crate::http::caller::Caller;
 use crate::http::request::{PathParams, json_limits, read_body};
-use crate::plugin::{PluginError, PluginFault, PluginInstance, TrialResult, Verdict, World};
+use crate::plugin::{PluginFault, Verdict, World};
 
 /// The response body.
 #[derive(Serialize)]
@@ -42,16 +43,20 @@ struct Explanation<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     refusal: Option<ValidationFailure>,
     index: SubscriptionMatch,
-    /// The result of each plugin that the message reached, in execution order.
+    /// The result of each plugin that the message reached, in execution order. After a processor, each plugin has a
+    /// step for every emitted message.
     steps: Vec<PluginStep>,
     /// Always `fresh`: the plugins ran on new instances that have seen no other message.
     instances: &'static str,
     on_fault: OnFault,
     outcome: &'static str,
-    /// The body that is forwarded.
+    /// The body that is forwarded, if there is exactly one.
     #[serde(flatten)]
     content: RenderedBody,
-    /// The forwarded frames, one for each entry of `index.types`.
+    /// All forwarded messages, if the subscription has processors.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    forwarded: Option<Vec<EmittedMessage>>,
+    /// The forwarded frames, one for each message and entry of `index.types`.
     frames: Vec<FramePreview>,
     /// Whether the topic has a consumer, and so would store the message.
     wanted: bool,
@@ -70,23 +75,6 @@ struct SubscriptionMatch {
     /// The reason why it does not match.
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<String>,
-}
-
-#[derive(Serialize)]
-struct PluginStep {
-    plugin: String,
-    /// Absent for built-in plugins.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    version: Option<u32>,
-    world: &'static str,
-    /// The plugin's settings, included only if it dropped the message.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    settings: Option<String>,
-    /// Whether this step ran the canary instead of the active version.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    canary: bool,
-    #[serde(flatten)]
-    outcome: TrialOutcome,
 }
 
 /// A frame's headers, without the acknowledgement id and message id.
@@ -118,20 +106,15 @@ pub(crate) async fn explain(
         None => None,
     };
     let index = match_index(&app, &route, &message)?;
-    let mut dry_run = DryRun { message: message.clone(), steps: Vec::new(), outcome: "not-selected" };
+    let mut dry_run = DryRun::new(&app, &route);
+    let mut forwarded = Vec::new();
     if refusal.is_some() {
         dry_run.outcome = "refused";
     } else if !index.types.is_empty() {
-        dry_run.run_plugins(&app, &route).await?;
+        forwarded = dry_run.run_plugins(&message).await?;
     }
-    let is_forwarded = dry_run.outcome == FORWARDED;
-    let transformed = &dry_run.message;
-    let encoded_frames: Vec<_> = index
-        .types
-        .iter()
-        .filter(|_| is_forwarded)
-        .map(|kind| encode_message(transformed, kind, &transformed.body))
-        .collect();
+    let encoded_frames: Vec<_> =
+        forwarded.iter().flat_map(|traced| index.types.iter().map(move |kind| traced.encode(kind))).collect();
     let frames: Vec<_> = encoded_frames.iter().map(|frame| FramePreview::from_stored(frame)).collect();
     if frames.iter().any(|frame| frame.bytes > app.config.limits.frame_bytes) {
         dry_run.outcome = "too-large";
@@ -148,7 +131,13 @@ pub(crate) async fn explain(
         instances: "fresh",
         on_fault: route.extension.on_fault.unwrap_or_default(),
         outcome: dry_run.outcome,
-        content: if is_forwarded { RenderedBody::from_bytes(&transformed.body) } else { RenderedBody::default() },
+        content: match &forwarded[..] {
+            [only] => RenderedBody::from_bytes(&only.message.body),
+            _ => RenderedBody::default(),
+        },
+        forwarded: route
+            .has_processors()
+            .then(|| forwarded.iter().map(|traced| EmittedMessage::new(&traced.message)).collect()),
         frames,
         wanted: app.topics.contains(&route.topic),
         waits: app.topics.get(&route.topic).is_some_and(|topic| topic.has_held_messages(slot_of(&message.source))),
@@ -170,93 +159,122 @@ fn match_index(app: &AdminState, route: &SubscriptionRoute, message: &Message) -
     Ok(SubscriptionMatch { types, reason: subscription.mismatch_reason(message, &ancestors) })
 }
 
-const FORWARDED: &str = "forwarded";
-
-/// The state of a message during the dry run.
-struct DryRun {
-    /// The message after the transforms that have run so far.
+/// The explained message, or one that plugins have made of it.
+struct TracedMessage {
     message: Arc<Message>,
-    steps: Vec<PluginStep>,
-    outcome: &'static str,
+    /// Whether a processor has changed the API, which then replaces the type under which the original matched.
+    has_other_api: bool,
 }
 
-impl DryRun {
-    /// Runs the plugins in order, until the message is dropped or held.
-    async fn run_plugins(&mut self, app: &AdminState, route: &SubscriptionRoute) -> Result<(), ApiError> {
-        let steps_for =
-            |world| route.instances(world).iter().enumerate().map(move |(step, instance)| (world, step, instance));
-        for (world, step, instance) in steps_for(World::Filter).chain(steps_for(World::Transform)) {
-            let canary_result = match route.canary_for(world, step, &self.message.source) {
-                Some(canary) => Some(self.run_plugin(app, &canary.instance, true).await?),
+impl TracedMessage {
+    fn replaced_by(&self, message: Arc<Message>) -> Self {
+        Self { has_other_api: self.has_other_api || message.api != self.message.api, message }
+    }
+
+    fn encode(&self, matched_kind: &str) -> Bytes {
+        let kind = if self.has_other_api { self.message.api.as_str() } else { matched_kind };
+        encode_message(&self.message, kind, &self.message.body)
+    }
+}
+
+/// Takes a message through the plugins of a subscription.
+struct DryRun<'a> {
+    app: &'a AdminState,
+    route: &'a SubscriptionRoute,
+    steps: Vec<PluginStep>,
+    outcome: &'static str,
+    started: Instant,
+    /// The size of `steps` in the response.
+    bytes: usize,
+}
+
+impl<'a> DryRun<'a> {
+    fn new(app: &'a AdminState, route: &'a SubscriptionRoute) -> Self {
+        Self { app, route, steps: Vec::new(), outcome: "not-selected", started: Instant::now(), bytes: 0 }
+    }
+
+    /// Runs the plugins in order, until no message is left. Returns the messages that are forwarded.
+    async fn run_plugins(&mut self, message: &Arc<Message>) -> Result<Vec<TracedMessage>, ApiError> {
+        let mut messages = vec![TracedMessage { message: message.clone(), has_other_api: false }];
+        for world in [World::Filter, World::Transform] {
+            for (step, instance) in self.route.instances(world).iter().enumerate() {
+                let canary = self.route.canary_for(world, step, &message.source);
+                let canary = canary.map(|canary| FreshInstance::new(self.app, &canary.instance, true));
+                messages = self.run_step(FreshInstance::new(self.app, instance, false), canary, messages).await?;
+                if messages.is_empty() {
+                    return Ok(messages);
+                }
+            }
+        }
+        self.outcome = "forwarded";
+        Ok(messages)
+    }
+
+    /// Runs one plugin on each message. If no message results, `outcome` says why.
+    async fn run_step(
+        &mut self,
+        mut current: FreshInstance<'a>,
+        mut canary: Option<FreshInstance<'a>>,
+        messages: Vec<TracedMessage>,
+    ) -> Result<Vec<TracedMessage>, ApiError> {
+        let mut results = Vec::new();
+        for (index, traced) in messages.into_iter().enumerate() {
+            // Only processors can make an explanation arbitrarily long.
+            if let Some(reason) = reached_limit(self.started, self.bytes).filter(|_| index > 0) {
+                let text =
+                    format!("The processors emit too much to explain: {reason}. Use 'tidegate plugin try' on them.");
+                return Err(ApiError::unprocessable(text));
+            }
+            let canary_result = match &mut canary {
+                Some(canary) => Some(self.run_plugin(canary, &traced.message, results.len()).await?),
                 None => None,
             };
             let result = match canary_result {
                 Some(Ok(verdict)) => Ok(verdict),
-                Some(Err(_)) | None => self.run_plugin(app, instance, false).await?,
+                Some(Err(_)) | None => self.run_plugin(&mut current, &traced.message, results.len()).await?,
             };
-            self.outcome = match result {
-                Ok(Verdict::Pass) => FORWARDED,
+            match result {
+                Ok(Verdict::Pass) => results.push(traced),
+                Ok(Verdict::Drop) => self.outcome = "dropped",
                 Ok(Verdict::Body(body)) => {
-                    self.message = Arc::new(Message { body, ..(*self.message).clone() });
-                    FORWARDED
+                    results.push(traced.replaced_by(Arc::new(Message { body, ..(*traced.message).clone() })));
                 }
-                Ok(Verdict::Drop) => "dropped",
-                Err(fault) => match route.on_fault(&fault) {
-                    OnFault::Pass => FORWARDED,
-                    OnFault::Hold => "held",
-                    OnFault::Drop => "dropped",
+                Ok(Verdict::Results(outcome)) => {
+                    self.outcome = "consumed";
+                    results.extend(outcome.messages.iter().map(|message| traced.replaced_by(message.clone())));
+                }
+                Err(fault) => match self.route.on_fault(&fault) {
+                    OnFault::Pass => results.push(traced),
+                    OnFault::Drop => self.outcome = "dropped",
+                    OnFault::Hold => {
+                        // The original is held, so none of its results is forwarded.
+                        self.outcome = "held";
+                        return Ok(Vec::new());
+                    }
                 },
-            };
-            if self.outcome != FORWARDED {
-                return Ok(());
             }
         }
-        self.outcome = FORWARDED;
-        Ok(())
+        Ok(results)
     }
 
+    /// `earlier_results` is the number of messages that this step has already produced.
     async fn run_plugin(
         &mut self,
-        app: &AdminState,
-        instance: &PluginInstance,
-        canary: bool,
+        instance: &mut FreshInstance<'a>,
+        message: &Arc<Message>,
+        earlier_results: usize,
     ) -> Result<Result<Verdict, PluginFault>, ApiError> {
-        let trial = run_trial(app, instance, &self.message).await?;
-        let id = instance.plugin().id();
-        self.steps.push(PluginStep {
-            plugin: id.name.to_string(),
-            version: id.tenant.as_ref().map(|_| id.version),
-            world: instance.plugin().world().name(),
-            settings: matches!(trial.outcome, Ok(Verdict::Drop)).then(|| instance.settings().to_owned()),
-            canary,
-            outcome: TrialOutcome::from_trial(&trial),
-        });
-        Ok(trial.outcome)
-    }
-}
-
-/// Runs the message through a fresh copy of `instance`. A plugin that is quarantined or cannot be instantiated yields a
-/// fault.
-async fn run_trial(
-    app: &AdminState,
-    instance: &PluginInstance,
-    message: &Arc<Message>,
-) -> Result<TrialResult, ApiError> {
-    let failed_trial =
-        |fault| TrialResult { outcome: Err(fault), cpu_time: Duration::ZERO, memory_bytes: 0, log: Vec::new() };
-    if let Some(quarantined) = app.plugins.quarantine().get(instance.tenant(), instance.plugin().id()) {
-        return Ok(failed_trial(PluginFault::Quarantined(quarantined.reason)));
-    }
-    let result = app.plugins.start_trials(instance.tenant(), instance.plugin(), instance.settings()).await;
-    let result = match result {
-        Ok(mut trials) => trials.run(message.clone()).await,
-        Err(error) => Err(error),
-    };
-    match result {
-        Ok(trial) => Ok(trial),
-        Err(PluginError::Fault { fault, .. }) if fault != PluginFault::Stopped => Ok(failed_trial(fault)),
-        Err(PluginError::Settings(text)) => Ok(failed_trial(PluginFault::Refused(text))),
-        Err(error) => Err(error.into()),
+        let (mut step, mut result) = instance.run_message(message).await?;
+        let limit = self.app.config.plugins.results_per_message;
+        if matches!(&result, Ok(Verdict::Results(outcome)) if earlier_results + outcome.messages.len() > limit) {
+            let text = format!("more than {limit} results for one original message (plugins.results_per_message)");
+            let fault = PluginFault::Output(text.into());
+            step.outcome.set_fault(&fault);
+            result = Err(fault);
+        }
+        self.bytes += serde_json::to_vec(&step).expect("invariant: a step serializes").len();
+        self.steps.push(step);
+        Ok(result)
     }
 }
 

@@ -33,8 +33,8 @@ use crate::http::request::{BodyLimit, PathParams, parameter, query, read_body};
 use crate::plugin::{LastFault, PluginFault, PluginId, PluginInstance, PluginUsage, QuarantineEntry, World, built_ins};
 
 const PATH: &str = "/tidegate/v1/plugins";
-/// How many subscriptions the "in use" error lists.
-const MAX_LISTED_SUBSCRIPTIONS: usize = 10;
+/// How many subscriptions or inputs the "in use" error lists.
+const MAX_LISTED_USERS: usize = 10;
 
 /// POST: uploads a component or script as the next version of the plugin `name`, even if it is identical to the
 /// previous one. The `settings` parameter is tested against it, and `world` gives a script's role.
@@ -52,10 +52,9 @@ pub(crate) async fn upload(
     let name = text("name").ok_or_else(|| InvalidInput::new("name", "must name the plugin"))?;
     let world = match parameter(&query, "world") {
         None => None,
-        Some(name) => Some(
-            World::from_name(name)
-                .ok_or_else(|| InvalidInput::new("world", "must be 'filter', 'transform' or 'metadata'"))?,
-        ),
+        Some(name) => Some(World::from_name(name).ok_or_else(|| {
+            InvalidInput::new("world", "must be 'filter', 'transform', 'decoder', 'processor' or 'metadata'")
+        })?),
     };
     let bytes = usize::try_from(app.config.plugins.max_bytes).unwrap_or(usize::MAX);
     let body = read_body(&app, &headers, body, BodyLimit { bytes, setting: Some("plugins.max_bytes") }).await?;
@@ -176,7 +175,7 @@ pub(crate) async fn release(
     if plugins.is_empty() {
         return Err(RegistryError::Missing { name, version: None }.into());
     }
-    Ok(lift_quarantine(&app, tenant, &plugins).await)
+    lift_quarantine(&app, tenant, &plugins).await
 }
 
 /// POST: releases one version from quarantine and evaluates its held messages again.
@@ -187,39 +186,52 @@ pub(crate) async fn release_version(
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::TidegatePluginAdmin)?.tenant;
     let version = find_version(&app, tenant, names).await?;
-    Ok(lift_quarantine(&app, tenant, &[version.id(tenant)]).await)
+    lift_quarantine(&app, tenant, &[version.id(tenant)]).await
 }
 
-/// Lifts the tenant's quarantine of `plugins`, and evaluates the held messages of their subscriptions again.
-async fn lift_quarantine(app: &AdminState, tenant: &Tenant, plugins: &[PluginId]) -> Response {
+/// Lifts the tenant's quarantine of `plugins`, and evaluates the held messages of their subscriptions and inputs
+/// again.
+async fn lift_quarantine(app: &AdminState, tenant: &Tenant, plugins: &[PluginId]) -> Result<Response, ApiError> {
     let lifted = plugins.iter().filter(|plugin| app.plugins.quarantine().lift(tenant, plugin)).count();
     let using_routes = plugins.iter().flat_map(|plugin| app.routes.routes_using_plugin(tenant, plugin));
     let subscription_ids: BTreeSet<u64> = using_routes.map(|route| route.id).collect();
     let subscriptions = subscription_ids.len();
-    let ReleaseSummary { passed, dropped, held } = app.pipeline.release(tenant, subscription_ids.clone()).await;
+    let ReleaseSummary { mut passed, mut dropped, mut held } =
+        app.pipeline.release(tenant, subscription_ids.clone()).await;
     let routes = subscription_ids.into_iter().filter_map(|id| app.routes.get(tenant, id));
     let holding_routes = routes.filter(|route| app.topics.held_statistics(&route.topic, route.id).messages > 0);
-    let latest_fault = holding_routes.filter_map(|route| last_fault(&route)).max_by_key(|(_, fault)| fault.time_ms);
+    let mut faults: Vec<_> =
+        holding_routes.filter_map(|route| last_fault(route.filters.iter().chain(&route.transforms))).collect();
+    let using_inputs = plugins.iter().flat_map(|plugin| app.inputs.using_plugin(tenant, plugin));
+    let inputs: BTreeMap<u64, _> = using_inputs.map(|input| (input.queue.id, input)).collect();
+    for input in inputs.values() {
+        let outcome = input.release().await?;
+        passed += outcome.decoded;
+        dropped += outcome.dropped;
+        held += outcome.held as u64;
+        faults.extend(last_fault([&input.active().decoder]).filter(|_| outcome.held > 0));
+    }
     let mut body = json!({
         "lifted": lifted > 0,
         "subscriptions": subscriptions,
+        "inputs": inputs.len(),
         "passed": passed,
         "dropped": dropped,
         "held": held,
     });
-    if let Some((plugin, fault)) = latest_fault {
+    if let Some((plugin, fault)) = faults.into_iter().max_by_key(|(_, fault)| fault.time_ms) {
         body["lastFault"] = add_plugin_id(&plugin, render_fault(&fault));
     }
     if let Some(quarantined) = plugins.iter().find_map(|plugin| app.plugins.quarantine().get(tenant, plugin)) {
         body["quarantine"] = render_quarantine(&quarantined);
     }
-    ok(&body)
+    Ok(ok(&body))
 }
 
-/// Returns the most recent fault of any of a subscription's plugins.
-fn last_fault(route: &SubscriptionRoute) -> Option<(PluginId, LastFault)> {
-    let instances = route.filters.iter().chain(&route.transforms);
+/// Returns the most recent fault of any of these plugins.
+fn last_fault<'a>(instances: impl IntoIterator<Item = &'a PluginInstance>) -> Option<(PluginId, LastFault)> {
     let faults = instances
+        .into_iter()
         .filter_map(|instance| Some((instance.plugin().id().clone(), instance.subscription_usage().last_fault?)));
     faults.max_by_key(|(_, fault)| fault.time_ms)
 }
@@ -230,7 +242,7 @@ pub(crate) async fn get_subscription_usage(
     caller: Caller,
     PathParams(id): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    let tenant = require_read_access(&caller)?;
+    let tenant = require_plugin_admin_or(&caller, &[Role::Notification2Admin])?;
     let route = parse_id(&id).and_then(|id| app.routes.get(tenant, id)).ok_or_else(not_found)?;
     let type_filter = route.filters[..route.implicit_filters].first();
     let render_instance = |instance: &PluginInstance| {
@@ -256,11 +268,14 @@ pub(crate) async fn get_subscription_usage(
     Ok(ok(&body))
 }
 
-/// Returns the caller's tenant if the caller may view plugins. Plugin administrators and subscription administrators
-/// may.
+/// Returns the caller's tenant if the caller may view plugins, as the administrators of subscriptions and inputs may.
 fn require_read_access(caller: &Caller) -> Result<&Tenant, ApiError> {
+    require_plugin_admin_or(caller, &[Role::Notification2Admin, Role::TidegateInputAdmin])
+}
+
+fn require_plugin_admin_or<'a>(caller: &'a Caller, roles: &[Role]) -> Result<&'a Tenant, ApiError> {
     let principal = &caller.principal;
-    if !principal.allows(Role::Notification2Admin) {
+    if !roles.iter().any(|role| principal.allows(*role)) {
         principal.require(Role::TidegatePluginAdmin)?;
     }
     Ok(&principal.tenant)
@@ -301,30 +316,31 @@ pub(crate) fn parse_version(text: &str) -> Result<Option<u32>, ApiError> {
     }
 }
 
-/// Deletes versions of one plugin, unless a subscription uses any of them.
+/// Deletes versions of one plugin, unless a subscription or an input uses any of them.
 async fn delete_versions(app: &AdminState, tenant: &Tenant, versions: &[PluginVersion]) -> Result<Response, ApiError> {
     for row in versions {
-        let routes = app.routes.routes_using_plugin(tenant, &row.id(tenant));
-        if routes.is_empty() {
-            continue;
+        let id = row.id(tenant);
+        let (routes, inputs) = (app.routes.routes_using_plugin(tenant, &id), app.inputs.using_plugin(tenant, &id));
+        let subscriptions = routes.iter().map(|route| format!("{} ({})", route.id, route.topic.name));
+        let inputs = inputs.iter().map(|input| input.queue.name.to_string());
+        let users: Vec<_> =
+            list_users("subscriptions", subscriptions).into_iter().chain(list_users("inputs", inputs)).collect();
+        if !users.is_empty() {
+            let text =
+                format!("Version {} of plugin '{}' is used by {}.", row.version, row.name, users.join("; and by "));
+            return Err(ApiError::new(StatusCode::CONFLICT, "plugin/In Use", text));
         }
-        let listed: Vec<_> = routes
-            .iter()
-            .take(MAX_LISTED_SUBSCRIPTIONS)
-            .map(|route| format!("{} ({})", route.id, route.topic.name))
-            .collect();
-        let more = routes.len().saturating_sub(MAX_LISTED_SUBSCRIPTIONS);
-        let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-        let text = format!(
-            "Version {} of plugin '{}' is used by subscriptions: {}{more}.",
-            row.version,
-            row.name,
-            listed.join(", ")
-        );
-        return Err(ApiError::new(StatusCode::CONFLICT, "plugin/In Use", text));
     }
     app.registry.delete(tenant, versions).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// Formats the first few names, or returns `None` if there are none.
+fn list_users(kind: &str, names: impl ExactSizeIterator<Item = String>) -> Option<String> {
+    let more = names.len().saturating_sub(MAX_LISTED_USERS);
+    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+    let listed: Vec<_> = names.take(MAX_LISTED_USERS).collect();
+    (!listed.is_empty()).then(|| format!("{kind}: {}{more}", listed.join(", ")))
 }
 
 fn render(app: &AdminState, caller: &Caller, name: &str, versions: &[PluginVersion]) -> Value {
@@ -373,7 +389,10 @@ fn add_runtime_state(app: &AdminState, caller: &Caller, plugin: &PluginId, mut b
     let routes = app.routes.routes_using_plugin(tenant, plugin);
     let held_messages = |route: &Arc<SubscriptionRoute>| app.topics.held_statistics(&route.topic, route.id).messages;
     body["subscriptions"] = routes.len().into();
-    body["heldMessages"] = routes.iter().map(held_messages).sum::<u64>().into();
+    let inputs = app.inputs.using_plugin(tenant, plugin);
+    body["inputs"] = inputs.len().into();
+    let held_by_inputs = inputs.iter().map(|input| input.queue.statistics().held_messages as u64);
+    body["heldMessages"] = routes.iter().map(held_messages).chain(held_by_inputs).sum::<u64>().into();
     let usage = app.plugins.usage(tenant, plugin);
     body["usage"] = render_usage(&usage);
     body["usage"]["calls"] = usage.calls.into();
@@ -407,6 +426,7 @@ fn render_usage(usage: &PluginUsage) -> Value {
     let mut body = json!({
         "messages": usage.messages,
         "dropped": usage.dropped,
+        "late": usage.late,
         "faults": faults.collect::<BTreeMap<_, _>>(),
         "processorMicroseconds": u64::try_from(usage.cpu_time.as_micros()).unwrap_or(u64::MAX),
     });

@@ -1,8 +1,13 @@
 //! `/tidegate/v1/plugins`: plugin uploads, trials and rollouts.
 
 pub(crate) mod canary;
+mod canary_response;
 pub(crate) mod explain;
+mod fresh_instance;
 pub(crate) mod handlers;
+pub(crate) mod input_canary;
+pub(crate) mod input_explain;
+pub(crate) mod sample_runner;
 pub(crate) mod sample_validation;
 pub mod samples;
 pub(crate) mod trial;

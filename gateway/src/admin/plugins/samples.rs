@@ -10,7 +10,7 @@ use std::fmt;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
@@ -21,7 +21,8 @@ use crate::cumulocity::api::Api;
 use crate::cumulocity::device_data::message::{id_text, message_from_fields};
 use crate::cumulocity::device_data::object::raw_field;
 use crate::cumulocity::fields::parse_id;
-use crate::plugin::{LogLine, PluginError, PluginFault, TrialResult, Verdict, World};
+use crate::cumulocity::inventory::external_id_index::SERIAL_TYPE;
+use crate::plugin::{DecodedObject, LogLine, PluginError, PluginFault, StatefulOutcome, TrialResult, Verdict, World};
 
 /// Parses `{"api","action","source","type","time","body"}`. Only `body`, a JSON object, is required. `api` defaults to
 /// measurements and `action` to CREATE. The other fields default to their values in the body.
@@ -136,7 +137,7 @@ pub struct RenderedBody {
 impl RenderedBody {
     /// Renders `body` in the first form that fits.
     #[must_use]
-    pub fn from_bytes(body: &Bytes) -> Self {
+    pub fn from_bytes(body: &[u8]) -> Self {
         match (serde_json::from_slice(body), std::str::from_utf8(body)) {
             (Ok(json), _) => Self { body: Some(json), ..Self::default() },
             (_, Ok(text)) => Self { text: Some(text.to_owned()), ..Self::default() },
@@ -145,14 +146,85 @@ impl RenderedBody {
     }
 }
 
+/// A message that a processor has emitted.
+#[derive(Serialize)]
+pub(super) struct EmittedMessage {
+    api: String,
+    action: &'static str,
+    #[serde(flatten)]
+    content: RenderedBody,
+}
+
+impl EmittedMessage {
+    pub(super) fn new(Message { api, action, body, .. }: &Message) -> Self {
+        Self { api: api.as_str().to_owned(), action: action.as_str(), content: RenderedBody::from_bytes(body) }
+    }
+}
+
+/// An object as a decoder has returned it.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct RenderedObject {
+    api: String,
+    external_id: String,
+    external_id_type: String,
+    #[serde(flatten)]
+    content: RenderedBody,
+}
+
+impl RenderedObject {
+    fn new(object: &DecodedObject) -> Self {
+        let DecodedObject { api, external_id, external_id_type, body } = object.clone();
+        // Results are printed one per line, but a decoder may indent its JSON.
+        let mut line = Vec::new();
+        match serde_json::from_str::<IgnoredAny>(&body) {
+            Ok(_) => json::write_one_line(body.trim(), &mut line),
+            Err(_) => line = body.into_bytes(),
+        }
+        let external_id_type = external_id_type.unwrap_or_else(|| SERIAL_TYPE.to_owned());
+        Self { api, external_id, external_id_type, content: RenderedBody::from_bytes(&line) }
+    }
+}
+
+/// What a decoder or processor has returned.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct RenderedResults {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    objects: Option<Vec<RenderedObject>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    messages: Option<Vec<EmittedMessage>>,
+    state_bytes: usize,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    wake_after_milliseconds: Option<u32>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    late: bool,
+}
+
+impl RenderedResults {
+    fn new(outcome: &StatefulOutcome, world: World) -> Self {
+        let StatefulOutcome { objects, messages, state, wake_after_ms, is_late } = outcome;
+        let is_decoder = world == World::Decoder;
+        Self {
+            objects: is_decoder.then(|| objects.iter().map(RenderedObject::new).collect()),
+            messages: (!is_decoder).then(|| messages.iter().map(|message| EmittedMessage::new(message)).collect()),
+            state_bytes: state.len(),
+            wake_after_milliseconds: *wake_after_ms,
+            late: *is_late,
+        }
+    }
+}
+
 /// The result of running a plugin on one message.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TrialOutcome {
-    /// `pass`, `drop`, `shaped` or `fault`.
+    /// `pass`, `drop`, `shaped`, `decoded`, `processed`, `woken` or `fault`.
     pub verdict: &'static str,
     #[serde(flatten)]
     content: RenderedBody,
+    #[serde(flatten)]
+    results: Option<RenderedResults>,
     #[serde(skip_serializing_if = "Option::is_none")]
     fault: Option<RenderedFault>,
     /// The plugin's log output.
@@ -171,20 +243,44 @@ struct RenderedFault {
 }
 
 impl TrialOutcome {
-    /// Renders the result of `trial`.
+    /// Renders the result of `trial`, which ran a plugin of this world.
     #[must_use]
-    pub fn from_trial(trial: &TrialResult) -> Self {
+    pub fn from_trial(trial: &TrialResult, world: World) -> Self {
         let TrialResult { outcome, cpu_time, memory_bytes, log } = trial;
-        let render_fault = |fault: &PluginFault| RenderedFault { kind: fault.kind(), reason: fault.to_string() };
-        let (verdict, content, fault) = match outcome {
-            Ok(Verdict::Pass) => (PASS, None, None),
-            Ok(Verdict::Drop) => (DROP, None, None),
-            Ok(Verdict::Body(body)) => (TRANSFORMED, Some(RenderedBody::from_bytes(body)), None),
-            Err(fault) => (FAULT, None, Some(render_fault(fault))),
+        let mut rendered = Self {
+            verdict: PASS,
+            content: RenderedBody::default(),
+            results: None,
+            fault: None,
+            log: log.clone(),
+            processor_microseconds: u64::try_from(cpu_time.as_micros()).unwrap_or(u64::MAX),
+            memory_bytes: *memory_bytes,
         };
-        let processor_microseconds = u64::try_from(cpu_time.as_micros()).unwrap_or(u64::MAX);
-        let content = content.unwrap_or_default();
-        Self { verdict, content, fault, log: log.clone(), processor_microseconds, memory_bytes: *memory_bytes }
+        match outcome {
+            Ok(Verdict::Pass) => {}
+            Ok(Verdict::Drop) => rendered.verdict = DROP,
+            Ok(Verdict::Body(body)) => {
+                (rendered.verdict, rendered.content) = (TRANSFORMED, RenderedBody::from_bytes(body))
+            }
+            Ok(Verdict::Results(results)) => {
+                rendered.verdict = if world == World::Decoder { DECODED } else { PROCESSED };
+                rendered.results = Some(RenderedResults::new(results, world));
+            }
+            Err(fault) => rendered.set_fault(fault),
+        }
+        rendered
+    }
+
+    /// Renders the result of a processor's timer.
+    pub(super) fn from_timer(trial: &TrialResult) -> Self {
+        let rendered = Self::from_trial(trial, World::Processor);
+        if rendered.is_fault() { rendered } else { Self { verdict: WOKEN, ..rendered } }
+    }
+
+    /// Turns the outcome into a fault. Results stay, so that the user sees what the gateway refuses.
+    pub(super) fn set_fault(&mut self, fault: &PluginFault) {
+        self.verdict = FAULT;
+        self.fault = Some(RenderedFault { kind: fault.kind(), reason: fault.to_string() });
     }
 
     /// Whether the plugin failed.
@@ -197,6 +293,9 @@ impl TrialOutcome {
 const PASS: &str = "pass";
 const DROP: &str = "drop";
 const TRANSFORMED: &str = "shaped";
+const DECODED: &str = "decoded";
+const PROCESSED: &str = "processed";
+const WOKEN: &str = "woken";
 const FAULT: &str = "fault";
 
 /// A fault that occurs only when the plugin gets messages in a batch.
@@ -217,6 +316,8 @@ impl VerdictCounts {
         let verdicts: &[_] = match world {
             World::Filter => &[PASS, DROP, FAULT],
             World::Transform | World::Metadata => &[TRANSFORMED, FAULT],
+            World::Decoder => &[DECODED, FAULT],
+            World::Processor => &[PROCESSED, FAULT],
         };
         Self(verdicts.iter().map(|verdict| (Cow::from(*verdict), 0)).collect())
     }
@@ -262,6 +363,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use std::time::Duration;
 
+    use bytes::Bytes;
     use serde_json::{Value, json};
 
     use super::*;
@@ -332,7 +434,7 @@ mod tests {
     fn render_outcome(outcome: Result<Verdict, PluginFault>) -> Value {
         let trial =
             TrialResult { outcome, cpu_time: Duration::from_nanos(12_999), memory_bytes: 65_536, log: Vec::new() };
-        serde_json::to_value(TrialOutcome::from_trial(&trial)).unwrap()
+        serde_json::to_value(TrialOutcome::from_trial(&trial, World::Transform)).unwrap()
     }
 
     #[test]
@@ -351,7 +453,7 @@ mod tests {
             assert_eq!((&outcome["verdict"], &outcome[field]), (&json!("shaped"), &expected));
             assert_eq!(outcome.as_object().unwrap().len(), 4, "{outcome}");
         }
-        let body = RenderedBody::from_bytes(&Bytes::from_static(br#"{"a":1.50}"#));
+        let body = RenderedBody::from_bytes(br#"{"a":1.50}"#);
         assert_eq!(
             serde_json::to_string(&body).unwrap(),
             r#"{"body":{"a":1.50}}"#,
@@ -362,11 +464,23 @@ mod tests {
     }
 
     #[test]
+    fn decoded_objects_are_rendered_on_one_line() {
+        let render = |body: &str| {
+            let (api, external_id) = ("events".to_owned(), "a".to_owned());
+            let object = DecodedObject { api, external_id, external_id_type: None, body: body.to_owned() };
+            serde_json::to_string(&RenderedObject::new(&object)).unwrap()
+        };
+        let device = r#"{"api":"events","externalId":"a","externalIdType":"c8y_Serial""#;
+        assert_eq!(render(" {\n  \"a\": 1.50\n}\n"), format!(r#"{device},"body":{{"a":1.50}}}}"#));
+        assert_eq!(render("{\n"), format!(r#"{device},"text":"{{\n"}}"#));
+    }
+
+    #[test]
     fn verdicts_are_counted() {
         let trial = |outcome| TrialResult { outcome, cpu_time: Duration::ZERO, memory_bytes: 0, log: Vec::new() };
         let mut counts = VerdictCounts::new(World::Filter);
         for outcome in [Ok(Verdict::Pass), Err(PluginFault::Deadline), Ok(Verdict::Pass)] {
-            counts.count(&TrialOutcome::from_trial(&trial(outcome)));
+            counts.count(&TrialOutcome::from_trial(&trial(outcome), World::Filter));
         }
         assert_eq!((counts.to_string(), counts.faults()), ("0 drop, 1 fault, 2 pass".to_owned(), 1));
         assert_eq!(VerdictCounts::new(World::Transform).to_string(), "0 fault, 0 shaped");

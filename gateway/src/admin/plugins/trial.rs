@@ -1,5 +1,5 @@
-//! `/tidegate/v1/plugins/{name}/versions/{version}/try`: runs a plugin on samples or stored objects, without side
-//! effects.
+//! `/tidegate/v1/plugins/{name}/versions/{version}/try`: runs a plugin on samples, stored objects or an input's
+//! samples, without side effects.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,17 +10,21 @@ use axum::response::{IntoResponse, Response};
 use hyper::header::CONTENT_TYPE;
 use hyper::http::request::Parts;
 use serde::Serialize;
+use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 
 use super::handlers::parse_version;
+use super::sample_runner::{DecoderOptions, Sample, SampleRunner};
 use super::samples;
 use super::samples::{BatchFault, MessageMeta, TrialOutcome, VerdictCounts};
 use crate::access::Role;
+use crate::admin::inputs::find_input;
+use crate::admin::inputs::raw_json::render_raw;
 use crate::admin::{AdminState, AdminStateExtractor};
 use crate::base::json;
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
 use crate::base::locks::{KeyedPermit, KeyedSemaphore};
-use crate::base::message::{Message, Tenant};
+use crate::base::message::Tenant;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::parse_id_value;
 use crate::cumulocity::notifications::sample_messages::newest_matching;
@@ -30,7 +34,7 @@ use crate::engine::plugin_registry::{EMPTY_SETTINGS, RegistryError};
 use crate::http::caller::Caller;
 use crate::http::problem::Problem;
 use crate::http::request::{PathParams, json_limits, read_body};
-use crate::plugin::{Plugin, PluginError};
+use crate::plugin::{Plugin, PluginError, World};
 
 /// Limit on the messages in one request.
 const MAX_MESSAGES: u32 = 1000;
@@ -72,17 +76,39 @@ struct TrialReport {
     memory_bytes: usize,
     /// One result per tried message, in order.
     results: Vec<Box<RawValue>>,
+    /// The results of a processor's timers, which run after the last message.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    timers: Vec<Box<RawValue>>,
 }
 
 #[derive(Serialize)]
 struct TrialReportEntry<'a> {
-    message: MessageMeta<'a>,
+    message: RenderedSample<'a>,
+    /// The source key of a raw message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    source: Option<String>,
     #[serde(flatten)]
     outcome: TrialOutcome,
 }
 
-/// POST `{"settings","messages":[…]}` or `{"settings","subscription","last"}`. The version may be `latest`, which
-/// also works for built-in plugins.
+#[derive(Serialize)]
+#[serde(untagged)]
+enum RenderedSample<'a> {
+    Message(MessageMeta<'a>),
+    Raw(Value),
+}
+
+/// What a request asks to try.
+struct TrialSpec {
+    samples: VecDeque<Sample>,
+    /// Applies if the request has no settings.
+    default_settings: String,
+    decoder: DecoderOptions,
+}
+
+/// POST `{"settings","messages":[…]}` or `{"settings","subscription","last"}`. For a decoder, POST
+/// `{"settings","topic","messages":[…]}` or `{"settings","input"}`. The version may be `latest`, which also works for
+/// built-in plugins.
 pub(crate) async fn try_plugin(
     State(app): AdminStateExtractor,
     caller: Caller,
@@ -94,9 +120,21 @@ pub(crate) async fn try_plugin(
     let body = read_body(&app, &headers, body, app.bulk_limit()).await?;
     let _permit = acquire_permit(&app, tenant)?;
     let fields = JsonFields::parse(&body, &json_limits(&app.config))?;
-    let messages = load_messages(&app, &caller, &fields).await?;
+    for field in &fields {
+        if !["settings", "messages", "subscription", "last", "input", "topic"].contains(&&*field.name) {
+            return Err(InvalidInput::new(&field.name, "is not a known field of a trial").into());
+        }
+    }
     let plugin = find_plugin(&app, tenant, name, &version).await?;
-    let report = run_trials(&app, tenant, &plugin, fields.get("settings").unwrap_or(EMPTY_SETTINGS), messages).await?;
+    let spec = match plugin.world() {
+        World::Decoder => load_raw_messages(&app, &caller, &fields).await?,
+        _ => TrialSpec {
+            samples: load_messages(&app, &caller, &fields).await?,
+            default_settings: EMPTY_SETTINGS.to_owned(),
+            decoder: DecoderOptions::default(),
+        },
+    };
+    let report = run_trials(&app, tenant, &plugin, fields.get("settings"), spec).await?;
     let report = serde_json::to_vec(&report).expect("invariant: a report serializes");
     Ok(([(CONTENT_TYPE, "application/json")], report).into_response())
 }
@@ -123,19 +161,18 @@ async fn load_messages(
     app: &AdminState,
     caller: &Caller,
     fields: &JsonFields<'_>,
-) -> Result<VecDeque<Arc<Message>>, ApiError> {
-    for field in fields {
-        if !["settings", "messages", "subscription", "last"].contains(&&*field.name) {
-            return Err(InvalidInput::new(&field.name, "is not a known field of a trial").into());
-        }
-    }
+) -> Result<VecDeque<Sample>, ApiError> {
+    reject_fields(fields, &["input", "topic"], "is only for decoders")?;
     match (fields.get("messages"), fields.get("subscription")) {
         (Some(_), Some(_)) => Err(InvalidInput::new("messages", "cannot be combined with 'subscription'").into()),
         (None, None) => {
             Err(InvalidInput::new("messages", "is missing; set either 'messages' or 'subscription'").into())
         }
         (Some(array), None) if fields.get("last").is_none() => {
-            Ok(parse_samples(&caller.principal.tenant, array, &json_limits(&app.config))?)
+            let (tenant, limits) = (&caller.principal.tenant, json_limits(&app.config));
+            let parse =
+                |sample: &JsonFields<'_>| Ok(Sample::Message(samples::parse_message(tenant, sample, &limits)?.into()));
+            Ok(parse_samples(array, &limits, parse)?)
         }
         (Some(_), None) => Err(InvalidInput::new("last", "is only for 'subscription'").into()),
         (None, Some(id)) => {
@@ -144,9 +181,39 @@ async fn load_messages(
             let id = parse_id_value(id, "subscription")?;
             let subscription = app.subscription_index.get(tenant, id).ok_or_else(not_found)?;
             let last = fields.get("last").map_or(Ok(DEFAULT_LAST), parse_last)?;
-            newest_matching(app, caller, &subscription, last).await
+            Ok(newest_matching(app, caller, &subscription, last).await?.into_iter().map(Sample::Message).collect())
         }
     }
+}
+
+/// Returns what to try a decoder on. An input provides whatever the request omits.
+async fn load_raw_messages(app: &AdminState, caller: &Caller, fields: &JsonFields<'_>) -> Result<TrialSpec, ApiError> {
+    reject_fields(fields, &["subscription", "last"], "is not for decoders; set 'messages' or 'input'")?;
+    let text = |name| fields.get(name).map(|raw| json::string(raw, name)).transpose();
+    let input = text("input")?.map(|name| find_input(app, caller, &name)).transpose()?;
+    let active = input.as_ref().map(|input| input.active());
+    let spec = active.as_ref().map(|active| &active.spec);
+    let filter = text("topic")?;
+    let decoder = DecoderOptions::new(
+        filter.as_deref().or(spec.map(|spec| spec.topic.as_str())),
+        spec.and_then(|spec| spec.source_key.as_deref()),
+    )?;
+    let samples = match (fields.get("messages"), &input) {
+        (Some(array), _) => {
+            let now_ms = app.clock.now_ms();
+            parse_samples(array, &json_limits(&app.config), |sample| decoder.parse_sample(sample, now_ms))?
+        }
+        (None, Some(input)) => input.queue.samples().await?.into_iter().map(|raw| Sample::Raw(Arc::new(raw))).collect(),
+        (None, None) => {
+            return Err(InvalidInput::new("messages", "is missing; set either 'messages' or 'input'").into());
+        }
+    };
+    let default_settings = spec.map_or(EMPTY_SETTINGS, |spec| spec.decoder.settings.as_str()).to_owned();
+    Ok(TrialSpec { samples, default_settings, decoder })
+}
+
+fn reject_fields(fields: &JsonFields<'_>, names: &[&str], reason: &str) -> Result<(), InvalidInput> {
+    names.iter().find(|name| fields.get(name).is_some()).map_or(Ok(()), |name| Err(InvalidInput::new(name, reason)))
 }
 
 fn parse_last(raw: &str) -> Result<u32, InvalidInput> {
@@ -155,37 +222,43 @@ fn parse_last(raw: &str) -> Result<u32, InvalidInput> {
 }
 
 /// Parses the request's array of samples.
-fn parse_samples(tenant: &Tenant, array: &str, limits: &JsonLimits) -> Result<VecDeque<Arc<Message>>, InvalidInput> {
+fn parse_samples(
+    array: &str,
+    limits: &JsonLimits,
+    parse: impl Fn(&JsonFields<'_>) -> Result<Sample, InvalidInput>,
+) -> Result<VecDeque<Sample>, InvalidInput> {
     let mut messages = VecDeque::new();
     json::for_each_element(array, |raw| {
         let index = messages.len();
         if index == MAX_MESSAGES as usize {
             return Err(InvalidInput::new("messages", format!("has more than {MAX_MESSAGES} elements")));
         }
-        let message =
-            JsonFields::from_validated(raw, limits).and_then(|sample| samples::parse_message(tenant, &sample, limits));
-        messages.push_back(Arc::new(message.map_err(|error| error.within(&format!("messages[{index}]")))?));
+        let message = JsonFields::from_validated(raw, limits).and_then(|sample| parse(&sample));
+        messages.push_back(message.map_err(|error| error.within(&format!("messages[{index}]")))?);
         Ok(())
     })
     .map_err(|error| if error.field.is_empty() { error.within("messages") } else { error })?;
     Ok(messages)
 }
 
-/// Tries the messages in order, until the time limit or the response size limit is reached.
+/// Tries the messages in order and then the timers, until the time limit or the response size limit is reached.
 async fn run_trials(
     app: &AdminState,
     tenant: &Tenant,
     plugin: &Plugin,
-    settings: &str,
-    mut messages: VecDeque<Arc<Message>>,
+    settings: Option<&str>,
+    spec: TrialSpec,
 ) -> Result<TrialReport, ApiError> {
-    let mut trials = app.plugins.start_trials(tenant, plugin, settings).await.map_err(to_api_error)?;
+    let TrialSpec { samples, default_settings, decoder } = spec;
+    let settings = settings.unwrap_or(&default_settings);
+    let trials = app.plugins.start_trials(tenant, plugin, settings).await.map_err(to_api_error)?;
+    let mut runner = SampleRunner::new(trials, plugin.world(), &decoder, &app.config);
     let id = plugin.id();
     let mut report = TrialReport {
         plugin: id.name.to_string(),
         version: id.tenant.as_ref().map(|_| id.version),
         world: plugin.world().name(),
-        messages: messages.len(),
+        messages: samples.len(),
         tried: 0,
         truncated: None,
         verdicts: VerdictCounts::new(plugin.world()),
@@ -193,31 +266,61 @@ async fn run_trials(
         processor_microseconds: 0,
         memory_bytes: 0,
         results: Vec::new(),
+        timers: Vec::new(),
     };
     let (started, mut bytes) = (Instant::now(), 0);
-    while let Some(message) = messages.pop_front() {
-        let outcome = TrialOutcome::from_trial(&trials.run(message.clone()).await.map_err(to_api_error)?);
-        report.tried += 1;
-        report.verdicts.count(&outcome);
-        report.processor_microseconds += outcome.processor_microseconds;
-        report.memory_bytes = report.memory_bytes.max(outcome.memory_bytes);
-        let entry = TrialReportEntry { message: MessageMeta::from_message(&message), outcome };
-        report.results.push(to_raw_value(&entry).expect("invariant: an outcome serializes"));
-        bytes += report.results[report.tried - 1].get().len();
-        report.truncated = match messages.is_empty() {
-            true => None,
-            false if started.elapsed() >= TIME_LIMIT => {
-                Some(format!("the time limit of {} s was reached", TIME_LIMIT.as_secs()))
-            }
-            false if bytes >= MAX_PAGE_BYTES => Some(format!("the size limit of {MAX_PAGE_BYTES} bytes was reached")),
-            false => None,
-        };
-        if report.truncated.is_some() {
+    for sample in samples {
+        if report.is_at_limit(started, bytes) {
             break;
         }
+        let (source, outcome) = runner.run(&sample).await.map_err(to_api_error)?;
+        report.tried += 1;
+        report.count(&outcome);
+        let message = match &sample {
+            Sample::Message(message) => RenderedSample::Message(MessageMeta::from_message(message)),
+            Sample::Raw(message) => RenderedSample::Raw(render_raw(message)),
+        };
+        let entry =
+            to_raw_value(&TrialReportEntry { message, source, outcome }).expect("invariant: an outcome serializes");
+        bytes += entry.get().len();
+        report.results.push(entry);
     }
-    report.batch = trials.finish().await.map_err(to_api_error)?.map(|fault| BatchFault { fault });
+    for timer in runner.timers() {
+        if report.is_at_limit(started, bytes) {
+            break;
+        }
+        let result = runner.run_timer(timer).await.map_err(to_api_error)?;
+        report.count(&result.outcome);
+        let entry = to_raw_value(&result).expect("invariant: an outcome serializes");
+        bytes += entry.get().len();
+        report.timers.push(entry);
+    }
+    report.batch = runner.finish().await.map_err(to_api_error)?;
     Ok(report)
+}
+
+impl TrialReport {
+    fn count(&mut self, outcome: &TrialOutcome) {
+        self.verdicts.count(outcome);
+        self.processor_microseconds += outcome.processor_microseconds;
+        self.memory_bytes = self.memory_bytes.max(outcome.memory_bytes);
+    }
+
+    /// Sets `truncated` if no further call may start.
+    fn is_at_limit(&mut self, started: Instant, bytes: usize) -> bool {
+        if self.truncated.is_none() && self.tried > 0 {
+            self.truncated = reached_limit(started, bytes);
+        }
+        self.truncated.is_some()
+    }
+}
+
+/// Describes the limit that a request has reached with `bytes` of results, if any.
+pub(super) fn reached_limit(started: Instant, bytes: usize) -> Option<String> {
+    if started.elapsed() >= TIME_LIMIT {
+        return Some(format!("the time limit of {} s was reached", TIME_LIMIT.as_secs()));
+    }
+    (bytes >= MAX_PAGE_BYTES).then(|| format!("the size limit of {MAX_PAGE_BYTES} bytes was reached"))
 }
 
 fn to_api_error(error: PluginError) -> ApiError {

@@ -8,6 +8,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use tokio::time::timeout;
 
+use crate::admin::inputs::INPUTS_PATH;
 use crate::base::text_encoding::BYTE_ORDER_MARK;
 use crate::cli::output::{cell, eprint};
 use crate::engine::plugin_registry::PluginLanguage;
@@ -40,6 +41,11 @@ pub(crate) fn parse_raw_json(text: &str) -> serde_json::Result<Box<RawValue>> {
 pub(crate) fn plugin_path(name: &str, version: Option<&str>) -> String {
     let version = version.map(|version| format!("/versions/{version}")).unwrap_or_default();
     format!("{PLUGINS_PATH}/{}{version}", encode_path_segment(name))
+}
+
+/// The REST path of an input.
+pub(super) fn input_path(name: &str) -> String {
+    format!("{INPUTS_PATH}/{}", encode_path_segment(name))
 }
 
 /// Infers the plugin's language from the file extension.

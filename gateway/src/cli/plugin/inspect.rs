@@ -1,6 +1,6 @@
 //! `tidegate plugin try NAME`, `explain` and `usage`: ask a running gateway what its plugins do with messages.
 //!
-//! The messages come from standard input, or are stored messages that a subscription selects.
+//! The messages come from standard input, or are stored messages that a subscription selects, or an input's samples.
 
 use anyhow::{Context as _, anyhow, ensure};
 use hyper::Method;
@@ -8,17 +8,21 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::offline::{PluginFileArgs, TryArgs, print_summary};
+use super::explain_input;
+use super::explain_steps::{ExplainedStep, ResultBody, sanitize};
+use super::offline::{self, PluginFileArgs, TryArgs, print_summary};
+use super::raw_samples::{self, PayloadArgs};
 use super::sample_input;
 use super::sample_input::InputSample;
 use crate::admin::plugins::sample_validation::ValidationFailure;
 use crate::admin::plugins::samples;
 use crate::admin::plugins::samples::{BatchFault, VerdictCounts};
 use crate::base::json::JsonLimits;
-use crate::cli::client::{ClientArgs, GatewayClient};
+use crate::cli::client::{self, ClientArgs, GatewayClient};
 use crate::cli::output::{cell, eprint, parse_subscription_id, plugin_name, print, table, text};
-use crate::cli::plugin::arguments::{LATEST, plugin_path};
+use crate::cli::plugin::arguments::{LATEST, input_path, plugin_path};
 use crate::http::request::encode_path_segment;
+use crate::plugin::World;
 
 #[derive(Serialize)]
 struct TrialRequest {
@@ -30,6 +34,11 @@ struct TrialRequest {
     subscription: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     last: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    input: Option<String>,
+    /// The filter for a decoder's wildcards.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    topic: Option<String>,
 }
 
 /// The fields of the gateway's trial report that the command prints.
@@ -41,42 +50,73 @@ struct TrialResponse {
     verdicts: VerdictCounts,
     batch: Option<BatchFault>,
     results: Vec<Box<RawValue>>,
+    #[serde(default)]
+    timers: Vec<Box<RawValue>>,
 }
 
-/// Runs `tidegate plugin try` for a plugin of the gateway. Prints one JSON line per message, and a summary on standard
-/// error.
+/// Runs `tidegate plugin try` for a plugin of the gateway. Prints one JSON line per message and timer, and a summary
+/// on standard error. A built-in plugin runs in this process if there is no gateway.
 ///
 /// # Errors
 /// Fails if the gateway refuses the request, if a sample is invalid, or if the plugin fails on a message or on the
 /// batch of all messages.
 pub(crate) async fn run_try(gateway: &ClientArgs, name: &str, args: TryArgs, json: bool) -> anyhow::Result<()> {
-    let TryArgs { plugin_file: PluginFileArgs { file, settings, world, config }, version, subscription, last } = args;
     let lookup = client_with_plugin(gateway, name).await;
+    if let (Err(error), Some(_)) = (&lookup, args.built_in_name()) {
+        match error.downcast_ref::<client::Error>() {
+            // No password or no user is set.
+            None | Some(client::Error::MissingUser) => return offline::run_try(gateway, args).await,
+            Some(client::Error::Unreachable(_)) => {
+                eprint(&format!("the gateway cannot be reached, so the built-in plugin '{name}' runs locally"));
+                return offline::run_try(gateway, args).await;
+            }
+            Some(_) => {}
+        }
+    }
     // The name may be a mistyped file name.
     let not_found_context =
         || format!("there is no file '{name}', and no plugin of that name could be found on the gateway");
-    let client = if file.is_file() { lookup? } else { lookup.with_context(not_found_context)? };
-    ensure!(world.is_none() && config.is_none(), "--world and --config only apply to a plugin in a file");
-    let messages = if subscription.is_some() { None } else { Some(read_samples()?) };
-    let trial = TrialRequest { settings, messages, subscription: subscription.map(|id| id.to_string()), last };
+    let (client, world) =
+        if args.plugin_file.file.is_file() { lookup? } else { lookup.with_context(not_found_context)? };
+    args.check_world(world)?;
+    let given_message = args.raw_message()?;
+    let TryArgs { plugin_file, version, subscription, last, input, filter, .. } = args;
+    let PluginFileArgs { settings, world: given_world, config, .. } = plugin_file;
+    ensure!(given_world.is_none() && config.is_none(), "--world and --config only apply to a plugin in a file");
+    let messages = match given_message {
+        Some(message) => Some(vec![message]),
+        None if subscription.is_some() || input.is_some() => None,
+        None if world == World::Decoder => Some(raw_samples::read_stdin()?),
+        None => Some(read_samples()?),
+    };
+    let subscription = subscription.map(|id| id.to_string());
+    let trial = TrialRequest { settings, messages, subscription, last, input, topic: filter };
     let path = format!("{}/try", plugin_path(name, Some(version.as_deref().unwrap_or(LATEST))));
     let response = post_for_text(&client, &path, &trial).await?;
     if json {
         return print(&[response]);
     }
-    let TrialResponse { messages, tried, truncated, verdicts, batch, results } = serde_json::from_str(&response)?;
+    let TrialResponse { messages, tried, truncated, verdicts, batch, results, timers } =
+        serde_json::from_str(&response)?;
     print(&results)?;
-    if let Some(reason) = truncated {
-        eprint(&format!("only {tried} of {messages} messages were tried: {reason}"));
+    print(&timers)?;
+    match truncated {
+        Some(reason) if tried < messages => {
+            eprint(&format!("only {tried} of {messages} messages were tried: {reason}"))
+        }
+        Some(reason) => eprint(&format!("not all timers were run: {reason}")),
+        None if messages == 0 && trial.messages.is_none() && trial.input.is_some() => eprint(raw_samples::NO_SAMPLES),
+        None => {}
     }
     print_summary(&verdicts, batch)
 }
 
-/// Returns a client after checking that the gateway has a plugin of this name.
-async fn client_with_plugin(gateway: &ClientArgs, name: &str) -> anyhow::Result<GatewayClient> {
+/// Returns a client and the plugin's world, if the gateway has a plugin of this name.
+async fn client_with_plugin(gateway: &ClientArgs, name: &str) -> anyhow::Result<(GatewayClient, World)> {
     let client = gateway.client()?;
-    client.get(&plugin_path(name, None)).await?;
-    Ok(client)
+    let plugin = client.get(&plugin_path(name, None)).await?;
+    // A newer gateway may have further worlds, and then validates the samples itself.
+    Ok((client, World::from_name(text(&plugin["world"])).unwrap_or(World::Filter)))
 }
 
 /// Reads all samples from standard input.
@@ -98,11 +138,13 @@ struct ExplainResponse {
     validated: bool,
     refusal: Option<ValidationFailure>,
     index: IndexMatch,
-    steps: Vec<Value>,
+    steps: Vec<ExplainedStep>,
     outcome: String,
     body: Option<Box<RawValue>>,
     text: Option<String>,
     base64: Option<String>,
+    #[serde(default)]
+    forwarded: Vec<ResultBody>,
     frames: Vec<ExplainedFrame>,
     wanted: bool,
     waits: bool,
@@ -122,21 +164,40 @@ struct ExplainedFrame {
     bytes: usize,
 }
 
-/// Selects the subscriptions to explain a message for.
+/// Selects the subscriptions or the input to explain a message for.
 #[derive(clap::Args, Debug)]
-pub(crate) struct SubscriptionArgs {
+pub(crate) struct ExplainTarget {
     /// Subscription id (default: all subscriptions)
     #[arg(value_parser = parse_subscription_id)]
     subscription: Option<u64>,
-    /// Only the subscriptions that send to this topic
+    /// Only the subscriptions that send to this topic; with --input: the MQTT topic of --payload or --hex
     #[arg(long, value_name = "NAME", conflicts_with = "subscription")]
     topic: Option<String>,
+    /// Show what this input makes of a raw message (default: its newest sample)
+    #[arg(long, value_name = "NAME", conflicts_with = "subscription")]
+    input: Option<String>,
+    #[command(flatten)]
+    payload: PayloadArgs,
+    /// With --input: read raw messages from standard input
+    #[arg(long, requires = "input", conflicts_with = "topic")]
+    stdin: bool,
 }
 
 /// Maximum subscriptions to explain, since each takes a request. If more match, the user must narrow the selection.
 const MAX_SUBSCRIPTIONS: usize = 50;
 
-impl SubscriptionArgs {
+impl ExplainTarget {
+    /// The request bodies for an input. An empty object selects its newest sample.
+    fn raw_messages(&self) -> anyhow::Result<Vec<Box<RawValue>>> {
+        if !self.stdin {
+            let given_message = self.payload.to_message(self.topic.as_deref())?;
+            return Ok(vec![given_message.map_or_else(|| RawValue::from_string("{}".to_owned()), Ok)?]);
+        }
+        let messages = raw_samples::read_stdin()?;
+        ensure!(!messages.is_empty(), "standard input is empty: expected a raw message as JSON");
+        Ok(messages)
+    }
+
     /// Returns the id of each selected subscription, with an optional heading to print.
     async fn resolve(&self, client: &GatewayClient) -> anyhow::Result<Vec<(String, Option<String>)>> {
         if let Some(id) = self.subscription {
@@ -164,14 +225,24 @@ impl SubscriptionArgs {
 }
 
 /// Runs `tidegate explain` and `tidegate plugin explain`. Traces each message from standard input through the
-/// subscriptions, one step per line.
+/// subscriptions, or raw messages through an input, one step per line.
 ///
 /// # Errors
 /// Fails if the gateway refuses the request, or if a sample is invalid.
-pub(crate) async fn explain(client: &GatewayClient, selector: &SubscriptionArgs, json: bool) -> anyhow::Result<()> {
+pub(crate) async fn explain(client: &GatewayClient, target: &ExplainTarget, json: bool) -> anyhow::Result<()> {
+    if let Some(name) = &target.input {
+        for (index, message) in target.raw_messages()?.iter().enumerate() {
+            let response = post_for_text(client, &format!("{}/explain", input_path(name)), message).await?;
+            let separator = (index > 0 && !json).then(String::new);
+            let lines = if json { vec![response] } else { explain_input::lines(name, &response)? };
+            print(&separator.into_iter().chain(lines).collect::<Vec<_>>())?;
+        }
+        return Ok(());
+    }
+    ensure!(!target.payload.is_given(), "--payload and --hex describe a raw message: name its input with --input");
     let messages = read_samples()?;
     ensure!(!messages.is_empty(), "standard input is empty: expected a message as JSON");
-    let subscriptions = selector.resolve(client).await?;
+    let subscriptions = target.resolve(client).await?;
     let mut is_first = true;
     for message in &messages {
         for (id, heading) in &subscriptions {
@@ -182,9 +253,7 @@ pub(crate) async fn explain(client: &GatewayClient, selector: &SubscriptionArgs,
             }
             let separator = (!std::mem::take(&mut is_first)).then(String::new);
             let lines = serde_json::from_str::<ExplainResponse>(&response)?.lines();
-            // Reasons quote the message, so strip any terminal escapes.
-            let lines =
-                lines.iter().map(|line| line.replace(|c: char| c.is_control() && !"\n\t".contains(c), "\u{fffd}"));
+            let lines = lines.iter().map(|line| sanitize(line));
             print(&separator.into_iter().chain(heading.clone()).chain(lines).collect::<Vec<_>>())?;
         }
     }
@@ -216,8 +285,14 @@ impl ExplainResponse {
             Some(reason) => format!("selected: no, {reason}"),
             None => format!("selected: as {}", index.types.join(", ")),
         });
-        lines.extend(self.steps.iter().map(step_line));
-        lines.push(format!("outcome: {outcome}"));
+        lines.extend(self.steps.iter().flat_map(ExplainedStep::lines));
+        lines.push(match outcome.as_str() {
+            "consumed" => "outcome: consumed, a processor emits nothing for now".to_owned(),
+            _ => format!("outcome: {outcome}"),
+        });
+        if self.forwarded.len() > 1 {
+            lines.extend(self.forwarded.iter().map(|message| format!("body: {}", message.content())));
+        }
         if let Some(body) = &self.body {
             lines.push(format!("body: {body}"));
         }
@@ -258,16 +333,6 @@ impl ExplainResponse {
     }
 }
 
-fn step_line(step: &Value) -> String {
-    let reason = step["fault"]["reason"].as_str().map(|reason| format!(", {reason}")).unwrap_or_default();
-    let (world, verdict, cpu_micros) = (text(&step["world"]), text(&step["verdict"]), &step["processorMicroseconds"]);
-    let settings_note = step["settings"].as_str().map(|settings| match text(&step["plugin"]) {
-        "type-filter" => format!(", because it requires the type {settings}"),
-        _ => format!(", with the settings {settings}"),
-    });
-    format!("{world} {}: {verdict}{reason} ({cpu_micros} µs){}", plugin_name(step), settings_note.unwrap_or_default())
-}
-
 /// Fetches the usage statistics of a subscription's plugins.
 ///
 /// # Errors
@@ -276,7 +341,7 @@ pub(crate) async fn fetch_usage(client: &GatewayClient, subscription: u64) -> an
     Ok(client.get(&format!("/tidegate/v1/subscriptions/{subscription}/usage")).await?)
 }
 
-/// One line per plugin in evaluation order, then the number of held messages.
+/// One line per plugin in evaluation order, then the numbers of late and held messages.
 pub(crate) fn usage_table(usage: &Value) -> Vec<String> {
     const HEADERS: &[&str] = &["PLUGIN", "WORLD", "FAULTS", "MESSAGES", "DROPPED", "PROCESSOR µs"];
     let row = |plugin_usage: &Value| {
@@ -288,6 +353,11 @@ pub(crate) fn usage_table(usage: &Value) -> Vec<String> {
         row
     };
     let mut rows = table(HEADERS, 3, usage["plugins"].as_array().into_iter().flatten().map(row));
+    let late_line = |plugin_usage: &Value| {
+        let late = plugin_usage["late"].as_u64().filter(|late| *late > 0)?;
+        Some(format!("{late} messages were late for {}", plugin_name(plugin_usage)))
+    };
+    rows.extend(usage["plugins"].as_array().into_iter().flatten().filter_map(late_line));
     rows.push(format!("{} messages are held", usage["heldMessages"]));
     rows
 }

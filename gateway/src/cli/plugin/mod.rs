@@ -3,11 +3,14 @@
 //! [`inspect`] runs messages through a gateway's plugins, [`rollout`] changes versions, and [`offline`] works without a
 //! gateway.
 
-mod arguments;
+pub(super) mod arguments;
 mod compile;
+mod explain_input;
+mod explain_steps;
 mod inspect;
 mod new_project;
 mod offline;
+mod raw_samples;
 pub(super) mod rollout;
 mod sample_input;
 
@@ -23,7 +26,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 
 use self::compile::CompileArgs;
-use self::inspect::SubscriptionArgs;
+use self::inspect::ExplainTarget;
 use self::new_project::NewArgs;
 use self::offline::{PluginCheckArgs, TryArgs};
 use self::rollout::RolloutCommand;
@@ -68,7 +71,7 @@ enum PluginCommand {
         /// Plugin name (default: the file's stem, with underscores replaced by hyphens)
         #[arg(long)]
         name: Option<String>,
-        /// World of a script whose function is not named filter or transform; components declare their own
+        /// World of a script whose function names do not show it; components declare their own
         #[arg(long, value_enum)]
         world: Option<World>,
         /// JSON settings that the plugin must accept for the upload to succeed
@@ -96,8 +99,8 @@ enum PluginCommand {
     },
     /// Run sample messages through a local plugin file or a plugin of a running gateway
     Try(TryArgs),
-    /// Show what subscriptions would do with a message from standard input; same as `tidegate explain`
-    Explain(SubscriptionArgs),
+    /// Show what subscriptions or an input would do with a message; same as `tidegate explain`
+    Explain(ExplainTarget),
     /// Show message counts and CPU time for the plugins of a subscription
     Usage {
         /// Subscription id
@@ -108,7 +111,7 @@ enum PluginCommand {
     Check(PluginCheckArgs),
     /// Precompile components for gateways that have no compiler or should not spend the time
     Compile(CompileArgs),
-    /// Delete a plugin or version that no subscription uses
+    /// Delete a plugin or version that no subscription or input uses
     Delete {
         /// Plugin name
         name: String,
@@ -129,7 +132,7 @@ pub(crate) struct ExplainArgs {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    asked: SubscriptionArgs,
+    target: ExplainTarget,
 }
 
 /// Runs `tidegate explain`.
@@ -137,7 +140,7 @@ pub(crate) struct ExplainArgs {
 /// # Errors
 /// Fails if the gateway refuses the request, or if the input is not a message.
 pub(crate) async fn explain(args: ExplainArgs) -> anyhow::Result<()> {
-    inspect::explain(&args.gateway.client()?, &args.asked, args.json).await
+    inspect::explain(&args.gateway.client()?, &args.target, args.json).await
 }
 
 /// Runs `tidegate plugin`.
@@ -182,9 +185,9 @@ pub(crate) async fn run(args: PluginArgs) -> anyhow::Result<()> {
                 let name = name.to_owned();
                 inspect::run_try(&gateway, &name, args, json).await
             }
-            None => offline::run_try(args).await,
+            None => offline::run_try(&gateway, args).await,
         },
-        PluginCommand::Explain(selector) => inspect::explain(&client()?, &selector, json).await,
+        PluginCommand::Explain(target) => inspect::explain(&client()?, &target, json).await,
         PluginCommand::Usage { subscription } => {
             let usage = inspect::fetch_usage(&client()?, subscription).await?;
             let rows = inspect::usage_table(&usage);
@@ -206,7 +209,7 @@ pub(crate) async fn run(args: PluginArgs) -> anyhow::Result<()> {
     }
 }
 
-async fn upload(
+pub(super) async fn upload(
     client: &GatewayClient,
     file: &Path,
     name: Option<String>,
@@ -249,6 +252,7 @@ fn plugin_table(plugins: &[Value]) -> Vec<String> {
         "LANGUAGE",
         "BYTES",
         "SUBSCRIPTIONS",
+        "INPUTS",
         "HELD",
         "AUTHOR",
         "CREATED",
@@ -259,7 +263,7 @@ fn plugin_table(plugins: &[Value]) -> Vec<String> {
         let row = |version: &Value| {
             let mut row = vec![cell(&plugin["name"]), cell(&plugin["world"])];
             row.extend(
-                ["version", "language", "size", "subscriptions", "heldMessages", "author", "creationTime"]
+                ["version", "language", "size", "subscriptions", "inputs", "heldMessages", "author", "creationTime"]
                     .map(|name| cell(&version[name])),
             );
             row.push(cell(&version["quarantine"]["reason"]));
@@ -286,16 +290,16 @@ mod tests {
     #[test]
     fn built_in_plugins_are_listed_without_a_version() {
         let version = json!({
-            "version": 2, "language": "wasm", "size": 7, "subscriptions": 0, "heldMessages": 3, "author": "ann",
-            "creationTime": "2026-11-30T00:00:00.000Z", "quarantine": {"reason": "it failed"},
+            "version": 2, "language": "wasm", "size": 7, "subscriptions": 0, "inputs": 5, "heldMessages": 3,
+            "author": "ann", "creationTime": "2026-11-30T00:00:00.000Z", "quarantine": {"reason": "it failed"},
         });
         let lines = plugin_table(&[
             json!({"name": "deadband", "world": "filter", "versions": [], "subscriptions": 4, "heldMessages": 1}),
             json!({"name": "mine", "world": "transform", "versions": [version]}),
         ]);
         let words = |line: &String| line.split_whitespace().map(str::to_owned).collect::<Vec<_>>().join(" ");
-        assert_eq!(words(&lines[1]), "deadband filter built-in - - 4 1 - - -");
-        assert_eq!(words(&lines[2]), "mine transform 2 wasm 7 0 3 ann 2026-11-30T00:00:00.000Z it failed");
+        assert_eq!(words(&lines[1]), "deadband filter built-in - - 4 - 1 - - -");
+        assert_eq!(words(&lines[2]), "mine transform 2 wasm 7 0 5 3 ann 2026-11-30T00:00:00.000Z it failed");
     }
 
     #[test]

@@ -8,10 +8,13 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, ensure};
 
 use crate::cli::output::print;
-use crate::plugin::{World, built_ins};
+use crate::plugin::{World, is_reserved_name};
 
 /// A file's relative path and its contents. `{{…}}` placeholders are substituted in both.
 type TemplateFile = (&'static str, &'static str);
+
+/// Matches the topics in `decoder.jsonl`.
+const EXAMPLE_FILTER: &str = "sensors/+";
 
 /// `tidegate plugin new`
 #[derive(clap::Args, Debug)]
@@ -19,7 +22,7 @@ pub(super) struct NewArgs {
     /// Language of the plugin
     #[arg(long = "lang", value_enum)]
     language: TemplateLanguage,
-    /// Kind of plugin: filter messages, transform their bodies, or add metadata to notifications (Rust only)
+    /// Kind of plugin; decoders and processors have templates in Rust and JavaScript, and metadata plugins in Rust
     #[arg(long, value_enum, default_value = "filter")]
     world: World,
     /// Name of the plugin and its directory: up to 64 lower-case letters, digits and hyphens, starting with a letter
@@ -49,8 +52,15 @@ pub(super) fn run(args: &NewArgs) -> anyhow::Result<()> {
         *world != World::Metadata || *language == TemplateLanguage::Rust,
         "there is no template for a metadata plugin in this language: use --lang rust"
     );
-    let is_taken = built_ins().any(|(built_in, _)| built_in == name);
-    ensure!(!is_taken, "{name} is the name of a built-in plugin, and uploads cannot use it: choose another name");
+    ensure!(
+        !world.has_stored_state() || matches!(language, TemplateLanguage::Rust | TemplateLanguage::JavaScript),
+        "there is no template for a {} in this language: use --lang js or --lang rust",
+        world.name()
+    );
+    ensure!(
+        !is_reserved_name(name),
+        "{name} is the name of a built-in plugin, and uploads cannot use it: choose another name"
+    );
     write_project(Path::new(name), name, *language, *world)?;
     print(&[format!("see {name}/README.md for the next steps")])
 }
@@ -66,13 +76,15 @@ fn write_project(directory: &Path, name: &str, language: TemplateLanguage, world
         ErrorKind::AlreadyExists => anyhow::anyhow!("{name} already exists"),
         _ => anyhow::Error::new(error).context(format!("cannot create {name}")),
     })?;
+    let (kind, target) = match world {
+        World::Metadata => ("metadata plugin", "an NGSI-LD subscription"),
+        World::Decoder => ("decoder", "an input"),
+        _ => (world.name(), "a subscription"),
+    };
+    let try_options = if world == World::Decoder { format!(" --filter '{EXAMPLE_FILTER}'") } else { String::new() };
     let fill = |text: &str| {
-        let reference = format!("{{\"plugin\": \"{name}\", \"settings\": {}}}", example_settings(world));
-        let (kind, target, usage_example) = match world {
-            World::Metadata => ("metadata plugin", "an NGSI-LD subscription", format!("{{\"metadata\": {reference}}}")),
-            _ => (world.name(), "a subscription", format!("{{\"{}s\": [{reference}]}}", world.name())),
-        };
-        let text = text.replace("{{kind}}", kind).replace("{{where}}", target).replace("{{use}}", &usage_example);
+        let text = text.replace("{{kind}}", kind).replace("{{where}}", target);
+        let text = text.replace("{{use}}", &usage_example(name, world)).replace("{{try options}}", &try_options);
         let text = text.replace("{{name}}", name).replace("{{world}}", world.name());
         text.replace("{{settings}}", example_settings(world))
     };
@@ -84,10 +96,25 @@ fn write_project(directory: &Path, name: &str, language: TemplateLanguage, world
     Ok(())
 }
 
+/// The command or the field of a subscription that uses the plugin.
+fn usage_example(name: &str, world: World) -> String {
+    let settings = example_settings(world);
+    let reference = format!(r#"{{"plugin": "{name}", "settings": {settings}}}"#);
+    match world {
+        World::Decoder => {
+            format!("tidegate input create {name} --topic '{EXAMPLE_FILTER}' --decoder {name} --settings '{settings}'")
+        }
+        World::Filter => format!(r#""tidegate": {{"filters": [{reference}]}}"#),
+        World::Transform | World::Processor => format!(r#""tidegate": {{"transforms": [{reference}]}}"#),
+        World::Metadata => format!(r#""tidegate": {{"metadata": {reference}}}"#),
+    }
+}
+
 /// The settings used in the generated README's examples.
 fn example_settings(world: World) -> &'static str {
     match world {
-        World::Filter => r#"{"limit": 20}"#,
+        World::Filter | World::Processor => r#"{"limit": 20}"#,
+        World::Decoder => r#"{"unit": "C"}"#,
         World::Transform | World::Metadata => r#"{"site": "Lyon"}"#,
     }
 }
@@ -101,31 +128,34 @@ macro_rules! template {
 const WIT: TemplateFile = ("wit/plugin.wit", include_str!("../../../../wit/plugin.wit"));
 
 fn template_files(language: TemplateLanguage, world: World) -> Vec<TemplateFile> {
-    if world == World::Metadata {
-        return vec![
-            ("messages.jsonl", template!("metadata.jsonl")),
-            ("README.md", template!("rust/README.md")),
-            ("Cargo.toml", template!("rust/manifest.toml")),
-            (".cargo/config.toml", template!("rust/config.toml")),
-            ("src/lib.rs", template!("rust/metadata.rs")),
-            WIT,
-        ];
-    }
+    let (samples, rust_source) = match world {
+        World::Filter => (template!("filter.jsonl"), template!("rust/filter.rs")),
+        World::Transform => (template!("transform.jsonl"), template!("rust/transform.rs")),
+        World::Metadata => (template!("metadata.jsonl"), template!("rust/metadata.rs")),
+        World::Decoder => (template!("decoder.jsonl"), template!("rust/decoder.rs")),
+        World::Processor => (template!("processor.jsonl"), template!("rust/processor.rs")),
+    };
+    // For the languages that have only these two templates.
     let by_world =
         |filter: &'static str, transform: &'static str| if world == World::Filter { filter } else { transform };
-    let mut files = vec![("messages.jsonl", by_world(template!("filter.jsonl"), template!("transform.jsonl")))];
+    let mut files = vec![("messages.jsonl", samples)];
     files.extend(match language {
         TemplateLanguage::Rust => vec![
             ("README.md", template!("rust/README.md")),
             ("Cargo.toml", template!("rust/manifest.toml")),
             (".cargo/config.toml", template!("rust/config.toml")),
-            ("src/lib.rs", by_world(template!("rust/filter.rs"), template!("rust/transform.rs"))),
+            ("src/lib.rs", rust_source),
             WIT,
         ],
-        TemplateLanguage::JavaScript => vec![
-            ("README.md", template!("javascript/README.md")),
-            ("{{name}}.js", by_world(template!("javascript/filter.js"), template!("javascript/transform.js"))),
-        ],
+        TemplateLanguage::JavaScript => {
+            let (readme, script) = match world {
+                World::Decoder => (template!("javascript/decoder.md"), template!("javascript/decoder.js")),
+                World::Processor => (template!("javascript/processor.md"), template!("javascript/processor.js")),
+                World::Filter => (template!("javascript/README.md"), template!("javascript/filter.js")),
+                _ => (template!("javascript/README.md"), template!("javascript/transform.js")),
+            };
+            vec![("README.md", readme), ("{{name}}.js", script)]
+        }
         TemplateLanguage::C => vec![
             ("README.md", template!("c/README.md")),
             ("Makefile", template!("c/Makefile")),

@@ -1,11 +1,11 @@
 //! `tidegate plugin try FILE` and `tidegate plugin check`: load a plugin in this process, without a gateway but under
 //! the same limits.
 //!
-//! `try` runs the samples from standard input through the plugin and prints one outcome per line.
+//! `try` runs samples through a file or a built-in plugin, and prints one outcome per line.
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::{env, fs};
+use std::{env, fs, iter};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use clap::Args;
@@ -15,20 +15,26 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::new_project::is_valid_name;
-use super::sample_input;
+use super::raw_samples::{PayloadArgs, RemoteInput};
+use super::sample_input::{self, InputSample};
 use crate::access::DEFAULT_TENANT;
+use crate::admin::inputs::raw_json::{parse_raw, render_raw};
+use crate::admin::plugins::sample_runner::{DecoderOptions, Sample, SampleRunner};
 use crate::admin::plugins::samples;
 use crate::admin::plugins::samples::{BatchFault, TrialOutcome, VerdictCounts};
+use crate::base::clock::Clock;
 use crate::base::config::Config;
 use crate::base::current_process::environment;
 use crate::base::current_process::executable_path;
+use crate::base::json::{InvalidInput, JsonFields};
 use crate::base::message::Tenant;
+use crate::cli::client::ClientArgs;
 use crate::cli::output::{eprint, parse_subscription_id, print};
 use crate::cli::plugin::arguments::{detect_language, parse_raw_json, parse_version, wait_until_loaded};
 use crate::engine::plugin_registry::{EMPTY_SETTINGS, plugin_source};
 use crate::http::request::json_limits;
 use crate::plugin::compiler::Compiler;
-use crate::plugin::{Plugin, PluginError, PluginId, PluginLimits, Plugins, TrialRunner, World, digest};
+use crate::plugin::{Plugin, PluginError, PluginId, PluginLimits, Plugins, TrialRunner, World, built_ins, digest};
 
 /// `tidegate plugin try`
 #[derive(Args, Debug)]
@@ -44,6 +50,17 @@ pub(super) struct TryArgs {
     /// With --subscription: number of most recent messages to use (default: 100)
     #[arg(long, value_name = "N", requires = "subscription")]
     pub(crate) last: Option<u32>,
+    /// For a decoder: use this input's samples instead of standard input, and by default its settings and filter
+    #[arg(long, value_name = "NAME", conflicts_with = "subscription")]
+    pub(super) input: Option<String>,
+    /// For a decoder: the MQTT filter whose wildcards {1}, {2}, ... refer to (default: #)
+    #[arg(long, value_name = "FILTER", conflicts_with = "subscription")]
+    pub(super) filter: Option<String>,
+    /// For a decoder: use one message with this topic and --payload or --hex, instead of standard input
+    #[arg(long, value_name = "TOPIC", conflicts_with = "subscription")]
+    topic: Option<String>,
+    #[command(flatten)]
+    payload: PayloadArgs,
 }
 
 impl TryArgs {
@@ -52,6 +69,32 @@ impl TryArgs {
         let has_gateway_options = self.version.is_some() || self.subscription.is_some();
         let name = self.plugin_file.file.to_str().filter(|name| is_valid_name(name))?;
         (has_gateway_options || !self.plugin_file.file.is_file()).then_some(name)
+    }
+
+    /// The argument as the name of a built-in plugin, if no option needs a gateway.
+    pub(super) fn built_in_name(&self) -> Option<&str> {
+        let needs_gateway = self.version.is_some() || self.subscription.is_some() || self.input.is_some();
+        self.gateway_plugin_name().filter(|name| !needs_gateway && built_ins().any(|(built_in, _)| built_in == *name))
+    }
+
+    /// The raw message that the options describe, if any.
+    pub(super) fn raw_message(&self) -> anyhow::Result<Option<Box<RawValue>>> {
+        self.payload.to_message(self.topic.as_deref())
+    }
+
+    /// Checks that the options suit a plugin of this world.
+    pub(super) fn check_world(&self, world: World) -> anyhow::Result<()> {
+        if world == World::Decoder {
+            ensure!(self.subscription.is_none(), "a decoder reads raw messages: use --input instead of --subscription");
+        } else {
+            ensure!(
+                self.input.is_none() && self.filter.is_none() && self.topic.is_none(),
+                "--input, --filter and --topic are for decoders, but the plugin's world is '{}': pass its messages on \
+                 standard input",
+                world.name()
+            );
+        }
+        Ok(())
     }
 }
 
@@ -64,12 +107,12 @@ pub(super) struct PluginCheckArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct PluginFileArgs {
-    /// WebAssembly component or .js script; `try` also accepts the name of a gateway's plugin
+    /// WebAssembly component or .js script; `try` also accepts the name of a built-in or uploaded plugin
     pub(crate) file: PathBuf,
     /// JSON settings to pass to the plugin's `configure` (default: {})
     #[arg(long, value_name = "JSON", value_parser = parse_raw_json)]
     pub(crate) settings: Option<Box<RawValue>>,
-    /// World of a script whose function is not named filter or transform; components declare their own
+    /// World of a script whose function names do not show it; components declare their own
     #[arg(long, value_enum)]
     pub(crate) world: Option<World>,
     /// Gateway configuration file to read the plugin limits from
@@ -77,45 +120,76 @@ pub(crate) struct PluginFileArgs {
     pub(crate) config: Option<PathBuf>,
 }
 
-/// Runs `tidegate plugin try` for a file. Prints one JSON line per message, and a summary on standard error.
+/// A sample, with its position if it was read from standard input.
+struct LocatedSample {
+    sample: Sample,
+    line: Option<usize>,
+    element: Option<usize>,
+}
+
+#[derive(Serialize)]
+struct OutcomeLine {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    line: Option<usize>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    element: Option<usize>,
+    /// A raw message that has no `line`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    message: Option<Value>,
+    /// The source key of a raw message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    source: Option<String>,
+    #[serde(flatten)]
+    outcome: TrialOutcome,
+}
+
+/// Runs `tidegate plugin try` for a file or a built-in plugin. Prints one JSON line per message and timer, and a
+/// summary on standard error. `gateway` is used only to read an input.
 ///
 /// # Errors
 /// - A gateway would refuse the plugin or its settings.
 /// - A sample is invalid. Earlier samples are still run and summarised.
 /// - The plugin fails on a message, or on the batch of all messages. This is reported after all samples have run.
-pub(super) async fn run_try(args: TryArgs) -> anyhow::Result<()> {
-    #[derive(Serialize)]
-    struct OutcomeLine {
-        line: usize,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        element: Option<usize>,
-        #[serde(flatten)]
-        outcome: TrialOutcome,
-    }
+pub(super) async fn run_try(gateway: &ClientArgs, args: TryArgs) -> anyhow::Result<()> {
     ensure!(
         args.version.is_none() && args.subscription.is_none(),
         "--version and --subscription are for plugins of the gateway: upload the file and pass its name; the upload \
          alone affects no subscription"
     );
-    let sandbox = LocalSandbox::open(&args.plugin_file).await?;
-    let mut runner =
-        sandbox.configure(args.plugin_file.settings.as_deref().map_or(EMPTY_SETTINGS, RawValue::get)).await?;
-    let limits = json_limits(&sandbox.config);
-    let mut verdicts = VerdictCounts::new(sandbox.plugin.world());
-    for sample in sample_input::from_stdin() {
-        let parsed = sample.and_then(|sample| {
-            let message = samples::parse_message_or_body(&sandbox.tenant, sample.text.as_bytes(), &limits);
-            message
-                .map(|message| (message, sample.line, sample.element))
-                .map_err(|error| anyhow!("{}: {error}", sample.location()))
-        });
+    let given_message = args.raw_message()?;
+    let sandbox = LocalSandbox::open(&args.plugin_file, args.built_in_name()).await?;
+    let world = sandbox.plugin.world();
+    args.check_world(world)?;
+    let input = match &args.input {
+        Some(name) => Some(RemoteInput::fetch(&gateway.client()?, name, given_message.is_none()).await?),
+        None => None,
+    };
+    let input = input.as_ref();
+    let settings = args.plugin_file.settings.as_deref().or(input.and_then(|input| input.decoder.settings.as_deref()));
+    let trials = sandbox.configure(settings.map_or(EMPTY_SETTINGS, RawValue::get)).await?;
+    let decoder = DecoderOptions::new(
+        args.filter.as_deref().or(input.map(|input| input.topic.as_str())),
+        input.and_then(|input| input.source_key.as_deref()),
+    )?;
+    let mut runner = SampleRunner::new(trials, world, &decoder, &sandbox.config);
+    let mut verdicts = VerdictCounts::new(world);
+    for parsed in sandbox.read_samples(&decoder, given_message.as_deref(), input) {
         // On an invalid sample, still summarise the earlier ones.
-        let (message, line, element) = parsed.inspect_err(|_| eprint(&verdicts.to_string()))?;
-        let outcome = TrialOutcome::from_trial(&runner.run(Arc::new(message)).await?);
+        let LocatedSample { sample, line, element } = parsed.inspect_err(|_| eprint(&verdicts.to_string()))?;
+        let (source, outcome) = runner.run(&sample).await?;
         verdicts.count(&outcome);
-        print(&[serde_json::to_string(&OutcomeLine { line, element, outcome })?])?;
+        let message = match &sample {
+            Sample::Raw(message) if line.is_none() => Some(render_raw(message)),
+            _ => None,
+        };
+        print(&[serde_json::to_string(&OutcomeLine { line, element, message, source, outcome })?])?;
     }
-    print_summary(&verdicts, runner.finish().await?.map(|fault| BatchFault { fault }))
+    for timer in runner.timers() {
+        let result = runner.run_timer(timer).await?;
+        verdicts.count(&result.outcome);
+        print(&[serde_json::to_string(&result)?])?;
+    }
+    print_summary(&verdicts, runner.finish().await?)
 }
 
 /// Prints the summary on standard error.
@@ -140,7 +214,7 @@ pub(crate) fn print_summary(verdicts: &VerdictCounts, batch: Option<BatchFault>)
 /// Fails if a gateway would refuse the plugin, or if the plugin rejects the given settings.
 pub(super) async fn check(args: PluginCheckArgs) -> anyhow::Result<Value> {
     let PluginFileArgs { file, settings, .. } = &args.plugin_file;
-    let sandbox = LocalSandbox::open(&args.plugin_file).await?;
+    let sandbox = LocalSandbox::open(&args.plugin_file, None).await?;
     let mut report = json!({
         "world": sandbox.plugin.world().name(),
         "language": detect_language(file).name(),
@@ -161,6 +235,7 @@ pub(super) async fn check(args: PluginCheckArgs) -> anyhow::Result<Value> {
 struct LocalSandbox {
     plugins: Plugins,
     plugin: Plugin,
+    /// The file's contents. Empty for a built-in plugin.
     body: Vec<u8>,
     tenant: Tenant,
     config: Config,
@@ -169,10 +244,14 @@ struct LocalSandbox {
 }
 
 impl LocalSandbox {
-    async fn open(args: &PluginFileArgs) -> anyhow::Result<Self> {
+    /// Loads the built-in plugin of that name, or else the file.
+    async fn open(args: &PluginFileArgs, built_in: Option<&str>) -> anyhow::Result<Self> {
         let PluginFileArgs { file, world, config, .. } = args;
         let config = Config::load(config.as_deref(), environment())?;
-        let body = fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
+        let body = match built_in {
+            Some(_) => Vec::new(),
+            None => fs::read(file).with_context(|| format!("cannot read {}", file.display()))?,
+        };
         let source = plugin_source(detect_language(file), *world, &body)?;
         let (cache, temp_dir) = match user_cache_dir() {
             Some(cache) => (cache, None),
@@ -184,16 +263,52 @@ impl LocalSandbox {
         let start = move || Plugins::start(&limits, &compiler, &cache, builtin_dir.as_deref());
         let plugins = tokio::task::spawn_blocking(start).await??;
         let tenant = Tenant::from(DEFAULT_TENANT);
-        let name = file.file_stem().unwrap_or_default().to_string_lossy();
-        let id = PluginId { tenant: Some(tenant.clone()), name: (&*name).into(), version: 1 };
-        let load_result = wait_until_loaded(detect_language(file), plugins.load(id, source)).await;
-        // Do not keep the compiled code: the author's next build will have a different digest.
-        plugins.remove_compiled(&digest(&body)).await;
+        let load_result = if let Some(name) = built_in {
+            plugins.load_built_in(name).await.expect("invariant: the name is that of a built-in plugin")
+        } else {
+            let name = file.file_stem().unwrap_or_default().to_string_lossy();
+            let id = PluginId { tenant: Some(tenant.clone()), name: (&*name).into(), version: 1 };
+            let load_result = wait_until_loaded(detect_language(file), plugins.load(id, source)).await;
+            // Do not keep the compiled code: the author's next build will have a different digest.
+            plugins.remove_compiled(&digest(&body)).await;
+            load_result
+        };
         let plugin = load_result.map_err(to_rejection)?;
         if let Some(world) = world.filter(|world| *world != plugin.world()) {
             bail!("--world is '{}', but the component is for the world '{}'", world.name(), plugin.world().name());
         }
         Ok(Self { plugins, plugin, body, tenant, config, _cache: temp_dir })
+    }
+
+    /// Returns the given message, or else the input's samples, or else the samples from standard input.
+    fn read_samples<'a>(
+        &'a self,
+        decoder: &'a DecoderOptions,
+        given_message: Option<&RawValue>,
+        input: Option<&'a RemoteInput>,
+    ) -> Box<dyn Iterator<Item = anyhow::Result<LocatedSample>> + 'a> {
+        let (limits, now_ms) = (json_limits(&self.config), Clock::system().now_ms());
+        if let Some(message) = given_message {
+            let fields = JsonFields::parse(message.get().as_bytes(), &limits);
+            return Box::new(iter::once(unlocated(fields.and_then(|fields| decoder.parse_sample(&fields, now_ms)))));
+        }
+        if let Some(input) = input {
+            // A sample may be older than the input's filter, so it need not match.
+            return Box::new(input.samples.iter().map(move |message| {
+                let fields = JsonFields::parse(message.get().as_bytes(), &limits);
+                unlocated(fields.and_then(|fields| parse_raw(&fields, now_ms)).map(|raw| Sample::Raw(Arc::new(raw))))
+            }));
+        }
+        if self.plugin.world() == World::Decoder {
+            return Box::new(sample_input::raw_from_stdin().map(move |sample| {
+                located(&sample?, |text| decoder.parse_sample(&JsonFields::parse(text, &limits)?, now_ms))
+            }));
+        }
+        Box::new(sample_input::from_stdin().map(move |sample| {
+            located(&sample?, |text| {
+                Ok(Sample::Message(samples::parse_message_or_body(&self.tenant, text, &limits)?.into()))
+            })
+        }))
     }
 
     async fn configure(&self, settings: &str) -> anyhow::Result<TrialRunner> {
@@ -203,6 +318,18 @@ impl LocalSandbox {
     async fn try_configure(&self, settings: &str) -> Result<TrialRunner, PluginError> {
         self.plugins.start_trials(&self.tenant, &self.plugin, settings).await
     }
+}
+
+fn unlocated(sample: Result<Sample, InvalidInput>) -> anyhow::Result<LocatedSample> {
+    Ok(LocatedSample { sample: sample?, line: None, element: None })
+}
+
+fn located(
+    input: &InputSample,
+    parse: impl FnOnce(&[u8]) -> Result<Sample, InvalidInput>,
+) -> anyhow::Result<LocatedSample> {
+    let sample = parse(input.text.as_bytes()).map_err(|error| anyhow!("{}: {error}", input.location()))?;
+    Ok(LocatedSample { sample, line: Some(input.line), element: input.element })
 }
 
 fn to_rejection(error: PluginError) -> anyhow::Error {

@@ -1,26 +1,26 @@
-//! `tidegate plugin roll`, `canary`, `promote` and `rollback`: change the plugin versions that subscriptions use.
+//! `tidegate plugin roll`, `canary`, `promote` and `rollback`: change the plugin versions that subscriptions and
+//! inputs use.
 
-use clap::Subcommand;
+use std::fmt;
+
+use clap::error::ErrorKind;
+use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
 use crate::cli::client::GatewayClient;
 use crate::cli::output::{parse_subscription_id, plugin_name};
-use crate::cli::plugin::arguments::{field_lines, parse_raw_json, parse_version};
+use crate::cli::plugin::arguments::{field_lines, input_path, parse_raw_json, parse_version};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum RolloutCommand {
-    /// Switch a subscription to another version of one of its plugins
+    /// Switch a subscription or an input to another version of a plugin
+    #[command(override_usage = "tidegate plugin roll [OPTIONS] <SUBSCRIPTION> <PLUGIN> <VERSION>\n       \
+                                tidegate plugin roll [OPTIONS] --input <NAME> <PLUGIN> <VERSION>")]
     Roll {
-        /// Subscription id
-        #[arg(value_parser = parse_subscription_id)]
-        subscription: u64,
-        /// Plugin name
-        plugin: String,
-        /// Version number, or `latest`
-        #[arg(value_parser = parse_version)]
-        version: String,
+        #[command(flatten)]
+        selection: RollSelection,
         /// Start a canary on this fraction of the sources, such as 0.1, until `promote` or `rollback`
         #[arg(long)]
         share: Option<f64>,
@@ -28,27 +28,92 @@ pub(crate) enum RolloutCommand {
         #[arg(long, value_name = "JSON", value_parser = parse_raw_json)]
         settings: Option<Box<RawValue>>,
         /// Position of the plugin in the subscription, such as filters[0], if it is used more than once
-        #[arg(long)]
+        #[arg(long, conflicts_with = "input")]
         place: Option<String>,
     },
-    /// Compare a subscription's canary with its current version
-    Canary {
-        /// Subscription id
-        #[arg(value_parser = parse_subscription_id)]
-        subscription: u64,
-    },
-    /// Switch all sources of a subscription to the canary's version
-    Promote {
-        /// Subscription id
-        #[arg(value_parser = parse_subscription_id)]
-        subscription: u64,
-    },
-    /// Cancel a subscription's canary
-    Rollback {
-        /// Subscription id
-        #[arg(value_parser = parse_subscription_id)]
-        subscription: u64,
-    },
+    /// Compare the canary of a subscription or an input with its current version
+    Canary(TargetArgs),
+    /// Switch all sources of a subscription or an input to the canary's version
+    Promote(TargetArgs),
+    /// Cancel the canary of a subscription or an input
+    Rollback(TargetArgs),
+}
+
+#[derive(Args, Debug)]
+#[group(required = true, multiple = false)]
+pub(crate) struct TargetArgs {
+    /// Subscription id
+    #[arg(value_parser = parse_subscription_id)]
+    subscription: Option<u64>,
+    /// Name of an input, instead of a subscription
+    #[arg(long, value_name = "NAME")]
+    input: Option<String>,
+}
+
+impl TargetArgs {
+    fn into_target(self) -> Target {
+        let subscription = || self.subscription.expect("invariant: one of the two arguments is required");
+        self.input.map_or_else(|| Target::Subscription(subscription()), Target::Input)
+    }
+}
+
+// Only the last positional argument can be optional, so with `--input` the plugin and the version come one earlier.
+#[derive(Args, Debug)]
+pub(crate) struct RollSelection {
+    /// Subscription id; omit it with --input
+    #[arg(value_name = "SUBSCRIPTION")]
+    first: String,
+    /// Plugin name
+    #[arg(value_name = "PLUGIN")]
+    second: String,
+    /// Version number, or `latest`
+    #[arg(value_name = "VERSION", required_unless_present = "input", conflicts_with = "input")]
+    third: Option<String>,
+    /// Name of an input, instead of a subscription
+    #[arg(long, value_name = "NAME")]
+    input: Option<String>,
+}
+
+impl RollSelection {
+    /// Returns the target, the plugin and the version.
+    fn parse(self) -> Result<(Target, String, String), clap::Error> {
+        let invalid = |value: &str, name: &str, reason: &str| {
+            clap::Error::raw(ErrorKind::ValueValidation, format!("invalid value '{value}' for '<{name}>': {reason}\n"))
+        };
+        let Self { first, second, third, input } = self;
+        let (target, plugin, version) = match input {
+            Some(name) => (Target::Input(name), first, second),
+            None => {
+                let id = parse_subscription_id(&first).map_err(|reason| invalid(&first, "SUBSCRIPTION", reason))?;
+                (Target::Subscription(id), second, third.unwrap_or_default())
+            }
+        };
+        Ok((target, plugin, parse_version(&version).map_err(|reason| invalid(&version, "VERSION", reason))?))
+    }
+}
+
+/// What a plugin is rolled out to.
+enum Target {
+    Subscription(u64),
+    Input(String),
+}
+
+impl Target {
+    fn canary_path(&self) -> String {
+        match self {
+            Self::Subscription(id) => canary_path(*id),
+            Self::Input(name) => format!("{}/canary", input_path(name)),
+        }
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Subscription(id) => write!(f, "subscription {id}"),
+            Self::Input(name) => write!(f, "input {name}"),
+        }
+    }
 }
 
 #[derive(Serialize)]
@@ -70,30 +135,31 @@ pub(crate) async fn run(
     command: RolloutCommand,
 ) -> anyhow::Result<Option<(Value, Vec<String>)>> {
     match command {
-        RolloutCommand::Roll { subscription, plugin, version, share, settings, place } => {
+        RolloutCommand::Roll { selection, share, settings, place } => {
+            let (target, plugin, version) = selection.parse().unwrap_or_else(|error| error.exit());
             let version = version.parse::<u32>().map_or(version.into(), Value::from);
             let canary = CanaryRequestBody { plugin, version, settings, share: share.unwrap_or(1.0), place };
-            let created = client.put(&canary_path(subscription), &canary).await?;
+            let created = client.put(&target.canary_path(), &canary).await?;
             let (new, old) = (plugin_name(&created), plugin_name(&created["current"]));
             let line = match share {
                 Some(share) => {
-                    format!("subscription {subscription} uses {new} for {share} of its sources, {old} for the rest")
+                    format!("{target} uses {new} for {share} of its sources, {old} for the rest")
                 }
                 None => {
-                    promote(client, subscription).await?;
-                    format!("subscription {subscription} uses {new} (was {old})")
+                    promote(client, &target).await?;
+                    format!("{target} uses {new} (was {old})")
                 }
             };
             Ok(Some((created, vec![line])))
         }
-        RolloutCommand::Canary { subscription } => {
-            let canary = client.get(&canary_path(subscription)).await?;
+        RolloutCommand::Canary(target) => {
+            let canary = client.get(&target.into_target().canary_path()).await?;
             let rows = field_lines(&canary);
             Ok(Some((canary, rows)))
         }
-        RolloutCommand::Promote { subscription } => promote(client, subscription).await.map(|()| None),
-        RolloutCommand::Rollback { subscription } => {
-            client.delete(&canary_path(subscription)).await?;
+        RolloutCommand::Promote(target) => promote(client, &target.into_target()).await.map(|()| None),
+        RolloutCommand::Rollback(target) => {
+            client.delete(&target.into_target().canary_path()).await?;
             Ok(None)
         }
     }
@@ -103,7 +169,7 @@ pub(crate) fn canary_path(subscription: u64) -> String {
     format!("/tidegate/v1/subscriptions/{subscription}/canary")
 }
 
-async fn promote(client: &GatewayClient, subscription: u64) -> anyhow::Result<()> {
-    client.post(&format!("{}/promote", canary_path(subscription)), &()).await?;
+async fn promote(client: &GatewayClient, target: &Target) -> anyhow::Result<()> {
+    client.post(&format!("{}/promote", target.canary_path()), &()).await?;
     Ok(())
 }

@@ -7,6 +7,8 @@ use std::collections::VecDeque;
 use std::io::{self, BufRead, Read as _};
 
 use anyhow::{Context as _, bail, ensure};
+use serde::Deserialize;
+use serde_json::value::RawValue;
 
 use crate::base::json;
 use crate::base::json::{JsonFields, JsonLimits};
@@ -38,6 +40,28 @@ impl InputSample {
 /// Reads samples lazily from standard input.
 pub(super) fn from_stdin() -> impl Iterator<Item = anyhow::Result<InputSample>> {
     SampleReader { texts: JsonSplitter::new(io::stdin().lock()), pending: VecDeque::new() }
+}
+
+/// Like [`from_stdin`], for raw messages. Also splits a saved list of an input's samples or held messages.
+pub(super) fn raw_from_stdin() -> impl Iterator<Item = anyhow::Result<InputSample>> {
+    from_stdin().flat_map(|sample| match sample {
+        Ok(sample) => match serde_json::from_str::<RawMessageList>(&sample.text) {
+            Ok(RawMessageList { messages }) => {
+                let to_sample = |(message, element): (Box<RawValue>, usize)| {
+                    Ok(InputSample { line: sample.line, element: Some(element), text: message.get().to_owned() })
+                };
+                messages.into_iter().zip(1..).map(to_sample).collect()
+            }
+            Err(_) => vec![Ok(sample)],
+        },
+        Err(error) => vec![Err(error)],
+    })
+}
+
+/// The gateway's response with an input's samples or held messages.
+#[derive(Deserialize)]
+pub(super) struct RawMessageList {
+    pub(super) messages: Vec<Box<RawValue>>,
 }
 
 struct SampleReader<R> {

@@ -1,0 +1,129 @@
+//! Raw messages for decoders, from options, from standard input or from an input of the gateway.
+
+use anyhow::{Context as _, bail, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use clap::Args;
+use hyper::Method;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+use serde_json::value::{RawValue, to_raw_value};
+
+use super::arguments::input_path;
+use super::sample_input::{self, InputSample, RawMessageList};
+use crate::cli::client::GatewayClient;
+use crate::cli::output::eprint;
+
+pub(super) const NO_SAMPLES: &str = "the input has not received a message yet; pass one with --topic and --payload";
+
+// The command that uses these options defines `--topic`.
+#[derive(Args, Debug)]
+pub(super) struct PayloadArgs {
+    /// Payload of the raw message, as text
+    #[arg(long, value_name = "TEXT", requires = "topic", allow_hyphen_values = true)]
+    payload: Option<String>,
+    /// Payload of the raw message in hexadecimal, such as 01ff
+    #[arg(long, value_name = "BYTES", requires = "topic", conflicts_with = "payload", value_parser = parse_hex)]
+    hex: Option<Bytes>,
+    /// Client id of the raw message (default: sample)
+    #[arg(long, value_name = "ID", requires = "topic")]
+    client_id: Option<String>,
+}
+
+impl PayloadArgs {
+    pub(super) fn is_given(&self) -> bool {
+        self.payload.is_some() || self.hex.is_some()
+    }
+
+    /// The message in its JSON form, or `None` without a topic.
+    pub(super) fn to_message(&self, topic: Option<&str>) -> anyhow::Result<Option<Box<RawValue>>> {
+        let Some(topic) = topic else {
+            ensure!(!self.is_given(), "--payload and --hex need --topic");
+            return Ok(None);
+        };
+        let mut message = json!({"topic": topic, "clientId": self.client_id});
+        match (&self.payload, &self.hex) {
+            (Some(text), _) => message["payload"] = text.as_str().into(),
+            (None, Some(bytes)) => message["payloadBase64"] = STANDARD.encode(bytes).into(),
+            (None, None) => bail!("--topic is the topic of one raw message: add its --payload or --hex"),
+        }
+        Ok(Some(to_raw_value(&message)?))
+    }
+}
+
+/// Accepts `0x` before the bytes, and spaces or colons between them, as device manuals print them.
+fn parse_hex(text: &str) -> Result<Bytes, &'static str> {
+    const EXPECTED: &str = "expected pairs of hexadecimal digits, such as 01ff";
+    let mut bytes = Vec::new();
+    for group in text.split(|char: char| char.is_whitespace() || char == ':') {
+        for pair in group.strip_prefix("0x").unwrap_or(group).as_bytes().chunks(2) {
+            let digit = |index: usize| pair.get(index).and_then(|byte| char::from(*byte).to_digit(16)).ok_or(EXPECTED);
+            bytes.push((digit(0)? * 16 + digit(1)?) as u8);
+        }
+    }
+    Ok(bytes.into())
+}
+
+/// Reads all raw messages from standard input. The gateway validates their fields.
+pub(super) fn read_stdin() -> anyhow::Result<Vec<Box<RawValue>>> {
+    let to_json = |sample: InputSample| {
+        let location = sample.location();
+        RawValue::from_string(sample.text).context(location)
+    };
+    sample_input::raw_from_stdin().map(|sample| sample.and_then(to_json)).collect()
+}
+
+/// What it takes to run a local decoder as an input of the gateway would.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct RemoteInput {
+    pub(super) topic: String,
+    pub(super) source_key: Option<String>,
+    pub(super) decoder: RemoteDecoder,
+    #[serde(skip)]
+    pub(super) samples: Vec<Box<RawValue>>,
+}
+
+#[derive(Deserialize)]
+pub(super) struct RemoteDecoder {
+    pub(super) settings: Option<Box<RawValue>>,
+}
+
+impl RemoteInput {
+    pub(super) async fn fetch(client: &GatewayClient, name: &str, with_samples: bool) -> anyhow::Result<Self> {
+        let mut input: Self = get_json(client, &input_path(name)).await?;
+        if with_samples {
+            input.samples =
+                get_json::<RawMessageList>(client, &format!("{}/samples", input_path(name))).await?.messages;
+            if input.samples.is_empty() {
+                eprint(NO_SAMPLES);
+            }
+        }
+        Ok(input)
+    }
+}
+
+/// Unlike [`GatewayClient::get`], this has no size limit and keeps the digits of numbers.
+async fn get_json<T: DeserializeOwned>(client: &GatewayClient, path: &str) -> anyhow::Result<T> {
+    let mut response = Vec::new();
+    client.download(Method::GET, path, Bytes::new(), &mut response).await?;
+    Ok(serde_json::from_slice(&response)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hex_is_parsed_with_common_separators() {
+        for text in ["01aF", "0x01af", "01 af", "01:AF", " 0x01 0xaf\n"] {
+            assert_eq!(parse_hex(text), Ok(Bytes::from_static(&[0x01, 0xaf])), "{text}");
+        }
+        assert_eq!(parse_hex(""), Ok(Bytes::new()));
+        for text in ["1", "1 2", "0g", "+1", "é"] {
+            assert!(parse_hex(text).is_err(), "{text}");
+        }
+    }
+}
