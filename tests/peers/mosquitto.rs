@@ -1,4 +1,5 @@
-//! Push consumers that publish to a real Mosquitto broker, where a subscriber receives the messages.
+//! Push consumers that publish to a real Mosquitto broker, where a subscriber receives the messages, and inputs that
+//! read from it.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -8,6 +9,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use crate::harness::{ChildProcess, Gateway, TestCa, eventually, measurement_subscription, value_of};
+use crate::inputs::{create_input, reading, wait_for_values};
 
 const PATH: &str = "/tidegate/v1/consumers";
 
@@ -195,5 +197,38 @@ async fn oversized_messages_of_one_consumer_do_not_affect_others() {
     for program in [&mut watcher, &mut broker.program] {
         program.signal("TERM");
         program.wait().await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs programs that .ci/run installs"]
+async fn inputs_read_mosquitto_across_a_restart_of_the_gateway() {
+    let test_ca = TestCa::new();
+    let ca = test_ca.file("ca.pem").display().to_string();
+    let mut gateway = Gateway::with_config(&format!("[push]\nallowed_networks = '127.0.0.1'\nca = '{ca}'\n")).await;
+    let broker = Mosquitto::start(&gateway, &test_ca).await;
+    let publish = async |gateway: &Gateway, value: u64| {
+        let (port, payload) = (broker.plain, reading(value));
+        let command = format!("mosquitto_pub -h 127.0.0.1 -p {port} -u edge -P p@ss -q 1 -r -t ok/a -m '{payload}'");
+        assert!(spawn_shell(gateway, "publisher", &command).wait().await.success());
+    };
+    // All messages are retained, so each subscription would repeat the last one.
+    publish(&gateway, 0).await;
+    let inputs = [("v3", "mqtt3.1.1", "mqtt", broker.plain), ("v5", "mqtt5.0", "mqtts", broker.secure)];
+    for (name, version, scheme, port) in inputs {
+        let url = format!("{scheme}://127.0.0.1:{port}");
+        let login = json!({"url": url, "user": "watcher", "password": "p@ss", "clientId": name, "version": version});
+        let decoder = json!({"plugin": "json", "settings": {"device": "{clientId}"}});
+        create_input(&gateway, name, &json!({"topic": "ok/#", "broker": login, "decoder": decoder})).await;
+        let subscribed = format!("Sending SUBACK to {name}");
+        eventually(&subscribed, async || broker.program.stderr().contains(&subscribed).then_some(())).await;
+    }
+    publish(&gateway, 1).await;
+    gateway.stop().await;
+    publish(&gateway, 2).await;
+    gateway.start_process().await;
+    publish(&gateway, 3).await;
+    for (name, ..) in inputs {
+        assert_eq!(wait_for_values(&gateway, name, 3).await, [1, 2, 3], "{name}");
     }
 }

@@ -50,7 +50,8 @@ pub struct Stream {
     pub deleted: CancellationToken,
     log: Box<dyn RecordLog>,
     row: i64,
-    created_ms: i64,
+    /// Tells a stream from an earlier one of the same name.
+    pub(crate) created_ms: i64,
     settings: Arc<RwLock<StreamSettings>>,
 }
 

@@ -17,7 +17,7 @@ use crate::base::{config, tls};
 
 /// Opens connections according to the `push` settings. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct PushConnector(Arc<ConnectorState>);
+pub(crate) struct PushConnector(Arc<ConnectorState>);
 
 struct ConnectorState {
     plain: AddressPolicy,
@@ -66,7 +66,7 @@ impl PushConnector {
     }
 
     /// Connects to an endpoint, if its current address is allowed.
-    pub(super) async fn connect(&self, endpoint: &PushEndpoint) -> io::Result<Box<dyn OutgoingStream>> {
+    pub(crate) async fn connect(&self, endpoint: &PushEndpoint) -> io::Result<Box<dyn OutgoingStream>> {
         let tls = if endpoint.is_secure() {
             let create = || tls::connector("push.ca", None).map_err(|error| format!("{error:#}"));
             let connector = self.0.tls_connector.get_or_init(create).clone().map_err(io::Error::other)?;

@@ -279,6 +279,11 @@ impl PushManager {
         self.0.connector.check(endpoint)
     }
 
+    /// Opens connections according to the `push` settings.
+    pub(crate) fn connector(&self) -> &PushConnector {
+        &self.0.connector
+    }
+
     /// Creates a transport to an HTTP endpoint, with an optional response timeout.
     pub(crate) fn http_transport(&self, uri: Uri, timeout: Option<Duration>) -> Arc<dyn PushTransport> {
         self.0.http.transport(uri, &[], timeout)

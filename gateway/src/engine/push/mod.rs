@@ -4,7 +4,7 @@
 //! consumer like a WebSocket connection does. The task ends when the consumer is unsubscribed, by whatever means.
 
 mod backoff;
-mod connector;
+pub(crate) mod connector;
 mod delivery_attempts;
 pub(crate) mod endpoint;
 mod headers_and_body;

@@ -133,7 +133,7 @@ impl PushFailure {
     }
 
     /// The endpoint did not respond within `timeout`.
-    pub(super) fn timed_out(timeout: Duration) -> Self {
+    pub(crate) fn timed_out(timeout: Duration) -> Self {
         Self::new(PushFailureKind::Timeout, format!("no response within {} s", timeout.as_secs_f64()))
     }
 }

@@ -14,7 +14,7 @@ use crate::engine::push::endpoint::PushEndpoint;
 use crate::engine::push::transport::{PushFailure, PushFailureKind};
 
 /// Idle time after which the client pings the broker.
-pub(super) const KEEP_ALIVE_SECONDS: u16 = 30;
+pub(crate) const KEEP_ALIVE_SECONDS: u16 = 30;
 /// Limit on unacknowledged messages per connection, across all consumers.
 pub(super) const MAX_IN_FLIGHT: u16 = 1000;
 /// Limit on messages per socket write.
@@ -59,7 +59,7 @@ pub(super) trait BrokerClient: Send + Sync {
 }
 
 /// Describes a connection that broke or could not be opened.
-pub(super) fn connection_failure(
+pub(crate) fn connection_failure(
     connector: &PushConnector,
     error: &(dyn Error + 'static),
     endpoint: &PushEndpoint,
@@ -72,7 +72,7 @@ pub(super) fn connection_failure(
 }
 
 /// Describes a refusal by the broker, with its reason code.
-pub(super) fn refusal_failure(subject: &str, reason: &impl std::fmt::Debug, is_permanent: bool) -> PushFailure {
+pub(crate) fn refusal_failure(subject: &str, reason: &impl std::fmt::Debug, is_permanent: bool) -> PushFailure {
     let kind = if is_permanent { PushFailureKind::Refused } else { PushFailureKind::Unavailable };
     PushFailure::new(kind, format!("the broker refused the {subject}: {reason:?}"))
 }

@@ -9,7 +9,7 @@ use crate::base::json::InvalidInput;
 use crate::engine::push::endpoint::PushEndpoint;
 
 /// MQTT's limit on the length of a topic, user name or password.
-const MAX_STRING_BYTES: usize = u16::MAX as usize;
+pub(crate) const MAX_STRING_BYTES: usize = u16::MAX as usize;
 
 /// The MQTT version to use with a broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -68,22 +68,7 @@ impl MqttAddress {
         let (authority, topic) = rest.split_once('/').unwrap_or((rest, ""));
         let (login, host_port) = authority.rsplit_once('@').unwrap_or(("", authority));
         let (user, password) = login.split_once(':').unwrap_or((login, ""));
-        let (host, port) = match host_port.strip_prefix('[').and_then(|host_port| host_port.split_once(']')) {
-            Some((host, "")) => (host, ""),
-            Some((host, port)) => (host, port.strip_prefix(':').unwrap_or("x")),
-            None => host_port.split_once(':').unwrap_or((host_port, "")),
-        };
-        if ServerName::try_from(host).is_err() {
-            return reject("must name a host that can be connected to");
-        }
-        let port = match port {
-            "" if scheme == "mqtts" => 8883,
-            "" => 1883,
-            digits => match digits.parse::<u16>() {
-                Ok(port) if port > 0 && digits.bytes().all(|byte| byte.is_ascii_digit()) => port,
-                _ => return reject("must have a port from 1 to 65535, or none"),
-            },
-        };
+        let endpoint = parse_endpoint(scheme, host_port).map_err(|reason| InvalidInput::new("uri", reason))?;
         let decode = |text: &str| {
             let decoded = percent_decode_str(text).decode_utf8().ok().filter(|text| !text.contains('\0'));
             decoded
@@ -105,7 +90,6 @@ impl MqttAddress {
         if version == BrokerProtocolVersion::V3 && user.is_none() && password.is_some() {
             return reject("must have a user if it has a password, unless the version is mqtt5.0");
         }
-        let endpoint = PushEndpoint { scheme, host: host.to_owned(), port };
         Ok(Self { uri: uri.into(), login: BrokerLogin { endpoint, version, user, password }, topic: topic.into(), qos })
     }
 
@@ -160,7 +144,29 @@ impl fmt::Debug for MqttAddress {
     }
 }
 
-fn split_scheme(uri: &str) -> Option<(&'static str, &str)> {
+/// Parses `host[:port]`. The default port depends on `scheme`.
+pub(crate) fn parse_endpoint(scheme: &'static str, host_port: &str) -> Result<PushEndpoint, &'static str> {
+    let (host, port) = match host_port.strip_prefix('[').and_then(|host_port| host_port.split_once(']')) {
+        Some((host, "")) => (host, ""),
+        Some((host, port)) => (host, port.strip_prefix(':').unwrap_or("x")),
+        None => host_port.split_once(':').unwrap_or((host_port, "")),
+    };
+    if ServerName::try_from(host).is_err() {
+        return Err("must name a host that can be connected to");
+    }
+    let port = match port {
+        "" if scheme == "mqtts" => 8883,
+        "" => 1883,
+        digits => match digits.parse::<u16>() {
+            Ok(port) if port > 0 && digits.bytes().all(|byte| byte.is_ascii_digit()) => port,
+            _ => return Err("must have a port from 1 to 65535, or none"),
+        },
+    };
+    Ok(PushEndpoint { scheme, host: host.to_owned(), port })
+}
+
+/// Splits a URI that starts with `mqtt://` or `mqtts://` into its scheme and the rest.
+pub(crate) fn split_scheme(uri: &str) -> Option<(&'static str, &str)> {
     let (scheme, rest) = uri.split_once("://")?;
     Some((["mqtt", "mqtts"].into_iter().find(|candidate| scheme.eq_ignore_ascii_case(candidate))?, rest))
 }

@@ -11,12 +11,12 @@
 //! publications that the broker acknowledges share the connection of a login, since those can be sent again. A consumer
 //! with QoS 0 has a dedicated connection.
 
-mod broker_connection;
+pub(crate) mod broker_connection;
 pub(crate) mod broker_uri;
 pub(crate) mod payload;
 mod publish_loop;
 mod v3;
-mod v5;
+pub(crate) mod v5;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};

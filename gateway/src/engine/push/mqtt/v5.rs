@@ -147,7 +147,7 @@ fn may_lack_version_5(error: &ConnectionError) -> bool {
 }
 
 /// Whether the refusal persists until somebody changes a configuration.
-fn is_permanent(reason: ConnectReturnCode) -> bool {
+pub(crate) fn is_permanent(reason: ConnectReturnCode) -> bool {
     use ConnectReturnCode as Code;
     !matches!(
         reason,

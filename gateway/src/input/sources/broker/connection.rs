@@ -1,0 +1,180 @@
+//! A subscriber's connection to another broker: the socket, the login and keep-alive.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use futures_util::FutureExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::packets::{self, DISCONNECT, PINGREQ, RemotePacket, RemotePacketDecoder};
+use crate::base::outgoing_connections::OutgoingStream;
+use crate::engine::push::connector::PushConnector;
+use crate::engine::push::endpoint::PushEndpoint;
+use crate::engine::push::mqtt::broker_connection::{KEEP_ALIVE_SECONDS, connection_failure};
+use crate::engine::push::mqtt::broker_uri::BrokerProtocolVersion;
+use crate::engine::push::transport::{PushFailure, PushFailureKind};
+use crate::http::shared_state::SharedState;
+use crate::input::sources::spec::RemoteBrokerSpec;
+
+const READ_BYTES: usize = 8 << 10;
+/// Reading stops at about this size, which bounds a commit.
+const MAX_BATCH_BYTES: usize = 64 << 10;
+
+pub(super) struct RemoteConnection {
+    pub(super) decoder: RemotePacketDecoder,
+    socket: Box<dyn OutgoingStream>,
+    /// Packets that are not completely written. It makes the methods safe to cancel.
+    outgoing: BytesMut,
+    ping_interval: Duration,
+    next_ping: Instant,
+    timeout: Duration,
+    connector: PushConnector,
+    endpoint: PushEndpoint,
+}
+
+impl RemoteConnection {
+    /// Connects, logs in and asks for the subscription. The SUBACK arrives among the session's messages.
+    pub(super) async fn open(app: &SharedState, spec: &RemoteBrokerSpec, filter: &str) -> Result<Self, PushFailure> {
+        let limit = Duration::from_secs(app.config.push.timeout_seconds);
+        let opened = async {
+            let endpoint =
+                spec.endpoint().map_err(|error| PushFailure::new(PushFailureKind::Refused, error.to_string()))?;
+            let connector = app.push_manager.connector().clone();
+            let socket = connector.connect(&endpoint).await;
+            let ping_interval = Duration::from_secs(KEEP_ALIVE_SECONDS.into()) / 2;
+            let mut connection = Self {
+                decoder: RemotePacketDecoder::new(spec.version(), app.config.mqtt.payload_bytes),
+                socket: socket.map_err(|error| connection_failure(&connector, &error, &endpoint))?,
+                outgoing: BytesMut::new(),
+                ping_interval,
+                next_ping: Instant::now() + ping_interval,
+                timeout: limit,
+                connector,
+                endpoint,
+            };
+            let has_session = connection.log_in(spec).await.map_err(|failure| with_advice(failure, spec))?;
+            connection.enqueue(&packets::encode_subscribe(spec.version(), filter)?);
+            // An earlier filter that overlaps the current one could make the broker send each message twice.
+            if has_session && !spec.earlier_filters().is_empty() {
+                connection.enqueue(&packets::encode_unsubscribe(spec.version(), spec.earlier_filters())?);
+            }
+            connection.flush().await?;
+            Ok(connection)
+        };
+        timeout(limit, opened).await.unwrap_or_else(|_| Err(PushFailure::timed_out(limit)))
+    }
+
+    /// Returns whether the broker has resumed a session.
+    async fn log_in(&mut self, spec: &RemoteBrokerSpec) -> Result<bool, PushFailure> {
+        self.enqueue(&packets::encode_connect(spec)?);
+        loop {
+            self.receive().await?;
+            match self.decoder.next_packet()? {
+                None => {}
+                Some(RemotePacket::Connected { has_session, keep_alive }) => {
+                    if let Some(seconds @ 1..) = keep_alive {
+                        self.ping_interval = self.ping_interval.min(Duration::from_secs(seconds.into()) / 2);
+                    }
+                    self.next_ping = Instant::now() + self.ping_interval;
+                    return Ok(has_session);
+                }
+                Some(_) => return Err(packets::invalid_packet()),
+            }
+        }
+    }
+
+    /// Queues packets for the next [`RemoteConnection::receive`] or [`RemoteConnection::close`].
+    pub(super) fn enqueue(&mut self, packets: &[u8]) {
+        self.outgoing.extend_from_slice(packets);
+    }
+
+    /// Sends the queued packets, waits for bytes from the broker, and passes all that have arrived to the decoder.
+    pub(super) async fn receive(&mut self) -> Result<(), PushFailure> {
+        self.flush().await?;
+        if self.decoder.buffer.is_empty() {
+            // Frees the memory of a large message.
+            self.decoder.buffer = BytesMut::new();
+        }
+        let silence = self.ping_interval + self.timeout;
+        let deadline = Instant::now() + silence;
+        loop {
+            self.decoder.buffer.reserve(READ_BYTES);
+            tokio::select! {
+                biased;
+                () = sleep_until(self.next_ping) => self.ping().await?,
+                read = self.socket.read_buf(&mut self.decoder.buffer) => match read {
+                    Ok(0) => return Err(closed()),
+                    Ok(_) => break,
+                    Err(error) => return Err(self.to_failure(&error)),
+                },
+                () = sleep_until(deadline) => return Err(PushFailure::timed_out(silence)),
+            }
+        }
+        // If a read fails here, the next call finds the connection closed.
+        while self.decoder.buffer.len() < MAX_BATCH_BYTES {
+            self.decoder.buffer.reserve(READ_BYTES);
+            let Some(Ok(1..)) = self.socket.read_buf(&mut self.decoder.buffer).now_or_never() else { break };
+        }
+        Ok(())
+    }
+
+    /// Pings the broker without reading from it. Resolves when the connection has broken.
+    pub(super) async fn keep_alive(&mut self) -> PushFailure {
+        loop {
+            sleep_until(self.next_ping).await;
+            if let Err(failure) = self.ping().await {
+                return failure;
+            }
+        }
+    }
+
+    /// Sends the queued packets and a DISCONNECT, and waits until the broker closes the connection.
+    pub(super) async fn close(mut self) {
+        self.enqueue(&DISCONNECT);
+        if self.flush().await.is_ok() && self.socket.shutdown().await.is_ok() {
+            // Closing a socket with unread bytes resets the connection, and the broker could miss acknowledgements.
+            let _ = tokio::io::copy(&mut self.socket, &mut tokio::io::sink()).await;
+        }
+    }
+
+    async fn ping(&mut self) -> Result<(), PushFailure> {
+        self.next_ping = Instant::now() + self.ping_interval;
+        self.enqueue(&PINGREQ);
+        self.flush().await
+    }
+
+    async fn flush(&mut self) -> Result<(), PushFailure> {
+        let (socket, outgoing) = (&mut self.socket, &mut self.outgoing);
+        let write = async {
+            socket.write_all_buf(outgoing).await?;
+            socket.flush().await
+        };
+        let written = timeout(self.timeout, write).await.map_err(|_| PushFailure::timed_out(self.timeout))?;
+        written.map_err(|error| self.to_failure(&error))
+    }
+
+    fn to_failure(&self, error: &io::Error) -> PushFailure {
+        // This is how TLS reports a connection that ends without `close_notify`.
+        if error.kind() == io::ErrorKind::UnexpectedEof {
+            return closed();
+        }
+        connection_failure(&self.connector, error, &self.endpoint)
+    }
+}
+
+fn closed() -> PushFailure {
+    PushFailure::new(PushFailureKind::Unreachable, "the broker closed the connection")
+}
+
+/// Adds the likely causes to a login that ended without a valid CONNACK.
+fn with_advice(mut failure: PushFailure, spec: &RemoteBrokerSpec) -> PushFailure {
+    if failure.kind == PushFailureKind::Unreachable {
+        failure.reason.push_str("; check the port, and whether it needs mqtts://");
+        if spec.version() == BrokerProtocolVersion::V5 {
+            failure.reason.push_str(" or the version mqtt3.1.1");
+        }
+    }
+    failure
+}
