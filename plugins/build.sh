@@ -21,11 +21,13 @@ readonly guests=(
   type-filter fragments-to-copy
   threshold deadband rate-limit sampling geofence unit-conversion
   ngsi-metadata
+  json senml window
 )
 # Built by script-runner/build.sh. That build is not reproducible, so the committed file is copied unchanged.
 readonly prebuilt=script-runner.wasm
 readonly faulty=(
   loop loop-start keeper memory wrong-length trap-third garbage huge shape-trap-third first-alone pointers
+  hostile-decoder source-name
 )
 
 # Debian's rustc-web can be installed alongside rustup. It ships the source of std instead of a prebuilt library.

@@ -4,10 +4,11 @@
 
 use std::fs;
 
+use readings::{Object, RawMessage};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 use serde_json::value::RawValue;
+use serde_json::{Value, json};
 
 #[derive(Deserialize)]
 struct TestCase<M> {
@@ -50,6 +51,47 @@ struct TransformMessage {
     body: String,
     expected: Option<String>,
     error: Option<String>,
+}
+
+/// The time at which the messages of a decoder's test cases arrive: 2026-10-25T01:10:00Z.
+pub const ARRIVAL: i64 = 1_792_890_600_000;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct DecoderMessage {
+    topic: Option<String>,
+    #[serde(default)]
+    wildcards: Vec<String>,
+    payload: String,
+    expected: Option<Vec<Value>>,
+    error: Option<String>,
+}
+
+/// Returns a message from the client `client` on the topic `hall/temp`.
+#[must_use]
+pub fn raw_message(payload: &[u8]) -> RawMessage<'_> {
+    RawMessage { topic: "hall/temp", wildcards: &[], client_id: "client", payload, time: ARRIVAL }
+}
+
+/// Runs a decoder's test cases.
+///
+/// # Panics
+/// Panics if a case fails.
+pub fn decoder<D>(
+    name: &str,
+    parse: impl Fn(&str) -> Result<D, String>,
+    decode: impl Fn(&D, &RawMessage<'_>) -> Result<Vec<Object>, String>,
+) {
+    run_cases(name, parse, |case, decoder, DecoderMessage { topic, wildcards, payload, expected, error }| {
+        let default = raw_message(payload.as_bytes());
+        let message = RawMessage { topic: topic.as_deref().unwrap_or(default.topic), wildcards, ..default };
+        let to_json = |Object { api, device, body }| {
+            let body: Value = serde_json::from_str(&body).unwrap();
+            json!({"api": api, "device": device, "body": body})
+        };
+        let actual = decode(decoder, &message).map(|objects| objects.into_iter().map(to_json).collect::<Vec<_>>());
+        assert_eq!(actual, expected.clone().ok_or_else(|| error.clone().unwrap()), "{case}: {payload}");
+    });
 }
 
 /// Runs a filter's test cases. Each case creates a new filter and evaluates its messages in order.

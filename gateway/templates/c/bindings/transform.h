@@ -14,6 +14,11 @@ typedef struct transform_string_t {
   size_t len;
 } transform_string_t;
 
+typedef struct {
+  bool is_some;
+  transform_string_t val;
+} transform_option_string_t;
+
 // The severity of a log line.
 typedef uint8_t tidegate_plugin_log_level_t;
 
@@ -21,11 +26,6 @@ typedef uint8_t tidegate_plugin_log_level_t;
 #define TIDEGATE_PLUGIN_LOG_LEVEL_INFO 1
 #define TIDEGATE_PLUGIN_LOG_LEVEL_WARN 2
 #define TIDEGATE_PLUGIN_LOG_LEVEL_ERROR 3
-
-typedef struct {
-  bool is_some;
-  transform_string_t val;
-} transform_option_string_t;
 
 // Message metadata, which is available without parsing the body. A field is `none` unless the plugin requests it in
 // its `interest`, so unused fields cost nothing.
@@ -185,11 +185,17 @@ typedef struct {
   size_t len;
 } exports_tidegate_plugin_transforming_list_result_new_body_string_t;
 
-// Imported Functions from `tidegate:plugin/log@1.1.0`
+// Imported Functions from `tidegate:plugin/source-access@1.2.0`
+// Returns the device's external id of the type `c8y_Serial`, or else the first by type and value.
+extern bool tidegate_plugin_source_access_external_id(transform_string_t *source, transform_string_t *ret);
+// Returns the device's name.
+extern bool tidegate_plugin_source_access_name(transform_string_t *source, transform_string_t *ret);
+
+// Imported Functions from `tidegate:plugin/log@1.2.0`
 // Writes one line.
 extern void tidegate_plugin_log_write(tidegate_plugin_log_level_t level, transform_string_t *text);
 
-// Exported Functions from `tidegate:plugin/transforming@1.1.0`
+// Exported Functions from `tidegate:plugin/transforming@1.2.0`
 bool exports_tidegate_plugin_transforming_configure(transform_string_t *settings, exports_tidegate_plugin_transforming_interest_t *ret, transform_string_t *err);
 void exports_tidegate_plugin_transforming_apply(exports_tidegate_plugin_transforming_list_message_t *batch, exports_tidegate_plugin_transforming_list_result_new_body_string_t *ret);
 

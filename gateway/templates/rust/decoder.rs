@@ -1,0 +1,60 @@
+//! Decodes a temperature such as `{"temperature": 21.5}` into a measurement. Settings: `{"unit": "C"}`.
+
+use std::panic;
+use std::sync::OnceLock;
+
+use exports::tidegate::plugin::decoding::{Decoded, DecodedObject, Guest, Interest, RawMessage};
+use serde::Deserialize;
+use serde_json::json;
+use tidegate::plugin::log::{self, Level};
+
+wit_bindgen::generate!({ path: "wit", world: "decoder" });
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Settings {
+    unit: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Payload {
+    temperature: f64,
+}
+
+static SETTINGS: OnceLock<Settings> = OnceLock::new();
+
+struct Plugin;
+
+impl Guest for Plugin {
+    fn configure(settings: String) -> Result<Interest, String> {
+        // Log panic messages, so that they appear in the gateway's log and when you try the plugin.
+        panic::set_hook(Box::new(|panic| log::write(Level::Error, &panic.to_string())));
+        let settings = serde_json::from_str(&settings).map_err(|error| error.to_string())?;
+        SETTINGS.set(settings).map_err(|_| "configured twice".to_owned())?;
+        // By default, each topic is a source with its own state.
+        Ok(Interest { source_key: None })
+    }
+
+    fn decode(message: RawMessage, state: Vec<u8>) -> Result<Decoded, String> {
+        let settings = SETTINGS.get().expect("configured first");
+        // The payload is bytes, so a binary frame works too. Return an error for a bad payload: it affects only this
+        // message, whereas panics lead to quarantine.
+        let Payload { temperature } = serde_json::from_slice(&message.payload).map_err(|error| error.to_string())?;
+        // The gateway adds `source`, and the time of arrival unless the body has a `time`.
+        let body = json!({
+            "type": "c8y_Temperature",
+            "c8y_Temperature": {"T": {"value": temperature, "unit": settings.unit.as_deref().unwrap_or("C")}},
+        });
+        let measurement = DecodedObject {
+            api: "measurements".to_owned(),
+            // The device is what the first wildcard of the input's topic filter matched, or else the client.
+            external_id: message.wildcards.into_iter().next().unwrap_or(message.client_id),
+            external_id_type: None,
+            body: body.to_string(),
+        };
+        // The gateway stores the returned state, and passes it with the source's next message.
+        Ok(Decoded { objects: vec![measurement], state })
+    }
+}
+
+export!(Plugin);

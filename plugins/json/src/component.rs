@@ -1,0 +1,4 @@
+//! WebAssembly bindings that export the plugin for the `decoder` world.
+#![allow(unsafe_code, missing_docs, reason = "generated bindings")]
+
+readings::export_decoder!(crate::Json);

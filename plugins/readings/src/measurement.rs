@@ -1,0 +1,209 @@
+//! Builds measurements that the gateway's API accepts, whatever names a payload uses.
+
+use std::ops::Range;
+
+use crate::text::{excerpt, push_string};
+use crate::{Object, time};
+
+/// The API allows 1,000 fields, including those that are not fragments.
+pub const MAX_SERIES: usize = 990;
+/// The maximum number of numbers in one message.
+pub const MAX_NUMBERS: usize = 10_000;
+/// The default of `plugins.results_per_message`.
+pub const MAX_OBJECTS: usize = 1000;
+/// Half the default of `plugins.output_bytes`, because [`Budget`] only estimates punctuation and escapes.
+pub const MAX_OUTPUT_BYTES: usize = 512 << 10;
+/// The API allows 256 characters, and a name may still get a suffix.
+pub const MAX_NAME_BYTES: usize = 250;
+
+/// Top-level fields that the API interprets or ignores.
+const RESERVED_FRAGMENTS: [&str; 7] = ["id", "self", "source", "type", "time", "creationTime", "lastUpdated"];
+
+/// Appends a key to a name, after a `_` unless it is the first. Replaces the characters that Cumulocity refuses in
+/// names or that JSON would have to escape, and stops at [`MAX_NAME_BYTES`].
+pub fn push_key(key: &str, name: &mut String) {
+    if !name.is_empty() && name.len() < MAX_NAME_BYTES {
+        name.push('_');
+    }
+    let key = if key.is_empty() { "_" } else { key };
+    if name.len() + key.len() <= MAX_NAME_BYTES && key.bytes().all(is_allowed_ascii) {
+        return name.push_str(key);
+    }
+    for char in key.chars() {
+        let is_allowed =
+            if char.is_ascii() { is_allowed_ascii(char as u8) } else { !char.is_whitespace() && !char.is_control() };
+        let char = if is_allowed { char } else { '_' };
+        if name.len() + char.len_utf8() > MAX_NAME_BYTES {
+            break;
+        }
+        name.push(char);
+    }
+}
+
+fn is_allowed_ascii(byte: u8) -> bool {
+    byte.is_ascii_graphic()
+        && !matches!(byte, b'.' | b',' | b'*' | b'[' | b']' | b'(' | b')' | b'@' | b'$' | b'"' | b'\\')
+}
+
+/// Counts what one message has produced.
+#[derive(Debug, Default)]
+pub struct Budget {
+    numbers: usize,
+    objects: usize,
+    bytes: usize,
+}
+
+impl Budget {
+    /// Counts a number, whether or not it becomes a series.
+    ///
+    /// # Errors
+    /// Beyond [`MAX_NUMBERS`].
+    pub fn count_number(&mut self) -> Result<(), String> {
+        self.numbers += 1;
+        if self.numbers > MAX_NUMBERS {
+            return Err(format!("the payload has more than {MAX_NUMBERS} numbers"));
+        }
+        Ok(())
+    }
+
+    /// Counts an object, with the bytes that are not in its series.
+    ///
+    /// # Errors
+    /// Beyond [`MAX_OBJECTS`] or [`MAX_OUTPUT_BYTES`].
+    pub fn count_object(&mut self, bytes: usize) -> Result<(), String> {
+        self.objects += 1;
+        if self.objects > MAX_OBJECTS {
+            return Err(format!("the payload gives more than {MAX_OBJECTS} objects"));
+        }
+        self.count_bytes(bytes)
+    }
+
+    fn count_bytes(&mut self, bytes: usize) -> Result<(), String> {
+        self.bytes += bytes;
+        if self.bytes > MAX_OUTPUT_BYTES {
+            return Err(format!("the decoded objects have more than {} KiB", MAX_OUTPUT_BYTES >> 10));
+        }
+        Ok(())
+    }
+}
+
+/// Positions in [`Measurement::text`].
+#[derive(Debug)]
+struct Series {
+    fragment: Range<usize>,
+    name: Range<usize>,
+    /// The end of the JSON text that follows the name.
+    end: usize,
+    /// The highest suffix that was tried for a duplicate of this series.
+    last_suffix: usize,
+}
+
+/// The series of one measurement.
+#[derive(Debug, Default)]
+pub struct Measurement {
+    text: String,
+    series: Vec<Series>,
+    /// Indexes into `series`, sorted by fragment and name.
+    order: Vec<u16>,
+}
+
+impl Measurement {
+    /// Whether there are no series.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.series.is_empty()
+    }
+
+    /// Adds a series. The names must come from [`push_key`], and `number` must be a JSON number.
+    ///
+    /// # Errors
+    /// If the number is out of range, or a limit is exceeded.
+    pub fn add(
+        &mut self,
+        (fragment, name): (&str, &str),
+        number: &str,
+        unit: Option<&str>,
+        budget: &mut Budget,
+    ) -> Result<(), String> {
+        if self.series.len() == MAX_SERIES {
+            return Err(format!("a measurement would have more than {MAX_SERIES} series"));
+        }
+        let may_overflow = number.len() > 300 || number.bytes().any(|byte| byte > b'9');
+        if may_overflow && !number.parse().is_ok_and(f64::is_finite) {
+            return Err(format!("the number {} is too large", excerpt(number)));
+        }
+        if self.is_empty() {
+            self.text.reserve(256);
+        }
+        let start = self.text.len();
+        let fragment = self.push_name(fragment, RESERVED_FRAGMENTS.contains(&fragment));
+        let mut name = self.push_name(name, name == "value");
+        let position = self.make_unique(&fragment, &mut name);
+        self.text.extend(["\":{\"value\":", number]);
+        if let Some(unit) = unit {
+            self.text.push_str(",\"unit\":");
+            push_string(unit, &mut self.text);
+        }
+        self.order.insert(position, self.series.len() as u16);
+        self.series.push(Series { fragment, name, end: self.text.len(), last_suffix: 1 });
+        budget.count_bytes(self.text.len() - start + 8)
+    }
+
+    fn push_name(&mut self, name: &str, is_reserved: bool) -> Range<usize> {
+        let start = self.text.len();
+        self.text.push_str(name);
+        if is_reserved {
+            self.text.push('_');
+        }
+        start..self.text.len()
+    }
+
+    /// Gives `name`, which is at the end of the text, a suffix if it is taken. Returns its position in `order`.
+    fn make_unique(&mut self, fragment: &Range<usize>, name: &mut Range<usize>) -> usize {
+        let first = match self.search(fragment, name) {
+            Ok(position) => usize::from(self.order[position]),
+            Err(position) => return position,
+        };
+        let end = name.end;
+        loop {
+            self.series[first].last_suffix += 1;
+            self.text.truncate(end);
+            self.text.extend(["_", &self.series[first].last_suffix.to_string()]);
+            name.end = self.text.len();
+            if let Err(position) = self.search(fragment, name) {
+                return position;
+            }
+        }
+    }
+
+    fn search(&self, fragment: &Range<usize>, name: &Range<usize>) -> Result<usize, usize> {
+        let bytes = |range: &Range<usize>| &self.text.as_bytes()[range.clone()];
+        self.order.binary_search_by_key(&(bytes(fragment), bytes(name)), |index| {
+            let series = &self.series[usize::from(*index)];
+            (bytes(&series.fragment), bytes(&series.name))
+        })
+    }
+
+    /// Returns the measurement, with its fragments and series in alphabetical order.
+    #[must_use]
+    pub fn finish(&self, device: String, kind: &str, time: Option<i64>) -> Object {
+        let mut body = String::with_capacity(self.text.len() + 8 * self.series.len() + kind.len() + 48);
+        body.push_str("{\"type\":");
+        push_string(kind, &mut body);
+        if let Some(time) = time {
+            body.extend([",\"time\":\"", &time::format(time), "\""]);
+        }
+        let mut open = None;
+        for series in self.order.iter().map(|index| &self.series[usize::from(*index)]) {
+            let fragment = &self.text[series.fragment.clone()];
+            match open.replace(fragment) {
+                Some(previous) if previous == fragment => body.push_str(",\""),
+                Some(_) => body.extend(["},\"", fragment, "\":{\""]),
+                None => body.extend([",\"", fragment, "\":{\""]),
+            }
+            body.extend([&self.text[series.name.start..series.end], "}"]);
+        }
+        body.push_str(if open.is_some() { "}}" } else { "}" });
+        Object { api: "measurements", device, body }
+    }
+}

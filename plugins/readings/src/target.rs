@@ -1,0 +1,158 @@
+//! The settings `device`, `idType` and `type`, and their templates.
+
+use crate::RawMessage;
+use crate::document::{Kind, Pointer, Value};
+use crate::settings::Settings;
+
+/// The API's limit is the same number of characters.
+const MAX_BYTES: usize = 256;
+/// Each pointer costs a search of the payload.
+const MAX_POINTERS: usize = 4;
+
+#[derive(Debug, PartialEq, Eq)]
+enum Part {
+    Literal(String),
+    Topic,
+    ClientId,
+    BaseName,
+    /// Counted from 1.
+    Wildcard(usize),
+    /// An index into [`Target::pointers`].
+    Pointer(usize),
+}
+
+/// The values of the placeholders.
+#[derive(Debug, Clone, Copy)]
+pub struct Placeholders<'a> {
+    /// The message.
+    pub message: &'a RawMessage<'a>,
+    /// The value at each of [`Target::pointers`].
+    pub values: &'a [Option<Value<'a>>],
+    /// SenML's base name.
+    pub base_name: &'a str,
+}
+
+/// Names the device and the type of decoded measurements.
+#[derive(Debug)]
+pub struct Target {
+    /// By default, the base name or else the client id.
+    device: Option<Vec<Part>>,
+    kind: Vec<Part>,
+    has_base_name: bool,
+    /// The type of the device's external id, unless it is the gateway's default.
+    pub id_type: Option<String>,
+    /// The pointers in the templates.
+    pub pointers: Vec<Pointer>,
+}
+
+impl Target {
+    /// Reads the settings. `has_base_name` allows the placeholder `{baseName}`.
+    ///
+    /// # Errors
+    /// Names the invalid field.
+    pub fn parse(settings: &Settings, has_base_name: bool) -> Result<Self, String> {
+        let mut pointers = Vec::new();
+        let device = settings.text("device", |text| parse_template(text, has_base_name, &mut pointers))?;
+        let kind = settings.text("type", |text| parse_template(text, has_base_name, &mut pointers))?;
+        let kind = kind.unwrap_or_else(|| vec![Part::Literal("telemetry".to_owned())]);
+        let id_type = settings.text("idType", |text| check_length(text).map(|()| text.to_owned()))?;
+        Ok(Self { device, kind, has_base_name, id_type, pointers })
+    }
+
+    /// Whether the device's id depends on the base name.
+    #[must_use]
+    pub fn device_has_base_name(&self) -> bool {
+        self.has_base_name && self.device.as_ref().is_none_or(|parts| parts.contains(&Part::BaseName))
+    }
+
+    /// Returns a source key that tells devices on the same topic apart, if the payload names them.
+    #[must_use]
+    pub fn source_key(&self) -> Option<String> {
+        let mut key = if self.device_has_base_name() { " {/0/bn}".to_owned() } else { String::new() };
+        for part in self.device.iter().flatten() {
+            if let Part::Pointer(index) = part {
+                key.push_str(&format!(" {{{}}}", self.pointers[*index]));
+            }
+        }
+        (!key.is_empty()).then(|| format!("{{topic}}{key}"))
+    }
+
+    /// Returns the external id of the device.
+    ///
+    /// # Errors
+    /// If a placeholder has no value, or the id is empty or too long.
+    pub fn device(&self, placeholders: Placeholders<'_>) -> Result<String, String> {
+        let default = [if placeholders.base_name.is_empty() { Part::ClientId } else { Part::BaseName }];
+        self.render(self.device.as_deref().unwrap_or(&default), placeholders)
+            .map_err(|error| format!("device: {error}"))
+    }
+
+    /// Returns the type of the measurement.
+    ///
+    /// # Errors
+    /// If a placeholder has no value, or the type is empty or too long.
+    pub fn kind(&self, placeholders: Placeholders<'_>) -> Result<String, String> {
+        self.render(&self.kind, placeholders).map_err(|error| format!("type: {error}"))
+    }
+
+    fn render(&self, parts: &[Part], placeholders: Placeholders<'_>) -> Result<String, String> {
+        let Placeholders { message, values, base_name } = placeholders;
+        let mut text = String::new();
+        for part in parts {
+            match part {
+                Part::Literal(literal) => text.push_str(literal),
+                Part::Topic => text.push_str(message.topic),
+                Part::ClientId => text.push_str(message.client_id),
+                Part::BaseName if base_name.is_empty() => return Err("the record has no base name".to_owned()),
+                Part::BaseName => text.push_str(base_name),
+                Part::Wildcard(number) => match message.wildcards.get(number - 1) {
+                    Some(level) => text.push_str(level),
+                    None => return Err(format!("the input's topic filter has no wildcard for {{{number}}}")),
+                },
+                Part::Pointer(index) => match values[*index] {
+                    Some(value) if matches!(value.kind(), Kind::String | Kind::Number) => text.push_str(&value.text()),
+                    _ => return Err(format!("the payload has no string or number at {}", self.pointers[*index])),
+                },
+            }
+            if text.len() > MAX_BYTES {
+                break;
+            }
+        }
+        check_length(&text).map(|()| text)
+    }
+}
+
+fn check_length(text: &str) -> Result<(), String> {
+    if (1..=MAX_BYTES).contains(&text.len()) { Ok(()) } else { Err(format!("must have 1 to {MAX_BYTES} bytes")) }
+}
+
+fn parse_template(mut text: &str, has_base_name: bool, pointers: &mut Vec<Pointer>) -> Result<Vec<Part>, String> {
+    check_length(text)?;
+    let mut parts = Vec::new();
+    while let Some((literal, rest)) = text.split_once('{') {
+        let (name, rest) = rest.split_once('}').ok_or("a `{` is not closed")?;
+        parts.push(Part::Literal(literal.to_owned()));
+        parts.push(match (name, name.parse()) {
+            ("topic", _) => Part::Topic,
+            ("clientId", _) => Part::ClientId,
+            ("baseName", _) if has_base_name => Part::BaseName,
+            (_, Ok(number @ 1..)) => Part::Wildcard(number),
+            _ if name.starts_with('/') => {
+                pointers.push(Pointer::parse(name)?);
+                Part::Pointer(pointers.len() - 1)
+            }
+            _ => {
+                let more = if has_base_name { "{baseName}, " } else { "" };
+                return Err(format!(
+                    "unknown placeholder {{{name}}}; use {more}{{clientId}}, {{topic}}, {{1}} or {{/json/pointer}}"
+                ));
+            }
+        });
+        text = rest;
+    }
+    if pointers.len() > MAX_POINTERS {
+        return Err(format!("the templates have more than {MAX_POINTERS} pointers"));
+    }
+    parts.push(Part::Literal(text.to_owned()));
+    Ok(parts)
+}

@@ -1,0 +1,203 @@
+//! A decoder for the JSON form of SenML (RFC 8428). `docs/decoders.md` describes the rules.
+
+#[cfg(target_arch = "wasm32")]
+mod component;
+mod record;
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use kit::Decimal;
+use readings::document::{Document, Kind, Value, is_number};
+use readings::measurement::{Budget, MAX_NAME_BYTES, Measurement, push_key};
+use readings::settings::Settings;
+use readings::target::{Placeholders, Target};
+use readings::text::{self, push_number, push_string};
+use readings::{Object, RawMessage, time};
+
+use crate::record::{Base, Reading, Record};
+
+/// A record takes longer than a number takes in `json`, and a call must stay well within `plugins.call_ms`.
+const MAX_RECORDS: usize = 2000;
+/// Smaller times, in seconds, are relative to now.
+const FIRST_ABSOLUTE_TIME: f64 = (1 << 28) as f64;
+
+/// The configured decoder.
+#[derive(Debug)]
+pub struct Senml {
+    target: Target,
+}
+
+impl Senml {
+    /// Parses the settings.
+    ///
+    /// # Errors
+    /// Names the invalid field.
+    pub fn parse(settings: &str) -> Result<Self, String> {
+        Ok(Self { target: Target::parse(&Settings::parse(settings, &["device", "idType", "type"])?, true)? })
+    }
+
+    /// Returns the settings that name the device.
+    #[must_use]
+    pub fn target(&self) -> &Target {
+        &self.target
+    }
+
+    /// Decodes one pack into measurements, in the order of their times, followed by events.
+    ///
+    /// # Errors
+    /// If the payload is not SenML or exceeds a limit.
+    pub fn decode(&self, message: &RawMessage<'_>) -> Result<Vec<Object>, String> {
+        let text = text::from_payload(message.payload)
+            .ok_or("the payload is not UTF-8 text; this decoder reads SenML in JSON, not in CBOR or EXI")?;
+        if text.is_empty() {
+            return Ok(Vec::new());
+        }
+        let document = Document::parse(text).map_err(|error| error.to_string())?;
+        let records = document.root();
+        if records.kind() != Kind::Array {
+            return Err("a SenML payload is a JSON array of records; the decoder `json` reads other JSON".to_owned());
+        }
+        if records.children().count() > MAX_RECORDS {
+            return Err(format!("the payload has more than {MAX_RECORDS} records"));
+        }
+        let values: Vec<_> = self.target.pointers.iter().map(|pointer| records.find(pointer)).collect();
+        let mut pack = Pack {
+            target: &self.target,
+            message,
+            values: &values,
+            base: Base::default(),
+            budget: Budget::default(),
+            measurements: BTreeMap::new(),
+            events: Vec::new(),
+        };
+        for (index, record) in records.children().enumerate() {
+            pack.add(record).map_err(|error| format!("record {}: {error}", index + 1))?;
+        }
+        let measurements = pack.measurements.into_iter();
+        let finished = measurements.map(|((time, device, kind), series)| series.finish(device, &kind, Some(time)));
+        Ok(finished.chain(pack.events).collect())
+    }
+}
+
+/// The results of the records so far.
+struct Pack<'a> {
+    target: &'a Target,
+    message: &'a RawMessage<'a>,
+    values: &'a [Option<Value<'a>>],
+    base: Base<'a>,
+    budget: Budget,
+    /// By time, device and type.
+    measurements: BTreeMap<(i64, String, String), Measurement>,
+    events: Vec<Object>,
+}
+
+impl<'a> Pack<'a> {
+    fn add(&mut self, object: Value<'a>) -> Result<(), String> {
+        let mut record = Record::parse(object, &mut self.base)?;
+        if record.reading.is_none() && record.sum.is_none() {
+            match (&record.name, self.base.value, self.base.sum) {
+                // The record only sets base fields.
+                (None, ..) => return Ok(()),
+                (_, Some(_), _) => record.reading = Some(Reading::Number("0")),
+                (_, _, Some(_)) => record.sum = Some("0"),
+                _ => return Err("has none of `v`, `vb`, `vs`, `vd` and `s`".to_owned()),
+            }
+        }
+        let base_name = self.base.name.trim_matches([':', '/', '.', '-', '_']);
+        let placeholders = Placeholders { message: self.message, values: self.values, base_name };
+        let (device, time) = (self.target.device(placeholders)?, self.time(&record)?);
+        let unit = record.unit.as_deref().or(self.base.unit.as_deref());
+        let name = self.name(&record, unit);
+        let value = match &record.reading {
+            Some(Reading::Number(number)) => Some(add_numbers(self.base.value, number)?),
+            Some(Reading::Boolean(boolean)) => Some(if *boolean { "1" } else { "0" }.into()),
+            Some(Reading::Text(text)) => {
+                let event = event(device.clone(), &name, time, text);
+                self.budget.count_object(device.len() + event.body.len())?;
+                self.events.push(event);
+                None
+            }
+            None => None,
+        };
+        if value.is_none() && record.sum.is_none() {
+            return Ok(());
+        }
+        let measurement = match self.measurements.entry((time, device, self.target.kind(placeholders)?)) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => {
+                self.budget.count_object(entry.key().1.len() + entry.key().2.len())?;
+                entry.insert(Measurement::default())
+            }
+        };
+        let (fragment, mut series) = split_name(&name);
+        if let Some(value) = value {
+            measurement.add((&fragment, &series), &value, unit, &mut self.budget)?;
+        }
+        if let Some(sum) = record.sum {
+            push_key("sum", &mut series);
+            measurement.add((&fragment, &series), &add_numbers(self.base.sum, sum)?, None, &mut self.budget)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the part of the record's name that the device's id does not already contain.
+    fn name(&self, record: &Record<'_>, unit: Option<&str>) -> String {
+        let base = if self.target.device_has_base_name() { "" } else { &self.base.name };
+        let name = [base, record.name.as_deref().unwrap_or_default()].concat();
+        let candidates = [&name, unit.unwrap_or_default()].map(|name: &str| name.trim_matches('/'));
+        candidates.into_iter().find(|name| !name.is_empty()).unwrap_or("reading").to_owned()
+    }
+
+    fn time(&self, record: &Record<'_>) -> Result<i64, String> {
+        let seconds = self.base.time.map_or(0.0, float) + record.time.map_or(0.0, float);
+        let origin = if seconds < FIRST_ABSOLUTE_TIME { self.message.time } else { 0 };
+        let time = origin.saturating_add((seconds * 1e3).round() as i64);
+        let is_valid = seconds.is_finite() && time::RANGE.contains(&time);
+        if is_valid {
+            Ok(time)
+        } else {
+            Err("the time is not in the years 1970 to 2261; it must be in seconds".to_owned())
+        }
+    }
+}
+
+/// Returns the names of the fragment and the series.
+fn split_name(name: &str) -> (String, String) {
+    let (first, rest) = name.split_once('/').unwrap_or((name, name));
+    let (mut fragment, mut series) = (String::new(), String::new());
+    push_key(first, &mut fragment);
+    push_key(&rest.replace('/', "_"), &mut series);
+    (fragment, series)
+}
+
+fn event(device: String, name: &str, time: i64, text: &str) -> Object {
+    let mut body = "{\"type\":".to_owned();
+    push_string(&name[..name.floor_char_boundary(MAX_NAME_BYTES)], &mut body);
+    body.extend([",\"time\":\"", &time::format(time), "\",\"text\":"]);
+    push_string(text, &mut body);
+    body.push('}');
+    Object { api: "events", device, body }
+}
+
+fn float(number: &str) -> f64 {
+    number.parse().unwrap_or(f64::NAN)
+}
+
+/// Adds two JSON numbers, in decimal if possible, so that 0.1 and 0.2 give 0.3.
+fn add_numbers<'a>(base: Option<&str>, number: &'a str) -> Result<Cow<'a, str>, String> {
+    let Some(base) = base else { return Ok(number.into()) };
+    let exact = || {
+        let number = Decimal::parse(number)?;
+        Some(Decimal::parse(base)?.plus(number)?.shortest(number))
+    };
+    // `shortest` returns `null` for a sum that overflows.
+    if let Some(sum) = exact().filter(|sum| is_number(sum)) {
+        return Ok(sum.into());
+    }
+    let sum = Some(float(base) + float(number)).filter(|sum| sum.is_finite()).ok_or("the value is too large")?;
+    let mut text = String::new();
+    push_number(sum, &mut text);
+    Ok(text.into())
+}
