@@ -80,7 +80,10 @@ async fn processors_split_messages_and_chain_with_transforms() {
       return [message, { api: 'events', body: { type: 'seen', text: message.sourceName, time: message.time } }];
     }";
     upload_processor(&gateway, "to-event", to_event).await;
-    let times = |factor: u32| json!({"plugin": "unit-conversion", "settings": {"series": "/c8y_Reading/R", "factor": factor, "unit": "u"}});
+    let times = |factor: u32| {
+        let settings = json!({"series": "/c8y_Reading/R", "factor": factor, "unit": "u"});
+        json!({"plugin": "unit-conversion", "settings": settings})
+    };
     let chain = json!({
         "filters": [{"plugin": "threshold", "settings": {"value": "/c8y_Reading/R/value", "below": 1000}}],
         "transforms": [times(2), {"plugin": "digits"}, {"plugin": "total"}, times(10)],
