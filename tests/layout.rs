@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// See `gateway/ARCHITECTURE.md`.
-const FOLDERS: [&str; 13] = [
+const FOLDERS: [&str; 14] = [
     "base",
     "store",
     "access",
@@ -18,6 +18,7 @@ const FOLDERS: [&str; 13] = [
     "cumulocity",
     "dsh",
     "ngsi",
+    "input",
     "admin",
     "cli",
 ];

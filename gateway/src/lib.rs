@@ -15,6 +15,7 @@
 //! - [`cumulocity`]: the Cumulocity protocol family: ingest APIs and Notifications 2.0.
 //! - [`dsh`]: the Data Services Hub protocol family: streams and the Messaging API.
 //! - [`ngsi`]: the NGSI-LD protocol family: entities, queries and subscriptions.
+//! - `input`: stores raw messages from devices, and decodes them.
 //! - [`admin`]: the `/tidegate/v1` API, health, metrics and background jobs.
 //! - [`cli`]: the commands. `serve` assembles the gateway.
 //!
@@ -29,6 +30,7 @@ pub mod cumulocity;
 pub mod dsh;
 pub mod engine;
 pub mod http;
+mod input;
 pub mod mqtt;
 pub mod ngsi;
 pub mod plugin;

@@ -80,6 +80,7 @@ roles! {
         "use all ordinary MQTT topics, and manage the broker's clients, sessions and permissions.";
     TidegateNotificationRead = "ROLE_TIDEGATE_NOTIFICATION_READ",
         "read the messages of subscriptions live, without a durable consumer.";
+    TidegateInputAdmin = "ROLE_TIDEGATE_INPUT_ADMIN", "manage inputs, and read their raw messages.";
 }
 
 /// The error for an unknown role name.

@@ -158,6 +158,7 @@ impl FullTopicMonitor {
             .submit(tenant, PipelineRequest { messages: vec![created], change, ..PipelineRequest::default() })
             .await?;
         app.inventory.insert(tenant, object.id, object.name().as_deref());
+        app.inventory.bind_external_id(tenant, &id.kind, &id.value, object.id);
         Ok(object.id)
     }
 }

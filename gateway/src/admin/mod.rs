@@ -30,13 +30,13 @@ use std::sync::Arc;
 
 use axum::extract::State;
 
-use crate::input::Inputs;
 use crate::base::locks::{KeyedLocks, KeyedSemaphore};
 use crate::base::message::Tenant;
 use crate::base::telemetry::MetricsExporter;
 use crate::cumulocity;
 use crate::cumulocity::error::ApiError;
 use crate::http::shared_state::{HandlerState, SharedState};
+use crate::input::Inputs;
 use crate::store::DataLoss;
 use crate::{dsh, ngsi};
 

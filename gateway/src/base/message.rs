@@ -37,7 +37,7 @@ pub enum Action {
 }
 
 /// A change to one object of one tenant, before subscriptions are applied.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
     /// The tenant that owns the object.
     pub tenant: Tenant,

@@ -18,6 +18,7 @@ pub mod notification_frame;
 pub mod outgoing_connections;
 mod pem;
 pub(crate) mod random;
+pub mod raw_message;
 pub(crate) mod supervisor;
 pub mod telemetry;
 pub mod text_encoding;

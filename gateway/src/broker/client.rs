@@ -184,7 +184,7 @@ impl BrokerSession {
             Err(reason) => return Ok(PendingCompletion::Done(SessionEvent::Refused(reason))),
         };
         routed.qos_2_id = packet_id.filter(|_| qos == 2 && self.is_persistent).map(|packet_id| (self.id, packet_id));
-        let has_receiver = !routed.receivers.is_empty();
+        let has_receiver = !routed.receivers.is_empty() || !routed.durable_subscribers.is_empty();
         if !routed.needs_commit() && self.signals.completed_writes.load(Ordering::Acquire) == self.queued_writes {
             state.deliver(routed, None);
             return Ok(PendingCompletion::Done(success(has_receiver)));

@@ -188,6 +188,12 @@ impl Commit {
         let stored = self.writes.iter().filter_map(live_message).filter(|routed| routed.has_durable_receiver());
         let messages: Vec<_> = (last_message_id + 1..).zip(stored).collect();
         self.adding.extend(statements::insert_messages(&messages));
+        let mut tickets = Vec::new();
+        for routed in self.writes.iter().filter_map(live_message) {
+            for subscriber in &routed.durable_subscribers {
+                tickets.push((subscriber, subscriber.stage(&routed.message, &routed.publisher, &mut self.adding)));
+            }
+        }
         self.deleted_messages.sort_unstable();
         self.freeing.extend(statements::delete_messages(&self.deleted_messages));
         // A handshake waits for a flush, so `store.max_commit_delay_ms` must not delay it.
@@ -212,6 +218,7 @@ impl Commit {
         }
         writer.submit(changes, None).await;
         let mut outcome = CommitOutcome { adding: adding.await, freeing: freeing.await, unstored_retained: Vec::new() };
+        tickets.into_iter().for_each(|(subscriber, ticket)| subscriber.finish(ticket, outcome.adding.is_ok()));
         for (topics, result) in batches {
             if result.await.is_err() {
                 outcome.unstored_retained.extend(topics);
@@ -283,12 +290,17 @@ fn complete(
         QueuedWrite::Publication(client, routed) => {
             let adds_data = routed.qos_2_id.is_some()
                 || routed.has_durable_receiver()
+                || (!routed.durable_subscribers.is_empty() && routed.message.qos > 0)
                 || (routed.is_durably_retained() && !routed.message.payload.is_empty());
             let result = match adds_data {
                 true => outcome.adding.clone(),
-                false if routed.needs_commit() => outcome.freeing.clone(),
+                false if routed.is_durably_retained() => outcome.freeing.clone(),
                 false => Ok(()),
             };
+            if !adds_data && !routed.durable_subscribers.is_empty() && outcome.adding.is_err() {
+                // Closing the connection would not bring a QoS 0 message back, and the other subscribers can have it.
+                record_loss(&routed, "the message could not be stored for an input");
+            }
             // A stored message is delivered in any case, as it would be after a restart.
             if notify(&client, result) || row_id.is_some() {
                 if let Some((id, packet_id)) = routed.qos_2_id
@@ -299,9 +311,7 @@ fn complete(
                 deliver(state, routed, row_id);
             } else if routed.message.qos == 0 {
                 // The client resends QoS 1 and 2 publications, so only QoS 0 is lost.
-                let (topic, payload, tenant) = (&*routed.message.topic, &*routed.message.payload, Some(&routed.tenant));
-                let (reason, explanation) = (RefusalReason::Interrupted, "an earlier publication could not be stored");
-                RefusedPublication { reason, tenant, client: "", topic, payload, explanation }.record(1);
+                record_loss(&routed, "an earlier publication could not be stored");
             }
         }
         QueuedWrite::Will(routed) => {
@@ -320,6 +330,12 @@ fn complete(
             let _ = reply.send(outcome.result(id.is_none_or(|id| growing_sessions.contains(&id))));
         }
     }
+}
+
+fn record_loss(routed: &RoutedMessage, explanation: &str) {
+    let (topic, payload, tenant) = (&*routed.message.topic, &*routed.message.payload, Some(&routed.tenant));
+    let (reason, client) = (RefusalReason::Interrupted, &*routed.publisher);
+    RefusedPublication { reason, tenant, client, topic, payload, explanation }.record(1);
 }
 
 /// Reports a write's result to its client. Returns `false` if this or an earlier write failed.

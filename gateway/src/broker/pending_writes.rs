@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
+use super::durable_subscribers::DurableSubscriber;
 use super::queue::UnreferencedIds;
 use super::session_state::{ClientSignals, SessionState};
 use super::subscriptions::{Receiver, SessionId};
@@ -22,6 +23,9 @@ pub(super) struct RoutedMessage {
     pub(super) tenant: Tenant,
     pub(super) message: Arc<ApplicationMessage>,
     pub(super) receivers: Vec<Receiver>,
+    pub(super) durable_subscribers: Vec<Arc<dyn DurableSubscriber>>,
+    /// The client id of the publisher.
+    pub(super) publisher: Arc<str>,
     /// The publisher's session and packet id, if they must be stored for QoS 2.
     pub(super) qos_2_id: Option<(SessionId, u16)>,
 }
@@ -37,7 +41,10 @@ impl RoutedMessage {
 
     /// Whether the message must wait for a commit.
     pub(super) fn needs_commit(&self) -> bool {
-        self.qos_2_id.is_some() || self.is_durably_retained() || self.has_durable_receiver()
+        self.qos_2_id.is_some()
+            || self.is_durably_retained()
+            || self.has_durable_receiver()
+            || !self.durable_subscribers.is_empty()
     }
 }
 

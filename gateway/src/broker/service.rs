@@ -8,8 +8,10 @@ use sqlx::SqlitePool;
 use tokio::time::{Instant, timeout_at};
 
 use super::commit::Commit;
+use super::durable_subscribers::DurableSubscriber;
 use super::state::BrokerState;
 use super::stored::reading::load;
+use crate::base::message::Tenant;
 use crate::base::supervisor::supervised;
 use crate::engine::backlog::TopicRegistry;
 use crate::engine::writer::Writer;
@@ -46,6 +48,34 @@ impl Broker {
         let flushed = self.state.lock().writes.flush(None);
         if let Err(error) = flushed.await {
             tracing::warn!(%error, "cannot store the last changes of the MQTT broker");
+        }
+    }
+
+    /// Subscribes to a valid filter for ordinary topics.
+    pub fn add_subscriber(&self, tenant: &Tenant, filter: &str, subscriber: Arc<dyn DurableSubscriber>) {
+        let mut state = self.state.lock();
+        let subscribers = &mut state.tenants.entry(tenant.clone()).or_default().durable_subscribers;
+        subscribers.entry(filter).get_or_insert_default().push(subscriber);
+    }
+
+    /// Moves a subscriber to another filter, or removes it. No message finds it under both filters or under neither.
+    pub fn move_subscriber(
+        &self,
+        tenant: &Tenant,
+        from: &str,
+        to: Option<&str>,
+        subscriber: &Arc<dyn DurableSubscriber>,
+    ) {
+        let mut state = self.state.lock();
+        let Some(tenant) = state.tenants.get_mut(tenant) else { return };
+        tenant.durable_subscribers.update(from, |slot| {
+            slot.take_if(|subscribers| {
+                subscribers.retain(|other| !Arc::ptr_eq(other, subscriber));
+                subscribers.is_empty()
+            });
+        });
+        if let Some(filter) = to {
+            tenant.durable_subscribers.entry(filter).get_or_insert_default().push(subscriber.clone());
         }
     }
 

@@ -138,11 +138,7 @@ impl SubscriptionTree {
             let is_durable = state.is_persistent && options.qos > 0;
             (is_durable || state.is_connected).then_some(Receiver { session, options, is_durable })
         };
-        // A filter that starts with a wildcard does not match a topic that starts with `$`.
-        let mut levels = message.topic.split('/').peekable();
-        let root = levels.next_if(|first| first.starts_with('$')).map_or(Some(&self.0), |first| self.0.child(first));
-        let Some(root) = root else { return Vec::new() };
-        root.for_each_filter_of(levels, &mut |FilterSubscribers { unshared, groups }| {
+        self.0.for_each_match(&message.topic, &mut |FilterSubscribers { unshared, groups }| {
             list_count += usize::from(!unshared.is_empty()) + groups.len();
             receivers.reserve(unshared.len() + groups.len());
             let chosen = groups.iter().filter_map(|group| group.choose(&availability));

@@ -36,6 +36,11 @@ impl ApiError {
         self.status.is_server_error()
     }
 
+    /// Whether the request conflicts with existing data.
+    pub(crate) fn is_conflict(&self) -> bool {
+        self.status == StatusCode::CONFLICT
+    }
+
     /// Attributes the error to the object at `index` in a bulk request.
     pub(crate) fn at_index(self, index: usize) -> Self {
         Self { failed_index: Some(index), ..self }

@@ -11,6 +11,7 @@ pub mod events;
 pub mod fields;
 pub mod inventory;
 pub mod measurements;
+pub(crate) mod mixed_batch;
 pub mod mqtt;
 pub mod notifications;
 pub mod operations;

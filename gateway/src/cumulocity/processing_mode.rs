@@ -19,6 +19,11 @@ impl ProcessingOptions {
         Self { mode: ProcessingMode::Persistent, missed_topics: None }
     }
 
+    /// The options for objects whose sender has already been acknowledged.
+    pub(crate) fn skipping_full_topics() -> Self {
+        Self { mode: ProcessingMode::Persistent, missed_topics: Some(MissedTopics::default()) }
+    }
+
     /// Whether the object is kept in the operational store.
     pub(crate) fn stores(&self) -> bool {
         self.mode.stores()

@@ -64,6 +64,26 @@ impl StartCanaryRequest {
         let current = subscription
             .plugin_at(position)
             .ok_or_else(|| InvalidInput::new("place", format!("the subscription has no plugin at {position}")))?;
+        self.replacing(position, current, since_ms)
+    }
+
+    /// Resolves the request against the decoder of an input.
+    ///
+    /// # Errors
+    /// Fails if the request has a `place`.
+    pub fn into_decoder_canary(self, current: &PluginRef, since_ms: i64) -> Result<CanarySpec, InvalidInput> {
+        if self.position.is_some_and(|position| position != PluginPosition::DECODER) {
+            return Err(InvalidInput::new("place", "must be absent, because an input has only one plugin"));
+        }
+        self.replacing(PluginPosition::DECODER, current, since_ms)
+    }
+
+    fn replacing(
+        self,
+        position: PluginPosition,
+        current: &PluginRef,
+        since_ms: i64,
+    ) -> Result<CanarySpec, InvalidInput> {
         let fragments_plugin = BuiltInPlugin::FragmentsToCopy.name();
         if [current.plugin.as_str(), &self.plugin].contains(&fragments_plugin) {
             let text = format!("'{fragments_plugin}' implements 'fragmentsToCopy' and has no versions");
@@ -73,6 +93,25 @@ impl StartCanaryRequest {
         let plugin_ref = PluginRef { plugin: self.plugin, version: self.version, settings };
         Ok(CanarySpec { place: position, named: plugin_ref, share: self.share, since_ms })
     }
+}
+
+/// Checks that a canary can take the place of `current`. Both would use the same stored state.
+///
+/// # Errors
+/// Fails if either is a decoder or processor, and they are different plugins.
+pub fn check_shared_state(current: &PluginInstance, canary: &PluginInstance) -> Result<(), InvalidInput> {
+    let (current, canary) = (current.plugin(), canary.plugin());
+    if (current.world().has_stored_state() || canary.world().has_stored_state())
+        && current.id().name != canary.id().name
+    {
+        let text = format!(
+            "must be '{}': the canary of a decoder or processor shares its state, so it must be another version or have \
+             other settings",
+            current.id().name
+        );
+        return Err(InvalidInput::new("plugin", text));
+    }
+    Ok(())
 }
 
 /// Thresholds for rolling back a canary.
@@ -140,7 +179,7 @@ impl VersionStatistics {
 }
 
 impl ActiveCanary {
-    pub(super) fn new(world: World, step: usize, share: f64, instance: PluginInstance) -> Self {
+    pub(crate) fn new(world: World, step: usize, share: f64, instance: PluginInstance) -> Self {
         Self {
             instance,
             world,
@@ -196,6 +235,9 @@ impl CanaryStatistics {
             (Ok(current), Ok(canary)) => match (current.clone().into(), canary.clone().into()) {
                 (Verdict::Drop, Verdict::Pass) => self.passes_more += 1,
                 (Verdict::Pass, Verdict::Drop) => self.drops_more += 1,
+                (Verdict::Results(current), Verdict::Results(canary)) if current.has_same_results(&canary) => {
+                    self.equal += 1;
+                }
                 (current, canary) if current == canary => self.equal += 1,
                 _ => self.bodies_differ += 1,
             },

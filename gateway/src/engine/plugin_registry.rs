@@ -561,9 +561,10 @@ pub(crate) fn plugin_source(
 ) -> Result<PluginSource<'_>, InvalidInput> {
     match (language, world.or_else(|| infer_world(body))) {
         (PluginLanguage::Wasm, _) => Ok(PluginSource::Component(body)),
-        (PluginLanguage::JavaScript, Some(World::Metadata)) => {
-            Err(InvalidInput::new("world", "must be 'filter' or 'transform': scripts cannot be metadata plugins"))
-        }
+        (PluginLanguage::JavaScript, Some(World::Metadata)) => Err(InvalidInput::new(
+            "world",
+            "must be 'filter', 'transform', 'decoder' or 'processor': scripts cannot be metadata plugins",
+        )),
         (PluginLanguage::JavaScript, Some(world)) => match std::str::from_utf8(body) {
             Ok(text) => Ok(PluginSource::Script { world, text }),
             Err(error) => {
@@ -571,19 +572,29 @@ pub(crate) fn plugin_source(
             }
         },
         (PluginLanguage::JavaScript, None) => {
-            let text = "must say whether the script is a 'filter' or a 'transform', unless the name of its \
-                        function does, as in 'export default function filter(message, settings)'";
+            let text = "must say whether the script is a 'filter', a 'transform', a 'decoder' or a 'processor', \
+                        unless the name of its function does, as in 'export default function filter(message, settings)'";
             Err(InvalidInput::new("world", text))
         }
     }
 }
 
-/// Infers a script's world from the name of its exported function.
+/// Infers a script's world from the names that it uses.
 fn infer_world(script: &[u8]) -> Option<World> {
     let text = std::str::from_utf8(script).ok()?;
-    let (_, exported) = text.split_once("export default")?;
-    let (name, _) = exported.trim_start().strip_prefix("function")?.split_once('(')?;
-    World::from_name(name.trim()).filter(|world| *world != World::Metadata)
+    if let Some((_, exported)) = text.split_once("export default") {
+        let (name, _) = exported.trim_start().strip_prefix("function")?.split_once('(')?;
+        return World::from_name(name.trim()).filter(|world| matches!(world, World::Filter | World::Transform));
+    }
+    let words: HashSet<&str> = text.split(|char: char| !char.is_alphanumeric() && char != '_').collect();
+    match words.contains("onMessage") {
+        true if words.contains("cumulocityType") => Some(World::Decoder),
+        _ if words.contains("onInterval") => Some(World::Processor),
+        true => None,
+        false => {
+            ["decodeUplink", "Decoder", "Decode"].iter().any(|name| words.contains(name)).then_some(World::Decoder)
+        }
+    }
 }
 
 /// A name is a lowercase letter followed by lowercase letters, digits and hyphens. Names of built-in plugins are
@@ -597,7 +608,7 @@ fn check_name(name: &str) -> Result<(), InvalidInput> {
             format!("must have 1 to {MAX_NAME_CHARS} lowercase letters, digits and hyphens, and start with a letter");
         return Err(InvalidInput::new("name", text));
     }
-    if plugin::built_ins().any(|(built_in, _)| built_in == name) {
+    if plugin::is_reserved_name(name) {
         return Err(InvalidInput::new("name", format!("is reserved: '{name}' is built in")));
     }
     Ok(())

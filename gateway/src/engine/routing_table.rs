@@ -3,15 +3,17 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::backlog::TopicKey;
 use super::canary::ActiveCanary;
 use super::consumer::slot_of;
+use super::plugin_state::StateTable;
 use super::subscription_extension::{CanaryRollback, CanarySpec, OnFault, PluginPosition, SubscriptionExtension};
 use crate::base::fast_hash::FastHashMap;
 use crate::base::message::{SourceId, Tenant};
 use crate::plugin::{PluginFault, PluginId, PluginInstance, World};
+use crate::store::StoreError;
 
 /// An active subscription: the topic that gets its messages, and the plugins that process them.
 #[derive(Debug)]
@@ -27,7 +29,7 @@ pub struct SubscriptionRoute {
     /// Number of leading filters that implement the subscription's own properties. The filters of `extension` follow
     /// them.
     pub implicit_filters: usize,
-    /// Run in order on each forwarded message.
+    /// Transforms and processors, which run in order on each forwarded message.
     pub transforms: Vec<PluginInstance>,
     /// Produces the metadata that is sent with notifications.
     pub metadata: Option<PluginInstance>,
@@ -41,7 +43,8 @@ impl SubscriptionRoute {
     pub fn instances(&self, world: World) -> &[PluginInstance] {
         match world {
             World::Filter => &self.filters,
-            World::Transform => &self.transforms,
+            World::Transform | World::Processor => &self.transforms,
+            World::Decoder => &[],
             World::Metadata => self.metadata.as_slice(),
         }
     }
@@ -51,6 +54,21 @@ impl SubscriptionRoute {
     pub fn canary_for(&self, world: World, step: usize, source: &SourceId) -> Option<&ActiveCanary> {
         let canary = self.canary.as_ref().filter(|canary| (canary.world, canary.step) == (world, step))?;
         canary.covers(slot_of(source)).then_some(canary)
+    }
+
+    /// Whether one of the transforms is a processor.
+    #[must_use]
+    pub fn has_processors(&self) -> bool {
+        (0..self.transforms.len()).any(|step| self.has_processor_at(step))
+    }
+
+    pub(super) fn has_processor_at(&self, step: usize) -> bool {
+        self.transforms.get(step).is_some_and(|instance| instance.plugin().world() == World::Processor)
+    }
+
+    /// The canary, if it replaces the transform or processor at this step.
+    pub(super) fn transform_canary(&self, step: usize) -> Option<&ActiveCanary> {
+        self.canary.as_ref().filter(|canary| (canary.world, canary.step) == (World::Transform, step))
     }
 
     /// What to do with a message on which a plugin of this route fails with `fault`.
@@ -116,7 +134,8 @@ impl SubscriptionRoute {
         let mut route = Self { extension, ..self.without_canary(None) };
         let instances = match world {
             World::Filter => &mut route.filters[..],
-            World::Transform => &mut route.transforms,
+            World::Transform | World::Processor => &mut route.transforms,
+            World::Decoder => &mut [],
             World::Metadata => route.metadata.as_mut_slice(),
         };
         instances.get_mut(*step)?.clone_from(instance);
@@ -137,6 +156,8 @@ struct TenantRoutes {
     by_id: BTreeMap<u64, Arc<SubscriptionRoute>>,
     /// Number of subscriptions that request gap messages, by topic.
     gap_requests: FastHashMap<Arc<TopicKey>, usize>,
+    /// The state of processors, by subscription. It outlives changes to the route.
+    states: BTreeMap<u64, Arc<Mutex<StateTable>>>,
 }
 
 impl RoutingTable {
@@ -147,7 +168,44 @@ impl RoutingTable {
 
     /// Deactivates a subscription. Returns false if it does not exist.
     pub fn remove(&self, tenant: &Tenant, id: u64) -> bool {
-        self.write().get_mut(tenant).is_some_and(|routes| routes.remove(id))
+        self.write().get_mut(tenant).is_some_and(|routes| {
+            routes.states.remove(&id);
+            routes.remove(id)
+        })
+    }
+
+    /// Loads the stored state of the subscriptions' processors.
+    ///
+    /// # Errors
+    /// Fails if the database cannot be read.
+    pub async fn load_states(&self, store: &sqlx::SqlitePool) -> Result<(), StoreError> {
+        let sql = "SELECT tenant, id FROM subscription WHERE EXISTS (SELECT 1 FROM plugin_state WHERE owner = id)";
+        let owners: Vec<(String, i64)> = sqlx::query_as(sql).fetch_all(store).await?;
+        for (tenant, id) in owners {
+            let table = Arc::new(Mutex::new(StateTable::load(store, id.cast_unsigned()).await?));
+            self.write().entry(tenant.as_str().into()).or_default().states.insert(id.cast_unsigned(), table);
+        }
+        Ok(())
+    }
+
+    /// The state of a subscription's processors, or `None` if the subscription has been deleted.
+    pub(super) fn state_table(&self, tenant: &Tenant, id: u64) -> Option<Arc<Mutex<StateTable>>> {
+        let mut tenants = self.write();
+        let routes = tenants.get_mut(tenant).filter(|routes| routes.by_id.contains_key(&id))?;
+        Some(routes.states.entry(id).or_insert_with(|| Arc::new(Mutex::new(StateTable::new(id)))).clone())
+    }
+
+    /// The tenant's subscriptions that have processor state.
+    pub(super) fn state_tables(&self, tenant: &Tenant) -> Vec<(Arc<SubscriptionRoute>, Arc<Mutex<StateTable>>)> {
+        let tenants = self.read();
+        let Some(TenantRoutes { by_id, states, .. }) = tenants.get(tenant) else { return Vec::new() };
+        states.iter().filter_map(|(id, table)| Some((by_id.get(id)?.clone(), table.clone()))).collect()
+    }
+
+    /// The backlog time of the earliest timer of the tenant's processors.
+    pub(super) fn next_timer_ms(&self, tenant: &Tenant) -> Option<i64> {
+        let tenants = self.read();
+        tenants.get(tenant)?.states.values().filter_map(|table| Some(table.lock().timers().next()?.0)).min()
     }
 
     /// Replaces a subscription's route. Returns false if the subscription has been deleted. Messages that were already

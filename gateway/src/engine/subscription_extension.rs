@@ -102,8 +102,16 @@ pub struct PluginPosition {
     pub at: usize,
 }
 
+impl PluginPosition {
+    /// The only plugin of an input, written `decoder`.
+    pub const DECODER: Self = Self { world: World::Decoder, at: 0 };
+}
+
 impl fmt::Display for PluginPosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if *self == Self::DECODER {
+            return f.write_str("decoder");
+        }
         write!(f, "{}s[{}]", self.world.name(), self.at)
     }
 }
@@ -118,9 +126,13 @@ impl FromStr for PluginPosition {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
+        if text == "decoder" {
+            return Ok(Self::DECODER);
+        }
         let parse = || {
             let (list, index) = text.strip_suffix(']')?.split_once('[')?;
-            let world = World::from_name(list.strip_suffix('s')?).filter(|world| *world != World::Metadata)?;
+            let world = World::from_name(list.strip_suffix('s')?)
+                .filter(|world| matches!(world, World::Filter | World::Transform))?;
             Some(Self { world, at: index.parse().ok()? })
         };
         parse().ok_or("must be like 'filters[0]' or 'transforms[0]'")
@@ -212,7 +224,8 @@ impl SubscriptionExtension {
     pub fn plugin_at(&self, position: PluginPosition) -> Option<&PluginRef> {
         match position.world {
             World::Filter => &self.filters[..],
-            World::Transform => &self.transforms,
+            World::Transform | World::Processor => &self.transforms,
+            World::Decoder => &[],
             World::Metadata => self.metadata.as_slice(),
         }
         .get(position.at)
@@ -244,7 +257,8 @@ impl SubscriptionExtension {
         let Some(CanarySpec { place: position, named, .. }) = self.canary.take() else { return };
         let list = match position.world {
             World::Filter => &mut self.filters[..],
-            World::Transform => &mut self.transforms,
+            World::Transform | World::Processor => &mut self.transforms,
+            World::Decoder => &mut [],
             World::Metadata => self.metadata.as_mut_slice(),
         };
         if let Some(current) = list.get_mut(position.at) {
@@ -290,7 +304,7 @@ impl ExtensionJson<'_> {
 }
 
 impl PluginRef {
-    fn parse(raw: &str) -> Result<Self, InvalidInput> {
+    pub(crate) fn parse(raw: &str) -> Result<Self, InvalidInput> {
         let fields = JsonFields::from_validated(raw, &JsonLimits::default())?;
         fields.reject_unknown(&["plugin", "version", "settings"])?;
         let (plugin, version, settings) = Self::parse_parts(&fields)?;

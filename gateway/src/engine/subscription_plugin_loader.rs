@@ -31,7 +31,18 @@ pub enum PluginLoadError {
     Registry(#[from] RegistryError),
 }
 
-/// Loads plugins for the subscriptions of a tenant.
+/// Rejects processors among the transforms of a subscription that cannot have any. `reason` completes the error.
+///
+/// # Errors
+/// The error names the first processor.
+pub fn reject_processors(transforms: &[PluginInstance], reason: &str) -> Result<(), InvalidInput> {
+    let mut plugins = transforms.iter().map(PluginInstance::plugin).enumerate();
+    let Some((index, plugin)) = plugins.find(|(_, plugin)| plugin.world() == World::Processor) else { return Ok(()) };
+    let text = format!("'{}' is a processor, {reason}", plugin.id().name);
+    Err(InvalidInput::new(&format!("tidegate.transforms[{index}].plugin"), text))
+}
+
+/// Loads plugins for the subscriptions and inputs of a tenant.
 #[derive(Clone, Copy)]
 pub struct SubscriptionPluginLoader<'a> {
     /// The uploaded plugins.
@@ -92,7 +103,8 @@ impl SubscriptionPluginLoader<'_> {
                 .unwrap_or_else(|error| self.unavailable_placeholder(world, plugin_ref, &error)),
             LoadMode::Strict => self.find(plugin_ref, field).await?,
         };
-        if plugin.world() != world {
+        // Processors are listed among the transforms.
+        if plugin.world() != world && (plugin.world(), world) != (World::Processor, World::Transform) {
             let text = format!(
                 "'{}' is a {}, but a {} is required here",
                 plugin_ref.plugin,

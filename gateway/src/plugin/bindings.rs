@@ -26,6 +26,32 @@ pub(super) mod transform {
         imports: { default: trappable },
         with: {
             "tidegate:plugin/types": super::filter::tidegate::plugin::types,
+            "tidegate:plugin/source-access": super::filter::tidegate::plugin::source_access,
+            "tidegate:plugin/log": super::filter::tidegate::plugin::log,
+        },
+    });
+}
+
+pub(super) mod decoder {
+    wasmtime::component::bindgen!({
+        path: "wit",
+        world: "decoder",
+        ownership: Borrowing { duplicate_if_necessary: true },
+        imports: { default: trappable },
+        with: {
+            "tidegate:plugin/log": super::filter::tidegate::plugin::log,
+        },
+    });
+}
+
+pub(super) mod processor {
+    wasmtime::component::bindgen!({
+        path: "wit",
+        world: "processor",
+        ownership: Borrowing { duplicate_if_necessary: true },
+        imports: { default: trappable },
+        with: {
+            "tidegate:plugin/source-access": super::filter::tidegate::plugin::source_access,
             "tidegate:plugin/log": super::filter::tidegate::plugin::log,
         },
     });
@@ -51,6 +77,7 @@ pub(super) mod script {
         ownership: Borrowing { duplicate_if_necessary: true },
         imports: { default: trappable },
         with: {
+            "tidegate:plugin/source-access": super::filter::tidegate::plugin::source_access,
             "tidegate:plugin/log": super::filter::tidegate::plugin::log,
         },
     });

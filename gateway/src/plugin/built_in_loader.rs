@@ -44,7 +44,7 @@ macro_rules! component {
 
 /// The embedded components by name: first those of [`BuiltInPlugin`] in the same order, then those that are loaded on
 /// first use.
-pub(super) static COMPONENTS: [(&str, World, &[u8]); 9] = [
+pub(super) static COMPONENTS: [(&str, World, &[u8]); 12] = [
     component!("type-filter", Filter),
     component!("fragments-to-copy", Transform),
     component!("threshold", Filter),
@@ -54,7 +54,17 @@ pub(super) static COMPONENTS: [(&str, World, &[u8]); 9] = [
     component!("geofence", Filter),
     component!("unit-conversion", Transform),
     component!("ngsi-metadata", Metadata),
+    component!("json", Decoder),
+    component!("senml", Decoder),
+    component!("window", Processor),
 ];
+
+/// Whether an upload must not have this name. Later built-in plugins reserve no names, because users may have chosen
+/// them first. An uploaded plugin then hides the built-in one.
+#[must_use]
+pub fn is_reserved_name(name: &str) -> bool {
+    built_ins().any(|(built_in, world)| built_in == name && !world.has_stored_state())
+}
 
 /// Names and worlds of the built-in plugins.
 pub fn built_ins() -> impl Iterator<Item = (&'static str, World)> {

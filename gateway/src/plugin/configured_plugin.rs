@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::instance_cache::StatefulPermit;
 use super::outcome::{PluginFault, Verdict};
+use super::source_key::SourceKey;
 use super::usage_and_failures::TenantUsage;
 use super::{Plugin, PluginUsage};
 use crate::base::message::{SourceId, Tenant};
@@ -37,6 +38,8 @@ pub(super) struct InstanceKey {
     pub(super) is_cacheable: bool,
     /// Whether configuration may take longer than the time limit of a call.
     pub(super) is_slow_to_configure: bool,
+    /// How a decoder tells sources apart.
+    pub(super) source_key: Option<Arc<SourceKey>>,
 }
 
 impl PluginInstance {
@@ -80,6 +83,24 @@ impl PluginInstance {
             self.0.subscription_usage.record_fault(fault, 1);
         }
         self.0.subscription_usage.record_cpu_time(cpu_time);
+    }
+
+    /// Records that the gateway rejected a result after the call.
+    pub fn record_rejected_result(&self, fault: &PluginFault) {
+        self.0.subscription_usage.record_fault(fault, 1);
+        self.0.usage.record_fault(fault, 1);
+    }
+
+    /// Records that a processor counted a message as late.
+    pub fn record_late(&self) {
+        self.0.subscription_usage.record_late();
+        self.0.usage.record_late();
+    }
+
+    /// How this decoder tells sources apart.
+    #[must_use]
+    pub fn source_key(&self) -> Arc<SourceKey> {
+        self.0.source_key.clone().unwrap_or_default()
     }
 
     /// Adds a result to the plugin's usage once more, because one call served several subscriptions.
@@ -134,6 +155,7 @@ impl InstanceKey {
             subscription_usage: TenantUsage::default(),
             is_cacheable: false,
             is_slow_to_configure: false,
+            source_key: None,
         }
     }
 }

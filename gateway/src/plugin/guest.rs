@@ -8,11 +8,14 @@ use bytes::Bytes;
 use serde_json::value::RawValue;
 use wasmtime::{Store, Trap, UpdateDeadline};
 
+use super::bindings::decoder::Decoder;
+use super::bindings::decoder::exports::tidegate::plugin::decoding;
 use super::bindings::filter::Filter;
 use super::bindings::filter::exports::tidegate::plugin::filtering;
 use super::bindings::filter::tidegate::plugin::types::{Body, BodyForm, Meta, MetaFields, State, ValueParam};
 use super::bindings::metadata::Metadata;
 use super::bindings::metadata::exports::tidegate::plugin::describing;
+use super::bindings::processor::Processor;
 use super::bindings::script::ScriptRunner;
 use super::bindings::script::exports::tidegate::script_runner::scripting;
 use super::bindings::script::exports::tidegate::script_runner::scripting::Shaped;
@@ -20,8 +23,9 @@ use super::bindings::transform::Transform;
 use super::bindings::transform::exports::tidegate::plugin::transforming;
 use super::bindings::transform::exports::tidegate::plugin::transforming::NewBody;
 use super::cpu_time::{CpuBudget, CpuStopwatch};
-use super::host_functions::{CallBatch, HostState, LogLine, truncate};
+use super::host_functions::{CallBatch, CallInput, HostState, LogLine, SharedDirectory, truncate};
 use super::json_pointer::{PointerSet, PointerValue};
+use super::source_key::SourceKey;
 use super::wasm_engine::EpochTicker;
 use super::{
     Interest, PluginFault, PluginInstance, PluginLimits, Verdict, World, exact_numbers, json_pointer as pointer,
@@ -58,15 +62,23 @@ pub(super) enum Guest {
     Filter(Filter, filtering::Interest, PointerSet),
     Transform(Transform, transforming::Interest),
     Metadata(Metadata, describing::Interest),
-    /// The script runner.
+    /// A component or a script, with its source key.
+    Decoder(Decoder, Arc<SourceKey>),
+    Processor {
+        processor: Processor,
+        is_script: bool,
+    },
+    /// The script runner, as a filter or transform.
     Script(ScriptRunner, World, State),
 }
 
-/// Size limits for the output of a transform.
+/// Limits on what a plugin returns for one message.
 #[derive(Clone, Copy)]
 pub(super) struct OutputLimits {
     pub(super) body_bytes: usize,
     frame_bytes: usize,
+    pub(super) results: usize,
+    pub(super) state_bytes: usize,
 }
 
 /// Keeps an instance in the process-wide count of live instances.
@@ -92,10 +104,11 @@ impl LiveInstance {
         instance: &PluginInstance,
         limits: &PluginLimits,
         count: &Arc<AtomicUsize>,
+        directory: &SharedDirectory,
         timeout: Duration,
     ) -> Result<Self, PluginFault> {
         let loaded = &instance.plugin().0;
-        let host = HostState::new(&loaded.guest_log_throttle, instance, limits);
+        let host = HostState::new(&loaded.guest_log_throttle, instance, limits, directory);
         let mut store = loaded.new_store(host)?;
         store.limiter(|host| &mut host.limiter);
         store.set_hostcall_fuel(limits.copy_bytes);
@@ -116,7 +129,12 @@ impl LiveInstance {
         // Allow for configuration taking twice as long next time.
         let is_slow_to_configure = stopwatch.elapsed() > limits.call_timeout() / 2;
         let (last_used, _count_guard) = (stopwatch.started, InstanceCountGuard::new(count));
-        let output_limits = OutputLimits { body_bytes: limits.output_bytes, frame_bytes: limits.frame_bytes };
+        let output_limits = OutputLimits {
+            body_bytes: limits.output_bytes,
+            frame_bytes: limits.frame_bytes,
+            results: limits.results_per_message,
+            state_bytes: limits.state_bytes,
+        };
         Ok(Self {
             store,
             guest,
@@ -145,6 +163,7 @@ impl LiveInstance {
             ),
             keeps_state: self.guest.state() == State::PerSource,
             is_slow_to_configure: self.is_slow_to_configure,
+            source_key: if let Guest::Decoder(_, key) = &self.guest { Some(key.clone()) } else { None },
         }
     }
 
@@ -154,8 +173,11 @@ impl LiveInstance {
             Guest::Filter(_, interest, _) => (interest.meta, interest.body, interest.pointers.clone()),
             Guest::Transform(_, interest) => (interest.meta, interest.body, Vec::new()),
             Guest::Metadata(_, interest) => (MetaFields::empty(), interest.body, Vec::new()),
+            Guest::Decoder(..) => (MetaFields::empty(), BodyForm::Bytes, Vec::new()),
             // These are the fields of `ScriptBatch`.
-            Guest::Script(..) => (MetaFields::all() ^ MetaFields::TENANT, BodyForm::Text, Vec::new()),
+            Guest::Script(..) | Guest::Processor { .. } => {
+                (MetaFields::all() ^ MetaFields::TENANT, BodyForm::Text, Vec::new())
+            }
         };
         let meta = META_FIELDS.iter().filter(|(field, _)| meta.contains(*field)).map(|(_, name)| *name).collect();
         let body = match body {
@@ -179,14 +201,13 @@ impl LiveInstance {
     /// Calls the guest with a batch. The call is interrupted when `stopwatch` reaches `timeout`.
     pub(super) fn call<C: PluginCall>(
         &mut self,
-        batch: &CallBatch,
+        batch: &CallBatch<C::Input>,
         stopwatch: CpuStopwatch,
         timeout: Duration,
     ) -> Result<Vec<Result<C::Output, PluginFault>>, PluginFault> {
         set_deadline(&mut self.store, stopwatch, timeout);
-        self.store.data_mut().batch = Some(batch.clone());
         self.store.data_mut().log_lines.clear();
-        let results = C::call(self, batch.messages())?;
+        let results = C::call(self, batch)?;
         self.store.data_mut().batch = None;
         self.last_used = stopwatch.started;
         Ok(results)
@@ -194,7 +215,6 @@ impl LiveInstance {
 }
 
 /// Properties of a configured plugin that affect how it is run.
-#[derive(Clone, Copy)]
 pub(super) struct InstanceProperties {
     /// Whether this is a filter that sees only the API, action and type of a message, so that its verdicts can be
     /// cached.
@@ -203,6 +223,8 @@ pub(super) struct InstanceProperties {
     pub(super) keeps_state: bool,
     /// Whether configuration may take longer than the time limit of a call.
     pub(super) is_slow_to_configure: bool,
+    /// How a decoder tells sources apart.
+    pub(super) source_key: Option<Arc<SourceKey>>,
 }
 
 fn depends_only_on_kind(interest: &filtering::Interest) -> bool {
@@ -219,6 +241,12 @@ impl Guest {
         Self::Filter(filter, interest, pointers)
     }
 
+    pub(super) fn decoder(decoder: Decoder, interest: decoding::Interest) -> Result<Self, String> {
+        let key = interest.source_key.map(|template| SourceKey::parse(&template)).transpose();
+        let key = key.map_err(|reason| format!("the decoder's source key {reason}"))?;
+        Ok(Self::Decoder(decoder, Arc::new(key.unwrap_or_default())))
+    }
+
     pub(super) fn script(runner: ScriptRunner, world: World, stateful: bool) -> Self {
         Self::Script(runner, world, if stateful { State::PerSource } else { State::None })
     }
@@ -227,7 +255,7 @@ impl Guest {
         match self {
             Self::Filter(_, interest, _) => interest.state,
             Self::Transform(_, interest) => interest.state,
-            Self::Metadata(..) => State::None,
+            Self::Metadata(..) | Self::Decoder(..) | Self::Processor { .. } => State::None,
             Self::Script(_, _, state) => *state,
         }
     }
@@ -245,31 +273,43 @@ impl Guest {
     }
 }
 
-/// A kind of call into a guest: filter, transform or metadata.
+/// A kind of call into a guest.
 pub(super) trait PluginCall: 'static {
+    type Input: CallInput;
+
     /// The result for one message.
     type Output: Into<Verdict> + Send + 'static;
 
     /// Whether the result drops the message.
     fn is_drop(output: &Self::Output) -> bool;
 
-    /// Calls the guest. If the whole call fails (the outer error), the instance is unusable.
+    /// What the result counts towards the limit on a batch's results. Only callers that can continue after a part of a
+    /// batch have that limit.
+    fn buffered_bytes(_: &Self::Output) -> usize {
+        0
+    }
+
+    /// Calls the guest for at least the first message. If the whole call fails (the outer error), the instance is
+    /// unusable.
     fn call(
         live: &mut LiveInstance,
-        messages: &[Arc<Message>],
+        batch: &CallBatch<Self::Input>,
     ) -> Result<Vec<Result<Self::Output, PluginFault>>, PluginFault>;
 }
 
 pub(super) struct FilterCall;
 
 impl PluginCall for FilterCall {
+    type Input = Message;
     type Output = bool;
 
     fn is_drop(passes: &bool) -> bool {
         !passes
     }
 
-    fn call(live: &mut LiveInstance, messages: &[Arc<Message>]) -> Result<Vec<Result<bool, PluginFault>>, PluginFault> {
+    fn call(live: &mut LiveInstance, batch: &CallBatch) -> Result<Vec<Result<bool, PluginFault>>, PluginFault> {
+        live.store.data_mut().batch = Some(batch.clone());
+        let messages = batch.messages();
         let (filter, interest, pointers) = match &live.guest {
             Guest::Filter(filter, interest, pointers) => (filter, interest, pointers),
             Guest::Script(runner, World::Filter, _) => return filter_with_script(runner, &mut live.store, messages),
@@ -299,16 +339,15 @@ impl PluginCall for FilterCall {
 pub(super) struct TransformCall;
 
 impl PluginCall for TransformCall {
+    type Input = Message;
     type Output = Bytes;
 
     fn is_drop(_: &Bytes) -> bool {
         false
     }
 
-    fn call(
-        live: &mut LiveInstance,
-        messages: &[Arc<Message>],
-    ) -> Result<Vec<Result<Bytes, PluginFault>>, PluginFault> {
+    fn call(live: &mut LiveInstance, batch: &CallBatch) -> Result<Vec<Result<Bytes, PluginFault>>, PluginFault> {
+        let messages = batch.messages();
         let (transform, interest) = match &live.guest {
             Guest::Transform(transform, interest) => (transform, interest),
             Guest::Script(runner, World::Transform, _) => {
@@ -427,11 +466,11 @@ fn meta(message: &Message, fields: MetaFields) -> Meta<'_> {
     }
 }
 
-fn kind(message: &Message) -> Option<&str> {
+pub(super) fn kind(message: &Message) -> Option<&str> {
     message.kind.as_deref().filter(|kind| !kind.is_empty())
 }
 
-fn time(message: &Message) -> Option<&str> {
+pub(super) fn time(message: &Message) -> Option<&str> {
     Some(&*message.time).filter(|time| !time.is_empty())
 }
 
@@ -441,7 +480,7 @@ fn time_ms(message: &Message) -> Option<f64> {
 }
 
 /// Bodies are created as JSON text. Returns `None` for one that is not UTF-8.
-fn body_text(message: &Message) -> Option<&str> {
+pub(super) fn body_text(message: &Message) -> Option<&str> {
     std::str::from_utf8(&message.body).ok()
 }
 
@@ -465,7 +504,11 @@ fn to_value_param<'a>(found: &'a PointerValue<'_>) -> ValueParam<'a> {
 }
 
 /// Checks the size of a transform's output, and puts JSON on one line.
-fn check_output(body: Vec<u8>, message: &Message, output_limits: OutputLimits) -> Result<Bytes, PluginFault> {
+pub(super) fn check_output(
+    body: Vec<u8>,
+    message: &Message,
+    output_limits: OutputLimits,
+) -> Result<Bytes, PluginFault> {
     let check = |what, bytes, limit, key| {
         let too_long =
             || PluginFault::Output(format!("{what} of {bytes} bytes, above the limit of {limit} ({key})").into());
@@ -603,8 +646,12 @@ mod tests {
     #[test]
     fn output_is_limited_by_body_and_frame_size() {
         let message = message();
-        let output_limits =
-            OutputLimits { body_bytes: 20, frame_bytes: notification_frame::frame_bytes(&message, &[0xff; 18]) };
+        let output_limits = OutputLimits {
+            body_bytes: 20,
+            frame_bytes: notification_frame::frame_bytes(&message, &[0xff; 18]),
+            results: 1,
+            state_bytes: 0,
+        };
         let check =
             |body: &[u8]| check_output(body.to_vec(), &message, output_limits).map_err(|fault| fault.to_string());
         assert!(check(&[b'x'; 20]).is_ok());

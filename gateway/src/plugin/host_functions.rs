@@ -1,18 +1,18 @@
-//! The host side of a guest: the log, and access to the bodies of the current batch.
+//! The host side of a guest: the log, and access to devices and to the bodies of the current batch.
 
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
 use wasmtime::Result;
 
-use super::bindings::filter::tidegate::plugin::{body_access, log, types};
+use super::bindings::filter::tidegate::plugin::{body_access, log, source_access, types};
 use super::cpu_time::{CpuBudget, CpuStopwatch};
 use super::json_pointer::PointerValue;
 use super::memory_limiter::MemoryLimiter;
 use super::{PluginId, PluginInstance, PluginLimits, json_pointer as pointer};
-use crate::base::message::{Message, Tenant};
+use crate::base::message::{Message, SourceId, Tenant};
 use crate::base::telemetry::LogThrottle;
 
 /// The limit on guest text that is shown to a user or logged.
@@ -20,25 +20,60 @@ const MAX_TEXT_BYTES: usize = 512;
 /// The limit on log lines that are collected per call, for trials.
 const MAX_LOG_LINES: usize = 20;
 
+/// Looks up the devices that messages come from.
+pub trait SourceDirectory: Send + Sync {
+    /// The device's main external id.
+    fn external_id(&self, tenant: &Tenant, source: &str) -> Option<String>;
+
+    /// The device's name.
+    fn name(&self, tenant: &Tenant, source: &str) -> Option<String>;
+}
+
+/// The directory is set after the workers have started, and never in commands that run without a gateway.
+pub(super) type SharedDirectory = Arc<OnceLock<Arc<dyn SourceDirectory>>>;
+
+/// A message that a plugin is called for.
+pub(super) trait CallInput: Send + Sync + 'static {
+    fn source(&self) -> &SourceId;
+
+    /// The size of the body or payload.
+    fn bytes(&self) -> usize;
+}
+
+impl CallInput for Message {
+    fn source(&self) -> &SourceId {
+        &self.source
+    }
+
+    fn bytes(&self) -> usize {
+        self.body.len()
+    }
+}
+
 /// The messages of one call.
-#[derive(Clone)]
-pub(super) struct CallBatch {
-    messages: Arc<Vec<Arc<Message>>>,
+pub(super) struct CallBatch<M = Message> {
+    messages: Arc<Vec<Arc<M>>>,
     range: Range<usize>,
 }
 
-impl CallBatch {
-    pub(super) fn new(messages: &Arc<Vec<Arc<Message>>>, range: Range<usize>) -> Self {
+impl<M> Clone for CallBatch<M> {
+    fn clone(&self) -> Self {
+        Self::new(&self.messages, self.range.clone())
+    }
+}
+
+impl<M> CallBatch<M> {
+    pub(super) fn new(messages: &Arc<Vec<Arc<M>>>, range: Range<usize>) -> Self {
         Self { messages: Arc::clone(messages), range }
     }
 
     /// Returns `None` if there are no messages.
-    pub(super) fn from_messages(messages: Vec<Arc<Message>>) -> Option<Self> {
+    pub(super) fn from_messages(messages: Vec<Arc<M>>) -> Option<Self> {
         let size = messages.len();
         (size > 0).then(|| Self::new(&Arc::new(messages), 0..size))
     }
 
-    pub(super) fn messages(&self) -> &[Arc<Message>] {
+    pub(super) fn messages(&self) -> &[Arc<M>] {
         &self.messages[self.range.clone()]
     }
 
@@ -73,18 +108,24 @@ pub(super) struct HostState {
     pub(super) limiter: MemoryLimiter,
     /// The CPU time that the current call may still use.
     pub(super) budget: CpuBudget,
-    /// Set during a call.
+    /// Set during a call of a filter.
     pub(super) batch: Option<CallBatch>,
     /// The lines logged since the last call began, or during configuration.
     pub(super) log_lines: Vec<LogLine>,
     log_throttle: Arc<LogThrottle>,
     // The plugin id and tenant are copied: holding the `PluginInstance` would keep it from ever looking unused.
     plugin: PluginId,
-    tenant: Tenant,
+    pub(super) tenant: Tenant,
+    directory: SharedDirectory,
 }
 
 impl HostState {
-    pub(super) fn new(log_throttle: &Arc<LogThrottle>, instance: &PluginInstance, limits: &PluginLimits) -> Self {
+    pub(super) fn new(
+        log_throttle: &Arc<LogThrottle>,
+        instance: &PluginInstance,
+        limits: &PluginLimits,
+        directory: &SharedDirectory,
+    ) -> Self {
         Self {
             limiter: MemoryLimiter::new(limits, instance.plugin().0.is_script()),
             budget: CpuBudget::new(CpuStopwatch::start_cached(), Duration::ZERO),
@@ -93,6 +134,7 @@ impl HostState {
             log_throttle: Arc::clone(log_throttle),
             plugin: instance.plugin().id().clone(),
             tenant: instance.tenant().clone(),
+            directory: directory.clone(),
         }
     }
 }
@@ -112,6 +154,16 @@ impl body_access::Host for HostState {
             PointerValue::Text(text) => types::ValueResult::Text(text.into_owned()),
             PointerValue::Json(text) => types::ValueResult::Json(text.to_owned()),
         })
+    }
+}
+
+impl source_access::Host for HostState {
+    fn external_id(&mut self, source: String) -> Result<Option<String>> {
+        Ok(self.directory.get().and_then(|directory| directory.external_id(&self.tenant, &source)))
+    }
+
+    fn name(&mut self, source: String) -> Result<Option<String>> {
+        Ok(self.directory.get().and_then(|directory| directory.name(&self.tenant, &source)))
     }
 }
 

@@ -26,6 +26,10 @@ pub struct PluginLimits {
     pub configure_ms: u64,
     /// The size of one body that a transform returns. Exceeding it is [`PluginFault::Output`].
     pub output_bytes: usize,
+    /// The objects or messages that a decoder or processor returns for one message.
+    pub results_per_message: usize,
+    /// The state that a decoder or processor returns for one source.
+    pub state_bytes: usize,
     /// Maximum size of a transformed notification, including its headers. Exceeding it is [`PluginFault::Output`].
     pub frame_bytes: usize,
     /// How much the gateway copies out of a guest in one call. Exceeding it is [`PluginFault::Output`].
@@ -71,6 +75,8 @@ impl From<&Config> for PluginLimits {
             call_ms: settings.call_ms,
             configure_ms: settings.configure_ms,
             output_bytes: settings.output_bytes,
+            results_per_message: settings.results_per_message,
+            state_bytes: settings.state_bytes,
             frame_bytes: config.limits.frame_bytes,
             copy_bytes: settings.copy_bytes,
             settings_bytes: 32 << 10,

@@ -7,12 +7,14 @@ use std::sync::{Arc, Weak};
 
 use metrics::Histogram;
 use parking_lot::Mutex;
-use wasmtime::component::{Component, HasSelf, Linker};
+use wasmtime::component::{Component, HasSelf, InstancePre, Linker};
 use wasmtime::{Engine, Store};
 
 use super::PluginFault;
+use super::bindings::decoder::{Decoder, DecoderPre};
 use super::bindings::filter::{Filter, FilterPre};
 use super::bindings::metadata::{Metadata, MetadataPre};
+use super::bindings::processor::{Processor, ProcessorPre};
 use super::bindings::script::{ScriptRunner, ScriptRunnerPre};
 use super::bindings::transform::{Transform, TransformPre};
 use super::compiler::compilation_counter;
@@ -31,6 +33,10 @@ pub enum World {
     Transform,
     /// Sets the headers of notifications.
     Metadata,
+    /// Turns the raw messages of an input into objects.
+    Decoder,
+    /// Splits, combines or aggregates messages.
+    Processor,
 }
 
 /// Identifies one version of a plugin.
@@ -80,6 +86,8 @@ enum PluginCode {
     Filter(FilterPre<HostState>),
     Transform(TransformPre<HostState>),
     Metadata(MetadataPre<HostState>),
+    Decoder(DecoderPre<HostState>),
+    Processor(ProcessorPre<HostState>),
     /// The script runner, with the script's world and text.
     Script(ScriptRunnerPre<HostState>, World, Box<str>),
     /// A plugin without code. Every call fails with this fault.
@@ -87,7 +95,13 @@ enum PluginCode {
 }
 
 impl World {
-    pub(super) const ALL: [Self; 3] = [Self::Filter, Self::Transform, Self::Metadata];
+    pub(super) const ALL: [Self; 5] = [Self::Filter, Self::Transform, Self::Metadata, Self::Decoder, Self::Processor];
+
+    /// Whether the gateway stores a state for each source of such a plugin.
+    #[must_use]
+    pub fn has_stored_state(self) -> bool {
+        matches!(self, Self::Decoder | Self::Processor)
+    }
 
     /// The name in `wit/plugin.wit`.
     #[must_use]
@@ -96,6 +110,8 @@ impl World {
             Self::Filter => "filter",
             Self::Transform => "transform",
             Self::Metadata => "metadata",
+            Self::Decoder => "decoder",
+            Self::Processor => "processor",
         }
     }
 
@@ -110,6 +126,8 @@ impl World {
             Self::Filter => "filtering",
             Self::Transform => "transforming",
             Self::Metadata => "describing",
+            Self::Decoder => "decoding",
+            Self::Processor => "processing",
         }
     }
 
@@ -119,8 +137,9 @@ impl World {
 
     pub(super) fn allowed_imports(self) -> &'static [&'static str] {
         match self {
-            Self::Filter => &["types", "body-access", "log"],
-            Self::Transform | Self::Metadata => &["types", "log"],
+            Self::Filter => &["types", "body-access", "source-access", "log"],
+            Self::Transform | Self::Processor => &["types", "source-access", "log"],
+            Self::Metadata | Self::Decoder => &["types", "log"],
         }
     }
 }
@@ -208,6 +227,8 @@ impl Plugin {
             PluginCode::Filter(_) => World::Filter,
             PluginCode::Transform(_) => World::Transform,
             PluginCode::Metadata(_) => World::Metadata,
+            PluginCode::Decoder(_) => World::Decoder,
+            PluginCode::Processor(_) => World::Processor,
             PluginCode::Script(_, world, _) | PluginCode::Placeholder(world, _) => world,
         }
     }
@@ -215,22 +236,13 @@ impl Plugin {
     /// The names of the interfaces that the component imports.
     #[must_use]
     pub fn imports(&self) -> Vec<String> {
-        let (engine, component) = match &self.0.code {
-            PluginCode::Filter(pre) => (pre.engine(), pre.instance_pre().component()),
-            PluginCode::Transform(pre) => (pre.engine(), pre.instance_pre().component()),
-            PluginCode::Metadata(pre) => (pre.engine(), pre.instance_pre().component()),
-            PluginCode::Script(pre, ..) => (pre.engine(), pre.instance_pre().component()),
-            PluginCode::Placeholder(..) => return Vec::new(),
-        };
-        component.component_type().imports(engine).map(|(name, _)| name.to_owned()).collect()
+        let Ok(pre) = self.0.code.instance_pre() else { return Vec::new() };
+        pre.component().component_type().imports(pre.engine()).map(|(name, _)| name.to_owned()).collect()
     }
 
     /// The fault of a placeholder, or `None` if the plugin can be called.
     pub(super) fn load_fault(&self) -> Option<&PluginFault> {
-        match &self.0.code {
-            PluginCode::Placeholder(_, fault) => Some(fault),
-            PluginCode::Filter(_) | PluginCode::Transform(_) | PluginCode::Metadata(_) | PluginCode::Script(..) => None,
-        }
+        self.0.code.instance_pre().err()
     }
 }
 
@@ -257,13 +269,7 @@ impl fmt::Debug for Plugin {
 impl LoadedPlugin {
     /// Creates the store for one instance.
     pub(super) fn new_store(&self, host: HostState) -> Result<Store<HostState>, PluginFault> {
-        match &self.code {
-            PluginCode::Filter(pre) => Ok(Store::new(pre.engine(), host)),
-            PluginCode::Transform(pre) => Ok(Store::new(pre.engine(), host)),
-            PluginCode::Metadata(pre) => Ok(Store::new(pre.engine(), host)),
-            PluginCode::Script(pre, ..) => Ok(Store::new(pre.engine(), host)),
-            PluginCode::Placeholder(_, fault) => Err(fault.clone()),
-        }
+        Ok(Store::new(self.code.instance_pre().map_err(Clone::clone)?.engine(), host))
     }
 
     pub(super) fn is_script(&self) -> bool {
@@ -277,13 +283,7 @@ impl LoadedPlugin {
 
     /// Whether the code runs in the interpreter.
     pub(super) fn is_interpreted(&self) -> bool {
-        match &self.code {
-            PluginCode::Filter(pre) => pre.engine().is_pulley(),
-            PluginCode::Transform(pre) => pre.engine().is_pulley(),
-            PluginCode::Metadata(pre) => pre.engine().is_pulley(),
-            PluginCode::Script(pre, ..) => pre.engine().is_pulley(),
-            PluginCode::Placeholder(..) => false,
-        }
+        self.code.instance_pre().is_ok_and(|pre| pre.engine().is_pulley())
     }
 
     /// Instantiates and configures the plugin. The inner error is the guest's rejection of the settings.
@@ -307,6 +307,27 @@ impl LoadedPlugin {
                 let metadata = pre.instantiate(&mut *store)?;
                 let interest = metadata.tidegate_plugin_describing().call_configure(store, settings)?;
                 interest.map(|interest| Guest::Metadata(metadata, interest))
+            }
+            PluginCode::Decoder(pre) => configure_decoder(pre.instantiate(&mut *store)?, store, Some(settings))?,
+            PluginCode::Processor(pre) => {
+                configure_processor(pre.instantiate(&mut *store)?, store, Some(settings), false)?
+            }
+            PluginCode::Script(pre, world, text) if world.has_stored_state() => {
+                // The runner exports the same interfaces as a component of these worlds.
+                let instance = pre.instance_pre().instantiate(&mut *store)?;
+                let runner = ScriptRunner::new(&mut *store, &instance)?;
+                let (loading, is_decoder) = (runner.tidegate_script_runner_script_loading(), *world == World::Decoder);
+                let loaded = if is_decoder {
+                    loading.call_load_decoder(&mut *store, text)
+                } else {
+                    loading.call_load_processor(&mut *store, text)
+                };
+                let settings = Some(settings).filter(|settings| !settings.is_empty());
+                match loaded? {
+                    Err(error) => Err(error),
+                    Ok(()) if is_decoder => configure_decoder(Decoder::new(&mut *store, &instance)?, store, settings)?,
+                    Ok(()) => configure_processor(Processor::new(&mut *store, &instance)?, store, settings, true)?,
+                }
             }
             PluginCode::Script(pre, world, text) => {
                 let runner = pre.instantiate(&mut *store)?;
@@ -333,7 +354,42 @@ impl LoadedPlugin {
     }
 }
 
+/// `settings` is `None` for a script that should only be compiled.
+fn configure_decoder(
+    decoder: Decoder,
+    store: &mut Store<HostState>,
+    settings: Option<&str>,
+) -> wasmtime::Result<Result<Guest, String>> {
+    let Some(settings) = settings else { return Ok(Ok(Guest::Decoder(decoder, Arc::default()))) };
+    let interest = decoder.tidegate_plugin_decoding().call_configure(store, settings)?;
+    Ok(interest.and_then(|interest| Guest::decoder(decoder, interest)))
+}
+
+/// See [`configure_decoder`].
+fn configure_processor(
+    processor: Processor,
+    store: &mut Store<HostState>,
+    settings: Option<&str>,
+    is_script: bool,
+) -> wasmtime::Result<Result<Guest, String>> {
+    let configured = settings.map(|settings| processor.tidegate_plugin_processing().call_configure(store, settings));
+    Ok(configured.transpose()?.unwrap_or(Ok(())).map(|()| Guest::Processor { processor, is_script }))
+}
+
 impl PluginCode {
+    /// The linked component, or the fault of a placeholder.
+    fn instance_pre(&self) -> Result<&InstancePre<HostState>, &PluginFault> {
+        match self {
+            Self::Filter(pre) => Ok(pre.instance_pre()),
+            Self::Transform(pre) => Ok(pre.instance_pre()),
+            Self::Metadata(pre) => Ok(pre.instance_pre()),
+            Self::Decoder(pre) => Ok(pre.instance_pre()),
+            Self::Processor(pre) => Ok(pre.instance_pre()),
+            Self::Script(pre, ..) => Ok(pre.instance_pre()),
+            Self::Placeholder(_, fault) => Err(fault),
+        }
+    }
+
     fn new(engine: &Engine, world: World, component: &Component, script: Option<&str>) -> wasmtime::Result<Self> {
         let mut linker = Linker::new(engine);
         if let Some(text) = script {
@@ -353,6 +409,14 @@ impl PluginCode {
             World::Metadata => {
                 Metadata::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
                 MetadataPre::new(linker.instantiate_pre(component)?).map(Self::Metadata)
+            }
+            World::Decoder => {
+                Decoder::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
+                DecoderPre::new(linker.instantiate_pre(component)?).map(Self::Decoder)
+            }
+            World::Processor => {
+                Processor::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
+                ProcessorPre::new(linker.instantiate_pre(component)?).map(Self::Processor)
             }
         }
     }

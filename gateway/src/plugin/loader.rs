@@ -27,9 +27,9 @@ const BROWSER_IMPORT: &str = "__wbindgen_placeholder__";
 
 /// The package and version of `wit/plugin.wit`. Versions with the same major number are compatible.
 const PACKAGE: &str = "tidegate:plugin/";
-const VERSION: &str = "1.1.0";
+const VERSION: &str = "1.2.0";
 
-/// The component that runs scripts, in either world.
+/// The component that runs scripts, in any world.
 pub(super) const SCRIPT_RUNNER_NAME: &str = "script-runner";
 pub(super) static SCRIPT_RUNNER: &[u8] = include_bytes!("../../components/script-runner.wasm");
 
@@ -208,11 +208,8 @@ fn detect_world(engine: &Engine, component: &Component) -> Result<World, String>
     let mut worlds =
         exports.filter_map(|(interface, version)| Some((World::from_exported_interface(interface)?, version)));
     let Some((world, version)) = worlds.next() else {
-        let [filter, transform, metadata] = World::ALL.map(World::exported_interface);
-        return Err(format!(
-            "it exports neither {PACKAGE}{filter} nor {PACKAGE}{transform} nor {PACKAGE}{metadata}: build it for one \
-             of the worlds of wit/plugin.wit"
-        ));
+        let interfaces = World::ALL.map(|world| format!("{PACKAGE}{}", world.exported_interface())).join(" nor ");
+        return Err(format!("it exports neither {interfaces}: build it for one of the worlds of wit/plugin.wit"));
     };
     if worlds.next().is_some() {
         return Err(

@@ -16,12 +16,14 @@ use super::guest::{FilterCall, InstanceProperties, TransformCall};
 use super::loader::{PluginLoader, SCRIPT_RUNNER, SCRIPT_RUNNER_NAME, WasmBytes};
 use super::metadata_call::MetadataCall;
 use super::settings_error::prefix_field_name;
+use super::stateful_call::{ChainedInput, StatefulCall, StatefulInput};
 use super::verdict_cache::VerdictCache;
 use super::worker_pool::WorkerPool;
 use super::{
     BatchResults, BuiltInPlugin, CachedVerdicts, Plugin, PluginError, PluginFault, PluginId, PluginInstance,
     PluginLimits, PluginUsage, Quarantine, TrialResult, TrialRunner, World, digest, wasm_engine,
 };
+use super::{SourceDirectory, StatefulOutcome};
 use crate::base::message::{Message, Tenant};
 
 pub(super) const MAX_SCRIPT_BYTES: usize = 256 << 10;
@@ -38,7 +40,7 @@ pub enum PluginSource<'a> {
     /// A JavaScript function, which the script runner compiles. `plugins/script-runner/runner.js` defines what is
     /// allowed.
     Script {
-        /// Whether the script is a filter or a transform.
+        /// The script's world.
         world: World,
         /// The source text.
         text: &'a str,
@@ -252,9 +254,9 @@ impl Plugins {
         }
         let properties =
             self.0.pool.configure(&candidate).await.map_err(|fault| configure_error(plugin, settings, fault))?;
-        let InstanceProperties { is_cacheable, keeps_state, is_slow_to_configure } = properties;
+        let InstanceProperties { is_cacheable, keeps_state, is_slow_to_configure, source_key } = properties;
         Ok((
-            InstanceKey { is_cacheable, is_slow_to_configure, ..key(keeps_state.then_some(subscription)) },
+            InstanceKey { is_cacheable, is_slow_to_configure, source_key, ..key(keeps_state.then_some(subscription)) },
             keeps_state,
         ))
     }
@@ -370,6 +372,22 @@ impl Plugins {
     /// frame of `frame_bytes`. Unchanged bodies may be longer.
     pub async fn transform(&self, batches: Vec<(PluginInstance, Vec<Arc<Message>>)>) -> Vec<BatchResults<Bytes>> {
         self.0.pool.run::<TransformCall>(batches).await
+    }
+
+    /// Calls a decoder or processor for each input, in order. Each input gets the state that the previous successful
+    /// one of its source returned. If the results grow too large, the rest are [`PluginFault::Stopped`].
+    pub async fn call_stateful(
+        &self,
+        instance: &PluginInstance,
+        inputs: Vec<StatefulInput>,
+    ) -> BatchResults<Arc<StatefulOutcome>> {
+        let batch = (instance.clone(), ChainedInput::chain(inputs));
+        self.0.pool.run::<StatefulCall>(vec![batch]).await.pop().unwrap_or_default()
+    }
+
+    /// Sets where plugins look up devices. Only the first call has an effect.
+    pub fn set_source_directory(&self, directory: Arc<dyn SourceDirectory>) {
+        self.0.pool.directory().get_or_init(|| directory);
     }
 
     /// Calls a metadata plugin, and returns the entries to send with a notification as a JSON object of strings. The

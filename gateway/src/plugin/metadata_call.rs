@@ -3,14 +3,13 @@
 //! The message body has the form that is sent to an MQTT broker, `{"metadata": {...}, "body": ...}`, where `metadata`
 //! has the entries that the gateway proposes. The result is a JSON object with the entries to send.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 
 use super::PluginFault;
 use super::bindings::filter::tidegate::plugin::types::{Body, BodyForm};
 use super::bindings::metadata::exports::tidegate::plugin::describing::{EntryParam, EntryResult, Notification};
 use super::guest::{Guest, LiveInstance, PluginCall, check_result_count, fault_from_error, refusal_fault};
+use super::host_functions::CallBatch;
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits, string, write_string_field};
 use crate::base::message::Message;
 
@@ -36,16 +35,15 @@ impl<'a> OutgoingNotification<'a> {
 }
 
 impl PluginCall for MetadataCall {
+    type Input = Message;
     type Output = Bytes;
 
     fn is_drop(_: &Bytes) -> bool {
         false
     }
 
-    fn call(
-        live: &mut LiveInstance,
-        messages: &[Arc<Message>],
-    ) -> Result<Vec<Result<Bytes, PluginFault>>, PluginFault> {
+    fn call(live: &mut LiveInstance, batch: &CallBatch) -> Result<Vec<Result<Bytes, PluginFault>>, PluginFault> {
+        let messages = batch.messages();
         let Guest::Metadata(metadata, interest) = &live.guest else {
             return Err(PluginFault::Refused("it is not a metadata plugin".into()));
         };

@@ -1,4 +1,4 @@
-//! Sandboxed WebAssembly plugins, which filter messages and transform their bodies.
+//! Sandboxed WebAssembly plugins, which decode, filter, transform and aggregate messages.
 //!
 //! Each [`PluginInstance`] is assigned to one worker thread, where a live WebAssembly instance is created on demand. A
 //! failed call discards the live instance, and only the messages that cause the failure get a [`PluginFault`]. No other
@@ -27,6 +27,8 @@ mod outcome;
 pub mod precompiled;
 mod quarantine;
 mod settings_error;
+mod source_key;
+mod stateful_call;
 #[cfg(test)]
 mod tests;
 mod trials;
@@ -35,16 +37,18 @@ mod verdict_cache;
 mod wasm_engine;
 mod worker_pool;
 
-pub use self::built_in_loader::{BuiltInPlugin, built_ins};
+pub use self::built_in_loader::{BuiltInPlugin, built_ins, is_reserved_name};
 pub use self::code_cache::digest;
 pub use self::configured_plugin::PluginInstance;
-pub use self::host_functions::LogLine;
+pub use self::host_functions::{LogLine, SourceDirectory};
 pub use self::limits::PluginLimits;
 pub use self::linked_plugin::{Plugin, PluginId, WeakPlugin, World};
 use self::manager::configure_error;
 pub use self::manager::{PluginSource, Plugins};
-pub use self::outcome::{BatchResults, Interest, PluginError, PluginFault, Verdict};
+pub use self::outcome::{BatchResults, DecodedObject, Interest, PluginError, PluginFault, StatefulOutcome, Verdict};
 pub use self::quarantine::{Quarantine, QuarantineChange, QuarantineEntry};
+pub use self::source_key::SourceKey;
+pub use self::stateful_call::{StatefulEvent, StatefulInput};
 pub use self::trials::{TrialResult, TrialRunner};
 pub use self::usage_and_failures::{LastFault, PluginUsage};
 pub use self::verdict_cache::CachedVerdicts;

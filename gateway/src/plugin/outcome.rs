@@ -1,11 +1,13 @@
 //! The results of plugin calls, and their errors.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Serialize;
 
 use super::PluginId;
+use crate::base::message::Message;
 
 /// Why a plugin returned no result for a message. The texts come from the guest or from wasmtime. They are truncated
 /// and contain no file paths.
@@ -34,7 +36,8 @@ pub enum PluginFault {
     /// The guest returned an error for this message or for its settings.
     #[error("the plugin refused: {0}")]
     Refused(Box<str>),
-    /// The gateway is stopping, so the message was not evaluated.
+    /// The message was not evaluated: the gateway is stopping, or a decoder or processor has already returned too much
+    /// data for the batch.
     #[error("the gateway is stopping")]
     Stopped,
     /// The plugin failed too often and was not called.
@@ -90,6 +93,57 @@ pub enum Verdict {
     Drop,
     /// The transform's new body.
     Body(Bytes),
+    /// The results of a decoder or processor.
+    Results(Arc<StatefulOutcome>),
+}
+
+/// What a decoder or processor returns for one message or timer.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub struct StatefulOutcome {
+    /// A decoder's objects, which have not been validated.
+    pub objects: Vec<DecodedObject>,
+    /// A processor's messages.
+    pub messages: Vec<Arc<Message>>,
+    /// The new state of the source.
+    pub state: Bytes,
+    /// The source's new timer.
+    pub wake_after_ms: Option<u32>,
+    /// Whether the processor counts the message as late.
+    pub is_late: bool,
+}
+
+/// An object from a decoder. See `decoded-object` in `wit/plugin.wit`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct DecodedObject {
+    /// The name of the API.
+    pub api: String,
+    /// The external id of the device.
+    pub external_id: String,
+    /// The type of that id, unless it is the default.
+    pub external_id_type: Option<String>,
+    /// The body for the REST API.
+    pub body: String,
+}
+
+impl StatefulOutcome {
+    /// Whether both have the same objects and messages.
+    #[must_use]
+    pub fn has_same_results(&self, other: &Self) -> bool {
+        self.objects == other.objects && self.messages == other.messages
+    }
+
+    pub(super) fn result_bytes(&self) -> usize {
+        let object_bytes = |DecodedObject { api, external_id, external_id_type, body }: &DecodedObject| {
+            api.len() + external_id.len() + external_id_type.as_ref().map_or(0, String::len) + body.len()
+        };
+        self.objects.iter().map(object_bytes).chain(self.messages.iter().map(|message| message.body.len())).sum()
+    }
+}
+
+impl From<Arc<StatefulOutcome>> for Verdict {
+    fn from(outcome: Arc<StatefulOutcome>) -> Self {
+        Self::Results(outcome)
+    }
 }
 
 impl From<bool> for Verdict {

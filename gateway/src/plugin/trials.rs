@@ -5,15 +5,22 @@
 //!    └─ in batches of the gateway's size ─▶ a second instance ─▶ do the results differ?
 //! ```
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+
+use bytes::Bytes;
 
 use super::guest::{FilterCall, LiveInstance, TransformCall};
 use super::host_functions::truncate;
 use super::metadata_call::MetadataCall;
+use super::source_key::SourceKey;
+use super::stateful_call::{ChainedInput, StatefulCall, StatefulEvent, StatefulInput};
 use super::worker_pool::{CallLimits, TrialCall};
 use super::{Interest, LogLine, PluginError, PluginFault, PluginInstance, Plugins, Verdict, World, configure_error};
-use crate::base::message::Message;
+use crate::base::clock::Clock;
+use crate::base::message::{Message, SourceId};
+use crate::base::timestamps;
 
 /// The result of one sample message.
 #[derive(Clone, Debug)]
@@ -35,6 +42,9 @@ pub struct TrialRunner {
     live: Option<LiveInstance>,
     interest: Interest,
     batch_check: BatchCheck,
+    source_key: Arc<SourceKey>,
+    /// For a decoder or processor, each source's state and the time of its timer.
+    states: BTreeMap<SourceId, (Bytes, Option<i64>)>,
 }
 
 /// Repeats the samples in batches as large as the gateway's, since a plugin's results must not depend on the batch
@@ -54,7 +64,53 @@ struct BatchCheck {
 impl TrialRunner {
     pub(super) fn new(plugins: Plugins, instance: PluginInstance, live: LiveInstance) -> Self {
         let interest = live.interest();
-        Self { plugins, instance, live: Some(live), interest, batch_check: BatchCheck::default() }
+        let (source_key, states) = (live.properties().source_key.unwrap_or_default(), BTreeMap::new());
+        Self { plugins, instance, live: Some(live), interest, batch_check: BatchCheck::default(), source_key, states }
+    }
+
+    /// How the decoder tells sources apart.
+    #[must_use]
+    pub fn source_key(&self) -> Arc<SourceKey> {
+        self.source_key.clone()
+    }
+
+    /// The sources for which the processor has set a timer, each with the time at which it is due.
+    #[must_use]
+    pub fn timers(&self) -> Vec<(SourceId, i64)> {
+        self.states.iter().filter_map(|(source, (_, due_ms))| Some((source.clone(), (*due_ms)?))).collect()
+    }
+
+    /// Calls a decoder or processor with the state that the source's earlier samples have left.
+    ///
+    /// # Errors
+    /// [`PluginError::Fault`] if the gateway is stopping.
+    pub async fn run_stateful(
+        &mut self,
+        source: SourceId,
+        event: StatefulEvent,
+        now_ms: i64,
+    ) -> Result<TrialResult, PluginError> {
+        let state = self.states.get(&source).map(|(state, _)| state.clone()).unwrap_or_default();
+        let inputs = ChainedInput::chain(vec![StatefulInput { source: source.clone(), state, event, now_ms }]);
+        let called = self.plugins.0.pool.run_trial::<StatefulCall>(&self.instance, self.live.take(), inputs).await;
+        let result = self.finish_call(called.map_err(|fault| self.to_error(fault))?);
+        if let Ok(Verdict::Results(outcome)) = &result.outcome {
+            let due_ms = outcome.wake_after_ms.map(|delay| now_ms + i64::from(delay));
+            self.states.insert(source, (outcome.state.clone(), due_ms));
+        }
+        Ok(result)
+    }
+
+    fn finish_call(&mut self, (call, surviving): (TrialCall, Option<LiveInstance>)) -> TrialResult {
+        let TrialCall { results, cpu_time, memory_bytes, log } = call;
+        self.live = surviving;
+        let outcome =
+            results.and_then(|results| results.into_iter().next().expect("invariant: one result per message"));
+        TrialResult { outcome, cpu_time, memory_bytes, log }
+    }
+
+    fn to_error(&self, fault: PluginFault) -> PluginError {
+        configure_error(self.instance.plugin(), self.instance.settings(), fault)
     }
 
     /// The parts of messages that the plugin asked for.
@@ -63,19 +119,22 @@ impl TrialRunner {
         &self.interest
     }
 
-    /// Runs one message. After a fault the instance is recreated and loses its state.
+    /// Runs one message. After a fault the instance is recreated and loses its state. For a processor, the clock shows
+    /// the message's time.
     ///
     /// # Errors
     /// [`PluginError::Fault`] if the gateway is stopping.
     pub async fn run(&mut self, message: Arc<Message>) -> Result<TrialResult, PluginError> {
+        if self.instance.plugin().world().has_stored_state() {
+            // These plugins get one message per call, so there are no batches to compare.
+            let now_ms = timestamps::parse(&message.time).unwrap_or_else(|_| Clock::system().now_ms());
+            return self.run_stateful(message.source.clone(), StatefulEvent::Message(message), now_ms).await;
+        }
         let live = self.live.take();
-        let (TrialCall { results, cpu_time, memory_bytes, log }, surviving) =
-            self.call(live, vec![message.clone()]).await?;
-        self.live = surviving;
-        let outcome =
-            results.and_then(|results| results.into_iter().next().expect("invariant: one result per message"));
-        self.add_to_batch_check(message, &outcome).await?;
-        Ok(TrialResult { outcome, cpu_time, memory_bytes, log })
+        let called = self.call(live, vec![message.clone()]).await?;
+        let result = self.finish_call(called);
+        self.add_to_batch_check(message, &result.outcome).await?;
+        Ok(result)
     }
 
     /// Describes how the results in batches differed from the single results, if they did.
@@ -100,8 +159,9 @@ impl TrialRunner {
             World::Filter => pool.run_trial::<FilterCall>(instance, live, messages).await,
             World::Transform => pool.run_trial::<TransformCall>(instance, live, messages).await,
             World::Metadata => pool.run_trial::<MetadataCall>(instance, live, messages).await,
+            World::Decoder | World::Processor => unreachable!("invariant: `run` passes these to `run_stateful`"),
         };
-        trial_call.map_err(|fault| configure_error(instance.plugin(), instance.settings(), fault))
+        trial_call.map_err(|fault| self.to_error(fault))
     }
 
     /// Adds a message to the next batch, and first compares that batch if it is full.
@@ -166,6 +226,7 @@ fn describe_outcome(outcome: &Result<Verdict, PluginFault>) -> String {
         Ok(Verdict::Pass) => "pass".to_owned(),
         Ok(Verdict::Drop) => "drop".to_owned(),
         Ok(Verdict::Body(body)) => format!("`{}`", truncate(&String::from_utf8_lossy(body))),
+        Ok(Verdict::Results(_)) => "results".to_owned(),
         Err(fault) => format!("a fault ({fault})"),
     }
 }

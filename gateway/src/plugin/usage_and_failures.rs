@@ -22,6 +22,8 @@ pub struct PluginUsage {
     pub messages: u64,
     /// Messages that a filter dropped.
     pub dropped: u64,
+    /// Messages that a processor counted as late.
+    pub late: u64,
     /// Counts by fault kind: messages that got a fault, and failed calls whose messages were retried.
     pub faults: [u64; PluginFault::KINDS.len()],
     /// The CPU time of the calls, including the gateway's work around them.
@@ -49,6 +51,7 @@ impl PluginUsage {
         self.instances += other.instances;
         self.messages += other.messages;
         self.dropped += other.dropped;
+        self.late += other.late;
         for (sum, faults) in self.faults.iter_mut().zip(other.faults) {
             *sum += faults;
         }
@@ -69,6 +72,7 @@ pub(super) struct TenantUsage {
     instances: AtomicU64,
     messages: AtomicU64,
     dropped: AtomicU64,
+    late: AtomicU64,
     faults: [AtomicU64; PluginFault::KINDS.len()],
     cpu_ns: AtomicU64,
     memory_bytes: AtomicU64,
@@ -163,6 +167,10 @@ impl TenantUsage {
         self.dropped.fetch_add(dropped as u64, Relaxed);
     }
 
+    pub(super) fn record_late(&self) {
+        self.late.fetch_add(1, Relaxed);
+    }
+
     pub(super) fn record_call(&self) {
         self.calls.fetch_add(1, Relaxed);
     }
@@ -224,6 +232,7 @@ impl TenantUsage {
             instances: self.instances.load(Relaxed),
             messages: self.messages.load(Relaxed),
             dropped: self.dropped.load(Relaxed),
+            late: self.late.load(Relaxed),
             faults: std::array::from_fn(|kind| self.faults[kind].load(Relaxed)),
             cpu_time: Duration::from_nanos(self.cpu_ns.load(Relaxed)),
             memory_bytes: self.memory_bytes.load(Relaxed),

@@ -16,12 +16,11 @@ use super::compiler::lower_priority;
 use super::cpu_time::CpuStopwatch;
 use super::fair_lock::TenantFairLock;
 use super::guest::{InstanceProperties, LiveInstance, PluginCall};
-use super::host_functions::{CallBatch, LogLine};
+use super::host_functions::{CallBatch, CallInput, LogLine, SharedDirectory};
 use super::instance_cache::{InstanceCache, StatefulLimit, state_lost_counter};
 use super::quarantine::Quarantine;
 use super::wasm_engine::EpochTicker;
-use super::{BatchResults, PluginError, PluginFault, PluginInstance, PluginLimits, Verdict};
-use crate::base::message::Message;
+use super::{BatchResults, PluginError, PluginFault, PluginInstance, PluginLimits, Verdict, World};
 use crate::base::supervisor::supervised_thread;
 use crate::base::telemetry::register_at_zero;
 
@@ -29,6 +28,8 @@ use crate::base::telemetry::register_at_zero;
 const HOST_STACK_BYTES: usize = 2 << 20;
 /// Bounded channels allocate their full capacity up front.
 const MAX_QUEUE_LENGTH: usize = 4096;
+/// A batch is not continued once its results have this size. See [`PluginCall::buffered_bytes`].
+const MAX_BUFFERED_BYTES: usize = 8 << 20;
 
 /// Limits the messages and body bytes of one call, so that it fits in the guest's memory and time limits. A single
 /// message may exceed `bytes`.
@@ -51,10 +52,10 @@ impl CallLimits {
     }
 
     /// The first messages of `batch` that fit in one call.
-    fn take_for_one_call(&self, batch: &CallBatch) -> CallBatch {
+    fn take_for_one_call<M: CallInput>(&self, batch: &CallBatch<M>) -> CallBatch<M> {
         let mut bytes = 0;
-        let fits = |message: &&Arc<Message>| {
-            bytes += message.body.len();
+        let fits = |message: &&Arc<M>| {
+            bytes += message.bytes();
             bytes <= self.bytes
         };
         let messages = batch.messages().iter().take(self.messages);
@@ -72,14 +73,18 @@ pub(super) struct TrialCall {
     pub(super) log: Vec<LogLine>,
 }
 
-type Messages = Vec<Arc<Message>>;
+type Messages<C> = Vec<Arc<<C as PluginCall>::Input>>;
 type CallResults<C> = Vec<Result<<C as PluginCall>::Output, PluginFault>>;
 
 /// The unprocessed rest of a batch, with the batch's index in the request.
-struct PendingBatch {
+struct PendingBatch<C: PluginCall> {
     index: usize,
     instance: PluginInstance,
-    batch: CallBatch,
+    batch: CallBatch<C::Input>,
+}
+
+fn buffered_bytes<C: PluginCall>(results: &CallResults<C>) -> usize {
+    results.iter().flatten().map(C::buffered_bytes).sum()
 }
 
 type Job = Box<dyn FnOnce(&mut Worker) + Send>;
@@ -118,6 +123,7 @@ struct PoolShared {
     stopped: AtomicBool,
     quarantine: Quarantine,
     stateful_limit: Arc<StatefulLimit>,
+    directory: SharedDirectory,
 }
 
 impl WorkerPool {
@@ -131,6 +137,7 @@ impl WorkerPool {
             stopped: AtomicBool::new(false),
             quarantine: Quarantine::new(),
             stateful_limit: StatefulLimit::new(limits.instances),
+            directory: SharedDirectory::default(),
         });
         register_at_zero(state_lost_counter, &["trap", "eviction"]);
         let mut threads = Vec::new();
@@ -171,7 +178,7 @@ impl WorkerPool {
         &self,
         instance: &PluginInstance,
         live: Option<LiveInstance>,
-        messages: Messages,
+        messages: Messages<C>,
     ) -> Result<(TrialCall, Option<LiveInstance>), PluginFault> {
         self.run_on_trial_thread(instance, move |shared, instance| shared.run_trial::<C>(instance, live, messages))
             .await
@@ -195,12 +202,12 @@ impl WorkerPool {
     /// Runs the batches, with one job per worker and round, until every message has a result.
     pub(super) async fn run<C: PluginCall>(
         &self,
-        batches: Vec<(PluginInstance, Messages)>,
+        batches: Vec<(PluginInstance, Messages<C>)>,
     ) -> Vec<BatchResults<C::Output>> {
         let sizes: Vec<usize> = batches.iter().map(|(_, messages)| messages.len()).collect();
         let mut batch_results: Vec<BatchResults<C::Output>> = sizes.iter().map(|_| BatchResults::default()).collect();
         let batches = batches.into_iter().map(|(instance, messages)| (instance, CallBatch::from_messages(messages)));
-        let mut pending: Vec<PendingBatch> = batches
+        let mut pending: Vec<PendingBatch<C>> = batches
             .enumerate()
             .filter_map(|(index, (instance, batch))| Some(PendingBatch { index, instance, batch: batch? }))
             .collect();
@@ -216,6 +223,8 @@ impl WorkerPool {
                 for (PendingBatch { index, instance, batch }, partial) in reply.await.unwrap_or_default() {
                     let rest = batch.skip(partial.per_message.len());
                     batch_results[index].append(partial);
+                    let rest =
+                        rest.filter(|_| buffered_bytes::<C>(&batch_results[index].per_message) < MAX_BUFFERED_BYTES);
                     pending.extend(rest.map(|batch| PendingBatch { index, instance, batch }));
                 }
             }
@@ -227,12 +236,12 @@ impl WorkerPool {
     }
 
     /// Groups the batches by worker. Batches of quarantined or unavailable plugins fail immediately.
-    fn assign_to_workers<T>(
+    fn assign_to_workers<C: PluginCall>(
         &self,
-        pending: Vec<PendingBatch>,
-        batch_results: &mut [BatchResults<T>],
-    ) -> Vec<Vec<PendingBatch>> {
-        let mut by_worker: Vec<Vec<PendingBatch>> = self.queues.iter().map(|_| Vec::new()).collect();
+        pending: Vec<PendingBatch<C>>,
+        batch_results: &mut [BatchResults<C::Output>],
+    ) -> Vec<Vec<PendingBatch<C>>> {
+        let mut by_worker: Vec<Vec<PendingBatch<C>>> = self.queues.iter().map(|_| Vec::new()).collect();
         for pending in pending {
             let Some(fault) = self.blocking_fault(&pending.instance) else {
                 by_worker[self.worker_index(&pending.instance)].push(pending);
@@ -265,6 +274,10 @@ impl WorkerPool {
 
     pub(super) fn stateful_limit(&self) -> &Arc<StatefulLimit> {
         &self.shared.stateful_limit
+    }
+
+    pub(super) fn directory(&self) -> &SharedDirectory {
+        &self.shared.directory
     }
 
     pub(super) fn live_instances(&self) -> usize {
@@ -354,8 +367,8 @@ impl Worker {
     /// thread.
     fn run_batches<C: PluginCall>(
         &mut self,
-        batches: Vec<PendingBatch>,
-    ) -> Vec<(PendingBatch, BatchResults<C::Output>)> {
+        batches: Vec<PendingBatch<C>>,
+    ) -> Vec<(PendingBatch<C>, BatchResults<C::Output>)> {
         let deadline = Instant::now() + self.shared.limits.call_timeout();
         let mut batch_results = Vec::with_capacity(batches.len());
         for pending in batches {
@@ -375,7 +388,7 @@ impl Worker {
     fn run_batch<C: PluginCall>(
         &mut self,
         instance: &PluginInstance,
-        batch: &CallBatch,
+        batch: &CallBatch<C::Input>,
         deadline: Instant,
     ) -> BatchResults<C::Output> {
         let stopwatch = CpuStopwatch::start_cached();
@@ -389,7 +402,8 @@ impl Worker {
         let mut per_message = Vec::new();
         while let Some(rest) = batch.skip(per_message.len()) {
             if !per_message.is_empty() {
-                if Instant::now() >= deadline || instance.has_exceeded_limits() != was_isolated {
+                let is_full = buffered_bytes::<C>(&per_message) >= MAX_BUFFERED_BYTES;
+                if is_full || Instant::now() >= deadline || instance.has_exceeded_limits() != was_isolated {
                     break;
                 }
                 call_stopwatch = CpuStopwatch::start_cached();
@@ -416,7 +430,7 @@ impl Worker {
 
 impl PoolShared {
     fn instantiate(&self, instance: &PluginInstance, timeout: Duration) -> Result<LiveInstance, PluginFault> {
-        LiveInstance::new(instance, &self.limits, &self.live_count, timeout)
+        LiveInstance::new(instance, &self.limits, &self.live_count, &self.directory, timeout)
     }
 
     /// Creates and configures a new instance.
@@ -438,7 +452,7 @@ impl PoolShared {
         &self,
         instance: &PluginInstance,
         live: Option<LiveInstance>,
-        messages: Messages,
+        messages: Messages<C>,
     ) -> (TrialCall, Option<LiveInstance>) {
         let stopwatch = CpuStopwatch::start();
         let (mut memory_bytes, mut log) = (0, Vec::new());
@@ -469,7 +483,7 @@ impl PoolShared {
         &self,
         instance: &PluginInstance,
         live: &mut Option<LiveInstance>,
-        batch: &CallBatch,
+        batch: &CallBatch<C::Input>,
         stopwatch: CpuStopwatch,
         deadline: Instant,
     ) -> CallResults<C> {
@@ -497,7 +511,7 @@ impl PoolShared {
         &self,
         instance: &PluginInstance,
         live: &mut Option<LiveInstance>,
-        single: &CallBatch,
+        single: &CallBatch<C::Input>,
     ) -> Result<C::Output, PluginFault> {
         if !instance.keeps_state() {
             *live = None;
@@ -511,7 +525,7 @@ impl PoolShared {
         &self,
         instance: &PluginInstance,
         live: &mut Option<LiveInstance>,
-        batch: &CallBatch,
+        batch: &CallBatch<C::Input>,
         mut stopwatch: CpuStopwatch,
     ) -> Result<CallResults<C>, PluginFault> {
         if self.stopped.load(Relaxed) {
@@ -568,7 +582,7 @@ impl PoolShared {
     fn record_results<C: PluginCall>(
         &self,
         instance: &PluginInstance,
-        messages: &[Arc<Message>],
+        messages: &[Arc<C::Input>],
         results: &CallResults<C>,
     ) {
         let dropped = results.iter().filter(|result| result.as_ref().is_ok_and(C::is_drop)).count();
@@ -576,8 +590,12 @@ impl PoolShared {
         for fault in results.iter().filter_map(|result| result.as_ref().err()) {
             self.report_fault(instance, fault);
         }
+        // A decoder's errors usually mean bad payloads, with which any device could get a shared decoder quarantined.
+        if instance.plugin().world() == World::Decoder {
+            return;
+        }
         let mut refusals = instance.0.usage.refusals();
-        for (Message { source, .. }, result) in messages.iter().map(Arc::as_ref).zip(results) {
+        for (source, result) in messages.iter().map(|message| message.source()).zip(results) {
             match result {
                 Ok(_) => refusals.record_success(source),
                 Err(fault @ (PluginFault::Refused(_) | PluginFault::Output(_))) => {

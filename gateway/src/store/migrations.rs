@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 26] = files![
+const FILES: [(&str, &str); 27] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -41,6 +41,7 @@ const FILES: [(&str, &str); 26] = files![
     "0025_mirror_history",
     "0026_kafka",
     "0027_mqtt_broker",
+    "0028_inputs",
 ];
 
 pub(crate) static MIGRATIONS: LazyLock<Migrator> =
@@ -75,7 +76,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 26] = [
+    const RELEASED: [(i64, &str); 27] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -102,5 +103,6 @@ mod tests {
         (25, "3d11b005d0c0"),
         (26, "e82b3dd59259"),
         (27, "ebcf701f095c"),
+        (28, "8eb51826e203"),
     ];
 }

@@ -260,7 +260,7 @@ impl TrialOutcome {
             Ok(Verdict::Pass) => {}
             Ok(Verdict::Drop) => rendered.verdict = DROP,
             Ok(Verdict::Body(body)) => {
-                (rendered.verdict, rendered.content) = (TRANSFORMED, RenderedBody::from_bytes(body))
+                (rendered.verdict, rendered.content) = (TRANSFORMED, RenderedBody::from_bytes(body));
             }
             Ok(Verdict::Results(results)) => {
                 rendered.verdict = if world == World::Decoder { DECODED } else { PROCESSED };

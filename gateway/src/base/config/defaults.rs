@@ -70,6 +70,7 @@ impl Default for LimitsConfig {
             tenants: 100,
             users_per_tenant: 1_000,
             subscriptions_per_tenant: 10_000,
+            inputs_per_tenant: 2_000,
             topics_per_tenant: 10_000,
             consumers_per_topic: 1_000,
             clients_per_consumer: 100,
@@ -138,6 +139,11 @@ impl Default for PluginsConfig {
             retry_seconds: 300,
             quarantine_faults: 20,
             quarantine_seconds: 60,
+            results_per_message: 1_000,
+            state_bytes: 64 * KIB,
+            state_sources: 100_000,
+            state_total_bytes: 32 * MIB,
+            wakeups_per_second: 2_000,
         }
     }
 }

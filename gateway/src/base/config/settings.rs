@@ -210,6 +210,8 @@ pub struct LimitsConfig {
     pub users_per_tenant: usize,
     /// Maximum subscriptions per tenant (422 if exceeded).
     pub subscriptions_per_tenant: usize,
+    /// Maximum inputs per tenant (422 if exceeded).
+    pub inputs_per_tenant: usize,
     /// Maximum topics per tenant. A consumer whose first connection would create another gets 503.
     pub topics_per_tenant: usize,
     /// Maximum consumers per topic, connected or not. A further consumer gets 503 when it connects.
@@ -326,6 +328,16 @@ pub struct PluginsConfig {
     pub quarantine_faults: u32,
     /// The window in which `quarantine_faults` are counted.
     pub quarantine_seconds: u64,
+    /// Maximum objects or messages that a decoder or processor makes of one message.
+    pub results_per_message: usize,
+    /// Maximum state of a decoder or processor for one source.
+    pub state_bytes: usize,
+    /// Maximum sources with state or a timer, per input or subscription.
+    pub state_sources: usize,
+    /// Maximum state of all sources together, per input or subscription. It is kept in memory.
+    pub state_total_bytes: usize,
+    /// Maximum timers that run per second and subscription. Further timers run late.
+    pub wakeups_per_second: u32,
 }
 
 /// The WebAssembly backend.

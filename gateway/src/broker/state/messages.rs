@@ -6,6 +6,7 @@ use super::{BrokerState, session_removed};
 use crate::base::message::Tenant;
 use crate::base::telemetry::{LogThrottle, RefusalReason, RefusedPublication};
 use crate::broker::drops::DropReason;
+use crate::broker::durable_subscribers::DurableSubscriber;
 use crate::broker::pending_writes::{QueuedWrite, RoutedMessage};
 use crate::broker::queue::{QueuedMessage, StoredMessage};
 use crate::broker::subscriptions::SessionId;
@@ -25,6 +26,7 @@ impl BrokerState {
     ) -> Result<RoutedMessage, Reason> {
         let session = self.sessions.get(&publisher).ok_or_else(session_removed)?;
         let tenant = self.tenants.get_mut(&session.tenant).ok_or_else(session_removed)?;
+        let mut durable_subscribers: Vec<Arc<dyn DurableSubscriber>> = Vec::new();
         let refusal = if let Err(error) = check_name(&message.topic) {
             Some((RefusalReason::UnknownTopic, ReasonCode::TopicNameInvalid, format!("the topic is invalid: {error}")))
         } else if !session.access.may_publish(&message.topic) {
@@ -35,7 +37,11 @@ impl BrokerState {
             let text = "the retained messages have reached mqtt.retained_bytes; delete some, or raise the limit";
             Some((RefusalReason::LatestFull, ReasonCode::QuotaExceeded, text.to_owned()))
         } else {
-            None
+            tenant
+                .durable_subscribers
+                .for_each_match(&message.topic, &mut |found| durable_subscribers.extend_from_slice(found));
+            let text = durable_subscribers.iter().find_map(|subscriber| subscriber.refusal(message.bytes()));
+            text.map(|text| (RefusalReason::TopicFull, ReasonCode::QuotaExceeded, text))
         };
         if let Some((reason, code, text)) = refusal {
             report_refusal(&session.tenant, &session.client_id, &message, reason, &text);
@@ -49,7 +55,8 @@ impl BrokerState {
         }
         let availability = |id| self.sessions.get(&id)?.availability(&message.topic);
         let receivers = tenant.subscriptions.receivers_of(&message, publisher, availability);
-        Ok(RoutedMessage { tenant: session.tenant.clone(), message, receivers, qos_2_id: None })
+        let (tenant, publisher) = (session.tenant.clone(), session.client_id.clone());
+        Ok(RoutedMessage { tenant, message, receivers, durable_subscribers, publisher, qos_2_id: None })
     }
 
     /// Counts a publication whose payload was discarded, and returns the reason for the client.

@@ -18,8 +18,10 @@ use crate::access::{Authenticator, Role};
 use crate::base::config::MqttConfig;
 use crate::base::fast_hash::FastHashMap;
 use crate::base::message::Tenant;
+use crate::broker::durable_subscribers::DurableSubscriber;
 use crate::mqtt::codec::{Reason, ReasonCode};
 use crate::mqtt::message::ApplicationMessage;
+use crate::mqtt::topics::TopicTree;
 
 /// A client id and a user name. Including the user keeps one user from taking over another's session.
 pub(super) type SessionKey = (Arc<str>, Arc<str>);
@@ -28,6 +30,7 @@ pub(super) type SessionKey = (Arc<str>, Arc<str>);
 pub(super) struct TenantState {
     pub(super) sessions: BTreeMap<SessionKey, SessionId>,
     pub(super) subscriptions: SubscriptionTree,
+    pub(super) durable_subscribers: TopicTree<Vec<Arc<dyn DurableSubscriber>>>,
     pub(super) retained: RetainedMessages,
     /// By user name.
     pub(super) permissions: BTreeMap<Arc<str>, TopicPermissions>,

@@ -12,9 +12,7 @@ use self::register::RegisterArgs;
 use self::send::SendArgs;
 use super::client::{ClientArgs, Error, GatewayClient};
 use crate::cumulocity::inventory::external_id::ExternalId;
-
-/// The external id type for a device's serial.
-const SERIAL_TYPE: &str = "c8y_Serial";
+use crate::cumulocity::inventory::external_id_index::SERIAL_TYPE;
 
 /// `tidegate device`
 #[derive(Args, Debug)]

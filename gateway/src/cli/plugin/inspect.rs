@@ -102,7 +102,7 @@ pub(crate) async fn run_try(gateway: &ClientArgs, name: &str, args: TryArgs, jso
     print(&timers)?;
     match truncated {
         Some(reason) if tried < messages => {
-            eprint(&format!("only {tried} of {messages} messages were tried: {reason}"))
+            eprint(&format!("only {tried} of {messages} messages were tried: {reason}"));
         }
         Some(reason) => eprint(&format!("not all timers were run: {reason}")),
         None if messages == 0 && trial.messages.is_none() && trial.input.is_some() => eprint(raw_samples::NO_SAMPLES),

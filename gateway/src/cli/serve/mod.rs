@@ -117,7 +117,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     let (ports, summary) = (listeners.tls_ports(config.dsh.mqtts_port), listeners.summary(config.mqtt.addr));
     let recover_at_start = config.store.recover_at_start;
     let StartedGateway { app, mut writer, first_admin, pending_subscriptions } =
-        match start_components(config, &args.data, metrics, ports, summary).await {
+        match start_components(config, &args.data, metrics, ports, summary, &base_url).await {
             Ok(gateway) => gateway,
             Err(error) => return Err(database::request_recovery_if_damaged(error, &args.data, recover_at_start)),
         };
@@ -215,6 +215,7 @@ async fn shut_down(
 ) -> anyhow::Result<()> {
     // Do this first, because some requests are waiting for a release of held messages.
     app.pipeline.stop_releases();
+    app.inputs.stop().await;
     tokio::join!(listener_task, mqtt_server.stop()).0?;
     app.broker.flush().await;
     app.ngsi.flush().await;

@@ -44,6 +44,7 @@ use crate::engine::held_retries::HeldRetrier;
 use crate::engine::object_ids::ObjectIds;
 use crate::engine::pipeline::{Pipeline, PipelineLimits};
 use crate::engine::plugin_registry::{PluginRegistry, RegistryLimits};
+use crate::engine::plugin_state::StateLimits;
 use crate::engine::push::PushManager;
 use crate::engine::quarantine_storage;
 use crate::engine::routing_table::RoutingTable;
@@ -51,6 +52,7 @@ use crate::engine::writer::{ConsumerLimits, Writer};
 use crate::http::body_budget::BodyBudget;
 use crate::http::refused_logins::RefusedLogins;
 use crate::http::shared_state::SharedState;
+use crate::input::{InputContext, Inputs};
 use crate::ngsi;
 use crate::ngsi::tenants::NgsiTenantData;
 use crate::plugin::compiler::Compiler;
@@ -75,6 +77,7 @@ pub(super) async fn start_components(
     metrics: telemetry::MetricsExporter,
     ports: TlsPorts,
     listeners: String,
+    base_url: &str,
 ) -> anyhow::Result<StartedGateway> {
     let clock = Clock::for_data_dir(data_dir);
     let kafka_client = dsh::kafka::client::create(&config)?;
@@ -113,6 +116,7 @@ pub(super) async fn start_components(
     let availability = AvailabilityMonitor::load(&readers, &clock).await?;
     let ids = ObjectIds::load(&readers).await?;
     let plugins = plugins.await??;
+    plugins.set_source_directory(inventory.clone());
     quarantine_storage::load(&readers, &plugins).await?;
     let (subscription_index, routes) = (Arc::new(SubscriptionIndex::default()), Arc::new(RoutingTable::default()));
     let callback_routes = routes.clone();
@@ -122,6 +126,7 @@ pub(super) async fn start_components(
     let registry = PluginRegistry::new(readers.clone(), writer.clone(), plugins.clone(), registry_limits);
     let pending_subscriptions =
         notifications::startup::activate_stored(&readers, &registry, &subscription_index, &routes).await?;
+    routes.load_states(&readers).await?;
     registry.prune_compiled_code().await?;
     let users = load_users(&readers).await?;
     let first_admin = if users.is_empty() { Some(create_first_admin().await?) } else { None };
@@ -130,6 +135,9 @@ pub(super) async fn start_components(
         frame_bytes: config.limits.frame_bytes,
         fan_out_messages: config.limits.fan_out_messages,
         fan_out_bytes: config.limits.fan_out_bytes,
+        results_per_message: config.plugins.results_per_message,
+        state: StateLimits::from(&config),
+        wakeups_per_second: config.plugins.wakeups_per_second,
     };
     let stopping = CancellationToken::new();
     tokio::spawn(supervised(
@@ -238,9 +246,18 @@ pub(super) async fn start_components(
         new_operations: cumulocity::mqtt::announcement_channel(),
         tokens: ConsumerTokens::new(&consumer_key, clock),
     };
+    let (cumulocity, dsh) = (Arc::new(cumulocity), Arc::new(dsh));
+    let input_context = InputContext {
+        app: cumulocity.clone(),
+        dsh: dsh.clone(),
+        base_url: base_url.to_owned(),
+        stopping: CancellationToken::new(),
+        tasks: TaskTracker::new(),
+    };
     let app = AdminState {
-        cumulocity: Arc::new(cumulocity),
-        dsh: Arc::new(dsh),
+        inputs: Inputs::start(input_context).await?,
+        cumulocity,
+        dsh,
         ngsi,
         account_locks: KeyedLocks::new(),
         trial_permits: trial::new_permits(),

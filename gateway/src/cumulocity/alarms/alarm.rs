@@ -69,6 +69,12 @@ pub struct NewAlarm {
     severity: &'static str,
 }
 
+impl NewAlarm {
+    pub(crate) fn is_cleared(&self) -> bool {
+        self.status == CLEARED
+    }
+}
+
 /// A stored alarm.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Alarm {

@@ -29,6 +29,7 @@ use crate::cumulocity::device_data::object_api::{ApiObject, ObjectApi, WriteRequ
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::inventory::availability::{self, with_fragments};
 use crate::cumulocity::inventory::handlers as inventory;
+use crate::cumulocity::inventory::managed_object::ManagedObject;
 use crate::cumulocity::ownership;
 use crate::cumulocity::paging::flag;
 use crate::cumulocity::processing_mode::ProcessingOptions;
@@ -278,7 +279,7 @@ impl<'a> AlarmChunks<'a> {
 }
 
 /// The changes to alarms and their devices that go into one commit. The caller holds the device locks.
-pub(super) struct AlarmTransaction<'a> {
+pub(crate) struct AlarmTransaction<'a> {
     app: &'a Arc<App>,
     caller: &'a Caller,
     tenant: &'a Tenant,
@@ -294,11 +295,12 @@ pub(super) struct AlarmTransaction<'a> {
     deleted: Vec<u64>,
     /// Total size of the message bodies to publish.
     message_bytes: usize,
-    request: PipelineRequest,
+    /// Callers may add other objects to the commit.
+    pub(crate) request: PipelineRequest,
 }
 
 impl<'a> AlarmTransaction<'a> {
-    fn new(app: &'a Arc<App>, caller: &'a Caller, tenant: &'a Tenant, mode: ProcessingOptions) -> Self {
+    pub(crate) fn new(app: &'a Arc<App>, caller: &'a Caller, tenant: &'a Tenant, mode: ProcessingOptions) -> Self {
         Self {
             app,
             caller,
@@ -323,7 +325,7 @@ impl<'a> AlarmTransaction<'a> {
     }
 
     /// Adds a new alarm, or another occurrence of an open one. Returns the resulting id and body.
-    async fn raise(&mut self, id: u64, new: &NewAlarm) -> Result<(u64, Bytes), ApiError> {
+    pub(crate) async fn raise(&mut self, id: u64, new: &NewAlarm) -> Result<(u64, Bytes), ApiError> {
         let key = (new.object.source, new.object.kind.clone());
         let open = match self.open_alarms.remove(&key) {
             Some(open) => open,
@@ -353,8 +355,12 @@ impl<'a> AlarmTransaction<'a> {
     }
 
     /// Clears the alarm of this type, if one is open.
-    pub(super) async fn clear(&mut self, source: u64, kind: &str) -> Result<(), ApiError> {
-        if let Some(before) = alarm::find_open(&self.app.store, source, kind).await?
+    pub(crate) async fn clear(&mut self, source: u64, kind: &str) -> Result<(), ApiError> {
+        let open = match self.open_alarms.insert((source, kind.into()), None) {
+            Some(open) => open,
+            None => alarm::find_open(&self.app.store, source, kind).await?,
+        };
+        if let Some(before) = open
             && let Some(after) = before.with_status(alarm::CLEARED, self.now_ms)?
         {
             self.put(Some(&before), after)?;
@@ -389,7 +395,7 @@ impl<'a> AlarmTransaction<'a> {
 
     /// Counts `bytes` against the fan-out limit. A small request can produce large messages: repeating an alarm
     /// publishes the whole stored alarm, and a change in the alarm counts publishes the whole managed object.
-    fn charge_bytes(&mut self, bytes: usize) -> Result<(), ApiError> {
+    pub(crate) fn charge_bytes(&mut self, bytes: usize) -> Result<(), ApiError> {
         self.message_bytes += bytes;
         let limits = &self.app.config.limits;
         if self.message_bytes > limits.fan_out_bytes {
@@ -411,7 +417,12 @@ impl<'a> AlarmTransaction<'a> {
     }
 
     /// Commits all changes.
-    pub(super) async fn submit(mut self) -> Result<(), ApiError> {
+    pub(super) async fn submit(self) -> Result<(), ApiError> {
+        self.submit_after_updates(&BTreeMap::new()).await
+    }
+
+    /// Commits all changes. `updated` has the devices that the caller has changed in the request.
+    pub(crate) async fn submit_after_updates(mut self, updated: &BTreeMap<u64, ManagedObject>) -> Result<(), ApiError> {
         if self.mode.stores() {
             let mut messages = Vec::new();
             for (device, delta) in std::mem::take(&mut self.count_deltas) {
@@ -419,7 +430,10 @@ impl<'a> AlarmTransaction<'a> {
                     continue;
                 }
                 let counts = OpenAlarmCounts::load(&self.app.store, device).await?.plus(delta);
-                let before = inventory::load(self.app, self.tenant, Some(device)).await?;
+                let before = match updated.get(&device) {
+                    Some(updated) => updated.clone(),
+                    None => inventory::load(self.app, self.tenant, Some(device)).await?,
+                };
                 self.charge_bytes(before.body.len())?;
                 // The counts are updated even if the device is already at its size limit.
                 let unlimited = JsonLimits { depth: usize::MAX, fields: usize::MAX, elements: usize::MAX };
@@ -432,6 +446,9 @@ impl<'a> AlarmTransaction<'a> {
                 }
                 if after.body != before.body {
                     let body = inventory::render(&after, self.caller);
+                    // The last message about a device must show its final state.
+                    let messages =
+                        if updated.contains_key(&device) { &mut self.request.messages } else { &mut messages };
                     messages.push(inventory::build_message(self.tenant, &after, Action::Update, body));
                     self.request.change.statements.push(inventory::update_statement(&after));
                 }

@@ -129,7 +129,7 @@ async fn authorize<T: Ingestible>(app: &App, caller: &Caller, new: &[NewObject])
 }
 
 /// Adds a new object's message to a request, and its row if the processing mode stores it.
-fn add_to_request<'a, T: Ingestible>(
+pub(crate) fn add_to_request<'a, T: Ingestible>(
     app: &App,
     caller: &Caller,
     mode: &ProcessingOptions,

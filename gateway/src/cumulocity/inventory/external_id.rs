@@ -70,13 +70,16 @@ fn parse_fields(fields: &JsonFields<'_>) -> Result<ExternalId, InvalidInput> {
 }
 
 fn parse_text(raw: &str, field: &str) -> Result<Box<str>, InvalidInput> {
-    let text = scalar_text(raw, field)?;
+    check_text(&scalar_text(raw, field)?, field)
+}
+
+fn check_text(text: &str, field: &str) -> Result<Box<str>, InvalidInput> {
     if text.is_empty() {
         Err(InvalidInput::new(field, "must not be empty"))
     } else if text.contains('\0') {
         // SQLite's JSON functions treat NUL as the end of a string.
         Err(InvalidInput::new(field, "must not contain the character U+0000"))
-    } else if is_too_long(&text) {
+    } else if is_too_long(text) {
         Err(InvalidInput::new(field, format!("is longer than {MAX_NAME_CHARS} characters")))
     } else {
         Ok(text.into())
@@ -89,6 +92,14 @@ pub(crate) fn limit_error(limit: usize) -> ApiError {
 }
 
 impl ExternalId {
+    /// Validates a type and a value.
+    pub(crate) fn new(kind: &str, value: &str) -> Result<Self, InvalidInput> {
+        Ok(Self {
+            kind: check_text(kind, "the type of the external id")?,
+            value: check_text(value, "the external id")?,
+        })
+    }
+
     /// The 409 error for an external id that is bound to another object.
     pub(crate) fn conflict_error(&self) -> ApiError {
         let message =

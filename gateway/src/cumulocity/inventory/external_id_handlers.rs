@@ -63,6 +63,7 @@ async fn bind(app: &App, tenant: &Tenant, object_id: u64, id: &ExternalId) -> Re
     }
     let statements = vec![id.bind_statement(tenant, object_id)];
     app.writer.commit_rows(statements).await?;
+    app.inventory.bind_external_id(tenant, &id.kind, &id.value, object_id);
     Ok(())
 }
 
@@ -152,6 +153,7 @@ pub(crate) async fn delete(State(app): AppState, caller: Caller, path: ExternalI
         values: id.key_values(tenant),
     };
     app.writer.delete_rows(vec![statement]).await?;
+    app.inventory.unbind_external_id(tenant, &id.kind, &id.value);
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 

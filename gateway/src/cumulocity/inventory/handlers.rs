@@ -87,12 +87,14 @@ pub(crate) async fn create_objects(
     let first_id = app.ids.allocate(new.len() as u64, &app.writer).await?;
     let now_ms = app.clock.now_ms();
     let (mut objects, mut messages, mut statements) = (Vec::new(), Vec::new(), Vec::new());
+    let mut bound_ids = Vec::new();
     for (id, mut new) in (first_id..).zip(new) {
         let external_ids = std::mem::take(&mut new.external_ids);
         let mut object = new.into_stored(id, now_ms);
         object.body = app.availability.prepare_for_store(id, &object.body, &app.clock);
         statements.push(insert_statement(tenant, &object));
         statements.extend(external_ids.iter().map(|external_id| external_id.bind_statement(tenant, id)));
+        bound_ids.extend(external_ids.into_iter().map(|external_id| (external_id, id)));
         messages.push(build_message(tenant, &object, Action::Create, render(&object, caller)));
         objects.push(object);
     }
@@ -102,6 +104,9 @@ pub(crate) async fn create_objects(
     fault_points::point("created-objects");
     if outcome.stored {
         objects.iter().for_each(|object| update_index(app, tenant, object));
+        for (external_id, id) in bound_ids {
+            app.inventory.bind_external_id(tenant, &external_id.kind, &external_id.value, id);
+        }
     }
     Ok((objects, outcome))
 }

@@ -1,4 +1,4 @@
-//! An in-memory index of managed objects, their names and their links. Every measurement and event consults it, so it
+//! An in-memory index of managed objects, their names, external ids and links. Every measurement and event consults it, so it
 //! must not wait for the disk.
 //!
 //! A link joins a parent and a child, and has one of three kinds. Links may form cycles, so every traversal tracks
@@ -9,11 +9,14 @@ use std::sync::Arc;
 
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use super::external_id_index::ExternalIdIndex;
 use super::relation::{LinkKind, LinkSide, Relation};
 use crate::base::fast_hash::FastHashMap;
 use crate::base::message::Tenant;
+use crate::plugin::SourceDirectory;
 
-/// The index of all managed objects. It takes about 100 bytes per object plus its name, and 40 bytes per link.
+/// The index of all managed objects. It takes about 100 bytes per object plus its name, 150 bytes per external id, and
+/// 40 bytes per link.
 #[derive(Debug, Default)]
 pub struct InventoryIndex(RwLock<IndexState>);
 
@@ -21,6 +24,7 @@ pub struct InventoryIndex(RwLock<IndexState>);
 struct IndexState {
     by_id: FastHashMap<u64, IndexEntry>,
     counts: FastHashMap<Tenant, InventoryCounts>,
+    external_ids: ExternalIdIndex,
 }
 
 #[derive(Debug)]
@@ -103,6 +107,22 @@ impl InventoryIndex {
         }
     }
 
+    /// The object that has this external id.
+    #[must_use]
+    pub fn find_external_id(&self, tenant: &Tenant, kind: &str, value: &str) -> Option<u64> {
+        self.read().external_ids.find(tenant, kind, value)
+    }
+
+    /// Adds an external id to an object.
+    pub fn bind_external_id(&self, tenant: &Tenant, kind: &str, value: &str, id: u64) {
+        self.write().external_ids.bind(tenant, kind, value, id);
+    }
+
+    /// Removes an external id.
+    pub fn unbind_external_id(&self, tenant: &Tenant, kind: &str, value: &str) {
+        self.write().external_ids.unbind(tenant, kind, value);
+    }
+
     /// Sets whether an object has a group type.
     pub fn set_group(&self, id: u64, is_group: bool) {
         if let Some(object) = self.write().by_id.get_mut(&id) {
@@ -110,9 +130,10 @@ impl InventoryIndex {
         }
     }
 
-    /// Removes an object and all its links.
+    /// Removes an object with its links and external ids.
     pub fn remove(&self, id: u64) {
         let state = &mut *self.write();
+        state.external_ids.remove_object(id);
         let links = state.links(id);
         let children: Vec<_> = links.map_or_else(Vec::new, |links| links.children.iter().copied().collect());
         let parents: Vec<_> = links.map_or_else(Vec::new, |links| links.parents.iter().copied().collect());
@@ -253,6 +274,18 @@ impl InventoryIndex {
 
     fn write(&self) -> RwLockWriteGuard<'_, IndexState> {
         self.0.write()
+    }
+}
+
+impl SourceDirectory for InventoryIndex {
+    fn external_id(&self, tenant: &Tenant, source: &str) -> Option<String> {
+        let id = source.parse().ok().filter(|id| self.exists(tenant, *id))?;
+        self.read().external_ids.main_id(id).map(str::to_owned)
+    }
+
+    fn name(&self, tenant: &Tenant, source: &str) -> Option<String> {
+        let id = source.parse().ok().filter(|id| self.exists(tenant, *id))?;
+        Self::name(self, id).map(|name| name.to_string())
     }
 }
 

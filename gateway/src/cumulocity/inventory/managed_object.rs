@@ -298,7 +298,7 @@ pub fn delete_statements<'a>(ids: impl IntoIterator<Item = &'a u64>) -> Vec<Stat
     .into()
 }
 
-/// Builds the in-memory index of all managed objects, with their names and links.
+/// Builds the in-memory index of all managed objects, with their names, external ids and links.
 ///
 /// # Errors
 /// If the store fails.
@@ -317,6 +317,17 @@ pub async fn load_index(store: &SqlitePool) -> sqlx::Result<InventoryIndex> {
         inventory.set_group(id, row.try_get::<Option<&str>, _>(3)?.is_some_and(is_group_type));
     }
     drop(rows);
+    let mut ids = sqlx::query("SELECT tenant, type, value, object FROM external_id").fetch(store);
+    while let Some(row) = ids.try_next().await? {
+        let tenant = row.try_get::<&str, _>(0)?.into();
+        inventory.bind_external_id(
+            &tenant,
+            row.try_get(1)?,
+            row.try_get(2)?,
+            row.try_get::<i64, _>(3)?.cast_unsigned(),
+        );
+    }
+    drop(ids);
     let mut links = sqlx::query("SELECT parent, kind, child FROM link").fetch(store);
     while let Some(row) = links.try_next().await? {
         if let Some(kind) = LinkKind::from_stored(row.try_get("kind")?) {

@@ -6,6 +6,7 @@ pub mod child_references;
 pub(crate) mod create_and_bulk_handlers;
 pub mod external_id;
 pub(crate) mod external_id_handlers;
+pub mod external_id_index;
 pub(crate) mod handlers;
 pub mod hierarchy;
 pub mod managed_object;

@@ -12,9 +12,8 @@ use crate::access::accounts::device_user_name;
 use crate::base::message::Tenant;
 use crate::cumulocity::App;
 use crate::cumulocity::inventory::external_id::ExternalId;
+use crate::cumulocity::inventory::external_id_index::SERIAL_TYPE;
 
-/// The external id type of devices.
-pub(super) const SERIAL_TYPE: &str = "c8y_Serial";
 /// The type of a device that specifies none.
 pub(super) const DEFAULT_DEVICE_TYPE: &str = "c8y_MQTTDevice";
 

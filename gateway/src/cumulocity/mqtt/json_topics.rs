@@ -6,12 +6,13 @@ use std::sync::Arc;
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::device_identity::{DeviceIdentity, SERIAL_TYPE};
+use super::device_identity::DeviceIdentity;
 use super::object_batch::ObjectBatch;
 use super::rest_client::RequestFailure;
 use super::topic_names::{INVENTORY, JsonTopic, TopicAction};
 use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits, for_each_element};
 use crate::cumulocity::App;
+use crate::cumulocity::inventory::external_id_index::SERIAL_TYPE;
 use crate::http::request::{encode_path_segment, json_limits};
 
 /// The field that identifies the source by its external id.

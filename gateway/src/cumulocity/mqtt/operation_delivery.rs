@@ -12,12 +12,13 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::broadcast::{Receiver, Sender};
 use tokio::time::{Instant, sleep_until};
 
-use super::device_identity::{DeviceIdentity, SERIAL_TYPE};
+use super::device_identity::DeviceIdentity;
 use super::rest_client::{MAX_PAGE_SIZE, RequestFailure};
 use super::smartrest::{DOWNSTREAM_TOPIC, operation_row};
 use super::topic_names::PERSISTENT;
 use crate::base::json;
 use crate::cumulocity::App;
+use crate::cumulocity::inventory::external_id_index::SERIAL_TYPE;
 use crate::mqtt::codec::SubscriptionOptions;
 
 /// The topics on which devices get operations as JSON.

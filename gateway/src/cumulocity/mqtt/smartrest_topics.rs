@@ -1,12 +1,12 @@
 //! SmartREST via MQTT. The topic selects the device that the rows apply to: `s/us` is the client's own device, and
 //! `s/us/SERIAL` is a child.
 
-use super::device_identity::SERIAL_TYPE;
 use super::rest_client::RequestFailure;
 use super::smartrest::{
     RowPublisher, RowReply, RowResults, TargetDevice, child_row, declared_name_and_type, error_reply, execute,
 };
 use super::topic_names::{PERSISTENT, RowTopic};
+use crate::cumulocity::inventory::external_id_index::SERIAL_TYPE;
 use crate::mqtt::codec::Reason;
 
 impl RowTopic {

@@ -8,6 +8,7 @@ use crate::base::json::InvalidInput;
 use crate::engine::backlog::TopicKey;
 use crate::engine::routing_table::SubscriptionRoute;
 use crate::engine::subscription_extension::{PluginSettings, SubscriptionExtension};
+use crate::engine::subscription_plugin_loader::reject_processors;
 use crate::engine::subscription_plugin_loader::{LoadMode, PluginLoadError, SubscriptionPluginLoader};
 use crate::plugin::{BuiltInPlugin, PluginInstance, World};
 
@@ -26,6 +27,9 @@ pub(crate) async fn build_route(
     let implicit_filters = filters.len();
     filters.extend(loader.load_list(World::Filter, &mut extension.filters, subscription.id, "tidegate.filters").await?);
     let transforms = load_transforms(loader, subscription, &mut extension).await?;
+    if subscription.non_persistent {
+        reject_processors(&transforms, "which needs a persistent topic; remove 'nonPersistent'")?;
+    }
     let topic = Arc::new(TopicKey {
         tenant: loader.tenant.clone(),
         name: subscription.subscription.as_str().into(),

@@ -87,7 +87,7 @@ pub struct TopicMessage {
     pub missed: Option<MissedTopics>,
 }
 
-/// The outcome of evaluating a held message.
+/// The outcome of evaluating a held message. A processor can produce several in a row for one message.
 #[derive(Clone, Debug)]
 pub struct HeldRelease {
     /// The id of the held message.

@@ -158,7 +158,7 @@ impl TopicRegistry {
     }
 
     /// Wall time in ms since the epoch.
-    pub(super) fn wall_ms(&self) -> i64 {
+    pub(crate) fn wall_ms(&self) -> i64 {
         self.0.clock.now_ms()
     }
 

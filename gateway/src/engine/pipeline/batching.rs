@@ -9,23 +9,28 @@ use super::release_held::{PendingReleases, ReleaseRequest};
 use super::topic_messages::NewlyHeld;
 use super::{MAX_BATCH_BYTES, MAX_BATCH_MESSAGES, PipelineState, QueuedRequest};
 use crate::base::fault_points;
+use crate::base::message::Tenant;
+use tokio::time::{Instant, sleep_until};
 
 /// With this many requests queued, a batch starts without waiting for the previous commit.
 const EARLY_BATCH_REQUESTS: usize = 32;
 
-/// Processes a tenant's queue until it is closed, alternating between batches of requests and of releases.
+/// Processes a tenant's queue until it is closed, alternating between batches of requests, releases and timers.
 ///
 /// A batch starts when the previous one is committed, so that it can grow in the meantime: a commit costs about the
 /// same for one message as for a hundred. If [`EARLY_BATCH_REQUESTS`] requests are already queued, they are processed
 /// during that commit.
 pub(super) async fn run_tenant_queue(
     state: Arc<PipelineState>,
+    tenant: Tenant,
     mut requests: mpsc::Receiver<QueuedRequest>,
     mut release_requests: mpsc::Receiver<ReleaseRequest>,
 ) {
     let permits = Arc::new(Semaphore::new(1));
     let mut releases = PendingReleases::default();
+    let mut next_tick = Instant::now();
     loop {
+        let timer = state.next_timer(&tenant).map(|due| due.max(next_tick));
         let next = tokio::select! {
             biased;
             Some(release_request) = release_requests.recv() => {
@@ -34,6 +39,7 @@ pub(super) async fn run_tenant_queue(
             }
             next = requests.recv() => Some(next),
             () = ready(()), if !releases.is_empty() => None,
+            () = async { sleep_until(timer.unwrap_or(next_tick)).await }, if timer.is_some() => None,
         };
         match next {
             Some(Some(first)) => collect_and_process_batch(&state, first, &mut requests, &permits).await,
@@ -42,6 +48,9 @@ pub(super) async fn run_tenant_queue(
         }
         if !releases.is_empty() {
             state.run_release_batch(&mut releases).await;
+        }
+        if timer.is_some_and(|due| due <= Instant::now()) {
+            next_tick = state.run_timers(&tenant).await;
         }
     }
 }
@@ -75,16 +84,18 @@ impl PipelineState {
         while remaining.len() > 0 {
             let (part, mut routed) = self.route(&mut remaining);
             self.run_filters(&mut routed).await;
+            let mut newly_held = NewlyHeld::default();
+            let for_processors = self.hold_for_processors(&mut routed, &mut newly_held);
             self.run_transforms(&mut routed).await;
             fault_points::point("judged");
             let permit = if remaining.len() == 0 { permit.take() } else { None };
-            let mut newly_held = NewlyHeld::default();
             let changes = self.build_changes(part, routed, &mut newly_held);
             self.writer.submit(changes, permit).await;
             if !newly_held.0.is_empty() {
                 // Wait for the commit, so that later messages of these sources see the held ones.
                 self.writer.wait_until_written().await;
             }
+            self.release_now(for_processors).await;
         }
     }
 }

@@ -15,7 +15,7 @@ impl PipelineState {
     /// Runs each route's filters in order, until one drops the message. Each step is batched across all routes.
     pub(super) async fn run_filters(&self, routed: &mut [RoutedMessage]) {
         loop {
-            let PluginCalls { calls, call_map } = PluginCalls::new(routed, World::Filter, |routed| routed.step);
+            let PluginCalls { calls, call_map } = PluginCalls::new(routed, World::Filter, |routed| Some(routed.step));
             if calls.is_empty() {
                 return;
             }
@@ -33,37 +33,44 @@ impl PipelineState {
 
     /// Runs each route's transforms in order on the messages that passed its filters.
     pub(super) async fn run_transforms(&self, routed: &mut [RoutedMessage]) {
+        for step in 0..super::max_transforms(routed) {
+            self.run_transform_step(routed, step).await;
+        }
+    }
+
+    /// Runs the transform at `step` of each route that has one there, unless it is a processor.
+    pub(super) async fn run_transform_step(&self, routed: &mut [RoutedMessage], step: usize) {
         // The last (input, output) pair, so that routes with the same result can share one message.
         let mut last: Option<(Arc<Message>, Arc<Message>)> = None;
-        for step in 0.. {
-            let PluginCalls { calls, call_map } = PluginCalls::new(routed, World::Transform, |_| step);
-            if calls.is_empty() {
-                return;
-            }
-            let bodies = self.plugins.transform(calls).await;
-            for (index, body) in call_map.resolve(routed, bodies) {
-                match body {
-                    Ok(body) => {
-                        let before = &routed[index].message;
-                        let transformed = match &last {
-                            Some((input, transformed))
-                                if Arc::ptr_eq(input, before) && ptr::eq(&*transformed.body, &*body) =>
-                            {
-                                transformed.clone()
-                            }
-                            _ => Arc::new(Message { body, ..Message::clone(before) }),
-                        };
-                        last = Some((before.clone(), transformed.clone()));
-                        routed[index].message = transformed;
-                    }
-                    Err(fault) => routed[index].outcome = self.outcome_of_fault(&routed[index].route, &fault),
+        let step =
+            |routed: &RoutedMessage| (routed.reaches(step) && !routed.route.has_processor_at(step)).then_some(step);
+        let PluginCalls { calls, call_map } = PluginCalls::new(routed, World::Transform, step);
+        if calls.is_empty() {
+            return;
+        }
+        let bodies = self.plugins.transform(calls).await;
+        for (index, body) in call_map.resolve(routed, bodies) {
+            match body {
+                Ok(body) => {
+                    let before = &routed[index].message;
+                    let transformed = match &last {
+                        Some((input, transformed))
+                            if Arc::ptr_eq(input, before) && ptr::eq(&*transformed.body, &*body) =>
+                        {
+                            transformed.clone()
+                        }
+                        _ => Arc::new(Message { body, ..Message::clone(before) }),
+                    };
+                    last = Some((before.clone(), transformed.clone()));
+                    routed[index].message = transformed;
                 }
+                Err(fault) => routed[index].outcome = self.outcome_of_fault(&routed[index].route, &fault),
             }
         }
     }
 
     /// Applies the route's `onFault` policy. The sandbox has already logged and counted the fault.
-    fn outcome_of_fault(&self, route: &SubscriptionRoute, fault: &PluginFault) -> RouteOutcome {
+    pub(super) fn outcome_of_fault(&self, route: &SubscriptionRoute, fault: &PluginFault) -> RouteOutcome {
         match route.on_fault(fault) {
             OnFault::Pass => RouteOutcome::Passed,
             OnFault::Hold => RouteOutcome::Held,

@@ -7,13 +7,16 @@
 //! A tenant's requests are processed in queue order. A batch takes the requests that are queued, without waiting on a
 //! timer. Under load, the next batch is filtered while the writer commits the previous one. Each plugin instance gets
 //! its messages of a batch together. A message on which a plugin fails is held, and released later by batches that
-//! alternate with those of new requests.
+//! alternate with those of new requests. A message for a processor is always held first, and released right after its
+//! commit.
 
 mod batching;
 mod filter_and_transform;
 mod plugin_calls;
+mod processors;
 mod release_held;
 mod routing;
+mod timers;
 mod topic_messages;
 
 use std::borrow::Cow;
@@ -32,6 +35,7 @@ use crate::base::fast_hash::FastHashMap;
 use crate::base::message::{Message, Tenant};
 use crate::base::supervisor::supervised;
 use crate::base::telemetry::requests_refused;
+use crate::engine::plugin_state::StateLimits;
 use crate::plugin::Plugins;
 use release_held::ReleaseRequest;
 pub use release_held::ReleaseSummary;
@@ -52,6 +56,12 @@ pub struct PipelineLimits {
     pub fan_out_messages: usize,
     /// Limit on the total size of those messages, before transforms.
     pub fan_out_bytes: usize,
+    /// Limit on the messages that processors make of one message.
+    pub results_per_message: usize,
+    /// Limits on the state of one subscription's processors.
+    pub state: StateLimits,
+    /// Limit on the timers that run for one subscription.
+    pub wakeups_per_second: u32,
 }
 
 /// Returns the subscriptions that match a message before plugins run, as (id, type under which it matches). It is
@@ -149,6 +159,8 @@ struct RoutedMessage {
     outcome: RouteOutcome,
     /// Whether this is a notification, which may be merged with the previous one for the same subscription.
     is_notification: bool,
+    /// Set if this stands for the timer of the processor at that step, and not for a message.
+    wake_step: Option<usize>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -239,9 +251,10 @@ impl Pipeline {
         let queue = Arc::new(TenantQueue { requests, release_requests });
         if !self.0.tasks.is_closed() {
             queues.insert(tenant.clone(), queue.clone());
-            self.0
-                .tasks
-                .spawn(supervised("pipeline", run_tenant_queue(self.0.clone(), request_receiver, release_receiver)));
+            self.0.tasks.spawn(supervised(
+                "pipeline",
+                run_tenant_queue(self.0.clone(), tenant.clone(), request_receiver, release_receiver),
+            ));
         }
         queue
     }
@@ -263,6 +276,27 @@ impl RoutedMessage {
             step: 0,
             outcome: RouteOutcome::Passed,
             is_notification: false,
+            wake_step: None,
         }
     }
+
+    /// Whether the transform at this step applies. A timer skips those before its processor.
+    fn reaches(&self, step: usize) -> bool {
+        self.wake_step.is_none_or(|wake_step| wake_step == step)
+    }
+
+    /// A message that a processor has made of this one.
+    fn replaced_by(&self, message: &Arc<Message>) -> Self {
+        let kind =
+            if message.api == self.message.api { self.kind.clone() } else { message.api.as_str().to_owned().into() };
+        Self {
+            message: message.clone(),
+            ..Self::new(self.request_index, self.original.clone(), self.route.clone(), kind)
+        }
+    }
+}
+
+/// The number of transforms of the longest route.
+fn max_transforms(routed: &[RoutedMessage]) -> usize {
+    routed.iter().map(|routed| routed.route.transforms.len()).max().unwrap_or_default()
 }

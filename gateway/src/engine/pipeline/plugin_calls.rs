@@ -35,11 +35,15 @@ struct CallTarget<'a> {
 
 impl<'a> PluginCalls<'a> {
     /// Creates the calls for the plugin at each message's current step, and for any canary at that step.
-    pub(super) fn new(routed: &'a [RoutedMessage], world: World, step: impl Fn(&RoutedMessage) -> usize) -> Self {
+    pub(super) fn new(
+        routed: &'a [RoutedMessage],
+        world: World,
+        step: impl Fn(&RoutedMessage) -> Option<usize>,
+    ) -> Self {
         let mut plugin_calls = Self { calls: Vec::new(), call_map: CallMap(Vec::new()) };
-        plugin_calls.add(routed, false, |routed| routed.route.instances(world).get(step(routed)));
+        plugin_calls.add(routed, false, |routed| routed.route.instances(world).get(step(routed)?));
         plugin_calls.add(routed, true, |routed| {
-            routed.route.canary_for(world, step(routed), &routed.message.source).map(|canary| &canary.instance)
+            routed.route.canary_for(world, step(routed)?, &routed.message.source).map(|canary| &canary.instance)
         });
         plugin_calls
     }

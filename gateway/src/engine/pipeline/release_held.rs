@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 
+use super::topic_messages::NewlyHeld;
 use super::{MAX_BATCH_BYTES, MAX_BATCH_MESSAGES, Pipeline, PipelineState, RouteOutcome, RoutedMessage};
 use crate::base::fault_points;
 use crate::base::message::Tenant;
@@ -58,8 +59,7 @@ type ActiveQueues = HashMap<Slot, Vec<ProgressSender>>;
 pub(super) struct PendingReleases {
     /// Requests received since the last batch.
     requests: Vec<ReleaseRequest>,
-    /// By topic row id.
-    topics: BTreeMap<i64, (Arc<Topic>, ActiveQueues)>,
+    topics: QueuesByTopic,
     /// The topic that was processed last, for round robin.
     last_topic_id: i64,
 }
@@ -128,7 +128,44 @@ impl PendingReleases {
     }
 }
 
+/// Queues of held messages, by topic row id.
+type QueuesByTopic = BTreeMap<i64, (Arc<Topic>, ActiveQueues)>;
+
 impl PipelineState {
+    /// Holds the messages that have passed the filters of a route with processors, and the messages behind them.
+    /// Returns the queues that they start.
+    pub(super) fn hold_for_processors(
+        &self,
+        routed: &mut [RoutedMessage],
+        newly_held: &mut NewlyHeld,
+    ) -> QueuesByTopic {
+        let mut queues = QueuesByTopic::new();
+        for routed in routed {
+            if routed.outcome == RouteOutcome::Passed && routed.route.has_processors() {
+                routed.outcome = RouteOutcome::Held;
+                if let Some(topic) = self.topics.get(&routed.route.topic) {
+                    let (_, slots) = queues.entry(topic.id).or_insert_with(|| (topic, ActiveQueues::default()));
+                    slots.entry(consumer::slot_of(&routed.message.source)).or_default();
+                }
+            }
+            // Transforms with state in memory must not see a message that they will get again at its release.
+            newly_held.track(routed);
+        }
+        queues
+    }
+
+    /// Releases these queues before the next batch, so that slow processors apply backpressure to producers.
+    pub(super) async fn release_now(&self, queues: QueuesByTopic) {
+        for (topic, mut queues) in queues.into_values() {
+            while !queues.is_empty() && !self.stop_releases.is_cancelled() {
+                if let Err(error) = self.release_part(&topic, &mut queues).await {
+                    tracing::warn!(%error, "cannot release held messages");
+                    break;
+                }
+            }
+        }
+    }
+
     pub(super) async fn run_release_batch(&self, releases: &mut PendingReleases) {
         // Messages held by earlier batches only appear in memory once they are committed.
         self.writer.wait_until_written().await;
@@ -159,28 +196,35 @@ impl PipelineState {
             WriteError::Failed
         })?;
         self.run_filters(&mut routed).await;
-        self.run_transforms(&mut routed).await;
+        let updates = self.run_transforms_and_processors(&mut routed).await;
         fault_points::point("release-judged");
-        let mut failed_slots = HashSet::new();
-        for RoutedMessage { request_index, original, message, kind, outcome, .. } in routed {
-            let slot = consumer::slot_of(&original.source);
-            // The frame size is not checked: a message accepted before the limit was lowered is still delivered.
-            let body = (outcome == RouteOutcome::Passed).then(|| encode_message(&message, &kind, &message.body));
-            if outcome == RouteOutcome::Held {
+
+        let (mut failed_slots, mut is_released) = (HashSet::new(), vec![false; ids.len()]);
+        for results in routed.chunk_by(|result, next| result.request_index == next.request_index) {
+            let index = results[0].request_index;
+            let (id, slot) = oldest[index];
+            if results.iter().any(|result| result.outcome == RouteOutcome::Held) {
                 // Later messages in this queue stay held, and are evaluated again after this one.
                 failed_slots.insert(slot);
             } else if !failed_slots.contains(&slot) {
-                releases.push(HeldRelease { id: ids[request_index], body });
+                is_released[index] = true;
+                // The frame size is not checked: a message accepted before the limit was lowered is still delivered.
+                releases.extend(results.iter().map(|RoutedMessage { message, kind, outcome, .. }| HeldRelease {
+                    id,
+                    body: (*outcome == RouteOutcome::Passed).then(|| encode_message(message, kind, &message.body)),
+                }));
             }
         }
         let mut released: HashMap<Slot, ReleaseSummary> = HashMap::new();
-        for HeldRelease { id, body } in &releases {
-            let Ok(index) = ids.binary_search(id) else { continue };
+        for results in releases.chunk_by(|result, next| result.id == next.id) {
+            let Ok(index) = ids.binary_search(&results[0].id) else { continue };
             let ReleaseSummary { passed, dropped, .. } = released.entry(oldest[index].1).or_default();
-            *if body.is_some() { passed } else { dropped } += 1;
+            *if results.iter().any(|result| result.body.is_some()) { passed } else { dropped } += 1;
         }
         if !releases.is_empty() {
-            self.writer.release(topic.clone(), releases).await?;
+            let (statements, states) = updates.prepare(|index| is_released[index]);
+            self.writer.release_with(topic.clone(), releases, statements).await?;
+            states.apply();
             fault_points::point("release-committed");
         }
         for (slot, released) in released {

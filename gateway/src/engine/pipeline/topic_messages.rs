@@ -85,7 +85,7 @@ impl PipelineState {
     }
 
     /// `last` caches the previous stored form, which is reused for the same message and type.
-    fn build_topic_message(
+    pub(super) fn build_topic_message(
         &self,
         routed: &RoutedMessage,
         last: &mut Option<CachedStoredForm>,
@@ -134,7 +134,7 @@ pub(super) struct NewlyHeld(pub(super) HashSet<(Arc<TopicKey>, Slot)>);
 
 impl NewlyHeld {
     /// Records the slot of a held message, and holds a passed message if its slot is already recorded.
-    fn track(&mut self, routed: &mut RoutedMessage) {
+    pub(super) fn track(&mut self, routed: &mut RoutedMessage) {
         if routed.outcome == RouteOutcome::Dropped || self.0.is_empty() && routed.outcome == RouteOutcome::Passed {
             return;
         }

@@ -143,8 +143,9 @@ impl CommitLoop {
                     let stored = self.ledger.store_settings(&mut self.write_connection, scope, settings).await;
                     let _ = reply.send(stored.map_err(|error| to_write_error(&error)));
                 }
-                Some(WriterCommand::Release { topic, releases, reply }) => {
-                    let staged = self.ledger.release(&topic, releases);
+                Some(WriterCommand::Release { topic, releases, statements, reply }) => {
+                    let mut staged = self.ledger.release(&topic, releases);
+                    staged.transaction.statements.extend(statements);
                     fault_points::point("release-staged");
                     let released = self.commit_staged(staged, 1).await;
                     let _ = reply.send(released.map_err(|error| to_write_error(&error)));

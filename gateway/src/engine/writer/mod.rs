@@ -85,7 +85,7 @@ enum WriterCommand {
     Attach { request: AttachRequest, reply: oneshot::Sender<Result<ConsumerConnection, AttachError>> },
     Unsubscribe { key: Arc<TopicKey>, consumer: Box<str>, reply: oneshot::Sender<Result<bool, WriteError>> },
     StoreSettings { scope: SettingsScope, settings: TopicSettings, reply: CommitReply },
-    Release { topic: Arc<Topic>, releases: Vec<HeldRelease>, reply: CommitReply },
+    Release { topic: Arc<Topic>, releases: Vec<HeldRelease>, statements: Vec<Statement>, reply: CommitReply },
     Stop,
 }
 
@@ -246,8 +246,18 @@ impl Writer {
     /// Releases held messages of a topic in a commit of their own. Each is dropped or appended, in the given order and
     /// regardless of the quota. Messages that were deleted in the meantime are skipped.
     pub async fn release(&self, topic: Arc<Topic>, releases: Vec<HeldRelease>) -> Result<(), WriteError> {
+        self.release_with(topic, releases, Vec::new()).await
+    }
+
+    /// Like [`Writer::release`], and also executes `statements` in the same commit.
+    pub async fn release_with(
+        &self,
+        topic: Arc<Topic>,
+        releases: Vec<HeldRelease>,
+        statements: Vec<Statement>,
+    ) -> Result<(), WriteError> {
         let (reply, result) = oneshot::channel();
-        let _ = self.commands.send(WriterCommand::Release { topic, releases, reply }).await;
+        let _ = self.commands.send(WriterCommand::Release { topic, releases, statements, reply }).await;
         result.await.unwrap_or(Err(WriteError::Stopping))
     }
 

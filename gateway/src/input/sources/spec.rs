@@ -53,7 +53,7 @@ impl InputSource {
                 if filter.starts_with("$share/") {
                     return Err(InvalidInput::new("topic", "must not be a shared subscription"));
                 }
-                let broker = RemoteBrokerSpec::parse(raw, filter, previous).map_err(|error| error.within("broker"))?;
+                let broker = RemoteBrokerSpec::parse(raw, &filter, previous).map_err(|error| error.within("broker"))?;
                 Ok((Self::Broker(broker), None))
             }
             (None, None, Some(raw)) => Ok((Self::Stream(json::short_string(raw, "stream")?.into_owned()), None)),
@@ -146,7 +146,7 @@ pub(crate) struct RemoteBrokerSpec {
 }
 
 impl RemoteBrokerSpec {
-    fn parse(raw: &str, filter: String, previous: Option<&Self>) -> Result<Self, InvalidInput> {
+    fn parse(raw: &str, filter: &str, previous: Option<&Self>) -> Result<Self, InvalidInput> {
         let fields = parse_object(raw, &["url", "user", "password", "clientId", "version"], "generatedClientId")?;
         let mqtt_string = |name: &str| match optional_text(&fields, name)? {
             Some(text) if text.len() > MAX_STRING_BYTES || text.contains(char::is_control) => {
@@ -159,7 +159,11 @@ impl RemoteBrokerSpec {
         let (url, user) = (optional_text(&fields, "url")?.unwrap_or_default(), non_empty(mqtt_string("user")?));
         // Otherwise a user who may change the input could have the password sent to a server of their own.
         let same_login = previous.filter(|previous| previous.url == url && previous.user == user);
-        let earlier = previous.iter().flat_map(|previous| &previous.filters).filter(|earlier| **earlier != filter);
+        let earlier = previous
+            .iter()
+            .flat_map(|previous| &previous.filters)
+            .map(String::as_str)
+            .filter(|earlier| *earlier != filter);
         let spec = Self {
             password: non_empty(mqtt_string("password")?.or_else(|| same_login?.password.clone())),
             client_id: non_empty(mqtt_string("clientId")?),
@@ -173,7 +177,7 @@ impl RemoteBrokerSpec {
                 Some("mqtt5.0") => true,
                 Some(_) => return Err(InvalidInput::new("version", "must be 'mqtt3.1.1' or 'mqtt5.0'")),
             },
-            filters: [&filter].into_iter().chain(earlier).take(MAX_REMEMBERED_FILTERS).cloned().collect(),
+            filters: [filter].into_iter().chain(earlier).take(MAX_REMEMBERED_FILTERS).map(str::to_owned).collect(),
             url,
             user,
         };

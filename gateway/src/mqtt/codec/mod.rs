@@ -17,4 +17,5 @@ pub use self::packets::{
     AckType, IncomingPublication, LastWill, MessageProperties, PacketAck, ProtocolVersion, RetainHandling,
     SubscribeRequest, SubscriptionOptions,
 };
+pub use self::properties::readable_properties;
 pub use self::reason::{Reason, ReasonCode};

@@ -1,5 +1,8 @@
 //! Parses and validates MQTT 5 properties (section 2.2.2).
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+
 use super::fields::{FieldReader, is_forbidden_char};
 use super::packets::MessageProperties;
 use super::reason::{Reason, ReasonCode};
@@ -143,6 +146,23 @@ impl Properties {
         }
         Ok(())
     }
+}
+
+/// Converts the forwarded properties of a valid publication to names and values. Correlation data becomes Base64.
+#[must_use]
+pub fn readable_properties(encoded: &[u8]) -> Vec<(String, String)> {
+    let mut fields = FieldReader { packet: "PUBLISH", unread: encoded };
+    let mut read_next = || -> Result<(String, String), Reason> {
+        let (name, value) = match fields.u8("")? {
+            PAYLOAD_FORMAT => ("payloadFormatIndicator", fields.u8("")?.to_string()),
+            CONTENT_TYPE => ("contentType", fields.text("")?.to_owned()),
+            RESPONSE_TOPIC => ("responseTopic", fields.text("")?.to_owned()),
+            CORRELATION_DATA => ("correlationData", STANDARD.encode(fields.bytes("")?)),
+            _ => (fields.text("")?, fields.text("")?.to_owned()),
+        };
+        Ok((name.to_owned(), value))
+    };
+    if encoded.is_empty() { Vec::new() } else { std::iter::from_fn(|| read_next().ok()).collect() }
 }
 
 fn read_flag(fields: &mut FieldReader<'_>, field: &str) -> Result<bool, Reason> {

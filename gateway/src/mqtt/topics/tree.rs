@@ -47,6 +47,16 @@ impl<T> TopicTree<T> {
         children.into_iter()
     }
 
+    /// Visits the values of the filters that match a topic. A filter that starts with a wildcard does not match a topic
+    /// that starts with `$`.
+    pub fn for_each_match<'a>(&'a self, topic: &str, visit: &mut impl FnMut(&'a T)) {
+        let mut levels = topic.split('/').peekable();
+        if let Some(root) = levels.next_if(|first| first.starts_with('$')).map_or(Some(self), |first| self.child(first))
+        {
+            root.for_each_filter_of(levels, visit);
+        }
+    }
+
     /// Visits the values of the filters that match the topic with these levels.
     pub fn for_each_filter_of<'a, 'l>(
         &'a self,

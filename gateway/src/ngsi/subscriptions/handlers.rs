@@ -20,6 +20,7 @@ use crate::base::random::random;
 use crate::base::timestamps;
 use crate::engine::routing_table::SubscriptionRoute;
 use crate::engine::subscription_extension::SubscriptionExtension;
+use crate::engine::subscription_plugin_loader::reject_processors;
 use crate::engine::subscription_plugin_loader::{LoadMode, PluginLoadError, SubscriptionPluginLoader};
 use crate::http::problem::{Problem, ProblemKind as Common};
 use crate::http::request::PathParams;
@@ -312,6 +313,7 @@ pub(super) async fn build_route(
     let filters = loader.load_list(World::Filter, &mut extension.filters, row_id, "tidegate.filters").await?;
     let transforms =
         loader.load_list(World::Transform, &mut extension.transforms, row_id, "tidegate.transforms").await?;
+    reject_processors(&transforms, "which NGSI-LD subscriptions do not support")?;
     let metadata = match &mut extension.metadata {
         None => None,
         Some(reference) => Some(loader.load(World::Metadata, reference, row_id, "tidegate.metadata").await?),

@@ -166,7 +166,7 @@ async fn any_thrown_or_returned_value_fails_only_its_message() {
                 .into_iter()
                 .map(|result| result.map(|passes| assert!(passes)))
                 .collect(),
-            World::Transform | World::Metadata => run_transform(&plugins, &configured, messages)
+            _ => run_transform(&plugins, &configured, messages)
                 .await
                 .into_iter()
                 .map(|result| result.map(drop))

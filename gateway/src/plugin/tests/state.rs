@@ -80,7 +80,8 @@ fn guest_sees_only_the_current_batch() {
 
     let plugin = start(&quick_limits()).built_in(FILTER).clone();
     let key = InstanceKey::new(&RandomState::new(), &"t1".into(), &plugin, "", None);
-    let mut host = HostState::new(&plugin.0.guest_log_throttle, &PluginInstance::new(key, None), &quick_limits());
+    let mut host =
+        HostState::new(&plugin.0.guest_log_throttle, &PluginInstance::new(key, None), &quick_limits(), &Arc::default());
     assert!(host.get(0, "/n".into()).is_err(), "no call is running");
     let bodies = (0..3).map(|n| message("", &format!(r#"{{"n":{n},"s":"é","o":{{"x":[1]}},"b":true,"z":null}}"#)));
     host.batch = Some(CallBatch::new(&Arc::new(bodies.collect()), 1..3));

@@ -194,7 +194,9 @@ impl Ledger {
         let mut released = Vec::with_capacity(releases.len());
         for HeldRelease { id, body } in releases {
             let Some(slot) = topic.log().held.get(id).map(|entry| entry.slot) else { continue };
-            released.push(id);
+            if released.last() != Some(&id) {
+                released.push(id);
+            }
             if let Some(body) = body {
                 self.stage_message(&mut staged, topic.clone(), slot, body, None);
             }

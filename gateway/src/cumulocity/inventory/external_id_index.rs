@@ -1,0 +1,57 @@
+//! The external ids of all managed objects in memory, because inputs look one up for every message.
+
+use std::sync::Arc;
+
+use crate::base::fast_hash::FastHashMap;
+use crate::base::message::Tenant;
+
+/// The type of external id that identifies a device, unless a client says otherwise.
+pub const SERIAL_TYPE: &str = "c8y_Serial";
+
+/// Tenant, type and value, separated by NUL, which none of them can contain.
+type IndexKey = Arc<str>;
+
+#[derive(Debug, Default)]
+pub(super) struct ExternalIdIndex {
+    objects: FastHashMap<IndexKey, u64>,
+    by_object: FastHashMap<u64, Vec<IndexKey>>,
+}
+
+fn index_key(tenant: &Tenant, kind: &str, value: &str) -> String {
+    [tenant.as_str(), kind, value].join("\0")
+}
+
+impl ExternalIdIndex {
+    pub(super) fn bind(&mut self, tenant: &Tenant, kind: &str, value: &str, object: u64) {
+        let key = IndexKey::from(index_key(tenant, kind, value));
+        self.by_object.entry(object).or_insert_with(|| Vec::with_capacity(1)).push(key.clone());
+        self.objects.insert(key, object);
+    }
+
+    pub(super) fn unbind(&mut self, tenant: &Tenant, kind: &str, value: &str) {
+        if let Some((key, object)) = self.objects.remove_entry(index_key(tenant, kind, value).as_str())
+            && let Some(keys) = self.by_object.get_mut(&object)
+        {
+            keys.retain(|other| *other != key);
+        }
+    }
+
+    pub(super) fn remove_object(&mut self, object: u64) {
+        for key in self.by_object.remove(&object).unwrap_or_default() {
+            // The id may already have been bound to another object.
+            if self.objects.get(&key) == Some(&object) {
+                self.objects.remove(&key);
+            }
+        }
+    }
+
+    pub(super) fn find(&self, tenant: &Tenant, kind: &str, value: &str) -> Option<u64> {
+        self.objects.get(index_key(tenant, kind, value).as_str()).copied()
+    }
+
+    /// The value of the object's serial number, or else of its first id by type and value.
+    pub(super) fn main_id(&self, object: u64) -> Option<&str> {
+        let ids = self.by_object.get(&object)?.iter().filter_map(|key| key.split_once('\0')?.1.split_once('\0'));
+        ids.min_by_key(|id| (id.0 != SERIAL_TYPE, *id)).map(|(_, value)| value)
+    }
+}

@@ -1,0 +1,74 @@
+//! Calls a decoder or processor together with its canary. Both versions share each source's state.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::canary::{ActiveCanary, TimedResult};
+use super::consumer::slot_of;
+use crate::base::message::SourceId;
+use crate::plugin::{BatchResults, PluginFault, PluginInstance, Plugins, StatefulInput, StatefulOutcome};
+
+/// Returns a result for each input, in order. [`PluginFault::Stopped`] means that the input was not evaluated.
+///
+/// `validate` applies the caller's own checks to the results that are compared, so that an unusable result counts
+/// against its version.
+pub async fn call_stateful(
+    plugins: &Plugins,
+    current: &PluginInstance,
+    canary: Option<&ActiveCanary>,
+    inputs: Vec<StatefulInput>,
+    validate: impl Fn(&StatefulOutcome) -> Result<(), PluginFault>,
+) -> Vec<Result<Arc<StatefulOutcome>, PluginFault>> {
+    let Some(canary) = canary else {
+        return call(plugins, current, inputs).await.map(|(result, _)| result).collect();
+    };
+    let is_covered = |input: &&StatefulInput| canary.covers(slot_of(&input.source));
+    let validated = |(result, time): TimedResult<Arc<StatefulOutcome>>| {
+        (result.and_then(|outcome| validate(&outcome).map(|()| outcome)), time)
+    };
+    let mut states: HashMap<SourceId, Bytes> = HashMap::new();
+    let mut results = Vec::with_capacity(inputs.len());
+    while results.len() < inputs.len() {
+        // A covered source occurs once per round, because its next state depends on which result is chosen.
+        let mut seen = HashSet::new();
+        let round = inputs[results.len()..].iter().take_while(|input| !is_covered(input) || seen.insert(&input.source));
+        let with_state = |input: &StatefulInput| StatefulInput {
+            state: states.get(&input.source).unwrap_or(&input.state).clone(),
+            ..input.clone()
+        };
+        let round: Vec<StatefulInput> = round.map(with_state).collect();
+        let mut canary_results =
+            call(plugins, &canary.instance, round.iter().filter(is_covered).cloned().collect()).await;
+        for (input, result) in round.iter().zip(call(plugins, current, round.clone()).await) {
+            let result = match is_covered(&input).then(|| canary_results.next()).flatten() {
+                Some(canary_result) => canary.decide(validated(result), validated(canary_result)),
+                None => result.0,
+            };
+            match &result {
+                Ok(outcome) => drop(states.insert(input.source.clone(), outcome.state.clone())),
+                Err(PluginFault::Stopped) => {
+                    results.resize(inputs.len(), result);
+                    return results;
+                }
+                Err(_) => {}
+            }
+            results.push(result);
+        }
+    }
+    results
+}
+
+async fn call(
+    plugins: &Plugins,
+    instance: &PluginInstance,
+    inputs: Vec<StatefulInput>,
+) -> impl Iterator<Item = TimedResult<Arc<StatefulOutcome>>> + use<> {
+    let BatchResults { per_message, cpu_time } = plugins.call_stateful(instance, inputs).await;
+    let time = cpu_time / u32::try_from(per_message.len().max(1)).unwrap_or(u32::MAX);
+    for result in per_message.iter().filter(|result| !matches!(result, Err(PluginFault::Stopped))) {
+        instance.record_result(result, time);
+    }
+    per_message.into_iter().map(move |result| (result, time))
+}

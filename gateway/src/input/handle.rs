@@ -1,0 +1,119 @@
+//! One input, and the task that runs its worker.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::RwLock;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep, timeout_at};
+use tokio_util::sync::CancellationToken;
+
+use super::context::InputContext;
+use super::decoding::BatchKind;
+use super::held::{self, HeldMessage};
+use super::queue::InputQueue;
+use super::spec::ActiveInput;
+use super::worker::{InputWorker, ReleaseOutcome};
+use crate::cumulocity::error::ApiError;
+use crate::engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
+use crate::store::StoreError;
+
+/// The delay after the store has failed.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// An input of a running gateway.
+pub(crate) struct Input {
+    /// Has the input's id, tenant, name, statistics and samples.
+    pub(crate) queue: Arc<InputQueue>,
+    pub(super) context: Arc<InputContext>,
+    /// Replaced only while `worker` is locked.
+    pub(super) active: RwLock<Arc<ActiveInput>>,
+    pub(super) worker: Mutex<InputWorker>,
+    pub(super) deleted: CancellationToken,
+}
+
+impl Input {
+    /// The current definition.
+    pub(crate) fn active(&self) -> Arc<ActiveInput> {
+        self.active.read().clone()
+    }
+
+    /// The quota that applies.
+    pub(crate) fn quota_bytes(&self) -> u64 {
+        self.active().spec.quota_bytes.unwrap_or(self.context.app.config.backlog.quota_bytes)
+    }
+
+    pub(super) fn set_active(&self, active: Arc<ActiveInput>) {
+        let rejects_when_full = active.spec.rejects_when_full;
+        *self.active.write() = active;
+        self.queue.set_quota(self.quota_bytes(), rejects_when_full);
+        self.queue.wakeup.notify_one();
+    }
+
+    /// The oldest held messages.
+    pub(crate) async fn held(&self, limit: u32) -> Result<Vec<HeldMessage>, StoreError> {
+        held::read_oldest(&self.context.app.store, self.queue.id, limit).await
+    }
+
+    /// Decodes the held messages again. Like the two methods below, it must run to completion.
+    pub(crate) async fn release(&self) -> Result<ReleaseOutcome, ApiError> {
+        self.worker.lock().await.release(&self.active(), BatchKind::Retry).await
+    }
+
+    /// Decodes the held messages again, and deletes those that fail.
+    pub(crate) async fn discard_failed(&self) -> Result<ReleaseOutcome, ApiError> {
+        self.worker.lock().await.release(&self.active(), BatchKind::Discard).await
+    }
+
+    /// Deletes all held messages, and returns their number.
+    pub(crate) async fn discard_all(&self) -> Result<u64, ApiError> {
+        Ok(self.worker.lock().await.discard_all().await?)
+    }
+
+    /// Replaces the placeholders of a stored input with its plugins, which may have to be compiled. Messages wait in
+    /// the meantime.
+    pub(super) async fn load_plugins(&self) {
+        let _worker = self.worker.lock().await;
+        let InputQueue { id, tenant, name, .. } = &*self.queue;
+        let loader = SubscriptionPluginLoader { registry: &self.context.app.registry, tenant, mode: LoadMode::Lenient };
+        match ActiveInput::load(loader, *id, self.active().spec.clone()).await {
+            Ok(active) => self.set_active(Arc::new(active)),
+            Err(error) => tracing::error!(%tenant, input = %name, %error, "cannot load the decoder of an input"),
+        }
+    }
+
+    /// Decodes messages until the input is deleted.
+    pub(super) async fn run(&self) {
+        let mut has_failed = false;
+        loop {
+            let mut worker = self.worker.lock().await;
+            if self.deleted.is_cancelled() {
+                return;
+            }
+            let stepped = worker.step(&self.active()).await;
+            let next_retry = worker.next_retry();
+            drop(worker);
+            if stepped.is_err() || has_failed {
+                let error = stepped.as_ref().err().map(ToString::to_string);
+                if !has_failed {
+                    tracing::warn!(tenant = %self.queue.tenant, input = %self.queue.name, error, "an input cannot store its results, and keeps trying");
+                }
+                has_failed = error.is_some();
+                self.queue.update_statistics(|statistics| statistics.store_error = error);
+            }
+            match stepped {
+                Ok(true) => {}
+                Ok(false) => self.wait_for_work(next_retry).await,
+                Err(_) => sleep(RETRY_DELAY).await,
+            }
+        }
+    }
+
+    async fn wait_for_work(&self, next_retry: Option<Instant>) {
+        let woken = self.deleted.run_until_cancelled(self.queue.wakeup.notified());
+        match next_retry {
+            Some(due) => drop(timeout_at(due, woken).await),
+            None => drop(woken.await),
+        }
+    }
+}

@@ -1,0 +1,275 @@
+//! The inputs of all tenants: loads, creates, changes and deletes them, and connects them to their sources.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use hyper::StatusCode;
+use parking_lot::{Mutex, RwLock};
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+
+use super::context::InputContext;
+use super::handle::Input;
+use super::queue::InputQueue;
+use super::sources;
+use super::spec::{ActiveInput, InputSpec};
+use super::worker::InputWorker;
+use crate::access::{AuthError, Principal};
+use crate::base::locks::KeyedLocks;
+use crate::base::message::Tenant;
+use crate::base::supervisor::supervised;
+use crate::broker::DurableSubscriber;
+use crate::cumulocity::error::ApiError;
+use crate::engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
+use crate::plugin::PluginId;
+use crate::store::{Statement, StoreError, Value};
+
+type InputsByName = BTreeMap<Arc<str>, Arc<Input>>;
+
+/// The task that reads another broker or a stream.
+struct SourceTask {
+    stop: CancellationToken,
+    task: JoinHandle<()>,
+}
+
+/// The inputs of the gateway. The methods that change one must run to completion.
+pub(crate) struct Inputs {
+    pub(crate) context: Arc<InputContext>,
+    by_tenant: RwLock<BTreeMap<Tenant, InputsByName>>,
+    /// By the id of the input.
+    source_tasks: Mutex<HashMap<u64, SourceTask>>,
+    /// Serializes changes. Take it before an input's worker, and that before the subscription lock.
+    change_locks: KeyedLocks<(Tenant, Arc<str>)>,
+}
+
+impl Inputs {
+    /// Starts the stored inputs. They store messages at once, and decode them when their plugins are loaded.
+    pub(crate) async fn start(context: InputContext) -> anyhow::Result<Self> {
+        let (by_tenant, source_tasks) = (RwLock::default(), Mutex::default());
+        let inputs = Self { context: Arc::new(context), by_tenant, source_tasks, change_locks: KeyedLocks::new() };
+        let app = &inputs.context.app;
+        let sql = "SELECT id, tenant, name, body, position, created_devices FROM input";
+        let rows: Vec<(u64, String, String, String, u64, u64)> = sqlx::query_as(sql).fetch_all(&app.store).await?;
+        for (id, tenant, name, body, position, created_devices) in rows {
+            let tenant = Tenant::from(tenant.as_str());
+            let spec = serde_json::from_str(&body)
+                .map_err(|error| StoreError::Damaged(format!("the input '{name}' is unreadable: {error}")))?;
+            let active = ActiveInput::load(inputs.loader(&tenant, LoadMode::Placeholder), id, spec).await?;
+            let queue = InputQueue::load(app, (id, tenant, name.into()), position).await?;
+            inputs.activate(inputs.build(queue, active, created_devices).await?, true);
+        }
+        Ok(inputs)
+    }
+
+    /// Stops decoding. A batch that is cut off is decoded again at the next start, unless it was committed.
+    pub(crate) async fn stop(&self) {
+        self.context.stopping.cancel();
+        self.context.tasks.close();
+        self.context.tasks.wait().await;
+    }
+
+    pub(crate) fn get(&self, tenant: &Tenant, name: &str) -> Option<Arc<Input>> {
+        self.by_tenant.read().get(tenant)?.get(name).cloned()
+    }
+
+    /// The inputs of one tenant or of all, sorted by tenant and name.
+    pub(crate) fn list(&self, tenant: Option<&Tenant>) -> Vec<Arc<Input>> {
+        let by_tenant = self.by_tenant.read();
+        let selected = by_tenant.iter().filter(|(owner, _)| tenant.is_none_or(|tenant| tenant == *owner));
+        selected.flat_map(|(_, inputs)| inputs.values().cloned()).collect()
+    }
+
+    /// The tenant's inputs whose decoder or canary is this plugin.
+    pub(crate) fn using_plugin(&self, tenant: &Tenant, plugin: &PluginId) -> Vec<Arc<Input>> {
+        self.list(Some(tenant)).into_iter().filter(|input| input.active().uses_plugin(plugin)).collect()
+    }
+
+    /// Creates or replaces an input. Also returns whether it is new.
+    pub(crate) async fn put(
+        &self,
+        principal: &Principal,
+        name: &str,
+        spec: InputSpec,
+    ) -> Result<(Arc<Input>, bool), ApiError> {
+        InputSpec::check_name(name)?;
+        let (app, tenant) = (&self.context.app, &principal.tenant);
+        let source_position = sources::prepare(&self.context, principal, &spec.source).await?;
+        let _change_guard = self.change_locks.lock((tenant.clone(), name.into())).await;
+        let existing = self.get(tenant, name);
+        let id = match &existing {
+            Some(input) => input.queue.id,
+            None => app.ids.allocate(1, &app.writer).await?,
+        };
+        let active = ActiveInput::load(self.loader(tenant, LoadMode::Strict), id, spec).await?;
+        if let Some(input) = existing {
+            self.replace(&input, None, active, source_position).await?;
+            return Ok((input, false));
+        }
+        let input = self.build(InputQueue::load(app, (id, tenant.clone(), name.into()), 0).await?, active, 0).await?;
+        let _subscription_guard = app.subscription_lock.lock().await;
+        self.check_can_store(tenant, &input.active()).await?;
+        let limit = app.config.limits.inputs_per_tenant;
+        if self.by_tenant.read().get(tenant).is_some_and(|inputs| inputs.len() >= limit) {
+            let message = format!("A tenant may have at most {limit} inputs (limits.inputs_per_tenant).");
+            return Err(ApiError::unprocessable(message));
+        }
+        let mut values = vec![Value::Int(id.cast_signed()), source_position.map_or(Value::Null, Value::Text)];
+        values.extend([tenant.to_string(), name.to_owned(), input.active().spec.to_row()].map(Value::Text));
+        let sql = "INSERT INTO input(id, source_position, tenant, name, body) VALUES (?, ?, ?, ?, ?)";
+        app.writer.commit_rows(vec![Statement { sql, values }]).await?;
+        self.activate(input.clone(), false);
+        Ok((input, true))
+    }
+
+    /// Starts, ends or promotes a canary. Fails with 409 if the input is no longer `expected`.
+    pub(crate) async fn change_canary(
+        &self,
+        input: &Input,
+        expected: &Arc<ActiveInput>,
+        changed: ActiveInput,
+    ) -> Result<Arc<ActiveInput>, ApiError> {
+        let _change_guard = self.change_locks.lock((input.queue.tenant.clone(), input.queue.name.clone())).await;
+        self.replace(input, Some(expected), changed, None).await
+    }
+
+    /// `source_position` applies only if the source changes.
+    async fn replace(
+        &self,
+        input: &Input,
+        expected: Option<&Arc<ActiveInput>>,
+        after: ActiveInput,
+        source_position: Option<String>,
+    ) -> Result<Arc<ActiveInput>, ApiError> {
+        let mut worker = input.worker.lock().await;
+        let (queue, before, after) = (&input.queue, input.active(), Arc::new(after));
+        if input.deleted.is_cancelled() || expected.is_some_and(|expected| !Arc::ptr_eq(expected, &before)) {
+            let message = "The input was changed by another request. Try again.";
+            return Err(ApiError::new(StatusCode::CONFLICT, "input/Conflict", message));
+        }
+        let mut statements = vec![queue.statement("UPDATE input SET body = ?2 WHERE id = ?1", [])];
+        statements[0].values.push(Value::Text(after.spec.to_row()));
+        // Another plugin could not interpret the state.
+        let is_other_plugin = before.spec.decoder.plugin != after.spec.decoder.plugin;
+        statements.extend(is_other_plugin.then(|| queue.statement("DELETE FROM plugin_state WHERE owner = ?", [])));
+        let is_other_source = before.spec.source != after.spec.source;
+        if is_other_source {
+            let statement =
+                statements.push_mut(queue.statement("UPDATE input SET source_position = ?2 WHERE id = ?1", []));
+            statement.values.push(source_position.map_or(Value::Null, Value::Text));
+        }
+        let must_restart = is_other_source || before.spec.topic != after.spec.topic;
+        if must_restart {
+            self.stop_source(queue.id).await;
+        }
+        let _subscription_guard = self.context.app.subscription_lock.lock().await;
+        let stored = async {
+            self.check_can_store(&queue.tenant, &after).await?;
+            // A full store must not prevent the change that empties the input.
+            Ok::<_, ApiError>(self.context.app.writer.commit_bookkeeping(statements).await?)
+        };
+        let stored = stored.await;
+        if stored.is_ok() {
+            worker.on_changed(is_other_plugin);
+            input.set_active(after.clone());
+            self.update_subscription(queue, before.spec.local_filter(), after.spec.local_filter());
+        }
+        if must_restart {
+            self.start_source(input);
+        }
+        stored.map(|()| after)
+    }
+
+    /// Deletes an input with its messages and state. Returns `false` if it does not exist.
+    pub(crate) async fn delete(&self, tenant: &Tenant, name: &str) -> Result<bool, ApiError> {
+        let _change_guard = self.change_locks.lock((tenant.clone(), name.into())).await;
+        let Some(input) = self.get(tenant, name) else { return Ok(false) };
+        let _worker = input.worker.lock().await;
+        self.context.app.writer.delete_rows(vec![input.queue.statement("DELETE FROM input WHERE id = ?", [])]).await?;
+        self.by_tenant.write().get_mut(tenant).map(|inputs| inputs.remove(name));
+        self.deactivate(&input);
+        Ok(true)
+    }
+
+    /// Stops the inputs of a removed tenant, whose rows the caller has deleted.
+    pub(crate) fn remove_tenant(&self, tenant: &Tenant) {
+        let removed = self.by_tenant.write().remove(tenant);
+        removed.iter().flat_map(BTreeMap::values).for_each(|input| self.deactivate(input));
+    }
+
+    fn loader<'a>(&'a self, tenant: &'a Tenant, mode: LoadMode) -> SubscriptionPluginLoader<'a> {
+        SubscriptionPluginLoader { registry: &self.context.app.registry, tenant, mode }
+    }
+
+    /// Checks that the tenant and the plugins still exist. The caller must hold the subscription lock.
+    async fn check_can_store(&self, tenant: &Tenant, active: &ActiveInput) -> Result<(), ApiError> {
+        if !self.context.app.auth.has_tenant(tenant) {
+            return Err(AuthError::BadCredentials.into());
+        }
+        let mut plugins = vec![&active.spec.decoder];
+        plugins.extend(active.spec.canary.as_ref().map(|canary| &canary.named));
+        Ok(self.loader(tenant, LoadMode::Strict).ensure_not_deleted(plugins).await?)
+    }
+
+    async fn build(
+        &self,
+        queue: InputQueue,
+        active: ActiveInput,
+        created_devices: u64,
+    ) -> Result<Arc<Input>, StoreError> {
+        let (context, queue, active) = (self.context.clone(), Arc::new(queue), Arc::new(active));
+        let worker = InputWorker::load(context.clone(), queue.clone(), created_devices).await?.into();
+        let input =
+            Input { queue, context, active: RwLock::new(active.clone()), worker, deleted: CancellationToken::new() };
+        input.set_active(active);
+        Ok(Arc::new(input))
+    }
+
+    fn activate(&self, input: Arc<Input>, must_load_plugins: bool) {
+        let InputQueue { tenant, name, .. } = &*input.queue;
+        self.by_tenant.write().entry(tenant.clone()).or_default().insert(name.clone(), input.clone());
+        self.update_subscription(&input.queue, None, input.active().spec.local_filter());
+        self.start_source(&input);
+        let work = self.context.stopping.clone().run_until_cancelled_owned(async move {
+            if must_load_plugins {
+                input.load_plugins().await;
+            }
+            input.run().await;
+        });
+        self.context.tasks.spawn(supervised("input", work));
+    }
+
+    fn deactivate(&self, input: &Input) {
+        input.deleted.cancel();
+        self.update_subscription(&input.queue, input.active().spec.local_filter(), None);
+        if let Some(source) = self.source_tasks.lock().remove(&input.queue.id) {
+            source.stop.cancel();
+        }
+    }
+
+    /// Changes the input's filter at the gateway's own broker.
+    fn update_subscription(&self, queue: &Arc<InputQueue>, before: Option<&str>, after: Option<&str>) {
+        let (broker, subscriber): (_, Arc<dyn DurableSubscriber>) = (&self.context.app.broker, queue.clone());
+        match (before, after) {
+            (Some(before), _) => broker.move_subscriber(&queue.tenant, before, after, &subscriber),
+            (None, Some(after)) => broker.add_subscriber(&queue.tenant, after, subscriber),
+            (None, None) => {}
+        }
+    }
+
+    fn start_source(&self, input: &Input) {
+        let (active, stop) = (input.active(), self.context.stopping.child_token());
+        input.queue.update_statistics(|statistics| statistics.connection_error = None);
+        let (context, queue, source) = (self.context.clone(), input.queue.clone(), active.spec.source.clone());
+        if let Some(reading) = sources::read(context, queue, source, active.filter.clone(), stop.clone()) {
+            let task = self.context.tasks.spawn(supervised("input source", reading));
+            self.source_tasks.lock().insert(input.queue.id, SourceTask { stop, task });
+        }
+    }
+
+    /// Waits for the task, so that it cannot store a position after the change.
+    async fn stop_source(&self, input: u64) {
+        let Some(SourceTask { stop, task }) = self.source_tasks.lock().remove(&input) else { return };
+        stop.cancel();
+        let _ = task.await;
+    }
+}

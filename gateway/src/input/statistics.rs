@@ -1,0 +1,47 @@
+//! The counters and the last errors of an input.
+
+use std::sync::Arc;
+
+use crate::base::raw_message::RawMessage;
+
+/// A snapshot of an input. The counters start at 0 with the gateway.
+#[derive(Clone, Default)]
+pub(crate) struct InputStatistics {
+    /// Messages that were stored.
+    pub(crate) received: u64,
+    /// Messages whose objects were stored.
+    pub(crate) decoded: u64,
+    pub(crate) objects: u64,
+    /// Messages that failed. Retries do not count.
+    pub(crate) faults: u64,
+    /// Messages that `onFault` dropped.
+    pub(crate) dropped_on_fault: u64,
+    /// Messages that were evicted.
+    pub(crate) dropped_for_quota: u64,
+    /// Held messages that a user deleted.
+    pub(crate) discarded: u64,
+    /// Messages that the full input did not accept.
+    pub(crate) refused: u64,
+    /// When a message was last dropped or refused for lack of space, in ms since the epoch.
+    pub(crate) last_full_ms: Option<i64>,
+    pub(crate) last_fault: Option<InputFault>,
+    /// Why the other broker or the stream cannot be read.
+    pub(crate) connection_error: Option<String>,
+    /// Why decoded objects cannot be stored. The input keeps trying.
+    pub(crate) store_error: Option<String>,
+    pub(crate) waiting_messages: usize,
+    pub(crate) held_messages: usize,
+    /// What waiting and held messages count towards the quota.
+    pub(crate) bytes: u64,
+    pub(crate) sources_with_state: usize,
+    /// Since the input was created.
+    pub(crate) created_devices: u64,
+}
+
+/// A message that could not be decoded.
+#[derive(Clone)]
+pub(crate) struct InputFault {
+    pub(crate) time_ms: i64,
+    pub(crate) reason: String,
+    pub(crate) message: Arc<RawMessage>,
+}

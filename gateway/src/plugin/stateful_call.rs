@@ -1,0 +1,251 @@
+//! Calls decoders and processors, whose state belongs to the host.
+//!
+//! The guest gets one message per call. A batch still reaches the worker thread as a whole, where each message starts
+//! from the state that the previous message of its source left.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use wasmtime::Store;
+
+use super::bindings::decoder::Decoder;
+use super::bindings::decoder::exports::tidegate::plugin::decoding;
+use super::bindings::processor::Processor;
+use super::bindings::processor::exports::tidegate::plugin::processing;
+use super::guest::{self, Guest, LiveInstance, OutputLimits, PluginCall, fault_from_error, refusal_fault};
+use super::host_functions::{CallBatch, CallInput, HostState};
+use super::{DecodedObject, PluginFault, StatefulOutcome, exact_numbers};
+use crate::base::json::is_too_long;
+use crate::base::message::{Action, ApiName, Message, SourceId};
+use crate::base::raw_message::RawMessage;
+
+/// A call starts no further message after this time, so each message has nearly the whole time limit to itself.
+const MAX_START_DELAY: Duration = Duration::from_millis(2);
+const MAX_API_BYTES: usize = 32;
+
+/// What a decoder or processor is called for.
+#[derive(Clone)]
+pub enum StatefulEvent {
+    /// A message for a decoder, with the filter that it matched.
+    Raw(Arc<RawMessage>, Arc<str>),
+    /// A message for a processor.
+    Message(Arc<Message>),
+    /// A processor's timer.
+    Wake,
+}
+
+/// An event of one source.
+#[derive(Clone)]
+pub struct StatefulInput {
+    /// The source.
+    pub source: SourceId,
+    /// The source's state before the batch.
+    pub state: Bytes,
+    /// The event.
+    pub event: StatefulEvent,
+    /// The gateway's clock.
+    pub now_ms: i64,
+}
+
+/// An input with the current state, which all inputs of its source in the batch share.
+pub(super) struct ChainedInput {
+    input: StatefulInput,
+    state: Arc<Mutex<Bytes>>,
+}
+
+impl ChainedInput {
+    pub(super) fn chain(inputs: Vec<StatefulInput>) -> Vec<Arc<Self>> {
+        let mut states = HashMap::new();
+        let chain = |input: StatefulInput| {
+            let state = states.entry(input.source.clone()).or_insert_with(|| Arc::new(Mutex::new(input.state.clone())));
+            Arc::new(Self { state: Arc::clone(state), input })
+        };
+        inputs.into_iter().map(chain).collect()
+    }
+}
+
+impl CallInput for ChainedInput {
+    fn source(&self) -> &SourceId {
+        &self.input.source
+    }
+
+    fn bytes(&self) -> usize {
+        match &self.input.event {
+            StatefulEvent::Raw(message, _) => message.payload.len(),
+            StatefulEvent::Message(message) => message.body.len(),
+            StatefulEvent::Wake => 0,
+        }
+    }
+}
+
+/// The outer error means that the instance is unusable.
+type CallResult = Result<Result<StatefulOutcome, PluginFault>, PluginFault>;
+
+pub(super) struct StatefulCall;
+
+impl PluginCall for StatefulCall {
+    type Input = ChainedInput;
+    type Output = Arc<StatefulOutcome>;
+
+    fn is_drop(_: &Self::Output) -> bool {
+        false
+    }
+
+    fn buffered_bytes(outcome: &Self::Output) -> usize {
+        outcome.result_bytes() + outcome.state.len()
+    }
+
+    fn call(
+        live: &mut LiveInstance,
+        batch: &CallBatch<ChainedInput>,
+    ) -> Result<Vec<Result<Self::Output, PluginFault>>, PluginFault> {
+        let (started, mut results, mut replaced) = (Instant::now(), Vec::new(), Vec::new());
+        for ChainedInput { input, state } in batch.messages().iter().map(Arc::as_ref) {
+            let before = state.lock().clone();
+            let result = call_guest(live, input, &before).inspect_err(|_| {
+                // The messages of a failed call are retried, from the states that they started with.
+                for (state, before) in replaced.drain(..).rev() {
+                    *Mutex::lock(state) = before;
+                }
+            })?;
+            let result = result.and_then(|outcome| check_limits(outcome, live.output_limits));
+            if let Ok(outcome) = &result
+                && outcome.state != before
+            {
+                *state.lock() = outcome.state.clone();
+                replaced.push((&**state, before));
+            }
+            results.push(result.map(Arc::new));
+            if started.elapsed() > MAX_START_DELAY {
+                break;
+            }
+        }
+        Ok(results)
+    }
+}
+
+fn call_guest(live: &mut LiveInstance, input: &StatefulInput, state: &[u8]) -> CallResult {
+    let LiveInstance { guest, store, output_limits, .. } = live;
+    match (&*guest, &input.event) {
+        (Guest::Decoder(decoder, _), StatefulEvent::Raw(message, filter)) => {
+            decode(decoder, store, message, filter, state)
+        }
+        (Guest::Processor { processor, is_script }, StatefulEvent::Message(_) | StatefulEvent::Wake) => {
+            Ok(process(processor, store, input, state)?.and_then(|processed| {
+                let to_message = |emitted| to_message(emitted, input, store.data(), *is_script, *output_limits);
+                Ok(StatefulOutcome {
+                    objects: Vec::new(),
+                    messages: processed.messages.into_iter().map(to_message).collect::<Result<_, _>>()?,
+                    state: processed.state.into(),
+                    wake_after_ms: processed.wake_after,
+                    is_late: processed.late,
+                })
+            }))
+        }
+        _ => Err(PluginFault::Refused("it is for another kind of message".into())),
+    }
+}
+
+fn decode(
+    decoder: &Decoder,
+    store: &mut Store<HostState>,
+    message: &RawMessage,
+    filter: &str,
+    state: &[u8],
+) -> CallResult {
+    let RawMessage { topic, client_id, payload, time_ms, properties, transport } = message;
+    let properties: Vec<_> =
+        properties.iter().map(|property| decoding::Property { name: &property.name, value: &property.value }).collect();
+    let (wildcards, properties) = (&message.wildcards(filter), &properties);
+    let message = decoding::RawMessage { transport, topic, wildcards, client_id, payload, time: *time_ms, properties };
+    let decoded = decoder.tidegate_plugin_decoding().call_decode(&mut *store, message, state);
+    let decoded = decoded.map_err(|error| fault_from_error(store, &error))?;
+    let to_object = |decoding::DecodedObject { api, external_id, external_id_type, body }| DecodedObject {
+        api,
+        external_id,
+        external_id_type,
+        body,
+    };
+    Ok(decoded.map_err(|text| refusal_fault(&text)).map(|decoded| StatefulOutcome {
+        objects: decoded.objects.into_iter().map(to_object).collect(),
+        state: decoded.state.into(),
+        ..StatefulOutcome::default()
+    }))
+}
+
+fn process(
+    processor: &Processor,
+    store: &mut Store<HostState>,
+    input: &StatefulInput,
+    state: &[u8],
+) -> Result<Result<processing::Processed, PluginFault>, PluginFault> {
+    let context = processing::Context { source: input.source.as_str(), state, now: input.now_ms };
+    let exports = processor.tidegate_plugin_processing();
+    let processed = if let StatefulEvent::Message(message) = &input.event {
+        let Some(body) = guest::body_text(message) else {
+            return Ok(Err(refusal_fault(
+                "the body is not text; put the processor before the transform that encodes it",
+            )));
+        };
+        let (api, action) = (message.api.as_str(), message.action.as_str());
+        let message =
+            processing::MessageParam { api, action, type_: guest::kind(message), time: guest::time(message), body };
+        exports.call_process(&mut *store, message, context)
+    } else {
+        exports.call_wake(&mut *store, context)
+    };
+    Ok(processed.map_err(|error| fault_from_error(store, &error))?.map_err(|text| refusal_fault(&text)))
+}
+
+/// Validates a message that a processor emitted. Its API and action become header lines of a notification.
+fn to_message(
+    emitted: processing::MessageResult,
+    input: &StatefulInput,
+    host: &HostState,
+    is_script: bool,
+    limits: OutputLimits,
+) -> Result<Arc<Message>, PluginFault> {
+    let processing::MessageResult { api, action, type_: kind, time, mut body } = emitted;
+    let invalid = |what: &str| PluginFault::Output(format!("a message whose {what}").into());
+    if api.is_empty() || api.len() > MAX_API_BYTES || !api.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
+        return Err(invalid("api is not a name such as 'measurements'"));
+    }
+    let action = Action::ALL.into_iter().find(|known| known.as_str() == action);
+    let action = action.ok_or_else(|| invalid("action is not CREATE, UPDATE or DELETE"))?;
+    if kind.iter().chain(&time).any(|text| is_too_long(text)) {
+        return Err(invalid("type or time is longer than 256 characters"));
+    }
+    let received = if let StatefulEvent::Message(received) = &input.event { Some(received) } else { None };
+    if let Some(text) = received.filter(|_| is_script).and_then(|received| guest::body_text(received)) {
+        body = exact_numbers::restore_digits(text, body).map_err(|text| refusal_fault(&text))?;
+    }
+    let same_api = received.map(|received| &received.api).filter(|received| received.as_str() == api);
+    let mut message = Message {
+        tenant: host.tenant.clone(),
+        api: same_api.cloned().unwrap_or_else(|| ApiName::from(api)),
+        action,
+        source: input.source.clone(),
+        kind: kind.map(Into::into),
+        time: time.unwrap_or_default().into(),
+        body: Bytes::new(),
+    };
+    message.body = guest::check_output(body.into_bytes(), &message, limits)?;
+    Ok(Arc::new(message))
+}
+
+fn check_limits(outcome: StatefulOutcome, limits: OutputLimits) -> Result<StatefulOutcome, PluginFault> {
+    let amounts = [
+        (outcome.objects.len() + outcome.messages.len(), "results", limits.results, "plugins.results_per_message"),
+        (outcome.result_bytes(), "bytes of results", limits.body_bytes, "plugins.output_bytes"),
+        (outcome.state.len(), "bytes of state", limits.state_bytes, "plugins.state_bytes"),
+    ];
+    match amounts.into_iter().find(|(amount, _, limit, _)| amount > limit) {
+        Some((amount, unit, limit, setting)) => {
+            Err(PluginFault::Output(format!("{amount} {unit}, above the limit of {limit} ({setting})").into()))
+        }
+        None => Ok(outcome),
+    }
+}
