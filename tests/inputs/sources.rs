@@ -146,7 +146,7 @@ async fn other_broker_keeps_messages_while_the_gateway_is_down_or_full() {
     let ca = TestCa::new();
     let remote_config = format!("{}[mqtt]\nmqtts_addr = '127.0.0.1:0'", ca.config());
     let config = format!(
-        "[mqtt]\npayload_bytes = 2048\n[push]\nallowed_networks = '127.0.0.1'\nretry_seconds = 1\nca = '{}'",
+        "[mqtt]\npayload_bytes = 2048\n[push]\nallowed_networks = '127.0.0.0/8'\nretry_seconds = 1\nca = '{}'",
         ca.file("ca.pem").display()
     );
     let (remote, mut gateway) = tokio::join!(Gateway::with_config(&remote_config), Gateway::with_config(&config));
