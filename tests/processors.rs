@@ -97,10 +97,10 @@ async fn processors_split_messages_and_chain_with_transforms() {
     // Only the order within a source is guaranteed.
     let frames = chained.take(5).await;
     assert!(frames.is_sorted_by(|a, b| a.message_id() < b.message_id()), "{frames:?}");
-    for (device, expected) in [(&pump, &[(10, 1), (20, 3), (40, 7), (60, 13)][..]), (&valve, &[(80, 8)])] {
+    for (device, expected) in [(&pump, &[(10., 1), (20., 3), (40., 7), (60., 13)][..]), (&valve, &[(80., 8)])] {
         let of_device = frames.iter().filter(|frame| frame.description == format!("/edge/measurements/{device}"));
-        let found: Vec<_> = of_device.map(|frame| (value_of(&frame.json()), frame.json()["total"].clone())).collect();
-        assert_eq!(json!(found), json!(expected));
+        let summary = |body: Value| json!([body["c8y_Reading"]["R"]["value"].as_f64(), body["total"]]);
+        assert_eq!(of_device.map(|frame| summary(frame.json())).collect::<Value>(), json!(expected));
     }
     assert_eq!(chained.drain().await, []);
     let originals = plain.take(5).await;

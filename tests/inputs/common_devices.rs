@@ -65,7 +65,8 @@ impl Site {
         assert_eq!(measurement[fragment][series]["value"].as_f64(), Some(value), "{external_id}: {measurement}");
         let device = find_device(&self.gateway, external_id).await.unwrap_or_else(|| panic!("no {external_id}"));
         assert_eq!(measurement["source"]["id"], device, "{external_id}: {measurement}");
-        let (id, attribute) = (format!("urn:ngsi-ld:ManagedObject:{device}"), format!("{fragment}_{series}"));
+        let id = format!("urn:ngsi-ld:ManagedObject:{device}");
+        let attribute = format!("{fragment}_{series}").replace(':', "_");
         // The creation of the device causes an earlier notification.
         loop {
             let notification = self.endpoint.next().await.json();

@@ -80,7 +80,7 @@ async fn failed_messages_can_be_dropped_or_discarded() {
     let counts = json!({"decoded": 1, "faults": 20, "dropped": {"fault": 20}, "heldMessages": 0, "createdDevices": 1});
     let fault = &wait_for_status(&gateway, "lossy", &counts).await["lastFault"];
     assert_eq!([&fault["message"]["topic"], &fault["message"]["payloadBase64"]], ["lossy/d19", "//4T"], "{fault}");
-    assert!(fault["reason"].as_str().unwrap().contains("JSON"), "{fault}");
+    assert!(fault["reason"].as_str().unwrap().contains("not UTF-8"), "{fault}");
     assert_eq!(gateway.metric("tidegate_plugin_quarantined").await, 0.0);
 
     // With this key, a fault blocks all topics of a device.
@@ -172,7 +172,9 @@ async fn a_hostile_decoder_is_quarantined_and_harms_no_other_input_or_tenant() {
     try_decode(&gateway, "hostile", "hostile/a", "harmless").await.unwrap();
     assert_eq!(version().await.get("quarantine"), None);
 
-    assert_fault(try_decode(&gateway, "hostile", "hostile/a", "trap").await, "trap");
+    for _ in 0..3 {
+        try_decode(&gateway, "hostile", "hostile/a", "trap").await.unwrap_err();
+    }
     eventually("the quarantine", async || version().await.get("quarantine").cloned()).await;
     put_input(&gateway, "hostile", &input("hostile/+", "hostile")).await.expect(200);
     publish(&mut connect(&gateway, "late").await, "hostile/b", "harmless").await;

@@ -23,8 +23,9 @@ async fn a_full_input_evicts_or_rejects() {
         held_messages(&gateway, name).await.iter().map(|held| held["payload"].as_str().unwrap().to_owned()).collect()
     };
 
-    let created = create_input(&gateway, "evict", &with_fields(json_input("evict/+"), &json!({"quotaBytes": QUOTA})));
-    assert_eq!(created.await["onFull"], "evict-oldest");
+    let created =
+        create_input(&gateway, "evict", &with_fields(json_input("evict/+"), &json!({"quotaBytes": QUOTA}))).await;
+    assert_eq!(created["onFull"], "evict-oldest");
     for number in 0..20 {
         publish(&mut client, &format!("evict/d{number}"), garbage(number)).await;
         wait_for_status(&gateway, "evict", &json!({"received": number + 1, "waitingMessages": 0})).await;

@@ -84,11 +84,6 @@ async fn results_state_and_wake_ups_of_a_processor_are_limited() {
     large.assert_exceeds(c, 1, 900, "plugins.state_total_bytes").await;
     large.assert_emits(c, 1, 10, 1).await;
 
-    // Each processor stays below the limit, but the chain does not.
-    let mut chain = GreedyChain::new(&gateway, "Chain", 2).await;
-    chain.assert_exceeds(a, 3, 0, "plugins.results_per_message").await;
-    chain.assert_emits(a, 2, 0, 4).await;
-
     // Three sources ask for ten wake-ups per second each. Together they get two, and none starves.
     let ticker = "export const intervalSeconds = 0.1;
       export function onMessage(message, context) { context.state.on = true }
@@ -100,6 +95,11 @@ async fn results_state_and_wake_ups_of_a_processor_are_limited() {
     let sources: BTreeSet<_> = ticks.take(6).await.into_iter().map(|frame| frame.description).collect();
     assert!(started.elapsed() >= Duration::from_secs(2), "{:?}", started.elapsed());
     assert_eq!(sources.len(), 3, "{sources:?}");
+
+    // Each processor stays below the limit, but the chain does not. No part of that message is forwarded.
+    let mut chain = GreedyChain::new(&gateway, "Chain", 2).await;
+    chain.assert_exceeds(a, 3, 0, "plugins.results_per_message").await;
+    chain.assert_emits(a, 2, 0, 4).await;
 }
 
 /// Misbehaves as the measurement's type says.
