@@ -160,4 +160,5 @@ async fn readme_tutorial_works() {
         .map(|name| format!("{name}() {{ command {name} -h {} -p {} \"$@\"; }}\n", mqtt.ip(), mqtt.port()));
     let printed = paste_tutorial(&gateway, &format!("{}{export}\n{}", clients.concat(), blocks.concat())).await;
     assert!(printed.contains("hall/temp 21.5\n") && printed.contains("\nCREATE\nmessage-id:"), "{printed}");
+    assert!(printed.contains(r#""temp":{"temp":{"value":21.5}}"#), "{printed}");
 }

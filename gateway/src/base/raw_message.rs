@@ -35,20 +35,25 @@ pub struct RawProperty {
 }
 
 impl RawMessage {
-    /// The parts of the topic at the positions of the wildcards in `filter`.
+    /// The parts of the topic that the wildcards in `filter` match. There are none if the filter has changed since the
+    /// message arrived and no longer matches it, because other parts could name the wrong device.
     #[must_use]
     pub fn wildcards(&self, filter: &str) -> Vec<&str> {
-        let (mut found, mut rest) = (Vec::new(), self.topic.as_str());
+        let (mut found, mut rest) = (Vec::new(), Some(self.topic.as_str()));
         for pattern in filter.split('/') {
-            let (level, tail) = rest.split_once('/').unwrap_or((rest, ""));
-            match pattern {
-                "+" => found.push(level),
-                "#" => found.push(rest),
-                _ => {}
+            let (level, tail) = rest.and_then(|rest| rest.split_once('/')).map_or((rest, None), |(level, tail)| (Some(level), Some(tail)));
+            match (pattern, level) {
+                ("#", _) => {
+                    found.push(rest.unwrap_or_default());
+                    return found;
+                }
+                ("+", Some(level)) => found.push(level),
+                _ if level == Some(pattern) => {}
+                _ => return Vec::new(),
             }
             rest = tail;
         }
-        found
+        if rest.is_none() { found } else { Vec::new() }
     }
 }
 
@@ -57,11 +62,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wildcards_are_taken_by_position() {
+    fn only_a_matching_filter_has_wildcards() {
         let message = RawMessage { topic: "a/b//d".into(), ..RawMessage::default() };
         assert_eq!(message.wildcards("a/+/+/d"), ["b", ""]);
         assert_eq!(message.wildcards("+/#"), ["a", "b//d"]);
         assert_eq!(message.wildcards("a/b//d/#"), [""]);
-        assert!(message.wildcards("a/b//d").is_empty());
+        for filter in ["a/b//d", "x/+/+/d", "a/+", "a/b//d/+"] {
+assert!(message.wildcards(filter).is_empty(), "{filter}");
+}
     }
 }

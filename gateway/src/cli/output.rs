@@ -63,9 +63,21 @@ pub(crate) fn table(headers: &[&str], left_aligned: usize, rows: impl Iterator<I
 }
 
 fn sanitize_row(row: Vec<String>) -> Vec<String> {
-    // Line separators and bidirectional controls would rearrange the rest of the row.
-    let is_unsafe = |char: char| char.is_control() || matches!(char, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     row.into_iter().map(|cell| cell.replace(is_unsafe, "\u{fffd}")).collect()
+}
+
+/// Line separators and bidirectional controls would rearrange the rest of the line.
+fn is_unsafe(char: char) -> bool {
+    char.is_control() || matches!(char, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Like [`print`], for lines that contain payloads. Characters that could control a terminal are escaped as in JSON.
+pub(crate) fn print_escaped(lines: &[impl std::fmt::Display]) -> anyhow::Result<()> {
+    let escape = |char: char| match is_unsafe(char) && !char.is_ascii_whitespace() {
+        true => format!("\\u{:04x}", u32::from(char)),
+        false => char.to_string(),
+    };
+    print(&lines.iter().map(|line| line.to_string().chars().map(escape).collect::<String>()).collect::<Vec<_>>())
 }
 
 pub(crate) fn eprint(line: &str) {

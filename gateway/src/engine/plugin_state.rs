@@ -25,7 +25,7 @@ use crate::store::{Statement, StoreError, Value};
 const SEGMENT_BYTES: usize = 32 << 10;
 /// A log is not compacted for fewer outdated bytes than this.
 const MIN_OUTDATED_BYTES: usize = 4 << 10;
-/// What a source counts as in addition to its name and state, which bounds the number of small ones.
+/// The overhead per source in the limit on bytes, which bounds the number of small states.
 const RECORD_OVERHEAD_BYTES: usize = 32;
 
 /// The index of the plugin among a subscription's transforms, or 0 for a decoder, and the source.
@@ -162,6 +162,12 @@ impl StateTable {
     #[must_use]
     pub fn get(&self, key: &StateKey) -> Bytes {
         self.states.get(key).map(|(state, _)| state.bytes.clone()).unwrap_or_default()
+    }
+
+    /// Like [`StateTable::get`], as if `changes` were committed.
+    #[must_use]
+    pub fn get_staged(&self, changes: &StateChanges, key: &StateKey) -> Bytes {
+        changes.states.get(key).map_or_else(|| self.get(key), |state| state.bytes.clone())
     }
 
     /// The number of sources with a state or a timer.

@@ -30,7 +30,7 @@ pub(super) enum Disposition {
     /// Its objects are stored.
     Decoded,
     /// It waits behind an earlier message of its source.
-    Waiting,
+    Blocked,
     /// It failed for this reason, and is held.
     Held(String),
     /// It failed for this reason, and is deleted.
@@ -85,16 +85,21 @@ impl BatchDecoder<'_> {
 
         let (dispositions, objects, states) = (Vec::new(), Vec::new(), StateChanges::default());
         let (mut decoded, mut failed) = (DecodedBatch { dispositions, objects, devices, states }, HashSet::new());
+        // Sources whose later results build on a state that was rejected. The next batch decodes them again.
+        let mut outdated = HashSet::new();
         for (queued, source) in items() {
+            if outdated.contains(source) && !failed.contains(source) {
+                break;
+            }
             let Some(message) = &queued.message else {
                 decoded.dispositions.push(Disposition::Dropped("the stored message is damaged".to_owned()));
                 continue;
             };
             let result = if is_blocked(source) { None } else { results.next() };
             let disposition = match result.filter(|_| !failed.contains(source)) {
-                None => Disposition::Waiting,
+                None => Disposition::Blocked,
                 Some(Err(PluginFault::Stopped | PluginFault::Loading)) => break,
-                // That says nothing about the message, so a discard must not delete it.
+                // The plugin was not called and the message may be valid, so a discard must not delete it.
                 Some(Err(fault @ (PluginFault::Quarantined(_) | PluginFault::Unavailable(_)))) => {
                     self.on_fault(BatchKind::Retry, fault.to_string())
                 }
@@ -104,6 +109,9 @@ impl BatchDecoder<'_> {
                         Some(reason) => Err(reason.to_owned()),
                         None => decoded.add(self, source, &outcome, message.time_ms),
                     };
+                    if added.is_err() && outcome.state != self.states.get_staged(&decoded.states, &(0, source.clone())) {
+outdated.insert(source);
+}
                     added.map_or_else(|reason| self.on_fault(batch.kind, reason), |()| Disposition::Decoded)
                 }
             };

@@ -22,7 +22,7 @@ use crate::mqtt::codec::readable_properties;
 use crate::mqtt::message::ApplicationMessage;
 use crate::store::{Statement, StoreError, Value};
 
-/// What a message counts as in addition to its stored size, which bounds the number of small ones.
+/// The quota overhead per message, which bounds the number of small messages.
 pub(super) const MESSAGE_OVERHEAD_BYTES: u64 = 64;
 /// The worker reads messages beyond this size from the disk.
 const MAX_CACHED_BYTES: u64 = 1 << 20;
@@ -257,15 +257,15 @@ impl InputQueue {
         }
     }
 
-    /// Records the size of the held messages, and returns how many bytes of them must be evicted.
-    pub(super) fn set_held(&self, messages: usize, bytes: u64) -> u64 {
+    pub(super) fn set_held(&self, messages: usize, bytes: u64) {
         let mut state = self.state.lock();
         (state.statistics.held_messages, state.held_bytes) = (messages, bytes);
-        if state.rejects_when_full {
-            0
-        } else {
-            (bytes + state.waiting_bytes).saturating_sub(state.quota_bytes).min(bytes)
-        }
+    }
+
+    /// How many bytes of held messages must be evicted.
+    pub(super) fn excess_held_bytes(&self) -> u64 {
+        let QueueState { held_bytes, waiting_bytes, quota_bytes, rejects_when_full, .. } = *self.state.lock();
+        if rejects_when_full { 0 } else { (held_bytes + waiting_bytes).saturating_sub(quota_bytes).min(held_bytes) }
     }
 
     /// The newest messages, oldest first, whether or not they have been decoded.

@@ -24,7 +24,7 @@ use crate::http::caller::Caller;
 use crate::store::{Statement, StoreError, Value, WriteEffect};
 
 /// A batch doubles up to this size while it takes less than [`MAX_BATCH_TIME`], and otherwise halves. A change to the
-/// input has to wait for the batch.
+/// input has to wait for the batch, or for a running release of held messages.
 const MAX_BATCH_MESSAGES: usize = 512;
 const MAX_BATCH_TIME: Duration = Duration::from_millis(500);
 /// The limit on held messages that one commit deletes.
@@ -85,10 +85,8 @@ impl InputWorker {
 
     /// Does the next piece of work. Returns `false` if there was none.
     pub(super) async fn step(&mut self, active: &ActiveInput) -> Result<bool, ApiError> {
-        if self.next_retry().is_some_and(|due| due <= Instant::now()) {
-            self.release(active, BatchKind::Retry).await?;
-        }
-        let excess_bytes = self.publish_sizes();
+        // Evict first, because a retry fails in a full store.
+        let excess_bytes = self.queue.excess_held_bytes();
         if excess_bytes > 0 {
             let (evicted, now_ms) = (self.delete_oldest_held(excess_bytes).await?, self.context.app.clock.now_ms());
             self.queue.update_statistics(|statistics| {
@@ -97,6 +95,9 @@ impl InputWorker {
             });
             // The message that blocked a source may be gone.
             self.retry_at = self.retry_at.min(Instant::now() + INITIAL_BACKOFF);
+        }
+        if self.next_retry().is_some_and(|due| due <= Instant::now()) {
+            self.release(active, BatchKind::Retry).await?;
         }
         let messages = self.queue.claim(self.batch_messages).await?;
         if messages.is_empty() {
@@ -130,7 +131,7 @@ impl InputWorker {
                 match disposition {
                     Disposition::Decoded => outcome.decoded += 1,
                     Disposition::Dropped(_) => outcome.dropped += 1,
-                    Disposition::Held(_) | Disposition::Waiting => drop(failed.insert(batch.sources[index].clone())),
+                    Disposition::Held(_) | Disposition::Blocked => drop(failed.insert(batch.sources[index].clone())),
                 }
             }
         }
@@ -171,9 +172,9 @@ impl InputWorker {
         let dispositions = loop {
             match self.decode_and_commit(active, batch, refusal.as_deref()).await {
                 Ok(dispositions) => break dispositions,
-                Err(error) if error.is_temporary() || refusal.is_some() => return Err(error),
                 // Someone else has just created one of the devices.
                 Err(error) if error.is_conflict() && started.elapsed() < MAX_BATCH_TIME => {}
+                Err(error) if error.is_temporary() || error.is_conflict() || refusal.is_some() => return Err(error),
                 Err(error) if batch.messages.len() == 1 => {
                     refusal = Some(format!("the gateway refuses the result: {error}"));
                 }
@@ -235,7 +236,7 @@ impl InputWorker {
             let error =
                 if let Disposition::Held(reason) = disposition { Value::Text(reason.clone()) } else { Value::Null };
             let (sql, values) = match (disposition, &queued.message) {
-                (Disposition::Held(_) | Disposition::Waiting, Some(message)) if is_new => (
+                (Disposition::Held(_) | Disposition::Blocked, Some(message)) if is_new => (
                     "INSERT INTO input_held(input, seq, error, source, message) SELECT ?1, ?2, ?3, ?4, ?5 FROM input WHERE id = ?1",
                     vec![error, Value::Text(source.to_string()), Value::Blob(message.encode_to_vec().into())],
                 ),
@@ -258,7 +259,7 @@ impl InputWorker {
         let (mut decoded, mut faults, mut dropped, mut last_fault) = (0, 0, 0, None);
         for ((queued, source), disposition) in batch.messages.iter().zip(&batch.sources).zip(dispositions) {
             match disposition {
-                Disposition::Held(_) | Disposition::Waiting if is_new => {
+                Disposition::Held(_) | Disposition::Blocked if is_new => {
                     self.held.insert(queued.seq, source, queued.bytes);
                 }
                 Disposition::Decoded | Disposition::Dropped(_) if !is_new => self.held.remove(queued.seq),
@@ -292,12 +293,12 @@ impl InputWorker {
         }
     }
 
-    /// Updates the statistics. Returns how many bytes of held messages exceed the quota.
-    fn publish_sizes(&self) -> u64 {
+    /// Tells the queue what its quota and statistics need to know.
+    fn publish_sizes(&self) {
         self.queue.update_statistics(|statistics| {
             statistics.sources_with_state = self.states.source_count();
             statistics.created_devices = self.created_devices;
         });
-        self.queue.set_held(self.held.len(), self.held.bytes())
+        self.queue.set_held(self.held.len(), self.held.bytes());
     }
 }

@@ -32,6 +32,10 @@ const SETTINGS: &[&str] = &[
     "numericStrings",
 ];
 
+/// Devices count from 1970, in their time zone, until they have set their clock. Retention would delete such readings.
+const UNSET_CLOCK: std::ops::Range<i64> = -DAY_MS..365 * DAY_MS;
+const DAY_MS: i64 = 86_400_000;
+
 /// The configured decoder.
 #[derive(Debug)]
 pub struct Json {
@@ -78,6 +82,12 @@ impl Json {
         match Document::parse(text) {
             Ok(document) => self.decode_json(document.root(), message),
             Err(Error::Syntax(_)) if !text.starts_with(['{', '[']) => {
+                // No topic filter can tell ESPHome's text sensors from its numeric ones.
+                let mut name = String::new();
+                push_key(name_of_topic(message.topic), &mut name);
+                if self.root.is_none() && !self.rules.keeps(&name, &name) {
+                    return Ok(Vec::new());
+                }
                 let number = self.plain_text_as_json(text)?;
                 self.decode_json(Document::parse(&number).map_err(|error| error.to_string())?.root(), message)
             }
@@ -90,7 +100,7 @@ impl Json {
             Some(number) if self.booleans => return Ok(number.into()),
             Some(_) => "set `booleans` to true to read it as 1 or 0, or narrow the input's topic filter",
             None if scalar::is_no_reading(text) => return Ok("null".into()),
-            None => "narrow the input's topic filter, or use another decoder",
+            None => "add the topic's name to `exclude`, narrow the input's topic filter, or use another decoder",
         };
         scalar::number(text)
             .ok_or_else(|| format!("the payload {} is neither JSON nor a number; {hint}", excerpt(text)))
@@ -152,6 +162,7 @@ impl Json {
     fn read_time(&self, text: &str, arrival: i64) -> Result<i64, String> {
         let unix = scalar::number(text).and_then(|number| number.parse().ok()).map(time::from_unix);
         match unix.or_else(|| time::parse_in_zone(text, &self.zone, arrival)) {
+            Some(time) if UNSET_CLOCK.contains(&time) => Ok(arrival),
             Some(time) if time::RANGE.contains(&time) => Ok(time),
             Some(_) => Err(format!("time: {} is not in the years 1970 to 2261", excerpt(text))),
             None => Err(format!("time: {} is neither ISO 8601 nor a Unix time", excerpt(text))),

@@ -18,6 +18,7 @@ use super::client::{self, ClientArgs, GatewayClient};
 use super::output::{cell, eprint, print, print_result, text};
 use super::plugin::arguments::detect_language;
 use super::plugin::upload;
+use crate::base::json::{JsonFields, JsonLimits, is_null, write_field};
 use crate::admin::inputs::INPUTS_PATH;
 use crate::admin::inputs::input_json::InputJson;
 use crate::engine::plugin_registry::PluginLanguage;
@@ -131,6 +132,10 @@ pub(crate) async fn run(InputArgs { gateway, json, command }: InputArgs) -> anyh
         InputCommand::Release(input) => {
             let response: Value = request(&client, Method::POST, &input.path("/release"), None).await?;
             let line = format!("held messages: {} decoded, {} still held", response["decoded"], response["held"]);
+            if !json && response["held"] != 0 {
+                let command = format!("tidegate input update {} --decoder PLUGIN", input.name);
+                eprint(&format!("an input keeps its decoder's version; to use a newer upload, run `{command}`"));
+            }
             print(&[if json { response.to_string() } else { line }])
         }
     }
@@ -167,6 +172,21 @@ async fn update(client: &GatewayClient, definition: &DefinitionArgs, json: bool)
     if json { print(&[updated.to_text()]) } else { Ok(()) }
 }
 
+/// Replaces the top-level fields that `changes` has, and removes those that it sets to null. Settings that are not
+/// objects are replaced as a whole.
+fn merge_settings(before: &PluginSettings, changes: &str) -> anyhow::Result<PluginSettings> {
+    let parse = |text| JsonFields::parse(str::as_bytes(text), &JsonLimits::default());
+    let (Ok(before), Ok(changed)) = (parse(before.as_str()), parse(changes)) else {
+        return Ok(PluginSettings::new(changes)?);
+    };
+    let kept = before.iter().filter(|field| changed.iter().all(|change| change.name != field.name));
+    let mut merged = Vec::new();
+    for field in kept.chain(changed.iter().filter(|change| !is_null(change.raw))) {
+        write_field(&field.name, field.raw, &mut merged);
+    }
+    Ok(PluginSettings::new(&format!("{{{}}}", String::from_utf8(merged)?))?)
+}
+
 /// Applies the options to an input's fields and decoder, and stores the result.
 async fn store(
     client: &GatewayClient,
@@ -176,9 +196,10 @@ async fn store(
     decoder: Option<PluginRef>,
 ) -> anyhow::Result<InputJson> {
     let generated_secret = options.apply(&mut fields)?;
+    let before = decoder.as_ref().map(|decoder| decoder.settings.clone()).unwrap_or_default();
     let settings = match &options.settings {
-        Some(settings) => PluginSettings::new(settings.get())?,
-        None => decoder.as_ref().map(|decoder| decoder.settings.clone()).unwrap_or_default(),
+        Some(changes) => merge_settings(&before, changes.get())?,
+        None => before,
     };
     let (plugin, version) = match (&options.decoder, decoder) {
         (Some(choice), _) => resolve_decoder(client, choice, &settings).await?,
@@ -245,4 +266,19 @@ async fn request<T: DeserializeOwned>(
     let (body, mut response) = (body.map(|body| Bytes::from(body.to_text())).unwrap_or_default(), Vec::new());
     client.download(method, path, body, &mut response).await?;
     serde_json::from_slice(&response).context("cannot read the gateway's response: check TIDEGATE_URL")
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    #[test]
+    fn changed_settings_keep_the_others() {
+        let before = PluginSettings::new(r#"{"device":"{1}","root":"/a","n":1.10}"#).unwrap();
+        let merged = merge_settings(&before, r#"{"root":null,"time":"/t"}"#).unwrap();
+        assert_eq!(merged.as_str(), r#"{"device":"{1}","n":1.10,"time":"/t"}"#);
+        assert_eq!(merge_settings(&before, "7").unwrap().as_str(), "7");
+    }
 }

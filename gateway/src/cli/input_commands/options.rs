@@ -26,7 +26,7 @@ pub(super) struct InputOptions {
     /// Plugin name for its latest version, NAME@VERSION, or a .js or .wasm file to upload first
     #[arg(long, value_name = "PLUGIN", value_parser = parse_decoder)]
     pub(super) decoder: Option<DecoderChoice>,
-    /// JSON settings of the decoder
+    /// JSON settings of the decoder; update changes only the given fields, and null removes one
     #[arg(long, value_name = "JSON", value_parser = parse_raw_json)]
     pub(super) settings: Option<Box<RawValue>>,
     /// What happens to a message that cannot be decoded (default: hold)

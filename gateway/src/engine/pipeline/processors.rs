@@ -3,7 +3,7 @@
 //! Processors run only on held messages and on timers. The requests of a batch succeed or fail separately, so a state
 //! that several of them have changed could not be committed with them. A release is one commit.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -128,6 +128,8 @@ impl PipelineState {
     ) -> Vec<RoutedMessage> {
         let (mut expanded, mut result_counts) = (Vec::with_capacity(routed.len()), HashMap::new());
         let now_ms = self.topics.now_ms();
+        // Sources whose later results build on a state that was rejected. Their messages are evaluated again.
+        let mut outdated = HashSet::new();
         for (index, routed) in routed.into_iter().enumerate() {
             let (Some(result), Some(route)) = (results.remove(&index), updates.0.get_mut(&routed.route.id)) else {
                 expanded.push(routed);
@@ -135,9 +137,13 @@ impl PipelineState {
             };
             let admitted = result.and_then(|outcome| {
                 let result_count = result_counts.entry(routed.request_index).or_default();
-                self.admit(&routed, step, &outcome, result_count, now_ms, route)
-                    .inspect_err(|fault| routed.route.transforms[step].record_rejected_result(fault))?;
-                Ok(outcome)
+                let source = (routed.route.id, routed.message.source.clone());
+                if let Err(fault) = self.admit(&routed, step, &outcome, result_count, now_ms, route) {
+                    routed.route.transforms[step].record_rejected_result(&fault);
+                    outdated.insert(source);
+                    return Err(fault);
+                }
+                if outdated.contains(&source) { Err(PluginFault::Stopped) } else { Ok(outcome) }
             });
             match admitted {
                 Ok(outcome) if outcome.messages.is_empty() => {

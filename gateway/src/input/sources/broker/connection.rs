@@ -29,6 +29,8 @@ pub(super) struct RemoteConnection {
     outgoing: BytesMut,
     ping_interval: Duration,
     next_ping: Instant,
+    /// Later than the limit on opening the connection, which has its own error.
+    suback_due: Instant,
     timeout: Duration,
     connector: PushConnector,
     endpoint: PushEndpoint,
@@ -50,6 +52,7 @@ impl RemoteConnection {
                 outgoing: BytesMut::new(),
                 ping_interval,
                 next_ping: Instant::now() + ping_interval,
+                suback_due: Instant::now() + 2 * limit,
                 timeout: limit,
                 connector,
                 endpoint,
@@ -109,6 +112,11 @@ impl RemoteConnection {
                     Ok(_) => break,
                     Err(error) => return Err(self.to_failure(&error)),
                 },
+                () = sleep_until(self.suback_due), if !self.decoder.is_subscribed => {
+                    let mut failure = PushFailure::timed_out(2 * self.timeout);
+                    failure.reason.push_str("; the broker has not confirmed the subscription");
+                    return Err(failure);
+                }
                 () = sleep_until(deadline) => return Err(PushFailure::timed_out(silence)),
             }
         }

@@ -14,6 +14,7 @@ use crate::input::sources::spec::RemoteBrokerSpec;
 
 pub(super) const PINGREQ: [u8; 2] = [0xc0, 0];
 pub(super) const DISCONNECT: [u8; 2] = [0xe0, 0];
+const SUBACK_TYPE: u8 = 9;
 const PUBLISH_TYPE: u8 = 3;
 const PUBACK: u8 = 0x40;
 const PUBREC: u8 = 0x50;
@@ -57,11 +58,13 @@ pub(super) struct RemotePacketDecoder {
     max_payload_bytes: usize,
     /// What remains of an oversized packet.
     skip_bytes: usize,
+    /// Whether a SUBACK has arrived, or a message, which a resumed session may send first.
+    pub(super) is_subscribed: bool,
 }
 
 impl RemotePacketDecoder {
     pub(super) fn new(version: BrokerProtocolVersion, max_payload_bytes: usize) -> Self {
-        Self { buffer: BytesMut::new(), version, max_payload_bytes, skip_bytes: 0 }
+        Self { buffer: BytesMut::new(), version, max_payload_bytes, skip_bytes: 0, is_subscribed: false }
     }
 
     /// Returns `None` if more bytes are needed. A refusal by the broker is an error.
@@ -73,6 +76,7 @@ impl RemotePacketDecoder {
         self.skip_bytes -= skipped;
         let Some((header_bytes, packet_bytes)) = packet_size(&self.buffer)? else { return Ok(None) };
         let is_publish = self.buffer[0] >> 4 == PUBLISH_TYPE;
+        self.is_subscribed |= is_publish || self.buffer[0] >> 4 == SUBACK_TYPE;
         if packet_bytes > self.max_payload_bytes.saturating_add(MAX_OVERHEAD_BYTES) {
             if !is_publish {
                 return Err(invalid_packet());
