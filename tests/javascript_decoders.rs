@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::harness::{Consumer, Gateway, TIME, eventually, measurement, tenant_subscription, value_of};
 use crate::inputs::{create_input, input_status, put_input, register_device, upload_script};
 
-const SECRET: &str = "a secret of sufficient length";
+const SECRET: &str = "a-secret-of-sufficient-length";
 const EUI: &str = "00aa11bb22cc33dd";
 
 /// A gateway with a consumer of everything that its inputs create.
@@ -105,7 +105,8 @@ async fn decoders_get_the_message_and_the_context_of_data_preparation() {
     let body = site.decode_one("eval/hall/door?rssi=-70", fields).await;
     let expected = json!({
         "payload": "Uint8Array", "topic": "hall/door", "wildcards": ["hall/door"], "clientID": "eval",
-        "transportID": "webhook", "transportFields": {"rssi": "-70"}, "time": true,
+        "transportID": "webhook", "transportFields": {"contentType": "application/octet-stream", "rssi": "-70"},
+        "time": true,
     });
     assert_eq!(body["found"], expected);
     site.assert_device(&body, "mine", "probe").await;
