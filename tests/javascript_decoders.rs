@@ -151,6 +151,7 @@ async fn decoders_get_the_message_and_the_context_of_data_preparation() {
     for (payload, expected) in [
         ("{oops", "SyntaxError: invalid JSON: "),
         ("{oops", "(line 12, column "),
+        ("event({ H: { value: undefined, unit: '%' } })", "payload.found.H.value is undefined"),
         ("event({ a: [1, 0 / 0] })", "payload.found.a.1 is NaN"),
         ("event(-1 / 0)", "payload.found is -Infinity"),
         ("event(new Date('never'))", "payload.found is an invalid date"),

@@ -35,14 +35,16 @@ export function refusePromise(value) {
 }
 
 /**
- * Like `JSON.stringify`, but throws instead of writing `null` for NaN, an infinity or an invalid date.
+ * Like `JSON.stringify`, but throws instead of writing `null` for NaN, an infinity or an invalid date, and instead of
+ * omitting the `value` of a series.
  * @param {object} value
  * @param {string} name What to call the value in an error.
  */
 export function toJson(value, name) {
   const text = JSON.stringify(value);
   if (text === undefined) throw new TypeError(`${name} cannot be converted to JSON`);
-  if (text.includes("null")) refuseNonFinite(value, name);
+  // Walking the value is slow, so it is done only if the text shows a trace of one of these.
+  if (text.includes("null") || text.includes('{"unit"') || text.includes(":{}")) refuseNonFinite(value, name);
   return text;
 }
 
@@ -56,7 +58,10 @@ function refuseNonFinite(value, path) {
   } else if (value instanceof EngineDate) {
     if (Number.isNaN(value.getTime())) throw new TypeError(`${path} is an invalid date`);
   } else if (typeof value === "object" && value !== null && typeof value.toJSON !== "function") {
-    for (const key of Object.keys(value)) refuseNonFinite(value[key], `${path}.${key}`);
+    const keys = Object.keys(value);
+    const isSeries = keys.includes("value") && keys.every((key) => key === "value" || key === "unit");
+    if (isSeries && value.value === undefined) throw new TypeError(`${path}.value is undefined`);
+    for (const key of keys) refuseNonFinite(value[key], `${path}.${key}`);
   }
 }
 

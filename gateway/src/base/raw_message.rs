@@ -41,7 +41,9 @@ impl RawMessage {
     pub fn wildcards(&self, filter: &str) -> Vec<&str> {
         let (mut found, mut rest) = (Vec::new(), Some(self.topic.as_str()));
         for pattern in filter.split('/') {
-            let (level, tail) = rest.and_then(|rest| rest.split_once('/')).map_or((rest, None), |(level, tail)| (Some(level), Some(tail)));
+            let (level, tail) = rest
+                .and_then(|rest| rest.split_once('/'))
+                .map_or((rest, None), |(level, tail)| (Some(level), Some(tail)));
             match (pattern, level) {
                 ("#", _) => {
                     found.push(rest.unwrap_or_default());
@@ -68,7 +70,7 @@ mod tests {
         assert_eq!(message.wildcards("+/#"), ["a", "b//d"]);
         assert_eq!(message.wildcards("a/b//d/#"), [""]);
         for filter in ["a/b//d", "x/+/+/d", "a/+", "a/b//d/+"] {
-assert!(message.wildcards(filter).is_empty(), "{filter}");
-}
+            assert!(message.wildcards(filter).is_empty(), "{filter}");
+        }
     }
 }

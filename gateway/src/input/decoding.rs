@@ -109,9 +109,10 @@ impl BatchDecoder<'_> {
                         Some(reason) => Err(reason.to_owned()),
                         None => decoded.add(self, source, &outcome, message.time_ms),
                     };
-                    if added.is_err() && outcome.state != self.states.get_staged(&decoded.states, &(0, source.clone())) {
-outdated.insert(source);
-}
+                    if added.is_err() && outcome.state != self.states.get_staged(&decoded.states, &(0, source.clone()))
+                    {
+                        outdated.insert(source);
+                    }
                     added.map_or_else(|reason| self.on_fault(batch.kind, reason), |()| Disposition::Decoded)
                 }
             };

@@ -84,11 +84,11 @@ impl PipelineState {
         while remaining.len() > 0 {
             let (part, mut routed) = self.route(&mut remaining);
             self.run_filters(&mut routed).await;
-            let mut newly_held = NewlyHeld::default();
-            let for_processors = self.hold_for_processors(&mut routed, &mut newly_held);
+            let for_processors = self.hold_for_processors(&mut routed);
             self.run_transforms(&mut routed).await;
             fault_points::point("judged");
             let permit = if remaining.len() == 0 { permit.take() } else { None };
+            let mut newly_held = NewlyHeld::default();
             let changes = self.build_changes(part, routed, &mut newly_held);
             self.writer.submit(changes, permit).await;
             if !newly_held.0.is_empty() {

@@ -134,12 +134,8 @@ type QueuesByTopic = BTreeMap<i64, (Arc<Topic>, ActiveQueues)>;
 impl PipelineState {
     /// Holds the messages that have passed the filters of a route with processors, and the messages behind them.
     /// Returns the queues that they start.
-    pub(super) fn hold_for_processors(
-        &self,
-        routed: &mut [RoutedMessage],
-        newly_held: &mut NewlyHeld,
-    ) -> QueuesByTopic {
-        let mut queues = QueuesByTopic::new();
+    pub(super) fn hold_for_processors(&self, routed: &mut [RoutedMessage]) -> QueuesByTopic {
+        let (mut queues, mut newly_held) = (QueuesByTopic::new(), NewlyHeld::default());
         for routed in routed {
             if routed.outcome == RouteOutcome::Passed && routed.route.has_processors() {
                 routed.outcome = RouteOutcome::Held;
