@@ -21,11 +21,11 @@ use crate::plugin_registry::PATH as PLUGINS;
 fn counting_decoder(version: u32, check: &str) -> String {
     format!(
         "export function onMessage(msg, context) {{
-          const text = new TextDecoder().decode(msg.payload), value = Number(text);
+          const text = new TextDecoder().decode(msg.payload), value = Number(text) || 0;
           console.log('got ' + text);
           {check};
-          context.state.count = (context.state.count ?? 0) + 1;
-          const payload = {{ type: 't', c8y_Reading: {{ R: {{ value }} }}, version: {version}, count: context.state.count }};
+          const count = (context.state.count = (context.state.count ?? 0) + 1);
+          const payload = {{ type: 't', c8y_Reading: {{ R: {{ value }} }}, version: {version}, count }};
           if (text === 'untyped') delete payload.type;
           const externalId = (context.settings.prefix ?? '') + msg.wildcards[0];
           return [{{ cumulocityType: 'measurement', externalSource: [{{ externalId }}], payload }}];

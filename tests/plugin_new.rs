@@ -69,7 +69,10 @@ async fn project_has_all_files_and_no_placeholders() {
         }
         for file in &files {
             let text = fs::read_to_string(project.join(file)).unwrap();
-            assert!(!text.contains("{{") && !text.is_empty(), "{name}: {file}: {text}");
+            // JSDoc types also start with two braces, but their fields are followed by a colon.
+            let is_placeholder =
+                |rest: &str| rest.trim_start_matches(|char: char| char.is_alphabetic() || char == ' ').starts_with('}');
+            assert!(!text.split("{{").skip(1).any(is_placeholder) && !text.is_empty(), "{name}: {file}: {text}");
         }
         let readme = fs::read_to_string(project.join("README.md")).unwrap();
         assert!(readme.contains(&format!("# {name}\n")) && readme.contains(&format!("A {world}")), "{readme}");

@@ -145,7 +145,7 @@ async fn release_delivers_held_messages_in_order() {
     let held = get_plugin(&gateway, "mine/versions/1").await["heldMessages"].as_u64().unwrap();
     assert_eq!(held, COUNT - 4, "the fifth message causes the second fault, and all later ones queue behind it");
     let released = release(&gateway, "mine").await;
-    let expected = json!({"lifted": true, "subscriptions": 1, "passed": held, "dropped": 0, "held": 0});
+    let expected = json!({"lifted": true, "subscriptions": 1, "inputs": 0, "passed": held, "dropped": 0, "held": 0});
     assert_eq!(released, expected);
     for value in 0..COUNT {
         assert_eq!(value_of(&consumer.receive().await.json()), value);
@@ -206,7 +206,9 @@ async fn release_of_many_subscriptions_is_batched() {
     );
     let commits = async || gateway.metric("tidegate_commit_seconds_count").await;
     let before = commits().await;
-    let expected = json!({"lifted": true, "subscriptions": DEVICES, "passed": DEVICES * HELD, "dropped": 0, "held": 0});
+    let expected = json!({
+        "lifted": true, "subscriptions": DEVICES, "inputs": 0, "passed": DEVICES * HELD, "dropped": 0, "held": 0,
+    });
     assert_eq!(release(&gateway, "type-filter").await, expected);
     let commit_count = commits().await - before;
     assert!(commit_count < 20.0, "a release commits 256 messages at a time, but took {commit_count} commits");
