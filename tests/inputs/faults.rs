@@ -127,7 +127,7 @@ async fn an_oversized_notification_is_a_fault_of_only_its_message() {
     wait_for_status(&gateway, "pumps", &json!({"decoded": 10, "heldMessages": 1})).await;
     let held = held_messages(&gateway, "pumps").await;
     assert!(held[0]["error"].as_str().unwrap().contains("limits.frame_bytes"), "{}", held[0]["error"]);
-    assert_eq!(find_device(&gateway, "big").await, None);
+    assert_eq!(measurements_of(&gateway, "big").await.len(), 0);
 }
 
 #[tokio::test]

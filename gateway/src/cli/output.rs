@@ -66,7 +66,7 @@ fn sanitize_row(row: Vec<String>) -> Vec<String> {
     row.into_iter().map(|cell| cell.replace(is_unsafe, "\u{fffd}")).collect()
 }
 
-/// Line separators and bidirectional controls would rearrange the rest of the line.
+/// Line separators and bidirectional controls would rearrange the text after them.
 fn is_unsafe(char: char) -> bool {
     char.is_control() || matches!(char, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }

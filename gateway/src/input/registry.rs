@@ -84,18 +84,25 @@ impl Inputs {
         self.list(Some(tenant)).into_iter().filter(|input| input.active().uses_plugin(plugin)).collect()
     }
 
-    /// Creates or replaces an input. Also returns whether it is new.
+    /// Creates or replaces an input. Also returns whether it is new. `spec` has inherited its secrets from `previous`.
     pub(crate) async fn put(
         &self,
         principal: &Principal,
         name: &str,
         spec: InputSpec,
+        previous: Option<&InputSpec>,
     ) -> Result<(Arc<Input>, bool), ApiError> {
         InputSpec::check_name(name)?;
         let (app, tenant) = (&self.context.app, &principal.tenant);
         let source_position = sources::prepare(&self.context, principal, &spec.source).await?;
         let _change_guard = self.change_locks.lock((tenant.clone(), name.into())).await;
         let existing = self.get(tenant, name);
+        if previous
+            .zip(existing.as_ref())
+            .is_some_and(|(previous, input)| previous.source != input.active().spec.source)
+        {
+            return Err(conflict());
+        }
         let id = match &existing {
             Some(input) => input.queue.id,
             None => app.ids.allocate(1, &app.writer).await?,
@@ -143,8 +150,7 @@ impl Inputs {
         let mut worker = input.worker.lock().await;
         let (queue, before, after) = (&input.queue, input.active(), Arc::new(after));
         if input.deleted.is_cancelled() || expected.is_some_and(|expected| !Arc::ptr_eq(expected, &before)) {
-            let message = "The input was changed by another request. Try again.";
-            return Err(ApiError::new(StatusCode::CONFLICT, "input/Conflict", message));
+            return Err(conflict());
         }
         let mut statements = vec![queue.statement("UPDATE input SET body = ?2 WHERE id = ?1", [])];
         statements[0].values.push(Value::Text(after.spec.to_row()));
@@ -272,4 +278,8 @@ impl Inputs {
         stop.cancel();
         let _ = task.await;
     }
+}
+
+fn conflict() -> ApiError {
+    ApiError::new(StatusCode::CONFLICT, "input/Conflict", "The input was changed by another request. Try again.")
 }

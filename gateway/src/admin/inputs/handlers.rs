@@ -65,7 +65,7 @@ pub(crate) async fn put(
     let previous = previous.as_ref().map(|active| &active.spec);
     let (mut spec, secret) = InputSpec::parse(&JsonFields::parse(&body, &json_limits(&app.config))?, previous)?;
     spec.quota_bytes = check_quota(&app, &caller, spec.quota_bytes, previous)?;
-    let (input, is_new) = app.inputs.put(principal, &name, spec).await?;
+    let (input, is_new) = app.inputs.put(principal, &name, spec, previous).await?;
     let mut rendered = InputJson::complete(&input, &caller.base_url);
     if let Some(secret) = secret {
         rendered.fields["webhook"]["secret"] = secret.into();

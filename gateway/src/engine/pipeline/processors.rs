@@ -127,6 +127,10 @@ impl PipelineState {
         updates: &mut ProcessorUpdates,
     ) -> Vec<RoutedMessage> {
         let (mut expanded, mut result_counts) = (Vec::with_capacity(routed.len()), HashMap::new());
+        for (index, result) in &results {
+            let count = result.as_ref().map_or(0, |outcome| outcome.messages.len());
+            *result_counts.entry(routed[*index].request_index).or_default() += count;
+        }
         let now_ms = self.topics.now_ms();
         // Sources whose later results build on a state that was rejected. Their messages are evaluated again.
         let mut outdated = HashSet::new();
@@ -136,7 +140,7 @@ impl PipelineState {
                 continue;
             };
             let admitted = result.and_then(|outcome| {
-                let result_count = result_counts.entry(routed.request_index).or_default();
+                let result_count = result_counts[&routed.request_index];
                 let source = (routed.route.id, routed.message.source.clone());
                 if let Err(fault) = self.admit(&routed, step, &outcome, result_count, now_ms, route) {
                     routed.route.transforms[step].record_rejected_result(&fault);
@@ -162,18 +166,18 @@ impl PipelineState {
     }
 
     /// Checks the limits that span several calls, and records the new state. `result_count` is the number of messages
-    /// that this step has already made of the same original.
+    /// that this step has made of the same original in total.
     fn admit(
         &self,
         routed: &RoutedMessage,
         step: usize,
         outcome: &StatefulOutcome,
-        result_count: &mut usize,
+        result_count: usize,
         now_ms: i64,
         route: &mut RouteUpdates,
     ) -> Result<(), PluginFault> {
         let limit = self.limits.results_per_message;
-        if *result_count + outcome.messages.len() > limit {
+        if result_count > limit {
             let text = format!("more than {limit} results for one original message (plugins.results_per_message)");
             return Err(PluginFault::Output(text.into()));
         }
@@ -181,7 +185,6 @@ impl PipelineState {
         let wake_ms = outcome.wake_after_ms.map(|delay| now_ms + i64::from(delay));
         let state = SourceState { bytes: outcome.state.clone(), wake_ms };
         route.table.lock().stage(&mut route.admitted, key.clone(), state.clone(), Some(self.limits.state))?;
-        *result_count += outcome.messages.len();
         route.updates.push(StateUpdate { request_index: routed.request_index, key, state, is_late: outcome.is_late });
         Ok(())
     }
