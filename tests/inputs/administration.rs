@@ -241,7 +241,10 @@ async fn commands_show_held_messages_and_decode_them_with_an_uploaded_file() {
     assert!(!(held + &shown).contains(['\x1b', '\u{202e}']));
     assert_eq!(json_command(&gateway, "held scales --limit 2")["messages"].as_array().unwrap().len(), 2);
     assert_eq!(command(&gateway, "samples scales").matches("from terminal").count(), 5);
-    assert_eq!(command(&gateway, "release scales"), "held messages: 0 decoded, 5 still held\n");
+    assert_contains(
+        &command(&gateway, "release scales"),
+        &["held messages: 0 decoded, 5 still held\n", "input update scales"],
+    );
 
     write_decoder(r"/^\d+( kg)?$/");
     let updated = command(&gateway, "update scales --decoder my_scale.js");

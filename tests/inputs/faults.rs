@@ -91,17 +91,16 @@ async fn failed_messages_can_be_dropped_or_discarded() {
     }
     wait_for_status(&gateway, "strict", &json!({"heldMessages": 4, "decoded": 0})).await;
     let discard = async |query: &str| gateway.delete(&format!("{INPUTS}/strict/held{query}")).await.expect(200).json();
-    assert_eq!(discard("").await, json!({"discarded": 1}));
-    assert_eq!(wait_for_values(&gateway, "a", 1).await, [2]);
-    let expected = [("{worse".to_owned(), true), (reading(3), false)];
-    eventually("the next bad message fails", async || {
-        (held_payloads(&gateway, "strict").await == expected).then_some(())
-    })
-    .await;
+    assert_eq!(discard("").await, json!({"discarded": 2}));
+    assert_eq!(wait_for_values(&gateway, "a", 2).await, [2, 3]);
+    publish(&mut client, "strict/a/x", "{again").await;
+    publish(&mut client, "strict/a/y", reading(9)).await;
+    wait_for_status(&gateway, "strict", &json!({"heldMessages": 2})).await;
+    assert_eq!(held_payloads(&gateway, "strict").await, [("{again".to_owned(), true), (reading(9), false)]);
     assert_eq!(discard("?all=true").await, json!({"discarded": 2}));
     publish(&mut client, "strict/a/x", reading(4)).await;
-    assert_eq!(wait_for_values(&gateway, "a", 2).await, [2, 4]);
-    wait_for_status(&gateway, "strict", &json!({"heldMessages": 0, "bytes": 0, "dropped": {"discarded": 3}})).await;
+    assert_eq!(wait_for_values(&gateway, "a", 3).await, [2, 3, 4]);
+    wait_for_status(&gateway, "strict", &json!({"heldMessages": 0, "bytes": 0, "dropped": {"discarded": 4}})).await;
 }
 
 #[tokio::test]
