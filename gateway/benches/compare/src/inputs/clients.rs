@@ -64,7 +64,11 @@ impl Clients {
         let (inbox, sent) = (Inbox::default(), Arc::new(SendTimes::new()));
         let record = {
             let (inbox, sent) = (inbox.clone(), sent.clone());
-            move |payload: &[u8]| record(payload, &inbox, &sent)
+            // Tidegate puts header lines and a blank line before the JSON.
+            move |payload: &[u8]| {
+                let body = memchr::memmem::find(payload, b"\n\n").map_or(payload, |end| &payload[end + 2..]);
+                record(body, &inbox, &sent)
+            }
         };
         runtime.block_on(consume(address, subscriber, &output_topic, inbox.clone(), record))?;
         let connect = |number| {
