@@ -1,0 +1,322 @@
+//! Converts measurements, events and alarms to InfluxDB line protocol.
+//!
+//! The protocol cannot express a line break in a name, and InfluxDB's parsers disagree about backslashes in names. Such
+//! characters are percent-encoded, so every backslash in a written name escapes the separator that follows it.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+
+use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits, MAX_NAME_CHARS};
+use crate::base::timestamps;
+
+/// Every line repeats the tags, so the number of fragments and the length of names bound the size of the output.
+const BODY_LIMITS: JsonLimits = JsonLimits { depth: 128, fields: 10_000, elements: usize::MAX };
+
+/// A fragment with one of these names could give the fields of events or alarms another type, and block them.
+const RESERVED_MEASUREMENTS: [&str; 2] = ["events", "alarms"];
+/// InfluxDB's own columns, and our tags.
+const RESERVED_FIELDS: [&str; 6] = ["time", "_time", "_field", "_measurement", "device", "type"];
+/// What the `window` processor adds to a series.
+const AGGREGATES: [&str; 3] = ["min", "max", "count"];
+
+/// The unit of timestamps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Precision {
+    Nanoseconds,
+    Microseconds,
+    Milliseconds,
+    Seconds,
+}
+
+impl Precision {
+    /// Reads the parameter `precision` from the query of the write URI. Like InfluxDB, uses the first one.
+    pub(super) fn from_query(query: Option<&str>) -> Result<Self, InvalidInput> {
+        let mut parameters = form_urlencoded::parse(query.unwrap_or_default().as_bytes());
+        let precision = parameters.find_map(|(name, value)| (name == "precision").then_some(value));
+        match precision.as_deref() {
+            None | Some("n" | "ns") => Ok(Self::Nanoseconds),
+            Some("u" | "us") => Ok(Self::Microseconds),
+            Some("ms") => Ok(Self::Milliseconds),
+            Some("s") => Ok(Self::Seconds),
+            Some(_) => Err(InvalidInput::new(
+                "uri",
+                "has an unsupported `precision`; use `ms`, or one of `s`, `us`, `u`, `ns` and `n`",
+            )),
+        }
+    }
+
+    /// Cannot overflow for a result of [`timestamps::parse`], which ends with the year 2261.
+    fn timestamp(self, unix_ms: i64) -> i64 {
+        match self {
+            Self::Nanoseconds => unix_ms * 1_000_000,
+            Self::Microseconds => unix_ms * 1000,
+            Self::Milliseconds => unix_ms,
+            Self::Seconds => unix_ms / 1000,
+        }
+    }
+}
+
+/// Escaped field keys with their encoded values.
+type FieldSet = BTreeMap<String, String>;
+
+/// Renders a message's JSON body as lines, without a final line break. The result is empty if there is nothing to write.
+pub(super) fn render_lines(body: &[u8], api: &str, device: &str, precision: Precision) -> Vec<u8> {
+    let Ok(body) = JsonFields::parse(body, &BODY_LIMITS) else { return Vec::new() };
+    let points = match api.strip_suffix("WithChildren").unwrap_or(api) {
+        "measurements" | "test" => measurement_points(&body),
+        "events" => vec![("events".to_owned(), string_fields(&body, &["text"]))],
+        "alarms" => vec![("alarms".to_owned(), string_fields(&body, &["text", "severity", "status"]))],
+        _ => return Vec::new(),
+    };
+    let string = |name| json::string(body.get(name)?, name).ok();
+    let mut tags = String::new();
+    for (key, value) in [("device", device), ("type", string("type").as_deref().unwrap_or_default())] {
+        // InfluxDB refuses an empty tag value.
+        if !value.is_empty() {
+            tags.extend([",", key, "=", &escape_name(value, ", =")]);
+        }
+    }
+    // InfluxDB gives a line without a timestamp the time of its arrival.
+    let time = string("time").and_then(|time| timestamps::parse(&time).ok());
+    let timestamp = time.map(|unix_ms| format!(" {}", precision.timestamp(unix_ms))).unwrap_or_default();
+
+    let mut lines = String::new();
+    for (measurement, fields) in points.iter().filter(|(_, fields)| !fields.is_empty()) {
+        if !lines.is_empty() {
+            lines.push('\n');
+        }
+        lines.extend([measurement.as_str(), &tags]);
+        for (index, (key, value)) in fields.iter().enumerate() {
+            lines.extend([if index == 0 { " " } else { "," }, key, "=", value]);
+        }
+        lines.push_str(&timestamp);
+    }
+    lines.into_bytes()
+}
+
+/// The escaped name and the fields of each fragment.
+fn measurement_points(body: &JsonFields<'_>) -> Vec<(String, FieldSet)> {
+    let fragments = body.iter().filter(|field| field.name != "source" && field.raw.starts_with('{'));
+    fragments.map(|fragment| (measurement_name(&fragment.name), series_fields(fragment.raw))).collect()
+}
+
+/// Numbers keep their digits. Without a suffix they are all floats, so `21` and `21.5` cause no type conflict.
+fn series_fields(fragment: &str) -> FieldSet {
+    let mut fields = FieldSet::new();
+    // `for_each_object` and `next_field` fail only for text that is not a valid object, which the caller has excluded.
+    let _ = json::for_each_object(fragment, |series, reader| {
+        let (mut value, mut aggregates) = (None, [None; AGGREGATES.len()]);
+        while let Some(field) = reader.next_field()? {
+            let slot = match AGGREGATES.iter().position(|name| field.name == *name) {
+                Some(index) => &mut aggregates[index],
+                None if field.name == "value" => &mut value,
+                None => continue,
+            };
+            *slot = json::number(field.raw, "").is_ok().then_some(field.raw);
+        }
+        let Some(value) = value else { return Ok(()) };
+        let key = field_key(&series);
+        for (suffix, number) in AGGREGATES.iter().zip(aggregates) {
+            if let Some(number) = number {
+                // A series that is itself called `T_min` wins over the minimum of `T`.
+                fields.entry(format!("{key}_{suffix}")).or_insert_with(|| number.to_owned());
+            }
+        }
+        fields.insert(key, value.to_owned());
+        Ok(())
+    });
+    fields
+}
+
+fn string_fields(body: &JsonFields<'_>, names: &[&str]) -> FieldSet {
+    let field = |name: &&str| Some(((*name).to_owned(), quote(&json::string(body.get(name)?, name).ok()?)));
+    names.iter().filter_map(field).collect()
+}
+
+fn quote(text: &str) -> String {
+    let mut quoted = String::with_capacity(text.len() + 2);
+    quoted.push('"');
+    for char in text.chars() {
+        match char {
+            '"' | '\\' => quoted.extend(['\\', char]),
+            '\n' | '\r' => quoted.push(' '),
+            _ => quoted.push(char),
+        }
+    }
+    quoted.push('"');
+    quoted
+}
+
+fn measurement_name(fragment: &str) -> String {
+    let name = avoid_reserved(escape_name(fragment, ", "), &RESERVED_MEASUREMENTS);
+    // A line that begins with `#` is a comment.
+    name.strip_prefix('#').map(|rest| format!("%23{rest}")).unwrap_or(name)
+}
+
+fn field_key(series: &str) -> String {
+    avoid_reserved(escape_name(series, ", ="), &RESERVED_FIELDS)
+}
+
+fn avoid_reserved(mut name: String, reserved: &[&str]) -> String {
+    if name.is_empty() || reserved.contains(&name.as_str()) {
+        name.push('_');
+    }
+    name
+}
+
+/// Puts a backslash before `separators`, and percent-encodes what cannot be escaped.
+fn escape_name(name: &str, separators: &str) -> String {
+    let mut escaped = String::with_capacity(name.len());
+    for (offset, char) in name.char_indices().take(MAX_NAME_CHARS) {
+        // Otherwise the devices `a\` and `a%5C` would share a series.
+        let looks_encoded = char == '%'
+            && name.as_bytes().get(offset + 1..offset + 3).is_some_and(|next| next.iter().all(u8::is_ascii_hexdigit));
+        if char == '\\' || char.is_ascii_control() || looks_encoded {
+            let _ = write!(escaped, "%{:02X}", u32::from(char));
+        } else if separators.contains(char) {
+            escaped.extend(['\\', char]);
+        } else {
+            escaped.push(char);
+        }
+    }
+    escaped
+}
+
+#[cfg(test)]
+mod tests {
+    use percent_encoding::percent_decode_str;
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    const TIME: &str = "1970-01-01T00:00:01.500Z";
+
+    fn render(body: &Value, api: &str, device: &str) -> String {
+        String::from_utf8(render_lines(body.to_string().as_bytes(), api, device, Precision::Milliseconds)).unwrap()
+    }
+
+    #[test]
+    fn precision_comes_from_the_query() {
+        let timestamp = |query| Precision::from_query(query).unwrap().timestamp(1500);
+        for query in [None, Some("db=precision"), Some("precision=n"), Some("db=a&precision=ns")] {
+            assert_eq!(timestamp(query), 1_500_000_000, "{query:?}");
+        }
+        assert_eq!([timestamp(Some("precision=u")), timestamp(Some("precision=us"))], [1_500_000; 2]);
+        assert_eq!([timestamp(Some("precision=ms&precision=s")), timestamp(Some("precision=s"))], [1500, 1]);
+        let latest = timestamps::parse("2261-12-31T23:59:59.999Z").unwrap();
+        assert_eq!(Precision::Nanoseconds.timestamp(latest), 9_214_646_399_999_000_000);
+        for query in ["precision=h", "precision=", "precision={type}"] {
+            assert_eq!(Precision::from_query(Some(query)).unwrap_err().field, "uri");
+        }
+    }
+
+    #[test]
+    fn each_fragment_with_a_series_becomes_a_line() {
+        let body = br#"{"id":"7","source":{"id":"1","x":{"value":1}},"type":"t","time":"1970-01-01T01:00:01.5+01:00",
+            "a":{"T":{"value":21,"unit":"C"},"U":{"value":-1.50E+3},"note":"x","huge":{"value":1e999}},
+            "none":{"S":{"value":"1","min":1},"R":{}},"list":[{"value":1}],"b":{"V":{"value":0.1}}}"#;
+        for api in ["measurements", "measurementsWithChildren", "test"] {
+            let lines = String::from_utf8(render_lines(body, api, "d", Precision::Milliseconds)).unwrap();
+            assert_eq!(lines, "a,device=d,type=t T=21,U=-1.50E+3 1500\nb,device=d,type=t V=0.1 1500");
+        }
+        assert_eq!(render(&json!({"a": {"T": {"value": 1}}, "type": "", "time": "soon"}), "measurements", ""), "a T=1");
+    }
+
+    #[test]
+    fn aggregates_get_their_own_fields() {
+        let body = br#"{"a":{"T_min":{"value":7},"T":{"value":2,"min":1,"max":3,"count":6},"T_max":{"value":8}},
+            "tidegate_Window":{"seconds":60,"late":false}}"#;
+        assert_eq!(render_lines(body, "measurements", "", Precision::Seconds), b"a T=2,T_count=6,T_max=8,T_min=7");
+    }
+
+    #[test]
+    fn events_and_alarms_have_string_fields() {
+        let body = json!({"type": "t", "time": TIME, "text": "a \"b\"\nc\\", "severity": "MAJOR", "status": "ACTIVE"});
+        assert_eq!(render(&body, "eventsWithChildren", "d"), r#"events,device=d,type=t text="a \"b\" c\\" 1500"#);
+        let alarm = r#"alarms,device=d,type=t severity="MAJOR",status="ACTIVE",text="a \"b\" c\\" 1500"#;
+        assert_eq!(render(&body, "alarms", "d"), alarm);
+    }
+
+    #[test]
+    fn other_messages_give_nothing() {
+        let series = json!({"a": {"T": {"value": 1}}});
+        for (body, api) in [(&series, "managedobjects"), (&series, "events"), (&json!([series]), "measurements")] {
+            assert_eq!(render(body, api, "d"), "", "{api}");
+        }
+        assert_eq!(render_lines(br#"{"a":{"T":{"value":1"#, "measurements", "d", Precision::Seconds), b"");
+    }
+
+    #[test]
+    fn awkward_names_are_escaped_or_replaced() {
+        for (name, line) in [
+            ("a b,c=d\"", r#"a\ b\,c=d",device=a\ b\,c\=d" a\ b\,c\=d"=1"#),
+            ("a\\", "a%5C,device=a%5C a%5C=1"),
+            ("a%5C 5%", r"a%255C\ 5%,device=a%255C\ 5% a%255C\ 5%=1"),
+            ("\ta\r\n", "%09a%0D%0A,device=%09a%0D%0A %09a%0D%0A=1"),
+            ("#°#", "%23°#,device=#°# #°#=1"),
+            ("", "_ _=1"),
+            ("time", "time,device=time time_=1"),
+            ("device", "device,device=device device_=1"),
+            ("events", "events_,device=events events=1"),
+        ] {
+            assert_eq!(render(&json!({name: {name: {"value": 1}}}), "measurements", name), line);
+        }
+    }
+
+    #[test]
+    fn names_and_fragments_are_limited() {
+        let line = render(&json!({"a": {"T": {"value": 1}}}), "measurements", &"é".repeat(MAX_NAME_CHARS + 1));
+        assert_eq!(line, format!("a,device={} T=1", "é".repeat(MAX_NAME_CHARS)));
+        for (fragments, lines) in [(BODY_LIMITS.fields, BODY_LIMITS.fields), (BODY_LIMITS.fields + 1, 0)] {
+            let body: Value = (0..fragments).map(|index| (format!("f{index}"), json!({"T": {"value": 1}}))).collect();
+            assert_eq!(render(&body, "measurements", "d").lines().count(), lines);
+        }
+    }
+
+    /// Splits at each `separator` that no backslash escapes.
+    fn split(text: &str, separator: char) -> Vec<&str> {
+        let mut is_escaped = false;
+        let is_separator = |char| {
+            let found = char == separator && !is_escaped;
+            is_escaped = char == '\\' && !is_escaped;
+            found
+        };
+        text.split(is_separator).collect()
+    }
+
+    fn decode(name: &str) -> String {
+        percent_decode_str(&name.replace('\\', "")).decode_utf8().unwrap().into_owned()
+    }
+
+    const NAME: &str = r#"[a5C%#,= "\\\n\r\t\x00é]{1,8}"#;
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::with_cases(2_000) })]
+
+        #[test]
+        fn names_round_trip_and_add_nothing(fragment in NAME, series in NAME, device in NAME, kind in NAME) {
+            let body = json!({"type": kind, "time": TIME, &fragment: {&series: {"value": 1}}});
+            let line = render(&body, "measurements", &device);
+            prop_assert!(!line.contains(char::is_control) && !line.starts_with(['#', ' ']), "{}", line);
+            prop_assert!(line.split('\\').skip(1).all(|rest| rest.starts_with([',', ' ', '='])), "{}", line);
+            let sections = split(&line, ' ');
+            prop_assert_eq!(&sections[2..], ["1500"]);
+            let key = split(sections[0], ',');
+            prop_assert_eq!(decode(key[0]), fragment);
+            let pairs = key[1..].iter().copied().chain(split(sections[1], ','));
+            let pairs: Vec<Vec<_>> = pairs.map(|pair| split(pair, '=').into_iter().map(decode).collect()).collect();
+            prop_assert_eq!(pairs, [["device", &*device], ["type", &*kind], [&*series, "1"]]);
+        }
+
+        #[test]
+        fn text_stays_inside_its_quotes(text in NAME) {
+            let line = render(&json!({"text": text}), "events", "");
+            let parts = split(&line, '"');
+            prop_assert_eq!((parts[0], &parts[2..]), ("events text=", &[""][..]));
+            let unescaped = parts[1].replace("\\\\", "\u{1}").replace('\\', "").replace('\u{1}', "\\");
+            prop_assert_eq!(unescaped, text.replace(['\n', '\r'], " "));
+        }
+    }
+}
