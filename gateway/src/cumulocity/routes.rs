@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use axum::routing::{get, post};
+use axum::routing::{get, post, put};
 
 use super::alarms::alarm::Alarm;
 use super::alarms::handlers as alarms;
@@ -123,6 +123,7 @@ fn subscription_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
             "GET, DELETE",
             get(subscriptions::get).delete(subscriptions::delete),
         ),
+        route("/tidegate/v1/subscriptions/{id}", "PUT", put(subscriptions::update)),
     ]
     .into_iter()
 }

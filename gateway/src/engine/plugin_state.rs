@@ -176,6 +176,12 @@ impl StateTable {
         self.states.len()
     }
 
+    /// The number of sources for which the plugin at `step` has a state or a timer.
+    #[must_use]
+    pub fn source_count_at(&self, step: usize) -> usize {
+        self.states.keys().filter(|key| key.0 == step).count()
+    }
+
     /// The timers, earliest first.
     pub fn timers(&self) -> impl Iterator<Item = &(i64, StateKey)> {
         self.timers.iter()
@@ -220,6 +226,18 @@ impl StateTable {
         (changes.added_sources, changes.added_bytes) = (sources, bytes);
         changes.states.insert(key, state);
         Ok(())
+    }
+
+    /// Adds the changes that move the states and timers of each step to `new_step`, or delete them if that is `None`.
+    pub fn stage_moves(&self, changes: &mut StateChanges, new_step: impl Fn(usize) -> Option<usize>) {
+        let moved = || self.states.iter().filter(|((step, _), _)| new_step(*step) != Some(*step));
+        // Delete first, because a state may move to where another one was.
+        let deletions = moved().map(|(key, _)| (key.clone(), SourceState::default()));
+        let insertions = moved()
+            .filter_map(|((step, source), (state, _))| Some(((new_step(*step)?, source.clone()), state.clone())));
+        for (key, state) in deletions.chain(insertions) {
+            self.stage(changes, key, state, None).expect("invariant: no limits apply");
+        }
     }
 
     /// Adds the statements that store `changes`. Pass the result to [`StateTable::apply`] once they are committed.

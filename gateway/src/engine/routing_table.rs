@@ -125,6 +125,31 @@ impl SubscriptionRoute {
         }
     }
 
+    /// Makes this route the successor of `old`. Unchanged plugins keep their statistics, and a canary keeps running.
+    ///
+    /// # Errors
+    /// Returns the canary's position if this route has another plugin there.
+    pub fn continuing(mut self, old: &Self) -> Result<Self, PluginPosition> {
+        for (instances, old_instances) in [(&mut self.filters, &old.filters), (&mut self.transforms, &old.transforms)] {
+            let mut unused: Vec<&PluginInstance> = old_instances.iter().collect();
+            for instance in instances {
+                if let Some(index) = unused.iter().position(|old| **old == *instance) {
+                    instance.clone_from(unused.remove(index));
+                }
+            }
+        }
+        if let (Some(spec), Some(canary)) = (&old.extension.canary, &old.canary) {
+            if self.extension.plugin_at(spec.place) != old.extension.plugin_at(spec.place) {
+                return Err(spec.place);
+            }
+            return Ok(self.with_canary(spec.clone(), canary.instance.clone()));
+        }
+        if self.extension.plugins().eq(old.extension.plugins()) {
+            self.extension.rolled_back.clone_from(&old.extension.rolled_back);
+        }
+        Ok(self)
+    }
+
     /// Returns a copy in which the canary has replaced the current version, or `None` if there is no canary.
     #[must_use]
     pub fn with_canary_promoted(&self) -> Option<Self> {
@@ -193,6 +218,11 @@ impl RoutingTable {
         let mut tenants = self.write();
         let routes = tenants.get_mut(tenant).filter(|routes| routes.by_id.contains_key(&id))?;
         Some(routes.states.entry(id).or_insert_with(|| Arc::new(Mutex::new(StateTable::new(id)))).clone())
+    }
+
+    /// The state of a subscription's processors, or `None` if they have never run.
+    pub(super) fn existing_state_table(&self, tenant: &Tenant, id: u64) -> Option<Arc<Mutex<StateTable>>> {
+        self.read().get(tenant)?.states.get(&id).cloned()
     }
 
     /// The tenant's subscriptions that have processor state.

@@ -19,6 +19,9 @@ pub(crate) const MAX_PLUGINS_PER_LIST: usize = 8;
 pub struct SubscriptionExtension {
     /// Whether consumers of the topic get gap messages (`gapMessages`).
     pub gap_messages: Option<bool>,
+    /// Whether a tenant-wide subscription also forwards updates and deletions of managed objects (`inventoryUpdates`).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub inventory_updates: Option<bool>,
     /// Run in order to decide whether a message is forwarded (`filters`).
     pub filters: Vec<PluginRef>,
     /// Run in order on each forwarded message (`transforms`).
@@ -193,9 +196,11 @@ impl SubscriptionExtension {
 
     fn parse(raw: &str) -> Result<Self, InvalidInput> {
         let fields = JsonFields::from_validated(raw, &JsonLimits::default())?;
-        fields.reject_unknown(&["filters", "transforms", "metadata", "onFault", "gapMessages"])?;
+        fields.reject_unknown(&["filters", "transforms", "metadata", "onFault", "gapMessages", "inventoryUpdates"])?;
+        let boolean = |name| fields.get(name).map(|raw| json::boolean(raw, name)).transpose();
         Ok(Self {
-            gap_messages: fields.get("gapMessages").map(|raw| json::boolean(raw, "gapMessages")).transpose()?,
+            gap_messages: boolean("gapMessages")?,
+            inventory_updates: boolean("inventoryUpdates")?,
             filters: parse_plugin_list(&fields, "filters")?,
             transforms: parse_plugin_list(&fields, "transforms")?,
             metadata: fields
@@ -269,10 +274,16 @@ impl SubscriptionExtension {
     /// The `tidegate` field as clients see it, or `None` if nothing is set.
     #[must_use]
     pub fn to_json(&self) -> Option<impl Serialize + use<'_>> {
-        let Self { filters, transforms, metadata, on_fault, gap_messages, .. } = self;
+        let Self { filters, transforms, metadata, on_fault, gap_messages, inventory_updates, .. } = self;
         let metadata = metadata.as_ref();
-        let rendered =
-            ExtensionJson { filters, transforms, metadata, on_fault: *on_fault, gap_messages: *gap_messages };
+        let rendered = ExtensionJson {
+            filters,
+            transforms,
+            metadata,
+            on_fault: *on_fault,
+            gap_messages: *gap_messages,
+            inventory_updates: *inventory_updates,
+        };
         Some(rendered).filter(ExtensionJson::has_content)
     }
 }
@@ -291,6 +302,8 @@ struct ExtensionJson<'a> {
     on_fault: Option<OnFault>,
     #[serde(skip_serializing_if = "Option::is_none")]
     gap_messages: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    inventory_updates: Option<bool>,
 }
 
 impl ExtensionJson<'_> {
@@ -300,6 +313,7 @@ impl ExtensionJson<'_> {
             || self.metadata.is_some()
             || self.on_fault.is_some()
             || self.gap_messages.is_some()
+            || self.inventory_updates.is_some()
     }
 }
 

@@ -23,6 +23,7 @@ use crate::base::message::Tenant;
 use crate::base::telemetry::canaries_rolled_back;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::parse_id;
+use crate::cumulocity::notifications::subscription_changes::update_statement;
 use crate::cumulocity::notifications::subscription_handlers::{ROLE, not_found};
 use crate::engine::canary::{CanaryLimits, StartCanaryRequest, check_shared_state};
 use crate::engine::routing_table::SubscriptionRoute;
@@ -31,7 +32,6 @@ use crate::engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoad
 use crate::http::caller::Caller;
 use crate::http::request::{PathParams, json_limits, read_body};
 use crate::plugin::World;
-use crate::store::{Statement, Value};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -181,14 +181,7 @@ async fn store_and_activate(
 ) -> Result<Arc<SubscriptionRoute>, ApiError> {
     let subscription = app.subscription_index.get(tenant, route.id).ok_or_else(not_found)?;
     let route = Arc::new(route);
-    let statement = Statement {
-        sql: "UPDATE subscription SET body = ? WHERE id = ? AND tenant = ?",
-        values: vec![
-            Value::Text(subscription.to_row(&route.extension)),
-            Value::Int(route.id.cast_signed()),
-            Value::Text(tenant.to_string()),
-        ],
-    };
+    let statement = update_statement(tenant, &subscription, &route.extension);
     fault_points::point("canary-changing");
     app.writer.commit_rows(vec![statement]).await?;
     fault_points::point("canary-changed");

@@ -35,8 +35,12 @@ impl Subscription {
             (SubscriptionContext::Mo, Api::ManagedObjects, Action::Create, _) => {
                 "in the context 'mo' the creation of a managed object is never forwarded".to_owned()
             }
-            (SubscriptionContext::Tenant, Api::ManagedObjects, Action::Update | Action::Delete, _) => {
-                "in the context 'tenant' only the creation of a managed object is forwarded".to_owned()
+            (SubscriptionContext::Tenant, Api::ManagedObjects, Action::Update | Action::Delete, _)
+                if !self.inventory_updates =>
+            {
+                "in the context 'tenant' only the creation of a managed object is forwarded, unless \
+                 tidegate.inventoryUpdates is set"
+                    .to_owned()
             }
             (SubscriptionContext::Tenant, Api::Measurements, ..) => {
                 "in the context 'tenant' measurements are forwarded only where the filter names them".to_owned()

@@ -5,6 +5,7 @@ mod mismatch_reasons;
 pub(crate) mod sample_messages;
 pub(crate) mod startup;
 pub mod subscription;
+pub(crate) mod subscription_changes;
 pub(crate) mod subscription_handlers;
 pub mod subscription_index;
 pub(crate) mod subscription_plugins;

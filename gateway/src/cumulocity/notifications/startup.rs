@@ -68,8 +68,9 @@ async fn load_tenant_plugins(app: &App, tenant: Tenant, subscriptions: Vec<u64>)
 
 /// Replaces a subscription's route with one that has its plugins, between two messages.
 async fn attach_plugins(app: &App, tenant: &Tenant, id: u64) -> Result<(), PluginLoadError> {
-    while let (Some(subscription), Some(placeholder_route)) =
-        (app.subscription_index.get(tenant, id), app.routes.get(tenant, id))
+    // An update changes the index before the route, so the subscription is at least as new as the route.
+    while let (Some(placeholder_route), Some(subscription)) =
+        (app.routes.get(tenant, id), app.subscription_index.get(tenant, id))
     {
         let loader = SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::Lenient };
         let loaded = build_route(loader, &subscription, placeholder_route.extension.clone()).await?;

@@ -46,6 +46,9 @@ pub struct Subscription {
     /// The fragments to keep in a body besides the standard properties. The plugin `fragments-to-copy` removes the
     /// others.
     pub fragments_to_copy: Option<Vec<String>>,
+    /// A copy of [`SubscriptionExtension::inventory_updates`] for matching. The extension writes it to the row.
+    #[serde(default, skip_serializing)]
+    pub inventory_updates: bool,
 }
 
 impl Subscription {
@@ -55,8 +58,31 @@ impl Subscription {
     /// and `filter` with `type` as in Cumulocity's older examples. Fields that the server sets are ignored, and unknown
     /// fields are rejected by name.
     pub fn parse(body: &[u8]) -> Result<(Self, SubscriptionExtension), InvalidInput> {
-        let value: Value = serde_json::from_slice(body).map_err(|error| InvalidInput::new("", error.to_string()))?;
-        let mut object = into_object("", value)?;
+        Self::from_fields(parse_object(body)?, body)
+    }
+
+    /// Parses a request to update this subscription, which belongs to `tenant`. The fields that cannot change may be
+    /// absent, or as [`Subscription::render`] writes them.
+    pub fn parse_update(&self, body: &[u8], tenant: &str) -> Result<(Self, SubscriptionExtension), InvalidInput> {
+        let mut object = parse_object(body)?;
+        object.retain(|_, value| !value.is_null());
+        let context = serde_json::json!(self.context);
+        if *object.entry("context").or_insert_with(|| context.clone()) != context {
+            return Err(InvalidInput::new("context", "cannot be changed; create another subscription"));
+        }
+        object.entry("subscription").or_insert_with(|| self.subscription.as_str().into());
+        object.entry("nonPersistent").or_insert_with(|| self.non_persistent.into());
+        if let Some(source) = self.source {
+            object.entry("source").or_insert_with(|| serde_json::json!({"id": source}));
+        } else if object.get("source").is_some_and(|source| source["id"] == tenant) {
+            object.remove("source");
+        }
+        let (subscription, extension) = Self::from_fields(object, body)?;
+        Ok((Self { id: self.id, ..subscription }, extension))
+    }
+
+    /// `object` has the fields of `body`, from which the extension is read as text.
+    fn from_fields(mut object: Map<String, Value>, body: &[u8]) -> Result<(Self, SubscriptionExtension), InvalidInput> {
         for set_by_server in ["id", "self"] {
             object.remove(set_by_server);
         }
@@ -85,8 +111,25 @@ impl Subscription {
         if let Some(unknown) = object.keys().next() {
             return Err(InvalidInput::new(unknown, "is not a known field of a subscription"));
         }
-        let subscription =
-            Self { id: 0, context, source, subscription, non_persistent, apis, type_filter, fragments_to_copy };
+        let inventory_updates = extension.inventory_updates == Some(true);
+        let subscription = Self {
+            id: 0,
+            context,
+            source,
+            subscription,
+            non_persistent,
+            apis,
+            type_filter,
+            fragments_to_copy,
+            inventory_updates,
+        };
+        if inventory_updates && context == SubscriptionContext::Mo {
+            let text = "is only for the context 'tenant'; the context 'mo' always forwards updates";
+            return Err(InvalidInput::new("tidegate.inventoryUpdates", text));
+        }
+        if inventory_updates && !subscription.includes_type(Api::ManagedObjects.as_str()) {
+            return Err(InvalidInput::new("tidegate.inventoryUpdates", "needs 'managedobjects' among the apis"));
+        }
         Ok((subscription, extension))
     }
 
@@ -110,12 +153,15 @@ impl Subscription {
     /// descendant of the subscription's source.
     ///
     /// The `mo` context never forwards the creation of a managed object, and the `tenant` context forwards only the
-    /// creation. Tenant-wide measurements must be named explicitly, because `*` does not include them.
+    /// creation, unless `inventoryUpdates` is set. Tenant-wide measurements must be named explicitly, because `*` does
+    /// not include them.
     pub fn frame_types(&self, api: Api, action: Action, is_own_source: bool) -> impl Iterator<Item = &'static str> {
         let includes_all = self.includes_all_apis();
         let is_forwardable = match (self.context, api, action) {
             (SubscriptionContext::Mo, Api::ManagedObjects, Action::Create) => false,
-            (SubscriptionContext::Tenant, Api::ManagedObjects, action) => action == Action::Create,
+            (SubscriptionContext::Tenant, Api::ManagedObjects, action) => {
+                action == Action::Create || self.inventory_updates
+            }
             (SubscriptionContext::Tenant, Api::Measurements, _) => !includes_all,
             _ => true,
         };
@@ -318,6 +364,10 @@ fn missing_field(field: &str) -> InvalidInput {
 /// Removes and returns a field. JSON null counts as absent.
 fn take_field(object: &mut Map<String, Value>, name: &str) -> Option<Value> {
     object.remove(name).filter(|value| !value.is_null())
+}
+
+fn parse_object(body: &[u8]) -> Result<Map<String, Value>, InvalidInput> {
+    into_object("", serde_json::from_slice(body).map_err(|error| InvalidInput::new("", error.to_string()))?)
 }
 
 fn into_object(field: &str, value: Value) -> Result<Map<String, Value>, InvalidInput> {

@@ -1,4 +1,4 @@
-//! `/notification2/subscriptions`.
+//! `/notification2/subscriptions`, and the update of a subscription, which Cumulocity does not have.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -10,7 +10,7 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
 
 use super::subscription::{Subscription, SubscriptionContext};
-use super::subscription_plugins::build_route;
+use super::subscription_changes::{self, SubscriptionError};
 use crate::access::{AuthError, Role};
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
 use crate::base::message::Tenant;
@@ -20,11 +20,10 @@ use crate::cumulocity::paging::{PageEnvelope, PageRequest};
 use crate::cumulocity::request::PathId;
 use crate::cumulocity::response::{WriteResponse, read_response};
 use crate::cumulocity::{App, AppState};
+use crate::engine::pipeline::OrphanedState;
 use crate::engine::subscription_extension::SubscriptionExtension;
-use crate::engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use crate::http::caller::Caller;
-use crate::http::request::{json_limits, parameter, query, read_body};
-use crate::store::{Statement, Value};
+use crate::http::request::{PathParams, json_limits, parameter, query, read_body};
 
 const PATH: &str = "/notification2/subscriptions";
 pub(crate) const ROLE: Role = Role::Notification2Admin;
@@ -50,7 +49,33 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     reject_duplicate_fields(&body, &json_limits(&app.config))?;
     let (subscription, extension) = Subscription::parse(&body)?;
-    create_subscription(&app, &caller, &headers, subscription, extension).await
+    let (subscription, extension) =
+        subscription_changes::create(&app, &caller.principal.tenant, subscription, extension).await?;
+    let location = Some(format!("{}{PATH}/{}", caller.base_url, subscription.id));
+    let response = WriteResponse { status: StatusCode::CREATED, location, media_name: "subscription" };
+    Ok(response.respond(&headers, || render(&app, &caller, &subscription, &extension).into_bytes()))
+}
+
+/// PUT `/tidegate/v1/subscriptions/{id}`: replaces a subscription's filter, `fragmentsToCopy` and `tidegate`.
+pub(crate) async fn update(
+    State(app): AppState,
+    caller: Caller,
+    PathParams(id): PathParams<String>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let tenant = &caller.require(ROLE)?.tenant;
+    let (Parts { headers, uri, .. }, body) = request.into_parts();
+    let body = read_body(&app, &headers, body, app.body_limit()).await?;
+    let old = parse_id(&id).and_then(|id| app.subscription_index.get(tenant, id)).ok_or_else(not_found)?;
+    let orphaned_state = match parameter(&query(&uri), "discardState") {
+        None | Some("false") => OrphanedState::Refuse,
+        Some("true") => OrphanedState::Discard,
+        Some(_) => return Err(ApiError::unprocessable("discardState: must be 'true' or 'false'")),
+    };
+    reject_duplicate_fields(&body, &json_limits(&app.config))?;
+    let (subscription, extension) = old.parse_update(&body, tenant.as_str())?;
+    let extension = subscription_changes::update(&app, tenant, subscription.clone(), extension, orphaned_state).await?;
+    Ok(read_response(&headers, "subscription", render(&app, &caller, &subscription, &extension).into_bytes()))
 }
 
 /// Rejects duplicate fields, which could silently replace a filter.
@@ -60,39 +85,6 @@ fn reject_duplicate_fields(body: &[u8], limits: &JsonLimits) -> Result<(), Inval
         JsonFields::from_validated(field.raw, limits).map_err(|error| error.within(&field.name))?;
     }
     Ok(())
-}
-
-async fn create_subscription(
-    app: &App,
-    caller: &Caller,
-    headers: &HeaderMap,
-    mut subscription: Subscription,
-    extension: SubscriptionExtension,
-) -> Result<Response, ApiError> {
-    let tenant = &caller.principal.tenant;
-    check_can_create(app, tenant, &subscription)?;
-    subscription.id = app.ids.allocate(1, &app.writer).await?;
-    // Load the plugins before taking the lock, so that other requests do not wait for them.
-    let loader = SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::Strict };
-    let route = build_route(loader, &subscription, extension).await?;
-    let _subscription_guard = app.subscription_lock.lock().await;
-    check_can_create(app, tenant, &subscription)?;
-    loader.ensure_not_deleted(route.extension.plugins()).await?;
-    let statement = Statement {
-        sql: "INSERT INTO subscription(id, tenant, source, body) VALUES (?, ?, ?, ?)",
-        values: vec![
-            Value::Int(subscription.id.cast_signed()),
-            Value::Text(tenant.to_string()),
-            subscription.source.map_or(Value::Null, |source| Value::Int(source.cast_signed())),
-            Value::Text(subscription.to_row(&route.extension)),
-        ],
-    };
-    app.writer.commit_rows(vec![statement]).await?;
-    let rendered = render(app, caller, &subscription, &route.extension);
-    let location = Some(format!("{}{PATH}/{}", caller.base_url, subscription.id));
-    app.activate_subscription(subscription, route);
-    let response = WriteResponse { status: StatusCode::CREATED, location, media_name: "subscription" };
-    Ok(response.respond(headers, || rendered.into_bytes()))
 }
 
 /// GET: returns a page, filtered by `context`, `source`, `subscription` and `typeFilter`.
@@ -142,11 +134,11 @@ pub(crate) async fn get(
 
 /// DELETE: deletes one subscription. Its topic and consumers remain.
 pub(crate) async fn delete(State(app): AppState, caller: Caller, PathId(id): PathId) -> Result<Response, ApiError> {
-    caller.require(ROLE)?;
-    let tenant = &caller.principal.tenant;
-    let _subscription_guard = app.subscription_lock.lock().await;
-    let subscription = id.and_then(|id| app.subscription_index.get(tenant, id)).ok_or_else(not_found)?;
-    remove(&app, tenant, &[subscription]).await
+    let tenant = &caller.require(ROLE)?.tenant;
+    match subscription_changes::delete(&app, tenant, |subscription| Some(subscription.id) == id).await? {
+        0 => Err(not_found()),
+        _ => Ok(StatusCode::NO_CONTENT.into_response()),
+    }
 }
 
 /// DELETE: deletes all subscriptions of a source, or all in the tenant context.
@@ -162,9 +154,8 @@ pub(crate) async fn delete_by_query(State(app): AppState, caller: Caller, uri: U
         (SubscriptionContext::Tenant, Some(_)) => Err(ApiError::unprocessable("source: is only for the context 'mo'")),
         _ => {
             let tenant = &caller.principal.tenant;
-            let _subscription_guard = app.subscription_lock.lock().await;
-            let subscriptions = app.subscription_index.list(tenant, |subscription| selector.matches(subscription));
-            remove(&app, tenant, &subscriptions).await
+            subscription_changes::delete(&app, tenant, |subscription| selector.matches(subscription)).await?;
+            Ok(StatusCode::NO_CONTENT.into_response())
         }
     }
 }
@@ -188,43 +179,25 @@ fn render_active(app: &App, caller: &Caller, subscription: &Subscription) -> Str
     render(app, caller, subscription, &extension)
 }
 
-/// Checks that the subscription can be created. The tenant may have been removed since the caller authenticated.
-fn check_can_create(app: &App, tenant: &Tenant, new: &Subscription) -> Result<(), ApiError> {
-    if !app.auth.has_tenant(tenant) {
-        return Err(AuthError::BadCredentials.into());
+impl From<SubscriptionError> for ApiError {
+    fn from(error: SubscriptionError) -> Self {
+        let conflict = |message: String| Self::new(StatusCode::CONFLICT, "reliable-notification/Conflict", message);
+        match error {
+            SubscriptionError::Invalid(invalid) => invalid.into(),
+            SubscriptionError::Plugin(error) => error.into(),
+            SubscriptionError::Refused(error) => error.into(),
+            SubscriptionError::NotFound => not_found(),
+            SubscriptionError::TenantRemoved => AuthError::BadCredentials.into(),
+            SubscriptionError::UnknownSource(_) => Self::not_found("reliable-notification", error.to_string()),
+            SubscriptionError::Duplicate(message) => {
+                Self::new(StatusCode::CONFLICT, "reliable-notification/Duplicate", message)
+            }
+            SubscriptionError::CanaryRunning(_) => conflict(error.to_string()),
+            SubscriptionError::OrphanedState { .. } => {
+                conflict(format!("{error} To delete that state, repeat the request with '?discardState=true'."))
+            }
+        }
     }
-    if let Some(source) = new.source
-        && !app.inventory.exists(tenant, source)
-    {
-        return Err(ApiError::not_found("reliable-notification", format!("There is no managed object '{source}'.")));
-    }
-    if !app.subscription_index.list(tenant, |existing| existing.is_duplicate_of(new)).is_empty() {
-        let source = new.source.map_or_else(String::new, |source| format!("source <'{source}'>, "));
-        let context = if new.context == SubscriptionContext::Mo { "mo" } else { "tenant" };
-        let message = format!(
-            "Subscription with {source}context <'{context}'> & subscription <'{}'> already exists!",
-            new.subscription
-        );
-        return Err(ApiError::new(StatusCode::CONFLICT, "reliable-notification/Duplicate", message));
-    }
-    let limit = app.config.limits.subscriptions_per_tenant;
-    if app.subscription_index.count(tenant) >= limit {
-        return Err(ApiError::unprocessable(format!("A tenant may have at most {limit} subscriptions.")));
-    }
-    Ok(())
-}
-
-async fn remove(app: &App, tenant: &Tenant, subscriptions: &[Arc<Subscription>]) -> Result<Response, ApiError> {
-    let deletion = |subscription: &Arc<Subscription>| Statement {
-        sql: "DELETE FROM subscription WHERE id = ?",
-        values: vec![Value::Int(subscription.id.cast_signed())],
-    };
-    let statements = subscriptions.iter().map(deletion).collect();
-    app.writer.delete_rows(statements).await?;
-    for subscription in subscriptions {
-        app.deactivate_subscription(tenant, subscription.id);
-    }
-    Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 pub(crate) fn not_found() -> ApiError {

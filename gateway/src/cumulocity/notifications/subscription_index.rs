@@ -90,6 +90,18 @@ impl SubscriptionIndex {
         self.write().entry(tenant.clone()).or_default().insert(Arc::new(subscription));
     }
 
+    /// Replaces the subscription that has the same id, if there is one.
+    pub fn replace(&self, tenant: &Tenant, subscription: Subscription) {
+        let mut tenants = self.write();
+        // An unchanged subscription stays in its groups, and so keeps its count of dropped messages.
+        if let Some(subscriptions) = tenants.get_mut(tenant)
+            && subscriptions.by_id.get(&subscription.id).is_some_and(|old| **old != subscription)
+        {
+            subscriptions.remove(subscription.id);
+            subscriptions.insert(Arc::new(subscription));
+        }
+    }
+
     /// Removes a subscription. Returns `false` if there is none with this id.
     pub fn remove(&self, tenant: &Tenant, id: u64) -> bool {
         self.write().get_mut(tenant).is_some_and(|subscriptions| subscriptions.remove(id))
@@ -187,7 +199,10 @@ impl TypeFilterGroup {
     /// Returns whether the whole group drops the message, and counts it if so.
     fn try_drop_for_all(&self, api: Api, action: Action, filter_drops: impl Fn(&Subscription, usize) -> bool) -> bool {
         let Some((subscription, _)) = self.subscriptions.first() else { return true };
+        // Only subscriptions with `inventoryUpdates` match these, so the first one does not stand for the group.
+        let differs_within_group = api == Api::ManagedObjects && action != Action::Create;
         let is_dropped = subscription.type_filter.is_some()
+            && !differs_within_group
             && subscription.frame_types(api, action, true).next().is_some()
             && filter_drops(subscription, self.subscriptions.len());
         self.dropped_count.fetch_add(is_dropped.into(), Relaxed);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::release_held::{PendingReleases, ReleaseRequest};
+use super::route_change::QueuedRouteChange;
 use super::topic_messages::NewlyHeld;
 use super::{MAX_BATCH_BYTES, MAX_BATCH_MESSAGES, PipelineState, QueuedRequest};
 use crate::base::fault_points;
@@ -25,6 +26,7 @@ pub(super) async fn run_tenant_queue(
     tenant: Tenant,
     mut requests: mpsc::Receiver<QueuedRequest>,
     mut release_requests: mpsc::Receiver<ReleaseRequest>,
+    mut route_changes: mpsc::Receiver<QueuedRouteChange>,
 ) {
     let permits = Arc::new(Semaphore::new(1));
     let mut releases = PendingReleases::default();
@@ -35,6 +37,11 @@ pub(super) async fn run_tenant_queue(
             biased;
             Some(release_request) = release_requests.recv() => {
                 releases.add(release_request);
+                continue;
+            }
+            Some((change, reply)) = route_changes.recv() => {
+                // The caller may have stopped waiting.
+                let _ = reply.send(state.apply_route_change(change).await);
                 continue;
             }
             next = requests.recv() => Some(next),

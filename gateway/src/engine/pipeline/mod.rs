@@ -15,6 +15,7 @@ mod filter_and_transform;
 mod plugin_calls;
 mod processors;
 mod release_held;
+mod route_change;
 mod routing;
 mod timers;
 mod topic_messages;
@@ -39,6 +40,8 @@ use crate::engine::plugin_state::StateLimits;
 use crate::plugin::Plugins;
 use release_held::ReleaseRequest;
 pub use release_held::ReleaseSummary;
+use route_change::QueuedRouteChange;
+pub use route_change::{OrphanedState, RouteChange, RouteChangeError};
 
 /// A batch stops collecting at this many messages. Also the limit for one plugin call.
 const MAX_BATCH_MESSAGES: usize = 256;
@@ -124,10 +127,11 @@ async fn await_reply(outcome: oneshot::Receiver<Result<(), WriteError>>) -> Resu
     outcome.inspect_err(|error| requests_refused(error.reason()).increment(1))
 }
 
-/// A tenant's queued requests and releases.
+/// A tenant's queued requests, releases and route changes.
 struct TenantQueue {
     requests: mpsc::Sender<QueuedRequest>,
     release_requests: mpsc::Sender<ReleaseRequest>,
+    route_changes: mpsc::Sender<QueuedRouteChange>,
 }
 
 impl TenantQueue {
@@ -248,12 +252,13 @@ impl Pipeline {
         }
         let (requests, request_receiver) = mpsc::channel(self.0.limits.queue_capacity);
         let (release_requests, release_receiver) = mpsc::channel(self.0.limits.queue_capacity);
-        let queue = Arc::new(TenantQueue { requests, release_requests });
+        let (route_changes, change_receiver) = mpsc::channel(1);
+        let queue = Arc::new(TenantQueue { requests, release_requests, route_changes });
         if !self.0.tasks.is_closed() {
             queues.insert(tenant.clone(), queue.clone());
             self.0.tasks.spawn(supervised(
                 "pipeline",
-                run_tenant_queue(self.0.clone(), tenant.clone(), request_receiver, release_receiver),
+                run_tenant_queue(self.0.clone(), tenant.clone(), request_receiver, release_receiver, change_receiver),
             ));
         }
         queue

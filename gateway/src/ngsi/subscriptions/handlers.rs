@@ -309,6 +309,9 @@ pub(super) async fn build_route(
     subscription: &NgsiSubscription,
     mut extension: SubscriptionExtension,
 ) -> Result<SubscriptionRoute, PluginLoadError> {
+    if extension.inventory_updates.is_some() {
+        return Err(InvalidInput::new("tidegate.inventoryUpdates", "is for Cumulocity subscriptions").into());
+    }
     let row_id = subscription.row_id;
     let filters = loader.load_list(World::Filter, &mut extension.filters, row_id, "tidegate.filters").await?;
     let transforms =
