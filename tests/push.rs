@@ -1,7 +1,13 @@
 //! Push consumers, which POST the messages of a topic to an HTTP endpoint (`docs/push.md`).
 
+mod batches;
 mod brokers;
 mod consumers;
+mod dead_letters;
+mod editing;
+mod formats;
+mod limits;
+mod targets;
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -10,7 +16,7 @@ use serde_json::{Value, json};
 use sqlx::SqliteConnection;
 
 use crate::harness::{
-    Gateway, MockEndpoint, MockReply, PASSWORD, ReceivedPush, TestCa, TestResponse, eventually,
+    Gateway, MockEndpoint, MockReply, PASSWORD, ReceivedPush, TestCa, TestResponse, eventually, measurement,
     measurement_subscription, value_of,
 };
 
@@ -38,8 +44,46 @@ fn consumer_request(subscriber: &str, uri: &str) -> Value {
 
 /// Creates a push consumer of `Sub1` and returns its path.
 async fn create_push_consumer(gateway: &Gateway, subscriber: &str, uri: &str) -> String {
-    let created = gateway.post(PATH, &consumer_request(subscriber, uri)).await.expect(201).json();
+    create_output(gateway, subscriber, json!({"uri": uri})).await
+}
+
+/// Like [`create_push_consumer`], with all fields of `push`.
+async fn create_output(gateway: &Gateway, subscriber: &str, push: Value) -> String {
+    create(gateway, &json!({"subscription": "Sub1", "subscriber": subscriber, "push": push})).await
+}
+
+/// Like [`create_output`], but messages accumulate until the test resumes the output.
+async fn create_paused_output(gateway: &Gateway, subscriber: &str, push: Value) -> String {
+    create(gateway, &json!({"subscription": "Sub1", "subscriber": subscriber, "push": push, "paused": true})).await
+}
+
+async fn create(gateway: &Gateway, request: &Value) -> String {
+    let created = gateway.post(PATH, request).await.expect(201).json();
     format!("{PATH}/{}", created["id"].as_str().unwrap())
+}
+
+async fn set_paused(gateway: &Gateway, path: &str, paused: bool) {
+    assert_eq!(gateway.put(path, &json!({"paused": paused})).await.expect(200).json()["paused"], paused);
+}
+
+async fn describe(gateway: &Gateway, path: &str) -> Value {
+    gateway.get(path).await.expect(200).json()
+}
+
+/// Posts a measurement whose message has `bytes` bytes, and about 250 more.
+async fn measure_padded(gateway: &Gateway, device: &str, value: u64, bytes: usize) {
+    let mut padded = measurement(device, "t", value);
+    padded["padding"] = "x".repeat(bytes).into();
+    gateway.post_measurement(&padded).await.expect(201);
+}
+
+/// The values in a request with one measurement, an array of them, or one on each line.
+fn values_in(pushed: &ReceivedPush) -> Vec<u64> {
+    let parse = |line: &str| match serde_json::from_str(line).unwrap() {
+        Value::Array(measurements) => measurements,
+        measurement => vec![measurement],
+    };
+    pushed.text().lines().flat_map(parse).map(|measurement| value_of(&measurement)).collect()
 }
 
 async fn measure(gateway: &Gateway, device: &str, values: RangeInclusive<u64>) {
@@ -178,7 +222,8 @@ async fn rejection_is_reported_and_retried_until_fixed() {
     measure(&gateway, &device, 1..=2).await;
     assert_eq!(values(&endpoint.take(3).await), [1, 1, 1]);
     eventually("the rejection is reported", async || {
-        (wait_for_error(&gateway, &path).await == "the endpoint answered 401 Unauthorized").then_some(())
+        let error = wait_for_error(&gateway, &path).await;
+        (error == "the endpoint answered 401 Unauthorized; check the credentials").then_some(())
     })
     .await;
     endpoint.set_default(MockReply::Status(200));

@@ -2,16 +2,18 @@
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
+use std::io::read_to_string;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
+use flate2::read::GzDecoder;
 use futures_util::stream;
 use http_body_util::{BodyExt as _, Full, StreamBody, combinators::BoxBody};
 use hyper::body::{Frame, Incoming};
-use hyper::header::{LOCATION, RETRY_AFTER};
+use hyper::header::{CONTENT_ENCODING, LOCATION, RETRY_AFTER};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{HeaderMap, Request, Response};
@@ -38,6 +40,8 @@ pub(crate) enum MockReply {
     Redirect(String),
     /// 200 with this body.
     Json(Value),
+    /// This status with this body.
+    Text(u16, String),
     /// 200 with a body that never ends.
     Endless,
     /// No response.
@@ -59,9 +63,19 @@ impl ReceivedPush {
         self.headers.get(name).unwrap_or_else(|| panic!("no {name} in {:?}", self.headers)).to_str().unwrap()
     }
 
+    /// The body, decompressed if it has a `Content-Encoding`.
+    #[track_caller]
+    pub(crate) fn text(&self) -> String {
+        if self.headers.contains_key(CONTENT_ENCODING) {
+            read_to_string(GzDecoder::new(&*self.body)).unwrap()
+        } else {
+            String::from_utf8(self.body.to_vec()).unwrap()
+        }
+    }
+
     #[track_caller]
     pub(crate) fn json(&self) -> Value {
-        serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error} in {:?}", self.body))
+        serde_json::from_str(&self.text()).unwrap_or_else(|error| panic!("{error} in {:?}", self.body))
     }
 
     #[track_caller]
@@ -79,10 +93,12 @@ pub(crate) struct MockEndpoint {
     pushed: mpsc::UnboundedReceiver<ReceivedPush>,
 }
 
+type Responder = Box<dyn Fn(&ReceivedPush) -> MockReply + Send>;
+
 struct EndpointState {
     script: Mutex<VecDeque<MockReply>>,
     /// Used when the script is empty.
-    default_reply: Mutex<MockReply>,
+    responder: Mutex<Responder>,
     pushed: mpsc::UnboundedSender<ReceivedPush>,
     in_flight: AtomicUsize,
     max_in_flight: AtomicUsize,
@@ -104,7 +120,7 @@ impl MockEndpoint {
         let (sender, pushed) = mpsc::unbounded_channel();
         let shared = Arc::new(EndpointState {
             script: Mutex::default(),
-            default_reply: Mutex::new(MockReply::Status(204)),
+            responder: Mutex::new(Box::new(|_| MockReply::Status(204))),
             pushed: sender,
             in_flight: AtomicUsize::new(0),
             max_in_flight: AtomicUsize::new(0),
@@ -132,7 +148,12 @@ impl MockEndpoint {
 
     /// Sets the reply to use when the script is empty.
     pub(crate) fn set_default(&self, reply: MockReply) {
-        *self.shared.default_reply.lock().unwrap() = reply;
+        self.respond_with(move |_| reply.clone());
+    }
+
+    /// Like [`Self::set_default`], for a reply that depends on the request.
+    pub(crate) fn respond_with(&self, responder: impl Fn(&ReceivedPush) -> MockReply + Send + 'static) {
+        *self.shared.responder.lock().unwrap() = Box::new(responder);
     }
 
     /// Waits for the next request.
@@ -198,13 +219,14 @@ async fn respond(shared: Arc<EndpointState>, request: Request<Incoming>) -> Resu
     let _in_flight = InFlightGuard::new(shared.clone());
     let (parts, body) = request.into_parts();
     let body = body.collect().await?.to_bytes();
-    let scripted = shared.script.lock().unwrap().pop_front();
-    let reply = scripted.unwrap_or_else(|| shared.default_reply.lock().unwrap().clone());
     let path = parts.uri.path_and_query().unwrap().to_string();
-    let _ = shared.pushed.send(ReceivedPush { received_at: Instant::now(), path, headers: parts.headers, body });
+    let pushed = ReceivedPush { received_at: Instant::now(), path, headers: parts.headers, body };
+    let scripted = shared.script.lock().unwrap().pop_front();
+    let reply = scripted.unwrap_or_else(|| shared.responder.lock().unwrap()(&pushed));
+    let _ = shared.pushed.send(pushed);
     let response = Response::builder();
     let response = match &reply {
-        MockReply::Status(status) => response.status(*status),
+        MockReply::Status(status) | MockReply::Text(status, _) => response.status(*status),
         MockReply::After(duration) => {
             tokio::time::sleep(*duration).await;
             response.status(204)
@@ -217,12 +239,13 @@ async fn respond(shared: Arc<EndpointState>, request: Request<Incoming>) -> Resu
         MockReply::Json(_) | MockReply::Endless => response.status(200),
         MockReply::NoReply => std::future::pending().await,
     };
-    let body = if matches!(reply, MockReply::Endless) {
-        StreamBody::new(stream::repeat_with(|| Ok(Frame::data(Bytes::from_static(&[b'x'; 8 << 10]))))).boxed()
-    } else if let MockReply::Json(body) = reply {
-        Full::from(body.to_string()).boxed()
-    } else {
-        Full::default().boxed()
+    let body = match reply {
+        MockReply::Endless => {
+            StreamBody::new(stream::repeat_with(|| Ok(Frame::data(Bytes::from_static(&[b'x'; 8 << 10]))))).boxed()
+        }
+        MockReply::Json(body) => Full::from(body.to_string()).boxed(),
+        MockReply::Text(_, body) => Full::from(body).boxed(),
+        _ => Full::default().boxed(),
     };
     Ok(response.body(body).unwrap())
 }
