@@ -15,6 +15,7 @@ mod client_calls;
 mod client_script;
 mod dashboards;
 mod disk;
+mod influxdb;
 mod listeners;
 mod manual;
 mod messaging;
@@ -29,6 +30,7 @@ mod proxy;
 mod rumqtt;
 mod schemathesis;
 mod tour;
+mod tutorial;
 
 use std::fs;
 use std::os::unix::fs::symlink;

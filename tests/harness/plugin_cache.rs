@@ -15,7 +15,7 @@ pub(super) fn cache_dir(data: &Path) -> PathBuf {
 }
 
 /// Seeds a new data directory with the code that other gateways have compiled.
-pub(super) fn restore(data: &Path) {
+pub(crate) fn restore(data: &Path) {
     link_files(Path::new(SHARED_CACHE), &cache_dir(data));
 }
 
