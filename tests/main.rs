@@ -58,6 +58,7 @@ mod notifications;
 mod objects;
 mod observability;
 mod openapi;
+mod output_commands;
 mod peers;
 mod permissions;
 mod plugin_contract;

@@ -12,9 +12,13 @@ mod manual;
 mod messaging;
 mod mqtt_commands;
 mod output;
+mod output_commands;
+mod payload_display;
 mod plugin;
 mod print_status;
+mod secrets;
 mod serve;
+mod site;
 mod subscription_commands;
 mod topic_commands;
 mod users_and_tenants;
@@ -34,9 +38,12 @@ use self::input_commands::InputArgs;
 use self::listen::ListenArgs;
 use self::messaging::MessagingArgs;
 use self::mqtt_commands::MqttArgs;
+use self::output_commands::OutputArgs;
 use self::plugin::{ExplainArgs, PluginArgs};
 use self::print_status::StatusArgs;
 use self::serve::ServeArgs;
+use self::site::apply::ApplyArgs;
+use self::site::export::ExportArgs;
 use self::subscription_commands::SubscriptionsArgs;
 use self::topic_commands::{ConsumersArgs, TopicsArgs};
 use self::users_and_tenants::{TenantArgs, UserArgs};
@@ -73,6 +80,12 @@ enum Command {
     Mqtt(MqttArgs),
     /// Manage inputs, which decode the payloads of devices, and show their raw messages
     Input(InputArgs),
+    /// Manage outputs, which send a topic's messages to an endpoint, and their dead letters
+    Output(OutputArgs),
+    /// Create or update everything that a site file describes
+    Apply(ApplyArgs),
+    /// Write the gateway's inputs, subscriptions, outputs and plugins as a site file
+    Export(ExportArgs),
     /// Manage Messaging API clients and their permissions
     ApiClient(ApiClientArgs),
     /// Copy streams and Messaging API clients to another gateway
@@ -131,6 +144,9 @@ pub fn main() -> ExitCode {
         Some(Command::Tenant(args)) => run(users_and_tenants::run_tenant(args)),
         Some(Command::Mqtt(args)) => run(mqtt_commands::run(args)),
         Some(Command::Input(args)) => run(input_commands::run(args)),
+        Some(Command::Output(args)) => run(output_commands::run(args)),
+        Some(Command::Apply(args)) => run(site::apply::run(args)),
+        Some(Command::Export(args)) => run(site::export::run(args)),
         Some(Command::ApiClient(args)) => run(api_client_commands::run(args)),
         Some(Command::Messaging(args)) => run(messaging::run(args)),
         Some(Command::Context(args)) => run(context_commands::run(args)),

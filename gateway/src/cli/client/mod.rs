@@ -23,6 +23,7 @@ use hyper::{Method, Request, Response, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -83,6 +84,7 @@ pub(crate) enum Error {
         status: StatusCode,
         /// The `message` field of the error object, or else the start of the body.
         message: String,
+        body: Bytes,
     },
     /// The gateway did not respond.
     #[error("the gateway cannot be reached: {0}")]
@@ -288,9 +290,20 @@ impl GatewayClient {
 
     /// Fetches `path` as JSON, without the size limit of [`GatewayClient::get`].
     pub(crate) async fn get_unlimited(&self, path: &str) -> anyhow::Result<Value> {
-        let mut body = Vec::new();
-        self.download(Method::GET, path, Bytes::new(), &mut body).await?;
-        serde_json::from_slice(&body).context("the gateway's response is not JSON")
+        self.send_unlimited(Method::GET, path, Bytes::new()).await
+    }
+
+    /// Sends a request with an optional JSON `body`. The response has no time or size limit, so the gateway can compile
+    /// a plugin or wait for an endpoint first.
+    pub(crate) async fn send_unlimited<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+    ) -> anyhow::Result<T> {
+        let mut response = Vec::new();
+        self.download(method, path, body, &mut response).await?;
+        serde_json::from_slice(&response).context("cannot read the gateway's response: check TIDEGATE_URL")
     }
 
     /// Fetches every page of a collection and concatenates the arrays in the field `name`.
@@ -514,7 +527,7 @@ async fn read_response(request: String, response: Response<Incoming>) -> Result<
         Err(error) => return Err(Error::InvalidResponse { request, reason: root_cause(error.as_ref()) }),
     };
     if !status.is_success() {
-        return Err(Error::Refused { request, status, message: error_message(&body) });
+        return Err(Error::Refused { request, status, message: error_message(&body), body });
     }
     Ok((request, body))
 }

@@ -1,16 +1,10 @@
 //! Formats inputs and their raw messages for a terminal.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
 use crate::admin::inputs::input_json::InputJson;
-use crate::base::telemetry::escape_controls;
 use crate::cli::output::{cell, plugin_name, table, text};
-
-/// Enough for a LoRaWAN uplink with its metadata.
-const MAX_PAYLOAD_CHARS: usize = 2_000;
-const MAX_HEX_BYTES: usize = 512;
+use crate::cli::payload_display::{escape_lines, payload_line};
 
 pub(super) fn input_table(inputs: &[Value]) -> Vec<String> {
     let row = |input: &Value| {
@@ -64,7 +58,7 @@ pub(super) fn input_lines(InputJson { fields, decoder }: &InputJson) -> Vec<Stri
 /// A heading for a raw message, its payload and properties, and for a held message why it is held.
 pub(super) fn message_lines(message: &Value) -> Vec<String> {
     let [time, topic, client] = ["time", "topic", "clientId"].map(|name| text(&message[name]));
-    let mut lines = vec![format!("{time} {topic} from {client}"), format!("  {}", payload_line(message))];
+    let mut lines = vec![format!("{time} {topic} from {client}"), format!("  {}", payload_line(message, "payload"))];
     if message["properties"].as_object().is_some_and(|properties| !properties.is_empty()) {
         lines.push(format!("  properties: {}", message["properties"]));
     }
@@ -74,38 +68,4 @@ pub(super) fn message_lines(message: &Value) -> Vec<String> {
         (None, None) => {}
     }
     escape_lines(&lines)
-}
-
-fn payload_line(message: &Value) -> String {
-    let shortened = |bytes: usize| format!("… ({bytes} bytes; --json prints all)");
-    if let Some(payload) = message["payload"].as_str() {
-        return match payload.char_indices().nth(MAX_PAYLOAD_CHARS) {
-            Some((end, _)) => format!("payload: {}{}", &payload[..end], shortened(payload.len())),
-            None => format!("payload: {payload}"),
-        };
-    }
-    let bytes = STANDARD.decode(text(&message["payloadBase64"])).unwrap_or_default();
-    let hex: Vec<_> = bytes.iter().take(MAX_HEX_BYTES).map(|byte| format!("{byte:02x}")).collect();
-    let rest = if bytes.len() > MAX_HEX_BYTES { shortened(bytes.len()) } else { String::new() };
-    format!("payload (hex): {}{rest}", hex.join(" "))
-}
-
-/// Devices and decoders choose these texts, so they must not be able to control the terminal.
-fn escape_lines(lines: &[String]) -> Vec<String> {
-    lines.iter().map(|line| escape_controls(line).into_owned()).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn long_payloads_are_shortened() {
-        let line = payload_line(&json!({"payload": "ä".repeat(MAX_PAYLOAD_CHARS + 1)}));
-        assert_eq!(line, format!("payload: {}… (4002 bytes; --json prints all)", "ä".repeat(MAX_PAYLOAD_CHARS)));
-        let line = payload_line(&json!({"payloadBase64": STANDARD.encode([0xff; MAX_HEX_BYTES + 1])}));
-        assert!(line.matches("ff").count() == MAX_HEX_BYTES && line.contains("(513 bytes;"), "{line}");
-    }
 }

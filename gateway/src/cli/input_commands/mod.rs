@@ -263,9 +263,7 @@ async fn request<T: DeserializeOwned>(
     path: &str,
     body: Option<&InputJson>,
 ) -> anyhow::Result<T> {
-    let (body, mut response) = (body.map(|body| Bytes::from(body.to_text())).unwrap_or_default(), Vec::new());
-    client.download(method, path, body, &mut response).await?;
-    serde_json::from_slice(&response).context("cannot read the gateway's response: check TIDEGATE_URL")
+    client.send_unlimited(method, path, body.map(|body| Bytes::from(body.to_text())).unwrap_or_default()).await
 }
 
 #[cfg(test)]

@@ -2,14 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use clap::{ArgGroup, Args};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use crate::access::generate_password;
-use crate::base::text_encoding::read_small_text;
 use crate::cli::plugin::arguments::{parse_raw_json, parse_version};
+use crate::cli::secrets::read_secret;
 
 /// The value of an option that resets its field.
 const DEFAULT: &str = "default";
@@ -152,16 +152,6 @@ impl InputOptions {
         }
         Ok(generated)
     }
-}
-
-/// Reads a secret from a file, or else from an environment variable. The variable only counts if an option calls for
-/// it, because it may still be set from a command for another input.
-fn read_secret(file: Option<&Path>, variable: &str, uses_variable: bool) -> anyhow::Result<Option<String>> {
-    let Some(file) = file else {
-        return Ok(std::env::var(variable).ok().filter(|secret| uses_variable && !secret.is_empty()));
-    };
-    let text = read_small_text(file).with_context(|| format!("cannot read {}", file.display()))?;
-    Ok(Some(text.trim_end_matches(['\r', '\n']).to_owned()))
 }
 
 fn parse_decoder(text: &str) -> Result<DecoderChoice, &'static str> {

@@ -3,6 +3,7 @@
 mod database;
 mod first_start;
 mod listeners;
+mod site_file;
 mod startup;
 mod systemd;
 
@@ -49,6 +50,9 @@ pub(crate) struct ServeArgs {
     /// Configuration file (TOML); docs/configuration.md lists every key
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
+    /// Site file (TOML) to apply at startup, as `tidegate apply` does (default: the value of TIDEGATE_SITE)
+    #[arg(long, value_name = "FILE")]
+    pub(crate) site: Option<PathBuf>,
     /// Directory for the database, keys and compiled plugins; created if missing
     #[arg(long, value_name = "DIR", default_value = data_dir::DEFAULT_DATA_DIR)]
     pub(crate) data: PathBuf,
@@ -77,6 +81,7 @@ impl Default for ServeArgs {
     fn default() -> Self {
         Self {
             config: None,
+            site: None,
             data: data_dir::DEFAULT_DATA_DIR.into(),
             http: None,
             https: None,
@@ -96,6 +101,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     config.mqtt.addr = args.mqtt.or(config.mqtt.addr);
     config.mqtt.mqtts_addr = args.mqtts.or(config.mqtt.mqtts_addr);
     check_unauthenticated_ngsi(&config)?;
+    let site = site_file::read(args.site.as_deref())?;
     let metrics = telemetry::start(&config.log)?;
     let startup = StartupGuard::begin();
     let _lock =
@@ -135,6 +141,10 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
         .context("cannot write to standard output")?;
     if let Some(admin) = first_admin {
         store_admin(&app, admin.account).await?;
+    }
+    // The site may name the administrator. The listeners do not serve yet, so it applies to every device's data.
+    if let Some(site) = site {
+        site_file::apply(&app, site).await?;
     }
 
     tokio::spawn(supervised("full topic alarms", full_topic_alarms::run(app.cumulocity.clone(), base_url.clone())));

@@ -1,0 +1,68 @@
+//! Formats outputs and their dead letters for a terminal.
+
+use serde_json::Value;
+
+use crate::cli::output::{cell, table, text};
+use crate::cli::payload_display::{escape_lines, payload_line};
+
+pub(super) fn output_table(outputs: &[Value]) -> Vec<String> {
+    let row = |output: &Value| {
+        let mut row: Vec<_> = ["subscriber", "subscription", "id"].map(|name| cell(&output[name])).into();
+        row.extend([cell(&output["push"]["uri"]), cell(&output["push"]["format"]), state(output).to_owned()]);
+        row.extend([cell(&output["waitingMessages"]), cell(&output["deadLetters"]["count"])]);
+        row
+    };
+    let headers = ["OUTPUT", "SUBSCRIPTION", "ID", "URI", "FORMAT", "STATE", "WAITING", "DEAD LETTERS"];
+    table(&headers, 6, outputs.iter().map(row))
+}
+
+fn state(output: &Value) -> &'static str {
+    if output["paused"] == true {
+        "paused"
+    } else if output["failingSince"].is_string() || output["operationsError"].is_string() {
+        "failing"
+    } else {
+        "ok"
+    }
+}
+
+/// One `name: value` line for each field and counter, then the errors.
+pub(super) fn output_lines(output: &Value) -> Vec<String> {
+    let mut lines = vec![format!("name: {}", text(&output["subscriber"])), format!("state: {}", state(output))];
+    for name in ["id", "subscription", "nonPersistent", "creationTime"] {
+        push_field_lines(name, &output[name], &mut lines);
+    }
+    push_field_lines("push", &output["push"], &mut lines);
+    for name in
+        ["waitingMessages", "skipped", "deadLetters", "attempts", "failingSince", "lastError", "operationsError"]
+    {
+        push_field_lines(name, &output[name], &mut lines);
+    }
+    escape_lines(&lines)
+}
+
+fn push_field_lines(name: &str, value: &Value, lines: &mut Vec<String>) {
+    match value {
+        Value::Null => {}
+        Value::Object(fields) => {
+            for (inner_name, value) in fields {
+                push_field_lines(&format!("{name}.{inner_name}"), value, lines);
+            }
+        }
+        Value::String(pem) if name.starts_with("push.tls.") && pem.contains('\n') => {
+            lines.push(format!("{name}: PEM text of {} bytes", pem.len()));
+        }
+        value => lines.push(format!("{name}: {}", cell(value))),
+    }
+}
+
+/// A heading for a dead letter, the endpoint's reason for refusing it, and its body.
+pub(super) fn dead_letter_lines(letter: &Value) -> Vec<String> {
+    let [id, time, action, notification, error] =
+        ["messageId", "time", "action", "notification", "error"].map(|name| text(&letter[name]));
+    escape_lines(&[
+        format!("message {id}: {time} {action} {notification}"),
+        format!("  error: {error}"),
+        format!("  {}", payload_line(letter, "body")),
+    ])
+}

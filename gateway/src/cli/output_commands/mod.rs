@@ -1,0 +1,330 @@
+//! `tidegate output`: manage outputs, which the API calls push consumers, and their dead letters.
+
+mod display;
+mod options;
+
+use std::collections::BTreeMap;
+
+use anyhow::{bail, ensure};
+use bytes::Bytes;
+use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, Subcommand, value_parser};
+use hyper::{Method, StatusCode};
+use serde_json::{Value, json};
+
+use self::display::{dead_letter_lines, output_lines, output_table};
+use self::options::OutputOptions;
+use super::client::{self, ClientArgs, GatewayClient};
+use super::output::{eprint, print, print_result, text};
+use crate::base::telemetry::escape_controls;
+use crate::cumulocity::paging::MAX_PAGE_SIZE;
+use crate::http::request::encode_path_segment;
+
+const CONSUMERS_PATH: &str = "/tidegate/v1/consumers";
+
+/// `tidegate output`
+#[derive(Args, Debug)]
+pub(crate) struct OutputArgs {
+    #[command(flatten)]
+    gateway: ClientArgs,
+    /// Print the gateway's response as JSON
+    #[arg(long, global = true)]
+    json: bool,
+    /// The topic that the output reads; required for `create`, and if several outputs have the same name
+    #[arg(long, global = true, value_name = "TOPIC")]
+    subscription: Option<String>,
+    #[command(subcommand)]
+    command: OutputCommand,
+}
+
+#[derive(Subcommand, Debug)]
+enum OutputCommand {
+    /// List the outputs with their state and message counts
+    List,
+    /// Show an output's fields, counters and errors
+    Show(OutputName),
+    /// Create an output; --subscription and --uri are required
+    Create(Box<CreateArgs>),
+    /// Change the given options of an output; its waiting messages are kept
+    Update(Box<UpdateArgs>),
+    /// Stop sending; messages wait in the topic
+    Pause(OutputName),
+    /// Continue sending after a pause
+    Resume(OutputName),
+    /// Send a test message; exits with 1 if the endpoint does not accept it
+    Test(OutputName),
+    /// Print the oldest messages that the endpoint refused for good, with its reasons
+    DeadLetters {
+        #[command(flatten)]
+        output: OutputName,
+        /// How many dead letters to print, up to 2000
+        #[arg(long, value_name = "N", default_value_t = 100)]
+        #[arg(value_parser = value_parser!(u32).range(1..=i64::from(MAX_PAGE_SIZE)))]
+        limit: u32,
+    },
+    /// Send dead letters again; exits with 1 if one is not delivered
+    Retry(DeadLetterIds),
+    /// Delete dead letters
+    Discard(DeadLetterIds),
+    /// Delete an output with its waiting messages and dead letters
+    Delete(OutputName),
+}
+
+#[derive(Args, Debug)]
+struct OutputName {
+    /// The output's name or id
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    name: String,
+}
+
+#[derive(Args, Debug)]
+struct CreateArgs {
+    /// The output's name, of letters and digits
+    name: String,
+    /// Do not send until `tidegate output resume`
+    #[arg(long)]
+    paused: bool,
+    /// Read the non-persistent topic of that name
+    #[arg(long)]
+    non_persistent: bool,
+    #[command(flatten)]
+    options: OutputOptions,
+}
+
+#[derive(Args, Debug)]
+struct UpdateArgs {
+    #[command(flatten)]
+    output: OutputName,
+    #[command(flatten)]
+    options: OutputOptions,
+}
+
+#[derive(Args, Debug)]
+struct DeadLetterIds {
+    #[command(flatten)]
+    output: OutputName,
+    /// The message ids of the dead letters (default: all)
+    #[arg(value_name = "MESSAGE_ID")]
+    message_ids: Vec<u64>,
+}
+
+/// Runs `tidegate output`.
+///
+/// # Errors
+/// Fails if the gateway is unreachable or refuses the request, if a file cannot be read, or if the endpoint does not
+/// accept a test message or a dead letter.
+pub(crate) async fn run(OutputArgs { gateway, json, subscription, command }: OutputArgs) -> anyhow::Result<()> {
+    let outputs = OutputCommands { client: gateway.client()?, json, subscription };
+    match command {
+        OutputCommand::List => outputs.list().await,
+        OutputCommand::Show(output) => outputs.show(&output).await,
+        OutputCommand::Create(args) => outputs.create(&args).await,
+        OutputCommand::Update(args) => outputs.update(&args).await,
+        OutputCommand::Pause(output) => outputs.set_paused(&output, true).await,
+        OutputCommand::Resume(output) => outputs.set_paused(&output, false).await,
+        OutputCommand::Test(output) => outputs.test(&output).await,
+        OutputCommand::DeadLetters { output, limit } => outputs.print_dead_letters(&output, limit).await,
+        OutputCommand::Retry(letters) => outputs.retry(&letters).await,
+        OutputCommand::Discard(letters) => outputs.discard(&letters).await,
+        OutputCommand::Delete(output) => outputs.delete(&output).await,
+    }
+}
+
+/// The subcommands, with the options that they share.
+struct OutputCommands {
+    client: GatewayClient,
+    json: bool,
+    subscription: Option<String>,
+}
+
+impl OutputCommands {
+    async fn list(&self) -> anyhow::Result<()> {
+        let mut outputs = self.fetch_all().await?;
+        if self.json {
+            return print(&[json!({"consumers": outputs})]);
+        }
+        self.add_waiting_messages(&mut outputs).await;
+        let notice = "there are no outputs; add one with `tidegate output create`";
+        print_result(false, Value::Null, &output_table(&outputs), notice)
+    }
+
+    async fn show(&self, output: &OutputName) -> anyhow::Result<()> {
+        let mut output = self.find(output).await?;
+        if self.json {
+            return print(&[output]);
+        }
+        self.add_waiting_messages(std::slice::from_mut(&mut output)).await;
+        print(&output_lines(&output))
+    }
+
+    async fn create(&self, CreateArgs { name, paused, non_persistent, options }: &CreateArgs) -> anyhow::Result<()> {
+        let Some(topic) = &self.subscription else {
+            bail!("--subscription is required: name the topic to send; `tidegate topics` lists them");
+        };
+        let mut push = json!({});
+        options.apply(&mut push)?;
+        ensure!(push.get("uri").is_some(), "--uri is required, such as --uri https://example.com/readings");
+        let request = json!({
+            "subscription": topic, "subscriber": name, "nonPersistent": non_persistent, "paused": paused, "push": push,
+        });
+        let created = self.client.post(CONSUMERS_PATH, &request).await?;
+        // The gateway accepts any topic name, so a misspelled one would go unnoticed.
+        if self.client.get(&topic_path(&created)).await.is_ok_and(|topic| topic["subscriptions"] == 0) {
+            eprint(&format!("no subscription feeds the topic {topic} yet; `tidegate subscriptions` lists them"));
+        }
+        self.print_change("created", &created)
+    }
+
+    async fn update(&self, UpdateArgs { output, options }: &UpdateArgs) -> anyhow::Result<()> {
+        let mut output = self.find(output).await?;
+        // The gateway shows secrets as `***`, and keeps the stored secret when it gets that text back.
+        let mut push = output["push"].take();
+        options.apply(&mut push)?;
+        self.print_change("updated", &self.client.put(&path(&output, ""), &json!({"push": push})).await?)
+    }
+
+    async fn set_paused(&self, output: &OutputName, paused: bool) -> anyhow::Result<()> {
+        let path = path(&self.find(output).await?, "");
+        let changed = self.client.put(&path, &json!({"paused": paused})).await?;
+        self.print_change(if paused { "paused" } else { "resumed" }, &changed)
+    }
+
+    async fn delete(&self, output: &OutputName) -> anyhow::Result<()> {
+        let output = self.find(output).await?;
+        self.client.delete(&path(&output, "")).await?;
+        if self.json { Ok(()) } else { self.print_change("deleted", &output) }
+    }
+
+    async fn test(&self, output: &OutputName) -> anyhow::Result<()> {
+        let result = self.deliver(&path(&self.find(output).await?, "/test")).await?;
+        if self.json {
+            print(&[&result])?;
+        }
+        let reason = escape_controls(text(&result["error"]));
+        ensure!(result["delivered"] == true, "the test message was not delivered: {reason}");
+        if self.json { Ok(()) } else { print(&["the test message was delivered"]) }
+    }
+
+    async fn print_dead_letters(&self, output: &OutputName, limit: u32) -> anyhow::Result<()> {
+        let output = self.find(output).await?;
+        let response = self.client.get_unlimited(&path(&output, &format!("/dead-letters?pageSize={limit}"))).await?;
+        let lines: Vec<_> =
+            response["deadLetters"].as_array().into_iter().flatten().flat_map(dead_letter_lines).collect();
+        print_result(self.json, response, &lines, "there are no dead letters")?;
+        if let Some(count) = output["deadLetters"]["count"].as_u64().filter(|&count| count > u64::from(limit)) {
+            eprint(&format!("these are the oldest {limit} of {count} dead letters; --limit N prints more"));
+        }
+        Ok(())
+    }
+
+    /// Continues after a failure, because one message that is refused again says nothing about the next.
+    async fn retry(&self, DeadLetterIds { output, message_ids }: &DeadLetterIds) -> anyhow::Result<()> {
+        let letters_path = path(&self.find(output).await?, "/dead-letters");
+        let ids: Vec<String> = if message_ids.is_empty() {
+            let letters = self.client.get_all_pages(&letters_path, "deadLetters").await?;
+            letters.iter().map(|letter| text(&letter["messageId"]).to_owned()).collect()
+        } else {
+            message_ids.iter().map(u64::to_string).collect()
+        };
+        let mut results = Vec::new();
+        for (number, id) in (1..).zip(&ids) {
+            let mut result = match self.deliver(&format!("{letters_path}/{id}/retry")).await {
+                // A full list may have dropped the dead letter since it was listed.
+                Err(error) if error.downcast_ref().and_then(client::Error::status) == Some(StatusCode::NOT_FOUND) => {
+                    json!({"delivered": false, "error": "there is no such dead letter"})
+                }
+                result => result?,
+            };
+            if !self.json {
+                let outcome = if result["delivered"] == true { "delivered" } else { text(&result["error"]) };
+                print(&[format!("[{number}/{}] message {id}: {}", ids.len(), escape_controls(outcome))])?;
+            }
+            result["messageId"] = id.as_str().into();
+            results.push(result);
+        }
+        let failed = results.iter().filter(|result| result["delivered"] != true).count();
+        let summary = format!("dead letters: {} delivered, {failed} not delivered", ids.len() - failed);
+        if self.json {
+            print(&[json!({"results": results})])?;
+        }
+        ensure!(failed == 0, "{summary}");
+        if self.json { Ok(()) } else { print(&[summary]) }
+    }
+
+    async fn discard(&self, DeadLetterIds { output, message_ids }: &DeadLetterIds) -> anyhow::Result<()> {
+        let letters_path = path(&self.find(output).await?, "/dead-letters");
+        let response: Value = if message_ids.is_empty() {
+            self.client.send_unlimited(Method::DELETE, &letters_path, Bytes::new()).await?
+        } else {
+            for id in message_ids {
+                self.client.delete(&format!("{letters_path}/{id}")).await?;
+            }
+            json!({"deleted": message_ids.len()})
+        };
+        if self.json {
+            print(&[response])
+        } else {
+            print(&[format!("dead letters: {} discarded", response["deleted"])])
+        }
+    }
+
+    /// Sends a request that waits for the endpoint, which may take longer than other requests are allowed to.
+    async fn deliver(&self, path: &str) -> anyhow::Result<Value> {
+        self.client.send_unlimited(Method::POST, path, Bytes::new()).await
+    }
+
+    async fn fetch_all(&self) -> anyhow::Result<Vec<Value>> {
+        let mut outputs = self.client.get_all_pages(CONSUMERS_PATH, "consumers").await?;
+        outputs.retain(|output| self.subscription.as_deref().is_none_or(|topic| output["subscription"] == topic));
+        Ok(outputs)
+    }
+
+    async fn find(&self, OutputName { name }: &OutputName) -> anyhow::Result<Value> {
+        let mut outputs = self.fetch_all().await?;
+        outputs.retain(|output| output["subscriber"] == **name || output["id"] == **name);
+        if outputs.len() > 1 {
+            let describe = |output: &Value| format!("{} reads {}", text(&output["id"]), text(&output["subscription"]));
+            let choices = outputs.iter().map(describe).collect::<Vec<_>>().join(", ");
+            bail!("several outputs are named {name}: add --subscription TOPIC, or use an id ({choices})");
+        }
+        let Some(output) = outputs.pop() else {
+            let topic = self.subscription.as_ref().map(|topic| format!(" of the topic {topic}")).unwrap_or_default();
+            bail!("there is no output {name}{topic}; `tidegate output list` lists them");
+        };
+        Ok(output)
+    }
+
+    /// Adds the size of each output's backlog, if the user may read the statistics of topics.
+    async fn add_waiting_messages(&self, outputs: &mut [Value]) {
+        let mut topics = BTreeMap::new();
+        for path in outputs.iter().map(topic_path) {
+            topics.insert(path, Value::Null);
+        }
+        for (path, topic) in &mut topics {
+            *topic = self.client.get(path).await.unwrap_or_default();
+        }
+        for output in outputs {
+            let mut consumers = topics[&topic_path(output)]["consumers"].as_array().into_iter().flatten();
+            if let Some(consumer) = consumers.find(|consumer| consumer["name"] == output["subscriber"]) {
+                output["waitingMessages"] = consumer["messages"].clone();
+            }
+        }
+    }
+
+    fn print_change(&self, verb: &str, output: &Value) -> anyhow::Result<()> {
+        if self.json {
+            print(&[output])
+        } else {
+            print(&[format!("{verb} the output {}", text(&output["subscriber"]))])
+        }
+    }
+}
+
+fn path(output: &Value, rest: &str) -> String {
+    format!("{CONSUMERS_PATH}/{}{rest}", encode_path_segment(text(&output["id"])))
+}
+
+fn topic_path(output: &Value) -> String {
+    let persistence = if output["nonPersistent"] == true { "non-persistent" } else { "persistent" };
+    format!("/tidegate/v1/topics/{persistence}/{}", encode_path_segment(text(&output["subscription"])))
+}

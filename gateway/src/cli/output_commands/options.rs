@@ -1,0 +1,198 @@
+//! The options of `tidegate output create` and `update`, and how they change an output's `push` object.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use clap::Args;
+use serde_json::{Map, Value, json};
+
+use crate::base::text_encoding::BYTE_ORDER_MARK;
+use crate::cli::secrets::{read_secret, read_secret_file, read_variable};
+
+const LOGIN_HEADING: &str = "Login and connection";
+const HTTP_HEADING: &str = "HTTP";
+const MQTT_HEADING: &str = "MQTT";
+
+/// The fields of an output. Those without an option keep their value.
+#[derive(Args, Debug)]
+pub(super) struct OutputOptions {
+    /// The endpoint: https://, http://, mqtts://, mqtt://, stream: or kafka:
+    #[arg(long, value_name = "URI")]
+    uri: Option<String>,
+    /// What to send: the body alone, InfluxDB line protocol, or Cumulocity requests
+    #[arg(long, value_name = "FORMAT", value_parser = ["raw", "influx", "cumulocity"])]
+    format: Option<String>,
+    /// Content type of the format raw
+    #[arg(long, value_name = "TYPE")]
+    content_type: Option<String>,
+    /// Name of this gateway in the Cumulocity tenant
+    #[arg(long, value_name = "ID")]
+    gateway_id: Option<String>,
+    /// Maximum number of publications or requests per second
+    #[arg(long, value_name = "N")]
+    max_per_second: Option<u64>,
+    /// Whether to set aside the messages that the endpoint refuses for good (default: true with a format or batches)
+    #[arg(long, value_name = "BOOL")]
+    dead_letters: Option<bool>,
+    /// Any fields of `push` as a JSON object, such as '{"keepAliveSeconds":60}'; null removes a field
+    #[arg(long, value_name = "JSON", value_parser = parse_object)]
+    options: Option<Map<String, Value>>,
+
+    /// User at the endpoint; the password is read from TIDEGATE_OUTPUT_PASSWORD
+    #[arg(long, help_heading = LOGIN_HEADING, value_name = "USER")]
+    endpoint_user: Option<String>,
+    /// Read the password for the endpoint from this file
+    #[arg(long, help_heading = LOGIN_HEADING, value_name = "FILE")]
+    endpoint_password_file: Option<PathBuf>,
+    /// PEM file with the client certificate
+    #[arg(long, help_heading = LOGIN_HEADING, value_name = "FILE")]
+    tls_certificate: Option<PathBuf>,
+    /// PEM file with the key of the client certificate
+    #[arg(long, help_heading = LOGIN_HEADING, value_name = "FILE")]
+    tls_key: Option<PathBuf>,
+    /// PEM file with the CA certificates to trust for the endpoint
+    #[arg(long, help_heading = LOGIN_HEADING, value_name = "FILE")]
+    tls_ca: Option<PathBuf>,
+    /// Connect through this HTTP proxy, such as http://proxy:3128
+    #[arg(long, help_heading = LOGIN_HEADING, value_name = "URL")]
+    proxy: Option<String>,
+    /// User at the proxy; the password is read from TIDEGATE_PROXY_PASSWORD
+    #[arg(long, help_heading = LOGIN_HEADING, value_name = "USER")]
+    proxy_user: Option<String>,
+    /// Read the password for the proxy from this file
+    #[arg(long, help_heading = LOGIN_HEADING, value_name = "FILE")]
+    proxy_password_file: Option<PathBuf>,
+
+    /// Add a header whose value is in an environment variable; can be repeated
+    #[arg(long, help_heading = HTTP_HEADING, value_name = "NAME=VARIABLE", value_parser = parse_header_source)]
+    header_env: Vec<(String, String)>,
+    /// Add a header whose value is in a file; can be repeated
+    #[arg(long, help_heading = HTTP_HEADING, value_name = "NAME=FILE", value_parser = parse_header_source)]
+    header_file: Vec<(String, String)>,
+    /// Send up to this many messages in one request (at most 1000)
+    #[arg(long, help_heading = HTTP_HEADING, value_name = "N")]
+    batch: Option<u64>,
+    /// Whether to compress requests
+    #[arg(long, help_heading = HTTP_HEADING, value_name = "BOOL")]
+    gzip: Option<bool>,
+
+    /// Client id at the broker (default: a generated one)
+    #[arg(long, help_heading = MQTT_HEADING, value_name = "ID")]
+    client_id: Option<String>,
+    /// Protocol version (default: mqtt5.0)
+    #[arg(long, help_heading = MQTT_HEADING, value_name = "VERSION", value_parser = ["mqtt3.1.1", "mqtt5.0"])]
+    mqtt_version: Option<String>,
+    /// Quality of service: 0, 1 (default) or 2
+    #[arg(long, help_heading = MQTT_HEADING, value_name = "QOS")]
+    qos: Option<u8>,
+    /// Whether the broker retains the messages
+    #[arg(long, help_heading = MQTT_HEADING, value_name = "BOOL")]
+    retained: Option<bool>,
+    /// Offer this protocol in the TLS handshake, such as x-amzn-mqtt-ca
+    #[arg(long, help_heading = MQTT_HEADING, value_name = "PROTOCOL")]
+    alpn: Option<String>,
+    /// Connect over WebSocket at this path, such as /mqtt
+    #[arg(long, help_heading = MQTT_HEADING, value_name = "PATH")]
+    web_socket: Option<String>,
+    /// Read the key of an Azure IoT Hub device from this file
+    #[arg(long, help_heading = MQTT_HEADING, value_name = "FILE")]
+    sas_key_file: Option<PathBuf>,
+}
+
+impl OutputOptions {
+    /// Applies `--options`, and then the other options.
+    pub(super) fn apply(&self, push: &mut Value) -> anyhow::Result<()> {
+        if let Some(options) = &self.options {
+            merge(push, Value::Object(options.clone()));
+        }
+        let password = read_secret(
+            self.endpoint_password_file.as_deref(),
+            "TIDEGATE_OUTPUT_PASSWORD",
+            self.endpoint_user.is_some(),
+        )?;
+        let proxy_password =
+            read_secret(self.proxy_password_file.as_deref(), "TIDEGATE_PROXY_PASSWORD", self.proxy_user.is_some())?;
+        let read = |file: &Option<PathBuf>| file.as_deref().map(read_secret_file).transpose();
+        let fields = [
+            ("uri", json!(self.uri)),
+            ("format", json!(self.format)),
+            ("contentType", json!(self.content_type)),
+            ("gatewayId", json!(self.gateway_id)),
+            ("maxPerSecond", json!(self.max_per_second)),
+            ("deadLetters", json!(self.dead_letters)),
+            ("user", json!(self.endpoint_user)),
+            ("password", json!(password)),
+            ("tls.certificate", json!(read(&self.tls_certificate)?)),
+            ("tls.key", json!(read(&self.tls_key)?)),
+            ("tls.ca", json!(read(&self.tls_ca)?)),
+            ("tls.alpn", json!(self.alpn.as_ref().map(|protocol| [protocol]))),
+            ("proxy.url", json!(self.proxy)),
+            ("proxy.user", json!(self.proxy_user)),
+            ("proxy.password", json!(proxy_password)),
+            ("batch.maxMessages", json!(self.batch)),
+            ("gzip", json!(self.gzip)),
+            ("clientId", json!(self.client_id)),
+            ("mqttVersion", json!(self.mqtt_version)),
+            ("qos", json!(self.qos)),
+            ("retained", json!(self.retained)),
+            ("webSocket", json!(self.web_socket)),
+            ("sasKey", json!(read(&self.sas_key_file)?)),
+        ];
+        for (path, value) in fields.into_iter().filter(|(_, value)| !value.is_null()) {
+            merge(push, path.rsplit('.').fold(value, |value, name| json!({name: value})));
+        }
+        for (name, variable) in &self.header_env {
+            // The variable is not named, because the user may have passed the secret itself by mistake.
+            let value = read_variable(variable)
+                .with_context(|| format!("--header-env {name}: the environment variable after = is not set"))?;
+            merge(push, json!({"headers": {name: value}}));
+        }
+        for (name, file) in &self.header_file {
+            merge(push, json!({"headers": {name: read_secret_file(Path::new(file))?}}));
+        }
+        Ok(())
+    }
+}
+
+/// Applies a JSON merge patch (RFC 7396). The case of names is ignored, because the gateway lowercases header names.
+fn merge(target: &mut Value, patch: Value) {
+    let Value::Object(changes) = patch else {
+        *target = patch;
+        return;
+    };
+    let mut fields = if let Value::Object(fields) = target.take() { fields } else { Map::new() };
+    for (name, change) in changes {
+        let stored_name = fields.keys().find(|stored| stored.eq_ignore_ascii_case(&name)).cloned();
+        let mut value = stored_name.and_then(|stored| fields.remove(&stored)).unwrap_or_default();
+        merge(&mut value, change);
+        if !value.is_null() {
+            fields.insert(name, value);
+        }
+    }
+    *target = Value::Object(fields);
+}
+
+fn parse_object(text: &str) -> serde_json::Result<Map<String, Value>> {
+    serde_json::from_str(text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text))
+}
+
+fn parse_header_source(text: &str) -> Result<(String, String), &'static str> {
+    let parts = text.split_once('=').filter(|(name, source)| !name.is_empty() && !source.is_empty());
+    let (name, source) = parts.ok_or("expected the header's name, =, and the variable or file that has its value")?;
+    Ok((name.to_owned(), source.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn merge_changes_nested_fields_and_removes_null() {
+        let mut push = json!({"qos": 1, "tls": {"key": "***", "alpn": ["a"]}, "headers": {"x-a": "***", "x-b": "***"}});
+        merge(
+            &mut push,
+            json!({"qos": null, "tls": {"alpn": ["b"]}, "headers": {"X-A": "1", "X-B": null}, "batch": {}}),
+        );
+        assert_eq!(push, json!({"tls": {"key": "***", "alpn": ["b"]}, "headers": {"X-A": "1"}, "batch": {}}));
+    }
+}
