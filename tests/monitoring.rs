@@ -264,6 +264,85 @@ async fn status_lists_failing_endpoints_topics_and_plugins() {
     assert_eq!(gateway.metric("tidegate_consumer_endpoint_failing").await, 2.0);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn status_and_metrics_report_dead_letters_pauses_and_failing_operations() {
+    let config =
+        "[push]\nallowed_networks = '127.0.0.1'\nretry_seconds = 1\ndead_letters = 1\n[metrics]\nconsumers = 3";
+    let (gateway, picky, cloud) =
+        (Gateway::with_config(config).await, MockEndpoint::start().await, MockEndpoint::start().await);
+    let device = gateway.device("pump").await;
+    gateway.subscribe(&measurement_subscription("Pumps", &device)).await;
+    let create = async |topic: &str, name: &str, paused: bool, push: Value| {
+        let request = json!({"subscription": topic, "subscriber": name, "paused": paused, "push": push});
+        gateway.post("/tidegate/v1/consumers", &request).await.expect(201).json()["id"].as_str().unwrap().to_owned()
+    };
+    let wait_for_lines = async |expected: &[(&str, &str)]| {
+        eventually(&format!("the status has the lines {expected:?}"), async || {
+            let status = gateway.get("/tidegate/v1/status").await.expect(200).json();
+            let mut lines = status["parts"].as_array().unwrap().clone();
+            lines.retain(|line| line["part"] == "endpoints");
+            let matches = |(line, (state, text)): (&Value, &(&str, &str))| {
+                line["state"] == *state && line["about"].as_str().unwrap().contains(text)
+            };
+            (lines.len() == expected.len() && lines.iter().zip(expected).all(matches)).then_some(())
+        })
+        .await;
+    };
+    let idle = create("Idle", "idle", false, json!({"uri": picky.url("/")})).await;
+    let hook = create("Pumps", "hook", false, json!({"uri": picky.url("/"), "format": "raw"})).await;
+    let refusal = || MockReply::Text(400, "quoted reading".to_owned());
+    picky.script([refusal(), MockReply::Status(204), refusal()]);
+    gateway.measure(&device, "t", 1).await;
+    let advice = format!("see `tidegate output dead-letters {hook}`");
+    wait_for_lines(&[("rejected", &advice)]).await;
+    for value in 2..=3 {
+        gateway.measure(&device, "t", value).await;
+    }
+    let dropped = ("dropped", "and 1 older dropped because the list was full");
+    wait_for_lines(&[dropped]).await;
+
+    let archive = create("Pumps", "archive", true, json!({"uri": picky.url("/")})).await;
+    cloud.set_default(MockReply::Text(403, "quoted operation".to_owned()));
+    let login = json!({"uri": cloud.url(""), "format": "cumulocity", "gatewayId": "b", "user": "u", "password": "pw9"});
+    let uplink = create("Idle", "uplink", false, login).await;
+    picky.set_default(MockReply::Text(500, "quoted reading".to_owned()));
+    gateway.measure(&device, "t", 4).await;
+    let resume =
+        format!("archive of Pumps: messages wait until they expire; continue with `tidegate output resume {archive}`");
+    let failing = [("failing", "quoted reading"), ("failing", "uplink of Idle: cannot exchange operations")];
+    wait_for_lines(&[failing[0], failing[1], dropped, ("paused", &resume)]).await;
+    let (is_healthy, output) = run_status(&gateway);
+    assert!(!is_healthy && output.contains("hook of Pumps: 1 dead letter (") && output.contains("403"), "{output}");
+    gateway.add_user("edge", "watcher", "ROLE_TIDEGATE_METRICS_READ").await;
+    let limited = gateway.get("/tidegate/v1/status").user("edge/watcher", PASSWORD).await.expect(200).text();
+    assert!(limited.contains("answered 500") && !limited.contains("quoted"), "{limited}");
+
+    // The healthy output is the one without series, although it is the oldest.
+    let metrics = gateway.get("/metrics").await.expect(200).text();
+    for (name, topic, consumer) in [
+        ("dead_letters", "Pumps", "hook"),
+        ("dead_letters_dropped_total", "Pumps", "hook"),
+        ("paused", "Pumps", "archive"),
+        ("operations_failing", "Idle", "uplink"),
+    ] {
+        let labels = format!(r#"tenant="edge",topic="{topic}",persistent="true",consumer="{consumer}""#);
+        assert!(metrics.contains(&format!("tidegate_output_{name}{{{labels}}} 1\n")), "{name}:\n{metrics}");
+    }
+    assert_eq!(gateway.metric("tidegate_outputs_left_out").await, 1.0);
+    assert!(gateway.metric("tidegate_output_dead_letter_bytes").await > 100.0);
+
+    // The commands that the status names make it healthy again.
+    picky.set_default(MockReply::Status(204));
+    for id in [idle, uplink] {
+        gateway.delete(&format!("/tidegate/v1/consumers/{id}")).await.expect(204);
+    }
+    for arguments in [["output", "dead-letters", &hook], ["output", "retry", &hook], ["output", "resume", &archive]] {
+        let (succeeded, _, error) = gateway.run(&arguments, "");
+        assert!(succeeded, "{arguments:?}: {error}");
+    }
+    wait_for_lines(&[("ok", "2 push consumers, 0 NGSI-LD subscriptions; dead letters dropped: 1")]).await;
+}
+
 // Each consumer has one queued message that is 35 hours old, with a time to live of 36 hours.
 #[tokio::test]
 async fn status_is_fast_with_10000_lagging_consumers() {

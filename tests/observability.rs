@@ -6,10 +6,11 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use crate::harness::{
-    Gateway, GatewayBuilder, MqttClient, PASSWORD, USER, component, eventually, measurement, measurement_subscription,
-    typed_subscription,
+    Gateway, GatewayBuilder, MockEndpoint, MqttClient, PASSWORD, USER, component, eventually, measurement,
+    measurement_subscription, typed_subscription,
 };
 use crate::inputs::{create_input, json_input};
+use crate::ngsi::PUSH_CONFIG;
 use crate::plugin_registry::upload;
 
 const KAFKA_PREFIX: &str = "tidegate_kafka_";
@@ -109,7 +110,10 @@ async fn start_with_traffic(setup: GatewayBuilder) -> (Gateway, String) {
 
 #[tokio::test]
 async fn reference_lists_exactly_the_exported_metrics() {
-    let (gateway, _) = start_with_traffic(Gateway::builder()).await;
+    let (gateway, _) = start_with_traffic(Gateway::builder().config(PUSH_CONFIG)).await;
+    let endpoint = MockEndpoint::start().await;
+    let output = json!({"subscription": "Sub1", "subscriber": "hook", "push": {"uri": endpoint.url("/")}});
+    gateway.post("/tidegate/v1/consumers", &output).await.expect(201);
     upload(&gateway, "mine", &component("faulty/trap-third")).await.expect(201);
     let mut subscription = measurement_subscription("Sub1", &gateway.device("valve").await);
     subscription["tidegate"] = json!({"filters": [{"plugin": "mine"}]});

@@ -107,6 +107,16 @@ tests:
       - {series: 'tidegate_input_messages_refused_total{job="tidegate", instance="good", input="plugs"}', values: 7x90}
       - {series: 'tidegate_input_failing{job="tidegate", instance="bad", input="plugs"}', values: 1x90}
       - {series: 'tidegate_input_failing{job="tidegate", instance="good", input="plugs"}', values: 0x90}
+      - {series: 'tidegate_output_dead_letters{job="tidegate", instance="bad", topic="pumps", consumer="cloud"}', values: 2x90}
+      - {series: 'tidegate_output_dead_letters{job="tidegate", instance="good", topic="pumps", consumer="cloud"}', values: 0x90}
+      - {series: 'tidegate_output_dead_letters_dropped_total{job="tidegate", instance="bad", topic="pumps", consumer="cloud"}', values: 0+1x90}
+      - {series: 'tidegate_output_dead_letters_dropped_total{job="tidegate", instance="good", topic="pumps", consumer="cloud"}', values: 7x90}
+      - {series: 'tidegate_output_operations_failing{job="tidegate", instance="bad", topic="pumps", consumer="cloud"}', values: 1x90}
+      - {series: 'tidegate_output_operations_failing{job="tidegate", instance="good", topic="pumps", consumer="cloud"}', values: 1x5 0x84}
+      # A paused output lags, but only the pause is reported, and only after an hour.
+      - {series: 'tidegate_output_paused{job="tidegate", instance="bad", topic="pumps", consumer="cloud"}', values: 1x90}
+      - {series: 'tidegate_output_paused{job="tidegate", instance="good", topic="pumps", consumer="cloud"}', values: 1x30 0x59}
+      - {series: 'tidegate_consumer_lag_seconds{job="tidegate", instance="bad", topic="pumps", consumer="cloud"}', values: 4000x90}
     promql_expr_test:
       - eval_time: 80m
         expr: ALERTS{instance="good"}
@@ -125,6 +135,10 @@ tests:
           - {labels: '{alertname="TidegateConsumerLags"}', value: 1}
           - {labels: '{alertname="TidegateConsumerParked"}', value: 1}
           - {labels: '{alertname="TidegateEndpointFails"}', value: 1}
+          - {labels: '{alertname="TidegateOutputHasDeadLetters"}', value: 1}
+          - {labels: '{alertname="TidegateOutputDropsDeadLetters"}', value: 1}
+          - {labels: '{alertname="TidegateOutputPaused"}', value: 1}
+          - {labels: '{alertname="TidegateUplinkOperationsFail"}', value: 1}
           - {labels: '{alertname="TidegateMessagesHeld"}', value: 1}
           - {labels: '{alertname="TidegateInputHoldsMessages"}', value: 1}
           - {labels: '{alertname="TidegateInputDropsMessages"}', value: 1}

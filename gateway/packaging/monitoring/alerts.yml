@@ -92,7 +92,7 @@ groups:
             it. If it is plugin_fault, `tidegate plugin list` shows which plugin is failing: upload a fixed version.
 
       - alert: TidegateConsumerLags
-        expr: tidegate_consumer_lag_seconds > 3600 unless tidegate_consumer_endpoint_failing == 1
+        expr: tidegate_consumer_lag_seconds > 3600 unless tidegate_consumer_endpoint_failing == 1 unless tidegate_output_paused == 1
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -125,6 +125,50 @@ groups:
           description: >-
             `tidegate status` shows the endpoint's address and last error. Start or fix the endpoint. The gateway
             retries automatically, and keeps the messages until they expire.
+
+      - alert: TidegateOutputHasDeadLetters
+        expr: tidegate_output_dead_letters > 0
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The endpoint of output {{ $labels.consumer }} (topic {{ $labels.topic }}) on {{ $labels.instance }} has
+            refused {{ $value }} messages.
+          description: >-
+            `tidegate output dead-letters {{ $labels.consumer }}` shows the messages and the endpoint's responses. Fix
+            the cause and run `tidegate output retry`, or delete them with `tidegate output discard`.
+
+      - alert: TidegateOutputDropsDeadLetters
+        expr: increase(tidegate_output_dead_letters_dropped_total[15m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            Output {{ $labels.consumer }} (topic {{ $labels.topic }}) on {{ $labels.instance }} is dropping its oldest
+            dead letters.
+          description: >-
+            The list is full. `tidegate output dead-letters {{ $labels.consumer }}` shows why messages are refused. If
+            you need more time, pause the output, or raise push.dead_letters and push.dead_letter_bytes.
+
+      - alert: TidegateOutputPaused
+        expr: tidegate_output_paused == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Output {{ $labels.consumer }} (topic {{ $labels.topic }}) on {{ $labels.instance }} has been paused for
+            over an hour.
+          description: >-
+            Its messages wait until they expire or the topic is full. Run `tidegate output resume
+            {{ $labels.consumer }}`, or delete the output if it is no longer needed.
+
+      - alert: TidegateUplinkOperationsFail
+        expr: tidegate_output_operations_failing == 1 unless tidegate_consumer_endpoint_failing == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Uplink {{ $labels.consumer }} on {{ $labels.instance }} cannot exchange operations with the cloud.
+          description: >-
+            `tidegate output show {{ $labels.consumer }}` prints the error. Check the network, and whether the cloud
+            user may read and update operations. The uplink retries automatically.
 
       - alert: TidegateMessagesHeld
         expr: tidegate_messages_held > 0

@@ -10,15 +10,45 @@ use crate::base::message::Tenant;
 use crate::base::timestamps;
 use crate::engine::backlog::{TopicKey, TopicStatistics};
 use crate::engine::push::PushConsumer;
+use crate::engine::push::dead_letters::DeadLetterTotals;
 use crate::ngsi::subscriptions::{CONSUMER, NgsiSubscription};
 
 /// A snapshot of the delivery state of external destinations.
 pub(super) struct EndpointHealth {
-    pub(super) push_consumer_count: usize,
+    /// The push consumers, oldest first.
+    pub(super) outputs: Vec<OutputHealth>,
     /// NGSI-LD subscriptions, by topic.
     pub(super) subscriptions: HashMap<Arc<TopicKey>, Arc<NgsiSubscription>>,
     /// The destinations whose last delivery attempt failed.
     pub(super) failing: Vec<FailingEndpoint>,
+}
+
+/// The state of a push consumer, apart from failed deliveries.
+pub(super) struct OutputHealth {
+    pub(super) id: u64,
+    pub(super) topic: Arc<TopicKey>,
+    pub(super) consumer: Box<str>,
+    pub(super) paused: bool,
+    pub(super) dead_letters: DeadLetterTotals,
+    /// Messages that the output's format could not express, since startup.
+    pub(super) skipped: u64,
+    /// Why an uplink cannot exchange operations.
+    pub(super) operations_error: Option<String>,
+}
+
+impl OutputHealth {
+    fn new(push_consumer: &PushConsumer) -> Self {
+        let paused = push_consumer.settings().paused;
+        Self {
+            id: push_consumer.id,
+            topic: push_consumer.topic.clone(),
+            consumer: push_consumer.consumer.clone(),
+            paused,
+            dead_letters: push_consumer.dead_letters.totals(),
+            skipped: push_consumer.skipped(),
+            operations_error: push_consumer.operations_error().filter(|_| !paused),
+        }
+    }
 }
 
 /// A consumer whose endpoint or broker is not accepting messages.
@@ -33,7 +63,8 @@ impl EndpointHealth {
     /// Collects the state of each tenant that appears in `topics`.
     pub(super) fn collect(app: &AdminState, topics: &[TopicStatistics]) -> Self {
         let tenants: HashSet<&Tenant> = topics.iter().map(|topic| &topic.key.tenant).collect();
-        let push_consumers: Vec<_> = tenants.iter().flat_map(|tenant| app.push_manager.list(tenant)).collect();
+        let mut push_consumers: Vec<_> = tenants.iter().flat_map(|tenant| app.push_manager.list(tenant)).collect();
+        push_consumers.sort_by_key(|push_consumer| push_consumer.id);
         let subscriptions = tenants.iter().flat_map(|tenant| app.ngsi.subscriptions.list(tenant));
         let subscriptions: HashMap<_, _> =
             subscriptions.map(|subscription| (subscription.topic.clone(), subscription)).collect();
@@ -41,24 +72,38 @@ impl EndpointHealth {
         let failing = push_consumers.iter().filter_map(|push_consumer| failing_push_consumer(push_consumer));
         let failing =
             failing.chain(subscriptions.values().filter_map(|subscription| failing_subscription(subscription, now_ms)));
-        Self { failing: failing.collect(), push_consumer_count: push_consumers.len(), subscriptions }
+        let outputs = push_consumers.iter().map(|push_consumer| OutputHealth::new(push_consumer)).collect();
+        Self { failing: failing.collect(), outputs, subscriptions }
     }
 
     /// Returns the topic and name of each failing consumer.
     pub(super) fn failing_consumers(&self) -> HashSet<(&TopicKey, &str)> {
         self.failing.iter().map(|failing| (&*failing.topic, &*failing.consumer)).collect()
     }
+
+    /// Returns the topic and name of each paused consumer.
+    pub(super) fn paused_consumers(&self) -> impl Iterator<Item = (&TopicKey, &str)> {
+        self.outputs.iter().filter(|output| output.paused).map(|output| (&*output.topic, &*output.consumer))
+    }
 }
 
 fn failing_push_consumer(push_consumer: &PushConsumer) -> Option<FailingEndpoint> {
+    // A paused output makes no attempts, so its last error may be outdated.
+    let settings = Some(push_consumer.settings()).filter(|settings| !settings.paused)?;
     let failures = push_consumer.status.failures();
-    let address = redact_uri(push_consumer.target.to_redacted_json()["uri"].as_str().unwrap_or_default());
+    let address = redact_uri(settings.target.to_redacted_json()["uri"].as_str().unwrap_or_default());
     let description = format!(
         "{address} since {}: {}",
         timestamps::format_ms(failures.since_ms?),
         failures.last_error.unwrap_or_default()
     );
     Some(FailingEndpoint { topic: push_consumer.topic.clone(), consumer: push_consumer.consumer.clone(), description })
+}
+
+/// Cuts the description of a failure after the HTTP status, where the endpoint's own text begins.
+pub(super) fn without_response_body(description: &str) -> &str {
+    let body_start = description.find(" answered ").and_then(|start| Some(start + description[start..].find(": ")?));
+    &description[..body_start.unwrap_or(description.len())]
 }
 
 /// Reduces a URI to its scheme, host and port, which contain no secrets: `mqtts://broker:8883`, or `stream:NAME`.

@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use hyper::header::CONTENT_TYPE;
 use metrics::{counter, gauge};
 
-use super::endpoint_health::EndpointHealth;
+use super::endpoint_health::{EndpointHealth, OutputHealth};
 use super::inputs::metrics::observe_inputs;
 use super::store_forecast::StoreUsage;
 use super::topics::monitored_statistics;
@@ -91,10 +91,11 @@ fn observe(app: &AdminState, usage: Option<StoreUsage>) {
     }
     let topics = monitored_statistics(app, None);
     let endpoints = EndpointHealth::collect(app, &topics);
-    gauge!("tidegate_endpoints").set((endpoints.push_consumer_count + endpoints.subscriptions.len()) as f64);
+    gauge!("tidegate_endpoints").set((endpoints.outputs.len() + endpoints.subscriptions.len()) as f64);
     gauge!("tidegate_endpoints_failing").set(endpoints.failing.len() as f64);
     let failing = endpoints.failing_consumers();
     observe_backlogs(&topics, &failing, app.config.metrics.topics, app.config.metrics.consumers);
+    observe_outputs(&endpoints.outputs, app.config.metrics.consumers);
 }
 
 /// The system clock's time since the epoch. The gateway's own clock may differ from it.
@@ -230,6 +231,26 @@ fn observe_consumer(key: &TopicKey, consumer: &ConsumerStatistics, is_failing: b
     }
     gauge!("tidegate_consumer_parked", &labels).set(f64::from(u8::from(consumer.parked)));
     gauge!("tidegate_consumer_endpoint_failing", &labels).set(f64::from(u8::from(is_failing)));
+}
+
+/// Only `max_outputs` outputs get their own series. Those with problems come first, so that alerts can fire.
+fn observe_outputs(outputs: &[OutputHealth], max_outputs: usize) {
+    gauge!("tidegate_outputs_left_out").set(outputs.len().saturating_sub(max_outputs) as f64);
+    let mut outputs: Vec<_> = outputs.iter().collect();
+    outputs.sort_by_key(|OutputHealth { operations_error, dead_letters, paused, skipped, .. }| {
+        Reverse((operations_error.is_some(), dead_letters.count, *paused, *skipped))
+    });
+    for output in outputs.into_iter().take(max_outputs) {
+        let mut labels = labels(&output.topic);
+        labels.push(("consumer", escape_label(&output.consumer)));
+        gauge!("tidegate_output_paused", &labels).set(f64::from(u8::from(output.paused)));
+        gauge!("tidegate_output_dead_letters", &labels).set(output.dead_letters.count as f64);
+        gauge!("tidegate_output_dead_letter_bytes", &labels).set(output.dead_letters.bytes as f64);
+        counter!("tidegate_output_dead_letters_dropped_total", &labels).absolute(output.dead_letters.dropped);
+        counter!("tidegate_output_messages_skipped_total", &labels).absolute(output.skipped);
+        let is_failing = output.operations_error.is_some();
+        gauge!("tidegate_output_operations_failing", &labels).set(f64::from(u8::from(is_failing)));
+    }
 }
 
 fn labels(TopicKey { tenant, name, non_persistent }: &TopicKey) -> Labels {

@@ -12,8 +12,9 @@ use serde_json::{Value, json};
 use super::input_checks::check_inputs;
 use super::kafka_checks::check_kafka;
 use super::mqtt_checks::{check_anonymous_user, check_broker};
+use super::output_checks::{ENDPOINT_STATES, check_output, summarize_outputs};
 use crate::access::{Principal, Role};
-use crate::admin::endpoint_health::{EndpointHealth, FailingEndpoint};
+use crate::admin::endpoint_health::{EndpointHealth, FailingEndpoint, without_response_body};
 use crate::admin::metrics::system_time;
 use crate::admin::store_forecast::StoreUsage;
 use crate::admin::topics::monitored_statistics;
@@ -105,8 +106,10 @@ fn collect_status(
     lines.extend(section_lines("mqtt", (summary, problems)));
     lines.extend(section_lines("inputs", check_inputs(&app.inputs.list(tenant_filter), principal, app.clock.now_ms())));
     lines.extend(section_lines("topics", check_topics(&topic_stats, &names)));
-    lines.extend(section_lines("consumers", check_consumers(&topic_stats, &endpoints.failing_consumers(), &names)));
-    lines.extend(section_lines("endpoints", check_endpoints(&endpoints, &names)));
+    let mut stalled = endpoints.failing_consumers();
+    stalled.extend(endpoints.paused_consumers());
+    lines.extend(section_lines("consumers", check_consumers(&topic_stats, &stalled, &names)));
+    lines.extend(section_lines("endpoints", check_endpoints(&endpoints, principal, &names)));
     lines.extend(section_lines("plugins", check_plugins(&app.plugins.quarantine().list(tenant_filter), &names)));
     if sees_all_tenants {
         let usages =
@@ -275,20 +278,20 @@ fn check_topics(topics: &[TopicStatistics], names: &DisplayNames<'_>) -> (String
     (summary, problems.into_iter().map(|(_, state, description)| (state, description)).collect())
 }
 
-/// Reports lagging consumers. Those with a failing endpoint are reported elsewhere, unless their messages are about to
-/// expire.
+/// Reports lagging consumers. The `stalled` ones, which are paused or have a failing endpoint, are reported elsewhere,
+/// unless their messages are about to expire.
 fn check_consumers(
     topics: &[TopicStatistics],
-    failing: &HashSet<(&TopicKey, &str)>,
+    stalled: &HashSet<(&TopicKey, &str)>,
     names: &DisplayNames<'_>,
 ) -> (String, StatusProblems) {
     let mut lagging = Vec::new();
     for TopicStatistics { key, consumers, policy, .. } in topics {
         for consumer in consumers {
-            let is_failing = failing.contains(&(&**key, &*consumer.name));
+            let is_stalled = stalled.contains(&(&**key, &*consumer.name));
             let lag = classify_lag(consumer, policy.ttl_ms(), key.non_persistent);
             lagging
-                .extend(lag.filter(|lag| *lag == ConsumerLag::Expiring || !is_failing).map(|lag| (lag, key, consumer)));
+                .extend(lag.filter(|lag| *lag == ConsumerLag::Expiring || !is_stalled).map(|lag| (lag, key, consumer)));
         }
     }
     lagging.sort_by_key(|(lag, _, consumer)| (*lag, consumer.expires_in_ms));
@@ -359,17 +362,36 @@ fn classify_lag(consumer: &ConsumerStatistics, ttl_ms: u64, non_persistent: bool
     }
 }
 
-fn check_endpoints(endpoints: &EndpointHealth, names: &DisplayNames<'_>) -> (String, StatusProblems) {
+fn check_endpoints(
+    endpoints: &EndpointHealth,
+    viewer: &Principal,
+    names: &DisplayNames<'_>,
+) -> (String, StatusProblems) {
+    // An endpoint's response can quote a message, which the metrics and statistics roles may not read.
+    let sees_errors = |topic: &TopicKey| {
+        (topic.tenant == viewer.tenant && viewer.allows(Role::Notification2Admin))
+            || viewer.allows(Role::TidegateOperator)
+    };
     let to_problem = |FailingEndpoint { topic, consumer, description }: &FailingEndpoint| {
+        let description = if sees_errors(topic) { description } else { without_response_body(description) };
         ("failing", format!("{}: {description}", names.consumer(topic, consumer)))
     };
-    let EndpointHealth { push_consumer_count, subscriptions, failing } = endpoints;
+    let EndpointHealth { outputs, subscriptions, failing } = endpoints;
+    let mut problems: StatusProblems = failing.iter().map(to_problem).collect();
+    for output in outputs {
+        let found = check_output(output, sees_errors(&output.topic)).into_iter();
+        problems.extend(
+            found.map(|(state, text)| (state, format!("{}: {text}", names.consumer(&output.topic, &output.consumer)))),
+        );
+    }
+    problems.sort_by_key(|(state, _)| ENDPOINT_STATES.iter().position(|known| known == state));
     let summary = format!(
-        "{}, {}",
-        pluralize(*push_consumer_count, "push consumer"),
-        pluralize(subscriptions.len(), "NGSI-LD subscription")
+        "{}, {}{}",
+        pluralize(outputs.len(), "push consumer"),
+        pluralize(subscriptions.len(), "NGSI-LD subscription"),
+        summarize_outputs(outputs)
     );
-    (summary, failing.iter().map(to_problem).collect())
+    (summary, problems)
 }
 
 fn check_plugins(

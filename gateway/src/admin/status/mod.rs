@@ -7,6 +7,7 @@ mod checks;
 mod input_checks;
 mod kafka_checks;
 mod mqtt_checks;
+mod output_checks;
 
 pub(crate) use self::checks::get;
 use self::checks::{

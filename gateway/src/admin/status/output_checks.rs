@@ -1,0 +1,45 @@
+//! The `endpoints` lines of the status that are specific to outputs: dead letters, pauses and failing operations.
+
+use super::{StatusProblems, format_bytes, pluralize};
+use crate::admin::endpoint_health::OutputHealth;
+
+/// The states of the `endpoints` lines, most severe first.
+pub(super) const ENDPOINT_STATES: [&str; 4] = ["failing", "dropped", "rejected", "paused"];
+
+/// Returns the problems of an output, without its name.
+pub(super) fn check_output(output: &OutputHealth, sees_errors: bool) -> StatusProblems {
+    let OutputHealth { id, dead_letters, .. } = output;
+    let mut problems = Vec::new();
+    if let Some(error) = &output.operations_error {
+        let cause = if sees_errors { format!(": {error}") } else { String::new() };
+        problems.push(("failing", format!("cannot exchange operations with the cloud, and keeps trying{cause}")));
+    }
+    // Dropped dead letters cannot be recovered, so they stop being a problem once the list has been dealt with.
+    if dead_letters.count > 0 {
+        let (state, loss) = match dead_letters.dropped {
+            0 => ("rejected", String::new()),
+            dropped => ("dropped", format!(", and {dropped} older dropped because the list was full")),
+        };
+        let text = format!(
+            "{} ({}){loss}; see `tidegate output dead-letters {id}`, then `retry` or `discard` them",
+            pluralize(usize::try_from(dead_letters.count).unwrap_or(usize::MAX), "dead letter"),
+            format_bytes(dead_letters.bytes)
+        );
+        problems.push((state, text));
+    }
+    if output.paused {
+        let text = format!("messages wait until they expire; continue with `tidegate output resume {id}`");
+        problems.push(("paused", text));
+    }
+    problems
+}
+
+/// Returns what the summary of healthy endpoints adds about messages that were not delivered.
+pub(super) fn summarize_outputs(outputs: &[OutputHealth]) -> String {
+    let counts: [(&str, u64); 2] = [
+        ("dead letters dropped", outputs.iter().map(|output| output.dead_letters.dropped).sum()),
+        ("messages skipped since startup", outputs.iter().map(|output| output.skipped).sum()),
+    ];
+    let nonzero = counts.into_iter().filter(|(_, count)| *count > 0);
+    nonzero.map(|(label, count)| format!("; {label}: {count}")).collect::<Vec<_>>().concat()
+}
