@@ -30,6 +30,11 @@ enum Access {
 }
 
 const STATISTICS: Access = Roles("TENANT_STATISTICS_READ TIDEGATE_METRICS_READ TIDEGATE_OPERATOR");
+/// Each section of a site also needs its own role.
+const SITE_MANAGERS: Access = Roles(
+    "TIDEGATE_PLUGIN_ADMIN TIDEGATE_INPUT_ADMIN NOTIFICATION_2_ADMIN TIDEGATE_OPERATOR TIDEGATE_STREAM_ADMIN \
+     TIDEGATE_MQTT_ADMIN",
+);
 const PLUGIN_READERS: Access = Roles("TIDEGATE_PLUGIN_ADMIN NOTIFICATION_2_ADMIN TIDEGATE_INPUT_ADMIN");
 
 /// Methods, path, and the access required for an object that the caller does not own.
@@ -135,7 +140,11 @@ const TABLE: &[(&str, &str, Access)] = &[
     ("GET", "/tenant/loginOptions", Public),
     ("POST", "/tidegate/v1/backup", Roles("TIDEGATE_OPERATOR")),
     ("GET POST", "/tidegate/v1/consumers", Roles("NOTIFICATION_2_ADMIN")),
-    ("GET DELETE", "/tidegate/v1/consumers/{id}", Roles("NOTIFICATION_2_ADMIN")),
+    ("GET PUT DELETE", "/tidegate/v1/consumers/{id}", Roles("NOTIFICATION_2_ADMIN")),
+    ("GET DELETE", "/tidegate/v1/consumers/{id}/dead-letters", Roles("NOTIFICATION_2_ADMIN")),
+    ("DELETE", "/tidegate/v1/consumers/{id}/dead-letters/{messageId}", Roles("NOTIFICATION_2_ADMIN")),
+    ("POST", "/tidegate/v1/consumers/{id}/dead-letters/{messageId}/retry", Roles("NOTIFICATION_2_ADMIN")),
+    ("POST", "/tidegate/v1/consumers/{id}/test", Roles("NOTIFICATION_2_ADMIN")),
     ("GET", "/tidegate/v1/inputs", Roles("TIDEGATE_INPUT_ADMIN")),
     ("GET PUT DELETE", "/tidegate/v1/inputs/{name}", Roles("TIDEGATE_INPUT_ADMIN")),
     ("GET PUT DELETE", "/tidegate/v1/inputs/{name}/canary", Roles("TIDEGATE_INPUT_ADMIN")),
@@ -175,10 +184,12 @@ const TABLE: &[(&str, &str, Access)] = &[
     ("GET", "/data/v0/multi/{filter}", Token),
     ("GET POST", "/tidegate/v1/streams/{name}/records", Roles("TIDEGATE_STREAM_DATA")),
     ("GET", "/tidegate/v1/streams/{name}/latest", Roles("TIDEGATE_STREAM_DATA")),
+    ("PUT", "/tidegate/v1/subscriptions/{id}", Roles("NOTIFICATION_2_ADMIN")),
     ("GET PUT DELETE", "/tidegate/v1/subscriptions/{id}/canary", Roles("NOTIFICATION_2_ADMIN")),
     ("POST", "/tidegate/v1/subscriptions/{id}/canary/promote", Roles("NOTIFICATION_2_ADMIN")),
     ("POST", "/tidegate/v1/subscriptions/{id}/explain", Roles("NOTIFICATION_2_ADMIN")),
     ("GET", "/tidegate/v1/subscriptions/{id}/usage", Roles("TIDEGATE_PLUGIN_ADMIN NOTIFICATION_2_ADMIN")),
+    ("GET PUT", "/tidegate/v1/site", SITE_MANAGERS),
     ("GET", "/tidegate/v1/status", STATISTICS),
     ("GET POST", "/tidegate/v1/tenants", Roles("TENANT_MANAGEMENT_ADMIN")),
     ("GET DELETE", "/tidegate/v1/tenants/{id}", Roles("TENANT_MANAGEMENT_ADMIN")),
