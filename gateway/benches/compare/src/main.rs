@@ -2,8 +2,9 @@
 //! `cargo run --release --manifest-path gateway/benches/compare/Cargo.toml`. That page describes the method and how to
 //! install the peers.
 //!
-//! - `-- brokers`, `-- topics`, `-- inputs` or `-- fanout` runs one comparison and only prints its results.
-//! - `-- inputs --write` also replaces the section about inputs.
+//! - `-- brokers`, `-- topics`, `-- inputs`, `-- outputs` or `-- fanout` runs one comparison and only prints its
+//!   results.
+//! - `-- inputs --write` and `-- outputs --write` also replace that section of the page.
 //! - `-- profile json`, `-- profile javascript` or `-- profile window` puts load on one input, for a profiler.
 //! - `-- --quick` uses short rounds and less data, and only prints the results.
 //! - `BENCH_BINARY` names the gateway to measure. By default, `cargo build --release` builds it.
@@ -17,6 +18,7 @@ mod inputs;
 mod jetstream;
 mod mqtt_brokers;
 mod mqtt_clients;
+mod outputs;
 mod page;
 mod peer;
 mod publish;
@@ -96,8 +98,10 @@ fn run(failures: &mut Failures) -> Result<()> {
         [] => publish::run(quick, failures),
         ["brokers"] => print_comparison(&comparison::ALL_SYSTEMS, quick, failures),
         ["topics"] => print_comparison(&comparison::TOPIC_SYSTEMS, quick, failures),
-        ["inputs"] => publish::run_inputs(quick, false, failures),
-        ["inputs", "--write"] if !quick => publish::run_inputs(quick, true, failures),
+        ["inputs"] => publish::run_section(publish::INPUTS, quick, false, failures),
+        ["inputs", "--write"] if !quick => publish::run_section(publish::INPUTS, quick, true, failures),
+        ["outputs"] => publish::run_section(publish::OUTPUTS, quick, false, failures),
+        ["outputs", "--write"] if !quick => publish::run_section(publish::OUTPUTS, quick, true, failures),
         ["profile", load] => {
             executables::build_gateway()?;
             inputs::profile(load, quick)
@@ -110,7 +114,8 @@ fn run(failures: &mut Failures) -> Result<()> {
             Ok(report.print()?)
         }
         _ => bail!(
-            "usage: compare [--quick] [brokers | topics | inputs | fanout | profile LOAD], or compare inputs --write"
+            "usage: compare [--quick] [brokers | topics | inputs | outputs | fanout | profile LOAD], or compare \
+             (inputs | outputs) --write"
         ),
     }
 }

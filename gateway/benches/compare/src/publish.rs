@@ -11,7 +11,7 @@ use crate::comparison::{self, Comparison, PUBLISHED_SYSTEMS, TOPIC_SYSTEMS};
 use crate::executables::{binary, build_gateway, build_suite};
 use crate::page::{self, NOT_MEASURED, Page, table};
 use crate::report::{Cells, NOT_MET, Report, describe_machine, log_progress};
-use crate::{Failures, fanout, inputs};
+use crate::{Failures, fanout, inputs, outputs};
 
 /// A table of results from the suite.
 struct SuiteSection {
@@ -107,10 +107,16 @@ const SUITE_SECTIONS: [SuiteSection; 5] = [
 /// The names and texts of the generated sections.
 type Sections = Vec<(&'static str, String)>;
 
+/// The name of a section that can be measured on its own, and the function that returns its table.
+type SeparateSection = (&'static str, fn(bool, &mut Failures) -> String);
+
+pub(crate) const INPUTS: SeparateSection = ("inputs", inputs_table);
+pub(crate) const OUTPUTS: SeparateSection = ("outputs", outputs_table);
+
 /// Measures everything and writes the page. With `quick`, prints the page instead.
 pub(crate) fn run(quick: bool, failures: &mut Failures) -> Result<()> {
     // Report missing markers and peers before the long builds and measurements.
-    let names = ["machine", "brokers", "topics", "inputs", "fanout"]
+    let names = ["machine", "brokers", "topics", "inputs", "outputs", "fanout"]
         .into_iter()
         .chain(SUITE_SECTIONS.map(|section| section.name));
     fill_page(&names.map(|name| (name, String::new())).collect())?;
@@ -123,7 +129,9 @@ pub(crate) fn run(quick: bool, failures: &mut Failures) -> Result<()> {
     progress.add("machine", format!("```\n{}```\n", describe_machine()));
     progress.add("brokers", Comparison::measure(&systems, quick, failures).summary());
     progress.add("topics", Comparison::measure(&topic_systems, quick, failures).summary());
-    progress.add("inputs", inputs_table(quick, failures));
+    for (name, measure) in [INPUTS, OUTPUTS] {
+        progress.add(name, measure(quick, failures));
+    }
     let mut report = Report::new(false);
     let fanout = failures.check("fanout", fanout::measure(quick, &mut report));
     let rows = report.cells().chain(fanout.is_none().then(|| text_row("remaining cases", NOT_MEASURED)));
@@ -150,17 +158,21 @@ pub(crate) fn run(quick: bool, failures: &mut Failures) -> Result<()> {
     Ok(())
 }
 
-/// Measures only the inputs, and prints their section. With `write`, also replaces that section of the page.
-pub(crate) fn run_inputs(quick: bool, write: bool, failures: &mut Failures) -> Result<()> {
-    fill_page(&vec![("inputs", String::new())])?;
+/// Measures only one section, and prints it. With `write`, also replaces that section of the page.
+pub(crate) fn run_section(
+    (name, measure): SeparateSection,
+    quick: bool,
+    write: bool,
+    failures: &mut Failures,
+) -> Result<()> {
+    fill_page(&vec![(name, String::new())])?;
     build_gateway()?;
     let machine = describe_machine();
-    let section =
-        format!("{}\nThese rows are from a separate run:\n\n```\n{machine}```\n", inputs_table(quick, failures));
+    let section = format!("{}\nThese rows are from a separate run:\n\n```\n{machine}```\n", measure(quick, failures));
     io::stdout().write_all(section.as_bytes())?;
     if write {
         ensure!(failures.0.is_empty(), "{} is unchanged, because the run failed", page::PATH);
-        fill_page(&vec![("inputs", section)])?.write()?;
+        fill_page(&vec![(name, section)])?.write()?;
         log_progress(&format!("wrote {}", page::PATH));
     }
     Ok(())
@@ -175,6 +187,12 @@ fn inputs_table(quick: bool, failures: &mut Failures) -> String {
         }
     }
     results_table(report.cells().chain(missing))
+}
+
+fn outputs_table(quick: bool, failures: &mut Failures) -> String {
+    let mut report = Report::new(false);
+    let measured = failures.check("outputs", outputs::measure(quick, &mut report));
+    results_table(report.cells().chain(measured.is_none().then(|| text_row("batches", NOT_MEASURED))))
 }
 
 fn fill_page(sections: &Sections) -> Result<Page> {
