@@ -21,6 +21,7 @@ pub mod processing_mode;
 pub(crate) mod request;
 pub(crate) mod response;
 pub(crate) mod routes;
+pub(crate) mod uplink;
 
 use std::ops::Deref;
 use std::sync::Arc;

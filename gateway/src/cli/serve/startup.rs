@@ -30,6 +30,7 @@ use crate::cumulocity::binaries::blob_store::BlobStore;
 use crate::cumulocity::inventory::availability::AvailabilityMonitor;
 use crate::cumulocity::inventory::managed_object;
 use crate::cumulocity::notifications::subscription_index::{SubscriptionIndex, build_selector};
+use crate::cumulocity::uplink::CumulocityUplinks;
 use crate::cumulocity::{self, notifications};
 use crate::dsh;
 use crate::dsh::access::AccessControl;
@@ -178,6 +179,8 @@ pub(super) async fn start_components(
     tokio::spawn(supervised("file cleanup", binaries.clone().run_cleanup(stopping.clone())));
     let push_manager = PushManager::new(
         &config,
+        readers.clone(),
+        inventory.clone(),
         writer.clone(),
         bodies.clone(),
         clock.clone(),
@@ -186,7 +189,6 @@ pub(super) async fn start_components(
         streams.clone(),
         streams.clone(),
     )?;
-    push_manager.resume(&readers).await?;
     let pipeline = Pipeline::new(
         build_selector(subscription_index.clone(), inventory.clone(), config.limits.ancestors),
         routes.clone(),
@@ -247,6 +249,8 @@ pub(super) async fn start_components(
         tokens: ConsumerTokens::new(&consumer_key, clock),
     };
     let (cumulocity, dsh) = (Arc::new(cumulocity), Arc::new(dsh));
+    cumulocity.push_manager.set_uplink_factory(Arc::new(CumulocityUplinks::new(&cumulocity, base_url)));
+    cumulocity.push_manager.resume(&cumulocity.store).await?;
     let input_context = InputContext {
         app: cumulocity.clone(),
         dsh: dsh.clone(),
@@ -260,6 +264,7 @@ pub(super) async fn start_components(
         dsh,
         ngsi,
         account_locks: KeyedLocks::new(),
+        site_locks: KeyedLocks::new(),
         trial_permits: trial::new_permits(),
         metrics,
         listeners,

@@ -106,26 +106,37 @@ pub(crate) async fn create_operation(
     mode: ProcessingOptions,
     body: &[u8],
 ) -> Result<(u64, Bytes), ApiError> {
-    let tenant = &caller.principal.tenant;
     let id = app.ids.allocate(1, &app.writer).await?;
     let operation = operation::parse(body, id, app.clock.now_ms(), &json_limits(&app.config))?;
     ownership::require(app, caller, API.admin_role, [operation.device]).await?;
+    Ok((id, store_new(app, caller, mode, &operation, Vec::new()).await?))
+}
+
+/// Stores and forwards a new operation, with `statements` in the same commit. Returns its body. Roles are not checked.
+pub(crate) async fn store_new(
+    app: &App,
+    caller: &Caller,
+    mode: ProcessingOptions,
+    operation: &Operation,
+    mut statements: Vec<Statement>,
+) -> Result<Bytes, ApiError> {
+    let tenant = &caller.principal.tenant;
     check_device(app, tenant, operation.device)?;
-    let statement = Statement {
+    statements.push(Statement {
         sql: "INSERT INTO operation(id, tenant, source, type, time, status, body) VALUES (?, ?, ?, ?, ?, ?, ?)",
         values: vec![
-            Value::Int(id.cast_signed()),
+            Value::Int(operation.id.cast_signed()),
             Value::Text(tenant.to_string()),
             Value::Int(operation.device.cast_signed()),
-            type_value(&operation),
+            type_value(operation),
             Value::Int(operation.created_ms),
             Value::Text(operation.status.to_string()),
             Value::Blob(operation.body.clone()),
         ],
-    };
+    });
     let body = operation.to_json(app, caller);
-    submit(app, tenant, mode, &operation, Action::Create, body.clone(), statement).await?;
-    Ok((id, body))
+    submit(app, tenant, mode, operation, Action::Create, body.clone(), statements).await?;
+    Ok(body)
 }
 
 /// Rejects an operation whose device does not exist in the tenant.
@@ -141,23 +152,35 @@ pub(crate) async fn update(
     request: Request,
 ) -> Result<Response, ApiError> {
     let WriteRequest { headers, mode, body: patch } = API.receive_one(&app, request).await?;
-    let (tenant, max_bytes) = (&caller.principal.tenant, app.config.limits.body_bytes);
+    let max_bytes = app.config.limits.body_bytes;
     let _lock = app.object_locks.lock(API.id(id)?).await;
     let before: Operation = API.load_authorized(&app, &caller, API.admin_role, id).await?;
     let after = before.merge(&patch, &json_limits(&app.config), max_bytes)?;
-    let statement = Statement {
+    let body = store_update(&app, &caller, mode, &after, Vec::new()).await?;
+    let response = WriteResponse { status: StatusCode::OK, location: None, media_name: API.names.singular };
+    Ok(response.respond(&headers, || body.to_vec()))
+}
+
+/// Like [`store_new`], for a changed operation. The caller holds the operation's lock.
+pub(crate) async fn store_update(
+    app: &App,
+    caller: &Caller,
+    mode: ProcessingOptions,
+    after: &Operation,
+    mut statements: Vec<Statement>,
+) -> Result<Bytes, ApiError> {
+    statements.push(Statement {
         sql: "UPDATE operation SET type = ?, status = ?, body = ? WHERE id = ?",
         values: vec![
-            type_value(&after),
+            type_value(after),
             Value::Text(after.status.to_string()),
             Value::Blob(after.body.clone()),
             Value::Int(after.id.cast_signed()),
         ],
-    };
-    let body = after.to_json(&app, &caller);
-    submit(&app, tenant, mode, &after, Action::Update, body.clone(), statement).await?;
-    let response = WriteResponse { status: StatusCode::OK, location: None, media_name: API.names.singular };
-    Ok(response.respond(&headers, || body.to_vec()))
+    });
+    let body = after.to_json(app, caller);
+    submit(app, &caller.principal.tenant, mode, after, Action::Update, body.clone(), statements).await?;
+    Ok(body)
 }
 
 async fn submit(
@@ -167,11 +190,11 @@ async fn submit(
     operation: &Operation,
     action: Action,
     body: Bytes,
-    statement: Statement,
+    statements: Vec<Statement>,
 ) -> Result<(), ApiError> {
     let mut request = mode.clone().into_request();
     if mode.stores() {
-        request.change.statements.push(statement);
+        request.change.statements = statements;
     }
     let time = timestamps::format_ms(operation.created_ms).into();
     request.messages.push(API.build_message(tenant, action, operation.device, operation.kind.clone(), time, body));

@@ -47,7 +47,7 @@ const INPUT_SEQ: &str = "seq BETWEEN 1 AND 1 << 62";
 pub(super) const UNLISTED: TableSpec = TableSpec { is_binary: true, ..table("", "", ANY) };
 
 /// In the order of the report.
-pub(super) const TABLES: [TableSpec; 49] = [
+pub(super) const TABLES: [TableSpec; 51] = [
     TableSpec {
         // Indexes by tenant have three values too, but no NULL.
         recognizes: |values| values.len() == 4 || values.get(2) == Some(&Value::Null),
@@ -114,6 +114,11 @@ pub(super) const TABLES: [TableSpec; 49] = [
     TableSpec {
         advice: "Create lost push consumers again; their messages are still waiting.",
         ..table("push", "push consumers", "json_valid(target)")
+    },
+    TableSpec { is_binary: true, ..table("dead_letter", "dead letters", ANY) },
+    TableSpec {
+        advice: "Unfinished operations from the cloud may run again, and updated events may be stored there twice.",
+        ..table("uplink_mapping", "cloud ids of uplinks", "json_valid(state)")
     },
     table("msg", "waiting messages", ANY),
     table("gap", "gap messages", ANY),
