@@ -24,6 +24,7 @@ mod mqtt_clients;
 mod ngsi;
 mod ngsi_clients;
 mod node_red;
+mod output_connections;
 mod plugin_templates;
 mod prometheus;
 mod proxy;
@@ -31,6 +32,7 @@ mod rumqtt;
 mod schemathesis;
 mod tour;
 mod tutorial;
+mod uplink;
 
 use std::fs;
 use std::os::unix::fs::symlink;

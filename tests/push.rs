@@ -2,6 +2,7 @@
 
 mod batches;
 mod brokers;
+mod clouds;
 mod consumers;
 mod dead_letters;
 mod editing;

@@ -181,26 +181,26 @@ impl MockBroker {
 }
 
 /// Reads the fields of a packet in order.
-struct PacketReader<'a>(&'a [u8]);
+pub(super) struct PacketReader<'a>(pub(super) &'a [u8]);
 
 impl<'a> PacketReader<'a> {
-    fn take(&mut self, bytes: usize) -> &'a [u8] {
+    pub(super) fn take(&mut self, bytes: usize) -> &'a [u8] {
         let (taken, rest) = self.0.split_at(bytes);
         self.0 = rest;
         taken
     }
 
-    fn read_u16(&mut self) -> u16 {
+    pub(super) fn read_u16(&mut self) -> u16 {
         u16::from_be_bytes(self.take(2).try_into().unwrap())
     }
 
-    fn read_string(&mut self) -> String {
+    pub(super) fn read_string(&mut self) -> String {
         let bytes = self.read_u16().into();
         String::from_utf8(self.take(bytes).to_vec()).unwrap()
     }
 
     /// Skips MQTT 5 properties. Assumes that they are shorter than 128 bytes.
-    fn skip_properties(&mut self, level: u8) {
+    pub(super) fn skip_properties(&mut self, level: u8) {
         if level == 5 {
             let bytes = self.take(1)[0].into();
             self.take(bytes);
@@ -208,7 +208,7 @@ impl<'a> PacketReader<'a> {
     }
 }
 
-async fn read_packet(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(u8, Vec<u8>)> {
+pub(super) async fn read_packet(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(u8, Vec<u8>)> {
     let first_byte = stream.read_u8().await?;
     let (mut length, mut shift) = (0, 0);
     loop {

@@ -8,6 +8,7 @@ mod gateway;
 mod http_client;
 mod messaging;
 mod mock_broker;
+mod mock_cloud;
 mod mock_endpoint;
 mod mqtt5_client;
 mod mqtt_client;
@@ -34,6 +35,7 @@ pub(crate) use gateway::{ChildProcess, Gateway, GatewayBuilder, PASSWORD, Produc
 pub(crate) use http_client::{Body, HttpClient, basic_auth};
 pub(crate) use messaging::{claims, copy_messaging_setup, share_messaging_setup};
 pub(crate) use mock_broker::{BrokerAction, MockBroker, ReceivedPublish};
+pub(crate) use mock_cloud::{AZURE_DEVICE_KEY, CLOUD_DEVICE, CloudService, MockCloud};
 pub(crate) use mock_endpoint::{MockEndpoint, MockReply, ReceivedPush};
 pub(crate) use mqtt_client::MqttClient;
 pub(crate) use mqtt5_client::{Mqtt5Client, Mqtt5Login, publication};

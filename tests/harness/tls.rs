@@ -12,6 +12,8 @@ use rcgen::{
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tempfile::TempDir;
 use tokio::net::TcpStream;
@@ -79,15 +81,33 @@ impl TestCa {
 
     /// A TLS acceptor that presents the certificate, for mock servers.
     pub(crate) fn acceptor(&self) -> TlsAcceptor {
+        self.acceptor_with(WebPkiClientVerifier::no_client_auth(), &[])
+    }
+
+    /// Like [`Self::acceptor`], but requires a client certificate from this CA, and supports `protocols` through ALPN.
+    pub(crate) fn mutual_acceptor(&self, protocols: &[&[u8]]) -> TlsAcceptor {
+        let verifier = WebPkiClientVerifier::builder_with_provider(self.roots.clone(), Arc::new(default_provider()));
+        self.acceptor_with(verifier.build().unwrap(), protocols)
+    }
+
+    fn acceptor_with(&self, client_verifier: Arc<dyn ClientCertVerifier>, protocols: &[&[u8]]) -> TlsAcceptor {
         let chain = vec![CertificateDer::from_pem_file(self.file("cert.pem")).unwrap()];
         let key = PrivateKeyDer::from_pem_file(self.file("key.pem")).unwrap();
-        let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+        let mut config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
             .with_safe_default_protocol_versions()
             .unwrap()
-            .with_no_client_auth()
+            .with_client_cert_verifier(client_verifier)
             .with_single_cert(chain, key)
             .unwrap();
+        config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
         TlsAcceptor::from(Arc::new(config))
+    }
+
+    /// Issues a client certificate, and returns it and its key as PEM.
+    pub(crate) fn client_pem(&self, name: &str) -> (String, String) {
+        let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::default());
+        params.distinguished_name.push(DnType::CommonName, name);
+        (params.signed_by(&key, &self.issuer).unwrap().pem(), key.serialize_pem())
     }
 
     /// Issues a client certificate that is valid until the end of `expiry_year`.

@@ -150,7 +150,7 @@ async fn mosquitto_receives_all_messages_in_order_across_its_restart() {
     let path = format!("{PATH}/{}", refused["id"].as_str().unwrap());
     eventually("the broker's rejection is reported", async || {
         let consumer = gateway.get(&path).await.expect(200).json();
-        (consumer["lastError"] == "the broker refused the message: NotAuthorized").then_some(())
+        consumer["lastError"].as_str()?.starts_with("the broker refused the message: NotAuthorized; ").then_some(())
     })
     .await;
     assert!(received_messages(&watcher, "secret/t").is_empty());

@@ -148,7 +148,8 @@ async fn rejected_login_is_reported_and_retried_until_fixed() {
         ];
         measure(&gateway, &device, 1..=1).await;
         for path in &paths {
-            assert_eq!(wait_for_error(&gateway, path).await, "the broker refused the connection: BadUserNamePassword");
+            let error = wait_for_error(&gateway, path).await;
+            assert!(error.starts_with("the broker refused the connection: BadUserNamePassword; check the"), "{error}");
         }
         broker.refuse_logins(0);
         assert_eq!(broker.take(2).await.iter().map(measured_value).collect::<Vec<_>>(), [1, 1]);

@@ -1,7 +1,7 @@
 //! Outgoing TCP and TLS connections, restricted by an address policy.
 //!
 //! The host name is resolved for every connection, and the policy is applied to exactly the addresses that are then
-//! connected to. This defeats DNS rebinding.
+//! connected to. This defeats DNS rebinding. For the same reason, a proxy is given an address and not the name.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
@@ -13,6 +13,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio_rustls::TlsConnector;
+
+use super::connection_errors::find_cause;
+use super::http_proxy::{HttpProxy, ProxyError};
 
 /// Limits concurrent DNS lookups. Each may occupy a blocking thread for a long time, and other work needs those threads
 /// too.
@@ -132,18 +135,57 @@ impl RemoteHost {
     /// # Errors
     /// The error wraps [`ForbiddenAddress`] if no address is allowed, and [`rustls::Error`] if TLS fails.
     pub async fn connect(&self, policy: &AddressPolicy) -> io::Result<Box<dyn OutgoingStream>> {
-        let mut addresses = lookup(&self.host, self.port).await?;
-        let mut forbidden = None;
-        addresses.retain(|address| policy.check(address.ip()).map_err(|error| forbidden = Some(error)).is_ok());
-        if let (true, Some(forbidden)) = (addresses.is_empty(), forbidden) {
-            return Err(io::Error::other(forbidden));
+        let addresses = lookup_allowed(&self.host, self.port, policy).await?;
+        self.finish_connection(TcpStream::connect(&*addresses).await?).await
+    }
+
+    /// Like [`RemoteHost::connect`], through a proxy whose own address `proxy_policy` must allow.
+    ///
+    /// # Errors
+    /// The error may also wrap a [`ProxyError`].
+    pub(crate) async fn connect_through(
+        &self,
+        policy: &AddressPolicy,
+        proxy: &HttpProxy,
+        proxy_policy: &AddressPolicy,
+    ) -> io::Result<Box<dyn OutgoingStream>> {
+        let to_proxy_error = |error: io::Error| match find_cause(&error) {
+            Some(&ForbiddenAddress(address)) => io::Error::other(ProxyError::Forbidden(address)),
+            None => io::Error::other(ProxyError::Unreachable(error)),
+        };
+        let targets = lookup_allowed(&self.host, self.port, policy).await?;
+        let proxy_addresses = lookup_allowed(&proxy.host, proxy.port, proxy_policy).await.map_err(to_proxy_error)?;
+        let mut last_error = io::Error::new(io::ErrorKind::NotFound, "the host name has no address");
+        for target in targets {
+            let mut stream = TcpStream::connect(&*proxy_addresses).await.map_err(to_proxy_error)?;
+            match proxy.open_tunnel(&mut stream, SocketAddr::new(target.ip().to_canonical(), target.port())).await {
+                Ok(()) => return self.finish_connection(stream).await,
+                // The proxy may be able to reach another address, such as one for IPv4.
+                Err(error @ ProxyError::Refused { status: 403 | 500.., .. }) => last_error = io::Error::other(error),
+                Err(error) => return Err(io::Error::other(error)),
+            }
         }
-        let stream = TcpStream::connect(&*addresses).await?;
+        Err(last_error)
+    }
+
+    /// Performs the TLS handshake, if the host needs one.
+    async fn finish_connection(&self, stream: TcpStream) -> io::Result<Box<dyn OutgoingStream>> {
         stream.set_nodelay(true)?;
         match &self.tls {
             None => Ok(Box::new(stream)),
             Some((connector, name)) => Ok(Box::new(connector.connect(name.clone(), stream).await?)),
         }
+    }
+}
+
+/// The addresses of `host` that `policy` allows. Fails with [`ForbiddenAddress`] if it allows none of them.
+async fn lookup_allowed(host: &str, port: u16, policy: &AddressPolicy) -> io::Result<Vec<SocketAddr>> {
+    let mut addresses = lookup(host, port).await?;
+    let mut forbidden = None;
+    addresses.retain(|address| policy.check(address.ip()).map_err(|error| forbidden = Some(error)).is_ok());
+    match forbidden {
+        Some(forbidden) if addresses.is_empty() => Err(io::Error::other(forbidden)),
+        _ => Ok(addresses),
     }
 }
 

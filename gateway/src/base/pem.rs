@@ -1,4 +1,4 @@
-//! Reads certificates and keys from PEM files. It tolerates hand-assembled files: concatenated without a line feed,
+//! Reads certificates and keys from PEM text. It tolerates hand-assembled files: concatenated without a line feed,
 //! with byte order marks inside, or indented. Nothing is skipped silently: unreadable content is an error that names
 //! its line.
 
@@ -32,9 +32,13 @@ struct PemSection<'a> {
 /// # Errors
 /// If the file has no certificate, or has content that cannot be parsed.
 pub(super) fn read_certificates(file: &Path) -> anyhow::Result<Vec<PemCertificate>> {
-    let text = read_text(file)?;
+    parse_certificates(&read_text(file)?, "the file")
+}
+
+/// Like [`read_certificates`], for a text. `subject` is what errors call the text.
+pub(super) fn parse_certificates(text: &str, subject: &str) -> anyhow::Result<Vec<PemCertificate>> {
     let mut certificates = Vec::new();
-    for PemSection { line, label, body } in parse_sections(&text)? {
+    for PemSection { line, label, body } in parse_sections(text)? {
         match label {
             "CERTIFICATE" | "X509 CERTIFICATE" => {
                 let der = CertificateDer::from_pem_slice(normalize_section("CERTIFICATE", body).as_bytes());
@@ -57,7 +61,7 @@ pub(super) fn read_certificates(file: &Path) -> anyhow::Result<Vec<PemCertificat
         } else {
             ""
         };
-        bail!("the file contains no PEM certificate{hint}");
+        bail!("{subject} contains no PEM certificate{hint}");
     }
     Ok(certificates)
 }
@@ -67,12 +71,16 @@ pub(super) fn read_certificates(file: &Path) -> anyhow::Result<Vec<PemCertificat
 /// # Errors
 /// If the file has no key, or the key is encrypted or cannot be parsed.
 pub(super) fn read_private_key(file: &Path) -> anyhow::Result<PrivateKeyDer<'static>> {
-    let text = read_text(file)?;
+    parse_private_key(&read_text(file)?, "the file")
+}
+
+/// Like [`read_private_key`], for a text. `subject` is what errors call the text.
+pub(super) fn parse_private_key(text: &str, subject: &str) -> anyhow::Result<PrivateKeyDer<'static>> {
     if text.contains("ENCRYPTED") {
         bail!("the key is encrypted; 'openssl pkey -in FILE -out NEW' writes it without a password");
     }
-    let key = parse_sections(&text)?.into_iter().find(|section| section.label.ends_with("PRIVATE KEY"));
-    let PemSection { line, label, body } = key.context("the file contains no PEM private key")?;
+    let key = parse_sections(text)?.into_iter().find(|section| section.label.ends_with("PRIVATE KEY"));
+    let PemSection { line, label, body } = key.with_context(|| format!("{subject} contains no PEM private key"))?;
     // Discard the library's error, because it may quote parts of the key.
     let key = PrivateKeyDer::from_pem_slice(normalize_section(label, body).as_bytes()).ok();
     key.with_context(|| format!("line {line}: the '{label}' that begins here is damaged or of an unknown type"))

@@ -1,5 +1,5 @@
-//! TLS configuration: the gateway's own certificate, and the certificates that the gateway and its client commands
-//! trust.
+//! TLS configuration: the gateway's own certificate, its client certificates, and the certificates that the gateway and
+//! its client commands trust.
 //!
 //! aws-lc-rs is the only crypto provider. It is passed explicitly, so no process-wide default has to be installed.
 
@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
+use memchr::memmem;
 use parking_lot::RwLock;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor, verify_server_name};
@@ -23,7 +24,11 @@ use rustls::{
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
+use super::json::InvalidInput;
 use super::pem;
+
+/// What errors call PEM text that was given in a field.
+const PEM_FIELD_SUBJECT: &str = "the text";
 
 /// The gateway's certificate and private key, which can be reloaded at run time.
 #[derive(Debug)]
@@ -101,14 +106,52 @@ fn server_config(certificate: Arc<ServerCertificate>, client_verifier: Arc<dyn C
 /// # Errors
 /// If no certificate could be read.
 pub fn connector(option: &str, ca: Option<&Path>) -> anyhow::Result<TlsConnector> {
+    Ok(connector_with_verifier(server_verifier(option, ca)?))
+}
+
+/// Like [`connector`], with the trusted certificates given as PEM text.
+pub(crate) fn connector_trusting(ca: &str) -> anyhow::Result<TlsConnector> {
+    let (roots, certificates) = to_roots(pem::parse_certificates(ca, PEM_FIELD_SUBJECT)?)?;
+    Ok(connector_with_verifier(ServerCaVerifier::new(roots, certificates)?))
+}
+
+/// Reads a client certificate with its chain, and its private key, from PEM text.
+///
+/// # Errors
+/// The error names the field `certificate` or `key`, and never quotes the key.
+pub(crate) fn client_identity(certificate: &str, key: &str) -> Result<CertifiedKey, InvalidInput> {
+    let invalid_certificate = |reason: String| InvalidInput::new("certificate", reason);
+    let chain = pem::parse_certificates(certificate, PEM_FIELD_SUBJECT)
+        .and_then(|chain| reject_damaged(&chain).map(|()| chain))
+        .map_err(|error| invalid_certificate(error.to_string()))?;
+    let key =
+        pem::parse_private_key(key, PEM_FIELD_SUBJECT).map_err(|error| InvalidInput::new("key", error.to_string()))?;
+    let key = provider().key_provider.load_private_key(key).map_err(|_| {
+        InvalidInput::new("key", "must be an undamaged RSA (2048 bits or more), ECDSA (P-256 to P-521) or Ed25519 key")
+    })?;
+    // rustls can only compare keys with version 3 certificates, but `openssl x509 -req` often creates version 1.
+    let has_key = |entry: &pem::PemCertificate| {
+        key.public_key().is_none_or(|public_key| memmem::find(&entry.der, &public_key).is_some())
+    };
+    match chain.iter().position(has_key) {
+        Some(0) => Ok(CertifiedKey::new(chain.into_iter().map(|entry| entry.der).collect(), key)),
+        Some(index) => Err(invalid_certificate(format!(
+            "the certificates are in the wrong order: the one in line {} must come first, followed by its CAs",
+            chain[index].line
+        ))),
+        None => Err(InvalidInput::new("key", "is not the key of the certificate")),
+    }
+}
+
+fn connector_with_verifier(verifier: ServerCaVerifier) -> TlsConnector {
     let mut config = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .expect("invariant: the provider knows the default versions")
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(server_verifier(option, ca)?))
+        .with_custom_certificate_verifier(Arc::new(verifier))
         .with_no_client_auth();
     config.alpn_protocols = alpn();
-    Ok(TlsConnector::from(Arc::new(config)))
+    TlsConnector::from(Arc::new(config))
 }
 
 fn server_verifier(option: &str, ca: Option<&Path>) -> anyhow::Result<ServerCaVerifier> {
@@ -123,18 +166,18 @@ fn server_verifier(option: &str, ca: Option<&Path>) -> anyhow::Result<ServerCaVe
             (roots, Vec::new())
         }
     };
-    let chain_verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build()?;
-    Ok(ServerCaVerifier { chain_verifier, certificates })
+    ServerCaVerifier::new(roots, certificates)
 }
 
 /// Reads the certificates in a PEM file, both as a root store and as a list.
 pub(super) fn read_ca_file(option: &str, file: &Path) -> anyhow::Result<(RootCertStore, Vec<CertificateDer<'static>>)> {
+    pem::read_certificates(file).and_then(to_roots).with_context(|| format!("{option} {}", file.display()))
+}
+
+fn to_roots(entries: Vec<pem::PemCertificate>) -> anyhow::Result<(RootCertStore, Vec<CertificateDer<'static>>)> {
     let (mut roots, mut certificates) = (RootCertStore::empty(), Vec::new());
-    let error_context = || format!("{option} {}", file.display());
-    for pem::PemCertificate { line, der } in pem::read_certificates(file).with_context(error_context)? {
-        let result =
-            roots.add(der.clone()).with_context(|| format!("line {line}: the certificate cannot be used as a CA"));
-        result.with_context(error_context)?;
+    for pem::PemCertificate { line, der } in entries {
+        roots.add(der.clone()).with_context(|| format!("line {line}: the certificate cannot be used as a CA"))?;
         certificates.push(der);
     }
     Ok((roots, certificates))
@@ -147,6 +190,13 @@ struct ServerCaVerifier {
     chain_verifier: Arc<WebPkiServerVerifier>,
     /// The certificates in the `ca` file.
     certificates: Vec<CertificateDer<'static>>,
+}
+
+impl ServerCaVerifier {
+    fn new(roots: RootCertStore, certificates: Vec<CertificateDer<'static>>) -> anyhow::Result<Self> {
+        let chain_verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build()?;
+        Ok(Self { chain_verifier, certificates })
+    }
 }
 
 impl ServerCertVerifier for ServerCaVerifier {
@@ -220,6 +270,17 @@ fn is_ca(certificate: &CertificateDer<'_>) -> bool {
     result.is_err_and(|error| is_ca_used_as_end_entity(&error))
 }
 
+/// Detects damaged certificates early, instead of letting every handshake fail on them.
+fn reject_damaged(chain: &[pem::PemCertificate]) -> anyhow::Result<()> {
+    let is_damaged = |entry: &&pem::PemCertificate| {
+        matches!(ParsedCertificate::try_from(&entry.der), Err(Error::InvalidCertificate(CertificateError::BadEncoding)))
+    };
+    match chain.iter().find(is_damaged) {
+        Some(pem::PemCertificate { line, .. }) => bail!("line {line}: the certificate that begins here is damaged"),
+        None => Ok(()),
+    }
+}
+
 fn load_certified_key(cert: &Path, key: &Path) -> anyhow::Result<CertifiedKey> {
     let cert_context = || format!("http.tls_cert {}", cert.display());
     let chain = pem::read_certificates(cert).with_context(cert_context)?;
@@ -227,13 +288,7 @@ fn load_certified_key(cert: &Path, key: &Path) -> anyhow::Result<CertifiedKey> {
     let certify = |chain: Vec<CertificateDer<'static>>| {
         CertifiedKey::from_der(chain, private_key.clone_key(), &default_provider())
     };
-    // Detect damaged certificates now, instead of letting every client fail on them.
-    let is_damaged = |entry: &&pem::PemCertificate| {
-        matches!(ParsedCertificate::try_from(&entry.der), Err(Error::InvalidCertificate(CertificateError::BadEncoding)))
-    };
-    if let Some(pem::PemCertificate { line, .. }) = chain.iter().find(is_damaged) {
-        bail!("{}: line {line}: the certificate that begins here is damaged", cert_context());
-    }
+    reject_damaged(&chain).with_context(cert_context)?;
     match certify(chain.iter().map(|entry| entry.der.clone()).collect()) {
         Ok(certified) => {
             if certified.cert.first().is_some_and(is_ca) {

@@ -4,20 +4,25 @@ use std::error::Error;
 use std::sync::{Arc, OnceLock};
 use std::{fmt, io};
 
-use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
+use rustls::{AlertDescription, CertificateError, ClientConfig};
 use tokio_rustls::TlsConnector;
 
+use super::connection_options::{ConnectionOptions, TlsOptions};
 use super::endpoint::PushEndpoint;
 use super::transport::{PushFailure, PushFailureKind};
-use crate::base::connection_errors::{is_caused_by, root_cause};
+use crate::base::connection_errors::{Misconfiguration, find_cause, is_caused_by, root_cause};
+use crate::base::http_proxy::ProxyError;
 use crate::base::json::InvalidInput;
 use crate::base::outgoing_connections::{AddressPolicy, ForbiddenAddress, Networks, OutgoingStream, RemoteHost};
 use crate::base::{config, tls};
 
-/// Opens connections according to the `push` settings. Cheap to clone.
+/// Opens connections according to the `push` settings and a target's own options. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct PushConnector(Arc<ConnectorState>);
+pub(crate) struct PushConnector {
+    state: Arc<ConnectorState>,
+    options: ConnectionOptions,
+}
 
 struct ConnectorState {
     plain: AddressPolicy,
@@ -43,14 +48,27 @@ impl PushConnector {
         if let Some(ca) = &settings.ca {
             let _ = state.tls_connector.set(Ok(tls::connector("push.ca", Some(ca))?));
         }
-        Ok(Self(Arc::new(state)))
+        Ok(Self { state: Arc::new(state), options: ConnectionOptions::default() })
     }
 
-    /// Rejects an endpoint that is certain to be forbidden. The addresses of a host name are checked when connecting.
+    /// A connector with the same settings that uses the TLS options and the proxy of one target.
+    pub(crate) fn with_options(&self, options: &ConnectionOptions) -> Self {
+        Self { state: self.state.clone(), options: options.clone() }
+    }
+
+    /// Rejects an endpoint or a proxy that is certain to be forbidden. The addresses of a host name are checked when
+    /// connecting.
     ///
     /// # Errors
     /// The error names the setting that would allow the endpoint.
-    pub(super) fn check(&self, endpoint: &PushEndpoint) -> Result<(), InvalidInput> {
+    pub(crate) fn check(&self, endpoint: &PushEndpoint) -> Result<(), InvalidInput> {
+        self.check_host(endpoint, "uri")?;
+        self.options.proxy.as_ref().map_or(Ok(()), |proxy| {
+            self.check_host(&PushEndpoint { scheme: "http", host: proxy.host.clone(), port: proxy.port }, "proxy.url")
+        })
+    }
+
+    fn check_host(&self, endpoint: &PushEndpoint, field: &str) -> Result<(), InvalidInput> {
         let policy = self.allowed_addresses(endpoint);
         let reason = match endpoint.host.parse() {
             Ok(address) => policy.check(address).err().map(|error| self.forbidden_reason(&error, endpoint)),
@@ -62,35 +80,99 @@ impl PushConnector {
                 )
             }),
         };
-        reason.map_or(Ok(()), |reason| Err(InvalidInput::new("uri", reason)))
+        reason.map_or(Ok(()), |reason| Err(InvalidInput::new(field, reason)))
     }
 
     /// Connects to an endpoint, if its current address is allowed.
     pub(crate) async fn connect(&self, endpoint: &PushEndpoint) -> io::Result<Box<dyn OutgoingStream>> {
         let tls = if endpoint.is_secure() {
-            let create = || tls::connector("push.ca", None).map_err(|error| format!("{error:#}"));
-            let connector = self.0.tls_connector.get_or_init(create).clone().map_err(io::Error::other)?;
-            let connector = if endpoint.scheme == "mqtts" { without_alpn(&connector) } else { connector };
+            let connector = self.tls_connector(endpoint).map_err(|error| io::Error::other(format!("{error:#}")))?;
             Some((connector, ServerName::try_from(endpoint.host.clone()).map_err(io::Error::other)?))
         } else {
             None
         };
         let peer = RemoteHost { host: endpoint.host.clone(), port: endpoint.port, tls };
-        peer.connect(self.allowed_addresses(endpoint)).await
+        let policy = self.allowed_addresses(endpoint);
+        match &self.options.proxy {
+            None => peer.connect(policy).await,
+            // The proxy's login is sent without TLS, so the rules for plain connections apply to its address.
+            Some(proxy) => peer.connect_through(policy, proxy, &self.state.plain).await,
+        }
     }
 
-    /// Classifies a failed or broken connection.
-    pub(super) fn to_failure(&self, error: &(dyn Error + 'static), endpoint: &PushEndpoint) -> PushFailure {
+    fn tls_connector(&self, endpoint: &PushEndpoint) -> anyhow::Result<TlsConnector> {
+        let options = self.options.tls.as_deref();
+        let connector = options.and_then(TlsOptions::own_connector).unwrap_or_else(|| {
+            let create = || tls::connector("push.ca", None).map_err(|error| format!("{error:#}"));
+            self.state.tls_connector.get_or_init(create).clone().map_err(anyhow::Error::msg)
+        })?;
+        let mut config = ClientConfig::clone(connector.config());
+        if endpoint.scheme == "mqtts" {
+            // A broker may reject protocols that it does not know.
+            config.alpn_protocols.clear();
+        }
+        if let Some(options) = options {
+            options.apply(&mut config)?;
+        }
+        Ok(TlsConnector::from(Arc::new(config)))
+    }
+
+    /// Classifies a failed or broken connection, and says what to change if that is known.
+    pub(crate) fn to_failure(&self, error: &(dyn Error + 'static), endpoint: &PushEndpoint) -> PushFailure {
+        if let Some(error) = find_cause(error) {
+            return proxy_failure(error);
+        }
         let cause = root_cause(error);
         if is_caused_by::<ForbiddenAddress>(error) {
-            PushFailure::new(PushFailureKind::Forbidden, self.forbidden_reason(&cause, endpoint))
-        } else {
-            PushFailure::new(PushFailureKind::Unreachable, cause)
+            return PushFailure::new(PushFailureKind::Forbidden, self.forbidden_reason(&cause, endpoint));
+        }
+        match self.tls_advice(error) {
+            Some(advice) => PushFailure::new(PushFailureKind::Unreachable, format!("{cause}; {advice}")),
+            None => PushFailure::new(PushFailureKind::Unreachable, cause),
+        }
+    }
+
+    /// Inputs and NGSI-LD subscriptions have no field `tls`, so the advice says that it belongs to push consumers.
+    fn tls_advice(&self, error: &(dyn Error + 'static)) -> Option<&'static str> {
+        use AlertDescription as Alert;
+        if let Some(Misconfiguration::UnknownIssuer | Misconfiguration::SelfSigned) = Misconfiguration::detect(error) {
+            return Some("put the CA into the setting push.ca, or into a push consumer's tls.ca");
+        }
+        let alert = match find_cause(error)? {
+            rustls::Error::AlertReceived(alert) => *alert,
+            rustls::Error::InvalidCertificate(CertificateError::NotValidForNameContext { .. }) => {
+                return Some("the host in the URI must be a name in the server's certificate");
+            }
+            _ => return None,
+        };
+        let is_about_certificate = matches!(
+            alert,
+            Alert::CertificateRequired
+                | Alert::BadCertificate
+                | Alert::UnsupportedCertificate
+                | Alert::CertificateRevoked
+                | Alert::CertificateUnknown
+                | Alert::UnknownCA
+                | Alert::AccessDenied
+                | Alert::DecryptError
+                // TLS 1.2 has no alert for a missing certificate.
+                | Alert::HandshakeFailure
+        );
+        match alert {
+            Alert::NoApplicationProtocol => Some("set tls.alpn to a protocol that the endpoint supports"),
+            Alert::CertificateExpired => Some("renew tls.certificate"),
+            _ if !is_about_certificate => None,
+            _ if self.options.has_client_certificate() => {
+                Some("check that tls.certificate, or its CA, is registered with the endpoint")
+            }
+            _ => {
+                Some("if the endpoint requires a client certificate, set a push consumer's tls.certificate and tls.key")
+            }
         }
     }
 
     fn allowed_addresses(&self, endpoint: &PushEndpoint) -> &AddressPolicy {
-        if endpoint.is_secure() { &self.0.secure } else { &self.0.plain }
+        if endpoint.is_secure() { &self.state.secure } else { &self.state.plain }
     }
 
     /// Adds the setting that would allow the address to the error text.
@@ -103,11 +185,21 @@ impl PushConnector {
     }
 }
 
-/// Copies the connector without ALPN, because a broker may reject protocols that it does not know.
-fn without_alpn(connector: &TlsConnector) -> TlsConnector {
-    let mut config = ClientConfig::clone(connector.config());
-    config.alpn_protocols.clear();
-    TlsConnector::from(Arc::new(config))
+fn proxy_failure(error: &ProxyError) -> PushFailure {
+    let (kind, advice) = match error {
+        ProxyError::Forbidden(_) => (PushFailureKind::Forbidden, "it is not in push.allowed_networks"),
+        ProxyError::Unreachable(_) | ProxyError::InvalidResponse => (PushFailureKind::Unreachable, "check proxy.url"),
+        ProxyError::Refused { status: 401 | 407, .. } => {
+            (PushFailureKind::Refused, "check proxy.user and proxy.password")
+        }
+        ProxyError::Refused { status: 408 | 429 | 500.., .. } => {
+            (PushFailureKind::Unreachable, "check that the proxy can reach this address")
+        }
+        ProxyError::Refused { .. } => {
+            (PushFailureKind::Refused, "the proxy must allow CONNECT to this IP address and port")
+        }
+    };
+    PushFailure::new(kind, format!("{error}; {advice}"))
 }
 
 #[cfg(test)]

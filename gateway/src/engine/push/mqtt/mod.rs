@@ -9,16 +9,23 @@
 //!
 //! A broker may close the connection because of any one message, and discard the messages behind it. So only
 //! publications that the broker acknowledges share the connection of a login, since those can be sent again. A consumer
-//! with QoS 0 has a dedicated connection.
+//! with QoS 0 has a dedicated connection. A login with a fixed client id or a will has just one connection.
 
 pub(crate) mod broker_connection;
+mod broker_socket;
 pub(crate) mod broker_uri;
+mod client_id_locks;
+mod close_detector;
+mod login_options;
 pub(crate) mod payload;
 mod publish_loop;
+mod refusal_advice;
+mod sas_token;
 mod v3;
 pub(crate) mod v5;
 
 use std::collections::HashMap;
+use std::future::pending;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -28,13 +35,18 @@ use hyper::header::HeaderValue;
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::time::{Instant, sleep};
 use tokio_util::task::TaskTracker;
 
-use self::broker_uri::{BrokerLogin, MqttAddress};
-use self::publish_loop::{BrokerPublication, BrokerPublisher, PublishOutcome};
+use self::broker_connection::BrokerMessage;
+use self::broker_uri::{BrokerLogin, BrokerProtocolVersion, MqttAddress};
+use self::client_id_locks::ClientIdLocks;
+use self::close_detector::CloseDetector;
+use self::publish_loop::{BrokerPublication, BrokerPublisher, BrokerRequest, PublishOutcome};
 use super::connector::PushConnector;
 use super::transport::{OutgoingMessage, PushFailure, PushFailureKind, PushTransport, text_headers};
 use crate::base::config;
+use crate::base::random::random_fraction;
 use crate::base::supervisor::supervised;
 
 /// Limit on a consumer's publications in flight. It is large because the next ones wait for the last acknowledgement,
@@ -55,11 +67,12 @@ struct BrokerPoolState {
     tasks: TaskTracker,
     /// The logins that are in use.
     logins: Mutex<HashMap<BrokerLogin, Weak<LoginConnections>>>,
+    client_ids: ClientIdLocks,
 }
 
 /// The connection and the permits that the consumers of one login share.
 struct LoginConnections {
-    shared: UnboundedSender<BrokerPublication>,
+    shared: UnboundedSender<BrokerRequest>,
     qos_0_permits: Arc<Semaphore>,
 }
 
@@ -71,7 +84,9 @@ struct MqttTransport {
     qos_0_permit: OnceLock<Option<OwnedSemaphorePermit>>,
     /// Set once a message of this consumer was refused, or may have made the broker close the shared connection.
     is_isolated: Arc<AtomicBool>,
-    dedicated: OnceLock<UnboundedSender<BrokerPublication>>,
+    dedicated: OnceLock<UnboundedSender<BrokerRequest>>,
+    /// Present if repeated closes count as a refusal.
+    closes: Option<Arc<Mutex<CloseDetector>>>,
     address: MqttAddress,
     headers: Vec<(Box<str>, HeaderValue)>,
 }
@@ -86,6 +101,7 @@ impl BrokerPool {
             max_backoff: Duration::from_secs(settings.retry_seconds),
             tasks,
             logins: Mutex::default(),
+            client_ids: ClientIdLocks::default(),
         }))
     }
 
@@ -110,32 +126,73 @@ impl BrokerPool {
             qos_0_permit: OnceLock::new(),
             is_isolated: Arc::default(),
             dedicated: OnceLock::new(),
+            closes: address.blames_closes.then(Arc::default),
             address,
             headers,
         })
     }
 
     /// Spawns the task for a connection. It runs until the returned sender is dropped.
-    fn spawn_publisher(&self, login: &BrokerLogin) -> UnboundedSender<BrokerPublication> {
-        let BrokerPoolState { connector, timeout, max_backoff, tasks, .. } = &*self.0;
-        let (queue, publications) = unbounded_channel();
-        tasks.spawn(supervised(
-            "MQTT push connection",
-            BrokerPublisher::new(Arc::new(login.clone()), connector.clone(), *timeout, *max_backoff).run(publications),
-        ));
+    fn spawn_publisher(&self, login: &BrokerLogin) -> UnboundedSender<BrokerRequest> {
+        let BrokerPoolState { connector, timeout, max_backoff, tasks, client_ids, .. } = &*self.0;
+        let (connector, lock) = (connector.with_options(&login.options.connection), client_ids.get(login));
+        let publisher = BrokerPublisher::new(Arc::new(login.clone()), connector, *timeout, *max_backoff, lock);
+        let (queue, requests) = unbounded_channel();
+        tasks.spawn(supervised("MQTT push connection", publisher.run(requests)));
         queue
     }
 }
 
 impl MqttTransport {
     /// The connection for the next message, and the QoS to use on it.
-    fn route(&self) -> (&UnboundedSender<BrokerPublication>, u8) {
+    fn route(&self) -> (&UnboundedSender<BrokerRequest>, u8) {
         let MqttAddress { login, qos, .. } = &self.address;
+        if login.options.needs_single_connection() {
+            return (&self.connections.shared, *qos);
+        }
         let permit = || self.connections.qos_0_permits.clone().try_acquire_owned().ok();
         if self.is_isolated.load(Ordering::Relaxed) || (*qos == 0 && self.qos_0_permit.get_or_init(permit).is_some()) {
             (self.dedicated.get_or_init(|| self.brokers.spawn_publisher(login)), *qos)
         } else {
             (&self.connections.shared, (*qos).max(1))
+        }
+    }
+
+    fn to_broker_message(&self, outgoing: OutgoingMessage, qos: u8) -> BrokerMessage {
+        // The header values were validated as ASCII.
+        let headers = || text_headers(&self.headers);
+        let has_properties = outgoing.is_raw && self.address.login.version == BrokerProtocolVersion::V5;
+        let mut user_properties = Vec::new();
+        if has_properties {
+            let all = outgoing.headers.iter().map(|(name, value)| (&**name, &**value)).chain(headers());
+            user_properties.extend(all.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        }
+        BrokerMessage {
+            topic: outgoing.destination.as_deref().unwrap_or(&self.address.topic).into(),
+            is_topic_variable: outgoing.destination.is_some(),
+            qos,
+            // A test message must not replace the retained value.
+            retain: self.address.retained && !outgoing.is_test(),
+            content_type: has_properties.then(|| outgoing.media_type.to_string()),
+            user_properties,
+            payload: if outgoing.is_raw { outgoing.body } else { payload::encode_payload(&outgoing, headers()).into() },
+        }
+    }
+
+    /// Reconnects with backoff whenever the connection ends. Returns only if the publisher's task has died.
+    async fn keep_connected(&self) {
+        let max_backoff = self.brokers.0.max_backoff;
+        let mut attempts = 0u32;
+        loop {
+            let ((reply, result), started) = (oneshot::channel(), Instant::now());
+            let _ = self.connections.shared.send(BrokerRequest::KeepOpen(reply));
+            let Ok(result) = result.await else { return };
+            if let Err(failure) = result {
+                tracing::debug!(endpoint = %self.address.login.endpoint, failure.reason, "reconnecting for the will");
+                // A connection that the broker accepts and soon closes does not reset the backoff.
+                attempts = if started.elapsed() > max_backoff { 1 } else { attempts.saturating_add(1) };
+                sleep(failure.backoff(attempts, max_backoff, random_fraction())).await;
+            }
         }
     }
 }
@@ -146,25 +203,47 @@ impl PushTransport for MqttTransport {
     }
 
     fn send(&self, outgoing: OutgoingMessage) -> BoxFuture<'static, Result<(), PushFailure>> {
-        // The header values were validated as ASCII.
-        let headers = text_headers(&self.headers);
-        let payload = payload::encode_payload(&outgoing, headers).into();
-        let (reply, result) = oneshot::channel();
         let (queue, qos) = self.route();
-        let (topic, is_qos_raised) = (self.address.topic.clone(), qos > self.address.qos);
+        let message = self.to_broker_message(outgoing, qos);
+        let is_lone = self.closes.as_ref().is_some_and(|closes| closes.lock().next_is_lone());
+        let watched = self.closes.clone().map(|closes| (closes, (message.topic.clone(), message.payload.clone())));
+        let (reply, result) = oneshot::channel();
+        let publication = BrokerPublication { message, is_qos_raised: qos > self.address.qos, is_lone, reply };
         // Sending only fails if the publisher's task has died.
-        let _ = queue.send(BrokerPublication { topic, qos, is_qos_raised, payload, reply });
+        let _ = queue.send(BrokerRequest::Publish(publication));
         let is_isolated = self.is_isolated.clone();
         Box::pin(async move {
             match result.await {
-                Ok(PublishOutcome::Delivered) => Ok(()),
+                Ok(PublishOutcome::Delivered) => {
+                    if let Some((closes, content)) = watched {
+                        closes.lock().record_delivery(&content);
+                    }
+                    Ok(())
+                }
                 Ok(PublishOutcome::Failed(failure)) => Err(failure),
                 Ok(PublishOutcome::Isolate(failure)) => {
                     is_isolated.store(true, Ordering::Relaxed);
                     Err(failure)
                 }
+                Ok(PublishOutcome::Interrupted { failure, is_suspect, was_alone }) => {
+                    is_isolated.fetch_or(is_suspect, Ordering::Relaxed);
+                    Err(match watched {
+                        Some((closes, content)) => closes.lock().record_close(content, was_alone, failure),
+                        None => failure,
+                    })
+                }
                 Err(_) => Err(PushFailure::new(PushFailureKind::Unreachable, "the connection was closed")),
             }
+        })
+    }
+
+    /// A broker can publish the will only while it has a connection, so one stays open even without messages.
+    fn run(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            if self.address.login.options.will.is_some() {
+                self.keep_connected().await;
+            }
+            pending().await
         })
     }
 }

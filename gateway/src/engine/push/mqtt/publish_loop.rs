@@ -1,17 +1,19 @@
 //! The task for one broker connection. It publishes queued messages in order, and reconnects with backoff.
 
+use std::collections::VecDeque;
+use std::ops::ControlFlow;
 use std::sync::{Arc, LazyLock};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc::UnboundedReceiver;
-use tokio::sync::oneshot;
+use tokio::sync::{MutexGuard, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::broker_connection::{BrokerConnectOptions, BrokerConnection, BrokerLimits};
-use super::broker_uri::{BrokerLogin, BrokerProtocolVersion};
+use super::broker_connection::{BrokerConnectOptions, BrokerConnection, BrokerLimits, BrokerMessage};
+use super::broker_uri::{BrokerLogin, BrokerProtocolVersion, MAX_STRING_BYTES};
+use super::client_id_locks::ClientIdLock;
 use super::{v3, v5};
 use crate::base::random::{random, random_fraction};
 use crate::base::telemetry::LogThrottle;
@@ -20,19 +22,38 @@ use crate::engine::push::transport::{PushFailure, PushFailureKind};
 
 /// How long to wait for publications in flight when the connection is no longer needed.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Upper bound on the size of a PUBLISH packet, excluding topic and payload.
+/// How long to wait until another connection with the same client id has disconnected.
+const CLIENT_ID_TIMEOUT: Duration = DISCONNECT_TIMEOUT.saturating_mul(3);
+/// Upper bound on the size of a PUBLISH packet, excluding topic, payload and properties.
 const MAX_PUBLISH_OVERHEAD: usize = 16;
 
 /// Limits the warnings about connections that broke after QoS 0 messages to one per second.
 static QOS_0_WARNINGS: LazyLock<LogThrottle> = LazyLock::new(|| LogThrottle::new(1));
 
+/// What a consumer asks of a connection.
+pub(super) enum BrokerRequest {
+    Publish(BrokerPublication),
+    /// Connect even if there is nothing to publish. The reply comes when the connection fails, or is closed in order to
+    /// renew its token.
+    KeepOpen(oneshot::Sender<Result<(), PushFailure>>),
+}
+
+impl BrokerRequest {
+    fn fail(self, failure: PushFailure) {
+        match self {
+            Self::Publish(publication) => drop(publication.reply.send(PublishOutcome::Failed(failure))),
+            Self::KeepOpen(reply) => drop(reply.send(Err(failure))),
+        }
+    }
+}
+
 /// A message to publish.
 pub(super) struct BrokerPublication {
-    pub topic: Box<str>,
-    pub qos: u8,
+    pub message: BrokerMessage,
     /// The consumer asked for QoS 0, and uses QoS 1 only to share a connection.
     pub is_qos_raised: bool,
-    pub payload: Bytes,
+    /// No other publication may be in flight together with this one.
+    pub is_lone: bool,
     /// Receives the outcome.
     pub reply: oneshot::Sender<PublishOutcome>,
 }
@@ -45,6 +66,14 @@ pub(super) enum PublishOutcome {
     Failed(PushFailure),
     /// The message must be sent again, and its consumer needs a dedicated connection.
     Isolate(PushFailure),
+    /// The connection ended before the acknowledgement, so the message must be sent again.
+    Interrupted {
+        failure: PushFailure,
+        /// The message may be the cause, so its consumer needs a dedicated connection.
+        is_suspect: bool,
+        /// No other message was unacknowledged.
+        was_alone: bool,
+    },
 }
 
 impl From<Result<(), PushFailure>> for PublishOutcome {
@@ -65,6 +94,27 @@ pub(super) struct BrokerPublisher {
     timeout: Duration,
     max_backoff: Duration,
     client_id: String,
+    client_id_lock: Option<Arc<ClientIdLock>>,
+}
+
+/// The requests that have not been passed to a connection yet.
+struct RequestQueue {
+    channel: UnboundedReceiver<BrokerRequest>,
+    /// Received from the channel, but held back by a lone publication or by the renewal of a token.
+    waiting: VecDeque<BrokerRequest>,
+}
+
+impl RequestQueue {
+    /// Adds the next request to `waiting`. Returns `false` if all senders are dropped.
+    async fn receive(&mut self) -> bool {
+        self.channel.recv().await.map(|request| self.waiting.push_back(request)).is_some()
+    }
+
+    fn fail_all(&mut self, failure: &PushFailure) {
+        while let Some(request) = self.waiting.pop_front().or_else(|| self.channel.try_recv().ok()) {
+            request.fail(failure.clone());
+        }
+    }
 }
 
 /// After a failed connection attempt, the next attempt waits until `until`.
@@ -87,47 +137,72 @@ impl BrokerPublisher {
         connector: PushConnector,
         timeout: Duration,
         max_backoff: Duration,
+        client_id_lock: Option<Arc<ClientIdLock>>,
     ) -> Self {
         // MQTT 3.1.1 brokers are only required to accept client ids of up to 23 letters and digits.
-        let client_id = format!("tidegate{:014x}", u64::from_be_bytes(random()) >> 8);
-        Self { login, connector, timeout, max_backoff, client_id }
+        let random_id = || format!("tidegate{:014x}", u64::from_be_bytes(random()) >> 8);
+        let client_id = login.options.client_id.clone().unwrap_or_else(random_id);
+        Self { login, connector, timeout, max_backoff, client_id, client_id_lock }
     }
 
-    /// Publishes until all senders of the queue are dropped.
-    pub(super) async fn run(self, mut queue: UnboundedReceiver<BrokerPublication>) {
+    /// Publishes until all senders of the channel are dropped.
+    pub(super) async fn run(self, channel: UnboundedReceiver<BrokerRequest>) {
+        let mut queue = RequestQueue { channel, waiting: VecDeque::new() };
         let mut attempts = 0;
         let mut backoff: Option<BrokerBackoff> = None;
-        while let Some(first) = queue.recv().await {
+        while !queue.waiting.is_empty() || queue.receive().await {
             if let Some(failure) = backoff.as_ref().and_then(BrokerBackoff::pending_failure) {
-                let _ = first.reply.send(PublishOutcome::Failed(failure));
+                queue.fail_all(&failure);
                 continue;
             }
-            match self.connect().await {
-                Ok(connection) => {
-                    (attempts, backoff) = (0, None);
-                    self.serve(connection, first, &mut queue).await;
-                }
+            match self.connect_and_serve(&mut queue).await {
+                Ok(ControlFlow::Break(())) => return,
+                Ok(ControlFlow::Continue(())) => (attempts, backoff) = (0, None),
                 Err(failure) => {
                     attempts += 1;
                     let until = Instant::now() + failure.backoff(attempts, self.max_backoff, random_fraction());
-                    let new_backoff = BrokerBackoff { until, failure };
-                    let mut next = Some(first);
-                    while let Some(BrokerPublication { reply, .. }) = next {
-                        let _ = reply.send(PublishOutcome::Failed(
-                            new_backoff.pending_failure().unwrap_or_else(|| new_backoff.failure.clone()),
-                        ));
-                        next = queue.try_recv().ok();
-                    }
-                    backoff = Some(new_backoff);
+                    let backoff = backoff.insert(BrokerBackoff { until, failure });
+                    queue.fail_all(&backoff.pending_failure().unwrap_or_else(|| backoff.failure.clone()));
                 }
             }
         }
     }
 
+    /// Fails if the connection cannot be opened. Breaks if no consumer needs it any more.
+    async fn connect_and_serve(&self, queue: &mut RequestQueue) -> Result<ControlFlow<()>, PushFailure> {
+        let connect = async {
+            let client_id_guard = self.lock_client_id().await?;
+            let renew_at = self.login.options.sas.as_ref().map(|sas| Instant::now() + sas.renewal_interval());
+            Ok::<_, PushFailure>((client_id_guard, renew_at, self.connect().await?))
+        };
+        // An endpoint that does not answer must not delay the shutdown, or block the client id of a deleted consumer.
+        let all_senders_dropped = async { while queue.receive().await {} };
+        let (_client_id_guard, renew_at, connection) = tokio::select! {
+            connected = connect => connected?,
+            () = all_senders_dropped => return Ok(ControlFlow::Break(())),
+        };
+        Ok(self.serve(connection, renew_at, queue).await)
+    }
+
+    async fn lock_client_id(&self) -> Result<Option<MutexGuard<'_, ()>>, PushFailure> {
+        let Some(lock) = &self.client_id_lock else { return Ok(None) };
+        timeout(CLIENT_ID_TIMEOUT, lock.lock()).await.map(Some).map_err(|_| {
+            let reason = "another push consumer is connected with this clientId; give both the same login and \
+                          connection options, or different ids";
+            PushFailure::new(PushFailureKind::Unavailable, reason)
+        })
+    }
+
     async fn connect(&self) -> Result<BrokerConnection, PushFailure> {
+        let token = self.login.options.sas.as_ref().map(|sas| {
+            // The broker compares the expiry with the real time, just as TLS does with certificates.
+            let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+            sas.token(&self.login.endpoint.host, &self.client_id, now)
+        });
         let options = BrokerConnectOptions {
             login: self.login.clone(),
             client_id: self.client_id.clone(),
+            password: token.or_else(|| self.login.password.clone()),
             connector: self.connector.clone(),
             timeout: self.timeout,
         };
@@ -140,36 +215,60 @@ impl BrokerPublisher {
         timeout(self.timeout, connection).await.unwrap_or_else(|_| Err(PushFailure::timed_out(self.timeout)))
     }
 
-    /// Publishes over one connection until it breaks or the queue is closed.
+    /// Publishes over one connection until it breaks or the queue is closed. From `renew_at` on, it only waits for the
+    /// outstanding acknowledgements and then disconnects, which leaves the other requests to the next connection.
     async fn serve(
         &self,
         mut connection: BrokerConnection,
-        first: BrokerPublication,
-        queue: &mut UnboundedReceiver<BrokerPublication>,
-    ) {
+        renew_at: Option<Instant>,
+        queue: &mut RequestQueue,
+    ) -> ControlFlow<()> {
         let mut in_flight = FuturesUnordered::new();
-        let mut next = Some(first);
+        let mut keep_open_replies: Vec<oneshot::Sender<Result<(), PushFailure>>> = Vec::new();
         // The last acknowledgement, or the first publication after an idle period.
         let mut last_progress = Instant::now();
         let mut sequence = 0u64;
         let mut qos_0_topic = None;
+        let (mut is_renewing, mut last_was_lone) = (false, false);
         let failure = loop {
-            if let Some(BrokerPublication { topic, qos, is_qos_raised, payload, reply }) = next.take() {
-                if is_qos_raised && qos > connection.limits.max_qos {
+            while !is_renewing && let Some(request) = queue.waiting.pop_front() {
+                let publication = match request {
+                    BrokerRequest::Publish(publication) => publication,
+                    BrokerRequest::KeepOpen(reply) => {
+                        keep_open_replies.retain(|reply| !reply.is_closed());
+                        keep_open_replies.push(reply);
+                        continue;
+                    }
+                };
+                if !in_flight.is_empty() && (publication.is_lone || last_was_lone) {
+                    queue.waiting.push_front(BrokerRequest::Publish(publication));
+                    break;
+                }
+                let BrokerPublication { message, is_qos_raised, is_lone, reply } = publication;
+                if is_qos_raised && message.qos > connection.limits.max_qos {
                     let failure = PushFailure::new(PushFailureKind::Unavailable, "the broker supports only QoS 0");
                     let _ = reply.send(PublishOutcome::Isolate(failure));
-                } else if let Some(failure) = connection.limits.check_publication(qos, topic.len() + payload.len()) {
+                } else if let Some(failure) = connection.limits.check_publication(&message) {
                     let _ = reply.send(PublishOutcome::Failed(failure));
                 } else {
                     if in_flight.is_empty() {
                         last_progress = Instant::now();
                     }
-                    let sent = connection.client.publish(&topic, qos, payload);
-                    sequence += 1;
+                    qos_0_topic = (message.qos == 0).then(|| message.topic.clone());
+                    let sent = connection.client.publish(message);
+                    (sequence, last_was_lone) = (sequence + 1, is_lone);
                     in_flight.push(async move { (sequence, sent.await, reply) });
-                    qos_0_topic = (qos == 0).then_some(topic);
                 }
             }
+            if is_renewing && in_flight.is_empty() {
+                disconnect(connection).await;
+                keep_open_replies.into_iter().for_each(|reply| drop(reply.send(Ok(()))));
+                return ControlFlow::Continue(());
+            }
+            let renewal = async {
+                sleep_until(renew_at?).await;
+                Some(())
+            };
             tokio::select! {
                 failure = &mut connection.driver => break failure,
                 Some((_, outcome, reply)) = in_flight.next() => {
@@ -179,19 +278,21 @@ impl BrokerPublisher {
                     };
                     let _ = reply.send(outcome.map_or_else(lost, PublishOutcome::from));
                 }
-                publication = queue.recv() => match publication {
-                    Some(publication) => next = Some(publication),
-                    None => {
-                        connection.client.disconnect();
-                        let _ = timeout(DISCONNECT_TIMEOUT, connection.driver).await;
-                        return;
-                    }
+                is_open = queue.receive() => if !is_open {
+                    disconnect(connection).await;
+                    return ControlFlow::Break(());
                 },
+                Some(()) = renewal, if !is_renewing => is_renewing = true,
                 () = sleep_until(last_progress + self.timeout), if !in_flight.is_empty() => {
                     break PushFailure::timed_out(self.timeout)
                 }
             }
         };
+        keep_open_replies.into_iter().for_each(|reply| drop(reply.send(Err(failure.clone()))));
+        if !queue.waiting.is_empty() && !in_flight.is_empty() {
+            // On the next connection, they would overtake the messages that are about to fail.
+            queue.fail_all(&failure.clone().with_message_specific(false));
+        }
         // Closing the connection resolves the futures of all unacknowledged publications.
         drop(connection);
         // With QoS 0 no attempt fails, so this is the only sign of a forbidden topic or an oversized message.
@@ -215,29 +316,34 @@ impl BrokerPublisher {
         // message is the most likely, and a wrong guess is corrected at the next close. Isolating all of them would
         // open a connection per consumer after every outage, so that happens only if the broker blames a message.
         let oldest = unacknowledged.iter().map(|(sequence, _)| *sequence).min();
+        let was_alone = unacknowledged.len() == 1;
         for (sequence, reply) in unacknowledged {
-            let to_outcome = if failure.is_message_specific || Some(sequence) == oldest {
-                PublishOutcome::Isolate
-            } else {
-                PublishOutcome::Failed
-            };
-            let _ = reply.send(to_outcome(failure.clone()));
+            let is_suspect = failure.is_message_specific || Some(sequence) == oldest;
+            let _ = reply.send(PublishOutcome::Interrupted { failure: failure.clone(), is_suspect, was_alone });
         }
+        ControlFlow::Continue(())
     }
+}
+
+/// Ends a connection with DISCONNECT, so that the broker discards the will.
+async fn disconnect(connection: BrokerConnection) {
+    connection.client.disconnect();
+    let _ = timeout(DISCONNECT_TIMEOUT, connection.driver).await;
 }
 
 impl BrokerLimits {
     /// Returns a failure if the message exceeds the broker's limits. Sending it would close the connection for all
     /// consumers.
-    fn check_publication(&self, qos: u8, bytes: usize) -> Option<PushFailure> {
-        let is_too_large = bytes + MAX_PUBLISH_OVERHEAD > self.max_packet_bytes;
-        let reason = if qos > self.max_qos {
-            format!("the broker supports a qos of at most {}", self.max_qos)
-        } else if is_too_large {
-            format!("the message is too long for the broker, whose limit is {} bytes", self.max_packet_bytes)
+    fn check_publication(&self, message: &BrokerMessage) -> Option<PushFailure> {
+        let (reason, is_message_specific) = if message.qos > self.max_qos {
+            (format!("the broker supports a qos of at most {}", self.max_qos), false)
+        } else if message.content_bytes() + MAX_PUBLISH_OVERHEAD > self.max_packet_bytes {
+            (format!("the message is too long for the broker, whose limit is {} bytes", self.max_packet_bytes), true)
+        } else if !(1..=MAX_STRING_BYTES).contains(&message.topic.len()) {
+            (format!("the topic must have 1 to {MAX_STRING_BYTES} bytes once its placeholders are replaced"), true)
         } else {
             return None;
         };
-        Some(PushFailure::new(PushFailureKind::Refused, reason).with_message_specific(is_too_large))
+        Some(PushFailure::new(PushFailureKind::Refused, reason).with_message_specific(is_message_specific))
     }
 }

@@ -1,15 +1,17 @@
 //! Broker connections over MQTT 3.1.1.
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use rumqttc_v4::{
-    AsyncClient, ConnectReturnCode, ConnectionError, Event, MqttOptions, NetworkOptions, Packet, PublishOptions, QoS,
+    AsyncClient, ConnectReturnCode, ConnectionError, Event, LastWill, MqttOptions, NetworkOptions, Packet,
+    PublishOptions, QoS, StateError,
 };
 
 use super::broker_connection::{
-    BrokerClient, BrokerConnectOptions, BrokerConnection, BrokerLimits, KEEP_ALIVE_SECONDS, MAX_WRITE_BATCH,
-    connection_failure, refusal_failure,
+    BrokerClient, BrokerConnectOptions, BrokerConnection, BrokerLimits, BrokerMessage, MAX_WRITE_BATCH,
+    connection_failure, is_closed_by_peer, refusal_failure,
 };
+use super::broker_socket;
+use super::refusal_advice::{RefusalAdvice, with_advice};
 use crate::engine::push::transport::{PushFailure, PushFailureKind};
 
 /// Limit on unacknowledged publications. By default Mosquitto accepts no more at QoS 2, and MQTT 3.1.1 cannot announce
@@ -20,31 +22,39 @@ const MAX_PACKET_BYTES: usize = 268_435_455;
 
 /// Connects and logs in.
 pub(super) async fn connect(
-    BrokerConnectOptions { login, client_id, connector, timeout }: BrokerConnectOptions,
+    BrokerConnectOptions { login, client_id, password, connector, timeout }: BrokerConnectOptions,
 ) -> Result<BrokerConnection, PushFailure> {
     let mut options = MqttOptions::new(client_id, (login.endpoint.host.clone(), login.endpoint.port));
-    match (&login.user, &login.password) {
-        (Some(user), Some(password)) => drop(options.set_credentials(user, password.clone())),
+    match (&login.user, password) {
+        (Some(user), Some(password)) => drop(options.set_credentials(user, password)),
         (Some(user), None) => drop(options.set_username(user)),
         _ => {}
     }
     options
-        .set_keep_alive(KEEP_ALIVE_SECONDS)
+        .set_keep_alive(login.keep_alive_seconds())
         .set_inflight(MAX_IN_FLIGHT_V3)
         .set_max_packet_size(MAX_PACKET_BYTES, MAX_PACKET_BYTES);
     options.set_max_request_batch(MAX_WRITE_BATCH);
-    let (endpoint, sockets) = (login.endpoint.clone(), connector.clone());
-    options.set_socket_connector(move |_, _| {
-        let (endpoint, sockets) = (endpoint.clone(), sockets.clone());
-        async move { sockets.connect(&endpoint).await }
-    });
+    if let Some(will) = &login.options.will {
+        options.set_last_will(LastWill::new(&will.topic, &*will.payload, to_qos(will.qos), will.retained));
+    }
+    let (sockets, socket_login) = (connector.clone(), login.clone());
+    options.set_socket_connector(move |_, _| broker_socket::open(sockets.clone(), socket_login.clone()));
     let (client, mut events) = AsyncClient::builder(options).unbounded().build();
     let mut network = NetworkOptions::new();
     network.set_connection_timeout(timeout.as_secs());
     events.set_network_options(network);
     let failure = move |error: ConnectionError| match error {
         ConnectionError::ConnectionRefused(code) => {
-            refusal_failure("connection", &code, code != ConnectReturnCode::ServiceUnavailable)
+            let advice = match code {
+                ConnectReturnCode::BadUserNamePassword | ConnectReturnCode::NotAuthorized => {
+                    Some(login.credentials_advice())
+                }
+                ConnectReturnCode::BadClientId => Some(RefusalAdvice::ClientId),
+                ConnectReturnCode::RefusedProtocolVersion => Some(RefusalAdvice::Version),
+                ConnectReturnCode::Success | ConnectReturnCode::ServiceUnavailable => None,
+            };
+            with_advice(refusal_failure("connection", &code, code != ConnectReturnCode::ServiceUnavailable), advice)
         }
         ConnectionError::NetworkTimeout | ConnectionError::FlushTimeout => PushFailure::timed_out(timeout),
         error => connection_failure(&connector, &error, &login.endpoint),
@@ -53,7 +63,11 @@ pub(super) async fn connect(
         match events.poll().await {
             Ok(Event::Incoming(Packet::ConnAck(_))) => break,
             Ok(_) => {}
-            Err(error) => return Err(failure(error)),
+            Err(error) => {
+                let is_closed = matches!(error, ConnectionError::MqttState(StateError::ConnectionAborted))
+                    || is_closed_by_peer(&error);
+                return Err(with_advice(failure(error), is_closed.then_some(RefusalAdvice::UnansweredLogin)));
+            }
         }
     }
     let driver = async move {
@@ -70,10 +84,14 @@ pub(super) async fn connect(
     })
 }
 
+fn to_qos(qos: u8) -> QoS {
+    [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce][usize::from(qos.min(2))]
+}
+
 impl BrokerClient for AsyncClient {
-    fn publish(&self, topic: &str, qos: u8, payload: Bytes) -> BoxFuture<'static, Option<Result<(), PushFailure>>> {
-        let qos = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce][usize::from(qos.min(2))];
-        let sent = self.try_publish_tracked(topic, payload, PublishOptions::new(qos));
+    fn publish(&self, message: BrokerMessage) -> BoxFuture<'static, Option<Result<(), PushFailure>>> {
+        let options = PublishOptions::new(to_qos(message.qos)).retain(message.retain);
+        let sent = self.try_publish_tracked(&*message.topic, message.payload, options);
         Box::pin(async move {
             match sent {
                 // In MQTT 3.1.1, a broker cannot refuse a message.

@@ -1,58 +1,57 @@
 //! Broker connections over MQTT 5.
 
+use std::fmt;
 use std::io::ErrorKind;
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use rumqttc::mqttbytes::Error as PacketError;
 use rumqttc::{
-    AsyncClient, ConnAckProperties, ConnectReturnCode, ConnectionError, Event, MqttOptions, Packet, PubAckReason,
-    PubRecReason, PublishNoticeError, PublishOptions, QoS, StateError,
+    AsyncClient, ConnAckProperties, ConnectReturnCode, ConnectionError, DisconnectReasonCode, Event, LastWill,
+    MqttOptions, Packet, PubAckReason, PubRecReason, PublishNoticeError, PublishOptions, PublishProperties, QoS,
+    StateError,
 };
 
 use super::broker_connection::{
-    BrokerClient, BrokerConnectOptions, BrokerConnection, BrokerLimits, KEEP_ALIVE_SECONDS, MAX_IN_FLIGHT,
-    MAX_WRITE_BATCH, connection_failure, refusal_failure,
+    BrokerClient, BrokerConnectOptions, BrokerConnection, BrokerLimits, BrokerMessage, MAX_IN_FLIGHT, MAX_WRITE_BATCH,
+    connection_failure, is_closed_by_peer, refusal_failure,
 };
+use super::broker_socket;
+use super::broker_uri::BrokerLogin;
+use super::refusal_advice::{RefusalAdvice, with_advice};
 use crate::engine::push::transport::{PushFailure, PushFailureKind};
 
-/// The reason codes by which a broker blames the message itself.
-const PACKET_TOO_LARGE: u8 = 0x95;
-const PAYLOAD_FORMAT_INVALID: u8 = 0x99;
+const PACKET_TOO_LARGE: u8 = DisconnectReasonCode::PacketTooLarge as u8;
 
 const VERSION_ADVICE: &str =
     "; if the broker supports only MQTT 3.1.1, set mqttVersion (in NGSI-LD: MQTT-Version) to mqtt3.1.1";
 
 /// Connects and logs in.
 pub(super) async fn connect(
-    BrokerConnectOptions { login, client_id, connector, timeout }: BrokerConnectOptions,
+    BrokerConnectOptions { login, client_id, password, connector, timeout }: BrokerConnectOptions,
 ) -> Result<BrokerConnection, PushFailure> {
     let mut options = MqttOptions::new(client_id, (login.endpoint.host.clone(), login.endpoint.port));
-    match (&login.user, &login.password) {
-        (Some(user), Some(password)) => drop(options.set_credentials(user, password.clone())),
+    match (&login.user, password) {
+        (Some(user), Some(password)) => drop(options.set_credentials(user, password)),
         (Some(user), None) => drop(options.set_username(user)),
-        (None, Some(password)) => drop(options.set_password(password.clone())),
+        (None, Some(password)) => drop(options.set_password(password)),
         (None, None) => {}
     }
     options
-        .set_keep_alive(KEEP_ALIVE_SECONDS)
+        .set_keep_alive(login.keep_alive_seconds())
         .set_outgoing_inflight_upper_limit(MAX_IN_FLIGHT)
         .set_connect_timeout(timeout);
     options.set_max_request_batch(MAX_WRITE_BATCH);
-    let (endpoint, sockets) = (login.endpoint.clone(), connector.clone());
-    options.set_socket_connector(move |_, _| {
-        let (endpoint, sockets) = (endpoint.clone(), sockets.clone());
-        async move { sockets.connect(&endpoint).await }
-    });
+    if let Some(will) = &login.options.will {
+        options.set_last_will(LastWill::new(&will.topic, &*will.payload, to_qos(will.qos), will.retained, None));
+    }
+    let (sockets, socket_login) = (connector.clone(), login.clone());
+    options.set_socket_connector(move |_, _| broker_socket::open(sockets.clone(), socket_login.clone()));
     let (client, mut events) = AsyncClient::builder(options).unbounded().build();
     let failure = move |error: ConnectionError| match error {
         ConnectionError::ConnectionRefused(reason) | ConnectionError::MqttState(StateError::ConnFail { reason }) => {
-            refusal_failure("connection", &reason, is_permanent(reason))
+            with_advice(refusal_failure("connection", &reason, is_permanent(reason)), login_advice(reason, &login))
         }
-        ConnectionError::MqttState(StateError::ServerDisconnect { reason_code, .. }) => {
-            PushFailure::new(PushFailureKind::Unreachable, format!("the broker closed the connection: {reason_code:?}"))
-                .with_message_specific(matches!(reason_code as u8, PACKET_TOO_LARGE | PAYLOAD_FORMAT_INVALID))
-        }
+        ConnectionError::MqttState(StateError::ServerDisconnect { reason_code, .. }) => disconnect_failure(reason_code),
         // Mosquitto sends this code in an acknowledgement, where the standard does not allow it.
         ConnectionError::MqttState(StateError::Deserialization(PacketError::InvalidConnectReturnCode(
             PACKET_TOO_LARGE,
@@ -70,8 +69,15 @@ pub(super) async fn connect(
             Ok(Event::Incoming(Packet::ConnAck(connack))) => break connack.properties,
             Ok(_) => {}
             Err(error) => {
+                let is_closed = match &error {
+                    ConnectionError::MqttState(StateError::ConnectionAborted) => true,
+                    ConnectionError::MqttState(StateError::Deserialization(PacketError::Io(error))) => {
+                        is_closed_by_peer(error)
+                    }
+                    error => is_closed_by_peer(error),
+                };
                 let advice = if may_lack_version_5(&error) { VERSION_ADVICE } else { "" };
-                let mut failure = failure(error);
+                let mut failure = with_advice(failure(error), is_closed.then_some(RefusalAdvice::UnansweredLogin));
                 failure.reason.push_str(advice);
                 return Err(failure);
             }
@@ -95,10 +101,18 @@ pub(super) async fn connect(
     Ok(BrokerConnection { client: Box::new(client), driver: Box::pin(driver), limits })
 }
 
+fn to_qos(qos: u8) -> QoS {
+    [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce][usize::from(qos.min(2))]
+}
+
 impl BrokerClient for AsyncClient {
-    fn publish(&self, topic: &str, qos: u8, payload: Bytes) -> BoxFuture<'static, Option<Result<(), PushFailure>>> {
-        let qos = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce][usize::from(qos.min(2))];
-        let sent = self.try_publish_tracked(topic, payload, PublishOptions::new(qos));
+    fn publish(&self, message: BrokerMessage) -> BoxFuture<'static, Option<Result<(), PushFailure>>> {
+        let BrokerMessage { topic, is_topic_variable, qos, retain, payload, content_type, user_properties } = message;
+        let mut options = PublishOptions::new(to_qos(qos)).retain(retain);
+        if content_type.is_some() || !user_properties.is_empty() {
+            options = options.properties(PublishProperties { content_type, user_properties, ..Default::default() });
+        }
+        let sent = self.try_publish_tracked(&*topic, payload, options);
         Box::pin(async move {
             let notice = match sent {
                 Ok(notice) => notice,
@@ -107,16 +121,30 @@ impl BrokerClient for AsyncClient {
             match notice.wait_completion_async().await {
                 Ok(()) => Some(Ok(())),
                 Err(PublishNoticeError::V5PubAck(reason)) => {
-                    use PubAckReason::{NotAuthorized, PayloadFormatInvalid, TopicNameInvalid};
-                    let is_permanent = matches!(reason, NotAuthorized | TopicNameInvalid | PayloadFormatInvalid);
-                    let failure = refusal_failure("message", &reason, is_permanent);
-                    Some(Err(failure.with_message_specific(reason == PayloadFormatInvalid)))
+                    use PubAckReason as Reason;
+                    let advice = match reason {
+                        Reason::NotAuthorized => Some(RefusalAdvice::Permissions),
+                        Reason::TopicNameInvalid => Some(RefusalAdvice::Topic),
+                        Reason::PayloadFormatInvalid => Some(RefusalAdvice::PayloadFormat),
+                        Reason::QuotaExceeded => Some(RefusalAdvice::Rate),
+                        _ => None,
+                    };
+                    Some(Err(message_failure(&reason, advice, is_topic_variable)))
                 }
                 Err(PublishNoticeError::V5PubRec(reason)) => {
-                    use PubRecReason::{NotAuthorized, PayloadFormatInvalid, TopicNameInvalid};
-                    let is_permanent = matches!(reason, NotAuthorized | TopicNameInvalid | PayloadFormatInvalid);
-                    let failure = refusal_failure("message", &reason, is_permanent);
-                    Some(Err(failure.with_message_specific(reason == PayloadFormatInvalid)))
+                    use PubRecReason as Reason;
+                    let advice = match reason {
+                        Reason::NotAuthorized => Some(RefusalAdvice::Permissions),
+                        Reason::TopicNameInvalid => Some(RefusalAdvice::Topic),
+                        Reason::PayloadFormatInvalid => Some(RefusalAdvice::PayloadFormat),
+                        Reason::QuotaExceeded => Some(RefusalAdvice::Rate),
+                        _ => None,
+                    };
+                    Some(Err(message_failure(&reason, advice, is_topic_variable)))
+                }
+                Err(PublishNoticeError::RetainNotSupported) => {
+                    let failure = PushFailure::new(PushFailureKind::Refused, "the broker does not retain messages");
+                    Some(Err(with_advice(failure, Some(RefusalAdvice::Retained))))
                 }
                 Err(PublishNoticeError::V5PubComp(reason)) => Some(Err(refusal_failure("message", &reason, false))),
                 Err(_) => None,
@@ -126,6 +154,50 @@ impl BrokerClient for AsyncClient {
 
     fn disconnect(&self) {
         let _ = self.try_disconnect();
+    }
+}
+
+/// Describes a refusal in an acknowledgement. `advice` tells the kinds of refusal apart.
+fn message_failure(reason: &impl fmt::Debug, advice: Option<RefusalAdvice>, is_topic_variable: bool) -> PushFailure {
+    let blames_topic = matches!(advice, Some(RefusalAdvice::Permissions | RefusalAdvice::Topic));
+    let blames_payload = matches!(advice, Some(RefusalAdvice::PayloadFormat));
+    let failure = refusal_failure("message", reason, blames_topic || blames_payload);
+    with_advice(failure, advice).with_message_specific(blames_payload || (blames_topic && is_topic_variable))
+}
+
+/// Describes a DISCONNECT from the broker.
+fn disconnect_failure(reason: DisconnectReasonCode) -> PushFailure {
+    use DisconnectReasonCode as Code;
+    use PushFailureKind::{Unavailable, Unreachable};
+    // `Unavailable` marks the reasons that have nothing to do with the messages in flight.
+    let (kind, advice) = match reason {
+        Code::NotAuthorized => (Unreachable, Some(RefusalAdvice::Permissions)),
+        Code::TopicNameInvalid => (Unreachable, Some(RefusalAdvice::Topic)),
+        Code::PacketTooLarge => (Unreachable, Some(RefusalAdvice::Size)),
+        Code::PayloadFormatInvalid => (Unreachable, Some(RefusalAdvice::PayloadFormat)),
+        Code::RetainNotSupported => (Unreachable, Some(RefusalAdvice::Retained)),
+        Code::MessageRateTooHigh | Code::QuotaExceeded | Code::ReceiveMaximumExceeded => {
+            (Unavailable, Some(RefusalAdvice::Rate))
+        }
+        Code::SessionTakenOver => (Unavailable, Some(RefusalAdvice::DuplicateClientId)),
+        Code::ServerBusy
+        | Code::ServerShuttingDown
+        | Code::AdministrativeAction
+        | Code::ConnectionRateExceeded
+        | Code::MaximumConnectTime => (Unavailable, None),
+        _ => (Unreachable, None),
+    };
+    with_advice(PushFailure::new(kind, format!("the broker closed the connection: {reason:?}")), advice)
+        .with_message_specific(matches!(reason, Code::PacketTooLarge | Code::PayloadFormatInvalid))
+}
+
+fn login_advice(reason: ConnectReturnCode, login: &BrokerLogin) -> Option<RefusalAdvice> {
+    use ConnectReturnCode as Code;
+    match reason {
+        Code::BadUserNamePassword | Code::NotAuthorized => Some(login.credentials_advice()),
+        Code::BadClientId | Code::ClientIdentifierNotValid => Some(RefusalAdvice::ClientId),
+        Code::TopicNameInvalid | Code::RetainNotSupported | Code::QoSNotSupported => Some(RefusalAdvice::Will),
+        _ => None,
     }
 }
 
