@@ -1,4 +1,4 @@
-//! Validates, creates, updates and deletes subscriptions, for the REST API and for site files.
+//! Creates, updates and deletes subscriptions, for the REST API and for site files.
 //!
 //! These functions take the subscription lock, and update memory after their commit, so their futures must run to
 //! completion. Plugins are loaded before the lock is taken, so that other requests do not wait for them.
@@ -11,7 +11,6 @@ use crate::base::json::InvalidInput;
 use crate::base::message::Tenant;
 use crate::cumulocity::App;
 use crate::engine::pipeline::{OrphanedState, RouteChange, RouteChangeError};
-use crate::engine::routing_table::SubscriptionRoute;
 use crate::engine::subscription_extension::{PluginPosition, SubscriptionExtension};
 use crate::engine::subscription_plugin_loader::{LoadMode, PluginLoadError, SubscriptionPluginLoader};
 use crate::engine::writer::WriteError;
@@ -67,29 +66,6 @@ impl From<RouteChangeError> for SubscriptionError {
     }
 }
 
-/// Checks what [`create`] would check if the subscription's id is 0, and otherwise what [`update`] would. Changes
-/// nothing. Returns the extension with the versions of its plugins filled in.
-pub(crate) async fn validate(
-    app: &App,
-    tenant: &Tenant,
-    subscription: &Subscription,
-    extension: SubscriptionExtension,
-    orphaned_state: OrphanedState,
-) -> Result<SubscriptionExtension, SubscriptionError> {
-    if subscription.id == 0 {
-        check_can_create(app, tenant, subscription)?;
-        return Ok(build_route(strict_loader(app, tenant), subscription, extension).await?.extension);
-    }
-    check_can_update(app, tenant, subscription)?;
-    let route = build_route(strict_loader(app, tenant), subscription, extension).await?;
-    let extension = route.extension.clone();
-    let route = continue_active_route(app, route)?;
-    if orphaned_state == OrphanedState::Refuse {
-        app.pipeline.check_state_is_kept(&route)?;
-    }
-    Ok(extension)
-}
-
 /// Stores and activates a new subscription. Returns it with its id, and with the versions of its plugins filled in.
 pub(crate) async fn create(
     app: &App,
@@ -133,7 +109,8 @@ pub(crate) async fn update(
     let route = build_route(loader, &subscription, extension).await?;
     let _subscription_guard = app.subscription_lock.lock().await;
     loader.ensure_not_deleted(route.extension.plugins()).await?;
-    let route = Arc::new(continue_active_route(app, route)?);
+    let active = app.routes.get(tenant, route.id).ok_or(SubscriptionError::NotFound)?;
+    let route = Arc::new(route.continuing(&active).map_err(SubscriptionError::CanaryRunning)?);
     let (id, extension) = (route.id, route.extension.clone());
     let statement = update_statement(tenant, &subscription, &extension);
     let (index, owner) = (app.subscription_index.clone(), tenant.clone());
@@ -185,12 +162,6 @@ pub(crate) fn update_statement(
 
 fn strict_loader<'a>(app: &'a App, tenant: &'a Tenant) -> SubscriptionPluginLoader<'a> {
     SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::Strict }
-}
-
-/// Gives a new route what it keeps of the subscription's active one.
-fn continue_active_route(app: &App, route: SubscriptionRoute) -> Result<SubscriptionRoute, SubscriptionError> {
-    let active = app.routes.get(&route.topic.tenant, route.id).ok_or(SubscriptionError::NotFound)?;
-    route.continuing(&active).map_err(SubscriptionError::CanaryRunning)
 }
 
 fn check_can_create(app: &App, tenant: &Tenant, new: &Subscription) -> Result<(), SubscriptionError> {
