@@ -2,6 +2,7 @@
 //! jobs.
 
 mod backup;
+mod dead_letters;
 mod device_registration;
 mod endpoint_health;
 pub mod full_store_eviction;
@@ -17,6 +18,7 @@ pub mod plugins;
 mod push_consumers;
 pub mod retention;
 pub mod routes;
+pub(crate) mod site;
 mod status;
 pub(crate) mod store_forecast;
 pub mod tenant_cleanup;
@@ -52,6 +54,8 @@ pub struct AdminState {
     pub(crate) inputs: Inputs,
     /// Per-tenant locks for changes to users and settings. The default tenant's lock also guards the set of tenants.
     pub account_locks: KeyedLocks<Tenant>,
+    /// Per-tenant locks for applying and exporting a site file. Take one before any other lock.
+    pub site_locks: KeyedLocks<Tenant>,
     /// Limits concurrent plugin trials.
     pub trial_permits: KeyedSemaphore<Tenant>,
     /// Renders `/metrics`.

@@ -9,9 +9,10 @@ use hyper::{HeaderMap, Uri};
 
 use super::inputs::handlers as inputs;
 use super::plugins::{canary, explain, handlers as plugins, input_canary, input_explain, trial};
+use super::site::handlers as site;
 use super::{
-    AdminState, backup, device_registration as devices, health, messaging_management as messaging, metrics,
-    mqtt_broker, openapi, push_consumers as push, status, tenants, topics, users, webhooks,
+    AdminState, backup, dead_letters, device_registration as devices, health, messaging_management as messaging,
+    metrics, mqtt_broker, openapi, push_consumers as push, status, tenants, topics, users, webhooks,
 };
 use crate::cumulocity::error::ApiError;
 use crate::http::routes::{HttpRoute, route};
@@ -79,6 +80,7 @@ async fn not_found(uri: Uri, headers: HeaderMap) -> Response {
 /// Routes whose handlers take locks or change in-memory state, and so run in their own task.
 fn stateful_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
     let backup_route = route("/tidegate/v1/backup", "POST", post(backup::create));
+    let site_route = route("/tidegate/v1/site", "GET, PUT", get(site::get).put(site::put));
     subscription_routes()
         .chain(account_routes())
         .chain(topic_routes())
@@ -86,7 +88,7 @@ fn stateful_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
         .chain(input_routes())
         .chain(plugin_routes())
         .chain(webhook_routes())
-        .chain([backup_route])
+        .chain([backup_route, site_route])
 }
 
 /// Tidegate's extensions for subscriptions and consumers.
@@ -100,7 +102,15 @@ fn subscription_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
         route("/tidegate/v1/subscriptions/{id}/canary/promote", "POST", post(canary::promote)),
         route("/tidegate/v1/subscriptions/{id}/usage", "GET", get(plugins::get_subscription_usage)),
         route("/tidegate/v1/consumers", "GET, POST", get(push::list).post(push::create)),
-        route("/tidegate/v1/consumers/{id}", "GET, DELETE", get(push::get).delete(push::delete)),
+        route("/tidegate/v1/consumers/{id}", "GET, PUT, DELETE", get(push::get).put(push::update).delete(push::delete)),
+        route("/tidegate/v1/consumers/{id}/test", "POST", post(push::test)),
+        route(
+            "/tidegate/v1/consumers/{id}/dead-letters",
+            "GET, DELETE",
+            get(dead_letters::list).delete(dead_letters::delete_all),
+        ),
+        route("/tidegate/v1/consumers/{id}/dead-letters/{messageId}", "DELETE", delete(dead_letters::delete)),
+        route("/tidegate/v1/consumers/{id}/dead-letters/{messageId}/retry", "POST", post(dead_letters::retry)),
     ]
     .into_iter()
 }

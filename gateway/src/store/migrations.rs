@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 27] = files![
+const FILES: [(&str, &str); 29] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -42,6 +42,8 @@ const FILES: [(&str, &str); 27] = files![
     "0026_kafka",
     "0027_mqtt_broker",
     "0028_inputs",
+    "0029_outputs",
+    "0030_uplink",
 ];
 
 pub(crate) static MIGRATIONS: LazyLock<Migrator> =
@@ -76,7 +78,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 27] = [
+    const RELEASED: [(i64, &str); 29] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -104,5 +106,7 @@ mod tests {
         (26, "e82b3dd59259"),
         (27, "ebcf701f095c"),
         (28, "8eb51826e203"),
+        (29, "9bae4b459f00"),
+        (30, "d0f020e639bb"),
     ];
 }

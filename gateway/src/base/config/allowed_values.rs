@@ -122,6 +122,8 @@ pub(super) const KEYS: &[(&str, ValueRule)] = &[
     ("push.connections_per_endpoint", ValueRule::Number(1..=1_000)),
     ("push.timeout_seconds", ValueRule::Number(1..=600)),
     ("push.retry_seconds", ValueRule::Number(1..=86_400)),
+    ("push.dead_letters", ValueRule::Number(1..=10_000)),
+    ("push.dead_letter_bytes", ValueRule::Number(KIB..=256 * MIB)),
     ("plugins.builtin_dir", ValueRule::Path),
     ("plugins.compiled_dir", ValueRule::Path),
     ("plugins.engine", ValueRule::Choice(&["auto", "cranelift", "pulley"])),

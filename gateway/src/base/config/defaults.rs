@@ -109,6 +109,8 @@ impl Default for PushConfig {
             connections_per_endpoint: 4,
             timeout_seconds: 30,
             retry_seconds: 60,
+            dead_letters: 1_000,
+            dead_letter_bytes: 8 << 20,
         }
     }
 }

@@ -275,6 +275,10 @@ pub struct PushConfig {
     pub timeout_seconds: u64,
     /// Maximum backoff between attempts, unless the endpoint asks for a longer one.
     pub retry_seconds: u64,
+    /// Maximum number of dead letters per push consumer.
+    pub dead_letters: usize,
+    /// Maximum total size of one push consumer's dead letters.
+    pub dead_letter_bytes: u64,
 }
 
 /// The `plugins` section.

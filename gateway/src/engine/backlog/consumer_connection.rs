@@ -117,6 +117,18 @@ impl ConsumerConnection {
         claimed
     }
 
+    /// The number and total size of the consumer's unacknowledged messages, counting at most `max_messages`.
+    #[must_use]
+    pub fn unacknowledged(&self, max_messages: usize) -> (usize, usize) {
+        let mut log = self.topic.log();
+        let TopicLog { entries, consumers, .. } = &mut *log;
+        let Some((connected, ..)) = self.connected_state(consumers) else { return (0, 0) };
+        let start = entries.partition_point(|entry| entry.id < connected.group.next_id());
+        let messages = connected.group.open_messages().chain(entries.range(start..).map(TopicEntry::message_ref));
+        let sizes = messages.map(|message| message.len as usize).chain(connected.pending_gaps.iter().map(|_| 0));
+        sizes.take(max_messages).fold((0, 0), |(count, bytes), size| (count + 1, bytes + size))
+    }
+
     /// Returns the bodies of claimed messages, in order. Messages that have been deleted since are omitted and leave
     /// the window.
     pub async fn read(&self, ids: &[u64], bodies: &BodyCache) -> Result<Vec<(u64, Bytes)>, StoreError> {

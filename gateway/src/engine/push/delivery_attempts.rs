@@ -1,65 +1,42 @@
 //! The delivery loop of one push consumer. It sends messages in topic order, as many at a time as the transport's
-//! window allows.
+//! window or batch allows.
 //!
 //! The next messages are sent once the previous ones are acknowledged or dropped by the topic. After a failure, all
-//! messages from the oldest unacknowledged one are sent again in order, with exponential backoff.
+//! messages from the oldest unacknowledged one are sent again in order, with exponential backoff. If the endpoint blames
+//! a message without naming it, the following attempts have fewer messages, until that message is alone.
 
 use std::future::ready;
 use std::sync::{Arc, LazyLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::stream::FuturesOrdered;
-use futures_util::{FutureExt as _, StreamExt as _};
-use parking_lot::{Mutex, MutexGuard};
-use tokio::time::sleep;
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::endpoint::PushEndpoint;
-use super::transport::{DeliveryOptions, PushFailure, PushNotifier};
+use super::status::PushStatus;
+use super::transport::{
+    BatchLimits, BatchTransport, DeliveryOptions, OutgoingMessage, PushFailure, PushFailureKind, PushNotifier,
+    PushTransport, RefusalPolicy, Transport,
+};
 use crate::base::clock::Clock;
 use crate::base::random::random_fraction;
 use crate::base::telemetry::{LogThrottle, push_requests};
-use crate::engine::backlog::{BodyCache, ConsumerConnection, TopicKey};
+use crate::engine::backlog::{BodyCache, ConsumerConnection, TopicKey, message_id};
 use crate::engine::writer::Writer;
 
 /// How long a request in flight may still take when the gateway stops.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 
-/// Limit on bytes in flight to an endpoint. The first message may exceed it.
+/// Limit on bytes in flight to an endpoint without batches. The first message may exceed it.
 const MAX_IN_FLIGHT_BYTES: usize = 128 << 10;
 
 /// Rate limit for log lines about endpoints that start failing or recover.
 const MAX_LOG_LINES_PER_SECOND: u32 = 20;
 
 static FAILURE_LOG_THROTTLE: LazyLock<LogThrottle> = LazyLock::new(|| LogThrottle::new(MAX_LOG_LINES_PER_SECOND));
-
-/// The delivery status of a push consumer, shared with the API.
-#[derive(Debug, Default)]
-pub struct PushStatus(Mutex<FailureStreak>);
-
-/// The failures since the last successful delivery.
-#[derive(Clone, Debug, Default)]
-pub struct FailureStreak {
-    /// Number of failed attempts.
-    pub attempts: u32,
-    /// Time of the first failure, in ms since the epoch.
-    pub since_ms: Option<i64>,
-    /// The reason for the latest failure. Contains no secrets.
-    pub last_error: Option<String>,
-}
-
-impl PushStatus {
-    /// Returns the failures since the last successful delivery.
-    #[must_use]
-    pub fn failures(&self) -> FailureStreak {
-        self.lock().clone()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, FailureStreak> {
-        self.0.lock()
-    }
-}
 
 /// Why the delivery loop ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,24 +64,39 @@ pub(super) struct PushSender<'a> {
     pub stopping: &'a CancellationToken,
 }
 
-/// Counts how often the endpoint has refused the oldest message.
-#[derive(Default)]
-struct RefusalCounter {
+/// A message's id and its stored form.
+type StoredMessage = (u64, Bytes);
+
+/// The result for one message. `None` if the message is skipped.
+type SendOutcome = Option<Result<(), PushFailure>>;
+
+/// The failure that ended an attempt.
+struct FailedAttempt {
+    /// The oldest message that failed.
     id: u64,
-    count: u32,
-    /// Whether any message was refused. The remaining messages are then sent one by one, so that each refusal can be
-    /// attributed to a message.
-    any_refused: bool,
+    /// How many messages may have caused the failure.
+    suspects: usize,
+    failure: PushFailure,
 }
 
-impl RefusalCounter {
+/// What the attempts for one set of claimed messages have shown about refusals.
+struct RefusalTracker {
+    /// Limit on the messages in the next attempt.
+    max_messages: usize,
+    /// The message that was refused last, and how often.
+    id: u64,
+    count: u32,
+}
+
+impl RefusalTracker {
     /// Records a failure, and returns how often the endpoint has refused message `id`.
     fn record(&mut self, id: u64, failure: &PushFailure) -> u32 {
         if self.id != id {
             (self.id, self.count) = (id, 0);
         }
-        self.any_refused |= failure.is_message_specific;
-        self.count += u32::from(failure.is_message_specific);
+        if failure.is_message_specific {
+            (self.max_messages, self.count) = (1, self.count + 1);
+        }
         self.count
     }
 }
@@ -113,9 +105,10 @@ impl PushSender<'_> {
     /// Delivers until the gateway stops or the consumer is unsubscribed. Detaches from the consumer on return.
     pub(super) async fn run(mut self) -> PushExit {
         let unsubscribed = self.connection.unsubscribed().clone();
+        // When the messages that wait for a fuller batch were first seen.
+        let mut waiting_since = None;
         while !self.stopping.is_cancelled() {
-            let window = self.notifier.options().map(|options| options.transport.window());
-            let next = window.map_or_else(Vec::new, |window| self.connection.claim(window, MAX_IN_FLIGHT_BYTES));
+            let (next, batch_deadline) = self.claim(&mut waiting_since);
             let delivered = if next.is_empty() {
                 tokio::select! {
                     biased;
@@ -123,6 +116,7 @@ impl PushSender<'_> {
                     () = self.stopping.cancelled() => Ok(()),
                     () = self.notifier.changed() => Ok(()),
                     changed = self.connection.changed() => if changed { Ok(()) } else { Err(PushExit::Unsubscribed) },
+                    () = sleep_until(batch_deadline.unwrap_or_else(Instant::now)), if batch_deadline.is_some() => Ok(()),
                 }
             } else {
                 tokio::select! {
@@ -138,113 +132,239 @@ impl PushSender<'_> {
         PushExit::Stopping
     }
 
+    /// Claims the next messages. While a batch is incomplete, this claims none and returns when the batch is due.
+    fn claim(&self, waiting_since: &mut Option<Instant>) -> (Vec<u64>, Option<Instant>) {
+        let Some(options) = self.notifier.options() else { return (Vec::new(), None) };
+        let Transport::Batched(_, BatchLimits { max_messages, max_bytes, max_delay }) = options.transport else {
+            return (self.connection.claim(options.max_messages(), MAX_IN_FLIGHT_BYTES), None);
+        };
+        let (count, bytes) = self.connection.unacknowledged(max_messages);
+        let since = waiting_since.take().unwrap_or_else(Instant::now);
+        if count == 0 {
+            return (Vec::new(), None);
+        }
+        if count < max_messages && bytes < max_bytes && since.elapsed() < max_delay {
+            *waiting_since = Some(since);
+            return (Vec::new(), Some(since + max_delay));
+        }
+        (self.connection.claim(max_messages, max_bytes), None)
+    }
+
     /// Retries until the messages are acknowledged or dropped.
     async fn deliver(&self, mut ids: Vec<u64>) -> Result<(), PushExit> {
-        let mut refusals = RefusalCounter::default();
+        let mut refusals = RefusalTracker { max_messages: usize::MAX, id: 0, count: 0 };
         loop {
-            // Read the bodies again for each attempt. The topic may have dropped some, and they need not stay in memory
-            // during the backoff.
-            ids.retain(|id| self.connection.is_in_flight(*id));
-            let delay = match (self.notifier.options(), self.connection.read(&ids, self.bodies).await) {
-                (_, Ok(stored)) if stored.is_empty() => return Ok(()),
-                (None, _) => Duration::MAX,
-                (Some(options), Ok(stored)) => {
-                    let next = if refusals.any_refused { &stored[..1] } else { &stored[..] };
-                    let attempt = tokio::select! {
-                        attempt = self.send_batch(&options, next) => attempt,
-                        () = async { self.stopping.cancelled().await; sleep(SHUTDOWN_GRACE).await } => {
-                            return Err(PushExit::Stopping)
-                        }
-                    };
-                    match attempt {
-                        Ok(()) if next.len() == stored.len() => return Ok(()),
-                        Ok(()) => Duration::ZERO,
-                        Err((id, failure))
-                            if options.max_refusals.is_some_and(|max| refusals.record(id, &failure) >= max) =>
-                        {
-                            self.drop_refused(id, &failure, &options).await;
-                            options.cooldown
-                        }
-                        Err((_, failure)) => {
-                            let delay = self.record_failure(&failure, &options).max(options.cooldown);
-                            if let Some(statement) = self.notifier.status_statement() {
-                                // If this fails, the next attempt stores the status.
-                                let _ = self.writer.commit_bookkeeping(vec![statement]).await;
-                            }
-                            delay
-                        }
+            let delay = match self.notifier.options() {
+                None => Duration::MAX,
+                Some(options) => tokio::select! {
+                    delay = self.attempt(&options, &ids, &mut refusals) => delay,
+                    () = async { self.stopping.cancelled().await; sleep(SHUTDOWN_GRACE).await } => {
+                        return Err(PushExit::Stopping)
                     }
-                }
-                (Some(_), Err(error)) => {
-                    tracing::error!(%error, cause = ?error, "cannot read the backlog");
-                    self.max_backoff
-                }
+                },
             };
-            tokio::select! {
-                biased;
-                () = self.stopping.cancelled() => return Err(PushExit::Stopping),
-                () = self.notifier.changed() => {}
-                () = sleep(delay) => {}
+            if !delay.is_zero() {
+                tokio::select! {
+                    biased;
+                    () = self.stopping.cancelled() => {}
+                    () = self.notifier.changed() => {}
+                    () = sleep(delay) => {}
+                }
+            }
+            if self.stopping.is_cancelled() {
+                return Err(PushExit::Stopping);
+            }
+            // The topic may also have dropped some messages.
+            ids.retain(|id| self.connection.is_in_flight(*id));
+            if ids.is_empty() {
+                return Ok(());
             }
         }
     }
 
-    /// Sends all messages and acknowledges them in order up to the first failure, which is returned with its message
-    /// id. Later messages are sent again even if they arrived, so that the endpoint ends up with them in the right
-    /// order.
-    async fn send_batch(&self, options: &DeliveryOptions, stored: &[(u64, Bytes)]) -> Result<(), (u64, PushFailure)> {
-        let mut in_flight = FuturesOrdered::new();
-        for (id, stored) in stored {
-            in_flight.push_back(match self.notifier.render(*id, stored).await {
-                Ok(Some(message)) => options.transport.send(message).map(Some).boxed(),
-                Ok(None) => ready(None).boxed(),
-                Err(failure) => ready(Some(Err(failure))).boxed(),
-            });
-        }
-        let mut outcomes = in_flight.ready_chunks(stored.len());
-        let mut ids = stored.iter().map(|(id, _)| *id);
-        while let Some(outcomes) = outcomes.next().await {
-            for outcome in outcomes.iter().flatten() {
-                push_requests(outcome.as_ref().map_or_else(|failure| failure.kind.label(), |()| "delivered"))
-                    .increment(1);
+    /// Sends the first messages of `ids`, and returns the delay before the next attempt.
+    async fn attempt(&self, options: &DeliveryOptions, ids: &[u64], refusals: &mut RefusalTracker) -> Duration {
+        let ids = &ids[..ids.len().min(options.max_messages()).min(refusals.max_messages)];
+        // Read the bodies again for each attempt, so that they need not stay in memory during the backoff.
+        let stored = match self.connection.read(ids, self.bodies).await {
+            Ok(stored) if stored.is_empty() => return Duration::ZERO,
+            Ok(stored) => stored,
+            Err(error) => {
+                tracing::error!(%error, cause = ?error, "cannot read the backlog");
+                return self.max_backoff;
             }
-            let delivered = outcomes.iter().take_while(|outcome| !matches!(outcome, Some(Err(_)))).count();
-            // Messages after a failure are recorded when they are sent again.
-            outcomes.iter().take(delivered + 1).flatten().for_each(|outcome| self.notifier.record_attempt(outcome));
-            if delivered > 0 {
+        };
+        let result = match &options.transport {
+            Transport::Single(transport) => self.send_separately(options, &**transport, &stored).await,
+            Transport::Batched(transport, limits) => self.send_in_batches(options, &**transport, limits, &stored).await,
+        };
+        let Err(FailedAttempt { id, suspects, failure }) = result else {
+            // Before a message is dropped, each refusal must be attributed, so that policy stays with single messages.
+            if !matches!(options.on_refusal, RefusalPolicy::DropAfter(_)) {
+                refusals.max_messages = refusals.max_messages.saturating_mul(2);
+            }
+            return Duration::ZERO;
+        };
+        let is_ambiguous = failure.is_message_specific && suspects > 1;
+        match (&options.transport, &options.on_refusal) {
+            // The failure says nothing about the new settings.
+            _ if options.replaced.is_cancelled() => return Duration::ZERO,
+            (_, RefusalPolicy::DropAfter(max)) if refusals.record(id, &failure) >= *max => {
+                self.log_refusal(options, &failure, "dropped a message that the endpoint keeps refusing");
+                self.acknowledge(vec![id]).await;
+                return options.cooldown;
+            }
+            (Transport::Batched(..), _) | (_, RefusalPolicy::SetAside(_)) if is_ambiguous => {
+                refusals.max_messages = suspects / 2;
+                return Duration::ZERO;
+            }
+            _ => {}
+        }
+        let delay = self.record_failure(&failure, options).max(options.cooldown);
+        if let Some(statement) = self.notifier.status_statement() {
+            // If this fails, the next attempt stores the status.
+            let _ = self.writer.commit_bookkeeping(vec![statement]).await;
+        }
+        delay
+    }
+
+    /// Sends all messages and acknowledges them in order up to the first failure. Later messages are sent again even if
+    /// they arrived, so that the endpoint ends up with them in the right order.
+    async fn send_separately(
+        &self,
+        options: &DeliveryOptions,
+        transport: &dyn PushTransport,
+        stored: &[StoredMessage],
+    ) -> Result<(), FailedAttempt> {
+        // The stream ends early if the options are replaced.
+        let sends = stream::iter(0..stored.len())
+            .then(|index| self.start_send(options, transport, &stored[index]).boxed())
+            .scan((), |(), send| ready(send));
+        let mut outcomes = sends.buffered(stored.len()).ready_chunks(stored.len()).boxed();
+        let mut messages = stored.iter();
+        while let Some(outcomes) = outcomes.next().await {
+            outcomes.iter().flatten().for_each(count_request);
+            let (mut done, mut result) = (Vec::new(), Ok(()));
+            for (outcome, message) in outcomes.into_iter().zip(&mut messages) {
+                if let Some(outcome) = outcome {
+                    self.notifier.record_attempt(&outcome);
+                    let is_named = outcome.as_ref().is_err_and(|failure| failure.kind == PushFailureKind::Refused);
+                    result = self.settle(options, message, if is_named { 1 } else { stored.len() }, outcome).await;
+                }
+                if result.is_err() {
+                    break;
+                }
+                done.push(message.0);
+            }
+            if !done.is_empty() {
                 self.record_success(options);
             }
-            self.acknowledge(ids.by_ref().take(delivered).collect()).await;
-            if let Some(Some(Err(failure))) = outcomes.into_iter().nth(delivered) {
-                return Err((ids.next().unwrap_or_default(), failure));
-            }
+            self.acknowledge(done).await;
+            result?;
         }
         Ok(())
     }
 
-    /// Clears the failure streak, and logs the recovery.
-    fn record_success(&self, options: &DeliveryOptions) {
-        let streak = std::mem::take(&mut *self.status.lock());
-        if streak.since_ms.is_some() {
-            self.log_throttled(options, |TopicKey { tenant, name, non_persistent }, consumer, endpoint, suppressed| {
-                let failures = streak.attempts;
-                tracing::info!(
-                    %tenant, topic = name, non_persistent, consumer, %endpoint, failures, suppressed,
-                    "push delivery recovered"
-                );
-            });
+    /// Renders a message and hands it to the transport. Returns `None` if the options have been replaced.
+    async fn start_send(
+        &self,
+        options: &DeliveryOptions,
+        transport: &dyn PushTransport,
+        message: &StoredMessage,
+    ) -> Option<BoxFuture<'static, SendOutcome>> {
+        let rendered = self.render(options, message).await;
+        if matches!(rendered, Ok(Some(_))) {
+            options.wait_for_pacer().await;
         }
+        (!options.replaced.is_cancelled()).then(|| match rendered {
+            Ok(Some(message)) => transport.send(message).map(Some).boxed(),
+            Ok(None) => ready(None).boxed(),
+            Err(failure) => ready(Some(Err(failure))).boxed(),
+        })
     }
 
-    async fn drop_refused(&self, id: u64, failure: &PushFailure, options: &DeliveryOptions) {
-        self.log_throttled(options, |TopicKey { tenant, name, .. }, consumer, endpoint, suppressed| {
-            let reason = &failure.reason;
-            tracing::warn!(
-                %tenant, topic = name, consumer, %endpoint, reason, suppressed,
-                "dropped a message that the endpoint keeps refusing"
-            );
-        });
-        self.acknowledge(vec![id]).await;
+    /// Sends the messages with one request at a time, up to the first failure.
+    async fn send_in_batches(
+        &self,
+        options: &DeliveryOptions,
+        transport: &dyn BatchTransport,
+        limits: &BatchLimits,
+        stored: &[StoredMessage],
+    ) -> Result<(), FailedAttempt> {
+        let (mut waiting, mut rendered, mut done) = (Vec::new(), Vec::new(), Vec::new());
+        let mut result = Ok(());
+        for message in stored {
+            let outgoing = self.render(options, message).await;
+            if options.replaced.is_cancelled() {
+                return Ok(());
+            }
+            match outgoing {
+                Ok(Some(outgoing)) => {
+                    waiting.push(message);
+                    rendered.push(outgoing);
+                    continue;
+                }
+                Ok(None) => {}
+                Err(failure) => result = self.settle(options, message, 1, Err(failure)).await,
+            }
+            if result.is_err() {
+                // The messages before this one are still sent.
+                break;
+            }
+            done.push(message.0);
+        }
+        self.acknowledge(done).await;
+        while !waiting.is_empty() {
+            options.wait_for_pacer().await;
+            if options.replaced.is_cancelled() || self.stopping.is_cancelled() {
+                return Ok(());
+            }
+            let selected = limit_bytes(transport.select_batch(&rendered), &rendered, limits.max_bytes);
+            let messages = remove_selected(&mut waiting, &selected);
+            let outcome = transport.send(remove_selected(&mut rendered, &selected)).await;
+            count_request(&outcome);
+            let decisive = if outcome.is_ok() { messages[messages.len() - 1] } else { messages[0] };
+            self.settle(options, decisive, messages.len(), outcome).await?;
+            self.record_success(options);
+            self.acknowledge(messages.iter().map(|(id, _)| *id).collect()).await;
+        }
+        result
+    }
+
+    async fn render(
+        &self,
+        options: &DeliveryOptions,
+        (id, stored): &StoredMessage,
+    ) -> Result<Option<OutgoingMessage>, PushFailure> {
+        let message = self.notifier.render(*id, stored).await?.filter(|message| options.transport.accepts(message));
+        if message.is_none() {
+            self.notifier.record_skip(*id);
+        }
+        Ok(message)
+    }
+
+    /// Returns `Ok` if the message can be acknowledged, because it was delivered or has become a dead letter.
+    async fn settle(
+        &self,
+        options: &DeliveryOptions,
+        (id, stored): &StoredMessage,
+        suspects: usize,
+        outcome: Result<(), PushFailure>,
+    ) -> Result<(), FailedAttempt> {
+        let failed = |failure| FailedAttempt { id: *id, suspects, failure };
+        let RefusalPolicy::SetAside(dead_letters) = &options.on_refusal else { return outcome.map_err(failed) };
+        let Err(failure) = outcome else {
+            dead_letters.record_delivery(message_id(*id));
+            return Ok(());
+        };
+        if !failure.is_message_specific || suspects > 1 {
+            return Err(failed(failure));
+        }
+        if let Err(error) = dead_letters.add(message_id(*id), stored, &failure.reason).await {
+            return Err(failed(PushFailure::new(PushFailureKind::Refused, format!("{}; {error}", failure.reason))));
+        }
+        self.log_refusal(options, &failure, "set a refused message aside as a dead letter");
+        Ok(())
     }
 
     async fn acknowledge(&self, ids: Vec<u64>) {
@@ -258,13 +378,23 @@ impl PushSender<'_> {
         }
     }
 
+    /// Clears the failure streak, and logs the recovery.
+    fn record_success(&self, options: &DeliveryOptions) {
+        let failures = self.status.clear();
+        if failures > 0 {
+            self.log_throttled(options, |TopicKey { tenant, name, non_persistent }, consumer, endpoint, suppressed| {
+                tracing::info!(
+                    %tenant, topic = name, non_persistent, consumer, %endpoint, failures, suppressed,
+                    "push delivery recovered"
+                );
+            });
+        }
+    }
+
     /// Records a failure, and returns the backoff.
     fn record_failure(&self, failure: &PushFailure, options: &DeliveryOptions) -> Duration {
-        let mut streak = self.status.lock();
-        streak.attempts = streak.attempts.saturating_add(1);
-        streak.last_error = Some(failure.reason.clone());
-        if streak.since_ms.is_none() {
-            streak.since_ms = Some(self.clock.now_ms());
+        let attempts = self.status.record_failure(&failure.reason, self.clock.now_ms());
+        if attempts == 1 {
             self.log_throttled(options, |TopicKey { tenant, name, non_persistent }, consumer, endpoint, suppressed| {
                 let reason = &failure.reason;
                 tracing::warn!(
@@ -273,13 +403,42 @@ impl PushSender<'_> {
                 );
             });
         }
-        failure.backoff(streak.attempts, self.max_backoff, random_fraction())
+        failure.backoff(attempts, self.max_backoff, random_fraction())
+    }
+
+    fn log_refusal(&self, options: &DeliveryOptions, failure: &PushFailure, action: &str) {
+        self.log_throttled(options, |TopicKey { tenant, name, .. }, consumer, endpoint, suppressed| {
+            let reason = &failure.reason;
+            tracing::warn!(%tenant, topic = name, consumer, %endpoint, reason, suppressed, "{action}");
+        });
     }
 
     /// Calls `log` with the topic, consumer, endpoint and number of suppressed lines, unless the rate limit is reached.
     fn log_throttled(&self, options: &DeliveryOptions, log: impl FnOnce(&TopicKey, &str, &PushEndpoint, u64)) {
-        if let Some(suppressed) = FAILURE_LOG_THROTTLE.try_pass(Instant::now()) {
+        if let Some(suppressed) = FAILURE_LOG_THROTTLE.try_pass(Instant::now().into_std()) {
             log(self.connection.topic().key(), self.connection.consumer_name(), &options.endpoint, suppressed);
         }
     }
+}
+
+fn count_request(outcome: &Result<(), PushFailure>) {
+    push_requests(outcome.as_ref().map_or_else(|failure| failure.kind.label(), |()| "delivered")).increment(1);
+}
+
+/// Shortens a selection to `max_bytes`, counting a separator for each message. The first message always stays.
+fn limit_bytes(mut selected: Vec<usize>, messages: &[OutgoingMessage], max_bytes: usize) -> Vec<usize> {
+    let mut bytes = 1;
+    let fitting = selected.iter().take_while(|index| {
+        bytes += messages[**index].body.len() + 1;
+        bytes <= max_bytes
+    });
+    let count = fitting.count();
+    selected.truncate(count.max(1));
+    selected
+}
+
+/// Removes and returns the items at the ascending indices `selected`.
+fn remove_selected<T>(items: &mut Vec<T>, selected: &[usize]) -> Vec<T> {
+    let mut is_selected = (0..).map(|index| selected.binary_search(&index).is_ok());
+    items.extract_if(.., |_| is_selected.next() == Some(true)).collect()
 }

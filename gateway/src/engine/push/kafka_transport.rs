@@ -110,10 +110,6 @@ impl KafkaAddress {
         }
         Ok(Self { topic: topic.into(), retained: Self::is_stream_topic(uri).then_some(retained) })
     }
-
-    pub(super) fn to_uri(&self) -> String {
-        format!("{SCHEME}{}", self.topic)
-    }
 }
 
 /// One consumer's transport to a Kafka topic.
@@ -207,7 +203,12 @@ mod tests {
         };
         let [first, second] = ["/edge/events/urn:x/1%", "/edge/events/2"].map(|path| {
             let headers = vec![("Tidegate-Notification".into(), path.to_owned())];
-            transport.send(OutgoingMessage { headers, media_type: "text/plain", body: "21".into() })
+            transport.send(OutgoingMessage {
+                headers,
+                media_type: "text/plain".into(),
+                body: "21".into(),
+                ..OutgoingMessage::default()
+            })
         });
         // Neither future has been polled yet.
         let messages = sink.0.lock().clone();

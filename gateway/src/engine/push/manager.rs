@@ -1,26 +1,34 @@
-//! Creates, stores, starts and removes push consumers.
+//! Creates, stores, starts, edits and removes push consumers.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Uri;
 use parking_lot::{Mutex, MutexGuard};
+use sqlx::sqlite::SqliteRow;
 use sqlx::{Row as _, SqlitePool};
+use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::connector::PushConnector;
-use super::delivery_attempts::{PushExit, PushSender, PushStatus};
+use super::consumer::{ActiveSettings, PushConsumer, PushSettings, SkipCounter};
+use super::dead_letters::{DeadLetterStore, DeadLetters};
+use super::delivery_attempts::{PushExit, PushSender};
 use super::endpoint::PushEndpoint;
-use super::headers_and_body::TopicNotifier;
-use super::http_transport::HttpPushClient;
+use super::http_client::{HttpPushClient, RequestOptions};
+use super::http_transport::{HttpBatchTransport, HttpTransport};
 use super::kafka_transport::{KafkaSink, KafkaTransport};
 use super::mqtt::{self, BrokerPool};
+use super::pacer::Pacer;
+use super::status::PushStatus;
 use super::stream_transport::{StreamSink, StreamTransport};
+use super::target_format::PushFormat;
 use super::target_options::{PushTarget, TargetAddress};
-use super::transport::{DeliveryOptions, PushNotifier, PushTransport};
+use super::transport::{DeliveryOptions, PushNotifier, PushTransport, RefusalPolicy, Transport};
+use super::uplink::{UplinkFactory, UplinkSpec};
 use crate::base::clock::Clock;
 use crate::base::config::Config;
 use crate::base::json::{InvalidInput, JsonLimits};
@@ -29,27 +37,10 @@ use crate::base::supervisor::supervised;
 use crate::engine::backlog::{AttachRequest, BodyCache, ConsumerConnection, TopicKey};
 use crate::engine::consumer::ConsumerKind;
 use crate::engine::writer::{AttachError, WriteError, Writer};
+use crate::plugin::SourceDirectory;
 use crate::store::{Statement, Value};
 
-/// A consumer whose messages the gateway pushes to a target.
-pub struct PushConsumer {
-    /// The id, from the sequence of object ids.
-    pub id: u64,
-    /// The topic that it consumes.
-    pub topic: Arc<TopicKey>,
-    /// The consumer's name.
-    pub consumer: Box<str>,
-    /// Creation time in ms since the epoch.
-    pub created_ms: i64,
-    /// Where the messages are sent.
-    pub target: PushTarget,
-    /// The failures since the last successful delivery.
-    pub status: PushStatus,
-    /// Cancelled when the consumer is unsubscribed.
-    unsubscribed: CancellationToken,
-}
-
-/// Why a push consumer could not be created.
+/// Why a push consumer could not be created or edited.
 #[derive(Debug, thiserror::Error)]
 pub enum CreatePushError {
     /// The target is invalid or not allowed.
@@ -76,6 +67,11 @@ struct PushManagerState {
     brokers: BrokerPool,
     streams: Arc<dyn StreamSink>,
     kafka: Arc<dyn KafkaSink>,
+    uplinks: OnceLock<Arc<dyn UplinkFactory>>,
+    sources: Arc<dyn SourceDirectory>,
+    dead_letters: DeadLetterStore,
+    /// Keeps concurrent edits in the same order on disk and in memory.
+    update_lock: tokio::sync::Mutex<()>,
     writer: Writer,
     bodies: BodyCache,
     clock: Clock,
@@ -94,6 +90,8 @@ impl PushManager {
     #[expect(clippy::too_many_arguments, reason = "called once, and each argument has its own type")]
     pub fn new(
         config: &Config,
+        readers: SqlitePool,
+        sources: Arc<dyn SourceDirectory>,
         writer: Writer,
         bodies: BodyCache,
         clock: Clock,
@@ -109,6 +107,16 @@ impl PushManager {
             connector,
             streams,
             kafka,
+            uplinks: OnceLock::new(),
+            sources,
+            dead_letters: DeadLetterStore {
+                readers,
+                writer: writer.clone(),
+                clock: clock.clone(),
+                max_count: config.push.dead_letters,
+                max_bytes: config.push.dead_letter_bytes,
+            },
+            update_lock: tokio::sync::Mutex::default(),
             writer,
             bodies,
             clock,
@@ -120,40 +128,57 @@ impl PushManager {
         })))
     }
 
+    /// Sets what creates Cumulocity uplinks. Call this before any push consumer is resumed or created.
+    pub(crate) fn set_uplink_factory(&self, factory: Arc<dyn UplinkFactory>) {
+        self.0.uplinks.get_or_init(|| factory);
+    }
+
     /// Restarts the stored push consumers. Call this before clients can connect, so that no client attaches to one of
     /// them first.
     pub async fn resume(&self, readers: &SqlitePool) -> anyhow::Result<()> {
-        let rows = sqlx::query("SELECT id, tenant, topic, non_persistent, consumer, created, target FROM push");
-        for row in rows.fetch_all(readers).await? {
-            let (tenant, name) = (row.try_get::<&str, _>(1)?.into(), row.try_get::<&str, _>(2)?.into());
-            let topic = Arc::new(TopicKey { tenant, name, non_persistent: row.try_get(3)? });
-            let consumer: Box<str> = row.try_get::<&str, _>(4)?.into();
+        for row in sqlx::query("SELECT * FROM push").fetch_all(readers).await? {
             // One consumer may fail, for example if a lowered limit excludes its non-persistent topic. The others still
             // start.
-            let log_failure = |error: String| {
-                tracing::error!(error, consumer, topic = topic.name, "cannot resume a push consumer");
-            };
-            let target = match PushTarget::parse(row.try_get(6)?, &JsonLimits::default()) {
-                Ok(target) => target,
-                Err(error) => {
-                    log_failure(error.to_string());
-                    continue;
-                }
-            };
-            let connection = match self.attach(&topic, &consumer).await {
-                Ok(connection) => connection,
-                Err(error) => {
-                    log_failure(error.to_string());
-                    continue;
-                }
-            };
-            let id = row.try_get::<i64, _>(0)?.cast_unsigned();
-            self.spawn(
-                PushConsumer::new(id, topic, consumer, row.try_get(5)?, target, connection.unsubscribed()),
-                connection,
-            );
+            if let Err(error) = self.resume_one(&row).await {
+                let (consumer, topic): (&str, &str) = (row.try_get("consumer")?, row.try_get("topic")?);
+                tracing::error!(error = error.to_string(), consumer, topic, "cannot resume a push consumer");
+            }
         }
         Ok(())
+    }
+
+    async fn resume_one(&self, row: &SqliteRow) -> anyhow::Result<()> {
+        let text = |column: &str| row.try_get::<&str, _>(column);
+        let (tenant, name) = (text("tenant")?.into(), text("topic")?.into());
+        let topic = Arc::new(TopicKey { tenant, name, non_persistent: row.try_get("non_persistent")? });
+        let (id, expands_placeholders) = (row.try_get("id")?, row.try_get("expands_placeholders")?);
+        let target = PushTarget::parse_stored(text("target")?, expands_placeholders, &JsonLimits::default())?;
+        let settings = PushSettings { target, paused: row.try_get("paused")? };
+        let (last_delivered, dropped) = (row.try_get("last_delivered")?, row.try_get("dropped_dead_letters")?);
+        let dead_letters = self.0.dead_letters.load(id, last_delivered, dropped).await?;
+        let connection = self.attach(&topic, text("consumer")?).await?;
+        self.spawn(self.new_consumer(id, row.try_get("created")?, &connection, settings, dead_letters), connection);
+        Ok(())
+    }
+
+    /// Rejects a target that does not exist or that the tenant may not use.
+    ///
+    /// # Errors
+    /// The error names the field within `push`.
+    pub fn check_target(&self, tenant: &Tenant, target: &PushTarget) -> Result<(), InvalidInput> {
+        let check_endpoint = || self.0.connector.with_options(&target.connection).check(&target.endpoint());
+        let checked = match &target.address {
+            TargetAddress::Stream(address) if self.0.streams.has_stream(&address.stream) => Ok(()),
+            TargetAddress::Stream(address) => {
+                Err(InvalidInput::new("uri", format!("there is no stream '{}'", address.stream)))
+            }
+            TargetAddress::Kafka(address) => {
+                self.0.kafka.check(tenant, &address.topic).map_err(|reason| InvalidInput::new("uri", reason))
+            }
+            TargetAddress::Mqtt(address) => address.check().and_then(|()| check_endpoint()),
+            TargetAddress::Http(_) => check_endpoint(),
+        };
+        checked.map_err(|error| error.within("push"))
     }
 
     /// Creates a push consumer. An existing consumer that is not connected is converted, and keeps its backlog.
@@ -166,28 +191,52 @@ impl PushManager {
         topic: Arc<TopicKey>,
         consumer: Box<str>,
         target: PushTarget,
+        paused: bool,
     ) -> Result<Arc<PushConsumer>, CreatePushError> {
-        if let TargetAddress::Mqtt(address) = &target.address {
-            address.check().map_err(|error| error.within("push"))?;
-        }
-        match &target.address {
-            TargetAddress::Stream(address) if !self.0.streams.has_stream(&address.stream) => {
-                return Err(InvalidInput::new("push.uri", format!("there is no stream '{}'", address.stream)).into());
-            }
-            TargetAddress::Stream(_) => {}
-            TargetAddress::Kafka(address) => {
-                let checked = self.0.kafka.check(&topic.tenant, &address.topic);
-                checked.map_err(|reason| InvalidInput::new("push.uri", reason))?;
-            }
-            _ => self.0.connector.check(&target.endpoint()).map_err(|error| error.within("push"))?,
-        }
+        self.check_target(&topic.tenant, &target)?;
         if self.consumers().len() >= self.0.max_consumers {
             return Err(CreatePushError::TooMany(self.0.max_consumers));
         }
         let connection = self.attach(&topic, &consumer).await?;
-        let push = PushConsumer::new(id, topic, consumer, self.0.clock.now_ms(), target, connection.unsubscribed());
-        self.0.writer.commit_rows(vec![push.insert_statement()]).await?;
+        let (settings, dead_letters) = (PushSettings { target, paused }, self.0.dead_letters.create(id));
+        let push = self.new_consumer(id, self.0.clock.now_ms(), &connection, settings, dead_letters);
+        self.0.writer.commit_rows(vec![insert_statement(&push)]).await?;
         Ok(self.spawn(push, connection))
+    }
+
+    /// Replaces the settings of a push consumer. It keeps its position and its dead letters.
+    ///
+    /// # Errors
+    /// See [`CreatePushError`].
+    pub async fn update(
+        &self,
+        push: &Arc<PushConsumer>,
+        target: PushTarget,
+        paused: bool,
+    ) -> Result<(), CreatePushError> {
+        let _guard = self.0.update_lock.lock().await;
+        let stored_target = target.to_stored_json();
+        // A consumer can be paused even if the settings no longer allow its target.
+        let is_new_target = stored_target != push.settings().target.to_stored_json();
+        if is_new_target {
+            self.check_target(&push.topic.tenant, &target)?;
+        }
+        let statement = Statement {
+            sql: "UPDATE push SET target = ?, expands_placeholders = ?, paused = ? WHERE id = ?",
+            values: vec![
+                Value::Text(stored_target),
+                Value::Int(target.expands_placeholders.into()),
+                Value::Int(paused.into()),
+                Value::Int(push.id.cast_signed()),
+            ],
+        };
+        // A full store accepts this, because repairing a consumer is how its backlog drains.
+        self.0.writer.commit_bookkeeping(vec![statement]).await?;
+        if is_new_target || paused {
+            push.status.clear();
+        }
+        self.activate(push, Arc::new(PushSettings { target, paused }));
+        Ok(())
     }
 
     /// Fetches a document, with the same network restrictions as pushes.
@@ -218,26 +267,77 @@ impl PushManager {
             .await
     }
 
+    fn new_consumer(
+        &self,
+        id: u64,
+        created_ms: i64,
+        connection: &ConsumerConnection,
+        settings: PushSettings,
+        dead_letters: DeadLetters,
+    ) -> PushConsumer {
+        PushConsumer {
+            id,
+            topic: connection.topic().key().clone(),
+            consumer: connection.consumer_name().into(),
+            created_ms,
+            status: PushStatus::default(),
+            dead_letters: Arc::new(dead_letters),
+            unsubscribed: connection.unsubscribed().clone(),
+            sources: self.0.sources.clone(),
+            active: Mutex::new(ActiveSettings { settings: Arc::new(settings), options: None }),
+            changed: Notify::new(),
+            skipped: SkipCounter::default(),
+        }
+    }
+
     fn spawn(&self, push: PushConsumer, connection: ConsumerConnection) -> Arc<PushConsumer> {
         let push = Arc::new(push);
+        self.activate(&push, push.settings());
         self.consumers().insert(push.id, push.clone());
         self.0.tasks.spawn(supervised("push consumer", self.clone().serve(push.clone(), connection)));
         push
     }
 
-    async fn serve(self, push: Arc<PushConsumer>, connection: ConsumerConnection) {
+    /// Creates the transport for `settings`, and starts its background work.
+    fn activate(&self, push: &PushConsumer, settings: Arc<PushSettings>) {
+        let target = &settings.target;
+        let has_dead_letters = target.options.has_dead_letters;
         let options = DeliveryOptions {
-            transport: self.transport_for(&push),
-            endpoint: push.target.endpoint(),
-            cooldown: Duration::ZERO,
-            max_refusals: None,
+            on_refusal: if has_dead_letters {
+                RefusalPolicy::SetAside(push.dead_letters.clone())
+            } else {
+                RefusalPolicy::Retry
+            },
+            max_in_flight: target.options.max_in_flight.unwrap_or(usize::MAX),
+            pacer: target.options.max_per_second.map(|rate| Arc::new(Pacer::new(rate))),
+            ..DeliveryOptions::new(self.transport_for(push, target), target.endpoint())
         };
-        let notifier = TopicNotifier { topic: push.topic.clone(), consumer: push.consumer.clone(), options };
-        if self.run_sender(Arc::new(notifier), connection, &push.status).await == PushExit::Stopping {
+        let (transport, replaced, paused) = (options.transport.clone(), options.replaced.clone(), settings.paused);
+        push.activate(ActiveSettings { settings, options: Some(options) });
+        if !paused {
+            let (unsubscribed, stopping) = (push.unsubscribed.clone(), self.0.stopping.clone());
+            self.0.tasks.spawn(supervised("push transport", async move {
+                tokio::select! {
+                    () = transport.run() => {}
+                    () = replaced.cancelled() => {}
+                    () = unsubscribed.cancelled() => {}
+                    () = stopping.cancelled() => {}
+                }
+            }));
+        }
+    }
+
+    async fn serve(self, push: Arc<PushConsumer>, connection: ConsumerConnection) {
+        let exit = self.run_sender(push.clone(), connection, &push.status).await;
+        push.activate(ActiveSettings { settings: push.settings(), options: None });
+        if exit == PushExit::Stopping {
             return;
         }
         self.consumers().remove(&push.id);
-        if let Err(error) = self.0.writer.delete_rows(vec![push.delete_statement()]).await {
+        // The trigger on `push` misses a dead letter that was committed after the consumer was unsubscribed.
+        let statements = ["DELETE FROM push WHERE id = ?", "DELETE FROM dead_letter WHERE push = ?"];
+        let statements = statements.map(|sql| Statement { sql, values: vec![Value::Int(push.id.cast_signed())] });
+        if let Err(error) = self.0.writer.delete_rows(statements.into()).await {
             tracing::warn!(%error, consumer = push.consumer, "cannot delete an unsubscribed push consumer");
         }
     }
@@ -286,7 +386,9 @@ impl PushManager {
 
     /// Creates a transport to an HTTP endpoint, with an optional response timeout.
     pub(crate) fn http_transport(&self, uri: Uri, timeout: Option<Duration>) -> Arc<dyn PushTransport> {
-        self.0.http.transport(uri, &[], timeout)
+        let options = RequestOptions { timeout, ..RequestOptions::default() };
+        let client = self.0.http.client_for(PushEndpoint::from_uri(&uri), options);
+        Arc::new(HttpTransport { client, uri, gzip: false, blames_message_for_client_errors: true })
     }
 
     /// Creates a transport to a topic on an MQTT broker.
@@ -294,27 +396,50 @@ impl PushManager {
         self.0.brokers.transport(address, Vec::new())
     }
 
-    fn transport_for(&self, push: &PushConsumer) -> Arc<dyn PushTransport> {
-        let PushTarget { address, headers } = &push.target;
-        match address {
+    fn transport_for(&self, push: &PushConsumer, target: &PushTarget) -> Transport {
+        let (headers, tenant, consumer) = (target.headers.clone(), push.topic.tenant.clone(), push.consumer.clone());
+        Transport::Single(match &target.address {
             TargetAddress::Stream(address) => Arc::new(StreamTransport {
                 streams: self.0.streams.clone(),
                 address: address.clone(),
-                headers: headers.clone(),
-                tenant: push.topic.tenant.clone(),
-                consumer: push.consumer.clone(),
+                headers,
+                tenant,
+                consumer,
                 previous_queued: Mutex::default(),
             }),
             TargetAddress::Kafka(address) => Arc::new(KafkaTransport {
                 kafka: self.0.kafka.clone(),
                 address: address.clone(),
-                headers: headers.clone(),
-                tenant: push.topic.tenant.clone(),
-                consumer: push.consumer.clone(),
+                headers,
+                tenant,
+                consumer,
             }),
-            TargetAddress::Http(uri) => self.0.http.transport(uri.clone(), headers, None),
-            TargetAddress::Mqtt(address) => self.0.brokers.transport(address.clone(), headers.clone()),
-        }
+            TargetAddress::Mqtt(address) => self.0.brokers.transport(address.clone(), headers),
+            TargetAddress::Http(uri) => return self.transport_for_http(push, target, uri),
+        })
+    }
+
+    fn transport_for_http(&self, push: &PushConsumer, target: &PushTarget, uri: &Uri) -> Transport {
+        let client = self.0.http.client_for(target.endpoint(), target.request_options());
+        let http = HttpTransport {
+            client,
+            uri: uri.clone(),
+            gzip: target.options.gzip,
+            blames_message_for_client_errors: false,
+        };
+        let Some((limits, encoding)) = target.options.batch else { return Transport::Single(Arc::new(http)) };
+        let PushFormat::Cumulocity(options) = &target.options.format else {
+            let media_type = target.options.batch_media_type(encoding);
+            return Transport::Batched(Arc::new(HttpBatchTransport { http, encoding, media_type }), limits);
+        };
+        let spec = UplinkSpec {
+            push_id: push.id,
+            tenant: push.topic.tenant.clone(),
+            base_url: uri.to_string().trim_end_matches('/').to_owned(),
+            options: options.clone(),
+            client: http.client,
+        };
+        Transport::Batched(self.0.uplinks.get().expect("invariant: the factory is set at startup").create(spec), limits)
     }
 
     fn consumers(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<PushConsumer>>> {
@@ -322,50 +447,23 @@ impl PushManager {
     }
 }
 
-impl PushConsumer {
-    fn new(
-        id: u64,
-        topic: Arc<TopicKey>,
-        consumer: Box<str>,
-        created_ms: i64,
-        target: PushTarget,
-        unsubscribed: &CancellationToken,
-    ) -> Self {
-        Self {
-            id,
-            topic,
-            consumer,
-            created_ms,
-            target,
-            status: PushStatus::default(),
-            unsubscribed: unsubscribed.clone(),
-        }
-    }
-
-    /// False once the consumer is unsubscribed, even if its task is still running.
-    fn is_subscribed(&self) -> bool {
-        !self.unsubscribed.is_cancelled()
-    }
-
-    fn insert_statement(&self) -> Statement {
-        let TopicKey { tenant, name, non_persistent } = &*self.topic;
-        Statement {
-            // The row of a push consumer that was just unsubscribed may still exist.
-            sql: "INSERT OR REPLACE INTO push(id, tenant, topic, non_persistent, consumer, created, target)
-                  VALUES (?, ?, ?, ?, ?, ?, ?)",
-            values: vec![
-                Value::Int(self.id.cast_signed()),
-                Value::Text(tenant.to_string()),
-                Value::Text(name.to_string()),
-                Value::Int(i64::from(*non_persistent)),
-                Value::Text(self.consumer.to_string()),
-                Value::Int(self.created_ms),
-                Value::Text(self.target.to_stored_json()),
-            ],
-        }
-    }
-
-    fn delete_statement(&self) -> Statement {
-        Statement { sql: "DELETE FROM push WHERE id = ?", values: vec![Value::Int(self.id.cast_signed())] }
+fn insert_statement(push: &PushConsumer) -> Statement {
+    let TopicKey { tenant, name, non_persistent } = &*push.topic;
+    let settings = push.settings();
+    Statement {
+        // The row of a push consumer that was just unsubscribed may still exist.
+        sql: "INSERT OR REPLACE INTO push(id, tenant, topic, non_persistent, consumer, created, target, paused,
+                                          expands_placeholders)
+              VALUES (?, ?, ?, ?, ?, ?, ?, ?, 1)",
+        values: vec![
+            Value::Int(push.id.cast_signed()),
+            Value::Text(tenant.to_string()),
+            Value::Text(name.to_string()),
+            Value::Int(i64::from(*non_persistent)),
+            Value::Text(push.consumer.to_string()),
+            Value::Int(push.created_ms),
+            Value::Text(settings.target.to_stored_json()),
+            Value::Int(settings.paused.into()),
+        ],
     }
 }

@@ -1,19 +1,33 @@
-//! Push consumers, which send their messages to an HTTP endpoint, an MQTT broker, a stream or a Kafka topic.
+//! Push consumers, which send their messages to an HTTP endpoint, an MQTT broker, a stream or a Kafka topic. The
+//! commands and the site file call them outputs.
 //!
 //! They are loaded from the `push` table at startup, or created through the API. Each has a task that attaches to its
 //! consumer like a WebSocket connection does. The task ends when the consumer is unsubscribed, by whatever means.
 
 mod backoff;
+pub(crate) mod connection_options;
 pub(crate) mod connector;
+mod consumer;
+pub(crate) mod dead_letters;
 mod delivery_attempts;
 pub(crate) mod endpoint;
-mod headers_and_body;
+pub(crate) mod http_client;
+mod http_status;
 mod http_transport;
 pub(crate) mod kafka_transport;
+mod line_protocol;
 mod manager;
 pub(crate) mod mqtt;
+mod pacer;
+mod placeholders;
+mod rendering;
+mod status;
 pub(crate) mod stream_transport;
+mod target_format;
 pub(crate) mod target_options;
+mod target_secrets;
 pub(crate) mod transport;
+pub(crate) mod uplink;
 
-pub use self::manager::{CreatePushError, PushConsumer, PushManager};
+pub use self::consumer::{PushConsumer, PushSettings};
+pub use self::manager::{CreatePushError, PushManager};

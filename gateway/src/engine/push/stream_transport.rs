@@ -1,5 +1,5 @@
-//! Push into a stream of this gateway. The URI has the form `stream:NAME/TOPIC`, where `TOPIC` may contain `{source}`
-//! and `{api}`.
+//! Push into a stream of this gateway. The URI has the form `stream:NAME/TOPIC`, where `TOPIC` may contain
+//! placeholders.
 
 use std::sync::Arc;
 
@@ -7,20 +7,17 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use hyper::header::HeaderValue;
 use parking_lot::Mutex;
-use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use tokio::sync::oneshot;
 
 use super::mqtt::payload::encode_payload;
-use super::transport::{NotificationPath, OutgoingMessage, PushFailure, PushFailureKind, PushTransport, text_headers};
+use super::transport::{OutgoingMessage, PushFailure, PushFailureKind, PushTransport, text_headers};
 use crate::base::json::InvalidInput;
 use crate::base::message::Tenant;
 
 const SCHEME: &str = "stream:";
-const PLACEHOLDERS: [&str; 2] = ["{source}", "{api}"];
+const PLACEHOLDERS: [&str; 4] = ["{device}", "{source}", "{api}", "{type}"];
 /// Limit on messages that wait for their commit.
 const MAX_IN_FLIGHT: usize = 256;
-/// Characters that are percent-encoded in a placeholder's value, so that it cannot add a topic level or a wildcard.
-const TOPIC_LEVEL_ESCAPES: &AsciiSet = &CONTROLS.add(b'/').add(b'+').add(b'#').add(b'%');
 
 /// Gives push consumers access to the gateway's streams.
 pub trait StreamSink: Send + Sync {
@@ -72,7 +69,7 @@ pub struct StreamMessage {
 pub(crate) struct StreamAddress {
     pub(super) stream: Box<str>,
     /// A template with placeholders.
-    topic: Box<str>,
+    pub(super) topic: Box<str>,
     pub(super) qos: u8,
     pub(super) retained: bool,
 }
@@ -97,7 +94,10 @@ impl StreamAddress {
         let literal_text =
             PLACEHOLDERS.iter().fold(topic.to_owned(), |topic, placeholder| topic.replace(placeholder, ""));
         if literal_text.contains(['{', '}']) {
-            return Err(InvalidInput::new("uri", "can have the placeholders {source} and {api} only"));
+            return Err(InvalidInput::new(
+                "uri",
+                "can have the placeholders {device}, {source}, {api} and {type} only",
+            ));
         }
         if literal_text.contains(['+', '#', '\0']) {
             return Err(InvalidInput::new("uri", "must have a topic without the wildcards + and #"));
@@ -106,16 +106,6 @@ impl StreamAddress {
             return Err(InvalidInput::new("qos", "must be 0 or 1 for a stream"));
         }
         Ok(Self { stream: stream.into(), topic: topic.into(), qos, retained })
-    }
-
-    pub(super) fn to_uri(&self) -> String {
-        format!("{SCHEME}{}/{}", self.stream, self.topic)
-    }
-
-    /// Fills in the template.
-    fn topic_for(&self, NotificationPath { api, source }: NotificationPath<'_>) -> String {
-        let encode_level = |text| utf8_percent_encode(text, TOPIC_LEVEL_ESCAPES).to_string();
-        self.topic.replace("{api}", &encode_level(api)).replace("{source}", &encode_level(source))
     }
 }
 
@@ -140,7 +130,7 @@ impl PushTransport for StreamTransport {
             stream: self.address.stream.clone(),
             tenant: self.tenant.clone(),
             publisher: self.consumer.clone(),
-            topic: self.address.topic_for(outgoing.notification_path()),
+            topic: outgoing.destination.clone().unwrap_or_else(|| self.address.topic.to_string()),
             payload: encode_payload(&outgoing, text_headers(&self.headers)).into(),
             retained: self.address.retained,
             may_be_dropped: self.address.qos == 0,
@@ -165,21 +155,6 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
-
-    #[test]
-    fn placeholders_are_filled_from_the_notification_path() {
-        for (uri, topic) in [
-            ("stream:weather/{source}/{api}", "1001/measurements"),
-            ("stream:weather/site/{api}/x", "site/measurements/x"),
-            ("stream:weather/all", "all"),
-        ] {
-            let address = StreamAddress::parse(uri, 1, false).unwrap();
-            assert_eq!((&*address.stream, &*address.to_uri()), ("weather", uri));
-            assert_eq!(address.topic_for(NotificationPath::parse("/edge/measurements/1001")), topic);
-        }
-        let address = StreamAddress::parse("stream:s/{source}", 0, true).unwrap();
-        assert_eq!(address.topic_for(NotificationPath::parse("/edge/a/urn:x/1+#%")), "urn:x%2F1%2B%23%25");
-    }
 
     #[test]
     fn invalid_addresses_are_rejected() {

@@ -1,16 +1,22 @@
 //! Parses and validates the target of a push consumer: its URI, headers and options.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use hyper::Uri;
-use hyper::header::{HeaderName, HeaderValue};
+use hyper::header::{AUTHORIZATION, HeaderName, HeaderValue};
 use rustls::pki_types::ServerName;
-use serde_json::{Value, json};
+use serde_json::{Map, Value};
 
+use super::connection_options::ConnectionOptions;
 use super::endpoint::PushEndpoint;
+use super::http_client::RequestOptions;
 use super::kafka_transport::KafkaAddress;
-use super::mqtt::broker_uri::{self, BrokerProtocolVersion};
-use super::stream_transport;
-use crate::base::json;
-use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
+use super::mqtt::broker_uri::{BrokerProtocolVersion, MqttAddress};
+use super::placeholders::{Template, TemplateKind};
+use super::stream_transport::StreamAddress;
+use super::target_format::{FormatOptions, PushFormat, flag};
+use super::target_secrets;
+use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits};
 
 const MAX_URI_BYTES: usize = 2048;
 /// Limits on a consumer's own headers: their number, and the total size of names and values.
@@ -22,9 +28,51 @@ const RESERVED_HEADERS: [&str; 9] =
     ["connection", "date", "expect", "host", "keep-alive", "te", "trailer", "transfer-encoding", "upgrade"];
 const RESERVED_PREFIXES: [&str; 3] = ["content-", "proxy-", "tidegate-"];
 
-/// Fields that HTTP and Kafka targets do not accept.
-const MQTT_FIELDS: [&str; 2] = ["mqttVersion", "qos"];
-const RETAINED_FIELD: &str = "retained";
+/// The protocol that a URI selects.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Protocol {
+    Http,
+    Mqtt,
+    Stream,
+    Kafka,
+    /// A Kafka topic that belongs to a stream.
+    KafkaStream,
+}
+
+/// The fields that every target accepts.
+const COMMON_FIELDS: [&str; 9] = [
+    "uri",
+    "headers",
+    "format",
+    "contentType",
+    "deadLetters",
+    "maxPerSecond",
+    "maxMessageBytes",
+    "gatewayId",
+    "operationPollSeconds",
+];
+
+/// The other fields, the protocols that accept them, and the error for other protocols.
+const PROTOCOL_FIELDS: [(&[&str], &[Protocol], &str); 6] = [
+    (
+        &["mqttVersion", "clientId", "keepAliveSeconds", "will", "webSocket", "sasKey", "sasTokenSeconds"],
+        &[Protocol::Mqtt],
+        "is for endpoints with mqtt:// or mqtts:// only",
+    ),
+    (&["qos"], &[Protocol::Mqtt, Protocol::Stream], "is for endpoints with mqtt://, mqtts:// or stream: only"),
+    (
+        &["retained"],
+        &[Protocol::Mqtt, Protocol::Stream, Protocol::KafkaStream],
+        "only applies to targets with an MQTT or stream: URI, or with kafka:stream.NAME.TENANT",
+    ),
+    (&["user", "password", "tls", "proxy"], &[Protocol::Http, Protocol::Mqtt], "is for HTTP and MQTT endpoints only"),
+    (&["batch", "gzip"], &[Protocol::Http], "is for endpoints with https:// or http:// only"),
+    (
+        &["maxInFlight"],
+        &[Protocol::Mqtt, Protocol::Stream, Protocol::Kafka, Protocol::KafkaStream],
+        "is not for HTTP endpoints, which get one request at a time",
+    ),
+];
 
 /// The destination, by protocol.
 #[derive(Clone, Debug)]
@@ -32,19 +80,35 @@ pub(crate) enum TargetAddress {
     /// `http` or `https`, with a host.
     Http(Uri),
     /// `mqtt` or `mqtts`.
-    Mqtt(broker_uri::MqttAddress),
+    Mqtt(MqttAddress),
     /// `stream`.
-    Stream(stream_transport::StreamAddress),
+    Stream(StreamAddress),
     /// `kafka`.
     Kafka(KafkaAddress),
 }
 
-/// Where a push consumer sends its messages, and which headers it adds.
-#[derive(Clone, Debug)]
+/// Where a push consumer sends its messages, and in which form.
+#[derive(Clone)]
 pub struct PushTarget {
     pub(super) address: TargetAddress,
+    /// The topic, or the URL's path and query, if it has placeholders.
+    pub(super) template: Option<Template>,
+    /// False for a target from a release in which braces in an HTTP or MQTT URI were ordinary characters.
+    pub(super) expands_placeholders: bool,
     /// The values are secrets.
     pub(super) headers: Vec<(Box<str>, HeaderValue)>,
+    /// The value of `Authorization`, if an HTTP target has a user.
+    basic_auth: Option<HeaderValue>,
+    pub(super) connection: ConnectionOptions,
+    pub(super) options: FormatOptions,
+    /// The JSON form, with secrets.
+    stored: Value,
+}
+
+impl std::fmt::Debug for PushTarget {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}", self.to_redacted_json())
+    }
 }
 
 impl PushTarget {
@@ -52,6 +116,12 @@ impl PushTarget {
     #[must_use]
     pub fn is_stream_or_kafka(&self) -> bool {
         matches!(self.address, TargetAddress::Stream(_) | TargetAddress::Kafka(_))
+    }
+
+    /// Whether the target is a Cumulocity uplink.
+    #[must_use]
+    pub fn is_uplink(&self) -> bool {
+        matches!(self.options.format, PushFormat::Cumulocity(_))
     }
 
     /// The name of the stream, if the target has a `stream:` URI.
@@ -63,93 +133,87 @@ impl PushTarget {
         }
     }
 
-    /// Parses the JSON object `{"uri", "headers", "mqttVersion", "qos", "retained"}`. Only `uri` is required.
+    /// Parses the JSON object `push` of a push consumer. Only `uri` is required.
     ///
     /// # Errors
     /// The error names the invalid field.
     pub fn parse(object: &str, limits: &JsonLimits) -> Result<Self, InvalidInput> {
-        let fields = JsonFields::from_validated(object, limits)?;
-        let is_known = |name: &str| ["uri", "headers", RETAINED_FIELD].contains(&name) || MQTT_FIELDS.contains(&name);
-        if let Some(unknown) = fields.iter().find(|field| !is_known(&field.name)) {
-            return Err(InvalidInput::new(&unknown.name, "is not a known field of a push target"));
+        Self::parse_stored(object, true, limits)
+    }
+
+    /// Parses a replacement for this target, in which `***` stands for a secret of this target.
+    ///
+    /// # Errors
+    /// The error names the invalid field.
+    pub fn parse_update(&self, object: &str, limits: &JsonLimits) -> Result<Self, InvalidInput> {
+        JsonFields::from_validated(object, limits)?;
+        let mut update = to_value(object)?;
+        let restored_field = target_secrets::restore(&mut update, &self.stored)?;
+        let expands_placeholders = self.expands_placeholders || update["uri"] != self.stored["uri"];
+        let target = Self::parse_stored(&update.to_string(), expands_placeholders, limits)?;
+        // Otherwise a user could read a secret by sending it to a server of their own.
+        let has_same_peer = target.endpoint() == self.endpoint()
+            && ["/proxy/url", "/tls/ca"].iter().all(|field| update.pointer(field) == self.stored.pointer(field));
+        match restored_field {
+            Some(field) if !has_same_peer => {
+                let reason = "cannot keep its secret when the host, the proxy or the CA changes; give the secret again";
+                Err(InvalidInput::new(&field, reason))
+            }
+            _ => Ok(target),
         }
-        let uri = fields.get("uri").ok_or_else(|| InvalidInput::new("uri", "is missing"))?;
-        let uri = json::string(uri, "uri")?;
+    }
+
+    pub(super) fn parse_stored(
+        object: &str,
+        expands_placeholders: bool,
+        limits: &JsonLimits,
+    ) -> Result<Self, InvalidInput> {
+        let fields = JsonFields::from_validated(object, limits)?;
+        let uri = fields.get("uri").map(|raw| json::string(raw, "uri")).transpose()?;
+        let protocol = uri.as_deref().map_or(Protocol::Http, protocol_of);
+        check_field_names(&fields, protocol)?;
+        let uri = uri.ok_or_else(|| InvalidInput::new("uri", "is missing"))?;
         if uri.len() > MAX_URI_BYTES {
             return Err(uri_too_long());
         }
         let mut headers = fields
             .get("headers")
             .map_or(Ok(Vec::new()), |raw| parse_headers(raw, limits).map_err(|error| error.within("headers")))?;
-        let is_stream = stream_transport::StreamAddress::matches_scheme(&uri);
-        if !is_stream && !KafkaAddress::is_stream_topic(&uri) && fields.get(RETAINED_FIELD).is_some() {
-            let reason = "only applies to targets with a stream: URI, or with kafka:stream.NAME.TENANT";
-            return Err(InvalidInput::new(RETAINED_FIELD, reason));
-        }
-        let retained = fields.get(RETAINED_FIELD).map_or(Ok(false), |raw| json::boolean(raw, RETAINED_FIELD))?;
-        let address = if is_stream {
-            if fields.get("mqttVersion").is_some() {
-                return Err(InvalidInput::new("mqttVersion", "is for endpoints with mqtt:// or mqtts:// only"));
-            }
-            let qos = fields.get("qos").map_or(Ok(1), parse_qos)?;
-            TargetAddress::Stream(stream_transport::StreamAddress::parse(&uri, qos, retained)?)
-        } else if broker_uri::MqttAddress::matches_scheme(&uri) {
-            let version = fields.get("mqttVersion").map_or(Ok(BrokerProtocolVersion::V5), parse_version)?;
-            let qos = fields.get("qos").map_or(Ok(1), parse_qos)?;
-            TargetAddress::Mqtt(broker_uri::MqttAddress::parse(&uri, version, qos)?)
-        } else {
-            let address = if KafkaAddress::matches_scheme(&uri) {
-                TargetAddress::Kafka(KafkaAddress::parse(&uri, retained)?)
-            } else {
+        let (address, connection) = parse_address(&uri, protocol, &fields, limits)?;
+        let (http_uri, basic_auth) = match &address {
+            TargetAddress::Http(uri) => {
                 headers.iter_mut().for_each(|(name, _)| name.make_ascii_lowercase());
-                TargetAddress::Http(parse_uri(&uri)?)
-            };
-            if let Some(name) = MQTT_FIELDS.into_iter().find(|name| fields.get(name).is_some()) {
-                return Err(InvalidInput::new(name, "is for endpoints with mqtt:// or mqtts:// only"));
+                (Some(uri), parse_basic_auth(&fields, &headers)?)
             }
-            address
+            _ => (None, None),
         };
-        Ok(Self { address, headers })
+        let options = FormatOptions::parse(&fields, http_uri, limits)?;
+        let template = match &address {
+            TargetAddress::Stream(address) => Template::parse(&address.topic, TemplateKind::StreamTopic)?,
+            TargetAddress::Http(uri) if expands_placeholders => {
+                Template::parse(uri.path_and_query().map_or("", |path| path.as_str()), TemplateKind::Url)?
+            }
+            TargetAddress::Mqtt(_) if expands_placeholders => {
+                Template::parse(uri.splitn(4, '/').nth(3).unwrap_or_default(), TemplateKind::MqttTopic)?
+            }
+            _ => None,
+        };
+        let stored = normalize(to_value(object)?, &address, &headers);
+        Ok(Self { address, template, expands_placeholders, headers, basic_auth, connection, options, stored })
     }
 
     /// Serializes the target, including its secrets, in the form that [`PushTarget::parse`] reads.
     #[must_use]
     pub fn to_stored_json(&self) -> String {
-        let uri = match &self.address {
-            TargetAddress::Http(uri) => uri.to_string(),
-            TargetAddress::Mqtt(address) => address.unredacted().to_owned(),
-            TargetAddress::Stream(address) => address.to_uri(),
-            TargetAddress::Kafka(address) => address.to_uri(),
-        };
-        self.render(&uri, |value| String::from_utf8_lossy(value.as_bytes()).into_owned()).to_string()
+        self.stored.to_string()
     }
 
-    /// Serializes the target for clients, with the password and the header values redacted.
+    /// Serializes the target for clients, with `***` in place of each secret.
     #[must_use]
     pub fn to_redacted_json(&self) -> Value {
-        let uri = match &self.address {
-            TargetAddress::Http(uri) => uri.to_string(),
-            TargetAddress::Mqtt(address) => address.to_string(),
-            TargetAddress::Stream(address) => address.to_uri(),
-            TargetAddress::Kafka(address) => address.to_uri(),
-        };
-        self.render(&uri, |_| "***".to_owned())
-    }
-
-    fn render(&self, uri: &str, value: impl Fn(&HeaderValue) -> String) -> Value {
-        let headers: serde_json::Map<_, _> =
-            self.headers.iter().map(|(name, secret)| (name.to_string(), value(secret).into())).collect();
-        let mut target = json!({"uri": uri, "headers": headers});
+        let mut target = target_secrets::redact(self.stored.clone());
         if let TargetAddress::Mqtt(address) = &self.address {
-            target["mqttVersion"] = address.login.version.name().into();
-            target["qos"] = address.qos.into();
-        }
-        if let TargetAddress::Stream(address) = &self.address {
-            target["qos"] = address.qos.into();
-            target[RETAINED_FIELD] = address.retained.into();
-        }
-        if let TargetAddress::Kafka(KafkaAddress { retained: Some(retained), .. }) = &self.address {
-            target[RETAINED_FIELD] = (*retained).into();
+            target["uri"] = address.to_string().into();
         }
         target
     }
@@ -165,6 +229,124 @@ impl PushTarget {
             TargetAddress::Kafka(address) => PushEndpoint { scheme: "kafka", host: address.topic.to_string(), port: 0 },
         }
     }
+
+    /// What each request to an HTTP target needs.
+    pub(super) fn request_options(&self) -> RequestOptions {
+        let headers = self.headers.iter().filter_map(|(name, value)| Some((name.parse().ok()?, value.clone())));
+        let basic_auth = self.basic_auth.as_ref();
+        RequestOptions {
+            headers: headers.chain(basic_auth.map(|value| (AUTHORIZATION, value.clone()))).collect(),
+            connection: self.connection.clone(),
+            secrets: target_secrets::secret_texts(&self.stored, basic_auth.and_then(|value| value.to_str().ok())),
+            timeout: None,
+        }
+    }
+}
+
+fn protocol_of(uri: &str) -> Protocol {
+    if StreamAddress::matches_scheme(uri) {
+        Protocol::Stream
+    } else if MqttAddress::matches_scheme(uri) {
+        Protocol::Mqtt
+    } else if KafkaAddress::is_stream_topic(uri) {
+        Protocol::KafkaStream
+    } else if KafkaAddress::matches_scheme(uri) {
+        Protocol::Kafka
+    } else {
+        Protocol::Http
+    }
+}
+
+fn check_field_names(fields: &JsonFields<'_>, protocol: Protocol) -> Result<(), InvalidInput> {
+    for name in fields.iter().map(|field| &*field.name).filter(|name| !COMMON_FIELDS.contains(name)) {
+        match PROTOCOL_FIELDS.iter().find(|(names, ..)| names.contains(&name)) {
+            Some((_, protocols, _)) if protocols.contains(&protocol) => {}
+            Some((.., reason)) => return Err(InvalidInput::new(name, *reason)),
+            None => return Err(InvalidInput::new(name, "is not a known field of a push target")),
+        }
+    }
+    Ok(())
+}
+
+fn parse_address(
+    uri: &str,
+    protocol: Protocol,
+    fields: &JsonFields<'_>,
+    limits: &JsonLimits,
+) -> Result<(TargetAddress, ConnectionOptions), InvalidInput> {
+    let qos = fields.get("qos").map_or(Ok(1), parse_qos)?;
+    let retained = flag(fields, "retained")?.unwrap_or(false);
+    Ok(match protocol {
+        Protocol::Http => {
+            let uri = parse_uri(uri)?;
+            let connection = ConnectionOptions::parse(fields, &PushEndpoint::from_uri(&uri), limits)?;
+            (TargetAddress::Http(uri), connection)
+        }
+        Protocol::Mqtt => {
+            // Azure IoT Hub supports only MQTT 3.1.1.
+            let default =
+                if fields.get("sasKey").is_some() { BrokerProtocolVersion::V3 } else { BrokerProtocolVersion::V5 };
+            let address = MqttAddress::parse(uri, fields.get("mqttVersion").map_or(Ok(default), parse_version)?, qos)?;
+            let connection = ConnectionOptions::parse(fields, &address.login.endpoint, limits)?;
+            (TargetAddress::Mqtt(address.with_options(fields, connection.clone(), limits)?), connection)
+        }
+        Protocol::Stream => {
+            (TargetAddress::Stream(StreamAddress::parse(uri, qos, retained)?), ConnectionOptions::default())
+        }
+        Protocol::Kafka | Protocol::KafkaStream => {
+            (TargetAddress::Kafka(KafkaAddress::parse(uri, retained)?), ConnectionOptions::default())
+        }
+    })
+}
+
+fn parse_basic_auth(
+    fields: &JsonFields<'_>,
+    headers: &[(Box<str>, HeaderValue)],
+) -> Result<Option<HeaderValue>, InvalidInput> {
+    let text = |name: &str| fields.get(name).map(|raw| json::string(raw, name)).transpose();
+    let (user, password) = match (text("user")?, text("password")?) {
+        (None, None) => return Ok(None),
+        (None, Some(_)) => return Err(InvalidInput::new("user", "is required with a password")),
+        (Some(user), password) => (user, password.unwrap_or_default()),
+    };
+    if user.is_empty() || user.contains(':') {
+        return Err(InvalidInput::new("user", "must not be empty or contain a colon"));
+    }
+    if user.len() + password.len() > MAX_HEADER_BYTES {
+        return Err(InvalidInput::new("password", format!("must have at most {MAX_HEADER_BYTES} bytes with the user")));
+    }
+    if headers.iter().any(|(name, _)| **name == *AUTHORIZATION.as_str()) {
+        return Err(InvalidInput::new("user", "cannot be combined with the header Authorization; remove one of them"));
+    }
+    let value = format!("Basic {}", STANDARD.encode(format!("{user}:{password}")));
+    let mut value = HeaderValue::try_from(value).expect("invariant: Base64 is visible ASCII");
+    value.set_sensitive(true);
+    Ok(Some(value))
+}
+
+fn to_value(object: &str) -> Result<Value, InvalidInput> {
+    serde_json::from_str(object).map_err(|error| InvalidInput::new("", error.to_string()))
+}
+
+/// Adds the defaults that responses have always shown, and gives the URI and the headers their canonical form.
+fn normalize(mut target: Value, address: &TargetAddress, headers: &[(Box<str>, HeaderValue)]) -> Value {
+    let header =
+        |(name, value): &(Box<str>, HeaderValue)| (name.to_string(), String::from_utf8_lossy(value.as_bytes()).into());
+    target["headers"] = headers.iter().map(header).collect::<Map<_, _>>().into();
+    match address {
+        TargetAddress::Http(uri) => target["uri"] = uri.to_string().into(),
+        TargetAddress::Mqtt(address) => {
+            target["mqttVersion"] = address.login.version.name().into();
+            target["qos"] = address.qos.into();
+        }
+        TargetAddress::Stream(address) => {
+            target["qos"] = address.qos.into();
+            target["retained"] = address.retained.into();
+        }
+        TargetAddress::Kafka(KafkaAddress { retained: Some(retained), .. }) => target["retained"] = (*retained).into(),
+        TargetAddress::Kafka(_) => {}
+    }
+    target
 }
 
 fn parse_version(raw: &str) -> Result<BrokerProtocolVersion, InvalidInput> {
@@ -185,6 +367,9 @@ fn uri_too_long() -> InvalidInput {
 
 pub(crate) fn parse_uri(text: &str) -> Result<Uri, InvalidInput> {
     let reject = |reason: &str| Err(InvalidInput::new("uri", reason));
+    if text.split(['/', '?']).nth(2).is_some_and(|authority| authority.contains('{')) {
+        return reject("can have placeholders only after the host");
+    }
     let Ok(uri) = text.parse::<Uri>() else { return reject("is not a URI") };
     // Check the stored form, which gains a `/` if the path is empty.
     if uri.to_string().len() > MAX_URI_BYTES {
@@ -194,7 +379,7 @@ pub(crate) fn parse_uri(text: &str) -> Result<Uri, InvalidInput> {
         return reject("must begin with https://, http://, mqtts:// or mqtt:// and a host, or with stream: or kafka:");
     };
     if authority.as_str().contains('@') {
-        return reject("must not contain a user; put credentials in headers");
+        return reject("must not contain a user; put credentials in headers, or in user and password");
     }
     if text.contains('#') {
         return reject("must not have a fragment");
@@ -246,6 +431,8 @@ fn parse_headers(object: &str, limits: &JsonLimits) -> Result<Vec<(Box<str>, Hea
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
+    use serde_json::json;
+
     use super::*;
 
     fn parse(object: &str) -> Result<PushTarget, String> {

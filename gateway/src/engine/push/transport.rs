@@ -1,5 +1,5 @@
 //! The interfaces that push consumers of all protocols share. A [`PushNotifier`] renders a stored message as an
-//! [`OutgoingMessage`], a [`PushTransport`] sends it, and a [`PushFailure`] describes a failed attempt.
+//! [`OutgoingMessage`], a [`Transport`] sends it, and a [`PushFailure`] describes a failed attempt.
 
 use std::borrow::Cow;
 use std::future::pending;
@@ -10,21 +10,33 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use hyper::header::HeaderValue;
+use tokio_util::sync::CancellationToken;
 
+use super::dead_letters::DeadLetters;
 use super::endpoint::PushEndpoint;
+use super::pacer::Pacer;
 use crate::store::Statement;
 
 /// The header that holds a [`NotificationPath`].
 pub(super) const NOTIFICATION_HEADER: &str = "Tidegate-Notification";
 
+pub(super) const MESSAGE_ID_HEADER: &str = "Tidegate-Message-Id";
+pub(super) const ACTION_HEADER: &str = "Tidegate-Action";
+/// The API in the notification path of a test message.
+pub(super) const TEST_API: &str = "test";
+
 /// A message to push, independent of the protocol.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct OutgoingMessage {
     /// Metadata, sent as HTTP or Kafka headers, or inside the MQTT payload.
     pub headers: Vec<(Cow<'static, str>, String)>,
     /// The media type of the body.
-    pub media_type: &'static str,
+    pub media_type: Cow<'static, str>,
     pub body: Bytes,
+    /// The topic, or the URL's path and query, if the target has placeholders.
+    pub destination: Option<String>,
+    /// Whether the payload for a broker or a stream is the body alone, without the metadata around it.
+    pub is_raw: bool,
 }
 
 impl OutgoingMessage {
@@ -34,19 +46,37 @@ impl OutgoingMessage {
         extra_headers: impl Iterator<Item = (&'a str, &'a str)>,
     ) -> impl Iterator<Item = (&'a str, &'a str)> {
         let headers = self.headers.iter().map(|(name, value)| (&**name, &**value));
-        once(("Content-Type", self.media_type)).chain(headers).chain(extra_headers)
+        once(("Content-Type", &*self.media_type)).chain(headers).chain(extra_headers)
     }
 
     /// The message's API and source. Both are empty if it has no [`NOTIFICATION_HEADER`].
-    pub(super) fn notification_path(&self) -> NotificationPath<'_> {
-        let header = self.headers.iter().find(|(name, _)| name == NOTIFICATION_HEADER);
-        NotificationPath::parse(header.map_or("", |(_, value)| value))
+    pub(crate) fn notification_path(&self) -> NotificationPath<'_> {
+        NotificationPath::parse(self.header(NOTIFICATION_HEADER))
+    }
+
+    /// The message's id in its topic, as digits.
+    pub(crate) fn message_id(&self) -> &str {
+        self.header(MESSAGE_ID_HEADER)
+    }
+
+    /// `CREATE`, `UPDATE` or `DELETE`.
+    pub(crate) fn action(&self) -> &str {
+        self.header(ACTION_HEADER)
+    }
+
+    /// Whether a user sent the message to test the consumer.
+    pub(crate) fn is_test(&self) -> bool {
+        self.notification_path().api == TEST_API
+    }
+
+    fn header(&self, name: &str) -> &str {
+        self.headers.iter().find(|(candidate, _)| candidate == name).map_or("", |(_, value)| value)
     }
 }
 
 /// The parts of a path such as `/edge/measurements/1001` that follow the tenant.
 #[derive(Clone, Copy)]
-pub(super) struct NotificationPath<'a> {
+pub(crate) struct NotificationPath<'a> {
     pub api: &'a str,
     pub source: &'a str,
 }
@@ -67,13 +97,59 @@ pub(super) fn text_headers(headers: &[(Box<str>, HeaderValue)]) -> impl Iterator
 #[derive(Clone)]
 pub(crate) struct DeliveryOptions {
     /// Sends the messages.
-    pub transport: Arc<dyn PushTransport>,
+    pub transport: Transport,
     /// For logs.
     pub endpoint: PushEndpoint,
     /// Minimum delay after a failure.
     pub cooldown: Duration,
-    /// Drop a message after the endpoint has refused it this many times. `None` retries forever.
-    pub max_refusals: Option<u32>,
+    pub on_refusal: RefusalPolicy,
+    /// Limit on messages in flight, besides the transport's own.
+    pub max_in_flight: usize,
+    /// Spaces out publications and requests.
+    pub pacer: Option<Arc<Pacer>>,
+    /// Cancelled when other options have replaced these. No further message is sent with them.
+    pub replaced: CancellationToken,
+}
+
+impl DeliveryOptions {
+    /// Creates options without limits of their own, which retry every message until it is accepted.
+    pub(crate) fn new(transport: Transport, endpoint: PushEndpoint) -> Self {
+        Self {
+            transport,
+            endpoint,
+            cooldown: Duration::ZERO,
+            on_refusal: RefusalPolicy::Retry,
+            max_in_flight: usize::MAX,
+            pacer: None,
+            replaced: CancellationToken::new(),
+        }
+    }
+
+    /// Limit on the messages of one attempt.
+    pub(super) fn max_messages(&self) -> usize {
+        match &self.transport {
+            Transport::Single(transport) => transport.window().min(self.max_in_flight),
+            Transport::Batched(_, limits) => limits.max_messages,
+        }
+    }
+
+    /// Waits until the rate limit allows another request or publication.
+    pub(super) async fn wait_for_pacer(&self) {
+        if let Some(pacer) = &self.pacer {
+            pacer.wait().await;
+        }
+    }
+}
+
+/// What happens to a message that the endpoint refuses; see [`PushFailure::is_message_specific`].
+#[derive(Clone)]
+pub(crate) enum RefusalPolicy {
+    /// The message is retried, and blocks the later ones.
+    Retry,
+    /// The message is dropped after this many refusals.
+    DropAfter(u32),
+    /// The message becomes a dead letter.
+    SetAside(Arc<DeadLetters>),
 }
 
 /// Renders the messages of one consumer, and is informed of each attempt's result.
@@ -89,6 +165,9 @@ pub(crate) trait PushNotifier: Send + Sync {
     /// Renders message `id`. `None` skips the message.
     fn render<'a>(&'a self, id: u64, stored: &'a Bytes) -> BoxFuture<'a, Result<Option<OutgoingMessage>, PushFailure>>;
 
+    /// Called when message `id` is skipped, possibly more than once.
+    fn record_skip(&self, _id: u64) {}
+
     /// Called with the result of each attempt.
     fn record_attempt(&self, _outcome: &Result<(), PushFailure>) {}
 
@@ -99,6 +178,32 @@ pub(crate) trait PushNotifier: Send + Sync {
 }
 
 /// Sends one consumer's messages to its endpoint.
+#[derive(Clone)]
+pub(crate) enum Transport {
+    /// One message per request or publication.
+    Single(Arc<dyn PushTransport>),
+    /// Several messages per request.
+    Batched(Arc<dyn BatchTransport>, BatchLimits),
+}
+
+impl Transport {
+    pub(super) fn accepts(&self, message: &OutgoingMessage) -> bool {
+        match self {
+            Self::Single(_) => true,
+            Self::Batched(transport, _) => transport.accepts(message),
+        }
+    }
+
+    /// Does the transport's background work.
+    pub(super) async fn run(&self) {
+        match self {
+            Self::Single(transport) => transport.run().await,
+            Self::Batched(transport, _) => transport.run().await,
+        }
+    }
+}
+
+/// Sends messages separately, possibly with several in flight.
 pub(crate) trait PushTransport: Send + Sync {
     /// Limit on messages in flight.
     fn window(&self) -> usize;
@@ -106,6 +211,47 @@ pub(crate) trait PushTransport: Send + Sync {
     /// Sends a message. Messages are ordered by the calls of this method. The future resolves when the message is
     /// delivered.
     fn send(&self, message: OutgoingMessage) -> BoxFuture<'static, Result<(), PushFailure>>;
+
+    /// Background work. The future is dropped when the consumer is paused, edited or deleted.
+    fn run(&self) -> BoxFuture<'_, ()> {
+        Box::pin(pending())
+    }
+}
+
+/// Sends several messages in one request. A consumer has one request in flight.
+pub(crate) trait BatchTransport: Send + Sync {
+    /// Chooses the messages for the next request from `waiting`, which is in topic order and not empty. Returns
+    /// ascending indices that begin with 0. The caller may send only a prefix of them, and offers the rest again.
+    fn select_batch(&self, waiting: &[OutgoingMessage]) -> Vec<usize>;
+
+    /// Sends a batch. After a failure all of its messages are sent again, in smaller batches if the failure is
+    /// message-specific.
+    fn send(&self, batch: Vec<OutgoingMessage>) -> BoxFuture<'_, Result<(), PushFailure>>;
+
+    /// Whether the transport has a use for the message. Other messages are skipped and counted.
+    fn accepts(&self, _message: &OutgoingMessage) -> bool {
+        true
+    }
+
+    /// Background work. The future is dropped when the consumer is paused, edited or deleted.
+    fn run(&self) -> BoxFuture<'_, ()> {
+        Box::pin(pending())
+    }
+
+    /// Why the background work is failing, if it is. Contains no secrets.
+    fn background_error(&self) -> Option<String> {
+        None
+    }
+}
+
+/// When a batch is complete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct BatchLimits {
+    pub max_messages: usize,
+    /// Limit on the total size of the bodies. A single message may exceed it.
+    pub max_bytes: usize,
+    /// How long the first message waits for further ones.
+    pub max_delay: Duration,
 }
 
 /// Why an attempt failed.
@@ -117,7 +263,8 @@ pub(crate) struct PushFailure {
     pub reason: String,
     /// The delay that the endpoint requested.
     pub retry_after: Option<Duration>,
-    /// Whether the endpoint rejects this message in particular.
+    /// Whether the endpoint rejects this message in particular. With the kind [`PushFailureKind::Refused`], the endpoint
+    /// has named the message. With another kind, any message in flight may be the cause.
     pub is_message_specific: bool,
 }
 
@@ -130,6 +277,11 @@ impl PushFailure {
     /// Sets whether the failure is caused by this message in particular.
     pub(crate) fn with_message_specific(self, is_message_specific: bool) -> Self {
         Self { is_message_specific, ..self }
+    }
+
+    /// This message will never be accepted as it is.
+    pub(crate) fn message_refused(reason: impl Into<String>) -> Self {
+        Self::new(PushFailureKind::Refused, reason).with_message_specific(true)
     }
 
     /// The endpoint did not respond within `timeout`.

@@ -24,7 +24,7 @@ use crate::base::supervisor::supervised;
 use crate::engine::backlog::TopicKey;
 use crate::engine::push::endpoint::PushEndpoint;
 use crate::engine::push::transport::{
-    DeliveryOptions, OutgoingMessage, PushFailure, PushFailureKind, PushNotifier, PushTransport,
+    DeliveryOptions, OutgoingMessage, PushFailure, PushFailureKind, PushNotifier, PushTransport, Transport,
 };
 
 /// This topic receives the messages of all tenants.
@@ -64,12 +64,7 @@ struct MirrorNotifier(Arc<MirrorTransport>);
 impl PushNotifier for MirrorNotifier {
     fn options(&self) -> Option<DeliveryOptions> {
         let endpoint = PushEndpoint { scheme: "ngsi-ld", host: CONSUMER.to_owned(), port: 0 };
-        Some(DeliveryOptions {
-            transport: self.0.clone(),
-            endpoint,
-            cooldown: std::time::Duration::ZERO,
-            max_refusals: None,
-        })
+        Some(DeliveryOptions::new(Transport::Single(self.0.clone()), endpoint))
     }
 
     fn render<'a>(
@@ -77,7 +72,7 @@ impl PushNotifier for MirrorNotifier {
         _id: u64,
         stored: &'a Bytes,
     ) -> BoxFuture<'a, Result<Option<OutgoingMessage>, PushFailure>> {
-        let message = OutgoingMessage { headers: Vec::new(), media_type: "", body: stored.clone() };
+        let message = OutgoingMessage { body: stored.clone(), ..OutgoingMessage::default() };
         async { Ok(Some(message)) }.boxed()
     }
 }

@@ -75,10 +75,9 @@ impl SubscriptionNotifier {
             EndpointAddress::Mqtt(broker) => self.push_manager.mqtt_transport(broker.clone()),
         };
         transport::DeliveryOptions {
-            transport,
-            endpoint: endpoint.push_endpoint(),
             cooldown: endpoint.cooldown,
-            max_refusals: Some(MAX_REFUSALS),
+            on_refusal: transport::RefusalPolicy::DropAfter(MAX_REFUSALS),
+            ..transport::DeliveryOptions::new(transport::Transport::Single(transport), endpoint.push_endpoint())
         }
     }
 
@@ -123,10 +122,7 @@ impl SubscriptionNotifier {
             };
             entries.filter_map(|entry| parse_entry(entry).transpose()).collect::<Result<_, InvalidInput>>()
         });
-        let invalid = |error: InvalidInput| {
-            PushFailure::new(PushFailureKind::Refused, format!("tidegate.metadata: {error}"))
-                .with_message_specific(true)
-        };
+        let invalid = |error: InvalidInput| PushFailure::message_refused(format!("tidegate.metadata: {error}"));
         Ok(OutgoingMessage { headers: entries.map_err(invalid)?, ..outgoing })
     }
 
@@ -178,7 +174,8 @@ impl SubscriptionNotifier {
         };
         let extra_headers = settings.spec.endpoint.receiver_info.iter().filter(|(name, _)| !is_set(name));
         headers.extend(extra_headers.map(|(name, value)| (name.to_string().into(), value.to_string())));
-        Ok(Some(OutgoingMessage { headers, media_type: accept.media_type(), body: notification.finish().into() }))
+        let (media_type, body) = (accept.media_type().into(), notification.finish().into());
+        Ok(Some(OutgoingMessage { headers, media_type, body, ..OutgoingMessage::default() }))
     }
 }
 
