@@ -93,4 +93,5 @@ mod tokens;
 mod topic_quota;
 mod topics;
 mod upgrades;
+mod uplink;
 mod users;

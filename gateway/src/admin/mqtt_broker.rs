@@ -144,7 +144,7 @@ pub(crate) async fn delete_permissions(
 }
 
 /// Holds the account lock, so that a user who is being removed cannot leave filters to a new user of the same name.
-async fn store_permissions(
+pub(super) async fn store_permissions(
     app: &AdminState,
     tenant: &Tenant,
     user: &str,
@@ -156,7 +156,7 @@ async fn store_permissions(
 }
 
 /// An absent or null list is empty. `user` is accepted, so that a response can be edited and sent back.
-fn parse_permissions(body: &[u8], user: &str, limits: &JsonLimits) -> Result<TopicPermissions, InvalidInput> {
+pub(super) fn parse_permissions(body: &[u8], user: &str, limits: &JsonLimits) -> Result<TopicPermissions, InvalidInput> {
     let fields = JsonFields::parse(body, limits)?;
     fields.reject_unknown(&["user", "publish", "subscribe"])?;
     if fields.get("user").map(|raw| json::string(raw, "user")).transpose()?.is_some_and(|name| name != user) {

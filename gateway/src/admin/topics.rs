@@ -95,16 +95,25 @@ pub(crate) async fn update(
     {
         return Err(InvalidInput::new(&field.name, "is only for persistent topics").into());
     }
-    let _guard = app.account_locks.lock(tenant.clone()).await;
-    let settings = apply_settings(app.topics.topic_settings(&key), &fields)?;
-    let other_count = app.topics.keys_with_settings(&tenant).into_iter().filter(|other| *other != key).count();
+    store_settings(&app, &key, |current| apply_settings(current, &fields)).await?;
+    Ok(ok(&render_with_consumers(&app, &caller, &key)))
+}
+
+/// Replaces a topic's settings with what `update` returns for the current ones.
+pub(super) async fn store_settings(
+    app: &AdminState,
+    key: &Arc<TopicKey>,
+    update: impl FnOnce(TopicSettings) -> Result<TopicSettings, InvalidInput>,
+) -> Result<(), ApiError> {
+    let _guard = app.account_locks.lock(key.tenant.clone()).await;
+    let settings = update(app.topics.topic_settings(key))?;
+    let other_count = app.topics.keys_with_settings(&key.tenant).into_iter().filter(|other| other != key).count();
     let limit = app.config.limits.topics_per_tenant;
     if settings != TopicSettings::default() && other_count >= limit {
         let message = format!("A tenant may have settings for at most {limit} topics (limits.topics_per_tenant).");
         return Err(ApiError::unprocessable(message));
     }
-    app.writer.set_topic_settings(key.clone(), settings).await?;
-    Ok(ok(&render_with_consumers(&app, &caller, &key)))
+    Ok(app.writer.set_topic_settings(key.clone(), settings).await?)
 }
 
 /// DELETE: resets the topic's settings. The topic itself is deleted with its last consumer.
@@ -243,7 +252,10 @@ pub(crate) fn topic_key(tenant: &Tenant, persistence: &str, name: &str) -> Resul
 }
 
 /// Applies the body of a PUT to `settings`.
-fn apply_settings(mut settings: TopicSettings, fields: &JsonFields<'_>) -> Result<TopicSettings, InvalidInput> {
+pub(super) fn apply_settings(
+    mut settings: TopicSettings,
+    fields: &JsonFields<'_>,
+) -> Result<TopicSettings, InvalidInput> {
     for JsonField { name, raw } in fields.iter() {
         match &**name {
             "quotaBytes" => settings.quota_bytes = parse_in_range(name, raw, "backlog.quota_bytes")?,
@@ -338,7 +350,7 @@ fn render_settings(settings: TopicSettings) -> Value {
     Value::Object(present_fields.collect())
 }
 
-fn render_policy(policy: TopicPolicy) -> Value {
+pub(super) fn render_policy(policy: TopicPolicy) -> Value {
     let TopicPolicy { quota_bytes, ttl_seconds, on_full, gap_messages } = policy;
     json!({
         "quotaBytes": quota_bytes,

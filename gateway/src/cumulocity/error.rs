@@ -51,6 +51,24 @@ impl ApiError {
         Self { failed_index: None, ..self }
     }
 
+    /// Replaces the message, and keeps the status.
+    pub(crate) fn with_message(self, message: String) -> Self {
+        Self { message: message.into(), ..self }
+    }
+
+    /// Renders the error with one more field.
+    pub(crate) fn into_response_with(self, extra: Option<(&str, serde_json::Value)>) -> Response {
+        let mut body = serde_json::json!({"error": self.identifier, "message": self.message, "info": INFO_URL});
+        if let Some((name, value)) = extra {
+            body[name] = value;
+        }
+        let mut response = (self.status, [(CONTENT_TYPE, MEDIA_TYPE)], body.to_string()).into_response();
+        if let Some((name, value)) = self.header {
+            response.headers_mut().insert(name, HeaderValue::from_static(value));
+        }
+        response
+    }
+
     /// A 404 error with the identifier prefix `api`.
     pub fn not_found(api: &str, message: impl Into<Cow<'static, str>>) -> Self {
         Self::new(StatusCode::NOT_FOUND, format!("{api}/Not Found"), message)
@@ -78,15 +96,8 @@ impl fmt::Display for ApiError {
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        let mut body = serde_json::json!({"error": self.identifier, "message": self.message, "info": INFO_URL});
-        if let Some(index) = self.failed_index {
-            body["bulkRequest"] = serde_json::json!({"failedIndex": index});
-        }
-        let mut response = (self.status, [(CONTENT_TYPE, MEDIA_TYPE)], body.to_string()).into_response();
-        if let Some((name, value)) = self.header {
-            response.headers_mut().insert(name, HeaderValue::from_static(value));
-        }
-        response
+        let index = self.failed_index.map(|index| ("bulkRequest", serde_json::json!({"failedIndex": index})));
+        self.into_response_with(index)
     }
 }
 

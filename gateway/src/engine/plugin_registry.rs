@@ -220,14 +220,7 @@ impl PluginRegistry {
         let source = plugin_source(upload.language, upload.world, &upload.body)?;
         let _permit = self.upload_permits.try_acquire(tenant).ok_or(RegistryError::Busy)?;
         let _upload_guard = self.upload_locks.lock(tenant.clone()).await;
-        let version = self.next_version(tenant, &upload).await?;
-        let id = PluginId { tenant: Some(tenant.clone()), name: upload.name.as_str().into(), version };
-        let plugin = self.plugins.load(id, source).await.map_err(|error| match error {
-            PluginError::Component { reason, .. } => unusable_error(reason),
-            // Loading runs a script once to validate it.
-            PluginError::Fault { fault, .. } if fault != PluginFault::Stopped => unusable_error(fault),
-            error => error.into(),
-        })?;
+        let plugin = self.load_next_version(tenant, &upload, source).await?;
         let digest = plugin::digest(&upload.body);
         let stored = self.store_version(tenant, &plugin, upload, digest.clone(), now_ms).await;
         match stored {
@@ -235,6 +228,33 @@ impl PluginRegistry {
             Err(_) => self.delete_compiled_code_if_unused(&digest).await?,
         }
         stored
+    }
+
+    /// Runs the checks of [`PluginRegistry::upload`] without storing anything, and returns the plugin for trials. Its
+    /// compiled code stays for the upload, until [`PluginRegistry::delete_compiled_code_if_unused`] is called.
+    pub(crate) async fn check_upload(&self, tenant: &Tenant, upload: &PluginUpload) -> Result<Plugin, RegistryError> {
+        check_name(&upload.name)?;
+        let source = plugin_source(upload.language, upload.world, &upload.body)?;
+        let _permit = self.upload_permits.try_acquire(tenant).ok_or(RegistryError::Busy)?;
+        let plugin = self.load_next_version(tenant, upload, source).await?;
+        self.validate(tenant, &plugin, upload).await?;
+        Ok(plugin)
+    }
+
+    async fn load_next_version(
+        &self,
+        tenant: &Tenant,
+        upload: &PluginUpload,
+        source: PluginSource<'_>,
+    ) -> Result<Plugin, RegistryError> {
+        let version = self.next_version(tenant, upload).await?;
+        let id = PluginId { tenant: Some(tenant.clone()), name: upload.name.as_str().into(), version };
+        self.plugins.load(id, source).await.map_err(|error| match error {
+            PluginError::Component { reason, .. } => unusable_error(reason),
+            // Loading runs a script once to validate it.
+            PluginError::Fault { fault, .. } if fault != PluginFault::Stopped => unusable_error(fault),
+            error => error.into(),
+        })
     }
 
     async fn store_version(
@@ -470,7 +490,7 @@ impl PluginRegistry {
         Ok(())
     }
 
-    async fn delete_compiled_code_if_unused(&self, digest: &str) -> Result<(), RegistryError> {
+    pub(crate) async fn delete_compiled_code_if_unused(&self, digest: &str) -> Result<(), RegistryError> {
         let is_used: bool = sqlx::query_scalar("SELECT EXISTS (SELECT 1 FROM plugin WHERE digest = ?)")
             .bind(digest)
             .fetch_one(&self.readers)

@@ -42,6 +42,29 @@ pub fn reject_processors(transforms: &[PluginInstance], reason: &str) -> Result<
     Err(InvalidInput::new(&format!("tidegate.transforms[{index}].plugin"), text))
 }
 
+fn check_world(plugin: &Plugin, required: World, field: &str) -> Result<(), InvalidInput> {
+    // Processors are listed among the transforms.
+    if plugin.world() == required || (plugin.world(), required) == (World::Processor, World::Transform) {
+        return Ok(());
+    }
+    let (name, world) = (&plugin.id().name, plugin.world().name());
+    let text = format!("'{name}' is a {world}, but a {} is required here", required.name());
+    Err(InvalidInput::new(&format!("{field}.plugin"), text))
+}
+
+/// Attributes an error of `configure` to the plugin at `field`.
+fn settings_error(error: PluginError, field: &str) -> PluginLoadError {
+    match error {
+        PluginError::Settings(text) if field.is_empty() => InvalidInput::new("", text).into(),
+        PluginError::Settings(text) => InvalidInput::new(&format!("{field}.settings"), text).into(),
+        PluginError::Fault { fault, .. } if fault != PluginFault::Stopped && !field.is_empty() => {
+            InvalidInput::new(&format!("{field}.settings"), format!("{fault} while it was configured")).into()
+        }
+        error @ PluginError::TooManyStatefulInstances(_) => InvalidInput::new(field, error.to_string()).into(),
+        error => error.into(),
+    }
+}
+
 /// Loads plugins for the subscriptions and inputs of a tenant.
 #[derive(Clone, Copy)]
 pub struct SubscriptionPluginLoader<'a> {
@@ -103,16 +126,7 @@ impl SubscriptionPluginLoader<'_> {
                 .unwrap_or_else(|error| self.unavailable_placeholder(world, plugin_ref, &error)),
             LoadMode::Strict => self.find(plugin_ref, field).await?,
         };
-        // Processors are listed among the transforms.
-        if plugin.world() != world && (plugin.world(), world) != (World::Processor, World::Transform) {
-            let text = format!(
-                "'{}' is a {}, but a {} is required here",
-                plugin_ref.plugin,
-                plugin.world().name(),
-                world.name()
-            );
-            return Err(InvalidInput::new(&format!("{field}.plugin"), text).into());
-        }
+        check_world(&plugin, world, field)?;
         plugin_ref.version = plugin.id().tenant.as_ref().map(|_| plugin.id().version);
         self.configure(&plugin, plugin_ref.settings.as_str(), subscription, field).await
     }
@@ -148,15 +162,26 @@ impl SubscriptionPluginLoader<'_> {
             Err(error) => error,
             Ok(instance) => return Ok(instance),
         };
-        Err(match error {
-            PluginError::Settings(text) if field.is_empty() => InvalidInput::new("", text).into(),
-            PluginError::Settings(text) => InvalidInput::new(&format!("{field}.settings"), text).into(),
-            PluginError::Fault { fault, .. } if fault != PluginFault::Stopped && !field.is_empty() => {
-                InvalidInput::new(&format!("{field}.settings"), format!("{fault} while it was configured")).into()
-            }
-            error @ PluginError::TooManyStatefulInstances(_) => InvalidInput::new(field, error.to_string()).into(),
-            error => error.into(),
-        })
+        Err(settings_error(error, field))
+    }
+
+    /// Runs the checks of [`SubscriptionPluginLoader::load`] on a trial instance, which does not count towards the
+    /// limit on stateful instances. `candidate` stands in for a version that is not stored yet. Returns the plugin's
+    /// world.
+    pub(crate) async fn check(
+        &self,
+        world: World,
+        plugin_ref: &PluginRef,
+        candidate: Option<Plugin>,
+        field: &str,
+    ) -> Result<World, PluginLoadError> {
+        let plugin = match candidate {
+            Some(plugin) => plugin,
+            None => self.find(plugin_ref, field).await?,
+        };
+        check_world(&plugin, world, field)?;
+        let trial = self.registry.plugins().start_trials(self.tenant, &plugin, plugin_ref.settings.as_str()).await;
+        trial.map(|_| plugin.world()).map_err(|error| settings_error(error, field))
     }
 
     /// Checks that none of the plugins was deleted while it was being loaded.

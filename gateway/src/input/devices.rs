@@ -13,7 +13,7 @@ use crate::cumulocity::error::ApiError;
 use crate::cumulocity::inventory::external_id::ExternalId;
 use crate::cumulocity::inventory::external_id_index::SERIAL_TYPE;
 use crate::cumulocity::inventory::handlers::create_objects;
-use crate::cumulocity::inventory::managed_object;
+use crate::cumulocity::inventory::managed_object::{self, NewManagedObject};
 use crate::cumulocity::mixed_batch::ParsedObject;
 use crate::cumulocity::processing_mode::ProcessingOptions;
 use crate::http::caller::Caller;
@@ -44,6 +44,20 @@ pub(crate) fn parse_objects(
         .enumerate()
         .map(|(index, object)| parse(object).map_err(|error| refused(index, error)))
         .collect()
+}
+
+/// The managed object for a device of which only the external id is known. `caller` becomes its owner.
+pub(crate) fn generated_device(
+    ExternalId { kind, value }: &ExternalId,
+    caller: &Caller,
+    config: &Config,
+) -> Result<NewManagedObject, InvalidInput> {
+    let external_ids = [json!({"type": kind, "externalId": value})];
+    let body = json!({
+        "name": value, "type": DEVICE_TYPE, "c8y_IsDevice": {}, "com_cumulocity_model_Agent": {},
+        "externalIds": external_ids,
+    });
+    managed_object::parse(body.to_string().as_bytes(), &caller.principal.user, &json_limits(config))
 }
 
 /// A device that exists, or the index of one that a [`DevicePlan`] will create.
@@ -114,15 +128,8 @@ impl<'a> DevicePlan<'a> {
     pub(super) async fn create(self, caller: &Caller, statement: Statement) -> Result<u64, ApiError> {
         let mut ids: Vec<_> = self.new.into_iter().collect();
         ids.sort_unstable_by_key(|(_, index)| *index);
-        let to_device = |(ExternalId { kind, value }, _)| {
-            let external_ids = [json!({"type": kind, "externalId": value})];
-            let body = json!({
-                "name": value, "type": DEVICE_TYPE, "c8y_IsDevice": {}, "com_cumulocity_model_Agent": {},
-                "externalIds": external_ids,
-            });
-            managed_object::parse(body.to_string().as_bytes(), &caller.principal.user, &json_limits(&self.app.config))
-        };
-        let devices = ids.into_iter().map(to_device).collect::<Result<_, _>>()?;
+        let devices =
+            ids.iter().map(|(id, _)| generated_device(id, caller, &self.app.config)).collect::<Result<_, _>>()?;
         let mode = ProcessingOptions::skipping_full_topics();
         let (created, _) = create_objects(self.app, caller, mode, devices, |_| vec![statement]).await?;
         Ok(created.first().map_or(0, |device| device.id))

@@ -28,10 +28,10 @@ mod statistics;
 mod worker;
 
 pub(crate) use self::context::InputContext;
-pub(crate) use self::devices::{DevicePlan, PlannedDevice, parse_objects};
+pub(crate) use self::devices::{DevicePlan, PlannedDevice, generated_device, parse_objects};
 pub(crate) use self::handle::Input;
 pub(crate) use self::held::HeldMessage;
 pub(crate) use self::queue::AppendError;
 pub(crate) use self::registry::Inputs;
-pub(crate) use self::spec::{ActiveInput, InputSpec};
+pub(crate) use self::spec::{ActiveInput, DEFAULT_MAX_DEVICES, InputSpec};
 pub(crate) use self::statistics::{InputFault, InputStatistics};

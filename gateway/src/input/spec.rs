@@ -5,6 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::sources::spec::InputSource;
+use crate::base::config::allowed_range;
 use crate::base::json::{self, InvalidInput, JsonFields};
 use crate::base::message::SourceId;
 use crate::base::raw_message::RawMessage;
@@ -15,7 +16,7 @@ use crate::engine::subscription_plugin_loader::{PluginLoadError, SubscriptionPlu
 use crate::mqtt::topics::check_filter;
 use crate::plugin::{PluginId, PluginInstance, SourceKey, World};
 
-const DEFAULT_MAX_DEVICES: u64 = 10_000;
+pub(crate) const DEFAULT_MAX_DEVICES: u64 = 10_000;
 const MIN_QUOTA_BYTES: u64 = 1 << 10;
 const MAX_NAME_CHARS: usize = 64;
 
@@ -82,7 +83,7 @@ impl InputSpec {
             source_key,
             create_devices: fields.get("createDevices").map_or(Ok(true), |raw| json::boolean(raw, "createDevices"))?,
             max_devices: parse_count(fields, "maxDevices", 0)?.unwrap_or(DEFAULT_MAX_DEVICES),
-            quota_bytes: parse_count(fields, "quotaBytes", MIN_QUOTA_BYTES)?,
+            quota_bytes: parse_quota(fields)?,
             rejects_when_full: match text("onFull")?.as_deref() {
                 None | Some("evict-oldest") => false,
                 Some("reject") => true,
@@ -94,7 +95,7 @@ impl InputSpec {
         Ok((spec, secret))
     }
 
-    pub(super) fn check_name(name: &str) -> Result<(), InvalidInput> {
+    pub(crate) fn check_name(name: &str) -> Result<(), InvalidInput> {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
         if name.is_empty() || name.len() > MAX_NAME_CHARS || !name.bytes().all(is_allowed) {
             return Err(InvalidInput::new(
@@ -127,6 +128,14 @@ fn parse_topic(topic: Option<&str>, source: &InputSource) -> Result<String, Inva
             Ok(()) => Ok(topic.to_owned()),
             Err(reason) => invalid(&format!("is not a valid MQTT filter: {reason}")),
         },
+    }
+}
+
+fn parse_quota(fields: &JsonFields<'_>) -> Result<Option<u64>, InvalidInput> {
+    let max = *allowed_range("backlog.quota_bytes").end();
+    match parse_count(fields, "quotaBytes", MIN_QUOTA_BYTES)? {
+        Some(bytes) if bytes > max => Err(InvalidInput::new("quotaBytes", format!("must be at most {max}"))),
+        quota => Ok(quota),
     }
 }
 

@@ -13,7 +13,6 @@ use super::{INPUTS_PATH, ROLE, find_input, no_such_input};
 use crate::access::Role;
 use crate::admin::pagination::{paginate, parse_limit};
 use crate::admin::{AdminState, AdminStateExtractor};
-use crate::base::config::allowed_range;
 use crate::base::json::{InvalidInput, JsonFields};
 use crate::cumulocity::device_data::list_parameters::reject_unknown_parameters;
 use crate::cumulocity::error::ApiError;
@@ -80,17 +79,14 @@ pub(crate) async fn put(
 
 /// Returns the quota to store. The disk is shared by all tenants, so as for topics, only an operator can raise a quota
 /// above the default.
-fn check_quota(
+pub(crate) fn check_quota(
     app: &AdminState,
     caller: &Caller,
     requested: Option<u64>,
     previous: Option<&InputSpec>,
 ) -> Result<Option<u64>, ApiError> {
     let Some(bytes) = requested else { return Ok(None) };
-    let (default, max) = (app.config.backlog.quota_bytes, *allowed_range("backlog.quota_bytes").end());
-    if bytes > max {
-        return Err(InvalidInput::new("quotaBytes", format!("must be at most {max}")).into());
-    }
+    let default = app.config.backlog.quota_bytes;
     let granted = previous.and_then(|previous| previous.quota_bytes);
     if bytes > default.max(granted.unwrap_or_default()) && !caller.principal.allows(Role::TidegateOperator) {
         let message = format!(

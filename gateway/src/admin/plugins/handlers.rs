@@ -50,12 +50,7 @@ pub(crate) async fn upload(
     reject_unknown_parameters(&query, &["name", "settings", "world"])?;
     let text = |name: &str| parameter(&query, name).map(str::to_owned);
     let name = text("name").ok_or_else(|| InvalidInput::new("name", "must name the plugin"))?;
-    let world = match parameter(&query, "world") {
-        None => None,
-        Some(name) => Some(World::from_name(name).ok_or_else(|| {
-            InvalidInput::new("world", "must be 'filter', 'transform', 'decoder', 'processor' or 'metadata'")
-        })?),
-    };
+    let world = parameter(&query, "world").map(parse_world).transpose()?;
     let bytes = usize::try_from(app.config.plugins.max_bytes).unwrap_or(usize::MAX);
     let body = read_body(&app, &headers, body, BodyLimit { bytes, setting: Some("plugins.max_bytes") }).await?;
     let (settings, author) = (text("settings"), principal.user.to_string());
@@ -144,7 +139,8 @@ pub(crate) async fn delete(
     if versions.is_empty() {
         return Err(RegistryError::Missing { name, version: None }.into());
     }
-    delete_versions(&app, tenant, &versions).await
+    delete_versions(&app, tenant, &versions).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 /// DELETE: removes one version.
@@ -156,7 +152,8 @@ pub(crate) async fn delete_version(
     let tenant = &caller.require(Role::TidegatePluginAdmin)?.tenant;
     let _subscription_guard = app.subscription_lock.lock().await;
     let version = find_version(&app, tenant, names).await?;
-    delete_versions(&app, tenant, &[version]).await
+    delete_versions(&app, tenant, &[version]).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 /// POST: releases all versions of the plugin from quarantine and evaluates their held messages again.
@@ -281,6 +278,12 @@ fn require_plugin_admin_or<'a>(caller: &'a Caller, roles: &[Role]) -> Result<&'a
     Ok(&principal.tenant)
 }
 
+pub(crate) fn parse_world(name: &str) -> Result<World, InvalidInput> {
+    World::from_name(name).ok_or_else(|| {
+        InvalidInput::new("world", "must be 'filter', 'transform', 'decoder', 'processor' or 'metadata'")
+    })
+}
+
 fn language_from_headers(headers: &HeaderMap) -> Result<PluginLanguage, ApiError> {
     let media_type = headers.get(CONTENT_TYPE).map_or(&b""[..], HeaderValue::as_bytes);
     let media_type = std::str::from_utf8(media_type).unwrap_or_default().split(';').next().unwrap_or_default();
@@ -316,8 +319,13 @@ pub(crate) fn parse_version(text: &str) -> Result<Option<u32>, ApiError> {
     }
 }
 
-/// Deletes versions of one plugin, unless a subscription or an input uses any of them.
-async fn delete_versions(app: &AdminState, tenant: &Tenant, versions: &[PluginVersion]) -> Result<Response, ApiError> {
+/// Deletes versions of one plugin, unless a subscription or an input uses any of them. The caller must hold the
+/// subscription lock.
+pub(crate) async fn delete_versions(
+    app: &AdminState,
+    tenant: &Tenant,
+    versions: &[PluginVersion],
+) -> Result<(), ApiError> {
     for row in versions {
         let id = row.id(tenant);
         let (routes, inputs) = (app.routes.routes_using_plugin(tenant, &id), app.inputs.using_plugin(tenant, &id));
@@ -331,8 +339,7 @@ async fn delete_versions(app: &AdminState, tenant: &Tenant, versions: &[PluginVe
             return Err(ApiError::new(StatusCode::CONFLICT, "plugin/In Use", text));
         }
     }
-    app.registry.delete(tenant, versions).await?;
-    Ok(StatusCode::NO_CONTENT.into_response())
+    Ok(app.registry.delete(tenant, versions).await?)
 }
 
 /// Formats the first few names, or returns `None` if there are none.

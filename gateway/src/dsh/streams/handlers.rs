@@ -1,5 +1,7 @@
 //! Handlers for `/tidegate/v1/streams`, where operators manage streams.
 
+use std::sync::Arc;
+
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use hyper::StatusCode;
@@ -10,9 +12,9 @@ use super::{Stream, StreamSettings};
 use crate::access::Role;
 use crate::base::json::InvalidInput;
 use crate::base::timestamps;
-use crate::dsh::DshStateExtractor;
 use crate::dsh::error::Error;
 use crate::dsh::live::LatestUsage;
+use crate::dsh::{DshState, DshStateExtractor};
 use crate::http::caller::Caller;
 use crate::http::json_response::{created, ok};
 use crate::http::problem::{Problem, ProblemKind};
@@ -51,27 +53,44 @@ pub(crate) async fn put(
     caller.require(ROLE)?;
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
-    check_name(&name)?;
+    let (stream, is_new) = store(&app, &name, |current| current.merge_json(&body, &json_limits(&app.config))).await?;
+    let rendered = render(&caller, &stream);
+    Ok(if is_new { created(&rendered) } else { ok(&rendered) })
+}
+
+/// Creates or changes a stream, and returns whether it is new. `update` gets its current settings, or the defaults.
+pub(crate) async fn store(
+    app: &DshState,
+    name: &str,
+    update: impl FnOnce(StreamSettings) -> Result<StreamSettings, InvalidInput>,
+) -> Result<(Arc<Stream>, bool), Problem> {
+    check_name(name)?;
     let mut next_row = app.streams.next_row.lock().await;
-    if let Some(stream) = app.streams.get(&name) {
+    if let Some(stream) = app.streams.get(name) {
         let current = stream.settings();
-        let settings = current.clone().merge_json(&body, &json_limits(&app.config))?;
+        let settings = update(current.clone())?;
         check_update(&current, &settings)?;
         app.streams.update_settings(&stream, settings).await?;
-        return Ok(ok(&render(&caller, &stream)));
+        return Ok((stream, false));
     }
-    let settings = StreamSettings::default().merge_json(&body, &json_limits(&app.config))?;
+    let settings = update(StreamSettings::default())?;
     let limit = app.config.dsh.streams;
     if app.streams.list().len() >= limit {
         let message = format!("There may be at most {limit} streams (dsh.streams); delete one that is not needed.");
-        return Err(Problem::new(ProblemKind::Invalid, message).into());
+        return Err(Problem::new(ProblemKind::Invalid, message));
     }
     let now_ms = app.clock.now_ms();
     let row = *next_row;
-    app.streams.insert_row(row, &name, now_ms, &settings).await?;
+    app.streams.insert_row(row, name, now_ms, &settings).await?;
     *next_row += 1;
-    let stream = app.streams.open(row, &name, now_ms, settings).await?;
-    Ok(created(&render(&caller, &stream)))
+    Ok((app.streams.open(row, name, now_ms, settings).await?, true))
+}
+
+/// Removes a stream, if it exists.
+pub(crate) async fn remove_if_exists(app: &DshState, name: &str) -> Result<(), Problem> {
+    let _guard = app.streams.next_row.lock().await;
+    let Some(stream) = app.streams.get(name) else { return Ok(()) };
+    Ok(app.streams.remove(&stream).await?)
 }
 
 /// DELETE: removes the stream with all its records and latest values.
@@ -81,14 +100,13 @@ pub(crate) async fn delete(
     PathParams(name): PathParams<String>,
 ) -> Result<Response, Error> {
     caller.require(ROLE)?;
-    let _guard = app.streams.next_row.lock().await;
-    let stream = app.stream(&name)?;
-    app.streams.remove(&stream).await?;
+    app.stream(&name)?;
+    remove_if_exists(&app, &name).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 /// Rejects changes to the settings that determine partitioning or whether latest values are kept.
-fn check_update(current: &StreamSettings, new: &StreamSettings) -> Result<(), InvalidInput> {
+pub(crate) fn check_update(current: &StreamSettings, new: &StreamSettings) -> Result<(), InvalidInput> {
     let changed = [
         ("canRetain", current.can_retain != new.can_retain),
         ("partitions", current.partitions != new.partitions),
@@ -104,7 +122,7 @@ fn check_update(current: &StreamSettings, new: &StreamSettings) -> Result<(), In
 }
 
 /// The name must be valid both as an MQTT topic level and as part of a Kafka topic name.
-fn check_name(name: &str) -> Result<(), InvalidInput> {
+pub(crate) fn check_name(name: &str) -> Result<(), InvalidInput> {
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'_');
     let is_allowed_first = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     if name.len() <= MAX_NAME_BYTES && name.bytes().next().is_some_and(is_allowed_first) && name.bytes().all(is_allowed)

@@ -90,7 +90,8 @@ impl TopicPolicy {
 }
 
 impl TopicSettings {
-    fn apply_to(self, policy: TopicPolicy) -> TopicPolicy {
+    /// Returns `policy` with these settings in place of its own.
+    pub(crate) fn apply_to(self, policy: TopicPolicy) -> TopicPolicy {
         TopicPolicy {
             quota_bytes: self.quota_bytes.unwrap_or(policy.quota_bytes),
             ttl_seconds: self.ttl_seconds.unwrap_or(policy.ttl_seconds),

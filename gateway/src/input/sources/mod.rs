@@ -16,7 +16,6 @@ use self::stream::StreamReader;
 use super::context::InputContext;
 use super::queue::InputQueue;
 use crate::access::Principal;
-use crate::base::json::InvalidInput;
 use crate::cumulocity::error::ApiError;
 
 /// Checks that the user may read the source. Returns the `input.source_position` at which a new input starts.
@@ -27,11 +26,7 @@ pub(super) async fn prepare(
 ) -> Result<Option<String>, ApiError> {
     match source {
         InputSource::Topic | InputSource::Webhook(_) => Ok(None),
-        InputSource::Broker(broker) => {
-            let checked = broker.endpoint().and_then(|endpoint| context.app.push_manager.check(&endpoint));
-            checked.map_err(|error| InvalidInput::new("broker.url", error.reason))?;
-            Ok(None)
-        }
+        InputSource::Broker(broker) => Ok(broker.check_allowed(&context.app.push_manager).map(|()| None)?),
         InputSource::Stream(name) => stream::end_position(context, principal, name).map(Some),
     }
 }

@@ -11,6 +11,7 @@ use crate::access::generate_password;
 use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits};
 use crate::base::message::Tenant;
 use crate::base::random::random;
+use crate::engine::push::PushManager;
 use crate::engine::push::endpoint::PushEndpoint;
 use crate::engine::push::mqtt::broker_uri::{BrokerProtocolVersion, MAX_STRING_BYTES, parse_endpoint, split_scheme};
 use crate::http::request::encode_path_segment;
@@ -91,7 +92,7 @@ impl InputSource {
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct WebhookSpec {
     /// In Base64.
-    secret_sha256: String,
+    pub(crate) secret_sha256: String,
 }
 
 impl WebhookSpec {
@@ -195,6 +196,25 @@ impl RemoteBrokerSpec {
         }
         broker[if self.client_id.is_some() { "clientId" } else { "generatedClientId" }] = self.client_id().into();
         broker
+    }
+
+    /// The fields that [`InputSource::parse`] reads, including the password, but without defaults.
+    pub(crate) fn to_json_with_password(&self) -> Value {
+        let version = self.is_mqtt_5.then(|| self.version().name());
+        let fields = [
+            ("url", Some(self.url.as_str())),
+            ("user", self.user.as_deref()),
+            ("password", self.password.as_deref()),
+            ("clientId", self.client_id.as_deref()),
+            ("version", version),
+        ];
+        fields.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+    }
+
+    /// Checks that the `push` settings allow a connection to the broker.
+    pub(crate) fn check_allowed(&self, push_manager: &PushManager) -> Result<(), InvalidInput> {
+        let checked = self.endpoint().and_then(|endpoint| push_manager.check(&endpoint));
+        checked.map_err(|error| InvalidInput::new("broker.url", error.reason))
     }
 
     pub(super) fn endpoint(&self) -> Result<PushEndpoint, InvalidInput> {

@@ -1,0 +1,36 @@
+//! Describes the current state as a site.
+
+use serde_json::{Value, json};
+
+use super::document::{ItemKind, build_section};
+use super::secrets::SecretNames;
+use super::{inputs, mqtt_permissions, outputs, plugins, streams, subscriptions, topics};
+use crate::admin::AdminState;
+use crate::cumulocity::error::ApiError;
+use crate::http::caller::Caller;
+
+/// Fails if the caller lacks the role of a section that has items, because an export that silently omits them would be
+/// mistaken for a complete one. Sections that no user of the tenant can manage are omitted.
+pub(super) async fn export(app: &AdminState, caller: &Caller) -> Result<Value, ApiError> {
+    let tenant = &caller.principal.tenant;
+    let _site_guard = app.site_locks.lock(tenant.clone()).await;
+    let (plugin_items, labels) = plugins::export(app, caller).await?;
+    let mut secrets = SecretNames::default();
+    let sections = [
+        (ItemKind::Plugin, plugin_items),
+        (ItemKind::Stream, streams::export(app).await?),
+        (ItemKind::Topic, topics::export(app, tenant)),
+        (ItemKind::Output, outputs::export(app, tenant, &mut secrets)),
+        (ItemKind::Subscription, subscriptions::export(app, tenant, &labels).await?),
+        (ItemKind::Input, inputs::export(app, tenant, &labels, &mut secrets)),
+        (ItemKind::MqttPermissions, mqtt_permissions::export(app, tenant)),
+    ];
+    let mut site = json!({});
+    for (kind, items) in sections {
+        if !items.is_empty() && kind.role().exists_in(tenant) {
+            caller.require(kind.role())?;
+            *kind.section().iter().fold(&mut site, |table, name| &mut table[*name]) = build_section(items);
+        }
+    }
+    Ok(site)
+}

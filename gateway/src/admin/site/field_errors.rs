@@ -1,0 +1,121 @@
+//! Collects the errors of a site, each with the path of its field.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use crate::base::json::InvalidInput;
+
+/// Further errors are not reported.
+const MAX_ERRORS: usize = 200;
+/// Other fields depend on these, so parsing again without one of them would report false errors.
+const DECISIVE_FIELDS: [&str; 8] = ["webhook", "broker", "stream", "format", "batch", "user", "password", "sasKey"];
+
+pub(super) type Fields = Map<String, Value>;
+
+/// An error in a site.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FieldError {
+    /// The names and array indices that lead to the field. It may be a missing field.
+    pub path: Vec<String>,
+    pub message: String,
+}
+
+/// The path of a value in a site.
+#[derive(Clone, Default)]
+pub(super) struct SitePath(Vec<String>);
+
+impl SitePath {
+    pub(super) fn join(&self, segment: &str) -> Self {
+        Self([&self.0[..], &[segment.to_owned()]].concat())
+    }
+}
+
+#[derive(Default)]
+pub(super) struct FieldErrors(Vec<FieldError>);
+
+impl FieldErrors {
+    pub(super) fn add(&mut self, path: &SitePath, message: impl Into<String>) {
+        if self.0.len() < MAX_ERRORS {
+            self.0.push(FieldError { path: path.0.clone(), message: message.into() });
+        }
+    }
+
+    /// Adds an error whose field, such as `filters[0].plugin`, is relative to `path`.
+    pub(super) fn add_invalid(&mut self, path: &SitePath, error: InvalidInput) {
+        let path = segments(&error.field).fold(path.clone(), |path, segment| path.join(segment));
+        self.add(&path, error.reason);
+    }
+
+    /// Adds the error of a check of the name at the end of `path`.
+    pub(super) fn check_name(&mut self, path: &SitePath, checked: Result<(), InvalidInput>) {
+        if let Err(error) = checked {
+            self.add(path, format!("the name {}", error.reason));
+        }
+    }
+
+    /// Removes an optional string field.
+    pub(super) fn take_string(&mut self, path: &SitePath, fields: &mut Fields, name: &str) -> Option<String> {
+        match fields.remove(name)? {
+            Value::String(text) => return Some(text),
+            _ => self.add(&path.join(name), "must be a string"),
+        }
+        None
+    }
+
+    /// Removes a boolean field whose default is false.
+    pub(super) fn take_flag(&mut self, path: &SitePath, fields: &mut Fields, name: &str) -> bool {
+        let flag = fields.remove(name).map_or(Some(false), |value| value.as_bool());
+        if flag.is_none() {
+            self.add(&path.join(name), "must be true or false");
+        }
+        flag.unwrap_or_default()
+    }
+
+    /// Runs a parser that stops at its first error. After an error it runs again without the offending field, to find
+    /// the errors of the other fields. So there can be a result although errors were added.
+    pub(super) fn parse<T>(
+        &mut self,
+        path: &SitePath,
+        mut fields: Fields,
+        parse: impl Fn(&Fields) -> Result<T, InvalidInput>,
+    ) -> Option<T> {
+        let count_before = self.0.len();
+        while self.0.len() < MAX_ERRORS {
+            let error = match parse(&fields) {
+                Ok(parsed) => return Some(parsed),
+                Err(error) => error,
+            };
+            // The name of an unknown field can itself contain a dot.
+            let is_top_level = fields.contains_key(&error.field);
+            let name = if is_top_level { &error.field } else { segments(&error.field).next().unwrap_or_default() };
+            let (was_present, is_decisive) = (fields.remove(name).is_some(), DECISIVE_FIELDS.contains(&name));
+            if is_top_level {
+                self.add(&path.join(&error.field), error.reason);
+            } else if was_present || self.0.len() == count_before {
+                self.add_invalid(path, error);
+            }
+            if !was_present || is_decisive {
+                break;
+            }
+        }
+        None
+    }
+
+    pub(super) fn into_vec(self) -> Vec<FieldError> {
+        self.0
+    }
+}
+
+/// The JSON text of an object.
+pub(super) fn to_text(fields: &Fields) -> String {
+    serde_json::to_string(fields).expect("invariant: JSON values serialize")
+}
+
+/// The fields of a value that is known to be an object.
+pub(super) fn into_fields(object: Value) -> Fields {
+    if let Value::Object(fields) = object { fields } else { Fields::new() }
+}
+
+fn segments(field: &str) -> impl Iterator<Item = &str> {
+    field.split(['.', '[', ']']).filter(|segment| !segment.is_empty())
+}

@@ -1,0 +1,100 @@
+//! The handlers for `/tidegate/v1/site`.
+
+use std::borrow::Cow;
+
+use axum::extract::{Request, State};
+use axum::response::Response;
+use hyper::http::request::Parts;
+use serde_json::{Value, json};
+
+use super::apply::{ApplyError, ApplyOptions, apply};
+use super::document::ItemKind;
+use super::export::export;
+use super::field_errors::FieldError;
+use crate::access::{AuthError, Role};
+use crate::admin::{AdminState, AdminStateExtractor};
+use crate::base::json::{InvalidInput, JsonFields, for_each_field};
+use crate::cumulocity::device_data::list_parameters::reject_unknown_parameters;
+use crate::cumulocity::error::ApiError;
+use crate::http::caller::Caller;
+use crate::http::json_response::ok;
+use crate::http::request::{BodyLimit, json_limits, parameter, query, read_body, too_large};
+
+/// GET: returns the current state as a site, with references to environment variables in place of secrets.
+pub(crate) async fn get(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
+    require_any_site_role(&caller)?;
+    Ok(ok(&export(&app, &caller).await?))
+}
+
+/// PUT: applies a site, and lists the changes.
+pub(crate) async fn put(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    request: Request,
+) -> Result<Response, ApiError> {
+    require_any_site_role(&caller)?;
+    let (Parts { headers, uri, .. }, body) = request.into_parts();
+    let query = query(&uri);
+    reject_unknown_parameters(&query, &["dryRun", "prune"])?;
+    let options = ApplyOptions { dry_run: parse_flag(&query, "dryRun")?, prune: parse_flag(&query, "prune")? };
+    let site = parse_body(&app, &read_body(&app, &headers, body, body_limit(&app, &caller)).await?)?;
+    match apply(&app, &caller, site, options).await {
+        Ok(report) => Ok(ok(&report)),
+        Err(ApplyError::Invalid(errors)) => Ok(invalid_response(&errors)),
+        Err(ApplyError::Failed(error)) => Err(error),
+    }
+}
+
+/// The roles that a request needs depend on its sections, and are checked later.
+fn require_any_site_role(caller: &Caller) -> Result<(), AuthError> {
+    if ItemKind::ALL.iter().any(|kind| caller.principal.allows(kind.role())) {
+        return Ok(());
+    }
+    Err(AuthError::NotAllowed(Role::Notification2Admin))
+}
+
+fn parse_flag(query: &[(Cow<'_, str>, Cow<'_, str>)], name: &str) -> Result<bool, InvalidInput> {
+    let parsed = parameter(query, name).map_or(Ok(false), |text| text.to_ascii_lowercase().parse());
+    parsed.map_err(|_| InvalidInput::new(name, "must be true or false"))
+}
+
+/// The limit of a bulk request, plus the size of all plugins in Base64.
+fn body_limit(app: &AdminState, caller: &Caller) -> BodyLimit {
+    if !caller.principal.allows(Role::TidegatePluginAdmin) {
+        return app.bulk_limit();
+    }
+    let plugin_bytes = usize::try_from(app.config.plugins.tenant_bytes / 3 * 4).unwrap_or(usize::MAX);
+    let bytes = app.config.limits.bulk_bytes.saturating_add(plugin_bytes);
+    BodyLimit { bytes, setting: Some("limits.bulk_bytes plus plugins.tenant_bytes") }
+}
+
+fn parse_body(app: &AdminState, body: &[u8]) -> Result<Value, ApiError> {
+    let sections = JsonFields::parse(body, &json_limits(&app.config))?;
+    // A document tree takes many times the memory of its text, so only the plugins may exceed the usual limit.
+    if body.len() - sections.get("plugins").map_or(0, plugin_content_bytes) > app.config.limits.bulk_bytes {
+        return Err(too_large(app.bulk_limit()).into());
+    }
+    Ok(serde_json::from_slice(body).map_err(|error| InvalidInput::unreadable("", error.to_string()))?)
+}
+
+fn plugin_content_bytes(plugins: &str) -> usize {
+    let mut bytes = 0;
+    // Planning reports a section that has another shape.
+    let _ = for_each_field(plugins, |_, plugin| {
+        for_each_field(plugin, |name, raw| {
+            if name == "contentBase64" && raw.starts_with('"') {
+                bytes += raw.len();
+            }
+            Ok(())
+        })
+    });
+    bytes
+}
+
+fn invalid_response(errors: &[FieldError]) -> Response {
+    let first =
+        errors.first().map(|error| InvalidInput::new(&error.path.join("."), error.message.as_str()).to_string());
+    let others = if errors.len() > 1 { format!(" (and {} more)", errors.len() - 1) } else { String::new() };
+    let message = format!("The site is invalid, and nothing was changed: {}{others}", first.unwrap_or_default());
+    ApiError::unprocessable(message).into_response_with(Some(("errors", json!(errors))))
+}

@@ -1,0 +1,57 @@
+//! `/tidegate/v1/site`: one document that describes a tenant's plugins, inputs, subscriptions, topic settings, outputs,
+//! streams and MQTT permissions. `docs/site-file.md` describes it.
+//!
+//! ```text
+//! document ─▶ plan: validate, compare with the current state ─▶ steps, sorted ─▶ run one by one
+//! ```
+//!
+//! Each kind of item has a module that plans and exports it, with the parser and the effects of the item's own route.
+//! Planning changes nothing. A step is not undone if a later one fails, but the next plan contains only what is left.
+
+mod apply;
+mod document;
+mod export;
+mod field_errors;
+pub(super) mod handlers;
+mod inputs;
+mod mqtt_permissions;
+mod outputs;
+mod plan;
+mod plugin_refs;
+mod plugins;
+mod secrets;
+mod streams;
+mod subscription_source;
+mod subscriptions;
+mod topics;
+
+use std::sync::Arc;
+
+use serde_json::Value;
+
+use self::apply::{ApplyError, ApplyOptions};
+pub(crate) use self::field_errors::FieldError;
+use crate::access::{DEFAULT_TENANT, Roles};
+use crate::admin::AdminState;
+use crate::base::message::Tenant;
+use crate::http::caller::Caller;
+
+/// Why a site could not be applied at startup.
+#[derive(Debug)]
+pub(crate) enum SiteError {
+    /// Nothing was changed.
+    Invalid(Vec<FieldError>),
+    /// The text says what was changed, if anything.
+    Failed(String),
+}
+
+/// Applies a site to the default tenant, with all roles and without pruning. Returns the body of the PUT response.
+pub(crate) async fn apply_at_startup(app: &Arc<AdminState>, site: Value) -> Result<Value, SiteError> {
+    let tenant = Tenant::from(DEFAULT_TENANT);
+    let mut caller = Caller::internal(&tenant, &app.inputs.context.base_url);
+    caller.principal.roles = Roles::all_for_tenant(&tenant);
+    apply::apply(app, &caller, site, ApplyOptions::default()).await.map_err(|error| match error {
+        ApplyError::Invalid(errors) => SiteError::Invalid(errors),
+        ApplyError::Failed(error) => SiteError::Failed(error.to_string()),
+    })
+}

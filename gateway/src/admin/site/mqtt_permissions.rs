@@ -1,0 +1,81 @@
+//! `[mqtt.permissions.USER]`.
+
+use std::collections::BTreeMap;
+
+use serde_json::json;
+
+use super::document::{ItemKind, SiteItem};
+use super::field_errors::{Fields, SitePath, into_fields, to_text};
+use super::plan::Planner;
+use crate::access::accounts::{Account, AccountError, device_user_name};
+use crate::access::{Role, Roles, unusable_password_hash};
+use crate::admin::AdminState;
+use crate::admin::mqtt_broker::{parse_permissions, store_permissions};
+use crate::admin::users::{store_and_activate, user_table};
+use crate::base::message::Tenant;
+use crate::broker::TopicPermissions;
+use crate::cumulocity::error::ApiError;
+use crate::http::request::json_limits;
+
+const KIND: ItemKind = ItemKind::MqttPermissions;
+
+/// Also prunes, because nothing refers to permissions. Users are never deleted.
+pub(super) async fn plan(planner: &mut Planner<'_>, items: Vec<SiteItem>) -> Result<(), ApiError> {
+    let (app, tenant) = (planner.app, planner.tenant);
+    let mut undescribed: BTreeMap<_, _> = app.broker.permissions(tenant).into_iter().collect();
+    let mut user_count = usize::try_from(user_table(app, tenant).count("").await?).unwrap_or(usize::MAX);
+    for SiteItem { name, path, fields } in items {
+        let current = undescribed.remove(name.as_str());
+        let parse = |fields: &Fields| parse_permissions(to_text(fields).as_bytes(), &name, &json_limits(&app.config));
+        let Some(permissions) = planner.errors.parse(&path, fields, parse) else { continue };
+        let desired = render(&permissions);
+        // Empty permissions are not stored.
+        let current = current.as_ref().map(render).or_else(|| desired.is_empty().then(Fields::new));
+        let Some(mut change) = planner.compare(KIND, &name, current.as_ref(), &desired) else { continue };
+        let new_user = match user_table(app, tenant).get(&name).await {
+            Ok(_) => None,
+            Err(AccountError::NotFound(_)) => plan_user(planner, &path, &name)?,
+            Err(error) => return Err(error.into()),
+        };
+        if new_user.is_some() {
+            planner.count_new(&path, &mut user_count, app.config.limits.users_per_tenant, "limits.users_per_tenant");
+            change.add_note("creates the user, who cannot log in until a password is set");
+        }
+        planner.add_step(change, async move {
+            if let Some(account) = new_user {
+                let _guard = app.account_locks.lock(tenant.clone()).await;
+                let statements = user_table(app, tenant).add(&account).await?;
+                store_and_activate(app, account, statements).await?;
+            }
+            store_permissions(app, tenant, &name, permissions).await
+        });
+    }
+    for name in undescribed.into_keys() {
+        let Some(change) = planner.prune(KIND, &name, false) else { continue };
+        planner
+            .add_step(change, async move { store_permissions(app, tenant, &name, TopicPermissions::default()).await });
+    }
+    Ok(())
+}
+
+/// Permissions need a user, and a new gateway has none but its administrator. The new user has no roles.
+fn plan_user(planner: &mut Planner<'_>, path: &SitePath, name: &str) -> Result<Option<Account>, ApiError> {
+    // Creating this user would keep the device from registering.
+    if name.starts_with(&device_user_name("")) {
+        planner.errors.add(path, "there is no such user; register the device first");
+        return Ok(None);
+    }
+    planner.caller.require(Role::UserManagementAdmin)?;
+    let account = Account::new(planner.tenant, name.to_owned(), unusable_password_hash(), Roles::NONE);
+    Ok(account.map_err(|error| planner.errors.add(path, error.to_string())).ok())
+}
+
+pub(super) fn export(app: &AdminState, tenant: &Tenant) -> Vec<(String, Fields)> {
+    app.broker.permissions(tenant).iter().map(|(user, permissions)| (user.to_string(), render(permissions))).collect()
+}
+
+fn render(permissions: &TopicPermissions) -> Fields {
+    let mut fields = into_fields(json!(permissions));
+    fields.retain(|_, filters| *filters != json!([]));
+    fields
+}

@@ -1,0 +1,436 @@
+//! The site file: `tidegate apply`, `tidegate export`, `tidegate serve --site` and `/tidegate/v1/site`.
+
+use std::fs;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+
+use crate::harness::{
+    ChildProcess, Gateway, MockEndpoint, PASSWORD, TestCa, TestResponse, USER, component, eventually,
+    measurement_subscription,
+};
+
+const SITE: &str = "/tidegate/v1/site";
+const WEBHOOK_SECRET: &str = "a-secret-for-the-webhook";
+
+/// A decoder that multiplies the payload by `factor`, and fails on `stuck` if `factor` is 1.
+fn decoder(factor: u32) -> String {
+    format!(
+        r#"export function onMessage(message) {{
+  const text = new TextDecoder().decode(message.payload);
+  if (text === "stuck" && {factor} === 1) throw new Error("not a number");
+  const value = (Number(text) || 7) * {factor};
+  const payload = {{ type: "reading", time: message.time, power: {{ P: {{ value }} }} }};
+  return [{{ cumulocityType: "measurement", externalSource: [{{ externalId: "m1", type: "c8y_Serial" }}], payload }}];
+}}"#
+    )
+}
+
+/// A site with a path from a webhook to `endpoint`.
+fn meter_site(endpoint: &str, paused: bool, apis: &str) -> String {
+    format!(
+        r#"[plugins.meter]
+file = "meter.js"
+
+[inputs.meters]
+webhook = {{ secret = {{ env = "HOOK" }} }}
+decoder = {{ plugin = "meter" }}
+
+[subscriptions.cloud]
+apis = {apis}
+
+[outputs.uplink]
+subscription = "cloud"
+uri = "{endpoint}"
+format = "raw"
+headers = {{ authorization = {{ file = "token.txt" }} }}
+paused = {paused}
+"#
+    )
+}
+
+fn write(gateway: &Gateway, name: &str, content: &str) {
+    fs::write(gateway.path(name), content).unwrap();
+}
+
+/// Runs `tidegate` with these variables. Returns its standard output, or its standard error if it fails.
+fn run(gateway: &Gateway, arguments: &[&str], env: &[(&str, &str)]) -> Result<String, String> {
+    let output =
+        gateway.cli_command(arguments, "").env("HOOK", WEBHOOK_SECRET).envs(env.iter().copied()).output().unwrap();
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+}
+
+/// Applies `site`, and returns the lines that the command prints.
+#[track_caller]
+fn apply(gateway: &Gateway, site: &str, options: &[&str]) -> Vec<String> {
+    write(gateway, "site.toml", site);
+    run(gateway, &[&["apply", "site.toml"], options].concat(), &[]).unwrap().lines().map(str::to_owned).collect()
+}
+
+async fn send_reading(gateway: &Gateway, payload: &str) {
+    let request = gateway.call("POST", "/tidegate/v1/webhooks/edge/meters").bearer(WEBHOOK_SECRET);
+    let status = request.body("text/plain", payload.to_owned()).await.status;
+    assert!((200..300).contains(&status), "{status}");
+}
+
+async fn get(gateway: &Gateway, path: &str) -> Value {
+    gateway.get(path).await.expect(200).json()
+}
+
+/// Each change of a report as `action kind name`.
+fn changes(response: TestResponse) -> Vec<String> {
+    let describe = |change: &Value| ["action", "kind", "name"].map(|field| change[field].as_str().unwrap()).join(" ");
+    response.expect(200).json()["changes"].as_array().unwrap().iter().map(describe).collect()
+}
+
+/// Each error of a 422 as `path: message`.
+fn errors(response: TestResponse) -> Vec<String> {
+    let describe = |error: &Value| {
+        let path: Vec<_> = error["path"].as_array().unwrap().iter().map(|name| name.as_str().unwrap()).collect();
+        format!("{}: {}", path.join("."), error["message"].as_str().unwrap())
+    };
+    response.expect(422).json()["errors"].as_array().unwrap().iter().map(describe).collect()
+}
+
+#[track_caller]
+fn assert_start_with(lines: &[impl AsRef<str>], expected: &[&str]) {
+    let lines: Vec<_> = lines.iter().map(AsRef::as_ref).collect();
+    let all_match = lines.iter().zip(expected).all(|(line, start)| line.starts_with(start));
+    assert!(all_match && lines.len() == expected.len(), "{lines:#?} should start with {expected:#?}");
+}
+
+#[tokio::test]
+async fn site_is_created_updated_in_place_and_pruned() {
+    let (gateway, mut endpoint) = (Gateway::start().await, MockEndpoint::start().await);
+    write(&gateway, "meter.js", &decoder(1));
+    write(&gateway, "token.txt", "Bearer one\n");
+    let site = meter_site(&endpoint.url("/old"), true, r#"["measurements"]"#);
+    let created = [
+        "create plugin meter",
+        "create topic cloud",
+        "create output uplink",
+        "create subscription cloud",
+        "create input meters",
+    ];
+    assert_start_with(&apply(&gateway, &site, &["--dry-run"]), &[&created[..], &["dry run: 5 changes"]].concat());
+    assert_eq!(get(&gateway, SITE).await, json!({}));
+    assert_start_with(&apply(&gateway, &site, &[]), &[&created[..], &["5 changes"]].concat());
+    assert_eq!(apply(&gateway, &site, &["--prune"]), ["no changes, 4 unchanged"]);
+    let from_windows = format!("\u{feff}{}", site.replace('\n', "\r\n"));
+    write(&gateway, "token.txt", "\u{feff}Bearer one\r\n");
+    assert_eq!(apply(&gateway, &from_windows, &[]), ["no changes, 4 unchanged"]);
+    let policy = json!({"quotaBytes": 256 << 20, "ttlSeconds": 129_600, "onFull": "evict-oldest", "gapMessages": true});
+    assert_eq!(get(&gateway, "/tidegate/v1/topics/persistent/cloud").await["policy"], policy);
+
+    // Two messages wait at the output, and one is held by the input.
+    for payload in ["1", "2", "stuck"] {
+        send_reading(&gateway, payload).await;
+    }
+    gateway.wait_for_backlog("cloud", "uplink", 2).await;
+    eventually("a held message", async || {
+        (get(&gateway, "/tidegate/v1/inputs/meters").await["status"]["heldMessages"] == 1).then_some(())
+    })
+    .await;
+    let small_quota = format!("{site}[topics.cloud]\nquotaBytes = 1\n");
+    assert_start_with(&apply(&gateway, &small_quota, &[]), &["update topic cloud: quotaBytes (keeps quotaBytes", "1 "]);
+    assert_eq!(get(&gateway, "/tidegate/v1/topics/persistent/cloud").await["policy"], policy);
+
+    write(&gateway, "meter.js", &decoder(10));
+    write(&gateway, "token.txt", "Bearer two");
+    let site = meter_site(&endpoint.url("/new"), false, r#"["measurements", "alarms"]"#);
+    let updated = [
+        "update plugin meter: file",
+        "update output uplink: headers, paused, uri",
+        "update subscription cloud: apis",
+        "update input meters: decoder",
+        "4 changes",
+    ];
+    assert_start_with(&apply(&gateway, &site, &[]), &updated);
+    send_reading(&gateway, "3").await;
+    for (push, value) in endpoint.take(4).await.iter().zip([1, 2, 70, 30]) {
+        assert_eq!((push.header("authorization"), &push.json()["power"]["P"]["value"]), ("Bearer two", &json!(value)));
+    }
+
+    // The earlier file rolls back to its version.
+    write(&gateway, "meter.js", &decoder(1));
+    let site = site.replace("paused = false", "paused = true");
+    assert_start_with(&apply(&gateway, &site, &[]), &["update output uplink: paused", "update input meters", "2 "]);
+    assert_eq!(get(&gateway, "/tidegate/v1/inputs/meters").await["decoder"]["version"], 1);
+    assert_eq!(get(&gateway, "/tidegate/v1/plugins/meter").await["versions"].as_array().unwrap().len(), 2);
+    gateway.wait_for_backlog("cloud", "uplink", 0).await;
+    send_reading(&gateway, "4").await;
+    gateway.wait_for_backlog("cloud", "uplink", 1).await;
+
+    // The input still needs the plugin.
+    let only_input = &site[site.find("[inputs").unwrap()..site.find("[subscriptions").unwrap()];
+    let report = apply(&gateway, &only_input.replace(r#""meter" }"#, r#""meter", version = 1 }"#), &[]);
+    assert!(report[0].contains("output uplink (cloud), subscription cloud, topic cloud, plugin meter"), "{report:?}");
+    let pruned = [
+        "update input meters: decoder",
+        "delete subscription cloud",
+        "delete output uplink (cloud) (deletes 1 waiting message)",
+        "delete topic cloud",
+        "not in the file",
+        "4 changes",
+    ];
+    assert_start_with(&apply(&gateway, only_input, &["--prune"]), &pruned);
+    assert_start_with(&apply(&gateway, "", &["--prune"]), &["delete input meters", "delete plugin meter", "2 changes"]);
+    assert_eq!(get(&gateway, SITE).await, json!({}));
+}
+
+#[tokio::test]
+async fn all_errors_are_reported_with_their_lines_and_nothing_changes() {
+    let gateway = Gateway::start().await;
+    write(&gateway, "broken.js", "export default function filter( {");
+    fs::write(gateway.path("convert.wasm"), component("unit-conversion")).unwrap();
+    let site = r##"[plugins.broken]
+file = "broken.js" # plugins.broken.file: The plugin cannot be used
+[plugins.convert]
+file = "convert.wasm"
+[inputs.fine]
+topic = "fine/#"
+decoder = { plugin = "json" }
+[inputs.plugs]
+topic = "a/#/b" # inputs.plugs.topic: is not a valid MQTT filter
+onFault = "retry" # inputs.plugs.onFault: must be 'hold' or 'drop'
+"max.Devices" = 1 # inputs.plugs."max.Devices": is not a known field
+decoder = { plugin = "convert" } # inputs.plugs.decoder.plugin: 'convert' is a transform
+[inputs.hook]
+webhook = {} # inputs.hook.webhook: needs a secret
+decoder = { plugin = "jsno" } # inputs.hook.decoder.plugin: There is no plugin 'jsno'
+[inputs.weather]
+stream = "weather" # inputs.weather.stream: there is no stream 'weather'
+decoder = { plugin = "json" }
+[[subscriptions.cloud]]
+apis = ["audits"] # subscriptions.cloud[0].apis: 'audits' is not a known API
+filters = [{ plugin = "broken" }]
+[[subscriptions.cloud]]
+device = "pump"
+typeFilter = "'a' and" # subscriptions.cloud[1].typeFilter:
+transforms = [
+  { plugin = "window" },
+  { plugin = "convert", settings = { factor = "two" } }, # subscriptions.cloud[1].transforms[1].settings:
+]
+[[subscriptions.cloud]] # subscriptions.cloud[2]: has the same topic and device
+[subscriptions.my-topic] # subscriptions.my-topic: the name must consist of
+nonPersistent = true
+transforms = [{ plugin = "window" }] # subscriptions.my-topic.transforms[0].plugin: is a processor
+[topics.cloud]
+onFull = "block" # topics.cloud.onFull: must be reject
+[outputs.uplink]
+subscription = "clouds" # outputs.uplink.subscription: there is no persistent subscription 'clouds'
+uri = "http://127.0.0.1:9/{devise}" # outputs.uplink.uri:
+[outputs.secure]
+subscription = "cloud"
+uri = "https://127.0.0.1:9/"
+maxPerSecond = "ten" # outputs.secure.maxPerSecond:
+headers = { authorization = { env = "SITE_TEST_UNSET" } } # outputs.secure.headers.authorization: the environment
+[streams.rain]
+partitions = 0 # streams.rain.partitions: must be a whole number
+[mqtt.permissions.device_7] # mqtt.permissions.device_7: there is no such user
+publish = ["a"]
+[mqtt.permissions.plugs]
+publish = ["a", "b/%u"] # mqtt.permissions.plugs.publish[1]: has an unknown placeholder
+[output.typo] # output: is not a section
+"##;
+    write(&gateway, "site.toml", site);
+    let printed = run(&gateway, &["apply", "site.toml"], &[]).unwrap_err();
+    let expected: Vec<_> = (1..)
+        .zip(site.lines())
+        .filter_map(|(number, line)| Some(format!("site.toml:{number}: {}", line.split_once(" # ")?.1)))
+        .collect();
+    let lines: Vec<_> = printed.lines().filter(|line| line.starts_with("site.toml:")).collect();
+    assert_start_with(&lines, &expected.iter().map(String::as_str).collect::<Vec<_>>());
+    assert_eq!(get(&gateway, SITE).await, json!({}));
+    assert_eq!(get(&gateway, "/inventory/managedObjects").await["managedObjects"], json!([]));
+
+    let many: Value = (0..300).map(|number| (format!("s{number}"), json!(1))).collect();
+    assert_eq!(errors(gateway.put(SITE, &json!({"streams": many})).await).len(), 200);
+    gateway.put(&format!("{SITE}?dry-run=true"), &json!({})).await.expect_error(422, "dry-run");
+    gateway.put(&format!("{SITE}?prune=yes"), &json!({})).await.expect_error(422, "prune: must be true or false");
+}
+
+#[tokio::test]
+async fn roles_tenants_and_limits_apply_and_a_failed_run_can_be_completed() {
+    let gateway =
+        Gateway::with_config("[limits]\ninputs_per_tenant = 1\nconsumers_per_topic = 1\nbulk_bytes = 4096").await;
+    let input = json!({"topic": "a/#", "decoder": {"plugin": "json"}});
+    let refused = errors(gateway.put(SITE, &json!({"inputs": {"a": input, "b": input}})).await);
+    assert_eq!(refused, ["inputs.b: would exceed the limit of 1 (limits.inputs_per_tenant)"]);
+    let script =
+        STANDARD.encode(format!("// {}\nexport default function filter() {{ return true; }}", "x".repeat(5000)));
+    let large_plugin = json!({"plugins": {"all": {"file": "all.js", "contentBase64": script}}});
+    assert_eq!(changes(gateway.put(SITE, &large_plugin).await), ["create plugin all"]);
+    gateway.put(SITE, &json!({"plugins": {"all": {"file": script}}})).await.expect_error(413, "limits.bulk_bytes");
+
+    // The limit on consumers is only met when the output is created.
+    let endpoint = MockEndpoint::start().await;
+    let output = json!({"subscription": "cloud", "uri": endpoint.url("/")});
+    let site = json!({"streams": {"rain": {}}, "subscriptions": {"cloud": {}}, "outputs": {"uplink": output}});
+    let token = gateway.token("cloud", "other").await;
+    let _consumer = gateway.consumer_with_token(&token).await.unwrap();
+    let message = gateway.put(SITE, &site).await.expect_error(503, "Cannot create output 'uplink'");
+    assert!(message.contains("Done are 1 of 3 changes: create stream 'rain'. Remove the cause and apply"), "{message}");
+    gateway.unsubscribe(&token).await.expect(200);
+    let rest = ["create topic cloud", "create output uplink", "create subscription cloud"];
+    let (first, second) = tokio::join!(gateway.put(SITE, &site).into_future(), gateway.put(SITE, &site).into_future());
+    assert_eq!([changes(first), changes(second)].concat(), rest, "concurrent runs make each change once");
+    assert_eq!(get(&gateway, "/tidegate/v1/streams/rain").await["tenants"], json!(["edge"]));
+
+    gateway.add_user("edge", "ann", "ROLE_NOTIFICATION_2_ADMIN,ROLE_TIDEGATE_MQTT_ADMIN").await;
+    let as_ann = |path: &str, site: &Value| gateway.put(path, site).user("ann", PASSWORD);
+    for (site, role) in [
+        (json!({"subscriptions": {"more": {}}, "inputs": {"a": input}}), "ROLE_TIDEGATE_INPUT_ADMIN"),
+        (json!({"topics": {"cloud": {}}}), "ROLE_TIDEGATE_OPERATOR"),
+        (json!({"streams": {"rain": {}}}), "ROLE_TIDEGATE_STREAM_ADMIN"),
+        (json!({"outputs": {"a": {"subscription": "cloud", "uri": "stream:rain/a"}}}), "ROLE_TIDEGATE_STREAM_DATA"),
+        (json!({"subscriptions": {"more": {"device": "new"}}}), "ROLE_INVENTORY_ADMIN"),
+        (json!({"mqtt": {"permissions": {"new": {"publish": ["a"]}}}}), "ROLE_USER_MANAGEMENT_ADMIN"),
+        (large_plugin, "limits.bulk_bytes"),
+    ] {
+        let status = if role.starts_with("ROLE") { 403 } else { 413 };
+        as_ann(SITE, &site).await.expect_error(status, role);
+    }
+    write(&gateway, "site.toml", "[plugins.all]\nfile = \"all.js\"");
+    write(&gateway, "all.js", "() => true");
+    let printed = run(&gateway, &["apply", "site.toml"], &[("TIDEGATE_USER", "ann")]).unwrap_err();
+    assert!(printed.contains("ROLE_TIDEGATE_PLUGIN_ADMIN"), "{printed}");
+    gateway.get(SITE).user("ann", PASSWORD).await.expect_error(403, "ROLE_TIDEGATE_PLUGIN_ADMIN");
+    let pruned = changes(as_ann(&format!("{SITE}?prune=true&dryRun=true"), &json!({})).await);
+    assert_eq!(pruned, ["delete subscription cloud", "delete output uplink (cloud)"]);
+
+    // Another tenant has a site of its own, and gets no more of the disk.
+    let (before, keeper) = (get(&gateway, SITE).await, gateway.tenant("plant").await);
+    let site = json!({"subscriptions": {"cloud": {}}, "outputs": {"uplink": output}});
+    assert_eq!(changes(gateway.put(&format!("{SITE}?prune=true"), &site).user(&keeper, PASSWORD).await), rest);
+    assert_eq!(gateway.get(SITE).user(&keeper, PASSWORD).await.expect(200).json(), site);
+    let topic = get(&gateway, "/tidegate/v1/topics/persistent/cloud?tenant=plant").await;
+    assert_eq!(topic["settings"], json!({"onFull": "evict-oldest", "gapMessages": true}));
+    assert_eq!(get(&gateway, SITE).await, before);
+
+    let shared = json!({"streams": {"rain": {"tenants": ["edge", "plant"]}, "snow": {}}});
+    assert_eq!(changes(gateway.put(SITE, &shared).await), ["update stream rain", "create stream snow"]);
+    let pruned = changes(gateway.put(&format!("{SITE}?prune=true"), &site).await);
+    assert_eq!(pruned, ["delete stream snow", "delete plugin all"]);
+}
+
+#[tokio::test]
+async fn export_of_every_kind_gives_the_same_export_on_an_empty_gateway() {
+    let (first, mut second) = tokio::join!(Gateway::start(), Gateway::start());
+    let endpoint = MockEndpoint::start().await;
+    let (broker, https) = (first.listener_addr("mqtt"), endpoint.url("/").replace("http:", "https:"));
+    let (ca, mqtt_uri) = (TestCa::new(), format!("mqtt://admin:{}@{broker}/copy", PASSWORD.replace(' ', "%20")));
+    let [certificate, key] = ["cert.pem", "key.pem"].map(|name| fs::read_to_string(ca.file(name)).unwrap());
+
+    // Everything is created through the single routes, with their defaults.
+    for version in 1..=3 {
+        let upload = first.call("POST", "/tidegate/v1/plugins?name=meter");
+        upload.body("text/javascript", decoder(version)).await.expect(201);
+    }
+    let upload = first.call("POST", "/tidegate/v1/plugins?name=any&world=filter");
+    upload.body("text/javascript", "(message) => true".to_owned()).await.expect(201);
+    let upload = first.call("POST", "/tidegate/v1/plugins?name=convert");
+    upload.body("application/wasm", component("unit-conversion")).await.expect(201);
+    first.put("/tidegate/v1/streams/rain", &json!({"partitions": 2, "tenants": ["edge", "plant"]})).await.expect(201);
+    let meter = |version: u32| json!({"plugin": "meter", "version": version, "settings": {"unit": null}});
+    let remote = json!({"url": format!("mqtt://{broker}"), "user": USER, "password": PASSWORD, "version": "mqtt5.0"});
+    for (name, input) in [
+        ("a-b", json!({"webhook": {"secret": WEBHOOK_SECRET}, "decoder": meter(2), "onFault": "drop"})),
+        ("a_b", json!({"webhook": {}, "decoder": meter(3), "quotaBytes": 4096, "onFull": "reject"})),
+        ("remote", json!({"topic": "far/#", "broker": remote, "decoder": {"plugin": "json"}, "maxDevices": 5})),
+        ("rain", json!({"stream": "rain", "decoder": {"plugin": "json", "settings": {"device": "{topic}"}}})),
+    ] {
+        first.put(&format!("/tidegate/v1/inputs/{name}"), &input).await.expect(201);
+    }
+    let device = first.device("pump").await;
+    let external_id = json!({"type": "asset", "externalId": "pump 1"});
+    first.post(&format!("/identity/globalIds/{device}/externalIds"), &external_id).await.expect(201);
+    first.subscribe(&measurement_subscription("cloud", &device)).await;
+    let filter = json!({"apis": ["measurements", "managedobjects"], "typeFilter": "'a' or 'b'"});
+    let plugins = json!({
+        "filters": [{"plugin": "any"}],
+        "transforms": [{"plugin": "convert", "settings": {"series": "/a/b", "factor": 1.8}}, {"plugin": "window"}],
+        "inventoryUpdates": true,
+    });
+    let mut subscription = json!({"context": "tenant", "subscription": "cloud", "subscriptionFilter": filter});
+    (subscription["fragmentsToCopy"], subscription["tidegate"]) = (json!(["a"]), plugins);
+    first.subscribe(&subscription).await;
+    first.subscribe(&json!({"context": "tenant", "subscription": "live", "nonPersistent": true})).await;
+    first.put("/tidegate/v1/topics/persistent/spare", &json!({"ttlSeconds": 60})).await.expect(200);
+    let tls = json!({"certificate": certificate, "key": key});
+    for (subscription, subscriber, push) in [
+        ("cloud", "up", json!({"uri": https, "headers": {"x-key": "header-secret"}, "tls": tls, "batch": {}})),
+        ("live", "up", json!({"uri": "stream:rain/{source}"})),
+        ("orphan", "copy", json!({"uri": mqtt_uri, "qos": 0})),
+    ] {
+        let mut consumer = json!({"subscription": subscription, "subscriber": subscriber, "push": push});
+        (consumer["nonPersistent"], consumer["paused"]) = (json!(subscription == "live"), json!(true));
+        first.post("/tidegate/v1/consumers", &consumer).await.expect(201);
+    }
+    first.add_user("edge", "plugs", "").await;
+    first.put("/tidegate/v1/mqtt/permissions/plugs", &json!({"publish": ["tele/{user}/#"]})).await.expect(200);
+
+    run(&first, &["export", "--output", "out/site.toml"], &[]).unwrap();
+    let exported = fs::read_to_string(first.path("out/site.toml")).unwrap();
+    for secret in [WEBHOOK_SECRET, "header-secret", "battery", "PRIVATE KEY"] {
+        assert!(!exported.contains(secret), "{secret} in {exported}");
+    }
+    assert_eq!(fs::read_to_string(first.path("out/meter.js")).unwrap(), decoder(3));
+    assert_eq!(fs::read_to_string(first.path("out/meter.1.js")).unwrap(), decoder(2));
+    let secrets = [
+        ("INPUT_A_B_WEBHOOK_SECRET", WEBHOOK_SECRET),
+        ("INPUT_A_B_WEBHOOK_SECRET_2", "not-the-generated-secret"),
+        ("INPUT_REMOTE_BROKER_PASSWORD", PASSWORD),
+        ("OUTPUT_COPY_URI", &mqtt_uri),
+        ("OUTPUT_UP_CLOUD_HEADERS_X_KEY", "header-secret"),
+        ("OUTPUT_UP_CLOUD_TLS_KEY", &key),
+    ];
+    let file = first.path("out/site.toml").into_os_string().into_string().unwrap();
+    let on_first = run(&first, &["apply", &file, "--prune", "--dry-run"], &secrets).unwrap();
+    assert_start_with(&on_first.lines().collect::<Vec<_>>(), &["update input a_b: webhook", "dry run: 1 change"]);
+    run(&second, &["apply", &file], &secrets).unwrap();
+    second.restart().await;
+    assert_eq!(run(&second, &["export"], &[]).unwrap(), exported);
+    assert_eq!(get(&second, SITE).await, get(&first, SITE).await);
+    assert!(run(&second, &["apply", &file, "--prune"], &secrets).unwrap().starts_with("no changes"));
+    for topic in ["cloud", "spare", "orphan"] {
+        let path = format!("/tidegate/v1/topics/persistent/{topic}");
+        assert_eq!(get(&second, &path).await["policy"], get(&first, &path).await["policy"], "{topic}");
+    }
+    second.get("/user/currentUser").user("plugs", PASSWORD).await.expect(401);
+}
+
+#[tokio::test]
+async fn serve_applies_the_site_before_it_is_ready() {
+    let (mut gateway, mut endpoint) = (Gateway::start().await, MockEndpoint::start().await);
+    gateway.subscribe(&json!({"context": "tenant", "subscription": "other"})).await;
+    gateway.stop().await;
+    write(&gateway, "meter.js", &decoder(1));
+    write(&gateway, "token.txt", "Bearer one");
+    let site = meter_site(&endpoint.url("/"), false, r#"["measurements"]"#);
+    let arguments = [gateway.serve_arguments(), vec!["--site".to_owned(), "site.toml".to_owned()]].concat();
+    let env = [("HOOK".to_owned(), WEBHOOK_SECRET.to_owned())];
+    let serve = |site: &str| {
+        write(&gateway, "site.toml", site);
+        let _ = fs::remove_file(gateway.path("ready.json"));
+        ChildProcess::spawn(&arguments, &env, &gateway.path("."), "with-site")
+    };
+
+    let mut refused = serve(&site.replace("measurements", "measurement"));
+    assert!(!refused.wait().await.success());
+    assert!(refused.stderr().contains("site.toml:9: subscriptions.cloud.apis: "), "{}", refused.stderr());
+    assert!(!gateway.path("ready.json").exists());
+
+    let mut process = serve(&site);
+    eventually("the ready file", async || {
+        assert!(process.exit_status().is_none(), "{}", process.stderr());
+        gateway.path("ready.json").exists().then_some(())
+    })
+    .await;
+    send_reading(&gateway, "5").await;
+    assert_eq!(endpoint.next().await.json()["power"]["P"]["value"], 5);
+    assert_eq!(get(&gateway, SITE).await["subscriptions"]["other"], json!({}), "nothing is pruned");
+    assert!(!process.stderr().contains("Bearer one") && !process.stderr().contains(WEBHOOK_SECRET));
+}
