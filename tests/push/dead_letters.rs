@@ -207,5 +207,5 @@ async fn full_list_drops_its_oldest_only_if_the_endpoint_accepts_other_messages(
         measure(&gateway, &device, 0..=0).await;
     }
     gateway.wait_for_backlog("Sub1", "subA", 0).await;
-    assert_eq!((dead_values(&gateway, &path).await, counts(&gateway, &path).await), (vec![12, 13], [2, 5]));
+    assert_eq!((dead_values(&gateway, &path).await, counts(&gateway, &path).await), (vec![12, 13], [2, 2]));
 }

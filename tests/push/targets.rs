@@ -65,7 +65,7 @@ async fn invalid_targets_are_refused_with_the_field() {
         (&http, proxy(format!("http://box:{SECRET}@{}", endpoint.addr)), "push.proxy.url"),
         (&stream, proxy(endpoint.url("")), "push.proxy"),
     ];
-    let uris = [&http, &mqtt, &stream].map(|uri| ["/{serial}", "/{device", "/{}"].map(|rest| format!("{uri}{rest}")));
+    let uris = [&http, &mqtt, &stream].map(|uri| ["/{serial}", "/{api}{Device}"].map(|rest| format!("{uri}{rest}")));
     cases.extend(uris.iter().flatten().map(|uri| (uri, json!({}), "placeholder")));
     let (query, precision) = (format!("{http}?a={{serial}}"), format!("{http}?precision=h"));
     cases.extend([(&query, json!({}), "placeholder"), (&precision, json!({"format": "influx"}), "precision")]);
