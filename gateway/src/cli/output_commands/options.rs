@@ -7,6 +7,7 @@ use clap::Args;
 use serde_json::{Map, Value, json};
 
 use crate::base::text_encoding::BYTE_ORDER_MARK;
+use crate::cli::output::text;
 use crate::cli::secrets::{read_secret, read_secret_file, read_variable};
 
 const LOGIN_HEADING: &str = "Login and connection";
@@ -102,6 +103,10 @@ pub(super) struct OutputOptions {
 impl OutputOptions {
     /// Applies `--options`, and then the other options.
     pub(super) fn apply(&self, push: &mut Value) -> anyhow::Result<()> {
+        // The gateway fills in these fields by protocol, and would refuse them for another one.
+        if self.uri.as_deref().is_some_and(|uri| protocol(uri) != protocol(text(&push["uri"]))) {
+            merge(push, json!({"mqttVersion": null, "qos": null, "retained": null}));
+        }
         if let Some(options) = &self.options {
             merge(push, Value::Object(options.clone()));
         }
@@ -125,7 +130,7 @@ impl OutputOptions {
             ("tls.certificate", json!(read(&self.tls_certificate)?)),
             ("tls.key", json!(read(&self.tls_key)?)),
             ("tls.ca", json!(read(&self.tls_ca)?)),
-            ("tls.alpn", json!(self.alpn.as_ref().map(|protocol| [protocol]))),
+            ("tls.alpn", json!(self.alpn.as_ref().map(|name| [name]))),
             ("proxy.url", json!(self.proxy)),
             ("proxy.user", json!(self.proxy_user)),
             ("proxy.password", json!(proxy_password)),
@@ -152,6 +157,11 @@ impl OutputOptions {
         }
         Ok(())
     }
+}
+
+/// A URI's scheme, without the `s` of TLS.
+fn protocol(uri: &str) -> &str {
+    uri.split(':').next().unwrap_or_default().trim_end_matches('s')
 }
 
 /// Applies a JSON merge patch (RFC 7396). The case of names is ignored, because the gateway lowercases header names.
