@@ -243,7 +243,7 @@ impl PushTransport for MqttTransport {
             if self.address.login.options.will.is_some() {
                 self.keep_connected().await;
             }
-            pending().await
+            pending::<()>().await;
         })
     }
 }
