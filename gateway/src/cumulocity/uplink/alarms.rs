@@ -88,8 +88,8 @@ impl AlarmMessage<'_> {
             Some(previous) if previous.cloud == id => previous.sent,
             _ => {
                 let fields = if raised.count > 1 { FieldHashes::new() } else { state.fields.clone() };
-                // An acknowledgement in the cloud stays.
-                let status = if state.status == ACTIVE { ACTIVE.to_owned() } else { raised.status };
+                // An acknowledgement in the cloud outlasts an update, but must not hide a new alarm.
+                let status = if self.is_update && state.status == ACTIVE { ACTIVE.to_owned() } else { raised.status };
                 SentState { fields, status, ..SentState::default() }
             }
         };
