@@ -94,9 +94,10 @@ pub(crate) async fn update(
     PathParams(id): PathParams<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let push_consumer = find(&app, &caller, &id)?;
+    caller.require(ROLE)?;
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
+    let push_consumer = find(&app, &caller, &id)?;
     let limits = json_limits(&app.config);
     let fields = JsonFields::parse(&body, &limits)?.without(&READ_ONLY_FIELDS);
     fields.reject_unknown(&REQUEST_FIELDS)?;
