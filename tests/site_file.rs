@@ -7,11 +7,12 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use crate::harness::{
-    ChildProcess, Gateway, MockEndpoint, PASSWORD, TestCa, TestResponse, USER, component, eventually,
+    ChildProcess, Gateway, MockEndpoint, PASSWORD, TIME, TestCa, TestResponse, USER, component, eventually,
     measurement_subscription,
 };
 
 const SITE: &str = "/tidegate/v1/site";
+const ALLOW_LOOPBACK: &str = "[push]\nallowed_networks = [\"127.0.0.0/8\"]";
 const WEBHOOK_SECRET: &str = "a-secret-for-the-webhook";
 
 /// A decoder that multiplies the payload by `factor`, and fails on `stuck` if `factor` is 1.
@@ -103,7 +104,7 @@ fn assert_start_with(lines: &[impl AsRef<str>], expected: &[&str]) {
 
 #[tokio::test]
 async fn site_is_created_updated_in_place_and_pruned() {
-    let (gateway, mut endpoint) = (Gateway::start().await, MockEndpoint::start().await);
+    let (gateway, mut endpoint) = (Gateway::with_config(ALLOW_LOOPBACK).await, MockEndpoint::start().await);
     write(&gateway, "meter.js", &decoder(1));
     write(&gateway, "token.txt", "Bearer one\n");
     let site = meter_site(&endpoint.url("/old"), true, r#"["measurements"]"#);
@@ -182,7 +183,7 @@ async fn site_is_created_updated_in_place_and_pruned() {
 
 #[tokio::test]
 async fn all_errors_are_reported_with_their_lines_and_nothing_changes() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::with_config(ALLOW_LOOPBACK).await;
     write(&gateway, "broken.js", "export default function filter( {");
     fs::write(gateway.path("convert.wasm"), component("unit-conversion")).unwrap();
     let site = r##"[plugins.broken]
@@ -254,8 +255,8 @@ publish = ["a", "b/%u"] # mqtt.permissions.plugs.publish[1]: has an unknown plac
 
 #[tokio::test]
 async fn roles_tenants_and_limits_apply_and_a_failed_run_can_be_completed() {
-    let gateway =
-        Gateway::with_config("[limits]\ninputs_per_tenant = 1\nconsumers_per_topic = 1\nbulk_bytes = 4096").await;
+    let limits = "[limits]\ninputs_per_tenant = 1\nconsumers_per_topic = 1\nbulk_bytes = 4096";
+    let gateway = Gateway::builder().config(ALLOW_LOOPBACK).config(limits).start().await;
     let input = json!({"topic": "a/#", "decoder": {"plugin": "json"}});
     let refused = errors(gateway.put(SITE, &json!({"inputs": {"a": input, "b": input}})).await);
     assert_eq!(refused, ["inputs.b: would exceed the limit of 1 (limits.inputs_per_tenant)"]);
@@ -318,7 +319,7 @@ async fn roles_tenants_and_limits_apply_and_a_failed_run_can_be_completed() {
 
 #[tokio::test]
 async fn export_of_every_kind_gives_the_same_export_on_an_empty_gateway() {
-    let (first, mut second) = tokio::join!(Gateway::start(), Gateway::start());
+    let (first, mut second) = tokio::join!(Gateway::with_config(ALLOW_LOOPBACK), Gateway::with_config(ALLOW_LOOPBACK));
     let endpoint = MockEndpoint::start().await;
     let (broker, https) = (first.listener_addr("mqtt"), endpoint.url("/").replace("http:", "https:"));
     let (ca, mqtt_uri) = (TestCa::new(), format!("mqtt://admin:{}@{broker}/copy", PASSWORD.replace(' ', "%20")));
@@ -351,12 +352,15 @@ async fn export_of_every_kind_gives_the_same_export_on_an_empty_gateway() {
     let filter = json!({"apis": ["measurements", "managedobjects"], "typeFilter": "'a' or 'b'"});
     let plugins = json!({
         "filters": [{"plugin": "any"}],
-        "transforms": [{"plugin": "convert", "settings": {"series": "/a/b", "factor": 1.8}}, {"plugin": "window"}],
+        "transforms": [
+            {"plugin": "convert", "settings": {"series": "/a/b", "factor": 1.8, "unit": "F"}},
+            {"plugin": "window", "settings": {"graceSeconds": 3600}},
+        ],
         "inventoryUpdates": true,
     });
     let mut subscription = json!({"context": "tenant", "subscription": "cloud", "subscriptionFilter": filter});
     (subscription["fragmentsToCopy"], subscription["tidegate"]) = (json!(["a"]), plugins);
-    first.subscribe(&subscription).await;
+    let tenant_wide = first.subscribe(&subscription).await;
     first.subscribe(&json!({"context": "tenant", "subscription": "live", "nonPersistent": true})).await;
     first.put("/tidegate/v1/topics/persistent/spare", &json!({"ttlSeconds": 60})).await.expect(200);
     let tls = json!({"certificate": certificate, "key": key});
@@ -400,11 +404,31 @@ async fn export_of_every_kind_gives_the_same_export_on_an_empty_gateway() {
         assert_eq!(get(&second, &path).await["policy"], get(&first, &path).await["policy"], "{topic}");
     }
     second.get("/user/currentUser").user("plugs", PASSWORD).await.expect(401);
+
+    // Updates that would affect what is running are refused, or have a note.
+    first
+        .post_measurement(&json!({"source": {"id": device}, "type": "a", "time": TIME, "a": {"b": {"value": 1}}}))
+        .await
+        .expect(201);
+    let removal = json!({"subscriptions": {"cloud": {"filters": [{"plugin": "any"}]}}});
+    eventually("a note about the open window", async || {
+        let report = first.put(&format!("{SITE}?dryRun=true"), &removal).await.expect(200).json();
+        report["changes"][0]["note"].as_str()?.contains("deletes the state of the processor 'window'").then_some(())
+    })
+    .await;
+    let canary = json!({"plugin": "any", "settings": {"new": true}, "share": 0.5});
+    first.put(&format!("/tidegate/v1/subscriptions/{}/canary", tenant_wide["id"].as_str().unwrap()), &canary).await;
+    let conflicting = json!({"subscriptions": {"cloud": {}}, "streams": {"rain": {}}});
+    let refused = errors(first.put(SITE, &conflicting).await);
+    assert_start_with(
+        &refused,
+        &["streams.rain.partitions: cannot change", "subscriptions.cloud: A canary is running"],
+    );
 }
 
 #[tokio::test]
 async fn serve_applies_the_site_before_it_is_ready() {
-    let (mut gateway, mut endpoint) = (Gateway::start().await, MockEndpoint::start().await);
+    let (mut gateway, mut endpoint) = (Gateway::with_config(ALLOW_LOOPBACK).await, MockEndpoint::start().await);
     gateway.subscribe(&json!({"context": "tenant", "subscription": "other"})).await;
     gateway.stop().await;
     write(&gateway, "meter.js", &decoder(1));

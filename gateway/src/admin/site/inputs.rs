@@ -87,7 +87,15 @@ fn parse(
         broker.entry("password").or_insert_with(|| "".into());
     }
     let limits = json_limits(&planner.app.config);
-    let parse = |fields: &Fields| InputSpec::parse(&JsonFields::from_validated(&to_text(fields), &limits)?, previous);
+    let has_topic = fields.contains_key("topic");
+    let parse = |fields: &Fields| {
+        // Once an invalid topic has been removed, a valid one lets the parser reach the remaining fields.
+        let mut fields = fields.clone();
+        if has_topic {
+            fields.entry("topic").or_insert_with(|| "#".into());
+        }
+        InputSpec::parse(&JsonFields::from_validated(&to_text(&fields), &limits)?, previous)
+    };
     let (spec, generated_secret) = planner.errors.parse(path, fields, parse)?;
     if generated_secret.is_some() {
         let message = r#"needs a secret, such as secret = { env = "WEBHOOK_SECRET" }"#;
