@@ -55,6 +55,7 @@ async fn outputs_and_dead_letters_are_managed_by_name() {
     expect(&gateway, &format!("{create} --tls-key missing.pem"), 1, &["cannot read missing.pem"]);
     let secrets = "--endpoint-user box --header-file X-Token=token --header-env X-Key=SITE_SECRET";
     assert_eq!(expect(&gateway, &format!("{create} {secrets}"), 0, &[]), "created the output hook\n");
+    expect(&gateway, &create, 1, &["the output hook already exists"]);
     gateway.measure(&device, "t", 1).await;
     let shown = ["state: paused", "push.password: ***", "push.tls.ca: PEM text of", "waitingMessages: 1"];
     expect(&gateway, "output show hook", 0, &shown);

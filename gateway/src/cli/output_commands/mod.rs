@@ -164,6 +164,9 @@ impl OutputCommands {
         let mut push = json!({});
         options.apply(&mut push)?;
         ensure!(push.get("uri").is_some(), "--uri is required, such as --uri https://example.com/readings");
+        let is_same = |output: &Value| output["subscriber"] == **name && output["nonPersistent"] == *non_persistent;
+        let exists = self.fetch_all().await?.iter().any(is_same);
+        ensure!(!exists, "the output {name} already exists; change it with `tidegate output update {name}`");
         let request = json!({
             "subscription": topic, "subscriber": name, "nonPersistent": non_persistent, "paused": paused, "push": push,
         });

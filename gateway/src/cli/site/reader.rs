@@ -142,7 +142,9 @@ fn syntax_error_lines(name: &str, text: &str, errors: &[toml::de::Error]) -> Vec
 
 /// Names the causes that are hard to see in an editor, or that the parser's message does not explain.
 fn syntax_hint(line: &str, message: &str) -> &'static str {
-    if line.contains(['“', '”', '„', '‘', '’']) {
+    if line.starts_with("```") {
+        "; remove this Markdown fence"
+    } else if line.contains(['“', '”', '„', '‘', '’']) {
         "; the line has typographic quotation marks: use \" or '"
     } else if line.contains(['\u{a0}', '\u{200b}', '\u{202f}', '\u{feff}']) {
         "; the line has a non-breaking or invisible space: retype it"
@@ -428,6 +430,7 @@ site.toml:14: plugins.\"a.b\".file: cannot read /nonexistent/a.js: {not_found}"
         assert_eq!(numbers, ["2", "4", "5", "6"], "{lines:?}");
         assert!(lines[1].contains("typographic") && lines[3].contains("single quotes"), "{lines:?}");
         assert!(!lines.concat().contains("hunter"), "{lines:?}");
+        assert!(parse_in(Path::new(""), "```toml\n").err().unwrap()[0].ends_with("remove this Markdown fence"));
     }
 
     #[test]
