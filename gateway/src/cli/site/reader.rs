@@ -145,9 +145,9 @@ fn syntax_hint(line: &str, message: &str) -> &'static str {
     if line.starts_with("```") {
         "; remove this Markdown fence"
     } else if line.contains(['“', '”', '„', '‘', '’']) {
-        "; the line has typographic quotation marks: use \" or '"
+        "; this line has typographic quotation marks: use \" or '"
     } else if line.contains(['\u{a0}', '\u{200b}', '\u{202f}', '\u{feff}']) {
-        "; the line has a non-breaking or invisible space: retype it"
+        "; this line has a non-breaking or invisible space: retype it"
     } else if line.contains('\\') && (message.contains("escape") || message.contains("unicode")) {
         "; put text with backslashes in single quotes"
     } else {
