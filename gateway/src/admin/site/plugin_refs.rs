@@ -152,7 +152,7 @@ impl PluginLabels {
     }
 }
 
-/// Settings that would change on their way through TOML are written as JSON text.
+/// Settings that TOML cannot represent exactly are written as JSON text.
 fn render_ref(label: &str, named: &PluginRef) -> Value {
     let (mut rendered, text) = (json!({"plugin": label}), named.settings.as_str());
     let has_exact_numbers = find_numbers(text).iter().all(|number| is_exact(number.text));
