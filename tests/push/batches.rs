@@ -84,3 +84,19 @@ async fn backlog_drains_in_full_batches_and_survives_a_kill() {
     assert_eq!(take_batches(&mut endpoint, 2).await, batches[1..]);
     gateway.wait_for_backlog("Sub1", "subA", 0).await;
 }
+
+#[tokio::test]
+async fn batch_is_sent_before_its_topic_fills_up_or_its_messages_expire() {
+    let (gateway, device) = start_gateway("").await;
+    let mut endpoint = MockEndpoint::start().await;
+    create_output(&gateway, "subA", json!({"uri": endpoint.url("/"), "batch": {"maxDelayMs": 3_600_000}})).await;
+    let topic = "/tidegate/v1/topics/persistent/Sub1";
+    gateway.put(topic, &json!({"quotaBytes": 10_000})).await.expect(200);
+    for value in 1..=2 {
+        measure_padded(&gateway, &device, value, 3000).await;
+    }
+    assert_eq!(take_batches(&mut endpoint, 1).await, [[1, 2]]);
+    gateway.put(topic, &json!({"ttlSeconds": 8})).await.expect(200);
+    measure(&gateway, &device, 3..=3).await;
+    assert_eq!(take_batches(&mut endpoint, 1).await, [[3]]);
+}

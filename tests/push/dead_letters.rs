@@ -80,7 +80,12 @@ async fn dead_letters_survive_a_kill_and_can_be_listed_retried_and_deleted() {
     assert!(outcome["delivered"] == false && outcome["error"].as_str().unwrap().contains("value 2"), "{outcome}");
     assert_eq!(counts(&gateway, &path).await, [4, 0]);
     endpoint.set_default(MockReply::Status(200));
-    assert_eq!(retry(0).await.expect(200).json(), json!({"delivered": true}));
+    // Concurrent retries send the message once.
+    let mut responses: [_; 2] = tokio::join!(retry(0).into_future(), retry(0).into_future()).into();
+    responses.sort_by_key(|response| response.status);
+    let [delivered, missing] = responses;
+    assert_eq!(delivered.expect(200).json(), json!({"delivered": true}));
+    missing.expect(404);
     let retried = endpoint.drain();
     assert_eq!(values(&retried), [2, 2]);
     assert_eq!((&retried[1].path, retried[1].message_id()), (&pushed[1].path, pushed[1].message_id()));

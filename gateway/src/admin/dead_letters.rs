@@ -68,6 +68,7 @@ pub(crate) async fn retry(
     let push_consumer = find(&app, &caller, &id)?;
     let message_id = parse_id(&message_id).ok_or_else(not_found)?;
     let dead_letters = &push_consumer.dead_letters;
+    let _guard = dead_letters.retry_lock.lock().await;
     let dead_letter = dead_letters.get(message_id).await?.ok_or_else(not_found)?;
     let result = push_consumer.send_now(message_id, &dead_letter.frame).await;
     match &result {

@@ -47,7 +47,7 @@ pub(crate) async fn run(ApplyArgs { file, dry_run, prune, json, gateway }: Apply
         return Err(file.report_errors(gateway_errors));
     }
     let response = response?;
-    if json { print(&[response]) } else { print(&escape_lines(&result_lines(&response, dry_run))) }
+    if json { print(&[response]) } else { print(&escape_lines(&result_lines(&response, dry_run, prune))) }
 }
 
 /// The `errors` of the gateway's response to an invalid site.
@@ -61,7 +61,7 @@ fn field_errors(error: &anyhow::Error) -> Option<Vec<FieldError>> {
     serde_json::from_slice(body).ok().map(|InvalidSite { errors }| errors)
 }
 
-fn result_lines(response: &Value, dry_run: bool) -> Vec<String> {
+fn result_lines(response: &Value, dry_run: bool, prune: bool) -> Vec<String> {
     let mut lines = change_lines(response);
     let mut summary = match lines.len() {
         0 => "no changes".to_owned(),
@@ -71,7 +71,8 @@ fn result_lines(response: &Value, dry_run: bool) -> Vec<String> {
     summary.push_str(&format!(", {} unchanged", response["unchanged"]));
     let kept: Vec<_> = items(&response["notInFile"]).map(describe_item).collect();
     if !kept.is_empty() {
-        lines.push(format!("not in the file, and kept without --prune: {}", kept.join(", ")));
+        let reason = if prune { "because they are in use or shared" } else { "without --prune" };
+        lines.push(format!("not in the file, and kept {reason}: {}", kept.join(", ")));
     }
     lines.push(if dry_run { format!("dry run: {summary}; nothing was applied") } else { summary });
     lines

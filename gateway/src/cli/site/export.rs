@@ -53,7 +53,18 @@ pub(crate) async fn run(ExportArgs { output, force, gateway }: ExportArgs) -> an
     if !variables.is_empty() {
         eprint(&format!("secrets are not exported; to apply the site, set these variables: {}", variables.join(" ")));
     }
+    for field in ["gatewayId", "clientId"].into_iter().filter(|field| has_connection_field(&site, field)) {
+        eprint(&format!("each gateway needs its own {field}; change it before you apply the site to a second one"));
+    }
     Ok(())
+}
+
+/// Whether an output, or the broker of an input, has `field`.
+fn has_connection_field(site: &Value, field: &str) -> bool {
+    let items = |section: &str| site[section].as_object().into_iter().flat_map(serde_json::Map::values);
+    let outputs =
+        items("outputs").flat_map(|output| output.as_array().map_or(std::slice::from_ref(output), Vec::as_slice));
+    outputs.chain(items("inputs").map(|input| &input["broker"])).any(|item| item.get(field).is_some())
 }
 
 /// Removes the content of each plugin from the site, and returns it with its file name.
@@ -100,6 +111,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn ids_of_connections_are_found() {
+        assert!(has_connection_field(&json!({"outputs": {"a": {"gatewayId": "box1"}}}), "gatewayId"));
+        assert!(has_connection_field(&json!({"outputs": {"a": [{}, {"clientId": "box1"}]}}), "clientId"));
+        assert!(has_connection_field(&json!({"inputs": {"a": {"broker": {"clientId": "box1"}}}}), "clientId"));
+        assert!(!has_connection_field(&json!({"outputs": {"clientId": {}}, "inputs": {"a": {}}}), "clientId"));
+    }
 
     #[test]
     fn plugin_files_stay_in_the_directory() {

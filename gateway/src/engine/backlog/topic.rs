@@ -154,6 +154,12 @@ impl Topic {
         self.log().bytes
     }
 
+    /// How long the topic keeps a message.
+    #[must_use]
+    pub fn time_to_live(&self) -> std::time::Duration {
+        std::time::Duration::from_secs(self.log().policy.ttl_seconds)
+    }
+
     /// Bytes of new messages that still fit into the quota.
     #[must_use]
     pub fn free_bytes(&self) -> u64 {

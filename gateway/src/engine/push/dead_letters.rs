@@ -67,6 +67,8 @@ pub(crate) struct DeadLetters {
     index: Mutex<DeadLetterIndex>,
     /// Held from reading `index` until the commit has updated it.
     change_lock: tokio::sync::Mutex<()>,
+    /// Held during a retry, so that concurrent requests do not send an entry twice.
+    pub(crate) retry_lock: tokio::sync::Mutex<()>,
     /// The id of the newest message that the endpoint has accepted.
     last_delivered: AtomicU64,
 }
@@ -86,6 +88,7 @@ impl DeadLetterStore {
             push_id,
             index: Mutex::default(),
             change_lock: tokio::sync::Mutex::default(),
+            retry_lock: tokio::sync::Mutex::default(),
             last_delivered: AtomicU64::new(0),
         }
     }

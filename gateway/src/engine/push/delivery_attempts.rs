@@ -27,8 +27,8 @@ use crate::base::telemetry::{LogThrottle, push_requests};
 use crate::engine::backlog::{BodyCache, ConsumerConnection, TopicKey, message_id};
 use crate::engine::writer::Writer;
 
-/// How long a request in flight may still take when the gateway stops.
-const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
+/// How long a request in flight may still take when the gateway stops, or when the consumer is edited or paused.
+const REQUEST_GRACE: Duration = Duration::from_secs(2);
 
 /// Limit on bytes in flight to an endpoint without batches. The first message may exceed it.
 const MAX_IN_FLIGHT_BYTES: usize = 128 << 10;
@@ -143,7 +143,11 @@ impl PushSender<'_> {
         if count == 0 {
             return (Vec::new(), None);
         }
-        if count < max_messages && bytes < max_bytes && since.elapsed() < max_delay {
+        // Waiting for a fuller batch must not let the topic fill up or its messages expire.
+        let topic = self.connection.topic();
+        let max_delay = max_delay.min(topic.time_to_live() / 4);
+        let has_capacity = (bytes as u64) < topic.free_bytes();
+        if count < max_messages && bytes < max_bytes && has_capacity && since.elapsed() < max_delay {
             *waiting_since = Some(since);
             return (Vec::new(), Some(since + max_delay));
         }
@@ -158,7 +162,7 @@ impl PushSender<'_> {
                 None => Duration::MAX,
                 Some(options) => tokio::select! {
                     delay = self.attempt(&options, &ids, &mut refusals) => delay,
-                    () = async { self.stopping.cancelled().await; sleep(SHUTDOWN_GRACE).await } => {
+                    () = async { self.stopping.cancelled().await; sleep(REQUEST_GRACE).await } => {
                         return Err(PushExit::Stopping)
                     }
                 },
@@ -242,7 +246,7 @@ impl PushSender<'_> {
             .scan((), |(), send| ready(send));
         let mut outcomes = sends.buffered(stored.len()).ready_chunks(stored.len()).boxed();
         let mut messages = stored.iter();
-        while let Some(outcomes) = outcomes.next().await {
+        while let Some(outcomes) = unless_replaced(options, outcomes.next()).await.flatten() {
             outcomes.iter().flatten().for_each(count_request);
             let (mut done, mut result) = (Vec::new(), Ok(()));
             for (outcome, message) in outcomes.into_iter().zip(&mut messages) {
@@ -315,13 +319,14 @@ impl PushSender<'_> {
         }
         self.acknowledge(done).await;
         while !waiting.is_empty() {
-            options.wait_for_pacer().await;
+            options.replaced.run_until_cancelled(options.wait_for_pacer()).await;
             if options.replaced.is_cancelled() || self.stopping.is_cancelled() {
                 return Ok(());
             }
             let selected = limit_bytes(transport.select_batch(&rendered), &rendered, limits.max_bytes);
             let messages = remove_selected(&mut waiting, &selected);
-            let outcome = transport.send(remove_selected(&mut rendered, &selected)).await;
+            let request = transport.send(remove_selected(&mut rendered, &selected));
+            let Some(outcome) = unless_replaced(options, request).await else { return Ok(()) };
             count_request(&outcome);
             let decisive = if outcome.is_ok() { messages[messages.len() - 1] } else { messages[0] };
             self.settle(options, decisive, messages.len(), outcome).await?;
@@ -418,6 +423,15 @@ impl PushSender<'_> {
         if let Some(suppressed) = FAILURE_LOG_THROTTLE.try_pass(Instant::now().into_std()) {
             log(self.connection.topic().key(), self.connection.consumer_name(), &options.endpoint, suppressed);
         }
+    }
+}
+
+/// Abandons `request` shortly after the options are replaced, so that a hanging endpoint does not delay its successor.
+async fn unless_replaced<T>(options: &DeliveryOptions, request: impl Future<Output = T>) -> Option<T> {
+    tokio::select! {
+        biased;
+        result = request => Some(result),
+        () = async { options.replaced.cancelled().await; sleep(REQUEST_GRACE).await } => None,
     }
 }
 

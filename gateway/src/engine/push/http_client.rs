@@ -11,7 +11,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use http_body_util::{BodyExt as _, Full, Limited};
+use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use hyper::header::{ACCEPT, HeaderValue, LOCATION, USER_AGENT};
 use hyper::{HeaderMap, Request, Response, Uri};
@@ -27,7 +27,7 @@ use super::connection_options::ConnectionOptions;
 use super::connector::PushConnector;
 use super::endpoint::PushEndpoint;
 use super::http_status::response_failure;
-use super::transport::PushFailure;
+use super::transport::{PushFailure, PushFailureKind};
 use crate::base::clock::Clock;
 use crate::base::config;
 use crate::base::outgoing_connections::OutgoingStream;
@@ -177,6 +177,10 @@ impl EndpointClient {
         let (parts, body) = self.send(request).await?.into_parts();
         match timeout(*time_limit, Limited::new(body, MAX_RESPONSE_BYTES).collect()).await {
             Ok(Ok(body)) => Ok(Response::from_parts(parts, body.to_bytes())),
+            Ok(Err(error)) if error.is::<LengthLimitError>() => Err(PushFailure::new(
+                PushFailureKind::Unavailable,
+                format!("the response has more than {MAX_RESPONSE_BYTES} bytes; check the URI"),
+            )),
             Ok(Err(error)) => Err(connector.to_failure(&*error, endpoint)),
             Err(_) => Err(PushFailure::timed_out(*time_limit)),
         }

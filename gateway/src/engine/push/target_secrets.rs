@@ -33,8 +33,22 @@ pub(super) fn secret_texts<'a>(target: &'a Value, authorization: Option<&'a str>
     let secrets = pointers.iter().filter_map(|pointer| target.pointer(pointer)?.as_str()).chain(authorization);
     let mut texts: Vec<_> = secrets.flat_map(|secret| [Some(secret), secret.rsplit(' ').next()]).flatten().collect();
     texts.retain(|text| text.len() >= MIN_SEARCHED_BYTES);
+    let mut texts: Vec<_> = texts.into_iter().flat_map(escaped_forms).collect();
     texts.sort_by_key(|text| std::cmp::Reverse(text.len()));
-    texts.into_iter().map(String::from).collect()
+    texts.dedup();
+    texts
+}
+
+/// A text as it is, and as endpoints write it in JSON strings and URLs.
+fn escaped_forms(text: &str) -> [String; 4] {
+    let quoted = Value::from(text).to_string();
+    let json = &quoted[1..quoted.len() - 1];
+    let escape_unit = |unit: u16| match u8::try_from(unit) {
+        Ok(byte) if byte.is_ascii() => char::from(byte).to_string(),
+        _ => format!("\\u{unit:04x}"),
+    };
+    let url = form_urlencoded::byte_serialize(text.as_bytes()).collect();
+    [text.to_owned(), json.to_owned(), json.encode_utf16().map(escape_unit).collect(), url]
 }
 
 /// Replaces each `***` in `update` with the secret in `stored`. Returns the name of a replaced field, if there is one.
@@ -71,4 +85,17 @@ fn split_at_password(uri: &str) -> Option<(&str, &str, &str)> {
     let (user, password) = login.split_once(':')?;
     let start = scheme.len() + "://".len() + user.len() + ":".len();
     Some((&uri[..start], password, &uri[start + password.len()..]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secrets_are_also_searched_in_escaped_form() {
+        let texts = secret_texts(&serde_json::json!({"password": "pä\"ss"}), None);
+        for form in ["pä\"ss", r#"pä\"ss"#, r#"p\u00e4\"ss"#, "p%C3%A4%22ss"] {
+            assert!(texts.iter().any(|text| text == form), "{form} is not in {texts:?}");
+        }
+    }
 }

@@ -204,6 +204,7 @@ impl PushTransport for MqttTransport {
 
     fn send(&self, outgoing: OutgoingMessage) -> BoxFuture<'static, Result<(), PushFailure>> {
         let (queue, qos) = self.route();
+        let expanded_topic = outgoing.destination.clone();
         let message = self.to_broker_message(outgoing, qos);
         let is_lone = self.closes.as_ref().is_some_and(|closes| closes.lock().next_is_lone());
         let watched = self.closes.clone().map(|closes| (closes, (message.topic.clone(), message.payload.clone())));
@@ -221,8 +222,10 @@ impl PushTransport for MqttTransport {
                     Ok(())
                 }
                 Ok(PublishOutcome::Failed(failure)) => Err(failure),
-                Ok(PublishOutcome::Isolate(failure)) => {
+                Ok(PublishOutcome::Isolate(mut failure)) => {
                     is_isolated.store(true, Ordering::Relaxed);
+                    // The URI does not show which topic the broker has refused.
+                    failure.reason.extend(expanded_topic.map(|topic| format!(" (topic {topic})")));
                     Err(failure)
                 }
                 Ok(PublishOutcome::Interrupted { failure, is_suspect, was_alone }) => {
