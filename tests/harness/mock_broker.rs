@@ -202,7 +202,9 @@ impl<'a> PacketReader<'a> {
     /// Skips MQTT 5 properties. Assumes that they are shorter than 128 bytes.
     pub(super) fn skip_properties(&mut self, level: u8) {
         if level == 5 {
-            let bytes = self.take(1)[0].into();
+            // The length is a variable byte integer.
+            let digits = self.take(self.0.iter().position(|byte| byte & 0x80 == 0).unwrap() + 1);
+            let bytes = digits.iter().rev().fold(0, |length, digit| length << 7 | usize::from(digit & 0x7f));
             self.take(bytes);
         }
     }

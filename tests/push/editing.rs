@@ -106,7 +106,7 @@ async fn secrets_are_kept_by_an_edit_and_never_shown() {
         shown.push(gateway.put(path, &output).await.expect(200).json());
     }
     let push = describe(&gateway, &http).await["push"].take();
-    assert_eq!([&push["user"], &push["password"], &push["headers"]["X-Key"]], ["box", "***", "***"]);
+    assert_eq!([&push["user"], &push["password"], &push["headers"]["x-key"]], ["box", "***", "***"]);
 
     // Otherwise an edit could send the stored secrets to a server of the editor's choice.
     let mut elsewhere = push.clone();
@@ -115,7 +115,7 @@ async fn secrets_are_kept_by_an_edit_and_never_shown() {
     unknown_header["headers"]["X-New"] = "***".into();
     let other_broker = json!({"uri": format!("mqtt://box:***@localhost:{}/t", broker.addr.port())});
     for (path, push) in [(&http, elsewhere), (&http, unknown_header), (&mqtt, other_broker)] {
-        shown.push(gateway.put(path, &json!({"push": push})).await.expect_error(422, "***").into());
+        shown.push(gateway.put(path, &json!({"push": push})).await.expect_error(422, "give the secret").into());
     }
 
     let mut texts: Vec<_> = shown.iter().map(Value::to_string).collect();

@@ -15,7 +15,7 @@ async fn rate_window_and_size_are_limited() {
     let http = create_paused_output(&gateway, "http", limited(endpoint.url("/"))).await;
     let mqtt = create_paused_output(&gateway, "mqtt", limited(format!("mqtt://{}/t", broker.addr))).await;
     let push = json!({"uri": format!("mqtt://{}/t", silent_broker.addr), "maxInFlight": 3});
-    create_output(&gateway, "window", push).await;
+    let window = create_paused_output(&gateway, "window", push).await;
     measure(&gateway, &device, 1..=5).await;
     measure_padded(&gateway, &device, 99, 2000).await;
     measure(&gateway, &device, 6..=11).await;
@@ -38,6 +38,8 @@ async fn rate_window_and_size_are_limited() {
         assert!(letters[0]["error"].as_str().unwrap().contains("maxMessageBytes"), "{letters}");
     }
 
-    silent_broker.take(3).await;
+    set_paused(&gateway, &window, false).await;
+    let published = silent_broker.take(3).await;
+    assert_eq!(Vec::from_iter(published.iter().map(|published| value_of(&published.message["body"]))), [1, 2, 3]);
     assert!(silent_broker.is_silent_for(QUIET_PERIOD).await, "three messages are unacknowledged");
 }

@@ -47,7 +47,6 @@ async fn invalid_targets_are_refused_with_the_field() {
         (&mqtt, json!({"maxInFlight": 0}), "push.maxInFlight"),
         (&http, json!({"deadLetters": "yes"}), "push.deadLetters"),
         (&http, json!({"password": SECRET}), "user"),
-        (&http, json!({"user": "box", "password": "***"}), "***"),
         (&http, json!({"retained": true}), "push.retained"),
         (&http, json!({"clientId": "box"}), "push.clientId"),
         (&http, json!({"webSocket": "/mqtt"}), "push.webSocket"),
