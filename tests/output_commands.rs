@@ -157,6 +157,9 @@ password = {{ env = "SITE_SECRET" }}
     let kept = "kept without --prune: output extra";
     expect(&gateway, &format!("{apply} --dry-run"), 0, &[changes[0], changes[1], kept, "dry run: 2 changes"]);
     expect(&gateway, &format!("{apply} --prune"), 0, &[changes[0], changes[1], "delete output extra", "3 changes"]);
+    let empty = file.with_file_name("empty.toml");
+    fs::write(&empty, "").unwrap();
+    expect(&gateway, &format!("apply {} --prune", empty.display()), 1, &["would delete everything"]);
 
     let notices = ["[outputs.hook]", "which only --output FILE writes: keep.js", "set these variables"];
     let printed = expect(&gateway, "export", 0, &notices);

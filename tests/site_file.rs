@@ -177,7 +177,10 @@ async fn site_is_created_updated_in_place_and_pruned() {
         "4 changes",
     ];
     assert_start_with(&apply(&gateway, only_input, &["--prune"]), &pruned);
-    assert_start_with(&apply(&gateway, "", &["--prune"]), &["delete input meters", "delete plugin meter", "2 changes"]);
+    assert_start_with(
+        &apply(&gateway, "[inputs]", &["--prune"]),
+        &["delete input meters", "delete plugin meter", "2 changes"],
+    );
     assert_eq!(get(&gateway, SITE).await, json!({}));
 }
 
@@ -273,7 +276,10 @@ async fn roles_tenants_and_limits_apply_and_a_failed_run_can_be_completed() {
     let token = gateway.token("cloud", "other").await;
     let _consumer = gateway.consumer_with_token(&token).await.unwrap();
     let message = gateway.put(SITE, &site).await.expect_error(503, "Cannot create output 'uplink'");
-    assert!(message.contains("Done are 1 of 3 changes: create stream 'rain'. Remove the cause and apply"), "{message}");
+    assert!(
+        message.contains("1 of 3 changes were made: create stream 'rain'. Remove the cause and apply"),
+        "{message}"
+    );
     gateway.unsubscribe(&token).await.expect(200);
     let rest = ["create topic cloud", "create output uplink", "create subscription cloud"];
     let (first, second) = tokio::join!(gateway.put(SITE, &site).into_future(), gateway.put(SITE, &site).into_future());

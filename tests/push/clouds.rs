@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::*;
-use crate::harness::{AZURE_DEVICE_KEY, CLOUD_DEVICE, CloudService, MockCloud, measurement};
+use crate::harness::{AZURE_DEVICE_KEY, CLOUD_DEVICE, CloudService, MockCloud, USER, measurement};
 
 fn cloud_ca() -> TestCa {
     let ca = TestCa::new();
@@ -78,6 +78,22 @@ async fn expect_errors(gateway: &Gateway, target: &Value, cases: &[(Value, &[&st
     }
 }
 
+/// Checks that the recipes for AWS and Azure in `docs/clouds.md` are valid parts of a site file.
+async fn check_recipes(gateway: &Gateway, ca: &TestCa) {
+    let page = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/clouds.md"));
+    let site: String = page.split("```toml\n").skip(1).take(3).map(|rest| rest.split("```").next().unwrap()).collect();
+    let site = site.replace("amazonaws.com", "localhost").replace("azure-devices.net", "localhost");
+    let (certificate, key) = ca.client_pem(CLOUD_DEVICE);
+    for (name, text) in [("site.toml", site), ("box1.crt", certificate), ("box1.key", key)] {
+        fs::write(gateway.path(name), text).unwrap();
+    }
+    let (file, url) = (gateway.path("site.toml").display().to_string(), format!("http://{}", gateway.addr));
+    let env = [("TIDEGATE_PASSWORD", PASSWORD), ("AZURE_DEVICE_KEY", AZURE_DEVICE_KEY)];
+    let arguments = ["apply", &file, "--dry-run", "--url", &url, "--user", USER];
+    let (succeeded, stdout, stderr) = gateway.command(&arguments, &env, "apply").await;
+    assert!(succeeded && stdout.contains("aws") && stdout.contains("azure"), "{stdout}{stderr}");
+}
+
 #[tokio::test]
 async fn aws_accepts_a_backlog_within_its_limits_over_one_connection() {
     let ((gateway, device), ca) = (start_gateway("").await, cloud_ca());
@@ -132,6 +148,7 @@ async fn aws_accepts_a_backlog_within_its_limits_over_one_connection() {
 #[tokio::test]
 async fn connection_mistakes_say_what_to_change() {
     let ((gateway, _), ca) = (start_gateway("").await, cloud_ca());
+    check_recipes(&gateway, &ca).await;
     let aws = MockCloud::start(CloudService::Aws, &ca).await;
     let target = aws_target(&aws, &ca);
     let (foreign_certificate, foreign_key) = TestCa::new().client_pem(CLOUD_DEVICE);

@@ -150,10 +150,8 @@ async fn only_refusals_of_the_message_become_dead_letters() {
     });
     let raw = |path: &str| json!({"uri": endpoint.url(path), "format": "raw"});
     let mut cases = Vec::new();
-    cases.extend(
-        ["/400", "/409", "/413", "/422", "/403/{type}", "/404/{type}", "/414/{type}"].map(|at| (raw(at), true)),
-    );
-    cases.extend(["/401/{type}", "/403", "/404", "/414", "/429", "/500"].map(|at| (raw(at), false)));
+    cases.extend(["/400", "/409", "/413", "/422", "/404/{type}", "/414/{type}"].map(|at| (raw(at), true)));
+    cases.extend(["/401/{type}", "/403/{type}", "/404", "/414", "/429", "/500"].map(|at| (raw(at), false)));
     cases.extend([
         (json!({"uri": endpoint.url("/400")}), false),
         (json!({"uri": endpoint.url("/400"), "deadLetters": true}), true),

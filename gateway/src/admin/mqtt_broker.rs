@@ -156,7 +156,11 @@ pub(super) async fn store_permissions(
 }
 
 /// An absent or null list is empty. `user` is accepted, so that a response can be edited and sent back.
-pub(super) fn parse_permissions(body: &[u8], user: &str, limits: &JsonLimits) -> Result<TopicPermissions, InvalidInput> {
+pub(super) fn parse_permissions(
+    body: &[u8],
+    user: &str,
+    limits: &JsonLimits,
+) -> Result<TopicPermissions, InvalidInput> {
     let fields = JsonFields::parse(body, limits)?;
     fields.reject_unknown(&["user", "publish", "subscribe"])?;
     if fields.get("user").map(|raw| json::string(raw, "user")).transpose()?.is_some_and(|name| name != user) {

@@ -137,7 +137,8 @@ pub(crate) async fn test(
 pub(super) fn attempt_response(result: &Result<(), PushFailure>) -> Response {
     ok(&match result {
         Ok(()) => json!({"delivered": true}),
-        Err(failure) => json!({"delivered": false, "error": failure.reason}),
+        Err(failure) if failure.kind.is_permanent() => json!({"delivered": false, "error": failure.reason}),
+        Err(failure) => json!({"delivered": false, "error": failure.reason, "temporary": true}),
     })
 }
 

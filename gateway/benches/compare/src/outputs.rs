@@ -22,8 +22,8 @@ use crate::stats::median;
 use crate::system::flush_disks;
 
 const ROUND_TRIP: Duration = Duration::from_millis(100);
-/// Each request that builds a backlog has one measurement of each device.
-const DEVICES: usize = 10;
+/// Each request that builds a backlog has one measurement of each device, so a backlog is a multiple of their number.
+const MAX_DEVICES: usize = 100;
 const MIN_SPEEDUP: f64 = 50.0;
 const CONSUMERS: &str = "/tidegate/v1/consumers";
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
@@ -92,7 +92,8 @@ impl OutputSystem {
     fn start(data: &Path, mut push: Value, backlog: u64) -> Result<Self> {
         let gateway = Gateway::start_with(data, &[("TIDEGATE_PUSH__ALLOWED_NETWORKS", "127.0.0.1")])?;
         let (mut http, endpoint) = (HttpClient::connect(gateway.http)?, DelayedEndpoint::start(ROUND_TRIP)?);
-        let devices: Vec<_> = (0..DEVICES).map(|number| create_device(&mut http, number)).collect::<Result<_>>()?;
+        let numbers = 0..MAX_DEVICES.min(backlog as usize);
+        let devices: Vec<_> = numbers.map(|number| create_device(&mut http, number)).collect::<Result<_>>()?;
         let filter = json!({"apis": ["measurements"]});
         let subscription = json!({"context": "tenant", "subscription": SUBSCRIPTION, "subscriptionFilter": filter});
         http.create(SUBSCRIPTIONS, &subscription)?;

@@ -120,7 +120,7 @@ fn explain_failure(error: ApiError, failed: &SiteChange, done: &[SiteChange], to
     }
     let progress = match done.len() {
         0 => "No change was made".to_owned(),
-        count => format!("Done are {count} of {total} changes: {}", listed.join(", ")),
+        count => format!("{count} of {total} changes were made: {}", listed.join(", ")),
     };
     let message = format!(
         "Cannot {}: {}. {progress}. Remove the cause and apply the file again to complete it.",

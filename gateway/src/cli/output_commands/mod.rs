@@ -220,7 +220,7 @@ impl OutputCommands {
         Ok(())
     }
 
-    /// Continues after a failure, because one message that is refused again says nothing about the next.
+    /// Continues after a refusal, because one message that is refused again says nothing about the next.
     async fn retry(&self, DeadLetterIds { output, message_ids }: &DeadLetterIds) -> anyhow::Result<()> {
         let letters_path = path(&self.find(output).await?, "/dead-letters");
         let ids: Vec<String> = if message_ids.is_empty() {
@@ -243,9 +243,13 @@ impl OutputCommands {
                 print(&[format!("[{number}/{}] message {id}: {}", ids.len(), escape_controls(outcome))])?;
             }
             result["messageId"] = id.as_str().into();
+            let is_outage = result["temporary"] == true;
             results.push(result);
+            if is_outage {
+                break;
+            }
         }
-        let failed = results.iter().filter(|result| result["delivered"] != true).count();
+        let failed = ids.len() - results.iter().filter(|result| result["delivered"] == true).count();
         let summary = format!("dead letters: {} delivered, {failed} not delivered", ids.len() - failed);
         if self.json {
             print(&[json!({"results": results})])?;

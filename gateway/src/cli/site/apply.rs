@@ -38,6 +38,11 @@ pub(crate) struct ApplyArgs {
 /// Fails if the file has errors, or if the gateway is unreachable or refuses the request.
 pub(crate) async fn run(ApplyArgs { file, dry_run, prune, json, gateway }: ApplyArgs) -> anyhow::Result<()> {
     let file = SiteFile::read(&file)?;
+    // A failed `tidegate export > site.toml` leaves such a file.
+    anyhow::ensure!(
+        !prune || file.has_errors() || file.site != serde_json::json!({}),
+        "the file is empty, so --prune would delete everything; if you want that, write the line [inputs] into it"
+    );
     // A file with errors is only checked, so that one run shows the errors that the gateway finds too.
     let path = format!("{SITE_PATH}?dryRun={}&prune={prune}", dry_run || file.has_errors());
     let request = async { gateway.client()?.send_unlimited(Method::PUT, &path, file.site.to_string().into()).await };

@@ -39,7 +39,7 @@ impl UplinkError {
 
     /// The message can never be forwarded.
     pub(super) fn invalid_message(reason: impl Into<String>) -> Self {
-        PushFailure::new(PushFailureKind::Refused, reason).with_message_specific(true).into()
+        PushFailure::message_refused(reason).into()
     }
 
     /// Marks the failure of a request that all messages depend on, so that it makes no dead letters.

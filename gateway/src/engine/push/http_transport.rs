@@ -54,7 +54,7 @@ impl HttpTransport {
         }
         let mut failure = self.client.failure(&response);
         // With placeholders, the URL depends on the message.
-        let url_errors = [StatusCode::FORBIDDEN, StatusCode::NOT_FOUND, StatusCode::URI_TOO_LONG];
+        let url_errors = [StatusCode::NOT_FOUND, StatusCode::URI_TOO_LONG];
         failure.is_message_specific |= destination.is_some() && url_errors.contains(&status);
         failure.is_message_specific |= self.blames_message_for_client_errors
             && failure.kind == PushFailureKind::Refused

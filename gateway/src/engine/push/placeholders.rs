@@ -7,10 +7,11 @@ use std::borrow::Cow;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode_byte, utf8_percent_encode};
 
+use super::mqtt::login_options::is_disallowed;
 use crate::base::json::InvalidInput;
 
 /// All but the unreserved characters of RFC 3986.
-const URL_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+pub(super) const URL_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 /// Replaces a missing or empty value, which would give an empty topic level or path segment.
 const MISSING_VALUE: &str = "none";
 
@@ -121,8 +122,7 @@ fn escape_for_url(value: &str, out: &mut String) {
 /// the properties in Azure's topics, and the characters that make brokers close the connection.
 fn escape_for_topic(value: &str, out: &mut String) {
     for char in value.chars() {
-        let is_noncharacter = matches!(char, '\u{fdd0}'..='\u{fdef}') || u32::from(char) & 0xfffe == 0xfffe;
-        if "/+#%$&=".contains(char) || char.is_control() || is_noncharacter {
+        if "/+#%$&=".contains(char) || is_disallowed(char) {
             out.extend(char.encode_utf8(&mut [0; 4]).bytes().map(percent_encode_byte));
         } else {
             out.push(char);

@@ -1,6 +1,5 @@
 //! Parses the options of a push target that say what is sent and how fast: format, batches and limits.
 
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,9 +12,9 @@ use super::uplink::UplinkOptions;
 use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits};
 
 /// The default `consumer.window`, which limits a consumer's messages in flight.
-const MAX_BATCH_MESSAGES: u64 = 1_000;
-const DEFAULT_BATCH_BYTES: u64 = 1 << 20;
-const MAX_BATCH_BYTES: u64 = 16 << 20;
+const MAX_BATCH_MESSAGES: usize = 1_000;
+const DEFAULT_BATCH_BYTES: usize = 1 << 20;
+const MAX_BATCH_BYTES: usize = 16 << 20;
 const MAX_CONTENT_TYPE_BYTES: usize = 255;
 const MAX_GATEWAY_ID_BYTES: usize = 128;
 
@@ -33,7 +32,7 @@ pub(super) enum PushFormat {
 
 /// The options that all protocols, or all HTTP formats, share.
 #[derive(Clone, Debug)]
-pub(super) struct FormatOptions {
+pub(super) struct SendOptions {
     pub format: PushFormat,
     pub content_type: Option<Arc<str>>,
     pub batch: Option<(BatchLimits, BatchEncoding)>,
@@ -44,7 +43,7 @@ pub(super) struct FormatOptions {
     pub has_dead_letters: bool,
 }
 
-impl FormatOptions {
+impl SendOptions {
     /// Reads the options from the fields of a target. `http_uri` is the target's URI, if it is an HTTP endpoint.
     pub(super) fn parse(
         fields: &JsonFields<'_>,
@@ -63,9 +62,9 @@ impl FormatOptions {
             content_type: fields.get("contentType").map(parse_content_type).transpose()?,
             batch,
             gzip: flag(fields, "gzip")?.unwrap_or(matches!(format, PushFormat::Influx(_))),
-            max_per_second: whole_number(fields, "maxPerSecond", 1..=1_000_000)?.map(|rate| rate as u32),
-            max_in_flight: whole_number(fields, "maxInFlight", 1..=256)?.map(|count| count as usize),
-            max_message_bytes: whole_number(fields, "maxMessageBytes", 1..=256 << 20)?.map(|bytes| bytes as usize),
+            max_per_second: fields.whole_number("maxPerSecond", 1..=1_000_000)?,
+            max_in_flight: fields.whole_number("maxInFlight", 1..=256)?,
+            max_message_bytes: fields.whole_number("maxMessageBytes", 1..=256 << 20)?,
             has_dead_letters: flag(fields, "deadLetters")?.unwrap_or(has_new_options),
             format,
         })
@@ -130,7 +129,7 @@ fn parse_uplink(fields: &JsonFields<'_>, uri: &Uri) -> Result<UplinkOptions, Inv
         let reason = format!("must have 1 to {MAX_GATEWAY_ID_BYTES} letters, digits and . _ -, such as box1");
         return Err(InvalidInput::new("gatewayId", reason));
     }
-    let poll_seconds = whole_number(fields, "operationPollSeconds", 1..=86_400)?.unwrap_or(5);
+    let poll_seconds = fields.whole_number("operationPollSeconds", 1..=86_400)?.unwrap_or(5);
     Ok(UplinkOptions { gateway_id, user, operation_poll_interval: Duration::from_secs(poll_seconds) })
 }
 
@@ -151,10 +150,9 @@ fn parse_batch(
         _ => return Err(InvalidInput::new("encoding", "must be array or lines")),
     };
     let default_delay_ms = if matches!(format, PushFormat::Cumulocity(_)) { 0 } else { 1_000 };
-    let max_messages = whole_number(&fields, "maxMessages", 1..=MAX_BATCH_MESSAGES)?.unwrap_or(MAX_BATCH_MESSAGES);
-    let max_bytes = whole_number(&fields, "maxBytes", 1..=MAX_BATCH_BYTES)?.unwrap_or(DEFAULT_BATCH_BYTES);
-    let delay_ms = whole_number(&fields, "maxDelayMs", 0..=3_600_000)?.unwrap_or(default_delay_ms);
-    let (max_messages, max_bytes) = (max_messages as usize, max_bytes as usize);
+    let max_messages = fields.whole_number("maxMessages", 1..=MAX_BATCH_MESSAGES)?.unwrap_or(MAX_BATCH_MESSAGES);
+    let max_bytes = fields.whole_number("maxBytes", 1..=MAX_BATCH_BYTES)?.unwrap_or(DEFAULT_BATCH_BYTES);
+    let delay_ms = fields.whole_number("maxDelayMs", 0..=3_600_000)?.unwrap_or(default_delay_ms);
     Ok((BatchLimits { max_messages, max_bytes, max_delay: Duration::from_millis(delay_ms) }, encoding))
 }
 
@@ -172,10 +170,4 @@ fn parse_content_type(raw: &str) -> Result<Arc<str>, InvalidInput> {
 /// Reads an optional boolean field.
 pub(super) fn flag(fields: &JsonFields<'_>, name: &str) -> Result<Option<bool>, InvalidInput> {
     fields.get(name).map(|raw| json::boolean(raw, name)).transpose()
-}
-
-fn whole_number(fields: &JsonFields<'_>, name: &str, range: RangeInclusive<u64>) -> Result<Option<u64>, InvalidInput> {
-    let invalid =
-        || InvalidInput::new(name, format!("must be a whole number from {} to {}", range.start(), range.end()));
-    fields.get(name).map(|raw| raw.parse().ok().filter(|number| range.contains(number)).ok_or_else(invalid)).transpose()
 }

@@ -14,7 +14,7 @@ use super::kafka_transport::KafkaAddress;
 use super::mqtt::broker_uri::{BrokerProtocolVersion, MqttAddress};
 use super::placeholders::{Template, TemplateKind};
 use super::stream_transport::StreamAddress;
-use super::target_format::{FormatOptions, PushFormat, flag};
+use super::target_format::{PushFormat, SendOptions, flag};
 use super::target_secrets;
 use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits};
 
@@ -100,7 +100,7 @@ pub struct PushTarget {
     /// The value of `Authorization`, if an HTTP target has a user.
     basic_auth: Option<HeaderValue>,
     pub(super) connection: ConnectionOptions,
-    pub(super) options: FormatOptions,
+    pub(super) options: SendOptions,
     /// The JSON form, with secrets.
     stored: Value,
 }
@@ -138,7 +138,9 @@ impl PushTarget {
     /// # Errors
     /// The error names the invalid field.
     pub fn parse(object: &str, limits: &JsonLimits) -> Result<Self, InvalidInput> {
-        Self::parse_stored(object, true, limits)
+        let target = Self::parse_stored(object, true, limits)?;
+        target_secrets::reject_redacted(&target.stored)?;
+        Ok(target)
     }
 
     /// Parses a replacement for this target, in which `***` stands for a secret of this target.
@@ -187,7 +189,7 @@ impl PushTarget {
             }
             _ => (None, None),
         };
-        let options = FormatOptions::parse(&fields, http_uri, limits)?;
+        let options = SendOptions::parse(&fields, http_uri, limits)?;
         let template = match &address {
             TargetAddress::Stream(address) => Template::parse(&address.topic, TemplateKind::StreamTopic)?,
             TargetAddress::Http(uri) if expands_placeholders => {
@@ -485,6 +487,7 @@ mod tests {
             (r#"{"uri":"https://a..example/"}"#, "uri"),
             (r#"{"uri":"https://a.example:0/"}"#, "uri"),
             (r#"{"uri":"https://a.example","url":""}"#, "url"),
+            (r#"{"uri":"https://a.example","user":"a","password":"***"}"#, "password"),
             (r#"{"uri":"https://a.example","qos":1}"#, "qos"),
             (r#"{"uri":"https://a.example","mqttVersion":"mqtt5.0"}"#, "mqttVersion"),
             (r#"{"uri":"kafka:"}"#, "uri"),

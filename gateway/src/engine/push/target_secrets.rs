@@ -74,6 +74,13 @@ pub(super) fn restore(update: &mut Value, stored: &Value) -> Result<Option<Strin
     Ok(restored)
 }
 
+/// Rejects a new target that was copied from a response. Header values are not checked, because released versions
+/// accept `***` there.
+pub(super) fn reject_redacted(target: &Value) -> Result<(), InvalidInput> {
+    let redacted = SECRET_FIELDS.into_iter().find(|field| target.pointer(field).is_some_and(|value| value == REDACTED));
+    redacted.map_or(Ok(()), |pointer| Err(no_stored_secret(&pointer[1..].replace('/', "."))))
+}
+
 fn no_stored_secret(field: &str) -> InvalidInput {
     InvalidInput::new(field, format!("has {REDACTED}, but there is no stored secret to keep; give the secret itself"))
 }

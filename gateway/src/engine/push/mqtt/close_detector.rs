@@ -33,7 +33,7 @@ impl CloseDetector {
         is_lone
     }
 
-    pub(super) fn record_delivery(&mut self, content: &PublicationContent) {
+    pub(super) fn clear_suspicion(&mut self, content: &PublicationContent) {
         self.suspect.take_if(|(suspect, _)| suspect == content);
     }
 
@@ -46,7 +46,7 @@ impl CloseDetector {
     ) -> PushFailure {
         // After a timeout, or if the broker is busy or shutting down, the message is not the cause.
         if failure.kind != PushFailureKind::Unreachable {
-            self.record_delivery(&content);
+            self.clear_suspicion(&content);
             return failure;
         }
         self.lone_messages_left = LONE_MESSAGES_AFTER_CLOSE;
@@ -65,7 +65,7 @@ impl CloseDetector {
              allows the topic, the size, qos and retained",
             failure.reason
         );
-        PushFailure::new(PushFailureKind::Refused, reason).with_message_specific(true)
+        PushFailure::message_refused(reason)
     }
 }
 
@@ -100,7 +100,7 @@ mod tests {
         assert_eq!((0..100).filter(|_| detector.next_is_lone()).count(), 20);
         assert_eq!(first_blame(&mut detector, "a", true, Unreachable), Some(5));
         assert_eq!(first_blame(&mut detector, "b", true, Unreachable), Some(5));
-        detector.record_delivery(&content("b"));
+        detector.clear_suspicion(&content("b"));
         assert_eq!(first_blame(&mut detector, "b", true, Unreachable), Some(5));
     }
 }

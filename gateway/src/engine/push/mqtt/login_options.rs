@@ -1,6 +1,5 @@
 //! Parses the fields of an MQTT push target that apply to the whole connection.
 
-use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -55,7 +54,7 @@ impl LoginOptions {
         Ok(Self {
             connection,
             client_id,
-            keep_alive_seconds: parse_integer(fields, "keepAliveSeconds", 1..=u16::MAX)?,
+            keep_alive_seconds: fields.whole_number("keepAliveSeconds", 1..=u16::MAX)?,
             will: parse_object(fields, "will", limits, parse_will)?,
             websocket_path: parse_websocket_path(fields)?,
             sas,
@@ -69,7 +68,7 @@ impl LoginOptions {
 }
 
 /// Whether a character in a string may make a broker close the connection (MQTT 5, section 1.5.4).
-pub(super) fn is_disallowed(char: char) -> bool {
+pub(crate) fn is_disallowed(char: char) -> bool {
     char.is_control() || matches!(char, '\u{fdd0}'..='\u{fdef}') || u32::from(char) & 0xfffe == 0xfffe
 }
 
@@ -87,15 +86,6 @@ pub(super) fn parse_retained(fields: &JsonFields<'_>) -> Result<bool, InvalidInp
     fields.get("retained").map_or(Ok(false), |raw| json::boolean(raw, "retained"))
 }
 
-fn parse_integer<T>(fields: &JsonFields<'_>, name: &str, range: RangeInclusive<T>) -> Result<Option<T>, InvalidInput>
-where
-    T: std::str::FromStr + PartialOrd + std::fmt::Display,
-{
-    let invalid = || InvalidInput::new(name, format!("must be an integer from {} to {}", range.start(), range.end()));
-    let parse = |raw: &str| raw.parse().ok().filter(|value| range.contains(value)).ok_or_else(invalid);
-    fields.get(name).map(parse).transpose()
-}
-
 fn parse_will(fields: &JsonFields<'_>) -> Result<WillOptions, InvalidInput> {
     fields.reject_unknown(&["topic", "payload", "qos", "retained"])?;
     let topic = parse_mqtt_string(fields, "topic")?.ok_or_else(|| InvalidInput::new("topic", "is missing"))?;
@@ -108,7 +98,7 @@ fn parse_will(fields: &JsonFields<'_>) -> Result<WillOptions, InvalidInput> {
     Ok(WillOptions {
         topic,
         payload: parse_text(fields, "payload", MAX_STRING_BYTES)?.unwrap_or_default(),
-        qos: parse_integer(fields, "qos", 0..=2)?.unwrap_or(1),
+        qos: fields.whole_number("qos", 0..=2)?.unwrap_or(1),
         retained: parse_retained(fields)?,
     })
 }
@@ -124,7 +114,7 @@ fn parse_websocket_path(fields: &JsonFields<'_>) -> Result<Option<String>, Inval
 }
 
 fn parse_sas(fields: &JsonFields<'_>) -> Result<Option<SasSigner>, InvalidInput> {
-    let seconds = parse_integer(fields, "sasTokenSeconds", SAS_TOKEN_SECONDS)?;
+    let seconds = fields.whole_number("sasTokenSeconds", SAS_TOKEN_SECONDS)?;
     let Some(key) = parse_text(fields, "sasKey", MAX_SAS_KEY_BYTES)? else {
         return seconds.map_or(Ok(None), |_| Err(InvalidInput::new("sasTokenSeconds", "only applies with sasKey")));
     };

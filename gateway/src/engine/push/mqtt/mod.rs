@@ -16,7 +16,7 @@ mod broker_socket;
 pub(crate) mod broker_uri;
 mod client_id_locks;
 mod close_detector;
-mod login_options;
+pub(super) mod login_options;
 pub(crate) mod payload;
 mod publish_loop;
 mod refusal_advice;
@@ -217,7 +217,7 @@ impl PushTransport for MqttTransport {
             match result.await {
                 Ok(PublishOutcome::Delivered) => {
                     if let Some((closes, content)) = watched {
-                        closes.lock().record_delivery(&content);
+                        closes.lock().clear_suspicion(&content);
                     }
                     Ok(())
                 }

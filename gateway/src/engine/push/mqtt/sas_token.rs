@@ -5,10 +5,10 @@ use std::time::Duration;
 use aws_lc_rs::hmac;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::utf8_percent_encode;
 
-/// Everything except the unreserved characters of RFC 3986.
-const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+use crate::engine::push::placeholders::URL_ESCAPES;
+
 /// How long before its expiry a token is replaced. This covers the messages in flight, and a clock that is behind.
 const RENEWAL_MARGIN: Duration = Duration::from_secs(300);
 
@@ -23,11 +23,11 @@ pub(super) struct SasSigner {
 impl SasSigner {
     /// Creates a token for `device` at the hub `host`. `now` is the time since the Unix epoch.
     pub(super) fn token(&self, host: &str, device: &str, now: Duration) -> String {
-        let resource = utf8_percent_encode(&format!("{host}/devices/{device}"), RESERVED).to_string();
+        let resource = utf8_percent_encode(&format!("{host}/devices/{device}"), URL_ESCAPES).to_string();
         let expiry = (now + self.lifetime).as_millis().div_ceil(1000);
         let key = hmac::Key::new(hmac::HMAC_SHA256, &self.key);
         let signature = STANDARD.encode(hmac::sign(&key, format!("{resource}\n{expiry}").as_bytes()));
-        format!("SharedAccessSignature sr={resource}&sig={}&se={expiry}", utf8_percent_encode(&signature, RESERVED))
+        format!("SharedAccessSignature sr={resource}&sig={}&se={expiry}", utf8_percent_encode(&signature, URL_ESCAPES))
     }
 
     /// How long a connection is used before it is replaced by one with a new token.
