@@ -44,8 +44,17 @@ export function toJson(value, name) {
   const text = JSON.stringify(value);
   if (text === undefined) throw new TypeError(`${name} cannot be converted to JSON`);
   // Walking the value is slow, so it is done only if the text shows a trace of one of these.
-  if (text.includes("null") || text.includes('{"unit"') || text.includes(":{}")) refuseNonFinite(value, name);
+  if (contains(text, "null") || contains(text, '{"unit"') || contains(text, ":{}")) refuseNonFinite(value, name);
   return text;
+}
+
+/**
+ * QuickJS searches about four times as fast in `replace` as in `includes` and `indexOf`.
+ * @param {string} text
+ * @param {string} part
+ */
+function contains(text, part) {
+  return text.replace(part, "").length !== text.length;
 }
 
 /**

@@ -107,7 +107,8 @@ function isOrdinary(value) {
 
 /** Whether there is a third parameter that `length` does not count. */
 function hidesState(main) {
-  const [, parameters] = /^[^(]*\(([^)]*)/.exec(main.toString()) ?? ["", ""];
+  // In `message => (…)`, the first parenthesis belongs to the body.
+  const [, parameters] = /^[^(=]*\(([^)]*)/.exec(main.toString()) ?? ["", ""];
   return main.length < 3 && /=|\.\.\./.test(parameters) && parameters.split(",").length > 2;
 }
 

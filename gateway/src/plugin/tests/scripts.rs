@@ -187,6 +187,8 @@ async fn rejects_unusable_scripts_and_uses_message_time_as_now() {
         let error = script(&plugins, World::Filter, text).await.unwrap_err();
         assert!(error.contains(reason), "{text}: {error}");
     }
+    let bare_parameter = script(&plugins, World::Transform, "m => ({...m, a: 1, b: 2})").await;
+    assert!(bare_parameter.is_ok(), "{bare_parameter:?}");
     let with_bom = script(&plugins, World::Filter, "\u{feff}export default () => true").await;
     assert!(with_bom.is_ok(), "{with_bom:?}");
     let text = "() => Date.now() === Date.UTC(2026, 10, 30, 8) && new Date().getUTCHours() === 8";
