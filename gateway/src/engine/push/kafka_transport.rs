@@ -172,7 +172,7 @@ mod tests {
     fn topic_names_follow_the_rules_of_kafka() {
         for topic in ["a", "Plant_1.readings-v2", "_a", "...", &"x".repeat(MAX_TOPIC_CHARS)] {
             let uri = format!("kafka:{topic}");
-            assert_eq!(KafkaAddress::parse(&uri, false).unwrap().to_uri(), uri);
+            assert_eq!(&*KafkaAddress::parse(&uri, false).unwrap().topic, topic);
         }
         for (topic, expected) in [
             ("", "1 to 249"),

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode_byte, utf8_percent_encode};
 
-use super::mqtt::login_options::is_disallowed;
+use super::mqtt::strings::is_disallowed;
 use crate::base::json::InvalidInput;
 
 /// All but the unreserved characters of RFC 3986.

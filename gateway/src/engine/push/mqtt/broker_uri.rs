@@ -6,8 +6,9 @@ use std::sync::Arc;
 use percent_encoding::percent_decode_str;
 use rustls::pki_types::ServerName;
 
-pub(crate) use super::login_options::MAX_STRING_BYTES;
-use super::login_options::{LoginOptions, is_disallowed, parse_mqtt_string, parse_retained};
+use super::login_options::{LoginOptions, parse_mqtt_string, parse_retained};
+pub(crate) use super::strings::MAX_STRING_BYTES;
+use super::strings::is_disallowed;
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
 use crate::engine::push::connection_options::{ConnectionOptions, parse_text};
 use crate::engine::push::endpoint::PushEndpoint;

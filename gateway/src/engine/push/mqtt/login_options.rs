@@ -7,11 +7,10 @@ use base64::engine::general_purpose::STANDARD;
 use hyper::http::uri::PathAndQuery;
 
 use super::sas_token::SasSigner;
+use super::strings::{MAX_STRING_BYTES, is_disallowed};
 use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits};
 use crate::engine::push::connection_options::{ConnectionOptions, parse_object, parse_text};
 
-/// MQTT's limit on the length of a topic, user name or password.
-pub(crate) const MAX_STRING_BYTES: usize = u16::MAX as usize;
 const MAX_WEBSOCKET_PATH_BYTES: usize = 2048;
 const MAX_SAS_KEY_BYTES: usize = 256;
 const DEFAULT_SAS_TOKEN_SECONDS: u32 = 3600;
@@ -65,11 +64,6 @@ impl LoginOptions {
     pub(super) fn needs_single_connection(&self) -> bool {
         self.client_id.is_some() || self.will.is_some()
     }
-}
-
-/// Whether a character in a string may make a broker close the connection (MQTT 5, section 1.5.4).
-pub(crate) fn is_disallowed(char: char) -> bool {
-    char.is_control() || matches!(char, '\u{fdd0}'..='\u{fdef}') || u32::from(char) & 0xfffe == 0xfffe
 }
 
 /// Reads an optional string that is sent as an MQTT string.

@@ -16,11 +16,12 @@ mod broker_socket;
 pub(crate) mod broker_uri;
 mod client_id_locks;
 mod close_detector;
-pub(super) mod login_options;
+mod login_options;
 pub(crate) mod payload;
 mod publish_loop;
 mod refusal_advice;
 mod sas_token;
+pub(super) mod strings;
 mod v3;
 pub(crate) mod v5;
 
