@@ -59,7 +59,7 @@ impl Precision {
 /// Escaped field keys with their encoded values.
 type FieldSet = BTreeMap<String, String>;
 
-/// Renders a message's JSON body as lines, without a final line break. The result is empty if there is nothing to write.
+/// Renders a JSON body as lines, without a final line break. The result is empty if there is nothing to write.
 pub(super) fn render_lines(body: &[u8], api: &str, device: &str, precision: Precision) -> Vec<u8> {
     let Ok(body) = JsonFields::parse(body, &BODY_LIMITS) else { return Vec::new() };
     let points = match api.strip_suffix("WithChildren").unwrap_or(api) {
