@@ -418,10 +418,12 @@ async fn export_of_every_kind_gives_the_same_export_on_an_empty_gateway() {
         .expect(201);
     let removal = json!({"subscriptions": {"cloud": {"filters": [{"plugin": "any"}]}}});
     eventually("a note about the open window", async || {
-        let report = first.put(&format!("{SITE}?dryRun=true"), &removal).await.expect(200).json();
-        report["changes"][0]["note"].as_str()?.contains("deletes the state of the processor 'window'").then_some(())
+        let report = first.put(&format!("{SITE}?dryRun=true&prune=true"), &removal).await.expect(200).json();
+        report["changes"].to_string().contains("deletes the state of the processor 'window'").then_some(())
     })
     .await;
+    let refused = errors(first.put(SITE, &removal).await);
+    assert_start_with(&refused, &["subscriptions.cloud.transforms: this change deletes the state"]);
     let canary = json!({"plugin": "any", "settings": {"new": true}, "share": 0.5});
     first.put(&format!("/tidegate/v1/subscriptions/{}/canary", tenant_wide["id"].as_str().unwrap()), &canary).await;
     let conflicting = json!({"subscriptions": {"cloud": {}}, "streams": {"rain": {}}});

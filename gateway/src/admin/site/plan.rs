@@ -69,7 +69,7 @@ pub(super) struct Planner<'a> {
     pub(super) app: &'a AdminState,
     pub(super) caller: &'a Caller,
     pub(super) tenant: &'a Tenant,
-    prune: bool,
+    pub(super) prune: bool,
     pub(super) errors: FieldErrors,
     pub(super) steps: Vec<PlannedStep<'a>>,
     pub(super) unchanged: usize,

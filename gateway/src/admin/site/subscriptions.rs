@@ -81,6 +81,7 @@ pub(super) async fn plan(
             source.plan_creation(planner, &path, &mut change)?;
         }
         subscription.subscription = name;
+        let orphaned_state = if planner.prune { OrphanedState::Discard } else { OrphanedState::Refuse };
         planner.add_step(change, async move {
             for (resolved, planned) in [&mut extension.filters, &mut extension.transforms].into_iter().zip(lists) {
                 resolved.clear();
@@ -92,7 +93,7 @@ pub(super) async fn plan(
             if subscription.id == 0 {
                 subscription_changes::create(app, tenant, subscription, extension).await?;
             } else {
-                subscription_changes::update(app, tenant, subscription, extension, OrphanedState::Discard).await?;
+                subscription_changes::update(app, tenant, subscription, extension, orphaned_state).await?;
             }
             Ok(())
         });
@@ -221,10 +222,16 @@ fn check_update(
         && extension.plugin_at(position) != active.extension.plugin_at(position)
     {
         planner.errors.add(path, subscription_changes::SubscriptionError::CanaryRunning(position).to_string());
+        return;
     }
     let updated = SubscriptionRoute { extension, ..active.without_canary(None) };
     if let Err(RouteChangeError::OrphanedState { plugin, .. }) = planner.app.pipeline.check_state_is_kept(&updated) {
-        change.add_note(&format!("deletes the state of the processor '{plugin}', such as open windows"));
+        let effect = format!("deletes the state of the processor '{plugin}', such as open windows");
+        if planner.prune {
+            change.add_note(&effect);
+        } else {
+            planner.errors.add(&path.join("transforms"), format!("this change {effect}; allow that with --prune"));
+        }
     }
 }
 
