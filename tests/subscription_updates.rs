@@ -23,7 +23,9 @@ async fn read(gateway: &Gateway, path: &str) -> Value {
 
 /// An update that selects all measurements, with `extension` as its `tidegate` field.
 fn measurements_with(extension: Value) -> Value {
-    json!({"subscriptionFilter": {"apis": ["measurements"]}, "tidegate": extension})
+    let mut update = json!({"subscriptionFilter": {"apis": ["measurements"]}});
+    update["tidegate"] = extension;
+    update
 }
 
 fn below(limit: u64) -> Value {

@@ -41,7 +41,7 @@ pub(crate) async fn run(ApplyArgs { file, dry_run, prune, json, gateway }: Apply
     // A failed `tidegate export > site.toml` leaves such a file.
     anyhow::ensure!(
         !prune || file.has_errors() || file.site != serde_json::json!({}),
-        "the file is empty, so --prune would delete everything; if you want that, write the line [inputs] into it"
+        "the file is empty, so --prune would delete everything; if you want that, write an empty table such as [inputs] into it"
     );
     // A file with errors is only checked, so that one run shows the errors that the gateway finds too.
     let path = format!("{SITE_PATH}?dryRun={}&prune={prune}", dry_run || file.has_errors());

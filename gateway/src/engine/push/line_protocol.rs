@@ -184,6 +184,7 @@ fn escape_name(name: &str, separators: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
     use percent_encoding::percent_decode_str;
     use proptest::prelude::*;
     use proptest::test_runner::RngSeed;

@@ -1,7 +1,6 @@
 //! Parses the fields of an MQTT push target that apply to the whole connection.
 
 use std::ops::RangeInclusive;
-use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use base64::Engine as _;
