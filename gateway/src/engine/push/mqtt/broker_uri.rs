@@ -354,7 +354,7 @@ mod tests {
             (&long(r#"{"sasKey":"@","clientId":"d"}"#, 260), "sasKey: must have at most"),
             (r#"{"sasKey":"HostName=h;DeviceId=d","clientId":"d"}"#, "sasKey: must be the device's key"),
             (r#"{"sasKey":"a2V5","clientId":"d","password":"p"}"#, "sasKey: cannot be combined"),
-            (r#"{"sasKey":"a2V5","clientId":"d","sasTokenSeconds":3}"#, "sasTokenSeconds: must be an integer"),
+            (r#"{"sasKey":"a2V5","clientId":"d","sasTokenSeconds":3}"#, "sasTokenSeconds: must be a whole number"),
             (r#"{"sasTokenSeconds":60}"#, "sasTokenSeconds: only applies with sasKey"),
         ] {
             let found = with_options("mqtt://h/t", 1, object).unwrap_err();
