@@ -57,6 +57,12 @@ impl GatewayBuilder {
     }
 
     pub(crate) async fn start(self) -> Gateway {
+        static SCRIPT_RUNNER: tokio::sync::OnceCell<()> = tokio::sync::OnceCell::const_new();
+        SCRIPT_RUNNER.get_or_init(compile_script_runner).await;
+        self.start_now().await
+    }
+
+    async fn start_now(self) -> Gateway {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("config.toml"), &self.config).unwrap();
         let mut gateway = Gateway { process: None, dir, env: self.env, addr: loopback(), http: HttpClient::unpooled() };
@@ -66,6 +72,18 @@ impl GatewayBuilder {
         gateway.start_process().await;
         gateway
     }
+}
+
+/// Puts the JavaScript engine into the shared cache. A debug build on a busy machine needs longer to compile it than a
+/// test waits for a response.
+async fn compile_script_runner() {
+    if plugin_cache::contains("script-runner.wasm") {
+        return;
+    }
+    let gateway = Gateway::builder().config("[plugins]\ncompile_seconds = 600\n").start_now().await;
+    let script = "export default function filter() { return true; }".to_owned();
+    let upload = gateway.call("POST", "/tidegate/v1/plugins?name=all").body("text/javascript", script);
+    upload.send().await.unwrap().expect(201);
 }
 
 /// A gateway with its own data directory. Dropping it kills the process.

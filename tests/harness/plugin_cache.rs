@@ -14,6 +14,13 @@ pub(super) fn cache_dir(data: &Path) -> PathBuf {
     data.join("plugin-cache")
 }
 
+/// Whether the shared cache has code for the component with this file name.
+pub(super) fn contains(component: &str) -> bool {
+    let digest = COMPONENT_DIGESTS.lines().find_map(|line| line.strip_suffix(component)).unwrap().trim();
+    let mut files = fs::read_dir(SHARED_CACHE).into_iter().flatten().flatten();
+    files.any(|file| file.file_name().to_string_lossy().starts_with(digest))
+}
+
 /// Seeds a new data directory with the code that other gateways have compiled.
 pub(crate) fn restore(data: &Path) {
     link_files(Path::new(SHARED_CACHE), &cache_dir(data));
