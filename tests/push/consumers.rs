@@ -28,6 +28,7 @@ async fn consumer_is_listed_with_masked_headers() {
         body,
         json!({
             "id": id, "self": self_url, "subscription": "Sub1", "subscriber": "subA", "nonPersistent": false, "attempts": 0,
+            "paused": false, "skipped": 0, "deadLetters": {"count": 0, "bytes": 0, "dropped": 0},
             "push": {"uri": endpoint.url("/in"), "headers": {"authorization": "***", "x-site": "***"}},
         })
     );
