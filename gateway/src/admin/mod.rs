@@ -2,6 +2,7 @@
 //! jobs.
 
 mod backup;
+mod console;
 mod dead_letters;
 mod device_registration;
 mod endpoint_health;
@@ -9,10 +10,13 @@ pub mod full_store_eviction;
 pub(crate) mod full_topic_alarms;
 mod health;
 pub(crate) mod inputs;
+pub(crate) mod live;
+mod login;
 mod messaging_management;
 mod metrics;
 mod mqtt_broker;
 mod openapi;
+pub(crate) mod overview;
 pub(crate) mod pagination;
 pub mod plugins;
 mod push_consumers;
@@ -58,6 +62,10 @@ pub struct AdminState {
     pub site_locks: KeyedLocks<Tenant>,
     /// Limits concurrent plugin trials.
     pub trial_permits: KeyedSemaphore<Tenant>,
+    /// The open live streams.
+    pub(crate) live_streams: live::LiveStreams,
+    /// The rates and backlogs of the last hour.
+    pub(crate) history: overview::History,
     /// Renders `/metrics`.
     pub metrics: MetricsExporter,
     /// A description of the listeners, for the status report.

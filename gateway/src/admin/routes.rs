@@ -11,8 +11,8 @@ use super::inputs::handlers as inputs;
 use super::plugins::{canary, explain, handlers as plugins, input_canary, input_explain, trial};
 use super::site::handlers as site;
 use super::{
-    AdminState, backup, dead_letters, device_registration as devices, health, messaging_management as messaging,
-    metrics, mqtt_broker, openapi, push_consumers as push, status, tenants, topics, users, webhooks,
+    AdminState, backup, console, dead_letters, device_registration as devices, health, live, login,
+    messaging_management as messaging, metrics, mqtt_broker, openapi, overview, push_consumers as push, status, tenants, topics, users, webhooks,
 };
 use crate::cumulocity::error::ApiError;
 use crate::http::routes::{HttpRoute, route};
@@ -88,6 +88,9 @@ fn stateful_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
         .chain(input_routes())
         .chain(plugin_routes())
         .chain(webhook_routes())
+        .chain(login::routes())
+        .chain(live::routes())
+        .chain(overview::routes())
         .chain([backup_route, site_route])
 }
 
@@ -248,4 +251,5 @@ fn stateless_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
         route("/openapi.json", "GET", get(openapi::document)),
     ]
     .into_iter()
+    .chain(console::routes())
 }

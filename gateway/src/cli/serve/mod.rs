@@ -20,7 +20,7 @@ use self::listeners::Listeners;
 use self::startup::{StartedGateway, start_components};
 use self::systemd::StartupGuard;
 use crate::admin::plugins::canary;
-use crate::admin::{AdminState, full_topic_alarms, routes, store_forecast};
+use crate::admin::{AdminState, full_topic_alarms, overview, routes, store_forecast};
 use crate::base::config::{Config, ListenAddr, NgsiAuth};
 use crate::base::current_process::environment;
 use crate::base::data_dir::{self, describe_data_dir, lock};
@@ -153,6 +153,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
         unavailability::monitor_availability(app.cumulocity.clone(), base_url.clone()),
     ));
     app.tasks.spawn(supervised("device silence", silence::track_across_restarts(app.cumulocity.clone())));
+    tokio::spawn(supervised("overview history", overview::record_history(app.clone())));
     tokio::spawn(supervised("store growth", store_forecast::record_growth(app.cumulocity.clone())));
     tokio::spawn(supervised("canaries", canary::roll_back_failing_canaries(app.clone())));
     app.ngsi.start();

@@ -12,7 +12,7 @@ use super::database;
 use super::first_start::{FirstAdmin, create_first_admin};
 use crate::access::accounts::load_users;
 use crate::access::{Authenticator, ConsumerTokens, KeyKind, LoginTokens, SigningKey};
-use crate::admin::AdminState;
+use crate::admin::{AdminState, live, overview};
 use crate::admin::full_store_eviction::Eviction;
 use crate::admin::plugins::trial;
 use crate::admin::retention::RetentionTask;
@@ -266,6 +266,8 @@ pub(super) async fn start_components(
         account_locks: KeyedLocks::new(),
         site_locks: KeyedLocks::new(),
         trial_permits: trial::new_permits(),
+        live_streams: live::LiveStreams::default(),
+        history: overview::History::default(),
         metrics,
         listeners,
         data_loss,

@@ -1,0 +1,10 @@
+//! Login.
+
+use std::sync::Arc;
+
+use crate::admin::AdminState;
+use crate::http::routes::HttpRoute;
+
+pub(super) fn routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
+    std::iter::empty()
+}
