@@ -8,11 +8,12 @@ use axum::{Router, middleware};
 use hyper::{HeaderMap, Uri};
 
 use super::inputs::handlers as inputs;
-use super::plugins::{canary, explain, handlers as plugins, input_canary, input_explain, trial};
+use super::plugins::{canary, explain, handlers as plugins, input_canary, input_explain, script_trial, trial};
 use super::site::handlers as site;
 use super::{
     AdminState, backup, console, dead_letters, device_registration as devices, health, live, login,
-    messaging_management as messaging, metrics, mqtt_broker, openapi, overview, push_consumers as push, status, tenants, topics, users, webhooks,
+    messaging_management as messaging, metrics, mqtt_broker, openapi, overview, push_consumers as push, status,
+    tenants, topics, users, webhooks,
 };
 use crate::cumulocity::error::ApiError;
 use crate::http::routes::{HttpRoute, route};
@@ -241,6 +242,7 @@ fn stateless_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
         route("/tidegate/v1/subscriptions/{id}/explain", "POST", post(explain::explain)),
         route("/tidegate/v1/inputs/{name}/explain", "POST", post(input_explain::explain)),
         route("/tidegate/v1/plugins/{name}/versions/{version}/try", "POST", post(trial::try_plugin)),
+        route("/tidegate/v1/script-trials", "POST", post(script_trial::try_script)),
         route("/user/roles", "GET", get(users::list_roles)),
         route("/user/roles/{id}", "GET", get(users::get_role)),
         route("/user/{tenant}/userByName/{id}", "GET", get(users::get)),

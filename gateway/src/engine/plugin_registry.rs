@@ -579,19 +579,25 @@ pub(crate) fn plugin_source(
     world: Option<World>,
     body: &[u8],
 ) -> Result<PluginSource<'_>, InvalidInput> {
-    match (language, world.or_else(|| infer_world(body))) {
-        (PluginLanguage::Wasm, _) => Ok(PluginSource::Component(body)),
-        (PluginLanguage::JavaScript, Some(World::Metadata)) => Err(InvalidInput::new(
+    if language == PluginLanguage::Wasm {
+        return Ok(PluginSource::Component(body));
+    }
+    let world = script_world(world, body)?;
+    let text = std::str::from_utf8(body).map_err(|error| {
+        InvalidInput::new("", format!("the script is not valid UTF-8 after byte {}", error.valid_up_to()))
+    })?;
+    Ok(PluginSource::Script { world, text })
+}
+
+/// Returns the requested world of a script, or else the one that its text implies.
+pub(crate) fn script_world(requested: Option<World>, script: &[u8]) -> Result<World, InvalidInput> {
+    match requested.or_else(|| infer_world(script)) {
+        Some(World::Metadata) => Err(InvalidInput::new(
             "world",
             "must be 'filter', 'transform', 'decoder' or 'processor': scripts cannot be metadata plugins",
         )),
-        (PluginLanguage::JavaScript, Some(world)) => match std::str::from_utf8(body) {
-            Ok(text) => Ok(PluginSource::Script { world, text }),
-            Err(error) => {
-                Err(InvalidInput::new("", format!("the script is not valid UTF-8 after byte {}", error.valid_up_to())))
-            }
-        },
-        (PluginLanguage::JavaScript, None) => {
+        Some(world) => Ok(world),
+        None => {
             let text = "must say whether the script is a 'filter', a 'transform', a 'decoder' or a 'processor', \
                         unless the name of its function does, as in 'export default function filter(message, settings)'";
             Err(InvalidInput::new("world", text))

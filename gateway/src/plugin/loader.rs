@@ -83,11 +83,21 @@ impl PluginLoader {
         world: World,
         text: &str,
     ) -> Result<Plugin, PluginError> {
+        self.link_script(id, world, text, self.limits.log_lines_per_second).await.inspect(|plugin| self.track(plugin))
+    }
+
+    /// Like [`PluginLoader::load_script`], but the plugin's usage does not show in metrics.
+    pub(super) async fn link_script(
+        self: &Arc<Self>,
+        id: PluginId,
+        world: World,
+        text: &str,
+        log_lines_per_second: u32,
+    ) -> Result<Plugin, PluginError> {
         let runner = PluginId::built_in(SCRIPT_RUNNER_NAME);
         let wasm = Arc::new(WasmBytes::Borrowed(SCRIPT_RUNNER));
         let component = self.script_runner.get_or_try_init(|| self.find_or_compile(&runner, &wasm)).await?;
-        Plugin::new(&self.engine, id, world, component, Some(text), self.limits.log_lines_per_second)
-            .inspect(|plugin| self.track(plugin))
+        Plugin::new(&self.engine, id, world, component, Some(text), log_lines_per_second)
             .map_err(|reason| component_error(&runner, reason))
     }
 

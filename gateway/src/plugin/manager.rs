@@ -26,7 +26,8 @@ use super::{
 use super::{SourceDirectory, StatefulOutcome};
 use crate::base::message::{Message, Tenant};
 
-pub(super) const MAX_SCRIPT_BYTES: usize = 256 << 10;
+/// The limit on the text of a script.
+pub(crate) const MAX_SCRIPT_BYTES: usize = 256 << 10;
 /// How many times to try to acquire a permit for a stateful instance, and the delay between attempts. A subscription
 /// that was just deleted holds its permit until its last in-flight message is done.
 const PERMIT_ATTEMPTS: usize = 10;
@@ -154,8 +155,16 @@ impl Plugins {
         }
     }
 
+    /// Loads a script for trials only, without checking it. Nothing of it is cached or counted, and the lines that it
+    /// logs stay out of the gateway's log.
+    pub(crate) async fn load_draft(&self, tenant: &Tenant, world: World, text: &str) -> Result<Plugin, PluginError> {
+        // No upload has the version 0.
+        let id = PluginId { tenant: Some(tenant.clone()), name: "draft".into(), version: 0 };
+        self.0.loader.link_script(id, world, text, 0).await
+    }
+
     /// Compiles a script without settings, so that errors are reported at upload and not at first use.
-    async fn check_script(&self, plugin: Plugin) -> Result<Plugin, PluginError> {
+    pub(crate) async fn check_script(&self, plugin: Plugin) -> Result<Plugin, PluginError> {
         let tenant = plugin.id().tenant.clone().unwrap_or_else(|| "edge".into());
         let reason = match self.run_trials(&tenant, &plugin, "", Vec::new()).await {
             Ok(_) => return Ok(plugin),

@@ -74,6 +74,12 @@ impl TrialRunner {
         self.source_key.clone()
     }
 
+    /// The plugin's text, if it is a script.
+    #[must_use]
+    pub fn script(&self) -> Option<&str> {
+        self.instance.plugin().0.script()
+    }
+
     /// The sources for which the processor has set a timer, each with the time at which it is due.
     #[must_use]
     pub fn timers(&self) -> Vec<(SourceId, i64)> {

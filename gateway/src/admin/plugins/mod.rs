@@ -10,4 +10,5 @@ pub(crate) mod input_explain;
 pub(crate) mod sample_runner;
 pub(crate) mod sample_validation;
 pub mod samples;
+pub(crate) mod script_trial;
 pub(crate) mod trial;

@@ -91,7 +91,8 @@ impl<'a> SampleRunner<'a> {
     pub(crate) async fn run(&mut self, sample: &Sample) -> Result<(Option<String>, TrialOutcome), PluginError> {
         let message = match sample {
             Sample::Message(message) => {
-                return Ok((None, TrialOutcome::from_trial(&self.trials.run(message.clone()).await?, self.world)));
+                let outcome = TrialOutcome::from_trial(&self.trials.run(message.clone()).await?, self.world);
+                return Ok((None, outcome.with_position(self.trials.script())));
             }
             Sample::Raw(message) => message,
         };
@@ -99,7 +100,7 @@ impl<'a> SampleRunner<'a> {
         let source = source_key.as_ref().unwrap_or(&self.trials.source_key()).source_of(message, filter);
         let event = StatefulEvent::Raw(message.clone(), filter.clone());
         let trial = self.trials.run_stateful(source.clone(), event, message.time_ms).await?;
-        let mut outcome = TrialOutcome::from_trial(&trial, self.world);
+        let mut outcome = TrialOutcome::from_trial(&trial, self.world).with_position(self.trials.script());
         if let Ok(Verdict::Results(results)) = &trial.outcome
             && let Err(fault) = parse_objects(results, message.time_ms, self.config)
         {
@@ -119,7 +120,7 @@ impl<'a> SampleRunner<'a> {
     pub(crate) async fn run_timer(&mut self, (source, due_ms): (SourceId, i64)) -> Result<TimerResult, PluginError> {
         let timer = RenderedTimer { source: source.to_string(), time: timestamps::format_ms(due_ms) };
         let trial = self.trials.run_stateful(source, StatefulEvent::Wake, due_ms).await?;
-        Ok(TimerResult { timer, outcome: TrialOutcome::from_timer(&trial) })
+        Ok(TimerResult { timer, outcome: TrialOutcome::from_timer(&trial).with_position(self.trials.script()) })
     }
 
     /// Returns how the results in batches differed from the single results, if they did.

@@ -22,7 +22,9 @@ use crate::cumulocity::device_data::message::{id_text, message_from_fields};
 use crate::cumulocity::device_data::object::raw_field;
 use crate::cumulocity::fields::parse_id;
 use crate::cumulocity::inventory::external_id_index::SERIAL_TYPE;
-use crate::plugin::{DecodedObject, LogLine, PluginError, PluginFault, StatefulOutcome, TrialResult, Verdict, World};
+use crate::plugin::{
+    DecodedObject, LogLine, PluginError, PluginFault, ScriptPosition, StatefulOutcome, TrialResult, Verdict, World,
+};
 
 /// Parses `{"api","action","source","type","time","body"}`. Only `body`, a JSON object, is required. `api` defaults to
 /// measurements and `action` to CREATE. The other fields default to their values in the body.
@@ -240,6 +242,8 @@ pub struct TrialOutcome {
 struct RenderedFault {
     kind: &'static str,
     reason: String,
+    #[serde(flatten)]
+    position: Option<ScriptPosition>,
 }
 
 impl TrialOutcome {
@@ -280,7 +284,15 @@ impl TrialOutcome {
     /// Turns the outcome into a fault. Results stay, so that the user sees what the gateway refuses.
     pub(super) fn set_fault(&mut self, fault: &PluginFault) {
         self.verdict = FAULT;
-        self.fault = Some(RenderedFault { kind: fault.kind(), reason: fault.to_string() });
+        self.fault = Some(RenderedFault { kind: fault.kind(), reason: fault.to_string(), position: None });
+    }
+
+    /// Adds the line and column of an exception, if the plugin is this script.
+    pub(super) fn with_position(mut self, script: Option<&str>) -> Self {
+        if let (Some(fault), Some(script)) = (&mut self.fault, script) {
+            fault.position = ScriptPosition::from_error(&fault.reason, script);
+        }
+        self
     }
 
     /// Whether the plugin failed.

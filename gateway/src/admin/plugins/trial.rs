@@ -16,7 +16,7 @@ use serde_json::value::{RawValue, to_raw_value};
 use super::handlers::parse_version;
 use super::sample_runner::{DecoderOptions, Sample, SampleRunner};
 use super::samples;
-use super::samples::{BatchFault, MessageMeta, TrialOutcome, VerdictCounts};
+use super::samples::{BatchFault, MessageMeta, RenderedBody, TrialOutcome, VerdictCounts};
 use crate::access::Role;
 use crate::admin::inputs::find_input;
 use crate::admin::inputs::raw_json::render_raw;
@@ -36,6 +36,8 @@ use crate::http::problem::Problem;
 use crate::http::request::{PathParams, json_limits, read_body};
 use crate::plugin::{Plugin, PluginError, World};
 
+/// The fields that every trial accepts.
+const FIELDS: [&str; 7] = ["settings", "messages", "subscription", "last", "withBodies", "input", "topic"];
 /// Limit on the messages in one request.
 const MAX_MESSAGES: u32 = 1000;
 /// How many stored objects to try if the request does not specify `last`.
@@ -55,9 +57,11 @@ pub(crate) fn new_permits() -> KeyedSemaphore<Tenant> {
 /// The response body.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct TrialReport {
-    plugin: String,
-    /// Absent for built-in plugins.
+pub(super) struct TrialReport {
+    /// Absent for a script that has not been uploaded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    plugin: Option<String>,
+    /// Absent for built-in plugins too.
     #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<u32>,
     world: &'static str,
@@ -94,16 +98,43 @@ struct TrialReportEntry<'a> {
 #[derive(Serialize)]
 #[serde(untagged)]
 enum RenderedSample<'a> {
-    Message(MessageMeta<'a>),
+    Message {
+        #[serde(flatten)]
+        meta: MessageMeta<'a>,
+        #[serde(flatten)]
+        content: Option<RenderedBody>,
+    },
     Raw(Value),
 }
 
 /// What a request asks to try.
-struct TrialSpec {
+pub(super) struct TrialSpec {
     samples: VecDeque<Sample>,
-    /// Applies if the request has no settings.
-    default_settings: String,
+    settings: String,
     decoder: DecoderOptions,
+    /// Whether each result repeats the body of its message, which the client does not have for stored objects.
+    with_bodies: bool,
+}
+
+impl TrialSpec {
+    /// Reads the [`FIELDS`] of a request for a plugin of this world, and loads the samples that they select.
+    pub(super) async fn load(
+        app: &AdminState,
+        caller: &Caller,
+        fields: &JsonFields<'_>,
+        world: World,
+    ) -> Result<Self, ApiError> {
+        let with_bodies = fields.get("withBodies").map_or(Ok(false), |raw| json::boolean(raw, "withBodies"))?;
+        if world == World::Decoder {
+            return load_raw_messages(app, caller, fields).await;
+        }
+        Ok(Self {
+            samples: load_messages(app, caller, fields).await?,
+            settings: fields.get("settings").unwrap_or(EMPTY_SETTINGS).to_owned(),
+            decoder: DecoderOptions::default(),
+            with_bodies,
+        })
+    }
 }
 
 /// POST `{"settings","messages":[…]}` or `{"settings","subscription","last"}`. For a decoder, POST
@@ -120,23 +151,23 @@ pub(crate) async fn try_plugin(
     let body = read_body(&app, &headers, body, app.bulk_limit()).await?;
     let _permit = acquire_permit(&app, tenant)?;
     let fields = JsonFields::parse(&body, &json_limits(&app.config))?;
-    for field in &fields {
-        if !["settings", "messages", "subscription", "last", "input", "topic"].contains(&&*field.name) {
-            return Err(InvalidInput::new(&field.name, "is not a known field of a trial").into());
-        }
-    }
+    reject_unknown_fields(&fields)?;
     let plugin = find_plugin(&app, tenant, name, &version).await?;
-    let spec = match plugin.world() {
-        World::Decoder => load_raw_messages(&app, &caller, &fields).await?,
-        _ => TrialSpec {
-            samples: load_messages(&app, &caller, &fields).await?,
-            default_settings: EMPTY_SETTINGS.to_owned(),
-            decoder: DecoderOptions::default(),
-        },
-    };
-    let report = run_trials(&app, tenant, &plugin, fields.get("settings"), spec).await?;
-    let report = serde_json::to_vec(&report).expect("invariant: a report serializes");
-    Ok(([(CONTENT_TYPE, "application/json")], report).into_response())
+    let spec = TrialSpec::load(&app, &caller, &fields, plugin.world()).await?;
+    let report = run_trials(&app, tenant, &plugin, spec).await.map_err(to_api_error)?;
+    let id = plugin.id();
+    let (plugin, version) = (Some(id.name.to_string()), id.tenant.as_ref().map(|_| id.version));
+    Ok(report_response(&TrialReport { plugin, version, ..report }))
+}
+
+pub(super) fn reject_unknown_fields(fields: &JsonFields<'_>) -> Result<(), InvalidInput> {
+    let unknown = fields.iter().find(|field| !FIELDS.contains(&&*field.name));
+    unknown.map_or(Ok(()), |field| Err(InvalidInput::new(&field.name, "is not a known field of a trial")))
+}
+
+pub(super) fn report_response(report: &impl Serialize) -> Response {
+    let report = serde_json::to_vec(report).expect("invariant: a report serializes");
+    ([(CONTENT_TYPE, "application/json")], report).into_response()
 }
 
 /// Acquires a permit for one request that runs plugins.
@@ -208,8 +239,9 @@ async fn load_raw_messages(app: &AdminState, caller: &Caller, fields: &JsonField
             return Err(InvalidInput::new("messages", "is missing; set either 'messages' or 'input'").into());
         }
     };
-    let default_settings = spec.map_or(EMPTY_SETTINGS, |spec| spec.decoder.settings.as_str()).to_owned();
-    Ok(TrialSpec { samples, default_settings, decoder })
+    let default_settings = spec.map_or(EMPTY_SETTINGS, |spec| spec.decoder.settings.as_str());
+    let settings = fields.get("settings").unwrap_or(default_settings).to_owned();
+    Ok(TrialSpec { samples, settings, decoder, with_bodies: false })
 }
 
 fn reject_fields(fields: &JsonFields<'_>, names: &[&str], reason: &str) -> Result<(), InvalidInput> {
@@ -242,21 +274,18 @@ fn parse_samples(
 }
 
 /// Tries the messages in order and then the timers, until the time limit or the response size limit is reached.
-async fn run_trials(
+pub(super) async fn run_trials(
     app: &AdminState,
     tenant: &Tenant,
     plugin: &Plugin,
-    settings: Option<&str>,
     spec: TrialSpec,
-) -> Result<TrialReport, ApiError> {
-    let TrialSpec { samples, default_settings, decoder } = spec;
-    let settings = settings.unwrap_or(&default_settings);
-    let trials = app.plugins.start_trials(tenant, plugin, settings).await.map_err(to_api_error)?;
+) -> Result<TrialReport, PluginError> {
+    let TrialSpec { samples, settings, decoder, with_bodies } = spec;
+    let trials = app.plugins.start_trials(tenant, plugin, &settings).await?;
     let mut runner = SampleRunner::new(trials, plugin.world(), &decoder, &app.config);
-    let id = plugin.id();
     let mut report = TrialReport {
-        plugin: id.name.to_string(),
-        version: id.tenant.as_ref().map(|_| id.version),
+        plugin: None,
+        version: None,
         world: plugin.world().name(),
         messages: samples.len(),
         tried: 0,
@@ -273,11 +302,14 @@ async fn run_trials(
         if report.is_at_limit(started, bytes) {
             break;
         }
-        let (source, outcome) = runner.run(&sample).await.map_err(to_api_error)?;
+        let (source, outcome) = runner.run(&sample).await?;
         report.tried += 1;
         report.count(&outcome);
         let message = match &sample {
-            Sample::Message(message) => RenderedSample::Message(MessageMeta::from_message(message)),
+            Sample::Message(message) => RenderedSample::Message {
+                meta: MessageMeta::from_message(message),
+                content: with_bodies.then(|| RenderedBody::from_bytes(&message.body)),
+            },
             Sample::Raw(message) => RenderedSample::Raw(render_raw(message)),
         };
         let entry =
@@ -289,13 +321,13 @@ async fn run_trials(
         if report.is_at_limit(started, bytes) {
             break;
         }
-        let result = runner.run_timer(timer).await.map_err(to_api_error)?;
+        let result = runner.run_timer(timer).await?;
         report.count(&result.outcome);
         let entry = to_raw_value(&result).expect("invariant: an outcome serializes");
         bytes += entry.get().len();
         report.timers.push(entry);
     }
-    report.batch = runner.finish().await.map_err(to_api_error)?;
+    report.batch = runner.finish().await?;
     Ok(report)
 }
 
