@@ -1,23 +1,29 @@
-//! Tokens that let a device use the REST API as the user that it logged in as over MQTT.
+//! Tokens that stand in for a user's password in the REST API.
+//!
+//! A device gets one over MQTT. It is self-contained, and survives a restart. A user gets one by logging in with a
+//! password over HTTP. It names an entry of the [`LoginTable`], so it can be renewed and revoked.
 
 use argon2::password_hash::phc::PasswordHash;
 use aws_lc_rs::hmac;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::jwt::{JwtCodec, is_unexpired};
+use super::login_table::{LoginId, LoginTable, UserKey};
 use super::signing_keys::SigningKey;
 use super::{AuthError, Authenticator, Principal, SessionLogin};
 use crate::base::clock::Clock;
 
-/// Token lifetime; the same as in Cumulocity.
+/// The lifetime of a device's token; the same as in Cumulocity.
 const LIFETIME_SECONDS: i64 = 3_600;
 
 /// The JWT claims, with Cumulocity's names for tenant and user.
 #[derive(Serialize, Deserialize)]
 struct LoginClaims {
-    /// The gateway's host without a port: thin-edge.io compares it with the host that it was configured with.
+    /// The gateway's host without a port: thin-edge.io compares it with the host that it was configured with. Empty
+    /// for a password login.
     iss: String,
     sub: String,
     ten: String,
@@ -25,6 +31,24 @@ struct LoginClaims {
     pwd: String,
     iat: i64,
     exp: i64,
+    /// The password login that the token belongs to. Devices' tokens have none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sid: Option<LoginId>,
+}
+
+/// A token of a password login.
+pub struct IssuedToken {
+    /// The value for `Authorization: Bearer`.
+    pub token: String,
+    /// How long the token is valid.
+    pub lifetime_seconds: i64,
+}
+
+/// The password login that a token belongs to.
+pub struct PasswordLogin {
+    id: LoginId,
+    user: UserKey,
+    password_tag: String,
 }
 
 /// Issues and verifies login tokens.
@@ -32,6 +56,7 @@ pub struct LoginTokens {
     codec: JwtCodec,
     password_key: hmac::Key,
     clock: Clock,
+    logins: Mutex<LoginTable>,
 }
 
 impl LoginTokens {
@@ -39,7 +64,8 @@ impl LoginTokens {
     /// lifetime of a token.
     #[must_use]
     pub fn new(key: &SigningKey, clock: Clock) -> Self {
-        Self { codec: JwtCodec::new(key), password_key: hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes()), clock }
+        let password_key = hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes());
+        Self { codec: JwtCodec::new(key), password_key, clock, logins: Mutex::default() }
     }
 
     /// Extracts the token from an `Authorization` header value, if its scheme is `Bearer`.
@@ -50,7 +76,7 @@ impl LoginTokens {
         is_bearer.then(|| token.trim_ascii())
     }
 
-    /// Issues a token that is valid for an hour from `now_ms` (milliseconds since the epoch). Returns `None` if the
+    /// Issues a device's token, valid for an hour from `now_ms` (milliseconds since the epoch). Returns `None` if the
     /// login is no longer valid. `authority` is the gateway's `HOST[:PORT]` as clients know it.
     #[must_use]
     pub fn issue(&self, login: &SessionLogin, authority: &str, now_ms: i64) -> Option<String> {
@@ -65,7 +91,54 @@ impl LoginTokens {
             pwd: self.password_tag(&login.password_hash),
             iat: now_seconds,
             exp: now_seconds + LIFETIME_SECONDS,
+            sid: None,
         }))
+    }
+
+    /// Starts a password login, and issues its first token. The caller must have verified the password itself.
+    #[must_use]
+    pub fn log_in(&self, login: &SessionLogin, now_ms: i64) -> IssuedToken {
+        let user = (login.principal.tenant.clone(), login.principal.user.clone());
+        let (id, lifetime_ms) = self.logins.lock().start(user.clone(), self.clock.monotonic_ms());
+        let password_tag = self.password_tag(&login.password_hash);
+        self.sign(PasswordLogin { id, user, password_tag }, lifetime_ms, now_ms)
+    }
+
+    /// Returns the password login that a token belongs to, or `None` for any other token. Only [`Self::verify`] checks
+    /// that the token is still valid.
+    #[must_use]
+    pub fn password_login(&self, token: &[u8]) -> Option<PasswordLogin> {
+        let LoginClaims { sub, ten, pwd, sid, .. } = self.claims(token).ok()?;
+        Some(PasswordLogin { id: sid?, user: (ten.as_str().into(), sub.into()), password_tag: pwd })
+    }
+
+    /// Extends a password login, and issues another token for it.
+    ///
+    /// # Errors
+    /// [`AuthError::ExpiredToken`] if the login has ended.
+    pub fn renew(&self, login: PasswordLogin, now_ms: i64) -> Result<IssuedToken, AuthError> {
+        let lifetime_ms = self.logins.lock().renew(&login.user, login.id, self.clock.monotonic_ms());
+        Ok(self.sign(login, lifetime_ms.ok_or(AuthError::ExpiredToken)?, now_ms))
+    }
+
+    /// Ends a password login, which revokes all of its tokens.
+    pub fn log_out(&self, login: &PasswordLogin) {
+        self.logins.lock().end(&login.user, login.id);
+    }
+
+    fn sign(&self, login: PasswordLogin, lifetime_ms: i64, now_ms: i64) -> IssuedToken {
+        let PasswordLogin { id, user: (tenant, user), password_tag } = login;
+        let (now_seconds, lifetime_seconds) = (now_ms.div_euclid(1_000), lifetime_ms / 1_000);
+        let token = self.codec.sign(&LoginClaims {
+            iss: String::new(),
+            sub: user.to_string(),
+            ten: tenant.to_string(),
+            pwd: password_tag,
+            iat: now_seconds,
+            exp: now_seconds + lifetime_seconds,
+            sid: Some(id),
+        });
+        IssuedToken { token, lifetime_seconds }
     }
 
     /// Verifies a token and returns its user with the user's current roles.
@@ -73,19 +146,26 @@ impl LoginTokens {
     /// # Errors
     /// [`AuthError::ForeignToken`], [`AuthError::ExpiredToken`] and [`AuthError::RevokedToken`].
     pub fn verify(&self, token: &[u8], auth: &Authenticator, now_ms: i64) -> Result<Principal, AuthError> {
-        let token = str::from_utf8(token).map_err(|_| AuthError::ForeignToken)?;
-        let LoginClaims { sub, ten, pwd, iat, exp, .. } =
-            self.codec.verify(token).map_err(|_| AuthError::ForeignToken)?;
-        if !is_unexpired(iat, exp, now_ms, &self.clock) {
+        let LoginClaims { sub, ten, pwd, iat, exp, sid, .. } = self.claims(token)?;
+        let key: UserKey = (ten.as_str().into(), sub.into());
+        // An ended login counts as expired and not as wrong credentials: after a restart, the requests of open consoles
+        // must not slow down their users' next logins.
+        let has_ended = sid.is_some_and(|id| !self.logins.lock().is_active(&key, id, self.clock.monotonic_ms()));
+        if has_ended || !is_unexpired(iat, exp, now_ms, &self.clock) {
             return Err(AuthError::ExpiredToken);
         }
-        let tenant = ten.as_str().into();
-        match auth.user(&tenant, &sub) {
+        let (tenant, name) = key;
+        match auth.user(&tenant, &name) {
             Some(user) if self.password_tag(&user.hash) == pwd => {
-                Ok(Principal { tenant, user: sub.into(), roles: user.roles, password_version: user.password_version })
+                Ok(Principal { tenant, user: name, roles: user.roles, password_version: user.password_version })
             }
             _ => Err(AuthError::RevokedToken),
         }
+    }
+
+    fn claims(&self, token: &[u8]) -> Result<LoginClaims, AuthError> {
+        let token = str::from_utf8(token).map_err(|_| AuthError::ForeignToken)?;
+        self.codec.verify(token).map_err(|_| AuthError::ForeignToken)
     }
 
     fn password_tag(&self, hash: &PasswordHash) -> String {
@@ -130,6 +210,38 @@ mod tests {
         assert_eq!(verify(&token, NOW_MS), Err(AuthError::RevokedToken));
         auth.remove_user(&"edge".into(), "ann");
         assert_eq!(verify(&token, NOW_MS), Err(AuthError::RevokedToken));
+    }
+
+    #[tokio::test]
+    async fn password_login_lasts_15_minutes_and_is_renewable_for_12_hours() {
+        const MINUTE_MS: i64 = 60_000;
+        let clock = Clock::manual(NOW_MS);
+        let tokens = LoginTokens::new(&SigningKey::ephemeral(), clock.clone());
+        let auth = Authenticator::new(UserMap::load([row("edge", "ann", &cheap_hash("x"), Roles::NONE)]).unwrap());
+        let error = |issued: &IssuedToken| tokens.verify(issued.token.as_bytes(), &auth, clock.now_ms()).err();
+        let renew = |issued: &IssuedToken| {
+            tokens.renew(tokens.password_login(issued.token.as_bytes()).unwrap(), clock.now_ms())
+        };
+
+        let abandoned = tokens.log_in(&login(&auth, "edge", "ann"), NOW_MS);
+        let first = tokens.log_in(&login(&auth, "edge", "ann"), NOW_MS);
+        clock.advance(14 * MINUTE_MS);
+        let mut latest = renew(&first).unwrap();
+        assert_eq!((error(&first), error(&abandoned)), (None, None));
+        clock.advance(MINUTE_MS);
+        assert_eq!(error(&first), Some(AuthError::ExpiredToken), "a renewal does not extend earlier tokens");
+        assert_eq!(renew(&abandoned).err(), Some(AuthError::ExpiredToken));
+
+        for minute in 15..12 * 60 {
+            assert_eq!(error(&latest), None, "minute {minute}");
+            latest = renew(&latest).unwrap();
+            assert_eq!(latest.lifetime_seconds, (12 * 60 - minute).min(15) * 60);
+            clock.advance(MINUTE_MS);
+        }
+        // Setting the clock back does not extend the login.
+        clock.jump(-60 * MINUTE_MS);
+        assert_eq!(error(&latest), Some(AuthError::ExpiredToken));
+        assert_eq!(renew(&latest).err(), Some(AuthError::ExpiredToken));
     }
 
     #[tokio::test]

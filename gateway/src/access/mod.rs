@@ -5,6 +5,7 @@ mod basic_auth;
 mod client_connection;
 mod consumer_token;
 mod jwt;
+mod login_table;
 mod login_throttle;
 mod login_token;
 mod passwords;
@@ -21,7 +22,7 @@ pub use consumer_token::{ConsumerClaims, ConsumerTokenError, ConsumerTokens, MAX
 pub use jwt::MAX_TOKEN_BYTES;
 pub(crate) use jwt::{JwtCodec, is_unexpired};
 pub(crate) use login_throttle::LoginThrottle;
-pub use login_token::LoginTokens;
+pub use login_token::{IssuedToken, LoginTokens, PasswordLogin};
 pub use passwords::{MAX_PASSWORD_BYTES, MIN_PASSWORD_CHARS, generate_password, hash_password, unusable_password_hash};
 pub use roles::{Role, Roles, UnknownRole};
 pub use session_login::SessionLogin;
@@ -71,8 +72,11 @@ pub enum AuthError {
     /// The token is not a login token issued by this gateway.
     #[error("This token is not valid for the REST API. Devices get one over MQTT, from the topic s/uat.")]
     ForeignToken,
-    /// The token has expired.
-    #[error("The token has expired. Devices get a new one over MQTT, from the topic s/uat.")]
+    /// The token has expired, or its login has ended.
+    #[error(
+        "The token has expired. Devices get a new one over MQTT, from the topic s/uat. Users log in again, also after \
+         a logout or a restart of the gateway."
+    )]
     ExpiredToken,
     /// The token's user was removed or has changed their password.
     #[error("The token's user was removed or has a new password.")]

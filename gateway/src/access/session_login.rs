@@ -11,7 +11,8 @@ use super::{Authenticator, Principal};
 #[derive(Clone)]
 pub struct SessionLogin {
     auth: Authenticator,
-    principal: Principal,
+    /// The user at the time of the login.
+    pub(super) principal: Principal,
     /// The user's password hash at the time of the login.
     pub(super) password_hash: Arc<PasswordHash>,
 }

@@ -56,7 +56,7 @@ impl<S: HandlerState> FromRequestParts<S> for Caller {
         reject_cross_site_write(&app.config, parts)?;
         let header = parts.headers.get(AUTHORIZATION).map(HeaderValue::as_bytes);
         let peer = client_connection(&parts.extensions)?;
-        let token = header.and_then(LoginTokens::parse_bearer);
+        let token = bearer_token(&parts.headers);
         let verified = match token {
             Some(token) => app.login_tokens.verify(token, &app.auth, app.clock.now_ms()),
             None => app.auth.verify_basic(header, peer).await,
@@ -85,10 +85,15 @@ pub(crate) fn client_connection(extensions: &Extensions) -> Result<&ClientConnec
     extensions.get().ok_or_else(|| Problem::internal("The request has no client address."))
 }
 
+/// The token in `Authorization: Bearer`.
+pub(crate) fn bearer_token(headers: &HeaderMap) -> Option<&[u8]> {
+    LoginTokens::parse_bearer(headers.get(AUTHORIZATION)?.as_bytes())
+}
+
 /// Refuses a request that would set a password, if it was authenticated with a token. Otherwise a leaked token, which
-/// is valid for an hour, could be turned into permanent access.
+/// is short-lived, could be turned into permanent access.
 pub(crate) fn require_password_login(headers: &HeaderMap) -> Result<(), Problem> {
-    if headers.get(AUTHORIZATION).is_some_and(|header| LoginTokens::parse_bearer(header.as_bytes()).is_some()) {
+    if bearer_token(headers).is_some() {
         let message = "Access is denied. A token cannot set a password; log in with user name and password.";
         return Err(Problem::new(ProblemKind::Forbidden, message));
     }
@@ -113,7 +118,10 @@ fn reject_cross_site_write(config: &Config, parts: &Parts) -> Result<(), Problem
     let origin = origin.to_str().unwrap_or_default();
     let host = origin.split_once("://").map(|(_, host)| host.as_bytes());
     let own_host = parts.headers.get(HOST).map(HeaderValue::as_bytes);
+    // A reverse proxy may replace the `Host` header, so the console's origin can differ from it.
+    let public_path = config.http.public_url.as_deref().and_then(|url| url.strip_prefix(origin));
     if host == own_host
+        || host.is_some() && public_path.is_some_and(|path| path.is_empty() || path.starts_with('/'))
         || matches!(parts.method, Method::GET | Method::HEAD | Method::OPTIONS)
         || config.http.allows_origin(origin)
     {
