@@ -1,0 +1,134 @@
+// Starts the console, and renders the page that the address names.
+
+import { ApiError, hooks, renewLoginIfDue, send } from "./lib/api.js";
+import { fill, h } from "./lib/dom.js";
+import { every } from "./lib/live.js";
+import { askForPassword, showLoginPage } from "./lib/login.js";
+import { SECTIONS } from "./lib/sections.js";
+import { currentLogin } from "./lib/session.js";
+import { createShell, isAllowed, restoreTheme } from "./lib/shell.js";
+import { button, card, emptyState, errorText, linkButton, pageHeader } from "./lib/ui.js";
+
+/** @import { Page } from "./lib/page.js" */
+
+const PROBE_MS = 2000;
+const RENEWAL_CHECK_MS = 30_000;
+
+/** A page's own files did not load. Browsers remember a failed import, so only a reload can retry it. */
+class LoadError extends Error {}
+
+/** @type {Map<string, Promise<unknown>>} */
+const styleSheets = new Map();
+
+/**
+ * @param {string} name
+ * @returns {Promise<{render: (page: Page) => Promise<void>}>}
+ */
+async function loadModule(name) {
+  if (!styleSheets.has(name)) {
+    styleSheets.set(name, new Promise((onload, onerror) => {
+      document.head.append(h("link", { rel: "stylesheet", href: `pages/${name}.css`, onload, onerror }));
+    }));
+  }
+  try {
+    return (await Promise.all([import(`./pages/${name}.js`), styleSheets.get(name)]))[0];
+  } catch (cause) {
+    throw new LoadError("The page's files could not be loaded from the gateway.", { cause });
+  }
+}
+
+function parseAddress() {
+  const [, path, query] = /^#?\/?([^?]*)\??(.*)$/s.exec(location.hash) ?? [];
+  const decode = (/** @type {string} */ segment) => {
+    try {
+      return decodeURIComponent(segment);
+    } catch {
+      return segment;
+    }
+  };
+  return { segments: path.replace(/\/$/, "").split("/").map(decode), query: new URLSearchParams(query) };
+}
+
+/** @param {Page} page */
+async function renderSection(page) {
+  const section = SECTIONS.find(({ segment }) => segment === page.segments[0]);
+  if (!section) throw new ApiError(404, "The console has no page at this address.");
+  if (!isAllowed(section)) {
+    const roles = section.roles.map((role) => `ROLE_${role}`).join(" or ");
+    throw new ApiError(403, `This page needs ${roles}. An administrator can grant it.`);
+  }
+  await (await loadModule(section.module)).render(page);
+}
+
+/**
+ * @param {unknown} error
+ * @param {() => unknown} retry
+ */
+function errorPage(error, retry) {
+  const status = error instanceof ApiError ? error.status : 0;
+  const title = { 403: "Not allowed", 404: "Not found" }[status] ?? "Cannot show this page";
+  const actions = [button("Try again", retry), linkButton("Go to the overview", "#/")];
+  return [pageHeader(title), card({}, emptyState("warning", errorText(error), null, actions))];
+}
+
+restoreTheme();
+if (!currentLogin()) await showLoginPage();
+const shell = createShell();
+
+let currentPage = new AbortController();
+/** @type {(() => unknown) | null} Renders the page again, if it failed. */
+let retryPage = null;
+let isReachable = true;
+
+/** @param {boolean} isNavigation Whether the user has just opened the page, as opposed to a reload of its data. */
+async function showPage(isNavigation) {
+  currentPage.abort();
+  currentPage = new AbortController();
+  const { signal } = currentPage;
+  const address = parseAddress();
+  const root = h("div", { class: "stack page" });
+  const reload = async () => (signal.aborted ? undefined : showPage(false));
+  retryPage = null;
+  shell.markCurrent(address.segments[0]);
+  shell.main.ariaBusy = "true";
+  if (isNavigation) {
+    for (const dialog of document.querySelectorAll("dialog")) dialog.close();
+    fill(shell.main, root);
+    scrollTo(0, 0);
+  }
+  try {
+    await renderSection({ ...address, root, signal, reload });
+  } catch (error) {
+    if (signal.aborted) return;
+    if (!(error instanceof ApiError || error instanceof LoadError)) reportError(error);
+    retryPage = error instanceof LoadError ? () => location.reload() : reload;
+    fill(root, errorPage(error, retryPage));
+    if (error instanceof LoadError) void probe();
+  }
+  if (signal.aborted) return;
+  // A reload keeps the old content until the new content is complete.
+  if (!isNavigation) fill(shell.main, root);
+  shell.main.ariaBusy = null;
+  const heading = root.querySelector("h1");
+  document.title = `${heading?.textContent ?? "Console"} · Tidegate`;
+  if (isNavigation && !root.contains(document.activeElement)) heading?.focus({ preventScroll: true });
+}
+
+function probe() {
+  return send("GET", "/health/live").catch(() => {});
+}
+
+hooks.onExpiredLogin = askForPassword;
+hooks.onReachability = (isNowReachable) => {
+  if (isNowReachable === isReachable) return;
+  isReachable = isNowReachable;
+  shell.showReachability(isReachable);
+  if (isReachable) retryPage?.();
+};
+const forever = new AbortController().signal;
+every(PROBE_MS, forever, () => isReachable || probe());
+// A hidden page also renews, or the user would be logged out after a short break.
+setInterval(renewLoginIfDue, RENEWAL_CHECK_MS);
+addEventListener("hashchange", () => showPage(true));
+void renewLoginIfDue();
+await showPage(true);

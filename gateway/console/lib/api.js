@@ -1,0 +1,171 @@
+// Requests to the gateway's HTTP API.
+
+import { currentLogin, storeLogin } from "./session.js";
+
+const LOGIN_PATH = "/tidegate/v1/login";
+/** The time until the response headers arrive. Compiling an uploaded component can take minutes on a small box. */
+const TIMEOUT_MS = { read: 20_000, write: 300_000 };
+
+/** A request that the gateway refused, or that did not reach it. */
+export class ApiError extends Error {
+  /**
+   * @param {number} status 0 if there was no response.
+   * @param {string} message
+   * @param {any} [body]
+   */
+  constructor(status, message, body = null) {
+    super(message);
+    this.status = status;
+    this.body = body;
+  }
+}
+
+/** What the shell does when the connection or the login changes. */
+export const hooks = {
+  /** @type {(isReachable: boolean) => void} */
+  onReachability: () => {},
+  /**
+   * Asks for the password again. Resolves when there is a new token.
+   * @type {() => Promise<void>}
+   */
+  onExpiredLogin: async () => {},
+};
+
+/**
+ * @typedef {object} RequestOptions
+ * @property {Record<string, string | number | boolean | null | undefined>} [query] Empty values are left out.
+ * @property {unknown} [json] A body to send as JSON.
+ * @property {BodyInit} [body] A body to send as it is.
+ * @property {Record<string, string>} [headers]
+ * @property {AbortSignal} [signal]
+ */
+
+/**
+ * A template tag that percent-encodes each inserted value, so that a name cannot add a path segment or a query.
+ * @param {TemplateStringsArray} parts
+ * @param {(string | number)[]} values
+ */
+export function path(parts, ...values) {
+  const encode = (/** @type {string | number} */ value) =>
+    encodeURIComponent(String(value).replace(/\p{Surrogate}/gu, "\ufffd"));
+  return String.raw({ raw: parts }, ...values.map(encode));
+}
+
+/**
+ * Reads the error formats of all three protocol families.
+ * @param {Response} response
+ */
+async function toApiError(response) {
+  const text = await response.text().catch(() => "");
+  const fallback = `The gateway answered with status ${response.status}.`;
+  try {
+    const body = JSON.parse(text);
+    return new ApiError(response.status, String(body.message ?? body.detail ?? body.title ?? fallback), body);
+  } catch {
+    const isText = response.headers.get("content-type")?.startsWith("text/plain");
+    return new ApiError(response.status, (isText && text) || fallback);
+  }
+}
+
+/**
+ * @param {string} method
+ * @param {string} target
+ * @param {RequestOptions} options
+ */
+async function fetchOnce(method, target, { query = {}, json, body, headers, signal }) {
+  // Browsers resolve these segments, so a request for an object with such a name would go to another path.
+  if (/\/\.\.?(\/|$)/.test(target)) throw new ApiError(400, "Use the command line for objects with this name.");
+  // Relative, so that the console also works below a path prefix of a reverse proxy.
+  const url = new URL(`..${target}`, location.href);
+  for (const [name, value] of Object.entries(query)) {
+    if (value !== null && value !== undefined && value !== "") url.searchParams.set(name, String(value));
+  }
+  const controller = new AbortController();
+  const timer = setTimeout(() => controller.abort(), method === "GET" ? TIMEOUT_MS.read : TIMEOUT_MS.write);
+  try {
+    const response = await fetch(url, {
+      method,
+      body: json === undefined ? body : JSON.stringify(json),
+      headers: {
+        Accept: "application/json",
+        Authorization: `Bearer ${currentLogin()?.token}`,
+        // Suppresses the browser's own login dialog.
+        UseXBasic: "true",
+        ...(json !== undefined && { "Content-Type": "application/json" }),
+        ...headers,
+      },
+      cache: "no-store",
+      signal: signal ? AbortSignal.any([signal, controller.signal]) : controller.signal,
+    });
+    // The gateway's own errors are JSON; these come from a reverse proxy that cannot reach it.
+    const isJson = response.headers.get("content-type")?.includes("json");
+    if ([502, 503, 504].includes(response.status) && !isJson) throw new Error("no upstream");
+    hooks.onReachability(true);
+    return response;
+  } catch {
+    signal?.throwIfAborted();
+    hooks.onReachability(false);
+    throw new ApiError(0, "The gateway is unreachable.");
+  } finally {
+    clearTimeout(timer);
+  }
+}
+
+/**
+ * Sends a request, and returns a successful response. If the login has expired, it waits for a new one.
+ * @param {string} method
+ * @param {string} target
+ * @param {RequestOptions} [options]
+ * @returns {Promise<Response>}
+ * @throws {ApiError}
+ */
+export async function send(method, target, options = {}) {
+  for (;;) {
+    const token = currentLogin()?.token;
+    const response = await fetchOnce(method, target, options);
+    if (response.ok) return response;
+    if (response.status !== 401 || target === LOGIN_PATH) throw await toApiError(response);
+    if (token === currentLogin()?.token) await hooks.onExpiredLogin();
+  }
+}
+
+/**
+ * Like `send`, but returns the parsed body, or `null` if there is none.
+ * @param {string} method
+ * @param {string} target
+ * @param {RequestOptions} [options]
+ * @returns {Promise<any>}
+ */
+export async function request(method, target, options) {
+  const text = await (await send(method, target, options)).text();
+  return text === "" ? null : JSON.parse(text);
+}
+
+/**
+ * @param {string} target
+ * @param {RequestOptions["query"]} [query]
+ * @param {AbortSignal} [signal]
+ */
+export function get(target, query, signal) {
+  return request("GET", target, { query, signal });
+}
+
+/**
+ * @param {string} user `USER` or `TENANT/USER`.
+ * @param {string} password
+ */
+export async function logIn(user, password) {
+  const credentials = btoa(String.fromCharCode(...new TextEncoder().encode(`${user}:${password}`)));
+  storeLogin(await request("POST", LOGIN_PATH, { headers: { Authorization: `Basic ${credentials}` } }));
+}
+
+/** Renews the token if it is old enough. A failure shows at the next request. */
+export async function renewLoginIfDue() {
+  const login = currentLogin();
+  if (login && Date.now() >= login.renewAt) await request("PUT", LOGIN_PATH).then(storeLogin, () => {});
+}
+
+/** Revokes the token. */
+export async function logOut() {
+  await request("DELETE", LOGIN_PATH);
+}

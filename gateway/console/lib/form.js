@@ -1,0 +1,175 @@
+// Forms, with drafts that survive a reload.
+
+import { fill, h, uniqueId } from "./dom.js";
+import { icon } from "./icons.js";
+import { draft } from "./session.js";
+import { button, errorNotice, notice, showError, whileBusy } from "./ui.js";
+
+/** @import { Attributes, Child } from "./dom.js" */
+/** @typedef {HTMLInputElement | HTMLSelectElement | HTMLTextAreaElement} Control */
+
+const SEARCH_DELAY_MS = 250;
+/** Phones would otherwise change names, topics and code while the user types them. */
+const VERBATIM = { autocomplete: "off", autocapitalize: "off", spellcheck: "false" };
+
+/**
+ * @param {string} name
+ * @param {string | number | null} [value]
+ * @param {Attributes} [attributes]
+ */
+export function input(name, value, attributes) {
+  return h("input", { name, value, ...VERBATIM, ...attributes });
+}
+
+/**
+ * @param {string} name
+ * @param {string} [value]
+ * @param {Attributes} [attributes]
+ */
+export function textArea(name, value, attributes) {
+  return h("textarea", { name, rows: 4, ...VERBATIM, ...attributes }, value);
+}
+
+/**
+ * @param {string} name
+ * @param {(string | [value: string, text: string])[]} options
+ * @param {string | null} [selected]
+ * @param {Attributes} [attributes]
+ */
+export function select(name, options, selected, attributes) {
+  return h("select", { name, ...attributes }, options.map((option) => {
+    const [value, text] = typeof option === "string" ? [option, option] : option;
+    return h("option", { value, selected: value === selected }, text);
+  }));
+}
+
+/**
+ * A checkbox with its label.
+ * @param {string} name
+ * @param {Child} label
+ * @param {boolean} [checked]
+ * @param {Attributes} [attributes]
+ */
+export function checkbox(name, label, checked, attributes) {
+  return h("label", { class: "checkbox" }, h("input", { type: "checkbox", name, checked, ...attributes }), label);
+}
+
+/**
+ * A control with its label and a hint.
+ * @param {string} label
+ * @param {Control} control
+ * @param {Child} [hint]
+ */
+export function field(label, control, hint) {
+  control.id = uniqueId();
+  const hintElement = hint ? h("small", { id: uniqueId() }, hint) : null;
+  if (hintElement) control.setAttribute("aria-describedby", hintElement.id);
+  return h("div", { class: "field" }, h("label", { for: control.id }, label), control, hintElement);
+}
+
+/**
+ * A search box that calls `search` when the user stops typing.
+ * @param {string} label
+ * @param {(text: string) => unknown} search
+ * @param {string} [value]
+ */
+export function searchBox(label, search, value) {
+  let timer = 0;
+  const run = async () => box.isConnected && search(box.value.trim());
+  const oninput = () => {
+    clearTimeout(timer);
+    timer = setTimeout(() => run().catch(showError), SEARCH_DELAY_MS);
+  };
+  /** @type {HTMLInputElement} */
+  const box = input("search", value, { type: "search", "aria-label": label, placeholder: label, oninput });
+  return h("div", { class: "search" }, icon("search"), box);
+}
+
+/**
+ * Parses a field that holds JSON.
+ * @param {string} label Names the field in the error.
+ * @param {string} text
+ * @returns {any} `undefined` if the field is blank.
+ */
+export function parseJsonField(label, text) {
+  try {
+    return text.trim() === "" ? undefined : JSON.parse(text);
+  } catch (error) {
+    throw new Error(`${label} is not valid JSON: ${/** @type {Error} */ (error).message}`, { cause: error });
+  }
+}
+
+/** @param {HTMLFormElement} element */
+function controlsOf(element) {
+  return /** @type {HTMLInputElement[]} */ ([...element.querySelectorAll("input[name], select[name], textarea[name]")]);
+}
+
+/**
+ * @param {HTMLInputElement[]} controls
+ * @returns {Record<string, any>}
+ */
+function valuesOf(controls) {
+  const valueOf = (/** @type {HTMLInputElement} */ control) =>
+    control.type === "checkbox" ? control.checked : control.type === "file" ? control.files?.[0] : control.value;
+  return Object.fromEntries(controls.map((control) => [control.name, valueOf(control)]));
+}
+
+/**
+ * A form that keeps its values and shows the error if `submit` fails. Values are strings, booleans for checkboxes and
+ * files for file inputs.
+ * @param {object} options
+ * @param {string} options.submitText
+ * @param {(values: Record<string, any>) => unknown} options.submit
+ * @param {(values: Record<string, any>) => void} [options.update] Called at first and after each edit.
+ * @param {string} [options.draftName] Keeps edits under this name until they are submitted, except passwords, files and
+ *   controls with the attribute `data-secret`.
+ * @param {Child} [options.actions] More buttons.
+ * @param {Child[]} children
+ */
+export function form({ submitText, submit, update, draftName, actions }, ...children) {
+  const stored = draftName === undefined ? null : draft(draftName);
+  const message = h("div", { class: "form-message" });
+  const submitButton = h("button", { type: "submit", class: "button primary" }, submitText);
+  const buttons = h("div", { class: "row" }, submitButton, actions);
+  const element = h("form", { class: "stack" }, ...children, message, buttons);
+  const storable = () =>
+    controlsOf(element).filter((control) => !control.matches("[type=password], [type=file], [data-secret]"));
+  const notify = () => update?.(valuesOf(controlsOf(element)));
+
+  element.addEventListener("input", () => {
+    stored?.save(valuesOf(storable()));
+    notify();
+  });
+  element.addEventListener("submit", (event) => {
+    event.preventDefault();
+    void whileBusy(submitButton, async () => {
+      fill(message);
+      // `submit` may render the page again, which must not restore the draft.
+      const edits = stored?.load();
+      stored?.discard();
+      try {
+        await submit(valuesOf(controlsOf(element)));
+      } catch (error) {
+        if (edits) stored?.save(edits);
+        fill(message, errorNotice(error));
+      }
+    });
+  });
+
+  const edits = stored?.load();
+  if (edits) {
+    for (const control of storable().filter(({ name }) => name in edits)) {
+      if (control.type === "checkbox") control.checked = edits[control.name];
+      else control.value = edits[control.name];
+    }
+    const discard = () => {
+      stored?.discard();
+      element.reset();
+      fill(message);
+      notify();
+    };
+    fill(message, notice("info", "This form has unsaved edits. ", button("Discard them", discard, { small: true })));
+  }
+  notify();
+  return element;
+}

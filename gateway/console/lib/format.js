@@ -1,0 +1,78 @@
+// Formats numbers and times for display.
+
+const MISSING = "–";
+const wholeNumbers = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
+const threeDigits = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
+const shortNumbers = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
+
+/** @typedef {number | null | undefined} MaybeNumber */
+
+/**
+ * Rounds to three digits, but never before the decimal point: 0.123, 12.3, 12,345.
+ * @param {MaybeNumber} value
+ */
+export function number(value) {
+  if (typeof value !== "number") return MISSING;
+  return (Math.abs(value) >= 100 ? wholeNumbers : threeDigits).format(value);
+}
+
+/**
+ * For little space: 12.3K.
+ * @param {MaybeNumber} value
+ */
+export function shortNumber(value) {
+  return typeof value === "number" ? shortNumbers.format(value) : MISSING;
+}
+
+/**
+ * @param {number} value
+ * @param {string} singular
+ * @param {string} [plural]
+ */
+export function count(value, singular, plural = `${singular}s`) {
+  return `${number(value)} ${value === 1 ? singular : plural}`;
+}
+
+/** @param {MaybeNumber} value */
+export function bytes(value) {
+  if (typeof value !== "number") return MISSING;
+  const units = ["B", "KiB", "MiB", "GiB", "TiB"];
+  const exponent = Math.min(Math.floor(Math.log2(Math.max(value, 1)) / 10), units.length - 1);
+  return `${number(value / 1024 ** exponent)} ${units[exponent]}`;
+}
+
+/**
+ * Slow rates read better per minute.
+ * @param {MaybeNumber} perSecond
+ */
+export function rate(perSecond) {
+  if (typeof perSecond !== "number") return MISSING;
+  if (perSecond > 0 && perSecond < 1) return `${number(Math.round(perSecond * 600) / 10)}/min`;
+  return `${shortNumber(Math.round(perSecond * 10) / 10)}/s`;
+}
+
+/** @param {MaybeNumber} seconds */
+export function duration(seconds) {
+  if (typeof seconds !== "number") return MISSING;
+  if (seconds < 120) return `${Math.round(seconds)} s`;
+  if (seconds < 7200) return `${Math.round(seconds / 60)} min`;
+  if (seconds < 172800) return `${Math.round(seconds / 3600)} h`;
+  return `${number(Math.round(seconds / 86400))} days`;
+}
+
+/**
+ * The date and time in the browser's time zone and language.
+ * @param {string | number | null | undefined} time RFC 3339, or milliseconds since the epoch.
+ */
+export function dateTime(time) {
+  const date = new Date(time ?? NaN);
+  return isNaN(date.getTime()) ? MISSING : date.toLocaleString(undefined, { dateStyle: "medium", timeStyle: "medium" });
+}
+
+/** @param {string | number | null | undefined} time RFC 3339, or milliseconds since the epoch. */
+export function ago(time) {
+  const seconds = (Date.now() - new Date(time ?? NaN).getTime()) / 1000;
+  if (isNaN(seconds)) return MISSING;
+  if (Math.abs(seconds) < 2) return "just now";
+  return seconds > 0 ? `${duration(seconds)} ago` : `in ${duration(-seconds)}`;
+}

@@ -1,0 +1,43 @@
+import { svg } from "./dom.js";
+
+/** Line drawings on a grid of 20 by 20. */
+const PATHS = {
+  overview: "M2 10h4l2.5-6 3 12 2.5-6h4",
+  explorer: "M3 3h5v4H3zM12 7h5v4h-5zM12 13h5v4h-5zM5.5 7v8H12M5.5 9H12",
+  input: "M2 10h10M9 6.5l3.5 3.5L9 13.5M11 3h6v14h-6",
+  code: "M6.5 6l-4 4 4 4M13.5 6l4 4-4 4M11.2 4L8.8 16",
+  plugin: "M10 2.5l7 3.5v8l-7 3.5L3 14V6zM3 6l7 3.5L17 6M10 9.5v8",
+  device: "M5 5h10v10H5zM8 2v3M12 2v3M8 15v3M12 15v3M2 8h3M2 12h3M15 8h3M15 12h3",
+  alarm: "M3.5 14.5h13L15 12V8A5 5 0 0 0 5 8v4zM8.5 17.5h3",
+  filter: "M3 4h14l-5.5 6.5V15l-3 2v-6.5z",
+  topic: "M10 3l7.5 3.5L10 10 2.5 6.5zM2.5 10l7.5 3.5 7.5-3.5M2.5 13.5L10 17l7.5-3.5",
+  output: "M8 10h10M14.5 6.5L18 10l-3.5 3.5M9 3H3v14h6",
+  stream: "M2 7q2-3 4 0t4 0 4 0 4 0M2 13q2-3 4 0t4 0 4 0 4 0",
+  entity: "M8 2.5h4v4H8zM2.5 13h4v4h-4zM13.5 13h4v4h-4zM9 6.5L5 13M11 6.5l4 6.5M6.5 15h7",
+  trace: "M3 3h4v4H3zM13 13h4v4h-4zM7 5h6a2.5 2.5 0 0 1 0 5H7a2.5 2.5 0 0 0 0 5h6",
+  search: "M3 8.5a5.5 5.5 0 1 0 11 0 5.5 5.5 0 1 0-11 0M12.5 12.5L17 17",
+  user: "M7 6a3 3 0 1 0 6 0 3 3 0 1 0-6 0M4 17a6 5 0 0 1 12 0",
+  plus: "M10 4v12M4 10h12",
+  check: "M4 10.5l4 4 8-9",
+  close: "M5 5l10 10M15 5L5 15",
+  warning: "M10 3l8 14H2zM10 8.5V12M10 14.5v.01",
+  info: "M2.5 10a7.5 7.5 0 1 0 15 0 7.5 7.5 0 1 0-15 0M10 9.5V14M10 6.5v.01",
+  chevron: "M8 5l5 5-5 5",
+  download: "M10 3v10M6 9.5l4 4 4-4M3.5 17h13",
+  upload: "M10 13.5v-10M6 7l4-4 4 4M3.5 17h13",
+  copy: "M7 7h10v10H7zM4 13H3V3h10v1",
+  play: "M6 4l10 6-10 6z",
+  pause: "M7 4v12M13 4v12",
+  menu: "M3 5h14M3 10h14M3 15h14",
+  theme: "M16.5 12A7 7 0 1 1 8 3.5a6 6 0 0 0 8.5 8.5",
+};
+
+/** @typedef {keyof typeof PATHS} IconName */
+
+/**
+ * A decorative icon in the colour of the text.
+ * @param {IconName} name
+ */
+export function icon(name) {
+  return svg("svg", { class: "icon", viewBox: "0 0 20 20", "aria-hidden": "true" }, svg("path", { d: PATHS[name] }));
+}

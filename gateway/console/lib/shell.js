@@ -1,0 +1,102 @@
+// The frame around the pages: navigation, theme, user, and the warning that the gateway is unreachable.
+
+import { ApiError, logOut } from "./api.js";
+import { fill, h } from "./dom.js";
+import { icon } from "./icons.js";
+import { endSession } from "./login.js";
+import { SECTIONS } from "./sections.js";
+import { currentLogin, hasRole } from "./session.js";
+import { button, notice, toasts } from "./ui.js";
+
+/** @import { Section } from "./sections.js" */
+
+const THEME_KEY = "tidegate:theme";
+
+/** Applies the theme that the user chose earlier. Without a choice, the system decides. */
+export function restoreTheme() {
+  try {
+    document.documentElement.dataset.theme = localStorage.getItem(THEME_KEY) ?? "";
+  } catch {
+    // The browser forbids storage.
+  }
+}
+
+function switchTheme() {
+  const { dataset } = document.documentElement;
+  const isDark = dataset.theme ? dataset.theme === "dark" : matchMedia("(prefers-color-scheme: dark)").matches;
+  dataset.theme = isDark ? "light" : "dark";
+  try {
+    localStorage.setItem(THEME_KEY, dataset.theme);
+  } catch {
+    // The choice lasts until the next reload.
+  }
+}
+
+/** @param {Section} section */
+export function isAllowed({ roles }) {
+  return roles.length === 0 || hasRole(...roles);
+}
+
+/** @param {string} currentSegment */
+function navigationLinks(currentSegment) {
+  /** @type {string | undefined} */
+  let pendingGroup;
+  return SECTIONS.map((section) => {
+    pendingGroup = section.group ?? pendingGroup;
+    if (!isAllowed(section)) return [];
+    const group = pendingGroup;
+    pendingGroup = undefined;
+    const attributes = { href: `#/${section.segment}`, "aria-current": section.segment === currentSegment && "page" };
+    return [group && h("small", null, group), h("a", attributes, icon(section.icon), section.title)];
+  });
+}
+
+async function leave() {
+  // If the gateway is unreachable, the token cannot be revoked, but the next person at this browser must not have it.
+  await logOut().catch((error) => {
+    if (!(error instanceof ApiError)) throw error;
+  });
+  endSession();
+}
+
+/** Replaces the document's content with the frame. */
+export function createShell() {
+  const login = currentLogin();
+  const main = h("main", { tabindex: -1 });
+  const links = h("nav", { "aria-label": "Pages" });
+  const warning = h("div", { class: "unreachable", role: "alert" });
+  const setMenuOpen = (/** @type {boolean} */ isOpen) => (menuButton.ariaExpanded = String(isOpen));
+  const toggleMenu = () => setMenuOpen(menuButton.ariaExpanded !== "true");
+  /** @type {HTMLButtonElement} */
+  const menuButton = button("Menu", toggleMenu, { icon: "menu", kind: "quiet" });
+  menuButton.classList.add("menu-button");
+  links.addEventListener("click", () => setMenuOpen(false));
+
+  fill(document.body,
+    h("header", { class: "sidebar" },
+      h("button", { class: "button skip", onclick: () => main.focus() }, "Skip to the content"),
+      h("a", { class: "brand", href: "#/" }, h("img", { src: "logo.svg", alt: "" }), "Tidegate"),
+      menuButton,
+      h("div", { class: "menu" },
+        links,
+        h("div", { class: "account" },
+          h("div", null, h("strong", null, login?.user), h("small", null, login?.tenant)),
+          button("", switchTheme, { icon: "theme", kind: "quiet", label: "Switch the theme" }),
+          button("", leave, { icon: "output", kind: "quiet", label: "Log out" })))),
+    h("div", { class: "content" }, warning, main),
+    toasts);
+
+  return {
+    main,
+    /** @param {string} segment */
+    markCurrent(segment) {
+      fill(links, navigationLinks(segment));
+      setMenuOpen(false);
+    },
+    /** @param {boolean} isReachable */
+    showReachability(isReachable) {
+      fill(warning, !isReachable && notice("bad", h("strong", null, "The gateway is unreachable. "),
+        "This page shows old data and keeps your edits. It reconnects by itself."));
+    },
+  };
+}

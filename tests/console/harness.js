@@ -1,0 +1,123 @@
+// Drives the console in headless Chromium: `node --test tests/console/*.test.js`. `.ci/run` installs and sets what the
+// tests need:
+//
+// - `chromium` on the path.
+// - `TEST_BINARY`: the gateway.
+// - `TIDEGATE_NODE_MODULES`: a directory with playwright-core, axe-core and mqtt.
+// - `TIDEGATE_COMPILED_PLUGINS` (optional): a plugin cache to start from, such as `target/tmp/compiled-plugins`.
+//
+// For work on the pages:
+//
+// - `CONSOLE_FROM_DISK=1` uses the files in `gateway/console` instead of those in the binary.
+// - `CONSOLE_SCREENSHOTS=DIRECTORY` saves each checked page at phone and desktop width, in both themes.
+
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import path from "node:path";
+import { after } from "node:test";
+
+import { PASSWORD, TIMEOUT_MS, require } from "./gateway.js";
+
+export { PASSWORD, eventually, startEndpoint, startGateway } from "./gateway.js";
+
+/** Markup, quotes and right-to-left text, for use in names, topics, payloads and errors. It has no `/`, `+` or `#`. */
+export const AWKWARD_TEXT = `<img src=x onerror=alert(1)> "a" 'b' &amp; \u05e9\u05dc\u05d5\u05dd \u202egnp.exe`;
+
+const SIZES = { phone: { width: 390, height: 844 }, desktop: { width: 1360, height: 900 } };
+const SOURCES = new URL("../../gateway/console/", import.meta.url).pathname;
+
+let browser;
+after(async () => (await browser)?.close());
+
+function launchBrowser() {
+  return require("playwright-core").chromium.launch({
+    executablePath: execFileSync("sh", ["-c", "command -v chromium"], { encoding: "utf8" }).trim(),
+    // The browser must contact nothing but the gateway.
+    args: ["--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"],
+    env: { ...process.env, DBUS_SYSTEM_BUS_ADDRESS: "disabled:", DBUS_SESSION_BUS_ADDRESS: "disabled:" },
+  });
+}
+
+async function serveFromDisk(context, gateway) {
+  const policy = (await fetch(`${gateway.url}/console/`)).headers.get("content-security-policy");
+  await context.route(`${gateway.url}/console/**`, (route) => {
+    const name = new URL(route.request().url()).pathname.replace("/console/", "") || "index.html";
+    return route.fulfill({ path: SOURCES + name, headers: policy ? { "content-security-policy": policy } : {} });
+  });
+}
+
+/** What must never happen on a page: script errors, policy violations, and requests to other hosts. */
+const problemsByPage = new WeakMap();
+
+/** Opens the console without logging in, and returns a Playwright page. */
+export async function openLoginPage(t, gateway, address = "#/") {
+  browser ??= launchBrowser();
+  const options = { viewport: SIZES.desktop, reducedMotion: "reduce", locale: "en-GB" };
+  const context = await (await browser).newContext(options);
+  context.setDefaultTimeout(Number(process.env.CONSOLE_TIMEOUT_MS ?? TIMEOUT_MS));
+  if (process.env.CONSOLE_FROM_DISK) await serveFromDisk(context, gateway);
+  const page = await context.newPage();
+  const problems = [];
+  problemsByPage.set(page, problems);
+  const report = (problem) => {
+    problems.push(problem);
+    t.diagnostic(problem);
+  };
+  page.on("pageerror", (error) => report(`script error: ${error.stack}`));
+  page.on("console", (message) => /Content Security Policy|Trusted/.test(message.text()) && report(message.text()));
+  page.on("request", (request) => {
+    if (new URL(request.url()).origin !== gateway.url) report(`request to ${request.url()}`);
+  });
+  t.after(() => context.close());
+  await page.goto(`${gateway.url}/console/${address}`);
+  return page;
+}
+
+/** Opens the console, logs in, and returns a Playwright page. */
+export async function openConsole(t, gateway, { user = "admin", address = "#/" } = {}) {
+  const page = await openLoginPage(t, gateway, address);
+  await page.getByLabel("User").fill(user);
+  await page.getByLabel("Password").fill(PASSWORD);
+  await page.keyboard.press("Enter");
+  await page.locator("main:not([aria-busy]) .page h1").waitFor();
+  return page;
+}
+
+/** Opens another page of the console, and waits until it is rendered. */
+export async function visit(page, address) {
+  await page.evaluate((hash) => new Promise((resolve) => {
+    addEventListener("hashchange", () => resolve(), { once: true });
+    const previous = location.hash;
+    location.hash = hash;
+    if (location.hash === previous) dispatchEvent(new Event("hashchange"));
+  }), address);
+  await page.locator("main:not([aria-busy]) .page h1").waitFor();
+}
+
+async function accessibilityFindings(page, options) {
+  if (!(await page.evaluate(() => "axe" in window))) await page.evaluate(require("axe-core").source);
+  const violations = await page.evaluate(async (options) => (await window.axe.run(options)).violations, options);
+  return violations.flatMap(({ id, nodes }) => nodes.map((node) => `${id}: ${node.html} ${node.failureSummary}`));
+}
+
+/**
+ * Checks the page as it is now: it has had no script error, it has parsed no `AWKWARD_TEXT` as markup, axe-core finds
+ * nothing on a light desktop or a dark phone, and nothing is wider than the screen. `name` names the screenshots.
+ */
+export async function checkPage(page, name) {
+  assert.equal(await page.locator("img[src=x]").count(), 0, `${name}: text was parsed as markup`);
+  const directory = process.env.CONSOLE_SCREENSHOTS;
+  const onlyForScreenshots = directory ? [["phone", "light"], ["desktop", "dark"]] : [];
+  for (const [size, colorScheme] of [["phone", "dark"], ...onlyForScreenshots, ["desktop", "light"]]) {
+    await page.setViewportSize(SIZES[size]);
+    await page.emulateMedia({ colorScheme });
+    const fileName = `${name}-${size}-${colorScheme}.png`;
+    if (directory) await page.screenshot({ path: path.join(directory, fileName), fullPage: true });
+    if ((size === "phone") !== (colorScheme === "dark")) continue;
+    const findings = await accessibilityFindings(page, { resultTypes: ["violations"], preload: false });
+    assert.deepEqual(findings, [], `${name}, ${size}`);
+    const overflow = await page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
+    assert.ok(overflow <= 0, `${name} is ${overflow} pixels wider than the ${size}`);
+  }
+  assert.deepEqual(problemsByPage.get(page), [], name);
+}
