@@ -1,10 +1,141 @@
-//! Console.
+//! Serves the web console's files at `/console/`, without authentication, and leads browsers there from `/`.
+//!
+//! Redirects are relative, so that they also work behind a proxy that adds a path prefix.
 
-use std::sync::Arc;
+mod files;
 
-use crate::admin::AdminState;
-use crate::http::routes::HttpRoute;
+use std::convert::Infallible;
+use std::io::Write as _;
+use std::sync::{Arc, LazyLock, OnceLock};
+
+use axum::body::Body;
+use axum::extract::State;
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::{MethodFilter, on};
+use bytes::Bytes;
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use futures_util::stream;
+use hyper::header::{
+    ACCEPT, ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_SECURITY_POLICY, CONTENT_TYPE,
+    ETAG, HeaderName, IF_NONE_MATCH, LOCATION, REFERRER_POLICY, VARY, X_CONTENT_TYPE_OPTIONS, X_FRAME_OPTIONS,
+};
+use hyper::{HeaderMap, Method, StatusCode, Uri};
+use siphasher::sip::SipHasher13;
+
+use self::files::FILES;
+use super::{AdminState, AdminStateExtractor};
+use crate::cumulocity::error::ApiError;
+use crate::http::response_budget::CHUNK_BYTES;
+use crate::http::routes::{HttpRoute, route};
+
+/// The console's paths. They are not part of the API, so the OpenAPI document leaves them out.
+pub(super) const PATHS: [&str; 4] = ["/", "/console", "/console/", "/console/{*file}"];
+
+/// Routing all methods gives them the 404 of an unknown path instead of a 405.
+const ALL_METHODS: MethodFilter = MethodFilter::GET
+    .or(MethodFilter::HEAD)
+    .or(MethodFilter::POST)
+    .or(MethodFilter::PUT)
+    .or(MethodFilter::PATCH)
+    .or(MethodFilter::DELETE)
+    .or(MethodFilter::OPTIONS)
+    .or(MethodFilter::TRACE);
+
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+                      base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
+
+/// One entry for each of [`FILES`], filled at the file's first request. An unused console costs nothing, and anonymous
+/// clients cannot make the gateway compress a file twice.
+static PREPARED: LazyLock<Vec<OnceLock<PreparedFile>>> =
+    LazyLock::new(|| FILES.iter().map(|_| OnceLock::new()).collect());
+
+struct PreparedFile {
+    /// Sent as a weak tag, because both encodings share it.
+    etag: String,
+    gzip: Box<[u8]>,
+}
+
+impl PreparedFile {
+    fn new(content: &[u8]) -> Self {
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
+        let gzip = encoder.write_all(content).and_then(|()| encoder.finish());
+        Self {
+            etag: format!("\"{:016x}\"", SipHasher13::new().hash(content)),
+            gzip: gzip.expect("invariant: writing to a Vec does not fail").into(),
+        }
+    }
+}
 
 pub(super) fn routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
-    std::iter::empty()
+    PATHS.into_iter().map(|path| route(path, "GET", on(ALL_METHODS, serve)))
+}
+
+async fn serve(State(app): AdminStateExtractor, method: Method, uri: Uri, headers: HeaderMap) -> Response {
+    let response = match uri.path() {
+        _ if !app.config.console.enabled || !matches!(method, Method::GET | Method::HEAD) => None,
+        "/" => accepts(&headers, &ACCEPT, "text/html").then(|| redirect("console/")),
+        // The listener removes a trailing slash, so this may have been `/console/`.
+        "/console" => Some(redirect("../console/index.html")),
+        "/console/" => file("index.html", &headers),
+        path => path.strip_prefix("/console/").and_then(|path| file(path, &headers)),
+    };
+    response.unwrap_or_else(|| ApiError::not_found("general", "There is nothing at this path.").into_response())
+}
+
+/// Temporary, because browsers keep a permanent redirect even after the console is turned off.
+fn redirect(location: &'static str) -> Response {
+    (StatusCode::FOUND, [(LOCATION, location)]).into_response()
+}
+
+fn file(path: &str, headers: &HeaderMap) -> Option<Response> {
+    let index = FILES.binary_search_by_key(&path, |(path, _)| path).ok()?;
+    let (_, content) = FILES[index];
+    let prepared = PREPARED[index].get_or_init(|| PreparedFile::new(content));
+    let common_headers = [
+        (ETAG, &*format!("W/{}", prepared.etag)),
+        // Browsers must revalidate, or they would mix the modules of two versions after an upgrade.
+        (CACHE_CONTROL, "no-cache"),
+        (VARY, "accept-encoding"),
+        (CONTENT_SECURITY_POLICY, POLICY),
+        (X_FRAME_OPTIONS, "DENY"),
+        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (REFERRER_POLICY, "no-referrer"),
+    ];
+    if list_items(headers, &IF_NONE_MATCH).any(|tag| tag == "*" || tag.trim_start_matches("W/") == prepared.etag) {
+        return Some((StatusCode::NOT_MODIFIED, common_headers).into_response());
+    }
+    let encoding = accepts(headers, &ACCEPT_ENCODING, "gzip").then_some([(CONTENT_ENCODING, "gzip")]);
+    let bytes = if encoding.is_some() { &*prepared.gzip } else { content };
+    let content_headers = [(CONTENT_TYPE, content_type(path).to_owned()), (CONTENT_LENGTH, bytes.len().to_string())];
+    // Streamed from static memory, so that anonymous clients cannot use up the budget for unsent responses.
+    let chunks: Vec<_> = bytes.chunks(CHUNK_BYTES).map(Bytes::from_static).map(Ok::<_, Infallible>).collect();
+    Some((common_headers, content_headers, encoding, Body::from_stream(stream::iter(chunks))).into_response())
+}
+
+fn content_type(path: &str) -> &'static str {
+    match path.rsplit('.').next() {
+        Some("html") => "text/html; charset=utf-8",
+        Some("js") => "text/javascript; charset=utf-8",
+        Some("css") => "text/css; charset=utf-8",
+        Some("svg") => "image/svg+xml",
+        Some("png") => "image/png",
+        Some("json") => "application/json",
+        _ => "application/octet-stream",
+    }
+}
+
+/// Whether an `Accept` or `Accept-Encoding` header names `value` with a weight above 0. Wildcards do not count.
+fn accepts(headers: &HeaderMap, name: &HeaderName, value: &str) -> bool {
+    let is_zero_weight = |parameter: &str| parameter.strip_prefix("q=").is_some_and(|weight| weight.parse() == Ok(0.0));
+    list_items(headers, name).any(|item| {
+        let mut parts = item.split(';').map(str::trim);
+        parts.next().is_some_and(|first| first.eq_ignore_ascii_case(value)) && !parts.any(is_zero_weight)
+    })
+}
+
+/// The items of a header that is a comma-separated list.
+fn list_items<'h>(headers: &'h HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'h str> + use<'h> {
+    let values = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
+    values.flat_map(|value| value.split(',')).map(str::trim)
 }

@@ -37,6 +37,7 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
+    use crate::admin::console;
     use crate::admin::routes::families;
     use crate::base::json;
     use crate::base::json::{JsonFields, JsonLimits};
@@ -86,6 +87,7 @@ mod tests {
         let routed: BTreeMap<_, _> = families()
             .into_iter()
             .flat_map(|family| family.paths)
+            .filter(|(path, _)| !console::PATHS.contains(&path.as_str()))
             .chain([(websocket::PATH.to_owned(), "GET")])
             .map(|(path, allowed)| (path.replace("{*", "{"), allowed.split(", ").map(str::to_owned).collect()))
             .collect();

@@ -195,6 +195,7 @@ pub(super) const KEYS: &[(&str, ValueRule)] = &[
     ("store.durability", ValueRule::Choice(&["commit", "second"])),
     ("store.backup_before_upgrade", ValueRule::Flag),
     ("store.recover_at_start", ValueRule::Flag),
+    ("console.enabled", ValueRule::Flag),
     ("metrics.public", ValueRule::Flag),
     ("metrics.topics", ValueRule::Number(0..=1_000_000)),
     ("metrics.consumers", ValueRule::Number(0..=1_000_000)),

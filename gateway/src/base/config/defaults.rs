@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 
 use super::settings::{
-    BacklogConfig, ConsumerConfig, DshConfig, Durability, FullStorePolicy, HttpConfig, LimitsConfig, ListenAddr,
-    LogConfig, LogFormat, MetricsConfig, MqttConfig, NgsiAuth, NgsiConfig, PluginEngine, PluginsConfig, PushConfig,
-    RetentionConfig, StoreConfig,
+    BacklogConfig, ConsoleConfig, ConsumerConfig, DshConfig, Durability, FullStorePolicy, HttpConfig, LimitsConfig,
+    ListenAddr, LogConfig, LogFormat, MetricsConfig, MqttConfig, NgsiAuth, NgsiConfig, PluginEngine, PluginsConfig,
+    PushConfig, RetentionConfig, StoreConfig,
 };
 use super::{KafkaAcknowledgement, KafkaConfig, Profile, SaslMechanism};
 
@@ -223,6 +223,12 @@ impl Default for StoreConfig {
             backup_before_upgrade: false,
             recover_at_start: false,
         }
+    }
+}
+
+impl Default for ConsoleConfig {
+    fn default() -> Self {
+        Self { enabled: true }
     }
 }
 

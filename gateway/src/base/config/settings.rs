@@ -37,6 +37,8 @@ pub struct Config {
     pub retention: RetentionConfig,
     /// The database.
     pub store: StoreConfig,
+    /// The web console.
+    pub console: ConsoleConfig,
     /// The `/metrics` endpoint.
     pub metrics: MetricsConfig,
     /// Logging.
@@ -476,6 +478,14 @@ pub enum Durability {
     Commit,
     /// Once a second.
     Second,
+}
+
+/// The `console` section.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ConsoleConfig {
+    /// Whether the console's files are served. The API that the console uses is always available.
+    pub enabled: bool,
 }
 
 /// The `metrics` section.

@@ -137,7 +137,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     if let (Some(password), Some(file)) = (password, &args.login_file) {
         write_login_file(file, &url, password)?;
     }
-    print_banner(&url, &mqtt_line, &args.data, password, args.login_file.as_deref())
+    print_banner(&url, &mqtt_line, app.config.console.enabled, &args.data, password, args.login_file.as_deref())
         .context("cannot write to standard output")?;
     if let Some(admin) = first_admin {
         store_admin(&app, admin.account).await?;
