@@ -2,13 +2,12 @@
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use hyper::header::CONTENT_TYPE;
 use hyper::http::request::Parts;
 use hyper::{StatusCode, Uri};
 use serde_json::{Value, json};
 
+use super::inputs::raw_json::add_payload;
 use super::pagination::{paginate, parse_limit};
 use super::users::user_table;
 use crate::access::Role;
@@ -266,12 +265,7 @@ fn render_retained(RetainedSummary { message, time_ms }: &RetainedSummary) -> Va
         "time": format_ms(*time_ms),
         "bytes": message.payload.len(),
     });
-    // Binary data can be valid UTF-8, but each control character would take six bytes in JSON.
-    let is_text = |text: &&str| !text.contains(|c: char| c.is_control() && !matches!(c, '\n' | '\r' | '\t'));
-    match str::from_utf8(&message.payload).ok().filter(is_text) {
-        Some(text) => rendered["payload"] = text.into(),
-        None => rendered["payloadBase64"] = STANDARD.encode(&message.payload).into(),
-    }
+    add_payload(&mut rendered, &message.payload);
     rendered
 }
 

@@ -55,6 +55,12 @@ impl RetainedMessages {
         self.messages.iter().map(|retained| retained.key())
     }
 
+    /// The first two messages after the topic `node` and all topics below it, or without a node from `prefix` on.
+    pub(super) fn first_two_after(&self, prefix: &str, node: Option<&str>) -> [Option<Arc<ApplicationMessage>>; 2] {
+        let mut messages = self.messages.iter_from(node.unwrap_or(prefix), node.is_some());
+        [messages.next(), messages.next()].map(|retained| Some(retained?.message.clone()))
+    }
+
     pub(super) fn has_capacity_for(&self, message: &ApplicationMessage, limit: usize) -> bool {
         let old_bytes = self.get(&message.topic).map(|old| memory_bytes(old));
         message.payload.is_empty() || fits_limit(self.bytes, old_bytes, memory_bytes(message), limit)

@@ -9,6 +9,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::commit::Commit;
 use super::durable_subscribers::DurableSubscriber;
+use super::recent::RecentLimits;
 use super::state::BrokerState;
 use super::stored::reading::load;
 use crate::base::message::Tenant;
@@ -34,7 +35,9 @@ impl Broker {
     /// Fails if the database cannot be read.
     pub async fn start(shared: &SharedState) -> Result<Arc<Self>, StoreError> {
         let (store, writer, clock) = (shared.store.clone(), shared.writer.clone(), shared.topics.clone());
-        let mut state = BrokerState::new(shared.config.mqtt.clone(), shared.auth.clone());
+        let config = &shared.config;
+        let recent_limits = config.console.enabled.then(|| RecentLimits::for_profile(config.limits.profile));
+        let mut state = BrokerState::new(config.mqtt.clone(), recent_limits, shared.auth.clone());
         let last_message_id = load(&store, &mut state, clock.now_ms()).await?;
         state.writes.schedule();
         let broker = Arc::new(Self { state: Mutex::new(state), store, writer, clock });

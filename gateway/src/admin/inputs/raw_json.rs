@@ -26,13 +26,18 @@ pub(crate) fn render_raw(message: &RawMessage) -> Value {
     if !message.transport.is_empty() {
         rendered["transport"] = message.transport.as_str().into();
     }
-    // A binary frame of small bytes is valid UTF-8 too.
-    let is_binary = |char: char| char.is_control() && !matches!(char, '\t' | '\n' | '\r');
-    match str::from_utf8(&message.payload) {
-        Ok(text) if !text.contains(is_binary) => rendered["payload"] = text.into(),
-        _ => rendered["payloadBase64"] = STANDARD.encode(&message.payload).into(),
-    }
+    add_payload(&mut rendered, &message.payload);
     rendered
+}
+
+/// Adds the field `payload` if the payload is text, and otherwise `payloadBase64`.
+pub(crate) fn add_payload(rendered: &mut Value, payload: &[u8]) {
+    // Binary data can be valid UTF-8, but each control character would take six bytes in JSON.
+    let is_binary = |char: char| char.is_control() && !matches!(char, '\t' | '\n' | '\r');
+    match str::from_utf8(payload) {
+        Ok(text) if !text.contains(is_binary) => rendered["payload"] = text.into(),
+        _ => rendered["payloadBase64"] = STANDARD.encode(payload).into(),
+    }
 }
 
 /// The values of a repeated name become an array.

@@ -1,13 +1,25 @@
-//! Live.
+//! Shows what passes through the gateway without taking part in it: the live stream, the last messages of MQTT topics,
+//! and the backlogs of topics.
+
+mod mqtt_topics;
+mod stream;
+mod stream_limits;
+mod topic_messages;
 
 use std::sync::Arc;
 
+use axum::routing::get;
+
+pub(crate) use self::stream_limits::LiveStreams;
 use crate::admin::AdminState;
-use crate::http::routes::HttpRoute;
+use crate::http::routes::{HttpRoute, route};
 
 pub(super) fn routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
-    std::iter::empty()
+    [
+        route("/tidegate/v1/live", "GET", get(stream::open)),
+        route("/tidegate/v1/mqtt/topics", "GET", get(mqtt_topics::list_topics)),
+        route("/tidegate/v1/mqtt/messages", "GET", get(mqtt_topics::list_messages)),
+        route("/tidegate/v1/topics/{persistence}/{topic}/messages", "GET", get(topic_messages::list)),
+    ]
+    .into_iter()
 }
-
-#[derive(Default)]
-pub(crate) struct LiveStreams;

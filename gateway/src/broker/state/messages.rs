@@ -25,6 +25,7 @@ impl BrokerState {
         message: ApplicationMessage,
     ) -> Result<RoutedMessage, Reason> {
         let session = self.sessions.get(&publisher).ok_or_else(session_removed)?;
+        let recent_limits = self.recent_limits.map(|limits| limits.share(self.tenants.len()));
         let tenant = self.tenants.get_mut(&session.tenant).ok_or_else(session_removed)?;
         let mut durable_subscribers: Vec<Arc<dyn DurableSubscriber>> = Vec::new();
         let refusal = if let Err(error) = check_name(&message.topic) {
@@ -55,6 +56,13 @@ impl BrokerState {
         }
         let availability = |id| self.sessions.get(&id)?.availability(&message.topic);
         let receivers = tenant.subscriptions.receivers_of(&message, publisher, availability);
+        if let Some(limits) = recent_limits {
+            tenant.recent.record(&message, &session.client_id, limits);
+            // A tenant's first message makes the shares of the others smaller.
+            if tenant.recent.sequence() == 1 {
+                self.tenants.values_mut().for_each(|tenant| tenant.recent.trim(limits));
+            }
+        }
         let (tenant, publisher) = (session.tenant.clone(), session.client_id.clone());
         Ok(RoutedMessage { tenant, message, receivers, durable_subscribers, publisher, qos_2_id: None })
     }

@@ -11,6 +11,7 @@ use metrics::{Counter, counter};
 use super::drops::DropStatistics;
 use super::pending_writes::PendingWrites;
 use super::permissions::{TopicAccess, TopicPermissions};
+use super::recent::{RecentLimits, RecentMessages};
 use super::retained::RetainedMessages;
 use super::session_state::SessionState;
 use super::subscriptions::{SessionId, SubscriptionTree};
@@ -32,6 +33,7 @@ pub(super) struct TenantState {
     pub(super) subscriptions: SubscriptionTree,
     pub(super) durable_subscribers: TopicTree<Vec<Arc<dyn DurableSubscriber>>>,
     pub(super) retained: RetainedMessages,
+    pub(super) recent: RecentMessages,
     /// By user name.
     pub(super) permissions: BTreeMap<Arc<str>, TopicPermissions>,
 }
@@ -44,6 +46,8 @@ pub(super) struct BrokerCounters {
 
 pub(super) struct BrokerState {
     pub(super) config: MqttConfig,
+    /// `None` if recent messages are not kept.
+    recent_limits: Option<RecentLimits>,
     auth: Authenticator,
     pub(super) tenants: HashMap<Tenant, TenantState>,
     pub(super) sessions: FastHashMap<SessionId, Box<SessionState>>,
@@ -57,9 +61,10 @@ pub(super) struct BrokerState {
 }
 
 impl BrokerState {
-    pub(super) fn new(config: MqttConfig, auth: Authenticator) -> Self {
+    pub(super) fn new(config: MqttConfig, recent_limits: Option<RecentLimits>, auth: Authenticator) -> Self {
         Self {
             config,
+            recent_limits,
             auth,
             tenants: HashMap::new(),
             sessions: FastHashMap::default(),

@@ -39,6 +39,7 @@ mod idle_topics;
 mod ledger;
 mod message_times;
 mod missed_messages;
+mod peek;
 mod quota_enforcement;
 mod quota_errors;
 mod rate_meter;
@@ -49,6 +50,7 @@ mod topic_key;
 mod topic_log;
 mod topic_registry;
 mod topic_settings;
+mod watchers;
 
 pub use body_cache::BodyCache;
 pub use consumer_connection::{AttachRequest, ConsumerConnection};
@@ -63,6 +65,7 @@ pub use topic::Topic;
 pub use topic_key::TopicKey;
 pub use topic_registry::TopicRegistry;
 pub use topic_settings::{OnFull, SettingsScope, TopicPolicy, TopicSettings};
+pub use watchers::{TopicWatcher, TopicWatchers, WatchedMessage, WatchedMessages};
 
 use std::sync::Arc;
 

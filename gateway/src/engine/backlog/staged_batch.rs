@@ -11,6 +11,7 @@ use super::gap_messages::{Gap, Gaps};
 use super::missed_messages::{MissReason, MissedMessages};
 use super::quota_errors::{MissedTopics, QuotaExceeded};
 use super::topic::Topic;
+use super::topic_key::TopicKey;
 use super::topic_log::TopicLog;
 use super::topic_registry::TopicRegistry;
 use super::{TopicMessage, gap_messages};
@@ -26,6 +27,8 @@ pub struct StagedBatch {
     pub transaction: Transaction,
     pub(super) appended: Vec<AppendedMessage>,
     pub(super) non_persistent: Vec<(Arc<Topic>, TopicMessage)>,
+    /// Messages that no consumer needs, and that only watchers get.
+    pub(super) unconsumed: Vec<(Arc<TopicKey>, Bytes)>,
     /// By topic row id.
     pub(super) topic_updates: FastHashMap<i64, TopicUpdate>,
     /// By consumer row id.

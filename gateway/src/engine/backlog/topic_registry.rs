@@ -12,6 +12,7 @@ use super::message_times::MessageTimes;
 use super::missed_messages::MissedMessages;
 use super::topic::Topic;
 use super::topic_settings::{SettingsRegistry, SettingsScope, TopicPolicy, TopicSettings};
+use super::watchers::TopicWatchers;
 use crate::base::clock::Clock;
 use crate::base::fast_hash::FastHashMap;
 use crate::base::message::Tenant;
@@ -33,6 +34,7 @@ pub(super) struct RegistryState {
     pub(super) times: Mutex<MessageTimes>,
     pub(super) backlog_clock: Mutex<BacklogClock>,
     pub(super) clock: Clock,
+    watchers: TopicWatchers,
 }
 
 pub(super) type GapMessagesCallback = Box<dyn Fn(&TopicKey) -> bool + Send + Sync>;
@@ -51,7 +53,14 @@ impl TopicRegistry {
             times,
             backlog_clock,
             clock,
+            watchers: TopicWatchers::default(),
         }))
+    }
+
+    /// The watchers of all topics, including those that have no consumer.
+    #[must_use]
+    pub fn watchers(&self) -> &TopicWatchers {
+        &self.0.watchers
     }
 
     /// Resumes backlog time from the stored checkpoint.

@@ -163,6 +163,8 @@ struct RoutedMessage {
     outcome: RouteOutcome,
     /// Whether this is a notification, which may be merged with the previous one for the same subscription.
     is_notification: bool,
+    /// Whether the topic has only watchers. Such a message is never held, and never fails its request.
+    is_only_watched: bool,
     /// Set if this stands for the timer of the processor at that step, and not for a message.
     wake_step: Option<usize>,
 }
@@ -281,6 +283,7 @@ impl RoutedMessage {
             step: 0,
             outcome: RouteOutcome::Passed,
             is_notification: false,
+            is_only_watched: false,
             wake_step: None,
         }
     }

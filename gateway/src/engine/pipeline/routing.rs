@@ -17,7 +17,7 @@ const MAX_PART_MESSAGES: usize = 1 << 14;
 const MAX_PART_BYTES: usize = 8 << 20;
 
 impl PipelineState {
-    /// Routes requests until a part is full. Topics without consumers are skipped.
+    /// Routes requests until a part is full. Topics with neither consumers nor watchers are skipped.
     pub(super) fn route(
         &self,
         remaining: &mut impl ExactSizeIterator<Item = QueuedRequest>,
@@ -53,6 +53,7 @@ impl PipelineState {
     ) -> Result<usize, WriteError> {
         let PipelineLimits { fan_out_messages, fan_out_bytes, .. } = self.limits;
         let (mut messages, mut bytes) = (0, 0);
+        let mut only_watched = Vec::new();
         let mut add = |message: &Arc<Message>, held: bool, candidate: RoutedMessage| {
             messages += 1;
             bytes += message.body.len();
@@ -70,7 +71,17 @@ impl PipelineState {
             let selected = selected.map(|(route, kind)| (route, Cow::Borrowed(kind)));
             let catch_all = self.routes.catch_all().map(|route| (route, message.api.as_str().to_owned().into()));
             for (route, kind) in selected.chain(catch_all) {
-                let Some(topic) = self.topics.get_including_idle(&route.topic) else { continue };
+                let Some(topic) = self.topics.get_including_idle(&route.topic) else {
+                    // Processors work on stored messages, and watching must not change their state.
+                    if self.topics.watchers().is_watched(&route.topic)
+                        && !route.has_processors()
+                        && only_watched.len() < MAX_PART_MESSAGES
+                    {
+                        let candidate = RoutedMessage::new(index, message.clone(), route, kind);
+                        only_watched.push(RoutedMessage { is_only_watched: true, ..candidate });
+                    }
+                    continue;
+                };
                 let held = topic.has_held_messages(consumer::slot_of(&message.source));
                 if held || !self.is_dropped(message, &route, &cached_verdicts) {
                     add(message, held, RoutedMessage::new(index, message.clone(), route, kind))?;
@@ -87,6 +98,13 @@ impl PipelineState {
                 held,
                 RoutedMessage { is_notification: true, ..RoutedMessage::new(index, message.clone(), route, kind) },
             )?;
+        }
+        // These do not count towards the limits on fan-out, so that watching cannot fail a request.
+        for candidate in only_watched {
+            if bytes < fan_out_bytes {
+                bytes += candidate.message.body.len();
+                routed.push(candidate);
+            }
         }
         Ok(bytes)
     }

@@ -29,6 +29,12 @@ impl PipelineState {
         let (mut last, mut last_notification) = (None, None);
         for mut routed in routed {
             if let Ok(request_messages) = &mut topic_messages[routed.request_index] {
+                if routed.is_only_watched {
+                    if routed.outcome == RouteOutcome::Passed {
+                        request_messages.extend(self.build_topic_message(&routed, &mut last).ok().flatten());
+                    }
+                    continue;
+                }
                 newly_held.track(&mut routed);
                 match self.build_topic_message(&routed, &mut last) {
                     Ok(Some(topic_message)) if routed.is_notification => {

@@ -145,6 +145,13 @@ impl<T: Keyed> ValueSet<T> {
         self.0.iter().map(|slot| &slot.0)
     }
 
+    /// The values from the key `start` on, in key order. With `skip_subtree`, omits that key and all keys below it.
+    pub fn iter_from<'a>(&'a self, start: &str, skip_subtree: bool) -> impl Iterator<Item = &'a Arc<T>> + use<'a, T> {
+        let start = if skip_subtree { format!("{start}{AFTER_SEPARATOR}") } else { start.to_owned() };
+        let start = Bound::Included(&start.as_str() as &dyn Keyed);
+        self.0.range::<dyn Keyed, _>((start, Bound::Unbounded)).map(|slot| &slot.0)
+    }
+
     /// The value with exactly this key.
     #[must_use]
     pub fn get(&self, key: &str) -> Option<&Arc<T>> {

@@ -147,6 +147,11 @@ impl Ledger {
             staged.reclaim(&topic, plan, self.next_id + staged.appended.len() as u64);
         }
         staged.non_persistent.extend(non_persistent.into_iter().map(|(topic, message)| (topic, message.clone())));
+        if !self.topics.watchers().is_empty() {
+            let has_no_topic = |message: &&TopicMessage| self.topics.get_including_idle(&message.topic).is_none();
+            let unconsumed = messages.iter().filter(|message| message.held.is_none()).filter(has_no_topic);
+            staged.unconsumed.extend(unconsumed.map(|message| (message.topic.clone(), message.body.clone())));
+        }
         staged.reports.append(&mut reports);
         for (topic, TopicMessage { slot, body, held, .. }) in targets {
             if full_topics.contains(&topic.id) {
@@ -184,6 +189,8 @@ impl Ledger {
             });
             let held = held.map(|held| held.subscription);
             staged.appended.push(AppendedMessage { topic, id, slot, body, held });
+        } else if held.is_none() && self.topics.watchers().is_watched(topic.key()) {
+            staged.unconsumed.push((topic.key().clone(), body));
         }
     }
 
@@ -235,6 +242,7 @@ impl Ledger {
 
     /// Applies a committed batch to memory and wakes the consumers.
     pub fn apply(&mut self, staged: StagedBatch) {
+        self.notify_watchers(&staged);
         self.next_id += staged.appended.len() as u64 + u64::from(staged.gap_id.is_some());
         for (missed, rejection) in staged.reports {
             missed.push(rejection);
@@ -297,6 +305,15 @@ impl Ledger {
             self.next_non_persistent_id += 1;
         }
         self.bodies.remove(&staged.transaction.freed);
+    }
+
+    fn notify_watchers(&self, staged: &StagedBatch) {
+        let deliverable = staged.appended.iter().filter(|appended| appended.held.is_none());
+        let stored = deliverable.map(|appended| (&**appended.topic.key(), Some(appended.id), &appended.body));
+        let non_persistent = (self.next_non_persistent_id..).zip(&staged.non_persistent);
+        let non_persistent = non_persistent.map(|(id, (_, message))| (&*message.topic, Some(id), &message.body));
+        let unconsumed = staged.unconsumed.iter().map(|(topic, body)| (&**topic, None, body));
+        self.topics.watchers().offer(&stored.chain(non_persistent).chain(unconsumed));
     }
 
     /// Discards a batch whose commit failed. Its garbage and withdrawn gaps are put back.
