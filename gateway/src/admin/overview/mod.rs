@@ -1,22 +1,202 @@
-//! Overview.
+//! `/tidegate/v1/overview`: the state of a tenant in one response, and its traffic of the last hour.
+//!
+//! Each part is included only if the user's roles allow the same information on its own route. The console asks every
+//! two seconds, so the parts come from memory, except for a few totals that are cached.
 
+mod counters;
+mod history;
+mod losses;
+mod nodes;
+mod publications;
+mod readings;
+mod stored_totals;
+
+use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Instant;
 
-use crate::admin::AdminState;
-use crate::http::routes::HttpRoute;
+use axum::extract::State;
+use axum::response::Response;
+use axum::routing::get;
+use parking_lot::Mutex;
+use serde_json::{Map, Value, json};
+use tokio::time::MissedTickBehavior;
 
-pub(super) fn routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
-    std::iter::empty()
+use self::counters::Series;
+use self::history::{Rates, SAMPLE_INTERVAL, TrafficHistory};
+use self::publications::PublicationCounts;
+use self::readings::Readings;
+use self::stored_totals::StoredTotalsCache;
+use super::endpoint_health::EndpointHealth;
+use super::store_forecast::StoreUsage;
+use super::topics::{monitored_statistics, round_to_hundredths};
+use super::{AdminState, AdminStateExtractor, status};
+use crate::access::{Principal, Role};
+use crate::base::timestamps::format_ms;
+use crate::cumulocity::error::ApiError;
+use crate::http::caller::Caller;
+use crate::http::json_response::ok;
+use crate::http::routes::{HttpRoute, route};
+
+/// What the overview keeps between requests. It is only in memory.
+#[derive(Default)]
+pub(crate) struct History {
+    traffic: Mutex<TrafficHistory>,
+    publications: PublicationCounts,
+    stored_totals: StoredTotalsCache,
 }
 
-#[derive(Default)]
-pub(crate) struct History;
+pub(super) fn routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
+    [
+        route("/tidegate/v1/overview", "GET", get(get_overview)),
+        route("/tidegate/v1/overview/history", "GET", get(get_history)),
+    ]
+    .into_iter()
+}
 
-pub(crate) async fn record_history(_app: Arc<AdminState>) {
-    std::future::pending().await
+/// Samples the counters of all tenants until the gateway stops.
+pub(crate) async fn record_history(app: Arc<AdminState>) {
+    let record = async {
+        let at_start = Readings::collect(&app, None);
+        app.history.traffic.lock().start(at_start.persistent_counters());
+        drop(at_start);
+        let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + SAMPLE_INTERVAL, SAMPLE_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            ticks.tick().await;
+            let counters = Readings::collect(&app, None).counters();
+            app.history.publications.retain_tenants(|tenant| app.auth.has_tenant(tenant));
+            let mut traffic = app.history.traffic.lock();
+            traffic.record(&counters, Instant::now());
+            traffic.retain_tenants(|tenant| app.auth.has_tenant(tenant));
+        }
+    };
+    app.stopping.run_until_cancelled(record).await;
 }
 
 /// The overview as JSON text, with the parts that `user` may see.
-pub(super) async fn snapshot(_app: &AdminState, _user: &crate::access::Principal) -> Result<String, crate::cumulocity::error::ApiError> {
-    Ok("{}".to_owned())
+pub(super) async fn snapshot(app: &AdminState, user: &Principal) -> Result<String, ApiError> {
+    Ok(render(app, user).await.to_string())
+}
+
+/// GET: any user may ask, and gets the parts that their roles allow.
+async fn get_overview(State(app): AdminStateExtractor, caller: Caller) -> Response {
+    ok(&render(&app, &caller.principal).await)
+}
+
+/// GET: returns one value per interval for each series, oldest first. The last interval is still running.
+async fn get_history(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
+    let user = &caller.principal;
+    if !status::sees_all_tenants(user) {
+        user.require(Role::TenantStatisticsRead)?;
+    }
+    let counters = Readings::visible_to(&app, user).counters();
+    let (samples, elapsed) = {
+        let traffic = app.history.traffic.lock();
+        (traffic.samples(&user.tenant, status::sees_all_tenants(user), &counters), traffic.sampled_at().elapsed())
+    };
+    let column = |series: Series| samples.iter().map(|sample| sample[series as usize]).collect();
+    let series: Map<_, _> = visible_series(user).map(|series| (series.as_str().to_owned(), column(series))).collect();
+    let before_last = elapsed + SAMPLE_INTERVAL * (samples.len() as u32 - 1);
+    Ok(ok(&json!({
+        "start": format_ms(app.clock.now_ms() - before_last.as_millis() as i64),
+        "intervalSeconds": SAMPLE_INTERVAL.as_secs(),
+        "series": series,
+    })))
+}
+
+fn visible_series(user: &Principal) -> impl Iterator<Item = Series> {
+    // The gateway does not count stored objects by tenant.
+    Series::ALL.into_iter().filter(|series| *series != Series::Stored || status::sees_all_tenants(user))
+}
+
+async fn render(app: &AdminState, user: &Principal) -> Value {
+    let mut overview = json!({"time": format_ms(app.clock.now_ms())});
+    let totals = app.history.stored_totals.get(app, user).await;
+    if let Some(devices) = totals.devices {
+        overview["devices"] = devices.into();
+    }
+    if let Some([critical, major, minor, warning]) = totals.open_alarms {
+        overview["alarms"] = json!({"critical": critical, "major": major, "minor": minor, "warning": warning});
+    }
+    if let Some(usage) = totals.usage {
+        overview["disk"] = render_disk(app, usage);
+    }
+    let roles = [Role::TidegateInputAdmin, Role::Notification2Admin, Role::TidegateMqttAdmin];
+    if status::reads_statistics(user) || roles.into_iter().any(|role| user.allows(role)) {
+        add_message_path(&mut overview, app, user, totals.usage);
+    }
+    overview
+}
+
+/// Adds the parts that come from memory.
+fn add_message_path(overview: &mut Value, app: &AdminState, user: &Principal, usage: Option<StoreUsage>) {
+    let readings = Readings::visible_to(app, user);
+    let counters = readings.counters();
+    let rates = app.history.traffic.lock().rates(&counters, Instant::now());
+    let endpoints = EndpointHealth::collect(app, &readings.topics);
+    if status::sees_all_tenants(user) {
+        overview["version"] = env!("CARGO_PKG_VERSION").into();
+        overview["uptimeSeconds"] = (app.clock.monotonic_ms() / 1000).into();
+    }
+    if status::reads_statistics(user) {
+        overview["health"] = if status::sees_all_tenants(user) && app.auth.has_several_tenants() {
+            let all_topics = monitored_statistics(app, None);
+            status::report(app, user, usage, &all_topics, &EndpointHealth::collect(app, &all_topics))
+        } else {
+            status::report(app, user, usage, &readings.topics, &endpoints)
+        };
+        overview["traffic"] = render_traffic(&rates, user);
+        overview["backlog"] = rates.total(Series::Backlog).0.into();
+    }
+    if status::reads_statistics(user) || user.allows(Role::TidegateMqttAdmin) {
+        overview["mqtt"] = render_broker(app, user, &readings, &rates);
+    }
+    if user.allows(Role::TidegateInputAdmin) {
+        overview["inputs"] = nodes::render_inputs(&readings, &rates, app.clock.now_ms());
+    }
+    if status::reads_statistics(user) || user.allows(Role::Notification2Admin) {
+        overview["topics"] = nodes::render_topics(app, user, &readings.topics, &endpoints, &rates);
+    }
+    overview["losses"] = losses::render(&readings.losses, user, &rates);
+}
+
+fn render_traffic(rates: &Rates, user: &Principal) -> Value {
+    let render = |series: Series| {
+        let (count, rate) = rates.total(series);
+        (series.as_str().to_owned(), json!({"count": count, "rate": round_to_hundredths(rate)}))
+    };
+    Value::Object(visible_series(user).filter(|series| *series != Series::Backlog).map(render).collect())
+}
+
+fn render_broker(app: &AdminState, user: &Principal, readings: &Readings, rates: &Rates) -> Value {
+    let statistics = readings.brokers.first();
+    let (published, rate) = rates.total(Series::Published);
+    let mut broker = json!({
+        "clients": statistics.map_or(0, |broker| broker.clients),
+        "sessions": statistics.map_or(0, |broker| broker.sessions),
+        "retainedMessages": statistics.map_or(0, |broker| broker.retained_messages),
+        "published": published,
+        "rate": round_to_hundredths(rate),
+    });
+    let listener = |name: &str| {
+        app.listeners.split(", ").find_map(|listener| listener.strip_prefix(name)?.parse::<SocketAddr>().ok())
+    };
+    let plain_or_tls = listener("mqtt ").map(|addr| (addr, false)).or(listener("mqtts ").map(|addr| (addr, true)));
+    if status::sees_all_tenants(user) || user.allows(Role::TidegateMqttAdmin) {
+        broker["listener"] = plain_or_tls
+            .map(|(addr, tls)| json!({"port": addr.port(), "tls": tls, "loopback": addr.ip().is_loopback()}))
+            .into();
+    }
+    broker
+}
+
+fn render_disk(app: &AdminState, StoreUsage { size, used, capacity, full_in }: StoreUsage) -> Value {
+    json!({
+        "usedBytes": used,
+        "capacityBytes": capacity,
+        "availableBytes": size.available,
+        "fullInSeconds": full_in.map(|time| time.as_secs()),
+        "whenFull": app.config.retention.when_full,
+    })
 }

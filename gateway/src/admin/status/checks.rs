@@ -63,37 +63,59 @@ const OK: &str = "ok";
 /// Pairs of state and description, most severe first.
 pub(super) type StatusProblems = Vec<(&'static str, String)>;
 
+/// Whether a user may read the statistics of the whole gateway.
+pub(in crate::admin) fn sees_all_tenants(principal: &Principal) -> bool {
+    principal.allows(Role::TidegateMetricsRead) || principal.allows(Role::TidegateOperator)
+}
+
+/// Whether a user may read the status, and the statistics of their tenant's topics.
+pub(in crate::admin) fn reads_statistics(principal: &Principal) -> bool {
+    sees_all_tenants(principal) || principal.allows(Role::TenantStatisticsRead)
+}
+
 /// GET: users who may read the metrics see the whole gateway, and others see only their tenant.
 pub(crate) async fn get(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
-    let principal = &caller.principal;
-    let sees_all_tenants = principal.allows(Role::TidegateMetricsRead) || principal.allows(Role::TidegateOperator);
+    let sees_all_tenants = sees_all_tenants(&caller.principal);
     if !sees_all_tenants {
-        principal.require(Role::TenantStatisticsRead)?;
+        caller.require(Role::TenantStatisticsRead)?;
     }
     let usage = if sees_all_tenants { StoreUsage::read(&app).await } else { None };
     // With thousands of topics this takes milliseconds, so keep it off the async runtime.
-    let collect = move || collect_status(&app, &caller.principal, sees_all_tenants, usage);
-    let lines = tokio::task::spawn_blocking(collect).await.map_err(|error| {
+    let collect = move || {
+        let topics = monitored_statistics(&app, (!sees_all_tenants).then_some(&caller.principal.tenant));
+        report(&app, &caller.principal, usage, &topics, &EndpointHealth::collect(&app, &topics))
+    };
+    Ok(ok(&tokio::task::spawn_blocking(collect).await.map_err(|error| {
         tracing::error!(%error, "failed to collect the status");
         Problem::internal("failed to collect the status")
-    })?;
+    })?))
+}
+
+/// Renders the status. `topics` and `endpoints` are those of the tenants that `principal` may see.
+pub(in crate::admin) fn report(
+    app: &AdminState,
+    principal: &Principal,
+    usage: Option<StoreUsage>,
+    topics: &[TopicStatistics],
+    endpoints: &EndpointHealth,
+) -> Value {
+    let lines = collect_status(app, principal, usage, topics, endpoints);
     let render = |line: &StatusLine| json!({"part": line.section, "state": line.state, "about": line.description});
-    Ok(ok(&json!({
+    json!({
         "isWell": lines.iter().all(|line| line.state == OK),
         "parts": lines.iter().map(render).collect::<Value>(),
-    })))
+    })
 }
 
 fn collect_status(
     app: &AdminState,
     principal: &Principal,
-    sees_all_tenants: bool,
     usage: Option<StoreUsage>,
+    topic_stats: &[TopicStatistics],
+    endpoints: &EndpointHealth,
 ) -> Vec<StatusLine> {
-    let own_tenant = &principal.tenant;
+    let (own_tenant, sees_all_tenants) = (&principal.tenant, sees_all_tenants(principal));
     let tenant_filter = (!sees_all_tenants).then_some(own_tenant);
-    let topic_stats = monitored_statistics(app, tenant_filter);
-    let endpoints = EndpointHealth::collect(app, &topic_stats);
     let names = DisplayNames { own_tenant, subscriptions: &endpoints.subscriptions };
     let mut lines = section_lines("gateway", check_gateway(app, sees_all_tenants));
     let mut refusals = refusal_summaries();
@@ -105,11 +127,11 @@ fn collect_status(
     problems.extend(check_anonymous_user(&app.config.mqtt, &app.auth, tenant_filter));
     lines.extend(section_lines("mqtt", (summary, problems)));
     lines.extend(section_lines("inputs", check_inputs(&app.inputs.list(tenant_filter), principal, app.clock.now_ms())));
-    lines.extend(section_lines("topics", check_topics(&topic_stats, &names)));
+    lines.extend(section_lines("topics", check_topics(topic_stats, &names)));
     let mut stalled = endpoints.failing_consumers();
     stalled.extend(endpoints.paused_consumers());
-    lines.extend(section_lines("consumers", check_consumers(&topic_stats, &stalled, &names)));
-    lines.extend(section_lines("endpoints", check_endpoints(&endpoints, principal, &names)));
+    lines.extend(section_lines("consumers", check_consumers(topic_stats, &stalled, &names)));
+    lines.extend(section_lines("endpoints", check_endpoints(endpoints, principal, &names)));
     lines.extend(section_lines("plugins", check_plugins(&app.plugins.quarantine().list(tenant_filter), &names)));
     if sees_all_tenants {
         let usages =
@@ -246,13 +268,28 @@ fn check_streams(mut usages: Vec<(Arc<str>, LatestUsage)>, limit: u64) -> (Strin
     (summary, usages.iter().filter(|(_, usage)| used_percent(usage) >= NEARLY_FULL_PERCENT).map(to_problem).collect())
 }
 
+/// Whether a topic will soon refuse messages.
+fn is_filling(topic: &TopicStatistics) -> bool {
+    // Topics with other policies, and non-persistent topics, drop old messages instead of refusing new ones.
+    let refuses_when_full = topic.policy.on_full == OnFull::Reject && !topic.key.non_persistent;
+    refuses_when_full && percent(topic.bytes, topic.policy.quota_bytes) >= NEARLY_FULL_PERCENT
+}
+
+/// The state of a topic's most severe problem, if it has one.
+pub(in crate::admin) fn topic_state(topic: &TopicStatistics) -> Option<&'static str> {
+    is_filling(topic).then_some("filling").or(topic.held.values().any(|held| held.messages > 0).then_some("held"))
+}
+
+/// The state of a consumer that lags.
+pub(in crate::admin) fn consumer_state(topic: &TopicStatistics, consumer: &ConsumerStatistics) -> Option<&'static str> {
+    classify_lag(consumer, topic.policy.ttl_ms(), topic.key.non_persistent).map(ConsumerLag::state)
+}
+
 fn check_topics(topics: &[TopicStatistics], names: &DisplayNames<'_>) -> (String, StatusProblems) {
     let mut problems = Vec::new();
     for topic in topics {
-        let percent = percent(topic.bytes, topic.policy.quota_bytes);
-        // Topics with other policies, and non-persistent topics, drop old messages instead of refusing new ones.
-        let refuses_when_full = topic.policy.on_full == OnFull::Reject && !topic.key.non_persistent;
-        if percent >= NEARLY_FULL_PERCENT && refuses_when_full {
+        if is_filling(topic) {
+            let percent = percent(topic.bytes, topic.policy.quota_bytes);
             let description =
                 format!("{} uses {percent} % of its quota; new messages are refused at 100 %", names.topic(&topic.key));
             problems.push((Reverse(percent), "filling", description));

@@ -41,6 +41,12 @@ pub(super) fn check_inputs(inputs: &[Arc<Input>], viewer: &Principal, now_ms: i6
     (summary, problems)
 }
 
+/// The most severe state of an input's problems, if it has any.
+pub(in crate::admin) fn input_state(statistics: &InputStatistics, now_ms: i64) -> Option<&'static str> {
+    let problems = check_input("", statistics, false, now_ms);
+    STATES.into_iter().find(|known| problems.iter().any(|(state, _)| state == known))
+}
+
 fn check_input(name: &str, statistics: &InputStatistics, sees_errors: bool, now_ms: i64) -> StatusProblems {
     let cause = |error: &str| match error.char_indices().nth(MAX_REASON_CHARS) {
         _ if !sees_errors => String::new(),

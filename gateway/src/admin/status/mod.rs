@@ -14,3 +14,6 @@ use self::checks::{
     NEARLY_FULL_PERCENT, REFUSAL_WARNING_PERIOD, StatusProblems, abbreviate_list, format_bytes, percent, pluralize,
     tenant_suffix,
 };
+pub(super) use self::checks::{consumer_state, reads_statistics, report, sees_all_tenants, topic_state};
+pub(super) use self::input_checks::input_state;
+pub(super) use self::output_checks::output_state;

@@ -34,6 +34,11 @@ pub(super) fn check_output(output: &OutputHealth, sees_errors: bool) -> StatusPr
     problems
 }
 
+/// The most severe state of an output's problems, if it has any. `is_failing` says whether its last delivery failed.
+pub(in crate::admin) fn output_state(output: &OutputHealth, is_failing: bool) -> Option<&'static str> {
+    if is_failing { Some("failing") } else { check_output(output, false).first().map(|(state, _)| *state) }
+}
+
 /// Returns what the summary of healthy endpoints adds about messages that were not delivered.
 pub(super) fn summarize_outputs(outputs: &[OutputHealth]) -> String {
     let counts: [(&str, u64); 2] = [

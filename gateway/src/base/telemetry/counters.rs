@@ -1,12 +1,14 @@
 //! The counters and histograms that are updated where an event happens. Handles for frequent events are looked up only
 //! once. Every series that is known in advance starts at 0, so that a rate includes its first event.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 
 use hyper::StatusCode;
 use metrics::atomics::AtomicU64;
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
+use parking_lot::Mutex;
 
 use super::refused_publications::RefusalReason;
 
@@ -32,15 +34,36 @@ const LOST_RESPONSE_REASONS: [&str; 2] = ["no_room", "slow"];
 const INVALID_RECORD_REASONS: [&str; 5] = ["key", "data", "anonymous", "foreign", "topic"];
 const CONNECTION_KINDS: [&str; 4] = ["http", "https", "mqtt", "websocket"];
 
-/// Kept outside the recorder, whose counters cannot be read back, because the status shows this value.
+// The status and the overview show these values, and the recorder's counters cannot be read back.
+static OBJECTS_STORED: LazyLock<Arc<AtomicU64>> = LazyLock::new(Arc::default);
 static OBJECTS_EVICTED: LazyLock<Arc<AtomicU64>> = LazyLock::new(Arc::default);
+pub(crate) static MESSAGES_DROPPED: CountersByReason = CountersByReason::new();
+pub(crate) static REQUESTS_REFUSED: CountersByReason = CountersByReason::new();
+
+/// The series of a counter with the label `reason`.
+pub(crate) struct CountersByReason(Mutex<BTreeMap<&'static str, Arc<AtomicU64>>>);
+
+impl CountersByReason {
+    const fn new() -> Self {
+        Self(Mutex::new(BTreeMap::new()))
+    }
+
+    fn counter(&self, reason: &'static str) -> Counter {
+        Counter::from_arc(self.0.lock().entry(reason).or_default().clone())
+    }
+
+    /// Each reason with its count since startup.
+    pub(crate) fn counts(&self) -> Vec<(&'static str, u64)> {
+        self.0.lock().iter().map(|(reason, count)| (*reason, count.load(Ordering::Relaxed))).collect()
+    }
+}
 
 static HOT_PATH_METRICS: LazyLock<HotPathMetrics> = LazyLock::new(|| HotPathMetrics {
     messages_appended: counter!("tidegate_messages_appended_total"),
     messages_delivered: counter!("tidegate_messages_delivered_total"),
     messages_redelivered: counter!("tidegate_messages_redelivered_total"),
     messages_acknowledged: counter!("tidegate_messages_acknowledged_total"),
-    objects_stored: counter!("tidegate_objects_stored_total"),
+    objects_stored: Counter::from_arc(OBJECTS_STORED.clone()),
     objects_evicted: Counter::from_arc(OBJECTS_EVICTED.clone()),
     records_stored: counter!("tidegate_stream_records_total"),
     commit_seconds: histogram!("tidegate_commit_seconds"),
@@ -75,6 +98,23 @@ pub(crate) fn counters() -> &'static HotPathMetrics {
 /// The value of [`HotPathMetrics::objects_evicted`].
 pub(crate) fn objects_evicted() -> u64 {
     OBJECTS_EVICTED.load(Ordering::Relaxed)
+}
+
+/// The value of [`HotPathMetrics::objects_stored`].
+pub(crate) fn objects_stored() -> u64 {
+    OBJECTS_STORED.load(Ordering::Relaxed)
+}
+
+/// Exports the counters that are kept outside the recorder.
+pub(super) fn observe() {
+    counter!("tidegate_objects_stored_total").absolute(objects_stored());
+    counter!("tidegate_objects_evicted_total").absolute(objects_evicted());
+    for (reason, count) in MESSAGES_DROPPED.counts() {
+        counter!("tidegate_messages_dropped_total", "reason" => reason).absolute(count);
+    }
+    for (reason, count) in REQUESTS_REFUSED.counts() {
+        counter!("tidegate_requests_refused_total", "reason" => reason).absolute(count);
+    }
 }
 
 impl HotPathMetrics {
@@ -121,7 +161,7 @@ pub(crate) fn acknowledgements_ignored(reason: &'static str) -> Counter {
 
 /// Messages that a consumer should have received but never will, counted once per consumer.
 pub(crate) fn messages_dropped(reason: &'static str) -> Counter {
-    counter!("tidegate_messages_dropped_total", "reason" => reason)
+    MESSAGES_DROPPED.counter(reason)
 }
 
 pub(crate) fn logins_refused(reason: &'static str) -> Counter {
@@ -130,7 +170,7 @@ pub(crate) fn logins_refused(reason: &'static str) -> Counter {
 
 /// Producers' requests that were refused, by reason.
 pub(crate) fn requests_refused(reason: &'static str) -> Counter {
-    counter!("tidegate_requests_refused_total", "reason" => reason)
+    REQUESTS_REFUSED.counter(reason)
 }
 
 pub(crate) fn commits_failed(reason: &'static str) -> Counter {

@@ -20,9 +20,9 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 pub(crate) use counters::{
-    ConnectionGuard, UnsentBytesGuard, acknowledgements_ignored, canaries_rolled_back, commits_failed, counters,
-    invalid_records, logins_refused, messages_dropped, objects_evicted, push_requests, register_at_zero,
-    requests_refused, responses_lost, tls_handshakes_failed,
+    ConnectionGuard, MESSAGES_DROPPED, REQUESTS_REFUSED, UnsentBytesGuard, acknowledgements_ignored,
+    canaries_rolled_back, commits_failed, counters, invalid_records, logins_refused, messages_dropped, objects_evicted,
+    objects_stored, push_requests, register_at_zero, requests_refused, responses_lost, tls_handshakes_failed,
 };
 pub(crate) use log_throttle::LogThrottle;
 pub(crate) use refused_publications::{
@@ -104,7 +104,7 @@ pub(crate) fn render_snapshot(observe: impl FnOnce()) -> String {
     metrics::with_local_recorder(&recorder, || {
         describe_metrics();
         process::observe();
-        metrics::counter!("tidegate_objects_evicted_total").absolute(objects_evicted());
+        counters::observe();
         observe();
     });
     recorder.handle().render()

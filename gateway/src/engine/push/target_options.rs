@@ -221,7 +221,7 @@ impl PushTarget {
     }
 
     /// The endpoint that the target connects to.
-    pub(super) fn endpoint(&self) -> PushEndpoint {
+    pub(crate) fn endpoint(&self) -> PushEndpoint {
         match &self.address {
             TargetAddress::Http(uri) => PushEndpoint::from_uri(uri),
             TargetAddress::Mqtt(address) => address.login.endpoint.clone(),
