@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
+use hyper::Method;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::harness::{ChildProcess, eventually};
+use crate::harness::{ChildProcess, HttpClient, basic_auth, eventually};
 
 /// Starts the demo with its own temporary directory.
 fn spawn_demo(dir: &TempDir, flags: &[&str]) -> ChildProcess {
@@ -91,4 +93,76 @@ async fn invalid_duration_is_refused() {
         assert_eq!(process.wait().await.code(), Some(2));
         assert!(process.stderr().contains("--seconds"), "{}", process.stderr());
     }
+}
+
+/// A client of the gateway that `demo --keep-running` has started.
+struct SiteClient {
+    url: String,
+    authorization: (&'static str, String),
+}
+
+impl SiteClient {
+    /// Waits for the demo to print its address and login.
+    async fn new(process: &mut ChildProcess) -> Self {
+        let stdout = eventually("the demo prints its instructions", async || {
+            assert_eq!(process.exit_status(), None, "{}", process.stderr());
+            Some(process.stdout()).filter(|stdout| stdout.contains("Press Ctrl-C"))
+        })
+        .await;
+        let field = |name: &str| stdout.lines().find_map(|line| line.strip_prefix(name)).unwrap().trim();
+        let url = field("  Console").strip_suffix("/console/").unwrap().to_owned();
+        Self { url, authorization: basic_auth(field("  User"), field("  Password")) }
+    }
+
+    async fn call(&self, method: Method, path: &str, body: String) -> Value {
+        let headers = [(self.authorization.0, &*self.authorization.1), ("Accept", "application/json")];
+        let url = format!("{}{path}", self.url);
+        let response = HttpClient::unpooled().send(method, &url, &headers, body.into()).await.unwrap();
+        assert!(response.status.is_success(), "{path}: {}", String::from_utf8_lossy(&response.body));
+        serde_json::from_slice(&response.body).unwrap()
+    }
+
+    async fn get(&self, path: &str) -> Value {
+        self.call(Method::GET, path, String::new()).await
+    }
+
+    /// Polls `path` until `condition` holds, and returns that response.
+    async fn wait_for(&self, path: &str, condition: impl Fn(&Value) -> bool) -> Value {
+        eventually(path, async || Some(self.get(path).await).filter(&condition)).await
+    }
+}
+
+#[tokio::test]
+async fn keep_running_simulates_a_site_until_it_is_stopped() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut process = spawn_demo(&dir, &["--keep-running"]);
+    let site = SiteClient::new(&mut process).await;
+
+    let devices = site.get("/inventory/managedObjects?fragmentType=c8y_IsDevice&pageSize=100").await;
+    let devices = devices["managedObjects"].as_array().unwrap();
+    assert_eq!(devices.len(), 8, "the greenhouses have no input: {devices:?}");
+    let long_ago = jiff::Timestamp::now() - jiff::SignedDuration::from_mins(55);
+    for device in devices {
+        let path = format!("/measurement/measurements?source={}&dateTo={long_ago}", device["id"].as_str().unwrap());
+        assert_ne!(site.get(&path).await["measurements"], json!([]), "no history of {device}");
+    }
+    let archive = site.get("/tidegate/v1/topics/persistent/archive").await;
+    assert!(archive["consumers"][0]["messages"].as_u64().unwrap() >= 8 * 60, "{archive}");
+    let input = json!({"topic": "tele/+/SENSOR", "decoder": {"plugin": "json", "settings": {"device": "{1}"}}});
+    site.call(Method::PUT, "/tidegate/v1/inputs/greenhouses", input.to_string()).await;
+
+    let alarms = site.wait_for("/alarm/alarms?status=ACTIVE", |page| page["alarms"] != json!([])).await;
+    let restart = json!({"deviceId": alarms["alarms"][0]["source"]["id"], "c8y_Restart": {}});
+    site.call(Method::POST, "/devicecontrol/operations", restart.to_string()).await;
+    site.wait_for("/devicecontrol/operations", |page| page["operations"][0]["status"] == "SUCCESSFUL").await;
+    site.wait_for("/alarm/alarms?status=CLEARED", |page| page["alarms"] != json!([])).await;
+    // The output delivers the alarm, the restart event and the cleared alarm.
+    let is_delivered = |topic: &Value| topic["consumers"][0]["acknowledged"].as_u64() >= Some(3);
+    site.wait_for("/tidegate/v1/topics/persistent/alerts", is_delivered).await;
+    site.wait_for("/measurement/measurements?valueFragmentType=AM2301", |page| page["measurements"] != json!([])).await;
+
+    process.signal("TERM");
+    assert!(process.wait().await.success(), "{}", process.stderr());
+    assert_eq!(find_gateway_process(dir.path().join("tidegate-demo-").to_str().unwrap()), None);
+    assert_eq!(files_in(&dir), BTreeSet::from(["demo.err".to_owned(), "demo.out".to_owned()]));
 }

@@ -9,7 +9,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, anyhow, bail};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::Value;
 use tokio::time::sleep;
 
@@ -17,11 +19,14 @@ use crate::access::generate_password;
 use crate::base::current_process::{environment, executable_path};
 use crate::cli::client::{ClientArgs, GatewayClient};
 
+pub(super) const ADMIN_USER: &str = "edge/admin";
 /// The timeout is generous, because the first start compiles the plugins.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// How often to check for the ready file.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Number of log lines to show if the gateway fails to start.
+/// How often to check that the gateway is still running.
+const EXIT_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Number of log lines to show if the gateway fails.
 const LOG_TAIL_LINES: usize = 5;
 
 /// A gateway on a free loopback port. Dropping it kills the process and removes the directory.
@@ -29,11 +34,25 @@ pub(super) struct GatewayProcess {
     process: Option<Child>,
     directory: PrivateTempDir,
     password: String,
+    /// Environment variables that configure the gateway.
+    settings: &'static [(&'static str, &'static str)],
+    /// The contents of the ready file.
+    addresses: Value,
 }
 
 impl GatewayProcess {
-    pub(super) fn new() -> anyhow::Result<Self> {
-        Ok(Self { process: None, directory: PrivateTempDir::new()?, password: generate_password() })
+    pub(super) fn new(settings: &'static [(&'static str, &'static str)]) -> anyhow::Result<Self> {
+        let directory = PrivateTempDir::new()?;
+        Ok(Self { process: None, directory, password: generate_password(), settings, addresses: Value::Null })
+    }
+
+    pub(super) fn password(&self) -> &str {
+        &self.password
+    }
+
+    /// The address of a listener, such as `http`, since the last start.
+    pub(super) fn address(&self, listener: &str) -> anyhow::Result<&str> {
+        self.addresses[listener].as_str().with_context(|| format!("the ready file contains no {listener} address"))
     }
 
     pub(super) fn directory(&self) -> &Path {
@@ -52,8 +71,8 @@ impl GatewayProcess {
         }
         command
             .env("TIDEGATE_ADMIN_PASSWORD", &self.password)
-            // MQTT over WebSocket is enough, and leaves the default MQTT port free for the user's own gateway.
-            .args(["serve", "--http", "127.0.0.1:0", "--mqtt", "off", "--data"])
+            .envs(self.settings.iter().copied())
+            .args(["serve", "--http", "127.0.0.1:0", "--data"])
             .arg(path("data"))
             .arg("--ready-file")
             .arg(&ready_file)
@@ -73,10 +92,31 @@ impl GatewayProcess {
             }
             sleep(POLL_INTERVAL).await;
         }
-        let addresses: Value = serde_json::from_slice(&fs::read(&ready_file)?)?;
-        let address = addresses["http"].as_str().context("the ready file contains no HTTP address")?;
-        let gateway = ClientArgs { url: format!("http://{address}"), user: Some("edge/admin".to_owned()), ca: None };
-        Ok(GatewayClient::new(&gateway, &self.password)?)
+        self.addresses = serde_json::from_slice(&fs::read(&ready_file)?)?;
+        let url = format!("http://{}", self.address("http")?);
+        Ok(GatewayClient::new(&ClientArgs { url, user: Some(ADMIN_USER.to_owned()), ca: None }, &self.password)?)
+    }
+
+    /// Shuts the gateway down cleanly.
+    pub(super) async fn stop(&mut self) -> anyhow::Result<()> {
+        let Some(process) = &mut self.process else { return Ok(()) };
+        kill(Pid::from_raw(process.id().try_into()?), Signal::SIGTERM).context("cannot stop the gateway")?;
+        let deadline = Instant::now() + START_TIMEOUT;
+        while process.try_wait()?.is_none() && Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
+        }
+        self.kill();
+        Ok(())
+    }
+
+    /// Resolves with an error if the gateway exits by itself.
+    pub(super) async fn wait_for_exit(&mut self) -> anyhow::Error {
+        loop {
+            if let Some(Ok(Some(status))) = self.process.as_mut().map(Child::try_wait) {
+                return anyhow!("the gateway exited with {status}:\n{}", log_tail(&self.directory.0.join("log")));
+            }
+            sleep(EXIT_POLL_INTERVAL).await;
+        }
     }
 
     /// Kills the process with SIGKILL.

@@ -2,9 +2,10 @@
 //!
 //! Devices post messages, a filter drops the unwanted ones, and consumers receive and acknowledge the rest. Halfway
 //! through, the gateway is killed and restarted. At the end, the counts of the devices, the consumers and the gateway
-//! must agree.
+//! must agree. With `--keep-running`, the command runs [`site`] instead.
 
 mod gateway_process;
+mod site;
 mod tally;
 mod traffic;
 
@@ -38,6 +39,9 @@ pub(crate) struct DemoArgs {
     /// How long the devices send, in seconds
     #[arg(long, value_name = "N", default_value_t = 60, value_parser = clap::value_parser!(u64).range(10..=600))]
     pub(crate) seconds: u64,
+    /// Instead of the crash test, run a small simulated site until Ctrl-C, and print the console's address and login
+    #[arg(long, conflicts_with = "seconds")]
+    pub(crate) keep_running: bool,
 }
 
 /// Runs the demo until its time is up or SIGINT or SIGTERM arrives, then prints a summary.
@@ -46,8 +50,12 @@ pub(crate) struct DemoArgs {
 /// Fails if a message was lost, reordered or unexpected, if the gateway's statistics differ from the demo's counts, or
 /// if the gateway, a device or a consumer fails.
 pub(crate) async fn run(args: DemoArgs) -> anyhow::Result<()> {
+    if args.keep_running {
+        return site::run().await;
+    }
     let stop = stop_token()?;
-    let mut gateway = GatewayProcess::new()?;
+    // MQTT over WebSocket is enough, and leaves the default MQTT port free for the user's own gateway.
+    let mut gateway = GatewayProcess::new(&[("TIDEGATE_MQTT__ADDR", "off")])?;
     let Some(client) = unless_stopped(&stop, gateway.start()).await else { return Ok(()) };
     let client = client?;
     let rate = f64::from(DEVICE_COUNT) / SEND_INTERVAL.as_secs_f64();
