@@ -1,1 +1,128 @@
-//! To do.
+//! How the gateway serves the console's files. The browser tests in `tests/console` cover the pages.
+
+use std::fs;
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+
+use flate2::read::GzDecoder;
+
+use crate::harness::Gateway;
+
+const MAX_COMPRESSED_BYTES: usize = 200_000;
+const BROWSER_ACCEPT: &str = "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8";
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+                      base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
+
+fn folder() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("gateway/console")
+}
+
+/// The relative paths of all files in [`folder`], sorted.
+fn files() -> Vec<String> {
+    let (mut files, mut pending) = (Vec::new(), vec![folder()]);
+    while let Some(path) = pending.pop() {
+        if path.is_dir() {
+            pending.extend(fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
+        } else {
+            files.push(path.strip_prefix(folder()).unwrap().to_str().unwrap().to_owned());
+        }
+    }
+    files.sort();
+    files
+}
+
+#[test]
+fn embedded_list_matches_the_folder() {
+    let source = fs::read_to_string(folder().join("../src/admin/console/files.rs")).unwrap();
+    let lines = source.lines().skip_while(|line| *line != "embedded! {").skip(1).take_while(|line| *line != "}");
+    let listed: Vec<_> = lines.map(|line| line.trim_matches([' ', '"', ','])).collect();
+    assert_eq!(listed, files(), "update the sorted list in gateway/src/admin/console/files.rs");
+}
+
+#[tokio::test]
+async fn all_files_are_served_with_their_type_within_the_size_budget() {
+    let gateway = Gateway::start().await;
+    let mut compressed_bytes = 0;
+    for path in files() {
+        let request = gateway.get(&format!("/console/{path}")).anonymous();
+        let response = request.header("Accept-Encoding", "deflate, gzip;q=0.5, br").await.expect(200);
+        let content_type = match path.rsplit('.').next().unwrap() {
+            "html" => "text/html; charset=utf-8",
+            "js" => "text/javascript; charset=utf-8",
+            "css" => "text/css; charset=utf-8",
+            "svg" => "image/svg+xml",
+            _ => panic!("add the type of {path} here and in gateway/src/admin/console.rs"),
+        };
+        for (name, value) in [
+            ("content-type", content_type),
+            ("content-encoding", "gzip"),
+            ("vary", "accept-encoding"),
+            ("cache-control", "no-cache"),
+            ("content-security-policy", POLICY),
+            ("x-frame-options", "DENY"),
+            ("x-content-type-options", "nosniff"),
+            ("referrer-policy", "no-referrer"),
+        ] {
+            assert_eq!(response.header(name), Some(value), "{path}");
+        }
+        let mut content = Vec::new();
+        GzDecoder::new(&*response.body).read_to_end(&mut content).unwrap();
+        assert!(content == fs::read(folder().join(&path)).unwrap(), "{path} differs from the embedded file");
+        compressed_bytes += response.body.len();
+    }
+    assert!(compressed_bytes <= MAX_COMPRESSED_BYTES, "the console has {compressed_bytes} bytes compressed");
+}
+
+#[tokio::test]
+async fn compression_and_revalidation_follow_the_request() {
+    let gateway = Gateway::start().await;
+    let index = || gateway.get("/console/index.html").anonymous();
+    let plain = index().await.expect(200);
+    assert!(plain.text().contains("<html"), "{}", plain.text());
+    for encodings in ["br", "gzip;q=0", "br, gzip; q=0.000"] {
+        let response = index().header("Accept-Encoding", encodings).await.expect(200);
+        assert_eq!((response.header("content-encoding"), &response.body), (None, &plain.body), "{encodings}");
+    }
+    let head = gateway.call("HEAD", "/console/index.html").anonymous().await.expect(200);
+    assert_eq!(head.header("content-length"), Some(&*plain.body.len().to_string()));
+
+    let etag = plain.header("etag").unwrap();
+    for tags in [etag, &format!("\"other\", {etag}"), "*"] {
+        let response = index().header("If-None-Match", tags).await.expect(304);
+        assert_eq!((response.header("etag"), response.body.len()), (Some(etag), 0));
+    }
+    gateway.get("/console/app.js").anonymous().header("If-None-Match", etag).await.expect(200);
+}
+
+#[tokio::test]
+async fn browsers_are_redirected_and_other_requests_get_the_json_404() {
+    let gateway = Gateway::start().await;
+    let browse = |method: &str, path: &str| gateway.call(method, path).anonymous().header("Accept", BROWSER_ACCEPT);
+    assert_eq!(browse("GET", "/").await.expect(302).header("location"), Some("console/"));
+    assert_eq!(browse("GET", "/console").await.expect(302).header("location"), Some("../console/index.html"));
+
+    let unknown_path = gateway.get("/nothing").await.expect(404).json();
+    for request in [
+        gateway.get("/"),
+        gateway.get("/").header("Accept", "*/*"),
+        browse("POST", "/"),
+        browse("OPTIONS", "/"),
+        browse("DELETE", "/console/index.html"),
+        browse("GET", "/console/lib"),
+        browse("GET", "/console/missing.js"),
+        browse("GET", "/console/../../Cargo.toml"),
+    ] {
+        assert_eq!(request.await.expect(404).json(), unknown_path);
+    }
+    let line = format!("\nThe console is at http://{}/console/\n", gateway.addr);
+    assert!(gateway.stdout().contains(&line), "{}", gateway.stdout());
+}
+
+#[tokio::test]
+async fn disabled_console_is_neither_served_nor_announced() {
+    let gateway = Gateway::with_config("[console]\nenabled = false").await;
+    for path in ["/", "/console", "/console/", "/console/index.html"] {
+        gateway.get(path).header("Accept", BROWSER_ACCEPT).await.expect_error(404, "nothing at this path");
+    }
+    assert!(!gateway.stdout().contains("/console/"), "{}", gateway.stdout());
+}

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::harness::{Gateway, MqttClient, PASSWORD, TestResponse, upgrade_status};
 
 /// Connects as a device with this user, and requests a token.
-async fn device_token(gateway: &Gateway, user: &str) -> String {
+pub(crate) async fn device_token(gateway: &Gateway, user: &str) -> String {
     let mut device = MqttClient::connect(gateway.listener_addr("mqtt"), "pump1", user, PASSWORD).await.unwrap();
     assert_eq!(device.subscribe("s/dat", 0).await, 0);
     device.publish("s/uat", 0, "").await;

@@ -153,6 +153,8 @@ const TABLE: &[(&str, &str, Access)] = &[
     ("GET DELETE", "/tidegate/v1/inputs/{name}/held", Roles("TIDEGATE_INPUT_ADMIN")),
     ("POST", "/tidegate/v1/inputs/{name}/release", Roles("TIDEGATE_INPUT_ADMIN")),
     ("GET", "/tidegate/v1/inputs/{name}/samples", Roles("TIDEGATE_INPUT_ADMIN")),
+    ("POST", "/tidegate/v1/login", AnyUser),
+    ("PUT DELETE", "/tidegate/v1/login", Token),
     ("GET", "/tidegate/v1/mqtt/clients", Roles("TIDEGATE_MQTT_ADMIN")),
     ("DELETE", "/tidegate/v1/mqtt/clients/{clientId}", Roles("TIDEGATE_MQTT_ADMIN")),
     ("GET", "/tidegate/v1/mqtt/sessions", Roles("TIDEGATE_MQTT_ADMIN")),
