@@ -99,7 +99,8 @@ async fn browsers_are_redirected_and_other_requests_get_the_json_404() {
     let gateway = Gateway::start().await;
     let browse = |method: &str, path: &str| gateway.call(method, path).anonymous().header("Accept", BROWSER_ACCEPT);
     assert_eq!(browse("GET", "/").await.expect(302).header("location"), Some("console/"));
-    assert_eq!(browse("GET", "/console").await.expect(302).header("location"), Some("../console/index.html"));
+    assert_eq!(browse("GET", "/console").await.expect(302).header("location"), Some("console/"));
+    assert!(browse("GET", "/console/").await.expect(200).text().contains("<html"));
 
     let unknown_path = gateway.get("/nothing").await.expect(404).json();
     for request in [

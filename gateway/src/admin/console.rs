@@ -75,8 +75,7 @@ async fn serve(State(app): AdminStateExtractor, method: Method, uri: Uri, header
     let response = match uri.path() {
         _ if !app.config.console.enabled || !matches!(method, Method::GET | Method::HEAD) => None,
         "/" => accepts(&headers, &ACCEPT, "text/html").then(|| redirect("console/")),
-        // The listener removes a trailing slash, so this may have been `/console/`.
-        "/console" => Some(redirect("../console/index.html")),
+        "/console" => Some(redirect("console/")),
         "/console/" => file("index.html", &headers),
         path => path.strip_prefix("/console/").and_then(|path| file(path, &headers)),
     };

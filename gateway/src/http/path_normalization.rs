@@ -5,6 +5,8 @@ use hyper::http::uri::PathAndQuery;
 
 /// Paths with these prefixes are not normalized: external ids may contain slashes, and MQTT topic levels may be empty.
 const VERBATIM_PREFIXES: [&str; 2] = ["/identity/externalIds/", "/data/v0/"];
+/// Keeps its trailing slash, because browsers resolve the console's relative links against it.
+const CONSOLE_PATH: &str = "/console/";
 
 /// Removes empty and `.` segments from the path. c8y_api 3.7.3 creates alarms at `/alarm/alarms/` and updates them at
 /// `/alarm/alarms//1`, and consumers connect to `/notification2/consumer/` with or without the trailing slash.
@@ -18,7 +20,7 @@ pub(crate) fn drop_empty_segments(uri: &mut Uri) {
 fn normalize(uri: &Uri) -> Option<Uri> {
     let path = uri.path();
     let is_clean = path.len() <= 1 || path.as_bytes().split(|byte| *byte == b'/').skip(1).all(is_significant);
-    if is_clean || VERBATIM_PREFIXES.iter().any(|prefix| path.starts_with(prefix)) {
+    if is_clean || path == CONSOLE_PATH || VERBATIM_PREFIXES.iter().any(|prefix| path.starts_with(prefix)) {
         return None;
     }
     let mut clean = String::with_capacity(path.len());
