@@ -213,7 +213,7 @@ fn start_login(address: SocketAddr, id: &str, is_clean: bool) -> Result<TcpStrea
     send_connect(address, MqttConnect::new(id.to_owned(), KEEP_ALIVE_SECONDS, is_clean), USER, PASSWORD)
 }
 
-fn subscriber(address: SocketAddr, id: &str, is_clean: bool, filters: Vec<String>) -> Result<TcpStream> {
+pub(crate) fn subscriber(address: SocketAddr, id: &str, is_clean: bool, filters: Vec<String>) -> Result<TcpStream> {
     let (mut client, count) = (start_login(address, id, is_clean)?, filters.len());
     expect(&mut client, CONNACK)?;
     send_subscribe(&mut client, filters)?;
@@ -240,6 +240,6 @@ fn ensure_idle(client: &TcpStream) -> Result<()> {
     Ok(())
 }
 
-fn encode(packet: &impl MqttControlPacket) -> Result<Vec<u8>> {
+pub(crate) fn encode(packet: &impl MqttControlPacket) -> Result<Vec<u8>> {
     packet.to_bytes().map_err(|error| anyhow!("{error:?}"))
 }

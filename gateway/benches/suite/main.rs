@@ -15,6 +15,7 @@
 mod broker;
 mod builds;
 mod chart;
+mod console;
 mod entity_notifications;
 mod entity_queries;
 mod filters;
@@ -99,7 +100,7 @@ struct Plan {
 /// The name of a part on the command line, and the function that measures it.
 type Part = (&'static str, fn(&Plan, &mut Report) -> Result<()>);
 
-const PARTS: [Part; 16] = [
+const PARTS: [Part; 17] = [
     ("posts", posts::measure),
     ("plugins", plugins::measure),
     ("filters", filters::measure),
@@ -112,6 +113,7 @@ const PARTS: [Part; 16] = [
     ("entities", entity_notifications::measure),
     ("queries", entity_queries::measure),
     ("streams", streams::measure),
+    ("console", console::measure),
     ("kafka", kafka::measure),
     ("wear", flash_wear::measure),
     ("builds", builds::measure),
