@@ -127,6 +127,8 @@ async fn run(gateway: &Gateway, settings: &str, name: &str, arguments: &[&str]) 
     command.args(["--suppress-health-check", "filter_too_much"]);
     // The first script upload compiles the interpreter, which is slow in a debug build.
     command.args(["--request-timeout", "120"]);
+    // This response never ends.
+    command.args(["--exclude-path", "/tidegate/v1/live"]);
     command.args(["--phases", "coverage,fuzzing", "--exclude-checks"]);
     // These checks compare several responses, or depend on rules that a schema cannot express.
     command.arg(
