@@ -1,0 +1,133 @@
+// Guides from an empty gateway to the first delivered message, and ticks off each step when it is done.
+
+import { h } from "../../lib/dom.js";
+import { icon } from "../../lib/icons.js";
+import { currentLogin, hasRole } from "../../lib/session.js";
+import { button, card, copyable, linkButton } from "../../lib/ui.js";
+import { patch } from "./patch.js";
+
+/** @import { Child } from "../../lib/dom.js" */
+/** @import { Listener, Overview } from "./types.js" */
+
+/**
+ * Something that the user did in this browser.
+ * @param {string} name
+ */
+function flag(name) {
+  const key = `tidegate:guide:${currentLogin()?.tenant}:${name}`;
+  const access = (/** @type {() => unknown} */ action) => {
+    try {
+      return Boolean(action());
+    } catch {
+      // The browser forbids storage.
+      return false;
+    }
+  };
+  return {
+    isSet: () => access(() => localStorage.getItem(key)),
+    set: () => access(() => localStorage.setItem(key, "1")),
+  };
+}
+
+/** @param {string} text */
+function shellWord(text) {
+  return /^[\w./:@-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
+}
+
+/** @param {Listener | null | undefined} listener */
+function publishInstructions(listener) {
+  if (!listener) return [h("p", null, "MQTT is off. Start the gateway with ", h("code", null, "--mqtt ADDRESS"), ".")];
+  const { tenant, user = "" } = currentLogin() ?? {};
+  const ownHost = location.hostname.replace(/^\[|\]$/g, "");
+  const isElsewhere = listener.loopback && !["127.0.0.1", "::1", "localhost"].includes(ownHost);
+  const command = [
+    `mosquitto_pub -h ${shellWord(isElsewhere ? "localhost" : ownHost)} -p ${listener.port}`,
+    ...(listener.tls ? ["--cafile ca.pem"] : []),
+    `-u ${shellWord(tenant === "edge" ? user : `${tenant}/${user}`)} -P "$TIDEGATE_PASSWORD"`,
+    `-q 1 -t hall/sensor1 -m '{"temperature":21.5}'`,
+  ].join(" ");
+  return [
+    h("p", null, "Point a device at the broker, or set ", h("code", null, "TIDEGATE_PASSWORD"),
+      ` to your password and run this${isElsewhere ? " on the gateway's own machine" : ""}:`),
+    h("div", { "data-key": command }, copyable(command)),
+  ];
+}
+
+/**
+ * @param {Overview} overview
+ * @returns {{title: string, isDone: boolean, content: Child}[]}
+ */
+function steps({ mqtt, inputs, topics, devices }) {
+  const [hasInput, hasReceived] = [Boolean(inputs?.total), inputs?.items.some(({ received }) => received > 0)];
+  const explored = flag("explored");
+  const action = (/** @type {string} */ text, /** @type {string} */ address) =>
+    linkButton(text, address, { kind: "primary" });
+  const explorerLink = action("Open the explorer", "#/explorer");
+  explorerLink.addEventListener("click", explored.set);
+  return [
+    {
+      title: "Send a message",
+      isDone: Boolean(mqtt?.published || mqtt?.retainedMessages || devices || hasReceived),
+      content: [publishInstructions(mqtt?.listener)],
+    },
+    {
+      title: "Find it in the explorer",
+      isDone: hasInput || explored.isSet(),
+      content: [h("p", null, "The explorer shows each MQTT topic with its last message."), explorerLink],
+    },
+    {
+      title: "Decode it with an input",
+      isDone: hasInput,
+      content: [
+        h("p", null, "An input stores the raw messages of a topic, and turns them into devices and measurements."),
+        action("Create an input", "#/workbench"),
+      ],
+    },
+    {
+      title: "Deliver it with an output",
+      isDone: Boolean(topics?.outputs),
+      content: [
+        h("p", null, "A subscription selects the data. An output sends it to an HTTP endpoint, a broker or a cloud."),
+        topics?.subscriptions
+          ? action("Add an output", "#/outputs/new")
+          : action("Add a subscription", "#/subscriptions/new"),
+      ],
+    },
+  ];
+}
+
+/**
+ * Returns nothing if the site already delivers data, or if the user could not follow the steps.
+ * @param {Overview} overview
+ */
+export function createGuide({ topics, devices }) {
+  const hidden = flag("hidden");
+  const mayFollow = ["TIDEGATE_MQTT_ADMIN", "TIDEGATE_INPUT_ADMIN", "NOTIFICATION_2_ADMIN"].every((r) => hasRole(r));
+  if (!mayFollow || hidden.isSet() || topics?.outputs || (devices && topics?.consumers)) return undefined;
+  const body = h("div", { class: "overview-guide" });
+  const hide = () => {
+    hidden.set();
+    element.closest(".page")?.querySelector("h1")?.focus();
+    element.remove();
+  };
+  const actions = button("Hide the guide", hide, { kind: "quiet", small: true });
+  /** @type {HTMLElement} */
+  const element = card({ title: "Get started", actions }, body);
+  return {
+    element,
+    /** @param {Overview} overview */
+    update(overview) {
+      const all = steps(overview);
+      const current = all.find(({ isDone }) => !isDone);
+      patch(body,
+        h("ol", null, all.map((step, index) =>
+          h("li", { class: step.isDone && "good", "aria-current": step === current && "step" },
+            h("i", { "aria-hidden": "true" }, step.isDone ? icon("check") : index + 1),
+            step.title,
+            step.isDone && h("span", { class: "visually-hidden" }, " (done)")))),
+        h("div", { "data-key": current?.title },
+          h("h3", null, current?.title ?? "Your site is set up"),
+          current?.content ?? h("p", null, "Watch your messages flow in the diagram below.")));
+    },
+  };
+}

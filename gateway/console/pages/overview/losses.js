@@ -1,0 +1,106 @@
+// Lists the messages that are held, or were dropped or refused.
+
+import { path } from "../../lib/api.js";
+import { h } from "../../lib/dom.js";
+import { number, rate } from "../../lib/format.js";
+import { badge, card, emptyState } from "../../lib/ui.js";
+import { link } from "./links.js";
+
+/** @import { List, Loss } from "./types.js" */
+
+/**
+ * Where an origin is shown, and what its reasons mean.
+ * @type {Record<string, {title: string, address?: (loss: Loss) => string, reasons: Record<string, string>}>}
+ */
+const ORIGINS = {
+  input: {
+    title: "Input",
+    address: ({ name = "" }) => path`#/inputs/${name}`,
+    reasons: { fault: "Decoding failed", quota: "The input was full", discarded: "Discarded by a user" },
+  },
+  topic: {
+    title: "Topic",
+    address: ({ name = "" }) => path`#/topics/persistent/${name}`,
+    reasons: { plugin_fault: "A plugin is failing" },
+  },
+  output: {
+    title: "Output",
+    address: ({ id = "" }) => path`#/outputs/${id}`,
+    reasons: {
+      dead_letter: "Dead letters: the endpoint refused them",
+      dead_letters_full: "The list of dead letters was full",
+      skipped: "The output's format cannot express them",
+    },
+  },
+  sessions: {
+    title: "MQTT sessions",
+    address: () => "#/explorer/clients",
+    reasons: {
+      queue_full: "A session's queue was full",
+      queue_age: "They waited too long",
+      message_expired: "Their expiry interval passed",
+      session_ended: "The session ended",
+      forbidden: "The user lost the permission",
+    },
+  },
+  publications: {
+    title: "MQTT publications",
+    reasons: {
+      invalid_row: "Invalid SmartREST row",
+      invalid_json: "Invalid JSON",
+      unknown_topic: "Invalid or reserved topic",
+      forbidden: "The client lacks the permission",
+      topic_full: "A topic was full",
+      latest_full: "No space for more retained values",
+    },
+  },
+  consumers: {
+    title: "Consumers",
+    address: () => "#/topics",
+    reasons: {
+      expired: "Their time to live ended",
+      evicted: "Evicted from a full topic",
+      parked: "The consumer was too far behind",
+      full: "The topic was full",
+      lag: "A non-persistent topic was full",
+      plugin_fault: "A plugin failed",
+      slow_client: "The client read too slowly",
+      stalled_client: "The client stopped reading",
+    },
+  },
+  requests: {
+    title: "Requests",
+    reasons: {
+      quota: "A topic was full",
+      frame: "Too large",
+      fan_out: "They matched too many subscriptions",
+      ancestors: "The device has too many ancestors",
+      full: "The store was full",
+      unwritable: "The disk was not writable",
+      locked: "Another program locked the database",
+      failed: "A database error",
+    },
+  },
+  store: { title: "Store", reasons: { evicted: "Old measurements and events, deleted to free space" } },
+};
+
+/** @param {Loss} loss */
+function lossItem(loss) {
+  const { title, address, reasons } = ORIGINS[loss.origin];
+  const reason = reasons[loss.reason] ?? loss.reason[0].toUpperCase() + loss.reason.slice(1).replaceAll("_", " ");
+  const isGrowing = (loss.rate ?? 0) > 0;
+  return h("li", { "data-key": `${loss.origin} ${loss.id ?? loss.name} ${loss.kind} ${loss.reason}` },
+    h("div", null,
+      link(address?.(loss) ?? "", null, title, " ", loss.name && h("bdi", null, loss.name)),
+      h("small", null, reason, isGrowing && `; now ${rate(loss.rate)}`)),
+    badge(`${number(loss.count)} ${loss.kind}`, loss.kind === "held" ? "warning" : isGrowing ? "bad" : "neutral"));
+}
+
+/** @param {List<Loss>} losses */
+export function lossesCard({ total, items }) {
+  return card({ title: "Held and dropped" },
+    total === 0
+      ? emptyState("check", "Nothing is held or lost", "Every dropped or refused message is counted here.")
+      : h("ul", { class: "overview-losses", tabindex: items.length > 4 && 0 }, items.map(lossItem)),
+    total > items.length && h("small", { class: "muted" }, `and ${number(total - items.length)} more`));
+}

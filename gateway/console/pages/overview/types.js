@@ -1,0 +1,43 @@
+// The response of `/tidegate/v1/overview`. `docs/openapi.json` says which roles each optional part needs.
+
+/**
+ * @template Item
+ * @typedef {{total: number, items: Item[]}} List
+ */
+/** @typedef {{count: number, rate: number}} Counter */
+/** @typedef {{part: string, state: string, about: string}} Check */
+/** @typedef {{isWell: boolean, parts: Check[]}} Health */
+/** @typedef {Record<"critical" | "major" | "minor" | "warning", number>} Alarms */
+/** @typedef {{port: number, tls: boolean, loopback: boolean}} Listener */
+/**
+ * @typedef {{name: string, source: string, topic: string, decoder: string, state: string, received: number,
+ *   rate: number, waitingMessages: number, heldMessages: number}} Input
+ * @typedef {{name: string, state: string, push: boolean, clients?: number, messages?: number, rate?: number,
+ *   output?: {id: string, endpoint: string}}} Consumer
+ * @typedef {{name: string, persistence: string, state: string, subscriptions: number, rate?: number, messages?: number,
+ *   bytes?: number, firstSubscription?: {id: string, apis: string[], plugins: string[]},
+ *   consumers: List<Consumer>}} Topic
+ * @typedef {{origin: string, name?: string, id?: string, kind: string, reason: string, count: number,
+ *   rate?: number}} Loss
+ * @typedef {{usedBytes: number, capacityBytes: number, availableBytes: number | null, fullInSeconds: number | null,
+ *   whenFull: string}} Disk
+ */
+/**
+ * @typedef {object} Overview
+ * @property {string} time
+ * @property {Health} [health]
+ * @property {string} [version]
+ * @property {number} [uptimeSeconds]
+ * @property {number} [devices]
+ * @property {Alarms} [alarms]
+ * @property {Disk} [disk]
+ * @property {Record<string, Counter>} [traffic]
+ * @property {number} [backlog]
+ * @property {{clients: number, retainedMessages: number, published: number, rate: number,
+ *   listener?: Listener | null}} [mqtt]
+ * @property {List<Input>} [inputs]
+ * @property {List<Topic> & {subscriptions: number, consumers: number, outputs: number}} [topics]
+ * @property {List<Loss>} [losses]
+ */
+
+export {};

@@ -1,0 +1,98 @@
+// The overview: the guide, the diagram, problems, charts and roles. The page updates every two seconds, so each test
+// makes as many changes as it can before it waits.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { AWKWARD_TEXT, PASSWORD, checkPage, openConsole, startEndpoint, startGateway } from "./harness.js";
+
+const READING = JSON.stringify({ temperature: 21.5 });
+
+test("the overview", async (t) => {
+  const gateway = await startGateway(t, "[push]\nallowed_networks = '127.0.0.1'\n");
+  const [page, client, cloud, broken] =
+    await Promise.all([openConsole(t, gateway), gateway.mqtt(), startEndpoint(t), startEndpoint(t)]);
+  const card = (title) => page.locator("section", { has: page.getByRole("heading", { name: title, exact: true }) });
+  const [guide, diagram] = [card("Get started"), card("Message flow")];
+  const node = (name) => diagram.getByRole("link", { name });
+  const publish = (topic, payload = READING) => client.publishAsync(topic, payload, { qos: 1 });
+  const addInput = (name, topic) => gateway.api("PUT", `/tidegate/v1/inputs/${name}`,
+    { topic, decoder: { plugin: "json", settings: { device: "{1}" } } });
+  const subscribe = (subscription) => gateway.api("POST", "/notification2/subscriptions",
+    { context: "tenant", subscription, subscriptionFilter: { apis: ["measurements"] } });
+  const addOutput = (subscription, subscriber, { url }) =>
+    gateway.api("POST", "/tidegate/v1/consumers", { subscription, subscriber, push: { uri: url } });
+
+  await t.test("guides from an empty gateway to the first output", async () => {
+    await page.getByText("Healthy").waitFor();
+    const port = gateway.addresses.mqtt.split(":")[1];
+    const command = await guide.locator("pre").textContent();
+    assert.ok(command.startsWith(`mosquitto_pub -h 127.0.0.1 -p ${port} -u admin -P "$TIDEGATE_PASSWORD" `), command);
+    assert.ok(!(await page.content()).includes(PASSWORD));
+    await checkPage(page, "overview-empty");
+
+    const [, topic, payload] = /-t (\S+) -m '(.*)'$/.exec(command);
+    await publish(topic, payload);
+    await guide.getByRole("link", { name: "Open the explorer" }).waitFor();
+    assert.equal(await guide.getByText("(done)").count(), 1);
+
+    await addInput("hall", "hall/+");
+    await subscribe("Climate");
+    const { id } = await addOutput("Climate", "cloud", cloud);
+    await publish(topic, payload);
+    await guide.getByText("Your site is set up").waitFor();
+    assert.equal(await node(/^Output cloud/).getAttribute("href"), `#/outputs/${id}`);
+    await guide.getByRole("button", { name: "Hide the guide" }).click();
+    assert.equal(await guide.count(), 0);
+  });
+
+  await t.test("shows problems as they arise, and keeps the focus", async () => {
+    const focused = await node(/^Input hall/).elementHandle();
+    await focused.focus();
+    Object.assign(broken, { status: 503, answer: AWKWARD_TEXT });
+    await addOutput("Climate", "archive", broken);
+    await addInput("awkward", `${AWKWARD_TEXT}/+`);
+    await publish(`${AWKWARD_TEXT}/1`, Buffer.from([0xff, 0]));
+    await publish("hall/sensor2");
+    const source = await gateway.api("POST", "/inventory/managedObjects", { name: "pump", c8y_IsDevice: {} });
+    const alarm = { source: { id: source.id }, type: "t", text: "Hot", severity: "MAJOR", time: new Date() };
+    await gateway.api("POST", "/alarm/alarms", alarm);
+
+    await node(/^Output archive Failing.*1 waiting/).waitFor();
+    await node(/^Input awkward Held/).waitFor();
+    await node(/^Input hall hall\/\+ [1-9]/).waitFor();
+    assert.ok(await focused.evaluate((element) => element === document.activeElement));
+    assert.ok((await node(/^Input awkward/).getAttribute("title")).includes(AWKWARD_TEXT));
+    await page.getByText("Needs attention", { exact: true }).waitFor();
+    const problems = await card("What needs attention").getByRole("listitem").allTextContents();
+    assert.match(problems[0], /^Outputsfailingarchive of Climate: .*<img src=x.*Check the address/);
+    assert.match(problems[1], /^Inputsheldawkward: 1 message held.*Correct the decoder/);
+    assert.equal(await card("Held and dropped").getByRole("listitem").textContent(),
+      "Input awkwardDecoding failed1 held");
+    await page.getByRole("link", { name: "Open alarms 1 1 critical or major" }).waitFor();
+    await node("3 devices").waitFor();
+    await checkPage(page, "overview-problems");
+  });
+
+  await t.test("keeps a large site small, without hiding its problems", async () => {
+    await Promise.all(Array.from({ length: 25 }, (_, index) =>
+      Promise.all([addInput(`a${index}`, `a${index}/+`), subscribe(`A${index}`)])));
+    await node("22 more inputs").waitFor();
+    await node("22 more topics").waitFor();
+    assert.equal(await node(/^(Input awkward|Input hall|Output archive)/).count(), 3);
+    await diagram.getByRole("button", { name: "Show more" }).press("Enter");
+    assert.equal(await node(/^Input /).count(), 20);
+    await node("6 more topics").waitFor();
+  });
+
+  await t.test("shows a reader the history, and no links to forbidden pages", async (t) => {
+    await gateway.addUser("reader", ["TENANT_STATISTICS_READ"]);
+    const reader = await openConsole(t, gateway, { user: "reader" });
+    // One point is the current rate, and the others are samples that the gateway recorded.
+    await reader.locator(".chart-plot[aria-label='Messages per second'] .series-0 .chart-line[d*=L]")
+      .waitFor({ state: "attached" });
+    const addresses = await reader.locator("main a").evaluateAll((links) => links.map((link) => link.hash));
+    assert.ok(addresses.length > 0 && addresses.every((address) => address.startsWith("#/topics")), `${addresses}`);
+    assert.equal(await reader.getByRole("heading", { name: /Disk|Open alarms|Get started/ }).count(), 0);
+  });
+});
