@@ -387,6 +387,9 @@ async fn export_of_every_kind_gives_the_same_export_on_an_empty_gateway() {
     for secret in [WEBHOOK_SECRET, "header-secret", "battery", "PRIVATE KEY"] {
         assert!(!exported.contains(secret), "{secret} in {exported}");
     }
+    let download = first.get(SITE).header("accept", "application/toml").await.expect(200);
+    assert_eq!(download.header("content-type"), Some("application/toml"));
+    assert_eq!(download.text(), exported);
     assert_eq!(fs::read_to_string(first.path("out/meter.js")).unwrap(), decoder(3));
     assert_eq!(fs::read_to_string(first.path("out/meter.1.js")).unwrap(), decoder(2));
     let secrets = [

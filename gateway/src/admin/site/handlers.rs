@@ -3,14 +3,18 @@
 use std::borrow::Cow;
 
 use axum::extract::{Request, State};
-use axum::response::Response;
+use axum::response::{IntoResponse as _, Response};
+use hyper::HeaderMap;
+use hyper::header::{ACCEPT, CONTENT_TYPE};
 use hyper::http::request::Parts;
 use serde_json::{Value, json};
 
+use super::PLUGIN_CONTENT;
 use super::apply::{ApplyError, ApplyOptions, apply};
 use super::document::ItemKind;
 use super::export::export;
 use super::field_errors::FieldError;
+use super::toml_writer::format_site;
 use crate::access::{AuthError, Role};
 use crate::admin::{AdminState, AdminStateExtractor};
 use crate::base::json::{InvalidInput, JsonFields, for_each_field};
@@ -20,10 +24,26 @@ use crate::http::caller::Caller;
 use crate::http::json_response::ok;
 use crate::http::request::{BodyLimit, json_limits, parameter, query, read_body, too_large};
 
-/// GET: returns the current state as a site, with references to environment variables in place of secrets.
-pub(crate) async fn get(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
+const TOML: &str = "application/toml";
+
+/// GET: returns the current state as a site, with references to environment variables in place of secrets. As TOML, it
+/// is the file that `tidegate export` writes, which only names the plugins' files.
+pub(crate) async fn get(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
     require_any_site_role(&caller)?;
-    Ok(ok(&export(&app, &caller).await?))
+    let mut site = export(&app, &caller).await?;
+    if !headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).is_some_and(|accept| accept.contains(TOML)) {
+        return Ok(ok(&site));
+    }
+    let plugins = site.get_mut("plugins").and_then(Value::as_object_mut).into_iter().flatten();
+    for fields in plugins.filter_map(|(_, plugin)| plugin.as_object_mut()) {
+        fields.remove(PLUGIN_CONTENT);
+    }
+    let toml = format_site(&site).expect("invariant: an export has the structure of a site");
+    Ok(([(CONTENT_TYPE, TOML)], toml).into_response())
 }
 
 /// PUT: applies a site, and lists the changes.
@@ -82,7 +102,7 @@ fn plugin_content_bytes(plugins: &str) -> usize {
     // Planning reports a section that has another shape.
     let _ = for_each_field(plugins, |_, plugin| {
         for_each_field(plugin, |name, raw| {
-            if name == "contentBase64" && raw.starts_with('"') {
+            if name == PLUGIN_CONTENT && raw.starts_with('"') {
                 bytes += raw.len();
             }
             Ok(())

@@ -23,6 +23,7 @@ mod secrets;
 mod streams;
 mod subscription_source;
 mod subscriptions;
+pub(crate) mod toml_writer;
 mod topics;
 
 use std::sync::Arc;
@@ -35,6 +36,9 @@ use crate::access::{DEFAULT_TENANT, Roles};
 use crate::admin::AdminState;
 use crate::base::message::Tenant;
 use crate::http::caller::Caller;
+
+/// The field that carries a plugin's file in the JSON form.
+pub(crate) const PLUGIN_CONTENT: &str = "contentBase64";
 
 /// Why a site could not be applied at startup.
 #[derive(Debug)]

@@ -9,8 +9,9 @@ use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use serde_json::Value;
 
-use super::writer::{format_site, secret_variables};
-use super::{PLUGIN_CONTENT, SITE_PATH};
+use super::SITE_PATH;
+use crate::admin::site::PLUGIN_CONTENT;
+use crate::admin::site::toml_writer::{format_site, secret_variables};
 use crate::base::telemetry::escape_controls;
 use crate::cli::client::ClientArgs;
 use crate::cli::output::{eprint, print, text};

@@ -4,9 +4,5 @@
 pub(super) mod apply;
 pub(super) mod export;
 pub(super) mod reader;
-mod writer;
 
 const SITE_PATH: &str = "/tidegate/v1/site";
-
-/// The field that carries a plugin's file in the JSON form.
-const PLUGIN_CONTENT: &str = "contentBase64";

@@ -13,9 +13,8 @@ use serde_json::{Map, Number, Value};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::PLUGIN_CONTENT;
-use super::writer::format_key;
-use crate::admin::site::FieldError;
+use crate::admin::site::toml_writer::format_key;
+use crate::admin::site::{FieldError, PLUGIN_CONTENT};
 use crate::base::telemetry::escape_controls;
 use crate::cli::output::eprint;
 use crate::cli::secrets::{read_text_with_lf, read_variable};
@@ -320,7 +319,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::cli::site::writer::format_site;
+    use crate::admin::site::toml_writer::format_site;
 
     fn parse_in(directory: &Path, text: &str) -> Result<SiteFile, Vec<String>> {
         SiteFile::parse("site.toml", text.to_owned(), directory, &|name| (name == "SET").then(|| "s3cret".to_owned()))

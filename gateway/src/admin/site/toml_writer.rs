@@ -21,7 +21,7 @@ const FIELD_ORDER: &[&str] =
 ///
 /// # Errors
 /// Fails if the JSON does not have the structure of a site.
-pub(super) fn format_site(site: &Value) -> anyhow::Result<String> {
+pub(crate) fn format_site(site: &Value) -> anyhow::Result<String> {
     let mut blocks = Vec::new();
     let variables = secret_variables(site);
     if !variables.is_empty() {
@@ -41,7 +41,7 @@ pub(super) fn format_site(site: &Value) -> anyhow::Result<String> {
 }
 
 /// The environment variables that the site refers to.
-pub(super) fn secret_variables(value: &Value) -> BTreeSet<&str> {
+pub(crate) fn secret_variables(value: &Value) -> BTreeSet<&str> {
     match value {
         Value::Object(fields) => match variable_name(fields) {
             Some(name) => [name].into(),
@@ -122,7 +122,7 @@ fn format_inline(value: &Value) -> String {
     }
 }
 
-pub(super) fn format_key(key: &str) -> String {
+pub(crate) fn format_key(key: &str) -> String {
     let is_bare = !key.is_empty() && key.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
     if is_bare { key.to_owned() } else { format_string(key) }
 }
