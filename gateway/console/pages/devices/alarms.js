@@ -1,0 +1,94 @@
+// The alarms of all devices, or of one.
+
+import { get, path, request } from "../../lib/api.js";
+import { fill, h } from "../../lib/dom.js";
+import { select } from "../../lib/form.js";
+import { count, number } from "../../lib/format.js";
+import { replaceQuery } from "../../lib/page.js";
+import { hasRole } from "../../lib/session.js";
+import { pageFrom, pageQuery, pagedTable } from "../../lib/table.js";
+import { badge, button, card, emptyState, pageHeader, showError, timeAgo, toast } from "../../lib/ui.js";
+import { SEVERITIES, deviceLink, jsonButton, keepLoaded, sentenceCase } from "./common.js";
+
+/** @import { Page } from "../../lib/page.js" */
+
+const STATUSES = ["ACTIVE", "ACKNOWLEDGED", "CLEARED"];
+
+/**
+ * @param {string[]} constants
+ * @returns {[string, string][]}
+ */
+function toOptions(constants) {
+  return constants.map((constant) => [constant, sentenceCase(constant)]);
+}
+
+/**
+ * @param {Page} page
+ * @param {string} [source] The id of a device.
+ * @param {() => unknown} [onChange] Called after the user has changed an alarm.
+ */
+export async function alarmCard({ query, signal }, source, onChange) {
+  const onchange = () => {
+    replaceQuery({ status: status.value, severity: severity.value });
+    list.refresh(1).catch(showError);
+  };
+  const status = select("status", [["", "Open"], ...toOptions(STATUSES), ["all", "Any status"]], query.get("status"),
+    { "aria-label": "Status", onchange });
+  const severity = select("severity", [["", "Any severity"], ...toOptions(Object.keys(SEVERITIES))],
+    query.get("severity"), { "aria-label": "Severity", onchange });
+  const total = h("span", { class: "muted devices-total" });
+
+  /**
+   * @param {string} text
+   * @param {any} alarm
+   * @param {string} newStatus
+   */
+  const changeButton = (text, alarm, newStatus) => button(text, async () => {
+    const target = path`/alarm/alarms/${alarm.id}`;
+    // The row can be some seconds old, and acknowledging a cleared alarm would reopen it.
+    const isCleared = (await get(target)).status === "CLEARED";
+    if (!isCleared) await request("PUT", target, { json: { status: newStatus } });
+    toast(isCleared ? "The alarm was already cleared." : `Alarm ${newStatus.toLowerCase()}.`);
+    await Promise.all([list.refresh(), onChange?.()]);
+  }, { small: true });
+
+  const list = pagedTable({
+    columns: [
+      { title: "Alarm", cell: (alarm) => [
+        h("strong", null, alarm.text),
+        h("small", { class: "devices-detail" },
+          h("span", null, alarm.type), alarm.count > 1 && ` · ${number(alarm.count)} times`),
+      ] },
+      { title: "Severity", cell: (alarm) =>
+        badge(sentenceCase(alarm.severity), alarm.status === "CLEARED" ? "neutral" : SEVERITIES[alarm.severity]) },
+      !source && { title: "Device", cell: (alarm) => deviceLink(alarm.source) },
+      { title: "Status", cell: (alarm) => h("span", { class: "nowrap" }, sentenceCase(alarm.status)) },
+      { title: "Last raised", cell: (alarm) => timeAgo(alarm.time) },
+      { title: "Actions", kind: "actions", cell: (alarm) => [
+        hasRole("ALARM_ADMIN") && [
+          alarm.status === "ACTIVE" && changeButton("Acknowledge", alarm, "ACKNOWLEDGED"),
+          alarm.status !== "CLEARED" && changeButton("Clear", alarm, "CLEARED"),
+        ],
+        jsonButton("Alarm", alarm),
+      ] },
+    ],
+    async load(page) {
+      const byStatus = status.value === "" ? { resolved: false } : status.value !== "all" && { status: status.value };
+      const filter = { source, severity: severity.value, ...byStatus };
+      const response = await get("/alarm/alarms", { ...filter, ...pageQuery(page) }, signal);
+      total.textContent = count(response.statistics.totalElements, "alarm");
+      return pageFrom(response, "alarms");
+    },
+    empty: () => status.value || severity.value
+      ? emptyState("search", "No alarm matches")
+      : emptyState("check", "No open alarms", "An alarm stays here until its device or a user clears it."),
+  });
+  await keepLoaded(list, signal);
+  return card({}, h("div", { class: "row" }, status, severity, total), list.element);
+}
+
+/** @param {Page} page */
+export async function renderAlarms(page) {
+  const header = pageHeader("Alarms", { description: "Problems that devices have reported, the newest first." });
+  fill(page.root, header, await alarmCard(page));
+}

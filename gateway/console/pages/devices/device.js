@@ -1,0 +1,138 @@
+// The page of one device.
+
+import { get, path } from "../../lib/api.js";
+import { fill, h, isolate } from "../../lib/dom.js";
+import { dateTime } from "../../lib/format.js";
+import { every } from "../../lib/live.js";
+import { hasRole } from "../../lib/session.js";
+import { pageFrom, pageQuery, pagedTable } from "../../lib/table.js";
+import { card, codeBlock, emptyState, facts, pageHeader, tabs, timeAgo } from "../../lib/ui.js";
+import { alarmCard } from "./alarms.js";
+import {
+  REFRESH_MS, alarmBadges, availabilityBadge, deviceLink, deviceName, jsonButton, keepLoaded,
+} from "./common.js";
+import { deviceTable } from "./list.js";
+import { measurementCards } from "./measurements.js";
+import { operationCard } from "./operations.js";
+
+/** @import { Child } from "../../lib/dom.js" */
+/** @import { Page } from "../../lib/page.js" */
+
+const MAX_LISTED_IDS = 20;
+const CHILD_KINDS = { childDevices: "Child devices", childAssets: "Child assets", childAdditions: "Additions" };
+
+/**
+ * @param {Page} page
+ * @param {any} device
+ */
+async function eventCard({ signal }, device) {
+  const list = pagedTable({
+    columns: [
+      { title: "Event", cell: (event) => event.text },
+      { title: "Type", cell: (event) => h("code", null, event.type) },
+      { title: "Time", cell: (event) => timeAgo(event.time) },
+      { title: "Actions", kind: "actions", cell: (event) => jsonButton("Event", event) },
+    ],
+    load: async (page) =>
+      pageFrom(await get("/event/events", { source: device.id, ...pageQuery(page) }, signal), "events"),
+    empty: () => emptyState("info", "No events", "Events are things that happened, such as a door that opened."),
+  });
+  await keepLoaded(list, signal);
+  return card({}, list.element);
+}
+
+/** @param {any} device */
+function childKinds(device) {
+  return Object.entries(CHILD_KINDS).filter(([kind]) => device[kind]?.count > 0);
+}
+
+/**
+ * @param {Page} page
+ * @param {any} device
+ */
+function childCards({ signal }, device) {
+  return Promise.all(childKinds(device).map(async ([kind, title]) => {
+    async function load(/** @type {number} */ page) {
+      const query = { withChildren: false, ...pageQuery(page) };
+      const response = await get(path`/inventory/managedObjects/${device.id}/${kind}`, query, signal);
+      const references = pageFrom(response, "references");
+      return { ...references, rows: references.rows.map((reference) => reference.managedObject) };
+    }
+    const list = deviceTable(load, () => emptyState("device", "No children"), signal);
+    await list.refresh();
+    return card({ title }, list.element);
+  }));
+}
+
+/**
+ * @param {any} device
+ * @param {any[]} externalIds
+ */
+function detailCards(device, externalIds) {
+  // Clients can write any JSON into a fragment.
+  const text = (/** @type {unknown[]} */ ...values) =>
+    values.filter((value) => typeof value === "string" || typeof value === "number").join(" ");
+  const { c8y_Hardware: hardware, c8y_Firmware: firmware, c8y_Position: position } = device;
+  const interval = text(device.c8y_RequiredAvailability?.responseInterval);
+  const lastMessage = text(device.c8y_Availability?.lastMessage);
+  const ancestors = [device.deviceParents, device.assetParents, device.additionParents]
+    .flatMap((parents) => parents?.references ?? []).slice(0, MAX_LISTED_IDS);
+  const lines = (/** @type {Child[]} */ items) => items.length > 0 && items.map((item) => h("div", null, item));
+  return h("div", { class: "columns" },
+    card({ title: "Identity" }, facts([
+      ["Id", h("code", null, device.id)],
+      ["External ids", lines(externalIds.map(({ type, externalId }) =>
+        [h("code", null, externalId), " ", h("span", { class: "muted" }, type)]))],
+      ["Type", device.type],
+      ["Owner", device.owner],
+      ["Part of", lines(ancestors.map(({ managedObject }) => deviceLink(managedObject)))],
+      ["Hardware", text(hardware?.model, hardware?.revision)],
+      ["Serial number", text(hardware?.serialNumber)],
+      ["Firmware", text(firmware?.name, firmware?.version)],
+      ["Position", text(position?.lat, position?.lng)],
+      ["Availability", Number(interval) > 0 ? `Must send every ${interval} min` : "Not monitored"],
+      ["Last message", lastMessage && dateTime(lastMessage)],
+      ["Created", dateTime(device.creationTime)],
+      ["Updated", dateTime(device.lastUpdated)],
+    ])),
+    card({ title: "Managed object" }, codeBlock(device)));
+}
+
+/**
+ * @param {Page} page
+ * @param {string} id
+ */
+export async function renderDevice(page, id) {
+  const { root, segments, signal } = page;
+  const target = path`/inventory/managedObjects/${id}`;
+  const [device, identity] = await Promise.all([
+    get(target, { withChildren: false, withChildrenCount: true, withParents: true }, signal),
+    hasRole("IDENTITY_READ") && get(path`/identity/globalIds/${id}/externalIds`, {}, signal).catch(() => {}),
+  ]);
+  const externalIds = identity?.externalIds?.slice(0, MAX_LISTED_IDS) ?? [];
+
+  /** @type {[title: string, isShown: boolean, content: () => Promise<Child> | Child][]} */
+  const views = [
+    ["Measurements", hasRole("MEASUREMENT_READ"), () => measurementCards(page, id)],
+    ["Alarms", hasRole("ALARM_READ"), () => alarmCard(page, id, refreshStatus)],
+    ["Events", hasRole("EVENT_READ"), () => eventCard(page, device)],
+    ["Operations", hasRole("DEVICE_CONTROL_READ"), () => operationCard(page, device)],
+    ["Children", childKinds(device).length > 0, () => childCards(page, device)],
+    ["Details", true, () => detailCards(device, externalIds)],
+  ];
+  const shown = views.filter(([, isShown]) => isShown);
+  const [title, , content] = shown.find(([title]) => title.toLowerCase() === segments[2]) ?? shown[0];
+  const address = (/** @type {string} */ title) => path`#/devices/${id}/${title.toLowerCase()}`;
+
+  const status = h("span", { class: "row" }, availabilityBadge(device), alarmBadges(device));
+  async function refreshStatus() {
+    const current = await get(target, { withChildren: false }, signal);
+    fill(status, availabilityBadge(current), alarmBadges(current));
+  }
+  const summary = [device.type, externalIds[0]?.externalId].filter(Boolean).map((text) => [isolate(text), " · "]);
+  fill(root,
+    pageHeader(deviceName(device), { parent: ["Devices", "#/devices"], status, description: [...summary, `Id ${id}`] }),
+    tabs(shown.map(([title]) => [title, address(title)]), address(title)));
+  root.append(h("div", { class: "stack" }, await content()));
+  every(REFRESH_MS, signal, refreshStatus);
+}

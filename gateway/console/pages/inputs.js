@@ -1,0 +1,60 @@
+// Inputs: where raw messages come from, and what became of them. Decoders are edited in the workbench.
+
+import { get, path } from "../lib/api.js";
+import { fill, h } from "../lib/dom.js";
+import { number } from "../lib/format.js";
+import { every } from "../lib/live.js";
+import { pageFrom, pageQuery, pagedTable } from "../lib/table.js";
+import { card, emptyState, linkButton, pageHeader } from "../lib/ui.js";
+import { renderInput } from "./inputs/detail.js";
+import { renderInputForm } from "./inputs/form.js";
+import {
+  INPUTS, REFRESH_MS, decoderName, describeSource, droppedMessages, problemOf, stateBadge,
+} from "./inputs/summary.js";
+
+/** @import { Page } from "../lib/page.js" */
+
+const MAX_PROBLEM_CHARS = 140;
+
+/** @param {any} input */
+function stateCell({ status }) {
+  const problem = problemOf(status)?.reason;
+  return [stateBadge(status), problem && h("small", { class: "inputs-detail" },
+    problem.length > MAX_PROBLEM_CHARS ? `${problem.slice(0, MAX_PROBLEM_CHARS)}…` : problem)];
+}
+
+/** @param {Page} page */
+async function renderList({ root, signal }) {
+  const actions = [
+    linkButton("Webhook, broker or stream", "#/inputs?new=true"),
+    linkButton("New input", "#/workbench", { kind: "primary", icon: "plus" }),
+  ];
+  const list = pagedTable({
+    columns: [
+      { title: "Name", cell: ({ name }) => h("a", { href: path`#/inputs/${name}` }, name) },
+      { title: "Source", cell: (input) =>
+        [h("code", null, input.topic), h("small", { class: "inputs-detail" }, describeSource(input))] },
+      { title: "Decoder", cell: decoderName },
+      { title: "State", cell: stateCell },
+      { title: "Received", kind: "number", cell: ({ status }) => number(status.received) },
+      { title: "Decoded", kind: "number", cell: ({ status }) => number(status.decoded) },
+      { title: "Held", kind: "number", cell: ({ status }) => number(status.heldMessages) },
+      { title: "Dropped", kind: "number", cell: ({ status }) => number(droppedMessages(status)) },
+    ],
+    load: async (page) => pageFrom(await get(INPUTS, pageQuery(page), signal), "inputs"),
+    empty: () => emptyState("input", "No inputs yet",
+      "An input takes raw messages from an MQTT topic, a webhook, another broker or a stream, and decodes them.",
+      linkButton("Create the first input", "#/workbench", { kind: "primary" })),
+  });
+  await list.refresh();
+  const description = "Turn raw messages into measurements, events and alarms. Counters restart with the gateway.";
+  fill(root, pageHeader("Inputs", { description, actions }), card({ class: "inputs-list" }, list.element));
+  every(REFRESH_MS, signal, list.refresh);
+}
+
+/** @param {Page} page */
+export async function render(page) {
+  const [, name, view] = page.segments;
+  if (name) return view === "edit" ? renderInputForm(page, name) : renderInput(page, name);
+  return page.query.has("new") ? renderInputForm(page) : renderList(page);
+}

@@ -1,0 +1,187 @@
+// Creates an input, or changes its source and limits.
+
+import { ApiError, get, path, request, send } from "../../lib/api.js";
+import { fill, h } from "../../lib/dom.js";
+import { checkbox, field, form, input, parseJsonField, select, textArea } from "../../lib/form.js";
+import { navigate } from "../../lib/page.js";
+import { card, linkButton, notice, pageHeader, toast } from "../../lib/ui.js";
+import { parseExactly } from "./payload.js";
+import { INPUTS, newSecrets } from "./summary.js";
+
+/** @import { Child } from "../../lib/dom.js" */
+/** @typedef {Record<string, any>} Values */
+
+const MIB = 1 << 20;
+const SECRET = { type: "password", autocomplete: "new-password" };
+/** @type {[string, string][]} */
+const KINDS = [
+  ["topic", "A topic of this gateway's broker"],
+  ["webhook", "A webhook"],
+  ["broker", "Another MQTT broker"],
+  ["stream", "A stream"],
+];
+
+/** @param {unknown} error */
+function ignoreNotFound(error) {
+  if (!(error instanceof ApiError && error.status === 404)) throw error;
+}
+
+/** @param {Child[]} children */
+const fields = (...children) => h("div", { class: "fields" }, ...children);
+
+/**
+ * The fields of each kind of source but the gateway's own broker.
+ * @param {any} current
+ * @param {HTMLElement} passwordWarning
+ */
+function sourceFields({ webhook, broker, stream }, passwordWarning) {
+  // The gateway refuses a password in the URL, but it must not reach the draft either.
+  const oninput = () => url.toggleAttribute("data-secret", url.value.includes("@"));
+  /** @type {HTMLInputElement} */
+  const url = input("url", broker?.url, { required: true, placeholder: "mqtts://broker.example.com", oninput });
+  const group = (/** @type {Child[]} */ ...children) => h("fieldset", { class: "stack" }, ...children);
+  return {
+    webhook: group(field("Secret", input("secret", "", { ...SECRET, minlength: 16, maxlength: 256 }),
+      `At least 16 characters. Leave it blank to ${webhook ? "keep the current one" : "have one generated"}.`)),
+    broker: group(
+      field("Broker URL", url, "A broker in a private network must be listed in the setting push.allowed_networks."),
+      fields(
+        field("User", input("user", broker?.user)),
+        field("Password", input("password", "", SECRET), broker && "Leave it blank to keep the current one.")),
+      passwordWarning,
+      broker && checkbox("removesPassword", "Remove the stored password"),
+      fields(
+        field("Client id", input("clientId", broker?.clientId, { placeholder: broker?.generatedClientId }),
+          "Leave it blank for a generated one."),
+        field("Protocol", select("version", [["mqtt3.1.1", "MQTT 3.1.1"], ["mqtt5.0", "MQTT 5"]], broker?.version)))),
+    stream: group(field("Stream name", input("stream", stream, { required: true }),
+      "The topic filter applies to the keys of its records, without /tt/NAME/.")),
+  };
+}
+
+/** @param {any} current */
+function limitFields({ onFault, onFull, quotaBytes, sourceKey, createDevices = true, maxDevices = 10_000 }) {
+  const quota = { type: "number", min: 1024 / MIB, step: "any", placeholder: "Default" };
+  return [
+    fields(
+      field("On a fault", select("onFault", [["hold", "Hold the message"], ["drop", "Drop the message"]], onFault),
+        "A held message is decoded once the decoder is fixed."),
+      field("Source key", input("sourceKey", sourceKey, { placeholder: "{topic}" }),
+        "Tells senders apart: {clientId}, {1}, or a JSON pointer such as {/device/id}.")),
+    fields(
+      field("Quota in MiB", input("quota", quotaBytes && quotaBytes / MIB, quota), "For waiting and held messages."),
+      field("When full",
+        select("onFull", [["evict-oldest", "Delete the oldest messages"], ["reject", "Refuse new messages"]], onFull))),
+    checkbox("createDevices", "Create unknown devices", createDevices),
+    fields(field("Maximum number of devices to create",
+      input("maxDevices", maxDevices, { type: "number", min: 0, required: true }))),
+  ];
+}
+
+/** @param {AbortSignal} signal */
+async function decoderCard(signal) {
+  /** @type {{plugins: {name: string, world: string}[]}} */
+  const { plugins } = await get("/tidegate/v1/plugins", { pageSize: 2000 }, signal);
+  const decoders = plugins.filter(({ world }) => world === "decoder").map(({ name }) => name);
+  return card({ title: "Decoder" },
+    field("Decoder", select("plugin", decoders, "json"), "Once messages arrive, you can refine it in the workbench."),
+    field("Settings", textArea("settings", "", { rows: 2, placeholder: '{"device": "{topic}"}' }),
+      'A JSON object. For the decoder json, "device" names the device that a message belongs to.'));
+}
+
+/**
+ * The body of the PUT, without the decoder. The gateway keeps a secret or password that is left out.
+ * @param {Values} values
+ */
+function toSpec(values) {
+  const { kind, onFault, onFull, createDevices, version } = values;
+  const optional = (/** @type {string} */ name) => values[name] || undefined;
+  const password = optional("password") ?? (values.removesPassword ? "" : undefined);
+  const sources = {
+    webhook: { secret: optional("secret") },
+    broker: { url: values.url.trim(), user: optional("user"), password, clientId: optional("clientId"), version },
+    stream: values.stream.trim(),
+  };
+  return {
+    ...Object.fromEntries(Object.entries(sources).filter(([name]) => name === kind)),
+    topic: optional("topic"),
+    sourceKey: optional("sourceKey"),
+    maxDevices: Number(values.maxDevices),
+    quotaBytes: values.quota ? Math.round(values.quota * MIB) : undefined,
+    onFault, onFull, createDevices,
+  };
+}
+
+/**
+ * A PUT replaces all fields. The decoder is read just before it, because it may have changed in the workbench.
+ * @param {string} target
+ */
+async function currentDecoder(target) {
+  return parseExactly(await (await send("GET", target)).text()).decoder;
+}
+
+/**
+ * @param {string} target
+ * @param {Values} values
+ */
+async function newDecoder(target, { name, plugin, settings }) {
+  const existing = await get(target).catch(ignoreNotFound);
+  if (existing) throw new Error(`The input ${name} already exists. Choose another name.`);
+  return { plugin, settings: parseJsonField("Settings", settings) === undefined ? undefined : parseExactly(settings) };
+}
+
+/**
+ * @param {import("../../lib/page.js").Page} page
+ * @param {string} [name] Of the input to change.
+ */
+export async function renderInputForm({ root, query, signal }, name) {
+  const [current, canary] = name ? await Promise.all([
+    get(INPUTS + path`/${name}`, {}, signal),
+    get(INPUTS + path`/${name}/canary`, {}, signal).catch(ignoreNotFound),
+  ]) : [{ stream: query.get("stream") }];
+  const kind = KINDS.find(([key]) => key !== "topic" && current[key])?.[0] ?? (name ? "topic" : "webhook");
+  const passwordWarning = notice("warning", "Another URL or user removes the stored password. Enter it again.");
+  const sources = sourceFields(current, passwordWarning);
+  const topic = input("topic", current.topic);
+  const back = name ? path`#/inputs/${name}` : "#/inputs";
+
+  /** @param {Values} values */
+  function update({ kind, url, user, password, removesPassword }) {
+    for (const [key, group] of Object.entries(sources)) group.hidden = group.disabled = key !== kind;
+    topic.required = kind === "topic" || kind === "broker";
+    topic.placeholder = topic.required ? "tele/+/SENSOR" : "#";
+    const { broker } = current;
+    const isSameLogin = url.trim() === broker?.url && user === (broker.user ?? "");
+    passwordWarning.hidden = !broker?.user || isSameLogin || password !== "" || removesPassword;
+  }
+
+  /** @param {Values} values */
+  async function submit(values) {
+    const target = INPUTS + path`/${name ?? values.name}`;
+    const decoder = await (name ? currentDecoder(target) : newDecoder(target, values));
+    const saved = await request("PUT", target, { json: { ...toSpec(values), decoder } });
+    if (saved.webhook?.secret) newSecrets.set(saved.name, saved.webhook.secret);
+    toast(`Saved the input ${saved.name}.`);
+    navigate(path`#/inputs/${saved.name}`);
+  }
+
+  const options = {
+    submitText: name ? "Save" : "Create the input",
+    draftName: `input-source:${name ?? `:${current.stream}`}`,
+    actions: linkButton("Cancel", back),
+    submit,
+    update,
+  };
+  fill(root,
+    pageHeader(name ? `Edit ${name}` : "New input", { parent: [name ?? "Inputs", back] }),
+    h("div", { class: "narrow" }, form(options,
+      canary?.plugin && notice("warning", "This input runs a canary. Saving ends it, and keeps the current decoder."),
+      card({ title: "Source" },
+        !name && field("Name", input("name", "", { required: true, maxlength: 64, pattern: "[\\w\\-]+" }),
+          "Letters, digits, - and _."),
+        field("Read from", select("kind", KINDS, kind)),
+        Object.values(sources),
+        field("Topic filter", topic, "+ matches one level, and # matches all remaining levels.")),
+      !name && await decoderCard(signal),
+      card({ title: "Faults and limits" }, limitFields(current)))));
+}

@@ -1,0 +1,89 @@
+// Creates a stream, or changes its retention and tenants.
+
+import { ApiError, get, path, request } from "../../lib/api.js";
+import { fill, h } from "../../lib/dom.js";
+import { checkbox, field, form, input, select } from "../../lib/form.js";
+import { navigate } from "../../lib/page.js";
+import { currentLogin } from "../../lib/session.js";
+import { card, linkButton, notice, pageHeader, toast } from "../../lib/ui.js";
+
+export const STREAMS = "/tidegate/v1/streams";
+
+const MIB = 1 << 20;
+/** @type {[seconds: string, name: string][]} */
+const UNITS = [["86400", "Days"], ["3600", "Hours"], ["60", "Minutes"], ["1", "Seconds"]];
+const DEFAULTS = { retention: { seconds: 86_400, bytes: 100 * MIB } };
+
+/** The settings that cannot change later. */
+function layoutCard() {
+  const wholeNumber = { type: "number", min: 1, max: 128 };
+  return card({ title: "Fixed settings" },
+    h("p", { class: "muted" }, "These cannot change while the stream exists."),
+    h("div", { class: "fields" },
+      field("Partitions", input("partitions", 4, { ...wholeNumber, required: true }),
+        "Order holds within a partition."),
+      field("Topic levels that select the partition", input("levels", 1, { ...wholeNumber, placeholder: "All" }),
+        "Leave it blank for the whole topic, as in Kafka.")),
+    checkbox("canRetain", "Keep the latest value of each topic", true));
+}
+
+/**
+ * A PUT would change an existing stream without notice.
+ * @param {string} name
+ */
+async function checkIsNew(name) {
+  const existing = await get(STREAMS + path`/${name}`).catch((error) => {
+    if (!(error instanceof ApiError && error.status === 404)) throw error;
+  });
+  if (existing) throw new Error(`The stream ${name} already exists. Choose another name.`);
+}
+
+/**
+ * @param {import("../../lib/page.js").Page} page
+ * @param {string} [name] Of the stream to change.
+ */
+export async function renderStreamForm({ root, signal }, name) {
+  const { retention, tenants } = name ? await get(STREAMS + path`/${name}`, {}, signal) : DEFAULTS;
+  const [unit] = UNITS.filter(([seconds]) => retention.seconds % Number(seconds) === 0)[0];
+  const back = name ? path`#/streams/${name}` : "#/streams";
+
+  /** @param {Record<string, any>} values */
+  async function submit(values) {
+    const layout = !name && {
+      canRetain: values.canRetain,
+      partitions: Number(values.partitions),
+      partitioner: values.levels ? { kind: "topicLevel", topicLevel: Number(values.levels) } : { kind: "kafkaDefault" },
+    };
+    const json = {
+      ...layout,
+      retention: { seconds: values.age * values.unit, bytes: Math.round(values.size * MIB) },
+      // Always a list: a stream without one is open to every tenant.
+      tenants: values.tenants.split(/[\s,]+/).filter(Boolean),
+    };
+    if (!name) await checkIsNew(values.name);
+    const saved = await request("PUT", STREAMS + path`/${name ?? values.name}`, { json });
+    toast(`Saved the stream ${saved.name}.`);
+    navigate(path`#/streams/${saved.name}`);
+  }
+
+  const submitText = name ? "Save" : "Create the stream";
+  const amount = { type: "number", required: true };
+  fill(root,
+    pageHeader(name ? `Edit ${name}` : "New stream", { parent: [name ?? "Streams", back] }),
+    h("div", { class: "narrow" },
+      form({ submitText, submit, draftName: `stream:${name ?? ""}`, actions: linkButton("Cancel", back) },
+        card({ title: name ? "Access" : "Name and access" },
+          !name && field("Name", input("name", "", { required: true }), "Lowercase letters, digits, - and _."),
+          name && !tenants &&
+            notice("warning", "This stream is open to all tenants. Saving restricts it to those that you list here."),
+          field("Tenants", input("tenants", tenants?.join(", ") ?? currentLogin()?.tenant),
+            "The tenants whose services may read and write, separated by commas. It does not apply to DSH clients.")),
+        card({ title: "Retention" },
+          h("p", { class: "muted" }, "Records are deleted at either limit. Latest values stay."),
+          h("div", { class: "fields" },
+            field("Maximum age", input("age", retention.seconds / Number(unit), { ...amount, min: 1 })),
+            field("Unit of the age", select("unit", UNITS, unit)),
+            field("Maximum size in MiB",
+              input("size", retention.bytes / MIB, { ...amount, min: 1 / 16, step: "any" })))),
+        !name && layoutCard())));
+}

@@ -1,0 +1,218 @@
+// The pages for devices, registrations and alarms.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { AWKWARD_TEXT, PASSWORD, checkPage, eventually, openConsole, startGateway, visit } from "./harness.js";
+
+const MINUTE_MS = 60_000;
+const minutesAgo = (minutes) => new Date(Date.now() - minutes * MINUTE_MS).toISOString();
+const range = (length) => Array.from({ length }, (_, index) => index);
+
+async function createDevices(gateway) {
+  const create = (object) => gateway.api("POST", "/inventory/managedObjects", { c8y_IsDevice: {}, ...object });
+  const pump = await create({
+    name: "Pump 1",
+    type: "c8y_Pump",
+    c8y_Hardware: { model: "P-200", serialNumber: { unexpected: true } },
+    c8y_RequiredAvailability: { responseInterval: 30 },
+    externalIds: [{ type: "c8y_Serial", externalId: "SN-4711" }],
+  });
+  const awkward = await create({ name: AWKWARD_TEXT, type: AWKWARD_TEXT });
+  const meter = await create({ name: "Meter" });
+  const managedObjects = range(30).map((index) => ({ name: `Sensor ${10 + index}`, type: "sensor", c8y_IsDevice: {} }));
+  await gateway.api("POST", "/inventory/managedObjects", { managedObjects });
+  await gateway.api("POST", `/inventory/managedObjects/${pump.id}/childDevices`, { managedObject: { id: awkward.id } });
+
+  const measurement = ({ id }, minutes, fragments) =>
+    ({ source: { id }, type: "t", time: minutesAgo(minutes), ...fragments });
+  const measurements = range(100).map((step) => measurement(pump, step / 2, {
+    c8y_Temperature: {
+      inlet: { value: 21.5 + 2 * Math.sin(step / 9), unit: "°C" },
+      outlet: { value: 34 + 3 * Math.sin(step / 14), unit: "°C" },
+    },
+    c8y_Pressure: { P: { value: 1013.25 - step / 40, unit: "hPa" } },
+  }));
+  measurements.push(
+    measurement(pump, 3 * 24 * 60, { "v1.battery": { "cell.a": { value: 87, unit: "%" } } }),
+    measurement(awkward, 1, { [AWKWARD_TEXT]: { x: { value: 1, unit: AWKWARD_TEXT } } }),
+    measurement(meter, 300, { channel: Object.fromEntries(range(300).map((value) => [`c${value}`, { value }])) }));
+  await gateway.api("POST", "/measurement/measurements", { measurements });
+
+  const alarm = ({ id }, type, severity, text, minutes) =>
+    ({ source: { id }, type, severity, text, time: minutesAgo(minutes) });
+  await gateway.api("POST", "/alarm/alarms", { alarms: [
+    alarm(pump, "overheat", "CRITICAL", "The motor is too hot", 1),
+    alarm(awkward, AWKWARD_TEXT, "MINOR", AWKWARD_TEXT, 2),
+    ...range(25).map((index) => alarm(meter, `channel${index}`, "WARNING", `Channel ${index} is noisy`, 10 + index)),
+  ] });
+  const event = { source: { id: pump.id }, type: "door", text: AWKWARD_TEXT, time: minutesAgo(5) };
+  await gateway.api("POST", "/event/events", event);
+  return { pump, awkward, meter };
+}
+
+test("devices and alarms", async (t) => {
+  const gateway = await startGateway(t);
+  const page = await openConsole(t, gateway, { address: "#/devices" });
+  const row = (text) => page.locator("tbody tr", { hasText: text });
+  const tile = (text) => page.locator(".stat", { hasText: text });
+  const press = (name, parent = page) => parent.getByRole("button", { name, exact: true }).click();
+  const confirm = (name) => press(name, page.getByRole("dialog"));
+  const hasCount = (selector, count) =>
+    eventually(`there are ${count} of ${selector}`, async () => (await page.locator(selector).count()) === count);
+
+  await page.getByText("No devices yet").waitFor();
+  await checkPage(page, "devices-empty");
+  await visit(page, "#/alarms");
+  await page.getByText("No open alarms").waitFor();
+  await checkPage(page, "alarms-empty");
+  const { pump, awkward, meter } = await createDevices(gateway);
+
+  await t.test("the list has pages, a search and filters", async () => {
+    await visit(page, "#/devices");
+    assert.match(await row("Pump 1").innerText(), /Available\s+1 critical/);
+    await row("Meter").getByText("5 h ago").waitFor();
+    await checkPage(page, "devices-busy");
+    await press("Next");
+    await hasCount("tbody tr", 8);
+    for (const [text, name] of [["sn-4711", "Pump 1"], ["nsor 17", "Sensor 17"], [`"a" 'b'`, AWKWARD_TEXT]]) {
+      await page.getByRole("searchbox").fill(text);
+      await eventually(`only ${name} is listed`, async () =>
+        (await page.locator("tbody a").allTextContents()).join() === name);
+    }
+    await page.getByRole("searchbox").fill("') $orderby=\\");
+    await page.getByText("No device matches").waitFor();
+    await visit(page, "#/devices?view=alarms");
+    assert.equal(await page.locator("tbody tr").count(), 3);
+  });
+
+  await t.test("a device shows last values and charts, and follows new data", async () => {
+    await visit(page, `#/devices/${pump.id}`);
+    await tile("Pressure · P").getByText("1,013.25 hPa").waitFor();
+    await tile("v1.battery · cell.a").getByText("87 %").waitFor();
+    await page.getByRole("img", { name: "Chart of Temperature · inlet, Temperature · outlet in °C" }).waitFor();
+    assert.equal(await page.locator(".chart").count(), 2);
+    await checkPage(page, "device");
+    const flow = { source: { id: pump.id }, type: "t", time: minutesAgo(0), flow: { flow: { value: 7, unit: "l/s" } } };
+    await gateway.api("POST", "/measurement/measurements", flow);
+    await page.getByRole("img", { name: "Chart of flow in l/s" }).waitFor();
+    for (const label of ["Last 15 minutes", "Last 24 hours", "Last 7 days", "Last 30 days"]) {
+      const response = page.waitForResponse(/measurements\/series/);
+      await page.getByLabel("Time range").selectOption({ label });
+      assert.equal((await response).status(), 200, label);
+    }
+    await page.getByRole("img", { name: "Chart of v1.battery · cell.a in %" }).waitFor();
+  });
+
+  await t.test("hundreds of series have pages, and the range reaches back to the last value", async () => {
+    await visit(page, `#/devices/${meter.id}`);
+    await page.getByText("1–12 of 300 series").waitFor();
+    await hasCount(".chart", 12);
+    assert.equal(await page.getByLabel("Time range").inputValue(), "6h");
+    await press("Next");
+    await tile("channel · c12").waitFor();
+    await page.getByLabel("Filter series").fill("c299");
+    await hasCount(".chart", 1);
+  });
+
+  await t.test("events, children and details", async () => {
+    await visit(page, `#/devices/${pump.id}/events`);
+    await row(AWKWARD_TEXT).waitFor();
+    await visit(page, `#/devices/${pump.id}/children`);
+    await page.getByRole("link", { name: AWKWARD_TEXT }).click();
+    await page.locator(".chart").waitFor();
+    await checkPage(page, "device-awkward");
+    await visit(page, `#/devices/${awkward.id}/details`);
+    await page.getByRole("link", { name: "Pump 1" }).waitFor();
+    await visit(page, `#/devices/${pump.id}/details`);
+    assert.match(await page.locator(".facts").innerText(), /SN-4711 c8y_Serial.*Hardware\s+P-200\s+Availability/s);
+    await checkPage(page, "device-details");
+  });
+
+  await t.test("operations are sent and cancelled", async () => {
+    await visit(page, `#/devices/${pump.id}/operations`);
+    await press("Restart");
+    await confirm("Restart");
+    await press("Cancel", row("c8y_Restart"));
+    await row("Cancelled in the console").waitFor();
+    await press("Send an operation");
+    await page.getByLabel("Description").fill(AWKWARD_TEXT);
+    await page.getByLabel("Operation", { exact: true }).fill("[1]");
+    await confirm("Send");
+    await page.getByText("must be a JSON object").waitFor();
+    await page.getByLabel("Operation", { exact: true }).fill('{"c8y_Command": {"text": "uptime"}}');
+    await confirm("Send");
+    await row("c8y_Command").getByText("Pending").waitFor();
+    const [restart, command] = (await gateway.api("GET", "/devicecontrol/operations")).operations;
+    assert.deepEqual([restart.status, restart.c8y_Restart, command.c8y_Command], ["FAILED", {}, { text: "uptime" }]);
+    await checkPage(page, "device-operations");
+  });
+
+  await t.test("registrations are created, accepted and rejected", async () => {
+    await gateway.addUser("bootstrap", ["DEVICE_BOOTSTRAP"]);
+    const url = `${gateway.url}/devicecontrol/deviceCredentials`;
+    const askForCredentials = async (id, securityToken) => (await fetch(url, {
+      method: "POST",
+      headers: { Authorization: `Basic ${btoa(`bootstrap:${PASSWORD}`)}`, "Content-Type": "application/json" },
+      body: JSON.stringify({ id, securityToken }),
+    })).status;
+    await visit(page, "#/devices/registrations");
+    await page.getByText("No open registrations").waitFor();
+    await press("Register a device");
+    await page.getByLabel("Device id").fill("<b>?&%");
+    await confirm("Register");
+    await row("<b>?&%").getByText("Waiting for the device").waitFor();
+    for (const [id, token] of [["first"], ["second"], ["guarded", "1234"]]) {
+      await gateway.api("POST", "/devicecontrol/newDeviceRequests", { id });
+      assert.equal(await askForCredentials(id, token), 404);
+    }
+    await visit(page, "#/devices/registrations");
+    await press("Accept", row("first"));
+    await row("first").getByText("Accepted").waitFor();
+    await checkPage(page, "registrations");
+    await press("Accept all");
+    await confirm("Accept all");
+    await page.getByText("Accepted 1 device. Skipped 1 device").waitFor();
+    await press("Accept", row("guarded"));
+    await page.getByLabel("Security token").fill("1234");
+    await confirm("Accept");
+    await row("guarded").getByText("Accepted").waitFor();
+    assert.equal(await askForCredentials("guarded", "1234"), 201);
+    await press("Reject", row("<b>?&%"));
+    await confirm("Reject");
+    await row("<b>?&%").waitFor({ state: "detached" });
+  });
+
+  await t.test("alarms are filtered, acknowledged and cleared", async () => {
+    await visit(page, "#/alarms");
+    await page.getByText("Page 1 of 2").waitFor();
+    await row("too hot").getByRole("link", { name: "Pump 1" }).waitFor();
+    await checkPage(page, "alarms-busy");
+    await page.getByLabel("Severity").selectOption("CRITICAL");
+    await hasCount("tbody tr", 1);
+    await press("Acknowledge");
+    await row("Acknowledged").waitFor();
+    await visit(page, `#/devices/${pump.id}/alarms`);
+    await press("Clear");
+    await page.getByText("No open alarms").waitFor();
+    await page.getByText("1 critical").waitFor({ state: "detached" });
+    await page.getByLabel("Status").selectOption("CLEARED");
+    await row("too hot").waitFor();
+  });
+
+  await t.test("a reader sees only what the roles allow, and no actions", async (t) => {
+    await gateway.addUser("reader", ["INVENTORY_READ", "ALARM_READ", "DEVICE_CONTROL_READ"]);
+    const reader = await openConsole(t, gateway, { user: "reader", address: "#/devices" });
+    const refused = [];
+    reader.on("response", (response) => response.status() >= 400 && refused.push(response.url()));
+    for (const address of ["#/devices", "#/alarms", "#/devices/registrations", `#/devices/${pump.id}/operations`]) {
+      await visit(reader, address);
+      assert.ok(await reader.locator("tbody tr").count(), address);
+      const buttons = await reader.locator("main button").allTextContents();
+      assert.deepEqual(buttons.filter((text) => !["JSON", "Previous", "Next"].includes(text)), [], address);
+    }
+    const tabs = await reader.locator(".tabs a").allTextContents();
+    assert.deepEqual(tabs, ["Alarms", "Operations", "Children", "Details"]);
+    assert.deepEqual(refused, []);
+  });
+});
