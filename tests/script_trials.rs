@@ -133,8 +133,8 @@ async fn real_messages_need_the_role_of_their_owner() {
 
 #[tokio::test]
 async fn invalid_requests_name_their_field() {
-    let gateway = Gateway::start().await;
-    let padded = |bytes: usize| format!("() =>{}true", " ".repeat(bytes - 9));
+    let gateway = Gateway::with_config("[plugins]\nconfigure_ms = 30000\n").await;
+    let padded = |bytes: usize| format!("() => true //{}", "x".repeat(bytes - 13));
     let longest = json!({"script": padded(256 << 10), "world": "filter", "messages": []});
     assert_eq!(try_script(&gateway, longest).await["tried"], 0);
     for (field, value, expected) in [

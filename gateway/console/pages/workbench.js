@@ -1,0 +1,21 @@
+// The workbench: write or configure a plugin, see what it makes of real messages, and roll it out.
+
+import { fill } from "../lib/dom.js";
+import { showBench } from "./workbench/bench.js";
+import { chooser } from "./workbench/chooser.js";
+import { list } from "./workbench/requests.js";
+import { inputTarget, newInputTarget, pluginTarget, subscriptionTarget } from "./workbench/targets.js";
+
+/** @param {import("../lib/page.js").Page} page */
+export async function render(page) {
+  const { query, signal } = page;
+  const { input, subscription, step, plugin, topic, webhook } = Object.fromEntries(query);
+  const hasTarget = input || subscription || plugin || topic || webhook !== undefined;
+  if (!hasTarget) return fill(page.root, await chooser(signal));
+  const plugins = await list("plugins", signal);
+  const target = await (input ? inputTarget(input, signal)
+    : subscription ? subscriptionTarget(subscription, step, plugins, signal)
+    : plugin ? pluginTarget(plugin, signal)
+    : newInputTarget(topic, signal));
+  await showBench(page, target, plugins);
+}

@@ -1,0 +1,153 @@
+// Shows a message, and what a plugin makes of it, in readable form.
+
+import { h } from "../../lib/dom.js";
+import { icon } from "../../lib/icons.js";
+import { badge, codeBlock } from "../../lib/ui.js";
+import { isSame } from "./requests.js";
+
+/** @import { Child } from "../../lib/dom.js" */
+
+const MAX_CHARS = 600;
+const MAX_VALUES = 24;
+const MAX_OBJECTS = 10;
+const STANDARD_FIELDS = ["id", "self", "source", "time", "type", "creationTime", "lastUpdated"];
+
+/** @param {string} text */
+function excerpt(text) {
+  const shown = text.length > MAX_CHARS ? `${text.slice(0, MAX_CHARS)}…` : text || "(empty)";
+  // Compact JSON has no spaces, so lines would otherwise break inside names and numbers.
+  return h("pre", { class: "workbench-payload" }, shown.split(/(?<=,)/).map((part) => [part, h("wbr")]));
+}
+
+/** @param {string} base64 */
+function toHex(base64) {
+  return [...atob(base64.slice(0, MAX_CHARS))].map((byte) =>
+    byte.charCodeAt(0).toString(16).padStart(2, "0")).join(" ");
+}
+
+/**
+ * Lists the values in a JSON value by their dotted names. A series counts as one value.
+ * @param {any} value
+ * @param {string} name
+ * @returns {[string, string][]}
+ */
+function flatten(value, name = "") {
+  if (value?.constructor !== Object || Object.keys(value).length === 0) return [[name, JSON.stringify(value)]];
+  const { value: reading, unit, ...rest } = value;
+  const isSeries = name !== "" && (typeof reading === "number" || reading?.rawJSON) && typeof (unit ?? "") === "string";
+  const inner = Object.entries(isSeries ? rest : value).flatMap(([key, field]) =>
+    flatten(field, name ? `${name}.${key}` : key));
+  return isSeries ? [[name, `${JSON.stringify(reading)} ${unit ?? ""}`.trim()], ...inner] : inner;
+}
+
+/** @param {[string, Child][]} entries */
+function valueList(entries) {
+  const more = entries.length - MAX_VALUES;
+  return [
+    entries.length > 0 && h("dl", { class: "workbench-values" }, entries.slice(0, MAX_VALUES).map(([name, value]) =>
+      h("div", null, h("dt", null, name),
+        h("dd", null, typeof value === "string" ? value.slice(0, MAX_CHARS) : value)))),
+    more > 0 && h("small", { class: "muted" }, `and ${more} more`),
+  ];
+}
+
+/**
+ * A section that is built when it is first opened.
+ * @param {string} summary
+ * @param {() => Node} content
+ */
+export function disclosure(summary, content) {
+  const element = h("details", null, h("summary", null, summary));
+  element.addEventListener("toggle", () => element.append(content()), { once: true });
+  return element;
+}
+
+/**
+ * A measurement, event or other object.
+ * @param {any} object
+ */
+function objectView({ api = "measurements", externalId, deviceName, source, body, text, base64 }) {
+  if (body?.constructor !== Object) return excerpt(text ?? (base64 ? toHex(base64) : JSON.stringify(body)));
+  const device = externalId ?? deviceName ?? `Device ${source ?? body.source?.id ?? "without id"}`;
+  const own = Object.entries(body).filter(([key]) => !STANDARD_FIELDS.includes(key));
+  return h("div", null,
+    h("div", { class: "workbench-object" }, icon(api === "alarms" ? "alarm" : "device"),
+      h("strong", null, String(device)),
+      h("span", { class: "muted" }, api.replace(/s$/, ""), typeof body.type === "string" && ` · ${body.type}`)),
+    valueList(own.flatMap(([key, value]) => flatten(value, key))));
+}
+
+/** @param {import("./requests.js").Sample} sample */
+export function messageView({ message, deviceName }) {
+  if (message.topic === undefined) {
+    return [objectView({ ...message, deviceName }), disclosure("JSON", () => codeBlock(message.body))];
+  }
+  return [h("code", null, message.topic), excerpt(message.payload ?? toHex(message.payloadBase64))];
+}
+
+/**
+ * The fields that a transform has added, changed and removed.
+ * @param {any} before
+ * @param {any} after
+ */
+function changesView(before, after) {
+  const [old, now] = [new Map(flatten(before)), new Map(flatten(after))];
+  const changed = [...new Set([...now.keys(), ...old.keys()])].filter((name) => old.get(name) !== now.get(name));
+  return valueList(changed.map((name) => [name, [
+    old.has(name) && h("del", null, old.get(name)?.slice(0, MAX_CHARS)),
+    old.has(name) && now.has(name) && " → ",
+    now.has(name) && h("ins", null, now.get(name)?.slice(0, MAX_CHARS)),
+  ]]));
+}
+
+/** @param {{reason: string}} fault */
+export function faultText({ reason }) {
+  return reason.replace(/^the plugin refused: /, "");
+}
+
+/**
+ * A word for a result, and its tone.
+ * @param {any} result
+ * @param {any} [message]
+ * @returns {[string, import("../../lib/ui.js").Tone]}
+ */
+export function verdictOf({ verdict, objects, messages, body }, message) {
+  if (verdict === "fault") return ["Fails", "bad"];
+  if (verdict === "pass") return ["Passed", "good"];
+  if (verdict === "drop") return ["Dropped", "neutral"];
+  if (verdict === "shaped") return isSame(body, message.body) ? ["Unchanged", "neutral"] : ["Changed", "good"];
+  if (objects) return objects.length > 0 ? ["Decoded", "good"] : ["No data", "neutral"];
+  return messages.length > 0 ? ["Emitted", "good"] : ["Nothing emitted", "neutral"];
+}
+
+/**
+ * Whether two results have the same effect. All faults have.
+ * @param {any} a
+ * @param {any} b
+ */
+export function hasSameEffect(a, b) {
+  const effect = (/** @type {any} */ { verdict, objects, messages, body, text, base64 }) =>
+    verdict === "fault" || [verdict, objects, messages, body, text, base64];
+  return isSame(effect(a), effect(b));
+}
+
+/**
+ * @param {any} result
+ * @param {any} [message]
+ * @param {Child} [note] Goes beside the verdict.
+ */
+export function resultView(result, message, note) {
+  /** @type {{fault?: any, body?: any, log?: any[]}} */
+  const { fault, body, log = [] } = result;
+  /** @type {any[]} */
+  const objects = result.objects ?? result.messages ?? [];
+  const isTransformed = result.verdict === "shaped";
+  return h("div", { class: "workbench-side" },
+    h("div", { class: "row" }, badge(...verdictOf(result, message)), note),
+    fault && h("p", { class: "workbench-fault" }, faultText(fault)),
+    objects.slice(0, MAX_OBJECTS).map(objectView),
+    objects.length > MAX_OBJECTS && h("small", { class: "muted" }, `and ${objects.length - MAX_OBJECTS} more`),
+    isTransformed && (body?.constructor === Object ? changesView(message.body, body) : objectView(result)),
+    log.length > 0 && h("pre", { class: "workbench-log" }, log.map(({ text }) => h("span", null, text))),
+    isTransformed && body !== undefined && disclosure("New body", () => codeBlock(body)));
+}

@@ -1,0 +1,120 @@
+// Edits a plugin's settings: the common ones of built-in plugins in a form, and all of them as JSON.
+
+import { h } from "../../lib/dom.js";
+import { checkbox, field, input, textArea } from "../../lib/form.js";
+import { parseExactly } from "./requests.js";
+import { findNumbers } from "./starters.js";
+
+/** @typedef {[name: string, label: string, type: "text" | "number" | "checkbox", hint?: string]} Setting */
+
+/** @type {Setting} */
+const DEVICE = ["device", "Device", "text", "{1} is the filter's first wildcard. Also {topic}, {clientId} or {/id}."];
+/** @type {Setting} */
+const VALUE = ["value", "Value", "text", "A JSON pointer into the message."];
+
+/** @type {Record<string, Setting[]>} */
+const FORMS = {
+  json: [
+    DEVICE,
+    ["root", "Part of the payload", "text", "A JSON pointer, such as /params. Empty reads every number."],
+    ["time", "Time", "text", "Such as /Time. Empty uses the time of arrival."],
+    ["timeZone", "Time zone", "text", "For times without one, such as Europe/Berlin."],
+    ["booleans", "Read on and off as 1 and 0", "checkbox"],
+    ["numericStrings", "Read numbers in quotes", "checkbox"],
+  ],
+  senml: [DEVICE],
+  threshold: [
+    VALUE, ["above", "Above", "number"], ["below", "Or below", "number"], ["hysteresis", "Hysteresis", "number"],
+  ],
+  deadband: [VALUE, ["band", "Smallest change", "number"]],
+  "rate-limit": [["seconds", "Seconds between messages", "number"]],
+  sampling: [["every", "Pass one in", "number"]],
+  "unit-conversion": [
+    ["series", "Series", "text", VALUE[3]], ["unit", "New unit", "text"],
+    ["factor", "Factor", "number"], ["offset", "Offset", "number"],
+  ],
+  window: [["seconds", "Window in seconds", "number"], ["graceSeconds", "Grace period in seconds", "number"]],
+};
+
+/**
+ * Settings with which a built-in plugin does something visible to this sample.
+ * @param {string} plugin
+ * @param {any} message
+ * @param {string} [filter]
+ */
+export function exampleSettings(plugin, message, filter = "") {
+  const found = findNumbers(message?.body).find(({ path }) => path.at(-1) === "value");
+  const keys = found?.path.slice(0, -1) ?? ["c8y_Temperature", "T"];
+  const series = keys.map((key) => `/${key.replaceAll("~", "~0").replaceAll("/", "~1")}`).join("");
+  return {
+    json: { device: /[+#]/.test(filter) ? "{1}" : "{topic}" },
+    threshold: { value: `${series}/value`, above: found?.value ?? 20 },
+    deadband: { value: `${series}/value`, band: 1 },
+    "rate-limit": { seconds: 60 },
+    sampling: { every: 10 },
+    geofence: { position: "/c8y_Position", circle: { lat: 48.86, lng: 2.35, meters: 500 }, pass: "inside" },
+    "unit-conversion": { series, factor: 1.8, offset: 32, unit: "F" },
+    window: { seconds: 60 },
+  }[plugin] ?? {};
+}
+
+/** @param {unknown} settings */
+export function formatSettings(settings) {
+  return JSON.stringify(settings ?? {}, null, 2);
+}
+
+/** @param {string} text */
+export function parseSettings(text) {
+  try {
+    return parseExactly(text.trim() || "{}");
+  } catch (cause) {
+    throw new Error(`The settings are not valid JSON: ${/** @type {Error} */ (cause).message}`, { cause });
+  }
+}
+
+/**
+ * @param {string | undefined} builtIn The plugin's name, if it is built in.
+ * @param {string} text The settings as JSON.
+ * @param {(text: string) => void} onEdit
+ */
+export function settingsEditor(builtIn, text, onEdit) {
+  const area = textArea("settings", text, { rows: 6, "aria-label": "Settings as JSON" });
+  const fieldset = h("fieldset", { class: "fields" });
+  const settings = (builtIn && FORMS[builtIn]) || [];
+
+  function showForm() {
+    /** @type {any} */
+    let values = null;
+    try {
+      values = parseSettings(area.value);
+    } catch {
+      // The preview reports it.
+    }
+    // The form would overwrite JSON that the user has not finished.
+    fieldset.disabled = values?.constructor !== Object;
+    if (fieldset.disabled && fieldset.firstChild) return;
+    fieldset.replaceChildren(...settings.map(([name, label, type, hint]) => {
+      const oninput = (/** @type {{target: HTMLInputElement}} */ { target: { value, checked } }) => {
+        const isNumber = type === "number" && /^-?(0|[1-9]\d*)(\.\d+)?$/.test(value);
+        values[name] = isNumber ? parseExactly(value) : (type === "checkbox" ? checked : value) || undefined;
+        onEdit((area.value = formatSettings(values)));
+      };
+      const value = values?.[name];
+      return type === "checkbox"
+        ? checkbox(name, label, value === true, { oninput })
+        : field(label, input(name, typeof value === "string" ? value : JSON.stringify(value), { oninput }), hint);
+    }));
+  }
+
+  area.addEventListener("input", () => {
+    showForm();
+    onEdit(area.value);
+  });
+  showForm();
+  const hasForm = settings.length > 0;
+  return [
+    hasForm && fieldset,
+    h("details", { open: !hasForm && text !== "{}" },
+      h("summary", null, hasForm ? "All settings as JSON" : "Settings"), h("div", { class: "field" }, area)),
+  ];
+}

@@ -1,0 +1,104 @@
+// The scripts that a user starts from. Each one runs as it is.
+
+const DECODER = `// Returns measurements, events or alarms.
+export function onMessage(msg, context) {
+  const text = new TextDecoder().decode(msg.payload);
+  const data = JSON.parse(text);
+  const externalId = msg.wildcards[0] || msg.topic;
+  return [{
+    cumulocityType: "measurement",
+    externalSource: [{ externalId }],
+    payload: {
+      type: "telemetry",
+      FRAGMENT: {
+        SERIES: { value: VALUE },
+      },
+    },
+  }];
+}
+`;
+
+const CODEC = `// Replace this with the vendor's codec.
+function decodeUplink({ bytes, fPort }) {
+  return { data: { first: bytes[0] } };
+}
+`;
+
+const FILTER = `// Returns true to pass a message, false to drop it.
+export default function filter(message, settings) {
+  return CONDITION;
+}
+`;
+
+const TRANSFORM = `// Returns the new body of a message.
+export default function transform(message, settings) {
+  const device = message.externalId;
+  return { ...message.body, device };
+}
+`;
+
+const PROCESSOR = `// Returns any number of messages.
+export function onMessage(message, context) {
+  const { state } = context; // one for each device
+  state.count = (state.count ?? 0) + 1;
+  return [message];
+}
+
+// Runs once a minute for each device with state.
+export function onInterval(time, context) {
+  const perMinute = { value: context.state.count };
+  context.state = {};
+  return [{ type: "rate", time, rate: { perMinute } }];
+}
+`;
+
+/**
+ * Returns a script that already reads the first number of a sample, if there is one.
+ * @param {string} kind A world, or `codec`.
+ * @param {{payload?: string, body?: unknown} | undefined} sample
+ */
+export function starter(kind, sample) {
+  if (kind === "decoder") return decoderStarter(sample?.payload);
+  if (kind !== "filter") return { codec: CODEC, transform: TRANSFORM }[kind] ?? PROCESSOR;
+  const [found] = findNumbers(sample?.body).filter(({ path }) => path.at(-1) === "value");
+  const condition = found ? `message.body${accessor(found.path)} >= ${found.value}` : 'message.type !== "debug"';
+  return FILTER.replace("CONDITION", () => condition);
+}
+
+/** @param {string} payload */
+function decoderStarter(payload = '{"temperature":0}') {
+  let [template, path, value] = [DECODER, ["reading"], "msg.payload.length"];
+  try {
+    const [found] = findNumbers(JSON.parse(payload));
+    if (found) [path, value] = [found.path.length > 0 ? found.path : path, `data${accessor(found.path)}`];
+  } catch {
+    template = template.replace(/.*JSON.parse.*\n/, "");
+  }
+  const name = (key = "") => (isIdentifier(key) && !/^(value|type|time|id|source)$/.test(key) ? key : "reading");
+  /** @type {Record<string, string>} */
+  const parts = { FRAGMENT: name(path[0]), SERIES: name(path.at(-1)), VALUE: value };
+  return template.replace(/FRAGMENT|SERIES|VALUE/g, (placeholder) => parts[placeholder]);
+}
+
+/**
+ * Lists the numbers in a JSON value, with the keys that lead to each.
+ * @param {unknown} value
+ * @param {string[]} path
+ * @returns {{path: string[], value: number}[]}
+ */
+export function findNumbers(value, path = []) {
+  if (typeof value === "number") return [{ path, value }];
+  if (typeof value !== "object" || value === null || path.length > 8) return [];
+  return Object.entries(value).flatMap(([key, inner]) => findNumbers(inner, [...path, key]));
+}
+
+/** @param {string} key */
+function isIdentifier(key) {
+  return /^[a-z_$][\w$]*$/i.test(key);
+}
+
+/** @param {string[]} path */
+function accessor(path) {
+  const chain = path.map((key) => (isIdentifier(key) ? `?.${key}` : `?.[${JSON.stringify(key)}]`)).join("");
+  return chain.replace(/^\?\.\[/, "[").replace(/^\?/, "");
+}

@@ -1,0 +1,227 @@
+// What the workbench can work on: a new or existing input, a step of a subscription, or a plugin on its own.
+
+import { ApiError, get, path } from "../../lib/api.js";
+import { h, isolate } from "../../lib/dom.js";
+import { notice, tabs } from "../../lib/ui.js";
+import { faultText } from "./outcome.js";
+import { matchesFilter, propose, toName, unusedName } from "./proposal.js";
+import { exchange, getIfExists, isSame, list } from "./requests.js";
+import { brokerSamples, inputSamples, subscriptionSamples } from "./samples.js";
+
+/** @import { Child } from "../../lib/dom.js" */
+/** @import { PluginUse, Sample } from "./requests.js" */
+
+/**
+ * @typedef {{name?: string, filter?: string}} InputFields The fields of an input that the user can edit here.
+ *
+ * @typedef {object} Target
+ * @property {string} address The page's address, which also names the draft.
+ * @property {string} title
+ * @property {Child} description
+ * @property {Child} [intro]
+ * @property {string} world
+ * @property {string} role The role that `apply` needs.
+ * @property {InputFields} fields
+ * @property {string} scriptName The name to propose for a new script.
+ * @property {PluginUse} [initial] What the draft starts from, if not from a new script.
+ * @property {PluginUse} [deployed]
+ * @property {string} [url] The API path below which the canary is.
+ * @property {string} [place] The position in a subscription.
+ * @property {any} [input]
+ * @property {(fields: InputFields) => Promise<Sample[]>} loadSamples
+ * @property {() => Promise<{heldMessages: number, lastFault?: any, decoded?: number}>} [loadStatus]
+ * @property {(fields: InputFields) => Promise<void>} [check] Fails if `apply` must not be tried.
+ * @property {(use: PluginUse | null, fields: InputFields) => Promise<{address?: string, webhook?: any}>} [apply] Makes
+ *   the target use a plugin. `null` removes a step of a subscription.
+ */
+
+const INPUT_ROLE = "TIDEGATE_INPUT_ADMIN";
+
+/**
+ * @param {string | undefined} topic `undefined` for a webhook.
+ * @param {AbortSignal} signal
+ * @returns {Promise<Target>}
+ */
+export async function newInputTarget(topic, signal) {
+  const [inputs, samples] = await Promise.all([
+    list("inputs", signal), brokerSamples(topic ?? "", signal).catch(() => []),
+  ]);
+  const { name, filter, plugin, settings, family } = topic
+    ? propose(topic, samples.at(-1)?.message.payload ?? "")
+    : { name: "webhook", filter: "#", plugin: "json", settings: { device: "{topic}" }, family: "" };
+  const existing = topic && inputs.find((input) =>
+    !(input.webhook || input.broker || input.stream) && matchesFilter(input.topic, topic));
+  return {
+    address: topic ? path`#/workbench?topic=${topic}` : "#/workbench?webhook",
+    title: topic ? "New input" : "New webhook",
+    description: topic
+      ? [family ? `Recognized as ${family}: ` : "Proposed for ", isolate(topic), ". Check the results, and deploy."]
+      : "Deploy it to get its URL and secret. Each path below that URL is a topic.",
+    intro: existing && notice("warning", "The input ", link("input", existing.name),
+      " already reads this topic. A second input would store its data twice."),
+    world: "decoder",
+    role: INPUT_ROLE,
+    fields: { name: unusedName(name, inputs), filter },
+    scriptName: name,
+    initial: { plugin, settings },
+    loadSamples: async (fields) => (topic ? brokerSamples(fields.filter ?? "", signal) : []),
+    async check({ name = "" }) {
+      if (!/^[\w-]{1,64}$/.test(name)) throw new Error("The input's name needs 1 to 64 letters, digits, - and _.");
+      // A PUT would replace it.
+      if (await getIfExists(path`/tidegate/v1/inputs/${name}`, signal)) {
+        throw new Error(`There is already an input named ${name}. Choose another name.`);
+      }
+    },
+    async apply(decoder, { name = "", filter }) {
+      const json = { topic: filter, decoder, webhook: topic ? undefined : {} };
+      const { webhook } = await exchange("PUT", path`/tidegate/v1/inputs/${name}`, { json });
+      return { address: path`#/workbench?input=${name}`, webhook };
+    },
+  };
+}
+
+/**
+ * @param {string} name
+ * @param {AbortSignal} signal
+ * @returns {Promise<Target>}
+ */
+export async function inputTarget(name, signal) {
+  const url = path`/tidegate/v1/inputs/${name}`;
+  const input = await exchange("GET", url, { signal });
+  return {
+    address: path`#/workbench?input=${name}`,
+    title: name,
+    description: ["The decoder of ", h("a", { href: path`#/inputs/${name}` }, "this input"),
+      " turns raw messages into device data."],
+    world: "decoder",
+    role: INPUT_ROLE,
+    fields: { filter: input.topic },
+    scriptName: toName(name),
+    initial: input.decoder,
+    deployed: input.decoder,
+    url,
+    input,
+    loadSamples: ({ filter = input.topic }) => inputSamples(input, filter, signal),
+    loadStatus: async () => (await get(url, {}, signal)).status,
+    async apply(decoder, { filter }) {
+      // A PUT replaces all fields, so changes made since the page was opened must be read first.
+      const current = await exchange("GET", url);
+      const topic = filter === undefined || filter === input.topic ? current.topic : filter;
+      await exchange("PUT", url, { json: { ...current, topic, decoder } });
+      return {};
+    },
+  };
+}
+
+/**
+ * @param {string} id
+ * @param {string | undefined} step A position such as `filters[0]`, or the world of a step to add.
+ * @param {any[]} plugins
+ * @param {AbortSignal} signal
+ * @returns {Promise<Target>}
+ */
+export async function subscriptionTarget(id, step, plugins, signal) {
+  const load = () => exchange("GET", path`/notification2/subscriptions/${id}`, { signal });
+  const [subscription, url] = [await load(), path`/tidegate/v1/subscriptions/${id}`];
+  const steps = stepsOf(subscription);
+  const worlds = ["filter", "transform", "processor"];
+  const current = worlds.includes(step ?? "") ? undefined : steps.find(({ place }) => place === step) ?? steps.at(0);
+  const world = current
+    ? plugins.find(({ name }) => name === current.use.plugin)?.world ?? "transform"
+    : worlds.find((name) => name === step) ?? "filter";
+  const listName = world === "filter" ? "filters" : "transforms";
+  const addressOf = (/** @type {string} */ name) => path`#/workbench?subscription=${id}&step=${name}`;
+  const address = addressOf(current?.place ?? world);
+  const earlier = current ? steps.slice(0, steps.indexOf(current))
+    : steps.filter(({ place }) => world !== "filter" || place.startsWith("filters"));
+  /** @type {[string, string][]} */
+  const links = steps.map(({ place, use }, index) => [`${index + 1}. ${use.plugin}`, addressOf(place)]);
+  for (const name of worlds) links.push([`+ Add a ${name}`, addressOf(name)]);
+  return {
+    address,
+    title: subscription.subscription,
+    description: ["The messages of ", h("a", { href: path`#/subscriptions/${id}` }, "this subscription"),
+      " pass these steps in order."],
+    intro: tabs(links, address),
+    world,
+    role: "NOTIFICATION_2_ADMIN",
+    fields: {},
+    scriptName: toName(`${subscription.subscription}-${world}`),
+    initial: current?.use,
+    deployed: current?.use,
+    url,
+    place: current?.place,
+    loadSamples: () => subscriptionSamples(subscription, earlier.map(({ use }) => use), signal),
+    async loadStatus() {
+      /** @type {{heldMessages: number, plugins: any[]}} */
+      const { heldMessages, plugins } = await get(`${url}/usage`, {}, signal);
+      const faults = plugins.flatMap(({ plugin, lastFault }) =>
+        (lastFault ? [{ ...lastFault, reason: `${plugin}: ${faultText(lastFault)}` }] : []));
+      return { heldMessages, lastFault: faults.sort((a, b) => Date.parse(b.time) - Date.parse(a.time))[0] };
+    },
+    async apply(use) {
+      const json = await load();
+      const uses = ((json.tidegate ??= {})[listName] ??= []);
+      const index = current?.index ?? uses.length;
+      if (current && !isSame(uses[index], current.use)) {
+        throw new ApiError(409, "Someone else has changed this step. Reload the page to see it; your draft is kept.");
+      }
+      uses.splice(index, 1, ...(use ? [use] : []));
+      await exchange("PUT", url, { json });
+      return { address: addressOf(use ? `${listName}[${index}]` : world) };
+    },
+  };
+}
+
+/**
+ * @param {any} subscription
+ * @returns {{place: string, index: number, use: PluginUse}[]}
+ */
+export function stepsOf(subscription) {
+  return ["filters", "transforms"].flatMap((name) =>
+    /** @type {PluginUse[]} */ (subscription.tidegate?.[name] ?? [])
+      .map((use, index) => ({ place: `${name}[${index}]`, index, use })));
+}
+
+/**
+ * A plugin on its own. It is tried on the messages of its first user.
+ * @param {string} name
+ * @param {AbortSignal} signal
+ * @returns {Promise<Target>}
+ */
+export async function pluginTarget(name, signal) {
+  const [plugin, allInputs, subscriptions] = await Promise.all([
+    get(path`/tidegate/v1/plugins/${name}`, {}, signal), list("inputs", signal), list("subscriptions", signal)]);
+  const inputs = allInputs.filter(({ decoder }) => decoder.plugin === name);
+  const steps = subscriptions.flatMap((subscription) =>
+    stepsOf(subscription).filter(({ use }) => use.plugin === name).map(({ place }) => ({ subscription, place })));
+  const user = await (inputs[0] ? inputTarget(inputs[0].name, signal)
+    : steps[0] && subscriptionTarget(steps[0].subscription.id, steps[0].place, [plugin], signal));
+  const links = [
+    ...inputs.map((input) => link("input", input.name)),
+    ...steps.map(({ subscription, place }) =>
+      h("a", { href: path`#/workbench?subscription=${subscription.id}&step=${place}` }, subscription.subscription)),
+  ].slice(0, 10);
+  return {
+    address: path`#/workbench?plugin=${name}`,
+    title: name,
+    description: links.length > 0
+      ? ["Saving does not change what runs. Deploy a version in: ", ...links.flatMap((a) => [", ", a]).slice(1)]
+      : `To use it, choose it in the workbench of ${plugin.world === "decoder" ? "an input" : "a subscription"}.`,
+    world: plugin.world,
+    role: "TIDEGATE_PLUGIN_ADMIN",
+    fields: plugin.world === "decoder" ? { filter: user?.fields.filter ?? "#" } : {},
+    scriptName: name,
+    initial: { plugin: name, version: plugin.versions.at(-1)?.version, settings: user?.deployed?.settings },
+    loadSamples: async (fields) =>
+      user?.loadSamples(fields) ?? brokerSamples(fields.filter ?? "", signal),
+  };
+}
+
+/**
+ * @param {string} parameter
+ * @param {string} name
+ */
+function link(parameter, name) {
+  return h("a", { href: path`#/workbench?${parameter}=${name}` }, name);
+}

@@ -1,0 +1,269 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { highlight } from "../../gateway/console/pages/workbench/highlight.js";
+import { matchesFilter, propose } from "../../gateway/console/pages/workbench/proposal.js";
+import {
+  AWKWARD_TEXT, PASSWORD, checkPage, eventually, openConsole, startEndpoint, startGateway, visit,
+} from "./harness.js";
+
+test("proposed filters select all devices of a kind", () => {
+  for (const [topic, payload, filter, plugin = "json"] of [
+    ["tele/plug1/SENSOR", "{}", "tele/+/SENSOR"],
+    ["zigbee2mqtt/window", "{}", "zigbee2mqtt/+"],
+    ["shellyplus1-a8/events/rpc", "{}", "+/events/rpc"],
+    ["shellies/plug-7/relay/0/power", "5", "shellies/+/relay/0/power"],
+    ["node/sensor/temp/state", "21", "+/sensor/+/state"],
+    ["application/7/device/00aa/event/up", "{}", "application/7/device/+/event/up"],
+    ["hall/temp", "21.5", "+/temp"],
+    ["sensors/kitchen", '{"t":1}', "sensors/+"],
+    ["v1/pump7/motor/data", "{}", "v1/+/motor/data"],
+    ["senml/a", '[{"bn":"a:","n":"t","v":1}]', "senml/+", "senml"],
+    ["plant/#", "", "plant/#"],
+    ["boiler", "1", "boiler"],
+  ]) {
+    const proposal = propose(topic, payload);
+    assert.deepEqual([proposal.filter, proposal.plugin], [filter, plugin]);
+    assert.ok(matchesFilter(filter, topic) && /^[a-z][a-z\d-]*$/.test(proposal.name), topic);
+  }
+  assert.ok(matchesFilter("a/#", "a") && !matchesFilter("a/+", "a") && !matchesFilter("#", "$SYS/x"));
+});
+
+test("highlighting keeps every character", () => {
+  const text = "const a = /[\"]/g; /* b\n\n*/ `c\n${d}` 'open\n\u{1f30a} 1 / 2 // e";
+  const lines = highlight(text);
+  assert.equal(lines.map((tokens) => tokens.map(([, part]) => part).join("")).join("\n"), text);
+  assert.deepEqual([lines[0][0], lines[2][0]], [["keyword", "const"], ["comment", "*/"]]);
+});
+
+test("the workbench", async (t) => {
+  const gateway = await startGateway(t, '[push]\nallowed_networks = ["127.0.0.0/8"]\n');
+  const endpoint = await startEndpoint(t);
+  const client = await gateway.mqtt();
+  const publish = (topic, payload) => client.publishAsync(topic, payload, { qos: 1 });
+  const report = (device, Power) =>
+    publish(`tele/${device}/SENSOR`, JSON.stringify({ ENERGY: { Power, Voltage: 231, Total: 12.5 } }));
+  const input = () => gateway.api("GET", "/tidegate/v1/inputs/tasmota");
+  const page = await openConsole(t, gateway, { address: "#/workbench" });
+  const click = (name, scope = page) => scope.getByRole("button", { name, exact: true }).click();
+  const see = (text, scope = page) => scope.getByText(text).first().waitFor();
+  const editor = page.getByRole("textbox", { name: "Script", exact: true });
+  const results = page.locator(".workbench-preview");
+  const dialog = page.getByRole("dialog");
+  const edit = async (from, to) => editor.fill((await editor.inputValue()).replace(from, to));
+  // Each step builds on the one before, so the first failure ends the test.
+  const step = async (name, run) => {
+    let hasPassed = false;
+    await t.test(name, (t) => run(t).then(() => (hasPassed = true)));
+    if (!hasPassed) t.diagnostic(await page.locator("body").innerText());
+    assert.ok(hasPassed, name);
+  };
+
+  await step("one click turns a Tasmota topic into an input, and leads to the chart", async () => {
+    await checkPage(page, "workbench-start");
+    await report("plug1", 40);
+    await report(AWKWARD_TEXT, 7);
+    await page.getByLabel("MQTT topic or filter").fill("tele/plug1/SENSOR");
+    await click("Continue");
+    await see("40 W", results);
+    await see(AWKWARD_TEXT, results.locator("strong"));
+    await checkPage(page, "workbench-new-input");
+
+    await page.getByLabel("Device", { exact: true }).fill("plug-{1}");
+    await see("plug-plug1", results);
+    await page.getByLabel("Device", { exact: true }).fill("{1}");
+    await click("Deploy");
+    await see("Waiting for the first message");
+    const { topic, decoder } = await input();
+    assert.deepEqual([topic, decoder.settings.device], ["tele/+/SENSOR", "{1}"]);
+    await report("plug1", 41);
+    const link = await page.getByRole("link", { name: "Chart of plug1" }).getAttribute("href");
+    const { managedObject } = await gateway.api("GET", "/identity/externalIds/c8y_Serial/plug1");
+    assert.equal(link, `#/devices/${managedObject.id}`);
+
+    await visit(page, "#/workbench?topic=tele/plug1/SENSOR");
+    await see("already reads this topic");
+    await page.getByLabel("Name of the input").fill("tasmota");
+    await click("Deploy");
+    await see("There is already an input named tasmota");
+  });
+
+  await step("the editor indents, marks errors, and keeps its draft", async () => {
+    await visit(page, "#/workbench?input=tasmota");
+    await page.getByLabel("Plugin").selectOption("Write a JavaScript decoder");
+    await see("1 result differs from deployed");
+    const starter = await editor.inputValue();
+
+    await page.getByLabel("Name of the script").press("Tab");
+    await page.keyboard.press("Tab");
+    assert.equal(await editor.inputValue(), starter, "tabbing through the page changes nothing");
+    await editor.fill("");
+    await page.keyboard.type("export function onMessage() {\nreturn 1 +;\n}");
+    await page.keyboard.press("Home");
+    await page.keyboard.press("Tab");
+    assert.equal(await editor.inputValue(), "export function onMessage() {\n  return 1 +;\n  }");
+    await page.keyboard.press("Escape");
+    await page.keyboard.press("Tab");
+    assert.equal(await editor.evaluate((area) => area === document.activeElement), false);
+    await click("Line 2");
+    assert.equal(await page.locator(".workbench-marked").textContent(), "  return 1 +;");
+    assert.equal(await editor.evaluate((area) => area.value[area.selectionStart]), ";");
+
+    await gateway.kill();
+    await editor.fill(starter.replace("  return", '  console.log("volts", data.ENERGY.Voltage);\n  return'));
+    await see("Your draft is kept");
+    await gateway.start();
+    await dialog.getByLabel("Password").fill(PASSWORD);
+    await page.keyboard.press("Enter");
+    await see("volts 231", results);
+    await page.reload();
+    await see("volts 231", results);
+    await click("Deploy");
+    await see("Deployed tasmota version 1.");
+  });
+
+  const device = await gateway.mqtt();
+  const send = (name, payload) => device.publishAsync(`tele/${name}/SENSOR`, JSON.stringify(payload), { qos: 1 });
+
+  await step("a fix releases held messages", async () => {
+    await send("plug2", { Note: AWKWARD_TEXT });
+    await send("plug2", { ENERGY: { Power: 9, Voltage: 229 } });
+    await see("2 messages are held");
+    await click("Load newer");
+    await see("It waits behind an earlier message", results);
+    await page.getByRole("button", { name: "Line 6" }).waitFor();
+    await checkPage(page, "workbench-held");
+    await edit("  console", "  if (!data.ENERGY) return [];\n  console");
+    await see("No data: 1", results);
+    await click("Deploy");
+    await see("Deployed tasmota version 2.");
+    await eventually("the messages are released", async () => (await input()).status.heldMessages === 0);
+    await gateway.api("GET", "/identity/externalIds/c8y_Serial/plug2");
+  });
+
+  await step("a canary is compared, rolled back and promoted, and an old version restored", async () => {
+    const startCanary = async () => {
+      await click("Run as canary");
+      await dialog.getByLabel("Share of the devices").selectOption("100 %");
+      await click("Start the canary");
+      await see("handles 100 % of the devices");
+    };
+    await edit("data.ENERGY?.Power", "data.ENERGY.Power / 1000");
+    await startCanary();
+    await click("Roll back");
+    await see("The canary was rolled back.");
+    await startCanary();
+    await send("plug1", { ENERGY: { Power: 500 } });
+    await page.locator(".stat", { hasText: /^Different1$/ }).waitFor();
+    await checkPage(page, "workbench-canary");
+    await click("Promote");
+    await see("Deployed tasmota version 3.");
+    assert.ok(await page.getByRole("button", { name: "Deploy", exact: true }).isDisabled());
+    await click("Roll back to version 1");
+    await see("Deployed tasmota version 1.");
+    assert.equal((await input()).decoder.version, 1);
+  });
+
+  await step("a subscription gets a filter, a transform and a processor", async () => {
+    const { id } = await gateway.api("POST", "/notification2/subscriptions", {
+      context: "tenant", subscription: "cloud", subscriptionFilter: { apis: ["measurements"] },
+    });
+    const addStep = async (world, expected) => {
+      await page.getByRole("link", { name: `Add a ${world}` }).click();
+      await see(expected, results);
+    };
+    await visit(page, `#/workbench?subscription=${id}`);
+    await editor.fill("(message) => message.body.ENERGY.Power.value > 10");
+    await see("Dropped: 2", results);
+    await see("Passed: 1", results);
+    await click("Deploy");
+    await see("Deployed cloud-filter version 1.");
+
+    // Only the message that passes the filter reaches the transform.
+    await addStep("transform", "Changed: 1");
+    await see('"plug1"', results.locator("ins"));
+    await page.getByText("Settings", { exact: true }).click();
+    await page.getByLabel("Settings as JSON").fill('{"serial": 8949020000012345678}');
+    await checkPage(page, "workbench-transform");
+    await click("Deploy");
+    await see("Deployed cloud-transform version 1.");
+    await addStep("processor", "perMinute");
+    await page.getByLabel("Plugin").selectOption("window (built in)");
+    await see("ENERGY.Power.max", results);
+    await click("Deploy");
+    await see("Deployed window.");
+    const { tidegate } = await gateway.api("GET", `/notification2/subscriptions/${id}`);
+    const names = [...tidegate.filters, ...tidegate.transforms].map(({ plugin }) => plugin);
+    assert.deepEqual(names, ["cloud-filter", "cloud-transform", "window"]);
+    await page.getByRole("link", { name: "2. cloud-transform" }).click();
+    await editor.waitFor();
+    assert.match(await page.getByLabel("Settings as JSON").inputValue(), /8949020000012345678/);
+  });
+
+  await step("a promoted canary releases the held messages of a subscription", async () => {
+    const { id } = await gateway.api("POST", "/notification2/subscriptions", {
+      context: "tenant", subscription: "strict", subscriptionFilter: { apis: ["measurements"] },
+      tidegate: { filters: [{ plugin: "cloud-filter" }] },
+    });
+    await gateway.api("POST", "/tidegate/v1/consumers", {
+      subscription: "strict", subscriber: "sink", push: { uri: endpoint.url },
+    });
+    const { managedObject } = await gateway.api("GET", "/identity/externalIds/c8y_Serial/plug1");
+    await gateway.api("POST", "/measurement/measurements", {
+      source: { id: managedObject.id }, type: "climate", time: new Date(), air: { T: { value: 21 } },
+    });
+    await visit(page, `#/workbench?subscription=${id}`);
+    await see("1 message is held");
+    await see("cloud-filter: TypeError");
+    await editor.fill("(message) => message.type === 'climate'");
+    await click("Run as canary");
+    await click("Start the canary");
+    await click("Promote");
+    await see("Deployed cloud-filter version 2.");
+    await eventually("the held message arrives", () => endpoint.bodies.some((body) => body.includes("climate")));
+    await click("Remove step");
+    await click("Remove", dialog);
+    await page.getByLabel("Name of the script").waitFor();
+    assert.deepEqual((await gateway.api("GET", `/notification2/subscriptions/${id}`)).tidegate?.filters ?? [], []);
+  });
+
+  await step("a webhook is tried on a pasted uplink, and shows its secret", async () => {
+    await visit(page, "#/workbench?webhook");
+    await see("No messages yet");
+    await page.getByLabel("Plugin").selectOption("Paste a LoRaWAN codec");
+    await click("Paste a message");
+    await dialog.getByLabel("Payload").fill('{"deviceInfo":{"devEui":"00aa11bb22cc33dd"},"data":"Kg=="}');
+    await click("Add");
+    await see("00aa11bb22cc33dd", results.locator("strong"));
+    await edit("bytes[0]", "bytes[1].oops");
+    await click("Deploy");
+    await see("The draft fails on 1 message", dialog);
+    await click("Deploy", dialog);
+    const [, secret, url] = /Bearer (\S+)'.* (\S+)$/.exec(await page.locator(".copyable pre").textContent());
+    assert.equal((await fetch(url, { method: "POST", headers: { Authorization: `Bearer ${secret}` } })).status, 202);
+    assert.ok(!(await page.evaluate(() => JSON.stringify(sessionStorage))).includes(secret));
+  });
+
+  await step("saving a plugin does not deploy it", async () => {
+    await visit(page, "#/workbench?plugin=tasmota");
+    await edit("/ 1000", "* 2");
+    await see("82", results.locator("dd"));
+    await click("Save new version");
+    await see("4 versions of tasmota");
+    assert.equal((await input()).decoder.version, 1);
+  });
+
+  await step("users without the roles can look, but not deploy", async (t) => {
+    await gateway.addUser("reader", ["NOTIFICATION_2_ADMIN"]);
+    const other = await openConsole(t, gateway, { user: "reader", address: "#/workbench?plugin=tasmota" });
+    assert.equal(await other.getByRole("textbox", { name: "Script" }).isEditable(), false);
+    await see("saving needs the role ROLE_TIDEGATE_PLUGIN_ADMIN", other);
+    assert.equal(await other.getByRole("button", { name: /Save|Deploy|Roll back/ }).count(), 0);
+    await visit(other, "#/workbench?topic=hall/temp");
+    await see("deploying needs the role ROLE_TIDEGATE_INPUT_ADMIN", other);
+    assert.equal(await other.getByRole("button", { name: "Deploy" }).count(), 0);
+  });
+
+  await visit(page, "#/workbench");
+  await checkPage(page, "workbench-start-busy");
+});
