@@ -5,9 +5,9 @@ use serde::Serialize;
 /// A place in a script as its author wrote it. Both numbers start at 1.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 pub struct ScriptPosition {
-    /// The line.
+    /// The number of a line in the script.
     pub line: usize,
-    /// The column. It is 1 if the JavaScript engine only knows the line.
+    /// The column. It is 1 if the JavaScript engine does not know it.
     pub column: usize,
 }
 
