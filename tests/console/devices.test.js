@@ -93,8 +93,12 @@ test("devices and alarms", async (t) => {
     await page.getByRole("img", { name: "Chart of Temperature · inlet, Temperature · outlet in °C" }).waitFor();
     assert.equal(await page.locator(".chart").count(), 2);
     await checkPage(page, "device");
-    const flow = { source: { id: pump.id }, type: "t", time: minutesAgo(0), flow: { flow: { value: 7, unit: "l/s" } } };
-    await gateway.api("POST", "/measurement/measurements", flow);
+    // The new pressure is followed by more measurements than a refresh reads.
+    const common = { source: { id: pump.id }, type: "t", time: minutesAgo(0) };
+    const flows = range(40).map((value) => ({ ...common, flow: { flow: { value, unit: "l/s" } } }));
+    const pressure = { ...common, c8y_Pressure: { P: { value: 990, unit: "hPa" } } };
+    await gateway.api("POST", "/measurement/measurements", { measurements: [pressure, ...flows] });
+    await tile("Pressure · P").getByText("990 hPa").waitFor();
     await page.getByRole("img", { name: "Chart of flow in l/s" }).waitFor();
     for (const label of ["Last 15 minutes", "Last 24 hours", "Last 7 days", "Last 30 days"]) {
       const response = page.waitForResponse(/measurements\/series/);

@@ -72,10 +72,10 @@ test("inputs", async (t) => {
   });
 
   await t.test("an edit warns of a canary, and keeps a decoder that has changed meanwhile", async () => {
-    await gateway.api("PUT", `${INPUTS}/plugs/canary`, { plugin: "senml", share: 0.5 });
+    await gateway.api("PUT", `${INPUTS}/plugs/canary`, { plugin: "json", settings: { device: "x" }, share: 0.5 });
     await visit(page, "#/inputs/plugs/edit");
     await page.getByText("This input runs a canary").waitFor();
-    const decoder = { plugin: "json", version: 1, settings: { device: "plug-{1}" } };
+    const decoder = { plugin: "json", settings: { device: "plug-{1}" } };
     await gateway.api("PUT", `${INPUTS}/plugs`, { ...(await read("plugs")), decoder });
     await label("Topic filter").fill("tele/#/SENSOR");
     await press("Save");

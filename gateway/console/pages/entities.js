@@ -57,7 +57,8 @@ function attributeValue(instance, maxChars) {
 
 /** @param {any} entity */
 function typeBadges(entity) {
-  return h("span", { class: "row" }, [entity.type].flat().map((type) => badge(shortName(type), "info")));
+  return h("span", { class: "row entities-types" },
+    [entity.type].flat().map((type) => badge(shortName(type), "info")));
 }
 
 /** @param {any} entity */
@@ -128,7 +129,7 @@ async function renderEntity({ root, signal }, id) {
       { title: "Attribute", cell: ({ name }) => h("strong", { title: name }, shortName(name)) },
       { title: "Value", cell: ({ instance }) => [attributeValue(instance, 500), subAttributes(instance)] },
       { title: "Kind", cell: ({ instance }) => h("span", { class: "muted nowrap" }, instance.type) },
-      { title: "Observed or modified", cell: ({ instance }) => timeAgo(instance.observedAt ?? instance.modifiedAt) },
+      { title: "Updated", cell: ({ instance }) => timeAgo(instance.observedAt ?? instance.modifiedAt) },
     ],
     async load(page) {
       const response = await send("GET", NGSI + path`/entities/${id}`, { query: { options: "sysAttrs" }, signal });

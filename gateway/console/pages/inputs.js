@@ -26,14 +26,14 @@ function stateCell({ status }) {
 /** @param {Page} page */
 async function renderList({ root, signal }) {
   const actions = [
-    linkButton("Webhook, broker or stream", "#/inputs?new=true"),
+    linkButton("Webhook, broker or stream", "#/inputs?new=true", { icon: "plus" }),
     linkButton("New input", "#/workbench", { kind: "primary", icon: "plus" }),
   ];
   const list = pagedTable({
     columns: [
       { title: "Name", cell: ({ name }) => h("a", { href: path`#/inputs/${name}` }, name) },
       { title: "Source", cell: (input) =>
-        [h("code", null, input.topic), h("small", { class: "inputs-detail" }, describeSource(input))] },
+        [describeSource(input), input.topic !== "#" && h("code", { class: "inputs-detail" }, input.topic)] },
       { title: "Decoder", cell: decoderName },
       { title: "State", cell: stateCell },
       { title: "Received", kind: "number", cell: ({ status }) => number(status.received) },

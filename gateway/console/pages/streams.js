@@ -101,7 +101,7 @@ function summary(stream) {
   const key = partitioner.topicLevel ? `the first ${count(partitioner.topicLevel, "level")}` : "the whole topic";
   return [
     stat("Latest values", stream.canRetain ? number(latest.values) : "Not kept"),
-    stat("Their memory", bytes(latest.bytes),
+    stat("Memory for values", bytes(latest.bytes),
       { detail: `of ${bytes(latest.limitBytes)}`, tone: isNearlyFull(stream) ? "warning" : "neutral" }),
     stat("Retention", duration(retention.seconds), { detail: `or ${bytes(retention.bytes)} of records` }),
     stat("Partitions", stream.partitions, { detail: `by ${key}` }),

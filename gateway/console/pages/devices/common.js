@@ -2,6 +2,7 @@
 
 import { path } from "../../lib/api.js";
 import { h } from "../../lib/dom.js";
+import { count } from "../../lib/format.js";
 import { every } from "../../lib/live.js";
 import { hasRole } from "../../lib/session.js";
 import { badge, button, codeBlock, dialog, tabs } from "../../lib/ui.js";
@@ -46,7 +47,8 @@ export function availabilityBadge(device) {
 export function alarmBadges(device) {
   return Object.entries(SEVERITIES).flatMap(([severity, tone]) => {
     const open = device.c8y_ActiveAlarmsStatus?.[severity.toLowerCase()];
-    return Number.isInteger(open) && open > 0 ? badge(`${open} ${severity.toLowerCase()}`, tone) : [];
+    if (!Number.isInteger(open) || open <= 0) return [];
+    return badge(severity === "WARNING" ? count(open, "warning") : `${open} ${severity.toLowerCase()}`, tone);
   });
 }
 

@@ -19,6 +19,8 @@ import { operationCard } from "./operations.js";
 /** @import { Page } from "../../lib/page.js" */
 
 const MAX_LISTED_IDS = 20;
+const STANDARD_FIELD =
+  /^(id|self|name|type|owner|creationTime|lastUpdated|child(Devices|Assets|Additions)|(device|asset|addition)Parents)$/;
 const CHILD_KINDS = { childDevices: "Child devices", childAssets: "Child assets", childAdditions: "Additions" };
 
 /**
@@ -77,6 +79,7 @@ function detailCards(device, externalIds) {
   const lastMessage = text(device.c8y_Availability?.lastMessage);
   const ancestors = [device.deviceParents, device.assetParents, device.additionParents]
     .flatMap((parents) => parents?.references ?? []).slice(0, MAX_LISTED_IDS);
+  const fragments = Object.entries(device).filter(([name]) => !STANDARD_FIELD.test(name));
   const lines = (/** @type {Child[]} */ items) => items.length > 0 && items.map((item) => h("div", null, item));
   return h("div", { class: "columns" },
     card({ title: "Identity" }, facts([
@@ -95,7 +98,7 @@ function detailCards(device, externalIds) {
       ["Created", dateTime(device.creationTime)],
       ["Updated", dateTime(device.lastUpdated)],
     ])),
-    card({ title: "Managed object" }, codeBlock(device)));
+    card({ title: "Fragments" }, codeBlock(Object.fromEntries(fragments))));
 }
 
 /**

@@ -80,6 +80,7 @@ export function historyCard({ query, signal }, source) {
   };
   const choice = select("range", RANGES.map(({ key, label }) => [key, label]), query.get("range"),
     { "aria-label": "Time range", onchange });
+  const caption = h("small", { class: "muted" });
   const content = h("div", { class: "devices-charts" });
   /** @type {Map<string, ReturnType<typeof chart>>} Charts are reused, so that a refresh keeps the cursor. */
   let charts = new Map();
@@ -124,6 +125,7 @@ export function historyCard({ query, signal }, source) {
     if (selection === range.key + seriesQuery && now < nextRefresh) return;
     [selection, nextRefresh] = [range.key + seriesQuery, Infinity];
     const request = ++lastRequest;
+    caption.textContent = `Averages over ${range.interval.replace(/\D/, " $&").replace("m", "min")}`;
     // The clock or the time zone of a device can be ahead of the browser's.
     const end = 1 + (newest < now + 24 * HOUR_MS ? Math.max(now, newest) : now);
     const [dateFrom, dateTo] = [end - range.ms, end].map((time) => new Date(time).toISOString());
@@ -137,5 +139,5 @@ export function historyCard({ query, signal }, source) {
     else if (!isUnreachable) fill(content, errorNotice(result));
   }
 
-  return { element: card({ title: "History", actions: choice }, content), update };
+  return { element: card({ title: "History", actions: [caption, choice] }, content), update };
 }

@@ -10,10 +10,18 @@ import { get, path } from "../../lib/api.js";
  * @property {string} name
  * @property {string} label
  * @property {Reading} [last]
- * @property {boolean} [isLookedUp]
+ * @property {number | null} unreadSince Measurements from this time on may have a newer value than `last`.
  */
 
 const RECENT_MEASUREMENTS = 30;
+
+/**
+ * @param {any} value
+ * @returns {[string, any][]}
+ */
+function fieldsOf(value) {
+  return value && typeof value === "object" && !Array.isArray(value) ? Object.entries(value) : [];
+}
 
 /**
  * @param {string} source The id of the device.
@@ -22,6 +30,7 @@ const RECENT_MEASUREMENTS = 30;
 export function lastValues(source, signal) {
   /** @type {Map<string, DeviceSeries>} */
   const known = new Map();
+  let newestTime = 0;
 
   /**
    * @param {string} fragment
@@ -30,26 +39,42 @@ export function lastValues(source, signal) {
   function seriesOf(fragment, name) {
     const key = `${fragment}.${name}`;
     const label = fragment === name ? name : `${fragment.replace(/^c8y_/, "")} · ${name}`;
-    const series = known.get(key) ?? { key, fragment, name, label };
+    const series = known.get(key) ?? { key, fragment, name, label, unreadSince: 0 };
     known.set(key, series);
     return series;
   }
 
-  /** @param {Record<string, string | number>} query */
+  /**
+   * @param {Record<string, string | number>} query
+   * @returns {Promise<any[]>} Oldest first.
+   */
   async function read(query) {
-    const { measurements } = await get("/measurement/measurements", { source, ...query }, signal);
-    const entries = (/** @type {any} */ value) =>
-      value && typeof value === "object" && !Array.isArray(value) ? Object.entries(value) : [];
-    for (const measurement of measurements.reverse()) {
-      const time = Date.parse(measurement.time);
-      for (const [fragment, fields] of entries(measurement)) {
-        for (const [name, point] of entries(fields).filter(([, point]) => Number.isFinite(point?.value))) {
-          const series = seriesOf(fragment, name);
-          const unit = typeof point.unit === "string" ? point.unit : "";
-          if (time >= (series.last?.time ?? 0)) series.last = { value: point.value, unit, time };
-        }
-      }
+    return (await get("/measurement/measurements", { source, ...query }, signal)).measurements.reverse();
+  }
+
+  /**
+   * Records the values of a measurement, and returns their series.
+   * @param {any} measurement
+   */
+  function record(measurement) {
+    const time = Date.parse(measurement.time);
+    return fieldsOf(measurement).flatMap(([fragment, fields]) =>
+      fieldsOf(fields).filter(([, point]) => Number.isFinite(point?.value)).map(([name, { value, unit }]) => {
+        const series = seriesOf(fragment, name);
+        if (time >= (series.last?.time ?? 0)) series.last = { value, unit: typeof unit === "string" ? unit : "", time };
+        return series;
+      }));
+  }
+
+  async function readRecent() {
+    const measurements = await read({ pageSize: RECENT_MEASUREMENTS });
+    const times = measurements.map(({ time }) => Date.parse(time));
+    // A busy device can have sent more since the last refresh than one request reads.
+    if (times.length === RECENT_MEASUREMENTS && times[0] > newestTime) {
+      for (const series of known.values()) series.unreadSince ??= newestTime;
     }
+    newestTime = Math.min(times.at(-1) ?? 0, Date.now());
+    for (const series of measurements.flatMap(record)) series.unreadSince = null;
   }
 
   return {
@@ -58,7 +83,7 @@ export function lastValues(source, signal) {
       const target = path`/inventory/managedObjects/${source}`;
       const [{ c8y_SupportedSeries: keys }] = await Promise.all([
         get(`${target}/supportedSeries`, {}, signal),
-        read({ pageSize: RECENT_MEASUREMENTS }),
+        readRecent(),
       ]);
       const missing = keys.filter((/** @type {string} */ key) => !known.has(key));
       if (missing.length > 0) {
@@ -74,14 +99,16 @@ export function lastValues(source, signal) {
     },
 
     /**
-     * Searches the history for series that are sent rarely. A search can be slow, so each series gets only one.
+     * Searches for series that the newest measurements lack. A search can be slow, so none covers a time twice.
      * @param {DeviceSeries[]} wanted
      */
     async lookUp(wanted) {
       for (const series of wanted) {
-        if (series.last || series.isLookedUp) continue;
-        series.isLookedUp = true;
-        await read({ valueFragmentType: series.fragment, valueFragmentSeries: series.name, pageSize: 1 });
+        if (series.unreadSince === null) continue;
+        const dateFrom = new Date(series.unreadSince).toISOString();
+        series.unreadSince = null;
+        const query = { valueFragmentType: series.fragment, valueFragmentSeries: series.name, dateFrom, pageSize: 1 };
+        (await read(query)).forEach(record);
       }
     },
   };

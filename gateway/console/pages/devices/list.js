@@ -49,7 +49,7 @@ export function deviceTable(load, empty, signal) {
   let pending = [];
   let runningRequests = 0;
   const timeCell = (/** @type {string | null | undefined} */ time) =>
-    time ? timeAgo(time) : h("span", { class: "muted" }, time === null ? "No measurements" : "–");
+    time ? timeAgo(time) : h("span", { class: "muted nowrap" }, time === null ? "None" : "–");
 
   // Only monitored devices record their last message. The others on this page are looked up after it is shown.
   async function lookUpTimes() {

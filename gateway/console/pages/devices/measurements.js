@@ -60,8 +60,9 @@ export async function measurementCards(page, id) {
   }
 
   async function show() {
-    await values.lookUp(drawTiles());
-    await history.update(drawTiles());
+    const shown = drawTiles();
+    await Promise.all([history.update(shown), values.lookUp(shown)]);
+    drawTiles();
   }
 
   show().catch(showError);

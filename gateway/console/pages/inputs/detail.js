@@ -68,7 +68,7 @@ function counters({ status, quotaBytes }) {
   const reasons = Object.entries({ failed, evicted, discarded })
     .flatMap(([reason, total]) => (total > 0 ? `${number(total)} ${reason}` : []));
   return [
-    stat("Received", number(status.received), { detail: "since the gateway started" }),
+    stat("Received", number(status.received), { detail: "since startup" }),
     stat("Decoded", number(status.decoded), { detail: `into ${count(status.objects, "object")}` }),
     stat("Waiting", number(status.waitingMessages), { detail: `${bytes(status.bytes)} of ${bytes(quotaBytes)} used` }),
     stat("Held", number(held), { tone: held > 0 ? "warning" : "neutral", detail: count(status.faults, "fault") }),
@@ -123,7 +123,9 @@ function settingsCards(input) {
     ])),
     card({ title: "Decoder" },
       facts([["Plugin", h("a", { href: path`#/plugins/${decoder.plugin}` }, decoderName(input))]]),
-      decoder.settings ? codeBlock(decoder.settings) : h("p", { class: "muted" }, "No settings.")));
+      Object.keys(decoder.settings ?? {}).length > 0
+        ? codeBlock(decoder.settings)
+        : h("p", { class: "muted" }, "No settings.")));
 }
 
 /**
@@ -155,7 +157,7 @@ export async function renderInput({ root, signal }, name) {
     shownProblems = text;
     notices.hidden = current.length === 0;
     heldCard.hidden = status.heldMessages === 0;
-    fill(heldSummary, "Fix the decoder, and these messages are decoded in order. Other sources are not held up.",
+    fill(heldSummary, "Once the fault is fixed, these messages are decoded in order. Other sources continue.",
       status.heldMessages > MAX_LISTED_HELD && ` These are the oldest of ${number(status.heldMessages)}.`);
     return input;
   }

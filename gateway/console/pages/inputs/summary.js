@@ -19,7 +19,7 @@ export function describeSource({ webhook, broker, stream }) {
 
 /** @param {any} input */
 export function decoderName({ decoder }) {
-  return decoder.version > 1 ? `${decoder.plugin} v${decoder.version}` : decoder.plugin;
+  return decoder.version ? `${decoder.plugin} v${decoder.version}` : decoder.plugin;
 }
 
 /** @param {any} status */
