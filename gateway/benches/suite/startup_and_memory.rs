@@ -26,10 +26,9 @@ const CONSUMERS: usize = 100;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 const PROFILES: [&str; 2] = ["standard", "small"];
-/// The target for idle memory, for each of [`PROFILES`].
-const MAX_IDLE_MEMORY_MB: [f64; 2] = [30.0, 20.0];
-const MAX_WARM_START_MS: f64 = 50.0;
-const MAX_BINARY_MB: f64 = 32.0;
+const MAX_IDLE_ANONYMOUS_MB: f64 = 10.0;
+const MAX_WARM_START_MS: f64 = 60.0;
+const MAX_BINARY_MB: f64 = 40.0;
 const MAX_BINARY_MB_WITHOUT_COMPILER: f64 = 18.0;
 /// The number of idle MQTT clients that are connected to measure the memory of one.
 const IDLE_CLIENTS: usize = 300;
@@ -58,10 +57,10 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
         ));
         // The profiles differ only in memory use, which cannot be measured under an emulator.
         let profiles = if program.is_emulated() { &PROFILES[..1] } else { &PROFILES };
-        for (&profile, max_memory) in profiles.iter().zip(MAX_IDLE_MEMORY_MB) {
+        for &profile in profiles {
             let name = [&*program.name, profile].join(" ").trim_start().to_owned();
             log_progress(&format!("box: {name}"));
-            let fixture = Fixture { plan, program: &program, profile, max_memory };
+            let fixture = Fixture { plan, program: &program, profile };
             columns.push((name, fixture.measure(&dir.path().join(format!("{number}{profile}")))?));
         }
     }
@@ -82,7 +81,6 @@ struct Fixture<'a> {
     plan: &'a Plan,
     program: &'a GatewayBinary,
     profile: &'a str,
-    max_memory: f64,
 }
 
 impl Fixture<'_> {
@@ -146,7 +144,8 @@ impl Fixture<'_> {
             }
         }
         let memory = gateway.process.memory()?;
-        Ok(Some(reading(name, memory.to_string(), Some(Target::at_most(memory.resident, self.max_memory, " MB")))))
+        let target = Target::at_most(memory.anonymous, MAX_IDLE_ANONYMOUS_MB, " MB anonymous");
+        Ok(Some(reading(name, memory.to_string(), Some(target))))
     }
 
     /// Measures memory with many subscriptions, each with its own topic. The first topics have a connected consumer

@@ -8,7 +8,7 @@ use crate::executables::ROOT;
 
 pub(crate) const PATH: &str = "docs/benchmarks.md";
 pub(crate) const NOT_MEASURED: &str = "not measured";
-const MAX_LINES: usize = 320;
+const MAX_LINES: usize = 330;
 const END_MARKER: &str = "<!-- end -->\n";
 
 /// The text of the page.

@@ -22,7 +22,7 @@ struct SuiteSection {
     rows: &'static [&'static str],
 }
 
-const SUITE_SECTIONS: [SuiteSection; 5] = [
+const SUITE_SECTIONS: [SuiteSection; 6] = [
     SuiteSection {
         name: "broker",
         parts: &["broker"],
@@ -31,6 +31,16 @@ const SUITE_SECTIONS: [SuiteSection; 5] = [
             "* idle clients, persistent session",
             "publication to a clean session, *",
             "publication to a persistent session, *",
+        ],
+    },
+    SuiteSection {
+        name: "console",
+        parts: &["console"],
+        rows: &[
+            "console: first page",
+            "console: gateway with an open overview",
+            "console: median latency *",
+            "console: maximum rate *",
         ],
     },
     SuiteSection {
