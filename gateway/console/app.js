@@ -95,6 +95,9 @@ async function showPage(isNavigation) {
     for (const dialog of document.querySelectorAll("dialog")) dialog.close();
     fill(shell.main, root);
     scrollTo(0, 0);
+  } else {
+    // The old content stays until the new content is complete, but its actions no longer work.
+    shell.main.firstElementChild?.setAttribute("inert", "");
   }
   try {
     await renderSection({ ...address, root, signal, reload });
@@ -106,12 +109,12 @@ async function showPage(isNavigation) {
     if (error instanceof LoadError) void probe();
   }
   if (signal.aborted) return;
-  // A reload keeps the old content until the new content is complete.
   if (!isNavigation) fill(shell.main, root);
   shell.main.ariaBusy = null;
   const heading = root.querySelector("h1");
   document.title = `${heading?.textContent ?? "Console"} · Tidegate`;
-  if (isNavigation && !root.contains(document.activeElement)) heading?.focus({ preventScroll: true });
+  const hasFocus = isNavigation ? root.contains(document.activeElement) : document.activeElement !== document.body;
+  if (!hasFocus) heading?.focus({ preventScroll: true });
 }
 
 function probe() {
