@@ -25,6 +25,7 @@ function section(segment, title, icon, roles, rest) {
 }
 
 const [INPUTS, PLUGINS, SUBSCRIPTIONS] = ["TIDEGATE_INPUT_ADMIN", "TIDEGATE_PLUGIN_ADMIN", "NOTIFICATION_2_ADMIN"];
+const STATISTICS = ["TENANT_STATISTICS_READ", "TIDEGATE_METRICS_READ", "TIDEGATE_OPERATOR"];
 
 export const SECTIONS = [
   section("", "Overview", "overview", [], { module: "overview" }),
@@ -35,7 +36,7 @@ export const SECTIONS = [
   section("workbench", "Workbench", "code", [INPUTS, PLUGINS, SUBSCRIPTIONS], { group: "Process" }),
   section("plugins", "Plugins", "plugin", [PLUGINS, SUBSCRIPTIONS, INPUTS]),
   section("subscriptions", "Subscriptions", "filter", [SUBSCRIPTIONS]),
-  section("topics", "Topics", "topic", [SUBSCRIPTIONS, "TENANT_STATISTICS_READ"], { group: "Deliver" }),
+  section("topics", "Topics", "topic", STATISTICS, { group: "Deliver" }),
   section("outputs", "Outputs", "output", [SUBSCRIPTIONS]),
   section("streams", "Streams", "stream", ["TIDEGATE_STREAM_ADMIN", "TIDEGATE_STREAM_DATA"]),
   section("entities", "NGSI-LD", "entity", ["INVENTORY_READ", "INVENTORY_ADMIN"]),

@@ -1,0 +1,169 @@
+// Outputs: the list, and the state of one output.
+
+import { get, path, request } from "../lib/api.js";
+import { fill, h, isolate } from "../lib/dom.js";
+import { bytes, count, duration, number, rate } from "../lib/format.js";
+import { every } from "../lib/live.js";
+import { navigate } from "../lib/page.js";
+import { pageFrom, pageQuery, pagedTable } from "../lib/table.js";
+import {
+  badge, button, card, confirmAction, emptyState, facts, linkButton, notice, pageHeader, stat, timeAgo, toast,
+} from "../lib/ui.js";
+import { outputState, stateBadge } from "./delivery/consumers.js";
+import { OUTPUTS, canReadTopics, getTopicOf, topicPath } from "./delivery/requests.js";
+import { siteFileButton } from "./delivery/site-file.js";
+import { deadLetterCard } from "./outputs/dead-letters.js";
+import { renderEdit, renderNew } from "./outputs/form.js";
+import { KINDS, kindOf } from "./outputs/kinds.js";
+
+/** @import { Page } from "../lib/page.js" */
+
+const REFRESH_MS = 3000;
+
+/** @param {Page} page */
+export async function render(page) {
+  const [, id, action] = page.segments;
+  if (id === undefined) return renderList(page);
+  if (id === "new") return renderNew(page);
+  return action === "edit" ? renderEdit(page, id) : renderDetail(page, id);
+}
+
+/**
+ * Adds to each output its `consumer`, which has the backlog, if the user may read topics.
+ * @param {any[]} outputs
+ * @param {AbortSignal} signal
+ */
+async function withConsumers(outputs, signal) {
+  const byTopic = new Map(outputs.map((output) => [topicPath(output), output]));
+  const topics = new Map([...byTopic].map(([key, output]) => [key, getTopicOf(output, signal)]));
+  return Promise.all(outputs.map(async (output) => {
+    const topic = await topics.get(topicPath(output));
+    return { ...output, consumer: topic?.consumers.find((/** @type {any} */ { name }) => name === output.subscriber) };
+  }));
+}
+
+/** @param {any} output */
+function topicLink(output) {
+  return canReadTopics() ? h("a", { href: `#${topicPath(output)}` }, output.subscription) : output.subscription;
+}
+
+/** @param {Page} page */
+async function renderList({ root, signal }) {
+  const create = () => linkButton("New output", "#/outputs/new", { kind: "primary", icon: "plus" });
+  const list = pagedTable({
+    columns: [
+      { title: "Name", cell: ({ id, subscriber }) => h("a", { href: path`#/outputs/${id}` }, subscriber) },
+      { title: "State", cell: (output) => stateBadge(outputState(output)) },
+      { title: "Topic", cell: topicLink },
+      {
+        title: "Destination",
+        cell: ({ push, lastError }) => h("div", { class: "outputs-destination" },
+          h("code", { class: "truncate", title: push.uri }, push.uri), lastError && h("small", null, lastError)),
+      },
+      canReadTopics() && { title: "Waiting", kind: "number", cell: ({ consumer }) => number(consumer?.messages) },
+      {
+        title: "Dead letters",
+        kind: "number",
+        cell: ({ deadLetters }) => (deadLetters?.count ? badge(number(deadLetters.count), "warning") : 0),
+      },
+    ],
+    load: async (page) => {
+      const outputs = pageFrom(await get(OUTPUTS, pageQuery(page), signal), "consumers");
+      return { ...outputs, rows: await withConsumers(outputs.rows, signal) };
+    },
+    empty: () => emptyState("output", "No outputs yet",
+      "Send data to an HTTP endpoint, an MQTT broker, InfluxDB, AWS, Azure, Cumulocity, a stream or Kafka.", create()),
+  });
+  await list.refresh();
+  every(REFRESH_MS, signal, list.refresh);
+  const description = "An output sends a topic's messages to a destination, and retries while that is unreachable.";
+  fill(root, pageHeader("Outputs", { description, actions: [siteFileButton(signal), create()] }),
+    card({}, list.element));
+}
+
+/** @param {any} output A result of `withConsumers`. */
+function summaryOf({ consumer, deadLetters, lastError, failingSince, attempts, operationsError, paused, skipped }) {
+  return [
+    paused && notice("warning", "The output is paused. Messages wait within the topic's quota and time to live."),
+    lastError && notice("bad", h("strong", null, "Delivery began to fail ", timeAgo(failingSince),
+      ` (${count(attempts, "attempt")}).`), h("p", null, lastError)),
+    operationsError && notice("bad", "Operations are not relayed: ", isolate(operationsError)),
+    h("div", { class: "stats" },
+      consumer && [
+        stat("Waiting", number(consumer.messages), {
+          detail: consumer.messages > 0 && `${bytes(consumer.bytes)}, for up to ${duration(consumer.oldestAgeSeconds)}`,
+        }),
+        stat("Sent", rate(consumer.ackRate), {
+          detail: consumer.lastAcknowledged && ["Last: ", timeAgo(consumer.lastAcknowledged)],
+        }),
+      ],
+      stat("Dead letters", number(deadLetters?.count ?? 0), {
+        tone: deadLetters?.count ? "warning" : "neutral",
+        detail: deadLetters?.dropped > 0 && `${number(deadLetters.dropped)} older ones were dropped`,
+      }),
+      skipped > 0 && stat("Skipped", number(skipped), { detail: "The format cannot express them" })),
+  ];
+}
+
+/**
+ * @param {Page} page
+ * @param {string} id
+ */
+async function renderDetail({ root, signal }, id) {
+  const target = OUTPUTS + path`/${id}`;
+  const load = async () => (await withConsumers([await get(target, {}, signal)], signal))[0];
+  let output = await load();
+  const [status, summary, testResult] = [h("span"), h("div", { class: "stack" }), h("div", { role: "status" })];
+  testResult.hidden = true;
+  const deadLetters = deadLetterCard(output, signal, refresh);
+  const pause = button("", async () => {
+    await request("PUT", target, { json: { paused: !output.paused } });
+    await refresh();
+  });
+
+  function show() {
+    fill(status, stateBadge(outputState(output)));
+    fill(pause, output.paused ? "Resume" : "Pause");
+    fill(summary, ...summaryOf(output));
+  }
+
+  async function refresh() {
+    [output] = await Promise.all([load(), deadLetters.refresh()]);
+    show();
+  }
+
+  async function test() {
+    testResult.hidden = false;
+    fill(testResult, notice("info", "Sending a test message…"));
+    const { delivered, error } = await request("POST", `${target}/test`).catch(({ message }) => ({ error: message }));
+    fill(testResult,
+      delivered ? notice("good", "The test succeeded.") : notice("bad", "The test failed: ", isolate(error)));
+  }
+
+  async function remove() {
+    const consequence = ["The output ", isolate(output.subscriber), " loses its waiting messages and dead letters."];
+    if (!(await confirmAction("Delete this output?", consequence, "Delete"))) return;
+    await request("DELETE", target);
+    toast("The output was deleted.");
+    navigate("#/outputs");
+  }
+
+  await deadLetters.refresh();
+  show();
+  every(REFRESH_MS, signal, refresh);
+  const { push } = output;
+  fill(root,
+    pageHeader(output.subscriber, {
+      parent: ["Outputs", "#/outputs"],
+      status,
+      actions: [button("Send a test", test), pause, linkButton("Edit", path`#/outputs/${id}/edit`),
+        button("Delete", remove, { kind: "danger" })],
+    }),
+    testResult,
+    summary,
+    card({ title: "Destination" }, facts([
+      ["Kind", KINDS[kindOf(push)].title], ["Address", h("code", null, push.uri)], ["Topic", topicLink(output)],
+      ["User", push.user], ["Client ID", push.clientId], ["Gateway ID", push.gatewayId], ["Proxy", push.proxy?.url],
+    ])),
+    deadLetters.element);
+}

@@ -1,0 +1,197 @@
+// The kinds of destination, and the fields of `push` that apply to each.
+
+/** @import { IconName } from "../../lib/icons.js" */
+
+/**
+ * @typedef {object} Field
+ * @property {string} name The path in `push`. Names that begin with `_` are only for `compose`.
+ * @property {string} label
+ * @property {"number" | "password" | "text-area" | "secret-area" | "list" | [value: unknown, text: string][]} [type]
+ * @property {string} [hint]
+ * @property {string} [example]
+ * @property {string | ((values: Record<string, string>) => boolean)} [needs] Another field that must have a value.
+ */
+
+/**
+ * @typedef {object} Kind
+ * @property {string} title
+ * @property {string} description
+ * @property {IconName} icon
+ * @property {string[]} main The fields that are always shown. A `!` marks the required ones.
+ * @property {string[]} more The fields that are folded away.
+ * @property {string} [example] A URI.
+ * @property {object} [defaults] The `push` of a new output.
+ * @property {string[]} [setup] Replaces `main` for a new output.
+ * @property {(values: Record<string, string>) => object} [compose] Makes fields of `push` from those of `setup`.
+ */
+
+/** @type {[unknown, string][]} */
+const YES_OR_NO = [[undefined, "Default"], [true, "Yes"], [false, "No"]];
+/** @type {[unknown, string][]} */
+const QOS = [[undefined, "Default"], [0, "0: at most once"], [1, "1: at least once"], [2, "2: four-step handshake"]];
+/** @type {[unknown, string][]} */
+const MQTT_VERSIONS = [[undefined, "Default"], ["mqtt5.0", "5"], ["mqtt3.1.1", "3.1.1"]];
+const PLACEHOLDERS = "It can contain {device}, {source}, {api} and {type}.";
+/** @param {Record<string, string>} values */
+const hasBatches = (values) => values["batch.encoding"] !== "";
+
+/** @type {Field[]} */
+export const FIELDS = [
+  { name: "uri", label: "Address" },
+  { name: "_server", label: "Server URL", example: "https://influx.example:8086" },
+  { name: "_bucket", label: "Bucket or database" },
+  { name: "_org", label: "Organization", hint: "Leave it empty for InfluxDB 1." },
+  { name: "_token", label: "API token", type: "password", needs: "_org" },
+  { name: "_endpoint", label: "Endpoint", example: "EXAMPLE-ats.iot.eu-west-1.amazonaws.com" },
+  { name: "_topic", label: "MQTT topic", example: "sites/box1/{api}/{device}", hint: PLACEHOLDERS },
+  { name: "_hub", label: "Host name of the hub", example: "EXAMPLE.azure-devices.net" },
+  { name: "gatewayId", label: "Gateway ID", hint: "The external ID in the tenant. Each gateway needs its own." },
+  { name: "clientId", label: "Client ID", hint: "The device's name at the broker. Each gateway needs its own." },
+  { name: "user", label: "User" },
+  { name: "password", label: "Password", type: "password" },
+  { name: "sasKey", label: "Device key", type: "password" },
+  { name: "sasTokenSeconds", label: "Token lifetime in seconds", type: "number", example: "3600" },
+  { name: "format", label: "Format", type: [[undefined, "Body with metadata"], ["raw", "Body only"]] },
+  { name: "contentType", label: "Content type", example: "text/csv", needs: "format" },
+  { name: "headers", label: "Headers", type: "secret-area", example: "X-Api-Key: secret", hint: "One per line." },
+  {
+    name: "batch.encoding",
+    label: "Batches",
+    type: [[undefined, "One message per request"], ["array", "JSON array"], ["lines", "One message per line"]],
+  },
+  { name: "batch.maxMessages", label: "Messages per batch", type: "number", example: "1000", needs: hasBatches },
+  { name: "batch.maxBytes", label: "Bytes per batch", type: "number", example: "1048576", needs: hasBatches },
+  { name: "batch.maxDelayMs", label: "Batch delay in milliseconds", type: "number", needs: hasBatches },
+  { name: "gzip", label: "Compress with gzip", type: YES_OR_NO },
+  { name: "operationPollSeconds", label: "Seconds between polls for operations", type: "number", example: "5" },
+  { name: "mqttVersion", label: "MQTT version", type: MQTT_VERSIONS },
+  { name: "qos", label: "QoS", type: QOS },
+  { name: "retained", label: "Retain as the latest value", type: YES_OR_NO },
+  { name: "keepAliveSeconds", label: "Keep-alive in seconds", type: "number", example: "30" },
+  { name: "webSocket", label: "WebSocket path", example: "/mqtt" },
+  { name: "will.topic", label: "Will topic" },
+  { name: "will.payload", label: "Will payload", needs: "will.topic" },
+  { name: "will.qos", label: "Will QoS", type: QOS, needs: "will.topic" },
+  { name: "will.retained", label: "Retain the will", type: YES_OR_NO, needs: "will.topic" },
+  { name: "tls.certificate", label: "Client certificate", type: "text-area", example: "PEM text" },
+  { name: "tls.key", label: "Private key", type: "secret-area", example: "PEM text" },
+  { name: "tls.ca", label: "Trusted CAs", type: "text-area", example: "PEM text" },
+  { name: "tls.alpn", label: "ALPN protocols", type: "list" },
+  { name: "proxy.url", label: "Proxy", example: "http://proxy.example:3128" },
+  { name: "proxy.user", label: "Proxy user", needs: "proxy.url" },
+  { name: "proxy.password", label: "Proxy password", type: "password", needs: "proxy.url" },
+  { name: "maxPerSecond", label: "Limit per second", type: "number" },
+  { name: "maxInFlight", label: "Messages in flight", type: "number", example: "256" },
+  { name: "maxMessageBytes", label: "Largest message in bytes", type: "number" },
+  { name: "deadLetters", label: "Set refused messages aside", type: YES_OR_NO, hint: "Otherwise they block delivery." },
+];
+
+const LIMITS = ["deadLetters", "maxPerSecond", "maxMessageBytes"];
+const CONNECTION = ["proxy.url", "proxy.user", "proxy.password", "tls.ca", "tls.certificate", "tls.key"];
+const BATCH = ["batch.maxMessages", "batch.maxBytes", "batch.maxDelayMs"];
+const HTTP = ["user", "password", ...BATCH, ...LIMITS, ...CONNECTION, "headers"];
+const QUEUE = ["format", "contentType", "retained", "maxInFlight", ...LIMITS];
+const MQTT = [
+  "clientId", "user", "password", "mqttVersion", "qos", "keepAliveSeconds", "webSocket", ...QUEUE,
+  "will.topic", "will.payload", "will.qos", "will.retained", "tls.alpn", ...CONNECTION, "headers",
+];
+const AWS_LOGIN = ["clientId!", "tls.certificate!", "tls.key!"];
+
+/** @type {Record<string, Kind>} */
+export const KINDS = {
+  http: {
+    title: "HTTP endpoint",
+    description: "POST each message, or batches of them, to a URL.",
+    icon: "output",
+    example: "https://hooks.example/in",
+    main: ["uri!", "batch.encoding", "headers"],
+    more: ["format", "contentType", "gzip", ...HTTP],
+  },
+  mqtt: {
+    title: "MQTT broker",
+    description: "Publish to Mosquitto, EMQX, HiveMQ or any other broker.",
+    icon: "explorer",
+    example: "mqtts://broker.example/site1/{device}/{type}",
+    defaults: { format: "raw" },
+    main: ["uri!", "user", "password"],
+    more: MQTT,
+  },
+  influx: {
+    title: "InfluxDB",
+    description: "Write measurements, events and alarms as line protocol.",
+    icon: "overview",
+    defaults: { format: "influx" },
+    setup: ["_server!", "_bucket!", "_org", "_token"],
+    compose: ({ _server, _bucket, _org, _token }) => ({
+      uri: _server.replace(/\/$/, "") + (_org ? `/api/v2/write?${new URLSearchParams({ org: _org, bucket: _bucket })}`
+        : `/write?${new URLSearchParams({ db: _bucket })}`) + "&precision=ms",
+      ...(_token && { headers: { Authorization: `Token ${_token}` } }),
+    }),
+    main: ["uri!", "headers"],
+    more: ["gzip", ...HTTP],
+  },
+  aws: {
+    title: "AWS IoT Core",
+    description: "Publish as a thing with a certificate, within AWS's limits.",
+    icon: "upload",
+    defaults: { format: "raw", maxPerSecond: 80, maxInFlight: 20, maxMessageBytes: 131072 },
+    setup: ["_endpoint!", "_topic!", ...AWS_LOGIN],
+    compose: ({ _endpoint, _topic }) => ({ uri: `mqtts://${_endpoint}/${_topic}` }),
+    main: ["uri!", "clientId", "tls.certificate", "tls.key"],
+    more: MQTT,
+  },
+  azure: {
+    title: "Azure IoT Hub",
+    description: "Send as a device of the hub, with its symmetric key.",
+    icon: "upload",
+    defaults: { format: "raw", maxMessageBytes: 262144 },
+    setup: ["_hub!", "clientId!", "sasKey!"],
+    compose: ({ _hub, clientId }) => ({
+      uri: `mqtts://${_hub}/devices/${encodeURIComponent(clientId)}/messages/events/` +
+        "$.ct=application%252Fjson&$.ce=utf-8",
+    }),
+    main: ["uri!", "clientId!", "sasKey!"],
+    more: ["sasTokenSeconds", ...MQTT.filter((name) => name !== "password")],
+  },
+  cumulocity: {
+    title: "Cumulocity",
+    description: "Forward devices and their data to a tenant, and relay its operations.",
+    icon: "device",
+    example: "https://example.cumulocity.com",
+    defaults: { format: "cumulocity" },
+    main: ["uri!", "user", "password", "gatewayId!"],
+    more: ["operationPollSeconds", ...HTTP],
+  },
+  stream: {
+    title: "Stream",
+    description: "Write to a stream on this gateway, for its MQTT clients.",
+    icon: "stream",
+    example: "stream:weather/{source}/{api}",
+    main: ["uri!", "retained"],
+    more: ["qos", ...QUEUE, "headers"],
+  },
+  kafka: {
+    title: "Kafka",
+    description: "Write to a topic of the Kafka cluster in the gateway's configuration.",
+    icon: "topic",
+    example: "kafka:readings",
+    main: ["uri!"],
+    more: [...QUEUE, "headers"],
+  },
+};
+
+/**
+ * @param {any} push
+ * @returns {string} A key of `KINDS`.
+ */
+export function kindOf({ uri, format, sasKey }) {
+  if (format === "influx" || format === "cumulocity") return format;
+  if (sasKey) return "azure";
+  if (/^mqtts:\/\/[^/]*\.amazonaws\.com[:/]/i.test(uri)) return "aws";
+  return /^(mqtt|stream|kafka)/i.exec(uri)?.[1].toLowerCase() ?? "http";
+}
+
+/** @param {string} kind */
+export function addressHint(kind) {
+  return ["http", "mqtt", "aws", "stream"].includes(kind) && PLACEHOLDERS;
+}

@@ -1,0 +1,198 @@
+// Plugins: the list, and the versions and uses of one plugin.
+
+import { get, path, request, send } from "../lib/api.js";
+import { fill, h, isolate } from "../lib/dom.js";
+import { bytes, count, number } from "../lib/format.js";
+import { navigate } from "../lib/page.js";
+import { hasRole } from "../lib/session.js";
+import { pageOf, pagedTable } from "../lib/table.js";
+import {
+  badge, button, card, confirmAction, download, emptyState, linkButton, notice, pageHeader, stat, timeAgo, toast,
+} from "../lib/ui.js";
+import { faultCount, pluginsOf, worldOf } from "./delivery/plugin-names.js";
+import { INPUTS, PLUGINS, SUBSCRIPTIONS, canManageDelivery, getAll } from "./delivery/requests.js";
+import { openUpload } from "./plugins/upload.js";
+
+/** @import { Page } from "../lib/page.js" */
+
+const canEdit = () => hasRole("TIDEGATE_PLUGIN_ADMIN");
+
+/** @param {Page} page */
+export async function render(page) {
+  const [, name] = page.segments;
+  return name === undefined ? renderList(page) : renderDetail(page, name);
+}
+
+/**
+ * A built-in plugin has the fields of a version itself.
+ * @param {any} plugin
+ * @returns {any[]}
+ */
+function versionsOf(plugin) {
+  return plugin.builtIn ? [plugin] : plugin.versions;
+}
+
+/**
+ * @param {any[]} versions
+ * @param {(version: any) => number | undefined} value
+ */
+function sum(versions, value) {
+  return versions.reduce((total, version) => total + (value(version) ?? 0), 0);
+}
+
+/** @param {any[]} versions */
+function usedBy(versions) {
+  const counts = ["input", "subscription"].flatMap((noun) => {
+    const total = sum(versions, (version) => version[`${noun}s`]);
+    return total > 0 ? [count(total, noun)] : [];
+  });
+  const held = sum(versions, ({ heldMessages }) => heldMessages);
+  return h("div", { class: "row" },
+    counts.join(", ") || h("span", { class: "muted" }, "Not used"),
+    versions.some(({ quarantine }) => quarantine) && badge("Quarantined", "bad"),
+    held > 0 && badge(`${number(held)} held`, "warning"));
+}
+
+/** @param {Page} page */
+async function renderList(page) {
+  const plugins = await getAll(PLUGINS, page.signal);
+  const upload = () =>
+    canEdit() && button("Upload a plugin", () => openUpload(page), { kind: "primary", icon: "upload" });
+  const lists = [false, true].map((builtIn) => pagedTable({
+    columns: [
+      { title: "Name", cell: ({ name }) => h("a", { href: path`#/plugins/${name}` }, name) },
+      { title: "Kind", cell: worldOf },
+      { title: "Used by", cell: (plugin) => usedBy(versionsOf(plugin)) },
+      !builtIn && { title: "Latest version", kind: "number", cell: ({ versions }) => versions.at(-1)?.version },
+    ],
+    load: (pageNumber) => pageOf(plugins.filter((plugin) => Boolean(plugin.builtIn) === builtIn), pageNumber),
+    empty: () => emptyState("plugin", "No plugins of your own yet",
+      "Write JavaScript in the workbench, or upload a script or a WebAssembly component.",
+      canEdit() && linkButton("Open the workbench", "#/workbench", { icon: "code" })),
+  }));
+  await Promise.all(lists.map((list) => list.refresh()));
+  const description = "Plugins decode, filter, transform and aggregate messages in a sandbox.";
+  fill(page.root, pageHeader("Plugins", { description, actions: upload() }),
+    card({ title: "Your plugins" }, lists[0].element), card({ title: "Built in" }, lists[1].element));
+}
+
+/**
+ * The inputs and subscriptions that run a plugin, as far as the user may read them.
+ * @param {any} plugin
+ * @param {AbortSignal} signal
+ */
+async function findUses({ name, builtIn }, signal) {
+  const [inputs, subscriptions] = await Promise.all([
+    hasRole("TIDEGATE_INPUT_ADMIN") ? getAll(INPUTS, signal) : [],
+    canManageDelivery() ? getAll(SUBSCRIPTIONS, signal) : [],
+  ]);
+  const implied = (/** @type {any} */ { subscriptionFilter, fragmentsToCopy }) =>
+    [{ plugin: subscriptionFilter?.typeFilter && "type-filter" }, { plugin: fragmentsToCopy && "fragments-to-copy" }];
+  return [
+    ...inputs.map((input) =>
+      ({ ...input.decoder, kind: "Input", title: input.name, href: path`#/inputs/${input.name}` })),
+    ...subscriptions.flatMap((item) => [...pluginsOf(item), ...implied(item)].map((use) =>
+      ({ ...use, kind: "Subscription", title: item.subscription, href: path`#/subscriptions/${item.id}` }))),
+  ].filter(({ plugin, version }) => plugin === name && !version === Boolean(builtIn));
+}
+
+/**
+ * @param {Page} page
+ * @param {string} name
+ */
+async function renderDetail(page, name) {
+  const target = PLUGINS + path`/${name}`;
+  const plugin = await get(target, {}, page.signal);
+  const versions = versionsOf(plugin).slice().reverse();
+  const uses = await findUses(plugin, page.signal);
+  const versionTarget = (/** @type {number | undefined} */ version) =>
+    (version ? `${target}/versions/${version}` : target);
+
+  /** @param {number} [version] */
+  async function release(version) {
+    const { passed, held, lastFault } = await request("POST", `${versionTarget(version)}/release`);
+    toast(`The quarantine was lifted. Messages released: ${number(passed)}. Still held: ${number(held)}. ` +
+      (lastFault?.reason ?? ""), held > 0 ? "warning" : "good");
+    await page.reload();
+  }
+
+  /** @param {number} [version] All versions if absent. */
+  async function remove(version) {
+    const what = version ? `version ${version}` : "this plugin with all its versions";
+    const advice = "Download the file first if you have no other copy.";
+    if (!(await confirmAction(`Delete ${what}?`, advice, "Delete"))) return;
+    await request("DELETE", versionTarget(version));
+    toast(version ? `Version ${version} was deleted.` : "The plugin was deleted.");
+    if (version && versions.length > 1) await page.reload();
+    else navigate("#/plugins");
+  }
+
+  /** @param {any} version */
+  async function save({ version, language }) {
+    const response = await send("GET", `${versionTarget(version)}/wasm`, { headers: { Accept: "*/*" } });
+    download(`${name}.${language === "javascript" ? "js" : "wasm"}`, await response.blob());
+  }
+
+  const versionList = pagedTable({
+    columns: [
+      { title: "Version", cell: ({ version }) => h("strong", null, `v${version}`) },
+      { title: "File", cell: ({ language, size }) => [language === "wasm" ? "Component, " : "Script, ", bytes(size)] },
+      { title: "Uploaded", cell: ({ creationTime, author }) => [timeAgo(creationTime), " by ", isolate(author)] },
+      { title: "Used by", cell: (version) => usedBy([version]) },
+      {
+        title: "Actions",
+        kind: "actions",
+        cell: (item) => [
+          button("Download", () => save(item), { small: true, label: `Download version ${item.version}` }),
+          canEdit() &&
+            button("Delete", () => remove(item.version), { small: true, label: `Delete version ${item.version}` }),
+        ],
+      },
+    ],
+    load: (pageNumber) => pageOf(versions, pageNumber),
+    empty: () => null,
+  });
+  const useList = pagedTable({
+    columns: [
+      { title: "Name", cell: ({ title, href }) => h("a", { href }, title) },
+      { title: "Kind", cell: ({ kind }) => kind },
+      !plugin.builtIn && { title: "Version", kind: "number", cell: ({ version }) => version },
+    ],
+    load: (pageNumber) => pageOf(uses, pageNumber),
+    empty: () => usedBy(versions),
+  });
+  await Promise.all([plugin.builtIn || versionList.refresh(), useList.refresh()]);
+
+  const problem = (/** @type {any} */ { version, quarantine, usage, inputs, subscriptions }) => {
+    const subject = version ? `Version ${version}` : "The plugin";
+    if (!quarantine) {
+      const fault = (inputs > 0 || subscriptions > 0) && usage?.lastFault;
+      return fault && notice("warning", `${subject} last failed `, timeAgo(fault.time), ": ", isolate(fault.reason));
+    }
+    return notice("bad", h("div", { class: "stack" },
+      h("p", null, h("strong", null, `${subject} is in quarantine. `),
+        "It failed too often, so the gateway no longer calls it: ", isolate(quarantine.reason)),
+      canEdit() && h("div", null, button("Lift the quarantine", () => release(version), { small: true }))));
+  };
+  const total = (/** @type {string} */ field) => sum(versions, ({ usage }) => usage?.[field]);
+  const isEditable = canEdit() && !plugin.builtIn;
+  fill(page.root,
+    pageHeader(name, {
+      parent: ["Plugins", "#/plugins"],
+      status: [badge(worldOf(plugin), "info"), plugin.builtIn && badge("Built in")],
+      actions: isEditable && [
+        versions[0]?.language === "javascript" &&
+          linkButton("Open in the workbench", path`#/workbench?plugin=${name}`, { icon: "code" }),
+        button("Upload a new version", () => openUpload(page, name), { icon: "upload" }),
+        button("Delete", () => remove(), { kind: "danger" }),
+      ],
+    }),
+    versions.map(problem),
+    h("div", { class: "stats" },
+      stat("Messages", number(total("messages")), { detail: "Since the gateway started" }),
+      stat("Dropped", number(total("dropped"))),
+      stat("Faults", number(sum(versions, ({ usage }) => faultCount(usage)))),
+      stat("CPU time", `${number(total("processorMicroseconds") / 1000)} ms`)),
+    !plugin.builtIn && card({ title: "Versions" }, versionList.element),
+    card({ title: "Used by" }, useList.element));
+}

@@ -1,0 +1,145 @@
+// The form that creates or edits a subscription.
+
+import { path, send } from "../../lib/api.js";
+import { fill, h, isolate } from "../../lib/dom.js";
+import { checkbox, field, form, input, select } from "../../lib/form.js";
+import { navigate } from "../../lib/page.js";
+import { hasRole } from "../../lib/session.js";
+import { card, linkButton, pageHeader, toast } from "../../lib/ui.js";
+import { ON_FULL } from "../delivery/consumers.js";
+import { deviceSearch } from "../delivery/device-search.js";
+import { PLUGINS, SUBSCRIPTIONS, getAll, parseExactly } from "../delivery/requests.js";
+import { pluginList } from "./plugin-list.js";
+import { createSubscription, updateSubscription } from "./save.js";
+
+/** @import { Page } from "../../lib/page.js" */
+
+export const ON_FAULT = /** @type {Record<string, string>} */ ({
+  hold: "Hold the message until the plugin works",
+  drop: "Drop the message",
+  pass: "Skip the plugin",
+});
+
+const APIS = {
+  measurements: "Measurements",
+  events: "Events",
+  alarms: "Alarms",
+  operations: "Operations",
+  managedobjects: "Inventory changes",
+  eventsWithChildren: "Events, also of children",
+  alarmsWithChildren: "Alarms, also of children",
+  "*": "Everything (*)",
+};
+
+/** @param {AbortSignal} signal */
+function deviceField(signal) {
+  const source = input("source", "", { required: true, pattern: "\\d+", inputmode: "numeric" });
+  const name = h("span");
+  source.addEventListener("input", () => fill(name));
+  const pick = (/** @type {any} */ device) => {
+    source.value = device.id;
+    source.dispatchEvent(new Event("input", { bubbles: true }));
+    fill(name, device.name && isolate(device.name));
+  };
+  return h("fieldset", { class: "stack" },
+    hasRole("INVENTORY_READ") && deviceSearch(signal, pick), field("Device ID", source, name));
+}
+
+/**
+ * @param {Page} page
+ * @param {string | null} id `null` for a new subscription.
+ */
+export async function renderForm({ root, signal }, id) {
+  const load = async () =>
+    parseExactly("The subscription", await (await send("GET", SUBSCRIPTIONS + path`/${id ?? ""}`, { signal })).text());
+  const blank = { subscriptionFilter: { apis: ["measurements", "events", "alarms"] } };
+  const [current, plugins] = await Promise.all([id ? load() : blank, getAll(PLUGINS, signal)]);
+  const { subscriptionFilter = {}, tidegate = {} } = current;
+  /** @type {string[]} */
+  const currentApis = subscriptionFilter.apis ?? ["*"];
+  const currentFragments = current.fragmentsToCopy?.join(", ") ?? "";
+
+  const device = deviceField(signal);
+  const apiBoxes = Object.entries(APIS)
+    .filter(([api]) => api !== "*" || currentApis.includes(api))
+    .map(([api, label]) => ({ api, box: checkbox(`api:${api}`, label, currentApis.includes(api)) }));
+  const filters = pluginList("filter", tidegate.filters ?? [], plugins);
+  const transforms = pluginList("transform", tidegate.transforms ?? [], plugins);
+  const inventoryUpdates =
+    checkbox("inventoryUpdates", "Include updates and deletions, not only new devices", tidegate.inventoryUpdates);
+  const policies = Object.entries(ON_FULL).map(([policy, text], index) =>
+    /** @type {[string, string]} */ ([index === 0 ? "" : policy, text]));
+  const onFull = field("When a new topic is full", select("onFull", policies), "An existing topic keeps its settings.");
+
+  /** @param {Record<string, any>} values */
+  function update(values) {
+    const isForDevice = (values.context ?? current.context) === "mo";
+    device.hidden = device.disabled = !isForDevice;
+    for (const { api, box } of apiBoxes) box.hidden = api.endsWith("WithChildren") && !isForDevice;
+    inventoryUpdates.hidden = isForDevice || !(values["api:managedobjects"] || values["api:*"]);
+    onFull.hidden = values.nonPersistent || !hasRole("TIDEGATE_OPERATOR");
+    filters.sync();
+    transforms.sync();
+  }
+
+  /** @param {Record<string, any>} values */
+  async function submit(values) {
+    const apis = apiBoxes.filter(({ api, box }) => !box.hidden && values[`api:${api}`]).map(({ api }) => api);
+    if (apis.length === 0) throw new Error("Choose at least one kind of data.");
+    const fragments = /** @type {string} */ (values.fragments).split(",").map((name) => name.trim()).filter(Boolean);
+    const settings = {
+      subscriptionFilter: { ...subscriptionFilter, apis, typeFilter: values.typeFilter || undefined },
+      // The name of a fragment can contain a comma.
+      fragmentsToCopy: values.fragments === currentFragments ? current.fragmentsToCopy
+        : fragments.length > 0 ? fragments : undefined,
+      tidegate: {
+        ...tidegate,
+        filters: filters.read(),
+        transforms: transforms.read(),
+        onFault: values.onFault,
+        inventoryUpdates: (!inventoryUpdates.hidden && values.inventoryUpdates) || undefined,
+      },
+    };
+    const { subscription, context, nonPersistent } = values;
+    const source = context === "mo" ? { id: values.source } : undefined;
+    if (id) await updateSubscription(id, settings);
+    const savedId =
+      id ?? await createSubscription({ ...settings, subscription, context, source, nonPersistent }, values.onFull);
+    toast("The subscription was saved.");
+    navigate(path`#/subscriptions/${savedId}`);
+  }
+
+  const back = id ? path`#/subscriptions/${id}` : "#/subscriptions";
+  const name = input("subscription", "", { required: true, pattern: "[A-Za-z0-9]{1,255}" });
+  const element = form({
+    submitText: id ? "Save" : "Create subscription",
+    draftName: `subscription:${id}`,
+    actions: linkButton("Cancel", back),
+    submit,
+    update,
+  },
+  card({ title: "Selection" },
+    !id && [
+      h("div", { class: "fields" },
+        field("Name", name, "Letters and digits. Subscriptions with the same name feed one topic."),
+        field("Devices", select("context", [["tenant", "All devices"], ["mo", "One device"]]))),
+      device,
+    ],
+    h("fieldset", null, h("legend", null, "Data"), apiBoxes.map(({ box }) => box), h("div", null, inventoryUpdates)),
+    h("div", { class: "fields" },
+      field("Types", input("typeFilter", subscriptionFilter.typeFilter, { placeholder: "All" }),
+        "One type, or several as 'one' or 'another'."),
+      field("Fragments to keep", input("fragments", currentFragments, { placeholder: "All" }),
+        "Separated by commas, such as c8y_Temperature."))),
+  card({ title: "Filters" },
+    h("p", { class: "muted" }, "A message is forwarded only if it passes all of them."), filters.element),
+  card({ title: "Transforms" },
+    h("p", { class: "muted" }, "They change or aggregate the messages, in this order."), transforms.element),
+  card({ title: "Reliability" },
+    h("div", { class: "fields" },
+      field("If a plugin fails", select("onFault", Object.entries(ON_FAULT), tidegate.onFault)), !id && onFull),
+    !id && checkbox("nonPersistent", "Keep messages only in memory (non-persistent)")));
+  element.classList.add("narrow");
+  const title = id ? "Edit subscription" : "New subscription";
+  fill(root, pageHeader(title, { parent: [current.subscription ?? "Subscriptions", back] }), element);
+}

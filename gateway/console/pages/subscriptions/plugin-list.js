@@ -1,0 +1,120 @@
+// Edits the filters or the transforms of a subscription.
+
+import { fill, h } from "../../lib/dom.js";
+import { field, input, select, textArea } from "../../lib/form.js";
+import { button } from "../../lib/ui.js";
+import { worldOf } from "../delivery/plugin-names.js";
+import { parseExactly } from "../delivery/requests.js";
+
+/** @typedef {{plugin: string, version?: number, settings: string}} PluginRow */
+
+const MAX_PLUGINS = 8;
+const VALUE = "/c8y_Temperature/T/value";
+
+/** What each built-in plugin does, and settings to start from. */
+const BUILT_IN = /** @type {Record<string, [hint: string, settings?: object]>} */ ({
+  threshold: ["Forwards values above or below a limit.", { value: VALUE, above: 80 }],
+  deadband: ["Forwards values that changed by more than the band.", { value: VALUE, band: 0.5 }],
+  "rate-limit": ["Forwards one message per device in this time.", { seconds: 60 }],
+  sampling: ["Forwards every nth message of a device.", { every: 10 }],
+  geofence: ["Forwards positions inside or outside a fence.",
+    { position: "/c8y_Position", circle: { lat: 48.86, lng: 2.35, meters: 500 }, pass: "inside" }],
+  "unit-conversion": ["Multiplies a series by the factor, and adds the offset.",
+    { series: "/c8y_Temperature/T", factor: 1.8, offset: 32, unit: "F" }],
+  window: ["Emits the mean, minimum, maximum and count per time window.", { seconds: 60 }],
+  "fragments-to-copy": ["Removes the other fragments at this position instead of last. It has no settings."],
+});
+
+/**
+ * The rows are stored as JSON in one hidden control, so that the form's draft includes them.
+ * @param {"filter" | "transform"} kind
+ * @param {any[]} uses The subscription's current plugins of this kind.
+ * @param {any[]} plugins All plugins of the gateway.
+ */
+export function pluginList(kind, uses, plugins) {
+  const worlds = kind === "filter" ? [kind] : [kind, "processor"];
+  const choices = new Map(plugins
+    .filter((plugin) => worlds.includes(worldOf(plugin)) && plugin.name !== "type-filter")
+    .map((plugin) => [plugin.name, plugin]));
+  /** @type {PluginRow[]} */
+  let rows = uses.map((use) => ({ ...use, settings: JSON.stringify(use.settings) ?? "" }));
+  const stored = input(`${kind}s`, JSON.stringify(rows), { hidden: true });
+  const list = h("ol", { class: "stack subscriptions-plugins" });
+  const add = button(`Add a ${kind}`, () => {
+    change(() => rows.push(newRow(choices.has("threshold") ? "threshold" : [...choices.keys()][0])));
+    list.lastElementChild?.querySelector("select")?.focus();
+  }, { icon: "plus", small: true });
+
+  /** @param {string} plugin */
+  function newRow(plugin) {
+    const { builtIn, versions } = choices.get(plugin);
+    const settings = builtIn ? JSON.stringify(BUILT_IN[plugin]?.[1]) : "";
+    return { plugin, version: versions?.at(-1)?.version, settings: settings ?? "" };
+  }
+
+  function store() {
+    stored.value = JSON.stringify(rows);
+    stored.dispatchEvent(new Event("input", { bubbles: true }));
+  }
+
+  /** @param {() => unknown} edit */
+  function change(edit) {
+    edit();
+    store();
+    show();
+  }
+
+  /**
+   * @param {PluginRow} row
+   * @param {number} index
+   */
+  function rowElement(row, index) {
+    const name = `${kind} ${index + 1}`;
+    /** @type {string[]} */
+    const versions = choices.get(row.plugin)?.versions?.map((/** @type {any} */ { version }) => `${version}`) ?? [];
+    const plugin = select("", [...new Set([...choices.keys(), row.plugin])], row.plugin, {
+      oninput: () => change(() => (rows[index] = newRow(plugin.value))),
+    });
+    const version = select("", versions, `${row.version}`, {
+      oninput: () => change(() => (row.version = Number(version.value))),
+    });
+    const settings = textArea("", row.settings, { rows: 2, placeholder: "{}" });
+    settings.addEventListener("input", () => {
+      row.settings = settings.value;
+      store();
+    });
+    const move = (/** @type {string} */ text, /** @type {number} */ target) => rows[target] && button(text, () => {
+      change(() => rows.splice(target, 0, ...rows.splice(index, 1)));
+      list.children[target].querySelector("select")?.focus();
+    }, { label: `Move ${name} ${text.toLowerCase()}`, small: true });
+    const remove = () => {
+      change(() => rows.splice(index, 1));
+      add.focus();
+    };
+    return h("li", { class: "stack" },
+      h("div", { class: "row" },
+        field(name[0].toUpperCase() + name.slice(1), plugin), Boolean(row.version) && field("Version", version),
+        move("Up", index - 1), move("Down", index + 1),
+        button("Remove", remove, { label: `Remove ${name}`, small: true })),
+      field(`Settings of ${name}`, settings, !row.version && BUILT_IN[row.plugin]?.[0]));
+  }
+
+  function show() {
+    fill(list, rows.map(rowElement));
+    add.disabled = rows.length >= MAX_PLUGINS;
+  }
+
+  show();
+  return {
+    element: [stored, list, h("div", null, add)],
+    /** Shows the rows of a draft that was restored or discarded. */
+    sync() {
+      if (stored.value === JSON.stringify(rows)) return;
+      rows = JSON.parse(stored.value);
+      show();
+    },
+    read: () => rows.map(({ settings, ...use }, index) =>
+      settings.trim() === "" ? use
+        : { ...use, settings: parseExactly(`"Settings of ${kind} ${index + 1}"`, settings) }),
+  };
+}

@@ -1,0 +1,65 @@
+// Creates and updates subscriptions.
+
+import { ApiError, path, request } from "../../lib/api.js";
+import { confirmAction } from "../../lib/ui.js";
+import { SUBSCRIPTIONS, getAll } from "../delivery/requests.js";
+
+const PLUGIN_LABELS = /** @type {Record<string, string>} */ ({ filters: "Filter", transforms: "Transform" });
+
+/**
+ * Creates a subscription. One that starts a topic is applied as a site, which gives the topic the defaults of the site
+ * file even if the user may not change topic settings. An existing topic keeps its settings.
+ * @param {any} body The request for `POST /notification2/subscriptions`.
+ * @param {string} [onFull] The policy of a new topic, if not the default.
+ * @returns {Promise<string>} The ID.
+ */
+export async function createSubscription(body, onFull) {
+  const { subscription: name, source, subscriptionFilter, fragmentsToCopy, tidegate } = body;
+  const fields = { ...subscriptionFilter, ...tidegate, fragmentsToCopy, source: source?.id };
+  const json = { subscriptions: { [name]: fields } };
+  const startsTopic = async () => {
+    const { changes } = await applySite(json, true);
+    return changes.some((/** @type {any} */ { action, kind }) => action === "create" && kind === "topic");
+  };
+  if (body.nonPersistent || !(await startsTopic())) return (await request("POST", SUBSCRIPTIONS, { json: body })).id;
+  await applySite({ ...json, ...(onFull && { topics: { [name]: { onFull } } }) }, false);
+  const created = await getAll(SUBSCRIPTIONS, undefined, { subscription: name });
+  return created.find(({ nonPersistent }) => !nonPersistent).id;
+}
+
+/**
+ * @param {object} json
+ * @param {boolean} dryRun
+ */
+async function applySite(json, dryRun) {
+  try {
+    return await request("PUT", "/tidegate/v1/site", { json, query: { dryRun } });
+  } catch (error) {
+    /** @type {{path: string[], message: string}[] | undefined} */
+    const errors = error instanceof ApiError ? error.body?.errors : undefined;
+    if (!errors) throw error;
+    // The user has not written a site, so the errors name only the fields. The form counts plugins from 1.
+    const texts = errors.map(({ path: [, , name = "Name", index], message }) =>
+      `${name in PLUGIN_LABELS && index ? `${PLUGIN_LABELS[name]} ${Number(index) + 1}` : name}: ${message}`);
+    throw new Error(texts.join("; "), { cause: error });
+  }
+}
+
+/**
+ * Asks first if the update would delete the state of a processor.
+ * @param {string} id
+ * @param {object} json
+ */
+export async function updateSubscription(id, json) {
+  const target = path`/tidegate/v1/subscriptions/${id}`;
+  try {
+    await request("PUT", target, { json });
+  } catch (error) {
+    if (!(error instanceof ApiError && error.status === 409 && error.message.includes("discardState"))) throw error;
+    const consequence = "You have removed a processor that still has state, such as open windows. That state is lost.";
+    if (!(await confirmAction("Delete the processor's state?", consequence, "Delete the state"))) {
+      throw new Error("Nothing was saved. Add the processor again to keep its state.", { cause: error });
+    }
+    await request("PUT", target, { json, query: { discardState: true } });
+  }
+}
