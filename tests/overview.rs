@@ -55,6 +55,7 @@ async fn overview_follows_messages_from_the_broker_to_an_output() {
     let (gateway, endpoint) = (Gateway::with_config(LOCAL_PUSH).await, MockEndpoint::start().await);
     let empty = gateway.get(OVERVIEW).await.expect(200).json();
     assert_eq!([&empty["devices"], &empty["inputs"]["total"], &empty["mqtt"]["published"]], [0, 0, 0]);
+    assert_eq!(empty["disk"]["hasForecast"], false);
     let port = gateway.listener_addr("mqtt").port();
     assert_eq!(empty["mqtt"]["listener"], json!({"port": port, "tls": false, "loopback": true}));
 
@@ -187,6 +188,16 @@ async fn roles_and_tenants_decide_the_parts() {
     assert!(other.get("disk").is_none() && !other.to_string().contains("Pumps"), "{other}");
     let own = gateway.get(OVERVIEW).await.expect(200).json();
     assert_eq!(totals.map(|pointer| own.pointer(pointer).unwrap()), [1, 2, 1, 1, 0, 0]);
+}
+
+#[tokio::test]
+async fn disk_has_a_forecast_after_six_hours_of_growth() {
+    let gateway = Gateway::start().await;
+    let sql = "INSERT INTO meta(k, v) SELECT 'growth_' || value, 1 << 20 FROM json_each('[0,1,2,3,4,5]')";
+    sqlx::query(sql).execute(&mut gateway.database().await).await.unwrap();
+    let disk = gateway.get(OVERVIEW).await.expect(200).json()["disk"].take();
+    let free_mib = (disk["capacityBytes"].as_u64().unwrap() - disk["usedBytes"].as_u64().unwrap()) >> 20;
+    assert_eq!((&disk["hasForecast"], disk["fullInSeconds"].as_u64().unwrap() / 3_600), (&json!(true), free_mib));
 }
 
 #[tokio::test]

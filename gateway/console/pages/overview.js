@@ -20,6 +20,7 @@ import { alarmsCard, diskCard } from "./overview/totals.js";
 
 const HISTORY_PATH = "/tidegate/v1/overview/history";
 const HISTORY_MS = 10_000;
+const METRICS_ROLES = ["TIDEGATE_METRICS_READ", "TIDEGATE_OPERATOR"];
 
 /** @param {Overview} overview */
 function tiles({ mqtt, traffic, backlog, devices, alarms }) {
@@ -35,7 +36,7 @@ function tiles({ mqtt, traffic, backlog, devices, alarms }) {
     ["#/topics", traffic && stat("Backlog", number(backlog), { detail: "messages waiting" })],
     ["#/devices", devices === undefined ? undefined : stat("Devices", number(devices), { detail: "in the inventory" })],
     ["#/alarms", alarms && stat("Open alarms", number(open), {
-      detail: urgent > 0 ? `${number(urgent)} critical or major` : "none urgent",
+      detail: `${urgent > 0 ? number(urgent) : "none"} critical or major`,
       tone: urgent > 0 ? "bad" : "neutral",
     })],
   ];
@@ -46,7 +47,7 @@ function tiles({ mqtt, traffic, backlog, devices, alarms }) {
 /** @param {Page} page */
 export async function render(page) {
   const loadHistory = () => get(HISTORY_PATH, {}, page.signal);
-  const readsStatistics = hasRole("TENANT_STATISTICS_READ", "TIDEGATE_METRICS_READ", "TIDEGATE_OPERATOR");
+  const readsStatistics = hasRole("TENANT_STATISTICS_READ", ...METRICS_ROLES);
   /** @type {[Overview, any]} */
   const [first, history] =
     await Promise.all([get("/tidegate/v1/overview", {}, page.signal), readsStatistics && loadHistory()]);
@@ -70,7 +71,8 @@ export async function render(page) {
     patch(warning);
     patch(problems, health && problemsCard(health));
     patch(figures, tiles(overview));
-    const cards = [losses && lossesCard(losses), alarms && alarmsCard(alarms), disk && diskCard(disk)];
+    const seesAllLosses = hasRole(...METRICS_ROLES);
+    const cards = [losses && lossesCard(losses, seesAllLosses), alarms && alarmsCard(alarms), disk && diskCard(disk)];
     patch(details, cards.some(Boolean) && h("div", { class: "overview-cards" }, cards), health && checksCard(health));
     guide?.update(overview);
     diagram?.update(overview);

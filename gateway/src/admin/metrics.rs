@@ -74,7 +74,7 @@ fn observe(app: &AdminState, usage: Option<StoreUsage>) {
     if let Some(status) = app.dsh.streams.kafka_status() {
         observe_kafka(&status);
     }
-    if let Some(StoreUsage { size, used, capacity, full_in }) = usage {
+    if let Some(StoreUsage { size, used, capacity, full_in, .. }) = usage {
         gauge!("tidegate_store_used_bytes").set(used as f64);
         gauge!("tidegate_store_capacity_bytes").set(capacity as f64);
         gauge!("tidegate_store_full_in_seconds").set(full_in.map_or(f64::INFINITY, |time| time.as_secs_f64()));

@@ -36,12 +36,14 @@ pub(crate) struct StoreUsage {
     pub(crate) capacity: u64,
     /// `None` if the store is not growing, will stop growing before it is full, or evicts old data.
     pub(crate) full_in: Option<Duration>,
+    /// Whether `full_in` is the result of a forecast, which needs some hours of history.
+    pub(crate) has_forecast: bool,
 }
 
 impl StoreUsage {
     /// Creates a snapshot without a forecast.
     pub(crate) fn new(size: DatabaseSize, config: &Config) -> Self {
-        Self { size, used: size.used(), capacity: size.capacity(&config.store), full_in: None }
+        Self { size, used: size.used(), capacity: size.capacity(&config.store), full_in: None, has_forecast: false }
     }
 
     /// Reads the usage and the forecast. Returns `None` if the size cannot be read in time.
@@ -49,16 +51,16 @@ impl StoreUsage {
         let size = tokio::time::timeout(READ_TIMEOUT, DatabaseSize::measure(&app.store)).await.ok()?.ok()?;
         let mut usage = Self::new(size, &app.config);
         if app.config.retention.when_full == FullStorePolicy::Refuse {
-            let forecast = tokio::time::timeout(READ_TIMEOUT, usage.forecast(app)).await;
-            usage.full_in = forecast.ok().and_then(Result::ok).flatten();
+            // If it fails, the usage has no forecast.
+            let _ = tokio::time::timeout(READ_TIMEOUT, usage.add_forecast(app)).await;
         }
         Some(usage)
     }
 
-    async fn forecast(&self, app: &App) -> sqlx::Result<Option<Duration>> {
+    async fn add_forecast(&mut self, app: &App) -> sqlx::Result<()> {
         let growth: Vec<i64> = read_growth(&app.store).await?.into_iter().map(|(_, bytes)| bytes).collect();
         if growth.len() < MIN_HOURS {
-            return Ok(None);
+            return Ok(());
         }
         // Use the first measurement to arrive. The earliest timestamp could come from a device with a wrong clock.
         let query = sqlx::query_scalar("SELECT time FROM measurement ORDER BY id LIMIT 1");
@@ -66,7 +68,9 @@ impl StoreUsage {
         let retention = Duration::from_secs(app.config.retention.measurements_days.saturating_mul(DAY.as_secs()));
         let age = |ms: i64| Duration::from_millis(app.clock.now_ms().saturating_sub(ms).max(0).cast_unsigned());
         let expiry_starts_in = oldest_ms.map(|ms| retention.saturating_sub(age(ms)));
-        Ok(time_until_full(&growth, self.capacity.saturating_sub(self.used), expiry_starts_in))
+        self.full_in = time_until_full(&growth, self.capacity.saturating_sub(self.used), expiry_starts_in);
+        self.has_forecast = true;
+        Ok(())
     }
 }
 

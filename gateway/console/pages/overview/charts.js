@@ -45,7 +45,7 @@ export function createCharts(history) {
     /** @param {Overview} overview Provides the newest point of each line. */
     update({ time, traffic = {}, backlog = 0 }) {
       const now = Date.parse(time);
-      const start = Math.min(Date.parse(history.start), now - MIN_SPAN_MS);
+      const start = Math.min(pointsOf(history, "backlog")[0]?.[0] ?? now, now - MIN_SPAN_MS);
       const line = (/** @type {string} */ name, /** @type {string} */ key, value = traffic[key]?.rate ?? 0) =>
         ({ name, points: [...pointsOf(history, key).filter(([at]) => at < now), /** @type {Point} */ ([now, value])] });
       const hasAny = (/** @type {string} */ key) => traffic[key]?.rate > 0 || history.series[key].some(Boolean);

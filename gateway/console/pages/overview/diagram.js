@@ -40,6 +40,16 @@ const SOURCES = { webhook: "Webhook", broker: "Other broker", stream: "Stream" }
 /** @type {(key: string, title: string, address: string, detail?: string) => DiagramNode} */
 const planned = (key, title, address, detail) => ({ key, icon: "plus", title, address, detail, isPlanned: true });
 
+/**
+ * Stands in for the topics of an empty site.
+ * @type {DiagramNode[]}
+ */
+const FIRST_ROUTE = [
+  planned("new subscription", "Add a subscription", "#/subscriptions/new", "Selects the data"),
+  { ...planned("new topic", "Its topic", "#/topics", "Queues it on disk"), icon: "topic" },
+  planned("new output", "Add an output", "#/outputs/new", "Sends it on"),
+];
+
 /** @type {(key: string, hidden: number, noun: string, address: string) => DiagramNode[]} */
 const more = (key, hidden, noun, address) =>
   (hidden > 0 ? [{ ...planned(key, count(hidden, `more ${noun}`), address), icon: "menu" }] : []);
@@ -65,7 +75,8 @@ function subscriptionNode(topic) {
   }
   return {
     ...node, kind: "Subscription", address: path`#/subscriptions/${first.id}`,
-    title: first.apis.filter((api) => api !== "*").join(", ") || "all data", detail: first.plugins.join(", "),
+    title: first.apis.filter((api) => api !== "*").join(", ") || "all data",
+    detail: first.plugins.join(", ") || `Subscription ${first.id}`,
   };
 }
 
@@ -161,7 +172,7 @@ export function createDiagram(signal) {
       {
         key: "api", icon: "code", title: "Device API", detail: "HTTP, SmartREST", address: "#/devices",
         // What inputs did not decode came this way. The margin covers the moment between the two counts.
-        isActive: (traffic?.stored?.rate ?? 0) > 1.05 * (traffic?.decoded.rate ?? 0),
+        isActive: (traffic?.stored?.rate ?? 0) > 1.01 * (traffic?.decoded.rate ?? 0),
       },
     ];
 
@@ -183,11 +194,17 @@ export function createDiagram(signal) {
       ]];
     };
     const rows = choose(topics?.items ?? [], LIMITS.topics, topicNode).map(topicRow);
-    const rest = more("more topics", (topics?.total ?? 0) - rows.length, "topic", "#/topics");
-    if (topics?.total === 0 && mayOpen("#/subscriptions")) {
-      rest.push(planned("new subscription", "Add a subscription", "#/subscriptions/new", "To pass data on"));
+    for (const node of more("more topics", (topics?.total ?? 0) - rows.length, "topic", "#/topics")) {
+      rows.push([node.key, [connect(node, HUB, node.key)]]);
     }
-    for (const node of rest) rows.push([node.key, [connect(node, HUB, node.key)]]);
+    if (topics?.total === 0 && mayOpen("#/subscriptions")) {
+      const [subscription, topic, output] = FIRST_ROUTE;
+      rows.push([subscription.key, [
+        connect(subscription, HUB, subscription.key),
+        connect(topic, subscription.key, topic.key),
+        list("Consumers", [[output.key, [connect(output, topic.key, output.key)]]]),
+      ]]);
+    }
 
     const hubTitle = devices === undefined ? "Devices" : number(devices);
     const hubDetail = devices === undefined ? undefined : devices === 1 ? "device" : "devices";

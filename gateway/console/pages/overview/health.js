@@ -41,6 +41,8 @@ const ADVICE = {
   "plugins quarantined": "Correct the plugin, or release it.",
 };
 
+/** More would push the rest of the page off the screen. */
+const MAX_OPEN_PROBLEMS = 3;
 /** In these states, messages are being lost or cannot move on. */
 const SEVERE_STATES = ["unready", "lost", "failing", "dropped", "refused", "expiring", "offline", "silent"];
 
@@ -86,8 +88,11 @@ function problemItem({ part, state, about }) {
 /** @param {Health} health */
 export function problemsCard(health) {
   const problems = problemsOf(health);
-  return problems.length > 0
-    && card({ title: "What needs attention" }, h("ul", { class: "overview-problems" }, problems.map(problemItem)));
+  const list = (/** @type {Check[]} */ some) => h("ul", { class: "overview-problems" }, some.map(problemItem));
+  const rest = problems.slice(MAX_OPEN_PROBLEMS);
+  return problems.length > 0 && card({ title: "What needs attention" },
+    list(problems.slice(0, MAX_OPEN_PROBLEMS)),
+    rest.length > 0 && h("details", null, h("summary", null, `Show ${rest.length} more`), list(rest)));
 }
 
 /** @param {Health} health */

@@ -96,11 +96,15 @@ function lossItem(loss) {
     badge(`${number(loss.count)} ${loss.kind}`, loss.kind === "held" ? "warning" : isGrowing ? "bad" : "neutral"));
 }
 
-/** @param {List<Loss>} losses */
-export function lossesCard({ total, items }) {
+/**
+ * @param {List<Loss>} losses
+ * @param {boolean} isComplete Whether the user's roles show all losses.
+ */
+export function lossesCard({ total, items }, isComplete) {
   return card({ title: "Held and dropped" },
     total === 0
-      ? emptyState("check", "Nothing is held or lost", "Every dropped or refused message is counted here.")
+      ? emptyState("check", "Nothing held or dropped",
+        isComplete ? "Since the gateway started." : "As far as your roles can see.")
       : h("ul", { class: "overview-losses", tabindex: items.length > 4 && 0 }, items.map(lossItem)),
     total > items.length && h("small", { class: "muted" }, `and ${number(total - items.length)} more`));
 }

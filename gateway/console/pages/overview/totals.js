@@ -32,16 +32,17 @@ export function alarmsCard({ critical, major, minor, warning }) {
 }
 
 /** @param {Disk} disk */
-export function diskCard({ usedBytes, capacityBytes, availableBytes, fullInSeconds, whenFull }) {
+export function diskCard({ usedBytes, capacityBytes, availableBytes, fullInSeconds, hasForecast, whenFull }) {
   const used = usedBytes / Math.max(capacityBytes, 1);
   const refuses = whenFull === "refuse";
   const isUrgent = refuses && (used >= NEARLY_FULL || (fullInSeconds ?? Infinity) <= WARNING_SECONDS);
+  const forecast = fullInSeconds === null ? "Not filling up" : `Full in about ${duration(fullInSeconds)}`;
   return card({ title: "Disk" },
     h("p", { class: "muted" },
       h("strong", { class: "overview-figure" }, bytes(usedBytes)), ` of ${bytes(capacityBytes)} used`),
     bar(used, isUrgent ? "warning" : "info"),
     facts([
-      ["Forecast", fullInSeconds === null ? refuses && "No shortage in sight" : `Full in ${duration(fullInSeconds)}`],
+      ["Forecast", refuses && (hasForecast ? forecast : "Needs 6 hours of history")],
       ["Free on the disk", availableBytes !== null && bytes(availableBytes)],
       ["When full", refuses ? "Refuses new data" : "Deletes the oldest data"],
     ]));

@@ -20,7 +20,7 @@
  * @typedef {{origin: string, name?: string, id?: string, kind: string, reason: string, count: number,
  *   rate?: number}} Loss
  * @typedef {{usedBytes: number, capacityBytes: number, availableBytes: number | null, fullInSeconds: number | null,
- *   whenFull: string}} Disk
+ *   hasForecast: boolean, whenFull: string}} Disk
  */
 /**
  * @typedef {object} Overview

@@ -191,11 +191,12 @@ fn render_broker(app: &AdminState, user: &Principal, readings: &Readings, rates:
     broker
 }
 
-fn render_disk(app: &AdminState, StoreUsage { size, used, capacity, full_in }: StoreUsage) -> Value {
+fn render_disk(app: &AdminState, StoreUsage { size, used, capacity, full_in, has_forecast }: StoreUsage) -> Value {
     json!({
         "usedBytes": used,
         "capacityBytes": capacity,
         "availableBytes": size.available,
+        "hasForecast": has_forecast,
         "fullInSeconds": full_in.map(|time| time.as_secs()),
         "whenFull": app.config.retention.when_full,
     })

@@ -466,7 +466,7 @@ fn check_open_streams(app: &AdminState) -> Option<(&'static str, String)> {
 
 /// Reports the store's usage. `evicted` is the number of objects deleted early to free space.
 fn check_disk(usage: Option<StoreUsage>, config: &Config, evicted: u64) -> (String, StatusProblems) {
-    let Some(StoreUsage { size, used, capacity, full_in }) = usage else {
+    let Some(StoreUsage { size, used, capacity, full_in, .. }) = usage else {
         return (String::new(), vec![("silent", "the database did not report its size in time".to_owned())]);
     };
     let (limit, percent) = (config.store.max_bytes, percent(used, capacity));
