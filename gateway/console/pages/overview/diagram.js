@@ -45,7 +45,7 @@ const planned = (key, title, address, detail) => ({ key, icon: "plus", title, ad
  * @type {DiagramNode[]}
  */
 const FIRST_ROUTE = [
-  planned("new subscription", "Add a subscription", "#/subscriptions/new", "Selects the data"),
+  planned("new subscription", "Subscribe", "#/subscriptions/new", "Selects the data"),
   { ...planned("new topic", "Its topic", "#/topics", "Queues it on disk"), icon: "topic" },
   planned("new output", "Add an output", "#/outputs/new", "Sends it on"),
 ];
