@@ -1,0 +1,70 @@
+// From a Tasmota plug to an HTTP endpoint, by following the console's own links.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { checkPage, eventually, openConsole, startEndpoint, startGateway } from "./harness.js";
+
+test("a plug's readings are decoded, charted, filtered and delivered", async (t) => {
+  const gateway = await startGateway(t, '[push]\nallowed_networks = ["127.0.0.0/8"]');
+  const endpoint = await startEndpoint(t);
+  const plug = await gateway.mqtt({ clientId: "DVES_4A21C0" });
+  const report = (Power) =>
+    plug.publishAsync("tele/kettle/SENSOR", JSON.stringify({ ENERGY: { Power, Voltage: 231 } }), { qos: 1 });
+  await report(3);
+
+  const page = await openConsole(t, gateway);
+  const main = page.getByRole("main");
+  const open = (name) => page.getByRole("navigation", { name: "Pages" }).getByRole("link", { name }).click();
+  const follow = (name) => main.getByRole("link", { name }).first().click();
+  const click = (name) => main.getByRole("button", { name, exact: true }).click();
+  const see = (text) => main.getByText(text).first().waitFor();
+
+  await open("MQTT explorer");
+  await page.getByLabel("Search topics").fill("kettle");
+  await main.getByText("tele/kettle/SENSOR").click();
+  await follow("Create an input");
+  await see("3 W");
+  await click("Deploy");
+  await see("Waiting for the first message");
+  await report(1800);
+  await follow("Chart of kettle");
+  await main.getByRole("img", { name: /^Chart of/ }).first().waitFor();
+  await main.locator(".chart-legend").getByText("1,800").waitFor();
+  await report(5);
+
+  await open("Subscriptions");
+  await follow("New subscription");
+  await main.getByLabel("Name", { exact: true }).fill("boiling");
+  await click("Create subscription");
+  await main.getByRole("heading", { name: "boiling" }).waitFor();
+  await follow(/workbench/i);
+  await main.getByRole("textbox", { name: "Script", exact: true }).fill("(m) => m.body.ENERGY.Power.value > 1000");
+  await see("Passed: 1");
+  await see("Dropped: 1");
+  await click("Deploy");
+  await see("Deployed boiling-filter version 1.");
+
+  await open("Subscriptions");
+  await follow("boiling");
+  await follow("Add an output");
+  await follow("HTTP endpoint");
+  await main.getByLabel("Name", { exact: true }).fill("cloud");
+  await main.getByLabel("Address", { exact: true }).fill(endpoint.url);
+  await click("Create output");
+  await main.getByRole("heading", { name: "cloud" }).waitFor();
+
+  await open("Topics");
+  await follow("boiling");
+  await click("Watch live");
+  await see("Waiting for messages");
+  await report(7);
+  await report(2100);
+  await see('"value":2100');
+  await eventually("the endpoint has a message", () => endpoint.bodies.length > 0);
+  assert.deepEqual(endpoint.bodies.map((body) => /"Power":\{"value":(\d+)/.exec(body)?.[1]), ["2100"]);
+
+  await open("Overview");
+  await main.getByRole("link", { name: /cloud/ }).waitFor();
+  await checkPage(page, "main-path");
+});
