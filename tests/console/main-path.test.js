@@ -56,11 +56,11 @@ test("a plug's readings are decoded, charted, filtered and delivered", async (t)
 
   await open("Topics");
   await follow("boiling");
-  await click("Watch live");
-  await see("Waiting for messages");
+  await click("Watch");
+  await see("Shows the newest");
   await report(7);
   await report(2100);
-  await see('"value":2100');
+  await main.locator(".topics-messages").getByText("2100").first().waitFor();
   await eventually("the endpoint has a message", () => endpoint.bodies.length > 0);
   assert.deepEqual(endpoint.bodies.map((body) => /"Power":\{"value":(\d+)/.exec(body)?.[1]), ["2100"]);
 

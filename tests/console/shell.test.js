@@ -39,7 +39,9 @@ test("the shell", async (t) => {
   await t.test("the root leads to the login, which works by keyboard and keeps no password", async () => {
     await page.goto(gateway.url);
     await page.getByLabel("User").waitFor();
-    await page.keyboard.type("admin\twrong password\n");
+    await page.keyboard.type("admin");
+    await page.keyboard.press("Tab");
+    await page.keyboard.type("wrong password\n");
     await page.getByRole("alert").waitFor();
     await checkPage(page, "login");
     await page.getByLabel("Password").fill(PASSWORD);
@@ -105,7 +107,7 @@ test("the shell", async (t) => {
 
   await t.test("a read-only user gets only the pages that work", async (t) => {
     const { roles } = await gateway.api("GET", "/user/roles?pageSize=100");
-    await gateway.addUser("reader", roles.map(({ id }) => id.slice("ROLE_".length)).filter((id) => id.endsWith("_READ")));
+    await gateway.addUser("reader", roles.flatMap(({ id }) => /^ROLE_(.*_READ)$/.exec(id)?.[1] ?? []));
     const reader = await openConsole(t, gateway, { user: "reader" });
     assert.deepEqual(await pageLinks(reader).allTextContents(), ["Overview", "Devices", "Alarms", "Topics", "NGSI-LD"]);
     assert.deepEqual(await visitAll(reader), []);
