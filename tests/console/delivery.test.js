@@ -6,24 +6,19 @@ import fs from "node:fs";
 import { test } from "node:test";
 
 import {
-  AWKWARD_TEXT, PASSWORD, checkPage, eventually, openConsole, startEndpoint, startGateway, visit,
+  ALLOW_LOOPBACK, AWKWARD_TEXT, PASSWORD, actionsOn, checkPage, eventually, openConsole, startEndpoint, startGateway,
+  visit,
 } from "./harness.js";
 
-const CONFIG = '[push]\nallowed_networks = ["127.0.0.0/8"]';
 const TOPIC = "/tidegate/v1/topics/persistent/cloud";
 /** More digits than a JavaScript number has. */
 const LIMIT = "20.000000000000000001";
 
 test("subscriptions, outputs and topics", async (t) => {
-  const [gateway, endpoint] = await Promise.all([startGateway(t, CONFIG), startEndpoint(t)]);
+  const [gateway, endpoint] = await Promise.all([startGateway(t, ALLOW_LOOPBACK), startEndpoint(t)]);
   const device = await gateway.api("POST", "/inventory/managedObjects", { name: `Pump ${AWKWARD_TEXT}` });
   const page = await openConsole(t, gateway, { address: "#/subscriptions" });
-  const label = (text) => page.getByLabel(text, { exact: true });
-  const click = (name, scope = page) => scope.getByRole("button", { name, exact: true }).click();
-  const follow = (name) => page.getByRole("main").getByRole("link", { name }).first().click();
-  const see = (text) => page.getByText(text).first().waitFor();
-  const opened = (name) => page.getByRole("heading", { level: 1, name, exact: true }).waitFor();
-  const confirm = (name) => click(name, page.getByRole("dialog"));
+  const { click, confirm, follow, label, see, seeCount, seePage, seeRows, seeToast } = actionsOn(page);
   const currentId = () => page.url().split("/").pop();
   const reading = (value) =>
     ({ source: { id: device.id }, type: AWKWARD_TEXT, time: new Date().toISOString(), T: { T: { value } } });
@@ -56,7 +51,7 @@ test("subscriptions, outputs and topics", async (t) => {
     await checkPage(page, "subscription-form");
     await label("Settings of filter 2").fill(`{"value": "/T/T/value", "above": ${LIMIT}}`);
     await click("Create subscription");
-    await opened("cloud");
+    await seePage("cloud");
     subscriptionId = currentId();
     const { source, tidegate } = await gateway.api("GET", `/notification2/subscriptions/${subscriptionId}`);
     assert.equal(source.id, device.id);
@@ -72,7 +67,7 @@ test("subscriptions, outputs and topics", async (t) => {
     await follow("Edit");
     await label("If a plugin fails").selectOption("drop");
     await click("Save");
-    await opened("cloud");
+    await seePage("cloud");
     const { tidegate } = await gateway.api("GET", target);
     assert.deepEqual([tidegate.onFault, tidegate.gapMessages], ["drop", true]);
     await follow("Edit");
@@ -86,12 +81,12 @@ test("subscriptions, outputs and topics", async (t) => {
       await label("Name").fill(name);
       await label("When a new topic is full").selectOption("park");
       await click("Create subscription");
-      await opened(name);
+      await seePage(name);
       assert.deepEqual((await gateway.api("GET", `/tidegate/v1/topics/persistent/${name}`)).settings, settings);
     }
     await click("Delete");
     await confirm("Delete");
-    await opened("Subscriptions");
+    await seePage("Subscriptions");
     assert.equal(await page.locator("tbody tr").count(), 2);
     await checkPage(page, "subscriptions");
   });
@@ -122,7 +117,7 @@ test("subscriptions, outputs and topics", async (t) => {
   await t.test("an output is created and tested, and its secrets stay out of drafts", async () => {
     await visit(page, `#/subscriptions/${subscriptionId}`);
     await follow("Add an output");
-    await opened("New output");
+    await seePage("New output");
     await checkPage(page, "output-kinds");
     await follow("HTTP endpoint");
     await label("Name").fill("hook");
@@ -136,7 +131,7 @@ test("subscriptions, outputs and topics", async (t) => {
     await label("Address").fill(endpoint.url);
     await checkPage(page, "output-form");
     await click("Create output");
-    await opened("hook");
+    await seePage("hook");
     outputId = currentId();
     await follow("Edit");
     await label("Batches").selectOption("JSON array");
@@ -156,18 +151,18 @@ test("subscriptions, outputs and topics", async (t) => {
   await t.test("dead letters are inspected, retried and deleted", async () => {
     Object.assign(endpoint, { status: 400, answer: AWKWARD_TEXT });
     for (const value of [31, 32, 33]) await measure(value);
-    await page.getByRole("button", { name: /^Inspect/ }).nth(2).click();
-    await page.getByRole("dialog").getByText('"value":33').waitFor();
+    await page.getByRole("button", { name: "View" }).nth(2).click();
+    await page.getByRole("dialog").getByText('"value": 33').waitFor();
     await confirm("Close");
     await checkPage(page, "output");
     endpoint.status = 200;
     await page.getByRole("button", { name: /^Retry/ }).first().click();
-    await see("The message was delivered.");
+    await seeToast("Delivered the message.");
     assert.match(endpoint.bodies.pop(), /"value":31/);
-    await page.getByRole("button", { name: /^Delete message/ }).last().click();
+    await page.getByRole("button", { name: /^Delete the message/ }).last().click();
     await confirm("Delete");
-    await eventually("one is left", async () => (await page.locator("tbody tr").count()) === 1);
-    await click("Delete all");
+    await seeRows(1);
+    await click("Delete all dead letters");
     await confirm("Delete");
     await see("None. Messages that");
   });
@@ -193,18 +188,18 @@ test("subscriptions, outputs and topics", async (t) => {
       await visit(page, `#/outputs/new?subscription=idle&kind=${kind}`);
       for (const [name, value] of Object.entries({ Name: kind, ...values })) await label(name).fill(value);
       await click("Create output");
-      await opened(kind);
+      await seePage(kind);
       const target = `/tidegate/v1/consumers/${currentId()}`;
       const { push } = await gateway.api("GET", target);
       assert.equal(push.uri.replace(/\/$/, ""), uri);
       await follow("Edit");
       await click("Save");
-      await opened(kind);
+      await seePage(kind);
       assert.deepEqual((await gateway.api("GET", target)).push, push);
     }
     await click("Delete");
     await confirm("Delete");
-    await opened("Outputs");
+    await seePage("Outputs");
     assert.equal(await page.locator("tbody tr").count(), 6);
   });
 
@@ -245,13 +240,13 @@ test("subscriptions, outputs and topics", async (t) => {
     await gateway.api("POST", "/measurement/measurements", { measurements },
       { "Content-Type": "application/vnd.com.nsn.cumulocity.measurementcollection+json" });
     await see("Sampled");
-    await eventually("the list is full", async () => (await page.locator("details").count()) === 50);
+    await seeCount("details", 50);
     await click("Pause");
     await page.locator("summary").first().click();
     await checkPage(page, "topic");
-    await click("Remove lost");
+    await click("Remove the consumer lost");
     await confirm("Remove");
-    await see("The consumer was removed.");
+    await seeToast("Removed the consumer lost.");
     const { consumers } = await gateway.api("GET", TOPIC);
     assert.deepEqual(consumers.map(({ name, messages }) => [name, messages]), [["hook", 501]]);
   });

@@ -3,7 +3,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { AWKWARD_TEXT, PASSWORD, checkPage, eventually, openConsole, startGateway, visit } from "./harness.js";
+import {
+  AWKWARD_TEXT, PASSWORD, actionsOn, checkPage, eventually, openConsole, startGateway, visit,
+} from "./harness.js";
 
 const MINUTE_MS = 60_000;
 const minutesAgo = (minutes) => new Date(Date.now() - minutes * MINUTE_MS).toISOString();
@@ -54,17 +56,13 @@ async function createDevices(gateway) {
 test("devices and alarms", async (t) => {
   const gateway = await startGateway(t);
   const page = await openConsole(t, gateway, { address: "#/devices" });
-  const row = (text) => page.locator("tbody tr", { hasText: text });
+  const { click, confirm, label, row, see, seeCount, seeRows, seeToast } = actionsOn(page);
   const tile = (text) => page.locator(".stat", { hasText: text });
-  const press = (name, parent = page) => parent.getByRole("button", { name, exact: true }).click();
-  const confirm = (name) => press(name, page.getByRole("dialog"));
-  const hasCount = (selector, count) =>
-    eventually(`there are ${count} of ${selector}`, async () => (await page.locator(selector).count()) === count);
 
-  await page.getByText("No devices yet").waitFor();
+  await see("No devices yet");
   await checkPage(page, "devices-empty");
   await visit(page, "#/alarms");
-  await page.getByText("No open alarms").waitFor();
+  await see("No open alarms");
   await checkPage(page, "alarms-empty");
   const { pump, awkward, meter } = await createDevices(gateway);
 
@@ -73,15 +71,15 @@ test("devices and alarms", async (t) => {
     assert.match(await row("Pump 1").innerText(), /Available\s+1 critical/);
     await row("Meter").getByText("5 h ago").waitFor();
     await checkPage(page, "devices-busy");
-    await press("Next");
-    await hasCount("tbody tr", 8);
+    await click("Next");
+    await seeRows(8);
     for (const [text, name] of [["sn-4711", "Pump 1"], ["nsor 17", "Sensor 17"], [`"a" 'b'`, AWKWARD_TEXT]]) {
       await page.getByRole("searchbox").fill(text);
       await eventually(`only ${name} is listed`, async () =>
         (await page.locator("tbody a").allTextContents()).join() === name);
     }
     await page.getByRole("searchbox").fill("') $orderby=\\");
-    await page.getByText("No device matches").waitFor();
+    await see("No device matches");
     await visit(page, "#/devices?view=alarms");
     assert.equal(await page.locator("tbody tr").count(), 3);
   });
@@ -110,18 +108,19 @@ test("devices and alarms", async (t) => {
 
   await t.test("hundreds of series have pages, and the range reaches back to the last value", async () => {
     await visit(page, `#/devices/${meter.id}`);
-    await page.getByText("1–12 of 300 series").waitFor();
-    await hasCount(".chart", 12);
+    await see("1–12 of 300 series");
+    await seeCount(".chart", 12);
     assert.equal(await page.getByLabel("Time range").inputValue(), "6h");
-    await press("Next");
+    await click("Next");
     await tile("channel · c12").waitFor();
     await page.getByLabel("Filter series").fill("c299");
-    await hasCount(".chart", 1);
+    await seeCount(".chart", 1);
   });
 
   await t.test("events, children and details", async () => {
     await visit(page, `#/devices/${pump.id}/events`);
     await row(AWKWARD_TEXT).waitFor();
+    await checkPage(page, "device-events");
     await visit(page, `#/devices/${pump.id}/children`);
     await page.getByRole("link", { name: AWKWARD_TEXT }).click();
     await page.locator(".chart").waitFor();
@@ -135,16 +134,16 @@ test("devices and alarms", async (t) => {
 
   await t.test("operations are sent and cancelled", async () => {
     await visit(page, `#/devices/${pump.id}/operations`);
-    await press("Restart");
+    await click("Restart");
     await confirm("Restart");
-    await press("Cancel", row("c8y_Restart"));
+    await click("Cancel", row("c8y_Restart"));
     await row("Cancelled in the console").waitFor();
-    await press("Send an operation");
+    await click("Send an operation");
     await page.getByLabel("Description").fill(AWKWARD_TEXT);
-    await page.getByLabel("Operation", { exact: true }).fill("[1]");
+    await label("Operation").fill("[1]");
     await confirm("Send");
-    await page.getByText("must be a JSON object").waitFor();
-    await page.getByLabel("Operation", { exact: true }).fill('{"c8y_Command": {"text": "uptime"}}');
+    await see("must be a JSON object");
+    await label("Operation").fill('{"c8y_Command": {"text": "uptime"}}');
     await confirm("Send");
     await row("c8y_Command").getByText("Pending").waitFor();
     const [restart, command] = (await gateway.api("GET", "/devicecontrol/operations")).operations;
@@ -161,9 +160,10 @@ test("devices and alarms", async (t) => {
       body: JSON.stringify({ id, securityToken }),
     })).status;
     await visit(page, "#/devices/registrations");
-    await page.getByText("No open registrations").waitFor();
-    await press("Register a device");
-    await page.getByLabel("Device id").fill("<b>?&%");
+    await see("No open registrations");
+    await checkPage(page, "registrations-empty");
+    await click("Register a device");
+    await page.getByLabel("Device ID").fill("<b>?&%");
     await confirm("Register");
     await row("<b>?&%").getByText("Waiting for the device").waitFor();
     for (const [id, token] of [["first"], ["second"], ["guarded", "1234"]]) {
@@ -171,34 +171,34 @@ test("devices and alarms", async (t) => {
       assert.equal(await askForCredentials(id, token), 404);
     }
     await visit(page, "#/devices/registrations");
-    await press("Accept", row("first"));
+    await click("Accept", row("first"));
     await row("first").getByText("Accepted").waitFor();
     await checkPage(page, "registrations");
-    await press("Accept all");
+    await click("Accept all");
     await confirm("Accept all");
-    await page.getByText("Accepted 1 device. Skipped 1 device").waitFor();
-    await press("Accept", row("guarded"));
+    await seeToast("Accepted 1 device. Skipped 1 device");
+    await click("Accept", row("guarded"));
     await page.getByLabel("Security token").fill("1234");
     await confirm("Accept");
     await row("guarded").getByText("Accepted").waitFor();
     assert.equal(await askForCredentials("guarded", "1234"), 201);
-    await press("Reject", row("<b>?&%"));
+    await click("Reject the device <b>?&%");
     await confirm("Reject");
     await row("<b>?&%").waitFor({ state: "detached" });
   });
 
   await t.test("alarms are filtered, acknowledged and cleared", async () => {
     await visit(page, "#/alarms");
-    await page.getByText("Page 1 of 2").waitFor();
+    await see("Page 1 of 2");
     await row("too hot").getByRole("link", { name: "Pump 1" }).waitFor();
     await checkPage(page, "alarms-busy");
     await page.getByLabel("Severity").selectOption("CRITICAL");
-    await hasCount("tbody tr", 1);
-    await press("Acknowledge");
+    await seeRows(1);
+    await click("Acknowledge");
     await row("Acknowledged").waitFor();
     await visit(page, `#/devices/${pump.id}/alarms`);
-    await press("Clear");
-    await page.getByText("No open alarms").waitFor();
+    await click("Clear");
+    await see("No open alarms");
     await page.getByText("1 critical").waitFor({ state: "detached" });
     await page.getByLabel("Status").selectOption("CLEARED");
     await row("too hot").waitFor();
@@ -213,7 +213,7 @@ test("devices and alarms", async (t) => {
       await visit(reader, address);
       assert.ok(await reader.locator("tbody tr").count(), address);
       const buttons = await reader.locator("main button").allTextContents();
-      assert.deepEqual(buttons.filter((text) => !["JSON", "Previous", "Next"].includes(text)), [], address);
+      assert.deepEqual(buttons.filter((text) => !["View", "Previous", "Next"].includes(text)), [], address);
     }
     const tabs = await reader.locator(".tabs a").allTextContents();
     assert.deepEqual(tabs, ["Alarms", "Operations", "Children", "Details"]);

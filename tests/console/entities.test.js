@@ -3,7 +3,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { AWKWARD_TEXT, checkPage, eventually, openConsole, startEndpoint, startGateway, visit } from "./harness.js";
+import {
+  ALLOW_LOOPBACK, AWKWARD_TEXT, actionsOn, checkPage, eventually, openConsole, startEndpoint, startGateway, visit,
+} from "./harness.js";
 
 const NGSI = "/ngsi-ld/v1";
 const SUBSCRIPTION = "urn:ngsi-ld:Subscription:rooms";
@@ -11,19 +13,17 @@ const HOUSE = "https://example.org/houses/9?wing=a#top";
 const property = (value, rest) => ({ type: "Property", value, ...rest });
 
 test("NGSI-LD", async (t) => {
-  const gateway = await startGateway(t, '[push]\nallowed_networks = ["127.0.0.1"]\n');
+  const gateway = await startGateway(t, ALLOW_LOOPBACK);
   const endpoint = await startEndpoint(t);
   const page = await openConsole(t, gateway, { address: "#/entities" });
-  const row = (text) => page.locator("tbody tr", { hasText: text });
-  const press = (name, parent = page) => parent.getByRole("button", { name, exact: true }).click();
-  const hasRows = (count) =>
-    eventually(`there are ${count} rows`, async () => (await page.locator("tbody tr").count()) === count);
+  const { click, confirm, row, see, seeRows } = actionsOn(page);
   const subscription = () => gateway.api("GET", `${NGSI}/subscriptions/${SUBSCRIPTION}`);
 
-  await page.getByText("No entities yet").waitFor();
+  await see("No entities yet");
   await checkPage(page, "entities-empty");
   await visit(page, "#/entities/subscriptions");
-  await page.getByText("No NGSI-LD subscriptions").waitFor();
+  await see("No NGSI-LD subscriptions");
+  await checkPage(page, "ngsi-subscriptions-empty");
 
   endpoint.status = 503;
   await gateway.api("POST", `${NGSI}/subscriptions`, {
@@ -52,12 +52,12 @@ test("NGSI-LD", async (t) => {
     await visit(page, "#/entities");
     assert.match(await row("Meter:3").innerText(), /power 21 W/);
     await checkPage(page, "entities-busy");
-    await press("Next");
-    await hasRows(7);
+    await click("Next");
+    await seeRows(7);
     await page.getByRole("searchbox").fill("9?wing");
-    await hasRows(1);
+    await seeRows(1);
     await page.getByLabel("Type").selectOption("Meter");
-    await page.getByText("No entity matches").waitFor();
+    await see("No entity matches");
     await page.getByLabel("Type").selectOption("https://example.org/model/House");
     await row("floors 3").waitFor();
   });
@@ -88,17 +88,17 @@ test("NGSI-LD", async (t) => {
     await visit(page, "#/entities/subscriptions");
     assert.match(await row("Room").innerText(), /\/rooms\s+Failing\s+[1-9]\d*\s+[1-9]/);
     await checkPage(page, "ngsi-subscriptions");
-    await press("Pause");
+    await click("Pause");
     await row("Room").getByText("Paused", { exact: true }).waitFor();
     assert.equal((await subscription()).status, "paused");
     await page.getByRole("link", { name: AWKWARD_TEXT }).click();
-    await page.getByText("The last notification failed").waitFor();
+    await see("The last notification failed");
     await checkPage(page, "ngsi-subscription");
-    await press("Resume");
+    await click("Resume");
     await page.getByRole("button", { name: "Pause" }).waitFor();
     assert.equal((await subscription()).status, "active");
-    await press("Delete");
-    await press("Delete", page.getByRole("dialog"));
-    await page.getByText("No NGSI-LD subscriptions").waitFor();
+    await click("Delete");
+    await confirm("Delete");
+    await see("No NGSI-LD subscriptions");
   });
 });

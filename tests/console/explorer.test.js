@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { test } from "node:test";
 
-import { AWKWARD_TEXT, checkPage, openConsole, startGateway, visit } from "./harness.js";
+import { AWKWARD_TEXT, actionsOn, checkPage, openConsole, startGateway, visit } from "./harness.js";
 
 const SENSOR = "tele/kitchen/SENSOR";
 const reading = (power) => `{"Time":"2026-03-01T12:00:00","ENERGY":{"Total":12.50,"Power":${power},"Voltage":231}}`;
@@ -12,6 +12,7 @@ const reading = (power) => `{"Time":"2026-03-01T12:00:00","ENERGY":{"Total":12.5
 test("MQTT explorer", async (t) => {
   const gateway = await startGateway(t);
   const page = await openConsole(t, gateway, { address: "#/explorer/clients" });
+  const { click, confirm, see } = actionsOn(page);
   const row = (topic) => page.getByRole("treeitem").filter({ has: page.getByTitle(topic, { exact: true }) });
   const waitForText = (locator, hasText) => locator.filter({ hasText }).waitFor();
   const payload = page.locator(".explorer-details pre");
@@ -20,10 +21,10 @@ test("MQTT explorer", async (t) => {
   const publish = (topic, message, options) => device.publishAsync(topic, message, { qos: 1, ...options });
 
   await t.test("an empty broker guides to the first message", async () => {
-    await page.getByText("No client is connected").waitFor();
+    await see("No client is connected");
     await checkPage(page, "explorer-clients-empty");
     await visit(page, "#/explorer");
-    await page.getByText("Waiting for the first message").waitFor();
+    await see("Waiting for the first message");
     await checkPage(page, "explorer-empty");
     device = await gateway.mqtt({ clientId: AWKWARD_TEXT });
     await publish(SENSOR, reading(40));
@@ -68,7 +69,7 @@ test("MQTT explorer", async (t) => {
     await checkPage(page, "explorer-busy");
     await page.locator(".explorer-history button").last().click();
     await waitForText(payload, '"Power": 40');
-    await page.getByRole("button", { name: "Show latest" }).click();
+    await click("Show latest");
     await waitForText(payload, '"Power": 42');
   });
 
@@ -83,7 +84,7 @@ test("MQTT explorer", async (t) => {
     await page.getByRole("button", { name: "Pause" }).click();
     await waitForText(page.locator(".page-header .badge"), "Paused");
     await publish("tele/kitchen/LWT", "Offline", { retain: true });
-    await page.getByRole("button", { name: "Resume" }).click();
+    await click("Resume");
     await waitForText(row("tele/kitchen/LWT"), "Offline");
   });
 
@@ -98,7 +99,7 @@ test("MQTT explorer", async (t) => {
     await row("tele").waitFor({ state: "detached" });
     await row("frame").click();
     await waitForText(payload, "01 41 ff");
-    await page.getByText("No input reads this topic").waitFor();
+    await see("No input reads this topic");
     await visit(page, "#/explorer?topic=meters%2Fm159");
     assert.equal(await row("meters/m159").getAttribute("aria-selected"), "true");
   });
@@ -116,16 +117,16 @@ test("MQTT explorer", async (t) => {
     await logger.endAsync();
     await publish(SENSOR, reading(44));
     await visit(page, "#/explorer/clients");
-    await waitForText(page.getByRole("row").filter({ hasText: "tele/#" }), "Offline");
+    await waitForText(page.getByRole("row").filter({ hasText: "tele/#" }), "Disconnected");
     await checkPage(page, "explorer-clients-busy");
     const closed = once(device, "close");
-    for (const [action, client] of [["Disconnect", AWKWARD_TEXT], ["Delete", "hall/logger"]]) {
-      await page.getByRole("button", { name: `${action} ${client}` }).click();
-      await page.getByRole("dialog").getByRole("button", { name: action }).click();
+    for (const [action, subject] of [["Disconnect", `client ${AWKWARD_TEXT}`], ["Delete", "session hall/logger"]]) {
+      await page.getByRole("button", { name: `${action} the ${subject}` }).click();
+      await confirm(action);
     }
     await closed;
-    await page.getByText("No persistent sessions").waitFor();
-    await page.getByText("No client is connected").waitFor();
+    await see("No persistent sessions");
+    await see("No client is connected");
   });
 
   await t.test("a user who may not create inputs only sees the message", async (t) => {

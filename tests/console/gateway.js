@@ -11,7 +11,9 @@ import path from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 
 export const PASSWORD = "correct horse battery";
-export const TIMEOUT_MS = 60_000;
+export const TIMEOUT_MS = Number(process.env.CONSOLE_TIMEOUT_MS ?? 60_000);
+/** The configuration that lets outputs and inputs connect to a test's own servers. */
+export const ALLOW_LOOPBACK = '[push]\nallowed_networks = ["127.0.0.1"]';
 
 function requiredVariable(name) {
   assert.ok(process.env[name], `${name} is not set; see tests/console/harness.js`);

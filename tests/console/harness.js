@@ -10,15 +10,16 @@
 //
 // - `CONSOLE_FROM_DISK=1` uses the files in `gateway/console` instead of those in the binary.
 // - `CONSOLE_SCREENSHOTS=DIRECTORY` saves each checked page at phone and desktop width, in both themes.
+// - `CONSOLE_TIMEOUT_MS` shortens the wait for a condition that never holds.
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import path from "node:path";
 import { after } from "node:test";
 
-import { PASSWORD, TIMEOUT_MS, require } from "./gateway.js";
+import { PASSWORD, TIMEOUT_MS, eventually, require } from "./gateway.js";
 
-export { PASSWORD, eventually, startEndpoint, startGateway } from "./gateway.js";
+export { ALLOW_LOOPBACK, PASSWORD, eventually, startEndpoint, startGateway } from "./gateway.js";
 
 /** Markup, quotes and right-to-left text, for use in names, topics, payloads and errors. It has no `/`, `+` or `#`. */
 export const AWKWARD_TEXT = `<img src=x onerror=alert(1)> "a" 'b' &amp; \u05e9\u05dc\u05d5\u05dd \u202egnp.exe`;
@@ -46,6 +47,15 @@ async function serveFromDisk(context, gateway) {
   });
 }
 
+/** Runs in the page. Toasts vanish after some seconds, so a slow test would miss them. */
+function recordToasts() {
+  window.toastTexts = [];
+  new MutationObserver((changes) => {
+    const added = changes.flatMap(({ target, addedNodes }) => (target.className === "toasts" ? [...addedNodes] : []));
+    window.toastTexts.push(...added.map((toast) => toast.textContent));
+  }).observe(document, { childList: true, subtree: true });
+}
+
 /** What must never happen on a page: script errors, policy violations, and requests to other hosts. */
 const problemsByPage = new WeakMap();
 
@@ -54,8 +64,9 @@ export async function openLoginPage(t, gateway, address = "#/") {
   browser ??= launchBrowser();
   const options = { viewport: SIZES.desktop, reducedMotion: "reduce", locale: "en-GB" };
   const context = await (await browser).newContext(options);
-  context.setDefaultTimeout(Number(process.env.CONSOLE_TIMEOUT_MS ?? TIMEOUT_MS));
+  context.setDefaultTimeout(TIMEOUT_MS);
   if (process.env.CONSOLE_FROM_DISK) await serveFromDisk(context, gateway);
+  await context.addInitScript(recordToasts);
   const page = await context.newPage();
   const problems = [];
   problemsByPage.set(page, problems);
@@ -92,6 +103,26 @@ export async function visit(page, address) {
     if (location.hash === previous) dispatchEvent(new Event("hashchange"));
   }), address);
   await page.locator("main:not([aria-busy]) .page h1").waitFor();
+}
+
+/** What a user does on a page. The checks wait until their condition holds. */
+export function actionsOn(page) {
+  const click = (name, scope = page) => scope.getByRole("button", { name, exact: true }).click();
+  const seeCount = (selector, count) =>
+    eventually(`there are ${count} of ${selector}`, async () => (await page.locator(selector).count()) === count);
+  return {
+    click,
+    confirm: (name) => click(name, page.getByRole("dialog")),
+    follow: (name) => page.getByRole("main").getByRole("link", { name }).first().click(),
+    label: (text) => page.getByLabel(text, { exact: true }),
+    row: (text) => page.locator("tbody tr", { hasText: text }),
+    see: (text, scope = page) => scope.getByText(text).first().waitFor(),
+    seeCount,
+    seePage: (name) => page.getByRole("heading", { level: 1, name, exact: true }).waitFor(),
+    seeRows: (count) => seeCount("tbody tr", count),
+    seeToast: (text) => eventually(`a toast has said "${text}"`, () =>
+      page.evaluate((text) => window.toastTexts.some((toast) => toast.includes(text)), text)),
+  };
 }
 
 async function accessibilityFindings(page, options) {

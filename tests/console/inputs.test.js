@@ -3,25 +3,24 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { AWKWARD_TEXT, PASSWORD, checkPage, eventually, openConsole, startGateway, visit } from "./harness.js";
+import {
+  ALLOW_LOOPBACK, AWKWARD_TEXT, PASSWORD, actionsOn, checkPage, eventually, openConsole, startGateway, visit,
+} from "./harness.js";
 
 const INPUTS = "/tidegate/v1/inputs";
 
 test("inputs", async (t) => {
-  const gateway = await startGateway(t, '[push]\nallowed_networks = ["127.0.0.1"]\n');
+  const gateway = await startGateway(t, ALLOW_LOOPBACK);
   const client = await gateway.mqtt();
   const page = await openConsole(t, gateway, { address: "#/inputs" });
-  const row = (text) => page.locator("tbody tr", { hasText: text });
-  const label = (text) => page.getByLabel(text, { exact: true });
-  const press = (name, parent = page) => parent.getByRole("button", { name, exact: true }).click();
-  const confirm = (name) => press(name, page.getByRole("dialog"));
+  const { click, confirm, label, row, see, seePage, seeToast } = actionsOn(page);
   const read = (name) => gateway.api("GET", `${INPUTS}/${name}`);
   const statusBecomes = (name, field, value) =>
     eventually(`${field} of ${name} is ${value}`, async () => (await read(name)).status[field] === value);
 
   async function save(text, name) {
-    await press(text);
-    await page.getByRole("heading", { name, exact: true }).waitFor();
+    await click(text);
+    await seePage(name);
   }
 
   async function startInput(name, kind) {
@@ -30,7 +29,7 @@ test("inputs", async (t) => {
     await label("Read from").selectOption(kind);
   }
 
-  await page.getByText("No inputs yet").waitFor();
+  await see("No inputs yet");
   await checkPage(page, "inputs-empty");
 
   await t.test("held messages show their fault, and are retried and discarded", async () => {
@@ -49,15 +48,15 @@ test("inputs", async (t) => {
     await held.getByText("Waits behind an earlier message").waitFor();
     await held.getByText("00 ff 10").waitFor();
     await checkPage(page, "input-held");
-    await press("View", held.locator("tr", { hasText: "energy" }));
+    await click("View", held.locator("tr", { hasText: "energy" }));
     assert.equal(await page.locator("dialog pre").innerText(), '{\n  "energy": 12345678901234567890\n}');
     await confirm("Close");
 
     const device = (externalId) => ({ externalIds: [{ type: "c8y_Serial", externalId }] });
     await gateway.api("POST", "/inventory/managedObjects", { managedObjects: [device("new"), device("binary")] });
-    await press("Retry");
-    await page.getByText("3 still held").waitFor();
-    await press("Discard failing");
+    await click("Retry");
+    await seeToast("3 still held");
+    await click("Discard failing");
     await confirm("Discard");
     await held.waitFor({ state: "hidden" });
     const { status } = await read("plugs");
@@ -65,7 +64,7 @@ test("inputs", async (t) => {
 
     for (const payload of ["oops", "{}"]) await client.publishAsync("tele/new/SENSOR", payload, { qos: 1 });
     await statusBecomes("plugs", "heldMessages", 2);
-    await press("Discard all");
+    await click("Discard all");
     await confirm("Discard");
     await statusBecomes("plugs", "heldMessages", 0);
     assert.equal((await read("plugs")).status.dropped.discarded, 4);
@@ -74,11 +73,11 @@ test("inputs", async (t) => {
   await t.test("an edit warns of a canary, and keeps a decoder that has changed meanwhile", async () => {
     await gateway.api("PUT", `${INPUTS}/plugs/canary`, { plugin: "json", settings: { device: "x" }, share: 0.5 });
     await visit(page, "#/inputs/plugs/edit");
-    await page.getByText("This input runs a canary").waitFor();
+    await see("This input runs a canary");
     const decoder = { plugin: "json", settings: { device: "plug-{1}" } };
     await gateway.api("PUT", `${INPUTS}/plugs`, { ...(await read("plugs")), decoder });
     await label("Topic filter").fill("tele/#/SENSOR");
-    await press("Save");
+    await click("Save");
     await page.getByRole("alert").getByText("not a valid MQTT filter").waitFor();
     await label("Topic filter").fill("tele/+/STATE");
     await label("On a fault").selectOption("drop");
@@ -93,10 +92,10 @@ test("inputs", async (t) => {
 
   await t.test("a webhook shows its secret once, and an edit keeps it", async () => {
     await startInput("plugs", "webhook");
-    await press("Create the input");
-    await page.getByText("plugs already exists").waitFor();
+    await click("Create input");
+    await see("plugs already exists");
     await label("Name").fill("meters");
-    await save("Create the input", "meters");
+    await save("Create input", "meters");
     const [url, secret] = await page.locator(".copyable pre").allTextContents();
     await checkPage(page, "input-webhook");
     await visit(page, "#/inputs/meters/edit");
@@ -118,11 +117,11 @@ test("inputs", async (t) => {
     await label("Broker URL").fill(`mqtt://${other.addresses.mqtt}`);
     await label("Topic filter").fill("first/#");
     await checkPage(page, "input-new");
-    await save("Create the input", "remote");
+    await save("Create input", "remote");
 
     await visit(page, "#/inputs/remote/edit");
     await label("User").fill("someone");
-    await page.getByText("removes the stored password").waitFor();
+    await see("removes the stored password");
     await label("User").fill("admin");
     await label("Topic filter").fill("second/#");
     await save("Save", "remote");
@@ -135,7 +134,7 @@ test("inputs", async (t) => {
     await visit(page, "#/inputs/remote/edit");
     await label("Remove the stored password").check();
     await save("Save", "remote");
-    await page.getByText("Cannot read the source").waitFor();
+    await see("Cannot read the source");
   });
 
   await t.test("an input reads a stream", async () => {
@@ -143,7 +142,7 @@ test("inputs", async (t) => {
     await visit(page, "#/inputs?new=true&stream=weather");
     await label("Name").fill("weather");
     await label("Settings").fill('{"device": "{topic}"}');
-    await save("Create the input", "weather");
+    await save("Create input", "weather");
     await gateway.api("POST", "/tidegate/v1/streams/weather/records", { key: "roof", payload: '{"wind":3}', qos: 1 });
     await statusBecomes("weather", "decoded", 1);
     await gateway.api("GET", "/identity/externalIds/c8y_Serial/roof");
@@ -151,12 +150,12 @@ test("inputs", async (t) => {
 
   await t.test("the list shows problems, and inputs can be deleted", async () => {
     await visit(page, "#/inputs");
-    assert.match(await row("plugs").innerText(), /Dropping messages/);
-    assert.match(await row("remote").innerText(), /Not connected/);
-    assert.match(await row("Stream weather").innerText(), /Working/);
+    await see("Dropping messages", row("plugs"));
+    await see("Not connected", row("remote"));
+    await see("Active", row("Stream weather"));
     await checkPage(page, "inputs-busy");
     await page.getByRole("link", { name: "remote" }).click();
-    await press("Delete");
+    await click("Delete");
     await confirm("Delete");
     await row("Stream weather").waitFor();
     assert.equal(await page.locator("tbody tr").count(), 3);

@@ -3,10 +3,12 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { checkPage, eventually, openConsole, startEndpoint, startGateway } from "./harness.js";
+import {
+  ALLOW_LOOPBACK, actionsOn, checkPage, eventually, openConsole, startEndpoint, startGateway,
+} from "./harness.js";
 
 test("a plug's readings are decoded, charted, filtered and delivered", async (t) => {
-  const gateway = await startGateway(t, '[push]\nallowed_networks = ["127.0.0.0/8"]');
+  const gateway = await startGateway(t, ALLOW_LOOPBACK);
   const endpoint = await startEndpoint(t);
   const plug = await gateway.mqtt({ clientId: "DVES_4A21C0" });
   const report = (Power) =>
@@ -14,11 +16,9 @@ test("a plug's readings are decoded, charted, filtered and delivered", async (t)
   await report(3);
 
   const page = await openConsole(t, gateway);
+  const { click, follow, label, see } = actionsOn(page);
   const main = page.getByRole("main");
   const open = (name) => page.getByRole("navigation", { name: "Pages" }).getByRole("link", { name }).click();
-  const follow = (name) => main.getByRole("link", { name }).first().click();
-  const click = (name) => main.getByRole("button", { name, exact: true }).click();
-  const see = (text) => main.getByText(text).first().waitFor();
 
   await open("MQTT explorer");
   await page.getByLabel("Search topics").fill("kettle");
@@ -32,10 +32,12 @@ test("a plug's readings are decoded, charted, filtered and delivered", async (t)
   await main.getByRole("img", { name: /^Chart of/ }).first().waitFor();
   await main.locator(".chart-legend").getByText("1,800").waitFor();
   await report(5);
+  await eventually("both readings are stored", async () =>
+    (await gateway.api("GET", "/measurement/measurements")).measurements.length === 2);
 
   await open("Subscriptions");
   await follow("New subscription");
-  await main.getByLabel("Name", { exact: true }).fill("boiling");
+  await label("Name").fill("boiling");
   await click("Create subscription");
   await main.getByRole("heading", { name: "boiling" }).waitFor();
   await follow(/workbench/i);
@@ -43,14 +45,14 @@ test("a plug's readings are decoded, charted, filtered and delivered", async (t)
   await see("Passed: 1");
   await see("Dropped: 1");
   await click("Deploy");
-  await see("Deployed boiling-filter version 1.");
+  await see("Deployed boiling-filter v1.");
 
   await open("Subscriptions");
   await follow("boiling");
   await follow("Add an output");
   await follow("HTTP endpoint");
-  await main.getByLabel("Name", { exact: true }).fill("cloud");
-  await main.getByLabel("Address", { exact: true }).fill(endpoint.url);
+  await label("Name").fill("cloud");
+  await label("Address").fill(endpoint.url);
   await click("Create output");
   await main.getByRole("heading", { name: "cloud" }).waitFor();
 

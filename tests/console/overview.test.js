@@ -4,14 +4,17 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { AWKWARD_TEXT, PASSWORD, checkPage, openConsole, startEndpoint, startGateway } from "./harness.js";
+import {
+  ALLOW_LOOPBACK, AWKWARD_TEXT, PASSWORD, actionsOn, checkPage, eventually, openConsole, startEndpoint, startGateway,
+} from "./harness.js";
 
 const READING = JSON.stringify({ temperature: 21.5 });
 
 test("the overview", async (t) => {
-  const gateway = await startGateway(t, "[push]\nallowed_networks = '127.0.0.1'\n");
+  const gateway = await startGateway(t, ALLOW_LOOPBACK);
   const [page, client, cloud, broken] =
     await Promise.all([openConsole(t, gateway), gateway.mqtt(), startEndpoint(t), startEndpoint(t)]);
+  const { see } = actionsOn(page);
   const card = (title) => page.locator("section", { has: page.getByRole("heading", { name: title, exact: true }) });
   const [guide, diagram] = [card("Get started"), card("Message flow")];
   const node = (name) => diagram.getByRole("link", { name });
@@ -24,7 +27,7 @@ test("the overview", async (t) => {
     gateway.api("POST", "/tidegate/v1/consumers", { subscription, subscriber, push: { uri: url } });
 
   await t.test("guides from an empty gateway to the first output", async () => {
-    await page.getByText("Healthy").waitFor();
+    await see("Healthy");
     const port = gateway.addresses.mqtt.split(":")[1];
     const command = await guide.locator("pre").textContent();
     assert.ok(command.startsWith(`mosquitto_pub -h 127.0.0.1 -p ${port} -u admin -P "$TIDEGATE_PASSWORD" `), command);
@@ -60,13 +63,19 @@ test("the overview", async (t) => {
 
     await node(/^Output archive Failing.*1 waiting/).waitFor();
     await node(/^Input awkward Held/).waitFor();
-    await node(/^Input hall hall\/\+ [1-9]/).waitFor();
+    // A rate is above zero only for a while after a message.
+    await eventually("the input shows a rate", async () => {
+      await publish("hall/sensor2");
+      return node(/^Input hall hall\/\+ [1-9]/).count();
+    });
     assert.ok(await focused.evaluate((element) => element === document.activeElement));
     assert.ok((await node(/^Input awkward/).getAttribute("title")).includes(AWKWARD_TEXT));
     await page.getByText("Needs attention", { exact: true }).waitFor();
+    await see("Correct the decoder");
+    await see("Check the address");
     const problems = await card("What needs attention").getByRole("listitem").allTextContents();
-    assert.match(problems[0], /^Outputsfailingarchive of Climate: .*<img src=x.*Check the address/);
-    assert.match(problems[1], /^Inputsheldawkward: 1 message held.*Correct the decoder/);
+    assert.match(problems[0], /^OutputsFailingarchive of Climate: .*<img src=x.*Check the address/);
+    assert.match(problems[1], /^InputsHeldawkward: 1 message held.*Correct the decoder/);
     assert.equal(await card("Held and dropped").getByRole("listitem").textContent(),
       "Input awkwardDecoding failed1 held");
     await page.getByRole("link", { name: "Open alarms 1 1 critical or major" }).waitFor();
@@ -83,6 +92,7 @@ test("the overview", async (t) => {
     await diagram.getByRole("button", { name: "Show more" }).press("Enter");
     assert.equal(await node(/^Input /).count(), 20);
     await node("6 more topics").waitFor();
+    await checkPage(page, "overview-large");
   });
 
   await t.test("shows a reader the history, and no links to forbidden pages", async (t) => {

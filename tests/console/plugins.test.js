@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import fs from "node:fs";
 import { test } from "node:test";
 
-import { AWKWARD_TEXT, checkPage, eventually, openConsole, startGateway, visit } from "./harness.js";
+import { AWKWARD_TEXT, actionsOn, checkPage, eventually, openConsole, startGateway, visit } from "./harness.js";
 
 const COMPONENT = fs.readFileSync(new URL("../../gateway/components/sampling.wasm", import.meta.url));
 const SCRIPT = `export default function filter() { throw new Error(${JSON.stringify(AWKWARD_TEXT)}); }`;
@@ -12,8 +12,7 @@ const SCRIPT = `export default function filter() { throw new Error(${JSON.string
 test("plugins", async (t) => {
   const gateway = await startGateway(t, "[plugins]\nquarantine_faults = 2");
   const page = await openConsole(t, gateway, { address: "#/plugins" });
-  const click = (name, scope = page) => scope.getByRole("button", { name, exact: true }).click();
-  const see = (text) => page.getByText(text).first().waitFor();
+  const { click, confirm, see, seeToast } = actionsOn(page);
   const upload = async (name, content) => {
     await page.getByLabel("File").setInputFiles({ name, mimeType: "text/plain", buffer: Buffer.from(content) });
     await click("Upload");
@@ -38,7 +37,7 @@ test("plugins", async (t) => {
     assert.equal(download.suggestedFilename(), "hot-one.wasm");
     assert.ok(fs.readFileSync(await download.path()).equals(COMPONENT));
     await click("Delete version 2");
-    await click("Delete", page.getByRole("dialog"));
+    await confirm("Delete");
     await page.getByRole("cell", { name: "v2" }).waitFor({ state: "detached" });
   });
 
@@ -65,10 +64,10 @@ test("plugins", async (t) => {
     await page.getByRole("link", { name: "cloud" }).waitFor();
     await checkPage(page, "plugin");
     await click("Lift the quarantine");
-    await see("The quarantine was lifted.");
+    await seeToast("Lifted the quarantine.");
     assert.equal(await quarantine(), undefined);
     await click("Delete");
-    await click("Delete", page.getByRole("dialog"));
+    await confirm("Delete");
     await page.locator(".toasts .bad").getByText("cloud").waitFor();
   });
 

@@ -5,7 +5,7 @@ import fs from "node:fs";
 import { test } from "node:test";
 
 import {
-  AWKWARD_TEXT, PASSWORD, checkPage, eventually, openConsole, openLoginPage, startGateway, visit,
+  AWKWARD_TEXT, PASSWORD, actionsOn, checkPage, eventually, openConsole, openLoginPage, startGateway, visit,
 } from "./harness.js";
 
 const OPENAPI = JSON.parse(fs.readFileSync(new URL("../../docs/openapi.json", import.meta.url)));
@@ -32,6 +32,7 @@ async function visitAll(page) {
 test("the shell", async (t) => {
   const gateway = await startGateway(t);
   const page = await openLoginPage(t, gateway);
+  const { click, label, see } = actionsOn(page);
   const token = () => page.evaluate(() => JSON.parse(sessionStorage.getItem("tidegate:login")).token);
   const statusWith = async (token) =>
     (await fetch(`${gateway.url}/user/currentUser`, { headers: { Authorization: `Bearer ${token}` } })).status;
@@ -77,21 +78,21 @@ test("the shell", async (t) => {
 
   await t.test("an edit survives an outage and a new login", async () => {
     await visit(page, "#/subscriptions/new");
-    await page.getByLabel("Name", { exact: true }).fill("kept");
+    await label("Name").fill("kept");
     await gateway.kill();
-    await page.getByRole("button", { name: "Create subscription" }).click();
-    await page.getByText("This page shows old data").waitFor();
+    await click("Create subscription");
+    await see("This page shows old data");
     await checkPage(page, "unreachable");
     await gateway.start();
     await page.getByText("This page shows old data").waitFor({ state: "detached" });
-    await page.getByRole("button", { name: "Create subscription" }).click();
+    await click("Create subscription");
     await page.getByRole("dialog").getByLabel("Password").fill(PASSWORD);
     await page.keyboard.press("Enter");
     await page.getByRole("heading", { name: "kept" }).waitFor();
   });
 
   await t.test("the chosen theme outlasts a reload", async () => {
-    await page.getByRole("button", { name: "Switch the theme" }).click();
+    await click("Switch the theme");
     await page.reload();
     await page.getByRole("heading", { name: "kept" }).waitFor();
     assert.equal(await page.evaluate(() => getComputedStyle(document.body).backgroundColor), "rgb(13, 20, 25)");
@@ -100,7 +101,7 @@ test("the shell", async (t) => {
   await t.test("logging out revokes the token", async () => {
     const oldToken = await token();
     assert.equal(await statusWith(oldToken), 200);
-    await page.getByRole("button", { name: "Log out" }).click();
+    await click("Log out");
     await page.getByLabel("User").waitFor();
     assert.equal(await statusWith(oldToken), 401);
   });

@@ -3,33 +3,30 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { AWKWARD_TEXT, checkPage, eventually, openConsole, startGateway, visit } from "./harness.js";
+import { AWKWARD_TEXT, actionsOn, checkPage, openConsole, startGateway, visit } from "./harness.js";
 
 const STREAMS = "/tidegate/v1/streams";
 
 test("streams", async (t) => {
   const gateway = await startGateway(t);
   const page = await openConsole(t, gateway, { address: "#/streams" });
-  const row = (text) => page.locator("tbody tr", { hasText: text });
-  const press = (name, parent = page) => parent.getByRole("button", { name, exact: true }).click();
-  const hasRows = (count) =>
-    eventually(`there are ${count} rows`, async () => (await page.locator("tbody tr").count()) === count);
+  const { click, confirm, row, see, seeRows } = actionsOn(page);
 
-  await page.getByText("No streams yet").waitFor();
+  await see("No streams yet");
   await checkPage(page, "streams-empty");
   await gateway.api("PUT", `${STREAMS}/open`, { retention: { seconds: 90, bytes: 100_000 } });
 
   await t.test("a new stream has a tenant list, and does not replace another", async () => {
     await page.getByRole("link", { name: "New stream" }).click();
     await page.getByLabel("Name").fill("open");
-    await press("Create the stream");
-    await page.getByText("open already exists").waitFor();
+    await click("Create stream");
+    await see("open already exists");
     await page.getByLabel("Name").fill("weather");
     await page.getByLabel("Maximum age").fill("7");
     await page.getByLabel("Topic levels").fill("");
     await checkPage(page, "stream-new");
-    await press("Create the stream");
-    await page.getByText("No latest values yet").waitFor();
+    await click("Create stream");
+    await see("No latest values yet");
     const { tenants, retention, partitioner } = await gateway.api("GET", `${STREAMS}/weather`);
     assert.deepEqual([tenants, retention.seconds, partitioner.kind], [["edge"], 7 * 86_400, "kafkaDefault"]);
   });
@@ -47,17 +44,17 @@ test("streams", async (t) => {
     assert.match(await row("house/binary").innerText(), /Binary 00 ff 10/);
     assert.match(await row("house/control").innerText(), /Binary 01 02/);
     await checkPage(page, "stream");
-    await press("View", row("house/json"));
+    await click("View", row("house/json"));
     assert.equal(await page.locator("dialog pre").innerText(), '{\n  "temperature": 21.50\n}');
-    await press("Close");
-    await press("Next");
-    await hasRows(9);
+    await click("Close");
+    await click("Next");
+    await seeRows(9);
     await page.getByRole("searchbox").fill("house");
-    await hasRows(4);
+    await seeRows(4);
     await page.getByRole("searchbox").fill("#/wind");
-    await page.getByText("Cannot show the values").waitFor();
+    await see("Cannot show the values");
     await page.getByRole("searchbox").fill("+/7/wind");
-    await hasRows(1);
+    await seeRows(1);
   });
 
   await t.test("editing an open stream restricts it, and keeps its retention", async () => {
@@ -65,16 +62,16 @@ test("streams", async (t) => {
     await row("open").getByText("All tenants").waitFor();
     await checkPage(page, "streams-busy");
     await visit(page, "#/streams/open/edit");
-    await page.getByText("open to all tenants").waitFor();
+    await see("open to all tenants");
     await page.getByLabel("Tenants").fill("plant1, plant2");
-    await press("Save");
-    await page.getByText("Cannot show the values").waitFor();
+    await click("Save");
+    await see("Cannot show the values");
     const { tenants, retention } = await gateway.api("GET", `${STREAMS}/open`);
     assert.deepEqual([tenants, retention], [["plant1", "plant2"], { seconds: 90, bytes: 100_000 }]);
-    await press("Delete");
-    await press("Delete", page.getByRole("dialog"));
+    await click("Delete");
+    await confirm("Delete");
     await row("weather").waitFor();
-    await hasRows(1);
+    await seeRows(1);
   });
 
   await t.test("the state of Kafka is shown if the status has it", async () => {
@@ -89,7 +86,7 @@ test("streams", async (t) => {
     await gateway.addUser("service", ["TIDEGATE_STREAM_DATA"]);
     const reader = await openConsole(t, gateway, { user: "service", address: "#/streams" });
     await reader.getByLabel("Stream name").fill("weather");
-    await press("Open", reader);
+    await click("Open", reader);
     await reader.getByText("house/json").waitFor();
     assert.equal(await reader.locator(".page-header .button").count(), 0);
   });

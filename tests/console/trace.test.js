@@ -3,15 +3,17 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { AWKWARD_TEXT, checkPage, eventually, openConsole, startEndpoint, startGateway, visit } from "./harness.js";
+import {
+  ALLOW_LOOPBACK, AWKWARD_TEXT, actionsOn, checkPage, eventually, openConsole, startEndpoint, startGateway, visit,
+} from "./harness.js";
 
 const MQTT_TOPIC = `tele/${AWKWARD_TEXT}/SENSOR`;
 
 test("a trace shows where a message stops", async (t) => {
-  const gateway = await startGateway(t, '[push]\nallowed_networks = ["127.0.0.0/8"]');
+  const gateway = await startGateway(t, ALLOW_LOOPBACK);
   const [endpoint, client] = await Promise.all([startEndpoint(t), gateway.mqtt()]);
   const page = await openConsole(t, gateway, { address: "#/trace" });
-  const label = (text) => page.getByLabel(text, { exact: true });
+  const { click, label } = actionsOn(page);
   const result = page.getByRole("region", { name: "Path of the message" });
   const stops = async () => {
     await result.locator(".trace-verdict").waitFor({ state: "attached" });
@@ -19,7 +21,7 @@ test("a trace shows where a message stops", async (t) => {
   };
   const trace = async (payload) => {
     if (payload !== undefined) await label("Payload").fill(payload);
-    await page.getByRole("button", { name: "Trace", exact: true }).click();
+    await click("Trace");
     return stops();
   };
   const actionOf = (name) => result.getByRole("link", { name }).getAttribute("href");
@@ -30,7 +32,7 @@ test("a trace shows where a message stops", async (t) => {
   await t.test("at a missing input", async () => {
     await checkPage(page, "trace-empty");
     await client.publishAsync(MQTT_TOPIC, '{"ENERGY":{"Power":40}}', { qos: 1, retain: true });
-    await page.getByRole("button", { name: "Refresh" }).click();
+    await click("Refresh");
     await page.getByRole("button", { name: /^tele/ }).click();
     assert.deepEqual(await stops(), ["No input matches the topic"]);
     assert.equal(await actionOf("Create an input"), `#/workbench?topic=${encodeURIComponent(MQTT_TOPIC)}`);
@@ -83,7 +85,7 @@ test("a trace shows where a message stops", async (t) => {
   await t.test("for pasted messages that are invalid or reserved", async () => {
     assert.deepEqual(await trace('{"type": "t"}'), ["The API refuses it with status 422"]);
     await label("Payload").fill("{");
-    await page.getByRole("button", { name: "Trace", exact: true }).click();
+    await click("Trace");
     await page.getByRole("alert").getByText("The payload is not valid JSON").waitFor();
     await label("Format").selectOption("raw");
     await label("Topic").fill("s/us");

@@ -1,10 +1,14 @@
+// The workbench.
+
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
+import { matchesFilter } from "../../gateway/console/lib/mqtt.js";
 import { highlight } from "../../gateway/console/pages/workbench/highlight.js";
-import { matchesFilter, propose } from "../../gateway/console/pages/workbench/proposal.js";
+import { propose } from "../../gateway/console/pages/workbench/proposal.js";
 import {
-  AWKWARD_TEXT, PASSWORD, checkPage, eventually, openConsole, startEndpoint, startGateway, visit,
+  ALLOW_LOOPBACK, AWKWARD_TEXT, PASSWORD, actionsOn, checkPage, eventually, openConsole, startEndpoint, startGateway,
+  visit,
 } from "./harness.js";
 
 test("proposed filters select all devices of a kind", () => {
@@ -37,7 +41,7 @@ test("highlighting keeps every character", () => {
 });
 
 test("the workbench", async (t) => {
-  const gateway = await startGateway(t, '[push]\nallowed_networks = ["127.0.0.0/8"]\n');
+  const gateway = await startGateway(t, ALLOW_LOOPBACK);
   const endpoint = await startEndpoint(t);
   const client = await gateway.mqtt();
   const publish = (topic, payload) => client.publishAsync(topic, payload, { qos: 1 });
@@ -45,8 +49,7 @@ test("the workbench", async (t) => {
     publish(`tele/${device}/SENSOR`, JSON.stringify({ ENERGY: { Power, Voltage: 231, Total: 12.5 } }));
   const input = () => gateway.api("GET", "/tidegate/v1/inputs/tasmota");
   const page = await openConsole(t, gateway, { address: "#/workbench" });
-  const click = (name, scope = page) => scope.getByRole("button", { name, exact: true }).click();
-  const see = (text, scope = page) => scope.getByText(text).first().waitFor();
+  const { click, confirm, label, see, seeToast } = actionsOn(page);
   const editor = page.getByRole("textbox", { name: "Script", exact: true });
   const results = page.locator(".workbench-preview");
   const dialog = page.getByRole("dialog");
@@ -69,9 +72,9 @@ test("the workbench", async (t) => {
     await see(AWKWARD_TEXT, results.locator("strong"));
     await checkPage(page, "workbench-new-input");
 
-    await page.getByLabel("Device", { exact: true }).fill("plug-{1}");
+    await label("Device").fill("plug-{1}");
     await see("plug-plug1", results);
-    await page.getByLabel("Device", { exact: true }).fill("{1}");
+    await label("Device").fill("{1}");
     await click("Deploy");
     await see("Waiting for the first message");
     const { topic, decoder } = await input();
@@ -85,7 +88,7 @@ test("the workbench", async (t) => {
     await see("already reads this topic");
     await page.getByLabel("Name of the input").fill("tasmota");
     await click("Deploy");
-    await see("There is already an input named tasmota");
+    await see("The input tasmota already exists");
   });
 
   await step("the editor indents, marks errors, and keeps its draft", async () => {
@@ -119,7 +122,7 @@ test("the workbench", async (t) => {
     await page.reload();
     await see("volts 231", results);
     await click("Deploy");
-    await see("Deployed tasmota version 1.");
+    await see("Deployed tasmota v1.");
   });
 
   const device = await gateway.mqtt();
@@ -136,7 +139,7 @@ test("the workbench", async (t) => {
     await edit("  console", "  if (!data.ENERGY) return [];\n  console");
     await see("No data: 1", results);
     await click("Deploy");
-    await see("Deployed tasmota version 2.");
+    await see("Deployed tasmota v2.");
     await eventually("the messages are released", async () => (await input()).status.heldMessages === 0);
     await gateway.api("GET", "/identity/externalIds/c8y_Serial/plug2");
   });
@@ -151,16 +154,16 @@ test("the workbench", async (t) => {
     await edit("data.ENERGY?.Power", "data.ENERGY.Power / 1000");
     await startCanary();
     await click("Roll back");
-    await see("The canary was rolled back.");
+    await seeToast("Rolled back the canary.");
     await startCanary();
     await send("plug1", { ENERGY: { Power: 500 } });
     await page.locator(".stat", { hasText: /^Different1$/ }).waitFor();
     await checkPage(page, "workbench-canary");
     await click("Promote");
-    await see("Deployed tasmota version 3.");
+    await see("Deployed tasmota v3.");
     assert.ok(await page.getByRole("button", { name: "Deploy", exact: true }).isDisabled());
     await click("Roll back to version 1");
-    await see("Deployed tasmota version 1.");
+    await see("Deployed tasmota v1.");
     assert.equal((await input()).decoder.version, 1);
   });
 
@@ -172,12 +175,14 @@ test("the workbench", async (t) => {
       await page.getByRole("link", { name: `Add a ${world}` }).click();
       await see(expected, results);
     };
+    await eventually("all readings are stored", async () =>
+      (await gateway.api("GET", "/measurement/measurements")).measurements.length === 3);
     await visit(page, `#/workbench?subscription=${id}`);
     await editor.fill("(message) => message.body.ENERGY.Power.value > 10");
     await see("Dropped: 2", results);
     await see("Passed: 1", results);
     await click("Deploy");
-    await see("Deployed cloud-filter version 1.");
+    await see("Deployed cloud-filter v1.");
 
     // Only the message that passes the filter reaches the transform.
     await addStep("transform", "Changed: 1");
@@ -186,7 +191,7 @@ test("the workbench", async (t) => {
     await page.getByLabel("Settings as JSON").fill('{"serial": 8949020000012345678}');
     await checkPage(page, "workbench-transform");
     await click("Deploy");
-    await see("Deployed cloud-transform version 1.");
+    await see("Deployed cloud-transform v1.");
     await addStep("processor", "perMinute");
     await page.getByLabel("Plugin").selectOption("window (built in)");
     await see("ENERGY.Power.max", results);
@@ -219,10 +224,10 @@ test("the workbench", async (t) => {
     await click("Run as canary");
     await click("Start the canary");
     await click("Promote");
-    await see("Deployed cloud-filter version 2.");
+    await see("Deployed cloud-filter v2.");
     await eventually("the held message arrives", () => endpoint.bodies.some((body) => body.includes("climate")));
     await click("Remove step");
-    await click("Remove", dialog);
+    await confirm("Remove");
     await page.getByLabel("Name of the script").waitFor();
     assert.deepEqual((await gateway.api("GET", `/notification2/subscriptions/${id}`)).tidegate?.filters ?? [], []);
   });
@@ -238,7 +243,7 @@ test("the workbench", async (t) => {
     await edit("bytes[0]", "bytes[1].oops");
     await click("Deploy");
     await see("The draft fails on 1 message", dialog);
-    await click("Deploy", dialog);
+    await confirm("Deploy");
     const [, secret, url] = /Bearer (\S+)'.* (\S+)$/.exec(await page.locator(".copyable pre").textContent());
     assert.equal((await fetch(url, { method: "POST", headers: { Authorization: `Bearer ${secret}` } })).status, 202);
     assert.ok(!(await page.evaluate(() => JSON.stringify(sessionStorage))).includes(secret));

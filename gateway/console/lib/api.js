@@ -1,5 +1,6 @@
 // Requests to the gateway's HTTP API.
 
+import { parseExactly } from "./json.js";
 import { currentLogin, storeLogin } from "./session.js";
 
 const LOGIN_PATH = "/tidegate/v1/login";
@@ -148,6 +149,28 @@ export async function request(method, target, options) {
  */
 export function get(target, query, signal) {
   return request("GET", target, { query, signal });
+}
+
+/**
+ * Like `request`, for a body that is shown in full or sent back. Long numbers keep their digits, but are not numbers.
+ * @param {string} method
+ * @param {string} target
+ * @param {RequestOptions} [options]
+ */
+export async function requestExactly(method, target, options) {
+  return parseExactly(await (await send(method, target, options)).text());
+}
+
+/**
+ * Returns `null` instead of failing with 404.
+ * @param {string} target
+ * @param {AbortSignal} [signal]
+ */
+export function getIfExists(target, signal) {
+  return requestExactly("GET", target, { signal }).catch((error) => {
+    if (error instanceof ApiError && error.status === 404) return null;
+    throw error;
+  });
 }
 
 /**

@@ -85,20 +85,6 @@ export function searchBox(label, search, value) {
   return h("div", { class: "search" }, icon("search"), box);
 }
 
-/**
- * Parses a field that holds JSON.
- * @param {string} label Names the field in the error.
- * @param {string} text
- * @returns {any} `undefined` if the field is blank.
- */
-export function parseJsonField(label, text) {
-  try {
-    return text.trim() === "" ? undefined : JSON.parse(text);
-  } catch (error) {
-    throw new Error(`${label} is not valid JSON: ${/** @type {Error} */ (error).message}`, { cause: error });
-  }
-}
-
 /** @param {HTMLFormElement} element */
 function controlsOf(element) {
   return /** @type {HTMLInputElement[]} */ ([...element.querySelectorAll("input[name], select[name], textarea[name]")]);

@@ -1,4 +1,6 @@
-// Formats numbers and times for display.
+// Formats numbers, times and text for display.
+
+export const MIB = 2 ** 20;
 
 const MISSING = "–";
 const wholeNumbers = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
@@ -75,4 +77,25 @@ export function ago(time) {
   if (isNaN(seconds)) return MISSING;
   if (Math.abs(seconds) < 2) return "just now";
   return seconds > 0 ? `${duration(seconds)} ago` : `in ${duration(-seconds)}`;
+}
+
+/**
+ * `PENDING_ACCEPTANCE` gives `Pending acceptance`.
+ * @param {string} constant
+ */
+export function sentenceCase(constant) {
+  return capitalize(constant.toLowerCase().replaceAll("_", " "));
+}
+
+/** @param {string} text */
+export function capitalize(text) {
+  return text.charAt(0).toUpperCase() + text.slice(1);
+}
+
+/**
+ * @param {string} text
+ * @param {number} maxChars
+ */
+export function shorten(text, maxChars) {
+  return text.length > maxChars ? `${text.slice(0, maxChars)}…` : text;
 }

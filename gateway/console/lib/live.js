@@ -2,6 +2,8 @@
 
 import { ApiError, send } from "./api.js";
 
+/** The usual interval at which a page reads its data again. */
+export const REFRESH_MS = 3000;
 const RECONNECT_MS = 2000;
 /** The gateway sends a line at least every 5 seconds. */
 const SILENCE_MS = 15_000;
@@ -113,4 +115,14 @@ export function follow(query, signal, onLine, onRefused) {
       await sleep(delay, visible);
     }
   });
+}
+
+/**
+ * Fills a paged table, and keeps it up to date.
+ * @param {{refresh: () => Promise<void>}} list
+ * @param {AbortSignal} signal
+ */
+export async function keepLoaded(list, signal) {
+  await list.refresh();
+  every(REFRESH_MS, signal, list.refresh);
 }

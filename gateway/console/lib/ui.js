@@ -1,10 +1,10 @@
 // The building blocks of pages.
 
-import { fill, h, uniqueId } from "./dom.js";
+import { fill, h, svg, uniqueId } from "./dom.js";
 import { ago, dateTime } from "./format.js";
 import { icon } from "./icons.js";
 
-/** @import { Child } from "./dom.js" */
+/** @import { Child, Leaf } from "./dom.js" */
 /** @import { IconName } from "./icons.js" */
 /** @typedef {"neutral" | "good" | "warning" | "bad" | "info"} Tone */
 
@@ -175,14 +175,15 @@ export function codeBlock(value) {
 
 /**
  * A code block with a button that copies it.
- * @param {string} text
+ * @param {Child} content
  */
-export function copyable(text) {
-  const block = codeBlock(text);
+export function copyable(content) {
+  const block = codeBlock("");
+  fill(block, content);
   const copy = async () => {
     getSelection()?.selectAllChildren(block);
     // The clipboard API is missing on plain HTTP, which is usual on a LAN.
-    if (navigator.clipboard) await navigator.clipboard.writeText(text);
+    if (navigator.clipboard) await navigator.clipboard.writeText(block.textContent ?? "");
     else document.execCommand("copy");
     toast("Copied.");
   };
@@ -256,4 +257,35 @@ export function confirmAction(title, consequence, action) {
     ]);
     element.addEventListener("close", () => resolve(false));
   });
+}
+
+/**
+ * A section that is built when it is first opened.
+ * @param {Child} summary
+ * @param {() => Node} content
+ */
+export function disclosure(summary, content) {
+  const element = h("details", null, h("summary", null, summary));
+  element.addEventListener("toggle", () => element.append(content()), { once: true });
+  return element;
+}
+
+/**
+ * A dialog that only shows something.
+ * @param {string} title
+ * @param {Leaf[]} children
+ */
+export function infoDialog(title, ...children) {
+  dialog(title, (close) => [...children, h("div", { class: "row end" }, button("Close", close))]);
+}
+
+/**
+ * A bar that shows a share. The figure belongs next to it, because screen readers skip the bar.
+ * @param {number} fraction
+ * @param {Tone} tone
+ */
+export function meter(fraction, tone) {
+  const percent = fraction > 0 ? Math.min(Math.max(fraction * 100, 1.5), 100) : 0;
+  return svg("svg", { class: `meter ${tone}`, "aria-hidden": "true" },
+    svg("rect", { width: `${percent}%`, height: "100%", rx: 3 }));
 }

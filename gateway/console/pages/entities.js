@@ -1,16 +1,15 @@
 // NGSI-LD entities and subscriptions.
 
-import { get, path, send } from "../lib/api.js";
+import { get, path, requestExactly } from "../lib/api.js";
 import { fill, h, isolate } from "../lib/dom.js";
 import { searchBox, select } from "../lib/form.js";
-import { count, dateTime } from "../lib/format.js";
-import { every } from "../lib/live.js";
+import { count, dateTime, shorten } from "../lib/format.js";
+import { REFRESH_MS, every } from "../lib/live.js";
 import { replaceQuery } from "../lib/page.js";
 import { pageOf, pagedTable } from "../lib/table.js";
 import { badge, card, codeBlock, emptyState, linkButton, pageHeader, showError, timeAgo } from "../lib/ui.js";
-import { NGSI, REFRESH_MS, loadPage, sectionHeader, shortName } from "./entities/common.js";
+import { NGSI, loadPage, sectionHeader, shortName } from "./entities/common.js";
 import { renderSubscription, renderSubscriptions } from "./entities/subscriptions.js";
-import { parseExactly } from "./inputs/payload.js";
 
 /** @import { Page } from "../lib/page.js" */
 
@@ -51,7 +50,7 @@ function attributeValue(instance, maxChars) {
   const plain = value?.type === "Point" ? value.coordinates ?? value : value?.["@value"] ?? value;
   const text = typeof plain === "string" ? plain : JSON.stringify(plain);
   const unit = instance?.unitCode;
-  return h("span", null, isolate(text.length > maxChars ? `${text.slice(0, maxChars)}…` : text),
+  return h("span", null, isolate(shorten(text, maxChars)),
     unit && [" ", isolate(UNITS.get(unit) ?? unit)]);
 }
 
@@ -82,7 +81,7 @@ async function renderEntities({ root, query, signal }) {
     { "aria-label": "Type", onchange: () => applyFilter().catch(showError) });
   const list = pagedTable({
     columns: [
-      { title: "Id", cell: ({ id }) => entityLink(id) },
+      { title: "ID", cell: ({ id }) => entityLink(id) },
       { title: "Type", cell: typeBadges },
       { title: "Attributes", cell: attributePreview },
       { title: "Modified", cell: ({ modifiedAt }) => timeAgo(modifiedAt) },
@@ -106,14 +105,14 @@ async function renderEntities({ root, query, signal }) {
 
   await list.refresh();
   fill(root, sectionHeader("#/entities"), card({ class: "entities-list" },
-    h("div", { class: "row" }, searchBox("Search by id", applyFilter, search), type), list.element));
+    h("div", { class: "row" }, searchBox("Search by ID", applyFilter, search), type), list.element));
   every(2 * REFRESH_MS, signal, list.refresh);
 }
 
 /** @param {any} instance */
 function subAttributes(instance) {
   return Object.entries(instance).filter(([name]) => !ATTRIBUTE_FIELDS.includes(name)).map(([name, value]) =>
-    h("small", { class: "entities-detail" }, isolate(shortName(name)), ": ", attributeValue(value, 100)));
+    h("small", { class: "detail" }, isolate(shortName(name)), ": ", attributeValue(value, 100)));
 }
 
 /**
@@ -132,8 +131,7 @@ async function renderEntity({ root, signal }, id) {
       { title: "Updated", cell: ({ instance }) => timeAgo(instance.observedAt ?? instance.modifiedAt) },
     ],
     async load(page) {
-      const response = await send("GET", NGSI + path`/entities/${id}`, { query: { options: "sysAttrs" }, signal });
-      entity = parseExactly(await response.text());
+      entity = await requestExactly("GET", NGSI + path`/entities/${id}`, { query: { options: "sysAttrs" }, signal });
       const text = JSON.stringify(entity, null, 2);
       if (json.textContent !== text) json.textContent = text;
       const attributes = attributesOf(entity);

@@ -1,13 +1,13 @@
 // The MQTT explorer: the live tree of ordinary topics, and the broker's clients.
 
-import { ApiError } from "../lib/api.js";
+import { ApiError, get } from "../lib/api.js";
 import { fill, h } from "../lib/dom.js";
 import { searchBox } from "../lib/form.js";
 import { rate } from "../lib/format.js";
 import { icon } from "../lib/icons.js";
 import { every, follow } from "../lib/live.js";
+import { publishCommand } from "../lib/mqtt.js";
 import { replaceQuery } from "../lib/page.js";
-import { currentLogin } from "../lib/session.js";
 import { badge, button, card, copyable, emptyState, errorNotice, pageHeader, showError, tabs } from "../lib/ui.js";
 import { clientCards } from "./explorer/clients.js";
 import { topicDetails } from "./explorer/details.js";
@@ -34,16 +34,13 @@ function header(current, status) {
   ];
 }
 
-function noTopics() {
-  const { tenant, user } = currentLogin() ?? {};
-  const login = `'${`${tenant}/${user}`.replaceAll("'", "'\\''")}'`;
+/** @param {AbortSignal} signal */
+async function noTopics(signal) {
+  const { command, advice } = publishCommand((await get("/tidegate/v1/overview", {}, signal)).mqtt?.listener);
   return card({ class: "explorer-empty" },
-    emptyState("explorer", "Waiting for the first message",
-      "Point a device at the gateway's MQTT listener, and its topics appear here as it publishes. Or try it yourself:"),
-    copyable(`mosquitto_pub -h ${location.hostname} -u ${login} -P PASSWORD -t hall/temperature -m 21.5`),
-    h("p", { class: "muted" },
-      "The listener's address is the setting ", h("code", null, "mqtt.addr"), ". ",
-      "Topics of the Cumulocity and DSH APIs are not shown."));
+    emptyState("explorer", "Waiting for the first message", advice),
+    copyable(command),
+    h("p", { class: "muted" }, "Topics of the Cumulocity and DSH APIs are not shown."));
 }
 
 /** @param {Page} page */
@@ -61,7 +58,7 @@ async function renderTopics({ root, query, signal }) {
     // On a narrow screen, the details are below the tree.
     details.element.scrollIntoView({ block: "nearest" });
   });
-  await Promise.all([tree.search(search), selected && details.show(selected)]);
+  const [empty] = await Promise.all([noTopics(signal), tree.search(search), selected && details.show(selected)]);
   // A topic beyond the first page of its level is easier to find by its name.
   if (selected && !(await tree.select(selected)) && !search && details.hasMessage()) {
     if (new Blob([selected]).size <= MAX_SEARCH_BYTES) await tree.search(search = selected);
@@ -73,7 +70,7 @@ async function renderTopics({ root, query, signal }) {
     await tree.search(text);
     showContent();
   }, search);
-  const [status, problem, empty] = [h("span"), h("div", { hidden: true }), noTopics()];
+  const [status, problem] = [h("span"), h("div", { hidden: true })];
   const pause = button("Pause", () => {
     isPaused = !isPaused;
     fill(pause, icon(isPaused ? "play" : "pause"), isPaused ? "Resume" : "Pause");

@@ -2,15 +2,16 @@
 
 import { get, path } from "../lib/api.js";
 import { fill, h } from "../lib/dom.js";
-import { number } from "../lib/format.js";
-import { every } from "../lib/live.js";
+import { number, shorten } from "../lib/format.js";
+import { describeSource } from "../lib/inputs.js";
+import { REFRESH_MS, every } from "../lib/live.js";
+import { describeUse } from "../lib/plugins.js";
+import { INPUTS } from "../lib/resources.js";
 import { pageFrom, pageQuery, pagedTable } from "../lib/table.js";
 import { card, emptyState, linkButton, pageHeader } from "../lib/ui.js";
 import { renderInput } from "./inputs/detail.js";
 import { renderInputForm } from "./inputs/form.js";
-import {
-  INPUTS, REFRESH_MS, decoderName, describeSource, droppedMessages, problemOf, stateBadge,
-} from "./inputs/summary.js";
+import { droppedMessages, problemOf, stateBadge } from "./inputs/summary.js";
 
 /** @import { Page } from "../lib/page.js" */
 
@@ -19,8 +20,7 @@ const MAX_PROBLEM_CHARS = 140;
 /** @param {any} input */
 function stateCell({ status }) {
   const problem = problemOf(status)?.reason;
-  return [stateBadge(status), problem && h("small", { class: "inputs-detail" },
-    problem.length > MAX_PROBLEM_CHARS ? `${problem.slice(0, MAX_PROBLEM_CHARS)}…` : problem)];
+  return [stateBadge(status), problem && h("small", { class: "detail" }, shorten(problem, MAX_PROBLEM_CHARS))];
 }
 
 /** @param {Page} page */
@@ -33,8 +33,8 @@ async function renderList({ root, signal }) {
     columns: [
       { title: "Name", cell: ({ name }) => h("a", { href: path`#/inputs/${name}` }, name) },
       { title: "Source", cell: (input) =>
-        [describeSource(input), input.topic !== "#" && h("code", { class: "inputs-detail" }, input.topic)] },
-      { title: "Decoder", cell: decoderName },
+        [describeSource(input), input.topic !== "#" && h("code", { class: "detail" }, input.topic)] },
+      { title: "Decoder", cell: ({ decoder }) => describeUse(decoder) },
       { title: "State", cell: stateCell },
       { title: "Received", kind: "number", cell: ({ status }) => number(status.received) },
       { title: "Decoded", kind: "number", cell: ({ status }) => number(status.decoded) },
@@ -44,7 +44,7 @@ async function renderList({ root, signal }) {
     load: async (page) => pageFrom(await get(INPUTS, pageQuery(page), signal), "inputs"),
     empty: () => emptyState("input", "No inputs yet",
       "An input takes raw messages from an MQTT topic, a webhook, another broker or a stream, and decodes them.",
-      linkButton("Create the first input", "#/workbench", { kind: "primary" })),
+      linkButton("New input", "#/workbench", { kind: "primary", icon: "plus" })),
   });
   await list.refresh();
   const description = "Turn raw messages into measurements, events and alarms. Counters restart with the gateway.";

@@ -1,24 +1,21 @@
 // Outputs: the list, and the state of one output.
 
 import { get, path, request } from "../lib/api.js";
+import { outputState, stateBadge, topicLink } from "../lib/consumers.js";
+import { deleteButton } from "../lib/delete-button.js";
 import { fill, h, isolate } from "../lib/dom.js";
 import { bytes, count, duration, number, rate } from "../lib/format.js";
-import { every } from "../lib/live.js";
+import { REFRESH_MS, every, keepLoaded } from "../lib/live.js";
 import { navigate } from "../lib/page.js";
+import { OUTPUTS, canReadTopics, getTopicOf, topicPath } from "../lib/resources.js";
+import { siteFileButton } from "../lib/site-file.js";
 import { pageFrom, pageQuery, pagedTable } from "../lib/table.js";
-import {
-  badge, button, card, confirmAction, emptyState, facts, linkButton, notice, pageHeader, stat, timeAgo, toast,
-} from "../lib/ui.js";
-import { outputState, stateBadge } from "./delivery/consumers.js";
-import { OUTPUTS, canReadTopics, getTopicOf, topicPath } from "./delivery/requests.js";
-import { siteFileButton } from "./delivery/site-file.js";
+import { badge, button, card, emptyState, facts, linkButton, notice, pageHeader, stat, timeAgo } from "../lib/ui.js";
 import { deadLetterCard } from "./outputs/dead-letters.js";
 import { renderEdit, renderNew } from "./outputs/form.js";
 import { KINDS, kindOf } from "./outputs/kinds.js";
 
 /** @import { Page } from "../lib/page.js" */
-
-const REFRESH_MS = 3000;
 
 /** @param {Page} page */
 export async function render(page) {
@@ -42,11 +39,6 @@ async function withConsumers(outputs, signal) {
   }));
 }
 
-/** @param {any} output */
-function topicLink(output) {
-  return canReadTopics() ? h("a", { href: `#${topicPath(output)}` }, output.subscription) : output.subscription;
-}
-
 /** @param {Page} page */
 async function renderList({ root, signal }) {
   const create = () => linkButton("New output", "#/outputs/new", { kind: "primary", icon: "plus" });
@@ -58,7 +50,8 @@ async function renderList({ root, signal }) {
       {
         title: "Destination",
         cell: ({ push, lastError }) => h("div", { class: "outputs-destination" },
-          h("code", { class: "truncate", title: push.uri }, push.uri), lastError && h("small", null, lastError)),
+          h("code", { class: "truncate", title: push.uri }, push.uri),
+          lastError && h("small", { class: "fault" }, lastError)),
       },
       canReadTopics() && { title: "Waiting", kind: "number", cell: ({ consumer }) => number(consumer?.messages) },
       {
@@ -74,8 +67,7 @@ async function renderList({ root, signal }) {
     empty: () => emptyState("output", "No outputs yet",
       "Send data to an HTTP endpoint, an MQTT broker, InfluxDB, AWS, Azure, Cumulocity, a stream or Kafka.", create()),
   });
-  await list.refresh();
-  every(REFRESH_MS, signal, list.refresh);
+  await keepLoaded(list, signal);
   const description = "An output sends a topic's messages to a destination, and retries while that is unreachable.";
   fill(root, pageHeader("Outputs", { description, actions: [siteFileButton(signal), create()] }),
     card({}, list.element));
@@ -93,7 +85,7 @@ function summaryOf({ consumer, deadLetters, lastError, failingSince, attempts, o
         stat("Waiting", number(consumer.messages), {
           detail: consumer.messages > 0 && `${bytes(consumer.bytes)}, for up to ${duration(consumer.oldestAgeSeconds)}`,
         }),
-        stat("Sent", rate(consumer.ackRate), {
+        stat("Delivered", rate(consumer.ackRate), {
           detail: consumer.lastAcknowledged && ["Last: ", timeAgo(consumer.lastAcknowledged)],
         }),
       ],
@@ -140,13 +132,12 @@ async function renderDetail({ root, signal }, id) {
       delivered ? notice("good", "The test succeeded.") : notice("bad", "The test failed: ", isolate(error)));
   }
 
-  async function remove() {
-    const consequence = ["The output ", isolate(output.subscriber), " loses its waiting messages and dead letters."];
-    if (!(await confirmAction("Delete this output?", consequence, "Delete"))) return;
-    await request("DELETE", target);
-    toast("The output was deleted.");
-    navigate("#/outputs");
-  }
+  const remove = deleteButton({
+    what: `the output ${output.subscriber}`,
+    consequence: "Its waiting messages and dead letters are deleted.",
+    target,
+    onDeleted: () => navigate("#/outputs"),
+  });
 
   await deadLetters.refresh();
   show();
@@ -156,8 +147,7 @@ async function renderDetail({ root, signal }, id) {
     pageHeader(output.subscriber, {
       parent: ["Outputs", "#/outputs"],
       status,
-      actions: [button("Send a test", test), pause, linkButton("Edit", path`#/outputs/${id}/edit`),
-        button("Delete", remove, { kind: "danger" })],
+      actions: [button("Send a test", test), pause, linkButton("Edit", path`#/outputs/${id}/edit`), remove],
     }),
     testResult,
     summary,

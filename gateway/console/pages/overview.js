@@ -3,6 +3,7 @@
 import { get } from "../lib/api.js";
 import { fill, h } from "../lib/dom.js";
 import { count, duration, number, rate, shortNumber } from "../lib/format.js";
+import { link } from "../lib/links.js";
 import { every, follow } from "../lib/live.js";
 import { hasRole } from "../lib/session.js";
 import { card, emptyState, notice, pageHeader, stat } from "../lib/ui.js";
@@ -10,7 +11,6 @@ import { createCharts } from "./overview/charts.js";
 import { createDiagram } from "./overview/diagram.js";
 import { createGuide } from "./overview/guide.js";
 import { checksCard, healthBadge, problemsCard } from "./overview/health.js";
-import { link } from "./overview/links.js";
 import { lossesCard } from "./overview/losses.js";
 import { patch } from "./overview/patch.js";
 import { alarmsCard, diskCard } from "./overview/totals.js";
@@ -24,7 +24,7 @@ const METRICS_ROLES = ["TIDEGATE_METRICS_READ", "TIDEGATE_OPERATOR"];
 
 /** @param {Overview} overview */
 function tiles({ mqtt, traffic, backlog, devices, alarms }) {
-  const total = (/** @type {{count: number}} */ counter) => ({ detail: `${shortNumber(counter.count)} since start` });
+  const total = (/** @type {{count: number}} */ counter) => ({ detail: `${shortNumber(counter.count)} since startup` });
   const stored = traffic?.stored ?? traffic?.decoded;
   const open = alarms ? alarms.critical + alarms.major + alarms.minor + alarms.warning : 0;
   const urgent = alarms ? alarms.critical + alarms.major : 0;

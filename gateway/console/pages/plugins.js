@@ -1,16 +1,17 @@
 // Plugins: the list, and the versions and uses of one plugin.
 
-import { get, path, request, send } from "../lib/api.js";
+import { get, path, request } from "../lib/api.js";
+import { deleteButton } from "../lib/delete-button.js";
 import { fill, h, isolate } from "../lib/dom.js";
 import { bytes, count, number } from "../lib/format.js";
 import { navigate } from "../lib/page.js";
+import { faultCount, fetchPluginFile, stepsOf, worldOf } from "../lib/plugins.js";
+import { INPUTS, PLUGINS, SUBSCRIPTIONS, getAll } from "../lib/resources.js";
 import { hasRole } from "../lib/session.js";
 import { pageOf, pagedTable } from "../lib/table.js";
 import {
-  badge, button, card, confirmAction, download, emptyState, linkButton, notice, pageHeader, stat, timeAgo, toast,
+  badge, button, card, download, emptyState, linkButton, notice, pageHeader, stat, timeAgo, toast,
 } from "../lib/ui.js";
-import { faultCount, pluginsOf, worldOf } from "./delivery/plugin-names.js";
-import { INPUTS, PLUGINS, SUBSCRIPTIONS, canManageDelivery, getAll } from "./delivery/requests.js";
 import { openUpload } from "./plugins/upload.js";
 
 /** @import { Page } from "../lib/page.js" */
@@ -82,16 +83,13 @@ async function renderList(page) {
  * @param {AbortSignal} signal
  */
 async function findUses({ name, builtIn }, signal) {
-  const [inputs, subscriptions] = await Promise.all([
-    hasRole("TIDEGATE_INPUT_ADMIN") ? getAll(INPUTS, signal) : [],
-    canManageDelivery() ? getAll(SUBSCRIPTIONS, signal) : [],
-  ]);
+  const [inputs, subscriptions] = await Promise.all([getAll(INPUTS, signal), getAll(SUBSCRIPTIONS, signal)]);
   const implied = (/** @type {any} */ { subscriptionFilter, fragmentsToCopy }) =>
     [{ plugin: subscriptionFilter?.typeFilter && "type-filter" }, { plugin: fragmentsToCopy && "fragments-to-copy" }];
   return [
     ...inputs.map((input) =>
       ({ ...input.decoder, kind: "Input", title: input.name, href: path`#/inputs/${input.name}` })),
-    ...subscriptions.flatMap((item) => [...pluginsOf(item), ...implied(item)].map((use) =>
+    ...subscriptions.flatMap((item) => [...stepsOf(item).map(({ use }) => use), ...implied(item)].map((use) =>
       ({ ...use, kind: "Subscription", title: item.subscription, href: path`#/subscriptions/${item.id}` }))),
   ].filter(({ plugin, version }) => plugin === name && !version === Boolean(builtIn));
 }
@@ -111,25 +109,23 @@ async function renderDetail(page, name) {
   /** @param {number} [version] */
   async function release(version) {
     const { passed, held, lastFault } = await request("POST", `${versionTarget(version)}/release`);
-    toast(`The quarantine was lifted. Messages released: ${number(passed)}. Still held: ${number(held)}. ` +
+    toast(`Lifted the quarantine. Messages released: ${number(passed)}. Still held: ${number(held)}. ` +
       (lastFault?.reason ?? ""), held > 0 ? "warning" : "good");
     await page.reload();
   }
 
   /** @param {number} [version] All versions if absent. */
-  async function remove(version) {
-    const what = version ? `version ${version}` : "this plugin with all its versions";
-    const advice = "Download the file first if you have no other copy.";
-    if (!(await confirmAction(`Delete ${what}?`, advice, "Delete"))) return;
-    await request("DELETE", versionTarget(version));
-    toast(version ? `Version ${version} was deleted.` : "The plugin was deleted.");
-    if (version && versions.length > 1) await page.reload();
-    else navigate("#/plugins");
-  }
+  const removeButton = (version) => deleteButton({
+    what: version ? `version ${version}` : `all versions of ${name}`,
+    consequence: "Download the file first if you have no other copy.",
+    target: versionTarget(version),
+    onDeleted: () => (version && versions.length > 1 ? page.reload() : navigate("#/plugins")),
+    inRow: Boolean(version),
+  });
 
   /** @param {any} version */
   async function save({ version, language }) {
-    const response = await send("GET", `${versionTarget(version)}/wasm`, { headers: { Accept: "*/*" } });
+    const response = await fetchPluginFile(name, version);
     download(`${name}.${language === "javascript" ? "js" : "wasm"}`, await response.blob());
   }
 
@@ -144,8 +140,7 @@ async function renderDetail(page, name) {
         kind: "actions",
         cell: (item) => [
           button("Download", () => save(item), { small: true, label: `Download version ${item.version}` }),
-          canEdit() &&
-            button("Delete", () => remove(item.version), { small: true, label: `Delete version ${item.version}` }),
+          canEdit() && removeButton(item.version),
         ],
       },
     ],
@@ -184,12 +179,12 @@ async function renderDetail(page, name) {
         versions[0]?.language === "javascript" &&
           linkButton("Open in the workbench", path`#/workbench?plugin=${name}`, { icon: "code" }),
         button("Upload a new version", () => openUpload(page, name), { icon: "upload" }),
-        button("Delete", () => remove(), { kind: "danger" }),
+        removeButton(),
       ],
     }),
     versions.map(problem),
     h("div", { class: "stats" },
-      stat("Messages", number(total("messages")), { detail: "Since the gateway started" }),
+      stat("Messages", number(total("messages")), { detail: "since startup" }),
       stat("Dropped", number(total("dropped"))),
       stat("Faults", number(sum(versions, ({ usage }) => faultCount(usage)))),
       stat("CPU time", `${number(total("processorMicroseconds") / 1000)} ms`)),

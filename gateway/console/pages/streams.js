@@ -1,24 +1,21 @@
 // Streams, their settings and their latest values.
 
-import { get, path, request } from "../lib/api.js";
+import { get, path } from "../lib/api.js";
+import { deleteButton } from "../lib/delete-button.js";
 import { fill, h, isolate } from "../lib/dom.js";
 import { field, form, input } from "../lib/form.js";
 import { bytes, count, dateTime, duration, number } from "../lib/format.js";
-import { every } from "../lib/live.js";
+import { REFRESH_MS, every } from "../lib/live.js";
 import { navigate } from "../lib/page.js";
+import { NEARLY_FULL } from "../lib/resources.js";
 import { hasRole } from "../lib/session.js";
 import { pageOf, pagedTable } from "../lib/table.js";
-import {
-  badge, button, card, confirmAction, emptyState, facts, linkButton, notice, pageHeader, stat, toast,
-} from "../lib/ui.js";
+import { badge, card, emptyState, facts, linkButton, notice, pageHeader, stat } from "../lib/ui.js";
 import { STREAMS, renderStreamForm } from "./streams/form.js";
 import { latestValuesCard } from "./streams/latest-values.js";
 
 /** @import { Page } from "../lib/page.js" */
 
-const REFRESH_MS = 5000;
-/** `tidegate status` warns at the same level. */
-const NEARLY_FULL = 0.8;
 const DESCRIPTION = "Logs of messages that DSH clients and local services share, with the latest value of each topic.";
 
 const isAdmin = () => hasRole("TIDEGATE_STREAM_ADMIN");
@@ -56,8 +53,7 @@ function kafkaNotices(signal) {
 
 /** @param {Page} page */
 async function renderList({ root, signal }) {
-  const create = (/** @type {string} */ text) =>
-    linkButton(text, "#/streams?new=true", { kind: "primary", icon: "plus" });
+  const create = () => linkButton("New stream", "#/streams?new=true", { kind: "primary", icon: "plus" });
   const list = pagedTable({
     columns: [
       { title: "Name", cell: ({ name }) => h("a", { href: path`#/streams/${name}` }, name) },
@@ -72,11 +68,11 @@ async function renderList({ root, signal }) {
     load: async (page) => pageOf((await get(STREAMS, {}, signal)).streams, page),
     empty: () => emptyState("stream", "No streams yet",
       "You need a stream for clients of the DSH Messaging API, or to share messages with Kafka.",
-      create("Create the first stream")),
+      create()),
   });
   await list.refresh();
   fill(root,
-    pageHeader("Streams", { description: DESCRIPTION, actions: create("New stream") }),
+    pageHeader("Streams", { description: DESCRIPTION, actions: create() }),
     kafkaNotices(signal),
     card({}, list.element));
   every(REFRESH_MS, signal, list.refresh);
@@ -119,24 +115,23 @@ async function renderStream(page, name) {
   const stats = stream && h("div", { class: "stats" }, summary(stream));
   if (stats) every(REFRESH_MS, signal, async () => fill(stats, summary(await get(target, {}, signal))));
 
-  async function remove() {
-    const consequence = "All its records and latest values on this gateway are deleted.";
-    if (!(await confirmAction(`Delete the stream ${name}?`, consequence, "Delete"))) return;
-    await request("DELETE", target);
-    toast(`Deleted the stream ${name}.`);
-    navigate("#/streams");
-  }
+  const remove = deleteButton({
+    what: `the stream ${name}`,
+    consequence: "All its records and latest values on this gateway are deleted.",
+    target,
+    onDeleted: () => navigate("#/streams"),
+  });
 
   fill(root,
     pageHeader(name, { parent: ["Streams", "#/streams"], actions: [
-      stream && button("Delete", remove, { kind: "danger" }),
       hasRole("TIDEGATE_INPUT_ADMIN") && hasRole("TIDEGATE_STREAM_DATA") &&
         linkButton("Create an input", path`#/inputs?new=true&stream=${name}`, { icon: "input" }),
       stream && linkButton("Edit", path`#/streams/${name}/edit`),
+      stream && remove,
     ] }),
     kafkaNotices(signal),
     stats,
-    stream && card({}, facts([
+    stream && card({ title: "Settings" }, facts([
       ["MQTT topics", h("code", null, `/tt/${name}/#`)],
       ["Tenants", tenantsOf(stream)],
       ["Created", dateTime(stream.creationTime)],

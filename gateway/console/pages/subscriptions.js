@@ -1,25 +1,21 @@
 // Subscriptions: the list, and one subscription with its plugins and consumers.
 
-import { get, path, request } from "../lib/api.js";
-import { fill, h, isolate } from "../lib/dom.js";
+import { get, path } from "../lib/api.js";
+import { CONSUMER_COLUMNS, noConsumers, topicLink, withOutputs } from "../lib/consumers.js";
+import { deleteButton } from "../lib/delete-button.js";
+import { devicesOf } from "../lib/devices.js";
+import { fill, h } from "../lib/dom.js";
 import { count, number } from "../lib/format.js";
-import { every } from "../lib/live.js";
+import { REFRESH_MS, every } from "../lib/live.js";
 import { navigate } from "../lib/page.js";
+import { faultCount, pluginLink, stepsOf } from "../lib/plugins.js";
+import { SUBSCRIPTIONS, canReadTopics, getOutputsOf, getTopicOf, newOutputAddress } from "../lib/resources.js";
+import { siteFileButton } from "../lib/site-file.js";
 import { pageFrom, pageOf, pageQuery, pagedTable } from "../lib/table.js";
-import {
-  badge, button, card, confirmAction, emptyState, facts, linkButton, notice, pageHeader, toast,
-} from "../lib/ui.js";
-import { CONSUMER_COLUMNS, noConsumers, withOutputs } from "./delivery/consumers.js";
-import { faultCount, pluginLink, pluginsOf } from "./delivery/plugin-names.js";
-import {
-  SUBSCRIPTIONS, canReadTopics, getOutputsOf, getTopicOf, newOutputAddress, topicPath,
-} from "./delivery/requests.js";
-import { siteFileButton } from "./delivery/site-file.js";
+import { badge, card, emptyState, facts, linkButton, notice, pageHeader } from "../lib/ui.js";
 import { ON_FAULT, renderForm } from "./subscriptions/form.js";
 
 /** @import { Page } from "../lib/page.js" */
-
-const REFRESH_MS = 3000;
 
 /** @param {Page} page */
 export async function render(page) {
@@ -27,11 +23,6 @@ export async function render(page) {
   if (id === undefined) return renderList(page);
   if (id === "new" || action === "edit") return renderForm(page, id === "new" ? null : id);
   return renderDetail(page, id);
-}
-
-/** @param {any} subscription */
-function devicesOf({ context, source }) {
-  return context === "mo" ? h("a", { href: path`#/devices/${source.id}` }, source.name ?? source.id) : "All devices";
 }
 
 /** @param {any} subscription */
@@ -53,7 +44,7 @@ async function renderList({ root, signal }) {
       { title: "Devices", cell: devicesOf },
       { title: "Data", cell: dataOf },
       { title: "Types", cell: ({ subscriptionFilter }) => subscriptionFilter?.typeFilter },
-      { title: "Plugins", cell: (row) => pluginsOf(row).map(({ plugin }) => plugin).join(" → ") || null },
+      { title: "Plugins", cell: (row) => stepsOf(row).map(({ use }) => use.plugin).join(" → ") || null },
     ],
     load: async (page) => pageFrom(await get(SUBSCRIPTIONS, pageQuery(page), signal), "subscriptions"),
     empty: () => emptyState("filter", "No subscriptions yet",
@@ -63,16 +54,6 @@ async function renderList({ root, signal }) {
   const description = "A subscription selects device data, runs filters and transforms on it, and feeds a topic.";
   fill(root, pageHeader("Subscriptions", { description, actions: [siteFileButton(signal), create()] }),
     card({}, list.element));
-}
-
-/** @param {any} subscription */
-async function remove({ id, subscription }) {
-  const consequence = ["The subscription ", isolate(subscription), " stops forwarding, and its held messages are " +
-    "deleted. The topic's consumers and outputs stay, and still get the messages that wait for them."];
-  if (!(await confirmAction("Delete this subscription?", consequence, "Delete"))) return;
-  await request("DELETE", SUBSCRIPTIONS + path`/${id}`);
-  toast("The subscription was deleted.");
-  navigate("#/subscriptions");
 }
 
 /**
@@ -123,7 +104,13 @@ async function renderDetail({ root, signal }, id) {
       actions: [
         linkButton("Trace a message", path`#/trace?subscription=${id}`, { icon: "trace" }),
         linkButton("Edit", path`#/subscriptions/${id}/edit`),
-        button("Delete", () => remove(subscription), { kind: "danger" }),
+        deleteButton({
+          what: `the subscription ${name}`,
+          consequence: "It stops forwarding, and its held messages are deleted. The topic's consumers and outputs " +
+            "stay, and still get the messages that wait for them.",
+          target: SUBSCRIPTIONS + path`/${id}`,
+          onDeleted: () => navigate("#/subscriptions"),
+        }),
       ],
     }),
     held,
@@ -133,7 +120,7 @@ async function renderDetail({ root, signal }, id) {
       ["Types", subscription.subscriptionFilter?.typeFilter],
       ["Fragments", subscription.fragmentsToCopy?.join(", ")],
       ["If a plugin fails", ON_FAULT[subscription.tidegate?.onFault ?? "hold"]],
-      ["Topic", canReadTopics() ? h("a", { href: `#${topicPath(subscription)}` }, name) : name],
+      ["Topic", topicLink(subscription)],
     ])),
     card({
       title: "Filters and transforms",

@@ -1,25 +1,21 @@
 // Topics: the list, and what waits for whom in one topic.
 
-import { get, path, request } from "../lib/api.js";
-import { fill, h, isolate } from "../lib/dom.js";
+import { get, path } from "../lib/api.js";
+import { CONSUMER_COLUMNS, noConsumers, withOutputs } from "../lib/consumers.js";
+import { deleteButton } from "../lib/delete-button.js";
+import { fill, h } from "../lib/dom.js";
 import { searchBox } from "../lib/form.js";
 import { bytes, count, duration, number, rate } from "../lib/format.js";
-import { every } from "../lib/live.js";
+import { REFRESH_MS, every, keepLoaded } from "../lib/live.js";
 import { replaceQuery } from "../lib/page.js";
+import { NEARLY_FULL, SUBSCRIPTIONS, canManageDelivery, getOutputsOf, topicPath } from "../lib/resources.js";
 import { currentLogin, hasRole } from "../lib/session.js";
 import { pageFrom, pageOf, pageQuery, pagedTable } from "../lib/table.js";
-import {
-  badge, button, card, confirmAction, emptyState, linkButton, notice, pageHeader, stat, toast,
-} from "../lib/ui.js";
-import { CONSUMER_COLUMNS, noConsumers, withOutputs } from "./delivery/consumers.js";
-import { SUBSCRIPTIONS, canManageDelivery, getOutputsOf, topicPath } from "./delivery/requests.js";
+import { badge, button, card, emptyState, linkButton, meter, notice, pageHeader, stat } from "../lib/ui.js";
 import { showWaitingMessages, watchCard } from "./topics/messages.js";
 import { settingsCard } from "./topics/settings.js";
 
 /** @import { Page } from "../lib/page.js" */
-
-const REFRESH_MS = 3000;
-const NEARLY_FULL = 0.8;
 
 /** @param {Page} page */
 export async function render(page) {
@@ -35,9 +31,7 @@ function usedShare({ persistence, figures, policy }) {
 /** @param {any} topic */
 function quotaUse(topic) {
   if (topic.persistence !== "persistent") return `${bytes(topic.figures.bytes)} in memory`;
-  const bar = h("span", { class: usedShare(topic) < NEARLY_FULL ? "info" : "bad" });
-  bar.style.width = `${Math.ceil(usedShare(topic) * 100)}%`;
-  return [h("span", { class: "topics-quota" }, bar),
+  return [meter(usedShare(topic), usedShare(topic) < NEARLY_FULL ? "info" : "bad"),
     `${bytes(topic.figures.bytes)} of ${bytes(topic.policy.quotaBytes)}`];
 }
 
@@ -65,15 +59,14 @@ async function renderList({ root, query, signal }) {
         canManageDelivery() &&
           linkButton("New subscription", "#/subscriptions/new", { kind: "primary", icon: "plus" }))),
   });
-  await list.refresh();
-  every(REFRESH_MS, signal, list.refresh);
+  await keepLoaded(list, signal);
   const search = searchBox("Search topics", (text) => {
     name = text;
     replaceQuery({ name });
     return list.refresh(1);
   }, name);
   const description = "A topic keeps each message until all of its consumers have acknowledged it.";
-  fill(root, pageHeader("Topics", { description }), card({}, search, list.element));
+  fill(root, pageHeader("Topics", { description }), card({ class: "topics-list" }, search, list.element));
 }
 
 /** @param {any} topic */
@@ -106,20 +99,6 @@ function statistics(topic) {
 }
 
 /**
- * @param {any} topic
- * @param {any} consumer
- */
-async function removeConsumer({ name, persistence }, consumer) {
-  const consequence = [isolate(consumer.name), ` loses its backlog of ${count(consumer.messages, "message")}. ` +
-    "A client that later connects under this name gets only new messages."];
-  if (!(await confirmAction("Remove this consumer?", consequence, "Remove"))) return;
-  const tenant = currentLogin()?.tenant ?? "";
-  await request("DELETE", path`/service/messaging-management/tenants/${tenant}/namespaces/relnotif` +
-    path`/topics/${name}/types/${persistence}/subscribers/${consumer.name}`);
-  toast("The consumer was removed.");
-}
-
-/**
  * @param {Page} page
  * @param {{persistence: string, name: string}} key
  */
@@ -134,10 +113,16 @@ async function renderDetail(page, key) {
     canReadMessages && consumer.messages > 0 && button("Show messages", () =>
       showWaitingMessages(key, consumer, signal), { small: true, label: `Show messages for ${consumer.name}` }),
     // An output is deleted on its own page, which says what else is lost.
-    canRemove && !consumer.push && button("Remove", async () => {
-      await removeConsumer(key, consumer);
-      await consumers.refresh();
-    }, { small: true, kind: "danger", label: `Remove ${consumer.name}` }),
+    canRemove && !consumer.push && deleteButton({
+      verb: ["Remove", "Removed"],
+      what: `the consumer ${consumer.name}`,
+      consequence: `It loses its backlog of ${count(consumer.messages, "message")}. ` +
+        "A client that later connects under this name gets only new messages.",
+      target: path`/service/messaging-management/tenants/${currentLogin()?.tenant ?? ""}/namespaces/relnotif` +
+        path`/topics/${key.name}/types/${key.persistence}/subscribers/${consumer.name}`,
+      onDeleted: consumers.refresh,
+      inRow: true,
+    }),
   ];
   /** @type {ReturnType<typeof pagedTable>} */
   const consumers = pagedTable({

@@ -4,10 +4,12 @@ import { fill, h } from "../lib/dom.js";
 import { checkbox, field, form, input, select, textArea } from "../lib/form.js";
 import { count } from "../lib/format.js";
 import { icon } from "../lib/icons.js";
+import { readsOwnBroker } from "../lib/inputs.js";
+import { parseJsonField } from "../lib/json.js";
+import { INPUTS, canManageDelivery, getAll } from "../lib/resources.js";
 import { hasRole } from "../lib/session.js";
-import { card, codeBlock, emptyState, linkButton, notice, pageHeader, showError } from "../lib/ui.js";
-import { INPUTS, canManageDelivery, getAll, parseExactly } from "./delivery/requests.js";
-import { Trace, readsOwnBroker } from "./trace/explain.js";
+import { card, codeBlock, disclosure, emptyState, linkButton, notice, pageHeader, showError } from "../lib/ui.js";
+import { Trace } from "./trace/explain.js";
 import { recentMessages } from "./trace/recent.js";
 
 /** @import { Page } from "../lib/page.js" */
@@ -25,7 +27,7 @@ function stepElement({ title, tone, text, stops, body, action }) {
     icon(tone === "good" ? "check" : !stops ? "info" : tone === "bad" ? "close" : "pause"),
     h("div", null,
       h("strong", null, title), text,
-      body !== undefined && h("details", null, h("summary", null, "Show the result"), codeBlock(body)),
+      body !== undefined && disclosure("Show the result", () => codeBlock(body)),
       action && h("div", { class: "row" }, linkButton(...action, { small: true }))));
 }
 
@@ -72,7 +74,7 @@ function resultOf({ branches, omitted }) {
 /** @param {Page} page */
 export async function render({ root, query, signal }) {
   const canTraceRaw = hasRole("TIDEGATE_INPUT_ADMIN");
-  const inputs = canTraceRaw ? await getAll(INPUTS, signal) : [];
+  const inputs = await getAll(INPUTS, signal);
   const otherInputs = inputs.filter((item) => !readsOwnBroker(item)).map(({ name }) => name);
   const subscriptionId = query.get("subscription");
   const placeholder = () => card({}, emptyState("trace", "Pick or paste a message",
@@ -107,8 +109,8 @@ export async function render({ root, query, signal }) {
         const message = { ...hiddenFields, topic: topic.value, clientId: clientId.value || undefined, ...content };
         await current.followRaw(message, via.value);
       } else {
-        const body = parseExactly("The payload", payload.value);
-        if (!payload.value.trim().startsWith("{")) throw new Error("The payload must be one JSON object.");
+        const body = parseJsonField("The payload", payload.value);
+        if (body?.constructor !== Object) throw new Error("The payload must be one JSON object.");
         await current.followObject({ api: format.value, body });
       }
     } catch (error) {

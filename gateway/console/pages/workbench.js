@@ -1,9 +1,9 @@
 // The workbench: write or configure a plugin, see what it makes of real messages, and roll it out.
 
 import { fill } from "../lib/dom.js";
+import { PLUGINS, getAll } from "../lib/resources.js";
 import { showBench } from "./workbench/bench.js";
 import { chooser } from "./workbench/chooser.js";
-import { list } from "./workbench/requests.js";
 import { inputTarget, newInputTarget, pluginTarget, subscriptionTarget } from "./workbench/targets.js";
 
 /** @param {import("../lib/page.js").Page} page */
@@ -12,7 +12,7 @@ export async function render(page) {
   const { input, subscription, step, plugin, topic, webhook } = Object.fromEntries(query);
   const hasTarget = input || subscription || plugin || topic || webhook !== undefined;
   if (!hasTarget) return fill(page.root, await chooser(signal));
-  const plugins = await list("plugins", signal);
+  const plugins = await getAll(PLUGINS, signal);
   const target = await (input ? inputTarget(input, signal)
     : subscription ? subscriptionTarget(subscription, step, plugins, signal)
     : plugin ? pluginTarget(plugin, signal)

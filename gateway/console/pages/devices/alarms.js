@@ -1,14 +1,16 @@
 // The alarms of all devices, or of one.
 
 import { get, path, request } from "../../lib/api.js";
+import { deviceLink } from "../../lib/devices.js";
 import { fill, h } from "../../lib/dom.js";
 import { select } from "../../lib/form.js";
-import { count, number } from "../../lib/format.js";
+import { count, number, sentenceCase } from "../../lib/format.js";
+import { keepLoaded } from "../../lib/live.js";
 import { replaceQuery } from "../../lib/page.js";
 import { hasRole } from "../../lib/session.js";
 import { pageFrom, pageQuery, pagedTable } from "../../lib/table.js";
 import { badge, button, card, emptyState, pageHeader, showError, timeAgo, toast } from "../../lib/ui.js";
-import { SEVERITIES, deviceLink, jsonButton, keepLoaded, sentenceCase } from "./common.js";
+import { SEVERITIES, jsonButton } from "./common.js";
 
 /** @import { Page } from "../../lib/page.js" */
 
@@ -24,7 +26,7 @@ function toOptions(constants) {
 
 /**
  * @param {Page} page
- * @param {string} [source] The id of a device.
+ * @param {string} [source] The ID of a device.
  * @param {() => unknown} [onChange] Called after the user has changed an alarm.
  */
 export async function alarmCard({ query, signal }, source, onChange) {
@@ -56,7 +58,7 @@ export async function alarmCard({ query, signal }, source, onChange) {
     columns: [
       { title: "Alarm", cell: (alarm) => [
         h("strong", null, alarm.text),
-        h("small", { class: "devices-detail" },
+        h("small", { class: "detail" },
           h("span", null, alarm.type), alarm.count > 1 && ` · ${number(alarm.count)} times`),
       ] },
       { title: "Severity", cell: (alarm) =>

@@ -1,16 +1,15 @@
 // The page of one device.
 
 import { get, path } from "../../lib/api.js";
+import { deviceLink, deviceName } from "../../lib/devices.js";
 import { fill, h, isolate } from "../../lib/dom.js";
 import { dateTime } from "../../lib/format.js";
-import { every } from "../../lib/live.js";
+import { REFRESH_MS, every, keepLoaded } from "../../lib/live.js";
 import { hasRole } from "../../lib/session.js";
 import { pageFrom, pageQuery, pagedTable } from "../../lib/table.js";
 import { card, codeBlock, emptyState, facts, pageHeader, tabs, timeAgo } from "../../lib/ui.js";
 import { alarmCard } from "./alarms.js";
-import {
-  REFRESH_MS, alarmBadges, availabilityBadge, deviceLink, deviceName, jsonButton, keepLoaded,
-} from "./common.js";
+import { alarmBadges, availabilityBadge, jsonButton } from "./common.js";
 import { deviceTable } from "./list.js";
 import { measurementCards } from "./measurements.js";
 import { operationCard } from "./operations.js";
@@ -83,8 +82,8 @@ function detailCards(device, externalIds) {
   const lines = (/** @type {Child[]} */ items) => items.length > 0 && items.map((item) => h("div", null, item));
   return h("div", { class: "columns" },
     card({ title: "Identity" }, facts([
-      ["Id", h("code", null, device.id)],
-      ["External ids", lines(externalIds.map(({ type, externalId }) =>
+      ["ID", h("code", null, device.id)],
+      ["External IDs", lines(externalIds.map(({ type, externalId }) =>
         [h("code", null, externalId), " ", h("span", { class: "muted" }, type)]))],
       ["Type", device.type],
       ["Owner", device.owner],
@@ -134,7 +133,7 @@ export async function renderDevice(page, id) {
   }
   const summary = [device.type, externalIds[0]?.externalId].filter(Boolean).map((text) => [isolate(text), " · "]);
   fill(root,
-    pageHeader(deviceName(device), { parent: ["Devices", "#/devices"], status, description: [...summary, `Id ${id}`] }),
+    pageHeader(deviceName(device), { parent: ["Devices", "#/devices"], status, description: [...summary, `ID ${id}`] }),
     tabs(shown.map(([title]) => [title, address(title)]), address(title)));
   root.append(h("div", { class: "stack" }, await content()));
   every(REFRESH_MS, signal, refreshStatus);

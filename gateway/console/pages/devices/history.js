@@ -70,7 +70,7 @@ function toGroups(response, wanted) {
 
 /**
  * @param {import("../../lib/page.js").Page} page
- * @param {string} source The id of the device.
+ * @param {string} source The ID of the device.
  */
 export function historyCard({ query, signal }, source) {
   const onchange = () => {

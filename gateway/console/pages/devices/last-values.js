@@ -24,7 +24,7 @@ function fieldsOf(value) {
 }
 
 /**
- * @param {string} source The id of the device.
+ * @param {string} source The ID of the device.
  * @param {AbortSignal} signal
  */
 export function lastValues(source, signal) {

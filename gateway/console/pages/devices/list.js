@@ -1,6 +1,7 @@
 // The list of devices, which also shows the children of a device.
 
 import { get } from "../../lib/api.js";
+import { deviceLink, searchCondition } from "../../lib/devices.js";
 import { fill, h } from "../../lib/dom.js";
 import { searchBox, select } from "../../lib/form.js";
 import { count } from "../../lib/format.js";
@@ -9,7 +10,7 @@ import { replaceQuery } from "../../lib/page.js";
 import { hasRole } from "../../lib/session.js";
 import { pageFrom, pageQuery, pagedTable } from "../../lib/table.js";
 import { card, emptyState, linkButton, pageHeader, showError, timeAgo } from "../../lib/ui.js";
-import { SEVERITIES, alarmBadges, availabilityBadge, deviceLink, sectionTabs } from "./common.js";
+import { SEVERITIES, alarmBadges, availabilityBadge, sectionTabs } from "./common.js";
 
 /** @import { Child } from "../../lib/dom.js" */
 /** @import { PageOfRows } from "../../lib/table.js" */
@@ -26,15 +27,6 @@ const VIEWS = [
   ["unavailable", "Unavailable", "c8y_Availability.status eq 'UNAVAILABLE'"],
   ["objects", "All managed objects", ""],
 ];
-
-/**
- * Matches any part of a name, or whole words of an id, type, owner or external id.
- * @param {string} text
- */
-function searchCondition(text) {
-  const escaped = text.replaceAll("\\", "\\\\").replaceAll("'", "''");
-  return `(name eq '*${escaped}*' or text eq '"${escaped.replaceAll('"', " ")}"')`;
-}
 
 /**
  * A paged table of managed objects.
@@ -113,7 +105,7 @@ export async function renderDeviceList({ root, query, signal }) {
   }
 
   const empty = () => search || view.value
-    ? emptyState("search", "No device matches", search && "Search for a part of a name, or for a whole external id.")
+    ? emptyState("search", "No device matches", search && "Search for a part of a name, or for a whole external ID.")
     : emptyState("device", "No devices yet",
       "A device appears when an input decodes its first message, or when it connects with Cumulocity's protocols.", [
         hasRole("TIDEGATE_INPUT_ADMIN") && linkButton("Create an input", "#/workbench", { kind: "primary" }),
@@ -133,6 +125,6 @@ export async function renderDeviceList({ root, query, signal }) {
     pageHeader("Devices", { description: "Everything that sends data to this gateway." }),
     sectionTabs("#/devices"),
     card({},
-      h("div", { class: "row" }, searchBox("Search by name or external id", applyFilter, search), view, total),
+      h("div", { class: "row" }, searchBox("Search by name or external ID", applyFilter, search), view, total),
       list.element));
 }

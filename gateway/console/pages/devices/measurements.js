@@ -5,10 +5,11 @@ import { searchBox } from "../../lib/form.js";
 import { count, number } from "../../lib/format.js";
 import { every } from "../../lib/live.js";
 import { button, card, emptyState, showError, stat, timeAgo } from "../../lib/ui.js";
-import { REFRESH_MS } from "./common.js";
 import { historyCard, valueFormat } from "./history.js";
 import { lastValues } from "./last-values.js";
 
+/** Longer than usual, because a refresh takes several requests. */
+const REFRESH_MS = 5000;
 const SERIES_PER_PAGE = 12;
 const formatValue = valueFormat(7);
 

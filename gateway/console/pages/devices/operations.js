@@ -1,13 +1,16 @@
 // The operations of a device.
 
 import { get, path, request } from "../../lib/api.js";
+import { deviceName } from "../../lib/devices.js";
 import { h, isolate } from "../../lib/dom.js";
-import { field, form, input, parseJsonField, textArea } from "../../lib/form.js";
+import { field, form, input, textArea } from "../../lib/form.js";
+import { sentenceCase } from "../../lib/format.js";
+import { parseJsonField } from "../../lib/json.js";
+import { keepLoaded } from "../../lib/live.js";
 import { hasRole } from "../../lib/session.js";
 import { pageFrom, pageQuery, pagedTable } from "../../lib/table.js";
 import { badge, button, card, confirmAction, dialog, emptyState, showError, timeAgo, toast } from "../../lib/ui.js";
-import { parseExactly } from "../inputs/payload.js";
-import { deviceName, jsonButton, keepLoaded, sentenceCase } from "./common.js";
+import { jsonButton } from "./common.js";
 
 const OPERATIONS = "/devicecontrol/operations";
 const COMMON_FIELDS = [
@@ -23,7 +26,7 @@ function describe(operation) {
   const fragments = Object.keys(operation).filter((name) => !COMMON_FIELDS.includes(name)).join(", ");
   return [
     h("strong", null, operation.description || "Operation"),
-    h("small", { class: "devices-detail" }, fragments),
+    h("small", { class: "detail" }, fragments),
   ];
 }
 
@@ -53,10 +56,11 @@ export async function operationCard({ signal }, device) {
     draftName: `operation:${device.id}`,
     actions: button("Cancel", close),
     async submit({ description, fragments }) {
-      if (!parseJsonField("The operation", fragments) || !fragments.trim().startsWith("{")) {
+      const fields = parseJsonField("The operation", fragments);
+      if (fields?.constructor !== Object) {
         throw new Error(`The operation must be a JSON object, such as ${EXAMPLE}.`);
       }
-      await create({ description: description || undefined, ...parseExactly(fragments) });
+      await create({ description: description || undefined, ...fields });
       close();
     },
   },
@@ -81,7 +85,7 @@ export async function operationCard({ signal }, device) {
       { title: "Operation", cell: describe },
       { title: "Status", cell: ({ status, failureReason }) => [
         badge(sentenceCase(status), TONES[status]),
-        typeof failureReason === "string" && h("small", { class: "devices-detail" }, failureReason),
+        typeof failureReason === "string" && h("small", { class: "detail" }, failureReason),
       ] },
       { title: "Created", cell: (operation) => timeAgo(operation.creationTime) },
       { title: "Actions", kind: "actions", cell: (operation) => [

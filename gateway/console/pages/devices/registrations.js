@@ -1,15 +1,17 @@
 // Requests of new devices for their own credentials.
 
 import { ApiError, get, path, request } from "../../lib/api.js";
+import { deleteButton } from "../../lib/delete-button.js";
 import { fill, h, isolate } from "../../lib/dom.js";
 import { field, form, input } from "../../lib/form.js";
 import { count } from "../../lib/format.js";
+import { keepLoaded } from "../../lib/live.js";
 import { hasRole } from "../../lib/session.js";
 import { pageFrom, pageQuery, pagedTable } from "../../lib/table.js";
 import {
   badge, button, card, confirmAction, dialog, emptyState, pageHeader, showError, timeAgo, toast,
 } from "../../lib/ui.js";
-import { keepLoaded, sectionTabs } from "./common.js";
+import { sectionTabs } from "./common.js";
 
 const REQUESTS = "/devicecontrol/newDeviceRequests";
 
@@ -41,7 +43,7 @@ export async function renderRegistrations({ root, signal }) {
   }, control));
 
   const register = () => ask("Register a device", "Register",
-    field("Device id", input("id", "", { required: true }), "The id that the device sends, such as its serial number."),
+    field("Device ID", input("id", "", { required: true }), "The ID that the device sends, such as its serial number."),
     ({ id }) => request("POST", REQUESTS, { json: { id: id.trim() } }));
 
   /** @param {string} id */
@@ -71,26 +73,30 @@ export async function renderRegistrations({ root, signal }) {
   }
 
   /** @param {string} id */
-  async function reject(id) {
-    const consequence = [isolate(id), " gets no credentials, unless you register it again."];
-    if (!(await confirmAction("Reject the device?", consequence, "Reject"))) return;
-    await request("DELETE", REQUESTS + path`/${id}`);
-    await list.refresh();
-  }
+  const rejectButton = (id) => deleteButton({
+    verb: ["Reject", "Rejected"],
+    what: `the device ${id}`,
+    consequence: "It gets no credentials, unless you register it again.",
+    target: REQUESTS + path`/${id}`,
+    onDeleted: refresh,
+    inRow: true,
+  });
+  /** @type {() => Promise<void>} */
+  const refresh = () => list.refresh();
 
   const list = pagedTable({
     columns: [
-      { title: "Device id", cell: ({ id }) => h("strong", null, id) },
+      { title: "Device ID", cell: ({ id }) => h("strong", null, id) },
       { title: "Status", cell: ({ status }) => badge(...STATUSES[status]) },
       { title: "Registered", cell: ({ creationTime }) => timeAgo(creationTime) },
       mayRegister && { title: "Actions", kind: "actions", cell: ({ id, status }) => [
         status === "PENDING_ACCEPTANCE" && button("Accept", () => accept(id), { small: true, kind: "primary" }),
-        button("Reject", () => reject(id), { small: true, kind: "danger" }),
+        rejectButton(id),
       ] },
     ],
     load: async (page) => pageFrom(await get(REQUESTS, pageQuery(page), signal), "newDeviceRequests"),
     empty: () => emptyState("device", "No open registrations",
-      "Register a device's id, let the device ask for credentials as the bootstrap user, and then accept it here."),
+      "Register a device's ID, let the device ask for credentials as the bootstrap user, and then accept it here."),
   });
   await keepLoaded(list, signal);
   fill(root,

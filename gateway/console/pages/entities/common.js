@@ -5,7 +5,6 @@ import { PAGE_SIZE } from "../../lib/table.js";
 import { pageHeader, tabs } from "../../lib/ui.js";
 
 export const NGSI = "/ngsi-ld/v1";
-export const REFRESH_MS = 5000;
 
 /**
  * The last part of a name that is a URI.

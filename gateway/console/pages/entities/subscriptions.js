@@ -1,16 +1,17 @@
 // NGSI-LD subscriptions and their delivery statistics.
 
 import { get, path, request } from "../../lib/api.js";
-import { fill, h, isolate } from "../../lib/dom.js";
+import { deleteButton } from "../../lib/delete-button.js";
+import { fill, h } from "../../lib/dom.js";
 import { ago, dateTime, duration, number } from "../../lib/format.js";
-import { every } from "../../lib/live.js";
+import { REFRESH_MS, every } from "../../lib/live.js";
 import { navigate } from "../../lib/page.js";
 import { hasRole } from "../../lib/session.js";
 import { pagedTable } from "../../lib/table.js";
 import {
-  badge, button, card, codeBlock, confirmAction, emptyState, facts, notice, pageHeader, stat, timeAgo, toast,
+  badge, button, card, codeBlock, disclosure, emptyState, facts, notice, pageHeader, stat, timeAgo, toast,
 } from "../../lib/ui.js";
-import { NGSI, REFRESH_MS, loadPage, sectionHeader, shortName } from "./common.js";
+import { NGSI, loadPage, sectionHeader, shortName } from "./common.js";
 
 /** @import { Page } from "../../lib/page.js" */
 
@@ -21,7 +22,7 @@ const nameOf = (/** @type {any} */ { id, subscriptionName }) => subscriptionName
 
 /** @param {any} subscription */
 function stateBadge({ status, notification }) {
-  if (status !== "active") return badge(status === "paused" ? "Paused" : "Expired");
+  if (status !== "active") return status === "paused" ? badge("Paused", "warning") : badge("Expired");
   return notification.status === "failed" ? badge("Failing", "bad") : badge("Active", "good");
 }
 
@@ -53,16 +54,16 @@ function actionButtons(subscription, refresh, onDeleted, small) {
     toast(status === "paused" ? "Resumed." : "Paused. Changes during the pause create no notifications.");
     await refresh();
   }
-  async function remove() {
-    const consequence = [isolate(nameOf(subscription)), " and its queued notifications are deleted."];
-    if (!(await confirmAction("Delete the subscription?", consequence, "Delete"))) return;
-    await request("DELETE", targetOf(id));
-    toast("Deleted the subscription.");
-    await onDeleted();
-  }
+  const remove = deleteButton({
+    what: `the subscription ${nameOf(subscription)}`,
+    consequence: "Its waiting notifications are deleted.",
+    target: targetOf(id),
+    onDeleted,
+    inRow: small,
+  });
   return hasRole("INVENTORY_ADMIN") && [
     status !== "expired" && button(status === "paused" ? "Resume" : "Pause", toggle, { small }),
-    button("Delete", remove, { small, kind: "danger" }),
+    remove,
   ];
 }
 
@@ -74,7 +75,7 @@ export async function renderSubscriptions({ root, signal }) {
     columns: [
       { title: "Subscription", cell: (subscription) => [
         h("a", { href: LIST + path`/${subscription.id}` }, nameOf(subscription)),
-        h("small", { class: "entities-detail" }, selectionOf(subscription)),
+        h("small", { class: "detail" }, selectionOf(subscription)),
       ] },
       { title: "Endpoint", cell: endpointOf },
       { title: "State", cell: stateBadge },
@@ -126,7 +127,7 @@ export async function renderSubscription({ root, signal, reload }, id) {
     stats,
     card({ title: "Settings" },
       facts([
-        ["Id", h("code", null, id)],
+        ["ID", h("code", null, id)],
         ["Entities", selectionOf(subscription)],
         ["Watched attributes", watchedAttributes?.map(shortName).join(", ")],
         ["Condition", q && h("code", null, q)],
@@ -136,6 +137,6 @@ export async function renderSubscription({ root, signal, reload }, id) {
         ["Interval", timeInterval && duration(timeInterval)],
         ["Expires", expiresAt && dateTime(expiresAt)],
       ]),
-      h("details", null, h("summary", null, "JSON"), codeBlock(subscription))));
+      disclosure("JSON", () => codeBlock(subscription))));
   every(REFRESH_MS, signal, refresh);
 }

@@ -1,15 +1,15 @@
 // The broker's connected clients and persistent sessions.
 
-import { get, path, request } from "../../lib/api.js";
+import { get, path } from "../../lib/api.js";
+import { deleteButton } from "../../lib/delete-button.js";
 import { h, isolate } from "../../lib/dom.js";
 import { ago, bytes, count, number } from "../../lib/format.js";
-import { every } from "../../lib/live.js";
+import { REFRESH_MS, every } from "../../lib/live.js";
 import { pageFrom, pageQuery, pagedTable } from "../../lib/table.js";
-import { badge, button, card, confirmAction, emptyState, timeAgo, toast } from "../../lib/ui.js";
+import { badge, card, emptyState, timeAgo } from "../../lib/ui.js";
 
 /** @import { Column } from "../../lib/table.js" */
 
-const REFRESH_MS = 3000;
 const SHOWN_FILTERS = 3;
 
 /** @type {Column<any>[]} */
@@ -31,43 +31,35 @@ function filtersCell({ filters, subscriptions }) {
 /** @param {any} session */
 function stateCell({ connected, expiresAt }) {
   if (connected) return badge("Connected", "good");
-  return [badge("Offline"), expiresAt && h("div", null, h("small", { class: "muted" }, `Expires ${ago(expiresAt)}`))];
+  return [badge("Disconnected"), expiresAt && h("small", { class: "detail" }, `Expires ${ago(expiresAt)}`)];
 }
 
 /** @param {AbortSignal} signal */
 export async function clientCards(signal) {
   const loader = (/** @type {string} */ list) => async (/** @type {number} */ page) =>
     pageFrom(await get(`/tidegate/v1/mqtt/${list}`, pageQuery(page), signal), list);
+  /** @type {() => Promise<unknown>} */
   const refresh = () => Promise.all([clients.refresh(), sessions.refresh()]);
 
   /** @param {any} client */
-  async function disconnect({ clientId, user }) {
-    const consequence = ["The broker publishes the will of ", isolate(clientId), ". The client can connect again."];
-    if (!(await confirmAction("Disconnect this client?", consequence, "Disconnect"))) return;
-    await request("DELETE", path`/tidegate/v1/mqtt/clients/${clientId}`, { query: { user } });
-    toast(["Disconnected ", isolate(clientId), "."]);
-    await refresh();
-  }
+  const disconnectButton = ({ clientId, user }) => deleteButton({
+    verb: ["Disconnect", "Disconnected"],
+    what: `the client ${clientId}`,
+    consequence: "The broker publishes its will. The client can connect again.",
+    target: path`/tidegate/v1/mqtt/clients/${clientId}`,
+    query: { user },
+    onDeleted: refresh,
+    inRow: true,
+  });
 
   /** @param {any} session */
-  async function remove({ clientId, user, queued, inFlight }) {
-    const waiting = count(queued + inFlight, "waiting message");
-    const consequence = [isolate(clientId), ` loses its subscriptions and ${waiting}, and is disconnected.`];
-    if (!(await confirmAction("Delete this session?", consequence, "Delete"))) return;
-    await request("DELETE", path`/tidegate/v1/mqtt/sessions/${clientId}`, { query: { user } });
-    toast(["Deleted the session of ", isolate(clientId), "."]);
-    await refresh();
-  }
-
-  /**
-   * @param {string} text
-   * @param {(row: any) => unknown} action
-   * @returns {Column<any>}
-   */
-  const actionColumn = (text, action) => ({
-    title: "Actions",
-    kind: "actions",
-    cell: (row) => button(text, () => action(row), { small: true, kind: "danger", label: `${text} ${row.clientId}` }),
+  const sessionButton = ({ clientId, user, queued, inFlight }) => deleteButton({
+    what: `the session ${clientId}`,
+    consequence: `Its client is disconnected, and loses its subscriptions and ${count(queued + inFlight, "message")}.`,
+    target: path`/tidegate/v1/mqtt/sessions/${clientId}`,
+    query: { user },
+    onDeleted: refresh,
+    inRow: true,
   });
 
   const clients = pagedTable({
@@ -78,7 +70,7 @@ export async function clientCards(signal) {
       { title: "Connected", cell: ({ connectedSince }) => timeAgo(connectedSince) },
       { title: "Subscriptions", kind: "number", cell: ({ subscriptions }) => number(subscriptions) },
       { title: "Waiting", kind: "number", cell: ({ queued, inFlight }) => number(queued + inFlight) },
-      actionColumn("Disconnect", disconnect),
+      { title: "Actions", kind: "actions", cell: disconnectButton },
     ],
     load: loader("clients"),
     empty: () => emptyState("device", "No client is connected",
@@ -96,7 +88,7 @@ export async function clientCards(signal) {
           [number(queued + inFlight), queued > 0 && h("span", { class: "muted" }, ` (${bytes(queuedBytes)})`)],
       },
       { title: "Dropped", kind: "number", cell: ({ dropped }) => (dropped ? badge(number(dropped), "warning") : "0") },
-      actionColumn("Delete", remove),
+      { title: "Actions", kind: "actions", cell: sessionButton },
     ],
     load: loader("sessions"),
     empty: () => emptyState("topic", "No persistent sessions",

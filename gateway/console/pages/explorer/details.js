@@ -3,26 +3,17 @@
 import { get, path } from "../../lib/api.js";
 import { fill, h, isolate } from "../../lib/dom.js";
 import { bytes, dateTime } from "../../lib/format.js";
+import { readsOwnBroker } from "../../lib/inputs.js";
+import { matchesFilter } from "../../lib/mqtt.js";
+import { formatPayload, viewsOf } from "../../lib/payload.js";
+import { INPUTS, getAll } from "../../lib/resources.js";
 import { hasRole } from "../../lib/session.js";
 import { badge, button, card, emptyState, facts, linkButton, notice, timeAgo } from "../../lib/ui.js";
-import { describeChange, formatPayload, isSame, viewsOf } from "./payload.js";
+import { describeChange, isSameMessage } from "./messages.js";
 
-/** @import { Message } from "./payload.js" */
+/** @import { Message } from "./messages.js" */
 
 const MAX_HISTORY = 20;
-const INPUTS_PER_REQUEST = 2000;
-
-/**
- * @param {string} filter
- * @param {string} topic
- */
-function matches(filter, topic) {
-  if (topic.startsWith("$") && /^[+#]/.test(filter)) return false;
-  const [wanted, levels] = [filter.split("/"), topic.split("/")];
-  const isOpenEnded = wanted.at(-1) === "#" && Boolean(wanted.pop());
-  if (isOpenEnded ? levels.length < wanted.length : levels.length !== wanted.length) return false;
-  return wanted.every((level, index) => level === "+" || level === levels[index]);
-}
 
 /**
  * Says which inputs read a topic of the gateway's own broker.
@@ -30,10 +21,8 @@ function matches(filter, topic) {
  * @param {AbortSignal} signal
  */
 async function describeInputs(topic, signal) {
-  /** @type {{inputs: any[]}} */
-  const { inputs } = await get("/tidegate/v1/inputs", { pageSize: INPUTS_PER_REQUEST }, signal);
-  const local = inputs.filter((input) => !(input.webhook || input.broker || input.stream));
-  const found = local.filter((input) => matches(input.topic, topic));
+  const inputs = await getAll(INPUTS, signal);
+  const found = inputs.filter((input) => readsOwnBroker(input) && matchesFilter(input.topic, topic));
   if (found.length === 0) return notice("neutral", "No input reads this topic yet.");
   const links = found.map(({ name }, index) => [index > 0 && ", ", h("a", { href: path`#/inputs/${name}` }, name)]);
   return notice("good", found.length === 1 ? "Read by the input " : "Read by the inputs ", links, ".");
@@ -94,7 +83,7 @@ export function topicDetails(signal) {
 
   /** @param {Message} message */
   function receive(message) {
-    if (message.topic !== topic || history.some((entry) => isSame(message, entry.message))) return;
+    if (message.topic !== topic || history.some((entry) => isSameMessage(message, entry.message))) return;
     if (history.length === 0) {
       fill(content,
         h("div", { class: "card-header" }, h("h3", null, "Payload"), views), payload, about,
@@ -144,7 +133,7 @@ export function topicDetails(signal) {
         mayUseInputs && [
           h("div", { class: "row" },
             linkButton("Create an input", path`#/workbench?topic=${name}`, { kind: "primary", icon: "plus" }),
-            linkButton("Trace", path`#/trace?topic=${name}`, { icon: "trace" })),
+            linkButton("Trace a message", path`#/trace?topic=${name}`, { icon: "trace" })),
           inputs,
         ],
         content);

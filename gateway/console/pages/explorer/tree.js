@@ -4,10 +4,11 @@ import { get } from "../../lib/api.js";
 import { h } from "../../lib/dom.js";
 import { ago } from "../../lib/format.js";
 import { icon } from "../../lib/icons.js";
+import { payloadExcerpt } from "../../lib/payload.js";
 import { emptyState, showError } from "../../lib/ui.js";
-import { isSame, preview } from "./payload.js";
+import { isSameMessage } from "./messages.js";
 
-/** @import { Message } from "./payload.js" */
+/** @import { Message } from "./messages.js" */
 
 const PAGE_SIZE = 50;
 
@@ -59,7 +60,7 @@ function pathTo(topic) {
 function showValue(row, message) {
   row.message = message;
   const [, , value, age] = row.element.children;
-  const texts = message ? [preview(message), ago(message.time)] : ["", ""];
+  const texts = message ? [payloadExcerpt(message), ago(message.time)] : ["", ""];
   [value, age].forEach((cell, index) => {
     if (cell.textContent !== texts[index]) cell.textContent = texts[index];
   });
@@ -160,7 +161,7 @@ export function topicTree(signal, onSelect) {
     [level.rows, level.next] = [new Map(), next];
     for (const { topic, hasChildren, message } of topics) {
       const row = old.get(topic) ?? topicRow(level, topic);
-      if (isSamePage && message && !isSame(message, row.message)) flash(row);
+      if (isSamePage && message && !isSameMessage(message, row.message)) flash(row);
       row.hasChildren = hasChildren;
       if (!hasChildren) row.children = undefined;
       showValue(row, message);

@@ -1,17 +1,21 @@
 // The page of one input: its counters, problems, messages and settings.
 
-import { get, path, request } from "../../lib/api.js";
+import { get, path } from "../../lib/api.js";
+import { ON_FULL } from "../../lib/consumers.js";
+import { deleteButton } from "../../lib/delete-button.js";
 import { fill, h, isolate } from "../../lib/dom.js";
 import { bytes, count, dateTime, number } from "../../lib/format.js";
-import { every } from "../../lib/live.js";
+import { describeSource, heldMessageButtons } from "../../lib/inputs.js";
+import { REFRESH_MS, every } from "../../lib/live.js";
 import { navigate } from "../../lib/page.js";
+import { payloadButton, payloadPreview } from "../../lib/payload.js";
+import { pluginLink } from "../../lib/plugins.js";
+import { INPUTS } from "../../lib/resources.js";
 import { pageOf, pagedTable } from "../../lib/table.js";
 import {
-  button, card, codeBlock, confirmAction, copyable, emptyState, facts, linkButton, notice, pageHeader, stat, timeAgo,
-  toast,
+  card, codeBlock, copyable, emptyState, facts, linkButton, notice, pageHeader, stat, timeAgo,
 } from "../../lib/ui.js";
-import { payloadButton, payloadPreview } from "./payload.js";
-import { INPUTS, REFRESH_MS, decoderName, describeSource, droppedMessages, newSecrets, stateBadge } from "./summary.js";
+import { droppedMessages, newSecrets, stateBadge } from "./summary.js";
 
 /** @import { Child } from "../../lib/dom.js" */
 
@@ -23,7 +27,7 @@ function viewButton(message) {
   return payloadButton("Message", message, [
     ["Topic", message.topic],
     ["Received", dateTime(message.time)],
-    ["Client id", message.clientId],
+    ["Client ID", message.clientId],
     ["Properties", properties.length > 0 && properties],
     ["Source key", message.source],
     ["Fault", message.error],
@@ -44,7 +48,7 @@ function messageTable(read, showsFaults, empty) {
     columns: [
       { title: "Topic", cell: ({ topic }) => h("code", null, topic) },
       { title: "Payload", cell: (/** @type {any} */ message) => payloadPreview(message) },
-      showsFaults && { title: "Fault", cell: ({ error }) => h("span", { class: error ? "inputs-fault" : "muted" },
+      showsFaults && { title: "Fault", cell: ({ error }) => h("span", { class: error ? "fault" : "muted" },
         error?.slice(0, 300) ?? "Waits behind an earlier message") },
       { title: "Received", cell: ({ time }) => timeAgo(time) },
       { title: "Actions", kind: "actions", cell: viewButton },
@@ -115,14 +119,14 @@ function settingsCards(input) {
       ["Source", describeSource(input)],
       ["Topic filter", code(input.topic)],
       ["User", broker?.user],
-      ["Client id", code(broker?.clientId ?? broker?.generatedClientId)],
+      ["Client ID", code(broker?.clientId ?? broker?.generatedClientId)],
       ["Source key", code(input.sourceKey)],
       ["On a fault", input.onFault === "hold" ? "Hold the message" : "Drop the message"],
-      ["When full", input.onFull === "reject" ? "Refuse new messages" : "Delete the oldest messages"],
+      ["When full", ON_FULL[input.onFull]],
       ["New devices", input.createDevices ? `Create up to ${number(input.maxDevices)}` : "Treat as a fault"],
     ])),
     card({ title: "Decoder" },
-      facts([["Plugin", h("a", { href: path`#/plugins/${decoder.plugin}` }, decoderName(input))]]),
+      facts([["Plugin", pluginLink(decoder)]]),
       Object.keys(decoder.settings ?? {}).length > 0
         ? codeBlock(decoder.settings)
         : h("p", { class: "muted" }, "No settings.")));
@@ -162,45 +166,24 @@ export async function renderInput({ root, signal }, name) {
     return input;
   }
 
-  async function retry() {
-    const { decoded, held } = await request("POST", `${target}/release`);
-    toast(`Decoded ${count(decoded, "message")}; ${number(held)} still held.`, held > 0 ? "warning" : "good");
+  const remove = deleteButton({
+    what: `the input ${name}`,
+    consequence: "Its waiting and held messages are deleted. Its devices and their data stay.",
+    target,
+    onDeleted: () => navigate("#/inputs"),
+  });
+  const heldActions = heldMessageButtons(name, () => {
     actionCount++;
-    await refresh();
-  }
-
-  /** @param {boolean} all */
-  async function discard(all) {
-    const consequence = all
-      ? "All held messages are deleted, including those that only wait behind a failing one."
-      : "Messages that still fail are deleted. Those that wait behind them are decoded.";
-    if (!(await confirmAction(`Discard ${all ? "all held" : "the failing"} messages?`, consequence, "Discard"))) return;
-    const { discarded } = await request("DELETE", `${target}/held`, { query: { all } });
-    toast(`Discarded ${count(discarded, "message")}.`);
-    await refresh();
-  }
-
-  async function remove() {
-    const consequence = "Its waiting and held messages are deleted. Its devices and their data stay.";
-    if (!(await confirmAction(`Delete the input ${name}?`, consequence, "Delete"))) return;
-    await request("DELETE", target);
-    toast(`Deleted the input ${name}.`);
-    navigate("#/inputs");
-  }
-
-  const heldActions = [
-    button("Retry", retry, { small: true }),
-    button("Discard failing", () => discard(false), { small: true, kind: "danger" }),
-    button("Discard all", () => discard(true), { small: true, kind: "danger" }),
-  ];
+    return refresh();
+  });
   const heldCard = card({ title: "Held messages", actions: heldActions, class: "inputs-messages" },
     heldSummary, held.element);
   const input = await refresh();
   fill(root,
     pageHeader(name, { parent: ["Inputs", "#/inputs"], status: state, actions: [
-      button("Delete", remove, { kind: "danger" }),
-      linkButton("Trace", path`#/trace?input=${name}`, { icon: "trace" }),
+      linkButton("Trace a message", path`#/trace?input=${name}`, { icon: "trace" }),
       linkButton("Edit the decoder", path`#/workbench?input=${name}`, { kind: "primary", icon: "code" }),
+      remove,
     ] }),
     notices,
     input.webhook && webhookCard(input, newSecrets.get(name)),

@@ -1,17 +1,20 @@
 // Creates an input, or changes its source and limits.
 
-import { ApiError, get, path, request, send } from "../../lib/api.js";
+import { get, getIfExists, path, request, requestExactly } from "../../lib/api.js";
+import { ON_FULL } from "../../lib/consumers.js";
 import { fill, h } from "../../lib/dom.js";
-import { checkbox, field, form, input, parseJsonField, select, textArea } from "../../lib/form.js";
+import { checkbox, field, form, input, select, textArea } from "../../lib/form.js";
+import { MIB } from "../../lib/format.js";
+import { parseJsonField } from "../../lib/json.js";
 import { navigate } from "../../lib/page.js";
+import { choicesOf } from "../../lib/plugins.js";
+import { INPUTS, PLUGINS, checkIsNew, getAll } from "../../lib/resources.js";
 import { card, linkButton, notice, pageHeader, toast } from "../../lib/ui.js";
-import { parseExactly } from "./payload.js";
-import { INPUTS, newSecrets } from "./summary.js";
+import { newSecrets } from "./summary.js";
 
 /** @import { Child } from "../../lib/dom.js" */
 /** @typedef {Record<string, any>} Values */
 
-const MIB = 1 << 20;
 const SECRET = { type: "password", autocomplete: "new-password" };
 /** @type {[string, string][]} */
 const KINDS = [
@@ -20,11 +23,6 @@ const KINDS = [
   ["broker", "Another MQTT broker"],
   ["stream", "A stream"],
 ];
-
-/** @param {unknown} error */
-function ignoreNotFound(error) {
-  if (!(error instanceof ApiError && error.status === 404)) throw error;
-}
 
 /** @param {Child[]} children */
 const fields = (...children) => h("div", { class: "fields" }, ...children);
@@ -51,7 +49,7 @@ function sourceFields({ webhook, broker, stream }, passwordWarning) {
       passwordWarning,
       broker && checkbox("removesPassword", "Remove the stored password"),
       fields(
-        field("Client id", input("clientId", broker?.clientId, { placeholder: broker?.generatedClientId }),
+        field("Client ID", input("clientId", broker?.clientId, { placeholder: broker?.generatedClientId }),
           "Leave it blank for a generated one."),
         field("Protocol", select("version", [["mqtt3.1.1", "MQTT 3.1.1"], ["mqtt5.0", "MQTT 5"]], broker?.version)))),
     stream: group(field("Stream name", input("stream", stream, { required: true }),
@@ -71,7 +69,7 @@ function limitFields({ onFault, onFull, quotaBytes, sourceKey, createDevices = t
     fields(
       field("Quota in MiB", input("quota", quotaBytes && quotaBytes / MIB, quota), "For waiting and held messages."),
       field("When full",
-        select("onFull", [["evict-oldest", "Delete the oldest messages"], ["reject", "Refuse new messages"]], onFull))),
+        select("onFull", ["evict-oldest", "reject"].map((policy) => [policy, ON_FULL[policy]]), onFull))),
     checkbox("createDevices", "Create unknown devices", createDevices),
     fields(field("Maximum number of devices to create",
       input("maxDevices", maxDevices, { type: "number", min: 0, required: true }))),
@@ -80,9 +78,7 @@ function limitFields({ onFault, onFull, quotaBytes, sourceKey, createDevices = t
 
 /** @param {AbortSignal} signal */
 async function decoderCard(signal) {
-  /** @type {{plugins: {name: string, world: string}[]}} */
-  const { plugins } = await get("/tidegate/v1/plugins", { pageSize: 2000 }, signal);
-  const decoders = plugins.filter(({ world }) => world === "decoder").map(({ name }) => name);
+  const decoders = choicesOf(await getAll(PLUGINS, signal), ["decoder"]).map(({ name }) => name);
   return card({ title: "Decoder" },
     field("Decoder", select("plugin", decoders, "json"), "Once messages arrive, you can refine it in the workbench."),
     field("Settings", textArea("settings", "", { rows: 2, placeholder: '{"device": "{topic}"}' }),
@@ -113,31 +109,13 @@ function toSpec(values) {
 }
 
 /**
- * A PUT replaces all fields. The decoder is read just before it, because it may have changed in the workbench.
- * @param {string} target
- */
-async function currentDecoder(target) {
-  return parseExactly(await (await send("GET", target)).text()).decoder;
-}
-
-/**
- * @param {string} target
- * @param {Values} values
- */
-async function newDecoder(target, { name, plugin, settings }) {
-  const existing = await get(target).catch(ignoreNotFound);
-  if (existing) throw new Error(`The input ${name} already exists. Choose another name.`);
-  return { plugin, settings: parseJsonField("Settings", settings) === undefined ? undefined : parseExactly(settings) };
-}
-
-/**
  * @param {import("../../lib/page.js").Page} page
  * @param {string} [name] Of the input to change.
  */
 export async function renderInputForm({ root, query, signal }, name) {
   const [current, canary] = name ? await Promise.all([
     get(INPUTS + path`/${name}`, {}, signal),
-    get(INPUTS + path`/${name}/canary`, {}, signal).catch(ignoreNotFound),
+    getIfExists(INPUTS + path`/${name}/canary`, signal),
   ]) : [{ stream: query.get("stream") }];
   const kind = KINDS.find(([key]) => key !== "topic" && current[key])?.[0] ?? (name ? "topic" : "webhook");
   const passwordWarning = notice("warning", "Another URL or user removes the stored password. Enter it again.");
@@ -158,7 +136,10 @@ export async function renderInputForm({ root, query, signal }, name) {
   /** @param {Values} values */
   async function submit(values) {
     const target = INPUTS + path`/${name ?? values.name}`;
-    const decoder = await (name ? currentDecoder(target) : newDecoder(target, values));
+    if (!name) await checkIsNew(INPUTS, "input", values.name);
+    // A PUT replaces all fields, and the decoder may have changed in the workbench since this page was opened.
+    const decoder = name ? (await requestExactly("GET", target)).decoder
+      : { plugin: values.plugin, settings: parseJsonField('"Settings"', values.settings) };
     const saved = await request("PUT", target, { json: { ...toSpec(values), decoder } });
     if (saved.webhook?.secret) newSecrets.set(saved.name, saved.webhook.secret);
     toast(`Saved the input ${saved.name}.`);
@@ -166,7 +147,7 @@ export async function renderInputForm({ root, query, signal }, name) {
   }
 
   const options = {
-    submitText: name ? "Save" : "Create the input",
+    submitText: name ? "Save" : "Create input",
     draftName: `input-source:${name ?? `:${current.stream}`}`,
     actions: linkButton("Cancel", back),
     submit,

@@ -1,26 +1,12 @@
-// Describes an input's source, decoder and state in a few words.
+// Describes an input's state in a few words.
 
 import { badge } from "../../lib/ui.js";
 
-export const INPUTS = "/tidegate/v1/inputs";
-export const REFRESH_MS = 3000;
 /** How long `tidegate status` also reports a dropped message. */
 const RECENT_MS = 15 * 60_000;
 
 /** Secrets that the gateway has generated, by input. Each waits in memory until the input's page has shown it. */
 export const newSecrets = /** @type {Map<string, string>} */ (new Map());
-
-/** @param {any} input */
-export function describeSource({ webhook, broker, stream }) {
-  if (webhook) return "Webhook";
-  if (broker) return `Broker ${broker.url}`;
-  return stream ? `Stream ${stream}` : "This gateway's broker";
-}
-
-/** @param {any} input */
-export function decoderName({ decoder }) {
-  return decoder.version ? `${decoder.plugin} v${decoder.version}` : decoder.plugin;
-}
 
 /** @param {any} status */
 export function droppedMessages({ dropped }) {
@@ -46,5 +32,5 @@ export function problemOf({ storeError, connectionError, heldMessages, lastFault
 export function stateBadge(status) {
   const problem = problemOf(status);
   if (problem) return badge(problem.state, problem.tone);
-  return status.received + status.decoded > 0 ? badge("Working", "good") : badge("No messages yet");
+  return status.received + status.decoded > 0 ? badge("Active", "good") : badge("No messages yet");
 }

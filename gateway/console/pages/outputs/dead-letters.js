@@ -1,23 +1,13 @@
 // Lists, retries and deletes the dead letters of an output.
 
 import { get, path, request } from "../../lib/api.js";
+import { deleteButton } from "../../lib/delete-button.js";
 import { h } from "../../lib/dom.js";
 import { dateTime } from "../../lib/format.js";
+import { payloadButton } from "../../lib/payload.js";
+import { OUTPUTS } from "../../lib/resources.js";
 import { pageFrom, pageQuery, pagedTable } from "../../lib/table.js";
-import { button, card, codeBlock, confirmAction, dialog, facts, timeAgo, toast } from "../../lib/ui.js";
-import { OUTPUTS } from "../delivery/requests.js";
-
-/** @param {any} letter */
-function inspect({ messageId, time, notification, action, error, body, bodyBase64 }) {
-  dialog(`Dead letter ${messageId}`, (close) => [
-    facts([
-      ["Refused", dateTime(time)], ["Message", `${action} ${notification}`], ["Response", error],
-      ["Body", bodyBase64 && "Binary, shown in Base64"],
-    ]),
-    codeBlock(body ?? bodyBase64),
-    h("div", { class: "row end" }, button("Close", close)),
-  ]);
-}
+import { button, card, timeAgo, toast } from "../../lib/ui.js";
 
 /**
  * @param {any} output
@@ -28,23 +18,17 @@ export function deadLetterCard({ id, push }, signal, onChange) {
   const target = OUTPUTS + path`/${id}/dead-letters`;
   const retry = async (/** @type {string} */ messageId) => {
     const { delivered, error } = await request("POST", target + path`/${messageId}/retry`);
-    toast(delivered ? "The message was delivered." : `Not delivered: ${error}`, delivered ? "good" : "bad");
+    toast(delivered ? "Delivered the message." : `Not delivered: ${error}`, delivered ? "good" : "bad");
     await onChange();
   };
-  const remove = async (/** @type {string} */ what, suffix = "") => {
-    if (!(await confirmAction(`Delete ${what}?`, "Deleted messages cannot be delivered any more.", "Delete"))) return;
-    await request("DELETE", target + suffix);
-    await onChange();
-  };
-  const removeAll = button("Delete all", () => remove("all dead letters"), { small: true, kind: "danger" });
-  const actions = (/** @type {any} */ letter) => {
-    const options = (/** @type {string} */ verb) => ({ small: true, label: `${verb} message ${letter.messageId}` });
-    return [
-      button("Inspect", () => inspect(letter), options("Inspect")),
-      button("Retry", () => retry(letter.messageId), options("Retry")),
-      button("Delete", () => remove("this dead letter", path`/${letter.messageId}`), options("Delete")),
-    ];
-  };
+  const deletion = { consequence: "Deleted messages can no longer be delivered.", onDeleted: onChange, inRow: true };
+  const removeAll = deleteButton({ ...deletion, what: "all dead letters", text: "Delete all", target });
+  const actions = (/** @type {any} */ { messageId, time, notification, action, error, body, bodyBase64 }) => [
+    payloadButton(`Dead letter ${messageId}`, { payload: body, payloadBase64: bodyBase64 },
+      [["Refused", dateTime(time)], ["Message", `${action} ${notification}`], ["Response", error]]),
+    button("Retry", () => retry(messageId), { small: true, label: `Retry the message ${messageId}` }),
+    deleteButton({ ...deletion, what: `the message ${messageId}`, target: target + path`/${messageId}` }),
+  ];
   const keepsLetters = push.deadLetters ?? Boolean(push.format ?? push.batch);
   const list = pagedTable({
     columns: [

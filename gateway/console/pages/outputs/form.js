@@ -5,9 +5,9 @@ import { fill, h } from "../../lib/dom.js";
 import { field, form, input, select, textArea } from "../../lib/form.js";
 import { icon } from "../../lib/icons.js";
 import { navigate } from "../../lib/page.js";
+import { OUTPUTS, SUBSCRIPTIONS, getAll, topicPath } from "../../lib/resources.js";
 import { hasRole } from "../../lib/session.js";
 import { card, emptyState, linkButton, pageHeader, toast } from "../../lib/ui.js";
-import { OUTPUTS, SUBSCRIPTIONS, getAll, topicPath } from "../delivery/requests.js";
 import { FIELDS, KINDS, addressHint, kindOf } from "./kinds.js";
 
 /** @import { Page } from "../../lib/page.js" */
@@ -151,7 +151,7 @@ export async function renderNew(page) {
       const { subscription, nonPersistent } = topics.get(values.topic);
       const json = { subscription, nonPersistent, subscriber: values.subscriber, push: editor.read(values) };
       const { id } = await request("POST", OUTPUTS, { json });
-      toast("The output was created. It gets the messages that arrive from now on.");
+      toast("Created the output. It gets the messages that arrive from now on.");
       navigate(path`#/outputs/${id}`);
     },
   },
@@ -178,7 +178,7 @@ export async function renderEdit({ root, signal }, id) {
     update: editor.update,
     submit: async (values) => {
       await request("PUT", OUTPUTS + path`/${id}`, { json: { push: editor.read(values) } });
-      toast("The output was saved.");
+      toast("Saved the output.");
       navigate(back);
     },
   }, editor.element);

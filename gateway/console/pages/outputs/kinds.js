@@ -40,7 +40,7 @@ export const FIELDS = [
   { name: "uri", label: "Address" },
   { name: "_server", label: "Server URL", example: "https://influx.example:8086" },
   { name: "_bucket", label: "Bucket or database" },
-  { name: "_org", label: "Organization", hint: "Leave it empty for InfluxDB 1." },
+  { name: "_org", label: "Organization", hint: "Leave it blank for InfluxDB 1." },
   { name: "_token", label: "API token", type: "password", needs: "_org" },
   { name: "_endpoint", label: "Endpoint", example: "EXAMPLE-ats.iot.eu-west-1.amazonaws.com" },
   { name: "_topic", label: "MQTT topic", example: "sites/box1/{api}/{device}", hint: PLACEHOLDERS },

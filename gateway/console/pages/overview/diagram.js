@@ -4,12 +4,13 @@
 
 import { path } from "../../lib/api.js";
 import { h, svg } from "../../lib/dom.js";
-import { bytes, count, number, rate, shortNumber } from "../../lib/format.js";
+import { bytes, capitalize, count, number, rate, shortNumber } from "../../lib/format.js";
 import { icon } from "../../lib/icons.js";
+import { link, mayOpen } from "../../lib/links.js";
+import { newOutputAddress, topicPath } from "../../lib/resources.js";
 import { button, card } from "../../lib/ui.js";
 import { drawEdges } from "./edges.js";
 import { toneOf } from "./health.js";
-import { link, mayOpen } from "./links.js";
 import { patch } from "./patch.js";
 
 /** @import { IconName } from "../../lib/icons.js" */
@@ -60,7 +61,7 @@ const inputNode = ({ name, source, topic, state, rate, waitingMessages, heldMess
   detail: SOURCES[source] ?? topic, state, rate, waiting: waitingMessages + heldMessages,
 });
 
-const topicAddress = (/** @type {Topic} */ { persistence, name }) => path`#/topics/${persistence}/${name}`;
+const topicAddress = (/** @type {Topic} */ topic) => `#${topicPath(topic)}`;
 
 /** @type {(topic: Topic) => DiagramNode} */
 function subscriptionNode(topic) {
@@ -91,12 +92,12 @@ const topicNode = (topic) => ({
 const consumerNode = (topic, { name, state, push, output, clients, messages, rate }) => ({
   key: `consumer ${topicAddress(topic)} ${name}`, icon: push ? "output" : "user", kind: push ? "Output" : "Consumer",
   title: name, address: output ? path`#/outputs/${output.id}` : topicAddress(topic), state, rate, waiting: messages,
-  detail: push ? output?.endpoint.replace(/^\w+:\/\//, "") : clients ? "Connected" : "Not connected",
+  detail: push ? output?.endpoint.replace(/^\w+:\/\//, "") : clients ? "Connected" : "Disconnected",
 });
 
 /** @param {DiagramNode} node */
 function nodeElement({ key, icon: name, kind, title, detail, address, state = "ok", isPlanned, ...edge }) {
-  const problem = state !== "ok" && state[0].toUpperCase() + state.slice(1);
+  const problem = state !== "ok" && capitalize(state);
   const look = isPlanned ? "planned" : problem ? toneOf(state) : "info";
   const tooltip = [title, detail].filter(Boolean).join("\n");
   return link(address, { class: `overview-node ${look} overview-${name}`, "data-key": key, title: tooltip },
@@ -185,7 +186,7 @@ export function createDiagram(signal) {
       if (consumers.length === 0) {
         // Without statistics, the user sees no consumers but the outputs.
         const [title, detail] = traffic ? ["No consumer", "Nothing is queued"] : ["Add an output"];
-        consumers.push(planned(`new ${node.key}`, title, path`#/outputs/new?subscription=${topic.name}`, detail));
+        consumers.push(planned(`new ${node.key}`, title, newOutputAddress(topic), detail));
       }
       return [node.key, [
         connect(subscription, HUB, subscription.key),

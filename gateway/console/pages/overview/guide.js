@@ -2,12 +2,14 @@
 
 import { h } from "../../lib/dom.js";
 import { icon } from "../../lib/icons.js";
+import { publishCommand } from "../../lib/mqtt.js";
 import { currentLogin, hasRole } from "../../lib/session.js";
 import { button, card, copyable, linkButton } from "../../lib/ui.js";
 import { patch } from "./patch.js";
 
 /** @import { Child } from "../../lib/dom.js" */
-/** @import { Listener, Overview } from "./types.js" */
+/** @import { Listener } from "../../lib/mqtt.js" */
+/** @import { Overview } from "./types.js" */
 
 /**
  * Something that the user did in this browser.
@@ -29,28 +31,11 @@ function flag(name) {
   };
 }
 
-/** @param {string} text */
-function shellWord(text) {
-  return /^[\w./:@-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
-}
-
 /** @param {Listener | null | undefined} listener */
 function publishInstructions(listener) {
   if (!listener) return [h("p", null, "MQTT is off. Start the gateway with ", h("code", null, "--mqtt ADDRESS"), ".")];
-  const { tenant, user = "" } = currentLogin() ?? {};
-  const ownHost = location.hostname.replace(/^\[|\]$/g, "");
-  const isElsewhere = listener.loopback && !["127.0.0.1", "::1", "localhost"].includes(ownHost);
-  const command = [
-    `mosquitto_pub -h ${shellWord(isElsewhere ? "localhost" : ownHost)} -p ${listener.port}`,
-    ...(listener.tls ? ["--cafile ca.pem"] : []),
-    `-u ${shellWord(tenant === "edge" ? user : `${tenant}/${user}`)} -P "$TIDEGATE_PASSWORD"`,
-    `-q 1 -t hall/sensor1 -m '{"temperature":21.5}'`,
-  ].join(" ");
-  return [
-    h("p", null, "Point a device at the broker, or set ", h("code", null, "TIDEGATE_PASSWORD"),
-      ` to your password and run this${isElsewhere ? " on the gateway's own machine" : ""}:`),
-    h("div", { "data-key": command }, copyable(command)),
-  ];
+  const { command, advice } = publishCommand(listener);
+  return [h("p", null, advice), h("div", { "data-key": command }, copyable(command))];
 }
 
 /**
@@ -102,7 +87,8 @@ function steps({ mqtt, inputs, topics, devices }) {
  */
 export function createGuide({ topics, devices }) {
   const hidden = flag("hidden");
-  const mayFollow = ["TIDEGATE_MQTT_ADMIN", "TIDEGATE_INPUT_ADMIN", "NOTIFICATION_2_ADMIN"].every((r) => hasRole(r));
+  const roles = ["TIDEGATE_MQTT_ADMIN", "TIDEGATE_INPUT_ADMIN", "NOTIFICATION_2_ADMIN"];
+  const mayFollow = roles.every((role) => hasRole(role));
   if (!mayFollow || hidden.isSet() || topics?.outputs || (devices && topics?.consumers)) return undefined;
   const body = h("div", { class: "overview-guide" });
   const hide = () => {

@@ -1,9 +1,10 @@
 // Shows the lines of the gateway's status, each problem with what to do about it.
 
 import { h } from "../../lib/dom.js";
+import { capitalize } from "../../lib/format.js";
 import { icon } from "../../lib/icons.js";
+import { mayOpen } from "../../lib/links.js";
 import { badge, card, linkButton } from "../../lib/ui.js";
-import { mayOpen } from "./links.js";
 
 /** @import { Check, Health } from "./types.js" */
 
@@ -79,7 +80,7 @@ function problemItem({ part, state, about }) {
   return h("li", { class: toneOf(state), "data-key": part },
     icon("warning"),
     h("div", null,
-      h("div", { class: "row" }, h("h3", null, title), badge(state, toneOf(state))),
+      h("div", { class: "row" }, h("h3", null, title), badge(capitalize(state), toneOf(state))),
       h("p", null, withCommands(about)),
       advice && h("p", { class: "muted" }, advice)),
     mayOpen(address) && linkButton(action, address, { small: true }));

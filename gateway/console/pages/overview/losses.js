@@ -1,10 +1,10 @@
 // Lists the messages that are held, or were dropped or refused.
 
 import { path } from "../../lib/api.js";
-import { h } from "../../lib/dom.js";
-import { number, rate } from "../../lib/format.js";
+import { h, isolate } from "../../lib/dom.js";
+import { number, rate, sentenceCase } from "../../lib/format.js";
+import { link } from "../../lib/links.js";
 import { badge, card, emptyState } from "../../lib/ui.js";
-import { link } from "./links.js";
 
 /** @import { List, Loss } from "./types.js" */
 
@@ -87,11 +87,11 @@ const ORIGINS = {
 /** @param {Loss} loss */
 function lossItem(loss) {
   const { title, address, reasons } = ORIGINS[loss.origin];
-  const reason = reasons[loss.reason] ?? loss.reason[0].toUpperCase() + loss.reason.slice(1).replaceAll("_", " ");
+  const reason = reasons[loss.reason] ?? sentenceCase(loss.reason);
   const isGrowing = (loss.rate ?? 0) > 0;
   return h("li", { "data-key": `${loss.origin} ${loss.id ?? loss.name} ${loss.kind} ${loss.reason}` },
     h("div", null,
-      link(address?.(loss) ?? "", null, title, " ", loss.name && h("bdi", null, loss.name)),
+      link(address?.(loss) ?? "", null, title, " ", loss.name && isolate(loss.name)),
       h("small", null, reason, isGrowing && `; now ${rate(loss.rate)}`)),
     badge(`${number(loss.count)} ${loss.kind}`, loss.kind === "held" ? "warning" : isGrowing ? "bad" : "neutral"));
 }

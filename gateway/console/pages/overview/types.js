@@ -1,5 +1,7 @@
 // The response of `/tidegate/v1/overview`. `docs/openapi.json` says which roles each optional part needs.
 
+/** @import { Listener } from "../../lib/mqtt.js" */
+
 /**
  * @template Item
  * @typedef {{total: number, items: Item[]}} List
@@ -8,7 +10,6 @@
 /** @typedef {{part: string, state: string, about: string}} Check */
 /** @typedef {{isWell: boolean, parts: Check[]}} Health */
 /** @typedef {Record<"critical" | "major" | "minor" | "warning", number>} Alarms */
-/** @typedef {{port: number, tls: boolean, loopback: boolean}} Listener */
 /**
  * @typedef {{name: string, source: string, topic: string, decoder: string, state: string, received: number,
  *   rate: number, waitingMessages: number, heldMessages: number}} Input

@@ -5,8 +5,8 @@ import { fill, h } from "../../lib/dom.js";
 import { field, form, input, select } from "../../lib/form.js";
 import { bytes } from "../../lib/format.js";
 import { navigate } from "../../lib/page.js";
+import { PLUGINS } from "../../lib/resources.js";
 import { button, dialog, notice, toast } from "../../lib/ui.js";
-import { PLUGINS } from "../delivery/requests.js";
 
 /** @import { Page } from "../../lib/page.js" */
 
@@ -43,7 +43,7 @@ export function openUpload(page, pluginName) {
         headers: { "Content-Type": isScript(values.file) ? "text/javascript" : "application/wasm" },
       }).finally(() => (progress.hidden = true));
       close();
-      toast([`Version ${version} was uploaded.`, configure && ` It needs settings: ${configure}`]);
+      toast([`Uploaded version ${version}.`, configure && ` It needs settings: ${configure}`]);
       if (pluginName) await page.reload();
       else if (!page.signal.aborted) navigate(path`#/plugins/${values.name}`);
     },

@@ -1,15 +1,16 @@
 // Creates a stream, or changes its retention and tenants.
 
-import { ApiError, get, path, request } from "../../lib/api.js";
+import { get, path, request } from "../../lib/api.js";
 import { fill, h } from "../../lib/dom.js";
 import { checkbox, field, form, input, select } from "../../lib/form.js";
+import { MIB } from "../../lib/format.js";
 import { navigate } from "../../lib/page.js";
+import { checkIsNew } from "../../lib/resources.js";
 import { currentLogin } from "../../lib/session.js";
 import { card, linkButton, notice, pageHeader, toast } from "../../lib/ui.js";
 
 export const STREAMS = "/tidegate/v1/streams";
 
-const MIB = 1 << 20;
 /** @type {[seconds: string, name: string][]} */
 const UNITS = [["86400", "Days"], ["3600", "Hours"], ["60", "Minutes"], ["1", "Seconds"]];
 const DEFAULTS = { retention: { seconds: 86_400, bytes: 100 * MIB } };
@@ -25,17 +26,6 @@ function layoutCard() {
       field("Topic levels that select the partition", input("levels", 1, { ...wholeNumber, placeholder: "All" }),
         "Leave it blank for the whole topic, as in Kafka.")),
     checkbox("canRetain", "Keep the latest value of each topic", true));
-}
-
-/**
- * A PUT would change an existing stream without notice.
- * @param {string} name
- */
-async function checkIsNew(name) {
-  const existing = await get(STREAMS + path`/${name}`).catch((error) => {
-    if (!(error instanceof ApiError && error.status === 404)) throw error;
-  });
-  if (existing) throw new Error(`The stream ${name} already exists. Choose another name.`);
 }
 
 /**
@@ -60,20 +50,20 @@ export async function renderStreamForm({ root, signal }, name) {
       // Always a list: a stream without one is open to every tenant.
       tenants: values.tenants.split(/[\s,]+/).filter(Boolean),
     };
-    if (!name) await checkIsNew(values.name);
+    if (!name) await checkIsNew(STREAMS, "stream", values.name);
     const saved = await request("PUT", STREAMS + path`/${name ?? values.name}`, { json });
     toast(`Saved the stream ${saved.name}.`);
     navigate(path`#/streams/${saved.name}`);
   }
 
-  const submitText = name ? "Save" : "Create the stream";
+  const submitText = name ? "Save" : "Create stream";
   const amount = { type: "number", required: true };
   fill(root,
     pageHeader(name ? `Edit ${name}` : "New stream", { parent: [name ?? "Streams", back] }),
     h("div", { class: "narrow" },
       form({ submitText, submit, draftName: `stream:${name ?? ""}`, actions: linkButton("Cancel", back) },
         card({ title: name ? "Access" : "Name and access" },
-          !name && field("Name", input("name", "", { required: true }), "Lowercase letters, digits, - and _."),
+          !name && field("Name", input("name", "", { required: true }), "Lower-case letters, digits, - and _."),
           name && !tenants &&
             notice("warning", "This stream is open to all tenants. Saving restricts it to those that you list here."),
           field("Tenants", input("tenants", tenants?.join(", ") ?? currentLogin()?.tenant),

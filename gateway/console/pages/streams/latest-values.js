@@ -4,13 +4,11 @@ import { ApiError, get } from "../../lib/api.js";
 import { h } from "../../lib/dom.js";
 import { searchBox } from "../../lib/form.js";
 import { dateTime } from "../../lib/format.js";
-import { every } from "../../lib/live.js";
+import { keepLoaded } from "../../lib/live.js";
 import { replaceQuery } from "../../lib/page.js";
+import { payloadButton, payloadPreview } from "../../lib/payload.js";
 import { PAGE_SIZE, pagedTable } from "../../lib/table.js";
 import { card, emptyState, timeAgo } from "../../lib/ui.js";
-import { payloadButton, payloadPreview } from "../inputs/payload.js";
-
-const REFRESH_MS = 3000;
 
 /**
  * The API calls all valid UTF-8 text, but control characters are only readable as bytes.
@@ -80,8 +78,7 @@ export async function latestValuesCard({ query, signal }, target) {
     return list.refresh(1);
   }
 
-  await list.refresh();
-  every(REFRESH_MS, signal, list.refresh);
+  await keepLoaded(list, signal);
   return card({ title: "Latest values", class: "streams-values" },
     searchBox("Topic or MQTT filter", applyFilter, filter), list.element);
 }

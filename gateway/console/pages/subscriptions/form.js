@@ -1,14 +1,14 @@
 // The form that creates or edits a subscription.
 
-import { path, send } from "../../lib/api.js";
+import { path, requestExactly } from "../../lib/api.js";
+import { ON_FULL } from "../../lib/consumers.js";
+import { deviceSearch } from "../../lib/devices.js";
 import { fill, h, isolate } from "../../lib/dom.js";
 import { checkbox, field, form, input, select } from "../../lib/form.js";
 import { navigate } from "../../lib/page.js";
+import { PLUGINS, SUBSCRIPTIONS, getAll } from "../../lib/resources.js";
 import { hasRole } from "../../lib/session.js";
 import { card, linkButton, pageHeader, toast } from "../../lib/ui.js";
-import { ON_FULL } from "../delivery/consumers.js";
-import { deviceSearch } from "../delivery/device-search.js";
-import { PLUGINS, SUBSCRIPTIONS, getAll, parseExactly } from "../delivery/requests.js";
 import { pluginList } from "./plugin-list.js";
 import { createSubscription, updateSubscription } from "./save.js";
 
@@ -50,8 +50,7 @@ function deviceField(signal) {
  * @param {string | null} id `null` for a new subscription.
  */
 export async function renderForm({ root, signal }, id) {
-  const load = async () =>
-    parseExactly("The subscription", await (await send("GET", SUBSCRIPTIONS + path`/${id ?? ""}`, { signal })).text());
+  const load = () => requestExactly("GET", SUBSCRIPTIONS + path`/${id ?? ""}`, { signal });
   const blank = { subscriptionFilter: { apis: ["measurements", "events", "alarms"] } };
   const [current, plugins] = await Promise.all([id ? load() : blank, getAll(PLUGINS, signal)]);
   const { subscriptionFilter = {}, tidegate = {} } = current;
@@ -105,7 +104,7 @@ export async function renderForm({ root, signal }, id) {
     if (id) await updateSubscription(id, settings);
     const savedId =
       id ?? await createSubscription({ ...settings, subscription, context, source, nonPersistent }, values.onFull);
-    toast("The subscription was saved.");
+    toast("Saved the subscription.");
     navigate(path`#/subscriptions/${savedId}`);
   }
 

@@ -2,27 +2,24 @@
 
 import { fill, h } from "../../lib/dom.js";
 import { field, input, select, textArea } from "../../lib/form.js";
+import { capitalize } from "../../lib/format.js";
+import { parseJsonField } from "../../lib/json.js";
+import { choicesOf, exampleSettings } from "../../lib/plugins.js";
 import { button } from "../../lib/ui.js";
-import { worldOf } from "../delivery/plugin-names.js";
-import { parseExactly } from "../delivery/requests.js";
 
 /** @typedef {{plugin: string, version?: number, settings: string}} PluginRow */
 
 const MAX_PLUGINS = 8;
-const VALUE = "/c8y_Temperature/T/value";
 
-/** What each built-in plugin does, and settings to start from. */
-const BUILT_IN = /** @type {Record<string, [hint: string, settings?: object]>} */ ({
-  threshold: ["Forwards values above or below a limit.", { value: VALUE, above: 80 }],
-  deadband: ["Forwards values that changed by more than the band.", { value: VALUE, band: 0.5 }],
-  "rate-limit": ["Forwards one message per device in this time.", { seconds: 60 }],
-  sampling: ["Forwards every nth message of a device.", { every: 10 }],
-  geofence: ["Forwards positions inside or outside a fence.",
-    { position: "/c8y_Position", circle: { lat: 48.86, lng: 2.35, meters: 500 }, pass: "inside" }],
-  "unit-conversion": ["Multiplies a series by the factor, and adds the offset.",
-    { series: "/c8y_Temperature/T", factor: 1.8, offset: 32, unit: "F" }],
-  window: ["Emits the mean, minimum, maximum and count per time window.", { seconds: 60 }],
-  "fragments-to-copy": ["Removes the other fragments at this position instead of last. It has no settings."],
+const BUILT_IN_HINTS = /** @type {Record<string, string>} */ ({
+  threshold: "Forwards values above or below a limit.",
+  deadband: "Forwards values that changed by more than the band.",
+  "rate-limit": "Forwards one message per device in this time.",
+  sampling: "Forwards every nth message of a device.",
+  geofence: "Forwards positions inside or outside a fence.",
+  "unit-conversion": "Multiplies a series by the factor, and adds the offset.",
+  window: "Emits the mean, minimum, maximum and count per time window.",
+  "fragments-to-copy": "Removes the other fragments at this position instead of last. It has no settings.",
 });
 
 /**
@@ -33,9 +30,7 @@ const BUILT_IN = /** @type {Record<string, [hint: string, settings?: object]>} *
  */
 export function pluginList(kind, uses, plugins) {
   const worlds = kind === "filter" ? [kind] : [kind, "processor"];
-  const choices = new Map(plugins
-    .filter((plugin) => worlds.includes(worldOf(plugin)) && plugin.name !== "type-filter")
-    .map((plugin) => [plugin.name, plugin]));
+  const choices = new Map(choicesOf(plugins, worlds).map((plugin) => [plugin.name, plugin]));
   /** @type {PluginRow[]} */
   let rows = uses.map((use) => ({ ...use, settings: JSON.stringify(use.settings) ?? "" }));
   const stored = input(`${kind}s`, JSON.stringify(rows), { hidden: true });
@@ -48,7 +43,7 @@ export function pluginList(kind, uses, plugins) {
   /** @param {string} plugin */
   function newRow(plugin) {
     const { builtIn, versions } = choices.get(plugin);
-    const settings = builtIn ? JSON.stringify(BUILT_IN[plugin]?.[1]) : "";
+    const settings = builtIn ? JSON.stringify(exampleSettings(plugin)) : "";
     return { plugin, version: versions?.at(-1)?.version, settings: settings ?? "" };
   }
 
@@ -93,10 +88,10 @@ export function pluginList(kind, uses, plugins) {
     };
     return h("li", { class: "stack" },
       h("div", { class: "row" },
-        field(name[0].toUpperCase() + name.slice(1), plugin), Boolean(row.version) && field("Version", version),
+        field(capitalize(name), plugin), Boolean(row.version) && field("Version", version),
         move("Up", index - 1), move("Down", index + 1),
         button("Remove", remove, { label: `Remove ${name}`, small: true })),
-      field(`Settings of ${name}`, settings, !row.version && BUILT_IN[row.plugin]?.[0]));
+      field(`Settings of ${name}`, settings, !row.version && BUILT_IN_HINTS[row.plugin]));
   }
 
   function show() {
@@ -115,6 +110,6 @@ export function pluginList(kind, uses, plugins) {
     },
     read: () => rows.map(({ settings, ...use }, index) =>
       settings.trim() === "" ? use
-        : { ...use, settings: parseExactly(`"Settings of ${kind} ${index + 1}"`, settings) }),
+        : { ...use, settings: parseJsonField(`"Settings of ${kind} ${index + 1}"`, settings) }),
   };
 }

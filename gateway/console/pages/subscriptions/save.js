@@ -1,8 +1,8 @@
 // Creates and updates subscriptions.
 
 import { ApiError, path, request } from "../../lib/api.js";
+import { SUBSCRIPTIONS, getAll } from "../../lib/resources.js";
 import { confirmAction } from "../../lib/ui.js";
-import { SUBSCRIPTIONS, getAll } from "../delivery/requests.js";
 
 const PLUGIN_LABELS = /** @type {Record<string, string>} */ ({ filters: "Filter", transforms: "Transform" });
 

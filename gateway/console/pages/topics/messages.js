@@ -2,25 +2,22 @@
 
 import { get } from "../../lib/api.js";
 import { fill, h, isolate } from "../../lib/dom.js";
-import { count, number } from "../../lib/format.js";
+import { count, number, sentenceCase } from "../../lib/format.js";
+import { ownFieldsText } from "../../lib/json.js";
 import { follow } from "../../lib/live.js";
-import { badge, button, card, codeBlock, dialog, errorNotice } from "../../lib/ui.js";
-import { topicPath } from "../delivery/requests.js";
+import { payloadExcerpt } from "../../lib/payload.js";
+import { topicPath } from "../../lib/resources.js";
+import { badge, button, card, codeBlock, disclosure, errorNotice, infoDialog } from "../../lib/ui.js";
 
 const MAX_MESSAGES = 50;
-const PREVIEW_CHARS = 240;
 
 /** @param {any} message */
 function messageElement({ path, action, body, truncated }) {
-  // The fields that every body has would fill the line.
-  const hide = (/** @type {string} */ key, /** @type {unknown} */ value) =>
-    ["id", "self", "source"].includes(key) ? undefined : value;
-  const preview = typeof body === "string" ? body : JSON.stringify(body, hide);
-  const element = h("details", null, h("summary", null,
-    h("strong", null, path.split("/").slice(2).join(" ")), action !== "CREATE" && badge(action),
-    truncated && badge("Truncated"), h("code", { class: "muted" }, preview?.slice(0, PREVIEW_CHARS))));
-  element.addEventListener("toggle", () => element.append(codeBlock(body)), { once: true });
-  return element;
+  const preview = payloadExcerpt({ payload: typeof body === "string" ? body : ownFieldsText(body) });
+  return disclosure([
+    h("strong", null, path.split("/").slice(2).join(" ")), action !== "CREATE" && badge(sentenceCase(action)),
+    truncated && badge("Truncated"), h("code", { class: "muted" }, preview),
+  ], () => codeBlock(body));
 }
 
 /**
@@ -31,11 +28,9 @@ function messageElement({ path, action, body, truncated }) {
 export async function showWaitingMessages(topic, { name }, signal) {
   const query = { subscriber: name, limit: MAX_MESSAGES };
   const { messages } = await get(`/tidegate/v1${topicPath(topic)}/messages`, query, signal);
-  dialog("Waiting messages", (close) => [
+  infoDialog("Waiting messages",
     h("p", { class: "muted" }, `The next ${count(messages.length, "message")} for `, isolate(name), ", oldest first."),
-    h("div", { class: "topics-messages" }, messages.map(messageElement)),
-    h("div", { class: "row end" }, button("Close", close)),
-  ]);
+    h("div", { class: "topics-messages" }, messages.map(messageElement)));
 }
 
 /**

@@ -1,17 +1,17 @@
 // Shows and edits the settings of a persistent topic.
 
 import { request } from "../../lib/api.js";
+import { ON_FULL } from "../../lib/consumers.js";
 import { h } from "../../lib/dom.js";
 import { field, form, input, select } from "../../lib/form.js";
-import { bytes, duration } from "../../lib/format.js";
+import { MIB, bytes, duration } from "../../lib/format.js";
+import { topicPath } from "../../lib/resources.js";
 import { hasRole } from "../../lib/session.js";
 import { button, card, dialog, facts, toast } from "../../lib/ui.js";
-import { ON_FULL } from "../delivery/consumers.js";
-import { topicPath } from "../delivery/requests.js";
 
 /** @import { Page } from "../../lib/page.js" */
 
-const [MEBIBYTE, HOUR] = [2 ** 20, 3600];
+const HOUR = 3600;
 
 /**
  * @param {any} topic
@@ -30,19 +30,19 @@ function edit(topic, page) {
     actions: button("Cancel", close),
     submit: async ({ quotaBytes, ttlSeconds, onFull, gapMessages }) => {
       const json = {
-        quotaBytes: scaled(quotaBytes, MEBIBYTE),
+        quotaBytes: scaled(quotaBytes, MIB),
         ttlSeconds: scaled(ttlSeconds, HOUR),
         onFull: onFull || null,
         gapMessages: JSON.parse(gapMessages || "null"),
       };
       await request("PUT", `/tidegate/v1${topicPath(topic)}`, { json });
       close();
-      toast("The settings were saved.");
+      toast("Saved the settings.");
       await page.reload();
     },
   },
   h("div", { class: "fields" },
-    field("Quota in MiB", amount("quotaBytes", MEBIBYTE), "Size it for the longest outage."),
+    field("Quota in MiB", amount("quotaBytes", MIB), "Size it for the longest outage."),
     field("Time to live in hours", amount("ttlSeconds", HOUR), "Older messages are deleted, even if they still wait.")),
   field("When full", select("onFull", [["", "Default"], ...Object.entries(ON_FULL)], settings.onFull)),
   field("Gap messages",

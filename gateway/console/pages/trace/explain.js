@@ -1,7 +1,9 @@
 // Asks the gateway what each input and subscription would do with a message.
 
 import { get, path, request } from "../../lib/api.js";
-import { INPUTS, OUTPUTS, SUBSCRIPTIONS, canManageDelivery, getAll, topicPath } from "../delivery/requests.js";
+import { readsOwnBroker } from "../../lib/inputs.js";
+import { matchesFilter } from "../../lib/mqtt.js";
+import { INPUTS, OUTPUTS, SUBSCRIPTIONS, canManageDelivery, getAll, topicPath } from "../../lib/resources.js";
 import { inputSteps, stop, subscriptionSteps } from "./steps.js";
 
 /** @import { Step } from "./steps.js" */
@@ -18,23 +20,6 @@ const NEW_DEVICE_ID = "999999999999999";
 const RESERVED_TOPIC = new RegExp("^([stqc]/|notification2/|/tt/|\\$(SYS|share)/|error$|devicecontrol/notifications$|" +
   "notification/operations$|" +
   "(/|/[tqc]/)?(alarm/alarms|event/events|measurement/measurements|inventory/managedObjects)/)");
-
-/** @param {any} input */
-export function readsOwnBroker({ webhook, broker, stream }) {
-  return !webhook && !broker && !stream;
-}
-
-/**
- * @param {string} filter
- * @param {string} topic
- */
-function matches(filter, topic) {
-  if (topic.startsWith("$") && /^[+#]/.test(filter)) return false;
-  const [patterns, levels] = [filter.split("/"), topic.split("/")];
-  const isOpenEnded = patterns.at(-1) === "#" && patterns.pop();
-  return (isOpenEnded ? levels.length >= patterns.length : levels.length === patterns.length) &&
-    patterns.every((pattern, index) => pattern === "+" || pattern === levels[index]);
-}
 
 /** Collects the branches of one message's path. */
 export class Trace {
@@ -84,7 +69,8 @@ export class Trace {
       return this.#add("Inputs", stop("The topic is reserved", text, false, "info"));
     }
     const inputs = inputName ? [{ name: inputName }]
-      : (await getAll(INPUTS, this.signal)).filter((input) => readsOwnBroker(input) && matches(input.topic, topic));
+      : (await getAll(INPUTS, this.signal))
+        .filter((input) => readsOwnBroker(input) && matchesFilter(input.topic, topic));
     if (inputs.length === 0) {
       const text = "The broker passes the message on to MQTT subscribers, but only an input turns it into device data.";
       const create = path`#/workbench?topic=${topic}`;

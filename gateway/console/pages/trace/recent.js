@@ -1,17 +1,18 @@
 // Lets the user pick a message that the gateway has received.
 
 import { get, path } from "../../lib/api.js";
+import { deviceSearch } from "../../lib/devices.js";
 import { fill, h } from "../../lib/dom.js";
 import { field, searchBox, select } from "../../lib/form.js";
+import { ownFieldsText } from "../../lib/json.js";
+import { payloadExcerpt } from "../../lib/payload.js";
+import { INPUTS, canManageDelivery } from "../../lib/resources.js";
 import { hasRole } from "../../lib/session.js";
 import { button, card, errorNotice, showError, timeAgo } from "../../lib/ui.js";
-import { deviceSearch } from "../delivery/device-search.js";
-import { INPUTS, canManageDelivery } from "../delivery/requests.js";
 
 /** @typedef {{raw?: any, input?: string, api?: string, body?: any}} Picked */
 
 const MAX_MESSAGES = 20;
-const PREVIEW_CHARS = 200;
 
 /**
  * @param {any[]} inputs
@@ -72,12 +73,10 @@ export function recentMessages(inputs, query, signal, pick) {
   /** @param {Picked} message */
   function row(message) {
     const { raw, body } = message;
-    const hide = (/** @type {string} */ key, /** @type {unknown} */ value) =>
-      ["id", "self", "source", "time", "type", "creationTime", "lastUpdated"].includes(key) ? undefined : value;
-    const preview = raw ? raw.payload ?? raw.payloadBase64 : JSON.stringify(body, hide);
+    const preview = payloadExcerpt(raw ?? { payload: ownFieldsText(body) });
     return h("button", { type: "button", onclick: () => pick(message).catch(showError) },
       h("strong", { class: "truncate" }, raw ? raw.topic : `${body.type} of ${body.source.name ?? body.source.id}`),
-      h("small", { class: "truncate muted" }, timeAgo((raw ?? body).time), " · ", preview.slice(0, PREVIEW_CHARS)));
+      h("small", { class: "truncate muted" }, timeAgo((raw ?? body).time), " · ", preview));
   }
 
   /** @returns {Promise<Picked[]>} */

@@ -1,10 +1,10 @@
 // Turns the responses of the `explain` routes into the steps of a message's path.
 
 import { path } from "../../lib/api.js";
+import { consumerState, withOutputs } from "../../lib/consumers.js";
 import { h, isolate } from "../../lib/dom.js";
 import { bytes, count } from "../../lib/format.js";
-import { consumerState, withOutputs } from "../delivery/consumers.js";
-import { canReadTopics, newOutputAddress, topicPath } from "../delivery/requests.js";
+import { canReadTopics, newOutputAddress, topicPath } from "../../lib/resources.js";
 
 /** @import { Child } from "../../lib/dom.js" */
 /** @import { Tone } from "../../lib/ui.js" */
@@ -40,7 +40,7 @@ export function stop(title, text, action, tone = "bad") {
  * @param {unknown} [body]
  * @returns {Step}
  */
-export function pass(title, text, body) {
+function pass(title, text, body) {
   return { title, text, body, tone: "good" };
 }
 

@@ -4,20 +4,21 @@ import { request } from "../../lib/api.js";
 import { fill, h } from "../../lib/dom.js";
 import { field, form, input, select } from "../../lib/form.js";
 import { count } from "../../lib/format.js";
+import { isSameJson } from "../../lib/json.js";
 import { navigate } from "../../lib/page.js";
+import { describeUse } from "../../lib/plugins.js";
 import { draft as storedDraft, hasRole } from "../../lib/session.js";
 import {
   badge, button, card, confirmAction, copyable, dialog, errorNotice, notice, pageHeader, toast,
 } from "../../lib/ui.js";
 import { createCodeCard, loadCode, needsUpload, saveCode, versionsOf } from "./code.js";
 import { createPreview } from "./preview.js";
-import { describeUse, isSame } from "./requests.js";
 import { createCanaryCard, versionsCard } from "./rollout.js";
 import { parseSettings } from "./settings.js";
 import { createStatus, noticeWithActions } from "./status.js";
 
 /** @import { Draft } from "./code.js" */
-/** @import { PluginUse } from "./requests.js" */
+/** @import { PluginUse } from "../../lib/plugins.js" */
 /** @import { InputFields, Target } from "./targets.js" */
 
 /**
@@ -70,14 +71,14 @@ export async function showBench(page, target, plugins) {
     const code = currentCode();
     try {
       return !needsUpload(code) &&
-        isSame([code.plugin, code.version, parseSettings(code.settings)], [plugin, version, settings ?? {}]);
+        isSameJson([code.plugin, code.version, parseSettings(code.settings)], [plugin, version, settings ?? {}]);
     } catch {
       return false;
     }
   }
 
   function isEdited() {
-    return !(initial && isEqualTo(initial) && isSame(draft.fields, target.fields));
+    return !(initial && isEqualTo(initial) && isSameJson(draft.fields, target.fields));
   }
 
   function save() {
@@ -186,7 +187,7 @@ export async function showBench(page, target, plugins) {
       throw new Error(`The canary of a ${world} shares its state, so it must be ${deployed?.plugin} too. ` +
         "Use Deploy to switch plugins.");
     }
-    if (!isSame(draft.fields, target.fields)) throw new Error("Only Deploy can change the topic filter.");
+    if (!isSameJson(draft.fields, target.fields)) throw new Error("Only Deploy can change the topic filter.");
     dialog("Run as canary", (close) => form({
       submitText: "Start the canary",
       actions: button("Cancel", close),

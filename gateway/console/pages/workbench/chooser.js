@@ -1,35 +1,37 @@
 // The first page of the workbench, where the user chooses what to work on.
 
 import { path } from "../../lib/api.js";
+import { devicesOf } from "../../lib/devices.js";
 import { h } from "../../lib/dom.js";
 import { field, form, input } from "../../lib/form.js";
 import { count } from "../../lib/format.js";
+import { describeSource, readsOwnBroker } from "../../lib/inputs.js";
 import { navigate } from "../../lib/page.js";
+import { describeUse, stepsOf } from "../../lib/plugins.js";
+import { INPUTS, SUBSCRIPTIONS, getAll } from "../../lib/resources.js";
 import { hasRole } from "../../lib/session.js";
 import { pageOf, pagedTable } from "../../lib/table.js";
 import { badge, card, emptyState, linkButton, pageHeader } from "../../lib/ui.js";
-import { describeUse, list } from "./requests.js";
-import { stepsOf } from "./targets.js";
 
 /** @import { Child } from "../../lib/dom.js" */
 
 /** @param {AbortSignal} signal */
 export async function chooser(signal) {
-  const [inputs, subscriptions] = await Promise.all([list("inputs", signal), list("subscriptions", signal)]);
+  const [inputs, subscriptions] = await Promise.all([getAll(INPUTS, signal), getAll(SUBSCRIPTIONS, signal)]);
   const inputList = await listOf(inputs, [
     { title: "Input", cell: ({ name, status }) => h("div", { class: "row" },
       h("a", { href: path`#/workbench?input=${name}` }, name),
       status.heldMessages > 0 && badge(`${count(status.heldMessages, "message")} held`, "warning")) },
-    { title: "Reads", cell: ({ webhook, topic }) => (webhook ? "Webhook" : h("code", null, topic)) },
+    { title: "Source", cell: (input) =>
+      (readsOwnBroker(input) ? h("code", null, input.topic) : describeSource(input)) },
     { title: "Decoder", cell: ({ decoder }) => describeUse(decoder) },
   ], emptyState("input", "No inputs yet",
     "An input turns a device's own payloads into measurements, events and alarms."));
   const subscriptionList = await listOf(subscriptions, [
     { title: "Subscription", cell: ({ id, subscription }) =>
       h("a", { href: path`#/workbench?subscription=${id}` }, subscription) },
-    { title: "Source", cell: ({ context, source }) =>
-      (context === "tenant" ? "All devices" : source.name ?? source.id) },
-    { title: "Steps", cell: (row) => stepsOf(row).map(({ use }) => use.plugin).join(" → ") || "None" },
+    { title: "Devices", cell: devicesOf },
+    { title: "Plugins", cell: (row) => stepsOf(row).map(({ use }) => use.plugin).join(" → ") || "None" },
   ], emptyState("filter", "No subscriptions yet", "A subscription selects the messages that your code then works on.",
     linkButton("New subscription", "#/subscriptions/new", { icon: "plus" })));
   return [

@@ -1,16 +1,19 @@
 // The card in which the user chooses a plugin, and edits its script and settings.
 
-import { path, request, send } from "../../lib/api.js";
+import { request } from "../../lib/api.js";
 import { fill, h } from "../../lib/dom.js";
 import { field, input, select } from "../../lib/form.js";
+import { capitalize } from "../../lib/format.js";
+import { choicesOf, exampleSettings, fetchPluginFile } from "../../lib/plugins.js";
+import { PLUGINS } from "../../lib/resources.js";
 import { hasRole } from "../../lib/session.js";
 import { button, card, notice, showError } from "../../lib/ui.js";
 import { createEditor } from "./editor.js";
 import { unusedName } from "./proposal.js";
-import { exampleSettings, formatSettings, parseSettings, settingsEditor } from "./settings.js";
+import { formatSettings, parseSettings, settingsEditor } from "./settings.js";
 import { starter } from "./starters.js";
 
-/** @import { PluginUse } from "./requests.js" */
+/** @import { PluginUse } from "../../lib/plugins.js" */
 /** @import { Target } from "./targets.js" */
 
 /**
@@ -30,9 +33,6 @@ import { starter } from "./starters.js";
  * @typedef {{reason: string, line?: number, column?: number}} Problem
  */
 
-/** These implement fields of subscriptions, and are configured there. */
-const IMPLICIT_PLUGINS = ["type-filter", "fragments-to-copy"];
-
 /**
  * @param {PluginUse} use
  * @param {any[]} plugins
@@ -42,8 +42,7 @@ const IMPLICIT_PLUGINS = ["type-filter", "fragments-to-copy"];
 export async function loadCode({ plugin, version, settings }, plugins, signal) {
   const code = { plugin, version, settings: formatSettings(settings) };
   if (versionsOf(plugin, plugins).find((row) => row.version === version)?.language !== "javascript") return code;
-  const url = path`/tidegate/v1/plugins/${plugin}/versions/${version ?? ""}/wasm`;
-  const text = await (await send("GET", url, { signal, headers: { Accept: "*/*" } })).text();
+  const text = await (await fetchPluginFile(plugin, version ?? "", signal)).text();
   // A text area would change the line ends, which must not count as an edit.
   const script = text.replace(/\r\n?/g, "\n");
   return { ...code, script, uploaded: script };
@@ -78,7 +77,7 @@ export async function saveCode(code, world, plugins) {
       throw new Error(`There is already a plugin named ${plugin}. Choose another name for the script.`);
     }
     const options = { query: { name: plugin, world }, body: script, headers: { "Content-Type": "text/javascript" } };
-    code.version = (await request("POST", "/tidegate/v1/plugins", options)).version;
+    code.version = (await request("POST", PLUGINS, options)).version;
     code.uploaded = script;
   }
   return { plugin, version: code.version, settings };
@@ -101,9 +100,10 @@ export function createCodeCard({ target, draft, plugins, signal, extraField, new
   /** @type {ReturnType<typeof createEditor> | undefined} */
   let editor;
 
+  // `fragments-to-copy` takes its settings from the subscription's form.
   /** @type {[string, string][]} */
-  const options = plugins
-    .filter(({ name, world: kind }) => kind === world && (!IMPLICIT_PLUGINS.includes(name) || name === draft.choice))
+  const options = choicesOf(plugins, [world])
+    .filter(({ name }) => name !== "fragments-to-copy" || name === draft.choice)
     .map(({ name, builtIn }) => [name, builtIn ? `${name} (built in)` : name]);
   if (canWrite) options.push([`+${world}`, `Write a JavaScript ${world}`]);
   if (canWrite && world === "decoder") options.push(["+codec", "Paste a LoRaWAN codec"]);
@@ -119,7 +119,7 @@ export function createCodeCard({ target, draft, plugins, signal, extraField, new
       return { plugin, settings: "{}", script: starter(name.slice(1), newestMessage()) };
     }
     const version = versionsOf(name, plugins).at(-1)?.version;
-    const settings = version ? {} : exampleSettings(name, newestMessage(), draft.fields.filter);
+    const settings = version ? {} : exampleSettings(name, newestMessage(), draft.fields.filter) ?? {};
     const use = name === target.initial?.plugin ? target.initial : { plugin: name, version, settings };
     return loadCode(use, plugins, signal);
   }
@@ -163,7 +163,7 @@ export function createCodeCard({ target, draft, plugins, signal, extraField, new
   }
 
   return {
-    element: card({ title: world[0].toUpperCase() + world.slice(1) }, body),
+    element: card({ title: capitalize(world) }, body),
     show,
     /** Starts a draft that has no code yet. */
     async initialize() {

@@ -2,27 +2,21 @@
 
 import { h } from "../../lib/dom.js";
 import { icon } from "../../lib/icons.js";
-import { badge, codeBlock } from "../../lib/ui.js";
-import { isSame } from "./requests.js";
+import { STANDARD_FIELDS, isSameJson } from "../../lib/json.js";
+import { payloadExcerpt } from "../../lib/payload.js";
+import { badge, codeBlock, disclosure } from "../../lib/ui.js";
 
 /** @import { Child } from "../../lib/dom.js" */
 
 const MAX_CHARS = 600;
 const MAX_VALUES = 24;
 const MAX_OBJECTS = 10;
-const STANDARD_FIELDS = ["id", "self", "source", "time", "type", "creationTime", "lastUpdated"];
 
-/** @param {string} text */
-function excerpt(text) {
-  const shown = text.length > MAX_CHARS ? `${text.slice(0, MAX_CHARS)}…` : text || "(empty)";
+/** @param {import("../../lib/payload.js").Payload} message */
+function excerpt(message) {
+  const shown = payloadExcerpt(message, MAX_CHARS);
   // Compact JSON has no spaces, so lines would otherwise break inside names and numbers.
   return h("pre", { class: "workbench-payload" }, shown.split(/(?<=,)/).map((part) => [part, h("wbr")]));
-}
-
-/** @param {string} base64 */
-function toHex(base64) {
-  return [...atob(base64.slice(0, MAX_CHARS))].map((byte) =>
-    byte.charCodeAt(0).toString(16).padStart(2, "0")).join(" ");
 }
 
 /**
@@ -52,23 +46,12 @@ function valueList(entries) {
 }
 
 /**
- * A section that is built when it is first opened.
- * @param {string} summary
- * @param {() => Node} content
- */
-export function disclosure(summary, content) {
-  const element = h("details", null, h("summary", null, summary));
-  element.addEventListener("toggle", () => element.append(content()), { once: true });
-  return element;
-}
-
-/**
  * A measurement, event or other object.
  * @param {any} object
  */
 function objectView({ api = "measurements", externalId, deviceName, source, body, text, base64 }) {
-  if (body?.constructor !== Object) return excerpt(text ?? (base64 ? toHex(base64) : JSON.stringify(body)));
-  const device = externalId ?? deviceName ?? `Device ${source ?? body.source?.id ?? "without id"}`;
+  if (body?.constructor !== Object) return excerpt({ payload: text ?? JSON.stringify(body), payloadBase64: base64 });
+  const device = externalId ?? deviceName ?? `Device ${source ?? body.source?.id ?? "without ID"}`;
   const own = Object.entries(body).filter(([key]) => !STANDARD_FIELDS.includes(key));
   return h("div", null,
     h("div", { class: "workbench-object" }, icon(api === "alarms" ? "alarm" : "device"),
@@ -77,12 +60,12 @@ function objectView({ api = "measurements", externalId, deviceName, source, body
     valueList(own.flatMap(([key, value]) => flatten(value, key))));
 }
 
-/** @param {import("./requests.js").Sample} sample */
+/** @param {import("./trials.js").Sample} sample */
 export function messageView({ message, deviceName }) {
   if (message.topic === undefined) {
     return [objectView({ ...message, deviceName }), disclosure("JSON", () => codeBlock(message.body))];
   }
-  return [h("code", null, message.topic), excerpt(message.payload ?? toHex(message.payloadBase64))];
+  return [h("code", null, message.topic), excerpt(message)];
 }
 
 /**
@@ -115,7 +98,7 @@ export function verdictOf({ verdict, objects, messages, body }, message) {
   if (verdict === "fault") return ["Fails", "bad"];
   if (verdict === "pass") return ["Passed", "good"];
   if (verdict === "drop") return ["Dropped", "neutral"];
-  if (verdict === "shaped") return isSame(body, message.body) ? ["Unchanged", "neutral"] : ["Changed", "good"];
+  if (verdict === "shaped") return isSameJson(body, message.body) ? ["Unchanged", "neutral"] : ["Changed", "good"];
   if (objects) return objects.length > 0 ? ["Decoded", "good"] : ["No data", "neutral"];
   return messages.length > 0 ? ["Emitted", "good"] : ["Nothing emitted", "neutral"];
 }
@@ -128,7 +111,7 @@ export function verdictOf({ verdict, objects, messages, body }, message) {
 export function hasSameEffect(a, b) {
   const effect = (/** @type {any} */ { verdict, objects, messages, body, text, base64 }) =>
     verdict === "fault" || [verdict, objects, messages, body, text, base64];
-  return isSame(effect(a), effect(b));
+  return isSameJson(effect(a), effect(b));
 }
 
 /**
@@ -144,7 +127,7 @@ export function resultView(result, message, note) {
   const isTransformed = result.verdict === "shaped";
   return h("div", { class: "workbench-side" },
     h("div", { class: "row" }, badge(...verdictOf(result, message)), note),
-    fault && h("p", { class: "workbench-fault" }, faultText(fault)),
+    fault && h("p", { class: "fault" }, faultText(fault)),
     objects.slice(0, MAX_OBJECTS).map(objectView),
     objects.length > MAX_OBJECTS && h("small", { class: "muted" }, `and ${objects.length - MAX_OBJECTS} more`),
     isTransformed && (body?.constructor === Object ? changesView(message.body, body) : objectView(result)),

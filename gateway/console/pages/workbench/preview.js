@@ -4,16 +4,17 @@ import { ApiError } from "../../lib/api.js";
 import { fill, h } from "../../lib/dom.js";
 import { checkbox, field, form, input, select, textArea } from "../../lib/form.js";
 import { count, dateTime } from "../../lib/format.js";
+import { isSameJson, parseJsonField } from "../../lib/json.js";
 import { every } from "../../lib/live.js";
+import { matchesFilter } from "../../lib/mqtt.js";
 import { hasRole } from "../../lib/session.js";
-import { badge, button, card, dialog, emptyState, errorText, notice } from "../../lib/ui.js";
-import { disclosure, faultText, hasSameEffect, messageView, resultView, verdictOf } from "./outcome.js";
-import { matchesFilter } from "./proposal.js";
-import { isSame, parseExactly, runTrial } from "./requests.js";
+import { badge, button, card, dialog, disclosure, emptyState, errorText, notice } from "../../lib/ui.js";
+import { faultText, hasSameEffect, messageView, resultView, verdictOf } from "./outcome.js";
 import { parseSettings } from "./settings.js";
+import { runTrial } from "./trials.js";
 
 /** @import { Draft, Problem } from "./code.js" */
-/** @import { Sample, Trial } from "./requests.js" */
+/** @import { Sample, Trial } from "./trials.js" */
 
 const TYPING_DELAY_MS = 200;
 const RETRY_MS = 2000;
@@ -54,7 +55,7 @@ export function createPreview({ target, draft, signal, onProblems, onEdit }) {
       [loaded, loadedFilter, needsSamples] = [await target.loadSamples(draft.fields), filter, false];
     }
     const all = [...loaded, ...draft.pasted.map((message) => ({ message, isPasted: true }))];
-    if (!isSame(all, samples)) [samples, baseline] = [all, undefined];
+    if (!isSameJson(all, samples)) [samples, baseline] = [all, undefined];
   }
 
   /** Returns `undefined` to a user who may not run trials. */
@@ -112,7 +113,7 @@ export function createPreview({ target, draft, signal, onProblems, onEdit }) {
     const { message, held, isPasted } = sample;
     const [result, time] = [trial?.results.get(sample), message.time ?? message.body.time];
     const remove = () => {
-      draft.pasted = draft.pasted.filter((other) => !isSame(other, message));
+      draft.pasted = draft.pasted.filter((other) => !isSameJson(other, message));
       onEdit();
     };
     const isSelected = !draft.fields.filter || matchesFilter(draft.fields.filter, message.topic);
@@ -215,7 +216,7 @@ function exceptionsOf(trial) {
 function pasteForm(filter, close, add) {
   const submit = (/** @type {Record<string, any>} */ { topic, api, text, isHex }) => {
     if (filter === null) {
-      const body = parseExactly(text);
+      const body = parseJsonField("The body", text);
       if (body?.constructor !== Object) throw new Error("The body must be a JSON object.");
       add({ api, body });
     } else {

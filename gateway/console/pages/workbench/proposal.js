@@ -76,17 +76,3 @@ export function unusedName(name, existing) {
   for (let number = 2; existing.some((other) => other.name === candidate); number++) candidate = `${name}-${number}`;
   return candidate;
 }
-
-/**
- * Whether an MQTT filter selects a topic.
- * @param {string} filter
- * @param {string} topic
- */
-export function matchesFilter(filter, topic) {
-  const [expected, levels] = [filter.split("/"), topic.split("/")];
-  if (topic.startsWith("$") && /^[+#]/.test(filter)) return false;
-  const isOpen = expected.at(-1) === "#";
-  if (isOpen) expected.pop();
-  const fits = isOpen ? levels.length >= expected.length : levels.length === expected.length;
-  return fits && expected.every((level, index) => level === "+" || level === levels[index]);
-}

@@ -1,12 +1,12 @@
 // The canary with its comparison, and the versions to roll back to.
 
-import { request } from "../../lib/api.js";
-import { fill, h } from "../../lib/dom.js";
+import { getIfExists, request } from "../../lib/api.js";
+import { fill, h, isolate } from "../../lib/dom.js";
 import { count, number } from "../../lib/format.js";
 import { every } from "../../lib/live.js";
+import { describeUse } from "../../lib/plugins.js";
 import { pageOf, pagedTable } from "../../lib/table.js";
 import { badge, button, card, notice, stat, timeAgo, toast } from "../../lib/ui.js";
-import { describeUse, getIfExists } from "./requests.js";
 
 /** @import { Target } from "./targets.js" */
 
@@ -59,7 +59,7 @@ export async function createCanaryCard({ url, place, deployed }, { signal, reloa
     await response.finally(() => (isEnding = false));
     if (isPromotion && isHere) onPromoted();
     await reload();
-    if (!isPromotion) toast("The canary was rolled back.");
+    if (!isPromotion) toast("Rolled back the canary.");
   };
   const isHere = canary.place === (place ?? "decoder");
   const actions = [button("Roll back", () => end(false)), button("Promote", () => end(true), { kind: "primary" })];
@@ -85,10 +85,11 @@ export async function createCanaryCard({ url, place, deployed }, { signal, reloa
 export async function versionsCard({ versions, deployed, canary, open, deploy }) {
   const { element, refresh } = pagedTable({
     columns: [
-      { title: "Version", cell: ({ version, quarantine }) => h("div", { class: "row" }, h("strong", null, version),
+      { title: "Version", cell: ({ version, quarantine }) => h("div", { class: "row" },
+        h("strong", null, `v${version}`),
         version === deployed && badge("Deployed", "good"), version === canary && badge("Canary", "info"),
-        quarantine && badge("In quarantine", "bad")) },
-      { title: "Saved", cell: ({ creationTime, author }) => [timeAgo(creationTime), " by ", h("span", null, author)] },
+        quarantine && badge("Quarantined", "bad")) },
+      { title: "Uploaded", cell: ({ creationTime, author }) => [timeAgo(creationTime), " by ", isolate(author)] },
       { title: "Actions", kind: "actions", cell: ({ version }) => [
         deployed !== undefined && version < deployed &&
           button("Roll back", () => deploy(version), { small: true, label: `Roll back to version ${version}` }),

@@ -1,11 +1,13 @@
 // Loads the real messages that the workbench tries code on. Each list has the oldest message first.
 
-import { get, path } from "../../lib/api.js";
+import { get, path, requestExactly } from "../../lib/api.js";
+import { readsOwnBroker } from "../../lib/inputs.js";
+import { matchesFilter } from "../../lib/mqtt.js";
 import { hasRole } from "../../lib/session.js";
-import { matchesFilter } from "./proposal.js";
-import { exchange, runTrial } from "./requests.js";
+import { runTrial } from "./trials.js";
 
-/** @import { PluginUse, Sample } from "./requests.js" */
+/** @import { PluginUse } from "../../lib/plugins.js" */
+/** @import { Sample } from "./trials.js" */
 
 const MAX_SAMPLES = 20;
 const MAX_HELD = 10;
@@ -47,9 +49,8 @@ export async function inputSamples(input, filter, signal) {
     ...held.messages.map((message) => ({ message, held: message.error ?? "It waits behind an earlier message." })),
     ...recent.messages.filter((message) => !heldKeys.has(keyOf(message))).map((message) => ({ message })),
   ].sort((a, b) => Date.parse(a.message.time) - Date.parse(b.message.time));
-  const isOnOwnBroker = !(input.webhook || input.broker || input.stream);
   const hasMatches = samples.some(({ message }) => matchesFilter(filter, message.topic));
-  return hasMatches || !isOnOwnBroker ? samples : brokerSamples(filter, signal);
+  return hasMatches || !readsOwnBroker(input) ? samples : brokerSamples(filter, signal);
 }
 
 /**
@@ -66,7 +67,7 @@ export async function subscriptionSamples(subscription, earlierSteps, signal) {
   const script = "(message) => ({ name: message.sourceName })";
   const json = { script, world: "transform", subscription: subscription.id, last: STORED_OBJECTS, withBodies: true };
   /** @type {{results: any[]}} */
-  const { results } = await exchange("POST", "/tidegate/v1/script-trials", { json, signal });
+  const { results } = await requestExactly("POST", "/tidegate/v1/script-trials", { json, signal });
   const types = selectedTypes(subscription.subscriptionFilter?.typeFilter);
   /** @type {Sample[]} */
   let samples = results

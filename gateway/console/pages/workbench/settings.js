@@ -2,8 +2,7 @@
 
 import { h } from "../../lib/dom.js";
 import { checkbox, field, input, textArea } from "../../lib/form.js";
-import { parseExactly } from "./requests.js";
-import { findNumbers } from "./starters.js";
+import { parseExactly, parseJsonField } from "../../lib/json.js";
 
 /** @typedef {[name: string, label: string, type: "text" | "number" | "checkbox", hint?: string]} Setting */
 
@@ -36,28 +35,6 @@ const FORMS = {
   window: [["seconds", "Window in seconds", "number"], ["graceSeconds", "Grace period in seconds", "number"]],
 };
 
-/**
- * Settings with which a built-in plugin does something visible to this sample.
- * @param {string} plugin
- * @param {any} message
- * @param {string} [filter]
- */
-export function exampleSettings(plugin, message, filter = "") {
-  const found = findNumbers(message?.body).find(({ path }) => path.at(-1) === "value");
-  const keys = found?.path.slice(0, -1) ?? ["c8y_Temperature", "T"];
-  const series = keys.map((key) => `/${key.replaceAll("~", "~0").replaceAll("/", "~1")}`).join("");
-  return {
-    json: { device: /[+#]/.test(filter) ? "{1}" : "{topic}" },
-    threshold: { value: `${series}/value`, above: found?.value ?? 20 },
-    deadband: { value: `${series}/value`, band: 1 },
-    "rate-limit": { seconds: 60 },
-    sampling: { every: 10 },
-    geofence: { position: "/c8y_Position", circle: { lat: 48.86, lng: 2.35, meters: 500 }, pass: "inside" },
-    "unit-conversion": { series, factor: 1.8, offset: 32, unit: "F" },
-    window: { seconds: 60 },
-  }[plugin] ?? {};
-}
-
 /** @param {unknown} settings */
 export function formatSettings(settings) {
   return JSON.stringify(settings ?? {}, null, 2);
@@ -65,11 +42,7 @@ export function formatSettings(settings) {
 
 /** @param {string} text */
 export function parseSettings(text) {
-  try {
-    return parseExactly(text.trim() || "{}");
-  } catch (cause) {
-    throw new Error(`The settings are not valid JSON: ${/** @type {Error} */ (cause).message}`, { cause });
-  }
+  return parseJsonField('"Settings"', text) ?? {};
 }
 
 /**

@@ -1,5 +1,7 @@
 // The scripts that a user starts from. Each one runs as it is.
 
+import { findNumbers } from "../../lib/plugins.js";
+
 const DECODER = `// Returns measurements, events or alarms.
 export function onMessage(msg, context) {
   const text = new TextDecoder().decode(msg.payload);
@@ -78,18 +80,6 @@ function decoderStarter(payload = '{"temperature":0}') {
   /** @type {Record<string, string>} */
   const parts = { FRAGMENT: name(path[0]), SERIES: name(path.at(-1)), VALUE: value };
   return template.replace(/FRAGMENT|SERIES|VALUE/g, (placeholder) => parts[placeholder]);
-}
-
-/**
- * Lists the numbers in a JSON value, with the keys that lead to each.
- * @param {unknown} value
- * @param {string[]} path
- * @returns {{path: string[], value: number}[]}
- */
-export function findNumbers(value, path = []) {
-  if (typeof value === "number") return [{ path, value }];
-  if (typeof value !== "object" || value === null || path.length > 8) return [];
-  return Object.entries(value).flatMap(([key, inner]) => findNumbers(inner, [...path, key]));
 }
 
 /** @param {string} key */

@@ -3,11 +3,12 @@
 import { path, request } from "../../lib/api.js";
 import { fill, h, isolate } from "../../lib/dom.js";
 import { count } from "../../lib/format.js";
+import { heldMessageButtons } from "../../lib/inputs.js";
+import { isSameJson } from "../../lib/json.js";
 import { every } from "../../lib/live.js";
 import { hasRole } from "../../lib/session.js";
-import { button, confirmAction, linkButton, notice, toast } from "../../lib/ui.js";
+import { linkButton, notice } from "../../lib/ui.js";
 import { faultText } from "./outcome.js";
-import { isSame } from "./requests.js";
 
 const REFRESH_MS = 1000;
 const MAX_DEVICES = 3;
@@ -36,17 +37,6 @@ export async function createStatus({ url, input, loadStatus }, signal, onHeldCha
   /** @type {unknown} */
   let shown;
 
-  async function release() {
-    const { decoded, held } = await request("POST", `${url}/release`);
-    toast(`${count(decoded, "message")} decoded, ${held} still held.`, held > 0 ? "warning" : "good");
-  }
-
-  async function discard() {
-    const consequence = "They are deleted for good. The messages that wait behind them are then decoded.";
-    if (!(await confirmAction("Discard the messages that fail?", consequence, "Discard"))) return;
-    toast(`${count((await request("DELETE", `${url}/held`)).discarded, "message")} discarded.`);
-  }
-
   /** The existing devices that the input's newest samples belong to. */
   async function findDevices() {
     /** @type {{messages: any[]}} */
@@ -74,15 +64,14 @@ export async function createStatus({ url, input, loadStatus }, signal, onHeldCha
     hasReleased = heldMessages === 0 && (hasReleased || held > 0);
     held = heldMessages;
     const state = [held, held > 0 && lastFault?.reason, isWaiting, devices];
-    if (isSame(state, shown)) return;
+    if (isSameJson(state, shown)) return;
     shown = state;
     fill(element,
       held > 0 && noticeWithActions("warning", [
         h("strong", null, `${count(held, "message is", "messages are")} held. `),
         "Deploy a fix to release them in order.",
         lastFault && h("div", { class: "mono" }, isolate(faultText(lastFault))),
-      ], input &&
-        [button("Retry", release, { small: true }), button("Discard", discard, { small: true, kind: "danger" })]),
+      ], input && heldMessageButtons(input.name, refresh)),
       hasReleased && notice("good", "No messages are held any more."),
       isWaiting &&
         notice("info", "Waiting for the first message. An input starts with the next message that is sent to it."),

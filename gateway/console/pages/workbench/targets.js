@@ -1,15 +1,20 @@
 // What the workbench can work on: a new or existing input, a step of a subscription, or a plugin on its own.
 
-import { ApiError, get, path } from "../../lib/api.js";
+import { ApiError, get, path, requestExactly } from "../../lib/api.js";
 import { h, isolate } from "../../lib/dom.js";
+import { readsOwnBroker } from "../../lib/inputs.js";
+import { isSameJson } from "../../lib/json.js";
+import { matchesFilter } from "../../lib/mqtt.js";
+import { stepsOf } from "../../lib/plugins.js";
+import { INPUTS, SUBSCRIPTIONS, checkIsNew, getAll } from "../../lib/resources.js";
 import { notice, tabs } from "../../lib/ui.js";
 import { faultText } from "./outcome.js";
-import { matchesFilter, propose, toName, unusedName } from "./proposal.js";
-import { exchange, getIfExists, isSame, list } from "./requests.js";
+import { propose, toName, unusedName } from "./proposal.js";
 import { brokerSamples, inputSamples, subscriptionSamples } from "./samples.js";
 
 /** @import { Child } from "../../lib/dom.js" */
-/** @import { PluginUse, Sample } from "./requests.js" */
+/** @import { PluginUse } from "../../lib/plugins.js" */
+/** @import { Sample } from "./trials.js" */
 
 /**
  * @typedef {{name?: string, filter?: string}} InputFields The fields of an input that the user can edit here.
@@ -44,20 +49,19 @@ const INPUT_ROLE = "TIDEGATE_INPUT_ADMIN";
  */
 export async function newInputTarget(topic, signal) {
   const [inputs, samples] = await Promise.all([
-    list("inputs", signal), brokerSamples(topic ?? "", signal).catch(() => []),
+    getAll(INPUTS, signal), brokerSamples(topic ?? "", signal).catch(() => []),
   ]);
   const { name, filter, plugin, settings, family } = topic
     ? propose(topic, samples.at(-1)?.message.payload ?? "")
     : { name: "webhook", filter: "#", plugin: "json", settings: { device: "{topic}" }, family: "" };
-  const existing = topic && inputs.find((input) =>
-    !(input.webhook || input.broker || input.stream) && matchesFilter(input.topic, topic));
+  const existing = topic && inputs.find((input) => readsOwnBroker(input) && matchesFilter(input.topic, topic));
   return {
     address: topic ? path`#/workbench?topic=${topic}` : "#/workbench?webhook",
     title: topic ? "New input" : "New webhook",
     description: topic
       ? [family ? `Recognized as ${family}: ` : "Proposed for ", isolate(topic), ". Check the results, and deploy."]
       : "Deploy it to get its URL and secret. Each path below that URL is a topic.",
-    intro: existing && notice("warning", "The input ", link("input", existing.name),
+    intro: existing && notice("warning", "The input ", inputLink(existing.name),
       " already reads this topic. A second input would store its data twice."),
     world: "decoder",
     role: INPUT_ROLE,
@@ -67,14 +71,11 @@ export async function newInputTarget(topic, signal) {
     loadSamples: async (fields) => (topic ? brokerSamples(fields.filter ?? "", signal) : []),
     async check({ name = "" }) {
       if (!/^[\w-]{1,64}$/.test(name)) throw new Error("The input's name needs 1 to 64 letters, digits, - and _.");
-      // A PUT would replace it.
-      if (await getIfExists(path`/tidegate/v1/inputs/${name}`, signal)) {
-        throw new Error(`There is already an input named ${name}. Choose another name.`);
-      }
+      await checkIsNew(INPUTS, "input", name);
     },
     async apply(decoder, { name = "", filter }) {
       const json = { topic: filter, decoder, webhook: topic ? undefined : {} };
-      const { webhook } = await exchange("PUT", path`/tidegate/v1/inputs/${name}`, { json });
+      const { webhook } = await requestExactly("PUT", path`/tidegate/v1/inputs/${name}`, { json });
       return { address: path`#/workbench?input=${name}`, webhook };
     },
   };
@@ -87,7 +88,7 @@ export async function newInputTarget(topic, signal) {
  */
 export async function inputTarget(name, signal) {
   const url = path`/tidegate/v1/inputs/${name}`;
-  const input = await exchange("GET", url, { signal });
+  const input = await requestExactly("GET", url, { signal });
   return {
     address: path`#/workbench?input=${name}`,
     title: name,
@@ -105,9 +106,9 @@ export async function inputTarget(name, signal) {
     loadStatus: async () => (await get(url, {}, signal)).status,
     async apply(decoder, { filter }) {
       // A PUT replaces all fields, so changes made since the page was opened must be read first.
-      const current = await exchange("GET", url);
+      const current = await requestExactly("GET", url);
       const topic = filter === undefined || filter === input.topic ? current.topic : filter;
-      await exchange("PUT", url, { json: { ...current, topic, decoder } });
+      await requestExactly("PUT", url, { json: { ...current, topic, decoder } });
       return {};
     },
   };
@@ -121,7 +122,7 @@ export async function inputTarget(name, signal) {
  * @returns {Promise<Target>}
  */
 export async function subscriptionTarget(id, step, plugins, signal) {
-  const load = () => exchange("GET", path`/notification2/subscriptions/${id}`, { signal });
+  const load = () => requestExactly("GET", path`/notification2/subscriptions/${id}`, { signal });
   const [subscription, url] = [await load(), path`/tidegate/v1/subscriptions/${id}`];
   const steps = stepsOf(subscription);
   const worlds = ["filter", "transform", "processor"];
@@ -163,24 +164,14 @@ export async function subscriptionTarget(id, step, plugins, signal) {
       const json = await load();
       const uses = ((json.tidegate ??= {})[listName] ??= []);
       const index = current?.index ?? uses.length;
-      if (current && !isSame(uses[index], current.use)) {
+      if (current && !isSameJson(uses[index], current.use)) {
         throw new ApiError(409, "Someone else has changed this step. Reload the page to see it; your draft is kept.");
       }
       uses.splice(index, 1, ...(use ? [use] : []));
-      await exchange("PUT", url, { json });
+      await requestExactly("PUT", url, { json });
       return { address: addressOf(use ? `${listName}[${index}]` : world) };
     },
   };
-}
-
-/**
- * @param {any} subscription
- * @returns {{place: string, index: number, use: PluginUse}[]}
- */
-export function stepsOf(subscription) {
-  return ["filters", "transforms"].flatMap((name) =>
-    /** @type {PluginUse[]} */ (subscription.tidegate?.[name] ?? [])
-      .map((use, index) => ({ place: `${name}[${index}]`, index, use })));
 }
 
 /**
@@ -191,14 +182,14 @@ export function stepsOf(subscription) {
  */
 export async function pluginTarget(name, signal) {
   const [plugin, allInputs, subscriptions] = await Promise.all([
-    get(path`/tidegate/v1/plugins/${name}`, {}, signal), list("inputs", signal), list("subscriptions", signal)]);
+    get(path`/tidegate/v1/plugins/${name}`, {}, signal), getAll(INPUTS, signal), getAll(SUBSCRIPTIONS, signal)]);
   const inputs = allInputs.filter(({ decoder }) => decoder.plugin === name);
   const steps = subscriptions.flatMap((subscription) =>
     stepsOf(subscription).filter(({ use }) => use.plugin === name).map(({ place }) => ({ subscription, place })));
   const user = await (inputs[0] ? inputTarget(inputs[0].name, signal)
     : steps[0] && subscriptionTarget(steps[0].subscription.id, steps[0].place, [plugin], signal));
   const links = [
-    ...inputs.map((input) => link("input", input.name)),
+    ...inputs.map((input) => inputLink(input.name)),
     ...steps.map(({ subscription, place }) =>
       h("a", { href: path`#/workbench?subscription=${subscription.id}&step=${place}` }, subscription.subscription)),
   ].slice(0, 10);
@@ -218,10 +209,7 @@ export async function pluginTarget(name, signal) {
   };
 }
 
-/**
- * @param {string} parameter
- * @param {string} name
- */
-function link(parameter, name) {
-  return h("a", { href: path`#/workbench?${parameter}=${name}` }, name);
+/** @param {string} name */
+function inputLink(name) {
+  return h("a", { href: path`#/workbench?input=${name}` }, name);
 }

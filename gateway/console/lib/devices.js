@@ -1,9 +1,10 @@
-// Finds a device by its name or an ID.
+// Names devices, and finds them by name or ID.
 
-import { get } from "../../lib/api.js";
-import { fill, h } from "../../lib/dom.js";
-import { searchBox } from "../../lib/form.js";
-import { button } from "../../lib/ui.js";
+import { get, path } from "./api.js";
+import { fill, h } from "./dom.js";
+import { searchBox } from "./form.js";
+import { link } from "./links.js";
+import { button } from "./ui.js";
 
 const MAX_RESULTS = 6;
 
@@ -12,14 +13,12 @@ const MAX_RESULTS = 6;
  * @param {(device: any) => unknown} pick
  */
 export function deviceSearch(signal, pick) {
-  const results = h("div", { class: "stack", "aria-live": "polite" });
-  results.style.marginTop = "8px";
+  const results = h("div", { class: "stack device-results", "aria-live": "polite" });
   let latestText = "";
   const box = searchBox("Find a device by name or ID", async (text) => {
     latestText = text;
     if (text === "") return fill(results);
-    const quoted = text.replaceAll("'", "''");
-    const query = `name eq '*${quoted}*' or text eq '"${quoted.replaceAll('"', " ")}"'`;
+    const query = searchCondition(text);
     /** @type {{managedObjects: any[]}} */
     const { managedObjects } = await get("/inventory/managedObjects", { query, pageSize: MAX_RESULTS }, signal);
     if (text !== latestText) return;
@@ -35,4 +34,28 @@ export function deviceSearch(signal, pick) {
   // Enter would submit the form around the box.
   box.addEventListener("keydown", (event) => event.key === "Enter" && event.preventDefault());
   return h("div", null, box, results);
+}
+
+/** @param {any} device A managed object, or a reference to one. */
+export function deviceName(device) {
+  return device.name?.trim() || `Device ${device.id}`;
+}
+
+/** @param {any} device */
+export function deviceLink(device) {
+  return link(path`#/devices/${device.id}`, null, deviceName(device));
+}
+
+/**
+ * Matches any part of a name, or whole words of an id, type, owner or external ID.
+ * @param {string} text
+ */
+export function searchCondition(text) {
+  const escaped = text.replaceAll("\\", "\\\\").replaceAll("'", "''");
+  return `(name eq '*${escaped}*' or text eq '"${escaped.replaceAll('"', " ")}"')`;
+}
+
+/** @param {any} subscription */
+export function devicesOf({ context, source }) {
+  return context === "mo" ? deviceLink(source) : "All devices";
 }

@@ -1,20 +1,30 @@
-// Requests that the pages for subscriptions, topics, outputs, plugins and tracing share.
+// The paths, roles and requests of inputs, plugins, subscriptions, topics and outputs.
 
-import { get, path } from "../../lib/api.js";
-import { hasRole } from "../../lib/session.js";
+import { get, getIfExists, path } from "./api.js";
+import { hasRole } from "./session.js";
 
 const MAX_PAGE_SIZE = 2000;
+/** The share of a limit at which `tidegate status` warns. */
+export const NEARLY_FULL = 0.8;
 
 export const SUBSCRIPTIONS = "/notification2/subscriptions";
 export const OUTPUTS = "/tidegate/v1/consumers";
 export const PLUGINS = "/tidegate/v1/plugins";
 export const INPUTS = "/tidegate/v1/inputs";
 
+/** @type {Record<string, string[]>} */
+const READ_ROLES = {
+  [INPUTS]: ["TIDEGATE_INPUT_ADMIN"],
+  [PLUGINS]: ["TIDEGATE_PLUGIN_ADMIN", "TIDEGATE_INPUT_ADMIN", "NOTIFICATION_2_ADMIN"],
+  [SUBSCRIPTIONS]: ["NOTIFICATION_2_ADMIN"],
+  [OUTPUTS]: ["NOTIFICATION_2_ADMIN"],
+};
+
 export const canManageDelivery = () => hasRole("NOTIFICATION_2_ADMIN");
 export const canReadTopics = () => hasRole("TENANT_STATISTICS_READ", "TIDEGATE_METRICS_READ", "TIDEGATE_OPERATOR");
 
 /**
- * Reads all pages of a list, whose field is named like the last segment of its path.
+ * Reads all pages of one of the lists above. The result is empty if the user may not read the list.
  * @param {string} target
  * @param {AbortSignal} [signal]
  * @param {Record<string, string>} [query]
@@ -22,6 +32,7 @@ export const canReadTopics = () => hasRole("TENANT_STATISTICS_READ", "TIDEGATE_M
 export async function getAll(target, signal, query) {
   /** @type {any[]} */
   const items = [];
+  if (!hasRole(...READ_ROLES[target])) return items;
   for (let currentPage = 1; ; currentPage++) {
     const response = await get(target, { ...query, pageSize: MAX_PAGE_SIZE, currentPage }, signal);
     const page = response[target.slice(target.lastIndexOf("/") + 1)];
@@ -53,7 +64,7 @@ export async function getTopicOf(item, signal) {
  * @param {AbortSignal} signal
  */
 export async function getOutputsOf(item, signal) {
-  const outputs = canManageDelivery() ? await getAll(OUTPUTS, signal) : [];
+  const outputs = await getAll(OUTPUTS, signal);
   return outputs.filter((output) => topicPath(output) === topicPath(item));
 }
 
@@ -64,19 +75,13 @@ export function newOutputAddress(item) {
 }
 
 /**
- * Parses JSON so that `JSON.stringify` restores each number as it was written, in browsers that support this. Plugins
- * compare numbers with more digits than JavaScript has.
- * @param {string} label Names the text in the error.
- * @param {string} text
+ * Fails if the name is taken, because a PUT would replace the object without notice.
+ * @param {string} collection
+ * @param {string} noun
+ * @param {string} name
  */
-export function parseExactly(label, text) {
-  /** @type {(key: string, value: unknown, context?: {source: string}) => unknown} */
-  const keepDigits = (_, value, context) =>
-    typeof value === "number" && context && context.source !== String(value)
-      ? /** @type {any} */ (JSON).rawJSON(context.source) : value;
-  try {
-    return JSON.parse(text, keepDigits);
-  } catch (error) {
-    throw new Error(`${label} is not valid JSON: ${/** @type {Error} */ (error).message}`, { cause: error });
+export async function checkIsNew(collection, noun, name) {
+  if (await getIfExists(collection + path`/${name}`)) {
+    throw new Error(`The ${noun} ${name} already exists. Choose another name.`);
   }
 }

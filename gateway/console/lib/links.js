@@ -1,10 +1,10 @@
 // Links that lead only to pages that the user may open.
 
-import { h } from "../../lib/dom.js";
-import { SECTIONS } from "../../lib/sections.js";
-import { isAllowed } from "../../lib/shell.js";
+import { h } from "./dom.js";
+import { SECTIONS } from "./sections.js";
+import { isAllowed } from "./shell.js";
 
-/** @import { Attributes, Child } from "../../lib/dom.js" */
+/** @import { Attributes, Child } from "./dom.js" */
 
 /** @param {string} address */
 export function mayOpen(address) {

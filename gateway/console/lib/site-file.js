@@ -1,8 +1,8 @@
 // The download of the site file.
 
-import { send } from "../../lib/api.js";
-import { h } from "../../lib/dom.js";
-import { button, codeBlock, dialog, download } from "../../lib/ui.js";
+import { send } from "./api.js";
+import { h } from "./dom.js";
+import { button, codeBlock, dialog, download } from "./ui.js";
 
 /** @param {AbortSignal} signal */
 export function siteFileButton(signal) {

@@ -1,13 +1,14 @@
 // Shows the state of consumers and outputs.
 
-import { path } from "../../lib/api.js";
-import { h } from "../../lib/dom.js";
-import { bytes, duration, number } from "../../lib/format.js";
-import { badge, emptyState, linkButton, timeAgo } from "../../lib/ui.js";
-import { canManageDelivery, newOutputAddress } from "./requests.js";
+import { path } from "./api.js";
+import { h } from "./dom.js";
+import { bytes, duration, number } from "./format.js";
+import { link } from "./links.js";
+import { canManageDelivery, newOutputAddress, topicPath } from "./resources.js";
+import { badge, emptyState, linkButton, timeAgo } from "./ui.js";
 
-/** @import { Column } from "../../lib/table.js" */
-/** @import { Tone } from "../../lib/ui.js" */
+/** @import { Column } from "./table.js" */
+/** @import { Tone } from "./ui.js" */
 /** @typedef {{text: string, tone: Tone, advice?: string}} DeliveryState `advice` is set if messages do not arrive. */
 
 /** What a full topic does, by the setting `onFull`. */
@@ -79,4 +80,9 @@ export function noConsumers(item) {
   const text = "A topic keeps messages only while it has a consumer: an output, or a WebSocket or MQTT client.";
   const add = canManageDelivery() && linkButton("Add an output", newOutputAddress(item), { kind: "primary" });
   return emptyState("output", "No consumers", text, add);
+}
+
+/** @param {any} item A subscription or an output. */
+export function topicLink(item) {
+  return link(`#${topicPath(item)}`, null, item.subscription);
 }

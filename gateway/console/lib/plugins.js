@@ -1,0 +1,93 @@
+// Names, lists and configures plugins.
+
+import { path, send } from "./api.js";
+import { h } from "./dom.js";
+import { PLUGINS } from "./resources.js";
+
+/** @typedef {{plugin: string, version?: number, settings?: any}} PluginUse As in an input or a subscription. */
+
+/**
+ * @param {any} plugin
+ * @returns {string} The kind of its latest version.
+ */
+export function worldOf(plugin) {
+  return plugin.world ?? plugin.versions.at(-1)?.world;
+}
+
+/** @param {PluginUse} use */
+export function describeUse({ plugin, version }) {
+  return version ? `${plugin} v${version}` : plugin;
+}
+
+/** @param {PluginUse} use */
+export function pluginLink(use) {
+  return h("a", { href: path`#/plugins/${use.plugin}` }, describeUse(use));
+}
+
+/**
+ * The plugins of these kinds that a user can choose. A subscription's own field configures `type-filter`.
+ * @param {any[]} plugins
+ * @param {string[]} worlds
+ */
+export function choicesOf(plugins, worlds) {
+  return plugins.filter((plugin) => worlds.includes(worldOf(plugin)) && plugin.name !== "type-filter");
+}
+
+/**
+ * @param {string} name
+ * @param {number | string} version
+ * @param {AbortSignal} [signal]
+ */
+export function fetchPluginFile(name, version, signal) {
+  return send("GET", PLUGINS + path`/${name}/versions/${version}/wasm`, { signal, headers: { Accept: "*/*" } });
+}
+
+/** @param {{faults?: Record<string, number>}} [usage] */
+export function faultCount(usage) {
+  return Object.values(usage?.faults ?? {}).reduce((sum, faults) => sum + faults, 0);
+}
+
+/**
+ * The filters and transforms of a subscription, in the order in which they run.
+ * @param {any} subscription
+ * @returns {{place: string, index: number, use: PluginUse}[]}
+ */
+export function stepsOf(subscription) {
+  return ["filters", "transforms"].flatMap((name) =>
+    /** @type {PluginUse[]} */ (subscription.tidegate?.[name] ?? [])
+      .map((use, index) => ({ place: `${name}[${index}]`, index, use })));
+}
+
+/**
+ * Lists the numbers in a JSON value, with the keys that lead to each.
+ * @param {unknown} value
+ * @param {string[]} path
+ * @returns {{path: string[], value: number}[]}
+ */
+export function findNumbers(value, path = []) {
+  if (typeof value === "number") return [{ path, value }];
+  if (typeof value !== "object" || value === null || path.length > 8) return [];
+  return Object.entries(value).flatMap(([key, inner]) => findNumbers(inner, [...path, key]));
+}
+
+/**
+ * Settings with which a built-in plugin does something visible to this sample, or to a temperature.
+ * @param {string} plugin
+ * @param {any} [message]
+ * @param {string} [filter]
+ */
+export function exampleSettings(plugin, message, filter = "") {
+  const found = findNumbers(message?.body).find(({ path }) => path.at(-1) === "value");
+  const keys = found?.path.slice(0, -1) ?? ["c8y_Temperature", "T"];
+  const series = keys.map((key) => `/${key.replaceAll("~", "~0").replaceAll("/", "~1")}`).join("");
+  return {
+    json: { device: /[+#]/.test(filter) ? "{1}" : "{topic}" },
+    threshold: { value: `${series}/value`, above: found?.value ?? 20 },
+    deadband: { value: `${series}/value`, band: 1 },
+    "rate-limit": { seconds: 60 },
+    sampling: { every: 10 },
+    geofence: { position: "/c8y_Position", circle: { lat: 48.86, lng: 2.35, meters: 500 }, pass: "inside" },
+    "unit-conversion": { series, factor: 1.8, offset: 32, unit: "F" },
+    window: { seconds: 60 },
+  }[plugin];
+}
