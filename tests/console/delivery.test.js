@@ -37,6 +37,8 @@ test("subscriptions, outputs and topics", async (t) => {
     await follow("New subscription");
     await label("Name").fill("cloud");
     await label("Devices").selectOption("One device");
+    await label("Find a device by name or ID").fill("\\");
+    await see("No device matches.");
     await label("Find a device by name or ID").fill(`ump <img src=x onerror=alert(1)> "a" 'b'`);
     await page.getByRole("button", { name: "Choose Pump" }).click();
     await click("Add a filter");

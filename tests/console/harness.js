@@ -131,6 +131,15 @@ async function accessibilityFindings(page, options) {
   return violations.flatMap(({ id, nodes }) => nodes.map((node) => `${id}: ${node.html} ${node.failureSummary}`));
 }
 
+async function saveScreenshot(page, file) {
+  // Toasts and the sticky header would cover the middle of a long page.
+  await page.evaluate(() => {
+    document.querySelector(".toasts")?.replaceChildren();
+    scrollTo(0, 0);
+  });
+  await page.screenshot({ path: file, fullPage: true });
+}
+
 /**
  * Checks the page as it is now: it has had no script error, it has parsed no `AWKWARD_TEXT` as markup, axe-core finds
  * nothing on a light desktop or a dark phone, and nothing is wider than the screen. `name` names the screenshots.
@@ -143,7 +152,7 @@ export async function checkPage(page, name) {
     await page.setViewportSize(SIZES[size]);
     await page.emulateMedia({ colorScheme });
     const fileName = `${name}-${size}-${colorScheme}.png`;
-    if (directory) await page.screenshot({ path: path.join(directory, fileName), fullPage: true });
+    if (directory) await saveScreenshot(page, path.join(directory, fileName));
     if ((size === "phone") !== (colorScheme === "dark")) continue;
     const findings = await accessibilityFindings(page, { resultTypes: ["violations"], preload: false });
     assert.deepEqual(findings, [], `${name}, ${size}`);

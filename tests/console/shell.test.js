@@ -43,7 +43,7 @@ test("the shell", async (t) => {
     await page.keyboard.type("admin");
     await page.keyboard.press("Tab");
     await page.keyboard.type("wrong password\n");
-    await page.getByRole("alert").waitFor();
+    await see("The user or the password is wrong.", page.getByRole("alert"));
     await checkPage(page, "login");
     await page.getByLabel("Password").fill(PASSWORD);
     await page.keyboard.press("Enter");

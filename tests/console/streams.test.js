@@ -10,14 +10,14 @@ const STREAMS = "/tidegate/v1/streams";
 test("streams", async (t) => {
   const gateway = await startGateway(t);
   const page = await openConsole(t, gateway, { address: "#/streams" });
-  const { click, confirm, row, see, seeRows } = actionsOn(page);
+  const { click, confirm, follow, row, see, seeRows } = actionsOn(page);
 
   await see("No streams yet");
   await checkPage(page, "streams-empty");
   await gateway.api("PUT", `${STREAMS}/open`, { retention: { seconds: 90, bytes: 100_000 } });
 
   await t.test("a new stream has a tenant list, and does not replace another", async () => {
-    await page.getByRole("link", { name: "New stream" }).click();
+    await follow("New stream");
     await page.getByLabel("Name").fill("open");
     await click("Create stream");
     await see("open already exists");

@@ -1,4 +1,4 @@
-// The page "Why did my message not arrive?".
+// The page that traces a message.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

@@ -47,7 +47,7 @@ export function deviceLink(device) {
 }
 
 /**
- * Matches any part of a name, or whole words of an id, type, owner or external ID.
+ * Matches any part of a name, or whole words of an ID, type, owner or external ID.
  * @param {string} text
  */
 export function searchCondition(text) {
@@ -59,3 +59,9 @@ export function searchCondition(text) {
 export function devicesOf({ context, source }) {
   return context === "mo" ? deviceLink(source) : "All devices";
 }
+
+/** The kinds of device data that a subscription can select. */
+export const APIS = ["measurements", "events", "alarms", "operations", "managedobjects"];
+
+/** @type {Record<string, import("./ui.js").Tone>} The most severe is first. */
+export const SEVERITIES = { CRITICAL: "bad", MAJOR: "bad", MINOR: "warning", WARNING: "info" };

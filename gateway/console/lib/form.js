@@ -3,7 +3,7 @@
 import { fill, h, uniqueId } from "./dom.js";
 import { icon } from "./icons.js";
 import { draft } from "./session.js";
-import { button, errorNotice, notice, showError, whileBusy } from "./ui.js";
+import { button, dialog, errorNotice, notice, showError, whileBusy } from "./ui.js";
 
 /** @import { Attributes, Child } from "./dom.js" */
 /** @typedef {HTMLInputElement | HTMLSelectElement | HTMLTextAreaElement} Control */
@@ -158,4 +158,27 @@ export function form({ submitText, submit, update, draftName, actions }, ...chil
   }
   notify();
   return element;
+}
+
+/**
+ * Opens a form in a dialog.
+ * @param {string} title
+ * @param {Omit<Parameters<typeof form>[0], "submit"> & {submit: (values: Record<string, any>, close: () => void) =>
+ *   unknown}} options
+ * @param {Child[]} children
+ */
+export function formDialog(title, { submit, ...options }, ...children) {
+  dialog(title, (close) =>
+    form({ ...options, submit: (values) => submit(values, close), actions: button("Cancel", close) }, ...children));
+}
+
+/**
+ * An input for a URL. It stays out of drafts while it has a login before the host, also one that is being typed.
+ * @type {typeof input}
+ */
+export function urlInput(name, value, attributes) {
+  const control = input(name, value, attributes);
+  control.addEventListener("input", () =>
+    control.toggleAttribute("data-secret", /@|\/\/[^/]*:\d*[^\d/]/.test(control.value)));
+  return control;
 }

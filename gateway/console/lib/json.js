@@ -1,7 +1,11 @@
-// Reads and compares JSON without losing the digits of long numbers.
+// Reads, compares and shows JSON without losing the digits of long numbers.
+
+import { h } from "./dom.js";
 
 /** JavaScript's numbers hold this many digits exactly. */
 const EXACT_DIGITS = 15;
+const MAX_INDENT = 16;
+export const JSON_TOKEN = /"(?:[^"\\]|\\.)*"(?:\s*:)?|\{\s*\}|\[\s*\]|[{}[\],]|[^\s{}[\],"]+/g;
 
 /** The fields that most measurements, events and alarms have. */
 export const STANDARD_FIELDS = ["id", "self", "source", "time", "type", "creationTime", "lastUpdated"];
@@ -47,4 +51,20 @@ export function isSameJson(a, b) {
  */
 export function ownFieldsText(body) {
   return JSON.stringify(body, (key, value) => (STANDARD_FIELDS.includes(key) ? undefined : value));
+}
+
+/**
+ * Indents and colours the tokens of valid JSON. Parsing it would round large numbers and drop repeated names.
+ * @param {string} text
+ */
+export function indentJson(text) {
+  let depth = 0;
+  const newLine = (/** @type {number} */ change) => `\n${"  ".repeat(Math.min((depth += change), MAX_INDENT))}`;
+  return (text.match(JSON_TOKEN) ?? []).flatMap((token) => {
+    if (token === "{" || token === "[") return token + newLine(1);
+    if (token === "}" || token === "]") return newLine(-1) + token;
+    if (token === ",") return token + newLine(0);
+    if (token.endsWith(":")) return [h("span", null, token.slice(0, -1).trimEnd()), ": "];
+    return h("span", { class: token.startsWith('"') ? "json-string" : "json-literal" }, token);
+  });
 }

@@ -15,7 +15,10 @@ import { button, dialog } from "./ui.js";
  */
 function loginForm(knownUser, onLogin, actions) {
   const submit = async (/** @type {Record<string, any>} */ { user, password }) => {
-    await logIn(user.trim(), password);
+    await logIn(user.trim(), password).catch((error) => {
+      // The API has Cumulocity's wording, which its clients expect.
+      throw error.message.includes("Bad credentials") ? new Error("The user or the password is wrong.") : error;
+    });
     onLogin();
   };
   const isKnown = knownUser !== null;

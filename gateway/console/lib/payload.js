@@ -2,6 +2,7 @@
 
 import { h } from "./dom.js";
 import { bytes, shorten } from "./format.js";
+import { indentJson } from "./json.js";
 import { button, copyable, facts, infoDialog } from "./ui.js";
 
 /** @import { Child } from "./dom.js" */
@@ -9,8 +10,6 @@ import { button, copyable, facts, infoDialog } from "./ui.js";
 
 const PREVIEW_CHARS = 160;
 const HEX_COLUMNS = 8;
-const MAX_INDENT = 16;
-export const JSON_TOKEN = /"(?:[^"\\]|\\.)*"(?:\s*:)?|\{\s*\}|\[\s*\]|[{}[\],]|[^\s{}[\],"]+/g;
 
 /** @param {Payload} message */
 function toBytes({ payload, payloadBase64 = "" }) {
@@ -35,22 +34,6 @@ export function viewsOf({ payload, truncated }) {
   } catch {
     return ["Text", "Hex"];
   }
-}
-
-/**
- * Indents the tokens of valid JSON. Parsing it would round large numbers and drop repeated names.
- * @param {string} text
- */
-function indentJson(text) {
-  let depth = 0;
-  const newLine = (/** @type {number} */ change) => `\n${"  ".repeat(Math.min((depth += change), MAX_INDENT))}`;
-  return (text.match(JSON_TOKEN) ?? []).flatMap((token) => {
-    if (token === "{" || token === "[") return token + newLine(1);
-    if (token === "}" || token === "]") return newLine(-1) + token;
-    if (token === ",") return token + newLine(0);
-    if (token.endsWith(":")) return [h("span", null, token.slice(0, -1).trimEnd()), ": "];
-    return h("span", { class: token.startsWith('"') ? "json-string" : "json-literal" }, token);
-  });
 }
 
 /** @param {number[]} data */

@@ -1,8 +1,9 @@
 // The building blocks of pages.
 
 import { fill, h, svg, uniqueId } from "./dom.js";
-import { ago, dateTime } from "./format.js";
+import { ago, dateTime, shorten } from "./format.js";
 import { icon } from "./icons.js";
+import { indentJson } from "./json.js";
 
 /** @import { Child, Leaf } from "./dom.js" */
 /** @import { IconName } from "./icons.js" */
@@ -10,6 +11,7 @@ import { icon } from "./icons.js";
 
 const TOAST_MS = 6000;
 const MAX_TOASTS = 3;
+const MAX_PROBLEM_CHARS = 140;
 
 /**
  * The heading of a page.
@@ -170,7 +172,8 @@ export function timeAgo(time) {
  * @param {unknown} value
  */
 export function codeBlock(value) {
-  return h("pre", { class: "code", tabindex: 0 }, typeof value === "string" ? value : JSON.stringify(value, null, 2));
+  const content = typeof value === "string" ? value : indentJson(JSON.stringify(value) ?? "");
+  return h("pre", { class: "code", tabindex: 0 }, content);
 }
 
 /**
@@ -212,6 +215,8 @@ export const toasts = h("div", { class: "toasts", role: "status" });
 export function toast(message, tone = "good") {
   const element = notice(tone, message);
   element.append(button("", () => element.remove(), { icon: "close", kind: "quiet", small: true, label: "Dismiss" }));
+  // Several confirmations in a row would cover the page.
+  toasts.querySelector(".good")?.remove();
   if (toasts.childElementCount >= MAX_TOASTS) toasts.firstElementChild?.remove();
   toasts.append(element);
   if (tone !== "bad") setTimeout(() => element.remove(), TOAST_MS);
@@ -288,4 +293,12 @@ export function meter(fraction, tone) {
   const percent = fraction > 0 ? Math.min(Math.max(fraction * 100, 1.5), 100) : 0;
   return svg("svg", { class: `meter ${tone}`, "aria-hidden": "true" },
     svg("rect", { width: `${percent}%`, height: "100%", rx: 3 }));
+}
+
+/**
+ * The cause of a problem, below a badge in a table.
+ * @param {string | undefined} text
+ */
+export function problemText(text) {
+  return text && h("small", { class: "detail problem" }, shorten(text, MAX_PROBLEM_CHARS));
 }

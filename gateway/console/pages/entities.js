@@ -132,8 +132,8 @@ async function renderEntity({ root, signal }, id) {
     ],
     async load(page) {
       entity = await requestExactly("GET", NGSI + path`/entities/${id}`, { query: { options: "sysAttrs" }, signal });
-      const text = JSON.stringify(entity, null, 2);
-      if (json.textContent !== text) json.textContent = text;
+      const block = codeBlock(entity);
+      if (!block.isEqualNode(json)) fill(json, [...block.childNodes]);
       const attributes = attributesOf(entity);
       fill(description, `${count(attributes.length, "attribute")} · Created ${dateTime(entity.createdAt)}`);
       return pageOf(attributes, page);

@@ -2,25 +2,22 @@
 
 import { get, path } from "../lib/api.js";
 import { fill, h } from "../lib/dom.js";
-import { number, shorten } from "../lib/format.js";
+import { number } from "../lib/format.js";
 import { describeSource } from "../lib/inputs.js";
 import { REFRESH_MS, every } from "../lib/live.js";
 import { describeUse } from "../lib/plugins.js";
 import { INPUTS } from "../lib/resources.js";
 import { pageFrom, pageQuery, pagedTable } from "../lib/table.js";
-import { card, emptyState, linkButton, pageHeader } from "../lib/ui.js";
+import { card, emptyState, linkButton, pageHeader, problemText } from "../lib/ui.js";
 import { renderInput } from "./inputs/detail.js";
 import { renderInputForm } from "./inputs/form.js";
 import { droppedMessages, problemOf, stateBadge } from "./inputs/summary.js";
 
 /** @import { Page } from "../lib/page.js" */
 
-const MAX_PROBLEM_CHARS = 140;
-
 /** @param {any} input */
 function stateCell({ status }) {
-  const problem = problemOf(status)?.reason;
-  return [stateBadge(status), problem && h("small", { class: "detail" }, shorten(problem, MAX_PROBLEM_CHARS))];
+  return [stateBadge(status), problemText(problemOf(status)?.reason)];
 }
 
 /** @param {Page} page */

@@ -10,7 +10,9 @@ import { navigate } from "../lib/page.js";
 import { OUTPUTS, canReadTopics, getTopicOf, topicPath } from "../lib/resources.js";
 import { siteFileButton } from "../lib/site-file.js";
 import { pageFrom, pageQuery, pagedTable } from "../lib/table.js";
-import { badge, button, card, emptyState, facts, linkButton, notice, pageHeader, stat, timeAgo } from "../lib/ui.js";
+import {
+  badge, button, card, emptyState, facts, linkButton, notice, pageHeader, problemText, stat, timeAgo,
+} from "../lib/ui.js";
 import { deadLetterCard } from "./outputs/dead-letters.js";
 import { renderEdit, renderNew } from "./outputs/form.js";
 import { KINDS, kindOf } from "./outputs/kinds.js";
@@ -45,13 +47,13 @@ async function renderList({ root, signal }) {
   const list = pagedTable({
     columns: [
       { title: "Name", cell: ({ id, subscriber }) => h("a", { href: path`#/outputs/${id}` }, subscriber) },
-      { title: "State", cell: (output) => stateBadge(outputState(output)) },
+      { title: "State", cell: (output) =>
+        [stateBadge(outputState(output)), problemText(output.lastError)] },
       { title: "Topic", cell: topicLink },
       {
         title: "Destination",
-        cell: ({ push, lastError }) => h("div", { class: "outputs-destination" },
-          h("code", { class: "truncate", title: push.uri }, push.uri),
-          lastError && h("small", { class: "fault" }, lastError)),
+        cell: ({ push }) => h("div", { class: "outputs-destination" },
+          h("code", { class: "truncate", title: push.uri }, push.uri)),
       },
       canReadTopics() && { title: "Waiting", kind: "number", cell: ({ consumer }) => number(consumer?.messages) },
       {

@@ -64,7 +64,7 @@ async function renderList(page) {
       { title: "Name", cell: ({ name }) => h("a", { href: path`#/plugins/${name}` }, name) },
       { title: "Kind", cell: worldOf },
       { title: "Used by", cell: (plugin) => usedBy(versionsOf(plugin)) },
-      !builtIn && { title: "Latest version", kind: "number", cell: ({ versions }) => versions.at(-1)?.version },
+      !builtIn && { title: "Latest version", kind: "number", cell: ({ versions }) => `v${versions.at(-1)?.version}` },
     ],
     load: (pageNumber) => pageOf(plugins.filter((plugin) => Boolean(plugin.builtIn) === builtIn), pageNumber),
     empty: () => emptyState("plugin", "No plugins of your own yet",
@@ -151,7 +151,7 @@ async function renderDetail(page, name) {
     columns: [
       { title: "Name", cell: ({ title, href }) => h("a", { href }, title) },
       { title: "Kind", cell: ({ kind }) => kind },
-      !plugin.builtIn && { title: "Version", kind: "number", cell: ({ version }) => version },
+      !plugin.builtIn && { title: "Version", kind: "number", cell: ({ version }) => `v${version}` },
     ],
     load: (pageNumber) => pageOf(uses, pageNumber),
     empty: () => usedBy(versions),

@@ -3,6 +3,7 @@
 import { get, path } from "../lib/api.js";
 import { CONSUMER_COLUMNS, noConsumers, withOutputs } from "../lib/consumers.js";
 import { deleteButton } from "../lib/delete-button.js";
+import { deviceName } from "../lib/devices.js";
 import { fill, h } from "../lib/dom.js";
 import { searchBox } from "../lib/form.js";
 import { bytes, count, duration, number, rate } from "../lib/format.js";
@@ -149,7 +150,7 @@ async function renderDetail(page, key) {
   const subscriptions = (feeding?.subscriptions ?? []).filter((/** @type {any} */ item) =>
     topicPath(item) === topicPath(key));
   const links = subscriptions.map(({ id, context, source }, index) => [index === 0 ? ": " : ", ",
-    h("a", { href: path`#/subscriptions/${id}` }, context === "mo" ? source.name ?? source.id : "all devices")]);
+    h("a", { href: path`#/subscriptions/${id}` }, context === "mo" ? deviceName(source) : "all devices")]);
   fill(root,
     pageHeader(key.name, {
       parent: ["Topics", "#/topics"],

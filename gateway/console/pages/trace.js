@@ -1,5 +1,6 @@
 // "Why did my message not arrive?": shows each step of one message's path.
 
+import { APIS } from "../lib/devices.js";
 import { fill, h } from "../lib/dom.js";
 import { checkbox, field, form, input, select, textArea } from "../lib/form.js";
 import { count } from "../lib/format.js";
@@ -17,7 +18,6 @@ import { recentMessages } from "./trace/recent.js";
 /** @import { Picked } from "./trace/recent.js" */
 /** @import { Step } from "./trace/steps.js" */
 
-const APIS = ["measurements", "events", "alarms", "operations", "managedobjects"];
 const EXAMPLE =
   '{"source": {"id": "1000"}, "type": "reading", "time": "2026-12-01T10:00:00Z", "T": {"T": {"value": 21}}}';
 
@@ -33,7 +33,7 @@ function stepElement({ title, tone, text, stops, body, action }) {
 
 /** @param {Step[]} steps */
 function pathElement(steps) {
-  return h("ol", { class: "trace-path" }, steps.map(stepElement));
+  return h("ol", { class: "plain trace-path" }, steps.map(stepElement));
 }
 
 /**
@@ -161,10 +161,10 @@ export async function render({ root, query, signal }) {
   const recent = recentMessages(inputs, query, signal, pick);
   const [newest] = await recent?.refresh() ?? [];
   fill(root,
-    pageHeader("Why did my message not arrive?", {
+    pageHeader("Trace a message", {
       description: subscriptionId
         ? ["This trace covers one subscription. ", h("a", { href: "#/trace" }, "Trace through all of them")]
-        : "Follow a message through inputs, subscriptions and topics to its consumers.",
+        : "Why did a message not arrive? Follow it through inputs, subscriptions and topics to its consumers.",
     }),
     h("div", { class: "trace-layout" },
       h("div", { class: "stack" },

@@ -1,7 +1,7 @@
 // The alarms of all devices, or of one.
 
 import { get, path, request } from "../../lib/api.js";
-import { deviceLink } from "../../lib/devices.js";
+import { SEVERITIES, deviceLink } from "../../lib/devices.js";
 import { fill, h } from "../../lib/dom.js";
 import { select } from "../../lib/form.js";
 import { count, number, sentenceCase } from "../../lib/format.js";
@@ -10,7 +10,7 @@ import { replaceQuery } from "../../lib/page.js";
 import { hasRole } from "../../lib/session.js";
 import { pageFrom, pageQuery, pagedTable } from "../../lib/table.js";
 import { badge, button, card, emptyState, pageHeader, showError, timeAgo, toast } from "../../lib/ui.js";
-import { SEVERITIES, jsonButton } from "./common.js";
+import { jsonButton } from "./common.js";
 
 /** @import { Page } from "../../lib/page.js" */
 

@@ -1,13 +1,10 @@
 // What the device pages share.
 
+import { SEVERITIES } from "../../lib/devices.js";
 import { count, sentenceCase } from "../../lib/format.js";
+import { indentJson } from "../../lib/json.js";
 import { hasRole } from "../../lib/session.js";
 import { badge, button, copyable, infoDialog, tabs } from "../../lib/ui.js";
-
-/** @import { Tone } from "../../lib/ui.js" */
-
-/** @type {Record<string, Tone>} The most severe is first. */
-export const SEVERITIES = { CRITICAL: "bad", MAJOR: "bad", MINOR: "warning", WARNING: "info" };
 
 /**
  * `false` for a device whose availability is not monitored. Clients can write any JSON into the fragment.
@@ -40,5 +37,5 @@ export function sectionTabs(currentHref) {
  * @param {unknown} object
  */
 export function jsonButton(title, object) {
-  return button("View", () => infoDialog(title, copyable(JSON.stringify(object, null, 2))), { small: true });
+  return button("View", () => infoDialog(title, copyable(indentJson(JSON.stringify(object)))), { small: true });
 }

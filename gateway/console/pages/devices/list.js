@@ -1,7 +1,7 @@
 // The list of devices, which also shows the children of a device.
 
 import { get } from "../../lib/api.js";
-import { deviceLink, searchCondition } from "../../lib/devices.js";
+import { SEVERITIES, deviceLink, searchCondition } from "../../lib/devices.js";
 import { fill, h } from "../../lib/dom.js";
 import { searchBox, select } from "../../lib/form.js";
 import { count } from "../../lib/format.js";
@@ -10,7 +10,7 @@ import { replaceQuery } from "../../lib/page.js";
 import { hasRole } from "../../lib/session.js";
 import { pageFrom, pageQuery, pagedTable } from "../../lib/table.js";
 import { card, emptyState, linkButton, pageHeader, showError, timeAgo } from "../../lib/ui.js";
-import { SEVERITIES, alarmBadges, availabilityBadge, sectionTabs } from "./common.js";
+import { alarmBadges, availabilityBadge, sectionTabs } from "./common.js";
 
 /** @import { Child } from "../../lib/dom.js" */
 /** @import { PageOfRows } from "../../lib/table.js" */

@@ -3,13 +3,13 @@
 import { get, path, request } from "../../lib/api.js";
 import { deviceName } from "../../lib/devices.js";
 import { h, isolate } from "../../lib/dom.js";
-import { field, form, input, textArea } from "../../lib/form.js";
+import { field, formDialog, input, textArea } from "../../lib/form.js";
 import { sentenceCase } from "../../lib/format.js";
 import { parseJsonField } from "../../lib/json.js";
 import { keepLoaded } from "../../lib/live.js";
 import { hasRole } from "../../lib/session.js";
 import { pageFrom, pageQuery, pagedTable } from "../../lib/table.js";
-import { badge, button, card, confirmAction, dialog, emptyState, showError, timeAgo, toast } from "../../lib/ui.js";
+import { badge, button, card, confirmAction, emptyState, showError, timeAgo, toast } from "../../lib/ui.js";
 import { jsonButton } from "./common.js";
 
 const OPERATIONS = "/devicecontrol/operations";
@@ -51,11 +51,10 @@ export async function operationCard({ signal }, device) {
     }
   }
 
-  const sendCustom = () => dialog("Send an operation", (close) => form({
+  const sendCustom = () => formDialog("Send an operation", {
     submitText: "Send",
     draftName: `operation:${device.id}`,
-    actions: button("Cancel", close),
-    async submit({ description, fragments }) {
+    async submit({ description, fragments }, close) {
       const fields = parseJsonField("The operation", fragments);
       if (fields?.constructor !== Object) {
         throw new Error(`The operation must be a JSON object, such as ${EXAMPLE}.`);
@@ -66,7 +65,7 @@ export async function operationCard({ signal }, device) {
   },
   field("Description", input("description")),
   field("Operation", textArea("fragments", "", { required: true, rows: 6, placeholder: EXAMPLE }),
-    "A JSON object with the fragments that the device understands.")));
+    "A JSON object with the fragments that the device understands."));
 
   /** @param {any} operation */
   async function cancel(operation) {

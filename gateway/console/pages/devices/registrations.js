@@ -3,14 +3,12 @@
 import { ApiError, get, path, request } from "../../lib/api.js";
 import { deleteButton } from "../../lib/delete-button.js";
 import { fill, h, isolate } from "../../lib/dom.js";
-import { field, form, input } from "../../lib/form.js";
+import { field, formDialog, input } from "../../lib/form.js";
 import { count } from "../../lib/format.js";
 import { keepLoaded } from "../../lib/live.js";
 import { hasRole } from "../../lib/session.js";
 import { pageFrom, pageQuery, pagedTable } from "../../lib/table.js";
-import {
-  badge, button, card, confirmAction, dialog, emptyState, pageHeader, showError, timeAgo, toast,
-} from "../../lib/ui.js";
+import { badge, button, card, confirmAction, emptyState, pageHeader, showError, timeAgo, toast } from "../../lib/ui.js";
 import { sectionTabs } from "./common.js";
 
 const REQUESTS = "/devicecontrol/newDeviceRequests";
@@ -32,15 +30,14 @@ export async function renderRegistrations({ root, signal }) {
    * @param {HTMLElement} control
    * @param {(values: Record<string, string>) => Promise<unknown>} send
    */
-  const ask = (title, submitText, control, send) => dialog(title, (close) => form({
+  const ask = (title, submitText, control, send) => formDialog(title, {
     submitText,
-    actions: button("Cancel", close),
-    async submit(values) {
+    async submit(values, close) {
       await send(values);
       close();
       list.refresh().catch(showError);
     },
-  }, control));
+  }, control);
 
   const register = () => ask("Register a device", "Register",
     field("Device ID", input("id", "", { required: true }), "The ID that the device sends, such as its serial number."),

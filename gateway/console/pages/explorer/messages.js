@@ -1,6 +1,7 @@
 // Compares the messages of a topic.
 
-import { JSON_TOKEN, payloadExcerpt, viewsOf } from "../../lib/payload.js";
+import { JSON_TOKEN } from "../../lib/json.js";
+import { payloadExcerpt, viewsOf } from "../../lib/payload.js";
 
 /**
  * The last message of a topic, as the gateway renders it.

@@ -3,7 +3,7 @@
 import { get, getIfExists, path, request, requestExactly } from "../../lib/api.js";
 import { ON_FULL } from "../../lib/consumers.js";
 import { fill, h } from "../../lib/dom.js";
-import { checkbox, field, form, input, select, textArea } from "../../lib/form.js";
+import { checkbox, field, form, input, select, textArea, urlInput } from "../../lib/form.js";
 import { MIB } from "../../lib/format.js";
 import { parseJsonField } from "../../lib/json.js";
 import { navigate } from "../../lib/page.js";
@@ -33,10 +33,7 @@ const fields = (...children) => h("div", { class: "fields" }, ...children);
  * @param {HTMLElement} passwordWarning
  */
 function sourceFields({ webhook, broker, stream }, passwordWarning) {
-  // The gateway refuses a password in the URL, but it must not reach the draft either.
-  const oninput = () => url.toggleAttribute("data-secret", url.value.includes("@"));
-  /** @type {HTMLInputElement} */
-  const url = input("url", broker?.url, { required: true, placeholder: "mqtts://broker.example.com", oninput });
+  const url = urlInput("url", broker?.url, { required: true, placeholder: "mqtts://broker.example.com" });
   const group = (/** @type {Child[]} */ ...children) => h("fieldset", { class: "stack" }, ...children);
   return {
     webhook: group(field("Secret", input("secret", "", { ...SECRET, minlength: 16, maxlength: 256 }),
@@ -80,7 +77,7 @@ function limitFields({ onFault, onFull, quotaBytes, sourceKey, createDevices = t
 async function decoderCard(signal) {
   const decoders = choicesOf(await getAll(PLUGINS, signal), ["decoder"]).map(({ name }) => name);
   return card({ title: "Decoder" },
-    field("Decoder", select("plugin", decoders, "json"), "Once messages arrive, you can refine it in the workbench."),
+    field("Plugin", select("plugin", decoders, "json"), "Once messages arrive, you can refine it in the workbench."),
     field("Settings", textArea("settings", "", { rows: 2, placeholder: '{"device": "{topic}"}' }),
       'A JSON object. For the decoder json, "device" names the device that a message belongs to.'));
 }

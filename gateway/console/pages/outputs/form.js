@@ -2,7 +2,7 @@
 
 import { get, path, request } from "../../lib/api.js";
 import { fill, h } from "../../lib/dom.js";
-import { field, form, input, select, textArea } from "../../lib/form.js";
+import { field, form, input, select, textArea, urlInput } from "../../lib/form.js";
 import { icon } from "../../lib/icons.js";
 import { navigate } from "../../lib/page.js";
 import { OUTPUTS, SUBSCRIPTIONS, getAll, topicPath } from "../../lib/resources.js";
@@ -15,8 +15,6 @@ import { FIELDS, KINDS, addressHint, kindOf } from "./kinds.js";
 
 /** @type {[string, string]} */
 const PARENT = ["Outputs", "#/outputs"];
-/** A login before the host, also while it is being typed. */
-const LOGIN_IN_URI = /@|\/\/[^/]*:\d*[^\d/]/;
 
 /**
  * @param {Field} spec
@@ -35,11 +33,8 @@ function createControl({ name, type, example }, push, required) {
   }
   if (type === "password") return input(name, value, { ...attributes, type, autocomplete: "new-password" });
   if (type === "number") return input(name, value, { ...attributes, type, min: 0, step: "any" });
-  const control = input(name, type === "list" ? value?.join(", ") : value, attributes);
-  if (["uri", "_server", "proxy.url"].includes(name)) {
-    control.addEventListener("input", () => control.toggleAttribute("data-secret", LOGIN_IN_URI.test(control.value)));
-  }
-  return control;
+  if (["uri", "_server", "proxy.url"].includes(name)) return urlInput(name, value, attributes);
+  return input(name, type === "list" ? value?.join(", ") : value, attributes);
 }
 
 /**

@@ -162,7 +162,8 @@ export function createDiagram(signal) {
       return nodeElement(node);
     };
     const list = (/** @type {string} */ label, /** @type {[string, HTMLElement[]][]} */ items) =>
-      h("ul", { "aria-label": label }, items.map(([key, content]) => h("li", { "data-key": key }, content)));
+      h("ul", { class: "plain", "aria-label": label },
+        items.map(([key, content]) => h("li", { "data-key": key }, content)));
 
     const shownInputs = choose(inputs?.items ?? [], LIMITS.inputs, inputNode).map(inputNode);
     /** @type {DiagramNode[]} */

@@ -106,7 +106,7 @@ export function createGuide({ topics, devices }) {
       const all = steps(overview);
       const current = all.find(({ isDone }) => !isDone);
       patch(body,
-        h("ol", null, all.map((step, index) =>
+        h("ol", { class: "plain" }, all.map((step, index) =>
           h("li", { class: step.isDone && "good", "aria-current": step === current && "step" },
             h("i", { "aria-hidden": "true" }, step.isDone ? icon("check") : index + 1),
             step.title,

@@ -89,7 +89,7 @@ function problemItem({ part, state, about }) {
 /** @param {Health} health */
 export function problemsCard(health) {
   const problems = problemsOf(health);
-  const list = (/** @type {Check[]} */ some) => h("ul", { class: "overview-problems" }, some.map(problemItem));
+  const list = (/** @type {Check[]} */ some) => h("ul", { class: "plain overview-problems" }, some.map(problemItem));
   const rest = problems.slice(MAX_OPEN_PROBLEMS);
   return problems.length > 0 && card({ title: "What needs attention" },
     list(problems.slice(0, MAX_OPEN_PROBLEMS)),

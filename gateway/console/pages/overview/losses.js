@@ -105,6 +105,6 @@ export function lossesCard({ total, items }, isComplete) {
     total === 0
       ? emptyState("check", "Nothing held or dropped",
         isComplete ? "Since the gateway started." : "As far as your roles can see.")
-      : h("ul", { class: "overview-losses", tabindex: items.length > 4 && 0 }, items.map(lossItem)),
+      : h("ul", { class: "plain overview-losses", tabindex: items.length > 4 && 0 }, items.map(lossItem)),
     total > items.length && h("small", { class: "muted" }, `and ${number(total - items.length)} more`));
 }

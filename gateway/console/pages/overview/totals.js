@@ -1,7 +1,8 @@
 // The cards for open alarms and for the disk.
 
+import { SEVERITIES } from "../../lib/devices.js";
 import { h } from "../../lib/dom.js";
-import { bytes, duration, number } from "../../lib/format.js";
+import { bytes, duration, number, sentenceCase } from "../../lib/format.js";
 import { NEARLY_FULL } from "../../lib/resources.js";
 import { card, facts, linkButton, meter } from "../../lib/ui.js";
 
@@ -11,15 +12,16 @@ import { card, facts, linkButton, meter } from "../../lib/ui.js";
 const WARNING_SECONDS = 7 * 86_400;
 
 /** @param {Alarms} alarms */
-export function alarmsCard({ critical, major, minor, warning }) {
-  /** @type {[string, number, import("../../lib/ui.js").Tone][]} */
-  const rows =
-    [["Critical", critical, "bad"], ["Major", major, "bad"], ["Minor", minor, "warning"], ["Warning", warning, "info"]];
-  const largest = Math.max(critical, major, minor, warning);
+export function alarmsCard(alarms) {
+  const countOf = (/** @type {string} */ severity) => alarms[/** @type {keyof Alarms} */ (severity.toLowerCase())];
+  const largest = Math.max(...Object.keys(SEVERITIES).map(countOf));
   const actions = largest > 0 && linkButton("Show the alarms", "#/alarms", { small: true, kind: "quiet" });
   return card({ title: "Open alarms", actions },
-    h("div", { class: "overview-alarms" }, rows.map(([name, open, tone]) =>
-      [h("span", { class: "muted" }, name), meter(open / (largest || 1), tone), h("strong", null, number(open))])));
+    h("div", { class: "overview-alarms" }, Object.entries(SEVERITIES).map(([severity, tone]) => [
+      h("span", { class: "muted" }, sentenceCase(severity)),
+      meter(countOf(severity) / (largest || 1), tone),
+      h("strong", null, number(countOf(severity))),
+    ])));
 }
 
 /** @param {Disk} disk */

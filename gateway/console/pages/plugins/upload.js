@@ -2,11 +2,11 @@
 
 import { path, request } from "../../lib/api.js";
 import { fill, h } from "../../lib/dom.js";
-import { field, form, input, select } from "../../lib/form.js";
+import { field, formDialog, input, select } from "../../lib/form.js";
 import { bytes } from "../../lib/format.js";
 import { navigate } from "../../lib/page.js";
 import { PLUGINS } from "../../lib/resources.js";
-import { button, dialog, notice, toast } from "../../lib/ui.js";
+import { notice, toast } from "../../lib/ui.js";
 
 /** @import { Page } from "../../lib/page.js" */
 
@@ -29,11 +29,10 @@ export function openUpload(page, pluginName) {
     select("world", [["", "Recognize it from the script"], "decoder", "filter", "transform", "processor"]));
   const progress = h("div", { role: "status", hidden: true });
 
-  dialog(pluginName ? "Upload a new version" : "Upload a plugin", (close) => form({
+  formDialog(pluginName ? "Upload a new version" : "Upload a plugin", {
     submitText: "Upload",
-    actions: button("Cancel", close),
     update: (values) => (world.hidden = !isScript(values.file)),
-    submit: async (values) => {
+    async submit(values, close) {
       progress.hidden = false;
       fill(progress, notice("info", `Uploading and compiling ${bytes(values.file.size)}. This can take minutes.`));
       const { version, configure } = await request("POST", PLUGINS, {
@@ -50,5 +49,5 @@ export function openUpload(page, pluginName) {
   },
   field("File", file, "JavaScript (.js), or a WebAssembly component (.wasm)."),
   field("Name", name, "Lower-case letters, digits and hyphens. Inputs and subscriptions keep their current version."),
-  world, progress));
+  world, progress);
 }

@@ -34,7 +34,7 @@ export function pluginList(kind, uses, plugins) {
   /** @type {PluginRow[]} */
   let rows = uses.map((use) => ({ ...use, settings: JSON.stringify(use.settings) ?? "" }));
   const stored = input(`${kind}s`, JSON.stringify(rows), { hidden: true });
-  const list = h("ol", { class: "stack subscriptions-plugins" });
+  const list = h("ol", { class: "plain stack subscriptions-plugins" });
   const add = button(`Add a ${kind}`, () => {
     change(() => rows.push(newRow(choices.has("threshold") ? "threshold" : [...choices.keys()][0])));
     list.lastElementChild?.querySelector("select")?.focus();

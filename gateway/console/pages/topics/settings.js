@@ -3,11 +3,11 @@
 import { request } from "../../lib/api.js";
 import { ON_FULL } from "../../lib/consumers.js";
 import { h } from "../../lib/dom.js";
-import { field, form, input, select } from "../../lib/form.js";
+import { field, formDialog, input, select } from "../../lib/form.js";
 import { MIB, bytes, duration } from "../../lib/format.js";
 import { topicPath } from "../../lib/resources.js";
 import { hasRole } from "../../lib/session.js";
-import { button, card, dialog, facts, toast } from "../../lib/ui.js";
+import { button, card, facts, toast } from "../../lib/ui.js";
 
 /** @import { Page } from "../../lib/page.js" */
 
@@ -24,11 +24,10 @@ function edit(topic, page) {
       { type: "number", min: 0, step: "any", placeholder: "Default" });
   const scaled = (/** @type {string} */ text, /** @type {number} */ unit) =>
     text === "" ? null : Math.round(Number(text) * unit);
-  dialog("Topic settings", (close) => form({
+  formDialog("Topic settings", {
     submitText: "Save",
     draftName: `topic:${topic.name}`,
-    actions: button("Cancel", close),
-    submit: async ({ quotaBytes, ttlSeconds, onFull, gapMessages }) => {
+    async submit({ quotaBytes, ttlSeconds, onFull, gapMessages }, close) {
       const json = {
         quotaBytes: scaled(quotaBytes, MIB),
         ttlSeconds: scaled(ttlSeconds, HOUR),
@@ -47,7 +46,7 @@ function edit(topic, page) {
   field("When full", select("onFull", [["", "Default"], ...Object.entries(ON_FULL)], settings.onFull)),
   field("Gap messages",
     select("gapMessages", [["", "Default"], ["true", "On"], ["false", "Off"]], `${settings.gapMessages}`),
-    "A gap message tells a consumer how many messages it has lost.")));
+    "A gap message tells a consumer how many messages it has lost."));
 }
 
 /**

@@ -1,7 +1,7 @@
 // Lets the user pick a message that the gateway has received.
 
 import { get, path } from "../../lib/api.js";
-import { deviceSearch } from "../../lib/devices.js";
+import { deviceName, deviceSearch } from "../../lib/devices.js";
 import { fill, h } from "../../lib/dom.js";
 import { field, searchBox, select } from "../../lib/form.js";
 import { ownFieldsText } from "../../lib/json.js";
@@ -75,7 +75,7 @@ export function recentMessages(inputs, query, signal, pick) {
     const { raw, body } = message;
     const preview = payloadExcerpt(raw ?? { payload: ownFieldsText(body) });
     return h("button", { type: "button", onclick: () => pick(message).catch(showError) },
-      h("strong", { class: "truncate" }, raw ? raw.topic : `${body.type} of ${body.source.name ?? body.source.id}`),
+      h("strong", { class: "truncate" }, raw ? raw.topic : `${body.type} of ${deviceName(body.source)}`),
       h("small", { class: "truncate muted" }, timeAgo((raw ?? body).time), " · ", preview));
   }
 
@@ -86,7 +86,7 @@ export function recentMessages(inputs, query, signal, pick) {
     filterBox.hidden = kind !== "mqtt";
     deviceBox.hidden = kind !== "stored";
     fill(chosenDevice, device &&
-      [h("strong", null, device.name ?? device.id), button("Show all devices", () => choose(null), { small: true })]);
+      [h("strong", null, deviceName(device)), button("Show all devices", () => choose(null), { small: true })]);
     try {
       const messages = await load(kind, name);
       const none = h("p", { class: "muted" }, "No messages here yet.");

@@ -2,15 +2,13 @@
 
 import { request } from "../../lib/api.js";
 import { fill, h } from "../../lib/dom.js";
-import { field, form, input, select } from "../../lib/form.js";
+import { field, formDialog, input, select } from "../../lib/form.js";
 import { count } from "../../lib/format.js";
 import { isSameJson } from "../../lib/json.js";
 import { navigate } from "../../lib/page.js";
 import { describeUse } from "../../lib/plugins.js";
 import { draft as storedDraft, hasRole } from "../../lib/session.js";
-import {
-  badge, button, card, confirmAction, copyable, dialog, errorNotice, notice, pageHeader, toast,
-} from "../../lib/ui.js";
+import { badge, button, card, confirmAction, copyable, errorNotice, notice, pageHeader, toast } from "../../lib/ui.js";
 import { createCodeCard, loadCode, needsUpload, saveCode, versionsOf } from "./code.js";
 import { createPreview } from "./preview.js";
 import { createCanaryCard, versionsCard } from "./rollout.js";
@@ -188,10 +186,9 @@ export async function showBench(page, target, plugins) {
         "Use Deploy to switch plugins.");
     }
     if (!isSameJson(draft.fields, target.fields)) throw new Error("Only Deploy can change the topic filter.");
-    dialog("Run as canary", (close) => form({
+    formDialog("Run as canary", {
       submitText: "Start the canary",
-      actions: button("Cancel", close),
-      async submit({ share }) {
+      async submit({ share }, close) {
         const json = { ...(await upload()), share: Number(share), place: target.place };
         await request("PUT", `${target.url}/canary`, { json });
         close();
@@ -201,7 +198,7 @@ export async function showBench(page, target, plugins) {
     h("p", null, "The draft handles some of the devices, and is compared with the deployed version. ",
       "If the draft fails on a message, the deployed version takes over."),
     field("Share of the devices",
-      select("share", [1, 10, 25, 50, 100].map((percent) => [String(percent / 100), `${percent} %`]), "0.1"))));
+      select("share", [1, 10, 25, 50, 100].map((percent) => [String(percent / 100), `${percent} %`]), "0.1")));
   }
 
   async function discardDraft() {

@@ -1,14 +1,15 @@
 // The card that shows the samples, each beside what the draft makes of it.
 
 import { ApiError } from "../../lib/api.js";
+import { APIS } from "../../lib/devices.js";
 import { fill, h } from "../../lib/dom.js";
-import { checkbox, field, form, input, select, textArea } from "../../lib/form.js";
+import { checkbox, field, formDialog, input, select, textArea } from "../../lib/form.js";
 import { count, dateTime } from "../../lib/format.js";
 import { isSameJson, parseJsonField } from "../../lib/json.js";
 import { every } from "../../lib/live.js";
 import { matchesFilter } from "../../lib/mqtt.js";
 import { hasRole } from "../../lib/session.js";
-import { badge, button, card, dialog, disclosure, emptyState, errorText, notice } from "../../lib/ui.js";
+import { badge, button, card, disclosure, emptyState, errorText, notice } from "../../lib/ui.js";
 import { faultText, hasSameEffect, messageView, resultView, verdictOf } from "./outcome.js";
 import { parseSettings } from "./settings.js";
 import { runTrial } from "./trials.js";
@@ -165,10 +166,10 @@ export function createPreview({ target, draft, signal, onProblems, onEdit }) {
   }
 
   function paste() {
-    dialog("Paste a message", (close) => pasteForm(draft.fields.filter ?? null, close, (message) => {
+    askForMessage(draft.fields.filter ?? null, (message) => {
       draft.pasted = [...draft.pasted, message].slice(-MAX_PASTED);
       onEdit();
-    }));
+    });
   }
 
   // Samples are only loaded unasked while there are none, so that the list does not move while the user reads it.
@@ -210,11 +211,11 @@ function exceptionsOf(trial) {
 
 /**
  * @param {string | null} filter The input's filter, or `null` for the message of a subscription.
- * @param {() => void} close
  * @param {(message: any) => void} add
  */
-function pasteForm(filter, close, add) {
-  const submit = (/** @type {Record<string, any>} */ { topic, api, text, isHex }) => {
+function askForMessage(filter, add) {
+  /** @type {(values: Record<string, any>, close: () => void) => void} */
+  const submit = ({ topic, api, text, isHex }, close) => {
     if (filter === null) {
       const body = parseJsonField("The body", text);
       if (body?.constructor !== Object) throw new Error("The body must be a JSON object.");
@@ -229,9 +230,9 @@ function pasteForm(filter, close, add) {
     }
     close();
   };
-  return form({ submitText: "Add", submit, actions: button("Cancel", close) },
+  formDialog("Paste a message", { submitText: "Add", submit },
     filter === null
-      ? field("API", select("api", ["measurements", "events", "alarms", "operations", "managedobjects"]))
+      ? field("API", select("api", APIS))
       : field("Topic", input("topic", filter.replace(/[+#]/g, "device1"), { required: true })),
     field(filter === null ? "Body as JSON" : "Payload", textArea("text", "", { rows: 7, maxlength: 65_536 })),
     filter !== null && checkbox("isHex", "The text is hexadecimal bytes"));

@@ -15,8 +15,8 @@ const VALUE = ["value", "Value", "text", "A JSON pointer into the message."];
 const FORMS = {
   json: [
     DEVICE,
-    ["root", "Part of the payload", "text", "A JSON pointer, such as /params. Empty reads every number."],
-    ["time", "Time", "text", "Such as /Time. Empty uses the time of arrival."],
+    ["root", "Part of the payload", "text", "A JSON pointer, such as /params. Blank reads every number."],
+    ["time", "Time", "text", "Such as /Time. Blank uses the time of arrival."],
     ["timeZone", "Time zone", "text", "For times without one, such as Europe/Berlin."],
     ["booleans", "Read on and off as 1 and 0", "checkbox"],
     ["numericStrings", "Read numbers in quotes", "checkbox"],
