@@ -199,6 +199,7 @@ async fn nothing_recent_is_kept_without_the_console() {
     client.publish("recent", 1, "x").await;
     client.retain("retained", "x").await;
     assert_eq!(column(&list_topics(&gateway, "").await, "/topic"), json!(["retained"]));
+    assert_eq!(get(&gateway, "/tidegate/v1/overview").await["mqtt"]["published"], 2, "publications are still counted");
 }
 
 #[tokio::test]
@@ -298,6 +299,23 @@ async fn backlog_is_listed_without_consuming_it() {
     assert_eq!(gateway.reconnect("Sub1", "idle").await.take(5).await[0].message_id().to_string(), ids["persistent"]);
     let other_tenant = gateway.get(BACKLOG).user(&gateway.tenant("north").await, PASSWORD).await;
     assert_eq!(other_tenant.expect(200).json(), json!({"messages": []}));
+}
+
+#[tokio::test]
+async fn backlog_listing_ends_at_4_mib() {
+    let gateway = Gateway::start().await;
+    let device = gateway.device("pump").await;
+    gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
+    gateway.consumer("Sub1", "idle").await.close().await;
+    for value in 1..=10 {
+        let mut large = measurement(&device, "t", value);
+        large["padding"] = "x".repeat(512 << 10).into();
+        gateway.post("/measurement/measurements", &large).await.expect(201);
+    }
+    for query in ["", "?subscriber=idle"] {
+        let listed = get(&gateway, &format!("{BACKLOG}{query}")).await;
+        assert_eq!(column(&listed["messages"], "/truncated"), json!(vec![true; 8]), "{query}");
+    }
 }
 
 #[tokio::test]

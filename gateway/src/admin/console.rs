@@ -1,4 +1,4 @@
-//! Serves the web console's files at `/console/`, without authentication, and leads browsers there from `/`.
+//! Serves the web console's files at `/console/`, without authentication, and redirects browsers there from `/`.
 //!
 //! Redirects are relative, so that they also work behind a proxy that adds a path prefix.
 
@@ -18,14 +18,15 @@ use flate2::write::GzEncoder;
 use futures_util::stream;
 use hyper::header::{
     ACCEPT, ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_SECURITY_POLICY, CONTENT_TYPE,
-    ETAG, HeaderName, IF_NONE_MATCH, LOCATION, REFERRER_POLICY, VARY, X_CONTENT_TYPE_OPTIONS, X_FRAME_OPTIONS,
+    ETAG, IF_NONE_MATCH, LOCATION, REFERRER_POLICY, VARY, X_CONTENT_TYPE_OPTIONS, X_FRAME_OPTIONS,
 };
 use hyper::{HeaderMap, Method, StatusCode, Uri};
 use siphasher::sip::SipHasher13;
 
 use self::files::FILES;
+use super::routes::not_found;
 use super::{AdminState, AdminStateExtractor};
-use crate::cumulocity::error::ApiError;
+use crate::http::request::{accepts, list_items};
 use crate::http::response_budget::CHUNK_BYTES;
 use crate::http::routes::{HttpRoute, route};
 
@@ -79,7 +80,10 @@ async fn serve(State(app): AdminStateExtractor, method: Method, uri: Uri, header
         "/console/" => file("index.html", &headers),
         path => path.strip_prefix("/console/").and_then(|path| file(path, &headers)),
     };
-    response.unwrap_or_else(|| ApiError::not_found("general", "There is nothing at this path.").into_response())
+    match response {
+        Some(response) => response,
+        None => not_found(uri, headers).await,
+    }
 }
 
 /// Temporary, because browsers keep a permanent redirect even after the console is turned off.
@@ -122,19 +126,4 @@ fn content_type(path: &str) -> &'static str {
         Some("json") => "application/json",
         _ => "application/octet-stream",
     }
-}
-
-/// Whether an `Accept` or `Accept-Encoding` header names `value` with a weight above 0. Wildcards do not count.
-fn accepts(headers: &HeaderMap, name: &HeaderName, value: &str) -> bool {
-    let is_zero_weight = |parameter: &str| parameter.strip_prefix("q=").is_some_and(|weight| weight.parse() == Ok(0.0));
-    list_items(headers, name).any(|item| {
-        let mut parts = item.split(';').map(str::trim);
-        parts.next().is_some_and(|first| first.eq_ignore_ascii_case(value)) && !parts.any(is_zero_weight)
-    })
-}
-
-/// The items of a header that is a comma-separated list.
-fn list_items<'h>(headers: &'h HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'h str> + use<'h> {
-    let values = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
-    values.flat_map(|value| value.split(',')).map(str::trim)
 }

@@ -64,8 +64,8 @@ pub struct AdminState {
     pub trial_permits: KeyedSemaphore<Tenant>,
     /// The open live streams.
     pub(crate) live_streams: live::LiveStreams,
-    /// The rates and backlogs of the last hour.
-    pub(crate) history: overview::History,
+    /// The traffic of the last hour, and cached totals.
+    pub(crate) overview: overview::OverviewState,
     /// Renders `/metrics`.
     pub metrics: MetricsExporter,
     /// A description of the listeners, for the status report.

@@ -70,7 +70,7 @@ pub fn router(app: &Arc<AdminState>) -> Router {
 }
 
 /// The 404 fallback. Clients check the error identifier to detect whether a microservice is installed.
-async fn not_found(uri: Uri, headers: HeaderMap) -> Response {
+pub(super) async fn not_found(uri: Uri, headers: HeaderMap) -> Response {
     if let Some(response) = ngsi::unknown_paths::response(uri.path(), &headers) {
         return response;
     }

@@ -84,6 +84,8 @@ pub struct TenantStatistics {
     pub retained_messages: usize,
     /// Their memory.
     pub retained_bytes: usize,
+    /// Accepted publications since startup.
+    pub published: u64,
     /// Dropped messages by reason.
     pub drops: Vec<DropSummary>,
 }
@@ -229,6 +231,7 @@ impl Broker {
                 queued_bytes: 0,
                 retained_messages: tenant.retained.count(),
                 retained_bytes: tenant.retained.bytes(),
+                published: tenant.published,
                 drops: state.drops.of_tenant(name),
             });
             for (_, session) in state.sessions_of(name) {

@@ -119,7 +119,8 @@ impl Broker {
     pub async fn search_topics(
         &self,
         tenant: &Tenant,
-        (prefix, text): (&str, &str),
+        prefix: &str,
+        text: &str,
         after: Option<&str>,
         limit: usize,
     ) -> Vec<LastMessage> {

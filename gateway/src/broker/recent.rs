@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn least_recently_used_topics_make_way_at_either_limit() {
+    fn least_recently_used_topics_are_evicted_at_either_limit() {
         let (mut table, limits) = (RecentMessages::default(), RecentLimits::for_profile(Profile::Small));
         for topic in (0..1_000).chain([0, 1_000]) {
             record(&mut table, topic, 1, limits);

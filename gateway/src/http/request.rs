@@ -1,4 +1,4 @@
-//! Helpers that extract the body, the path parameters and the query of a request.
+//! Helpers that extract the body, the path parameters, the query and the headers of a request.
 
 use std::borrow::Cow;
 use std::pin::pin;
@@ -9,7 +9,7 @@ use axum::extract::{FromRequestParts, Path};
 use bytes::{Bytes, BytesMut};
 use futures_util::future::poll_immediate;
 use http_body_util::BodyExt as _;
-use hyper::header::{CONTENT_ENCODING, CONTENT_LENGTH};
+use hyper::header::{CONTENT_ENCODING, CONTENT_LENGTH, HeaderName};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Uri};
 use serde::de::DeserializeOwned;
@@ -206,6 +206,21 @@ pub(crate) fn query(uri: &Uri) -> Vec<(Cow<'_, str>, Cow<'_, str>)> {
 /// The first non-empty value of the query parameter `name`.
 pub(crate) fn parameter<'a>(query: &'a [(Cow<'_, str>, Cow<'_, str>)], name: &str) -> Option<&'a str> {
     query.iter().find(|(key, value)| key == name && !value.is_empty()).map(|(_, value)| &**value)
+}
+
+/// Whether an `Accept` or `Accept-Encoding` header names `value` with a weight above 0. Wildcards do not count.
+pub(crate) fn accepts(headers: &HeaderMap, name: &HeaderName, value: &str) -> bool {
+    let is_zero_weight = |parameter: &str| parameter.strip_prefix("q=").is_some_and(|weight| weight.parse() == Ok(0.0));
+    list_items(headers, name).any(|item| {
+        let mut parts = item.split(';').map(str::trim);
+        parts.next().is_some_and(|first| first.eq_ignore_ascii_case(value)) && !parts.any(is_zero_weight)
+    })
+}
+
+/// The items of a header that is a comma-separated list.
+pub(crate) fn list_items<'h>(headers: &'h HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'h str> + use<'h> {
+    let values = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
+    values.flat_map(|value| value.split(',')).map(str::trim)
 }
 
 /// The configured limits for JSON from clients.

@@ -1,8 +1,8 @@
-//! Finds the place in a script that an error of the script runner refers to.
+//! Finds the position in a script that an error of the script runner refers to.
 
 use serde::Serialize;
 
-/// A place in a script as its author wrote it. Both numbers start at 1.
+/// A position in a script as its author wrote it. Both numbers start at 1.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 pub struct ScriptPosition {
     /// The number of a line in the script.

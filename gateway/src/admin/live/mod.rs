@@ -1,5 +1,5 @@
-//! Shows what passes through the gateway without taking part in it: the live stream, the last messages of MQTT topics,
-//! and the backlogs of topics.
+//! Read-only views of messages, which consume nothing: the live stream, the last messages of MQTT topics, and
+//! the backlogs of topics.
 
 mod mqtt_topics;
 mod stream;

@@ -52,7 +52,7 @@ pub(super) async fn list_topics(
             return Err(InvalidInput::new("search", format!("must have at most {MAX_SEARCH_BYTES} bytes")).into());
         }
         Some(text) => {
-            let found = app.broker.search_topics(tenant, (prefix, text), after, limit + 1).await;
+            let found = app.broker.search_topics(tenant, prefix, text, after, limit + 1).await;
             let leaf = |last| TopicNode { has_children: false, message: Some(last) };
             found.into_iter().map(|last| (last.message.topic.clone(), leaf(last))).collect()
         }

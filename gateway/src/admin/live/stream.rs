@@ -11,22 +11,23 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::{StreamExt as _, stream};
-use hyper::header::{AUTHORIZATION, CACHE_CONTROL, CONNECTION, CONTENT_TYPE, HeaderName};
+use hyper::header::{CACHE_CONTROL, CONNECTION, CONTENT_TYPE, HeaderName};
 use hyper::{HeaderMap, Uri};
 use serde::Serialize;
+use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::mqtt_topics::{self, render_message};
 use super::stream_limits::StreamPermit;
 use super::topic_messages::{self, RenderedMessage};
-use crate::access::{AuthError, LoginTokens, Principal};
+use crate::access::{AuthError, Principal};
 use crate::admin::{AdminState, AdminStateExtractor, overview};
 use crate::base::json::InvalidInput;
-use crate::broker::RecentCursor;
+use crate::broker::{LastMessage, RecentCursor};
 use crate::cumulocity::device_data::list_parameters::reject_unknown_parameters;
 use crate::cumulocity::error::ApiError;
 use crate::engine::backlog::TopicWatcher;
-use crate::http::caller::Caller;
+use crate::http::caller::{Caller, bearer_token};
 use crate::http::keep_alive::EndlessResponse;
 use crate::http::request::{parameter, query};
 use crate::mqtt::topics::check_filter;
@@ -45,7 +46,8 @@ enum Line<'a> {
     Ready,
     Heartbeat,
     Skipped { count: u64 },
-    Mqtt(serde_json::Value),
+    Overview { overview: Value },
+    Mqtt(Value),
     Message(&'a RenderedMessage),
 }
 
@@ -80,11 +82,10 @@ pub(super) async fn open(
     let permit = app.live_streams.acquire(&user)?;
     let mut first_lines = Line::Ready.render();
     if wants_overview {
-        first_lines += &overview_line(&app, &user).await?;
+        first_lines += &Line::Overview { overview: overview::render(&app, &user).await? }.render();
     }
-    let token = headers.get(AUTHORIZATION).and_then(|header| LoginTokens::parse_bearer(header.as_bytes()));
     let live = LiveStream {
-        token: token.map(Box::from),
+        token: bearer_token(&headers).map(Box::from),
         next_overview: wants_overview.then(|| Instant::now() + OVERVIEW_INTERVAL),
         mqtt: filter.map(|filter| app.broker.recent_cursor(&user.tenant, filter)),
         topic: topic.map(|topic| app.topics.watchers().watch(topic)),
@@ -114,10 +115,6 @@ fn authorize(user: &Principal, reads_mqtt: bool, reads_topic: bool) -> Result<()
     if reads_topic { topic_messages::authorize(user) } else { Ok(()) }
 }
 
-async fn overview_line(app: &AdminState, user: &Principal) -> Result<String, ApiError> {
-    Ok(format!("{{\"type\":\"overview\",\"overview\":{}}}\n", overview::snapshot(app, user).await?))
-}
-
 struct LiveStream {
     app: Arc<AdminState>,
     /// The user at the time of the request.
@@ -141,12 +138,7 @@ impl LiveStream {
             let mut lines = self.mqtt_lines() + &self.topic_lines();
             if self.next_overview.is_some_and(|due| due <= Instant::now()) {
                 self.next_overview = Some(Instant::now() + OVERVIEW_INTERVAL);
-                match overview_line(&self.app, &user).await {
-                    Ok(line) => lines += &line,
-                    // The client keeps the previous overview until the store responds again.
-                    Err(error) if error.is_temporary() => {}
-                    Err(_) => return None,
-                }
+                lines += &Line::Overview { overview: overview::render(&self.app, &user).await.ok()? }.render();
             }
             if !lines.is_empty() {
                 return Some(lines);
@@ -170,14 +162,8 @@ impl LiveStream {
 
     fn mqtt_lines(&mut self) -> String {
         let Some(cursor) = &mut self.mqtt else { return String::new() };
-        let (mut messages, skipped) = self.app.broker.poll_recent(cursor);
-        let (mut newest_first, mut bytes) = (Vec::new(), 0);
-        while bytes < MAX_MQTT_BYTES
-            && let Some(message) = messages.pop()
-        {
-            bytes += newest_first.push_mut(Line::Mqtt(render_message(&message)).render()).len();
-        }
-        skipped_line(skipped + messages.len() as u64).into_iter().chain(newest_first.into_iter().rev()).collect()
+        let (messages, skipped) = self.app.broker.poll_recent(cursor);
+        render_mqtt_poll(messages, skipped)
     }
 
     fn topic_lines(&self) -> String {
@@ -190,6 +176,38 @@ impl LiveStream {
     }
 }
 
+/// Renders the newest of `messages` that fit into [`MAX_MQTT_BYTES`], and adds the others to `skipped`.
+fn render_mqtt_poll(mut messages: Vec<LastMessage>, skipped: u64) -> String {
+    let (mut newest_first, mut bytes) = (Vec::new(), 0);
+    while bytes < MAX_MQTT_BYTES
+        && let Some(message) = messages.pop()
+    {
+        bytes += newest_first.push_mut(Line::Mqtt(render_message(&message)).render()).len();
+    }
+    skipped_line(skipped + messages.len() as u64).into_iter().chain(newest_first.into_iter().rev()).collect()
+}
+
 fn skipped_line(count: u64) -> Option<String> {
     (count > 0).then(|| Line::Skipped { count }.render())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mqtt::message::ApplicationMessage;
+
+    #[test]
+    fn mqtt_poll_keeps_the_newest_256_kib() {
+        let message = |number: usize| {
+            let message =
+                ApplicationMessage { topic: format!("t{number}"), payload: vec![b'x'; 4_096], ..Default::default() };
+            LastMessage { message: Arc::new(message), payload_bytes: 4_096, client_id: None, time_ms: 0 }
+        };
+        let text = render_mqtt_poll((0..100).map(message).collect(), 5);
+        let lines: Vec<_> = text.lines().collect();
+        let shown = lines.len() - 1;
+        assert!((MAX_MQTT_BYTES..MAX_MQTT_BYTES + 4_400).contains(&text.len()), "{} bytes", text.len());
+        assert_eq!(lines[0], format!(r#"{{"type":"skipped","count":{}}}"#, 105 - shown));
+        assert!(lines[shown].contains(r#""topic":"t99""#));
+    }
 }

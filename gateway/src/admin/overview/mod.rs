@@ -7,7 +7,6 @@ mod counters;
 mod history;
 mod losses;
 mod nodes;
-mod publications;
 mod readings;
 mod stored_totals;
 
@@ -18,13 +17,13 @@ use std::time::Instant;
 use axum::extract::State;
 use axum::response::Response;
 use axum::routing::get;
-use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
+use tokio::sync::Mutex;
+use tokio::task::spawn_blocking;
 use tokio::time::MissedTickBehavior;
 
 use self::counters::Series;
 use self::history::{Rates, SAMPLE_INTERVAL, TrafficHistory};
-use self::publications::PublicationCounts;
 use self::readings::Readings;
 use self::stored_totals::StoredTotalsCache;
 use super::endpoint_health::EndpointHealth;
@@ -36,13 +35,13 @@ use crate::base::timestamps::format_ms;
 use crate::cumulocity::error::ApiError;
 use crate::http::caller::Caller;
 use crate::http::json_response::ok;
+use crate::http::problem::Problem;
 use crate::http::routes::{HttpRoute, route};
 
 /// What the overview keeps between requests. It is only in memory.
 #[derive(Default)]
-pub(crate) struct History {
-    traffic: Mutex<TrafficHistory>,
-    publications: PublicationCounts,
+pub(crate) struct OverviewState {
+    traffic: Arc<Mutex<TrafficHistory>>,
     stored_totals: StoredTotalsCache,
 }
 
@@ -57,31 +56,43 @@ pub(super) fn routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
 /// Samples the counters of all tenants until the gateway stops.
 pub(crate) async fn record_history(app: Arc<AdminState>) {
     let record = async {
-        let at_start = Readings::collect(&app, None);
-        app.history.traffic.lock().start(at_start.persistent_counters());
-        drop(at_start);
+        let mut traffic = app.overview.traffic.lock().await;
+        traffic.start(Readings::collect(&app, None).persistent_counters());
+        drop(traffic);
         let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + SAMPLE_INTERVAL, SAMPLE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
-            let counters = Readings::collect(&app, None).counters();
-            app.history.publications.retain_tenants(|tenant| app.auth.has_tenant(tenant));
-            let mut traffic = app.history.traffic.lock();
-            traffic.record(&counters, Instant::now());
-            traffic.retain_tenants(|tenant| app.auth.has_tenant(tenant));
+            // A failure is logged, and the next sample covers both intervals.
+            let _ = with_history(&app, |app, traffic| {
+                traffic.record(&Readings::collect(app, None).counters(), Instant::now());
+                traffic.retain_tenants(|tenant| app.auth.has_tenant(tenant));
+            })
+            .await;
         }
     };
     app.stopping.run_until_cancelled(record).await;
 }
 
-/// The overview as JSON text, with the parts that `user` may see.
-pub(super) async fn snapshot(app: &AdminState, user: &Principal) -> Result<String, ApiError> {
-    Ok(render(app, user).await.to_string())
+/// Runs `work`, which reads the statistics, on a blocking thread: with thousands of topics it takes milliseconds.
+///
+/// The lock limits all overviews together to one thread. It also keeps a reading from being older than the last sample,
+/// which would look like a counter that has restarted.
+async fn with_history<T: Send + 'static>(
+    app: &Arc<AdminState>,
+    work: impl FnOnce(&AdminState, &mut TrafficHistory) -> T + Send + 'static,
+) -> Result<T, Problem> {
+    let mut traffic = app.overview.traffic.clone().lock_owned().await;
+    let app = app.clone();
+    spawn_blocking(move || work(&app, &mut traffic)).await.map_err(|error| {
+        tracing::error!(%error, "failed to collect the overview");
+        Problem::internal("failed to collect the overview")
+    })
 }
 
 /// GET: any user may ask, and gets the parts that their roles allow.
-async fn get_overview(State(app): AdminStateExtractor, caller: Caller) -> Response {
-    ok(&render(&app, &caller.principal).await)
+async fn get_overview(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
+    Ok(ok(&render(&app, &caller.principal).await?))
 }
 
 /// GET: returns one value per interval for each series, oldest first. The last interval is still running.
@@ -90,16 +101,17 @@ async fn get_history(State(app): AdminStateExtractor, caller: Caller) -> Result<
     if !status::sees_all_tenants(user) {
         user.require(Role::TenantStatisticsRead)?;
     }
-    let counters = Readings::visible_to(&app, user).counters();
-    let (samples, elapsed) = {
-        let traffic = app.history.traffic.lock();
-        (traffic.samples(&user.tenant, status::sees_all_tenants(user), &counters), traffic.sampled_at().elapsed())
-    };
+    let reader = user.clone();
+    let (samples, elapsed) = with_history(&app, move |app, traffic| {
+        let counters = Readings::visible_to(app, &reader).counters();
+        (traffic.samples(&reader.tenant, status::sees_all_tenants(&reader), &counters), traffic.sampled_at().elapsed())
+    })
+    .await?;
     let column = |series: Series| samples.iter().map(|sample| sample[series as usize]).collect();
     let series: Map<_, _> = visible_series(user).map(|series| (series.as_str().to_owned(), column(series))).collect();
-    let before_last = elapsed + SAMPLE_INTERVAL * (samples.len() as u32 - 1);
+    let covered = elapsed + SAMPLE_INTERVAL * (samples.len() as u32 - 1);
     Ok(ok(&json!({
-        "start": format_ms(app.clock.now_ms() - before_last.as_millis() as i64),
+        "start": format_ms(app.clock.now_ms() - covered.as_millis() as i64),
         "intervalSeconds": SAMPLE_INTERVAL.as_secs(),
         "series": series,
     })))
@@ -110,9 +122,10 @@ fn visible_series(user: &Principal) -> impl Iterator<Item = Series> {
     Series::ALL.into_iter().filter(|series| *series != Series::Stored || status::sees_all_tenants(user))
 }
 
-async fn render(app: &AdminState, user: &Principal) -> Value {
+/// The overview, with the parts that `user` may see.
+pub(super) async fn render(app: &Arc<AdminState>, user: &Principal) -> Result<Value, Problem> {
     let mut overview = json!({"time": format_ms(app.clock.now_ms())});
-    let totals = app.history.stored_totals.get(app, user).await;
+    let totals = app.overview.stored_totals.get(app, user).await;
     if let Some(devices) = totals.devices {
         overview["devices"] = devices.into();
     }
@@ -123,17 +136,27 @@ async fn render(app: &AdminState, user: &Principal) -> Value {
         overview["disk"] = render_disk(app, usage);
     }
     let roles = [Role::TidegateInputAdmin, Role::Notification2Admin, Role::TidegateMqttAdmin];
-    if status::reads_statistics(user) || roles.into_iter().any(|role| user.allows(role)) {
-        add_message_path(&mut overview, app, user, totals.usage);
+    if !status::reads_statistics(user) && !roles.into_iter().any(|role| user.allows(role)) {
+        return Ok(overview);
     }
-    overview
+    let user = user.clone();
+    with_history(app, move |app, traffic| {
+        add_message_path(&mut overview, app, traffic, &user, totals.usage);
+        overview
+    })
+    .await
 }
 
 /// Adds the parts that come from memory.
-fn add_message_path(overview: &mut Value, app: &AdminState, user: &Principal, usage: Option<StoreUsage>) {
+fn add_message_path(
+    overview: &mut Value,
+    app: &AdminState,
+    traffic: &TrafficHistory,
+    user: &Principal,
+    usage: Option<StoreUsage>,
+) {
     let readings = Readings::visible_to(app, user);
-    let counters = readings.counters();
-    let rates = app.history.traffic.lock().rates(&counters, Instant::now());
+    let rates = traffic.rates(&readings.counters(), Instant::now());
     let endpoints = EndpointHealth::collect(app, &readings.topics);
     if status::sees_all_tenants(user) {
         overview["version"] = env!("CARGO_PKG_VERSION").into();

@@ -25,7 +25,7 @@ const MAX_LISTED_TOPICS: usize = 20;
 const MAX_CONSUMERS_PER_TOPIC: usize = 5;
 const OK: &str = "ok";
 
-/// The sort key of a list. The bits of a rate, which is never negative, have the order of its value.
+/// The sort key of a list. Rates are never negative, so their bit patterns sort like their values.
 fn rank(has_problem: bool, rate: f64, count: u64) -> Reverse<(bool, u64, u64)> {
     Reverse((has_problem, rate.to_bits(), count))
 }

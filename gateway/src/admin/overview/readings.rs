@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::counters::{CounterId, CounterReading, Series};
 use super::losses::{self, Loss};
-use crate::access::{DEFAULT_TENANT, Principal};
+use crate::access::Principal;
 use crate::admin::topics::monitored_statistics;
 use crate::admin::{AdminState, status};
 use crate::base::message::Tenant;
@@ -20,7 +20,6 @@ pub(super) struct Readings {
     pub(super) topics: Vec<TopicStatistics>,
     pub(super) brokers: Vec<TenantStatistics>,
     pub(super) losses: Vec<Loss>,
-    published: Vec<(Tenant, u64)>,
     objects_stored: u64,
 }
 
@@ -42,11 +41,6 @@ impl Readings {
         let topics = monitored_statistics(app, tenant);
         let mut brokers = app.broker.statistics();
         brokers.retain(|broker| tenant.is_none_or(|tenant| broker.tenant == *tenant));
-        // Counting begins with the first reading, so include a tenant that has not used the broker yet.
-        let mut publishers = BTreeSet::from([tenant.cloned().unwrap_or_else(|| DEFAULT_TENANT.into())]);
-        publishers.extend(brokers.iter().map(|broker| broker.tenant.clone()));
-        let with_count = |tenant: Tenant| (tenant.clone(), app.history.publications.get(&app.broker, &tenant));
-        let published = publishers.into_iter().map(with_count).collect();
         let mut losses = losses::of_gateway();
         losses.retain(|loss| tenant.zip(loss.tenant.as_ref()).is_none_or(|(wanted, owner)| wanted == owner));
         losses.extend(inputs.iter().flat_map(|(input, statistics)| losses::of_input(input, statistics)));
@@ -55,7 +49,7 @@ impl Readings {
         for tenant in topics.iter().map(|topic| &topic.key.tenant).collect::<BTreeSet<_>>() {
             losses.extend(app.push_manager.list(tenant).iter().flat_map(|output| losses::of_output(output)));
         }
-        Self { inputs, topics, brokers, losses, published, objects_stored: objects_stored() }
+        Self { inputs, topics, brokers, losses, objects_stored: objects_stored() }
     }
 
     /// The counters that are not 0.
@@ -68,10 +62,8 @@ impl Readings {
         };
         let backlog = CounterId::new(Series::Backlog, ());
         add(None, CounterId::new(Series::Stored, ()), self.objects_stored);
-        for (tenant, published) in &self.published {
-            add(Some(tenant), CounterId::new(Series::Published, ()), *published);
-        }
         for broker in &self.brokers {
+            add(Some(&broker.tenant), CounterId::new(Series::Published, ()), broker.published);
             add(Some(&broker.tenant), backlog, broker.queued_messages as u64);
         }
         for (input, statistics) in &self.inputs {

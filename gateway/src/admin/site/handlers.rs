@@ -22,7 +22,7 @@ use crate::cumulocity::device_data::list_parameters::reject_unknown_parameters;
 use crate::cumulocity::error::ApiError;
 use crate::http::caller::Caller;
 use crate::http::json_response::ok;
-use crate::http::request::{BodyLimit, json_limits, parameter, query, read_body, too_large};
+use crate::http::request::{BodyLimit, accepts, json_limits, parameter, query, read_body, too_large};
 
 const TOML: &str = "application/toml";
 
@@ -35,7 +35,7 @@ pub(crate) async fn get(
 ) -> Result<Response, ApiError> {
     require_any_site_role(&caller)?;
     let mut site = export(&app, &caller).await?;
-    if !headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).is_some_and(|accept| accept.contains(TOML)) {
+    if !accepts(&headers, &ACCEPT, TOML) {
         return Ok(ok(&site));
     }
     let plugins = site.get_mut("plugins").and_then(Value::as_object_mut).into_iter().flatten();

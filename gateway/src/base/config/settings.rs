@@ -484,7 +484,7 @@ pub enum Durability {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ConsoleConfig {
-    /// Whether the console's files are served. The API that the console uses is always available.
+    /// Whether the console's files are served, and the broker keeps recent messages. The API is always available.
     pub enabled: bool,
 }
 

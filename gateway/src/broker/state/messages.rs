@@ -49,6 +49,7 @@ impl BrokerState {
             return Err(Reason::new(code, text));
         }
         self.counters.received.increment(1);
+        tenant.published += 1;
         let message = Arc::new(message);
         if message.retain {
             tenant.retained.put(&message);

@@ -34,6 +34,8 @@ pub(super) struct TenantState {
     pub(super) durable_subscribers: TopicTree<Vec<Arc<dyn DurableSubscriber>>>,
     pub(super) retained: RetainedMessages,
     pub(super) recent: RecentMessages,
+    /// Accepted publications since startup.
+    pub(super) published: u64,
     /// By user name.
     pub(super) permissions: BTreeMap<Arc<str>, TopicPermissions>,
 }

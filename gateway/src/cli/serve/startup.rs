@@ -12,11 +12,11 @@ use super::database;
 use super::first_start::{FirstAdmin, create_first_admin};
 use crate::access::accounts::load_users;
 use crate::access::{Authenticator, ConsumerTokens, KeyKind, LoginTokens, SigningKey};
-use crate::admin::{AdminState, live, overview};
 use crate::admin::full_store_eviction::Eviction;
 use crate::admin::plugins::trial;
 use crate::admin::retention::RetentionTask;
 use crate::admin::tenant_cleanup::TenantCleanup;
+use crate::admin::{AdminState, live, overview};
 use crate::base::clock::Clock;
 use crate::base::config::{self, Config, Durability, FullStorePolicy};
 use crate::base::current_process::executable_path;
@@ -267,7 +267,7 @@ pub(super) async fn start_components(
         site_locks: KeyedLocks::new(),
         trial_permits: trial::new_permits(),
         live_streams: live::LiveStreams::default(),
-        history: overview::History::default(),
+        overview: overview::OverviewState::default(),
         metrics,
         listeners,
         data_loss,
