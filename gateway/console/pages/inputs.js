@@ -45,7 +45,7 @@ async function renderList({ root, signal }) {
   });
   await list.refresh();
   const description = "Turn raw messages into measurements, events and alarms. Counters restart with the gateway.";
-  fill(root, pageHeader("Inputs", { description, actions }), card({ class: "inputs-list" }, list.element));
+  fill(root, pageHeader("Inputs", { description, actions }), card({}, list.element));
   every(REFRESH_MS, signal, list.refresh);
 }
 
