@@ -469,3 +469,15 @@ async fn serve_applies_the_site_before_it_is_ready() {
     assert_eq!(get(&gateway, SITE).await["subscriptions"]["other"], json!({}), "nothing is pruned");
     assert!(!process.stderr().contains("Bearer one") && !process.stderr().contains(WEBHOOK_SECRET));
 }
+
+#[tokio::test]
+async fn second_input_for_a_topic_filter_gets_a_warning() {
+    let gateway = Gateway::start().await;
+    let create = |name| gateway.run(&["input", "create", name, "--topic", "tele/+/SENSOR", "--decoder", "json"], "");
+    let (succeeded, _, stderr) = create("tasmota");
+    assert!(succeeded && !stderr.contains("warning"), "{stderr}");
+    write(&gateway, "site.toml", "[inputs.plugs]\ntopic = 'tele/+/SENSOR'\ndecoder = { plugin = 'json' }");
+    let (succeeded, _, stderr) = gateway.run(&["apply", "site.toml"], "");
+    assert!(succeeded && stderr.contains(r#"the inputs plugs, tasmota all read "tele/+/SENSOR""#), "{stderr}");
+    assert!(create("third").2.contains("the inputs plugs, tasmota, third all read"));
+}

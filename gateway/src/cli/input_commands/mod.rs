@@ -3,6 +3,8 @@
 mod display;
 mod options;
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use clap::builder::NonEmptyStringValueParser;
@@ -149,7 +151,23 @@ async fn create(client: &GatewayClient, definition: &DefinitionArgs, json: bool)
         Err(error) => return Err(error),
     }
     let created = store(client, input, options, json!({}), None).await?;
+    warn_of_shared_filters(client).await;
     if json { print(&[created.to_text()]) } else { print(&stored_lines("created", &created)) }
+}
+
+/// Several inputs may read one topic filter, but usually the user has overlooked one, and gets every reading twice.
+pub(super) async fn warn_of_shared_filters(client: &GatewayClient) {
+    // A user who applies a site without inputs may lack the role to list them.
+    let inputs = client.get_all_pages(INPUTS_PATH, "inputs").await.unwrap_or_default();
+    let reads_own_broker = |input: &&Value| ["webhook", "broker", "stream"].iter().all(|field| input[field].is_null());
+    let mut names_by_filter = BTreeMap::<_, Vec<_>>::new();
+    for input in inputs.iter().filter(reads_own_broker) {
+        names_by_filter.entry(text(&input["topic"])).or_default().push(text(&input["name"]));
+    }
+    for (filter, names) in names_by_filter.iter().filter(|(_, names)| names.len() > 1) {
+        let names = names.join(", ");
+        eprint(&format!("warning: the inputs {names} all read {filter:?}, so each of them decodes every message"));
+    }
 }
 
 async fn update(client: &GatewayClient, definition: &DefinitionArgs, json: bool) -> anyhow::Result<()> {

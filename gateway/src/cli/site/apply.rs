@@ -11,6 +11,7 @@ use super::SITE_PATH;
 use super::reader::SiteFile;
 use crate::admin::site::FieldError;
 use crate::cli::client::{self, ClientArgs};
+use crate::cli::input_commands::warn_of_shared_filters;
 use crate::cli::output::{print, text};
 use crate::cli::payload_display::escape_lines;
 
@@ -52,6 +53,9 @@ pub(crate) async fn run(ApplyArgs { file, dry_run, prune, json, gateway }: Apply
         return Err(file.report_errors(gateway_errors));
     }
     let response = response?;
+    if !dry_run {
+        warn_of_shared_filters(&gateway.client()?).await;
+    }
     if json { print(&[response]) } else { print(&escape_lines(&result_lines(&response, dry_run, prune))) }
 }
 

@@ -181,7 +181,10 @@ impl PushConnector {
             AddressPolicy::Within(_) => format!(" over plain {}", endpoint.scheme),
             _ => String::new(),
         };
-        format!("{error}{plain}; it is not in push.allowed_networks")
+        format!(
+            "{error}{plain}; it is not in push.allowed_networks: add it to that setting in the configuration file or \
+             in TIDEGATE_PUSH__ALLOWED_NETWORKS, and restart the gateway"
+        )
     }
 }
 
