@@ -15,6 +15,9 @@ test("proposed filters select all devices of a kind", () => {
   for (const [topic, payload, filter, plugin = "json"] of [
     ["tele/plug1/SENSOR", "{}", "tele/+/SENSOR"],
     ["zigbee2mqtt/window", "{}", "zigbee2mqtt/+"],
+    ["zigbee2mqtt/kitchen/window", "{}", "zigbee2mqtt/kitchen/+"],
+    ["diy/cellar", "T=21.5;H=40", "diy/+"],
+    ["hall/light", "ON", "+/light"],
     ["shellyplus1-a8/events/rpc", "{}", "+/events/rpc"],
     ["shellies/plug-7/relay/0/power", "5", "shellies/+/relay/0/power"],
     ["node/sensor/temp/state", "21", "+/sensor/+/state"],
@@ -115,10 +118,13 @@ test("the workbench", async (t) => {
     await gateway.kill();
     await editor.fill(starter.replace("  return", '  console.log("volts", data.ENERGY.Voltage);\n  return'));
     await see("Your draft is kept");
+    await click("Deploy");
+    await see("The gateway is unreachable.", page.locator(".page [role=alert]"));
     await gateway.start();
     await dialog.getByLabel("Password").fill(PASSWORD);
     await page.keyboard.press("Enter");
     await see("volts 231", results);
+    await page.locator(".page [role=alert]").waitFor({ state: "detached" });
     await page.reload();
     await see("volts 231", results);
     await click("Deploy");
@@ -132,6 +138,7 @@ test("the workbench", async (t) => {
     await send("plug2", { Note: AWKWARD_TEXT });
     await send("plug2", { ENERGY: { Power: 9, Voltage: 229 } });
     await see("2 messages are held");
+    assert.equal(await page.getByText("is storing device data").count(), 0);
     await click("Load newer");
     await see("It waits behind an earlier message", results);
     await page.getByRole("button", { name: "Line 6" }).waitFor();
@@ -243,8 +250,14 @@ test("the workbench", async (t) => {
     await edit("bytes[0]", "bytes[1].oops");
     await click("Deploy");
     await see("The draft fails on 1 message", dialog);
+    // Behind a reverse proxy, the gateway's idea of its address differs from the page's.
+    await page.route("**/tidegate/v1/inputs/webhook", async (route) => {
+      const response = await route.fetch();
+      await route.fulfill({ response, body: (await response.text()).replace("/tidegate/", "/wrong/tidegate/") });
+    });
     await confirm("Deploy");
     const [, secret, url] = /Bearer (\S+)'.* (\S+)$/.exec(await page.locator(".copyable pre").textContent());
+    await page.unroute("**/tidegate/v1/inputs/webhook");
     assert.equal((await fetch(url, { method: "POST", headers: { Authorization: `Bearer ${secret}` } })).status, 202);
     assert.ok(!(await page.evaluate(() => JSON.stringify(sessionStorage))).includes(secret));
   });
@@ -256,6 +269,55 @@ test("the workbench", async (t) => {
     await click("Save new version");
     await see("4 versions of tasmota");
     assert.equal((await input()).decoder.version, 1);
+  });
+
+  await step("proposed settings keep switches and add units", async () => {
+    const relay = { id: 0, output: true, apower: 8, aenergy: { total: 5, minute_ts: 1_700_000_000 } };
+    for (const [topic, payload, name, values] of [
+      ["zigbee2mqtt/kitchen/window", { contact: true, battery: 90 }, "kitchen/window", ["1", "90 %"]],
+      ["plus1/events/rpc", { params: { "switch:0": relay } }, "plus1", ["1", "5 Wh", "8 W"]],
+      ["plus1/status/switch:0", relay, "plus1", ["1", "5 Wh", "8 W"]],
+    ]) {
+      await device.publishAsync(topic, JSON.stringify(payload), { qos: 1 });
+      await visit(page, `#/workbench?topic=${topic}`);
+      assert.equal(await results.locator("strong").textContent(), name);
+      assert.deepEqual((await results.locator("dd").allTextContents()).sort(), values);
+    }
+  });
+
+  await step("a text payload is ignored or gets a script, whose values must be series", async () => {
+    await device.publishAsync("esp/sensor/ip_address/state", "10.0.0.7", { qos: 1 });
+    await visit(page, "#/workbench?topic=esp/sensor/ip_address/state");
+    await see("Fails: 1", results);
+    await checkPage(page, "workbench-text");
+    await click("Ignore this topic");
+    await see("No data: 1", results);
+    assert.equal(await label("Exclude").inputValue(), "ip_address");
+    await label("Exclude").fill("uptime, version");
+    await click("Write a JavaScript decoder");
+    await see("Decoded: 1", results);
+    await edit(/reading: \{\n.*\n.*/, "temperature: { value: 21.5 }, humidity: 40,");
+    await see("Series missing: 1", results);
+    await see("fragment: {series: {value", results);
+  });
+
+  await step("a stale page undoes no deployment, and faults can be dropped", async () => {
+    const target = "/tidegate/v1/inputs/tasmota";
+    await visit(page, "#/workbench?input=tasmota");
+    await label("On a fault").selectOption("drop");
+    await gateway.api("PUT", `${target}/canary`, { plugin: "tasmota", version: 2, share: 1 });
+    await click("Deploy");
+    await see("Someone else has changed the canary");
+    await gateway.api("PUT", target, { topic: "tele/+/+", decoder: { plugin: "tasmota", version: 2 } });
+    await click("Deploy");
+    await see("Someone else has changed this input");
+    assert.equal((await input()).decoder.version, 2);
+    await page.reload();
+    await click("Deploy");
+    await confirm("Deploy");
+    await see("Deployed tasmota v1.");
+    const { topic, onFault } = await input();
+    assert.deepEqual([topic, onFault], ["tele/+/+", "drop"]);
   });
 
   await step("users without the roles can look, but not deploy", async (t) => {

@@ -1,10 +1,11 @@
 // The page for one target: it keeps the draft, connects the cards, and deploys.
 
-import { request } from "../../lib/api.js";
+import { getIfExists, request, send } from "../../lib/api.js";
 import { fill, h } from "../../lib/dom.js";
 import { field, formDialog, input, select } from "../../lib/form.js";
 import { count } from "../../lib/format.js";
 import { isSameJson } from "../../lib/json.js";
+import { every } from "../../lib/live.js";
 import { navigate } from "../../lib/page.js";
 import { describeUse } from "../../lib/plugins.js";
 import { draft as storedDraft, hasRole } from "../../lib/session.js";
@@ -14,10 +15,13 @@ import { createPreview } from "./preview.js";
 import { createCanaryCard, versionsCard } from "./rollout.js";
 import { parseSettings } from "./settings.js";
 import { createStatus, noticeWithActions } from "./status.js";
+import { changedElsewhere } from "./targets.js";
 
 /** @import { Draft } from "./code.js" */
 /** @import { PluginUse } from "../../lib/plugins.js" */
 /** @import { InputFields, Target } from "./targets.js" */
+
+const PROBE_MS = 1000;
 
 /**
  * Carries the outcome of a deployment to the page that is rendered next. It can hold a secret, so it is never stored.
@@ -35,8 +39,8 @@ export async function showBench(page, target, plugins) {
   const { world, deployed, initial } = target;
   const stored = storedDraft(target.address);
   /** @type {Draft} */
-  const draft = stored.load() ??
-    { choice: initial?.plugin ?? `+${world}`, codes: {}, fields: { ...target.fields }, pasted: [] };
+  const draft = stored.load() ?? { choice: initial?.plugin ?? `+${world}`, codes: {}, fields: {}, pasted: [] };
+  draft.fields = { ...target.fields, ...draft.fields };
   // Pasted messages outlast a deployment, so that they can test the next change too.
   const storedMessages = storedDraft(`${target.address} pasted`);
   draft.pasted = storedMessages.load() ?? [];
@@ -47,11 +51,16 @@ export async function showBench(page, target, plugins) {
   const failure = h("div", { class: "workbench-optional" });
   const preview = createPreview({
     target, draft, signal, onEdit, onProblems: (problems) => codeCard.showProblems(problems),
+    remedies: (message, fault) => codeCard.remedies(message, fault),
   });
   const nameField = inputField("name", "Name of the input");
-  const filterField = inputField("filter", "Topic filter");
+  const otherFields = [
+    inputField("filter", "Topic filter"),
+    inputField("onFault", "On a fault", [["hold", "Hold the message"], ["drop", "Drop the message"]],
+      "A held message waits for a fix, and so do the device's later ones."),
+  ];
   const codeCard = createCodeCard({
-    target, draft, plugins, signal, onEdit, extraField: !nameField && filterField, newestMessage: preview.newestMessage,
+    target, draft, plugins, signal, onEdit, extraField: !nameField && otherFields, newestMessage: preview.newestMessage,
   });
   const currentCode = () => draft.codes[draft.choice];
   const canary = await createCanaryCard(target, page, () => {
@@ -82,7 +91,9 @@ export async function showBench(page, target, plugins) {
   function save() {
     // A draft without edits would hide what someone else deploys later.
     const hasOtherEdits = Object.values(draft.codes).some(needsUpload);
-    if (isEdited() || hasOtherEdits) stored.save({ ...draft, pasted: [] });
+    const fields = Object.fromEntries(Object.entries(draft.fields)
+      .filter(([name, value]) => value !== target.fields[/** @type {keyof InputFields} */ (name)]));
+    if (isEdited() || hasOtherEdits) stored.save({ ...draft, fields, pasted: [] });
     else stored.discard();
     storedMessages.save(draft.pasted);
   }
@@ -93,16 +104,32 @@ export async function showBench(page, target, plugins) {
     preview.schedule();
   }
 
+  let wasUnreachable = false;
+  every(PROBE_MS, signal, async () => {
+    if (wasUnreachable) await send("GET", "/health/live");
+    if (wasUnreachable) fill(failure, notice("info", "The gateway is back. Try your last action again."));
+    wasUnreachable = false;
+  });
+
   /**
    * Shows the error of an action next to the buttons, where it stays until the next attempt.
    * @param {() => Promise<unknown>} action
    */
   function attempt(action) {
     fill(failure);
+    wasUnreachable = false;
     return action().catch((error) => {
+      wasUnreachable = error.status === 0;
       fill(failure, errorNotice(error));
       failure.scrollIntoView({ block: "center" });
     });
+  }
+
+  /** Fails if an action would undo what someone else has done since the page was opened. */
+  async function check() {
+    await target.check?.(draft.fields);
+    const latest = deployed && await getIfExists(`${target.url}/canary`);
+    if (latest?.plugin && latest.since !== canary.running?.since) throw changedElsewhere("the canary");
   }
 
   /** Uploads the script if needed. The draft remembers that even if the next request fails. */
@@ -137,6 +164,7 @@ export async function showBench(page, target, plugins) {
    * @param {boolean} keepsDraft
    */
   async function activate(use, fields, keepsDraft) {
+    await check();
     if (canary.isHere) await request("DELETE", `${target.url}/canary`);
     canary.isHere = false;
     const { address = target.address, webhook } = (await target.apply?.(use, fields)) ?? {};
@@ -148,11 +176,13 @@ export async function showBench(page, target, plugins) {
   }
 
   async function deploy() {
-    await target.check?.(draft.fields);
+    await check();
     await preview.run();
     const faults = preview.newFaults();
     const warning = faults > 0 && `The draft fails on ${count(faults, "message")} in the results.`;
-    if (await confirmIfNeeded("Deploy", [warning, ...lossesFor(currentCode().plugin)])) {
+    const drops = target.input?.onFault === "hold" && draft.fields.onFault === "drop" &&
+      "Held messages that still fail are deleted.";
+    if (await confirmIfNeeded("Deploy", [warning, drops, ...lossesFor(currentCode().plugin)])) {
       await activate(await upload(), draft.fields, false);
     }
   }
@@ -185,10 +215,11 @@ export async function showBench(page, target, plugins) {
       throw new Error(`The canary of a ${world} shares its state, so it must be ${deployed?.plugin} too. ` +
         "Use Deploy to switch plugins.");
     }
-    if (!isSameJson(draft.fields, target.fields)) throw new Error("Only Deploy can change the topic filter.");
+    if (!isSameJson(draft.fields, target.fields)) throw new Error("Only Deploy can change the input's own fields.");
     formDialog("Run as canary", {
       submitText: "Start the canary",
       async submit({ share }, close) {
+        await check();
         const json = { ...(await upload()), share: Number(share), place: target.place };
         await request("PUT", `${target.url}/canary`, { json });
         close();
@@ -258,15 +289,16 @@ export async function showBench(page, target, plugins) {
   /**
    * @param {keyof InputFields} name
    * @param {string} label
+   * @param {[string, string][]} [options]
+   * @param {string} [hint]
    */
-  function inputField(name, label) {
-    const control = input(name, draft.fields[name], {
-      oninput() {
-        draft.fields[name] = control.value;
-        onEdit();
-      },
+  function inputField(name, label, options, hint) {
+    const control = options ? select(name, options, draft.fields[name]) : input(name, draft.fields[name]);
+    control.addEventListener("input", () => {
+      draft.fields[name] = control.value;
+      onEdit();
     });
-    return name in target.fields && field(label, control);
+    return name in target.fields && field(label, control, hint);
   }
 
   showActions();
@@ -282,14 +314,23 @@ export async function showBench(page, target, plugins) {
       previous && button("Roll back", () => rollBack(previous, deployment.fields), { small: true })),
     webhook && card({ title: "Send messages to this URL" },
       h("p", null, "Copy the secret now. The gateway cannot show it again."),
-      copyable(`curl -H 'Authorization: Bearer ${webhook.secret}' -d '{"power":230}' ${webhook.url}/device1`)),
+      copyable(`curl -H 'Authorization: Bearer ${webhook.secret}' -d '{"power":230}' ${webhookUrl(webhook)}/device1`)),
     status,
     canary.element,
     h("div", { class: "workbench-columns" },
       h("div", { class: "stack" },
-        nameField && card({}, h("div", { class: "fields" }, nameField, filterField)),
+        nameField && card({}, h("div", { class: "fields" }, nameField, otherFields)),
         codeCard.element),
       preview.element,
       versions));
   void preview.run();
+}
+
+/**
+ * The gateway does not know a reverse proxy's scheme and path prefix. Another host comes from `http.public_url`.
+ * @param {{url: string}} webhook
+ */
+function webhookUrl({ url }) {
+  const own = new URL(`..${url.slice(url.lastIndexOf("/tidegate/v1/webhooks/"))}`, location.href);
+  return new URL(url).hostname === own.hostname ? own.href : url;
 }

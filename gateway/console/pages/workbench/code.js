@@ -111,23 +111,28 @@ export function createCodeCard({ target, draft, plugins, signal, extraField, new
 
   /**
    * @param {string} name
+   * @param {any} message The sample that a new script or example starts from.
    * @returns {Promise<Code>}
    */
-  async function initialCode(name) {
+  async function initialCode(name, message = newestMessage()) {
     if (name.startsWith("+")) {
       const plugin = unusedName(target.scriptName || world, plugins);
-      return { plugin, settings: "{}", script: starter(name.slice(1), newestMessage()) };
+      return { plugin, settings: "{}", script: starter(name.slice(1), message) };
     }
     const version = versionsOf(name, plugins).at(-1)?.version;
-    const settings = version ? {} : exampleSettings(name, newestMessage(), draft.fields.filter) ?? {};
+    const settings = version ? {} : exampleSettings(name, message, draft.fields.filter) ?? {};
     const use = name === target.initial?.plugin ? target.initial : { plugin: name, version, settings };
     return loadCode(use, plugins, signal);
   }
 
-  /** @param {string} name */
-  async function choose(name) {
+  /**
+   * @param {string} name
+   * @param {any} [message]
+   */
+  async function choose(name, message) {
+    choice.value = name;
     try {
-      draft.codes[name] = Object.hasOwn(draft.codes, name) ? draft.codes[name] : await initialCode(name);
+      draft.codes[name] = Object.hasOwn(draft.codes, name) ? draft.codes[name] : await initialCode(name, message);
       if (choice.value !== name) return;
       draft.choice = name;
     } catch (error) {
@@ -162,6 +167,18 @@ export function createCodeCard({ target, draft, plugins, signal, extraField, new
       settingsEditor(isNew || code.version ? undefined : code.plugin, code.settings, (settings) => edit({ settings })));
   }
 
+  /** @param {string} topic */
+  function ignore(topic) {
+    const code = draft.codes[draft.choice];
+    const settings = parseSettings(code.settings);
+    // The `json` decoder names a plain payload in this way.
+    const level = topic.split("/").filter((level) => level && level !== "state").at(-1) ?? "state";
+    settings.exclude = [...new Set(settings.exclude).add(level.replace(/[\s\p{Cc}.,*[\]()@$"\\]/gu, "_"))];
+    code.settings = formatSettings(settings);
+    show();
+    onEdit();
+  }
+
   return {
     element: card({ title: capitalize(world) }, body),
     show,
@@ -170,6 +187,21 @@ export function createCodeCard({ target, draft, plugins, signal, extraField, new
       if (!options.some(([name]) => name === draft.choice)) draft.choice = options[0][0];
       if (!Object.hasOwn(draft.codes, draft.choice)) draft.codes[draft.choice] = await initialCode(draft.choice);
       show();
+    },
+    /**
+     * The ways out if the `json` decoder cannot read a payload.
+     * @param {any} message
+     * @param {Problem} fault
+     */
+    remedies(message, { reason }) {
+      if (draft.choice !== "json" || !target.apply || !/neither JSON|not UTF-8/.test(reason)) return null;
+      const write = () => choose("+decoder", message).then(() => editor?.element.querySelector("textarea")?.focus());
+      // With `root`, `exclude` does not apply to topics.
+      const canIgnore = reason.includes("`exclude`") && !/"root"\s*:/.test(draft.codes.json.settings);
+      return [
+        button("Write a JavaScript decoder", write, { small: true }),
+        canIgnore && button("Ignore this topic", () => ignore(message.topic), { small: true }),
+      ];
     },
     /** @param {Problem[]} problems */
     showProblems(problems) {

@@ -4,7 +4,8 @@ import { h } from "../../lib/dom.js";
 import { icon } from "../../lib/icons.js";
 import { STANDARD_FIELDS, isSameJson } from "../../lib/json.js";
 import { payloadExcerpt } from "../../lib/payload.js";
-import { badge, codeBlock, disclosure } from "../../lib/ui.js";
+import { findNumbers } from "../../lib/plugins.js";
+import { badge, codeBlock, disclosure, notice } from "../../lib/ui.js";
 
 /** @import { Child } from "../../lib/dom.js" */
 
@@ -83,6 +84,18 @@ function changesView(before, after) {
   ]]));
 }
 
+/**
+ * Whether a decoded measurement has no series, or numbers outside the fragments that have one.
+ * @param {any} object
+ */
+function lacksSeries({ api = "measurements", body }) {
+  const hasSeries = (/** @type {any} */ fragment) =>
+    Object.values(fragment ?? {}).some((series) => typeof series?.value === "number" || series?.value?.rawJSON);
+  const own = Object.entries(body ?? {}).filter(([key]) => !STANDARD_FIELDS.includes(key)).map(([, value]) => value);
+  return api === "measurements" &&
+    (!own.some(hasSeries) || own.some((value) => !hasSeries(value) && findNumbers(value).length > 0));
+}
+
 /** @param {{reason: string}} fault */
 export function faultText({ reason }) {
   return reason.replace(/^the plugin refused: /, "");
@@ -99,6 +112,7 @@ export function verdictOf({ verdict, objects, messages, body }, message) {
   if (verdict === "pass") return ["Passed", "good"];
   if (verdict === "drop") return ["Dropped", "neutral"];
   if (verdict === "shaped") return isSameJson(body, message.body) ? ["Unchanged", "neutral"] : ["Changed", "good"];
+  if (objects?.some(lacksSeries)) return ["Series missing", "warning"];
   if (objects) return objects.length > 0 ? ["Decoded", "good"] : ["No data", "neutral"];
   return messages.length > 0 ? ["Emitted", "good"] : ["Nothing emitted", "neutral"];
 }
@@ -128,6 +142,8 @@ export function resultView(result, message, note) {
   return h("div", { class: "workbench-side" },
     h("div", { class: "row" }, badge(...verdictOf(result, message)), note),
     fault && h("p", { class: "fault" }, faultText(fault)),
+    result.objects?.some(lacksSeries) && notice("warning", "Charts and averages only use values in the form ",
+      h("code", null, "fragment: {series: {value: 21.5}}"), "."),
     objects.slice(0, MAX_OBJECTS).map(objectView),
     objects.length > MAX_OBJECTS && h("small", { class: "muted" }, `and ${objects.length - MAX_OBJECTS} more`),
     isTransformed && (body?.constructor === Object ? changesView(message.body, body) : objectView(result)),

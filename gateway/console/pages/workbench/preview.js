@@ -28,9 +28,10 @@ const MAX_PROBLEMS = 3;
  * @param {Draft} options.draft
  * @param {AbortSignal} options.signal
  * @param {(problems: Problem[]) => void} options.onProblems
+ * @param {(message: any, fault: Problem) => import("../../lib/dom.js").Child} options.remedies
  * @param {() => void} options.onEdit
  */
-export function createPreview({ target, draft, signal, onProblems, onEdit }) {
+export function createPreview({ target, draft, signal, onProblems, remedies, onEdit }) {
   const canTry = hasRole("TIDEGATE_PLUGIN_ADMIN");
   const summary = h("div", { class: "row", role: "status" });
   const body = h("div", { class: "stack" });
@@ -128,6 +129,7 @@ export function createPreview({ target, draft, signal, onProblems, onEdit }) {
       h("div", { class: "workbench-side" },
         result ? resultView(result, message, differs(sample) && badge("Differs from deployed", "info"))
           : h("p", { class: "muted" }, isSelected ? "No result." : "The topic filter does not select this message."),
+        result?.fault && !isOutdated && h("div", { class: "row" }, remedies(message, result.fault)),
         differs(sample) && disclosure("Deployed version", () => resultView(baseline?.results.get(sample), message))));
   }
 

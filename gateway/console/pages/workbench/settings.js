@@ -4,7 +4,7 @@ import { h } from "../../lib/dom.js";
 import { checkbox, field, input, textArea } from "../../lib/form.js";
 import { parseExactly, parseJsonField } from "../../lib/json.js";
 
-/** @typedef {[name: string, label: string, type: "text" | "number" | "checkbox", hint?: string]} Setting */
+/** @typedef {[name: string, label: string, type: "text" | "number" | "list" | "checkbox", hint?: string]} Setting */
 
 /** @type {Setting} */
 const DEVICE = ["device", "Device", "text", "{1} is the filter's first wildcard. Also {topic}, {clientId} or {/id}."];
@@ -18,6 +18,7 @@ const FORMS = {
     ["root", "Part of the payload", "text", "A JSON pointer, such as /params. Blank reads every number."],
     ["time", "Time", "text", "Such as /Time. Blank uses the time of arrival."],
     ["timeZone", "Time zone", "text", "For times without one, such as Europe/Berlin."],
+    ["exclude", "Exclude", "list", "Names of values or topics to leave out, such as ip_address, uptime."],
     ["booleans", "Read on and off as 1 and 0", "checkbox"],
     ["numericStrings", "Read numbers in quotes", "checkbox"],
   ],
@@ -70,9 +71,10 @@ export function settingsEditor(builtIn, text, onEdit) {
       const oninput = (/** @type {{target: HTMLInputElement}} */ { target: { value, checked } }) => {
         const isNumber = type === "number" && /^-?(0|[1-9]\d*)(\.\d+)?$/.test(value);
         values[name] = isNumber ? parseExactly(value) : (type === "checkbox" ? checked : value) || undefined;
+        if (type === "list") values[name] = value.match(/[^\s,]+/g) ?? undefined;
         onEdit((area.value = formatSettings(values)));
       };
-      const value = values?.[name];
+      const value = type === "list" && Array.isArray(values?.[name]) ? values[name].join(", ") : values?.[name];
       return type === "checkbox"
         ? checkbox(name, label, value === true, { oninput })
         : field(label, input(name, typeof value === "string" ? value : JSON.stringify(value), { oninput }), hint);

@@ -12,6 +12,8 @@ export function onMessage(msg, context) {
     externalSource: [{ externalId }],
     payload: {
       type: "telemetry",
+      // Charts and averages need both levels:
+      // fragment: { series: { value, unit } }
       FRAGMENT: {
         SERIES: { value: VALUE },
       },

@@ -70,12 +70,13 @@ export async function createStatus({ url, input, loadStatus }, signal, onHeldCha
       held > 0 && noticeWithActions("warning", [
         h("strong", null, `${count(held, "message is", "messages are")} held. `),
         "Deploy a fix to release them in order.",
+        input && ' To skip bad messages instead, deploy with "Drop the message".',
         lastFault && h("div", { class: "mono" }, isolate(faultText(lastFault))),
       ], input && heldMessageButtons(input.name, refresh)),
       hasReleased && notice("good", "No messages are held any more."),
       isWaiting &&
         notice("info", "Waiting for the first message. An input starts with the next message that is sent to it."),
-      devices && devices.length > 0 && noticeWithActions("good", "This input is storing device data.",
+      held === 0 && devices && devices.length > 0 && noticeWithActions("good", "This input is storing device data.",
         devices.map(({ id, externalId }) =>
           linkButton(`Chart of ${externalId}`, path`#/devices/${id}`, { icon: "overview", small: true }))));
   }

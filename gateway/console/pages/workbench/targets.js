@@ -17,7 +17,7 @@ import { brokerSamples, inputSamples, subscriptionSamples } from "./samples.js";
 /** @import { Sample } from "./trials.js" */
 
 /**
- * @typedef {{name?: string, filter?: string}} InputFields The fields of an input that the user can edit here.
+ * @typedef {{name?: string, filter?: string, onFault?: string}} InputFields What the user can edit in an input.
  *
  * @typedef {object} Target
  * @property {string} address The page's address, which also names the draft.
@@ -35,12 +35,17 @@ import { brokerSamples, inputSamples, subscriptionSamples } from "./samples.js";
  * @property {any} [input]
  * @property {(fields: InputFields) => Promise<Sample[]>} loadSamples
  * @property {() => Promise<{heldMessages: number, lastFault?: any, decoded?: number}>} [loadStatus]
- * @property {(fields: InputFields) => Promise<void>} [check] Fails if `apply` must not be tried.
+ * @property {(fields: InputFields) => Promise<unknown>} [check] Fails if `apply` must not be tried.
  * @property {(use: PluginUse | null, fields: InputFields) => Promise<{address?: string, webhook?: any}>} [apply] Makes
  *   the target use a plugin. `null` removes a step of a subscription.
  */
 
 const INPUT_ROLE = "TIDEGATE_INPUT_ADMIN";
+
+/** @param {string} what */
+export function changedElsewhere(what) {
+  return new ApiError(409, `Someone else has changed ${what}. Reload the page to see it; your draft is kept.`);
+}
 
 /**
  * @param {string | undefined} topic `undefined` for a webhook.
@@ -65,7 +70,7 @@ export async function newInputTarget(topic, signal) {
       " already reads this topic. A second input would store its data twice."),
     world: "decoder",
     role: INPUT_ROLE,
-    fields: { name: unusedName(name, inputs), filter },
+    fields: { name: unusedName(name, inputs), filter, onFault: "hold" },
     scriptName: name,
     initial: { plugin, settings },
     loadSamples: async (fields) => (topic ? brokerSamples(fields.filter ?? "", signal) : []),
@@ -73,8 +78,8 @@ export async function newInputTarget(topic, signal) {
       if (!/^[\w-]{1,64}$/.test(name)) throw new Error("The input's name needs 1 to 64 letters, digits, - and _.");
       await checkIsNew(INPUTS, "input", name);
     },
-    async apply(decoder, { name = "", filter }) {
-      const json = { topic: filter, decoder, webhook: topic ? undefined : {} };
+    async apply(decoder, { name = "", filter, onFault }) {
+      const json = { topic: filter, decoder, onFault, webhook: topic ? undefined : {} };
       const { webhook } = await requestExactly("PUT", path`/tidegate/v1/inputs/${name}`, { json });
       return { address: path`#/workbench?input=${name}`, webhook };
     },
@@ -89,6 +94,14 @@ export async function newInputTarget(topic, signal) {
 export async function inputTarget(name, signal) {
   const url = path`/tidegate/v1/inputs/${name}`;
   const input = await requestExactly("GET", url, { signal });
+
+  async function loadUnchanged() {
+    const current = await requestExactly("GET", url);
+    const isSame = ["decoder", "topic", "onFault"].every((key) => isSameJson(current[key], input[key]));
+    if (!isSame) throw changedElsewhere("this input");
+    return current;
+  }
+
   return {
     address: path`#/workbench?input=${name}`,
     title: name,
@@ -96,7 +109,7 @@ export async function inputTarget(name, signal) {
       " turns raw messages into device data."],
     world: "decoder",
     role: INPUT_ROLE,
-    fields: { filter: input.topic },
+    fields: { filter: input.topic, onFault: input.onFault },
     scriptName: toName(name),
     initial: input.decoder,
     deployed: input.decoder,
@@ -104,11 +117,10 @@ export async function inputTarget(name, signal) {
     input,
     loadSamples: ({ filter = input.topic }) => inputSamples(input, filter, signal),
     loadStatus: async () => (await get(url, {}, signal)).status,
-    async apply(decoder, { filter }) {
-      // A PUT replaces all fields, so changes made since the page was opened must be read first.
-      const current = await requestExactly("GET", url);
-      const topic = filter === undefined || filter === input.topic ? current.topic : filter;
-      await requestExactly("PUT", url, { json: { ...current, topic, decoder } });
+    check: loadUnchanged,
+    async apply(decoder, { filter: topic = input.topic, onFault = input.onFault }) {
+      // A PUT replaces all fields, also those that this page does not show.
+      await requestExactly("PUT", url, { json: { ...(await loadUnchanged()), topic, onFault, decoder } });
       return {};
     },
   };
@@ -138,6 +150,14 @@ export async function subscriptionTarget(id, step, plugins, signal) {
   /** @type {[string, string][]} */
   const links = steps.map(({ place, use }, index) => [`${index + 1}. ${use.plugin}`, addressOf(place)]);
   for (const name of worlds) links.push([`+ Add a ${name}`, addressOf(name)]);
+
+  async function loadUnchanged() {
+    const json = await load();
+    const use = current && json.tidegate?.[listName]?.[current.index];
+    if (!isSameJson(use, current?.use)) throw changedElsewhere("this step");
+    return json;
+  }
+
   return {
     address,
     title: subscription.subscription,
@@ -160,13 +180,11 @@ export async function subscriptionTarget(id, step, plugins, signal) {
         (lastFault ? [{ ...lastFault, reason: `${plugin}: ${faultText(lastFault)}` }] : []));
       return { heldMessages, lastFault: faults.sort((a, b) => Date.parse(b.time) - Date.parse(a.time))[0] };
     },
+    check: loadUnchanged,
     async apply(use) {
-      const json = await load();
+      const json = await loadUnchanged();
       const uses = ((json.tidegate ??= {})[listName] ??= []);
       const index = current?.index ?? uses.length;
-      if (current && !isSameJson(uses[index], current.use)) {
-        throw new ApiError(409, "Someone else has changed this step. Reload the page to see it; your draft is kept.");
-      }
       uses.splice(index, 1, ...(use ? [use] : []));
       await requestExactly("PUT", url, { json });
       return { address: addressOf(use ? `${listName}[${index}]` : world) };
