@@ -92,9 +92,33 @@ test("a trace shows where a message stops", async (t) => {
     assert.deepEqual(await trace("211,20"), ["The topic is reserved"]);
   });
 
+  await t.test("behind a processor that emits nothing now", async () => {
+    const { id } = await subscribe("means", ["measurements"],
+      { transforms: [{ plugin: "window", settings: { seconds: 86400 } }] });
+    await visit(page, `#/trace?subscription=${id}`);
+    await page.getByRole("button", { name: '"value":600' }).click();
+    assert.deepEqual(await stops(), ["The topic “means” has no consumer"]);
+    const spec = { subscription: "means", subscriber: "uplink", push: { uri: endpoint.url } };
+    const uplink = await gateway.api("POST", "/tidegate/v1/consumers", spec);
+    assert.deepEqual(await trace(), []);
+    await result.getByText("Its results can arrive later.").waitFor();
+
+    // An event makes the output fail without waiting for the end of the window.
+    endpoint.status = 401;
+    const source = { id: JSON.parse(await label("Payload").inputValue()).source.id };
+    await gateway.api("POST", "/notification2/subscriptions",
+      { context: "mo", source, subscription: "means", subscriptionFilter: { apis: ["events"] } });
+    await gateway.api("POST", "/event/events", { source, type: "t", text: "t", time: new Date() });
+    await eventually("the output fails", async () =>
+      (await gateway.api("GET", `/tidegate/v1/consumers/${uplink.id}`)).lastError);
+    assert.deepEqual(await trace(), ["The output “uplink” is failing"]);
+    await result.getByText("The processor “window” emits nothing now").waitFor();
+    await result.getByText(/delivery fails: .*401/).waitFor();
+  });
+
   await t.test("and says so if there are too many subscriptions", async () => {
     await Promise.all(Array.from({ length: 30 }, (_, index) => subscribe(`more${index}`, ["events"])));
     await visit(page, `#/trace?topic=${encodeURIComponent(MQTT_TOPIC)}`);
-    await result.getByText("This trace is incomplete: 3 more checks did not run.").waitFor();
+    await result.getByText("This trace is incomplete: 5 more checks did not run.").waitFor();
   });
 });

@@ -47,7 +47,8 @@ function verdict(branches, isComplete) {
   const arrivals = steps.filter((step) => step.arrives);
   const [tone, heading] = /** @type {["good" | "warning" | "bad" | "info", string]} */ (
     arrivals.length > 0 ? (stops.length > 0 ? ["warning", "The message reaches only some consumers."]
-      : ["good", "The message arrives."])
+      : arrivals.every((step) => step.isLater) ? ["info", "A processor takes it. Its results can arrive later."]
+        : ["good", "The message arrives."])
       : isComplete && stops.some((step) => step.tone !== "info") ? ["bad", "The message does not arrive."]
         : ["info", "The trace ends before a consumer."]);
   return notice(tone, h("strong", null, heading),

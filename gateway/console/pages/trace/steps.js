@@ -4,7 +4,7 @@ import { path } from "../../lib/api.js";
 import { consumerState, withOutputs } from "../../lib/consumers.js";
 import { h, isolate } from "../../lib/dom.js";
 import { bytes, count } from "../../lib/format.js";
-import { canReadTopics, newOutputAddress, topicPath } from "../../lib/resources.js";
+import { NEARLY_FULL, canReadTopics, newOutputAddress, topicPath } from "../../lib/resources.js";
 
 /** @import { Child } from "../../lib/dom.js" */
 /** @import { Tone } from "../../lib/ui.js" */
@@ -17,6 +17,7 @@ import { canReadTopics, newOutputAddress, topicPath } from "../../lib/resources.
  * @property {Child} [text]
  * @property {boolean} [stops] Whether the message gets no further, for now or for good.
  * @property {boolean} [arrives] Whether this is a consumer that gets the message.
+ * @property {boolean} [isLater] Whether this is about what a processor may emit later, and not the message itself.
  * @property {unknown} [body] The message after this step.
  * @property {Action | false} [action]
  */
@@ -64,6 +65,10 @@ function pluginStep(call) {
     return { title: `${name} drops it`, tone: "warning", text: [reason, logged] };
   }
   if (objects) return pass(`${name} makes ${count(objects.length, "object")}`, logged, objects);
+  if (messages?.length === 0) {
+    const later = h("p", null, "It may emit a result later, such as at the end of a window.");
+    return { title: `${name} emits nothing now`, tone: "info", text: [later, logged] };
+  }
   if (messages) return pass(`${name} emits ${count(messages.length, "message")}`, logged, messages.map(contentOf));
   return pass(verdict === "pass" ? `${name} passes it` : `${name} changes it`, logged, contentOf(call));
 }
@@ -115,8 +120,9 @@ export function inputSteps(name, { filter, outcome, reason, waits, devices, step
  * @param {any[]} outputs The outputs of its topic.
  * @returns {Step[]}
  */
-function topicSteps({ topic, wanted, fits, frames }, outputs) {
+function topicSteps({ outcome, topic, wanted, fits, frames }, outputs) {
   const { name, policy, figures } = topic;
+  const isLater = outcome === "consumed";
   /** @type {Action | false} */
   const open = canReadTopics() && ["Open the topic", `#${topicPath(topic)}`];
   if (!wanted) {
@@ -134,8 +140,12 @@ function topicSteps({ topic, wanted, fits, frames }, outputs) {
     .map((consumer) => ({ ...consumer, ...consumerState(consumer) }))
     .sort((first, second) => Number(!first.advice) - Number(!second.advice));
   /** @type {Step} */
-  const stored = fits ? pass(`The topic “${name}” stores it`, quota)
+  const stored = fits ? pass(`The topic “${name}” stores ${isLater ? "later results" : "it"}`, quota)
     : { title: `The topic “${name}” is full, and drops old messages`, tone: "warning", text: quota, action: open };
+  // The size of a later result is unknown, so `fits` says little about it.
+  if (isLater && policy.onFull === "reject" && figures.bytes >= NEARLY_FULL * policy.quotaBytes) {
+    Object.assign(stored, { title: `The topic “${name}” is nearly full`, tone: "warning", action: open });
+  }
   const steps = consumers.slice(0, MAX_LISTED).map(({ name, output, text, tone, advice, messages }) => {
     const subject = `The ${output ? "output" : "consumer"} “${name}”`;
     /** @type {Action | false} */
@@ -146,7 +156,8 @@ function topicSteps({ topic, wanted, fits, frames }, outputs) {
       messages > 0 && `Ahead of it: ${count(messages, "message")}.`,
       refused && `The destination has refused ${count(refused, "message")}. Yours may be among the dead letters.`,
     ].filter(Boolean).join(" ");
-    return { ...pass(`${subject} gets it`, notes), arrives: true, ...(refused && { tone: "warning", action }) };
+    const step = pass(`${subject} gets ${isLater ? "later results" : "it"}`, notes);
+    return { ...step, arrives: true, isLater, ...(refused && { tone: "warning", action }) };
   });
   const omitted = consumers.length - steps.length;
   if (omitted > 0) steps.push({ title: `${count(omitted, "more consumer")}`, tone: "neutral", action: open });
@@ -171,9 +182,6 @@ export function subscriptionSteps({ id, subscription: name }, explanation, outpu
   const steps = [pass(`The subscription “${name}” selects it`, `As ${index.types.join(" and ")}.`),
     ...calls.map(pluginStep)];
   if (outcome === "held") return stopAtLast(steps, "The message is held until the plugin works.", fix, "bad");
-  if (outcome === "consumed") {
-    return stopAtLast(steps, "A processor can emit its result later, such as at the end of a window.", edit, "info");
-  }
   if (outcome === "dropped") {
     return calls.at(-1).fault ? stopAtLast(steps, "The subscription drops it, because a plugin failed.", fix, "bad")
       : stopAtLast(steps, "If it should pass, change or remove this filter.", edit, "warning");
