@@ -45,6 +45,7 @@ test("the overview", async (t) => {
     await publish(topic, payload);
     await guide.getByText("Your site is set up").waitFor();
     assert.equal(await node(/^Output cloud/).getAttribute("href"), `#/outputs/${id}`);
+    await node("Subscription Climate measurements").waitFor();
     await guide.getByRole("button", { name: "Hide the guide" }).click();
     assert.equal(await guide.count(), 0);
   });
@@ -52,8 +53,8 @@ test("the overview", async (t) => {
   await t.test("shows problems as they arise, and keeps the focus", async () => {
     const focused = await node(/^Input hall/).elementHandle();
     await focused.focus();
-    Object.assign(broken, { status: 503, answer: AWKWARD_TEXT });
-    await addOutput("Climate", "archive", broken);
+    Object.assign(broken, { status: 503, answer: `${AWKWARD_TEXT} lacks \`key\`` });
+    const archive = await addOutput("Climate", "archive", broken);
     await addInput("awkward", `${AWKWARD_TEXT}/+`);
     await publish(`${AWKWARD_TEXT}/1`, Buffer.from([0xff, 0]));
     await publish("hall/sensor2");
@@ -76,6 +77,10 @@ test("the overview", async (t) => {
     const problems = await card("What needs attention").getByRole("listitem").allTextContents();
     assert.match(problems[0], /^OutputsFailingarchive of Climate: .*<img src=x.*Check the address/);
     assert.match(problems[1], /^InputsHeldawkward: 1 message held.*Correct the decoder/);
+    const links = await card("What needs attention").getByRole("link").evaluateAll((all) => all.map((a) => a.hash));
+    assert.deepEqual(links, [`#/outputs/${archive.id}`, "#/inputs/awkward"]);
+    assert.deepEqual(await card("What needs attention").locator("code").allTextContents(),
+      ["key", "tidegate input held awkward"]);
     assert.equal(await card("Held and dropped").getByRole("listitem").textContent(),
       "Input awkwardDecoding failed1 held");
     await page.getByRole("link", { name: "Open alarms 1 1 critical or major" }).waitFor();

@@ -69,7 +69,7 @@ export async function render(page) {
     patch(status, health && healthBadge(health));
     patch(description, version && `Tidegate ${version}, running for ${duration(uptimeSeconds)}`);
     patch(warning);
-    patch(problems, health && problemsCard(health));
+    patch(problems, health && problemsCard(health, overview));
     patch(figures, tiles(overview));
     const seesAllLosses = hasRole(...METRICS_ROLES);
     const cards = [losses && lossesCard(losses, seesAllLosses), alarms && alarmsCard(alarms), disk && diskCard(disk)];

@@ -67,17 +67,22 @@ const topicAddress = (/** @type {Topic} */ topic) => `#${topicPath(topic)}`;
 function subscriptionNode(topic) {
   const { name, subscriptions, firstSubscription: first, rate } = topic;
   const key = `subscription ${topicAddress(topic)}`;
+  const isActive = Boolean(rate);
   // Such a topic belongs to an NGSI-LD subscription, or to the mirror.
-  if (name.includes(":")) return { key, icon: "entity", title: "NGSI-LD", address: "#/entities/subscriptions" };
-  if (subscriptions === 0) return planned(key, "No subscription", "#/subscriptions/new", "Nothing arrives");
-  const node = { key, icon: /** @type {const} */ ("filter"), isActive: Boolean(rate) };
-  if (!first || subscriptions > 1) {
-    return { ...node, title: count(subscriptions, "subscription"), address: "#/subscriptions" };
+  if (name.includes(":")) {
+    return { key, icon: "entity", title: "NGSI-LD", address: "#/entities/subscriptions", isActive };
   }
+  if (subscriptions === 0) return planned(key, "No subscription", "#/subscriptions/new", "Nothing arrives");
+  // Subscriptions have the name of the topic that they feed.
+  const node = { key, icon: /** @type {const} */ ("filter"), title: name, isActive };
+  if (!first || subscriptions > 1) {
+    return { ...node, detail: count(subscriptions, "subscription"), address: "#/subscriptions" };
+  }
+  // What `*` selects depends on the subscription's context, which the overview does not include.
+  const data = first.apis.includes("*") ? "" : first.apis.join(", ");
   return {
     ...node, kind: "Subscription", address: path`#/subscriptions/${first.id}`,
-    title: first.apis.filter((api) => api !== "*").join(", ") || "all data",
-    detail: first.plugins.join(", ") || `Subscription ${first.id}`,
+    detail: first.plugins.join(" → ") || data,
   };
 }
 

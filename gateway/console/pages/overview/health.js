@@ -1,12 +1,14 @@
 // Shows the lines of the gateway's status, each problem with what to do about it.
 
+import { path } from "../../lib/api.js";
 import { h } from "../../lib/dom.js";
 import { capitalize } from "../../lib/format.js";
 import { icon } from "../../lib/icons.js";
 import { mayOpen } from "../../lib/links.js";
+import { topicPath } from "../../lib/resources.js";
 import { badge, card, linkButton } from "../../lib/ui.js";
 
-/** @import { Check, Health } from "./types.js" */
+/** @import { Check, Health, Overview } from "./types.js" */
 
 /** @type {Record<string, [title: string, action?: string, address?: string]>} */
 const PARTS = {
@@ -66,30 +68,59 @@ export function healthBadge(health) {
 }
 
 /**
- * The status puts commands between backticks.
+ * The status puts commands and single words between backticks. A quoted error can contain a stray one.
  * @param {string} text
  */
-function withCommands(text) {
-  return text.split(/`(tidegate [^`]*)`/).map((part, index) => h(index % 2 ? "code" : "span", null, part));
+function withCode(text) {
+  return text.split(/`(tidegate [^`]*|[^`\s]+)`/).map((part, index) => h(index % 2 ? "code" : "span", null, part));
 }
 
-/** @param {Check} problem */
-function problemItem({ part, state, about }) {
-  const [title, action = "", address = ""] = PARTS[part] ?? [part];
+/**
+ * Finds the page of what a problem is about. The status names it only at the start of the text.
+ * @param {Check} problem
+ * @param {Overview} overview
+ * @returns {[action: string, address: string] | undefined}
+ */
+function subjectOf({ part, about }, { inputs, topics }) {
+  const isAbout = (/** @type {string} */ name) => about.startsWith(`${name}: `) || about.startsWith(`${name} uses `);
+  const input = part === "inputs" && inputs?.items.find(({ name }) => isAbout(name));
+  if (input) return ["Open the input", path`#/inputs/${input.name}`];
+  for (const topic of topics?.items ?? []) {
+    const consumer = topic.consumers.items.find(({ name }) => isAbout(`${name} of ${topic.name}`));
+    if (part === "endpoints" && consumer?.output) return ["Open the output", path`#/outputs/${consumer.output.id}`];
+    if (part === "topics" ? isAbout(topic.name) : part === "consumers" && consumer) {
+      return ["Open the topic", `#${topicPath(topic)}`];
+    }
+  }
+  return undefined;
+}
+
+/**
+ * @param {Check} problem
+ * @param {Overview} overview
+ */
+function problemItem(problem, overview) {
+  const { part, state, about } = problem;
+  const [title, ...list] = PARTS[part] ?? [part];
+  const [action = "", address = ""] = subjectOf(problem, overview) ?? list;
   const advice = !/^and \d+ more$/.test(about) && ADVICE[`${part} ${state}`];
   return h("li", { class: toneOf(state), "data-key": part },
     icon("warning"),
     h("div", null,
       h("div", { class: "row" }, h("h3", null, title), badge(capitalize(state), toneOf(state))),
-      h("p", null, withCommands(about)),
+      h("p", null, withCode(about)),
       advice && h("p", { class: "muted" }, advice)),
     mayOpen(address) && linkButton(action, address, { small: true }));
 }
 
-/** @param {Health} health */
-export function problemsCard(health) {
+/**
+ * @param {Health} health
+ * @param {Overview} overview
+ */
+export function problemsCard(health, overview) {
   const problems = problemsOf(health);
-  const list = (/** @type {Check[]} */ some) => h("ul", { class: "plain overview-problems" }, some.map(problemItem));
+  const list = (/** @type {Check[]} */ some) =>
+    h("ul", { class: "plain overview-problems" }, some.map((problem) => problemItem(problem, overview)));
   const rest = problems.slice(MAX_OPEN_PROBLEMS);
   return problems.length > 0 && card({ title: "What needs attention" },
     list(problems.slice(0, MAX_OPEN_PROBLEMS)),
@@ -102,5 +133,5 @@ export function checksCard({ parts }) {
   return h("details", { class: "overview-checks" },
     h("summary", null, `Checks that pass (${passed.length})`),
     h("dl", { class: "facts" }, passed.map(({ part, about }) =>
-      [h("dt", null, icon("check"), PARTS[part]?.[0] ?? part), h("dd", null, about)])));
+      [h("dt", null, icon("check"), PARTS[part]?.[0] ?? part), h("dd", null, withCode(about))])));
 }
