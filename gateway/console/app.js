@@ -1,6 +1,6 @@
 // Starts the console, and renders the page that the address names.
 
-import { ApiError, hooks, renewLoginIfDue, send } from "./lib/api.js";
+import { ApiError, hooks, renewLogin, renewLoginIfDue, send } from "./lib/api.js";
 import { fill, h } from "./lib/dom.js";
 import { every } from "./lib/live.js";
 import { askForPassword, showLoginPage } from "./lib/login.js";
@@ -72,7 +72,8 @@ function errorPage(error, retry) {
 }
 
 restoreTheme();
-if (!currentLogin()) await showLoginPage();
+// The roles may have changed since the last load.
+await (currentLogin() ? renewLogin() : showLoginPage());
 const shell = createShell();
 
 let currentPage = new AbortController();
@@ -83,6 +84,7 @@ let isReachable = true;
 /** @param {boolean} isNavigation Whether the user has just opened the page, as opposed to a reload of its data. */
 async function showPage(isNavigation) {
   currentPage.abort();
+  if (!currentLogin()) return;
   currentPage = new AbortController();
   const { signal } = currentPage;
   const address = parseAddress();
@@ -122,6 +124,11 @@ function probe() {
 }
 
 hooks.onExpiredLogin = askForPassword;
+hooks.onLogout = () => currentPage.abort();
+hooks.onRefusedRefresh = (error) => {
+  shell.setRefusal(error);
+  shell.showReachability(isReachable);
+};
 hooks.onReachability = (isNowReachable) => {
   if (isNowReachable === isReachable) return;
   isReachable = isNowReachable;
@@ -133,5 +140,4 @@ every(PROBE_MS, forever, () => isReachable || probe());
 // A hidden page also renews, or the user would be logged out after a short break.
 setInterval(renewLoginIfDue, RENEWAL_CHECK_MS);
 addEventListener("hashchange", () => showPage(true));
-void renewLoginIfDue();
 await showPage(true);

@@ -35,6 +35,7 @@ test("subscriptions, outputs and topics", async (t) => {
 
   await t.test("a subscription is created from a draft, and its topic drops the oldest messages", async () => {
     await follow("New subscription");
+    assert.match(await label("Name").getAttribute("title"), /^Only letters and digits/);
     await label("Name").fill("cloud");
     await label("Devices").selectOption("One device");
     await label("Find a device by name or ID").fill("\\");
@@ -74,6 +75,13 @@ test("subscriptions, outputs and topics", async (t) => {
     assert.deepEqual([tidegate.onFault, tidegate.gapMessages], ["drop", true]);
     await follow("Edit");
     assert.ok((await label("Settings of filter 2").inputValue()).includes(LIMIT));
+    await click("Average per minute");
+    assert.equal(await label("Transform 1").inputValue(), "window");
+    assert.equal(await label("Settings of transform 1").inputValue(), '{"seconds":60}');
+    await gateway.api("PUT", `/tidegate/v1/subscriptions/${subscriptionId}`, json);
+    await click("Save");
+    await see("changed elsewhere");
+    await checkPage(page, "subscription-conflict");
   });
 
   await t.test("an existing topic keeps its settings, and a new one takes the chosen policy", async () => {
@@ -136,6 +144,12 @@ test("subscriptions, outputs and topics", async (t) => {
     await seePage("hook");
     outputId = currentId();
     await follow("Edit");
+    await seePage("Edit output");
+    const target = `/tidegate/v1/consumers/${outputId}`;
+    await gateway.api("PUT", target, { push: { ...(await gateway.api("GET", target)).push, maxPerSecond: 9000 } });
+    await click("Save");
+    await click("Discard my edits and reload");
+    await page.locator("[name=maxPerSecond][value='9000']").waitFor({ state: "attached" });
     await label("Batches").selectOption("JSON array");
     await label("Headers").fill("X-Key: ***\nX-Other: 1");
     await click("Save");
@@ -220,8 +234,15 @@ test("subscriptions, outputs and topics", async (t) => {
   });
 
   await t.test("the site file is the same as that of the command", async () => {
+    const script = "() => true // é";
+    await gateway.api("PUT", "/tidegate/v1/site", {
+      plugins: { all: { file: "all.js", world: "filter", contentBase64: Buffer.from(script).toString("base64") } },
+    });
     await visit(page, "#/outputs");
     await click("Download the site file");
+    const [file] = await Promise.all([page.waitForEvent("download"), confirm("all.js")]);
+    assert.equal(fs.readFileSync(await file.path(), "utf8"), script);
+    await checkPage(page, "site-file");
     const [download] = await Promise.all([page.waitForEvent("download"), confirm("Save site.toml")]);
     const env = { TIDEGATE_URL: gateway.url, TIDEGATE_USER: "admin", TIDEGATE_PASSWORD: PASSWORD };
     const exported = execFileSync(process.env.TEST_BINARY, ["export"], { env, encoding: "utf8", stdio: "pipe" });

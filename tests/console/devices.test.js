@@ -117,6 +117,24 @@ test("devices and alarms", async (t) => {
     await seeCount(".chart", 1);
   });
 
+  await t.test("extreme and constant values have short labels and valid charts", async () => {
+    const series = { a: [3.4028235e38], b: [1e308, -1e308], c: [1e-300], d: [0.2], e: [Number.MAX_VALUE], f: [5e-324] };
+    const { id } = await gateway.api("POST", "/inventory/managedObjects", { name: "Extremes" });
+    const measurements = Object.entries(series).flatMap(([name, values]) => values.map((value, index) =>
+      ({ source: { id }, type: "t", time: minutesAgo(index + 1), x: { [name]: { value } } })));
+    await gateway.api("POST", "/measurement/measurements", { measurements });
+    await visit(page, `#/devices/${id}`);
+    await seeCount(".chart", 6);
+    await see("1e-300", tile("x · c"));
+    assert.doesNotMatch(await page.locator("main").innerHTML(), /NaN|Infinity|[\d,]{30}/);
+    const chart = (name) => page.locator(".chart", { hasText: `x · ${name}` });
+    const ticks = await chart("d").locator(".chart-y span").allTextContents();
+    assert.ok(ticks.every((tick) => tick > 0.1 && tick < 0.3), ticks.join());
+    assert.match(await chart("b").locator(".chart-dots").getAttribute("d"), /^M0\.0 /);
+    await visit(page, "#/devices/abc");
+    await see("There is no such device.");
+  });
+
   await t.test("events, children and details", async () => {
     await visit(page, `#/devices/${pump.id}/events`);
     await row(AWKWARD_TEXT).waitFor();

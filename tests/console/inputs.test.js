@@ -90,6 +90,35 @@ test("inputs", async (t) => {
     await statusBecomes("plugs", "faults", 5);
   });
 
+  await t.test("an edit or an older draft does not overwrite what was saved meanwhile", async () => {
+    await visit(page, "#/inputs/plugs/edit");
+    await label("Quota in MiB").fill("1e30");
+    assert.ok(await label("Quota in MiB").evaluate(({ validity }) => validity.rangeOverflow));
+    await label("Quota in MiB").fill("3");
+    await gateway.api("PUT", `${INPUTS}/plugs`, { ...(await read("plugs")), maxDevices: 7 });
+    await click("Save");
+    await see("Nothing was saved");
+    await page.reload();
+    await see("They cannot be saved");
+    await click("Save");
+    await see("Nothing was saved");
+    await click("Discard my edits and reload");
+    await eventually("the form is current", async () => (await label("Quota in MiB").inputValue()) === "2");
+    assert.equal((await read("plugs")).maxDevices, 7);
+  });
+
+  await t.test("discarding a draft keeps the focus in the form, and Cancel discards it too", async () => {
+    await label("Quota in MiB").fill("4");
+    await page.reload();
+    await click("Discard them");
+    assert.equal(await page.locator("form :focus").count(), 1);
+    await label("Quota in MiB").fill("5");
+    await page.getByRole("link", { name: "Cancel" }).click();
+    await seePage("plugs");
+    await visit(page, "#/inputs/plugs/edit");
+    assert.equal(await label("Quota in MiB").inputValue(), "2");
+  });
+
   await t.test("a webhook shows its secret once, and an edit keeps it", async () => {
     await startInput("plugs", "webhook");
     await click("Create input");
@@ -159,6 +188,14 @@ test("inputs", async (t) => {
     await confirm("Delete");
     await row("Stream weather").waitFor();
     assert.equal(await page.locator("tbody tr").count(), 3);
+  });
+
+  await t.test("the page of an input that was deleted elsewhere says so", async () => {
+    await visit(page, "#/inputs/weather");
+    await gateway.api("DELETE", `${INPUTS}/weather`);
+    await see("This page is no longer updated.");
+    await visit(page, "#/inputs");
+    assert.equal(await page.getByText("no longer updated").count(), 0);
   });
 
   await t.test("a reader is told which role is missing", async (t) => {

@@ -106,7 +106,7 @@ test("the shell", async (t) => {
     assert.equal(await statusWith(oldToken), 401);
   });
 
-  await t.test("a read-only user gets only the pages that work", async (t) => {
+  await t.test("a read-only user gets only the pages that work, and can log out of a frozen gateway", async (t) => {
     const { roles } = await gateway.api("GET", "/user/roles?pageSize=100");
     await gateway.addUser("reader", roles.flatMap(({ id }) => /^ROLE_(.*_READ)$/.exec(id)?.[1] ?? []));
     const reader = await openConsole(t, gateway, { user: "reader" });
@@ -114,5 +114,20 @@ test("the shell", async (t) => {
     assert.deepEqual(await visitAll(reader), []);
     await visit(reader, "#/outputs");
     await reader.getByText("This page needs ROLE_NOTIFICATION_2_ADMIN").waitFor();
+
+    await gateway.api("PUT", "/user/edge/users/reader", { roles: ["ROLE_INVENTORY_READ"] });
+    await reader.reload();
+    await reader.getByText("This page needs").waitFor();
+    assert.deepEqual(await pageLinks(reader).allTextContents(), ["Overview", "Devices", "NGSI-LD"]);
+
+    gateway.process.kill("SIGSTOP");
+    await click("Log out", reader);
+    assert.equal(await reader.evaluate(() => sessionStorage.length), 0);
+    await reader.getByLabel("User").waitFor();
+    gateway.process.kill("SIGCONT");
+    await reader.getByLabel("User").fill("reader");
+    await reader.getByLabel("Password").fill(PASSWORD);
+    await reader.keyboard.press("Enter");
+    await reader.getByText("This page needs").waitFor();
   });
 });

@@ -82,6 +82,12 @@ test("streams", async (t) => {
     await page.locator(".notice.warning", { hasText: "Kafka: not connected" }).waitFor();
   });
 
+  await t.test("a user with only the administrator's role is told what the values need", async (t) => {
+    await gateway.addUser("keeper", ["TIDEGATE_STREAM_ADMIN"]);
+    const keeper = await openConsole(t, gateway, { user: "keeper", address: "#/streams/weather" });
+    await see("Reading the latest values needs", keeper);
+  });
+
   await t.test("a user with only the data role opens a stream by name", async (t) => {
     await gateway.addUser("service", ["TIDEGATE_STREAM_DATA"]);
     const reader = await openConsole(t, gateway, { user: "service", address: "#/streams" });

@@ -1,11 +1,13 @@
 // Requests to the gateway's HTTP API.
 
 import { parseExactly } from "./json.js";
-import { currentLogin, storeLogin } from "./session.js";
+import { clearSession, currentLogin, storeLogin } from "./session.js";
 
 const LOGIN_PATH = "/tidegate/v1/login";
 /** The time until the response headers arrive. Compiling an uploaded component can take minutes on a small box. */
 const TIMEOUT_MS = { read: 20_000, write: 300_000 };
+/** How long loading the console and logging out wait for a gateway that may be frozen. */
+const BRIEF_WAIT_MS = 2000;
 
 /** A request that the gateway refused, or that did not reach it. */
 export class ApiError extends Error {
@@ -25,6 +27,9 @@ export class ApiError extends Error {
 export const hooks = {
   /** @type {(isReachable: boolean) => void} */
   onReachability: () => {},
+  /** @type {(error: ApiError | null) => void} The gateway has begun, or ceased, to refuse the page's refresh. */
+  onRefusedRefresh: () => {},
+  onLogout: () => {},
   /**
    * Asks for the password again. Resolves when there is a new token.
    * @type {() => Promise<void>}
@@ -39,6 +44,7 @@ export const hooks = {
  * @property {BodyInit} [body] A body to send as it is.
  * @property {Record<string, string>} [headers]
  * @property {AbortSignal} [signal]
+ * @property {number} [timeoutMs]
  */
 
 /**
@@ -73,7 +79,7 @@ async function toApiError(response) {
  * @param {string} target
  * @param {RequestOptions} options
  */
-async function fetchOnce(method, target, { query = {}, json, body, headers, signal }) {
+async function fetchOnce(method, target, { query = {}, json, body, headers, signal, timeoutMs }) {
   // Browsers resolve these segments, so a request for an object with such a name would go to another path.
   if (/\/\.\.?(\/|$)/.test(target)) throw new ApiError(400, "Use the command line for objects with this name.");
   // Relative, so that the console also works below a path prefix of a reverse proxy.
@@ -82,7 +88,7 @@ async function fetchOnce(method, target, { query = {}, json, body, headers, sign
     if (value !== null && value !== undefined && value !== "") url.searchParams.set(name, String(value));
   }
   const controller = new AbortController();
-  const timer = setTimeout(() => controller.abort(), method === "GET" ? TIMEOUT_MS.read : TIMEOUT_MS.write);
+  const timer = setTimeout(() => controller.abort(), timeoutMs ?? TIMEOUT_MS[method === "GET" ? "read" : "write"]);
   try {
     const response = await fetch(url, {
       method,
@@ -182,13 +188,28 @@ export async function logIn(user, password) {
   storeLogin(await request("POST", LOGIN_PATH, { headers: { Authorization: `Basic ${credentials}` } }));
 }
 
-/** Renews the token if it is old enough. A failure shows at the next request. */
-export async function renewLoginIfDue() {
-  const login = currentLogin();
-  if (login && Date.now() >= login.renewAt) await request("PUT", LOGIN_PATH).then(storeLogin, () => {});
+/**
+ * Waits briefly for a request whose failure does not matter. A slow one continues in the background.
+ * @param {Promise<unknown>} pending
+ */
+function waitBriefly(pending) {
+  return Promise.race([pending.catch(() => {}), new Promise((resolve) => setTimeout(resolve, BRIEF_WAIT_MS))]);
 }
 
-/** Revokes the token. */
-export async function logOut() {
-  await request("DELETE", LOGIN_PATH);
+/** Renews the token and the roles. A failure shows at the next request. */
+export function renewLogin() {
+  const token = currentLogin()?.token;
+  // A late answer must not undo a logout.
+  return waitBriefly(request("PUT", LOGIN_PATH).then((login) => token === currentLogin()?.token && storeLogin(login)));
+}
+
+export async function renewLoginIfDue() {
+  if (Date.now() >= (currentLogin()?.renewAt ?? Infinity)) await renewLogin();
+}
+
+/** Forgets the login at once, and revokes its token if the gateway answers. */
+export function logOut() {
+  const revocation = request("DELETE", LOGIN_PATH);
+  clearSession();
+  return waitBriefly(revocation);
 }

@@ -9,6 +9,13 @@ import { dateTime, number } from "./format.js";
 const COLOURS = 5;
 const SIZE = 1000;
 const DAY_MS = 86_400_000;
+/** A shorter chart has seconds in its labels. */
+const SHORT_MS = 300_000;
+/** A smaller range cannot be divided into steps. */
+const MIN_RANGE = 1e-305;
+
+/** @param {number} value */
+const finite = (value) => Math.min(Math.max(value, -Number.MAX_VALUE), Number.MAX_VALUE);
 
 /**
  * Round values that enclose the range.
@@ -16,16 +23,16 @@ const DAY_MS = 86_400_000;
  * @param {number} high
  */
 function axisValues(low, high) {
-  if (high - low <= Math.abs(high) * 1e-9) {
-    const margin = Math.max(Math.abs(high) / 100, 1);
-    [low, high] = [low === 0 ? 0 : low - margin, high + margin];
+  if (high - low <= Math.max(Math.abs(high) * 1e-9, MIN_RANGE)) {
+    const margin = Math.abs(high) > MIN_RANGE ? Math.abs(high) / 20 : 1;
+    [low, high] = [low === 0 ? 0 : finite(low - margin), finite(high + margin)];
   }
   const roughStep = high / 4 - low / 4;
   const magnitude = 10 ** Math.floor(Math.log10(roughStep));
   const step = magnitude * ([1, 2, 5].find((factor) => factor * magnitude >= roughStep) ?? 10);
   const first = Math.floor(low / step);
   const length = Math.ceil(high / step) - first + 1;
-  return Array.from({ length }, (_, index) => Number(((first + index) * step).toPrecision(12)));
+  return Array.from({ length }, (_, index) => finite(Number(((first + index) * step).toPrecision(12))));
 }
 
 /**
@@ -95,7 +102,8 @@ export function chart(label, { format = number, fromZero = false } = {}) {
     const ticks = axisValues(values.reduce((a, b) => Math.min(a, b)), values.reduce((a, b) => Math.max(a, b)));
     const [low, high] = [ticks[0], ticks[ticks.length - 1]];
     const x = (/** @type {number} */ time) => (Math.max((time - start) / (end - start), 0) * SIZE).toFixed(1);
-    const y = (/** @type {number} */ value) => (((high - value) / (high - low)) * SIZE).toFixed(1);
+    // The difference of the whole values can overflow.
+    const y = (/** @type {number} */ value) => (((high / 2 - value / 2) / (high / 2 - low / 2)) * SIZE).toFixed(1);
 
     fill(lines,
       svg("path", { class: "chart-grid", d: ticks.map((tick) => `M0 ${y(tick)}H${SIZE}`).join("") }),
@@ -119,7 +127,8 @@ export function chart(label, { format = number, fromZero = false } = {}) {
     const labels = new Set(ticks.map((tick) => format(tick))).size === ticks.length ? format : String;
     fill(yAxis, ticks.map((tick) => h("span", null, labels(tick))).reverse());
     /** @type {Intl.DateTimeFormatOptions} */
-    const style = end - start > 2 * DAY_MS ? { month: "short", day: "numeric" } : { timeStyle: "short" };
+    const style = end - start > 2 * DAY_MS ? { month: "short", day: "numeric" }
+      : { timeStyle: end - start < SHORT_MS ? "medium" : "short" };
     fill(xAxis, [0, 1, 2, 3].map((third) =>
       h("span", null, new Date(start + (third * (end - start)) / 3).toLocaleString(undefined, style))));
     drawLegend();

@@ -3,12 +3,14 @@
 import { fill, h, uniqueId } from "./dom.js";
 import { icon } from "./icons.js";
 import { draft } from "./session.js";
-import { button, dialog, errorNotice, notice, showError, whileBusy } from "./ui.js";
+import { button, dialog, errorNotice, linkButton, notice, showError, whileBusy } from "./ui.js";
 
 /** @import { Attributes, Child } from "./dom.js" */
 /** @typedef {HTMLInputElement | HTMLSelectElement | HTMLTextAreaElement} Control */
 
 const SEARCH_DELAY_MS = 250;
+/** For number fields without their own `max`. The gateway would take 1e30 for a fraction. */
+const MAX_NUMBER = 2 ** 32 - 1;
 /** Phones would otherwise change names, topics and code while the user types them. */
 const VERBATIM = { autocomplete: "off", autocapitalize: "off", spellcheck: "false" };
 
@@ -18,7 +20,7 @@ const VERBATIM = { autocomplete: "off", autocapitalize: "off", spellcheck: "fals
  * @param {Attributes} [attributes]
  */
 export function input(name, value, attributes) {
-  return h("input", { name, value, ...VERBATIM, ...attributes });
+  return h("input", { name, value, max: attributes?.type === "number" && MAX_NUMBER, ...VERBATIM, ...attributes });
 }
 
 /**
@@ -62,6 +64,8 @@ export function checkbox(name, label, checked, attributes) {
  */
 export function field(label, control, hint) {
   control.id = uniqueId();
+  // Browsers add the title to their message about a value that does not match.
+  if (control.hasAttribute("pattern") && typeof hint === "string") control.title ||= hint;
   const hintElement = hint ? h("small", { id: uniqueId() }, hint) : null;
   if (hintElement) control.setAttribute("aria-describedby", hintElement.id);
   return h("div", { class: "field" }, h("label", { for: control.id }, label), control, hintElement);
@@ -100,6 +104,20 @@ function valuesOf(controls) {
   return Object.fromEntries(controls.map((control) => [control.name, valueOf(control)]));
 }
 
+class ConflictError extends Error {}
+
+/** @param {ReturnType<typeof draft> | null} stored */
+function conflictNotice(stored) {
+  const startAgain = () => {
+    stored?.discard();
+    location.reload();
+  };
+  const element = notice("bad", "Nothing was saved: the settings were changed elsewhere after you began to edit them. ",
+    button("Discard my edits and reload", startAgain, { small: true }));
+  element.role = "alert";
+  return element;
+}
+
 /**
  * A form that keeps its values and shows the error if `submit` fails. Values are strings, booleans for checkboxes and
  * files for file inputs.
@@ -109,21 +127,29 @@ function valuesOf(controls) {
  * @param {(values: Record<string, any>) => void} [options.update] Called at first and after each edit.
  * @param {string} [options.draftName] Keeps edits under this name until they are submitted, except passwords, files and
  *   controls with the attribute `data-secret`.
+ * @param {{opened: unknown, read: () => Promise<unknown>}} [options.original] The settings that the form shows, and how
+ *   to read them again. The form refuses to save if they have changed since the edits began.
+ * @param {string | (() => void)} [options.cancel] Where "Cancel" leads, or what it does, after it discards the draft.
  * @param {Child} [options.actions] More buttons.
  * @param {Child[]} children
  */
-export function form({ submitText, submit, update, draftName, actions }, ...children) {
+export function form({ submitText, submit, update, draftName, original, cancel, actions }, ...children) {
   const stored = draftName === undefined ? null : draft(draftName);
   const message = h("div", { class: "form-message" });
   const submitButton = h("button", { type: "submit", class: "button primary" }, submitText);
-  const buttons = h("div", { class: "row" }, submitButton, actions);
+  const cancelButton = typeof cancel === "string" ? linkButton("Cancel", cancel) : cancel && button("Cancel", cancel);
+  cancelButton?.addEventListener("click", () => stored?.discard());
+  const buttons = h("div", { class: "row" }, submitButton, cancelButton, actions);
+  const opened = JSON.stringify(original?.opened);
+  /** The settings that the edits are based on. Those of a restored draft can be older than the form. */
+  let base = stored?.load()?.$base ?? opened;
   const element = h("form", { class: "stack" }, ...children, message, buttons);
   const storable = () =>
     controlsOf(element).filter((control) => !control.matches("[type=password], [type=file], [data-secret]"));
   const notify = () => update?.(valuesOf(controlsOf(element)));
 
   element.addEventListener("input", () => {
-    stored?.save(valuesOf(storable()));
+    stored?.save({ ...valuesOf(storable()), $base: base });
     notify();
   });
   element.addEventListener("submit", (event) => {
@@ -134,10 +160,11 @@ export function form({ submitText, submit, update, draftName, actions }, ...chil
       const edits = stored?.load();
       stored?.discard();
       try {
+        if (original && JSON.stringify(await original.read()) !== base) throw new ConflictError();
         await submit(valuesOf(controlsOf(element)));
       } catch (error) {
         if (edits) stored?.save(edits);
-        fill(message, errorNotice(error));
+        fill(message, error instanceof ConflictError ? conflictNotice(stored) : errorNotice(error));
       }
     });
   });
@@ -151,10 +178,15 @@ export function form({ submitText, submit, update, draftName, actions }, ...chil
     const discard = () => {
       stored?.discard();
       element.reset();
+      base = opened;
       fill(message);
       notify();
+      controlsOf(element).find((control) => control.offsetParent && !control.disabled)?.focus();
     };
-    fill(message, notice("info", "This form has unsaved edits. ", button("Discard them", discard, { small: true })));
+    const isOutdated = base !== opened;
+    fill(message, notice(isOutdated ? "warning" : "info", "This form has unsaved edits. ",
+      isOutdated && "They cannot be saved, because the settings have since been changed elsewhere. ",
+      button("Discard them", discard, { small: true })));
   }
   notify();
   return element;
@@ -169,7 +201,7 @@ export function form({ submitText, submit, update, draftName, actions }, ...chil
  */
 export function formDialog(title, { submit, ...options }, ...children) {
   dialog(title, (close) =>
-    form({ ...options, submit: (values) => submit(values, close), actions: button("Cancel", close) }, ...children));
+    form({ ...options, submit: (values) => submit(values, close), cancel: close }, ...children));
 }
 
 /**

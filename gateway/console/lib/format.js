@@ -10,12 +10,22 @@ const shortNumbers = new Intl.NumberFormat("en", { notation: "compact", maximumS
 /** @typedef {number | null | undefined} MaybeNumber */
 
 /**
+ * Writes a value that would have too many zeros as 3.4e38. Returns `null` for other values.
+ * @param {number} value
+ * @param {number} digits
+ */
+export function withExponent(value, digits) {
+  const size = Math.abs(value);
+  return size >= 1e15 || (size > 0 && size < 1e-6) ? value.toExponential(digits - 1).replace(/\.?0*e\+?/, "e") : null;
+}
+
+/**
  * Rounds to three digits, but never before the decimal point: 0.123, 12.3, 12,345.
  * @param {MaybeNumber} value
  */
 export function number(value) {
   if (typeof value !== "number") return MISSING;
-  return (Math.abs(value) >= 100 ? wholeNumbers : threeDigits).format(value);
+  return withExponent(value, 3) ?? (Math.abs(value) >= 100 ? wholeNumbers : threeDigits).format(value);
 }
 
 /**
@@ -23,7 +33,7 @@ export function number(value) {
  * @param {MaybeNumber} value
  */
 export function shortNumber(value) {
-  return typeof value === "number" ? shortNumbers.format(value) : MISSING;
+  return typeof value === "number" ? withExponent(value, 3) ?? shortNumbers.format(value) : MISSING;
 }
 
 /**

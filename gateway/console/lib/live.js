@@ -1,12 +1,14 @@
 // Keeps a page up to date while it is visible.
 
-import { ApiError, send } from "./api.js";
+import { ApiError, hooks, send } from "./api.js";
 
 /** The usual interval at which a page reads its data again. */
 export const REFRESH_MS = 3000;
 const RECONNECT_MS = 2000;
 /** The gateway sends a line at least every 5 seconds. */
-const SILENCE_MS = 15_000;
+const SILENCE_MS = 12_000;
+/** After the silence, it takes this long to report a frozen gateway. */
+const CONNECT_MS = 8000;
 
 /**
  * Resolves after the delay, or as soon as the signal aborts.
@@ -43,20 +45,31 @@ function whileVisible(signal, task) {
   restart();
 }
 
+/** @type {unknown} The refresh whose refusal the shell shows. */
+let refusedRefresh = null;
+
 /**
- * Calls `refresh` at this interval, first after one interval. Errors are ignored: the page keeps its last data, and the
- * shell says if the gateway is unreachable.
+ * Calls `refresh` at this interval, first after one interval. After an error, the page keeps its last data. The shell
+ * says if the gateway is unreachable, or answers with 403 or 404.
  * @param {number} ms
  * @param {AbortSignal} signal
  * @param {() => unknown} refresh
  */
 export function every(ms, signal, refresh) {
+  const clearRefusal = () => refusedRefresh === refresh && hooks.onRefusedRefresh(refusedRefresh = null);
+  signal.addEventListener("abort", clearRefusal);
   whileVisible(signal, async (visible) => {
     for (await sleep(ms, visible); !visible.aborted; await sleep(ms, visible)) {
       try {
         await refresh();
+        clearRefusal();
       } catch (error) {
-        if (!(error instanceof ApiError) && !signal.aborted) reportError(error);
+        if (signal.aborted) return;
+        if (!(error instanceof ApiError)) reportError(error);
+        else if ([403, 404].includes(error.status) && !refusedRefresh) {
+          refusedRefresh = refresh;
+          hooks.onRefusedRefresh(error);
+        }
       }
     }
   });
@@ -70,7 +83,7 @@ export function every(ms, signal, refresh) {
  */
 async function readLines(query, signal, onLine) {
   const headers = { Accept: "application/x-ndjson" };
-  const response = await send("GET", "/tidegate/v1/live", { query, headers, signal });
+  const response = await send("GET", "/tidegate/v1/live", { query, headers, signal, timeoutMs: CONNECT_MS });
   const reader = response.body?.pipeThrough(new TextDecoderStream()).getReader();
   for (let rest = ""; reader; ) {
     const timer = setTimeout(() => reader.cancel(), SILENCE_MS);

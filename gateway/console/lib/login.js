@@ -1,6 +1,6 @@
 // The login page, and the dialog that asks for the password again.
 
-import { logIn } from "./api.js";
+import { hooks, logIn } from "./api.js";
 import { fill, h } from "./dom.js";
 import { field, form, input } from "./form.js";
 import { clearSession, currentLogin } from "./session.js";
@@ -47,8 +47,11 @@ export function showLoginPage() {
 }
 
 /** Forgets the login and the drafts, and shows the login page. */
-export function endSession() {
+export async function endSession() {
   clearSession();
+  hooks.onLogout();
+  // The reload clears what the pages hold in memory. It comes last, because it hangs while the gateway is frozen.
+  await showLoginPage();
   location.reload();
 }
 
@@ -62,10 +65,11 @@ let pendingLogin = null;
 export function askForPassword() {
   pendingLogin ??= new Promise((resolve) => {
     const login = currentLogin();
+    if (!login) return;
     const open = () => {
       const element = dialog("Log in again", (close) => [
         h("p", null, "Your login has ended, for example because the gateway restarted. Your edits are kept."),
-        loginForm(`${login?.tenant}/${login?.user}`, () => {
+        loginForm(`${login.tenant}/${login.user}`, () => {
           element.removeEventListener("close", open);
           close();
           pendingLogin = null;

@@ -1,6 +1,6 @@
 // The frame around the pages: navigation, theme, user, and the warning that the gateway is unreachable.
 
-import { ApiError, logOut } from "./api.js";
+import { logOut } from "./api.js";
 import { fill, h } from "./dom.js";
 import { icon } from "./icons.js";
 import { endSession } from "./login.js";
@@ -52,11 +52,8 @@ function navigationLinks(currentSegment) {
 }
 
 async function leave() {
-  // If the gateway is unreachable, the token cannot be revoked, but the next person at this browser must not have it.
-  await logOut().catch((error) => {
-    if (!(error instanceof ApiError)) throw error;
-  });
-  endSession();
+  await logOut();
+  await endSession();
 }
 
 /** Replaces the document's content with the frame. */
@@ -65,6 +62,10 @@ export function createShell() {
   const main = h("main", { tabindex: -1 });
   const links = h("nav", { "aria-label": "Pages" });
   const warning = h("div", { class: "unreachable", role: "alert" });
+  /** @type {Error | null} */
+  let refusal = null;
+  const showRefusal = () =>
+    fill(warning, refusal && notice("bad", h("strong", null, "This page is no longer updated. "), refusal.message));
   const setMenuOpen = (/** @type {boolean} */ isOpen) => (menuButton.ariaExpanded = String(isOpen));
   const toggleMenu = () => setMenuOpen(menuButton.ariaExpanded !== "true");
   /** @type {HTMLButtonElement} */
@@ -95,8 +96,13 @@ export function createShell() {
     },
     /** @param {boolean} isReachable */
     showReachability(isReachable) {
-      fill(warning, !isReachable && notice("bad", h("strong", null, "The gateway is unreachable. "),
+      if (isReachable) return showRefusal();
+      fill(warning, notice("bad", h("strong", null, "The gateway is unreachable. "),
         "This page shows old data and keeps your edits. It reconnects by itself."));
+    },
+    /** @param {Error | null} error */
+    setRefusal(error) {
+      refusal = error;
     },
   };
 }

@@ -1,22 +1,35 @@
 // The download of the site file.
 
-import { send } from "./api.js";
+import { get, send } from "./api.js";
 import { h } from "./dom.js";
-import { button, codeBlock, dialog, download } from "./ui.js";
+import { button, codeBlock, dialog, download, notice } from "./ui.js";
+
+/**
+ * The site as JSON has each file in the version that the site file means.
+ * @param {string} name
+ */
+async function savePluginFile(name) {
+  const { plugins = {} } = await get("/tidegate/v1/site");
+  const plugin = Object.values(plugins).find(({ file }) => file === name);
+  if (!plugin) throw new Error(`The site no longer has ${name}. Download the site file again.`);
+  download(name, Uint8Array.from(atob(plugin.contentBase64), (char) => char.charCodeAt(0)));
+}
 
 /** @param {AbortSignal} signal */
 export function siteFileButton(signal) {
   return button("Download the site file", async () => {
     const response = await send("GET", "/tidegate/v1/site", { headers: { Accept: "application/toml" }, signal });
     const toml = await response.text();
+    const files = [...toml.matchAll(/^\[plugins\..*\]\nfile = "(.*)"$/gm)].map(([, name]) => name);
     dialog("Site file", (close) => [
       h("p", null, "It describes the plugins, inputs, subscriptions, topics and outputs. ",
         h("code", null, "tidegate apply site.toml"), " sets up a gateway from it."),
+      files.length > 0 && notice("warning",
+        h("p", null, "It does not contain your scripts and components. Save these files beside it:"),
+        h("div", { class: "row" },
+          files.map((name) => button(name, () => savePluginFile(name), { icon: "download", small: true })))),
       codeBlock(toml || "# Nothing is set up yet."),
-      h("p", { class: "muted" },
-        "Secrets are not in the file: it names an environment variable for each. It also only names the files of " +
-        "uploaded plugins. Download those from the page Plugins and save them beside it under these names, or run ",
-        h("code", null, "tidegate export --output site.toml"), "."),
+      h("p", { class: "muted" }, "Secrets are not in the file: it names an environment variable for each."),
       h("div", { class: "row end" }, button("Close", close),
         button("Save site.toml", () => download("site.toml", toml), { kind: "primary", icon: "download" })),
     ]);

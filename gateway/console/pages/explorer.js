@@ -95,7 +95,8 @@ async function renderTopics({ root, query, signal }) {
     empty.hidden = !panes.hidden;
     const perSecond = counts.reduce((sum, count) => sum + count) / counts.length;
     const live = badge(perSecond > 0 ? `Live · ${rate(perSecond)}` : "Live", "good");
-    fill(status, isPaused ? badge("Paused", "warning") : isLive ? live : badge("Connecting"));
+    fill(status, isPaused ? badge("Paused", "warning") : isLive ? live
+      : problem.hidden ? badge("Connecting") : badge("Refused", "bad"));
   }
 
   follow({ mqtt: "#" }, signal, (line) => {
@@ -116,6 +117,7 @@ async function renderTopics({ root, query, signal }) {
   }, (error) => {
     [isLive, problem.hidden] = [false, false];
     fill(problem, errorNotice(error));
+    showContent();
   });
   every(TICK_MS, signal, async () => {
     if (++ticks % TICKS_PER_RELOAD === 0 || !isLive) markStale();

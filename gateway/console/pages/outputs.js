@@ -130,8 +130,9 @@ async function renderDetail({ root, signal }, id) {
     testResult.hidden = false;
     fill(testResult, notice("info", "Sending a test message…"));
     const { delivered, error } = await request("POST", `${target}/test`).catch(({ message }) => ({ error: message }));
+    const next = output.lastError && !output.paused && " The next delivery attempt usually follows within a minute.";
     fill(testResult,
-      delivered ? notice("good", "The test succeeded.") : notice("bad", "The test failed: ", isolate(error)));
+      delivered ? notice("good", "The test succeeded.", next) : notice("bad", "The test failed: ", isolate(error)));
   }
 
   const remove = deleteButton({

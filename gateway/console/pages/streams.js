@@ -136,7 +136,8 @@ async function renderStream(page, name) {
       ["Tenants", tenantsOf(stream)],
       ["Created", dateTime(stream.creationTime)],
     ])),
-    stream.canRetain !== false && await latestValuesCard(page, target));
+    stream.canRetain !== false && (hasRole("TIDEGATE_STREAM_DATA") ? await latestValuesCard(page, target)
+      : notice("info", "Reading the latest values needs ROLE_TIDEGATE_STREAM_DATA.")));
 }
 
 /** @param {Page} page */

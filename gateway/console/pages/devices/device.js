@@ -1,6 +1,6 @@
 // The page of one device.
 
-import { get, path } from "../../lib/api.js";
+import { ApiError, get, path } from "../../lib/api.js";
 import { deviceLink, deviceName } from "../../lib/devices.js";
 import { fill, h, isolate } from "../../lib/dom.js";
 import { dateTime } from "../../lib/format.js";
@@ -106,6 +106,7 @@ function detailCards(device, externalIds) {
  */
 export async function renderDevice(page, id) {
   const { root, segments, signal } = page;
+  if (!/^\d{1,18}$/.test(id)) throw new ApiError(404, "There is no such device. A device's ID is a number.");
   const target = path`/inventory/managedObjects/${id}`;
   const [device, identity] = await Promise.all([
     get(target, { withChildren: false, withChildrenCount: true, withParents: true }, signal),

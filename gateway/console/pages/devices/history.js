@@ -4,6 +4,7 @@ import { get, path } from "../../lib/api.js";
 import { chart } from "../../lib/chart.js";
 import { fill, h } from "../../lib/dom.js";
 import { select } from "../../lib/form.js";
+import { withExponent } from "../../lib/format.js";
 import { replaceQuery } from "../../lib/page.js";
 import { card, emptyState, errorNotice } from "../../lib/ui.js";
 
@@ -11,6 +12,7 @@ import { card, emptyState, errorNotice } from "../../lib/ui.js";
 /** @import { DeviceSeries } from "./last-values.js" */
 
 const HOUR_MS = 3_600_000;
+const MIN_SPAN_MS = 60_000;
 /** Each interval gives a few hundred points. */
 const RANGES = [
   { key: "15m", label: "Last 15 minutes", ms: HOUR_MS / 4, interval: "5s" },
@@ -31,7 +33,8 @@ const IDLE_FACTOR = 20;
  */
 export function valueFormat(digits) {
   const options = { maximumSignificantDigits: digits, maximumFractionDigits: 0, roundingPriority: "morePrecision" };
-  return new Intl.NumberFormat("en", /** @type {Intl.NumberFormatOptions} */ (options)).format;
+  const { format } = new Intl.NumberFormat("en", /** @type {Intl.NumberFormatOptions} */ (options));
+  return (/** @type {number} */ value) => withExponent(value, Math.min(digits, 5)) ?? format(value);
 }
 
 const formatAverage = valueFormat(5);
@@ -95,6 +98,9 @@ export function historyCard({ query, signal }, source) {
    * @param {number} end
    */
   function draw(groups, start, end) {
+    // The few values of a new device would be a sliver at the right edge.
+    const first = Math.min(...groups.flatMap(({ lines }) => lines.map(({ points }) => points[0]?.[0] ?? end)));
+    if (end - first < (end - start) / 4) start = Math.min(first, end - MIN_SPAN_MS);
     charts = new Map(groups.map(({ unit, lines }) => {
       const label = `Chart of ${lines.map(({ name }) => name).join(", ")}${unit && ` in ${unit}`}`;
       const format = (/** @type {number} */ value) => `${formatAverage(value)} ${unit.slice(0, 8)}`.trim();

@@ -96,6 +96,15 @@ function problems({ connectionError, storeError, lastFault, heldMessages, droppe
 }
 
 /**
+ * Without `http.public_url`, the gateway does not know the path prefix of a reverse proxy, but the browser does.
+ * @param {string} url
+ */
+function withPathPrefix(url) {
+  const [{ pathname }, root] = [new URL(url), new URL("..", location.href)];
+  return root.pathname !== "/" && pathname.startsWith("/tidegate/v1/") ? root.href + pathname.slice(1) : url;
+}
+
+/**
  * @param {any} input
  * @param {string} [secret]
  */
@@ -103,7 +112,7 @@ function webhookCard({ webhook }, secret) {
   return card({ title: "Webhook" },
     h("p", null, "POST to this URL with the header ", h("code", null, "Authorization: Bearer SECRET"),
       ". A path after the URL becomes the message's topic."),
-    copyable(webhook.url),
+    copyable(withPathPrefix(webhook.url)),
     secret
       ? [notice("warning", "Copy the secret now. The gateway cannot show it again."), copyable(secret)]
       : h("p", { class: "muted" }, "The secret cannot be shown again. Edit the input to set a new one."));

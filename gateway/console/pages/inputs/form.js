@@ -9,7 +9,7 @@ import { parseJsonField } from "../../lib/json.js";
 import { navigate } from "../../lib/page.js";
 import { choicesOf } from "../../lib/plugins.js";
 import { INPUTS, PLUGINS, checkIsNew, getAll } from "../../lib/resources.js";
-import { card, linkButton, notice, pageHeader, toast } from "../../lib/ui.js";
+import { card, notice, pageHeader, toast } from "../../lib/ui.js";
 import { newSecrets } from "./summary.js";
 
 /** @import { Child } from "../../lib/dom.js" */
@@ -56,7 +56,7 @@ function sourceFields({ webhook, broker, stream }, passwordWarning) {
 
 /** @param {any} current */
 function limitFields({ onFault, onFull, quotaBytes, sourceKey, createDevices = true, maxDevices = 10_000 }) {
-  const quota = { type: "number", min: 1024 / MIB, step: "any", placeholder: "Default" };
+  const quota = { type: "number", min: 1024 / MIB, max: 2 ** 20, step: "any", placeholder: "Default" };
   return [
     fields(
       field("On a fault", select("onFault", [["hold", "Hold the message"], ["drop", "Drop the message"]], onFault),
@@ -80,6 +80,11 @@ async function decoderCard(signal) {
     field("Plugin", select("plugin", decoders, "json"), "Once messages arrive, you can refine it in the workbench."),
     field("Settings", textArea("settings", "", { rows: 2, placeholder: '{"device": "{topic}"}' }),
       'A JSON object. For the decoder json, "device" names the device that a message belongs to.'));
+}
+
+/** @param {any} input */
+function shownSettings(input) {
+  return { ...input, status: undefined, decoder: undefined };
 }
 
 /**
@@ -143,10 +148,12 @@ export async function renderInputForm({ root, query, signal }, name) {
     navigate(path`#/inputs/${saved.name}`);
   }
 
+  const read = async () => shownSettings(await get(INPUTS + path`/${current.name}`, {}, signal));
   const options = {
     submitText: name ? "Save" : "Create input",
     draftName: `input-source:${name ?? `:${current.stream}`}`,
-    actions: linkButton("Cancel", back),
+    original: name ? { opened: shownSettings(current), read } : undefined,
+    cancel: back,
     submit,
     update,
   };

@@ -8,7 +8,7 @@ import { navigate } from "../../lib/page.js";
 import { OUTPUTS, SUBSCRIPTIONS, getAll, topicPath } from "../../lib/resources.js";
 import { hasRole } from "../../lib/session.js";
 import { card, emptyState, linkButton, pageHeader, toast } from "../../lib/ui.js";
-import { FIELDS, KINDS, addressHint, kindOf } from "./kinds.js";
+import { FIELDS, HEADER_FORMATS, KINDS, addressHint, kindOf } from "./kinds.js";
 
 /** @import { Page } from "../../lib/page.js" */
 /** @import { Field } from "./kinds.js" */
@@ -68,6 +68,7 @@ function pushEditor(kindName, current) {
   const fields = entries.map((entry) => {
     let spec = /** @type {Field} */ (FIELDS.find(({ name }) => name === entry.replace("!", "")));
     if (spec.name === "uri") spec = { ...spec, example: kind.example, hint: addressHint(kindName) || undefined };
+    if (spec.name === "format" && ["http", "kafka"].includes(kindName)) spec = { ...spec, type: HEADER_FORMATS };
     const control = createControl(spec, initial, entry.endsWith("!"));
     const hint = control.value.includes("***") ? "Leave it unchanged to keep the stored secret." : spec.hint;
     const element = field(spec.label, control, hint);
@@ -140,7 +141,7 @@ export async function renderNew(page) {
   const element = form({
     submitText: "Create output",
     draftName: `output:${kind}:${requested.subscription}`,
-    actions: linkButton("Cancel", PARENT[1]),
+    cancel: PARENT[1],
     update: editor.update,
     submit: async (values) => {
       const { subscription, nonPersistent } = topics.get(values.topic);
@@ -151,7 +152,8 @@ export async function renderNew(page) {
     },
   },
   card({}, h("div", { class: "fields" },
-    field("Name", input("subscriber", "", { required: true, pattern: "[A-Za-z0-9]{1,255}" }), "Letters and digits."),
+    field("Name", input("subscriber", "", { required: true, pattern: "[A-Za-z0-9]{1,255}" }),
+      "Only letters and digits, such as cloudHook."),
     field("Subscription", select("topic", options, null, { required: true }), "The output sends its messages."))),
   editor.element);
   element.classList.add("narrow");
@@ -163,13 +165,15 @@ export async function renderNew(page) {
  * @param {string} id
  */
 export async function renderEdit({ root, signal }, id) {
-  const { push, subscriber } = await get(OUTPUTS + path`/${id}`, {}, signal);
+  const load = () => get(OUTPUTS + path`/${id}`, {}, signal);
+  const { push, subscriber } = await load();
   const back = path`#/outputs/${id}`;
   const editor = pushEditor(kindOf(push), push);
   const element = form({
     submitText: "Save",
     draftName: `output:${id}`,
-    actions: linkButton("Cancel", back),
+    original: { opened: push, read: async () => (await load()).push },
+    cancel: back,
     update: editor.update,
     submit: async (values) => {
       await request("PUT", OUTPUTS + path`/${id}`, { json: { push: editor.read(values) } });

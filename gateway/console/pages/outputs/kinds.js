@@ -31,7 +31,10 @@ const YES_OR_NO = [[undefined, "Default"], [true, "Yes"], [false, "No"]];
 const QOS = [[undefined, "Default"], [0, "0: at most once"], [1, "1: at least once"], [2, "2: four-step handshake"]];
 /** @type {[unknown, string][]} */
 const MQTT_VERSIONS = [[undefined, "Default"], ["mqtt5.0", "5"], ["mqtt3.1.1", "3.1.1"]];
-const PLACEHOLDERS = "It can contain {device}, {source}, {api} and {type}.";
+/** @type {[unknown, string][]} For the destinations that get metadata in headers. */
+export const HEADER_FORMATS = [[undefined, "Body, metadata in headers"], ["raw", "Body only"]];
+const PLACEHOLDERS = "To tell the receiver which device a message is from, put {device} in it: the external ID. " +
+  "It can also contain {source}, {api} and {type}.";
 /** @param {Record<string, string>} values */
 const hasBatches = (values) => values["batch.encoding"] !== "";
 

@@ -7,12 +7,13 @@ import { MIB } from "../../lib/format.js";
 import { navigate } from "../../lib/page.js";
 import { checkIsNew } from "../../lib/resources.js";
 import { currentLogin } from "../../lib/session.js";
-import { card, linkButton, notice, pageHeader, toast } from "../../lib/ui.js";
+import { card, notice, pageHeader, toast } from "../../lib/ui.js";
 
 export const STREAMS = "/tidegate/v1/streams";
 
 /** @type {[seconds: string, name: string][]} */
 const UNITS = [["86400", "Days"], ["3600", "Hours"], ["60", "Minutes"], ["1", "Seconds"]];
+const MAX_MIB = 2 ** 20;
 const DEFAULTS = { retention: { seconds: 86_400, bytes: 100 * MIB } };
 
 /** The settings that cannot change later. */
@@ -33,7 +34,13 @@ function layoutCard() {
  * @param {string} [name] Of the stream to change.
  */
 export async function renderStreamForm({ root, signal }, name) {
-  const { retention, tenants } = name ? await get(STREAMS + path`/${name}`, {}, signal) : DEFAULTS;
+  async function read() {
+    const { retention, tenants } = name ? await get(STREAMS + path`/${name}`, {}, signal) : DEFAULTS;
+    return { retention, tenants };
+  }
+
+  const opened = await read();
+  const { retention, tenants } = opened;
   const [unit] = UNITS.filter(([seconds]) => retention.seconds % Number(seconds) === 0)[0];
   const back = name ? path`#/streams/${name}` : "#/streams";
 
@@ -61,7 +68,7 @@ export async function renderStreamForm({ root, signal }, name) {
   fill(root,
     pageHeader(name ? `Edit ${name}` : "New stream", { parent: [name ?? "Streams", back] }),
     h("div", { class: "narrow" },
-      form({ submitText, submit, draftName: `stream:${name ?? ""}`, actions: linkButton("Cancel", back) },
+      form({ submitText, submit, draftName: `stream:${name ?? ""}`, original: { opened, read }, cancel: back },
         card({ title: name ? "Access" : "Name and access" },
           !name && field("Name", input("name", "", { required: true }), "Lower-case letters, digits, - and _."),
           name && !tenants &&
@@ -71,9 +78,9 @@ export async function renderStreamForm({ root, signal }, name) {
         card({ title: "Retention" },
           h("p", { class: "muted" }, "Records are deleted at either limit. Latest values stay."),
           h("div", { class: "fields" },
-            field("Maximum age", input("age", retention.seconds / Number(unit), { ...amount, min: 1 })),
+            field("Maximum age", input("age", retention.seconds / Number(unit), { ...amount, min: 1, max: 1e9 })),
             field("Unit of the age", select("unit", UNITS, unit)),
             field("Maximum size in MiB",
-              input("size", retention.bytes / MIB, { ...amount, min: 1 / 16, step: "any" })))),
+              input("size", retention.bytes / MIB, { ...amount, min: 1 / 16, max: MAX_MIB, step: "any" })))),
         !name && layoutCard())));
 }

@@ -8,7 +8,7 @@ import { checkbox, field, form, input, select } from "../../lib/form.js";
 import { navigate } from "../../lib/page.js";
 import { PLUGINS, SUBSCRIPTIONS, getAll } from "../../lib/resources.js";
 import { hasRole } from "../../lib/session.js";
-import { card, linkButton, pageHeader, toast } from "../../lib/ui.js";
+import { card, pageHeader, toast } from "../../lib/ui.js";
 import { pluginList } from "./plugin-list.js";
 import { createSubscription, updateSubscription } from "./save.js";
 
@@ -31,9 +31,14 @@ const APIS = {
   "*": "Everything (*)",
 };
 
+/** @param {any} subscription */
+function shownSettings({ subscriptionFilter, fragmentsToCopy, tidegate }) {
+  return { subscriptionFilter, fragmentsToCopy, tidegate };
+}
+
 /** @param {AbortSignal} signal */
 function deviceField(signal) {
-  const source = input("source", "", { required: true, pattern: "\\d+", inputmode: "numeric" });
+  const source = input("source", "", { required: true, pattern: "\\d+", title: "Only digits.", inputmode: "numeric" });
   const name = h("span");
   source.addEventListener("input", () => fill(name));
   const pick = (/** @type {any} */ device) => {
@@ -113,14 +118,15 @@ export async function renderForm({ root, signal }, id) {
   const element = form({
     submitText: id ? "Save" : "Create subscription",
     draftName: `subscription:${id}`,
-    actions: linkButton("Cancel", back),
+    original: id ? { opened: shownSettings(current), read: async () => shownSettings(await load()) } : undefined,
+    cancel: back,
     submit,
     update,
   },
   card({ title: "Selection" },
     !id && [
       h("div", { class: "fields" },
-        field("Name", name, "Letters and digits. Subscriptions with the same name feed one topic."),
+        field("Name", name, "Only letters and digits, such as perMinute. Subscriptions with one name feed one topic."),
         field("Devices", select("context", [["tenant", "All devices"], ["mo", "One device"]]))),
       device,
     ],

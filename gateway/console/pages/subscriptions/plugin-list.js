@@ -35,10 +35,12 @@ export function pluginList(kind, uses, plugins) {
   let rows = uses.map((use) => ({ ...use, settings: JSON.stringify(use.settings) ?? "" }));
   const stored = input(`${kind}s`, JSON.stringify(rows), { hidden: true });
   const list = h("ol", { class: "plain stack subscriptions-plugins" });
-  const add = button(`Add a ${kind}`, () => {
-    change(() => rows.push(newRow(choices.has("threshold") ? "threshold" : [...choices.keys()][0])));
+  const addButton = (/** @type {string} */ text, /** @type {string} */ plugin) => button(text, () => {
+    change(() => rows.push(newRow(plugin)));
     list.lastElementChild?.querySelector("select")?.focus();
   }, { icon: "plus", small: true });
+  const add = addButton(`Add a ${kind}`, choices.has("threshold") ? "threshold" : [...choices.keys()][0]);
+  const adders = choices.has("window") ? [add, addButton("Average per minute", "window")] : [add];
 
   /** @param {string} plugin */
   function newRow(plugin) {
@@ -96,12 +98,12 @@ export function pluginList(kind, uses, plugins) {
 
   function show() {
     fill(list, rows.map(rowElement));
-    add.disabled = rows.length >= MAX_PLUGINS;
+    for (const adder of adders) adder.disabled = rows.length >= MAX_PLUGINS;
   }
 
   show();
   return {
-    element: [stored, list, h("div", null, add)],
+    element: [stored, list, h("div", { class: "row" }, adders)],
     /** Shows the rows of a draft that was restored or discarded. */
     sync() {
       if (stored.value === JSON.stringify(rows)) return;

@@ -1,6 +1,6 @@
 // Shows and edits the settings of a persistent topic.
 
-import { request } from "../../lib/api.js";
+import { get, request } from "../../lib/api.js";
 import { ON_FULL } from "../../lib/consumers.js";
 import { h } from "../../lib/dom.js";
 import { field, formDialog, input, select } from "../../lib/form.js";
@@ -17,8 +17,10 @@ const HOUR = 3600;
  * @param {any} topic
  * @param {Page} page
  */
-function edit(topic, page) {
-  const { settings } = topic;
+async function edit(topic, page) {
+  const target = `/tidegate/v1${topicPath(topic)}`;
+  const read = async () => (await get(target, {}, page.signal)).settings;
+  const settings = await read();
   const amount = (/** @type {string} */ name, /** @type {number} */ unit) =>
     input(name, settings[name] && settings[name] / unit,
       { type: "number", min: 0, step: "any", placeholder: "Default" });
@@ -27,6 +29,7 @@ function edit(topic, page) {
   formDialog("Topic settings", {
     submitText: "Save",
     draftName: `topic:${topic.name}`,
+    original: { opened: settings, read },
     async submit({ quotaBytes, ttlSeconds, onFull, gapMessages }, close) {
       const json = {
         quotaBytes: scaled(quotaBytes, MIB),
@@ -34,7 +37,7 @@ function edit(topic, page) {
         onFull: onFull || null,
         gapMessages: JSON.parse(gapMessages || "null"),
       };
-      await request("PUT", `/tidegate/v1${topicPath(topic)}`, { json });
+      await request("PUT", target, { json });
       close();
       toast("Saved the settings.");
       await page.reload();
