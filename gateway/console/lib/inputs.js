@@ -48,3 +48,12 @@ export function heldMessageButtons(name, onChange) {
     button("Discard all", () => discard(true), { small: true, kind: "danger" }),
   ];
 }
+
+/**
+ * The gateway does not know a reverse proxy's scheme and path prefix. Another host comes from `http.public_url`.
+ * @param {{url: string}} webhook
+ */
+export function webhookUrl({ url }) {
+  const own = new URL(`..${url.slice(url.lastIndexOf("/tidegate/v1/webhooks/"))}`, location.href);
+  return new URL(url).hostname === own.hostname ? own.href : url;
+}

@@ -5,7 +5,7 @@ import { ON_FULL } from "../../lib/consumers.js";
 import { deleteButton } from "../../lib/delete-button.js";
 import { fill, h, isolate } from "../../lib/dom.js";
 import { bytes, count, dateTime, number } from "../../lib/format.js";
-import { describeSource, heldMessageButtons } from "../../lib/inputs.js";
+import { describeSource, heldMessageButtons, webhookUrl } from "../../lib/inputs.js";
 import { REFRESH_MS, every } from "../../lib/live.js";
 import { navigate } from "../../lib/page.js";
 import { payloadButton, payloadPreview } from "../../lib/payload.js";
@@ -96,15 +96,6 @@ function problems({ connectionError, storeError, lastFault, heldMessages, droppe
 }
 
 /**
- * Without `http.public_url`, the gateway does not know the path prefix of a reverse proxy, but the browser does.
- * @param {string} url
- */
-function withPathPrefix(url) {
-  const [{ pathname }, root] = [new URL(url), new URL("..", location.href)];
-  return root.pathname !== "/" && pathname.startsWith("/tidegate/v1/") ? root.href + pathname.slice(1) : url;
-}
-
-/**
  * @param {any} input
  * @param {string} [secret]
  */
@@ -112,7 +103,7 @@ function webhookCard({ webhook }, secret) {
   return card({ title: "Webhook" },
     h("p", null, "POST to this URL with the header ", h("code", null, "Authorization: Bearer SECRET"),
       ". A path after the URL becomes the message's topic."),
-    copyable(withPathPrefix(webhook.url)),
+    copyable(webhookUrl(webhook)),
     secret
       ? [notice("warning", "Copy the secret now. The gateway cannot show it again."), copyable(secret)]
       : h("p", { class: "muted" }, "The secret cannot be shown again. Edit the input to set a new one."));

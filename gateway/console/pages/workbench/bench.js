@@ -4,6 +4,7 @@ import { getIfExists, request, send } from "../../lib/api.js";
 import { fill, h } from "../../lib/dom.js";
 import { field, formDialog, input, select } from "../../lib/form.js";
 import { count } from "../../lib/format.js";
+import { webhookUrl } from "../../lib/inputs.js";
 import { isSameJson } from "../../lib/json.js";
 import { every } from "../../lib/live.js";
 import { navigate } from "../../lib/page.js";
@@ -324,13 +325,4 @@ export async function showBench(page, target, plugins) {
       preview.element,
       versions));
   void preview.run();
-}
-
-/**
- * The gateway does not know a reverse proxy's scheme and path prefix. Another host comes from `http.public_url`.
- * @param {{url: string}} webhook
- */
-function webhookUrl({ url }) {
-  const own = new URL(`..${url.slice(url.lastIndexOf("/tidegate/v1/webhooks/"))}`, location.href);
-  return new URL(url).hostname === own.hostname ? own.href : url;
 }
