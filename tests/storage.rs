@@ -13,7 +13,9 @@ use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection, SqliteLockingMode};
 use sqlx::{ConnectOptions as _, Connection as _};
 use tokio::task::JoinSet;
 
-use crate::harness::{ChildProcess, Gateway, eventually, measurement, measurement_subscription, value_of};
+use crate::harness::{
+    ChildProcess, Gateway, GatewayBuilder, eventually, measurement, measurement_subscription, value_of,
+};
 
 const MIB: u64 = 1 << 20;
 /// Padding that makes a measurement take two pages, and its message two more.
@@ -214,19 +216,25 @@ async fn send_large(gateway: &Gateway, device: &str, count: u64, mode: &'static 
 /// A listing that must scan every measurement.
 const SLOW_LIST: &str = "/measurement/measurements?valueFragmentType=c8y_None&pageSize=1";
 
-/// Starts a gateway with so many measurements that scanning them takes seconds. They are recent, so retention does not
-/// delete them.
+/// Starts a gateway with so many measurements that reading all of them takes well over 100 ms, after which a read that
+/// blocks the WAL is interrupted.
 pub(crate) async fn start_with_many_rows(config: &str) -> (Gateway, String) {
-    let mut gateway = Gateway::with_config(config).await;
+    start_with_rows(Gateway::builder().config(config), 150_000).await
+}
+
+/// Starts a gateway with `count` measurements of 1 KB. They are recent, so retention does not delete them.
+async fn start_with_rows(builder: GatewayBuilder, count: u32) -> (Gateway, String) {
+    let mut gateway = builder.start().await;
     let device = gateway.device("pump").await;
     gateway.stop().await;
     let mut database = gateway.database().await;
     sqlx::query(
         "INSERT INTO measurement(id, tenant, source, type, time, body)
-         WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n WHERE i < 150000),
+         WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n WHERE i < ?),
          body(b) AS (SELECT CAST(group_concat('\"c8y_Part' || i || '\":{\"a\":1}') AS BLOB) FROM n WHERE i <= 60)
          SELECT 1000000000 + i, 'edge', ?, 't', 1000 * unixepoch() - i, b FROM n, body",
     )
+    .bind(count)
     .bind(&device)
     .execute(&mut database)
     .await
@@ -278,11 +286,13 @@ async fn slow_listing_does_not_let_the_wal_grow() {
 // `store.read_seconds`
 #[tokio::test]
 async fn listing_that_takes_too_long_returns_503() {
-    let (gateway, device) = start_with_many_rows("[store]\nread_seconds = 1").await;
+    // The injected delay makes the listing take seconds, however fast the machine is.
+    let slow = Gateway::builder().config("[store]\nread_seconds = 1").env("TIDEGATE_FAULT", "slow-at:long-read");
+    let (gateway, _) = start_with_rows(slow, 1_000).await;
     let response = gateway.get(SLOW_LIST).await;
     assert_eq!(response.header("retry-after"), Some("1"));
     response.expect_error(503, "took too long to read");
-    gateway.get(&format!("/measurement/measurements?source={device}&pageSize=1")).await.expect(200);
+    gateway.get("/event/events").await.expect(200);
 }
 
 // --- locks held by another process ---

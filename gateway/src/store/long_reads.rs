@@ -13,6 +13,8 @@ use sqlx::pool::PoolConnection;
 use sqlx::sqlite::{SqliteConnectOptions, SqlitePoolOptions};
 use sqlx::{Sqlite, SqlitePool};
 
+use crate::base::fault_points;
+
 /// Concurrent long reads per pool. Further ones are queued.
 const MAX_CONNECTIONS: u32 = 2;
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -78,6 +80,7 @@ impl LongReads {
     ) -> sqlx::Result<PoolConnection<Sqlite>> {
         let (started, wal_pressure) = (Instant::now(), self.wal_pressure.clone());
         connection.lock_handle().await?.set_progress_handler(PROGRESS_STEPS, move || {
+            fault_points::point("long-read");
             let allowed =
                 if wal_pressure.load(Ordering::Relaxed) { WAL_PRESSURE_TIMEOUT.min(time_limit) } else { time_limit };
             started.elapsed() < allowed
