@@ -91,6 +91,15 @@ async fn gateway_plugins_are_tried_from_the_cli() {
     let (succeeded, out, _) = run(&["--json", "threshold", "--settings", &above(20)], &input);
     assert!(succeeded && lines(&out)[0]["tried"] == 2, "{out}");
 
+    // Payloads cannot control the terminal, and the output is still the same JSON.
+    let kind = "\u{1b}[2J\u{9b}\u{202e}";
+    std::fs::write(gateway.path("copy.wasm"), component("fragments-to-copy")).unwrap();
+    for plugin in ["fragments-to-copy", "copy.wasm"] {
+        let (_, out, error) = run(&[plugin, "--settings", r#"["a"]"#], &json!({"a": kind, "b": 1}).to_string());
+        assert!(!out.contains(['\u{1b}', '\u{9b}', '\u{202e}']), "{out:?}");
+        assert!(lines(&out)[0].to_string().contains(&json!(kind).to_string()), "{out}{error}");
+    }
+
     // A local file with the plugin's name takes precedence, unless an option such as `--version` implies the gateway's
     // plugin.
     std::fs::write(gateway.path("broken"), component("faulty/trap-third")).unwrap();

@@ -6,6 +6,8 @@ use std::ops::Range;
 use flowsdk::mqtt_serde::mqttv5::Property;
 use flowsdk::mqtt_serde::mqttv5::publish::MqttPublish;
 use serde_json::{Value, json};
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpListener;
 
 use super::{
     INPUTS, connect, create_input, input_status, json_input, publish, put_input, reading, wait_for_status,
@@ -126,6 +128,21 @@ async fn webhook_needs_its_secret_and_enforces_limits() {
 }
 
 /// An input that reads the other gateway as its administrator. `fields` are further fields of `broker`.
+#[tokio::test]
+async fn concurrent_update_does_not_restore_a_replaced_secret() {
+    let gateway = Gateway::builder().env("TIDEGATE_FAULT", "slow-at:before-commit").start().await;
+    let spec = |webhook: Value| with_fields(json_input("up/+"), &json!({"webhook": webhook}));
+    create_input(&gateway, "hook", &spec(json!({}))).await;
+    // The second request arrives while the first one commits, and asks to keep the secret.
+    let (replacing, keeping) = tokio::join!(
+        put_input(&gateway, "hook", &spec(json!({"secret": SECRET}))).into_future(),
+        put_input(&gateway, "hook", &with_small_quota(spec(json!({})))).into_future(),
+    );
+    replacing.expect(200);
+    assert!(matches!(keeping.status, 200 | 409), "{}", keeping.text());
+    post_to_webhook(&gateway, "edge/hook/up/a", reading(1)).bearer(SECRET).await.expect(202);
+}
+
 fn broker_input(filter: &str, url: &str, fields: &Value) -> Value {
     let broker = with_fields(json!({"url": url, "user": USER, "password": PASSWORD}), fields);
     with_fields(json_input(filter), &json!({"broker": broker}))
@@ -250,6 +267,26 @@ async fn other_broker_keeps_messages_while_the_gateway_is_down_or_full() {
         .expect_error(422, "push.allowed_networks");
     create_input(&remote, "own", &broker_input("a/+", &by_name, &json!({}))).await;
     wait_for_connection_error(&remote, "own", "push.allowed_networks").await;
+}
+
+#[tokio::test]
+async fn broker_that_never_confirms_the_subscription_is_reported() {
+    const CONNACK: [u8; 4] = [0x20, 2, 0, 0];
+    let gateway = Gateway::with_config("[push]\nallowed_networks = '127.0.0.0/8'\ntimeout_seconds = 1").await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("mqtt://{}", listener.local_addr().unwrap());
+    create_input(&gateway, "in", &broker_input("a/+", &url, &json!({"version": "mqtt3.1.1"}))).await;
+    let silent_broker = async {
+        loop {
+            let (mut socket, _) = listener.accept().await.unwrap();
+            let _ = socket.write_all(&CONNACK).await;
+            let _ = tokio::io::copy(&mut socket, &mut tokio::io::sink()).await;
+        }
+    };
+    tokio::select! {
+        () = wait_for_connection_error(&gateway, "in", "has not confirmed the subscription") => {}
+        _ = silent_broker => {}
+    }
 }
 
 async fn append_record(gateway: &Gateway, key: &str, payload: Option<String>) {
