@@ -177,6 +177,26 @@ async fn topic_access_requires_roles() {
 
 // An operator can see whether a subscriber is connected, when it last acknowledged, and its backlog. This reveals a
 // queue that keeps growing after its client has gone.
+// Acknowledged messages are deleted in a later commit, so a kill can leave some in the database.
+#[tokio::test]
+async fn messages_that_await_deletion_do_not_affect_the_backlog_after_a_restart() {
+    let mut gateway = Gateway::start().await;
+    let device = gateway.device("pump").await;
+    gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
+    gateway.consumer("Sub1", "subA").await.close().await;
+    for value in 0..3 {
+        gateway.measure(&device, "t", value).await;
+    }
+    gateway.stop().await;
+    let acknowledge_two = "UPDATE cursor SET hi = (SELECT max(id) FROM msg)";
+    sqlx::query(acknowledge_two).execute(&mut gateway.database().await).await.unwrap();
+    gateway.start_process().await;
+    let topic = get(&gateway, &management_path("edge", "/topics/Sub1/types/persistent")).await;
+    let subscriber = get_subscriber(&gateway, "Sub1", "subA").await;
+    assert_eq!(subscriber["unackMsgBacklog"], 1);
+    assert_eq!(subscriber["backlogUsagePercentage"], topic["backlogUsagePercentage"]);
+}
+
 #[tokio::test]
 async fn subscriber_shows_connection_backlog_and_last_ack() {
     let mut gateway = Gateway::start().await;

@@ -139,16 +139,16 @@ async fn load_messages(
                 topics.times().push(id, ms);
                 continue;
             }
+            if !log.consumers.values().any(|consumer| consumer.needs(id)) {
+                garbage.push(id);
+                continue;
+            }
             for consumer in log.consumers.values_mut() {
                 if consumer.needs(id) {
                     refs += 1;
                 } else {
                     consumer.done_bytes += u64::from(len);
                 }
-            }
-            if refs == 0 {
-                garbage.push(id);
-                continue;
             }
             log.push(TopicEntry { id, len, refs, slot });
             topics.times().push(id, ms);
