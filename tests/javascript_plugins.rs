@@ -222,7 +222,7 @@ async fn slow_loading_script_works_after_a_restart() {
     assert_eq!(gateway.metric("tidegate_plugin_faults_total").await, 0.0, "{}", gateway.stderr());
 
     // With a shorter timeout the plugin is unavailable. It recovers when the timeout is raised again.
-    std::fs::write(gateway.path("config.toml"), "[plugins]\nconfigure_ms = 1\n").unwrap();
+    std::fs::write(gateway.path("config.toml"), "[plugins]\nconfigure_ms = 1\ncall_ms = 1\n").unwrap();
     gateway.restart().await;
     gateway.measure(&other, "t", 3).await;
     assert_eq!(gateway.metric("tidegate_messages_held").await, 1.0, "{}", gateway.stderr());

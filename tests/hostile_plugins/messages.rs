@@ -168,21 +168,31 @@ async fn slow_plugin_within_its_timeout_processes_every_message() {
 async fn busy_tenant_does_not_starve_others() {
     let gateway = Gateway::start().await;
     let tenant = Tenant::attacker(&gateway).await;
-    const BUSY: &str = "() => { let sum = 0; for (let i = 0; i < 10_000; i++) sum += i; return sum > 0; }";
+    const BUSY: &str = "(message) => {
+        let sum = 0;
+        for (let i = message.body.c8y_Reading.R.value; i > 0; i--) sum += i;
+        return sum > 0;
+    }";
     tenant.script("busy&world=filter", BUSY).await.expect(201);
     let device = tenant.device("Busy", extension_with("filters", "busy")).await;
     let _consumer = tenant.consumer("Busy").await;
     let mut bystanders = Bystanders::new(&gateway).await;
-    let done = CancellationToken::new();
-    let large_request = async {
-        let started = Instant::now();
-        post_bulk(&tenant, (0..2_000).map(|value| (&device, value))).await.expect(201);
-        done.cancel();
-        started.elapsed()
-    };
-    let is_done = |_: usize| done.is_cancelled();
-    let (took, stats) = tokio::join!(large_request, bystanders.filtered.run(&is_done));
-    assert!(stats.worst < took / 4, "{stats} during a request that took {took:.1?}");
+    // The request must last for many time slices, so a faster machine gets more work.
+    for iterations in [10_000, 30_000, 100_000, 300_000] {
+        let done = CancellationToken::new();
+        let large_request = async {
+            let started = Instant::now();
+            post_bulk(&tenant, (0..2_000).map(|_| (&device, iterations))).await.expect(201);
+            done.cancel();
+            started.elapsed()
+        };
+        let is_done = |_: usize| done.is_cancelled();
+        let (took, stats) = tokio::join!(large_request, bystanders.filtered.run(&is_done));
+        if took >= Duration::from_secs(1) {
+            return assert!(stats.worst < took / 4, "{stats} during a request that took {took:.1?}");
+        }
+    }
+    panic!("no request took long enough");
 }
 
 // A fault in one subscription does not reset the plugin's state in another.
