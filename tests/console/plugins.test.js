@@ -63,6 +63,19 @@ test("plugins", async (t) => {
     await page.getByRole("link", { name: "hot-one" }).click();
     await page.getByRole("link", { name: "cloud" }).waitFor();
     await checkPage(page, "plugin");
+    const readsLeftToRight = await page.locator(".notice bdi").first().evaluate((reason) => {
+      const walker = document.createTreeWalker(reason, window.NodeFilter.SHOW_TEXT);
+      while (!walker.nextNode().data.includes("(line"));
+      const [first, second] = [1, 2].map((offset) => {
+        const range = document.createRange();
+        const start = walker.currentNode.data.indexOf("(line") + offset;
+        range.setStart(walker.currentNode, start);
+        range.setEnd(walker.currentNode, start + 1);
+        return range.getBoundingClientRect().left;
+      });
+      return first < second;
+    });
+    assert.ok(readsLeftToRight, "the override in the script's error must not reverse the line number");
     await click("Lift the quarantine");
     await seeToast("Lifted the quarantine.");
     assert.equal(await quarantine(), undefined);

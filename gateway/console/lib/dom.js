@@ -8,14 +8,36 @@
  * @typedef {Record<string, string | number | boolean | null | undefined | ((event: any) => unknown)>} Attributes
  */
 
+const DIRECTION_OVERRIDE = /([\u202d\u202e])/;
+
+const MAX_OVERRIDES = 100;
+
 /**
+ * A direction override would reverse the rest of the text, such as the line number after a script's error. In a span of
+ * its own it has no effect, because the style sheet isolates spans.
+ * @param {string} text
+ */
+function containOverrides(text) {
+  const parts = text.split(DIRECTION_OVERRIDE);
+  // So many elements would slow the page down.
+  if (parts.length === 1 || parts.length > 2 * MAX_OVERRIDES + 1) return text;
+  const span = document.createElement("span");
+  span.append(...parts.map((part, index) =>
+    index % 2 === 0 ? part : Object.assign(document.createElement("span"), { textContent: part })));
+  return span;
+}
+
+/**
+ * @param {Element} parent
  * @param {Child[]} children
  * @returns {(Node | string)[]}
  */
-function toNodes(children) {
+function toNodes(parent, children) {
+  const takesOnlyText = parent instanceof SVGElement || ["textarea", "option"].includes(parent.localName);
   return children.flat(2).flatMap((child) => {
     if (child === null || child === undefined || child === false) return [];
-    return [child instanceof Node ? child : String(child)];
+    if (child instanceof Node) return child;
+    return takesOnlyText ? String(child) : containOverrides(String(child));
   });
 }
 
@@ -31,7 +53,7 @@ function populate(element, attributes, children) {
     else if (value === true) element.setAttribute(name, "");
     else if (value !== false && value !== null && value !== undefined) element.setAttribute(name, String(value));
   }
-  element.append(...toNodes(children));
+  element.append(...toNodes(element, children));
   return element;
 }
 
@@ -76,7 +98,7 @@ export function fill(parent, ...children) {
   const focused = document.activeElement;
   const focusable = () => /** @type {HTMLElement[]} */ ([...parent.querySelectorAll(FOCUSABLE)]);
   const index = parent.contains(focused) ? focusable().findIndex((element) => element === focused) : -1;
-  parent.replaceChildren(...toNodes(children));
+  parent.replaceChildren(...toNodes(parent, children));
   if (index < 0 || !focused) return;
   const candidates = focusable();
   const href = focused.getAttribute("href");

@@ -112,8 +112,9 @@ function conflictNotice(stored) {
     stored?.discard();
     location.reload();
   };
-  const element = notice("bad", "Nothing was saved: the settings were changed elsewhere after you began to edit them. ",
-    button("Discard my edits and reload", startAgain, { small: true }));
+  const element = notice("bad",
+    h("p", null, "Nothing was saved: the settings were changed elsewhere after you began to edit them."),
+    h("div", { class: "row" }, button("Discard my edits and reload", startAgain, { small: true })));
   element.role = "alert";
   return element;
 }

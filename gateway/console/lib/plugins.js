@@ -6,6 +6,21 @@ import { PLUGINS } from "./resources.js";
 
 /** @typedef {{plugin: string, version?: number, settings?: any}} PluginUse As in an input or a subscription. */
 
+export const BUILT_IN_DESCRIPTIONS = /** @type {Record<string, string>} */ ({
+  threshold: "Forwards values above or below a limit.",
+  deadband: "Forwards values that changed by more than a band.",
+  "rate-limit": "Forwards one message per device in a set time.",
+  sampling: "Forwards every nth message of a device.",
+  geofence: "Forwards positions inside or outside a fence.",
+  "unit-conversion": "Multiplies a series by a factor, and adds an offset.",
+  window: "Emits the mean, minimum, maximum and count per time window.",
+  "fragments-to-copy": "Keeps only the fragments that the subscription names. It has no settings.",
+  "type-filter": "Forwards the types that the subscription names.",
+  json: "Makes a series of every number in a JSON payload.",
+  senml: "Reads SenML in JSON (RFC 8428).",
+  "ngsi-metadata": "Changes the metadata that is sent with NGSI-LD notifications.",
+});
+
 /**
  * @param {any} plugin
  * @returns {string} The kind of its latest version.

@@ -5,7 +5,7 @@ import { deleteButton } from "../lib/delete-button.js";
 import { fill, h, isolate } from "../lib/dom.js";
 import { bytes, count, number } from "../lib/format.js";
 import { navigate } from "../lib/page.js";
-import { faultCount, fetchPluginFile, stepsOf, worldOf } from "../lib/plugins.js";
+import { BUILT_IN_DESCRIPTIONS, faultCount, fetchPluginFile, stepsOf, worldOf } from "../lib/plugins.js";
 import { INPUTS, PLUGINS, SUBSCRIPTIONS, getAll } from "../lib/resources.js";
 import { hasRole } from "../lib/session.js";
 import { pageOf, pagedTable } from "../lib/table.js";
@@ -63,6 +63,7 @@ async function renderList(page) {
     columns: [
       { title: "Name", cell: ({ name }) => h("a", { href: path`#/plugins/${name}` }, name) },
       { title: "Kind", cell: worldOf },
+      builtIn && { title: "Purpose", cell: ({ name }) => BUILT_IN_DESCRIPTIONS[name] },
       { title: "Used by", cell: (plugin) => usedBy(versionsOf(plugin)) },
       !builtIn && { title: "Latest version", kind: "number", cell: ({ versions }) => `v${versions.at(-1)?.version}` },
     ],

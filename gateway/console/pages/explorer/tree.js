@@ -1,7 +1,7 @@
 // The topic tree. It loads one page of each open level, and follows the keyboard pattern of an ARIA tree.
 
 import { get } from "../../lib/api.js";
-import { h } from "../../lib/dom.js";
+import { fill, h } from "../../lib/dom.js";
 import { ago } from "../../lib/format.js";
 import { icon } from "../../lib/icons.js";
 import { payloadExcerpt } from "../../lib/payload.js";
@@ -62,7 +62,7 @@ function showValue(row, message) {
   const [, , value, age] = row.element.children;
   const texts = message ? [payloadExcerpt(message), ago(message.time)] : ["", ""];
   [value, age].forEach((cell, index) => {
-    if (cell.textContent !== texts[index]) cell.textContent = texts[index];
+    if (cell.textContent !== texts[index]) fill(cell, texts[index]);
   });
 }
 

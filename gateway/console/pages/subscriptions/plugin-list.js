@@ -4,23 +4,12 @@ import { fill, h } from "../../lib/dom.js";
 import { field, input, select, textArea } from "../../lib/form.js";
 import { capitalize } from "../../lib/format.js";
 import { parseJsonField } from "../../lib/json.js";
-import { choicesOf, exampleSettings } from "../../lib/plugins.js";
+import { BUILT_IN_DESCRIPTIONS, choicesOf, exampleSettings } from "../../lib/plugins.js";
 import { button } from "../../lib/ui.js";
 
 /** @typedef {{plugin: string, version?: number, settings: string}} PluginRow */
 
 const MAX_PLUGINS = 8;
-
-const BUILT_IN_HINTS = /** @type {Record<string, string>} */ ({
-  threshold: "Forwards values above or below a limit.",
-  deadband: "Forwards values that changed by more than the band.",
-  "rate-limit": "Forwards one message per device in this time.",
-  sampling: "Forwards every nth message of a device.",
-  geofence: "Forwards positions inside or outside a fence.",
-  "unit-conversion": "Multiplies a series by the factor, and adds the offset.",
-  window: "Emits the mean, minimum, maximum and count per time window.",
-  "fragments-to-copy": "Removes the other fragments at this position instead of last. It has no settings.",
-});
 
 /**
  * The rows are stored as JSON in one hidden control, so that the form's draft includes them.
@@ -93,7 +82,7 @@ export function pluginList(kind, uses, plugins) {
         field(capitalize(name), plugin), Boolean(row.version) && field("Version", version),
         move("Up", index - 1), move("Down", index + 1),
         button("Remove", remove, { label: `Remove ${name}`, small: true })),
-      field(`Settings of ${name}`, settings, !row.version && BUILT_IN_HINTS[row.plugin]));
+      field(`Settings of ${name}`, settings, !row.version && BUILT_IN_DESCRIPTIONS[row.plugin]));
   }
 
   function show() {
