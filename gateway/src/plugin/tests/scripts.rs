@@ -238,7 +238,7 @@ async fn slow_configuration_is_allowed_and_isolated() {
     assert!(filtered == [Ok(true)] && transformed[0].is_ok(), "{filtered:?}");
     assert!(fast_done < slow_done, "the later call finishes first");
     assert_eq!(plugins.usage(&"t1".into(), slow.plugin().id()).faults, [0; PluginFault::KINDS.len()]);
-    let short_timeout = start(&PluginLimits { configure_ms: 1, ..quick_limits() });
+    let short_timeout = start(&PluginLimits { configure_ms: 1, call_ms: 1, ..quick_limits() });
     let error = script(&short_timeout, World::Filter, SLOW_SCRIPT).await.unwrap_err();
     assert!(error.contains("exceeded its time limit while the script was compiled"), "{error}");
 }
