@@ -1,6 +1,7 @@
 //! Measurements (Cumulocity OpenAPI, "Measurements").
 
 use serde_json::{Value, json};
+use sqlx::Connection as _;
 
 use crate::harness::{
     ADMIN_AUTH_HEADER, Body, Gateway, eventually, measurement, measurement_subscription, raw_request, value_of,
@@ -267,7 +268,11 @@ async fn lists_are_complete_and_ordered_during_indexing() {
     };
     let index_counts = async || -> (i64, i64) {
         let counts = "SELECT (SELECT count(*) FROM measurement_recent), (SELECT count(*) FROM measurement_by_source)";
-        sqlx::query_as(counts).fetch_one(&mut gateway.database().await).await.unwrap()
+        let mut database = gateway.database().await;
+        let counts = sqlx::query_as(counts).fetch_one(&mut database).await.unwrap();
+        // A dropped connection closes in the background. After the kill below, it would remove the write-ahead log.
+        database.close().await.unwrap();
+        counts
     };
     let mut posted = 0;
     while index_counts().await.1 == 0 {

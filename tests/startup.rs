@@ -96,8 +96,7 @@ async fn sigterm_and_sigint_close_consumers_with_1001_and_exit_0() {
         gateway.signal(signal);
         assert_eq!(consumer.wait_for_close().await, Some(1001), "SIG{signal}");
         gateway.wait_for_exit().await;
-        let log = fs::metadata(gateway.data_dir().join("tidegate.db-wal")).map_or(0, |log| log.len());
-        assert_eq!(log, 0, "the write-ahead log was not checkpointed");
+        assert!(!gateway.data_dir().join("tidegate.db-wal").exists(), "the write-ahead log was not removed");
         gateway.start_process().await;
     }
 }

@@ -237,9 +237,10 @@ async fn shut_down(
     if tokio::time::timeout(CONSUMER_CLOSE_TIMEOUT, app.tasks.wait()).await.is_err() {
         tracing::warn!("some consumers did not close in time");
     }
-    app.writer.stop().await;
+    // The writer must close last, because a read-only connection cannot remove the write-ahead log.
     app.store.close().await;
     app.long_reads.close().await;
+    app.writer.stop().await;
     writer.await?.context("cannot close the database")?;
     app.plugins.stop();
     Ok(())
