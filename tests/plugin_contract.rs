@@ -1,5 +1,5 @@
 //! Plugins built for one version of `wit/plugin.wit` keep working within that major version. The components in
-//! `contract-1.0.0` and `contract-1.1.0` were built for those versions, and are never rebuilt.
+//! the `contract-*` folders were built for those versions, and are never rebuilt.
 
 use std::fs;
 

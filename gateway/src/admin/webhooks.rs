@@ -50,6 +50,7 @@ pub(super) async fn receive(
         time_ms: app.clock.now_ms(),
         properties: properties(&parts),
         transport: active.spec.source.transport().to_owned(),
+        user: None,
     };
     match input.queue.append(vec![message], Vec::new()).await {
         Ok(()) => Ok(StatusCode::ACCEPTED),

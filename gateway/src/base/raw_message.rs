@@ -21,6 +21,9 @@ pub struct RawMessage {
     /// `mqtt`, `webhook` or `stream`.
     #[prost(string, tag = "6")]
     pub transport: String,
+    /// The user that published it to the gateway's own broker.
+    #[prost(string, optional, tag = "7")]
+    pub user: Option<String>,
 }
 
 /// A property of a [`RawMessage`].

@@ -334,7 +334,7 @@ fn complete(
 
 fn record_loss(routed: &RoutedMessage, explanation: &str) {
     let (topic, payload, tenant) = (&*routed.message.topic, &*routed.message.payload, Some(&routed.tenant));
-    let (reason, client) = (RefusalReason::Interrupted, &*routed.publisher);
+    let (reason, client) = (RefusalReason::Interrupted, &*routed.publisher.client_id);
     RefusedPublication { reason, tenant, client, topic, payload, explanation }.record(1);
 }
 

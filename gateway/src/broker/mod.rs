@@ -39,7 +39,7 @@ mod subscriptions;
 pub use self::administration::{ConnectionSummary, RetainedSummary, SessionSummary, TenantStatistics};
 pub use self::client::BrokerSession;
 pub use self::drops::{DropReason, DropSummary};
-pub use self::durable_subscribers::DurableSubscriber;
+pub use self::durable_subscribers::{DurableSubscriber, Publisher};
 pub use self::last_messages::{LastMessage, RecentCursor, TopicNode};
 pub use self::permissions::TopicPermissions;
 pub use self::recent::MAX_PREVIEW_BYTES;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
-use super::durable_subscribers::DurableSubscriber;
+use super::durable_subscribers::{DurableSubscriber, Publisher};
 use super::queue::UnreferencedIds;
 use super::session_state::{ClientSignals, SessionState};
 use super::subscriptions::{Receiver, SessionId};
@@ -24,8 +24,7 @@ pub(super) struct RoutedMessage {
     pub(super) message: Arc<ApplicationMessage>,
     pub(super) receivers: Vec<Receiver>,
     pub(super) durable_subscribers: Vec<Arc<dyn DurableSubscriber>>,
-    /// The client id of the publisher.
-    pub(super) publisher: Arc<str>,
+    pub(super) publisher: Publisher,
     /// The publisher's session and packet id, if they must be stored for QoS 2.
     pub(super) qos_2_id: Option<(SessionId, u16)>,
 }

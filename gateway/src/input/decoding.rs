@@ -8,6 +8,7 @@ use super::held::HeldIndex;
 use super::queue::QueuedMessage;
 use super::spec::ActiveInput;
 use crate::base::message::SourceId;
+use crate::base::raw_message::RawMessage;
 use crate::cumulocity::App;
 use crate::cumulocity::mixed_batch::ParsedObject;
 use crate::engine::plugin_state::{SourceState, StateChanges, StateLimits, StateTable};
@@ -51,6 +52,8 @@ pub(super) struct DecodedBatch<'a> {
     pub(super) objects: Vec<(PlannedDevice, ParsedObject)>,
     pub(super) devices: DevicePlan<'a>,
     pub(super) states: StateChanges,
+    /// The decoded messages with what the decoder returned, for the input's notices.
+    pub(super) outcomes: Vec<(Arc<RawMessage>, Arc<StatefulOutcome>)>,
 }
 
 /// What decoding a batch depends on.
@@ -83,8 +86,14 @@ impl BatchDecoder<'_> {
         let mut results =
             call_stateful(&self.app.plugins, decoder, canary.as_deref(), inputs, validate).await.into_iter();
 
-        let (dispositions, objects, states) = (Vec::new(), Vec::new(), StateChanges::default());
-        let (mut decoded, mut failed) = (DecodedBatch { dispositions, objects, devices, states }, HashSet::new());
+        let mut decoded = DecodedBatch {
+            dispositions: Vec::new(),
+            objects: Vec::new(),
+            devices,
+            states: StateChanges::default(),
+            outcomes: Vec::new(),
+        };
+        let mut failed = HashSet::new();
         // Sources whose later results build on a state that was rejected. The next batch decodes them again.
         let mut outdated = HashSet::new();
         for (queued, source) in items() {
@@ -107,7 +116,7 @@ impl BatchDecoder<'_> {
                 Some(Ok(outcome)) => {
                     let added = match refusal {
                         Some(reason) => Err(reason.to_owned()),
-                        None => decoded.add(self, source, &outcome, message.time_ms),
+                        None => decoded.add(self, source, &outcome, message),
                     };
                     if added.is_err() && outcome.state != self.states.get_staged(&decoded.states, &(0, source.clone()))
                     {
@@ -138,10 +147,10 @@ impl DecodedBatch<'_> {
         decoder: &BatchDecoder<'_>,
         source: &SourceId,
         outcome: &Arc<StatefulOutcome>,
-        time_ms: i64,
+        message: &Arc<RawMessage>,
     ) -> Result<(), String> {
         let (config, instance) = (&decoder.app.config, &decoder.active.decoder);
-        let objects = parse_objects(outcome, time_ms, config).map_err(|fault| reject(instance, &fault))?;
+        let objects = parse_objects(outcome, message.time_ms, config).map_err(|fault| reject(instance, &fault))?;
         let devices_before = self.devices.new_count();
         let objects = self.devices.add(objects)?;
         let state = SourceState { bytes: outcome.state.clone(), wake_ms: None };
@@ -152,6 +161,7 @@ impl DecodedBatch<'_> {
             return Err(reject(instance, &fault));
         }
         self.objects.extend(objects);
+        self.outcomes.push((message.clone(), outcome.clone()));
         Ok(())
     }
 }

@@ -46,6 +46,7 @@ impl Input {
     pub(super) fn set_active(&self, active: Arc<ActiveInput>) {
         let rejects_when_full = active.spec.rejects_when_full;
         *self.active.write() = active;
+        self.queue.notices.clear();
         self.queue.set_quota(self.quota_bytes(), rejects_when_full);
         self.queue.wakeup.notify_one();
     }

@@ -11,11 +11,12 @@ use prost::Message as _;
 use sqlx::SqlitePool;
 use tokio::sync::Notify;
 
+use super::notices::InputNotices;
 use super::statistics::InputStatistics;
 use crate::base::clock::Clock;
 use crate::base::message::Tenant;
 use crate::base::raw_message::{RawMessage, RawProperty};
-use crate::broker::DurableSubscriber;
+use crate::broker::{DurableSubscriber, Publisher};
 use crate::engine::writer::{Change, WriteError, Writer};
 use crate::http::shared_state::SharedState;
 use crate::mqtt::codec::readable_properties;
@@ -102,6 +103,7 @@ pub(crate) struct InputQueue {
     pub(crate) id: u64,
     pub(crate) tenant: Tenant,
     pub(crate) name: Arc<str>,
+    pub(crate) notices: InputNotices,
     /// Wakes the worker.
     pub(super) wakeup: Notify,
     state: Mutex<QueueState>,
@@ -132,7 +134,8 @@ impl InputQueue {
             }
         }
         let (store, writer, clock) = (shared.store.clone(), shared.writer.clone(), shared.clock.clone());
-        Ok(Self { id, tenant, name, wakeup: Notify::new(), state: Mutex::new(state), store, writer, clock })
+        let notices = InputNotices::default();
+        Ok(Self { id, tenant, name, notices, wakeup: Notify::new(), state: Mutex::new(state), store, writer, clock })
     }
 
     pub(super) fn set_quota(&self, quota_bytes: u64, rejects_when_full: bool) {
@@ -147,7 +150,7 @@ impl InputQueue {
         messages: Vec<RawMessage>,
         mut statements: Vec<Statement>,
     ) -> Result<(), AppendError> {
-        if let Some(reason) = messages.first().and_then(|first| self.refusal(first.encoded_len())) {
+        if let Some(reason) = messages.first().and_then(|first| self.quota_refusal(first.encoded_len())) {
             return Err(AppendError::Full(reason));
         }
         let seqs: Vec<u64> = messages.into_iter().map(|message| self.stage_raw(message, &mut statements)).collect();
@@ -290,10 +293,8 @@ impl InputQueue {
     pub(crate) fn update_statistics(&self, update: impl FnOnce(&mut InputStatistics)) {
         update(&mut self.state.lock().statistics);
     }
-}
 
-impl DurableSubscriber for InputQueue {
-    fn refusal(&self, message_bytes: usize) -> Option<String> {
+    fn quota_refusal(&self, message_bytes: usize) -> Option<String> {
         let mut state = self.state.lock();
         let used = state.waiting_bytes + state.held_bytes;
         // An empty input accepts any message, because a sender would otherwise resend a large one forever.
@@ -308,16 +309,23 @@ impl DurableSubscriber for InputQueue {
         let (name, quota) = (&self.name, state.quota_bytes);
         Some(format!("the input '{name}' has reached its quota of {quota} bytes; see 'tidegate input show {name}'"))
     }
+}
 
-    fn stage(&self, message: &ApplicationMessage, client_id: &str, statements: &mut Vec<Statement>) -> u64 {
+impl DurableSubscriber for InputQueue {
+    fn refusal(&self, message: &ApplicationMessage, _: &Publisher) -> Option<String> {
+        self.quota_refusal(message.bytes())
+    }
+
+    fn stage(&self, message: &ApplicationMessage, publisher: &Publisher, statements: &mut Vec<Statement>) -> u64 {
         let properties = readable_properties(&message.properties).into_iter();
         let message = RawMessage {
             topic: message.topic.clone(),
-            client_id: client_id.to_owned(),
+            client_id: publisher.client_id.to_string(),
             payload: message.payload.clone(),
             time_ms: self.clock.now_ms(),
             properties: properties.map(|(name, value)| RawProperty { name, value }).collect(),
             transport: "mqtt".to_owned(),
+            user: Some(publisher.user.to_string()),
         };
         self.stage_raw(message, statements)
     }

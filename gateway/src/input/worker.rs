@@ -200,7 +200,8 @@ impl InputWorker {
         let (app, queue) = (&self.context.app, &self.queue);
         let decoder = BatchDecoder { app, active, held: &self.held, states: &self.states };
         let devices = DevicePlan::new(app, &queue.tenant, &active.spec, self.created_devices);
-        let DecodedBatch { dispositions, objects, devices, states } = decoder.decode(batch, devices, refusal).await;
+        let DecodedBatch { dispositions, objects, devices, states, outcomes } =
+            decoder.decode(batch, devices, refusal).await;
         if dispositions.is_empty() {
             return Err(WriteError::Stopping.into());
         }
@@ -223,6 +224,7 @@ impl InputWorker {
         fault_points::point("input-decoded");
         store_objects(app, &self.caller, objects, Change { statements, effect, ..Change::default() }).await?;
         fault_points::point("input-committed");
+        queue.notices.record_decoded(&outcomes, app.clock.now_ms());
         self.states.apply(states);
         self.apply(batch, &dispositions, object_count);
         Ok(dispositions)

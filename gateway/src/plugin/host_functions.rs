@@ -11,8 +11,9 @@ use super::bindings::filter::tidegate::plugin::{body_access, log, source_access,
 use super::cpu_time::{CpuBudget, CpuStopwatch};
 use super::json_pointer::PointerValue;
 use super::memory_limiter::MemoryLimiter;
-use super::{PluginId, PluginInstance, PluginLimits, json_pointer as pointer};
+use super::{DecoderNotices, PluginId, PluginInstance, PluginLimits, json_pointer as pointer};
 use crate::base::message::{Message, SourceId, Tenant};
+use crate::base::raw_message::RawMessage;
 use crate::base::telemetry::LogThrottle;
 
 /// The limit on guest text that is shown to a user or logged.
@@ -110,6 +111,10 @@ pub(super) struct HostState {
     pub(super) budget: CpuBudget,
     /// Set during a call of a filter.
     pub(super) batch: Option<CallBatch>,
+    /// Set during a call of a decoder.
+    pub(super) raw_message: Option<Arc<RawMessage>>,
+    /// What a decoder has reported during its current call.
+    pub(super) notices: DecoderNotices,
     /// The lines logged since the last call began, or during configuration.
     pub(super) log_lines: Vec<LogLine>,
     log_throttle: Arc<LogThrottle>,
@@ -130,6 +135,8 @@ impl HostState {
             limiter: MemoryLimiter::new(limits, instance.plugin().0.is_script()),
             budget: CpuBudget::new(CpuStopwatch::start_cached(), Duration::ZERO),
             batch: None,
+            raw_message: None,
+            notices: DecoderNotices::default(),
             log_lines: Vec::new(),
             log_throttle: Arc::clone(log_throttle),
             plugin: instance.plugin().id().clone(),

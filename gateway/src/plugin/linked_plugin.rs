@@ -139,7 +139,8 @@ impl World {
         match self {
             Self::Filter => &["types", "body-access", "source-access", "log"],
             Self::Transform | Self::Processor => &["types", "source-access", "log"],
-            Self::Metadata | Self::Decoder => &["types", "log"],
+            Self::Metadata => &["types", "log"],
+            Self::Decoder => &["types", "log", "notices", "sender"],
         }
     }
 }

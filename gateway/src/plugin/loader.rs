@@ -27,7 +27,7 @@ const BROWSER_IMPORT: &str = "__wbindgen_placeholder__";
 
 /// The package and version of `wit/plugin.wit`. Versions with the same major number are compatible.
 const PACKAGE: &str = "tidegate:plugin/";
-const VERSION: &str = "1.2.0";
+const VERSION: &str = "1.3.0";
 
 /// The component that runs scripts, in any world.
 pub(super) const SCRIPT_RUNNER_NAME: &str = "script-runner";

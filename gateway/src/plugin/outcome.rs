@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 
-use super::PluginId;
+use super::{DecoderNotices, PluginId};
 use crate::base::message::Message;
 
 /// Why a plugin returned no result for a message. The texts come from the guest or from wasmtime. They are truncated
@@ -110,6 +110,8 @@ pub struct StatefulOutcome {
     pub wake_after_ms: Option<u32>,
     /// Whether the processor counts the message as late.
     pub is_late: bool,
+    /// What a decoder has reported besides its objects.
+    pub notices: DecoderNotices,
 }
 
 /// An object from a decoder. See `decoded-object` in `wit/plugin.wit`.

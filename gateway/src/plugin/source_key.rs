@@ -19,6 +19,7 @@ enum KeyPart {
     Text(Box<str>),
     Topic,
     ClientId,
+    User,
     /// The index of a wildcard.
     Wildcard(usize),
     /// An index into [`SourceKey::pointers`].
@@ -48,6 +49,7 @@ impl SourceKey {
             parts.push(match (name, name.parse::<usize>()) {
                 ("topic", _) => KeyPart::Topic,
                 ("clientId", _) => KeyPart::ClientId,
+                ("user", _) => KeyPart::User,
                 (_, Ok(number @ 1..)) => KeyPart::Wildcard(number - 1),
                 _ if name.starts_with('/') => {
                     json_pointer::check(name)
@@ -55,7 +57,11 @@ impl SourceKey {
                     pointers.push(name);
                     KeyPart::Pointer(pointers.len() - 1)
                 }
-                _ => return Err(format!("{{{name}}} is unknown; use {{topic}}, {{clientId}}, {{1}} or {{/pointer}}")),
+                _ => {
+                    return Err(format!(
+                        "{{{name}}} is unknown; use {{topic}}, {{clientId}}, {{user}}, {{1}} or {{/pointer}}"
+                    ));
+                }
             });
             rest = tail;
         }
@@ -78,6 +84,7 @@ impl SourceKey {
                 KeyPart::Text(text) => key.push_str(text),
                 KeyPart::Topic => key.push_str(&message.topic),
                 KeyPart::ClientId => key.push_str(&message.client_id),
+                KeyPart::User => key.extend(message.user.as_deref()),
                 KeyPart::Wildcard(index) => key.extend(message.wildcards(filter).get(*index).copied()),
                 KeyPart::Pointer(index) => match &values[*index] {
                     PointerValue::Text(text) => key.push_str(text),

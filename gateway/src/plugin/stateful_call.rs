@@ -137,11 +137,11 @@ fn call_guest(live: &mut LiveInstance, input: &StatefulInput, state: &[u8]) -> C
             Ok(process(processor, store, input, state)?.and_then(|processed| {
                 let to_message = |emitted| to_message(emitted, input, store.data(), *is_script, *output_limits);
                 Ok(StatefulOutcome {
-                    objects: Vec::new(),
                     messages: processed.messages.into_iter().map(to_message).collect::<Result<_, _>>()?,
                     state: processed.state.into(),
                     wake_after_ms: processed.wake_after,
                     is_late: processed.late,
+                    ..StatefulOutcome::default()
                 })
             }))
         }
@@ -152,16 +152,19 @@ fn call_guest(live: &mut LiveInstance, input: &StatefulInput, state: &[u8]) -> C
 fn decode(
     decoder: &Decoder,
     store: &mut Store<HostState>,
-    message: &RawMessage,
+    message: &Arc<RawMessage>,
     filter: &str,
     state: &[u8],
 ) -> CallResult {
-    let RawMessage { topic, client_id, payload, time_ms, properties, transport } = message;
+    store.data_mut().raw_message = Some(message.clone());
+    let RawMessage { topic, client_id, payload, time_ms, properties, transport, .. } = &**message;
     let properties: Vec<_> =
         properties.iter().map(|property| decoding::Property { name: &property.name, value: &property.value }).collect();
     let (wildcards, properties) = (&message.wildcards(filter), &properties);
     let message = decoding::RawMessage { transport, topic, wildcards, client_id, payload, time: *time_ms, properties };
     let decoded = decoder.tidegate_plugin_decoding().call_decode(&mut *store, message, state);
+    store.data_mut().raw_message = None;
+    let notices = store.data_mut().notices.take();
     let decoded = decoded.map_err(|error| fault_from_error(store, &error))?;
     let to_object = |decoding::DecodedObject { api, external_id, external_id_type, body }| DecodedObject {
         api,
@@ -172,6 +175,7 @@ fn decode(
     Ok(decoded.map_err(|text| refusal_fault(&text)).map(|decoded| StatefulOutcome {
         objects: decoded.objects.into_iter().map(to_object).collect(),
         state: decoded.state.into(),
+        notices,
         ..StatefulOutcome::default()
     }))
 }

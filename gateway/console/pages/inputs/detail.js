@@ -28,6 +28,7 @@ function viewButton(message) {
     ["Topic", message.topic],
     ["Received", dateTime(message.time)],
     ["Client ID", message.clientId],
+    ["User", message.user],
     ["Properties", properties.length > 0 && properties],
     ["Source key", message.source],
     ["Fault", message.error],
@@ -81,8 +82,13 @@ function counters({ status, quotaBytes }) {
   ];
 }
 
+/** @param {{text: string, topic?: string}} entry */
+function decoderNotice({ text, topic }) {
+  return notice("info", "Notice: ", isolate(text), topic && [" (topic ", h("code", null, topic), ")"]);
+}
+
 /** @param {any} status */
-function problems({ connectionError, storeError, lastFault, heldMessages, dropped, refused }) {
+function problems({ connectionError, storeError, lastFault, heldMessages, dropped, refused, notices }) {
   return [
     connectionError && notice("bad", "Cannot read the source, and keeps trying: ", isolate(connectionError)),
     storeError && notice("bad", "Cannot store decoded objects, and keeps trying: ", isolate(storeError)),
@@ -92,6 +98,7 @@ function problems({ connectionError, storeError, lastFault, heldMessages, droppe
     lastFault && heldMessages === 0 && dropped.fault > 0 && notice("warning",
       `The last fault was at ${dateTime(lastFault.time)}: `, isolate(lastFault.reason), " ",
       viewButton(lastFault.message)),
+    ...notices.map(decoderNotice),
   ].filter(Boolean);
 }
 

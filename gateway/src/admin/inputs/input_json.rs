@@ -7,7 +7,7 @@ use super::INPUTS_PATH;
 use super::raw_json::render_raw;
 use crate::base::timestamps::format_ms;
 use crate::engine::subscription_extension::PluginRef;
-use crate::input::{Input, InputFault, InputStatistics};
+use crate::input::{Input, InputFault, InputNotice, InputStatistics};
 
 /// An input as the API renders and accepts it.
 #[derive(Serialize, Deserialize)]
@@ -48,6 +48,7 @@ impl InputJson {
             "onFull": if spec.rejects_when_full { "reject" } else { "evict-oldest" },
             "status": render_status(statistics),
         });
+        fields["status"]["notices"] = input.queue.notices.list().iter().map(render_notice).collect();
         if let Some(template) = &spec.source_key {
             fields["sourceKey"] = template.as_str().into();
         }
@@ -60,6 +61,15 @@ impl InputJson {
     pub(crate) fn to_text(&self) -> String {
         serde_json::to_string(self).expect("invariant: the fields are an object")
     }
+}
+
+fn render_notice(InputNotice { notice, count, time_ms, topic }: &InputNotice) -> Value {
+    let mut rendered =
+        json!({"subject": notice.subject, "text": notice.text, "count": count, "time": format_ms(*time_ms)});
+    if let Some(topic) = topic {
+        rendered["topic"] = Value::from(&**topic);
+    }
+    rendered
 }
 
 fn render_status(statistics: &InputStatistics) -> Value {

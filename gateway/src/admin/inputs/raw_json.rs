@@ -8,7 +8,7 @@ use crate::base::json::{self, InvalidInput, JsonFields};
 use crate::base::raw_message::{RawMessage, RawProperty};
 use crate::base::timestamps;
 
-const FIELDS: [&str; 7] = ["topic", "clientId", "time", "payload", "payloadBase64", "properties", "transport"];
+const FIELDS: [&str; 8] = ["topic", "clientId", "user", "time", "payload", "payloadBase64", "properties", "transport"];
 /// Clients may send back a held message as they have read it.
 const HELD_FIELDS: [&str; 2] = ["source", "error"];
 const TRANSPORTS: [&str; 3] = ["mqtt", "webhook", "stream"];
@@ -25,6 +25,9 @@ pub(crate) fn render_raw(message: &RawMessage) -> Value {
     });
     if !message.transport.is_empty() {
         rendered["transport"] = message.transport.as_str().into();
+    }
+    if let Some(user) = &message.user {
+        rendered["user"] = user.as_str().into();
     }
     add_payload(&mut rendered, &message.payload);
     rendered
@@ -72,6 +75,7 @@ pub(crate) fn parse_raw(fields: &JsonFields<'_>, now_ms: i64) -> Result<RawMessa
         properties: parse_properties(fields.get("properties").unwrap_or("{}"))
             .map_err(|error| error.within("properties"))?,
         transport,
+        user: text("user")?,
     })
 }
 
@@ -120,6 +124,7 @@ mod tests {
                 time_ms: 1_798_270_000_123,
                 properties: vec![property("a", "1"), property("a", "2"), property("a", "3"), property("b", "")],
                 transport: "webhook".to_owned(),
+                user: Some("u".to_owned()),
             };
             let mut rendered = render_raw(&message);
             assert_eq!(rendered["payload"].is_string(), is_text, "{rendered}");

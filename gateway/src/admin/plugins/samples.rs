@@ -23,7 +23,8 @@ use crate::cumulocity::device_data::object::raw_field;
 use crate::cumulocity::fields::parse_id;
 use crate::cumulocity::inventory::external_id_index::SERIAL_TYPE;
 use crate::plugin::{
-    DecodedObject, LogLine, PluginError, PluginFault, ScriptPosition, StatefulOutcome, TrialResult, Verdict, World,
+    DecodedObject, LogLine, Notice, PluginError, PluginFault, ScriptPosition, StatefulOutcome, TrialResult, Verdict,
+    World,
 };
 
 /// Parses `{"api","action","source","type","time","body"}`. Only `body`, a JSON object, is required. `api` defaults to
@@ -201,11 +202,17 @@ struct RenderedResults {
     wake_after_milliseconds: Option<u32>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     late: bool,
+    /// What the decoder reported about the message.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    notices: Vec<Notice>,
+    /// The settings of the decoder that do not match the message.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unmatched: Vec<Notice>,
 }
 
 impl RenderedResults {
     fn new(outcome: &StatefulOutcome, world: World) -> Self {
-        let StatefulOutcome { objects, messages, state, wake_after_ms, is_late } = outcome;
+        let StatefulOutcome { objects, messages, state, wake_after_ms, is_late, notices } = outcome;
         let is_decoder = world == World::Decoder;
         Self {
             objects: is_decoder.then(|| objects.iter().map(RenderedObject::new).collect()),
@@ -213,6 +220,8 @@ impl RenderedResults {
             state_bytes: state.len(),
             wake_after_milliseconds: *wake_after_ms,
             late: *is_late,
+            notices: notices.reported.clone(),
+            unmatched: notices.unconfirmed().cloned().collect(),
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{REFUSAL_WARNING_PERIOD, StatusProblems, format_bytes, pluralize, tenant_suffix};
+use super::{REFUSAL_WARNING_PERIOD, StatusProblems, abbreviate_list, format_bytes, pluralize, tenant_suffix};
 use crate::access::{Principal, Role};
 use crate::base::timestamps::format_duration;
 use crate::input::{Input, InputStatistics};
@@ -33,11 +33,16 @@ pub(super) fn check_inputs(inputs: &[Arc<Input>], viewer: &Principal, now_ms: i6
         refused += statistics.refused;
     }
     problems.sort_by_key(|(state, _)| STATES.iter().position(|known| known == state));
-    let summary = format!(
+    let mut summary = format!(
         "{}, {} waiting; since startup {decoded} decoded, {dropped} dropped, {refused} refused",
         pluralize(inputs.len(), "input"),
         pluralize(waiting, "message")
     );
+    let with_notices = inputs.iter().filter(|input| !input.queue.notices.list().is_empty());
+    let names: Vec<_> = with_notices.map(|input| input.queue.name.to_string()).collect();
+    if !names.is_empty() {
+        summary += &format!("; notices for {}: see `tidegate input show NAME`", abbreviate_list(&names));
+    }
     (summary, problems)
 }
 

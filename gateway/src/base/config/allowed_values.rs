@@ -73,6 +73,7 @@ pub(super) const KEYS: &[(&str, ValueRule)] = &[
     ("mqtt.client_tenant", ValueRule::Tenant),
     ("mqtt.anonymous_user", ValueRule::User),
     ("mqtt.payload_bytes", ValueRule::Number(KIB..=16 * MIB)),
+    ("mqtt.memory_bytes", ValueRule::Number(MIB..=16 * GIB)),
     ("mqtt.retained_bytes", ValueRule::Number(KIB..=16 * GIB)),
     ("mqtt.sessions_per_tenant", ValueRule::Number(1..=1_000_000)),
     ("mqtt.subscriptions_per_client", ValueRule::Number(1..=50_000)),

@@ -37,6 +37,7 @@ impl Default for MqttConfig {
             client_tenant: "edge".to_owned(),
             anonymous_user: None,
             payload_bytes: MIB,
+            memory_bytes: 192 * MIB,
             retained_bytes: 32 * MIB,
             sessions_per_tenant: 10_000,
             subscriptions_per_client: 10_000,

@@ -84,6 +84,8 @@ pub struct MqttConfig {
     pub anonymous_user: Option<String>,
     /// Maximum size of a payload on an ordinary topic.
     pub payload_bytes: usize,
+    /// Memory for the sessions, filters, queues and unfinished packets of all clients together.
+    pub memory_bytes: usize,
     /// Memory for the retained messages of a tenant.
     pub retained_bytes: usize,
     /// Maximum persistent sessions per tenant.
@@ -100,6 +102,21 @@ pub struct MqttConfig {
     pub in_flight: u16,
     /// Maximum keep-alive interval of MQTT 5 clients, or 0 for no limit.
     pub keep_alive_seconds: u16,
+}
+
+impl MqttConfig {
+    /// The part of `memory_bytes` for packets that have not been received completely. It is separate from the rest, so
+    /// that stored sessions cannot keep clients from publishing.
+    #[must_use]
+    pub fn packet_memory_bytes(&self) -> usize {
+        self.memory_bytes / 4
+    }
+
+    /// The part of `memory_bytes` for sessions, with their filters and queues.
+    #[must_use]
+    pub fn session_memory_bytes(&self) -> usize {
+        self.memory_bytes - self.packet_memory_bytes()
+    }
 }
 
 /// The address of a listener, written as an IP address and a port, or `off`.

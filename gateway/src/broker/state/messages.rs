@@ -6,7 +6,7 @@ use super::{BrokerState, session_removed};
 use crate::base::message::Tenant;
 use crate::base::telemetry::{LogThrottle, RefusalReason, RefusedPublication};
 use crate::broker::drops::DropReason;
-use crate::broker::durable_subscribers::DurableSubscriber;
+use crate::broker::durable_subscribers::{DurableSubscriber, Publisher};
 use crate::broker::pending_writes::{QueuedWrite, RoutedMessage};
 use crate::broker::queue::{QueuedMessage, StoredMessage};
 use crate::broker::subscriptions::SessionId;
@@ -21,10 +21,11 @@ impl BrokerState {
     /// Checks a publication, updates the retained message, and chooses the receivers. Refusals are counted and logged.
     pub(in crate::broker) fn route_publication(
         &mut self,
-        publisher: SessionId,
+        id: SessionId,
         message: ApplicationMessage,
     ) -> Result<RoutedMessage, Reason> {
-        let session = self.sessions.get(&publisher).ok_or_else(session_removed)?;
+        let session = self.sessions.get(&id).ok_or_else(session_removed)?;
+        let publisher = Publisher { user: session.user.clone(), client_id: session.client_id.clone() };
         let recent_limits = self.recent_limits.map(|limits| limits.share(self.tenants.len()));
         let tenant = self.tenants.get_mut(&session.tenant).ok_or_else(session_removed)?;
         let mut durable_subscribers: Vec<Arc<dyn DurableSubscriber>> = Vec::new();
@@ -41,7 +42,7 @@ impl BrokerState {
             tenant
                 .durable_subscribers
                 .for_each_match(&message.topic, &mut |found| durable_subscribers.extend_from_slice(found));
-            let text = durable_subscribers.iter().find_map(|subscriber| subscriber.refusal(message.bytes()));
+            let text = durable_subscribers.iter().find_map(|subscriber| subscriber.refusal(&message, &publisher));
             text.map(|text| (RefusalReason::TopicFull, ReasonCode::QuotaExceeded, text))
         };
         if let Some((reason, code, text)) = refusal {
@@ -56,7 +57,7 @@ impl BrokerState {
             self.writes.mark_retained(&session.tenant, message.topic.clone());
         }
         let availability = |id| self.sessions.get(&id)?.availability(&message.topic);
-        let receivers = tenant.subscriptions.receivers_of(&message, publisher, availability);
+        let receivers = tenant.subscriptions.receivers_of(&message, id, availability);
         if let Some(limits) = recent_limits {
             tenant.recent.record(&message, &session.client_id, limits);
             // A tenant's first message makes the shares of the others smaller.
@@ -64,7 +65,7 @@ impl BrokerState {
                 self.tenants.values_mut().for_each(|tenant| tenant.recent.trim(limits));
             }
         }
-        let (tenant, publisher) = (session.tenant.clone(), session.client_id.clone());
+        let tenant = session.tenant.clone();
         Ok(RoutedMessage { tenant, message, receivers, durable_subscribers, publisher, qos_2_id: None })
     }
 

@@ -48,11 +48,17 @@ pub(super) fn input_lines(InputJson { fields, decoder }: &InputJson) -> Vec<Stri
         lines_of(status, "", &["connectionError", "storeError"]),
     ]
     .concat();
+    lines.extend(status["notices"].as_array().into_iter().flatten().map(notice_line));
     if let Some(fault) = status.get("lastFault") {
         lines.push(format!("last fault: {} {}", text(&fault["time"]), text(&fault["reason"])));
         lines.extend(message_lines(&fault["message"]).iter().map(|line| format!("  {line}")));
     }
     escape_lines(&lines)
+}
+
+fn notice_line(notice: &Value) -> String {
+    let topic = notice["topic"].as_str().map(|topic| format!(" on {topic}")).unwrap_or_default();
+    format!("notice: {} (count {}, last at {}{topic})", text(&notice["text"]), notice["count"], text(&notice["time"]))
 }
 
 /// A heading for a raw message, its payload and properties, and for a held message why it is held.

@@ -26,6 +26,10 @@ pub(super) struct ExplainedStep {
     late: bool,
     #[serde(default)]
     log: Vec<StepLogLine>,
+    #[serde(default)]
+    notices: Vec<StepNotice>,
+    #[serde(default)]
+    unmatched: Vec<StepNotice>,
     processor_microseconds: u64,
 }
 
@@ -37,6 +41,11 @@ struct StepFault {
 #[derive(Deserialize)]
 struct StepLogLine {
     level: String,
+    text: String,
+}
+
+#[derive(Deserialize)]
+struct StepNotice {
     text: String,
 }
 
@@ -58,7 +67,7 @@ impl ResultBody {
 }
 
 impl ExplainedStep {
-    /// One line for the call, and an indented one for each result and log line.
+    /// One line for the call, and an indented one for each result, notice and log line.
     pub(super) fn lines(&self) -> Vec<String> {
         let Self { plugin, world, verdict, processor_microseconds, .. } = self;
         let version = self.version.map(|version| format!(" {version}")).unwrap_or_default();
@@ -78,7 +87,8 @@ impl ExplainedStep {
             format!("  {}{device}: {}", result.api, result.content())
         });
         let log = self.log.iter().map(|StepLogLine { level, text }| format!("  log {level}: {text}"));
-        [notes.join(", ")].into_iter().chain(results).chain(log).collect()
+        let notices = self.notices.iter().chain(&self.unmatched).map(|notice| format!("  notice: {}", notice.text));
+        [notes.join(", ")].into_iter().chain(results).chain(notices).chain(log).collect()
     }
 }
 

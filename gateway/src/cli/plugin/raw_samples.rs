@@ -30,6 +30,9 @@ pub(super) struct PayloadArgs {
     /// Client id of the raw message (default: sample)
     #[arg(long, value_name = "ID", requires = "topic")]
     client_id: Option<String>,
+    /// User that published the raw message, for decoders that use {user}
+    #[arg(long, value_name = "NAME", requires = "topic")]
+    publisher: Option<String>,
 }
 
 impl PayloadArgs {
@@ -43,7 +46,7 @@ impl PayloadArgs {
             ensure!(!self.is_given(), "--payload and --hex need --topic");
             return Ok(None);
         };
-        let mut message = json!({"topic": topic, "clientId": self.client_id});
+        let mut message = json!({"topic": topic, "clientId": self.client_id, "user": self.publisher});
         match (&self.payload, &self.hex) {
             (Some(text), _) => message["payload"] = text.as_str().into(),
             (None, Some(bytes)) => message["payloadBase64"] = STANDARD.encode(bytes).into(),

@@ -178,6 +178,7 @@ impl StreamReader {
             time_ms: record.time_ms,
             properties: Vec::new(),
             transport: "stream".to_owned(),
+            user: None,
         })
     }
 
