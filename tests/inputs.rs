@@ -6,7 +6,9 @@ mod common_devices;
 mod devices;
 pub(crate) mod durability;
 mod faults;
+mod identity;
 pub(crate) mod limits;
+mod notices;
 mod routing;
 mod sources;
 

@@ -23,6 +23,7 @@ mod held;
 mod notices;
 mod queue;
 mod registry;
+mod shared_series;
 pub(crate) mod sources;
 mod spec;
 mod statistics;

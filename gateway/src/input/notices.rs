@@ -2,16 +2,20 @@
 //!
 //! Notices are kept in memory, and start afresh when the input changes or the gateway starts.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use super::shared_series::SharedSeries;
 use crate::base::raw_message::RawMessage;
 use crate::plugin::{DecoderNotices, Notice, StatefulOutcome};
 
 /// At this limit, a new notice replaces the one that was reported longest ago.
 const MAX_NOTICES: usize = 32;
 const MAX_TOPIC_BYTES: usize = 256;
+/// The limit on [`NoticeState::users_that_chose_a_device`].
+const MAX_USERS: usize = 256;
 
 /// A notice with how often and where it occurred.
 #[derive(Clone)]
@@ -36,6 +40,8 @@ struct NoticeState {
     expectations: DecoderNotices,
     decoded_messages: u64,
     last_decoded_ms: i64,
+    shared_series: SharedSeries,
+    users_that_chose_a_device: HashSet<Box<str>>,
 }
 
 impl InputNotices {
@@ -53,7 +59,18 @@ impl InputNotices {
             for notice in &outcome.notices.reported {
                 state.add(notice, Some(&message.topic), now_ms);
             }
+            for object in &outcome.objects {
+                state.record_device_name(message, &object.external_id);
+                if let Some(notice) = state.shared_series.check(&message.topic, object) {
+                    state.add(&notice, Some(&message.topic), now_ms);
+                }
+            }
         }
+    }
+
+    /// Whether the decoder has taken a device's name from this user's client id or payload.
+    pub(crate) fn has_chosen_a_device(&self, user: &str) -> bool {
+        self.0.lock().users_that_chose_a_device.contains(user)
     }
 
     /// Forgets all notices, because they may not apply to the input's new settings.
@@ -87,6 +104,17 @@ impl NoticeState {
         self.last_decoded_ms = now_ms;
     }
 
+    fn record_device_name(&mut self, message: &RawMessage, device: &str) {
+        let Some(user) = message.user.as_deref() else { return };
+        let users = &mut self.users_that_chose_a_device;
+        if message.topic.contains(device) || device.contains(user) || users.len() >= MAX_USERS || users.contains(user) {
+            return;
+        }
+        if message.client_id == device || memchr::memmem::find(&message.payload, device.as_bytes()).is_some() {
+            users.insert(user.into());
+        }
+    }
+
     fn add(&mut self, notice: &Notice, topic: Option<&str>, time_ms: i64) {
         let topic = topic.map(|topic| topic[..topic.floor_char_boundary(MAX_TOPIC_BYTES)].into());
         let mut added = InputNotice { notice: notice.clone(), count: 1, time_ms, topic };
@@ -101,5 +129,48 @@ impl NoticeState {
             self.reported.remove(oldest);
         }
         self.reported.push(added);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn notice(subject: &str) -> Notice {
+        Notice { subject: subject.into(), text: subject.into() }
+    }
+
+    fn counts(notices: &InputNotices) -> Vec<String> {
+        notices.list().iter().map(|entry| format!("{} {}", entry.notice.subject, entry.count)).collect()
+    }
+
+    #[test]
+    fn an_expectation_is_listed_until_any_message_confirms_it() {
+        let notices = InputNotices::default();
+        let expected: Arc<[Notice]> = [notice("time"), notice("root")].into();
+        let record = |confirmed| {
+            let reported = DecoderNotices { reported: Vec::new(), expected: expected.clone(), confirmed };
+            let outcome = StatefulOutcome { notices: reported, ..StatefulOutcome::default() };
+            notices.record_decoded(&[(Arc::default(), Arc::new(outcome))], 0);
+        };
+        assert!(counts(&notices).is_empty());
+        record(0b00);
+        assert_eq!(counts(&notices), ["time 1", "root 1"]);
+        record(0b01);
+        record(0b00);
+        assert_eq!(counts(&notices), ["root 3"]);
+    }
+
+    #[test]
+    fn the_notice_that_was_reported_longest_ago_is_replaced_at_the_limit() {
+        let notices = InputNotices::default();
+        for index in 0..MAX_NOTICES {
+            notices.report(&index.to_string(), "", 1);
+        }
+        notices.report("0", "", 2);
+        notices.report("new", "", 3);
+        let counts = counts(&notices);
+        assert_eq!(counts.len(), MAX_NOTICES);
+        assert_eq!([&counts[0], &counts[1], &counts[MAX_NOTICES - 1]], ["0 2", "2 1", "new 1"]);
     }
 }

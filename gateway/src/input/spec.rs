@@ -107,7 +107,7 @@ impl InputSpec {
     }
 
     /// The filter at the gateway's own broker, if that is the source.
-    pub(super) fn local_filter(&self) -> Option<&str> {
+    pub(crate) fn local_filter(&self) -> Option<&str> {
         matches!(self.source, InputSource::Topic).then_some(&self.topic)
     }
 

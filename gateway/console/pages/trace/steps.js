@@ -50,6 +50,11 @@ function contentOf({ body, text, base64 }) {
   return body ?? text ?? base64;
 }
 
+/** @param {{notices?: {text: string}[], unmatched?: {text: string}[]}} call */
+function noticesOf({ notices = [], unmatched = [] }) {
+  return [...notices, ...unmatched].map(({ text }) => h("p", null, "Notice: ", isolate(text)));
+}
+
 /**
  * @param {any} call One of the `steps` of an explanation.
  * @returns {Step}
@@ -64,7 +69,7 @@ function pluginStep(call) {
     const reason = settings && h("p", null, "Its settings are ", h("code", null, settings));
     return { title: `${name} drops it`, tone: "warning", text: [reason, logged] };
   }
-  if (objects) return pass(`${name} makes ${count(objects.length, "object")}`, logged, objects);
+  if (objects) return pass(`${name} makes ${count(objects.length, "object")}`, [noticesOf(call), logged], objects);
   if (messages?.length === 0) {
     const later = h("p", null, "It may emit a result later, such as at the end of a window.");
     return { title: `${name} emits nothing now`, tone: "info", text: [later, logged] };

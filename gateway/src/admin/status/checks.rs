@@ -9,6 +9,7 @@ use axum::extract::State;
 use axum::response::Response;
 use serde_json::{Value, json};
 
+use super::identity_checks::check_identities;
 use super::input_checks::check_inputs;
 use super::kafka_checks::check_kafka;
 use super::mqtt_checks::{check_anonymous_user, check_broker};
@@ -126,7 +127,10 @@ fn collect_status(
     let (summary, mut problems) = check_broker(&broker_stats, &app.config.mqtt, principal, Instant::now());
     problems.extend(check_anonymous_user(&app.config.mqtt, &app.auth, tenant_filter));
     lines.extend(section_lines("mqtt", (summary, problems)));
-    lines.extend(section_lines("inputs", check_inputs(&app.inputs.list(tenant_filter), principal, app.clock.now_ms())));
+    let inputs = app.inputs.list(tenant_filter);
+    let (summary, mut problems) = check_inputs(&inputs, principal, app.clock.now_ms());
+    problems.extend(check_identities(app, &inputs, principal));
+    lines.extend(section_lines("inputs", (summary, problems)));
     lines.extend(section_lines("topics", check_topics(topic_stats, &names)));
     let mut stalled = endpoints.failing_consumers();
     stalled.extend(endpoints.paused_consumers());

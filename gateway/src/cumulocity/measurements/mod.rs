@@ -5,7 +5,7 @@ mod csv;
 pub(crate) mod handlers;
 mod interval;
 pub mod measurement;
-mod series;
+pub(crate) mod series;
 pub(crate) mod series_handlers;
 mod statistics;
 pub(crate) mod supported_series;

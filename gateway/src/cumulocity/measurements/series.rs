@@ -6,21 +6,21 @@ use crate::base::json;
 use crate::base::json::InvalidInput;
 
 /// One value of a series.
-pub(super) struct SeriesPoint<'a> {
-    pub(super) fragment: &'a str,
-    pub(super) series: Cow<'a, str>,
-    pub(super) value: f64,
+pub(crate) struct SeriesPoint<'a> {
+    pub(crate) fragment: &'a str,
+    pub(crate) series: Cow<'a, str>,
+    pub(crate) value: f64,
     /// The value's original text.
-    pub(super) text: &'a str,
+    pub(crate) text: &'a str,
     /// Empty if the series has no unit.
-    pub(super) unit: Cow<'a, str>,
+    pub(crate) unit: Cow<'a, str>,
 }
 
 /// Calls `visit` with every series of a stored measurement, which is JSON that was validated on arrival.
 ///
 /// # Errors
 /// The first error from `visit`.
-pub(super) fn for_each_point(
+pub(crate) fn for_each_point(
     measurement: &str,
     mut visit: impl FnMut(SeriesPoint<'_>) -> Result<(), InvalidInput>,
 ) -> Result<(), InvalidInput> {

@@ -1,0 +1,58 @@
+//! Where an input shows its notices.
+
+use serde_json::{Value, json};
+
+use super::{connect, create_input, input_status, publish, put_input, wait_for_status};
+use crate::harness::Gateway;
+
+fn json_with(filter: &str, settings: &Value) -> Value {
+    json!({"topic": filter, "decoder": {"plugin": "json", "settings": settings}})
+}
+
+fn texts(status: &Value) -> Vec<&str> {
+    status["notices"].as_array().unwrap().iter().map(|notice| notice["text"].as_str().unwrap()).collect()
+}
+
+#[tokio::test]
+async fn a_pointer_that_never_matches_is_shown_until_a_message_matches_it() {
+    let gateway = Gateway::start().await;
+    create_input(&gateway, "plugs", &json_with("tele/+", &json!({"device": "{1}", "time": "/time"}))).await;
+    assert_eq!(texts(&input_status(&gateway, "plugs").await), [""; 0]);
+    let mut client = connect(&gateway, "plug").await;
+    publish(&mut client, "tele/plug1", r#"{"Time":"2026-03-04T08:15:30Z","t":1}"#).await;
+    let status = wait_for_status(&gateway, "plugs", &json!({"decoded": 1})).await;
+    let text = *texts(&status).iter().find(|text| text.contains("/time")).unwrap();
+
+    for command in [&["input", "show", "plugs"][..], &["explain", "--input", "plugs"]] {
+        let (_, output, _) = gateway.run(command, "");
+        assert!(output.contains(&format!("notice: {text}")), "{output}");
+    }
+    let (is_well, output, _) = gateway.run(&["status"], "");
+    assert!(is_well && output.contains("notices for plugs"), "{output}");
+
+    let now = gateway.get("/tidegate/v1/inputs/plugs/samples").await.json()["messages"][0]["time"].take();
+    publish(&mut client, "tele/plug2", json!({"time": now, "t": 2}).to_string()).await;
+    publish(&mut client, "tele/plug1", r#"{"t":3}"#).await;
+    let status = wait_for_status(&gateway, "plugs", &json!({"decoded": 3})).await;
+    assert!(!texts(&status).contains(&text), "{status}");
+}
+
+#[tokio::test]
+async fn topics_that_feed_one_series_are_shown_until_the_input_changes() {
+    let gateway = Gateway::start().await;
+    create_input(&gateway, "rooms", &json_with("house/+/+", &json!({"device": "{1}"}))).await;
+    let mut client = connect(&gateway, "sensors").await;
+    let publish_both = async |client: &mut _| {
+        publish(client, "house/kitchen/fridge", r#"{"temperature":4}"#).await;
+        publish(client, "house/kitchen/oven", r#"{"temperature":200}"#).await;
+    };
+    publish_both(&mut client).await;
+    let status = wait_for_status(&gateway, "rooms", &json!({"decoded": 2})).await;
+    let expected = "the topics 'house/kitchen/fridge' and 'house/kitchen/oven' both feed the series \
+                    temperature.temperature of the device 'kitchen'";
+    assert!(matches!(texts(&status)[..], [text] if text.starts_with(expected)), "{status}");
+
+    put_input(&gateway, "rooms", &json_with("house/+/+", &json!({"device": "{1}-{2}"}))).await.expect(200);
+    publish_both(&mut client).await;
+    assert_eq!(texts(&wait_for_status(&gateway, "rooms", &json!({"decoded": 4})).await), [""; 0]);
+}
