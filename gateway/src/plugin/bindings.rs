@@ -53,8 +53,6 @@ pub(super) mod processor {
         with: {
             "tidegate:plugin/source-access": super::filter::tidegate::plugin::source_access,
             "tidegate:plugin/log": super::filter::tidegate::plugin::log,
-            "tidegate:plugin/notices": super::decoder::tidegate::plugin::notices,
-            "tidegate:plugin/sender": super::decoder::tidegate::plugin::sender,
         },
     });
 }
@@ -81,6 +79,8 @@ pub(super) mod script {
         with: {
             "tidegate:plugin/source-access": super::filter::tidegate::plugin::source_access,
             "tidegate:plugin/log": super::filter::tidegate::plugin::log,
+            "tidegate:plugin/notices": super::decoder::tidegate::plugin::notices,
+            "tidegate:plugin/sender": super::decoder::tidegate::plugin::sender,
         },
     });
 }
