@@ -29,6 +29,9 @@ const MAX_READINGS: usize = 1000;
 /// A window stays open for at most this many times its length and grace period, even if the device's clock stops.
 const MAX_OPEN_PERIODS: i64 = 3;
 const HOUR_MS: i64 = 3_600_000;
+/// A device that loses its connection in the middle of a window sends the rest when it is back. Unless that counts as
+/// late, its aggregate replaces the first one at the destination.
+const MIN_RETENTION_MS: i64 = 30 * 24 * HOUR_MS;
 
 /// A message that the processor receives.
 #[derive(Debug, Clone, Copy)]
@@ -128,6 +131,11 @@ impl Window {
 
     /// How long the history of an idle type is kept.
     fn retention_ms(self) -> i64 {
+        MIN_RETENTION_MS.max(10 * self.length_ms)
+    }
+
+    /// The longest gap between emitted windows that the history may close.
+    fn max_gap_ms(self) -> i64 {
         HOUR_MS.max(10 * self.length_ms)
     }
 }
@@ -210,7 +218,7 @@ impl<'a> Call<'a> {
     fn close(&mut self, is_due: impl Fn(&OpenWindow<'a>) -> bool) {
         let mut due: Vec<_> = self.state.windows.extract_if(.., |window| is_due(window)).collect();
         due.sort_by_key(|window| window.start);
-        let max_gap = self.settings.retention_ms();
+        let max_gap = self.settings.max_gap_ms();
         for window in due {
             self.renew_history(window.kind).record(window.start..window.end, max_gap);
             self.outcome.aggregates.push(window.render(self.source, false));

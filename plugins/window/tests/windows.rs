@@ -91,7 +91,7 @@ fn timer_closes_the_window_and_then_empties_the_state() {
     source.send(50_000, 1.0);
     assert_eq!(source.wake_after, Some(20_000));
     source.wake();
-    assert_eq!((source.take(), source.wake_after), (vec![(2, false)], Some(3_600_000)));
+    assert_eq!((source.take(), source.wake_after), (vec![(2, false)], Some(30 * 86_400_000)));
     source.wake();
     assert!(source.state.is_empty());
 }
@@ -125,6 +125,20 @@ fn late_messages_follow_the_setting() {
         source.send(60_001, 1.0);
         assert_eq!(source.take(), expected);
     }
+}
+
+#[test]
+fn rest_of_a_window_is_late_after_a_long_outage() {
+    let mut source = Source::new("{}");
+    source.send(0, 1.0);
+    source.wake();
+    assert_eq!(source.take(), [(1, false)]);
+    source.now += 3 * 86_400_000;
+    source.commit(source.window.wake("42", &source.state, source.now).unwrap());
+    source.send(30_000, 1.0);
+    source.send(60_000, 1.0);
+    source.send(120_000, 1.0);
+    assert_eq!(source.take(), [(1, true), (1, false)]);
 }
 
 #[test]
