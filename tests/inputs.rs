@@ -9,6 +9,7 @@ mod faults;
 mod identity;
 pub(crate) mod limits;
 mod notices;
+mod odd_payloads;
 mod routing;
 mod sources;
 
@@ -94,6 +95,16 @@ fn has_fields(value: &Value, expected: &Value) -> bool {
         Some(fields) => fields.iter().all(|(name, expected)| has_fields(&value[name], expected)),
         None => value == expected,
     }
+}
+
+/// Waits until an input has a notice with this subject, whose text contains `part`.
+pub(crate) async fn assert_notice(gateway: &Gateway, name: &str, subject: &str, part: &str) {
+    eventually(&format!("the notice {subject} of {name} with {part:?}"), async || {
+        let status = input_status(gateway, name).await;
+        let notice = status["notices"].as_array()?.iter().find(|notice| notice["subject"] == subject)?;
+        notice["text"].as_str()?.contains(part).then_some(())
+    })
+    .await;
 }
 
 /// The first 100 held messages of an input.

@@ -4,8 +4,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use crate::harness::{Consumer, Gateway, TIME, eventually, measurement, tenant_subscription, value_of};
-use crate::inputs::{create_input, input_status, put_input, register_device, upload_script};
+use crate::harness::{Consumer, Gateway, TIME, USER, eventually, measurement, tenant_subscription, value_of};
+use crate::inputs::{
+    assert_notice, connect, create_input, input_status, publish, put_input, register_device, upload_script,
+    wait_for_measurements,
+};
 
 const SECRET: &str = "a-secret-of-sufficient-length";
 const EUI: &str = "00aa11bb22cc33dd";
@@ -287,18 +290,109 @@ async fn lorawan_codecs_decode_the_uplinks_of_chirpstack_and_ttn() {
     assert_eq!(input_status(&site.gateway, "tank").await["heldMessages"], 1);
 }
 
+/// Its data is the JavaScript expression in the uplink.
+const LITERAL_CODEC: &str = "function Decoder(bytes) { return eval('(' + Buffer.from(bytes).toString() + ')') }";
+
+#[tokio::test]
+async fn codecs_skip_reserved_ports_and_refuse_encrypted_payloads() {
+    let mut site = Site::start().await;
+    site.add_decoder("literal", LITERAL_CODEC, json!({})).await;
+    for port in [0, 200, 202, 203, 224, 226] {
+        assert_eq!(site.decode("literal", chirpstack_uplink(port, b"{ a: 1 }")).await, Ok(vec![]), "{port}");
+    }
+    assert_notice(&site.gateway, "literal", "port:202", "`extraPorts`").await;
+    put_input(&site.gateway, "literal", &webhook("literal", &json!({"extraPorts": [200]}))).await.expect(200);
+    for port in [199, 200, 204, 223] {
+        site.decode_one("literal", chirpstack_uplink(port, b"{ a: 1 }")).await;
+    }
+
+    let data = STANDARD.encode("{ a: 1 }");
+    let chirpstack = json!({"deviceInfo": {"devEui": EUI}, "fPort": 1, "data": data, "joinServerContext": {}});
+    let uplink = json!({"f_port": 1, "frm_payload": data, "app_s_key": {"kek_label": "a", "encrypted_key": "AA=="}});
+    let ttn = json!({"end_device_ids": {"dev_eui": EUI}, "uplink_message": uplink});
+    for event in [chirpstack, ttn] {
+        site.assert_fault("literal", event.to_string(), "encrypted end to end").await;
+    }
+}
+
+#[tokio::test]
+async fn codecs_store_readings_at_their_own_time() {
+    let mut site = Site::start().await;
+    site.add_decoder("literal", LITERAL_CODEC, json!({"root": "/history", "time": "/ts"})).await;
+    let uplink = |data: &str| chirpstack_uplink(1, data.as_bytes());
+    let body = site.decode_one("literal", uplink("{ history: [{ TS: 1, a: 1 }] }")).await;
+    assert_eq!(instant(&body["time"]), instant(&json!(TIME)));
+    assert_notice(&site.gateway, "literal", "time", "`/TS`").await;
+    let body = site.decode_one("literal", uplink("{ history: [{ ts: new Date(17e11), a: 1 }] }")).await;
+    assert_eq!((instant(&body["time"]).as_second(), body.get("ts")), (1_700_000_000, None));
+
+    for group in serde_json::from_str::<Vec<Value>>(include_str!("vectors/times.json")).unwrap() {
+        let mut settings = group["settings"].clone();
+        settings["time"] = json!("/ts");
+        put_input(&site.gateway, "literal", &webhook("literal", &settings)).await.expect(200);
+        let times = group["times"].as_array().unwrap();
+        let readings: Vec<_> = times.iter().map(|time| json!({"ts": time, "a": 1})).collect();
+        if let Some(error) = group["error"].as_str() {
+            for reading in readings {
+                site.assert_fault("literal", uplink(&reading.to_string()), error).await;
+            }
+            continue;
+        }
+        let expected = if group["expected"] == "arrival" { json!(TIME) } else { group["expected"].clone() };
+        let bodies = site.decode("literal", uplink(&json!(readings).to_string())).await.unwrap();
+        assert_eq!(bodies.len(), times.len());
+        for (body, time) in bodies.iter().zip(times) {
+            assert_eq!(instant(&body["time"]), instant(&expected), "{time}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn scripts_and_codecs_know_the_user_and_report_notices() {
+    let mut site = Site::start().await;
+    site.add_decoder("eval", EVALUATOR, json!({"limit": 3})).await;
+    let code = "context.notice('battery', 'the battery is low'); event(typeof msg.user)";
+    assert_eq!(site.decode_one("eval", code).await["found"], "undefined");
+    assert_notice(&site.gateway, "eval", "battery", "the battery is low").await;
+
+    let unset_clock = "({ ...event(1), payload: { type: 't', text: 'x', time: new Date(12000) } })";
+    let before = jiff::Timestamp::now() - jiff::SignedDuration::from_secs(1);
+    assert!(instant(&site.decode_one("eval", unset_clock).await["time"]) > before);
+    assert_notice(&site.gateway, "eval", "time:implausible", "trustTime").await;
+    site.add_decoder("trusting", &format!("{EVALUATOR}\nexport const trustTime = true;"), json!({"limit": 3})).await;
+    assert_eq!(instant(&site.decode_one("trusting", unset_clock).await["time"]).as_second(), 12);
+
+    let settings = json!({"device": "{user}-{devEui}"});
+    site.add_decoder("literal", LITERAL_CODEC, settings.clone()).await;
+    let uplink = chirpstack_uplink(1, b"{ a: 1 }");
+    site.assert_fault("literal", uplink.clone(), "device: the message has no user").await;
+    for (name, plugin, settings) in [("script", "eval", json!({"limit": 3})), ("codec", "literal", settings)] {
+        let input = json!({"topic": name, "decoder": {"plugin": plugin, "settings": settings}});
+        create_input(&site.gateway, name, &input).await;
+    }
+    let mut client = connect(&site.gateway, "pump").await;
+    let user = USER.rsplit('/').next().unwrap();
+    publish(&mut client, "script", "event(msg.user)").await;
+    assert_eq!(site.consumer.receive().await.json()["found"], user);
+    publish(&mut client, "codec", uplink).await;
+    wait_for_measurements(&site.gateway, &format!("{user}-{EUI}"), 1).await;
+}
+
 /// Runs those test cases of the `json` decoder that apply to codecs, with a codec whose data is the case's payload.
 async fn assert_series_match_the_json_decoder(site: &mut Site) {
-    let codec = "function Decoder(bytes) { return eval('(' + Buffer.from(bytes).toString() + ')') }";
-    site.add_decoder("literal", codec, json!({})).await;
+    site.add_decoder("literal", LITERAL_CODEC, json!({})).await;
     let uplink = |payload: &str| chirpstack_uplink(1, payload.as_bytes());
+    let added = ["id", "self", "source", "time", "creationTime", "lastUpdated"];
     let mut compared = 0;
-    for case in serde_json::from_str::<Vec<Value>>(include_str!("vectors/json.json")).unwrap() {
+    let files = [include_str!("vectors/json.json"), include_str!("vectors/odd-payloads.json")];
+    for case in files.into_iter().flat_map(|file| serde_json::from_str::<Vec<Value>>(file).unwrap()) {
         let mut settings = case["settings"].clone();
         if let Some(fields) = settings.as_object_mut().filter(|fields| fields.get("device") == Some(&json!("{1}"))) {
             fields.remove("device");
         }
-        if ["device", "root", "time", "timeZone"].iter().any(|name| settings.get(name).is_some()) {
+        let is_for_codecs =
+            ["family", "device", "root", "time", "timeZone"].iter().all(|name| settings.get(name).is_none());
+        if !is_for_codecs || case["name"] == "values without quotes" {
             continue;
         }
         let response = put_input(&site.gateway, "literal", &webhook("literal", &settings)).await;
@@ -314,9 +408,13 @@ async fn assert_series_match_the_json_decoder(site: &mut Site) {
             let Some(expected) = message["expected"].as_array().filter(|_| is_literal) else { continue };
             let mut found = site.decode("literal/hall/temp", uplink(payload)).await.unwrap();
             for body in &mut found {
-                body.as_object_mut().unwrap().retain(|name, _| !["id", "self", "source", "time"].contains(&&**name));
+                body.as_object_mut().unwrap().retain(|name, _| !added.contains(&&**name));
             }
             assert_eq!(found, expected.iter().map(|object| object["body"].clone()).collect::<Vec<_>>(), "{payload}");
+            let notices = message["notices"].as_object().into_iter().flatten();
+            for (subject, text) in notices.filter(|(subject, _)| *subject != "family") {
+                assert_notice(&site.gateway, "literal", subject, text.as_str().unwrap()).await;
+            }
             compared += 1;
         }
     }

@@ -11,11 +11,12 @@ import { PayloadError, asList, isObject, quote, refusePromise } from "./results.
 import { EngineDate, inspect, setClock } from "./runner.js";
 import { compile, loadError, parseSettings, stripExports } from "./script.js";
 import { SERIES_SETTINGS, SeriesMapping } from "./series.js";
+import { readSetting } from "./settings.js";
 import { SOURCE_KEY, parseUplink } from "./uplink.js";
 
 /** In order of preference: the LoRaWAN standard TS013, TTN 2 and ChirpStack 3. */
 const ENTRY_POINTS = ["decodeUplink", "Decoder", "Decode"];
-const SETTINGS = ["variables", ...SERIES_SETTINGS];
+const SETTINGS = ["variables", "extraPorts", ...SERIES_SETTINGS];
 
 const globals = /** @type {Record<string, unknown>} */ (globalThis);
 
@@ -42,6 +43,8 @@ export function loadCodec(script, hint) {
   /** @type {SeriesMapping} */
   let mapping;
   let variables = "{}";
+  /** @type {number[] | undefined} */
+  let extraPorts;
   return {
     configure(text) {
       parseSettings(text, (given) => {
@@ -51,16 +54,19 @@ export function loadCodec(script, hint) {
         if (unknown !== undefined) {
           throw new Error(`${unknown}: unknown setting; the settings are ${SETTINGS.join(", ")}`);
         }
-        if (!isObject(settings.variables ?? {})) throw new Error("variables: expected an object");
+        variables = readSetting(settings, "variables", "an object", JSON.stringify) ?? "{}";
+        extraPorts = readSetting(settings, "extraPorts", "an array of whole numbers", (ports) => ports);
         mapping = new SeriesMapping(settings);
-        variables = JSON.stringify(settings.variables ?? {});
       });
-      return { sourceKey: SOURCE_KEY };
+      mapping.declareExpectations();
+      return { sourceKey: mapping.device?.hasUser ? `{user} ${SOURCE_KEY}` : SOURCE_KEY };
     },
 
     decode(message) {
-      const uplink = parseUplink(message.payload, message.time);
+      const uplink = parseUplink(message.payload, message.time, extraPorts);
       if (uplink === undefined) return { objects: [], state: NO_STATE };
+      // The network server may pass on the time of a radio gateway whose clock is not set.
+      uplink.time = mapping.times.choose(uplink.time, new EngineDate(uplink.time), message.time);
       setClock(uplink.time);
       // Each call gets its own copy of the variables, because codecs may change them.
       const data = withCodec((functions) => call(entry, functions[entry], uplink, JSON.parse(variables)));

@@ -2,6 +2,8 @@
 
 import { Context } from "./context.js";
 import { loadCodec } from "./codec.js";
+import { currentUser, report } from "./notices.js";
+import { chooseTime } from "./plausibility.js";
 import { asList, faultText, isObject, quote, refusePromise, toJson } from "./results.js";
 import { EngineDate, setClock } from "./runner.js";
 import { loadModule, parseSettings, stripExports } from "./script.js";
@@ -34,6 +36,41 @@ const APIS = new Map([
   ["managedObject", "managedobjects"],
 ]);
 
+/** The argument `msg`. */
+class ScriptMessage {
+  /** @param {RawMessage} message */
+  constructor({ transport, topic, wildcards, clientId, payload, time, properties }) {
+    this.payload = payload;
+    this.topic = topic;
+    this.wildcards = wildcards;
+    this.clientID = clientId;
+    this.transportID = transport;
+    this.transportFields = properties.length === 0 ? {} : Object.fromEntries(properties.map((p) => [p.name, p.value]));
+    this.time = new EngineDate(time);
+  }
+
+  /** A getter, so that only the scripts that use it pay for the call to the gateway. */
+  get user() {
+    return currentUser();
+  }
+
+  /** Scripts may use this name for a property of their own. */
+  set user(value) {
+    Object.defineProperty(this, "user", { value, writable: true, enumerable: true, configurable: true });
+  }
+}
+
+/** Decoders can also report notices. The method is on the prototype, so it costs nothing per message. */
+class DecoderContext extends Context {
+  /**
+   * @param {unknown} subject
+   * @param {unknown} [text]
+   */
+  notice(subject, text = subject) {
+    report(String(subject), String(text));
+  }
+}
+
 /** @type {Decoder} */
 let decoder;
 
@@ -62,7 +99,7 @@ export const decoding = {
  * @returns {Decoder}
  */
 function loadFunction(script) {
-  const { onMessage, configure, sourceKey } = loadModule(script, HINT);
+  const { onMessage, configure, sourceKey, trustTime } = loadModule(script, HINT);
   if (sourceKey !== undefined && typeof sourceKey !== "string") throw 'sourceKey must be a string, such as "{1}"';
   /** @type {unknown} */
   let settings;
@@ -72,20 +109,11 @@ function loadFunction(script) {
       return { sourceKey: sourceKey?.toWellFormed() };
     },
 
-    decode({ transport, topic, wildcards, clientId, payload, time, properties }, state) {
-      const msg = {
-        payload,
-        topic,
-        wildcards,
-        clientID: clientId,
-        transportID: transport,
-        transportFields: properties.length === 0 ? {} : Object.fromEntries(properties.map((p) => [p.name, p.value])),
-        time: new EngineDate(time),
-      };
-      const context = new Context(settings, state);
-      const results = asList(onMessage(msg, context));
+    decode(message, state) {
+      const context = new DecoderContext(settings, state);
+      const results = asList(onMessage(new ScriptMessage(message), context));
       const objects = [];
-      for (let i = 0; i < results.length; i++) objects.push(toObject(results[i], i));
+      for (let i = 0; i < results.length; i++) objects.push(toObject(results[i], i, message.time, trustTime === true));
       return { objects, state: Context.save(context) };
     },
   };
@@ -94,9 +122,11 @@ function loadFunction(script) {
 /**
  * @param {unknown} result
  * @param {number} index
+ * @param {number} arrival
+ * @param {boolean} trustsTime
  * @returns {DecodedObject}
  */
-function toObject(result, index) {
+function toObject(result, index, arrival, trustsTime) {
   if (!isObject(result)) throw invalid(index, "", "an object with cumulocityType, payload and externalSource", result);
   const { cumulocityType, payload, externalSource } = result;
   const api = APIS.get(cumulocityType);
@@ -120,8 +150,22 @@ function toObject(result, index) {
     api,
     externalId: externalId.toWellFormed(),
     externalIdType: type.toWellFormed(),
-    body: toJson(payload, "payload"),
+    body: toJson(trustsTime || api === "managedobjects" ? payload : withPlausibleTime(payload, arrival), "payload"),
   };
+}
+
+/**
+ * Replaces the time of a clock that is not set. An unreadable time stays, and becomes a fault later.
+ * @param {Record<string, any>} payload
+ * @param {number} arrival
+ */
+function withPlausibleTime(payload, arrival) {
+  const written = payload.time;
+  if (written === undefined) return payload;
+  const time = written instanceof EngineDate ? written.getTime() : EngineDate.parse(written);
+  if (time === arrival || Number.isNaN(time) || typeof written === "number") return payload;
+  const chosen = chooseTime(time, written, arrival, false, "add `export const trustTime = true` to the script");
+  return chosen === time ? payload : { ...payload, time: new EngineDate(chosen) };
 }
 
 /**

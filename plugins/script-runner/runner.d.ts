@@ -13,6 +13,16 @@ export class Message {
   static hasReadBody(message: Message): boolean;
 }
 
+/** The gateway's interface `notices`. */
+export const notices: {
+  report(subject: string, text: string): void;
+  expect(subject: string, text: string): void;
+  confirm(subject: string): void;
+};
+
+/** The gateway's interface `sender`. */
+export const sender: { user(): string | null | undefined };
+
 /** Formats an exception, with its position in the script. */
 export function describe(error: unknown): string;
 /** Freezes a value recursively. */

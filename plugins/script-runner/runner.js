@@ -2,8 +2,10 @@
 //
 // The text is compiled once, by `configure`. What it throws is a fault of that message alone.
 
-import log from "tidegate:plugin/log@1.2.0";
-import sourceAccess from "tidegate:plugin/source-access@1.2.0";
+import log from "tidegate:plugin/log@1.3.0";
+import notices from "tidegate:plugin/notices@1.3.0";
+import sender from "tidegate:plugin/sender@1.3.0";
+import sourceAccess from "tidegate:plugin/source-access@1.3.0";
 
 /** Sources whose state is kept; the least recently seen one is forgotten first. */
 const SOURCES = 10_000;
@@ -291,7 +293,7 @@ function refusePromise(returned) {
 
 // -- Shared with decoders and processors; runner.d.ts has the types
 
-export { EngineDate, Message, describe, frozen, inspect, uncompiled };
+export { EngineDate, Message, describe, frozen, inspect, notices, sender, uncompiled };
 
 export function setClock(time) {
   instant = time;

@@ -3,74 +3,69 @@
 // The rules are those of the built-in `json` decoder, in plugins/json and plugins/readings. The gateway's tests run its
 // test cases against this implementation too.
 
-import { encodeUtf8 } from "./encoding.js";
+import { confirm, excerpt, expect, report, reportNearMiss } from "./notices.js";
+import { Pointer } from "./pointer.js";
 import { PayloadError, isObject } from "./results.js";
 import { EngineDate } from "./runner.js";
 import { SeriesRules, joinKey } from "./selectors.js";
-import { TypeTemplate, checkLength } from "./type-template.js";
+import { readFlag, readSetting } from "./settings.js";
+import { Template, checkLength } from "./template.js";
+import { TimeReader } from "./times.js";
+import { LEFT_OUT, NO_READING, ValueReader, deservesNotice } from "./values.js";
 
 /** The settings that `SeriesMapping` reads. */
-export const SERIES_SETTINGS = "idType type include exclude units rename booleans numericStrings".split(" ");
+export const SERIES_SETTINGS = [
+  "device", "trimDevice", "idType", "type", "root", "time", "timeZone", "timeFormat", "trustTime", "include", "exclude",
+  "units", "rename", "events", "booleans", "states", "numericStrings", "numbersWithUnits", "decimalSeparator",
+];
 
 const MAX_DEPTH = 32;
 /** The API allows 1,000 fields, including those that are not fragments. */
 const MAX_SERIES = 990;
-const MAX_UNIT_BYTES = 64;
-const MAX_NUMBER_LENGTH = 64;
+/** The gateway keeps 16 notices of a message. The rest is reserved for those about its time and its device. */
+const MAX_VALUE_NOTICES = 10;
 
 /** Top-level fields that the API interprets or ignores. */
 const RESERVED_FRAGMENTS = new Set(["id", "self", "source", "type", "time", "creationTime", "lastUpdated"]);
-const DECIMAL = /^[+-]?(?:\d+\.?\d*|\.\d+)(?:e[+-]?\d+)?$/i;
 
 /**
- * Converts a setting, and names it in any error. Returns nothing if the setting is absent or null.
- * @template T
- * @param {Record<string, unknown>} settings
- * @param {string} name
- * @param {keyof typeof SHAPES} shape
- * @param {(value: any) => T} convert
+ * @typedef {object} Collected What one object of the data has given so far.
+ * @property {unknown[]} scopes Where pointers are looked up.
+ * @property {Measurement} measurement
+ * @property {{type: string, text: string}[]} events
  */
-function readSetting(settings, name, shape, convert) {
-  const value = settings[name];
-  if (value === undefined || value === null) return undefined;
-  try {
-    if (!SHAPES[shape](value)) throw new Error(`expected ${shape}`);
-    return convert(value);
-  } catch (error) {
-    throw new Error(`${name}: ${/** @type {Error} */ (error).message}`, { cause: error });
-  }
-}
-
-/** @param {unknown} value */
-const isString = (value) => typeof value === "string";
-
-/** @satisfies {Record<string, (value: unknown) => boolean>} */
-const SHAPES = {
-  "a string": isString,
-  "a boolean": (value) => typeof value === "boolean",
-  "an array of strings": (value) => Array.isArray(value) && value.every(isString),
-  "an object of strings": (value) => isObject(value) && Object.values(value).every(isString),
-};
-
-/** @param {Record<string, string>} units */
-function checkUnits(units) {
-  const [selector] = Object.entries(units).find(([, unit]) => encodeUtf8(unit).length > MAX_UNIT_BYTES) ?? [];
-  if (selector !== undefined) throw new Error(`the unit of \`${selector}\` has more than ${MAX_UNIT_BYTES} bytes`);
-  return units;
-}
 
 export class SeriesMapping {
+  /** @type {Set<string>} The subjects of the current uplink's notices about values. */
+  #leftOut = new Set();
+  /** @type {Set<string>} The device, type, time and first series of each of the current uplink's measurements. */
+  #written = new Set();
+
   /** @param {Record<string, unknown>} settings */
   constructor(settings) {
+    this.device = readSetting(settings, "device", "a string", (text) => new Template("device", text));
+    this.trimsDevice = readFlag(settings, "trimDevice");
     this.idType = readSetting(settings, "idType", "a string", checkLength)?.toWellFormed();
-    this.type = readSetting(settings, "type", "a string", (text) => new TypeTemplate(text));
-    this.booleans = readSetting(settings, "booleans", "a boolean", Boolean);
-    this.numericStrings = readSetting(settings, "numericStrings", "a boolean", Boolean);
-    const rules = (this.rules = new SeriesRules());
-    readSetting(settings, "include", "an array of strings", (names) => rules.setInclude(names));
-    readSetting(settings, "exclude", "an array of strings", (names) => rules.setExclude(names));
-    readSetting(settings, "units", "an object of strings", (units) => rules.setUnits(checkUnits(units)));
-    readSetting(settings, "rename", "an object of strings", (names) => rules.setRename(names));
+    this.type = readSetting(settings, "type", "a string", (text) => new Template("type", text));
+    this.root = readSetting(settings, "root", "a string", (text) => new Pointer(text));
+    this.time = readSetting(settings, "time", "a string", (text) => new Pointer(text));
+    this.times = new TimeReader(settings);
+    this.values = new ValueReader(settings);
+    this.rules = new SeriesRules(settings);
+    /** The values at these pointers give no series. */
+    this.pointers = [this.device?.pointers, this.type?.pointers, this.time].flatMap((pointers) => pointers ?? []);
+  }
+
+  /** Tells the gateway which settings should match some uplink. */
+  declareExpectations() {
+    const { root, time, times } = this;
+    if (root) expect("root", `no uplink has had \`${root.text}\`, so nothing is stored; correct the setting \`root\``);
+    if (time) {
+      expect("time", `no uplink has had \`${time.text}\`, so the uplink's time is used; correct the setting \`time\``);
+    } else if (times.format || times.zone !== undefined) {
+      expect("time", "`timeZone` and `timeFormat` have no effect, and the uplink's time is used; set `time`");
+    }
+    this.rules.declareExpectations();
   }
 
   /**
@@ -81,60 +76,144 @@ export class SeriesMapping {
    * @returns {import("./decoder.js").DecodedObject[]}
    */
   toObjects(data, uplink, message) {
-    const time = new EngineDate(uplink.time).toISOString();
-    return (Array.isArray(data) && data.every(isObject) ? data : [data]).flatMap((root) => {
-      // A bare number is named after the topic.
-      const fields = isObject(root) ? root : { [nameOfTopic(message.topic)]: root };
-      const measurement = new Measurement();
-      for (const key of Object.keys(fields)) this.#visit(fields, key, joinKey("", key), "", 1, measurement, root);
-      if (measurement.size === 0) return [];
-      const body = measurement.toJson(this.type?.render(root, message) ?? "telemetry", time);
-      return [{ api: "measurements", externalId: uplink.device, externalIdType: this.idType, body }];
-    });
+    this.#leftOut.clear();
+    this.#written.clear();
+    this.rules.startMessage();
+    const root = this.root ? this.root.find([data]) : data;
+    const isList = Array.isArray(root) && root.every(isObject);
+    const parts = isList ? root : [root];
+    const objects = parts.flatMap((part) => this.#convert(part, isList ? [part, data] : [data], uplink, message));
+    if (this.root) checkPointer("root", this.root, [data]);
+    if (this.time) checkPointer("time", this.time, isList ? [data, ...root] : [data]);
+    this.rules.reportUsage();
+    return objects;
   }
 
   /**
-   * Adds the numbers in `parent[key]` to a measurement.
+   * @param {unknown} part
+   * @param {unknown[]} scopes
+   * @param {import("./uplink.js").Uplink} uplink
+   * @param {import("./decoder.js").RawMessage} message
+   */
+  #convert(part, scopes, uplink, message) {
+    // A bare number is named after the topic.
+    const fields = isObject(part) ? part : { [this.root?.keys.at(-1) ?? nameOfTopic(message.topic)]: part };
+    /** @type {Collected} */
+    const collected = { scopes, measurement: new Measurement(), events: [] };
+    for (const key of Object.keys(fields)) this.#visit(fields, key, key, joinKey("", key), "", 1, collected);
+    const { measurement, events } = collected;
+    if (measurement.size === 0 && events.length === 0) return [];
+
+    const placeholders = { scopes, message, devEui: uplink.device };
+    const externalId = this.device?.render(placeholders, this.trimsDevice) ?? uplink.device;
+    if (externalId !== externalId.trim()) {
+      report("device:spaces", `the device ${excerpt(externalId)} has spaces around its name, which make it another ` +
+        "device; set `trimDevice` to true");
+    }
+    const written = this.time?.find(scopes);
+    const time = new EngineDate(written === undefined ? uplink.time : this.times.read(written, uplink.time)).toISOString();
+    const externalIdType = this.idType;
+    const objects = events.map((event) =>
+      ({ api: "events", externalId, externalIdType, body: JSON.stringify({ ...event, time }) }));
+    if (measurement.size > 0) {
+      const type = this.type?.render(placeholders) ?? "telemetry";
+      if (scopes.length > 1) this.#checkIsDistinct([externalId, type, written], measurement.firstName);
+      objects.push({ api: "measurements", externalId, externalIdType, body: measurement.toJson(type, time) });
+    }
+    return objects;
+  }
+
+  /**
+   * Reports elements of an array that nothing tells apart.
+   * @param {unknown[]} identity
+   * @param {string} series
+   */
+  #checkIsDistinct(identity, series) {
+    const key = [...identity.map((part) => (part instanceof EngineDate ? part.getTime() : part)), series].join("\n");
+    if (this.#written.has(key)) {
+      report("array", `several objects of an array give \`${series}\` for the same device, type and time; tell them ` +
+        "apart with a pointer in `time`, `device` or `type`");
+    }
+    this.#written.add(key);
+  }
+
+  /**
+   * Collects the values in `parent[key]`.
    * @param {Record<string, any>} parent
    * @param {string} key
+   * @param {string} lastName The last key on the way to the value that is not an index.
    * @param {string} fragment
    * @param {string} series Empty at the top level.
    * @param {number} depth
-   * @param {Measurement} measurement
-   * @param {unknown} root
+   * @param {Collected} collected
    */
-  #visit(parent, key, fragment, series, depth, measurement, root) {
+  #visit(parent, key, lastName, fragment, series, depth, collected) {
     const value = parent[key];
     if (typeof value === "object" && value !== null) {
       if (depth === MAX_DEPTH) throw new PayloadError(`the decoded data is nested more than ${MAX_DEPTH} levels deep`);
+      const isArray = Array.isArray(value);
       for (const child of Object.keys(value)) {
-        this.#visit(value, child, fragment, joinKey(series, child), depth + 1, measurement, root);
+        this.#visit(value, child, isArray ? lastName : child, fragment, joinKey(series, child), depth + 1, collected);
       }
       return;
     }
-    const number = this.#toNumber(value);
+    const { rules, pointers } = this;
     const name = series || fragment;
-    if (number === undefined || !this.rules.keeps(fragment, name) || this.type?.uses(root, parent, key)) return;
-    measurement.add(...this.rules.rename(fragment, name), number, this.rules.unit(fragment, name));
+    rules.observe(fragment, name);
+    if (!rules.keeps(fragment, name)) return;
+    if (pointers.length > 0 && pointers.some((pointer) => pointer.refersTo(collected.scopes, parent, key))) return;
+    if (Number.isFinite(value) || typeof value === "bigint") {
+      collected.measurement.add(...rules.rename(fragment, name), value, rules.unit(fragment, name));
+    } else if (typeof value === "string" || typeof value === "boolean" || typeof value === "number") {
+      this.#visitText(String(value), lastName, fragment, name, collected);
+    }
   }
 
   /**
-   * NaN and the infinities stand for a failed reading, and give no series.
-   * @param {unknown} value
-   * @returns {number | bigint | undefined}
+   * @param {string} text
+   * @param {string} key
+   * @param {string} fragment
+   * @param {string} series
+   * @param {Collected} collected
    */
-  #toNumber(value) {
-    if (typeof value === "number") return Number.isFinite(value) ? value : undefined;
-    if (typeof value === "bigint") return value;
-    if (typeof value === "boolean") return this.booleans ? Number(value) : undefined;
-    if (typeof value !== "string") return undefined;
-    if (this.booleans && /^(?:true|on|online)$/i.test(value)) return 1;
-    if (this.booleans && /^(?:false|off|offline)$/i.test(value)) return 0;
-    if (!this.numericStrings) return undefined;
-    const text = value.trim();
-    if (text.length > MAX_NUMBER_LENGTH || !DECIMAL.test(text)) return undefined;
-    return /^-?\d+$/.test(text) ? BigInt(text) : this.#toNumber(Number(text));
+  #visitText(text, key, fragment, series, { measurement, events }) {
+    const { rules } = this;
+    if (rules.isEvent(fragment, series)) {
+      if (!NO_READING.test(text.trim())) events.push({ type: selector(...rules.rename(fragment, series)), text });
+      return;
+    }
+    const result = this.values.read(key, text.trim());
+    if (typeof result === "object") {
+      measurement.add(...rules.rename(fragment, series), result.value, rules.unit(fragment, series) ?? result.unit);
+    } else if (result !== undefined && this.#leftOut.size < MAX_VALUE_NOTICES && deservesNotice(result, key)) {
+      const [kind, explanation] = LEFT_OUT[result];
+      const name = selector(fragment, series);
+      this.#leftOut.add(`${kind}:${name}`);
+      report(`${kind}:${name}`,
+        `\`${name}\` is left out: ${excerpt(text)} ${explanation}, or add the name to \`exclude\``);
+    }
   }
+}
+
+/**
+ * Confirms that a pointer matches, or reports what the user probably meant.
+ * @param {string} setting
+ * @param {Pointer} pointer
+ * @param {unknown[]} scopes
+ */
+function checkPointer(setting, pointer, scopes) {
+  if (pointer.find(scopes) !== undefined) return confirm(setting);
+  const similar = pointer.findSimilar(scopes[0]) ?? pointer.findSimilar(scopes[1]);
+  if (similar !== undefined) reportNearMiss(setting, setting, pointer.text, similar);
+}
+
+/**
+ * Returns the name of a value as a user writes it in the settings.
+ * @param {string} fragment
+ * @param {string} series
+ */
+function selector(fragment, series) {
+  return fragment === series ? fragment : `${fragment}.${series}`;
 }
 
 /** @param {string} topic */
@@ -148,6 +227,7 @@ class Measurement {
   /** @type {Map<string, Map<string, string>>} The JSON text of each series, by fragment and name. */
   #fragments = new Map();
   size = 0;
+  firstName = "";
 
   /**
    * Appends `_` to a reserved name, and `_2`, `_3` and so on to a duplicate.
@@ -158,6 +238,7 @@ class Measurement {
    */
   add(fragment, name, value, unit) {
     if (this.size++ === MAX_SERIES) throw new PayloadError(`a measurement would have more than ${MAX_SERIES} series`);
+    this.firstName ||= selector(fragment, name);
     if (RESERVED_FRAGMENTS.has(fragment)) fragment += "_";
     if (name === "value") name += "_";
     const series = this.#fragments.get(fragment) ?? new Map();

@@ -1,6 +1,7 @@
 // Reads the JSON events of the LoRaWAN network servers ChirpStack and The Things Stack (TTN).
 
 import { decodeBase64, decodeUtf8 } from "./encoding.js";
+import { report } from "./notices.js";
 import { PayloadError, isObject, quote } from "./results.js";
 import { EngineDate } from "./runner.js";
 
@@ -10,15 +11,37 @@ export const SOURCE_KEY = "{/deviceInfo/devEui}{/end_device_ids/dev_eui}{/devEUI
 /** @typedef {{device: string, bytes: number[], fPort: number, time: number}} Uplink */
 
 /**
- * Returns the uplink in an event, or nothing if it is another kind of event or has no payload.
+ * @typedef {object} EventFields
+ * @property {unknown} eui
+ * @property {unknown} [name]
+ * @property {unknown} data
+ * @property {number} [fPort]
+ * @property {unknown} time
+ * @property {unknown} [keyEnvelope] Present if the network server cannot decrypt the payload.
+ */
+
+/**
+ * Returns the uplink in an event, or nothing if it is another kind of event, or has no payload for the application.
  * @param {Uint8Array} payload
  * @param {number} arrivalTime Used if the event has no time.
+ * @param {number[] | undefined} extraPorts The setting of that name.
  * @returns {Uplink | undefined}
  */
-export function parseUplink(payload, arrivalTime) {
+export function parseUplink(payload, arrivalTime, extraPorts) {
   const fields = findFields(parseEvent(payload));
   if (!fields?.data) return undefined;
-  const { eui, name, data, fPort, time } = fields;
+  const { eui, name, data, fPort, time, keyEnvelope } = fields;
+  if (isReservedPort(fPort) && !extraPorts?.includes(fPort)) {
+    if (extraPorts === undefined && fPort !== 0) {
+      report(`port:${fPort}`, `uplinks on port ${fPort} are left out, because LoRaWAN reserves it; set \`extraPorts\` ` +
+        `to [${fPort}] if the device sends readings there, or else to []`);
+    }
+    return undefined;
+  }
+  if (keyEnvelope) {
+    throw new PayloadError("the uplink's payload is encrypted end to end, so a codec cannot read it; let the network " +
+      "server decrypt payloads, by giving it the key that wraps the AppSKey");
+  }
   return {
     // TTN does not require an EUI for devices that are activated by personalization.
     device: eui === undefined && typeof name === "string" ? name.toWellFormed() : parseEui(eui),
@@ -26,6 +49,16 @@ export function parseUplink(payload, arrivalTime) {
     fPort: fPort ?? 0,
     time: time === undefined || time === null ? arrivalTime : parseTime(time),
   };
+}
+
+/**
+ * Port 0 carries MAC commands, 200 to 203 multicast setup, fragments, clock synchronization and firmware management,
+ * and those from 224 on certification tests and relays.
+ * @param {number | undefined} port
+ * @returns {port is number}
+ */
+function isReservedPort(port) {
+  return port !== undefined && (port === 0 || (port >= 200 && port <= 203) || port >= 224);
 }
 
 /** @param {Uint8Array} payload */
@@ -39,19 +72,20 @@ function parseEvent(payload) {
 
 /**
  * @param {unknown} event
- * @returns {{eui: unknown, name?: unknown, data: unknown, fPort?: number, time: unknown} | undefined}
+ * @returns {EventFields | undefined}
  */
 function findFields(event) {
   if (isObject(event)) {
     // ChirpStack 4
     if (isObject(event.deviceInfo)) {
-      return { eui: event.deviceInfo.devEui, data: event.data, fPort: event.fPort, time: event.time };
+      const { data, fPort, time, joinServerContext: keyEnvelope } = event;
+      return { eui: event.deviceInfo.devEui, data, fPort, time, keyEnvelope };
     }
     // TTN
     if (isObject(event.end_device_ids)) {
       const { dev_eui: eui, device_id: name } = event.end_device_ids;
-      const { frm_payload: data, f_port: fPort, received_at: time } = event.uplink_message ?? {};
-      return { eui, name, data, fPort, time: event.received_at ?? time };
+      const { frm_payload: data, f_port: fPort, received_at: time, app_s_key: keyEnvelope } = event.uplink_message ?? {};
+      return { eui, name, data, fPort, time: event.received_at ?? time, keyEnvelope };
     }
     // ChirpStack 3
     if ("devEUI" in event) {

@@ -1,9 +1,11 @@
-//! The settings `include`, `exclude`, `units` and `rename`, which select series by name.
+//! The settings `include`, `exclude`, `units`, `rename` and `events`, which select series by name.
 
 use std::collections::BTreeMap;
 
 use readings::measurement::push_key;
 use readings::settings::Settings;
+
+use crate::usage::WatchedSelectors;
 
 const MAX_UNIT_BYTES: usize = 64;
 
@@ -23,14 +25,20 @@ impl<T> Default for Selectors<T> {
 }
 
 impl<T> Selectors<T> {
-    fn parse(entries: impl IntoIterator<Item = Result<(String, T), String>>) -> Result<Self, String> {
+    fn parse(
+        setting: &'static str,
+        entries: impl IntoIterator<Item = Result<(String, T), String>>,
+        watched: &mut WatchedSelectors,
+    ) -> Result<Self, String> {
         let mut selectors = Self::default();
         for entry in entries {
             let (selector, value) = entry?;
             if selector.starts_with('/') || selector.contains('*') {
                 return Err(format!("`{selector}` must be a name or FRAGMENT.SERIES, not a pointer or a pattern"));
             }
-            match Name::parse(&selector)? {
+            let name = Name::parse(&selector)?;
+            watched.add(setting, &selector, name.clone());
+            match name {
                 Name::Single(name) => selectors.names.insert(name, value),
                 Name::Pair(fragment, series) => selectors.pairs.entry(fragment).or_default().insert(series, value),
             };
@@ -48,13 +56,21 @@ impl<T> Selectors<T> {
     }
 }
 
-#[derive(Debug)]
-enum Name {
+/// A selector, or a new name.
+#[derive(Debug, Clone)]
+pub(crate) enum Name {
     Single(String),
     Pair(String, String),
 }
 
 impl Name {
+    pub(crate) fn matches(&self, fragment: &str, series: &str) -> bool {
+        match self {
+            Self::Single(name) => name == series || name == fragment,
+            Self::Pair(own_fragment, own_series) => own_fragment == fragment && own_series == series,
+        }
+    }
+
     /// Adjusts the characters as in a payload's keys, so that a user can write either form.
     fn parse(text: &str) -> Result<Self, String> {
         let adjust = |key: &str| {
@@ -79,24 +95,35 @@ pub(crate) struct SeriesRules {
     exclude: Selectors<()>,
     units: Selectors<String>,
     rename: Selectors<Name>,
+    events: Selectors<()>,
+    pub(crate) watched: WatchedSelectors,
 }
 
 impl SeriesRules {
     pub(crate) fn parse(settings: &Settings) -> Result<Self, String> {
-        let list = |names: Vec<String>| Selectors::parse(names.into_iter().map(|name| Ok((name, ()))));
+        let mut watched = WatchedSelectors::default();
+        let mut list = |setting| {
+            settings.read(setting, |names: Vec<String>| {
+                Selectors::parse(setting, names.into_iter().map(|name| Ok((name, ()))), &mut watched)
+            })
+        };
+        let include = list("include")?;
+        let exclude = list("exclude")?.unwrap_or_default();
+        let events = list("events")?.unwrap_or_default();
         let unit = |(selector, unit): (String, String)| match unit.len() {
             ..=MAX_UNIT_BYTES => Ok((selector, unit)),
             _ => Err(format!("the unit of `{selector}` has more than {MAX_UNIT_BYTES} bytes")),
         };
         let name = |(selector, name): (String, String)| Ok((selector, Name::parse(&name)?));
-        let units = |units: BTreeMap<_, _>| Selectors::parse(units.into_iter().map(unit));
-        let rename = |names: BTreeMap<_, _>| Selectors::parse(names.into_iter().map(name));
-        Ok(Self {
-            include: settings.read("include", list)?,
-            exclude: settings.read("exclude", list)?.unwrap_or_default(),
-            units: settings.read("units", units)?.unwrap_or_default(),
-            rename: settings.read("rename", rename)?.unwrap_or_default(),
-        })
+        let units = |units: BTreeMap<_, _>| Selectors::parse("units", units.into_iter().map(unit), &mut watched);
+        let units = settings.read("units", units)?.unwrap_or_default();
+        let rename = |names: BTreeMap<_, _>| Selectors::parse("rename", names.into_iter().map(name), &mut watched);
+        let rename = settings.read("rename", rename)?.unwrap_or_default();
+        Ok(Self { include, exclude, units, rename, events, watched })
+    }
+
+    pub(crate) fn is_event(&self, fragment: &str, series: &str) -> bool {
+        self.events.get(fragment, series).is_some()
     }
 
     pub(crate) fn keeps(&self, fragment: &str, series: &str) -> bool {

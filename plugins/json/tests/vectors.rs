@@ -2,10 +2,12 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use json::Json;
-use readings::Object;
+use readings::{Object, RawMessage, time};
+use serde_json::{Value, json};
+use vectors::RecordingHost;
 
 fn decode(settings: &str, payload: &str) -> Result<Vec<Object>, String> {
-    Json::parse(settings).unwrap().decode(&vectors::raw_message(payload.as_bytes()))
+    Json::parse(settings).unwrap().decode(&vectors::raw_message(payload.as_bytes(), &RecordingHost::default()))
 }
 
 fn array(element: &str, count: usize) -> String {
@@ -29,6 +31,7 @@ fn source_key_has_the_pointers_of_the_device() {
     let key = |settings| Json::parse(settings).unwrap().target().source_key();
     assert_eq!(key(r#"{"device":"{1}","type":"{/kind}"}"#), None);
     assert_eq!(key(r#"{"device":"{/a}-{/b/c}"}"#).unwrap(), "{topic} {/a} {/b/c}");
+    assert_eq!(key(r#"{"device":"{/a}-{user}"}"#).unwrap(), "{topic} {user} {/a}");
 }
 
 #[test]
@@ -50,6 +53,111 @@ fn limits_give_errors() {
 
 #[test]
 fn binary_payload_is_an_error() {
-    let error = Json::parse("{}").unwrap().decode(&vectors::raw_message(&[0xff, 1])).unwrap_err();
+    let error =
+        Json::parse("{}").unwrap().decode(&vectors::raw_message(&[0xff, 1], &RecordingHost::default())).unwrap_err();
     assert!(error.starts_with("the payload is not UTF-8 text"), "{error}");
+}
+
+#[test]
+fn odd_payloads_are_read_or_reported() {
+    vectors::decoder("odd-payloads", Json::parse, Json::decode);
+}
+
+#[test]
+fn families_read_the_usual_topics_of_their_devices() {
+    vectors::decoder("families", Json::parse, Json::decode);
+}
+
+#[test]
+fn byte_that_is_not_utf8_costs_no_value() {
+    let host = RecordingHost::default();
+    let message = vectors::raw_message(b"{\"t\":\"21.5 \xb0C\",\"unit\":\"\xb0C\",\"\xb5\":1}", &host);
+    let body = &Json::parse(r#"{"numbersWithUnits":true}"#).unwrap().decode(&message).unwrap()[0].body;
+    assert_eq!(body, r#"{"type":"telemetry","t":{"t":{"value":21.5,"unit":"°C"}},"µ":{"µ":{"value":1}}}"#);
+}
+
+#[test]
+fn times_are_read_replaced_or_refused() {
+    let groups: Vec<Value> = serde_json::from_str(include_str!("../../../tests/vectors/times.json")).unwrap();
+    for group in groups {
+        let mut settings = group["settings"].clone();
+        settings["time"] = json!("/ts");
+        for text in group["times"].as_array().unwrap() {
+            let result = decode_time(&settings, text, vectors::ARRIVAL);
+            match group["expected"].as_str() {
+                Some("arrival") => assert_eq!(result, Ok((time::format(vectors::ARRIVAL), true)), "{text}"),
+                Some(expected) => assert_eq!(result, Ok((expected.to_owned(), false)), "{text}"),
+                None => assert!(
+                    result.as_ref().is_err_and(|error| error.contains(group["error"].as_str().unwrap())),
+                    "{text}: {result:?}"
+                ),
+            }
+        }
+    }
+}
+
+/// Returns the measurement's time, and whether there is a notice.
+fn decode_time(settings: &Value, text: &Value, arrival: i64) -> Result<(String, bool), String> {
+    let host = RecordingHost::default();
+    let payload = json!({"ts": text, "t": 1}).to_string();
+    let message = RawMessage { time: arrival, ..vectors::raw_message(payload.as_bytes(), &host) };
+    let objects = Json::parse(&settings.to_string()).unwrap().decode(&message)?;
+    let body: Value = serde_json::from_str(&objects[0].body).unwrap();
+    Ok((body["time"].as_str().unwrap().to_owned(), !host.notices.take().is_empty()))
+}
+
+#[test]
+fn right_time_is_kept_if_the_gateways_clock_is_wrong() {
+    let right = "2027-06-01T12:00:00.000Z";
+    for arrival in ["1970-01-01T00:01:00Z", "2019-02-14T10:12:00Z", "2026-12-01T00:00:00Z", "2099-01-01T00:00:00Z"] {
+        let result = decode_time(&json!({"time": "/ts"}), &json!(right), time::parse(arrival).unwrap());
+        assert_eq!(result, Ok((right.to_owned(), true)), "{arrival}");
+    }
+}
+
+#[test]
+fn only_settings_that_match_are_confirmed() {
+    let settings = json!({
+        "root": "/data", "time": "/ts", "include": ["a", "b.x"], "exclude": ["note", "c"], "units": {"a": "V", "y": "A"},
+    });
+    let decoder = Json::parse(&settings.to_string()).unwrap();
+    let host = RecordingHost::default();
+    decoder.decode(&vectors::raw_message(br#"{"data":{"a":1,"note":"x","b":{"z":1}}}"#, &host)).unwrap();
+    let confirmed = host.confirmed.take();
+    let mut unconfirmed: Vec<_> = decoder.expectations().into_iter().map(|expected| expected.subject).collect();
+    unconfirmed.retain(|subject| !confirmed.contains(subject));
+    assert_eq!(unconfirmed, ["time", "include:b.x", "exclude:c", "units:y"]);
+    assert_eq!(host.notices.take().len(), 0, "values that are left out on purpose need no notice");
+}
+
+#[test]
+fn notices_about_values_do_not_displace_others() {
+    let host = RecordingHost::default();
+    let payload = format!(r#"{{"ts":0,"t":1,"on":{}}}"#, array("true", 5000));
+    Json::parse(r#"{"time":"/ts"}"#).unwrap().decode(&vectors::raw_message(payload.as_bytes(), &host)).unwrap();
+    let notices = host.notices.take();
+    assert_eq!((notices.len(), notices.contains_key("time:implausible")), (11, true));
+}
+
+/// A panic would be a trap in the gateway.
+#[test]
+fn no_small_change_of_a_message_panics() {
+    let settings = [
+        r#"{"time":"/ts","numericStrings":true,"numbersWithUnits":true,"exclude":["A"]}"#,
+        r#"{"time":"/ts","timeFormat":"%a, %d %b %y %T %z","family":"tasmota"}"#,
+    ];
+    let payload = r#"{"ts":"Wed, 4 Mar 2026 08:15:30.5 +01:00","a":"-1.234,5e1 °C","b":[+1,2,5]}"#.as_bytes();
+    let insertions = ["", "\"", "\\", ",", ":", ".", "-", " ", "9", "99999999999", "é", "−", "}", "(", "\0"];
+    for decoder in settings.map(|settings| Json::parse(settings).unwrap()) {
+        for offset in 0..payload.len() {
+            for (inserted, removed) in insertions.iter().flat_map(|inserted| [(inserted, 0), (inserted, 1)]) {
+                let changed = [&payload[..offset], inserted.as_bytes(), &payload[offset + removed..]].concat();
+                let host = RecordingHost::default();
+                let message = RawMessage { topic: "tele/a/SENSOR", ..vectors::raw_message(&changed, &host) };
+                for object in decoder.decode(&message).unwrap_or_default() {
+                    serde_json::from_str::<Value>(&object.body).unwrap();
+                }
+            }
+        }
+    }
 }

@@ -3,15 +3,19 @@
 use std::borrow::Cow;
 use std::fmt;
 
+use crate::text::fold;
+
 /// The maximum nesting of objects and arrays.
 pub const MAX_DEPTH: usize = 32;
 /// The maximum number of values in a document, including keys.
 pub const MAX_VALUES: usize = 25_000;
+/// Longer text without quotes is a syntax error.
+const MAX_UNQUOTED_BYTES: usize = 64;
 
 /// The type of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// `null`, or `NaN` or `Infinity`, which some firmware writes for a failed reading.
+    /// `null`.
     Null,
     /// `true` or `false`.
     Boolean,
@@ -19,6 +23,9 @@ pub enum Kind {
     Number,
     /// A string.
     String,
+    /// Text without quotes where a value belongs, such as `NaN`, `+5` or `21,5`. Firmware that prints its JSON by hand
+    /// writes these, and they must not cost the other values.
+    Unquoted,
     /// An array.
     Array,
     /// An object.
@@ -30,6 +37,8 @@ pub enum Kind {
 pub enum Error {
     /// The text is not JSON from this byte offset on.
     Syntax(usize),
+    /// The closing bracket at this byte offset follows a comma.
+    TrailingComma(usize, char),
     /// The text exceeds [`MAX_DEPTH`].
     TooDeep,
     /// The text exceeds [`MAX_VALUES`].
@@ -40,6 +49,9 @@ impl fmt::Display for Error {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Syntax(offset) => write!(formatter, "the payload is not valid JSON at byte {offset}"),
+            Self::TrailingComma(offset, bracket) => {
+                write!(formatter, "the payload is not valid JSON at byte {offset}: remove the comma before `{bracket}`")
+            }
             Self::TooDeep => write!(formatter, "the payload is nested more than {MAX_DEPTH} levels deep"),
             Self::TooManyValues => write!(formatter, "the payload has more than {MAX_VALUES} JSON values"),
         }
@@ -65,17 +77,37 @@ pub struct Document<'a> {
 }
 
 impl<'a> Document<'a> {
-    /// Parses a text.
+    /// Parses JSON.
     ///
     /// # Errors
     /// See [`Error`].
     pub fn parse(text: &'a str) -> Result<Self, Error> {
-        let mut parser = Parser { bytes: text.as_bytes(), offset: 0, nodes: Vec::with_capacity(32) };
-        parser.value(0)?;
+        Self::parse_with(text, false)
+    }
+
+    /// Parses JSON whose structure is intact, but whose values may be [unquoted](Kind::Unquoted), or strings with
+    /// control characters and invalid escapes.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub fn parse_tolerantly(text: &'a str) -> Result<Self, Error> {
+        Self::parse_with(text, true)
+    }
+
+    fn parse_with(text: &'a str, is_tolerant: bool) -> Result<Self, Error> {
+        let mut parser = Parser { bytes: text.as_bytes(), offset: 0, nodes: Vec::with_capacity(32), is_tolerant };
+        parser.value(0, None)?;
         match parser.skip_whitespace() {
             None => Ok(Self { text, nodes: parser.nodes }),
             Some(_) => Err(Error::Syntax(parser.offset)),
         }
+    }
+
+    /// Returns a document that consists of one [unquoted](Kind::Unquoted) value.
+    #[must_use]
+    pub fn unquoted(text: &'a str) -> Self {
+        let node = Node { kind: Kind::Unquoted, has_escapes: false, start: 0, end: text.len(), next: 1 };
+        Self { text, nodes: vec![node] }
     }
 
     /// Returns the outermost value.
@@ -122,7 +154,7 @@ impl<'a> Value<'a> {
         if self.kind() != Kind::String {
             return Cow::Borrowed(raw);
         }
-        // A string with half a surrogate pair cannot be unescaped, so it stays as it was written.
+        // A string with half a surrogate pair or an invalid escape cannot be unescaped, so it stays as it was written.
         let unescaped = self.node().has_escapes.then(|| serde_json::from_str(raw).ok()).flatten();
         unescaped.map_or(Cow::Borrowed(&raw[1..raw.len() - 1]), Cow::Owned)
     }
@@ -160,6 +192,19 @@ impl<'a> Value<'a> {
             _ => value.field(key),
         };
         pointer.keys.iter().try_fold(self, step).filter(|value| value.kind() != Kind::Null)
+    }
+
+    /// Returns a pointer to a value that differs from `pointer` only in case, spaces or punctuation.
+    #[must_use]
+    pub fn find_similar(self, pointer: &Pointer) -> Option<String> {
+        let mut value = self;
+        let mut similar = String::new();
+        for wanted in pointer.keys.iter().filter(|key| !key.is_empty()) {
+            let (key, child) = value.fields().find(|(key, _)| fold(key).eq(fold(wanted)))?;
+            similar.extend(["/", &key.replace('~', "~0").replace('/', "~1")]);
+            value = child;
+        }
+        Some(similar).filter(|similar| !similar.is_empty() && *similar != pointer.text)
     }
 }
 
@@ -199,7 +244,7 @@ impl fmt::Display for Pointer {
 /// Whether `text` is exactly one JSON number.
 #[must_use]
 pub fn is_number(text: &str) -> bool {
-    let mut parser = Parser { bytes: text.as_bytes(), offset: 0, nodes: Vec::new() };
+    let mut parser = Parser { bytes: text.as_bytes(), offset: 0, nodes: Vec::new(), is_tolerant: false };
     parser.number().is_ok() && parser.offset == text.len()
 }
 
@@ -207,6 +252,7 @@ struct Parser<'a> {
     bytes: &'a [u8],
     offset: usize,
     nodes: Vec<Node>,
+    is_tolerant: bool,
 }
 
 impl Parser<'_> {
@@ -238,7 +284,8 @@ impl Parser<'_> {
         self.peek()
     }
 
-    fn value(&mut self, depth: usize) -> Result<(), Error> {
+    /// `close` is the closing bracket of the value's container.
+    fn value(&mut self, depth: usize, close: Option<u8>) -> Result<(), Error> {
         let first = self.skip_whitespace();
         let (index, start) = (self.nodes.len(), self.offset);
         if index == MAX_VALUES {
@@ -253,14 +300,41 @@ impl Parser<'_> {
                 has_escapes = self.string()?;
                 Kind::String
             }
-            Some(b'0'..=b'9') => self.number().map(|()| Kind::Number)?,
-            Some(b'-') if self.bytes.get(start + 1).is_some_and(u8::is_ascii_digit) => {
-                self.number().map(|()| Kind::Number)?
-            }
-            _ => self.word()?,
+            _ => self.scalar(close)?,
         };
         self.nodes[index] = Node { kind, has_escapes, start, end: self.offset, next: self.nodes.len() };
         Ok(())
+    }
+
+    fn scalar(&mut self, close: Option<u8>) -> Result<Kind, Error> {
+        let start = self.offset;
+        let strict = match self.peek() {
+            Some(b'0'..=b'9' | b'-') => self.number().map(|()| Kind::Number),
+            _ => self.word(),
+        };
+        let Some(close) = close.filter(|_| self.is_tolerant) else { return strict };
+        if strict.is_ok() && self.is_at_end_of_value(self.offset, close) {
+            return strict;
+        }
+        let is_stop = |offset: &usize| match self.bytes.get(*offset) {
+            Some(b',') => self.is_at_end_of_value(*offset, close),
+            // Quotes and brackets mean that a comma is missing, or that another message starts.
+            Some(b'"' | b':' | b'{' | b'[' | b'}' | b']' | 0) | None => true,
+            Some(_) => false,
+        };
+        let stop = (start..=start + MAX_UNQUOTED_BYTES).find(is_stop);
+        let Some(stop) = stop.filter(|stop| self.is_at_end_of_value(*stop, close)) else { return strict };
+        self.offset = start + self.bytes[start..stop].trim_ascii_end().len();
+        Ok(Kind::Unquoted)
+    }
+
+    fn is_at_end_of_value(&self, offset: usize, close: u8) -> bool {
+        match self.bytes[offset..].trim_ascii_start() {
+            // In an object, a key would follow, so this is a decimal comma.
+            [b',', b'0'..=b'9', ..] => close == b']',
+            [next, ..] => *next == b',' || *next == close,
+            [] => false,
+        }
     }
 
     fn container(&mut self, close: u8, depth: usize) -> Result<(), Error> {
@@ -276,13 +350,16 @@ impl Parser<'_> {
             if close == b'}' {
                 let first = self.skip_whitespace();
                 self.require(first == Some(b'"'))?;
-                self.value(depth + 1)?;
+                self.value(depth + 1, None)?;
                 self.separator(b':')?;
             }
-            self.value(depth + 1)?;
+            self.value(depth + 1, Some(close))?;
             self.skip_whitespace();
             if !self.eat(b',') {
                 return self.separator(close);
+            }
+            if self.skip_whitespace() == Some(close) {
+                return Err(Error::TrailingComma(self.offset, close.into()));
             }
         }
     }
@@ -305,6 +382,7 @@ impl Parser<'_> {
             self.offset += match &self.bytes[self.offset..] {
                 [b'\\', b'"' | b'\\' | b'/' | b'b' | b'f' | b'n' | b'r' | b't', ..] => 2,
                 [b'\\', b'u', a, b, c, d, ..] if [a, b, c, d].into_iter().all(u8::is_ascii_hexdigit) => 6,
+                [_, ..] if self.is_tolerant => 1,
                 _ => return Err(Error::Syntax(self.offset)),
             };
             has_escapes = true;
@@ -333,11 +411,10 @@ impl Parser<'_> {
 
     fn word(&mut self) -> Result<Kind, Error> {
         let start = self.offset;
-        self.eat(b'-');
         self.skip_while(|byte| byte.is_ascii_alphabetic());
         match &self.bytes[start..self.offset] {
             b"true" | b"false" => Ok(Kind::Boolean),
-            b"null" | b"NaN" | b"nan" | b"-nan" | b"Infinity" | b"-Infinity" | b"inf" | b"-inf" => Ok(Kind::Null),
+            b"null" => Ok(Kind::Null),
             _ => Err(Error::Syntax(start)),
         }
     }
@@ -353,6 +430,11 @@ mod tests {
         let check = |text: &str| {
             let expected = serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok();
             assert_eq!(Document::parse(text).is_ok(), expected, "{text}");
+            let kinds = |document: Document<'_>| document.nodes.iter().map(|node| node.kind).collect::<Vec<_>>();
+            let tolerant = Document::parse_tolerantly(text).map(kinds);
+            if expected {
+                assert_eq!(tolerant, Document::parse(text).map(kinds), "{text}");
+            }
         };
         for offset in 0..valid.len() {
             check(&valid[..offset]);
@@ -360,6 +442,17 @@ mod tests {
                 check(&format!("{}{inserted}{}", &valid[..offset], &valid[offset..]));
                 check(&format!("{}{inserted}{}", &valid[..offset], &valid[offset + 1..]));
             }
+        }
+    }
+
+    #[test]
+    fn text_that_is_cut_off_is_never_tolerated() {
+        let whole = r#"{"a":21,5,"b":[+1,nan],"c":"x","d":007}"#;
+        assert!(Document::parse_tolerantly(whole).is_ok());
+        for end in 1..whole.len() {
+            let start = &whole[..end];
+            assert!(Document::parse_tolerantly(start).is_err(), "{start}");
+            assert!(Document::parse_tolerantly(&format!("{start}{whole}")).is_err(), "{start}");
         }
     }
 

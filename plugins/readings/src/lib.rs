@@ -5,6 +5,8 @@
 
 pub mod document;
 pub mod measurement;
+pub mod notices;
+pub mod number;
 pub mod settings;
 pub mod target;
 pub mod text;
@@ -23,6 +25,8 @@ pub struct RawMessage<'a> {
     pub payload: &'a [u8],
     /// The time of arrival, in Unix milliseconds.
     pub time: i64,
+    /// Takes the message's notices, and knows its user.
+    pub host: &'a dyn notices::Host,
 }
 
 /// An object that a decoder returns.
@@ -36,7 +40,7 @@ pub struct Object {
     pub body: String,
 }
 
-/// Exports a type for the `decoder` world. It needs the methods `parse`, `target` and `decode`.
+/// Exports a type for the `decoder` world. It needs the methods `parse`, `expectations`, `target` and `decode`.
 #[macro_export]
 macro_rules! export_decoder {
     ($decoder:ty) => {
@@ -48,11 +52,31 @@ macro_rules! export_decoder {
             static DECODER: std::cell::RefCell<Option<$decoder>> = const { std::cell::RefCell::new(None) };
         }
 
+        #[derive(Debug)]
+        struct Gateway;
+
+        impl $crate::notices::Host for Gateway {
+            fn report(&self, subject: &str, text: &str) {
+                tidegate::plugin::notices::report(subject, text);
+            }
+
+            fn confirm(&self, subject: &str) {
+                tidegate::plugin::notices::confirm(subject);
+            }
+
+            fn user(&self) -> Option<String> {
+                tidegate::plugin::sender::user()
+            }
+        }
+
         struct Component;
 
         impl Guest for Component {
             fn configure(settings: String) -> Result<Interest, String> {
                 let decoder = <$decoder>::parse(&settings)?;
+                for expectation in decoder.expectations() {
+                    tidegate::plugin::notices::expect(&expectation.subject, &expectation.text);
+                }
                 let source_key = decoder.target().source_key();
                 DECODER.set(Some(decoder));
                 Ok(Interest { source_key })
@@ -60,7 +84,7 @@ macro_rules! export_decoder {
 
             fn decode(message: RawMessage, _state: Vec<u8>) -> Result<Decoded, String> {
                 let RawMessage { topic, wildcards, client_id, payload, time, .. } = &message;
-                let message = $crate::RawMessage { topic, wildcards, client_id, payload, time: *time };
+                let message = $crate::RawMessage { topic, wildcards, client_id, payload, time: *time, host: &Gateway };
                 DECODER.with_borrow(|decoder| {
                     let decoder = decoder.as_ref().expect("invariant: the host configures before it decodes");
                     let convert = |$crate::Object { api, device, body }| DecodedObject {

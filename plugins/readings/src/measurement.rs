@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::text::{excerpt, push_string};
+use crate::text::push_string;
 use crate::{Object, time};
 
 /// The API allows 1,000 fields, including those that are not fragments.
@@ -114,10 +114,22 @@ impl Measurement {
         self.series.is_empty()
     }
 
-    /// Adds a series. The names must come from [`push_key`], and `number` must be a JSON number.
+    /// Returns the fragment and the name of the first series, if `other` has that series too.
+    #[must_use]
+    pub fn first_series_in(&self, other: &Self) -> Option<(&str, &str)> {
+        let first = self.series.first()?;
+        let names = self.names(first);
+        other.series.iter().any(|series| other.names(series) == names).then_some(names)
+    }
+
+    fn names(&self, series: &Series) -> (&str, &str) {
+        (&self.text[series.fragment.clone()], &self.text[series.name.clone()])
+    }
+
+    /// Adds a series. The names must come from [`push_key`], and `number` must be a finite JSON number.
     ///
     /// # Errors
-    /// If the number is out of range, or a limit is exceeded.
+    /// If a limit is exceeded.
     pub fn add(
         &mut self,
         (fragment, name): (&str, &str),
@@ -127,10 +139,6 @@ impl Measurement {
     ) -> Result<(), String> {
         if self.series.len() == MAX_SERIES {
             return Err(format!("a measurement would have more than {MAX_SERIES} series"));
-        }
-        let may_overflow = number.len() > 300 || number.bytes().any(|byte| byte > b'9');
-        if may_overflow && !number.parse().is_ok_and(f64::is_finite) {
-            return Err(format!("the number {} is too large", excerpt(number)));
         }
         if self.is_empty() {
             self.text.reserve(256);
@@ -206,4 +214,18 @@ impl Measurement {
         body.push_str(if open.is_some() { "}}" } else { "}" });
         Object { api: "measurements", device, body }
     }
+}
+
+/// Returns an event of the type `name`.
+#[must_use]
+pub fn event(device: String, name: &str, time: Option<i64>, text: &str) -> Object {
+    let mut body = "{\"type\":".to_owned();
+    push_string(&name[..name.floor_char_boundary(MAX_NAME_BYTES)], &mut body);
+    if let Some(time) = time {
+        body.extend([",\"time\":\"", &time::format(time), "\""]);
+    }
+    body.push_str(",\"text\":");
+    push_string(text, &mut body);
+    body.push('}');
+    Object { api: "events", device, body }
 }

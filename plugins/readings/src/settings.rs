@@ -39,6 +39,14 @@ impl Settings {
         value.map(read).transpose().map_err(|error| format!("{name}: {error}"))
     }
 
+    /// Like [`Self::read`], for `true` or `false`.
+    ///
+    /// # Errors
+    /// If the field has another type.
+    pub fn flag(&self, name: &str) -> Result<Option<bool>, String> {
+        self.read(name, Ok)
+    }
+
     /// Like [`Self::read`], for a string.
     ///
     /// # Errors

@@ -1,19 +1,25 @@
-//! The settings `device`, `idType` and `type`, and their templates.
+//! The settings `device`, `trimDevice`, `idType` and `type`, and their templates.
+
+use std::borrow::Cow;
 
 use crate::RawMessage;
 use crate::document::{Kind, Pointer, Value};
+use crate::notices::Notices;
 use crate::settings::Settings;
+use crate::text::excerpt;
 
 /// The API's limit is the same number of characters.
 const MAX_BYTES: usize = 256;
 /// Each pointer costs a search of the payload.
 const MAX_POINTERS: usize = 4;
+const NO_USER: &str = "the message has no user for {user}; only clients that log in to the gateway's broker have one";
 
 #[derive(Debug, PartialEq, Eq)]
 enum Part {
     Literal(String),
     Topic,
     ClientId,
+    User,
     BaseName,
     /// Counted from 1.
     Wildcard(usize),
@@ -28,7 +34,7 @@ pub struct Placeholders<'a> {
     pub message: &'a RawMessage<'a>,
     /// The value at each of [`Target::pointers`].
     pub values: &'a [Option<Value<'a>>],
-    /// SenML's base name.
+    /// The device that the protocol names, such as SenML's base name. Empty if there is none.
     pub base_name: &'a str,
 }
 
@@ -39,6 +45,7 @@ pub struct Target {
     device: Option<Vec<Part>>,
     kind: Vec<Part>,
     has_base_name: bool,
+    trims_device: bool,
     /// The type of the device's external id, unless it is the gateway's default.
     pub id_type: Option<String>,
     /// The pointers in the templates.
@@ -56,7 +63,8 @@ impl Target {
         let kind = settings.text("type", |text| parse_template(text, has_base_name, &mut pointers))?;
         let kind = kind.unwrap_or_else(|| vec![Part::Literal("telemetry".to_owned())]);
         let id_type = settings.text("idType", |text| check_length(text).map(|()| text.to_owned()))?;
-        Ok(Self { device, kind, has_base_name, id_type, pointers })
+        let trims_device = settings.flag("trimDevice")?.unwrap_or(false);
+        Ok(Self { device, kind, has_base_name, trims_device, id_type, pointers })
     }
 
     /// Whether the device's id depends on the base name.
@@ -65,13 +73,16 @@ impl Target {
         self.has_base_name && self.device.as_ref().is_none_or(|parts| parts.contains(&Part::BaseName))
     }
 
-    /// Returns a source key that tells devices on the same topic apart, if the payload names them.
+    /// Returns a source key that tells devices on the same topic apart, if the topic does not name them.
     #[must_use]
     pub fn source_key(&self) -> Option<String> {
         let mut key = if self.device_has_base_name() { " {/0/bn}".to_owned() } else { String::new() };
         for part in self.device.iter().flatten() {
-            if let Part::Pointer(index) = part {
-                key.push_str(&format!(" {{{}}}", self.pointers[*index]));
+            match part {
+                Part::Pointer(index) => key.push_str(&format!(" {{{}}}", self.pointers[*index])),
+                // The key is cut off at a limit, so the user goes before anything that the payload chooses.
+                Part::User => key.insert_str(0, " {user}"),
+                _ => {}
             }
         }
         (!key.is_empty()).then(|| format!("{{topic}}{key}"))
@@ -81,10 +92,19 @@ impl Target {
     ///
     /// # Errors
     /// If a placeholder has no value, or the id is empty or too long.
-    pub fn device(&self, placeholders: Placeholders<'_>) -> Result<String, String> {
+    pub fn device(&self, placeholders: Placeholders<'_>, notices: &mut Notices<'_>) -> Result<String, String> {
         let default = [if placeholders.base_name.is_empty() { Part::ClientId } else { Part::BaseName }];
-        self.render(self.device.as_deref().unwrap_or(&default), placeholders)
-            .map_err(|error| format!("device: {error}"))
+        let parts = self.device.as_deref().unwrap_or(&default);
+        let device = self.render(parts, placeholders, self.trims_device).map_err(|error| format!("device: {error}"))?;
+        if device.trim().len() < device.len() {
+            notices.report("device:spaces", &|| {
+                format!(
+                    "the device {} has spaces around its name, which make it another device; set `trimDevice` to true",
+                    excerpt(&device)
+                )
+            });
+        }
+        Ok(device)
     }
 
     /// Returns the type of the measurement.
@@ -92,33 +112,51 @@ impl Target {
     /// # Errors
     /// If a placeholder has no value, or the type is empty or too long.
     pub fn kind(&self, placeholders: Placeholders<'_>) -> Result<String, String> {
-        self.render(&self.kind, placeholders).map_err(|error| format!("type: {error}"))
+        self.render(&self.kind, placeholders, false).map_err(|error| format!("type: {error}"))
     }
 
-    fn render(&self, parts: &[Part], placeholders: Placeholders<'_>) -> Result<String, String> {
-        let Placeholders { message, values, base_name } = placeholders;
+    fn render(&self, parts: &[Part], placeholders: Placeholders<'_>, trims: bool) -> Result<String, String> {
         let mut text = String::new();
         for part in parts {
-            match part {
-                Part::Literal(literal) => text.push_str(literal),
-                Part::Topic => text.push_str(message.topic),
-                Part::ClientId => text.push_str(message.client_id),
-                Part::BaseName if base_name.is_empty() => return Err("the record has no base name".to_owned()),
-                Part::BaseName => text.push_str(base_name),
-                Part::Wildcard(number) => match message.wildcards.get(number - 1) {
-                    Some(level) => text.push_str(level),
-                    None => return Err(format!("the input's topic filter has no wildcard for {{{number}}}")),
-                },
-                Part::Pointer(index) => match values[*index] {
-                    Some(value) if matches!(value.kind(), Kind::String | Kind::Number) => text.push_str(&value.text()),
-                    _ => return Err(format!("the payload has no string or number at {}", self.pointers[*index])),
-                },
-            }
+            let value = self.value_of(part, placeholders)?;
+            text.push_str(if trims && !matches!(part, Part::Literal(_) | Part::User) { value.trim() } else { &value });
             if text.len() > MAX_BYTES {
                 break;
             }
         }
+        if trims && !parts.contains(&Part::User) {
+            text = text.trim().to_owned();
+        }
         check_length(&text).map(|()| text)
+    }
+
+    fn value_of<'a>(&self, part: &'a Part, placeholders: Placeholders<'a>) -> Result<Cow<'a, str>, String> {
+        let Placeholders { message, values, base_name } = placeholders;
+        match part {
+            Part::Literal(literal) => Ok(literal.into()),
+            Part::Topic => Ok(message.topic.into()),
+            Part::ClientId => Ok(message.client_id.into()),
+            Part::User => message.host.user().map(Cow::Owned).ok_or_else(|| NO_USER.to_owned()),
+            Part::BaseName if base_name.is_empty() => Err("the record has no base name".to_owned()),
+            Part::BaseName => Ok(base_name.into()),
+            Part::Wildcard(number) => match message.wildcards.get(number - 1) {
+                Some(level) => Ok(level.into()),
+                None => Err(format!("the input's topic filter has no wildcard for {{{number}}}")),
+            },
+            Part::Pointer(index) => match values[*index].filter(|value| is_name(*value)) {
+                Some(value) => Ok(value.text()),
+                None => Err(format!("the payload has no string or number at {}", self.pointers[*index])),
+            },
+        }
+    }
+}
+
+/// Accepts an id such as `007`, but not `NaN` or `None`.
+fn is_name(value: Value<'_>) -> bool {
+    match value.kind() {
+        Kind::String | Kind::Number => true,
+        Kind::Unquoted => value.raw().starts_with(|char: char| char.is_ascii_digit()),
+        _ => false,
     }
 }
 
@@ -135,6 +173,7 @@ fn parse_template(mut text: &str, has_base_name: bool, pointers: &mut Vec<Pointe
         parts.push(match (name, name.parse()) {
             ("topic", _) => Part::Topic,
             ("clientId", _) => Part::ClientId,
+            ("user", _) => Part::User,
             ("baseName", _) if has_base_name => Part::BaseName,
             (_, Ok(number @ 1..)) => Part::Wildcard(number),
             _ if name.starts_with('/') => {
@@ -144,7 +183,7 @@ fn parse_template(mut text: &str, has_base_name: bool, pointers: &mut Vec<Pointe
             _ => {
                 let more = if has_base_name { "{baseName}, " } else { "" };
                 return Err(format!(
-                    "unknown placeholder {{{name}}}; use {more}{{clientId}}, {{topic}}, {{1}} or {{/json/pointer}}"
+                    "unknown placeholder {{{name}}}; use {more}{{user}}, {{clientId}}, {{topic}}, {{1}} or {{/json/pointer}}"
                 ));
             }
         });

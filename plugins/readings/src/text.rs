@@ -1,12 +1,44 @@
 //! Reads and writes pieces of text: payloads, JSON strings and JSON numbers.
 
+use std::borrow::Cow;
 use std::fmt::Write as _;
 
-/// Returns a payload as text, without a byte order mark, surrounding whitespace and the terminator of a C string.
+/// Returns a payload as text, without a byte order mark, surrounding whitespace and the padding of a C string.
+///
+/// Bytes that are not UTF-8 are read as Latin-1, in which firmware often writes `°` and `µ`. Only then is the result
+/// owned.
 #[must_use]
-pub fn from_payload(payload: &[u8]) -> Option<&str> {
-    let payload = payload.strip_prefix("\u{feff}".as_bytes()).unwrap_or(payload);
-    str::from_utf8(payload.strip_suffix(b"\0").unwrap_or(payload).trim_ascii()).ok()
+pub fn from_payload(payload: &[u8]) -> Cow<'_, str> {
+    let mut payload = payload.strip_prefix("\u{feff}".as_bytes()).unwrap_or(payload).trim_ascii();
+    while let Some(shorter) = payload.strip_suffix(b"\0") {
+        payload = shorter.trim_ascii_end();
+    }
+    if let Ok(text) = str::from_utf8(payload) {
+        return Cow::Borrowed(text);
+    }
+    let mut text = String::with_capacity(payload.len() + 8);
+    for chunk in payload.utf8_chunks() {
+        text.push_str(chunk.valid());
+        text.extend(chunk.invalid().iter().copied().map(char::from));
+    }
+    Cow::Owned(text)
+}
+
+/// Whether `text` is one of `words`, in upper or lower case.
+#[must_use]
+pub fn is_one_of(text: &str, words: &[&str]) -> bool {
+    words.iter().any(|word| text.eq_ignore_ascii_case(word))
+}
+
+/// Whether the text is what devices send instead of a value that they do not have.
+#[must_use]
+pub fn is_no_reading(text: &str) -> bool {
+    is_one_of(text, &["", "unknown", "unavailable", "none", "null", "n/a"])
+}
+
+/// Returns the bytes of a name without its case and punctuation, in which users' mistakes usually are.
+pub fn fold(name: &str) -> impl Iterator<Item = u8> {
+    name.bytes().filter(|byte| byte.is_ascii_alphanumeric() || !byte.is_ascii()).map(|byte| byte.to_ascii_lowercase())
 }
 
 /// Returns the start of a text in backticks, for an error message.

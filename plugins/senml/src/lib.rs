@@ -10,11 +10,14 @@ use std::collections::btree_map::Entry;
 
 use kit::Decimal;
 use readings::document::{Document, Kind, Value, is_number};
-use readings::measurement::{Budget, MAX_NAME_BYTES, Measurement, push_key};
+use readings::measurement::{Budget, Measurement, event, push_key};
+use readings::notices::{Expectation, Notices};
+use readings::number::DecimalSeparator;
 use readings::settings::Settings;
 use readings::target::{Placeholders, Target};
-use readings::text::{self, push_number, push_string};
-use readings::{Object, RawMessage, time};
+use readings::text::{self, push_number};
+use readings::time::{self, plausibility};
+use readings::{Object, RawMessage};
 
 use crate::record::{Base, Reading, Record};
 
@@ -22,11 +25,16 @@ use crate::record::{Base, Reading, Record};
 const MAX_RECORDS: usize = 2000;
 /// Smaller times, in seconds, are relative to now.
 const FIRST_ABSOLUTE_TIME: f64 = (1 << 28) as f64;
+/// No time in seconds is this large, so a larger one is in a smaller unit.
+const MAX_SECONDS: f64 = 1e11;
+const SETTINGS: &[&str] = &["device", "trimDevice", "idType", "type", "trustTime", "decimalSeparator"];
 
 /// The configured decoder.
 #[derive(Debug)]
 pub struct Senml {
     target: Target,
+    trusts_time: bool,
+    separator: DecimalSeparator,
 }
 
 impl Senml {
@@ -35,7 +43,18 @@ impl Senml {
     /// # Errors
     /// Names the invalid field.
     pub fn parse(settings: &str) -> Result<Self, String> {
-        Ok(Self { target: Target::parse(&Settings::parse(settings, &["device", "idType", "type"])?, true)? })
+        let settings = Settings::parse(settings, SETTINGS)?;
+        Ok(Self {
+            target: Target::parse(&settings, true)?,
+            trusts_time: settings.flag("trustTime")?.unwrap_or(false),
+            separator: settings.text("decimalSeparator", DecimalSeparator::parse)?.unwrap_or_default(),
+        })
+    }
+
+    /// Returns the settings that should match some message. A pointer that matches nothing is a fault here.
+    #[must_use]
+    pub fn expectations(&self) -> Vec<Expectation> {
+        Vec::new()
     }
 
     /// Returns the settings that name the device.
@@ -49,12 +68,16 @@ impl Senml {
     /// # Errors
     /// If the payload is not SenML or exceeds a limit.
     pub fn decode(&self, message: &RawMessage<'_>) -> Result<Vec<Object>, String> {
-        let text = text::from_payload(message.payload)
-            .ok_or("the payload is not UTF-8 text; this decoder reads SenML in JSON, not in CBOR or EXI")?;
+        let text = text::from_payload(message.payload);
+        if matches!(text, Cow::Owned(_)) && !text.starts_with(['[', '{']) {
+            return Err(
+                "the payload is not UTF-8 text; this decoder reads SenML in JSON, not in CBOR or EXI".to_owned()
+            );
+        }
         if text.is_empty() {
             return Ok(Vec::new());
         }
-        let document = Document::parse(text).map_err(|error| error.to_string())?;
+        let document = Document::parse_tolerantly(&text).map_err(|error| error.to_string())?;
         let records = document.root();
         if records.kind() != Kind::Array {
             return Err("a SenML payload is a JSON array of records; the decoder `json` reads other JSON".to_owned());
@@ -64,7 +87,8 @@ impl Senml {
         }
         let values: Vec<_> = self.target.pointers.iter().map(|pointer| records.find(pointer)).collect();
         let mut pack = Pack {
-            target: &self.target,
+            decoder: self,
+            notices: Notices::new(message.host),
             message,
             values: &values,
             base: Base::default(),
@@ -76,45 +100,52 @@ impl Senml {
             pack.add(record).map_err(|error| format!("record {}: {error}", index + 1))?;
         }
         let measurements = pack.measurements.into_iter();
-        let finished = measurements.map(|((time, device, kind), series)| series.finish(device, &kind, Some(time)));
+        let finished = measurements.map(|((time, _, device, kind), series)| series.finish(device, &kind, Some(time)));
         Ok(finished.chain(pack.events).collect())
     }
 }
 
 /// The results of the records so far.
 struct Pack<'a> {
-    target: &'a Target,
+    decoder: &'a Senml,
+    notices: Notices<'a>,
     message: &'a RawMessage<'a>,
     values: &'a [Option<Value<'a>>],
     base: Base<'a>,
     budget: Budget,
-    /// By time, device and type.
-    measurements: BTreeMap<(i64, String, String), Measurement>,
+    /// By stored time, written time, device and type. Records whose different times are replaced stay apart.
+    measurements: BTreeMap<(i64, i64, String, String), Measurement>,
     events: Vec<Object>,
 }
 
 impl<'a> Pack<'a> {
     fn add(&mut self, object: Value<'a>) -> Result<(), String> {
-        let mut record = Record::parse(object, &mut self.base)?;
+        let mut record = Record::parse(object, &mut self.base, self.decoder.separator)?;
+        if let Some(reason) = &record.left_out {
+            let name = self.name(&record, None);
+            self.notices.left_out("number", &name, &|| reason.clone());
+        }
         if record.reading.is_none() && record.sum.is_none() {
-            match (&record.name, self.base.value, self.base.sum) {
+            match (&record.name, &self.base.value, &self.base.sum) {
                 // The record only sets base fields.
                 (None, ..) => return Ok(()),
-                (_, Some(_), _) => record.reading = Some(Reading::Number("0")),
-                (_, _, Some(_)) => record.sum = Some("0"),
+                _ if record.left_out.is_some() => return Ok(()),
+                (_, Some(_), _) => record.reading = Some(Reading::Number("0".into())),
+                (_, _, Some(_)) => record.sum = Some("0".into()),
                 _ => return Err("has none of `v`, `vb`, `vs`, `vd` and `s`".to_owned()),
             }
         }
+        let (time, written_time) = self.time(&record);
         let base_name = self.base.name.trim_matches([':', '/', '.', '-', '_']);
         let placeholders = Placeholders { message: self.message, values: self.values, base_name };
-        let (device, time) = (self.target.device(placeholders)?, self.time(&record)?);
+        let device = self.decoder.target.device(placeholders, &mut self.notices)?;
         let unit = record.unit.as_deref().or(self.base.unit.as_deref());
         let name = self.name(&record, unit);
         let value = match &record.reading {
-            Some(Reading::Number(number)) => Some(add_numbers(self.base.value, number)?),
+            Some(Reading::Number(number)) => Some(add_numbers(self.base.value.as_deref(), number)?),
             Some(Reading::Boolean(boolean)) => Some(if *boolean { "1" } else { "0" }.into()),
             Some(Reading::Text(text)) => {
-                let event = event(device.clone(), &name, time, text);
+                let event = event(device.clone(), &name, Some(time), text);
                 self.budget.count_object(device.len() + event.body.len())?;
                 self.events.push(event);
                 None
@@ -124,10 +155,11 @@ impl<'a> Pack<'a> {
         if value.is_none() && record.sum.is_none() {
             return Ok(());
         }
-        let measurement = match self.measurements.entry((time, device, self.target.kind(placeholders)?)) {
+        let kind = self.decoder.target.kind(placeholders)?;
+        let measurement = match self.measurements.entry((time, written_time, device, kind)) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
-                self.budget.count_object(entry.key().1.len() + entry.key().2.len())?;
+                self.budget.count_object(entry.key().2.len() + entry.key().3.len())?;
                 entry.insert(Measurement::default())
             }
         };
@@ -135,31 +167,50 @@ impl<'a> Pack<'a> {
         if let Some(value) = value {
             measurement.add((&fragment, &series), &value, unit, &mut self.budget)?;
         }
-        if let Some(sum) = record.sum {
+        if let Some(sum) = &record.sum {
             push_key("sum", &mut series);
-            measurement.add((&fragment, &series), &add_numbers(self.base.sum, sum)?, None, &mut self.budget)?;
+            let sum = add_numbers(self.base.sum.as_deref(), sum)?;
+            measurement.add((&fragment, &series), &sum, None, &mut self.budget)?;
         }
         Ok(())
     }
 
     /// Returns the part of the record's name that the device's id does not already contain.
     fn name(&self, record: &Record<'_>, unit: Option<&str>) -> String {
-        let base = if self.target.device_has_base_name() { "" } else { &self.base.name };
+        let base = if self.decoder.target.device_has_base_name() { "" } else { &self.base.name };
         let name = [base, record.name.as_deref().unwrap_or_default()].concat();
         let candidates = [&name, unit.unwrap_or_default()].map(|name: &str| name.trim_matches('/'));
         candidates.into_iter().find(|name| !name.is_empty()).unwrap_or("reading").to_owned()
     }
 
-    fn time(&self, record: &Record<'_>) -> Result<i64, String> {
-        let seconds = self.base.time.map_or(0.0, float) + record.time.map_or(0.0, float);
-        let origin = if seconds < FIRST_ABSOLUTE_TIME { self.message.time } else { 0 };
-        let time = origin.saturating_add((seconds * 1e3).round() as i64);
-        let is_valid = seconds.is_finite() && time::RANGE.contains(&time);
-        if is_valid {
-            Ok(time)
-        } else {
-            Err("the time is not in the years 1970 to 2261; it must be in seconds".to_owned())
+    /// Returns the time at which to store the record, and the time that it states.
+    fn time(&mut self, record: &Record<'_>) -> (i64, i64) {
+        let arrival = self.message.time;
+        let base = self.base.time.as_deref();
+        let own = record.time.as_deref();
+        let seconds = base.map_or(0.0, float) + own.map_or(0.0, float);
+        if seconds == 0.0 {
+            return (arrival, arrival);
         }
+        let is_relative = seconds < FIRST_ABSOLUTE_TIME;
+        let written =
+            if is_relative { arrival.saturating_add((seconds * 1e3).round() as i64) } else { time::from_unix(seconds) };
+        let text = base.or(own).unwrap_or_default();
+        // A reading cannot be from the future. Such a device counts from 1970, or from its start.
+        if is_relative && written > arrival + plausibility::MAX_SKEW_MS && !self.decoder.trusts_time {
+            return (plausibility::replace(text, arrival, &mut self.notices), written);
+        }
+        // A relative time is as good as the gateway's clock.
+        let is_trusted = self.decoder.trusts_time || (is_relative && -seconds < FIRST_ABSOLUTE_TIME);
+        let time = plausibility::choose(written, text, arrival, is_trusted, &mut self.notices);
+        if seconds >= MAX_SECONDS && time == written {
+            self.notices.report("time:unit", &|| {
+                format!(
+                    "the time `{text}` is read in a smaller unit than seconds, which SenML requires; correct the device"
+                )
+            });
+        }
+        (time, written)
     }
 }
 
@@ -170,15 +221,6 @@ fn split_name(name: &str) -> (String, String) {
     push_key(first, &mut fragment);
     push_key(&rest.replace('/', "_"), &mut series);
     (fragment, series)
-}
-
-fn event(device: String, name: &str, time: i64, text: &str) -> Object {
-    let mut body = "{\"type\":".to_owned();
-    push_string(&name[..name.floor_char_boundary(MAX_NAME_BYTES)], &mut body);
-    body.extend([",\"time\":\"", &time::format(time), "\",\"text\":"]);
-    push_string(text, &mut body);
-    body.push('}');
-    Object { api: "events", device, body }
 }
 
 fn float(number: &str) -> f64 {

@@ -3,7 +3,8 @@
 use std::borrow::Cow;
 
 use readings::document::{Kind, Value};
-use readings::text::excerpt;
+use readings::number::{self, DecimalSeparator, Number, NumberError};
+use readings::text::{excerpt, is_one_of};
 
 /// Names and units are copied for every record, so their length multiplies.
 const MAX_TEXT_BYTES: usize = 256;
@@ -19,15 +20,15 @@ const VERSION_WITH_SECONDARY_UNITS: u32 = 26;
 pub(crate) struct Base<'a> {
     pub(crate) name: Cow<'a, str>,
     pub(crate) unit: Option<Cow<'a, str>>,
-    pub(crate) time: Option<&'a str>,
-    pub(crate) value: Option<&'a str>,
-    pub(crate) sum: Option<&'a str>,
+    pub(crate) time: Option<Cow<'a, str>>,
+    pub(crate) value: Option<Cow<'a, str>>,
+    pub(crate) sum: Option<Cow<'a, str>>,
 }
 
 /// The one value that a record can have besides its sum.
 #[derive(Debug)]
 pub(crate) enum Reading<'a> {
-    Number(&'a str),
+    Number(Cow<'a, str>),
     Boolean(bool),
     /// `vs` or `vd`.
     Text(Cow<'a, str>),
@@ -38,25 +39,34 @@ pub(crate) enum Reading<'a> {
 pub(crate) struct Record<'a> {
     pub(crate) name: Option<Cow<'a, str>>,
     pub(crate) unit: Option<Cow<'a, str>>,
-    pub(crate) time: Option<&'a str>,
+    pub(crate) time: Option<Cow<'a, str>>,
     pub(crate) reading: Option<Reading<'a>>,
-    pub(crate) sum: Option<&'a str>,
+    pub(crate) sum: Option<Cow<'a, str>>,
+    /// Why the record's value or sum is unreadable. That does not affect the other records.
+    pub(crate) left_out: Option<String>,
 }
 
 impl<'a> Record<'a> {
     /// Reads a record, and updates `base` with its base fields.
-    pub(crate) fn parse(object: Value<'a>, base: &mut Base<'a>) -> Result<Self, String> {
+    pub(crate) fn parse(object: Value<'a>, base: &mut Base<'a>, separator: DecimalSeparator) -> Result<Self, String> {
         if object.kind() != Kind::Object {
             return Err("must be a JSON object".to_owned());
         }
         let mut record = Self::default();
         for (label, value) in object.fields() {
-            record.set(&label, value, base).map_err(|error| format!("{} {error}", excerpt(&label)))?;
+            record.set(&label, value, base, separator).map_err(|error| format!("{} {error}", excerpt(&label)))?;
         }
         Ok(record)
     }
 
-    fn set(&mut self, label: &str, value: Value<'a>, base: &mut Base<'a>) -> Result<(), String> {
+    fn set(
+        &mut self,
+        label: &str,
+        value: Value<'a>,
+        base: &mut Base<'a>,
+        separator: DecimalSeparator,
+    ) -> Result<(), String> {
+        let number = |value| plain_number(value, separator);
         match label {
             "bn" => base.name = short_text(value)?,
             "bu" => base.unit = Some(short_text(value)?),
@@ -70,16 +80,45 @@ impl<'a> Record<'a> {
             "n" => self.name = Some(short_text(value)?),
             "u" => self.unit = Some(short_text(value)?),
             "t" => self.time = Some(number(value)?),
-            "s" => self.sum = Some(number(value)?),
+            "s" => self.sum = self.measured(value, separator).map(|sum| sum.json),
             "v" | "vb" | "vs" | "vd" if self.reading.is_some() => return Err("is a second value".to_owned()),
-            "v" => self.reading = Some(Reading::Number(number(value)?)),
-            "vb" if value.kind() == Kind::Boolean => self.reading = Some(Reading::Boolean(value.raw() == "true")),
-            "vb" => return Err("must be true or false".to_owned()),
+            "v" => self.set_value(value, separator),
+            "vb" => self.set_boolean(value),
             "vs" | "vd" => self.reading = Some(Reading::Text(text(value)?)),
             _ if label.ends_with('_') => return Err("must be understood, but this decoder does not know it".to_owned()),
             _ => {}
         }
         Ok(())
+    }
+
+    fn set_value(&mut self, value: Value<'a>, separator: DecimalSeparator) {
+        let Some(Measured { json, unit }) = self.measured(value, separator) else { return };
+        self.reading = Some(Reading::Number(json));
+        if self.unit.is_none() {
+            self.unit = unit.map(Cow::Owned);
+        }
+    }
+
+    fn set_boolean(&mut self, value: Value<'a>) {
+        let text = value.text();
+        if is_one_of(&text, &["true", "1", "false", "0"]) {
+            self.reading = Some(Reading::Boolean(is_one_of(&text, &["true", "1"])));
+        } else {
+            self.left_out = Some(format!("{} is neither true nor false; correct the device", excerpt(&text)));
+        }
+    }
+
+    fn measured(&mut self, value: Value<'a>, separator: DecimalSeparator) -> Option<Measured<'a>> {
+        let result = read_number(value, separator);
+        if let Err(error) = result {
+            let reason = match error {
+                NumberError::NotANumber => "is not a number; a device must send text as `vs`",
+                NumberError::Ambiguous => "has a comma for decimals or for thousands; set `decimalSeparator`",
+                NumberError::NotFinite => "is not a finite number; check the sensor",
+            };
+            self.left_out = Some(format!("{} {reason}", excerpt(&value.text())));
+        }
+        result.ok()
     }
 }
 
@@ -92,10 +131,32 @@ fn short_text(value: Value<'_>) -> Result<Cow<'_, str>, String> {
     if text.len() <= MAX_TEXT_BYTES { Ok(text) } else { Err(format!("has more than {MAX_TEXT_BYTES} bytes")) }
 }
 
-fn number(value: Value<'_>) -> Result<&str, String> {
-    match (value.kind(), value.raw()) {
-        (Kind::Number, raw) if raw.len() <= MAX_NUMBER_BYTES => Ok(raw),
-        (Kind::Number, _) => Err(format!("has more than {MAX_NUMBER_BYTES} characters")),
+/// A number, with the unit that a device has written behind it.
+struct Measured<'a> {
+    json: Cow<'a, str>,
+    unit: Option<String>,
+}
+
+fn read_number(value: Value<'_>, separator: DecimalSeparator) -> Result<Measured<'_>, NumberError> {
+    let raw = value.raw();
+    if value.kind() == Kind::Number && raw.len() <= MAX_NUMBER_BYTES && number::is_finite(raw) {
+        return Ok(Measured { json: raw.into(), unit: None });
+    }
+    let text = value.text();
+    let Number { json, unit } = number::parse(&text, separator)?;
+    Ok(Measured { json: json.into_owned().into(), unit: unit.map(str::to_owned) })
+}
+
+/// Reads a number on which other values depend.
+fn plain_number(value: Value<'_>, separator: DecimalSeparator) -> Result<Cow<'_, str>, String> {
+    match read_number(value, separator) {
+        Ok(Measured { json, unit: None }) => Ok(json),
+        Err(NumberError::Ambiguous) => {
+            Err("has a comma for decimals or for thousands; set `decimalSeparator`".to_owned())
+        }
+        _ if value.kind() == Kind::Number && value.raw().len() > MAX_NUMBER_BYTES => {
+            Err(format!("has more than {MAX_NUMBER_BYTES} characters"))
+        }
         _ => Err("must be a number".to_owned()),
     }
 }

@@ -2,9 +2,10 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use senml::Senml;
+use vectors::RecordingHost;
 
 fn error(payload: &[u8]) -> String {
-    Senml::parse("{}").unwrap().decode(&vectors::raw_message(payload)).unwrap_err()
+    Senml::parse("{}").unwrap().decode(&vectors::raw_message(payload, &RecordingHost::default())).unwrap_err()
 }
 
 #[test]

@@ -2,8 +2,11 @@
 //! same cases against the components.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::fs;
 
+use readings::notices::Host;
 use readings::{Object, RawMessage};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -62,15 +65,44 @@ struct DecoderMessage {
     topic: Option<String>,
     #[serde(default)]
     wildcards: Vec<String>,
+    user: Option<String>,
     payload: String,
+    /// A part of the text of each notice, by subject.
+    #[serde(default)]
+    notices: BTreeMap<String, String>,
     expected: Option<Vec<Value>>,
     error: Option<String>,
 }
 
+/// Stands in for the gateway during one message.
+#[derive(Debug, Default)]
+pub struct RecordingHost {
+    /// The user of the message.
+    pub user: Option<String>,
+    /// The text of each notice, by subject.
+    pub notices: RefCell<BTreeMap<String, String>>,
+    /// The confirmed subjects.
+    pub confirmed: RefCell<Vec<String>>,
+}
+
+impl Host for RecordingHost {
+    fn report(&self, subject: &str, text: &str) {
+        self.notices.borrow_mut().entry(subject.to_owned()).or_insert_with(|| text.to_owned());
+    }
+
+    fn confirm(&self, subject: &str) {
+        self.confirmed.borrow_mut().push(subject.to_owned());
+    }
+
+    fn user(&self) -> Option<String> {
+        self.user.clone()
+    }
+}
+
 /// Returns a message from the client `client` on the topic `hall/temp`.
 #[must_use]
-pub fn raw_message(payload: &[u8]) -> RawMessage<'_> {
-    RawMessage { topic: "hall/temp", wildcards: &[], client_id: "client", payload, time: ARRIVAL }
+pub fn raw_message<'a>(payload: &'a [u8], host: &'a RecordingHost) -> RawMessage<'a> {
+    RawMessage { topic: "hall/temp", wildcards: &[], client_id: "client", payload, time: ARRIVAL, host }
 }
 
 /// Runs a decoder's test cases.
@@ -82,16 +114,26 @@ pub fn decoder<D>(
     parse: impl Fn(&str) -> Result<D, String>,
     decode: impl Fn(&D, &RawMessage<'_>) -> Result<Vec<Object>, String>,
 ) {
-    run_cases(name, parse, |case, decoder, DecoderMessage { topic, wildcards, payload, expected, error }| {
-        let default = raw_message(payload.as_bytes());
-        let message = RawMessage { topic: topic.as_deref().unwrap_or(default.topic), wildcards, ..default };
-        let to_json = |Object { api, device, body }| {
-            let body: Value = serde_json::from_str(&body).unwrap();
-            json!({"api": api, "device": device, "body": body})
-        };
-        let actual = decode(decoder, &message).map(|objects| objects.into_iter().map(to_json).collect::<Vec<_>>());
-        assert_eq!(actual, expected.clone().ok_or_else(|| error.clone().unwrap()), "{case}: {payload}");
-    });
+    run_cases(
+        name,
+        parse,
+        |case, decoder, DecoderMessage { topic, wildcards, user, payload, notices, expected, error }| {
+            let host = RecordingHost { user: user.clone(), ..RecordingHost::default() };
+            let default = raw_message(payload.as_bytes(), &host);
+            let message = RawMessage { topic: topic.as_deref().unwrap_or(default.topic), wildcards, ..default };
+            let to_json = |Object { api, device, body }| {
+                let body: Value = serde_json::from_str(&body).unwrap();
+                json!({"api": api, "device": device, "body": body})
+            };
+            let actual = decode(decoder, &message).map(|objects| objects.into_iter().map(to_json).collect::<Vec<_>>());
+            assert_eq!(actual, expected.clone().ok_or_else(|| error.clone().unwrap()), "{case}: {payload}");
+            let reported = if actual.is_ok() { host.notices.take() } else { BTreeMap::new() };
+            assert!(reported.keys().eq(notices.keys()), "{case}: {payload}: {reported:?}");
+            for (subject, part) in notices {
+                assert!(reported[subject].contains(part), "{case}: {payload}: {reported:?}");
+            }
+        },
+    );
 }
 
 /// Runs a filter's test cases. Each case creates a new filter and evaluates its messages in order.

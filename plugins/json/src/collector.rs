@@ -1,0 +1,216 @@
+//! Walks a payload, and collects its series and events.
+
+use std::borrow::Cow;
+
+use readings::document::{Kind, Value};
+use readings::measurement::{Measurement, push_key};
+use readings::number;
+use readings::text::is_no_reading;
+
+use crate::family::{Family, Layout};
+use crate::message::MessageState;
+use crate::values::{LeftOut, last_word};
+
+/// The type and the text of an event.
+pub(crate) type Event<'a> = (String, Cow<'a, str>);
+
+/// Collects one measurement, and the events that have its device and time.
+pub(crate) struct Collector<'a, 'b> {
+    state: &'b mut MessageState<'a>,
+    /// The values that name the device, the type and the time.
+    skipped: &'b [Option<Value<'a>>],
+    fragment: String,
+    series: String,
+    /// Whether the current value is not a reading in the protocol that the topic suggests.
+    is_suspect: bool,
+    measurement: Measurement,
+    events: Vec<Event<'a>>,
+}
+
+impl<'a, 'b> Collector<'a, 'b> {
+    pub(crate) fn new(state: &'b mut MessageState<'a>, skipped: &'b [Option<Value<'a>>]) -> Self {
+        Self {
+            state,
+            skipped,
+            fragment: String::new(),
+            series: String::new(),
+            is_suspect: false,
+            measurement: Measurement::default(),
+            events: Vec::new(),
+        }
+    }
+
+    /// `name` is the fragment if neither the topic's layout nor `root` has one.
+    pub(crate) fn collect(mut self, root: Value<'a>, name: &str) -> Result<(Measurement, Vec<Event<'a>>), String> {
+        if let Some(Layout { fragment: Some(fragment), path, has_readings, .. }) = self.state.layout {
+            push_key(fragment, &mut self.fragment);
+            let mut last_key: &str = fragment;
+            for key in path.split('/').filter(|key| !key.is_empty()) {
+                push_key(key, &mut self.series);
+                last_key = key;
+            }
+            if has_readings(fragment, fragment) {
+                self.visit(last_key, root)?;
+            }
+        } else if root.kind() == Kind::Object {
+            root.fields().try_for_each(|(key, value)| self.visit_fragment(&key, value))?;
+        } else {
+            self.visit_fragment(name, root)?;
+        }
+        Ok((self.measurement, self.events))
+    }
+
+    fn visit_fragment(&mut self, key: &str, value: Value<'a>) -> Result<(), String> {
+        if self.state.decoder.family == Some(Family::Shelly) && key == "events" {
+            self.events.extend(value.children().filter_map(shelly_event));
+            return Ok(());
+        }
+        self.fragment.clear();
+        push_key(key, &mut self.fragment);
+        self.visit_field(key, value)
+    }
+
+    fn visit_field(&mut self, key: &str, value: Value<'a>) -> Result<(), String> {
+        let has_readings = |layout: &Layout<'_>| (layout.has_readings)(&self.fragment, key);
+        if !self.state.layout.is_none_or(has_readings) {
+            return Ok(());
+        }
+        let was_suspect = self.is_suspect;
+        self.is_suspect |= !self.state.guessed.is_none_or(|(_, layout)| has_readings(layout));
+        self.visit(key, value)?;
+        self.is_suspect = was_suspect;
+        Ok(())
+    }
+
+    /// `key` is the last key on the way to the value that is not an index.
+    fn visit(&mut self, key: &str, value: Value<'a>) -> Result<(), String> {
+        let length = self.series.len();
+        match value.kind() {
+            Kind::Object => {
+                for (key, child) in value.fields() {
+                    push_key(&key, &mut self.series);
+                    self.visit_field(&key, child)?;
+                    self.series.truncate(length);
+                }
+            }
+            Kind::Array => {
+                for (index, child) in value.children().enumerate() {
+                    push_key(&index.to_string(), &mut self.series);
+                    self.visit(key, child)?;
+                    self.series.truncate(length);
+                }
+            }
+            _ => self.visit_scalar(key, value)?,
+        }
+        Ok(())
+    }
+
+    fn visit_scalar(&mut self, key: &str, value: Value<'a>) -> Result<(), String> {
+        let rules = &self.state.decoder.rules;
+        let (fragment, series) = names(&self.fragment, &self.series);
+        rules.watched.observe(fragment, series, &mut self.state.usage);
+        if value.kind() == Kind::Null || self.skipped.iter().flatten().any(|skipped| skipped.is_same(value)) {
+            return Ok(());
+        }
+        if value.kind() == Kind::Number {
+            self.state.budget.count_number()?;
+        }
+        if !rules.keeps(fragment, series) {
+            return Ok(());
+        }
+        match value.kind() {
+            Kind::Number if number::is_finite(value.raw()) => self.add(key, value.raw(), None),
+            Kind::Number => self.leave_out(key, value, LeftOut::NotFinite),
+            _ => self.visit_text(key, value),
+        }
+    }
+
+    fn visit_text(&mut self, key: &str, value: Value<'a>) -> Result<(), String> {
+        let decoder = self.state.decoder;
+        let (fragment, series) = names(&self.fragment, &self.series);
+        // A button's action can be `on`, but it is not a state.
+        let is_action = decoder.family.is_some() && key.eq_ignore_ascii_case("action");
+        if is_action || decoder.rules.is_event(fragment, series) {
+            self.add_event(value);
+            return Ok(());
+        }
+        match decoder.values.read(key, &value.text(), value.kind() == Kind::String) {
+            Ok(number) => {
+                self.state.budget.count_number()?;
+                self.add(key, &number.json, number.unit)
+            }
+            // Such as a cover that has stopped halfway.
+            Err(LeftOut::Text) if decoder.family.is_some() && key == "state" => {
+                self.add_event(value);
+                Ok(())
+            }
+            Err(reason) => self.leave_out(key, value, reason),
+        }
+    }
+
+    fn add(&mut self, key: &str, number: &str, written_unit: Option<&str>) -> Result<(), String> {
+        let decoder = self.state.decoder;
+        let (fragment, series) = names(&self.fragment, &self.series);
+        if self.is_suspect
+            && let Some((family, _)) = self.state.guessed
+        {
+            self.state.suggest_family(family, &|| {
+                format!("`{}` is stored, but is not a reading", selector(fragment, series))
+            });
+        }
+        let unit = decoder.rules.unit(fragment, series).or(written_unit);
+        let unit = unit.or_else(|| decoder.family?.unit(fragment, series, key));
+        self.measurement.add(decoder.rules.rename(fragment, series), number, unit, &mut self.state.budget)
+    }
+
+    fn add_event(&mut self, value: Value<'a>) {
+        let text = value.text();
+        if is_no_reading(text.trim_ascii()) {
+            return;
+        }
+        let (fragment, series) = names(&self.fragment, &self.series);
+        let (fragment, series) = self.state.decoder.rules.rename(fragment, series);
+        self.events.push((selector(fragment, series).into_owned(), text));
+    }
+
+    /// Reports a value that gives no series. If it is the whole payload and not JSON, the message is a fault, because
+    /// the input may have the wrong decoder.
+    fn leave_out(&mut self, key: &str, value: Value<'a>, reason: LeftOut) -> Result<(), String> {
+        let family = self.state.decoder.family;
+        if family.is_none() {
+            self.state.check_plain_payload(value, reason)?;
+        }
+        let is_expected = match (family, reason) {
+            // ESPHome's way of saying that a sensor has no value.
+            (Some(Family::EspHome), LeftOut::NotFinite) => true,
+            (Some(Family::EspHome), _) => false,
+            // The other families report their configuration as text.
+            (Some(_), LeftOut::Text) => last_word(key) != "state",
+            _ => self.is_suspect,
+        };
+        if !is_expected && reason.deserves_notice(key) {
+            let (fragment, series) = names(&self.fragment, &self.series);
+            let name = selector(fragment, series);
+            self.state.notices.left_out(reason.subject(), &name, &|| reason.explain(&value.text()));
+        }
+        Ok(())
+    }
+}
+
+/// A value directly in the payload has its key as both names.
+fn names<'a>(fragment: &'a str, series: &'a str) -> (&'a str, &'a str) {
+    (fragment, if series.is_empty() { fragment } else { series })
+}
+
+/// Returns the name of a value as a user writes it in the settings.
+pub(crate) fn selector<'a>(fragment: &'a str, series: &str) -> Cow<'a, str> {
+    if fragment == series { fragment.into() } else { [fragment, ".", series].concat().into() }
+}
+
+/// Reads an entry of `NotifyEvent`, such as the press of a button. The firmware's own events are left out.
+fn shelly_event(entry: Value<'_>) -> Option<Event<'_>> {
+    let component = entry.field("component").map_or(Cow::Borrowed("event"), Value::text);
+    let text = entry.field("event")?.text();
+    let is_wanted = !component.is_empty() && component != "sys" && !matches!(&*text, "" | "config_changed");
+    is_wanted.then(|| (component.into_owned(), text))
+}

@@ -1,0 +1,274 @@
+//! The setting `family`: which topics and fields of widespread devices are readings, and whose they are.
+
+use std::borrow::Cow;
+
+use readings::text::is_one_of;
+
+/// A family of devices that share a protocol.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Family {
+    Tasmota,
+    Shelly,
+    Zigbee2Mqtt,
+    EspHome,
+    Victron,
+}
+
+const NAMES: [(&str, Family); 5] = [
+    ("tasmota", Family::Tasmota),
+    ("shelly", Family::Shelly),
+    ("zigbee2mqtt", Family::Zigbee2Mqtt),
+    ("esphome", Family::EspHome),
+    ("victron", Family::Victron),
+];
+
+/// What a topic means to a family.
+#[derive(Debug)]
+pub(crate) enum TopicKind<'a> {
+    Readings(Layout<'a>),
+    /// Commands, availability, logs, discovery and the like.
+    NoReadings,
+    Foreign,
+}
+
+/// Where the readings of a topic are, and what they are called.
+#[derive(Debug)]
+pub(crate) struct Layout<'a> {
+    pub(crate) device: &'a str,
+    /// The field of the payload that has the readings.
+    pub(crate) root: Option<&'static str>,
+    /// The fragment, if the topic names it rather than the payload.
+    pub(crate) fragment: Option<Cow<'a, str>>,
+    /// The first keys of the series, separated by slashes.
+    pub(crate) path: &'a str,
+    /// Whether the field with this key, in or as this fragment, can have readings.
+    pub(crate) has_readings: fn(fragment: &str, key: &str) -> bool,
+}
+
+impl<'a> Layout<'a> {
+    fn new(device: &'a str, has_readings: fn(&str, &str) -> bool) -> Self {
+        Self { device, root: None, fragment: None, path: "", has_readings }
+    }
+
+    fn named(self, fragment: impl Into<Cow<'a, str>>, path: &'a str) -> TopicKind<'a> {
+        TopicKind::Readings(Self { fragment: Some(fragment.into()), path, ..self })
+    }
+}
+
+impl Family {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        let known = NAMES.iter().find(|(name, _)| name.eq_ignore_ascii_case(text));
+        known
+            .map(|(_, family)| *family)
+            .ok_or_else(|| format!("must be one of {}", NAMES.map(|(name, _)| name).join(", ")))
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        NAMES.iter().find(|(_, family)| *family == self).map_or("", |(name, _)| name)
+    }
+
+    /// Guesses the family of a topic on which the decoder would do better with the setting.
+    pub(crate) fn guess(topic: &str) -> Option<Self> {
+        let (first, rest) = topic.split_once('/')?;
+        match first {
+            "tele" if rest.ends_with("/SENSOR") => None,
+            "tele" | "stat" | "cmnd" | "tasmota" => Some(Self::Tasmota),
+            "zigbee2mqtt" => Some(Self::Zigbee2Mqtt),
+            "N" => Some(Self::Victron),
+            "shellies" => Some(Self::Shelly),
+            _ if rest == "events/rpc" || (rest.starts_with("status/") && rest.contains(':')) => Some(Self::Shelly),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn classify(self, topic: &str) -> TopicKind<'_> {
+        let kind = match self {
+            Self::Tasmota => tasmota(topic),
+            Self::Shelly => shelly_gen1(topic).or_else(|| shelly_gen2(topic)),
+            Self::Zigbee2Mqtt => zigbee2mqtt(topic),
+            Self::EspHome => esphome(topic),
+            Self::Victron => victron(topic),
+        };
+        kind.unwrap_or(TopicKind::Foreign)
+    }
+
+    /// Returns the unit that the protocol fixes for a value.
+    pub(crate) fn unit(self, fragment: &str, series: &str, key: &str) -> Option<&'static str> {
+        Some(match (self, key) {
+            (Self::Tasmota, "Power") | (Self::Shelly, "apower" | "act_power" | "power") => "W",
+            (Self::Tasmota, "Voltage") | (Self::Shelly, "voltage") => "V",
+            (Self::Tasmota, "Current") | (Self::Shelly | Self::Zigbee2Mqtt, "current") => "A",
+            (Self::Tasmota, "Total" | "Today" | "Yesterday") if fragment == "ENERGY" => "kWh",
+            (Self::Tasmota, "Humidity") | (Self::Shelly, "rh") | (Self::Zigbee2Mqtt, "humidity" | "battery") => "%",
+            (Self::Shelly, "freq") => "Hz",
+            (Self::Shelly, "total") if series.ends_with("aenergy_total") => "Wh",
+            (Self::Shelly, "tC") | (Self::Zigbee2Mqtt, "temperature") => "°C",
+            (Self::Shelly, "tF") => "°F",
+            // Zigbee2MQTT's `voltage` is in mV for batteries and in V for plugs.
+            (Self::Zigbee2Mqtt, "power") => "W",
+            (Self::Zigbee2Mqtt, "pressure") => "hPa",
+            (Self::Zigbee2Mqtt, "energy") => "kWh",
+            _ => return None,
+        })
+    }
+}
+
+fn without_number(name: &str) -> &str {
+    name.trim_end_matches(|char: char| char.is_ascii_digit())
+}
+
+/// `PREFIX/DEVICE/NAME` or `DEVICE/PREFIX/NAME`, possibly below further levels.
+fn tasmota(topic: &str) -> Option<TopicKind<'_>> {
+    if topic.starts_with("tasmota/discovery/") {
+        return Some(TopicKind::NoReadings);
+    }
+    let (path, name) = topic.rsplit_once('/')?;
+    let (before, prefix, after) = split_at_level(path, |level| matches!(level, "tele" | "stat" | "cmnd"))?;
+    let device = if after.is_empty() { before.rsplit('/').next()? } else { after };
+    Some(match (prefix, without_number(name)) {
+        _ if device.is_empty() => return None,
+        ("cmnd", _) => TopicKind::NoReadings,
+        (_, "SENSOR" | "ENERGY") => TopicKind::Readings(Layout::new(device, |_, key| key != "Time" && key != "Epoch")),
+        (_, "STATE" | "RESULT" | "POWER") => TopicKind::Readings(Layout::new(device, is_tasmota_state)),
+        _ if name.bytes().any(|byte| byte.is_ascii_lowercase()) => return None,
+        _ => TopicKind::NoReadings,
+    })
+}
+
+/// These topics also carry the firmware's statistics, and the answer to every command that reads a setting.
+fn is_tasmota_state(fragment: &str, key: &str) -> bool {
+    match without_number(fragment) {
+        "Wifi" => matches!(key, "Wifi" | "RSSI" | "Signal"),
+        "POWER" | "Switch" | "Button" | "Dimmer" | "CT" | "White" | "Channel" | "FanSpeed" | "Shutter" | "Vcc" => true,
+        _ => false,
+    }
+}
+
+/// `shellies/DEVICE/COMPONENT/...`, with a bare value.
+fn shelly_gen1(topic: &str) -> Option<TopicKind<'_>> {
+    let rest = topic.strip_prefix("shellies/")?;
+    // Newer devices can be given this prefix too.
+    if rest.ends_with("/rpc") || rest.split('/').nth(1) == Some("status") {
+        return None;
+    }
+    let Some((device, path)) = rest.split_once('/') else { return Some(TopicKind::NoReadings) };
+    let (component, path) = path.split_once('/').unwrap_or((path, ""));
+    let is_command = rest.split('/').skip(1).any(|level| matches!(level, "command" | "set"));
+    // `input_event` and `longpush` repeat the last press in every report.
+    let is_repeated = matches!(component, "input_event" | "longpush");
+    if is_command || is_repeated || matches!(component, "online" | "announce" | "info" | "settings" | "debug") {
+        return Some(TopicKind::NoReadings);
+    }
+    Some(Layout::new(device, is_shelly_reading).named(component, path))
+}
+
+/// `DEVICE/events/rpc`, `DEVICE/status` and `DEVICE/status/COMPONENT`. The device can have several levels.
+fn shelly_gen2(topic: &str) -> Option<TopicKind<'_>> {
+    if let Some(device) = topic.strip_suffix("/events/rpc") {
+        return Some(TopicKind::Readings(Layout { root: Some("params"), ..Layout::new(device, is_shelly_reading) }));
+    }
+    let is_known =
+        |level: &str| matches!(level, "status" | "command" | "online" | "rpc" | "announce" | "debug" | "error");
+    Some(match split_at_level(topic, is_known)? {
+        (device, "status", "") => TopicKind::Readings(Layout::new(device, is_shelly_reading)),
+        (device, "status", component) => Layout::new(device, is_shelly_reading).named(component, ""),
+        _ => TopicKind::NoReadings,
+    })
+}
+
+fn is_shelly_reading(fragment: &str, key: &str) -> bool {
+    let is_clock_or_revision = key.ends_with("_ts") || key.ends_with("_at") || key.ends_with("_rev");
+    match fragment.split(':').next().unwrap_or_default() {
+        "wifi" => matches!(key, "wifi" | "rssi"),
+        "events" | "sys" | "cloud" | "mqtt" | "ws" | "ble" | "eth" | "knx" | "matter" | "zigbee" | "script" => false,
+        _ => {
+            !is_clock_or_revision
+                && !matches!(
+                    key,
+                    "id" | "ts" | "unixtime" | "uptime" | "packet_id" | "timer_started" | "last_direction"
+                )
+        }
+    }
+}
+
+/// `zigbee2mqtt/DEVICE`, where the device can have several levels.
+fn zigbee2mqtt(topic: &str) -> Option<TopicKind<'_>> {
+    let below_base = split_at_level(topic, |level| level.starts_with("zigbee2mqtt")).map(|(_, _, rest)| rest);
+    let device = below_base.or_else(|| Some(topic.split_once('/')?.1)).filter(|device| !device.is_empty())?;
+    let is_bridge = device.split('/').next() == Some("bridge");
+    let is_command = device.split('/').skip(1).any(|level| matches!(level, "set" | "get"));
+    // `action` and `click` repeat a field of the device's own topic.
+    let is_copy = matches!(device.rsplit_once('/'), Some((_, "availability" | "action" | "click")));
+    if is_bridge || is_command || is_copy {
+        return Some(TopicKind::NoReadings);
+    }
+    Some(TopicKind::Readings(Layout::new(device, is_zigbee_reading)))
+}
+
+fn is_zigbee_reading(fragment: &str, _key: &str) -> bool {
+    let others = ["last_seen", "elapsed", "device", "update", "update_available", "action_group", "action_transaction"];
+    !others.contains(&fragment)
+}
+
+/// `NODE/COMPONENT/NAME/state` and `NODE/COMPONENT/NAME/ATTRIBUTE/state`.
+fn esphome(topic: &str) -> Option<TopicKind<'_>> {
+    const COMPONENTS: &[&str] = &[
+        "sensor",
+        "binary_sensor",
+        "text_sensor",
+        "switch",
+        "light",
+        "fan",
+        "cover",
+        "valve",
+        "lock",
+        "climate",
+        "number",
+        "select",
+    ];
+    let last = topic.rsplit('/').next()?;
+    if matches!(last, "status" | "debug" | "command" | "config") || topic.starts_with("esphome/discover") {
+        return Some(TopicKind::NoReadings);
+    }
+    let (node, rest) = topic.strip_suffix("/state")?.split_once('/')?;
+    let (more, component, entity) = split_at_level(rest, |level| is_one_of(level, COMPONENTS))?;
+    let device = if more.is_empty() { node } else { &topic[..node.len() + 1 + more.len()] };
+    let (name, attribute) = entity.split_once('/').unwrap_or((entity, ""));
+    let has_readings: fn(&str, &str) -> bool =
+        if component == "light" { |_, key| !matches!(key, "color_mode" | "effect") } else { |_, _| true };
+    Some(Layout::new(device, has_readings).named(name, attribute))
+}
+
+/// `N/PORTAL/SERVICE/INSTANCE/PATH`. `R/...` and `W/...` are requests to read and write.
+fn victron(topic: &str) -> Option<TopicKind<'_>> {
+    let (_, direction, rest) = split_at_level(topic, |level| matches!(level, "N" | "R" | "W"))?;
+    let mut levels = rest.splitn(4, '/');
+    let (Some(portal), Some(service), Some(instance), Some(path)) =
+        (levels.next(), levels.next(), levels.next(), levels.next())
+    else {
+        return Some(TopicKind::NoReadings);
+    };
+    let last = path.rsplit('/').next()?;
+    let describes_device = path.starts_with("Mgmt/")
+        || ["Id", "Instance", "Version", "Serial", "SerialNumber", "UpdateIndex", "Timestamp"]
+            .iter()
+            .any(|ending| last.ends_with(ending));
+    if direction != "N" || describes_device || matches!(service, "settings" | "platform" | "logger") {
+        return Some(TopicKind::NoReadings);
+    }
+    let layout = Layout { root: Some("value"), ..Layout::new(portal, |_, key| key != "instance") };
+    Some(layout.named([service, "_", instance].concat(), path))
+}
+
+/// Returns the levels before the first one for which `is_wanted` holds, that level, and the levels after it.
+fn split_at_level(topic: &str, is_wanted: fn(&str) -> bool) -> Option<(&str, &str, &str)> {
+    let mut start = 0_usize;
+    for level in topic.split('/') {
+        let next = start + level.len() + 1;
+        if is_wanted(level) {
+            return Some((&topic[..start.saturating_sub(1)], level, topic.get(next..).unwrap_or_default()));
+        }
+        start = next;
+    }
+    None
+}

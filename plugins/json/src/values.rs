@@ -1,0 +1,199 @@
+//! The settings that turn text and on/off values into numbers, and the notices about values that stay text.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use readings::number::{self, DecimalSeparator, Number, NumberError};
+use readings::settings::Settings;
+use readings::text::{excerpt, is_no_reading, is_one_of, push_number};
+
+/// Each text in a payload is compared with all states.
+const MAX_STATES: usize = 64;
+/// A field whose name ends in one of these words is never a reading, even if its text looks like a number.
+const IDENTIFIERS: &[&str] = &[
+    "id",
+    "unit",
+    "name",
+    "type",
+    "model",
+    "version",
+    "serial",
+    "sn",
+    "uid",
+    "uuid",
+    "eui",
+    "mac",
+    "ip",
+    "addr",
+    "address",
+    "ssid",
+    "bssid",
+    "firmware",
+    "fw",
+    "ver",
+    "time",
+    "timestamp",
+    "date",
+];
+/// A field whose name ends in one of these words describes the device, unless its text is a number or on/off.
+const DESCRIPTIONS: &[&str] = &[
+    "src",
+    "dst",
+    "source",
+    "method",
+    "topic",
+    "host",
+    "hostname",
+    "manufacturer",
+    "brand",
+    "description",
+    "label",
+    "location",
+    "device",
+    "sensor",
+    "meter",
+    "protocol",
+    "mic",
+    "units",
+];
+
+/// Why a value does not become a series.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LeftOut {
+    /// The device says that it has no value, or the text is a time. This needs no notice.
+    NoValue,
+    OnOff,
+    Quoted,
+    WithUnit,
+    Ambiguous,
+    NotFinite,
+    Text,
+}
+
+impl LeftOut {
+    /// The start of the notice's subject.
+    pub(crate) fn subject(self) -> &'static str {
+        match self {
+            Self::OnOff => "boolean",
+            Self::NoValue | Self::Text => "text",
+            Self::Quoted | Self::WithUnit | Self::Ambiguous | Self::NotFinite => "number",
+        }
+    }
+
+    /// Says what `text` is, and which setting reads it.
+    pub(crate) fn explain(self, text: &str) -> String {
+        let explanation = match self {
+            Self::OnOff => "is an on/off value; set `booleans` to true to read it as 1 or 0",
+            Self::Quoted => "is a number in quotes; set `numericStrings` to true to read it",
+            Self::WithUnit => "is a number with a unit; set `numbersWithUnits` to true to read it",
+            Self::Ambiguous => "has a comma for decimals or for thousands; set `decimalSeparator` to `,` or `.`",
+            Self::NotFinite => "is not a finite number; check the sensor",
+            Self::NoValue | Self::Text => "is text; give it a number in `states`, or list the name in `events`",
+        };
+        [&excerpt(text), " ", explanation, ", or add the name to `exclude`"].concat()
+    }
+
+    /// Whether the user should hear of it, if the value's name ends in `key`.
+    pub(crate) fn deserves_notice(self, key: &str) -> bool {
+        let word = last_word(key);
+        match self {
+            Self::NoValue => false,
+            Self::Text => !is_one_of(word, IDENTIFIERS) && !is_one_of(word, DESCRIPTIONS),
+            // A running time is a reading.
+            _ => word.eq_ignore_ascii_case("time") || !is_one_of(word, IDENTIFIERS),
+        }
+    }
+}
+
+/// Reads the values that are not JSON numbers.
+#[derive(Debug)]
+pub(crate) struct ValueReader {
+    booleans: bool,
+    numeric_strings: bool,
+    numbers_with_units: bool,
+    pub(crate) separator: DecimalSeparator,
+    /// Each text with its number as JSON.
+    states: Vec<(String, String)>,
+}
+
+impl ValueReader {
+    /// A device family reads on/off values and the states of covers and locks by default.
+    pub(crate) fn parse(settings: &Settings, has_family: bool) -> Result<Self, String> {
+        let booleans = settings.flag("booleans")?.unwrap_or(has_family);
+        let mut states = settings.read("states", parse_states)?.unwrap_or_default();
+        if has_family && booleans {
+            states.extend(["open", "lock", "locked"].map(|text| (text.to_owned(), "1".to_owned())));
+            states.extend(["close", "closed", "unlock", "unlocked"].map(|text| (text.to_owned(), "0".to_owned())));
+        }
+        Ok(Self {
+            booleans,
+            numeric_strings: settings.flag("numericStrings")?.unwrap_or(false),
+            numbers_with_units: settings.flag("numbersWithUnits")?.unwrap_or(false),
+            separator: settings.text("decimalSeparator", DecimalSeparator::parse)?.unwrap_or_default(),
+            states,
+        })
+    }
+
+    /// Reads the value of the field `key`.
+    pub(crate) fn read<'a>(&'a self, key: &str, text: &'a str, is_quoted: bool) -> Result<Number<'a>, LeftOut> {
+        let text = text.trim_ascii();
+        let plain = |json| Ok(Number { json: Cow::Borrowed(json), unit: None });
+        if let Some((_, number)) = self.states.iter().find(|(state, _)| state.eq_ignore_ascii_case(text)) {
+            return plain(number);
+        }
+        if let Some(number) = boolean(text) {
+            return if self.booleans { plain(number) } else { Err(LeftOut::OnOff) };
+        }
+        if is_no_reading(text) || looks_like_time(text) {
+            return Err(LeftOut::NoValue);
+        }
+        let may_be_plain = self.numeric_strings || !is_quoted;
+        let is_identifier = is_one_of(last_word(key), IDENTIFIERS) && !last_word(key).eq_ignore_ascii_case("time");
+        if is_identifier && !may_be_plain {
+            return Err(LeftOut::NoValue);
+        }
+        match number::parse(text, self.separator) {
+            Ok(number) if number.unit.is_none() && may_be_plain => Ok(number),
+            Ok(number) if number.unit.is_none() => Err(LeftOut::Quoted),
+            Ok(number) if self.numbers_with_units && !is_identifier => Ok(number),
+            Ok(_) => Err(LeftOut::WithUnit),
+            Err(NumberError::Ambiguous) if may_be_plain || self.numbers_with_units => Err(LeftOut::Ambiguous),
+            Err(NumberError::Ambiguous) => Err(LeftOut::Quoted),
+            Err(NumberError::NotFinite) => Err(LeftOut::NotFinite),
+            Err(NumberError::NotANumber) => Err(LeftOut::Text),
+        }
+    }
+}
+
+fn parse_states(states: BTreeMap<String, f64>) -> Result<Vec<(String, String)>, String> {
+    if states.len() > MAX_STATES {
+        return Err(format!("has more than {MAX_STATES} entries"));
+    }
+    let convert = |(text, number): (String, f64)| {
+        let mut json = String::new();
+        push_number(number, &mut json);
+        (text.trim_ascii().to_owned(), json)
+    };
+    Ok(states.into_iter().map(convert).collect())
+}
+
+/// Returns 1 or 0 for the words that devices use for on and off.
+fn boolean(text: &str) -> Option<&'static str> {
+    let is_true = is_one_of(text, &["true", "on", "online"]);
+    if is_true { Some("1") } else { is_one_of(text, &["false", "off", "offline"]).then_some("0") }
+}
+
+/// Whether the text is like `2026-03-04` or `0T08:15:30`.
+fn looks_like_time(text: &str) -> bool {
+    let mut marks = text.bytes().take(16).filter(|byte| matches!(byte, b':' | b'-' | b'/'));
+    text.starts_with(|char: char| char.is_ascii_digit()) && marks.nth(1).is_some()
+}
+
+/// Returns `id` for `device_id`, `Unit` for `TempUnit`, and `Name` for `Name2`.
+pub(crate) fn last_word(key: &str) -> &str {
+    let key = key.trim_end_matches(|char: char| char.is_ascii_digit() || char == '_');
+    let is_boundary = |pair: &[u8]| {
+        matches!(pair[0], b'_' | b'-' | b' ' | b'.') || (pair[0].is_ascii_lowercase() && pair[1].is_ascii_uppercase())
+    };
+    key.as_bytes().windows(2).rposition(is_boundary).map_or(key, |position| &key[position + 1..])
+}

@@ -1,0 +1,127 @@
+// The settings that turn text and on/off values into numbers. The rules are those of plugins/json/src/values.rs and
+// plugins/readings/src/number.rs.
+
+import { readFlag, readSetting } from "./settings.js";
+
+const MAX_NUMBER_LENGTH = 64;
+/** A field whose name ends in one of these words is never a reading, even if its text looks like a number. */
+const IDENTIFIERS = new Set(
+  "id unit name type model version serial sn uid uuid eui mac ip addr address ssid bssid firmware fw ver timestamp date"
+    .split(" "));
+/** A field whose name ends in one of these words describes the device, unless its text is a number or on/off. */
+const DESCRIPTIONS = new Set(
+  ("time src dst source method topic host hostname manufacturer brand description label location device sensor " +
+    "meter protocol mic units").split(" "));
+const NOT_FINITE = /^[+\-−]?(?:nan|inf|infinity|ovf|nan\(ind\)|1\.#inf|1\.#ind|1\.#qnan|∞)$/i;
+const TIME = /^\d[^:/-]{0,7}[:/-][^:/-]{0,6}[:/-]/;
+/** Sign, mantissa, exponent and unit. */
+const NUMBER = /^([+\-−]?)([\d.,'’ \xa0\u202f]+)(e[+-]?\d+)?\s*(.*)$/i;
+const UNIT = /^(?!\/)(?:m[23]|[a-z%/\x80-\uffff]){1,12}$/i;
+const GROUPED = /^[1-9]\d{0,2}(\D)\d{3}(?:\1\d{3})*$/;
+
+export const NO_READING = /^(?:|unknown|unavailable|none|null|n\/a)$/i;
+
+/** Why a value does not become a series: the start of the notice's subject, and the explanation. */
+export const LEFT_OUT = {
+  onOff: ["boolean", "is an on/off value; set `booleans` to true to read it as 1 or 0"],
+  quoted: ["number", "is a number in quotes; set `numericStrings` to true to read it"],
+  withUnit: ["number", "is a number with a unit; set `numbersWithUnits` to true to read it"],
+  ambiguous: ["number", "has a comma for decimals or for thousands; set `decimalSeparator` to `,` or `.`"],
+  notFinite: ["number", "is not a finite number; check the sensor"],
+  text: ["text", "is text; give it a number in `states`, or list the name in `events`"],
+};
+
+/** @typedef {keyof typeof LEFT_OUT} Reason */
+/** @typedef {{value: number | bigint, unit?: string}} Reading */
+
+/**
+ * Reads text such as `+21.5`, `007`, `21,5`, `1 234.5` or `21.5 °C`.
+ * @param {string} text
+ * @param {string} [separator] The setting `decimalSeparator`.
+ * @returns {Reading | Reason}
+ */
+export function parseNumber(text, separator) {
+  if (NOT_FINITE.test(text)) return "notFinite";
+  const [, sign, mantissa, exponent = "", unit] = (text.length <= MAX_NUMBER_LENGTH && NUMBER.exec(text)) || [];
+  // With a leading zero, text such as `01144A` is a hexadecimal id.
+  if (mantissa === undefined || (unit && (/^0\d/.test(mantissa) || !UNIT.test(unit)))) return "text";
+  const digits = removeMarks(mantissa.trimEnd(), separator);
+  if (digits === "ambiguous" || digits === "text") return digits;
+  const plain = `${sign && sign !== "+" ? "-" : ""}${digits}${exponent}`;
+  if (Number.isNaN(Number(plain))) return "text";
+  if (!Number.isFinite(Number(plain))) return "notFinite";
+  return { value: /^-?\d+$/.test(plain) ? BigInt(plain) : Number(plain), unit: unit || undefined };
+}
+
+/**
+ * Removes the separators of thousands, and makes the decimal separator a point. Returns a `Reason` if that fails.
+ * @param {string} mantissa
+ * @param {string | undefined} separator
+ */
+function removeMarks(mantissa, separator) {
+  const [, whole = mantissa, mark, fraction] = /^(.*)([.,])(.*)$/.exec(mantissa) ?? [];
+  if (GROUPED.test(mantissa)) {
+    if (mark === "," && separator === undefined) return "ambiguous";
+    if (mark === undefined || (separator !== undefined && separator !== mark)) return mantissa.replace(/\D/g, "");
+  }
+  if (mark === undefined) return /^\d+$/.test(whole) ? whole : "text";
+  const isStrayComma = mark === "," && (separator === "." || whole === "" || fraction === "");
+  if (isStrayComma || whole.includes(mark) || (/\D/.test(whole) && !GROUPED.test(whole))) return "text";
+  return `${whole.replace(/\D/g, "")}.${fraction}`;
+}
+
+/**
+ * Returns `id` for `device_id`, `unit` for `TempUnit`, and `name` for `Name2`.
+ * @param {string} key
+ */
+function lastWord(key) {
+  return key.replace(/[\d_]+$/, "").replace(/^.*(?:[_\- .]|[a-z](?=[A-Z]))/, "").toLowerCase();
+}
+
+/**
+ * Whether the user should hear that a value of the field `key` is left out.
+ * @param {Reason} reason
+ * @param {string} key
+ */
+export function deservesNotice(reason, key) {
+  const word = lastWord(key);
+  return !IDENTIFIERS.has(word) && !(reason === "text" && DESCRIPTIONS.has(word));
+}
+
+/** @param {string} text */
+function checkSeparator(text) {
+  if (text !== "." && text !== ",") throw new Error("must be `.` or `,`");
+  return text;
+}
+
+/** Reads the values that are not finite numbers. */
+export class ValueReader {
+  /** @param {Record<string, unknown>} settings */
+  constructor(settings) {
+    this.booleans = readFlag(settings, "booleans");
+    this.numericStrings = readFlag(settings, "numericStrings");
+    this.numbersWithUnits = readFlag(settings, "numbersWithUnits");
+    this.separator = readSetting(settings, "decimalSeparator", "a string", checkSeparator);
+    const states = readSetting(settings, "states", "an object of numbers", Object.entries) ?? [];
+    this.states = new Map(states.map(([text, number]) => [text.trim().toLowerCase(), Number(number)]));
+  }
+
+  /**
+   * Returns nothing if the device says that it has no value, or the text is a time.
+   * @param {string} key
+   * @param {string} text
+   * @returns {Reading | Reason | undefined}
+   */
+  read(key, text) {
+    const state = this.states.get(text.toLowerCase());
+    if (state !== undefined) return { value: state };
+    if (/^(?:true|on|online)$/i.test(text)) return this.booleans ? { value: 1 } : "onOff";
+    if (/^(?:false|off|offline)$/i.test(text)) return this.booleans ? { value: 0 } : "onOff";
+    if (NO_READING.test(text) || TIME.test(text)) return undefined;
+    const number = parseNumber(text, this.separator);
+    if (number === "ambiguous" && !this.numericStrings && !this.numbersWithUnits) return "quoted";
+    if (typeof number === "string") return number;
+    if (number.unit === undefined) return this.numericStrings ? number : "quoted";
+    return this.numbersWithUnits && !IDENTIFIERS.has(lastWord(key)) ? number : "withUnit";
+  }
+}
