@@ -16,6 +16,10 @@ test("proposed filters select all devices of a kind", () => {
     ["tele/plug1/SENSOR", "{}", "tele/+/SENSOR"],
     ["zigbee2mqtt/window", "{}", "zigbee2mqtt/+"],
     ["zigbee2mqtt/kitchen/window", "{}", "zigbee2mqtt/kitchen/+"],
+    ["zigbee2mqtt/lamp/set", "{}", "zigbee2mqtt/#"],
+    ["tele/plug/LWT", "Online", "tele/+/+"],
+    ["shellies/plug-7/relay/0/command", "on", "shellies/#"],
+    ["N/gx/battery/1/Soc", '{"value":80}', "N/#"],
     ["diy/cellar", "T=21.5;H=40", "diy/+"],
     ["hall/light", "ON", "+/light"],
     ["shellyplus1-a8/events/rpc", "{}", "+/events/rpc"],
@@ -277,6 +281,7 @@ test("the workbench", async (t) => {
       ["zigbee2mqtt/kitchen/window", { contact: true, battery: 90 }, "kitchen/window", ["1", "90 %"]],
       ["plus1/events/rpc", { params: { "switch:0": relay } }, "plus1", ["1", "5 Wh", "8 W"]],
       ["plus1/status/switch:0", relay, "plus1", ["1", "5 Wh", "8 W"]],
+      ["N/gx/battery/1/Soc", { value: 80, max: 100 }, "gx", ["80"]],
     ]) {
       await device.publishAsync(topic, JSON.stringify(payload), { qos: 1 });
       await visit(page, `#/workbench?topic=${topic}`);
@@ -285,9 +290,21 @@ test("the workbench", async (t) => {
     }
   });
 
+  await step("results show values that are left out, and settings that match no sample", async () => {
+    await device.publishAsync("cellar/a", JSON.stringify({ ts: Date.now(), t: 1 }), { qos: 1 });
+    await device.publishAsync("cellar/b", JSON.stringify({ t: 2, mode: AWKWARD_TEXT }), { qos: 1 });
+    await visit(page, "#/workbench?topic=cellar/a");
+    await see("`mode` is left out", results);
+    await label("Time").fill("/clock");
+    await see("no payload has had `/clock`", results);
+    await checkPage(page, "workbench-notices");
+    await label("Time").fill("/ts");
+    await results.getByText("no payload has had").waitFor({ state: "detached" });
+  });
+
   await step("a text payload is ignored or gets a script, whose values must be series", async () => {
-    await device.publishAsync("esp/sensor/ip_address/state", "10.0.0.7", { qos: 1 });
-    await visit(page, "#/workbench?topic=esp/sensor/ip_address/state");
+    await device.publishAsync("esp/net/ip_address/state", "10.0.0.7", { qos: 1 });
+    await visit(page, "#/workbench?topic=esp/net/ip_address/state");
     await see("Fails: 1", results);
     await checkPage(page, "workbench-text");
     await click("Ignore this topic");

@@ -118,6 +118,19 @@ export function verdictOf({ verdict, objects, messages, body }, message) {
 }
 
 /**
+ * Returns the notices about the settings that match none of the decoded messages.
+ * @param {any[]} results
+ * @returns {string[]}
+ */
+export function unmatchedSettings(results) {
+  /** @type {{subject: string, text: string}[][]} */
+  const [first = [], ...others] = results.filter(({ objects }) => objects).map(({ unmatched = [] }) => unmatched);
+  const isAlwaysUnmatched = (/** @type {string} */ subject) =>
+    others.every((unmatched) => unmatched.some((other) => other.subject === subject));
+  return first.filter(({ subject }) => isAlwaysUnmatched(subject)).map(({ text }) => text);
+}
+
+/**
  * Whether two results have the same effect. All faults have.
  * @param {any} a
  * @param {any} b
@@ -134,8 +147,8 @@ export function hasSameEffect(a, b) {
  * @param {Child} [note] Goes beside the verdict.
  */
 export function resultView(result, message, note) {
-  /** @type {{fault?: any, body?: any, log?: any[]}} */
-  const { fault, body, log = [] } = result;
+  /** @type {{fault?: any, body?: any, log?: any[], notices?: {text: string}[]}} */
+  const { fault, body, log = [], notices = [] } = result;
   /** @type {any[]} */
   const objects = result.objects ?? result.messages ?? [];
   const isTransformed = result.verdict === "shaped";
@@ -146,6 +159,7 @@ export function resultView(result, message, note) {
       h("code", null, "fragment: {series: {value: 21.5}}"), "."),
     objects.slice(0, MAX_OBJECTS).map(objectView),
     objects.length > MAX_OBJECTS && h("small", { class: "muted" }, `and ${objects.length - MAX_OBJECTS} more`),
+    notices.map(({ text }) => notice("info", text)),
     isTransformed && (body?.constructor === Object ? changesView(message.body, body) : objectView(result)),
     log.length > 0 && h("pre", { class: "workbench-log" }, log.map(({ text }) => h("span", null, text))),
     isTransformed && body !== undefined && disclosure("New body", () => codeBlock(body)));

@@ -10,7 +10,7 @@ import { every } from "../../lib/live.js";
 import { matchesFilter } from "../../lib/mqtt.js";
 import { hasRole } from "../../lib/session.js";
 import { badge, button, card, disclosure, emptyState, errorText, notice } from "../../lib/ui.js";
-import { faultText, hasSameEffect, messageView, resultView, verdictOf } from "./outcome.js";
+import { faultText, hasSameEffect, messageView, resultView, unmatchedSettings, verdictOf } from "./outcome.js";
 import { parseSettings } from "./settings.js";
 import { runTrial } from "./trials.js";
 
@@ -156,6 +156,7 @@ export function createPreview({ target, draft, signal, onProblems, remedies, onE
     fill(rows, timers, [...samples].reverse().sort((a, b) => rank(a) - rank(b)).map(row));
     fill(body,
       warning && notice("warning", warning),
+      unmatchedSettings([...(trial?.results.values() ?? [])]).map((text) => notice("info", text)),
       !canTry && notice("info", "Trying code on messages needs the role ROLE_TIDEGATE_PLUGIN_ADMIN."),
       samples.length > 0 ? rows
         : emptyState("stream", "No messages yet", "They appear here as soon as one arrives. You can also paste one."));

@@ -2,44 +2,39 @@
 
 /** @typedef {{name: string, filter: string, plugin: string, settings: object, family?: string}} Proposal */
 
-const TASMOTA_UNITS = {
-  Power: "W", Voltage: "V", Current: "A", Total: "kWh", Today: "kWh", Yesterday: "kWh", Humidity: "%",
-};
-// `voltage` has no unit, because it is in mV for batteries and in V for plugs.
-const ZIGBEE = {
-  booleans: true,
-  units: { temperature: "°C", humidity: "%", pressure: "hPa", battery: "%", power: "W", current: "A", energy: "kWh" },
-};
-// Events have one more level than status messages, so nested values have two names.
-const SHELLY = {
-  booleans: true,
-  exclude: ["id", "minute_ts", "aenergy_minute_ts", "ret_aenergy_minute_ts"],
-  units: {
-    apower: "W", voltage: "V", current: "A", freq: "Hz", rh: "%", "aenergy.total": "Wh", aenergy_total: "Wh",
-    tC: "°C", temperature_tC: "°C", tF: "°F", temperature_tF: "°F",
-  },
-};
+const TASMOTA = { family: "tasmota", device: "{1}" };
+const ZIGBEE = { family: "zigbee2mqtt" };
+const SHELLY = { family: "shelly" };
+const ESPHOME = { family: "esphome" };
+const LORAWAN = { device: "{1}", booleans: true };
 const SWITCH_STATE = /^(on|off|true|false|online|offline)$/i;
 
 /**
- * The family, the input's name, the topics, their filter, and the settings of the `json` decoder. The filter and
- * `device` can refer to the topic's groups.
+ * The family, the input's name, the topics, their filter, and the settings of the `json` decoder. The filter can refer
+ * to the topic's groups. The first row that matches is used.
  * @type {[string, string, RegExp, string, Record<string, any>][]}
  */
 const FAMILIES = [
-  ["Tasmota", "tasmota", /^tele\/[^/]+\/SENSOR$/, "tele/+/SENSOR", { units: TASMOTA_UNITS }],
-  ["Tasmota", "tasmota-status", /^(tele|stat)\/[^/]+\/([A-Z]+\d*)$/, "$1/+/$2", { booleans: true }],
-  ["Zigbee2MQTT", "zigbee", /^zigbee2mqtt\/[^/]+$/, "zigbee2mqtt/+", ZIGBEE],
-  // `zigbee2mqtt/+/+` would also select the bridge's topics and the commands to devices.
-  ["Zigbee2MQTT", "zigbee", /^zigbee2mqtt\/(?!bridge\/)([^+#{}]+)\/(?!(?:[gs]et|availability|#)$)[^/]+$/,
-    "zigbee2mqtt/$1/+", { device: "$1/{1}", ...ZIGBEE }],
-  ["Shelly", "shelly", /^[^/]+\/events\/rpc$/, "+/events/rpc", { root: "/params", time: "/params/ts", ...SHELLY }],
+  ["Tasmota", "tasmota", /^tele\/[^/]+\/SENSOR$/, "tele/+/SENSOR", TASMOTA],
+  ["Tasmota", "tasmota-status", /^(tele|stat)\/[^/]+\/(STATE|RESULT|POWER\d*)$/, "$1/+/$2", TASMOTA],
+  ["Tasmota", "tasmota", /^(tele|stat)\/[^/]+\/([A-Z]+\d*|\+)$/, "$1/+/+", TASMOTA],
+  ["Zigbee2MQTT", "zigbee", /^zigbee2mqtt\/[^/#]+$/, "zigbee2mqtt/+", ZIGBEE],
+  ["Zigbee2MQTT", "zigbee", /^zigbee2mqtt\/(?!bridge\/)([^+#/]+)\/(?!(?:[gs]et|availability|action|#)$)[^/]+$/,
+    "zigbee2mqtt/$1/+", ZIGBEE],
+  ["Zigbee2MQTT", "zigbee", /^zigbee2mqtt\/.+$/, "zigbee2mqtt/#", ZIGBEE],
+  ["Shelly", "shelly", /^[^/]+\/events\/rpc$/, "+/events/rpc", SHELLY],
   ["Shelly", "shelly", /^[^/]+\/status\/(\w+:\d+)$/, "+/status/$1", SHELLY],
-  ["Shelly", "shelly", /^shellies\/[^/]+\/(.+)$/, "shellies/+/$1", { booleans: true }],
-  ["ESPHome", "esphome", /^[^/]+\/sensor\/[^/]+\/state$/, "+/sensor/+/state", {}],
-  ["ESPHome", "esphome", /^[^/]+\/(binary_sensor|switch)\/[^/]+\/state$/, "+/$1/+/state", { booleans: true }],
-  ["ChirpStack", "lorawan", /^(application\/[^/]+\/device)\/[^/]+\/event\/up$/, "$1/+/event/up", { root: "/object" }],
-  ["TTN", "lorawan", /^(v3\/[^/]+\/devices)\/[^/]+\/up$/, "$1/+/up", { root: "/uplink_message/decoded_payload" }],
+  ["Shelly", "shelly", /^shellies\/[^/]+\/(?!(?:.*\/)?(?:command|set|online|announce|info)$)(.+)$/,
+    "shellies/+/$1", SHELLY],
+  ["Shelly", "shelly", /^shellies\/.+$/, "shellies/#", SHELLY],
+  ["ESPHome", "esphome", /^[^/]+\/(sensor|binary_sensor|switch|light|fan|cover|lock|number)\/[^/]+\/state$/,
+    "+/$1/+/state", ESPHOME],
+  ["ESPHome", "esphome", /^[^/]+\/(climate|cover|fan)\/[^/]+\/[^/]+\/state$/, "+/$1/+/+/state", ESPHOME],
+  ["Victron", "victron", /^N\/[^/]+\/.+$/, "N/#", { family: "victron" }],
+  ["ChirpStack", "lorawan", /^(application\/[^/]+\/device)\/[^/]+\/event\/up$/, "$1/+/event/up",
+    { ...LORAWAN, root: "/object" }],
+  ["TTN", "lorawan", /^(v3\/[^/]+\/devices)\/[^/]+\/up$/, "$1/+/up",
+    { ...LORAWAN, root: "/uplink_message/decoded_payload" }],
 ];
 
 /**
@@ -50,9 +45,8 @@ const FAMILIES = [
 export function propose(topic, payload) {
   const known = FAMILIES.find(([, , pattern]) => pattern.test(topic));
   if (known) {
-    const [family, name, pattern, filter, { device = "{1}", ...rest }] = known;
-    const settings = { device: topic.replace(pattern, device), ...rest };
-    return { family, name, filter: topic.replace(pattern, filter), plugin: "json", settings };
+    const [family, name, pattern, filter, settings] = known;
+    return { family, name, filter: topic.replace(pattern, filter), plugin: "json", settings: { ...settings } };
   }
   const levels = topic.split("/");
   if (levels.length > 1 && !/[+#]/.test(topic)) levels[deviceLevel(levels, payload)] = "+";
@@ -60,7 +54,7 @@ export function propose(topic, payload) {
   const name = toName(levels.filter((level) => !/[+#]/.test(level)).join("-")) || "input";
   if (/^\s*\[\s*\{[^}]*"bn"\s*:/.test(payload)) return { name, filter, plugin: "senml", settings: {} };
   const device = /[+#]/.test(filter) ? "{1}" : "{topic}";
-  const booleans = SWITCH_STATE.test(payload) || /":\s*(true|false)\b/.test(payload) || undefined;
+  const booleans = SWITCH_STATE.test(payload) || /":\s*(true\b|false\b|"(on|off)")/i.test(payload) || undefined;
   return { name, filter, plugin: "json", settings: { device, booleans } };
 }
 
@@ -72,7 +66,7 @@ export function propose(topic, payload) {
 function deviceLevel(levels, payload) {
   const last = levels.length - 1;
   // The topic of a single value ends in the name of that value, and so does a topic that ends in a generic word.
-  const isValue = SWITCH_STATE.test(payload) || /^\s*"?([-+]?[\d.]+(e[-+]?\d+)?|nan)"?\s*$/i.test(payload);
+  const isValue = SWITCH_STATE.test(payload) || /^\s*"?([-+]?[\d.,]+(e[-+]?\d+)?|nan)"?\s*$/i.test(payload);
   const endsInValue = isValue || /^(data|state|status|telemetry|up|json)$/i.test(levels[last]);
   const candidates = levels.slice(0, endsInValue ? last : undefined);
   const numbered = candidates.map((level) => /\d/.test(level) && !/^v\d+$/.test(level)).lastIndexOf(true);

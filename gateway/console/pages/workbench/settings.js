@@ -7,17 +7,19 @@ import { parseExactly, parseJsonField } from "../../lib/json.js";
 /** @typedef {[name: string, label: string, type: "text" | "number" | "list" | "checkbox", hint?: string]} Setting */
 
 /** @type {Setting} */
-const DEVICE = ["device", "Device", "text", "{1} is the filter's first wildcard. Also {topic}, {clientId} or {/id}."];
+const DEVICE = ["device", "Device", "text", "{1} is the filter's first wildcard. Also {user}, {topic} or {/id}."];
 /** @type {Setting} */
 const VALUE = ["value", "Value", "text", "A JSON pointer into the message."];
 
 /** @type {Record<string, Setting[]>} */
 const FORMS = {
   json: [
+    ["family", "Family", "text", "tasmota, shelly, zigbee2mqtt, esphome or victron. Blank for other payloads."],
     DEVICE,
     ["root", "Part of the payload", "text", "A JSON pointer, such as /params. Blank reads every number."],
     ["time", "Time", "text", "Such as /Time. Blank uses the time of arrival."],
     ["timeZone", "Time zone", "text", "For times without one, such as Europe/Berlin."],
+    ["timeFormat", "Time format", "text", "For ambiguous dates, such as %d/%m/%Y %H:%M:%S."],
     ["exclude", "Exclude", "list", "Names of values or topics to leave out, such as ip_address, uptime."],
     ["booleans", "Read on and off as 1 and 0", "checkbox"],
     ["numericStrings", "Read numbers in quotes", "checkbox"],
@@ -35,6 +37,14 @@ const FORMS = {
   ],
   window: [["seconds", "Window in seconds", "number"], ["graceSeconds", "Grace period in seconds", "number"]],
 };
+
+/**
+ * @param {string} name
+ * @param {any} settings
+ */
+function isOnByDefault(name, settings) {
+  return name === "booleans" && Boolean(settings?.family);
+}
 
 /** @param {unknown} settings */
 export function formatSettings(settings) {
@@ -71,12 +81,13 @@ export function settingsEditor(builtIn, text, onEdit) {
       const oninput = (/** @type {{target: HTMLInputElement}} */ { target: { value, checked } }) => {
         const isNumber = type === "number" && /^-?(0|[1-9]\d*)(\.\d+)?$/.test(value);
         values[name] = isNumber ? parseExactly(value) : (type === "checkbox" ? checked : value) || undefined;
+        if (isOnByDefault(name, values) && !checked) values[name] = false;
         if (type === "list") values[name] = value.match(/[^\s,]+/g) ?? undefined;
         onEdit((area.value = formatSettings(values)));
       };
       const value = type === "list" && Array.isArray(values?.[name]) ? values[name].join(", ") : values?.[name];
       return type === "checkbox"
-        ? checkbox(name, label, value === true, { oninput })
+        ? checkbox(name, label, (value ?? isOnByDefault(name, values)) === true, { oninput })
         : field(label, input(name, typeof value === "string" ? value : JSON.stringify(value), { oninput }), hint);
     }));
   }
