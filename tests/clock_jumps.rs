@@ -1,10 +1,16 @@
 //! Machines whose wall clock jumps, or is not set at boot.
 #![cfg(debug_assertions)]
 
+use flowsdk::mqtt_serde::mqttv5::Property;
+use flowsdk::mqtt_serde::mqttv5::publish::MqttPublish;
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
-use crate::harness::{Gateway, MqttClient, claims, eventually, measurement_subscription, operation, value_of};
+use crate::harness::{
+    Gateway, MockEndpoint, Mqtt5Login, MqttClient, claims, eventually, measurement_subscription, operation,
+    publication, value_of,
+};
+use crate::ngsi;
 
 const DAY: i64 = 86_400_000;
 const YEAR: i64 = 365 * DAY;
@@ -221,4 +227,128 @@ async fn corrupt_clock_file_is_logged() {
         gateway.start_process().await;
         assert!(gateway.stderr().contains("clock.json cannot be used"), "{}", gateway.stderr());
     }
+}
+
+#[tokio::test]
+async fn data_stored_under_an_unset_clock_survives_a_start_with_the_right_time() {
+    let mut fixture = ClockFixture::new(0).await;
+    fixture.gateway.stop().await;
+    fixture.set_clock(-unix_time_ms()).await;
+    fixture.gateway.start_process().await;
+    fixture.store().await;
+    fixture.gateway.stop().await;
+    fixture.set_clock(10 * DAY).await;
+    fixture.gateway.start_process().await;
+    fixture.assert_nothing_lost().await;
+}
+
+/// A gateway with a settable clock, and without any topic.
+struct BrokerFixture {
+    gateway: Gateway,
+    clock: NamedTempFile,
+}
+
+impl BrokerFixture {
+    const SESSION_SECONDS: u32 = 3_600;
+
+    async fn new(offset_ms: i64) -> Self {
+        let clock = NamedTempFile::new().unwrap();
+        std::fs::write(clock.path(), offset_ms.to_string()).unwrap();
+        let builder = Gateway::builder().config(ngsi::PUSH_CONFIG);
+        Self { gateway: builder.env("TIDEGATE_FAULT_CLOCK", clock.path().to_str().unwrap()).start().await, clock }
+    }
+
+    async fn restart_at(&mut self, offset_ms: i64) {
+        self.gateway.stop().await;
+        std::fs::write(self.clock.path(), offset_ms.to_string()).unwrap();
+        self.gateway.start_process().await;
+    }
+
+    /// Sets the clock forward while the gateway runs, and waits until the gateway has saved the jump.
+    async fn jump_to(&self, offset_ms: i64) {
+        std::fs::write(self.clock.path(), offset_ms.to_string()).unwrap();
+        eventually("the jump is saved", async || {
+            let saved = std::fs::read_to_string(self.gateway.data_dir().join("clock.json")).ok()?;
+            saved.contains("by_ms").then_some(())
+        })
+        .await;
+    }
+
+    /// Leaves an offline session with a queued message, and a retained message. All expire in an hour.
+    async fn store(&self) {
+        let addr = self.gateway.listener_addr("mqtt");
+        let mut session = Mqtt5Login::new("session").persistent(Self::SESSION_SECONDS).connect(addr).await;
+        assert_eq!(session.subscribe("queued", 1).await, 1);
+        session.disconnect().await;
+        let mut publisher = Mqtt5Login::new("publisher").connect(addr).await;
+        for (topic, retain) in [("queued", false), ("retained", true)] {
+            let properties = vec![Property::MessageExpiryInterval(Self::SESSION_SECONDS)];
+            let (code, _) =
+                publisher.publish_packet(MqttPublish { retain, properties, ..publication(topic, 1, topic) }).await;
+            assert!(code < 0x80, "{topic}: {code:#x}");
+        }
+        publisher.disconnect().await;
+    }
+
+    async fn assert_nothing_expired(&self) {
+        let login = Mqtt5Login::new("session").persistent(Self::SESSION_SECONDS);
+        let mut session = login.connect(self.gateway.listener_addr("mqtt")).await;
+        assert!(session.session_present, "the session has expired");
+        assert_eq!(session.receive().await.payload, b"queued");
+        session.subscribe("retained", 1).await;
+        assert_eq!(session.receive().await.payload, b"retained");
+    }
+}
+
+#[tokio::test]
+async fn broker_data_survives_a_jump_between_two_runs() {
+    for (first_ms, second_ms) in [(0, 40 * DAY), (-unix_time_ms(), YEAR)] {
+        let mut fixture = BrokerFixture::new(first_ms).await;
+        fixture.store().await;
+        fixture.restart_at(second_ms).await;
+        fixture.assert_nothing_expired().await;
+    }
+}
+
+#[tokio::test]
+async fn broker_data_from_an_unset_clock_survives_a_start_with_the_right_time() {
+    let mut fixture = BrokerFixture::new(0).await;
+    fixture.restart_at(-unix_time_ms()).await;
+    fixture.store().await;
+    fixture.restart_at(10 * DAY).await;
+    fixture.assert_nothing_expired().await;
+}
+
+// A Raspberry Pi starts with the time of its last shutdown, and the network corrects it later.
+#[tokio::test]
+async fn broker_data_survives_a_correction_that_no_commit_follows() {
+    let mut fixture = BrokerFixture::new(0).await;
+    fixture.store().await;
+    // After a restart, nothing is left that a later commit could write.
+    fixture.restart_at(0).await;
+    fixture.jump_to(10 * DAY).await;
+    fixture.gateway.kill9();
+    fixture.gateway.start_process().await;
+    fixture.assert_nothing_expired().await;
+}
+
+#[tokio::test]
+async fn downtime_still_expires_a_session() {
+    let mut fixture = BrokerFixture::new(0).await;
+    fixture.store().await;
+    fixture.restart_at(DAY).await;
+    let login = Mqtt5Login::new("session").persistent(BrokerFixture::SESSION_SECONDS);
+    assert!(!login.connect(fixture.gateway.listener_addr("mqtt")).await.session_present);
+}
+
+#[tokio::test]
+async fn jump_does_not_expire_an_ngsi_subscription() {
+    let fixture = BrokerFixture::new(0).await;
+    let mut endpoint = MockEndpoint::start().await;
+    let tomorrow = jiff::Timestamp::from_millisecond(unix_time_ms() + DAY).unwrap();
+    ngsi::subscribe(&fixture.gateway, &endpoint.url("/"), &json!({"expiresAt": format!("{tomorrow:.3}")})).await;
+    fixture.jump_to(YEAR).await;
+    assert_eq!(fixture.gateway.get(ngsi::SUBSCRIPTION).await.expect(200).json()["status"], "active");
+    ngsi::upsert(&fixture.gateway, [1], 21).await;
+    assert_eq!(ngsi::temperatures(&endpoint.next().await.json()), [21]);
 }

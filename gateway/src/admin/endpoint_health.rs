@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde_json::Map;
 
 use super::AdminState;
+use crate::base::clock::Clock;
 use crate::base::message::Tenant;
 use crate::base::timestamps;
 use crate::engine::backlog::{TopicKey, TopicStatistics};
@@ -68,10 +69,9 @@ impl EndpointHealth {
         let subscriptions = tenants.iter().flat_map(|tenant| app.ngsi.subscriptions.list(tenant));
         let subscriptions: HashMap<_, _> =
             subscriptions.map(|subscription| (subscription.topic.clone(), subscription)).collect();
-        let now_ms = app.clock.now_ms();
         let failing = push_consumers.iter().filter_map(|push_consumer| failing_push_consumer(push_consumer));
-        let failing =
-            failing.chain(subscriptions.values().filter_map(|subscription| failing_subscription(subscription, now_ms)));
+        let failing = failing
+            .chain(subscriptions.values().filter_map(|subscription| failing_subscription(subscription, &app.clock)));
         let outputs = push_consumers.iter().map(|push_consumer| OutputHealth::new(push_consumer)).collect();
         Self { failing: failing.collect(), outputs, subscriptions }
     }
@@ -114,12 +114,12 @@ fn redact_uri(uri: &str) -> String {
     format!("{scheme}{host}")
 }
 
-fn failing_subscription(subscription: &NgsiSubscription, now_ms: i64) -> Option<FailingEndpoint> {
+fn failing_subscription(subscription: &NgsiSubscription, clock: &Clock) -> Option<FailingEndpoint> {
     let settings = subscription.settings();
     let mut status_fields = Map::new();
     subscription.status().write_fields(&mut status_fields);
     let is_failing =
-        status_fields.get("status").is_some_and(|status| status == "failed") && settings.spec.is_active_at(now_ms);
+        status_fields.get("status").is_some_and(|status| status == "failed") && settings.spec.is_running(clock);
     let last_failure = status_fields.get("lastFailure").and_then(|time| time.as_str()).unwrap_or_default();
     let description = format!(
         "{}, last failed at {last_failure}; search the log for {} to see the cause",

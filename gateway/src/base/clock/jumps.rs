@@ -65,6 +65,22 @@ impl ClockJumps {
         }
         total_ms
     }
+
+    /// Moves a deadline behind each jump that skipped it, by the time that was left before that jump, but by at most
+    /// `max_left_ms`.
+    pub(super) fn postpone(&self, mut deadline_ms: i64, max_left_ms: i64) -> i64 {
+        let mut later_jumps_ms = self.0.iter().fold(0, |sum: i64, jump| sum.saturating_add(jump.by_ms));
+        for jump in &self.0 {
+            let before_ms = jump.at_ms.saturating_sub(later_jumps_ms);
+            let after_ms = before_ms.saturating_add(jump.by_ms);
+            if before_ms < deadline_ms && deadline_ms <= after_ms {
+                let left_ms = deadline_ms.saturating_sub(before_ms).min(max_left_ms);
+                deadline_ms = after_ms.saturating_add(left_ms);
+            }
+            later_jumps_ms = later_jumps_ms.saturating_sub(jump.by_ms);
+        }
+        deadline_ms
+    }
 }
 
 #[cfg(test)]
@@ -115,5 +131,20 @@ mod tests {
         assert_eq!(jumps.0.len(), MAX_JUMPS);
         assert_eq!(jumps.forward_jump_ms(count * 2 * DAY, i64::MAX), count * DAY);
         assert_eq!(jumps.forward_jump_ms(count * 2 * DAY, 10 * DAY), 10 * DAY, "jumps are one day apart");
+    }
+
+    #[test]
+    fn only_a_skipped_deadline_is_postponed() {
+        let mut jumps = ClockJumps::default();
+        jumps.add(YEAR, 51 * YEAR);
+        let postpone = |jumps: &ClockJumps, deadline_ms| jumps.postpone(deadline_ms, 30 * DAY);
+        assert_eq!(postpone(&jumps, 50 * YEAR), 50 * YEAR, "it had passed before the jump");
+        assert_eq!(postpone(&jumps, 50 * YEAR + 2 * DAY), 51 * YEAR + 2 * DAY);
+        assert_eq!(postpone(&jumps, 51 * YEAR), 51 * YEAR + 30 * DAY);
+        assert_eq!(postpone(&jumps, 51 * YEAR + DAY), 51 * YEAR + DAY, "it is still ahead");
+        jumps.add(YEAR, 52 * YEAR + DAY);
+        assert_eq!(postpone(&jumps, 50 * YEAR + 2 * DAY), 52 * YEAR + 2 * DAY);
+        jumps.add(-2 * YEAR, 50 * YEAR + DAY);
+        assert_eq!(postpone(&jumps, 50 * YEAR + 2 * DAY), 50 * YEAR + 2 * DAY, "the clock was corrected");
     }
 }

@@ -1,8 +1,8 @@
 //! The gateway's only source of time, so that tests can control it. It provides wall-clock time, which may jump, and
 //! monotonic time, which does not.
 //!
-//! Code that expires data by age must use [`Clock::expiry_cutoff_ms`] or [`Clock::forward_jump_ms`], so that a clock
-//! jump does not expire anything.
+//! Code that expires data by age must use [`Clock::expiry_cutoff_ms`], [`Clock::forward_jump_ms`] or
+//! [`Clock::until_deadline_ms`], so that a clock jump does not expire anything.
 
 mod jumps;
 mod wall_clock;
@@ -22,7 +22,9 @@ use tokio_util::sync::CancellationToken;
 
 use self::jumps::ClockJumps;
 pub use self::wall_clock::MAX_DOWNTIME_MS;
-use self::wall_clock::{CHECKPOINT_INTERVAL_MS, JUMP_THRESHOLD_MS, SystemClockReading, WallClock};
+use self::wall_clock::{
+    CHECKPOINT_INTERVAL_MS, ClockEvidence, JUMP_THRESHOLD_MS, LastRun, SystemClockReading, WallClock,
+};
 use self::wrong_dates::WrongDates;
 use super::timestamps;
 
@@ -53,6 +55,9 @@ enum TimeSource {
 #[derive(Serialize, Deserialize)]
 struct ClockFile {
     time_ms: i64,
+    /// Whether `time_ms` came from a clock that may have been behind.
+    #[serde(default)]
+    is_estimate: bool,
     jumps: ClockJumps,
     wrong_dates: WrongDates,
 }
@@ -86,11 +91,12 @@ impl Clock {
         let checkpoint = checkpoint.ok();
         let mut state = clock.state();
         let reading = clock.0.source.read();
-        let last_ms = checkpoint.as_ref().map(|checkpoint| checkpoint.time_ms);
+        let last_run = checkpoint.as_ref().map(|file| LastRun { time_ms: file.time_ms, is_estimate: file.is_estimate });
         if let Some(ClockFile { jumps, wrong_dates, .. }) = checkpoint {
             (state.jumps, state.wrong_dates) = (jumps, wrong_dates);
         }
-        state.resume(last_ms, reading, || is_confirmed(reading.shown_ms));
+        let evidence = ClockEvidence { is_confirmed: is_confirmed(reading.shown_ms), uptime_ms: uptime_ms() };
+        state.resume(last_run, reading, evidence);
         if state.is_unset {
             tracing::warn!(
                 "the clock is not set yet: it shows {}, so the gateway continues from {} until it is set; if the \
@@ -153,6 +159,15 @@ impl Clock {
         self.read().1.jumps.forward_jump_since_ms(then_ms)
     }
 
+    /// The time that is left until a date that a client has chosen; zero or less once it has passed. A jump over the
+    /// date may be an error of the clock, so the time that was left before it still applies, up to
+    /// [`MAX_DOWNTIME_MS`].
+    #[must_use]
+    pub fn until_deadline_ms(&self, deadline_ms: i64) -> i64 {
+        let (now_ms, state) = self.read();
+        state.jumps.postpone(deadline_ms, MAX_DOWNTIME_MS).saturating_sub(now_ms)
+    }
+
     /// The timestamp before which data is older than `age_ms`, corrected for forward jumps.
     #[must_use]
     pub fn expiry_cutoff_ms(&self, age_ms: i64) -> i64 {
@@ -192,8 +207,11 @@ impl Clock {
     pub async fn run_checkpoints(self, data_dir: PathBuf, activity_file: PathBuf, stop: CancellationToken) {
         let modified_time = || fs::metadata(&activity_file).and_then(|file| file.modified()).ok();
         let (mut last_modified, mut saved_ms) = (None, i64::MIN);
+        // What the start has found out about the clock must be saved before any data is stored.
+        let mut delay = if self.state().is_saved { CHECKPOINT_POLL_INTERVAL } else { Duration::ZERO };
         loop {
-            let is_stopping = stop.run_until_cancelled(tokio::time::sleep(CHECKPOINT_POLL_INTERVAL)).await.is_none();
+            let is_stopping = stop.run_until_cancelled(tokio::time::sleep(delay)).await.is_none();
+            delay = CHECKPOINT_POLL_INTERVAL;
             let is_due = self.monotonic_ms().saturating_sub(saved_ms) >= CHECKPOINT_INTERVAL_MS
                 && modified_time() != last_modified;
             if is_stopping || is_due || !self.read().1.is_saved {
@@ -210,9 +228,19 @@ impl Clock {
     }
 
     fn save_checkpoint(&self, data_dir: &Path) -> io::Result<()> {
+        let is_confirmed = is_confirmed(self.0.source.read().shown_ms);
         let (time_ms, mut state) = self.read();
+        if is_confirmed && !state.is_unset {
+            // The network may have confirmed the time without changing it.
+            state.set_estimate(false);
+        }
         state.is_saved = true;
-        let checkpoint = ClockFile { time_ms, jumps: state.jumps.clone(), wrong_dates: state.wrong_dates.clone() };
+        let checkpoint = ClockFile {
+            time_ms,
+            is_estimate: state.is_estimate,
+            jumps: state.jumps.clone(),
+            wrong_dates: state.wrong_dates.clone(),
+        };
         drop(state);
         let temp_path = data_dir.join(FILE_NAME).with_extension("tmp");
         let mut file = File::create(&temp_path)?;
@@ -264,6 +292,18 @@ fn is_confirmed(ms: i64) -> bool {
     Path::new("/run/systemd/timesync/synchronized").exists()
         || seconds
             .is_some_and(|seconds| seconds.saturating_mul(1_000).abs_diff(ms) < CHECKPOINT_INTERVAL_MS.unsigned_abs())
+}
+
+/// The time since the system booted. The service's sandbox hides `/proc/uptime`.
+#[cfg(target_os = "linux")]
+fn uptime_ms() -> Option<i64> {
+    let uptime = nix::time::clock_gettime(nix::time::ClockId::CLOCK_BOOTTIME).ok()?;
+    Duration::from(uptime).as_millis().try_into().ok()
+}
+
+#[cfg(not(target_os = "linux"))]
+fn uptime_ms() -> Option<i64> {
+    None
 }
 
 #[cfg(test)]

@@ -2,6 +2,10 @@
 //!
 //! Many edge devices have no real-time clock. Their system clock starts in 1970, or at the build date of their
 //! software, until it is set over the network. Until then, the gateway continues from the time when it last ran.
+//! Others, such as a Raspberry Pi, start with the time of their last shutdown, which looks plausible but is behind.
+//!
+//! In both cases the gateway's time is an estimate. The gap between an estimate and the time of the next start is not
+//! downtime: it may be the correction of the clock.
 
 use super::jumps::ClockJumps;
 use super::wrong_dates::WrongDates;
@@ -12,6 +16,38 @@ pub(super) const JUMP_THRESHOLD_MS: i64 = 5_000;
 pub(super) const CHECKPOINT_INTERVAL_MS: i64 = 60_000;
 /// The longest plausible downtime. A longer gap between two runs is treated as a forward jump.
 pub const MAX_DOWNTIME_MS: i64 = 30 * 86_400_000;
+/// A gateway that starts within this time after the boot may run before the network has set the clock.
+const EARLY_BOOT_MS: i64 = 600_000;
+/// How far the time that a system saves for its next boot can be ahead of the gateway's last checkpoint.
+const SAVED_TIME_LEAD_MS: i64 = 2 * 3_600_000;
+
+/// How the previous run ended.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LastRun {
+    /// The run ended at this time, or up to [`CHECKPOINT_INTERVAL_MS`] later.
+    pub(super) time_ms: i64,
+    pub(super) is_estimate: bool,
+}
+
+/// What the system knows about its clock at startup.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ClockEvidence {
+    /// The network or a real-time clock confirms the system time.
+    pub(super) is_confirmed: bool,
+    /// The time since the system booted, if it is known.
+    pub(super) uptime_ms: Option<i64>,
+}
+
+impl ClockEvidence {
+    /// Whether the system has just booted, with a clock that seems to have stood still since `last_ms`.
+    fn suggests_saved_time(self, shown_ms: i64, last_ms: i64) -> bool {
+        let Some(uptime_ms) = self.uptime_ms else { return false };
+        let power_off_ms = shown_ms - uptime_ms - last_ms;
+        !self.is_confirmed
+            && uptime_ms < EARLY_BOOT_MS
+            && (-CHECKPOINT_INTERVAL_MS..=SAVED_TIME_LEAD_MS).contains(&power_off_ms)
+    }
+}
 
 /// Simultaneous readings of the system clock and the monotonic clock.
 #[derive(Clone, Copy, Debug)]
@@ -32,9 +68,11 @@ pub(super) struct WallClock {
     system_offset_ms: i64,
     /// Whether the system clock is not set yet.
     pub(super) is_unset: bool,
+    /// Whether the time may be behind, because the system clock is not set or continues from a saved time.
+    pub(super) is_estimate: bool,
     pub(super) jumps: ClockJumps,
     pub(super) wrong_dates: WrongDates,
-    /// Whether all jumps have been saved in a checkpoint.
+    /// Whether all jumps, and `is_estimate`, have been saved in a checkpoint.
     pub(super) is_saved: bool,
 }
 
@@ -47,31 +85,39 @@ impl WallClock {
             offset_ms,
             system_offset_ms: offset_ms,
             is_unset: false,
+            is_estimate: false,
             jumps: ClockJumps::default(),
             wrong_dates: WrongDates::default(),
             is_saved: true,
         }
     }
 
-    /// Restores the time at startup. The previous run ended at `last_ms`, or up to [`CHECKPOINT_INTERVAL_MS`] later;
-    /// `None` means that this is the first run. `is_confirmed` returns whether there is independent evidence that the
-    /// system clock is correct.
-    pub(super) fn resume(
-        &mut self,
-        last_ms: Option<i64>,
-        reading: SystemClockReading,
-        is_confirmed: impl FnOnce() -> bool,
-    ) {
+    /// Restores the time at startup. `last_run` is `None` at the first start.
+    pub(super) fn resume(&mut self, last_run: Option<LastRun>, reading: SystemClockReading, evidence: ClockEvidence) {
         let SystemClockReading { shown_ms, monotonic_ms } = reading;
-        let is_early = last_ms.is_some_and(|last_ms| shown_ms + CHECKPOINT_INTERVAL_MS < last_ms);
-        if shown_ms < self.earliest_ms || (is_early && !is_confirmed()) {
-            let now_ms =
-                last_ms.map_or(self.earliest_ms, |last_ms| (last_ms + CHECKPOINT_INTERVAL_MS).max(self.earliest_ms));
-            (self.is_unset, self.offset_ms) = (true, now_ms - monotonic_ms);
-        } else if let Some(downtime_ms) = last_ms.map(|last_ms| shown_ms - last_ms)
-            && !(-CHECKPOINT_INTERVAL_MS..=MAX_DOWNTIME_MS).contains(&downtime_ms)
-        {
-            self.record_jump(downtime_ms, shown_ms);
+        let is_early = last_run.is_some_and(|last| shown_ms + CHECKPOINT_INTERVAL_MS < last.time_ms);
+        if shown_ms < self.earliest_ms || (is_early && !evidence.is_confirmed) {
+            let after_last_run_ms = last_run.map_or(i64::MIN, |last| last.time_ms + CHECKPOINT_INTERVAL_MS);
+            self.offset_ms = after_last_run_ms.max(self.earliest_ms) - monotonic_ms;
+            self.is_unset = true;
+            self.set_estimate(true);
+            return;
+        }
+        let Some(last) = last_run else { return };
+        let gap_ms = shown_ms - last.time_ms;
+        let max_downtime_ms = if last.is_estimate { CHECKPOINT_INTERVAL_MS } else { MAX_DOWNTIME_MS };
+        if !(-CHECKPOINT_INTERVAL_MS..=max_downtime_ms).contains(&gap_ms) {
+            self.record_jump(gap_ms, shown_ms);
+        }
+        // A quick restart of the gateway does not make its clock any better.
+        let is_still_estimate = last.is_estimate && gap_ms <= CHECKPOINT_INTERVAL_MS && !evidence.is_confirmed;
+        self.set_estimate(is_still_estimate || evidence.suggests_saved_time(shown_ms, last.time_ms));
+    }
+
+    pub(super) fn set_estimate(&mut self, is_estimate: bool) {
+        if self.is_estimate != is_estimate {
+            self.is_estimate = is_estimate;
+            self.is_saved = false;
         }
     }
 
@@ -82,8 +128,10 @@ impl WallClock {
         self.system_offset_ms = system_offset_ms;
         if shown_ms < self.earliest_ms {
             self.is_unset = true;
+            self.set_estimate(true);
         } else if was_adjusted {
             self.is_unset = false;
+            self.set_estimate(false);
         }
         if !self.is_unset {
             let by_ms = system_offset_ms - self.offset_ms;
@@ -119,6 +167,14 @@ mod tests {
         SystemClockReading { shown_ms, monotonic_ms }
     }
 
+    fn ended_at(time_ms: i64) -> LastRun {
+        LastRun { time_ms, is_estimate: false }
+    }
+
+    fn evidence(is_confirmed: bool) -> ClockEvidence {
+        ClockEvidence { is_confirmed, uptime_ms: None }
+    }
+
     #[test]
     fn unset_clock_continues_from_the_last_run() {
         for (shown, last, start_ms) in [
@@ -128,13 +184,14 @@ mod tests {
             (0, Some(RELEASE - YEAR), RELEASE),
         ] {
             let mut clock = WallClock::new(reading_at(shown, 5), RELEASE);
-            clock.resume(last, reading_at(shown, 5), || false);
+            clock.resume(last.map(ended_at), reading_at(shown, 5), evidence(false));
+            assert!(clock.is_estimate);
             assert_eq!(clock.now_ms(reading_at(shown + HOUR, 5 + HOUR)), start_ms + HOUR);
             assert_eq!(clock.jumps, ClockJumps::default());
             let now = start_ms + 10 * HOUR;
             assert_eq!(clock.now_ms(reading_at(now, 5 + 2 * HOUR)), now, "the system clock has been set");
             assert_eq!(clock.jumps.forward_jump_ms(now, HOUR), 8 * HOUR);
-            assert!(!clock.is_saved);
+            assert!(!clock.is_saved && !clock.is_estimate);
             assert_eq!(clock.now_ms(reading_at(now + HOUR, 5 + 3 * HOUR)), now + HOUR);
         }
     }
@@ -148,7 +205,7 @@ mod tests {
             (NOW + 10 * YEAR, false, 10 * YEAR),
         ] {
             let mut clock = WallClock::new(reading_at(shown, 0), RELEASE);
-            clock.resume(Some(NOW), reading_at(shown, 0), || is_confirmed);
+            clock.resume(Some(ended_at(NOW)), reading_at(shown, 0), evidence(is_confirmed));
             assert_eq!(clock.now_ms(reading_at(shown + HOUR, HOUR)), shown + HOUR);
             assert_eq!(clock.jumps.forward_jump_ms(shown + HOUR, 2 * HOUR), jump);
         }
@@ -158,7 +215,7 @@ mod tests {
     fn wrong_year_can_be_corrected_while_stopped() {
         let mut clock = WallClock::new(reading_at(NOW, 0), RELEASE);
         clock.now_ms(reading_at(NOW + 4 * YEAR, 0));
-        clock.resume(Some(NOW + 4 * YEAR), reading_at(NOW + HOUR, 0), || true);
+        clock.resume(Some(ended_at(NOW + 4 * YEAR)), reading_at(NOW + HOUR, 0), evidence(true));
         assert_eq!(clock.jumps.forward_jump_ms(NOW + HOUR, YEAR), HOUR);
     }
 
@@ -184,5 +241,36 @@ mod tests {
             );
         }
         assert_eq!(clock.jumps, ClockJumps::default());
+    }
+
+    #[test]
+    fn gap_after_an_estimate_is_a_jump() {
+        for (gap, jump, is_estimate) in [(240 * HOUR, 240 * HOUR, false), (HOUR, HOUR, false), (2_000, 0, true)] {
+            let reading = reading_at(NOW + gap, 0);
+            let mut clock = WallClock::new(reading, RELEASE);
+            clock.resume(Some(LastRun { time_ms: NOW, is_estimate: true }), reading, evidence(false));
+            assert_eq!((clock.jumps.forward_jump_ms(NOW + gap, HOUR), clock.is_estimate), (jump, is_estimate));
+        }
+    }
+
+    #[test]
+    fn boot_with_the_time_of_the_last_shutdown_is_an_estimate() {
+        for (gap, uptime, is_confirmed, is_estimate) in [
+            (40_000, 30_000, false, true),
+            (HOUR, 30_000, false, true),
+            (40_000, 30_000, true, false),
+            // The clock kept running while the power was off.
+            (24 * HOUR, 30_000, false, false),
+            // Only the gateway was restarted.
+            (2_000, 300_000, false, false),
+            (2 * HOUR, HOUR, false, false),
+        ] {
+            let reading = reading_at(NOW + gap, 0);
+            let mut clock = WallClock::new(reading, RELEASE);
+            clock.resume(Some(ended_at(NOW)), reading, ClockEvidence { is_confirmed, uptime_ms: Some(uptime) });
+            assert_eq!(clock.is_estimate, is_estimate, "{gap} ms after the last run, {uptime} ms after the boot");
+            clock.now_ms(reading_at(NOW + 240 * HOUR, 0));
+            assert!(!clock.is_estimate, "the network has set the clock");
+        }
     }
 }

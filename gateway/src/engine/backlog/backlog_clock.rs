@@ -4,6 +4,10 @@
 //! sets it. A jump must not expire messages, and a stalled clock must not keep them forever. So backlog time advances
 //! steadily while the process runs, and jumps of the wall clock go into a stored offset. The wall clock (minus the
 //! offset) is only used to measure the downtime across a restart, and never moves backlog time backwards.
+//! Jumps that the gateway's clock has recorded since the last checkpoint are not downtime.
+//!
+//! The MQTT broker's sessions, queues, retained messages and delayed wills, and the timers of processors, use this
+//! clock too.
 
 use crate::base::clock::{Clock, MAX_DOWNTIME_MS};
 use crate::store::{Statement, StoreError, Value, WriteConnection};
@@ -12,8 +16,10 @@ use crate::store::{Statement, StoreError, Value, WriteConnection};
 const JUMP_THRESHOLD_MS: i64 = 5_000;
 /// 2020-01-01T00:00:00Z. An earlier wall clock has not been set yet and is ignored.
 const MIN_VALID_WALL_MS: i64 = 1_577_836_800_000;
-/// The maximum backlog time that a power cut can lose while no commit stores a timestamp.
+/// The maximum backlog time between a checkpoint and a later commit.
 const CHECKPOINT_INTERVAL_MS: i64 = 600_000;
+/// A jump between two runs is dated at the last checkpoint of the gateway's clock, which can precede the last commit.
+const JUMP_DATE_MARGIN_MS: i64 = 120_000;
 
 /// The wall clock and the monotonic clock, read together.
 #[derive(Clone, Copy, Debug)]
@@ -57,6 +63,12 @@ impl BacklogTimeCheckpoint {
         Ok(Self { reached_ms: reached_ms.unwrap_or_default(), offset_ms: offset_ms.unwrap_or_default() })
     }
 
+    /// The total of the wall clock's forward jumps that `offset_ms` may not include.
+    pub(super) fn later_jumps_ms(self, clock: &Clock) -> i64 {
+        let wall_ms = self.reached_ms.saturating_add(self.offset_ms);
+        clock.forward_jump_since_ms(wall_ms.saturating_sub(JUMP_DATE_MARGIN_MS))
+    }
+
     pub(super) fn to_statement(self) -> Statement {
         Statement {
             sql: "INSERT OR REPLACE INTO meta(k, v) VALUES ('backlog_reached', ?), ('backlog_offset', ?)",
@@ -66,10 +78,11 @@ impl BacklogTimeCheckpoint {
 }
 
 impl BacklogClock {
-    /// Resumes from the checkpoint, or from the wall clock if that is later. A wall clock that is implausibly far ahead
-    /// must have been set during the downtime, and is ignored.
-    pub(super) fn start(sample: TimeSample, stored: BacklogTimeCheckpoint) -> Self {
-        let later_ms = stored.reached_ms.max(sample.wall_ms.saturating_sub(stored.offset_ms));
+    /// Resumes from the checkpoint, or from the wall clock without its `jumps_ms` if that is later. A wall clock that is
+    /// still implausibly far ahead must have been set during the downtime, and is ignored.
+    pub(super) fn start(sample: TimeSample, stored: BacklogTimeCheckpoint, jumps_ms: i64) -> Self {
+        let by_wall_clock_ms = sample.wall_ms.saturating_sub(stored.offset_ms).saturating_sub(jumps_ms);
+        let later_ms = stored.reached_ms.max(by_wall_clock_ms);
         let has_jumped = stored.reached_ms > 0 && later_ms - stored.reached_ms > MAX_DOWNTIME_MS;
         let now_ms = if has_jumped { stored.reached_ms } else { later_ms };
         Self { base_ms: now_ms - sample.running_ms, offset_ms: stored.offset_ms, stored }
@@ -91,11 +104,11 @@ impl BacklogClock {
         ms.saturating_add(self.offset_ms)
     }
 
-    /// Returns the checkpoint that the next commit should store, if any. `stores_time` means that the commit records
-    /// `now_ms` anyway.
-    pub(super) fn checkpoint_due(&self, now_ms: i64, stores_time: bool) -> Option<BacklogTimeCheckpoint> {
+    /// Returns the checkpoint that the next commit should store, if any. `is_idle` means that the commit would
+    /// write nothing, and that no message is waiting to expire.
+    pub(super) fn checkpoint_due(&self, now_ms: i64, is_idle: bool) -> Option<BacklogTimeCheckpoint> {
         let BacklogTimeCheckpoint { reached_ms, offset_ms } = self.stored;
-        let is_overdue = now_ms - reached_ms >= CHECKPOINT_INTERVAL_MS && !stores_time;
+        let is_overdue = now_ms - reached_ms >= CHECKPOINT_INTERVAL_MS && !is_idle;
         (is_overdue || offset_ms != self.offset_ms)
             .then_some(BacklogTimeCheckpoint { reached_ms: now_ms, offset_ms: self.offset_ms })
     }
@@ -103,11 +116,6 @@ impl BacklogClock {
     /// Call after a commit has stored the checkpoint.
     pub(super) fn record_checkpoint(&mut self, checkpoint: BacklogTimeCheckpoint) {
         self.stored = checkpoint;
-    }
-
-    /// Call after a commit has stored messages with this timestamp.
-    pub(super) fn record_stored_time(&mut self, now_ms: i64) {
-        self.stored.reached_ms = now_ms;
     }
 }
 
@@ -145,7 +153,7 @@ mod tests {
 
         fn start(&mut self) {
             self.running_ms = 3;
-            self.clock = Some(BacklogClock::start(self.sample(), self.stored));
+            self.clock = Some(BacklogClock::start(self.sample(), self.stored, 0));
         }
 
         fn advance(&mut self, ms: i64) {
@@ -162,7 +170,6 @@ mod tests {
                 clock.record_checkpoint(checkpoint);
                 self.stored = checkpoint;
             }
-            clock.record_stored_time(now_ms);
             self.stored.reached_ms = now_ms;
             now_ms
         }
@@ -247,12 +254,26 @@ mod tests {
     #[test]
     fn checkpoints_every_ten_minutes_without_messages() {
         let start = TimeSample { wall_ms: NOW, running_ms: 0 };
-        let mut clock = BacklogClock::start(start, BacklogTimeCheckpoint { reached_ms: NOW, offset_ms: 0 });
+        let mut clock = BacklogClock::start(start, BacklogTimeCheckpoint { reached_ms: NOW, offset_ms: 0 }, 0);
         assert_eq!(clock.checkpoint_due(NOW + CHECKPOINT_INTERVAL_MS - 1, false), None);
         assert_eq!(clock.checkpoint_due(NOW + CHECKPOINT_INTERVAL_MS, true), None);
         let checkpoint = BacklogTimeCheckpoint { reached_ms: NOW + CHECKPOINT_INTERVAL_MS, offset_ms: 0 };
         assert_eq!(clock.checkpoint_due(NOW + CHECKPOINT_INTERVAL_MS, false), Some(checkpoint));
         clock.record_checkpoint(checkpoint);
         assert_eq!(clock.checkpoint_due(NOW + CHECKPOINT_INTERVAL_MS + 1, false), None);
+    }
+
+    #[test]
+    fn jump_after_the_last_commit_is_not_downtime() {
+        let clock = Clock::manual(NOW - HOUR);
+        clock.jump(HOUR);
+        clock.advance(HOUR);
+        let stored = BacklogTimeCheckpoint { reached_ms: NOW, offset_ms: HOUR };
+        clock.advance(HOUR);
+        clock.jump(240 * HOUR);
+        clock.advance(HOUR);
+        let sample = TimeSample::from_clock(&clock);
+        let mut resumed = BacklogClock::start(sample, stored, stored.later_jumps_ms(&clock));
+        assert_eq!(resumed.now(sample), NOW + 2 * HOUR);
     }
 }

@@ -43,7 +43,7 @@ impl TopicRegistry {
     pub(super) fn new(settings: SettingsRegistry, clock: Clock) -> Self {
         let (topics, settings, times) = (RwLock::default(), RwLock::new(settings), Mutex::default());
         let backlog_clock =
-            Mutex::new(BacklogClock::start(TimeSample::from_clock(&clock), BacklogTimeCheckpoint::default()));
+            Mutex::new(BacklogClock::start(TimeSample::from_clock(&clock), BacklogTimeCheckpoint::default(), 0));
         let idle = Mutex::default();
         Self(Arc::new(RegistryState {
             topics,
@@ -65,7 +65,9 @@ impl TopicRegistry {
 
     /// Resumes backlog time from the stored checkpoint.
     pub(super) fn restore_clock(&self, stored: BacklogTimeCheckpoint) {
-        *self.backlog_clock().1 = BacklogClock::start(TimeSample::from_clock(&self.0.clock), stored);
+        let clock = &self.0.clock;
+        let resumed = BacklogClock::start(TimeSample::from_clock(clock), stored, stored.later_jumps_ms(clock));
+        *self.backlog_clock().1 = resumed;
     }
 
     /// Returns the topic, if it has a consumer.

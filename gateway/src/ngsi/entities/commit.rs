@@ -145,7 +145,7 @@ async fn collect_notifications(
     };
     for subscription in subscriptions {
         let settings = subscription.settings();
-        if !settings.spec.is_active_at(event.now_ms) || !settings.spec.should_notify(event, &changes) {
+        if !settings.spec.is_running(&app.clock) || !settings.spec.should_notify(event, &changes) {
             continue;
         }
         let visibility = settings.visibility(app, tenant);

@@ -353,7 +353,7 @@ async fn parse_settings(
 
 /// Rejects a subscription whose notifications could never be sent.
 fn check_deliverable(app: &NgsiApp, settings: &SubscriptionSettings) -> Result<(), Error> {
-    if settings.spec.is_expired(app.clock.now_ms()) {
+    if settings.spec.expires_ms.is_some_and(|expires_ms| expires_ms <= app.clock.now_ms()) {
         return Err(Error::bad_request("expiresAt: must be in the future"));
     }
     check_endpoint(app, settings)
@@ -451,11 +451,10 @@ fn render(
     with_system_times: bool,
 ) -> Value {
     let settings = subscription.settings();
-    let now_ms = app.clock.now_ms();
     let mut rendered = translate_fields(&settings.fields, &settings.context, context);
     rendered.insert("id".to_owned(), json!(subscription.id));
     let status = match &settings.spec {
-        spec if spec.is_expired(now_ms) => "expired",
+        spec if spec.is_expired(&app.clock) => "expired",
         spec if spec.is_active => "active",
         _ => "paused",
     };

@@ -137,7 +137,7 @@ impl SubscriptionNotifier {
             self.subscription.record_loss(gap["missed"].as_u64().unwrap_or(1), reason, now_ms);
             return Ok(None);
         }
-        if settings.spec.is_expired(now_ms) {
+        if settings.spec.is_expired(&self.clock) {
             return Ok(None);
         }
         let body = str::from_utf8(&body).ok();
@@ -184,7 +184,7 @@ impl PushNotifier for SubscriptionNotifier {
         let settings = self.subscription.settings();
         let mut delivery = self.delivery.lock();
         // The queue of an expired subscription is still drained, without sending anything.
-        if !settings.spec.is_active && !settings.spec.is_expired(self.clock.now_ms()) {
+        if !settings.spec.is_active && !settings.spec.is_expired(&self.clock) {
             *delivery = None;
             return None;
         }

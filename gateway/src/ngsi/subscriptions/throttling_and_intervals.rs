@@ -182,7 +182,7 @@ async fn process_due(app: &NgsiApp, subscription: &NgsiSubscription) -> Option<i
     let settings = subscription.settings();
     let spec = &settings.spec;
     let now_ms = app.clock.monotonic_ms();
-    let expiry_ms = spec.expires_ms.map(|expires_ms| now_ms + expires_ms - app.clock.now_ms());
+    let expiry_ms = spec.expires_ms.map(|expires_ms| now_ms + app.clock.until_deadline_ms(expires_ms));
     let has_backlog = || app.topics.get(&subscription.topic).is_some_and(|topic| topic.bytes() > 0);
     if expiry_ms.is_some_and(|expiry_ms| expiry_ms <= now_ms) {
         *subscription.schedule() = NotificationSchedule::default();

@@ -1,6 +1,7 @@
 //! The rules for which changes to an entity trigger a notification.
 
 use super::spec::SubscriptionSpec;
+use crate::base::clock::Clock;
 use crate::ngsi::entity_model::Entity;
 use crate::ngsi::entity_model::update::{AttributeChange, diff_attributes};
 
@@ -29,12 +30,12 @@ impl<'a> EntityEvent<'a> {
 
 impl SubscriptionSpec {
     /// Whether the subscription is neither paused nor expired.
-    pub(crate) fn is_active_at(&self, now_ms: i64) -> bool {
-        self.is_active && !self.is_expired(now_ms)
+    pub(crate) fn is_running(&self, clock: &Clock) -> bool {
+        self.is_active && !self.is_expired(clock)
     }
 
-    pub(crate) fn is_expired(&self, now_ms: i64) -> bool {
-        self.expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms)
+    pub(crate) fn is_expired(&self, clock: &Clock) -> bool {
+        self.expires_ms.is_some_and(|expires_ms| clock.until_deadline_ms(expires_ms) <= 0)
     }
 
     /// Whether an event triggers a notification.

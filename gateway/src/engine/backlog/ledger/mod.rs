@@ -234,8 +234,9 @@ impl Ledger {
         let now_ms = staged.transaction.now_ms;
         staged.seal(&self.topics, self.next_id + staged.appended.len() as u64);
         staged.transaction.statements.extend(staged.gap_id.map(|id| id_watermark_statement(id + 1)));
-        let checkpoint =
-            self.topics.backlog_clock().1.checkpoint_due(now_ms, !staged.appended.is_empty() || !self.may_expire);
+        // Any commit may store something that expires by this clock, such as an MQTT session.
+        let is_idle = staged.transaction.is_empty() && !self.may_expire;
+        let checkpoint = self.topics.backlog_clock().1.checkpoint_due(now_ms, is_idle);
         staged.transaction.statements.extend(checkpoint.map(BacklogTimeCheckpoint::to_statement));
         staged.clock_checkpoint = checkpoint;
     }
@@ -252,7 +253,6 @@ impl Ledger {
         self.may_expire |= !staged.appended.is_empty() || !staged.non_persistent.is_empty();
         if let Some(newest) = staged.appended.last() {
             self.topics.times().push(newest.id, staged.transaction.now_ms);
-            self.topics.backlog_clock().1.record_stored_time(staged.transaction.now_ms);
         }
         if let Some(checkpoint) = staged.clock_checkpoint {
             self.topics.backlog_clock().1.record_checkpoint(checkpoint);
