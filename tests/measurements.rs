@@ -548,3 +548,48 @@ async fn unsupported_methods_get_405_with_allow() {
         gateway.get(path).await.expect_error(404, "");
     }
 }
+
+#[tokio::test]
+async fn csv_text_is_never_a_formula() {
+    let gateway = Gateway::start().await;
+    let device = gateway.device("=2*21").await;
+    let reading = json!({
+        "source": {"id": device}, "type": "t", "time": "2026-03-01T12:00:00Z",
+        "@a": {"b": {"value": -2.5, "unit": "+1,2"}}, "c": {"-d": {"value": 1, "unit": " -1+1"}},
+    });
+    gateway.post_measurement(&reading).await.expect(201);
+    let table = gateway.get(PATH).header("Accept", "text/csv").await.expect(200).text();
+    let cells: Vec<_> = table.lines().skip(1).map(|row| row.splitn(3, ',').last().unwrap()).collect();
+    assert_eq!(cells, [r#"'=2*21,'@a.b,-2.5,"'+1,2""#, "'=2*21,c.-d,1,' -1+1"]);
+}
+
+#[tokio::test]
+async fn csv_links_lead_to_every_row_once() {
+    let gateway = Gateway::start().await;
+    let device = gateway.device("pump").await;
+    let reading = |value: u64| {
+        let mut reading = measurement(&device, "a b", value);
+        // Three readings share each time.
+        reading["time"] = json!(format!("2026-03-01T14:00:{:02}.250+02:00", value / 3));
+        reading
+    };
+    gateway.post(PATH, &json!({"measurements": (0..12).map(reading).collect::<Vec<_>>()})).await.expect(201);
+    let oldest_first = format!("source={device}&dateFrom=2026-03-01&dateTo=2026-03-01T12:00:30Z&revert=false");
+    for (query, expected) in [("type=a%20b", (0..12).rev().collect()), (&*oldest_first, (0..12).collect::<Vec<u64>>())]
+    {
+        let mut page = gateway.get(&format!("{PATH}?{query}")).header("Accept", "text/csv").await.expect(200);
+        let mut found: Vec<u64> = Vec::new();
+        loop {
+            found.extend(page.text().lines().skip(1).map(|row| row.split(',').nth(4).unwrap().parse::<u64>().unwrap()));
+            let Some(link) = page.header("link") else { break };
+            let url = link.strip_suffix(">; rel=\"next\"").unwrap();
+            let path = url.strip_prefix(&format!("<http://{}", gateway.addr)).unwrap().to_owned();
+            // A new reading would shift numbered pages.
+            gateway.post_measurement(&reading(150)).await.expect(201);
+            page = gateway.get(&path).await.expect(200);
+            assert_eq!(page.header("content-type"), Some("text/csv"));
+        }
+        assert_eq!(found, expected, "{query}");
+    }
+    gateway.get(&format!("{PATH}?after=7")).await.expect_error(422, "after: must be the value from a Link header");
+}

@@ -164,11 +164,17 @@ impl PageEnvelope<'_> {
         out.push(b'}');
     }
 
-    fn push_link(&self, name: &str, page: u32, out: &mut Vec<u8>) {
-        let mut link = format!("{}?", self.url);
-        for (name, value) in self.query.iter().filter(|(name, _)| !matches!(&**name, "pageSize" | "currentPage")) {
-            link.push_str(&format!("{}={}&", encode_path_segment(name), encode_path_segment(value)));
+    /// The request's URL without the parameters in `omitted`. It ends in `?` or `&`.
+    pub(crate) fn url_without(&self, omitted: &[&str]) -> String {
+        let mut url = format!("{}?", self.url);
+        for (name, value) in self.query.iter().filter(|(name, _)| !omitted.contains(&&**name)) {
+            url.push_str(&format!("{}={}&", encode_path_segment(name), encode_path_segment(value)));
         }
+        url
+    }
+
+    fn push_link(&self, name: &str, page: u32, out: &mut Vec<u8>) {
+        let mut link = self.url_without(&["pageSize", "currentPage"]);
         link.push_str(&format!("pageSize={}&currentPage={page}", self.page.size));
         json::write_string(name, out);
         out.push(b':');

@@ -41,6 +41,7 @@ impl ObjectFilter {
                 sql.push(views.by_tenant).push(" WHERE tenant = ").push_bind(tenant.to_owned());
             }
             self.time.push_condition("time", sql);
+            self.push_position::<T>(sql);
             // Without a LIMIT, SQLite would leave the ordering to the outer statement, which would sort all rows of the
             // device.
             sql.push(self.order_by::<T>()).push(" LIMIT -1) CROSS JOIN ").push(T::TABLE).push(" ON id = placed");
@@ -72,6 +73,15 @@ impl ObjectFilter {
             range.push_condition(column, sql);
         }
         self.push_fragment::<T>(sql);
+    }
+
+    fn push_position<T: StoredObject>(&self, sql: &mut QueryBuilder<Sqlite>) {
+        let Some(position) = self.after else { return };
+        let follows = if T::NEWEST_FIRST == self.revert { ">" } else { "<" };
+        // The first condition lets SQLite seek in the index.
+        sql.push(format_args!(" AND time {follows}= ")).push_bind(position.time_ms);
+        sql.push(" AND (time <> ").push_bind(position.time_ms);
+        sql.push(format_args!(" OR id {follows} ")).push_bind(position.id.cast_signed()).push(")");
     }
 
     pub(crate) fn push_source(&self, sql: &mut QueryBuilder<Sqlite>) {

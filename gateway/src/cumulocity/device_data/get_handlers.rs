@@ -39,7 +39,7 @@ pub(crate) async fn list<T: ApiObject>(
     let filter = T::API.parse_read_filter(&app, &caller.principal.tenant, &query)?;
     ownership::require(&app, &caller, T::API.read_role, filter.sources()).await?;
     let page = ObjectPage::<T>::read(&app, &caller, &query, &filter).await?;
-    if let Some(response) = T::render_alternative_format(page.objects(), &app, &headers)? {
+    if let Some(response) = T::render_alternative_format(page.objects(), &app, &headers, &page.envelope())? {
         return Ok(response);
     }
     Ok(page.respond(&headers, |object, out| object.write_json(&app, &caller, out)))
@@ -47,7 +47,8 @@ pub(crate) async fn list<T: ApiObject>(
 
 /// One page of a list request.
 pub(crate) struct ObjectPage<'a, T> {
-    caller: &'a Caller,
+    /// The collection's URL without a query.
+    url: String,
     query: &'a QueryParameters<'a>,
     page: PageRequest,
     list_result: ListResult<T>,
@@ -56,7 +57,7 @@ pub(crate) struct ObjectPage<'a, T> {
 impl<'a, T: ApiObject> ObjectPage<'a, T> {
     pub(crate) async fn read(
         app: &App,
-        caller: &'a Caller,
+        caller: &Caller,
         query: &'a QueryParameters<'a>,
         filter: &ObjectFilter,
     ) -> Result<Self, ApiError> {
@@ -64,24 +65,29 @@ impl<'a, T: ApiObject> ObjectPage<'a, T> {
         let mut store = acquire_list_connection(app).await?;
         let list_result =
             list::list(&mut store, caller.principal.tenant.as_str(), filter, &page, MAX_PAGE_BYTES).await?;
-        Ok(Self { caller, query, page, list_result })
+        let url = format!("{}{}", caller.base_url, T::API.path);
+        Ok(Self { url, query, page, list_result })
     }
 
     pub(crate) fn objects(&self) -> &[T] {
         &self.list_result.objects
     }
 
+    fn envelope(&self) -> PageEnvelope<'_> {
+        PageEnvelope {
+            url: &self.url,
+            query: self.query,
+            name: T::API.names.plural,
+            page: self.page,
+            has_more: self.list_result.has_more,
+            total: self.list_result.total,
+        }
+    }
+
     /// Builds the response. `push` appends the JSON of one object.
     pub(crate) fn respond(&self, headers: &HeaderMap, push: impl FnMut(&T, &mut Vec<u8>)) -> Response {
-        let url = format!("{}{}", self.caller.base_url, T::API.path);
-        let (has_more, total) = (self.list_result.has_more, self.list_result.total);
-        let (query, page) = (self.query, self.page);
         let mut body = Vec::new();
-        PageEnvelope { url: &url, query, name: T::API.names.plural, page, has_more, total }.render(
-            self.objects(),
-            push,
-            &mut body,
-        );
+        self.envelope().render(self.objects(), push, &mut body);
         read_response(headers, T::API.names.collection, body)
     }
 }

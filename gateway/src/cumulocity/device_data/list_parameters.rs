@@ -1,5 +1,7 @@
 //! The query parameters that select objects to list or delete.
 
+use std::fmt;
+
 use crate::base::json::InvalidInput;
 use crate::base::timestamps;
 use crate::cumulocity::error::ApiError;
@@ -49,6 +51,33 @@ pub struct ObjectFilter {
     pub series: Option<Box<str>>,
     /// `revert`: reverses the order.
     pub revert: bool,
+    /// `after`: only the measurements that follow this position in the list.
+    pub after: Option<ListPosition>,
+}
+
+/// The position of an object in a list that is ordered by time and id. Its text is `TIME_ID`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ListPosition {
+    /// Milliseconds since the epoch.
+    pub time_ms: i64,
+    /// The id of the object.
+    pub id: u64,
+}
+
+impl ListPosition {
+    /// Parses the parameter `after`.
+    pub(crate) fn parse(query: &QueryParameters<'_>) -> Result<Option<Self>, InvalidInput> {
+        let Some(text) = parameter(query, "after") else { return Ok(None) };
+        let parts = text.split_once('_').and_then(|(time, id)| time.parse().ok().zip(parse_id(id)));
+        let (time_ms, id) = parts.ok_or_else(|| InvalidInput::new("after", "must be the value from a Link header"))?;
+        Ok(Some(Self { time_ms, id }))
+    }
+}
+
+impl fmt::Display for ListPosition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}_{}", self.time_ms, self.id)
+    }
 }
 
 /// A time range in milliseconds. The end is exclusive, so adjacent ranges do not overlap. As an exception, a range

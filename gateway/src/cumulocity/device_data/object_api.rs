@@ -22,7 +22,7 @@ use crate::cumulocity::api::Api;
 use crate::cumulocity::device_data::table_mapping::{StoredObject, id_list};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::ownership;
-use crate::cumulocity::paging::QueryParameters;
+use crate::cumulocity::paging::{PageEnvelope, QueryParameters};
 use crate::cumulocity::processing_mode::ProcessingOptions;
 use crate::cumulocity::request::{check_single_object_size, parse_processing_options};
 use crate::cumulocity::response::WriteResponse;
@@ -69,6 +69,7 @@ pub(crate) trait ApiObject: StoredObject + 'static {
         _objects: &[Self],
         _app: &App,
         _headers: &HeaderMap,
+        _page: &PageEnvelope<'_>,
     ) -> Result<Option<Response>, ApiError> {
         Ok(None)
     }

@@ -2,7 +2,7 @@
 
 use axum::response::{IntoResponse as _, Response};
 use hyper::HeaderMap;
-use hyper::header::{ACCEPT, CONTENT_TYPE};
+use hyper::header::{ACCEPT, CONTENT_TYPE, LINK};
 
 use super::csv;
 use super::measurement;
@@ -15,10 +15,12 @@ use crate::cumulocity::device_data::ingest::Ingestible;
 use crate::cumulocity::device_data::object::NewObject;
 use crate::cumulocity::device_data::object_api::{ApiObject, ObjectApi};
 use crate::cumulocity::error::ApiError;
-use crate::cumulocity::paging::MAX_PAGE_BYTES;
+use crate::cumulocity::paging::{MAX_PAGE_BYTES, PageEnvelope, parameter};
 use crate::engine::writer::Change;
 use crate::http::caller::Caller;
 use crate::store::ObjectRow;
+
+const CSV: &str = "text/csv";
 
 const API: &ObjectApi = &ObjectApi {
     api: Api::Measurements,
@@ -43,14 +45,25 @@ impl ApiObject for Measurement {
         objects: &[Self],
         app: &App,
         headers: &HeaderMap,
+        page: &PageEnvelope<'_>,
     ) -> Result<Option<Response>, ApiError> {
-        const CSV: &str = "text/csv";
-        if !headers.get(ACCEPT).is_some_and(|accept| accept.as_bytes().starts_with(CSV.as_bytes())) {
+        let accepts_csv = headers.get(ACCEPT).is_some_and(|accept| accept.as_bytes().starts_with(CSV.as_bytes()));
+        if !accepts_csv && parameter(page.query, "format") != Some("csv") {
             return Ok(None);
         }
         let table = csv::render(objects, |id| app.inventory.name(id), MAX_PAGE_BYTES)?;
-        Ok(Some(([(CONTENT_TYPE, CSV)], table).into_response()))
+        let last = objects.last().filter(|_| page.has_more);
+        let link = last.map(|last| next_link(page, last)).transpose()?;
+        Ok(Some(([(CONTENT_TYPE, CSV)], link.map(|link| [(LINK, link)]), table).into_response()))
     }
+}
+
+/// The `Link` header for the CSV page that follows `last`. It names a position, not a page number, because the pages
+/// shift as measurements arrive and expire.
+fn next_link(page: &PageEnvelope<'_>, last: &Measurement) -> Result<String, InvalidInput> {
+    let url = page.url_without(&["format", "pageSize", "currentPage", "after"]);
+    let position = last.position()?;
+    Ok(format!("<{url}format=csv&pageSize={}&after={position}>; rel=\"next\"", page.page.size))
 }
 
 impl Ingestible for Measurement {

@@ -11,7 +11,8 @@ use sqlx::sqlite::SqliteRow;
 
 use crate::base::json;
 use crate::base::json::{InvalidInput, JsonField, JsonFields};
-use crate::cumulocity::device_data::list_parameters::{ObjectFilter, TimeRange, non_empty_parameter};
+use crate::base::timestamps;
+use crate::cumulocity::device_data::list_parameters::{ListPosition, ObjectFilter, TimeRange, non_empty_parameter};
 use crate::cumulocity::device_data::object;
 use crate::cumulocity::device_data::object::{ApiNames, NewObject};
 use crate::cumulocity::device_data::table_mapping::{IndexViews, StoredObject, body_column, id_column, text_column};
@@ -99,6 +100,7 @@ pub fn parse_filter(query: &QueryParameters<'_>) -> Result<ObjectFilter, ApiErro
         // The newest come first, unless a query with a time range sets `revert=false`.
         revert: time.is_set() && !flag_or(query, "revert", true),
         time,
+        after: ListPosition::parse(query)?,
         ..ObjectFilter::default()
     })
 }
@@ -127,6 +129,20 @@ impl Measurement {
     #[must_use]
     pub fn new(id: u64, new: NewObject) -> Self {
         Self { id, source: new.source, kind: new.kind, body: new.body }
+    }
+
+    /// The measurement's position in a list.
+    pub(super) fn position(&self) -> Result<ListPosition, InvalidInput> {
+        let object = format!("{{{}}}", String::from_utf8_lossy(&self.body));
+        let mut time_ms = None;
+        json::for_each_field(&object, |name, raw| {
+            if name == "time" {
+                time_ms = timestamps::parse(&json::string(raw, "time")?).ok();
+            }
+            Ok(())
+        })?;
+        let time_ms = time_ms.ok_or_else(|| InvalidInput::new("time", "is unreadable in a stored measurement"))?;
+        Ok(ListPosition { time_ms, id: self.id })
     }
 
     /// Appends the measurement as one line of JSON, as used in both responses and notifications.
