@@ -3,7 +3,6 @@
 use serde_json::{Value, json};
 
 use super::document::{ItemKind, build_section};
-use super::secrets::SecretNames;
 use super::{inputs, mqtt_permissions, outputs, plugins, streams, subscriptions, topics};
 use crate::admin::AdminState;
 use crate::cumulocity::error::ApiError;
@@ -15,14 +14,13 @@ pub(super) async fn export(app: &AdminState, caller: &Caller) -> Result<Value, A
     let tenant = &caller.principal.tenant;
     let _site_guard = app.site_locks.lock(tenant.clone()).await;
     let (plugin_items, labels) = plugins::export(app, caller).await?;
-    let mut secrets = SecretNames::default();
     let sections = [
         (ItemKind::Plugin, plugin_items),
         (ItemKind::Stream, streams::export(app).await?),
         (ItemKind::Topic, topics::export(app, tenant)),
-        (ItemKind::Output, outputs::export(app, tenant, &mut secrets)),
+        (ItemKind::Output, outputs::export(app, tenant)),
         (ItemKind::Subscription, subscriptions::export(app, tenant, &labels).await?),
-        (ItemKind::Input, inputs::export(app, tenant, &labels, &mut secrets)),
+        (ItemKind::Input, inputs::export(app, tenant, &labels)),
         (ItemKind::MqttPermissions, mqtt_permissions::export(app, tenant)),
     ];
     let mut site = json!({});

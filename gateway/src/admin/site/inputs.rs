@@ -6,7 +6,7 @@ use super::document::{ItemKind, SiteItem};
 use super::field_errors::{Fields, SitePath, to_text};
 use super::plan::{Planner, SiteChange};
 use super::plugin_refs::{PlannedPluginRef, PluginCatalog, PluginLabels};
-use super::secrets::SecretNames;
+use super::secrets::SecretPath;
 use super::streams::SiteStreams;
 use crate::admin::AdminState;
 use crate::admin::inputs::handlers::check_quota;
@@ -131,19 +131,14 @@ pub(super) fn prune(planner: &mut Planner<'_>) {
     }
 }
 
-pub(super) fn export(
-    app: &AdminState,
-    tenant: &Tenant,
-    labels: &PluginLabels,
-    secrets: &mut SecretNames,
-) -> Vec<(String, Fields)> {
+pub(super) fn export(app: &AdminState, tenant: &Tenant, labels: &PluginLabels) -> Vec<(String, Fields)> {
     let mut items = Vec::new();
     for input in app.inputs.list(Some(tenant)) {
         let (name, spec) = (&input.queue.name, &input.active().spec);
         let mut fields = render(app, spec, labels.render(&spec.decoder));
         for (source, field) in [("webhook", "secret"), ("broker", "password")] {
             if let Some(secret) = fields.get_mut(source).and_then(|source| source.get_mut(field)) {
-                *secret = secrets.reference(&format!("input {name} {source} {field}"));
+                *secret = SecretPath::new(&["input", &**name, source, field], "").reference();
             }
         }
         items.push((name.to_string(), fields));

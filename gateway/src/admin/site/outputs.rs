@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::document::{ItemKind, SiteItem};
 use super::field_errors::{Fields, SitePath, into_fields, to_text};
 use super::plan::{Planner, SiteChange};
-use super::secrets::SecretNames;
+use super::secrets::SecretPath;
 use super::streams::SiteStreams;
 use crate::access::AuthError;
 use crate::admin::AdminState;
@@ -159,20 +159,21 @@ pub(super) fn prune(planner: &mut Planner<'_>) {
     }
 }
 
-pub(super) fn export(app: &AdminState, tenant: &Tenant, secrets: &mut SecretNames) -> Vec<(String, Fields)> {
+pub(super) fn export(app: &AdminState, tenant: &Tenant) -> Vec<(String, Fields)> {
     let outputs = sorted(app, tenant);
     let mut items = Vec::new();
     for push in &outputs {
         let (name, topic, settings) = (&push.consumer, &push.topic, push.settings());
-        let is_repeated = outputs.iter().any(|other| other.consumer == *name && other.id != push.id);
-        let prefix = if is_repeated { format!("output {name} {}", topic.name) } else { format!("output {name}") };
+        // Topic names have no spaces.
+        let qualifier =
+            if topic.non_persistent { format!("{} non-persistent", topic.name) } else { topic.name.to_string() };
         let complete = canonical(&settings.target, false);
         let mut fields = into_fields(settings.target.to_redacted_json());
         for default in fields_with_defaults(app, &complete) {
             fields.remove(&default);
         }
         let mut rendered = Value::from(fields);
-        secrets.replace_redacted(&prefix, &mut rendered, &complete.into());
+        SecretPath::new(&["output", &**name], &qualifier).replace_redacted(&mut rendered, &complete.into());
         rendered["subscription"] = json!(topic.name);
         for (flag, _) in [("nonPersistent", topic.non_persistent), ("paused", settings.paused)]
             .into_iter()
