@@ -97,3 +97,20 @@ async fn open_windows_and_their_timers_survive_a_kill() {
     wait_for_held(&gateway, "Minutes", 0).await;
     assert_eq!(minutes.drain().await, []);
 }
+
+// If each batch or release waited for the commit delay, this would take minutes.
+#[tokio::test]
+async fn a_commit_delay_does_not_slow_down_windows() {
+    const READINGS: u64 = 3_000;
+    let gateway = Gateway::with_config("[store]\nmax_commit_delay_ms = 5000").await;
+    let pump = gateway.device("pump").await;
+    let (_, mut consumer) = subscribe(&gateway, "Means", window(&json!({"seconds": 60, "graceSeconds": HOUR}))).await;
+    crate::harness::with_timeout("all readings are aggregated", async {
+        for _ in 0..READINGS / 100 {
+            post_all(&gateway, (0..100).map(|_| reading_at(&pump, "t", 0, 2))).await;
+        }
+        post_all(&gateway, [reading_at(&pump, "t", 60, 0)]).await;
+        assert_eq!(receive_summary(&mut consumer).await, (0, [2.0, 2.0, 2.0, READINGS as f64]));
+    })
+    .await;
+}
