@@ -281,3 +281,46 @@ async fn stream_offsets_are_not_reused_after_a_restore() {
     let latest = gateway.get(&format!("{stream}/latest")).await.expect(200).json();
     assert_eq!(latest["values"].as_array().unwrap().len(), 1);
 }
+
+#[tokio::test]
+async fn a_backup_names_what_a_restore_needs_and_the_restored_gateway_misses_it() {
+    const NETWORKS: &str = "push.allowed_networks = \"127.0.0.0/8\"";
+    let config = "[push]\nallowed_networks = ['127.0.0.0/8']\n[kafka]\npassword = 'hunter2'";
+    let mut old = Gateway::with_config(config).await;
+    let device = old.device("pump").await;
+    let mut reading = measurement(&device, "t", 1);
+    reading["time"] = json!("2020-01-01T00:00:00Z");
+    old.post_measurement(&reading).await.expect(201);
+    let (_, printed, _) = old.run(&["backup", "backup.db"], "");
+    let (config_file, keys) = (old.path("config.toml"), old.data_dir().join("keys"));
+    for text in [config_file.to_str().unwrap(), keys.to_str().unwrap(), NETWORKS, "retention.events_days = 36500"] {
+        assert!(printed.contains(text), "{text} is missing from {printed}");
+    }
+    let file = old.path("backup.db");
+    assert!(memchr::memmem::find(&fs::read(&file).unwrap(), b"hunter2").is_none() && !printed.contains("hunter2"));
+    old.stop().await;
+    let (_, offline, _) = old.run(&["backup", "--data", "data", "offline.db"], "");
+    assert!(offline.contains(NETWORKS), "{offline}");
+
+    let mut new = Gateway::builder().default_retention().start().await;
+    restore(&mut new, &file).await;
+    assert!(new.stderr().contains(NETWORKS), "{}", new.stderr());
+    for _ in 0..2 {
+        let (is_healthy, status, _) = new.run(&["status"], "");
+        assert!(!is_healthy && status.contains(NETWORKS) && status.contains("kafka.password"), "{status}");
+        new.restart().await;
+    }
+    let stored = new.get("/measurement/measurements").await.expect(200).json();
+    assert_eq!(value_of(&stored["measurements"][0]), 1, "the default retention must not delete the restored history");
+
+    fs::write(new.path("config.toml"), config).unwrap();
+    for kind in ["MEASUREMENTS", "EVENTS", "ALARMS", "OPERATIONS"] {
+        new.set_env(&format!("TIDEGATE_RETENTION__{kind}_DAYS"), "10000");
+    }
+    new.restart().await;
+    assert!(new.run(&["status"], "").0);
+    // From now on, a setting that is removed is not missed.
+    fs::write(new.path("config.toml"), "").unwrap();
+    new.restart().await;
+    assert!(new.run(&["status"], "").0);
+}

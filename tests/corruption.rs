@@ -304,6 +304,52 @@ async fn power_cut_at_the_end_of_a_clean_stop_is_not_reported_as_a_loss() {
     // The log was emptied on the disk, but neither file was deleted yet.
     fs::write(wal(&gateway), "").unwrap();
     fs::write(&index, outdated_index).unwrap();
+    assert_check_passes(&gateway).await;
     gateway.start_process().await;
     assert!(!gateway.stderr().contains("are lost"), "{}", gateway.stderr());
+}
+
+async fn assert_check_passes(gateway: &Gateway) {
+    let (is_valid, findings, error) = run_check(gateway, &["--data", gateway.data_dir().to_str().unwrap()]).await;
+    assert!(is_valid, "{findings}{error}");
+}
+
+// The disk may write the blocks of an unflushed commit in any order. A frame header that spans two blocks then has its
+// new salt, but the commit mark of the frame that was there before.
+#[tokio::test]
+async fn torn_last_commit_is_not_damage() {
+    const FRAME_BYTES: u64 = PAGE_BYTES + 24;
+    let (mut gateway, ..) = killed_gateway("").await;
+    let index = gateway.data_dir().join("tidegate.db-shm");
+    let frames = frame_counts(&index).0;
+    fs::remove_file(index).unwrap();
+    let mut log = fs::read(wal(&gateway)).unwrap();
+    let offset_of = |frame: u64| (32 + frame * FRAME_BYTES) as usize;
+    let is_commit = |frame: &u64| log[offset_of(*frame) + 4..][..4] != [0; 4];
+    // The last commit ends in its commit frame and a padding frame, and starts with at least one other frame.
+    let first = offset_of((0..frames - 2).rfind(is_commit).unwrap() + 1);
+    log[first - 1] ^= 1;
+    log[first..first + 8].copy_from_slice(&[0, 0, 0, 2, 0, 0, 0, 9]);
+    fs::write(wal(&gateway), log).unwrap();
+    assert_check_passes(&gateway).await;
+    gateway.start_process().await;
+    assert!(!gateway.stderr().contains("write-ahead log"), "{}", gateway.stderr());
+    assert!(gateway.run(&["status"], "").0);
+}
+
+#[tokio::test]
+async fn unflushed_commits_are_reported_as_lost_but_not_as_damage() {
+    let (mut gateway, device, before) = killed_gateway("[store]\ndurability = 'second'").await;
+    flip_a_bit(&gateway);
+    assert_check_passes(&gateway).await;
+    // What counts is how the previous run flushed.
+    gateway.set_env("TIDEGATE_STORE__DURABILITY", "commit");
+    gateway.start_process().await;
+    let (_, status, _) = gateway.run(&["status"], "");
+    assert!(status.contains("a power cut can do that") && !status.contains("damaged"), "{status}");
+    let after = produce(&gateway, &device, 1).await;
+    assert!(
+        after.message > before.message && after.object > before.object && after.offset > before.offset,
+        "{after:?} after {before:?}"
+    );
 }

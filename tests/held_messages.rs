@@ -391,3 +391,25 @@ mod ended {
         .await;
     }
 }
+
+#[tokio::test]
+async fn corrupt_held_messages_are_dropped_with_a_report() {
+    let mut fixture = HoldFixture::new("", json!({})).await;
+    for damage in ["body = x'00'", "held = json_remove(held, '$.step')", "held = '{'"] {
+        fixture.measure(&fixture.bad, 1).await;
+        fixture.gateway.stop().await;
+        let mut database = fixture.gateway.database().await;
+        let sql = format!("UPDATE msg SET {damage} WHERE held IS NOT NULL");
+        assert_eq!(sqlx::query(sqlx::AssertSqlSafe(sql)).execute(&mut database).await.unwrap().rows_affected(), 1);
+        sqlx::Connection::close(database).await.unwrap();
+        let logged = std::fs::read_to_string(fixture.gateway.path("serve.err")).unwrap().len();
+        fixture.gateway.start_process().await;
+        eventually("the message is dropped", async || (fixture.held().await == 0).then_some(())).await;
+        assert!(fixture.gateway.stderr()[logged..].contains("corrupt held message"), "{damage}");
+        eventually("the status reports it", async || {
+            let (is_healthy, status, _) = fixture.gateway.run(&["status"], "");
+            (!is_healthy && status.contains("1 corrupt held message dropped")).then_some(())
+        })
+        .await;
+    }
+}

@@ -392,14 +392,17 @@ async fn export_of_every_kind_gives_the_same_export_on_an_empty_gateway() {
     assert_eq!(download.text(), exported);
     assert_eq!(fs::read_to_string(first.path("out/meter.js")).unwrap(), decoder(3));
     assert_eq!(fs::read_to_string(first.path("out/meter.1.js")).unwrap(), decoder(2));
-    let secrets = [
-        ("INPUT_A_B_WEBHOOK_SECRET", WEBHOOK_SECRET),
-        ("INPUT_A_B_WEBHOOK_SECRET_2", "not-the-generated-secret"),
-        ("INPUT_REMOTE_BROKER_PASSWORD", PASSWORD),
-        ("OUTPUT_COPY_URI", &mqtt_uri),
-        ("OUTPUT_UP_CLOUD_HEADERS_X_KEY", "header-secret"),
-        ("OUTPUT_UP_CLOUD_TLS_KEY", &key),
+    let variables = variables_of(&exported);
+    let values = [
+        ("INPUT_A_B_WEBHOOK_SECRET_", WEBHOOK_SECRET),
+        ("INPUT_A_B_WEBHOOK_SECRET_", "not-the-generated-secret"),
+        ("INPUT_REMOTE_BROKER_PASSWORD_", PASSWORD),
+        ("OUTPUT_COPY_URI_", &mqtt_uri),
+        ("OUTPUT_UP_HEADERS_X_KEY_", "header-secret"),
+        ("OUTPUT_UP_TLS_KEY_", &key),
     ];
+    assert_start_with(&variables, &values.map(|(prefix, _)| prefix));
+    let secrets: Vec<_> = variables.into_iter().zip(values.map(|(_, value)| value)).collect();
     let file = first.path("out/site.toml").into_os_string().into_string().unwrap();
     let on_first = run(&first, &["apply", &file, "--prune", "--dry-run"], &secrets).unwrap();
     assert_start_with(&on_first.lines().collect::<Vec<_>>(), &["update input a_b: webhook", "dry run: 1 change"]);
@@ -480,4 +483,82 @@ async fn second_input_for_a_topic_filter_gets_a_warning() {
     let (succeeded, _, stderr) = gateway.run(&["apply", "site.toml"], "");
     assert!(succeeded && stderr.contains(r#"the inputs plugs, tasmota all read "tele/+/SENSOR""#), "{stderr}");
     assert!(create("third").2.contains("the inputs plugs, tasmota, third all read"));
+}
+
+/// The environment variables that a site file refers to, in its order.
+fn variables_of(site: &str) -> Vec<&str> {
+    site.split("env = \"").skip(1).map(|rest| rest.split('"').next().unwrap()).collect()
+}
+
+#[tokio::test]
+async fn a_variable_of_an_export_always_means_the_same_secret() {
+    let gateway = Gateway::with_config(ALLOW_LOOPBACK).await;
+    let uri = format!("http://{}/unused", gateway.addr);
+    let mut known: Vec<(String, Value)> = Vec::new();
+    for (topic, name) in [("cloud", "uplink"), ("cloud", "Uplink"), ("another", "uplink")] {
+        let push = json!({"uri": uri, "user": "ann", "password": "a-password"});
+        let output = json!({"subscription": topic, "subscriber": name, "push": push, "paused": true});
+        gateway.post("/tidegate/v1/consumers", &output).await.expect(201);
+        let site = get(&gateway, SITE).await;
+        let variable_of = |key: &str| {
+            let (topic, name) = key.split_once('/').unwrap();
+            let outputs = &site["outputs"][name];
+            let mut outputs = outputs.as_array().map_or(std::slice::from_ref(outputs), Vec::as_slice).iter();
+            outputs.find(|output| output["subscription"] == topic).unwrap()["password"]["env"].clone()
+        };
+        let new = format!("{topic}/{name}");
+        for (key, variable) in &known {
+            assert_eq!(variable_of(key), *variable, "{key} after adding {new}");
+            assert_ne!(variable_of(&new), *variable, "{new} has the variable of {key}");
+        }
+        known.push((new.clone(), variable_of(&new)));
+    }
+}
+
+#[tokio::test]
+async fn quoted_numbers_and_trailing_commas_are_named() {
+    let gateway = Gateway::with_config(ALLOW_LOOPBACK).await;
+    let site = r#"
+[inputs.plugs]
+topic = "tele/+"
+decoder = { plugin = "json" }
+maxDevices = "2500"
+[subscriptions.cloud]
+apis = ["measurements"]
+nonPersistent = "false"
+[subscriptions.means]
+apis = ["measurements"]
+transforms = [{ plugin = "window", settings = { seconds = "60" } }]
+[topics.spare]
+ttlSeconds = "60"
+gapMessages = "true"
+[streams.rain]
+partitions = "2"
+[outputs.up]
+subscription = "means"
+uri = "mqtt://127.0.0.1/a"
+paused = "true"
+qos = "1"
+keepAliveSeconds = "30"
+"#;
+    fs::write(gateway.path("site.toml"), site).unwrap();
+    let (_, _, errors) = gateway.run(&["apply", "site.toml"], "");
+    let errors: Vec<_> = errors.lines().filter(|line| line.starts_with("site.toml:")).collect();
+    assert!(errors.len() >= 9, "{errors:#?}");
+    assert!(errors.iter().all(|line| line.ends_with("; remove the quotes around the value")), "{errors:#?}");
+
+    let site = "[inputs.a]\ntopic = 'a'\ndecoder = { plugin = 'json', settingsJson = '{\"device\":\"a\",}' }";
+    fs::write(gateway.path("site.toml"), site).unwrap();
+    for command in [
+        r#"input create a --topic a --decoder json --settings {"device":"{1}",}"#,
+        r#"output create a --subscription a --uri http://127.0.0.1/ --options {"alpn":[1,]}"#,
+        "apply site.toml",
+    ] {
+        let (_, _, error) = gateway.run(&command.split(' ').collect::<Vec<_>>(), "");
+        assert!(error.contains("does not allow a comma before a closing bracket"), "{command}: {error}");
+    }
+    for (method, path) in [("POST", "/notification2/subscriptions"), ("PUT", SITE), ("PUT", "/tidegate/v1/inputs/a")] {
+        let response = gateway.call(method, path).body("application/json", r#"{"a":[1,]}"#.to_owned()).await;
+        assert!(response.text().contains("a comma before a closing bracket"), "{path}: {}", response.text());
+    }
 }

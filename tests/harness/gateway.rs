@@ -50,6 +50,12 @@ impl GatewayBuilder {
         self
     }
 
+    /// Uses the gateway's own retention times, with which old timestamps expire.
+    pub(crate) fn default_retention(mut self) -> Self {
+        self.env.retain(|(name, _)| !name.starts_with("TIDEGATE_RETENTION__"));
+        self
+    }
+
     /// Starts with an empty cache of compiled plugins.
     pub(crate) fn cold_cache(mut self) -> Self {
         self.cold_cache = true;

@@ -75,6 +75,7 @@ pub(super) async fn verify(machine: &Machine, scenario: &Scenario, image: &Image
     write_image(&machine.root(), image);
     machine.link_compiled_plugins();
     let mut outcome = Outcome::default();
+    outcome.problems.extend(false_alarm_of_check(machine, image));
     let mut gateway = machine.serve(Command::new(binary()), scenario);
     let result = catch_panic(async {
         machine.wait_until_ready(&mut gateway).await?;
@@ -89,12 +90,22 @@ pub(super) async fn verify(machine: &Machine, scenario: &Scenario, image: &Image
         outcome.problems.push(format!("{error:#}"));
     }
     outcome.log = gateway.stderr();
-    // A garbled page is damage, and the gateway may say so.
-    if !scenario.garble {
-        let alarms = outcome.log.lines().filter(|line| FALSE_ALARMS.iter().any(|alarm| line.contains(alarm)));
-        outcome.problems.extend(alarms.map(|line| format!("false alarm: {line}")));
-    }
+    let alarms = outcome.log.lines().filter(|line| is_false_alarm(line));
+    outcome.problems.extend(alarms.map(|line| format!("false alarm: {line}")));
     outcome
+}
+
+fn is_false_alarm(line: &str) -> bool {
+    FALSE_ALARMS.iter().any(|alarm| line.contains(alarm))
+}
+
+/// Runs `tidegate check` before the first start after the cut. It gets a copy, because it rebuilds the log's index.
+/// Other failures do not count: a cut during the first start can leave a directory without a database.
+fn false_alarm_of_check(machine: &Machine, image: &Image) -> Option<String> {
+    let copy = machine.path("checked");
+    write_image(&copy, image);
+    let error = check_database(Command::new(binary()).args(["check", "--data"]).arg(copy.join(DATA))).err()?;
+    Some(format!("false alarm: {error}")).filter(|text| is_false_alarm(text))
 }
 
 /// Runs `tidegate check`.

@@ -20,6 +20,7 @@ pub(crate) mod overview;
 pub(crate) mod pagination;
 pub mod plugins;
 mod push_consumers;
+pub(crate) mod restore_check;
 pub mod retention;
 pub mod routes;
 pub(crate) mod site;
@@ -72,6 +73,8 @@ pub struct AdminState {
     pub listeners: String,
     /// Data loss detected at startup, for the status report.
     pub data_loss: Option<DataLoss>,
+    /// The settings that are missing after a restore, for the status report.
+    pub(crate) restore_check: restore_check::RestoreCheck,
 }
 
 pub(crate) type AdminStateExtractor = State<Arc<AdminState>>;

@@ -59,6 +59,7 @@ pub(crate) async fn create(
     let tenant = &caller.require(ROLE)?.tenant;
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
+    let body = app.json_trees.admit(body).await?;
     let PushConsumerRequest { topic, consumer, target, paused } =
         PushConsumerRequest::parse(&body, tenant, &json_limits(&app.config))?;
     check_access(&app, &caller, &target)?;
@@ -97,6 +98,7 @@ pub(crate) async fn update(
     caller.require(ROLE)?;
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
+    let body = app.json_trees.admit(body).await?;
     let push_consumer = find(&app, &caller, &id)?;
     let limits = json_limits(&app.config);
     let fields = JsonFields::parse(&body, &limits)?.without(&READ_ONLY_FIELDS);

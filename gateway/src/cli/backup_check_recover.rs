@@ -11,9 +11,9 @@ use tempfile::NamedTempFile;
 
 use super::users_and_tenants::{ResolvedTarget, TargetArgs, lock_database};
 use crate::base::data_dir::{self, lock};
-use crate::cli::output::{eprint, print};
+use crate::cli::output::{eprint, print, print_text};
 use crate::store;
-use crate::store::{FILE_NAME, RecoverError};
+use crate::store::{FILE_NAME, Installation, RecoverError};
 
 const GATEWAY_RUNNING: &str = "the gateway is running: stop it, or make a backup with --url";
 
@@ -64,7 +64,7 @@ pub(crate) async fn backup(args: BackupArgs) -> anyhow::Result<()> {
             client.download(Method::POST, "/tidegate/v1/backup", Bytes::new(), backup_file).await?;
         }
         ResolvedTarget::Directory(data) => {
-            let _lock = lock_database(&data, GATEWAY_RUNNING)?;
+            let _lock = lock_database(&data, GATEWAY_RUNNING).await?;
             store::back_up_stopped(&data.join(FILE_NAME), temp_file.path()).await?;
         }
     }
@@ -72,7 +72,25 @@ pub(crate) async fn backup(args: BackupArgs) -> anyhow::Result<()> {
     temp_file.persist_noclobber(&file).map_err(|error| error.error).with_context(write_error)?;
     File::open(parent_dir).and_then(|directory| directory.sync_all()).with_context(write_error)?;
     let size = file.metadata().with_context(write_error)?.len();
-    print(&[format!("wrote the backup to {} ({size} bytes)", file.display())])
+    let mut lines = restore_needs(&Installation::of_backup(&file).await.unwrap_or_default());
+    lines.push(format!("wrote the backup to {} ({size} bytes)", file.display()));
+    print(&lines)
+}
+
+/// Lists what a restore needs besides the backup. The record is empty if an earlier version last ran the gateway.
+fn restore_needs(Installation { settings, files }: &Installation) -> Vec<String> {
+    let mut lines = vec!["The backup has only the database. To restore it on another machine, also keep:".to_owned()];
+    if files.is_empty() {
+        lines.push("  the folder keys in the data directory".to_owned());
+        lines.push("  the configuration file and the site file, with the files that they name".to_owned());
+    }
+    lines.extend(files.iter().map(|(purpose, path)| format!("  {path} ({purpose})")));
+    lines.push("  the gateway's options and environment variables (Debian: /etc/tidegate/site/site.env)".to_owned());
+    if !settings.is_empty() {
+        lines.push("These settings differ from the defaults:".to_owned());
+        lines.extend(settings.iter().map(|(key, value)| format!("  {key} = {value}")));
+    }
+    lines
 }
 
 /// Runs `tidegate check` and prints the problems found.
@@ -85,7 +103,7 @@ pub(crate) async fn check(args: CheckArgs) -> anyhow::Result<()> {
         (Some(file), _) => (file, None),
         (None, data) => {
             let data = data.context("specify a backup file or --data")?;
-            let lock = lock_database(&data, GATEWAY_RUNNING)?;
+            let lock = lock_database(&data, GATEWAY_RUNNING).await?;
             if store::has_missing_wal(&data).await {
                 findings.push(
                     "the write-ahead log is missing after an unclean stop, so the last commits may be lost".into(),
@@ -128,5 +146,5 @@ pub(crate) async fn recover(RecoverArgs { data }: RecoverArgs) -> anyhow::Result
     }
     let _lock = lock(&data)?.context("the gateway is running: stop it first")?;
     let report = store::recover(&data, |step| eprint(&format!("{step} ..."))).await.with_context(failure_context)?;
-    print(&[report])
+    print_text(&report.to_string())
 }

@@ -9,7 +9,7 @@ use hyper::header::{HeaderName, HeaderValue};
 use serde_json::Value;
 
 use super::client::{ClientArgs, GatewayClient};
-use crate::cli::output::{cell, print, table};
+use crate::cli::output::{cell, print, print_text, table};
 use crate::http::request::encode_path_segment;
 use crate::ngsi::tenants::TENANT_HEADER;
 
@@ -71,7 +71,7 @@ pub(crate) async fn run(args: ContextArgs) -> anyhow::Result<()> {
         ContextCommand::Add { file, urls } => add(&client, &file, &urls).await,
         ContextCommand::List { json } => list(&client, json).await,
         ContextCommand::Show { context } => {
-            print(&[format!("{:#}", client.get_unlimited(&context_path(&context)).await?)])
+            print_text(&format!("{:#}", client.get_unlimited(&context_path(&context)).await?))
         }
         ContextCommand::Remove { contexts } => {
             for context in contexts {

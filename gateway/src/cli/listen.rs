@@ -15,6 +15,7 @@ use super::client::consumer::{Consumer, ConsumerSpec, Notification, stop_token, 
 use super::client::retry::{ClientBackoff, ConnectError, MAX_BACKOFF};
 use super::client::{ClientArgs, GatewayClient};
 use crate::base::random::random;
+use crate::cli::output::{eprint, escape_line};
 use crate::cumulocity::fields::parse_id;
 use crate::http::request::encode_path_segment;
 
@@ -258,7 +259,7 @@ impl TopicListener {
 
     /// Prints a message. Returns `false` if standard output is closed.
     fn print(&self, notification: &Notification) -> Result<bool, ConnectError> {
-        let output = if self.args.raw { format!("{}\n\n", notification.text) } else { notification.frame().to_line() };
+        let output = if self.args.raw { format_raw(&notification.text) } else { notification.frame().to_line() };
         let mut out = io::stdout().lock();
         match out.write_all(output.as_bytes()).and_then(|()| out.flush()) {
             Ok(()) => Ok(true),
@@ -272,11 +273,17 @@ impl TopicListener {
     /// Writes `text` to standard error, unless it repeats the previous message.
     fn notify(&mut self, text: String) {
         if text != self.last_notice {
-            // Keep listening even if standard error is closed.
-            let _ = writeln!(io::stderr(), "tidegate listen: {text}");
+            eprint(&format!("tidegate listen: {text}"));
             self.last_notice = text;
         }
     }
+}
+
+/// Formats a complete frame and a blank line. The body takes one line, so that it cannot pass for further frames.
+fn format_raw(frame: &str) -> String {
+    let (headers, body) = frame.split_once("\n\n").unwrap_or((frame, ""));
+    let headers: Vec<_> = headers.split('\n').map(escape_line).collect();
+    format!("{}\n\n{}\n\n", headers.join("\n"), escape_line(body))
 }
 
 fn parse_object_id(text: &str) -> Result<u64, &'static str> {

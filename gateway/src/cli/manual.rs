@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::Context as _;
 use clap::Command;
 
-use crate::cli::output::print;
+use crate::cli::output::print_text;
 
 const FOOTER: &str = concat!(env!("CARGO_PKG_NAME"), " ", env!("CARGO_PKG_VERSION"));
 /// The roff sections appended to the main page.
@@ -27,7 +27,7 @@ fn without_hidden_commands(cli: &Command) -> Command {
 pub(super) fn print_completions(cli: &Command, shell: clap_complete::Shell) -> anyhow::Result<()> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut without_hidden_commands(cli), env!("CARGO_PKG_NAME"), &mut script);
-    print(&[String::from_utf8_lossy(&script).trim_end()])
+    print_text(String::from_utf8_lossy(&script).trim_end())
 }
 
 /// Writes a manual page for each command into `directory`, creating it if necessary.

@@ -47,7 +47,7 @@ use self::site::export::ExportArgs;
 use self::subscription_commands::SubscriptionsArgs;
 use self::topic_commands::{ConsumersArgs, TopicsArgs};
 use self::users_and_tenants::{TenantArgs, UserArgs};
-use crate::cli::output::StdoutClosed;
+use crate::cli::output::{StdoutClosed, eprint};
 use crate::plugin::compiler;
 
 /// The status that a shell reports for a process killed by SIGPIPE: 128 plus the signal number.
@@ -166,11 +166,9 @@ pub fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if error.is::<StdoutClosed>() => ExitCode::from(SIGPIPE_EXIT_CODE),
         Err(error) => {
-            use std::io::Write as _;
             let hint = error.chain().find_map(|cause| cause.downcast_ref::<client::Error>()?.hint());
             let hint = hint.map(|hint| format!("\n{hint}")).unwrap_or_default();
-            // If standard error is closed, the error cannot be reported.
-            let _ = writeln!(std::io::stderr(), "tidegate: {error:#}{hint}");
+            format!("tidegate: {error:#}{hint}").split('\n').for_each(eprint);
             ExitCode::FAILURE
         }
     }

@@ -1,10 +1,15 @@
 //! Helpers for printing lines and tables.
+//!
+//! Devices, plugins and endpoints choose much of what commands print. So all output passes through [`escape_line`],
+//! and a command that wants several lines must pass them separately.
 
 use std::io::{self, Write as _};
 
 use anyhow::Context as _;
+use serde::de::IgnoredAny;
 use serde_json::Value;
 
+use crate::base::telemetry::escape_controls;
 use crate::cumulocity::fields::parse_id;
 
 /// The reader of standard output has exited, as in `… | head -1`. The command then ends silently.
@@ -12,16 +17,29 @@ use crate::cumulocity::fields::parse_id;
 #[error("standard output is closed")]
 pub(crate) struct StdoutClosed;
 
-/// Writes lines to standard output.
+/// Writes lines to standard output, each as exactly one line.
 ///
 /// # Errors
 /// [`StdoutClosed`] on a broken pipe, or any other write error.
 pub(crate) fn print(lines: &[impl std::fmt::Display]) -> anyhow::Result<()> {
     let mut out = io::stdout().lock();
-    match lines.iter().try_for_each(|line| writeln!(out, "{line}")) {
+    match lines.iter().try_for_each(|line| writeln!(out, "{}", escape_line(&line.to_string()))) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(StdoutClosed.into()),
         result => result.context("cannot write to standard output"),
     }
+}
+
+/// Like [`print`], for text whose line breaks are the command's own.
+pub(crate) fn print_text(text: &str) -> anyhow::Result<()> {
+    print(&text.split('\n').collect::<Vec<_>>())
+}
+
+/// Escapes the characters that could start a line or control a terminal. Tabs stay, since they separate columns. JSON
+/// stays valid, and keeps its value.
+pub(crate) fn escape_line(line: &str) -> String {
+    let is_indented_json = line.contains(['\n', '\r']) && serde_json::from_str::<IgnoredAny>(line).is_ok();
+    let line = if is_indented_json { line.replace(['\n', '\r'], " ") } else { line.to_owned() };
+    line.split('\t').map(escape_controls).collect::<Vec<_>>().join("\t")
 }
 
 pub(crate) fn parse_subscription_id(text: &str) -> Result<u64, &'static str> {
@@ -71,19 +89,10 @@ fn is_unsafe(char: char) -> bool {
     char.is_control() || matches!(char, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Like [`print`], for lines that contain payloads. Characters that could control a terminal are escaped as in JSON.
-pub(crate) fn print_escaped(lines: &[impl std::fmt::Display]) -> anyhow::Result<()> {
-    let escape = |char: char| match is_unsafe(char) && !char.is_ascii_whitespace() {
-        true => format!("\\u{:04x}", u32::from(char)),
-        false => char.to_string(),
-    };
-    print(&lines.iter().map(|line| line.to_string().chars().map(escape).collect::<String>()).collect::<Vec<_>>())
-}
-
+/// Writes one line to standard error.
 pub(crate) fn eprint(line: &str) {
-    use std::io::Write as _;
     // If standard error is closed, there is nowhere to report it.
-    let _ = writeln!(io::stderr(), "{line}");
+    let _ = writeln!(io::stderr(), "{}", escape_line(line));
 }
 
 /// Prints the JSON response or the table. An empty table prints `empty_notice` on standard error instead, so that empty
@@ -95,5 +104,16 @@ pub(crate) fn print_result(json: bool, response: Value, table: &[String], empty_
     if table.len() > 1 {
         return print(table);
     }
-    writeln!(io::stderr(), "{empty_notice}").context("cannot write to standard error")
+    writeln!(io::stderr(), "{}", escape_line(empty_notice)).context("cannot write to standard error")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_are_escaped_and_json_stays_valid() {
+        assert_eq!(escape_line("a\tb\nc\r\x1b[2J\u{202e}"), "a\tb\\nc\\r\\u001b[2J\\u202e");
+        assert_eq!(escape_line("{\r\n\t\"a\": \"\u{9b}\"\n}"), "{  \t\"a\": \"\\u009b\" }");
+    }
 }

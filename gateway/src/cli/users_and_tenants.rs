@@ -388,7 +388,7 @@ struct OfflineStore {
 impl OfflineStore {
     async fn open(data_dir: &Path, config: Option<&Path>) -> anyhow::Result<Self> {
         let Config { limits, store, .. } = Config::load(config, environment())?;
-        let lock = lock_database(data_dir, "the gateway is running, use --url")?;
+        let lock = lock_database(data_dir, "the gateway is running, use --url").await?;
         let store = Store::open(data_dir, &store).await.context("cannot open the database")?;
         if let Some(loss) = &store.data_loss {
             crate::cli::output::eprint(&format!("tidegate: {loss}"));
@@ -461,7 +461,7 @@ impl NewPassword {
 }
 
 /// Locks the data directory of a stopped gateway. `running_message` is the error message if the gateway is running.
-pub(super) fn lock_database(data_dir: &Path, running_message: &'static str) -> anyhow::Result<File> {
+pub(super) async fn lock_database(data_dir: &Path, running_message: &'static str) -> anyhow::Result<File> {
     if !data_dir.join(FILE_NAME).try_exists().with_context(|| format!("cannot read {}", data_dir.display()))? {
         bail!(
             "{} contains no database: pass another directory with --data, or start the gateway once",
@@ -470,7 +470,7 @@ pub(super) fn lock_database(data_dir: &Path, running_message: &'static str) -> a
     }
     let lock = lock(data_dir)?.context(running_message)?;
     // Opening the database would destroy the damaged WAL, and with it the commits that a recovery can still save.
-    if has_damaged_wal(data_dir) {
+    if has_damaged_wal(data_dir).await {
         bail!(
             "the write-ahead log is damaged or cut short: run `tidegate recover` to save what is left of it, or start \
              the gateway to continue without its last commits"

@@ -37,6 +37,7 @@ use self::inventory::hierarchy::InventoryIndex;
 use self::notifications::subscription::Subscription;
 use self::notifications::subscription_index::SubscriptionIndex;
 use crate::access::ConsumerTokens;
+use crate::base::json::TreeBudget;
 use crate::base::locks::KeyedLocks;
 use crate::base::message::Tenant;
 use crate::broker::Broker;
@@ -63,6 +64,8 @@ pub struct App {
     pub subscription_index: Arc<SubscriptionIndex>,
     /// Announces devices that have a new operation.
     pub new_operations: broadcast::Sender<u64>,
+    /// Limits the document trees that requests build.
+    pub json_trees: TreeBudget,
     /// Issues and verifies consumer tokens.
     pub tokens: ConsumerTokens,
 }

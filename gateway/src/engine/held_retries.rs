@@ -16,7 +16,7 @@ use super::writer::Writer;
 use crate::base::message::Tenant;
 use crate::base::random::random_fraction;
 use crate::base::supervisor::supervised;
-use crate::base::telemetry::messages_dropped;
+use crate::base::telemetry::{CORRUPT_REASON, messages_dropped};
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before the first attempt. It doubles after each attempt that releases nothing.
@@ -24,6 +24,8 @@ const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
 /// Messages deleted per transaction, and the delay after each transaction.
 const DELETE_BATCH_SIZE: usize = 1000;
 const DELETE_INTERVAL: Duration = Duration::from_millis(20);
+/// The subscription of held messages whose metadata was unreadable at startup.
+const UNREADABLE_SUBSCRIPTION: u64 = 0;
 
 /// The background job that retries held messages.
 pub struct HeldRetrier {
@@ -61,7 +63,13 @@ impl HeldRetrier {
                     .filter(|holder| holder.leads_a_queue)
                     .map(|holder| (holder.subscription, tenant.clone())),
             );
-            self.drop_orphaned(&topic, deleted.iter().map(|holder| holder.subscription).collect()).await;
+            let (corrupt, deleted): (Vec<_>, Vec<_>) =
+                deleted.iter().map(|holder| holder.subscription).partition(|id| *id == UNREADABLE_SUBSCRIPTION);
+            if !corrupt.is_empty() {
+                tracing::error!(%tenant, topic = %topic.key().name, "dropping corrupt held messages; check the disk");
+                self.drop_orphaned(&topic, corrupt, CORRUPT_REASON).await;
+            }
+            self.drop_orphaned(&topic, deleted, "subscription_deleted").await;
         }
         // Abort the other tasks, so that a subscription's backoff starts over if it fails again.
         retry_tasks.retain(|subscription, _| queue_leaders.contains_key(subscription));
@@ -73,8 +81,8 @@ impl HeldRetrier {
         }
     }
 
-    /// Deletes the held messages of deleted subscriptions.
-    async fn drop_orphaned(&self, topic: &Arc<Topic>, deleted: Vec<u64>) {
+    /// Deletes the held messages of subscriptions that do not exist, and counts them under `reason`.
+    async fn drop_orphaned(&self, topic: &Arc<Topic>, deleted: Vec<u64>, reason: &'static str) {
         loop {
             let ids: Vec<u64> = deleted
                 .iter()
@@ -90,7 +98,7 @@ impl HeldRetrier {
                 // The writer has logged the error. The next scan tries again.
                 return;
             }
-            messages_dropped("subscription_deleted").increment(missed as u64);
+            messages_dropped(reason).increment(missed as u64);
             tokio::time::sleep(DELETE_INTERVAL).await;
         }
     }

@@ -12,7 +12,7 @@ use serde::de::IgnoredAny;
 use sqlx::SqlitePool;
 
 use super::writer::{WriteError, Writer};
-use crate::base::json::InvalidInput;
+use crate::base::json::{self, InvalidInput};
 use crate::base::locks::{KeyedLocks, KeyedSemaphore};
 use crate::base::message::Tenant;
 use crate::plugin;
@@ -214,7 +214,7 @@ impl PluginRegistry {
         now_ms: i64,
     ) -> Result<UploadResult, RegistryError> {
         check_name(&upload.name)?;
-        if let Some(Err(error)) = upload.settings.as_deref().map(serde_json::from_str::<IgnoredAny>) {
+        if let Some(Err(error)) = upload.settings.as_deref().map(|text| json::parse::<IgnoredAny>(text.as_bytes())) {
             return Err(InvalidInput::new("settings", format!("must be JSON text: {error}")).into());
         }
         let source = plugin_source(upload.language, upload.world, &upload.body)?;

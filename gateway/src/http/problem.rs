@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use hyper::StatusCode;
 
 use crate::access::{AuthError, ConsumerTokenError};
-use crate::base::json::InvalidInput;
+use crate::base::json::{InvalidInput, TreeError};
 use crate::engine::consumer::JoinError;
 use crate::engine::plugin_registry::RegistryError;
 use crate::engine::push::CreatePushError;
@@ -178,6 +178,15 @@ impl From<InvalidInput> for Problem {
     fn from(invalid: InvalidInput) -> Self {
         let kind = if invalid.is_unreadable { ProblemKind::Unreadable } else { ProblemKind::Invalid };
         Self::new(kind, invalid.to_string())
+    }
+}
+
+impl From<TreeError> for Problem {
+    fn from(error: TreeError) -> Self {
+        match error {
+            TreeError::TooLarge { .. } => Self::too_large(error.to_string()),
+            TreeError::Busy => Self::unavailable(error.to_string()),
+        }
     }
 }
 

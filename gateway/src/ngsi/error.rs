@@ -151,6 +151,7 @@ macro_rules! impl_from_via_problem {
 
 impl_from_via_problem!(
     crate::access::AuthError,
+    crate::base::json::TreeError,
     crate::engine::subscription_plugin_loader::PluginLoadError,
     crate::engine::writer::AttachError,
     crate::engine::writer::WriteError,

@@ -27,6 +27,7 @@ use self::entities::EntityStore;
 use self::error::Error;
 use self::subscriptions::index::NgsiSubscriptionIndex;
 use self::tenants::{HeaderTenants, NgsiTenantData};
+use crate::base::json::TreeBudget;
 use crate::base::supervisor::supervised;
 use crate::http::shared_state::{HandlerState, SharedState};
 
@@ -40,6 +41,8 @@ pub struct NgsiApp {
     pub(crate) subscriptions: Arc<NgsiSubscriptionIndex>,
     /// Wakes the timer task when its next deadline may have moved earlier.
     pub(crate) timer_wakeup: Notify,
+    /// Limits the document trees that requests build.
+    pub(crate) json_trees: TreeBudget,
 }
 
 impl NgsiApp {
@@ -47,7 +50,11 @@ impl NgsiApp {
     ///
     /// # Errors
     /// If the stored state or the preloaded contexts cannot be read.
-    pub async fn load(shared: Arc<SharedState>, tenant_data: &NgsiTenantData) -> anyhow::Result<Arc<Self>> {
+    pub async fn load(
+        shared: Arc<SharedState>,
+        tenant_data: &NgsiTenantData,
+        json_trees: TreeBudget,
+    ) -> anyhow::Result<Arc<Self>> {
         let config = &shared.config.ngsi;
         let fetcher = config.fetch_contexts.then(|| shared.push_manager.clone());
         let (store, writer, clock) = (&shared.store, shared.writer.clone(), shared.clock.clone());
@@ -57,6 +64,7 @@ impl NgsiApp {
             entities: tenant_data.entities.clone(),
             subscriptions: tenant_data.subscriptions.clone(),
             timer_wakeup: Notify::new(),
+            json_trees,
             shared,
         };
         let app = Arc::new(app);

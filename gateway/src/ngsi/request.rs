@@ -20,7 +20,7 @@ use super::tenants::{self, TENANT_HEADER, header_value};
 use super::visibility::EntityVisibility;
 use crate::access::{DEFAULT_TENANT, Principal, Role};
 use crate::base::config::NgsiAuth;
-use crate::base::json::{JsonFields, JsonLimits};
+use crate::base::json::{JsonFields, JsonLimits, count_plain_fields};
 use crate::base::message::Tenant;
 use crate::http::caller::{BaseUrl, Caller};
 use crate::http::problem::{Problem, ProblemKind as Common};
@@ -28,6 +28,11 @@ use crate::http::request::{json_limits, read_body};
 
 /// The relation type of a `Link` header that names a context.
 const CONTEXT_LINK_REL: &str = "http://www.w3.org/ns/json-ld#context";
+
+/// An attribute takes as much memory when it is written as a plain value as when it is written as an object.
+const SIMPLIFIED_ATTRIBUTE_NODES: usize = 10;
+/// The usual fields with plain values that are not attributes.
+const ATTRIBUTE_FIELDS: [&str; 5] = ["type", "value", "object", "observedAt", "unitCode"];
 
 const WRITE_ROLE: Role = Role::InventoryAdmin;
 
@@ -156,7 +161,9 @@ pub(crate) async fn read_json_body(app: &NgsiApp, headers: &HeaderMap, body: Bod
             return Err(Problem::new(Common::UnsupportedMediaType, reason).into());
         }
     };
-    Ok((read_body(app, headers, body, app.bulk_limit()).await?, is_json_ld))
+    let text = read_body(app, headers, body, app.bulk_limit()).await?;
+    let extra_nodes = count_plain_fields(&text, &ATTRIBUTE_FIELDS) * SIMPLIFIED_ATTRIBUTE_NODES;
+    Ok((app.json_trees.admit_with(text, extra_nodes).await?, is_json_ld))
 }
 
 /// Returns the context of a body: its `@context` for JSON-LD, and the `Link` header for plain JSON.

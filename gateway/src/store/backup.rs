@@ -13,6 +13,7 @@ use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection, SqliteSynchronous};
 use sqlx::{ConnectOptions as _, Connection as _};
 
 use super::disk_space::available_bytes;
+use super::installation::MARK_AS_BACKUP;
 use super::integrity::check_schema_version;
 use super::{LongReads, PAGE_BYTES, StoreError, connect_options, unclean_stop};
 
@@ -132,6 +133,7 @@ async fn copy_into(connection: &mut SqliteConnection, target: &Path) -> Result<(
     let options = SqliteConnectOptions::new().filename(target).synchronous(SqliteSynchronous::Off);
     let mut copy = options.disable_statement_logging().connect().await?;
     detach_copy(&mut copy).await?;
+    sqlx::query(MARK_AS_BACKUP).execute(&mut copy).await?;
     Ok(copy.close().await?)
 }
 

@@ -6,6 +6,7 @@
 mod backup;
 mod checkpoint;
 mod disk_space;
+mod installation;
 mod integrity;
 mod long_reads;
 mod measurement_index;
@@ -32,13 +33,13 @@ use sqlx::{ConnectOptions as _, SqlitePool};
 
 pub use backup::{BackupError, back_up_running, back_up_stopped};
 pub use disk_space::DatabaseSize;
+pub use installation::Installation;
 pub use integrity::check;
 pub use long_reads::LongReads;
 pub use read_faults::{ReadFault, read_fault, wait_for_damage};
 pub use recover::{RecoverError, RecoveryReport, recover};
 pub use transaction::{CursorRow, MessageRow, ObjectRow, Statement, Transaction, Value, WriteEffect};
-pub use unclean_stop::{DataLoss, has_missing_wal};
-pub use wal_inspection::has_damaged_wal;
+pub use unclean_stop::{DataLoss, has_damaged_wal, has_missing_wal};
 pub use write_connection::WriteConnection;
 
 use migrations::MIGRATIONS;

@@ -1,7 +1,8 @@
 //! Detects at startup how the previous run ended, and makes it safe to continue.
 //!
 //! Every start writes the `running` row of `meta` into the database file itself, and a clean stop removes it. So an
-//! unclean stop is recognised even if the write-ahead log is gone.
+//! unclean stop is recognised even if the write-ahead log is gone. The row also records how often that run flushed,
+//! which decides how much of the log an ordinary power cut can tear.
 
 use std::path::Path;
 
@@ -15,6 +16,11 @@ use crate::base::config::Durability;
 /// How far ids are advanced. A WAL holds fewer rows than this, so no id that was lost with it is reused.
 const ID_JUMP: i64 = 10_000_000;
 
+/// The values of the `running` row, by `store.durability`. Earlier versions always wrote the first.
+const FLUSHES_EACH_COMMIT: i64 = 1;
+const FLUSHES_EACH_SECOND: i64 = 2;
+
+const READ_RUNNING: &str = "SELECT v FROM meta WHERE k = 'running'";
 pub(super) const CLEAR_RUNNING: &str = "DELETE FROM meta WHERE k = 'running'";
 
 /// Why data that was stored before this start is missing.
@@ -54,22 +60,27 @@ pub(super) async fn begin_run(
     durability: Durability,
 ) -> Result<Option<DataLoss>, StoreError> {
     let mut transaction = connection.begin().await?;
-    let marked = sqlx::query("INSERT OR IGNORE INTO meta(k, v) VALUES ('running', 1)").execute(&mut *transaction);
-    let was_running = marked.await?.rows_affected() == 0;
-    let loss = match (wal, durability) {
-        (None, _) if was_running => Some(DataLoss::MissingWal),
-        // A power cut during a clean stop can leave the emptied WAL with an outdated index.
-        (Some(wal), _) if wal.is_empty && !was_running => None,
-        (Some(wal), Durability::Commit) if wal.has_lost_commits => Some(DataLoss::DamagedWal),
-        (Some(wal), Durability::Second) if wal.has_lost_commits => Some(DataLoss::UnflushedWal),
-        _ => None,
+    let previous_run: Option<i64> = sqlx::query_scalar(READ_RUNNING).fetch_optional(&mut *transaction).await?;
+    let this_run = match durability {
+        Durability::Commit => FLUSHES_EACH_COMMIT,
+        Durability::Second => FLUSHES_EACH_SECOND,
+    };
+    if previous_run != Some(this_run) {
+        let mark = sqlx::query("INSERT OR REPLACE INTO meta(k, v) VALUES ('running', ?)").bind(this_run);
+        mark.execute(&mut *transaction).await?;
+    }
+    let was_running = previous_run.is_some();
+    let may_be_unflushed = previous_run == Some(FLUSHES_EACH_SECOND) || durability == Durability::Second;
+    let loss = match wal {
+        Some(wal) => wal_loss(wal, was_running, may_be_unflushed),
+        None => was_running.then_some(DataLoss::MissingWal),
     };
     // Older versions have no marker, so a non-empty WAL is the only sign of their unclean stop.
     if was_running || loss.is_some() || wal.is_some_and(WalInspection::has_commits) {
         // Not every loss is detectable, and a consumer would drop a new message with a known id.
         skip_message_ids(&mut transaction, ID_JUMP).await?;
         // People read and type object ids, so keep them short unless a loss is known or expected.
-        if loss.is_some() || durability == Durability::Second {
+        if loss.is_some() || may_be_unflushed {
             skip_object_ids_and_offsets(&mut transaction, ID_JUMP).await?;
         }
     }
@@ -77,15 +88,39 @@ pub(super) async fn begin_run(
     Ok(loss)
 }
 
+/// What SQLite loses by replaying `wal`. `may_be_unflushed` means that the last run did not flush each commit.
+fn wal_loss(wal: &WalInspection, was_running: bool, may_be_unflushed: bool) -> Option<DataLoss> {
+    // A power cut during a clean stop can leave the emptied WAL with an outdated index.
+    if !wal.has_lost_commits || (wal.is_empty && !was_running) {
+        return None;
+    }
+    Some(if may_be_unflushed { DataLoss::UnflushedWal } else { DataLoss::DamagedWal })
+}
+
+/// Whether the WAL in the data directory `dir` has lost commits that an ordinary power cut does not explain. The caller
+/// must hold the directory's lock and must not have the database open.
+pub async fn has_damaged_wal(dir: &Path) -> bool {
+    let file = dir.join(FILE_NAME);
+    let Ok(Some(wal)) = WalInspection::inspect(&file) else { return false };
+    if !wal.has_lost_commits {
+        return false;
+    }
+    let last_run = read_running_marker(&file).await.unwrap_or(Some(FLUSHES_EACH_COMMIT));
+    wal_loss(&wal, last_run.is_some(), last_run == Some(FLUSHES_EACH_SECOND)) == Some(DataLoss::DamagedWal)
+}
+
 /// Whether the database in `dir` was not closed cleanly and has no WAL. Read-only.
 pub async fn has_missing_wal(dir: &Path) -> bool {
     let file = dir.join(FILE_NAME);
-    let is_marked = async {
-        let mut connection = connect_options(&file).read_only(true).immutable(true).connect().await?;
-        let marker = sqlx::query("SELECT 1 FROM meta WHERE k = 'running'").fetch_optional(&mut connection).await?;
-        connection.close().await.map(|()| marker.is_some())
-    };
-    !wal_path(&file).exists() && is_marked.await.unwrap_or(false)
+    !wal_path(&file).exists() && read_running_marker(&file).await.is_ok_and(|marker| marker.is_some())
+}
+
+/// Reads the `running` row from the database file alone, without touching the WAL.
+async fn read_running_marker(file: &Path) -> sqlx::Result<Option<i64>> {
+    let mut connection = connect_options(file).read_only(true).immutable(true).connect().await?;
+    let marker = sqlx::query_scalar(READ_RUNNING).fetch_optional(&mut connection).await;
+    connection.close().await?;
+    marker
 }
 
 /// Sets the next message id to `distance` above the highest one in the database.

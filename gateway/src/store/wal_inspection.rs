@@ -13,7 +13,7 @@ use std::path::Path;
 use super::wal_format::{
     FRAME_BYTES, FrameValidator, Salt, WAL_HEADER_BYTES, committed_pages, frame_salt, salt_at, u32_at,
 };
-use super::{FILE_NAME, wal_path, with_suffix};
+use super::{wal_path, with_suffix};
 
 /// A commit ends with its commit frame and at most one copy of it, which pads the WAL to the next sector.
 const COMMIT_FRAMES_PER_COMMIT: usize = 2;
@@ -54,26 +54,30 @@ impl WalInspection {
         if !try_read_exact(&mut wal, &mut header)? {
             return Ok((Self { is_empty: true, ..inspection }, None));
         }
-        // Dropped at the first invalid frame, where SQLite stops.
         let mut validator = FrameValidator::new(&header);
         // If the header is damaged, the salt is taken from the first frame.
         let mut salt = validator.as_ref().map(|validator| validator.salt);
-        let (mut frame, mut frames, mut ignored_commit_frames) = (vec![0; FRAME_BYTES as usize], 0, 0);
+        // SQLite stops at the first invalid frame.
+        let mut is_replayed = validator.is_some();
+        let mut frame = vec![0; FRAME_BYTES as usize];
+        let (mut frames, mut ignored_commit_frames) = (0, 0);
         while try_read_exact(&mut wal, &mut frame)? {
             frames += 1;
-            let is_current = *salt.get_or_insert(frame_salt(&frame)) == frame_salt(&frame);
-            if validator.take_if(|validator| !validator.validate(&frame)).is_some() {
-                // Not counted: it may be the padding of the last complete commit, whose end is never flushed.
-                continue;
-            }
-            let is_commit = is_current && committed_pages(&frame).is_some();
-            if is_commit && validator.is_some() {
+            // The salt alone proves little: a torn write can combine it with the commit mark of an older frame.
+            let is_valid = match &mut validator {
+                Some(validator) => validator.validate(&frame),
+                None => *salt.get_or_insert(frame_salt(&frame)) == frame_salt(&frame),
+            };
+            is_replayed &= is_valid;
+            let is_commit = is_valid && committed_pages(&frame).is_some();
+            if is_commit && is_replayed {
                 inspection.commit_ends.rotate_right(1);
                 inspection.commit_ends[0] = frames;
             } else if is_commit {
                 ignored_commit_frames += 1;
             }
         }
+        // The blocks of the one commit that was not flushed may have reached the disk in any order.
         inspection.has_lost_commits = ignored_commit_frames > COMMIT_FRAMES_PER_COMMIT;
         Ok((inspection, salt))
     }
@@ -102,13 +106,6 @@ impl WalInspection {
         let [end, .., before_last_commit] = self.commit_ends;
         (if only_last_commit { before_last_commit } else { 0 })..end
     }
-}
-
-/// Whether starting in the data directory `dir` would lose commits. The caller must hold the directory's lock and must
-/// not have the database open.
-#[must_use]
-pub fn has_damaged_wal(dir: &Path) -> bool {
-    WalInspection::inspect(&dir.join(FILE_NAME)).is_ok_and(|wal| wal.is_some_and(|wal| wal.has_lost_commits))
 }
 
 /// The number of frames in the WAL index, provided that the index is intact, belongs to this WAL, and has frames not
@@ -189,5 +186,16 @@ mod tests {
             wal[at..end].fill(0);
             prop_assert!(!inspect(&wal).has_lost_commits);
         }
+    }
+
+    #[test]
+    fn torn_frame_header_with_an_old_commit_mark_is_not_a_commit() {
+        let (wal, ends) = &*WAL;
+        let mut wal = wal.clone();
+        let first_frame = ends[ends.len() - 2];
+        // The end of the previous commit's padding is missing, and so is the start of the next frame.
+        wal[first_frame - 1] ^= 1;
+        wal[first_frame..first_frame + 8].copy_from_slice(&[0, 0, 0, 2, 0, 0, 0, 9]);
+        assert!(!inspect(&wal).has_lost_commits);
     }
 }

@@ -60,6 +60,7 @@ pub(crate) async fn put(
     let principal = caller.require(ROLE)?;
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
+    let body = app.json_trees.admit(body).await?;
     let previous = app.inputs.get(&principal.tenant, &name).map(|input| input.active());
     let previous = previous.as_ref().map(|active| &active.spec);
     let (mut spec, secret) = InputSpec::parse(&JsonFields::parse(&body, &json_limits(&app.config))?, previous)?;

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::field_errors::{FieldErrors, Fields, SitePath};
 use crate::access::Role;
+use crate::base::json::{MAX_NAME_CHARS, is_too_long};
 
 /// The kinds of items, in the order in which they are created and updated. Whatever receives messages comes before
 /// what sends them, so that no message gets past. Deletions run in the reverse order.
@@ -81,6 +82,11 @@ fn split_section(
     let Value::Object(table) = value else { return errors.add(path, "must be a table") };
     let kind = ItemKind::ALL.into_iter().find(|kind| kind.section() == section);
     for (name, value) in table {
+        // Each table and each error below the name has a copy of it.
+        if is_too_long(&name) {
+            errors.add(path, format!("has a name that is longer than {MAX_NAME_CHARS} characters"));
+            continue;
+        }
         let path = path.join(&name);
         let Some(kind) = kind else {
             let inner = [section, &[name.as_str()]].concat();

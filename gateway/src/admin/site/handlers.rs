@@ -17,7 +17,7 @@ use super::field_errors::FieldError;
 use super::toml_writer::format_site;
 use crate::access::{AuthError, Role};
 use crate::admin::{AdminState, AdminStateExtractor};
-use crate::base::json::{InvalidInput, JsonFields, for_each_field};
+use crate::base::json::{self, InvalidInput, JsonFields, for_each_field};
 use crate::cumulocity::device_data::list_parameters::reject_unknown_parameters;
 use crate::cumulocity::error::ApiError;
 use crate::http::caller::Caller;
@@ -57,7 +57,10 @@ pub(crate) async fn put(
     let query = query(&uri);
     reject_unknown_parameters(&query, &["dryRun", "prune"])?;
     let options = ApplyOptions { dry_run: parse_flag(&query, "dryRun")?, prune: parse_flag(&query, "prune")? };
-    let site = parse_body(&app, &read_body(&app, &headers, body, body_limit(&app, &caller)).await?)?;
+    let body = read_body(&app, &headers, body, body_limit(&app, &caller)).await?;
+    check_body(&app, &body)?;
+    let body = app.json_trees.admit(body).await?;
+    let site = json::parse(&body)?;
     match apply(&app, &caller, site, options).await {
         Ok(report) => Ok(ok(&report)),
         Err(ApplyError::Invalid(errors)) => Ok(invalid_response(&errors)),
@@ -88,13 +91,13 @@ fn body_limit(app: &AdminState, caller: &Caller) -> BodyLimit {
     BodyLimit { bytes, setting: Some("limits.bulk_bytes plus plugins.tenant_bytes") }
 }
 
-fn parse_body(app: &AdminState, body: &[u8]) -> Result<Value, ApiError> {
+fn check_body(app: &AdminState, body: &[u8]) -> Result<(), ApiError> {
     let sections = JsonFields::parse(body, &json_limits(&app.config))?;
-    // A document tree takes many times the memory of its text, so only the plugins may exceed the usual limit.
+    // Only the plugins may exceed the usual limit.
     if body.len() - sections.get("plugins").map_or(0, plugin_content_bytes) > app.config.limits.bulk_bytes {
         return Err(too_large(app.bulk_limit()).into());
     }
-    Ok(serde_json::from_slice(body).map_err(|error| InvalidInput::unreadable("", error.to_string()))?)
+    Ok(())
 }
 
 fn plugin_content_bytes(plugins: &str) -> usize {

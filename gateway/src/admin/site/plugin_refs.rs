@@ -5,13 +5,14 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
 use super::document::ItemKind;
 use super::field_errors::{SitePath, to_text};
 use super::plan::Planner;
 use crate::admin::AdminState;
-use crate::base::json::{compare_numbers, find_numbers};
+use crate::base::json::{self, compare_numbers, find_numbers, parse_tree};
 use crate::base::message::Tenant;
 use crate::cumulocity::error::ApiError;
 use crate::engine::plugin_registry::{PluginVersion, RegistryError};
@@ -63,7 +64,7 @@ impl PluginCatalog {
         }
         let mut named = errors.parse(&path, fields, |fields| PluginRef::parse(&to_text(fields)))?;
         if let Some(text) = settings_text {
-            let settings = PluginSettings::new(&text);
+            let settings = json::parse::<IgnoredAny>(text.as_bytes()).and_then(|_| PluginSettings::new(&text));
             named.settings = settings.map_err(|error| errors.add(&path.join("settingsJson"), error.reason)).ok()?;
         }
         let digest = match (self.files.get(&named.plugin), named.version) {
@@ -152,11 +153,14 @@ impl PluginLabels {
     }
 }
 
+/// Settings with more values stay JSON text in an export, because a tree of them would take too much memory.
+const MAX_SETTINGS_NODES: usize = 2_000;
+
 /// Settings that TOML cannot represent exactly are written as JSON text.
 fn render_ref(label: &str, named: &PluginRef) -> Value {
     let (mut rendered, text) = (json!({"plugin": label}), named.settings.as_str());
     let has_exact_numbers = find_numbers(text).iter().all(|number| is_exact(number.text));
-    match serde_json::from_str::<Value>(text) {
+    match parse_tree(text, MAX_SETTINGS_NODES) {
         Ok(Value::Object(settings)) if settings.is_empty() => {}
         Ok(settings) if has_exact_numbers && fits_toml(&settings) => rendered["settings"] = settings,
         _ => rendered["settingsJson"] = text.into(),

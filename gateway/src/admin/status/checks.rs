@@ -14,6 +14,7 @@ use super::input_checks::check_inputs;
 use super::kafka_checks::check_kafka;
 use super::mqtt_checks::{check_anonymous_user, check_broker};
 use super::output_checks::{ENDPOINT_STATES, check_output, summarize_outputs};
+use super::storage_checks::check_storage;
 use crate::access::{Principal, Role};
 use crate::admin::endpoint_health::{EndpointHealth, FailingEndpoint, without_response_body};
 use crate::admin::metrics::system_time;
@@ -202,6 +203,7 @@ fn check_gateway(app: &AdminState, sees_all_tenants: bool) -> (String, StatusPro
     if !sees_all_tenants {
         return (summary, problems);
     }
+    problems.extend(check_storage(app));
     let uptime = format_duration(app.clock.monotonic_ms().unsigned_abs() / 1000);
     let version = env!("CARGO_PKG_VERSION");
     (format!("{summary}: {}; version {version}, started {uptime} ago", app.listeners), problems)

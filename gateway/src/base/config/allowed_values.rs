@@ -91,6 +91,7 @@ pub(super) const KEYS: &[(&str, ValueRule)] = &[
     ("limits.fan_out_bytes", ValueRule::Number(1_024..=268_435_456)),
     // serde_json stops at 128 levels.
     ("limits.json_depth", ValueRule::Number(1..=127)),
+    ("limits.json_nodes", ValueRule::Number(1_000..=100_000_000)),
     ("limits.bulk_count", ValueRule::Number(1..=1_000_000)),
     ("limits.connections", ValueRule::Number(1..=1_000_000)),
     ("limits.objects_per_tenant", ValueRule::Number(1..=10_000_000)),

@@ -61,6 +61,7 @@ impl Default for LimitsConfig {
             fan_out_messages: 100_000,
             fan_out_bytes: 64 * MIB,
             json_depth: 64,
+            json_nodes: 1_500_000,
             bulk_count: 10_000,
             connections: 4_096,
             objects_per_tenant: 100_000,

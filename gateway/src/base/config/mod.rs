@@ -3,6 +3,7 @@
 //! reference for operators; tests compare it with this module.
 
 mod allowed_values;
+mod changed_settings;
 mod defaults;
 mod kafka;
 mod load;

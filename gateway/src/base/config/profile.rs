@@ -32,6 +32,7 @@ impl Config {
         let limits = &mut config.limits;
         limits.profile = Profile::Small;
         limits.bulk_bytes = 2 * MIB;
+        limits.json_nodes = 200_000;
         limits.connections = 512;
         limits.objects_per_tenant = 10_000;
         limits.links_per_tenant = 20_000;

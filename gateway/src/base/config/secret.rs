@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize, Serializer};
 
-const REDACTED: &str = "[redacted]";
+pub(super) const REDACTED: &str = "[redacted]";
 
 /// A password. `Debug` and `Serialize` write a placeholder instead of it.
 #[derive(Clone, PartialEq, Eq, Deserialize)]

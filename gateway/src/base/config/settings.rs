@@ -208,6 +208,8 @@ pub struct LimitsConfig {
     pub fan_out_bytes: usize,
     /// Maximum nesting depth of a JSON body; a deeper one gets 422.
     pub json_depth: usize,
+    /// Maximum number of values in a body that is read as a whole document (413 if exceeded), and in all such bodies.
+    pub json_nodes: usize,
     /// Maximum number of objects in a bulk request, or in a hierarchy that one request deletes (422 if exceeded).
     pub bulk_count: usize,
     /// Maximum open connections per listener. Further connections wait in the kernel's queue until one closes.

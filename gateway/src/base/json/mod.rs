@@ -1,7 +1,8 @@
 //! JSON handling without a document tree. Fields are slices of the original body, and output is written on one line.
 //!
 //! A body is parsed once, and its values stay raw text. Use [`string`], [`number`] and [`boolean`] to read a value, and
-//! [`write_one_line`] to copy it to the output.
+//! [`write_one_line`] to copy it to the output. Code that does need a tree must first pass the body through
+//! [`TreeBudget`].
 
 mod byte_search;
 mod compare;
@@ -12,6 +13,7 @@ mod scan;
 mod syntax_errors;
 #[cfg(test)]
 mod tests;
+mod trees;
 mod write;
 
 use std::borrow::Cow;
@@ -22,6 +24,8 @@ pub(crate) use self::compare::compare_numbers;
 pub use self::fields::{JsonField, JsonFields, for_each_element, for_each_field, for_each_object};
 pub use self::numbers::{NumberToken, find_numbers};
 pub(crate) use self::syntax_errors::explain_syntax_error;
+pub use self::trees::{TreeBudget, TreeError};
+pub(crate) use self::trees::{count_plain_fields, parse, parse_pruned, parse_tree};
 pub use self::write::{write_escaped, write_field, write_one_line, write_string, write_string_field};
 
 /// What is wrong with a client's input, and where. Safe to show to the client.

@@ -13,7 +13,9 @@ use parking_lot::Mutex;
 use super::refused_publications::RefusalReason;
 
 const IGNORED_ACK_REASONS: [&str; 3] = ["unknown", "garbage", "binary"];
-const DROP_REASONS: [&str; 10] = [
+/// The reason for dropping a stored message that cannot be read.
+pub(crate) const CORRUPT_REASON: &str = "corrupt";
+const DROP_REASONS: [&str; 11] = [
     "expired",
     "evicted",
     "parked",
@@ -21,6 +23,7 @@ const DROP_REASONS: [&str; 10] = [
     "lag",
     "plugin_fault",
     "subscription_deleted",
+    CORRUPT_REASON,
     "slow_client",
     "stalled_client",
     "too_large",

@@ -21,6 +21,7 @@ use super::mqtt::{MqttClient, MqttEvent};
 use super::retry::ConnectError;
 use super::{GatewayClient, REQUEST_TIMEOUT, Socket};
 use crate::base::notification_frame::BASE64_HEADER;
+use crate::cli::output::escape_line;
 
 /// Time allowed for the closing handshake before the socket is dropped.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -228,7 +229,8 @@ impl<'a> ParsedFrame<'a> {
     pub(crate) fn to_line(&self) -> String {
         let part = |text: &str| if text.is_empty() { "-".to_owned() } else { text.replace(['\n', '\r'], " ") };
         let prefix = if self.base64 { "base64:" } else { "" };
-        format!("{} {} {prefix}{}\n", part(self.description), part(self.action), part(self.body))
+        let line = format!("{} {} {prefix}{}", part(self.description), part(self.action), part(self.body));
+        format!("{}\n", escape_line(&line))
     }
 }
 

@@ -36,6 +36,7 @@ use crate::access::DEFAULT_TENANT;
 use crate::base::connection_errors::{Misconfiguration, is_caused_by, root_cause};
 use crate::base::outgoing_connections::{AddressPolicy, OutgoingStream, RemoteHost};
 use crate::base::tls;
+use crate::cli::output::escape_line;
 use crate::cumulocity::paging::MAX_PAGE_SIZE;
 
 pub(crate) mod consumer;
@@ -546,11 +547,12 @@ fn error_message(body: &[u8]) -> String {
     if let Ok(Value::Object(error)) = serde_json::from_slice(body)
         && let Some(message) = error.get("message").or_else(|| error.get("detail")).and_then(Value::as_str)
     {
-        return message.to_owned();
+        // The message may quote a device or a plugin.
+        return escape_line(message);
     }
     let text = String::from_utf8_lossy(body);
     let excerpt: String = text.trim().chars().take(MAX_CHARS).collect();
-    if excerpt.is_empty() { "no message".to_owned() } else { excerpt }
+    if excerpt.is_empty() { "no message".to_owned() } else { escape_line(&excerpt) }
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ use self::tally::{DemoTopic, GatewayStats, MessageKind, Tally, TopicCounts};
 use self::traffic::{DemoTraffic, MQTT_DEVICE_SERIAL, SEND_INTERVAL, rest_path, subscription, type_name};
 use super::client::consumer::{stop_token, unless_stopped};
 use super::client::{Error, GatewayClient};
-use crate::cli::output::print;
+use crate::cli::output::print_text;
 
 /// Number of simulated devices.
 const DEVICE_COUNT: u32 = 30;
@@ -334,5 +334,5 @@ fn print_summary(tally: &Tally, elapsed: Duration) -> anyhow::Result<()> {
 
 /// Prints a line. The error from a closed standard output ends the demo.
 fn print_line(line: &str) -> anyhow::Result<()> {
-    print(&[line])
+    print_text(line)
 }

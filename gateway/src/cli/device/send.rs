@@ -149,10 +149,13 @@ impl<'a> DeviceClient<'a> {
         self.mqtt.acknowledge(message)?;
         let text = String::from_utf8_lossy(&message.payload);
         if message.topic == DOWNSTREAM_TOPIC.as_bytes() {
-            return print(&[text]);
+            // One message can have several rows. A line break inside a row is part of a quoted field.
+            return print(&split_rows(&text));
         }
         self.error_count += 1;
-        eprint(&format!("{prefix}{text}"));
+        for row in split_rows(&text) {
+            eprint(&format!("{prefix}{row}"));
+        }
         Ok(())
     }
 
@@ -199,4 +202,14 @@ async fn read_lines(sender: mpsc::Sender<InputRow>) -> anyhow::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Splits SmartREST text at the line breaks outside quotes.
+fn split_rows(text: &str) -> Vec<&str> {
+    let mut is_quoted = false;
+    let ends_row = |char: char| {
+        is_quoted ^= char == '"';
+        char == '\n' && !is_quoted
+    };
+    text.split(ends_row).collect()
 }

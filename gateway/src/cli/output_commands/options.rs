@@ -6,6 +6,7 @@ use anyhow::Context as _;
 use clap::Args;
 use serde_json::{Map, Value, json};
 
+use crate::base::json::{self, InvalidInput};
 use crate::base::text_encoding::BYTE_ORDER_MARK;
 use crate::cli::output::text;
 use crate::cli::secrets::{read_secret, read_secret_file, read_variable};
@@ -182,8 +183,8 @@ fn merge(target: &mut Value, patch: Value) {
     *target = Value::Object(fields);
 }
 
-fn parse_object(text: &str) -> serde_json::Result<Map<String, Value>> {
-    serde_json::from_str(text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text))
+fn parse_object(text: &str) -> Result<Map<String, Value>, InvalidInput> {
+    json::parse(text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text).as_bytes())
 }
 
 fn parse_header_source(text: &str) -> Result<(String, String), &'static str> {

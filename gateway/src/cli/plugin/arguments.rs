@@ -9,6 +9,7 @@ use serde_json::value::RawValue;
 use tokio::time::timeout;
 
 use crate::admin::inputs::INPUTS_PATH;
+use crate::base::json::{self, InvalidInput};
 use crate::base::text_encoding::BYTE_ORDER_MARK;
 use crate::cli::output::{cell, eprint};
 use crate::engine::plugin_registry::PluginLanguage;
@@ -33,8 +34,8 @@ pub(crate) fn parse_version(text: &str) -> Result<String, &'static str> {
 
 /// Validates JSON but keeps its text, so that numbers keep their digits. Errors include line and column. Skips a byte
 /// order mark, which `$(cat file)` may bring along.
-pub(crate) fn parse_raw_json(text: &str) -> serde_json::Result<Box<RawValue>> {
-    RawValue::from_string(text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text).to_owned())
+pub(crate) fn parse_raw_json(text: &str) -> Result<Box<RawValue>, InvalidInput> {
+    json::parse(text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text).as_bytes())
 }
 
 /// The REST path of a plugin, or of one of its versions.

@@ -3,7 +3,7 @@
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::explain_steps::{ExplainedStep, sanitize};
+use super::explain_steps::ExplainedStep;
 use crate::cli::output::text;
 
 #[derive(Deserialize)]
@@ -43,5 +43,5 @@ pub(super) fn lines(name: &str, response: &str) -> serde_json::Result<Vec<String
     if waits {
         lines.push(format!("it waits behind a held message of its source; see 'tidegate input held {name}'"));
     }
-    Ok(lines.iter().map(|line| sanitize(line)).collect())
+    Ok(lines)
 }

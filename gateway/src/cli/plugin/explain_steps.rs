@@ -91,8 +91,3 @@ impl ExplainedStep {
         [notes.join(", ")].into_iter().chain(results).chain(notices).chain(log).collect()
     }
 }
-
-/// Explanations quote messages, so any terminal escapes must be removed.
-pub(super) fn sanitize(line: &str) -> String {
-    line.replace(|char: char| char.is_control() && !"\n\t".contains(char), "\u{fffd}")
-}

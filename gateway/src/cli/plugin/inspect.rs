@@ -9,7 +9,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 
 use super::explain_input;
-use super::explain_steps::{ExplainedStep, ResultBody, sanitize};
+use super::explain_steps::{ExplainedStep, ResultBody};
 use super::offline::{self, PluginFileArgs, TryArgs, print_summary};
 use super::raw_samples::{self, PayloadArgs};
 use super::sample_input;
@@ -19,7 +19,7 @@ use crate::admin::plugins::samples;
 use crate::admin::plugins::samples::{BatchFault, VerdictCounts};
 use crate::base::json::JsonLimits;
 use crate::cli::client::{self, ClientArgs, GatewayClient};
-use crate::cli::output::{cell, eprint, parse_subscription_id, plugin_name, print_escaped, table, text};
+use crate::cli::output::{cell, eprint, parse_subscription_id, plugin_name, print, table, text};
 use crate::cli::plugin::arguments::{LATEST, input_path, plugin_path};
 use crate::http::request::encode_path_segment;
 use crate::plugin::World;
@@ -94,12 +94,12 @@ pub(crate) async fn run_try(gateway: &ClientArgs, name: &str, args: TryArgs, jso
     let path = format!("{}/try", plugin_path(name, Some(version.as_deref().unwrap_or(LATEST))));
     let response = post_for_text(&client, &path, &trial).await?;
     if json {
-        return print_escaped(&[response]);
+        return print(&[response]);
     }
     let TrialResponse { messages, tried, truncated, verdicts, batch, results, timers } =
         serde_json::from_str(&response)?;
-    print_escaped(&results)?;
-    print_escaped(&timers)?;
+    print(&results)?;
+    print(&timers)?;
     match truncated {
         Some(reason) if tried < messages => {
             eprint(&format!("only {tried} of {messages} messages were tried: {reason}"));
@@ -235,7 +235,7 @@ pub(crate) async fn explain(client: &GatewayClient, target: &ExplainTarget, json
             let response = post_for_text(client, &format!("{}/explain", input_path(name)), message).await?;
             let separator = (index > 0 && !json).then(String::new);
             let lines = if json { vec![response] } else { explain_input::lines(name, &response)? };
-            print_escaped(&separator.into_iter().chain(lines).collect::<Vec<_>>())?;
+            print(&separator.into_iter().chain(lines).collect::<Vec<_>>())?;
         }
         return Ok(());
     }
@@ -248,13 +248,12 @@ pub(crate) async fn explain(client: &GatewayClient, target: &ExplainTarget, json
         for (id, heading) in &subscriptions {
             let response = post_for_text(client, &format!("/tidegate/v1/subscriptions/{id}/explain"), message).await?;
             if json {
-                print_escaped(&[response])?;
+                print(&[response])?;
                 continue;
             }
             let separator = (!std::mem::take(&mut is_first)).then(String::new);
             let lines = serde_json::from_str::<ExplainResponse>(&response)?.lines();
-            let lines = lines.iter().map(|line| sanitize(line));
-            print_escaped(&separator.into_iter().chain(heading.clone()).chain(lines).collect::<Vec<_>>())?;
+            print(&separator.into_iter().chain(heading.clone()).chain(lines).collect::<Vec<_>>())?;
         }
     }
     Ok(())

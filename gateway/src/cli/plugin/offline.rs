@@ -29,7 +29,7 @@ use crate::base::current_process::executable_path;
 use crate::base::json::{InvalidInput, JsonFields};
 use crate::base::message::Tenant;
 use crate::cli::client::ClientArgs;
-use crate::cli::output::{eprint, parse_subscription_id, print_escaped};
+use crate::cli::output::{eprint, parse_subscription_id, print};
 use crate::cli::plugin::arguments::{detect_language, parse_raw_json, parse_version, wait_until_loaded};
 use crate::engine::plugin_registry::{EMPTY_SETTINGS, plugin_source};
 use crate::http::request::json_limits;
@@ -182,12 +182,12 @@ pub(super) async fn run_try(gateway: &ClientArgs, args: TryArgs) -> anyhow::Resu
             Sample::Raw(message) if line.is_none() => Some(render_raw(message)),
             _ => None,
         };
-        print_escaped(&[serde_json::to_string(&OutcomeLine { line, element, message, source, outcome })?])?;
+        print(&[serde_json::to_string(&OutcomeLine { line, element, message, source, outcome })?])?;
     }
     for timer in runner.timers() {
         let result = runner.run_timer(timer).await?;
         verdicts.count(&result.outcome);
-        print_escaped(&[serde_json::to_string(&result)?])?;
+        print(&[serde_json::to_string(&result)?])?;
     }
     print_summary(&verdicts, runner.finish().await?)
 }

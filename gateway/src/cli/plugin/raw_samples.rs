@@ -73,7 +73,7 @@ fn parse_hex(text: &str) -> Result<Bytes, &'static str> {
 pub(super) fn read_stdin() -> anyhow::Result<Vec<Box<RawValue>>> {
     let to_json = |sample: InputSample| {
         let location = sample.location();
-        RawValue::from_string(sample.text).context(location)
+        crate::base::json::parse::<Box<RawValue>>(sample.text.as_bytes()).context(location)
     };
     sample_input::raw_from_stdin().map(|sample| sample.and_then(to_json)).collect()
 }

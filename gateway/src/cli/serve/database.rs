@@ -19,8 +19,10 @@ pub(super) async fn open(data_dir: &Path, config: &config::StoreConfig) -> anyho
     let marker = data_dir.join(DAMAGE_MARKER);
     // Recovery also saves the commits that follow a damaged WAL frame. With durability `second`, such frames are normal
     // after a power cut.
-    let is_suspect = || marker.exists() || config.durability == Durability::Commit && store::has_damaged_wal(data_dir);
-    let mut recovered = config.recover_at_start && is_suspect() && recover(data_dir).await?;
+    let flushes_each_commit = config.durability == Durability::Commit;
+    let must_recover =
+        config.recover_at_start && (marker.exists() || (flushes_each_commit && store::has_damaged_wal(data_dir).await));
+    let mut recovered = must_recover && recover(data_dir).await?;
     let mut store = match Store::open(data_dir, config).await {
         // An interrupted recovery leaves no database.
         Err(error @ (StoreError::Damaged(_) | StoreError::Lost)) if config.recover_at_start => {

@@ -20,7 +20,7 @@ use self::listeners::Listeners;
 use self::startup::{StartedGateway, start_components};
 use self::systemd::StartupGuard;
 use crate::admin::plugins::canary;
-use crate::admin::{AdminState, full_topic_alarms, overview, routes, store_forecast};
+use crate::admin::{AdminState, full_topic_alarms, overview, restore_check, routes, store_forecast};
 use crate::base::config::{Config, ListenAddr, NgsiAuth};
 use crate::base::current_process::environment;
 use crate::base::data_dir::{self, describe_data_dir, lock};
@@ -101,7 +101,9 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     config.mqtt.addr = args.mqtt.or(config.mqtt.addr);
     config.mqtt.mqtts_addr = args.mqtts.or(config.mqtt.mqtts_addr);
     check_unauthenticated_ngsi(&config)?;
-    let site = site_file::read(args.site.as_deref())?;
+    let site_path = site_file::path(args.site.as_deref());
+    let site = site_file::read(site_path.as_deref())?;
+    let installation = restore_check::describe(&config, &args.data, args.config.as_deref(), site_path.as_deref());
     let metrics = telemetry::start(&config.log)?;
     let startup = StartupGuard::begin();
     let _lock =
@@ -123,7 +125,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     let (ports, summary) = (listeners.tls_ports(config.dsh.mqtts_port), listeners.summary(config.mqtt.addr));
     let recover_at_start = config.store.recover_at_start;
     let StartedGateway { app, mut writer, first_admin, pending_subscriptions } =
-        match start_components(config, &args.data, metrics, ports, summary, &base_url).await {
+        match start_components(config, installation, &args.data, metrics, ports, summary, &base_url).await {
             Ok(gateway) => gateway,
             Err(error) => return Err(database::request_recovery_if_damaged(error, &args.data, recover_at_start)),
         };

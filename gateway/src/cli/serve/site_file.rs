@@ -10,11 +10,15 @@ use crate::admin::site::{SiteError, apply_at_startup};
 use crate::cli::site::apply::change_lines;
 use crate::cli::site::reader::SiteFile;
 
-/// Reads the file that the option or else `TIDEGATE_SITE` names. The variable is not left to clap, because it also
-/// applies to `tidegate` without arguments, and an empty value means no file.
-pub(super) fn read(option: Option<&Path>) -> anyhow::Result<Option<SiteFile>> {
+/// The file that the option or else `TIDEGATE_SITE` names. The variable is not left to clap, because it also applies to
+/// `tidegate` without arguments, and an empty value means no file.
+pub(super) fn path(option: Option<&Path>) -> Option<PathBuf> {
     let from_env = std::env::var_os("TIDEGATE_SITE").filter(|path| !path.is_empty()).map(PathBuf::from);
-    match option.or(from_env.as_deref()).map(SiteFile::read).transpose()? {
+    option.map(Path::to_owned).or(from_env)
+}
+
+pub(super) fn read(path: Option<&Path>) -> anyhow::Result<Option<SiteFile>> {
+    match path.map(SiteFile::read).transpose()? {
         Some(file) if file.has_errors() => Err(file.report_errors(Vec::new())),
         file => Ok(file),
     }

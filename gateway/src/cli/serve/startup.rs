@@ -14,12 +14,14 @@ use crate::access::accounts::load_users;
 use crate::access::{Authenticator, ConsumerTokens, KeyKind, LoginTokens, SigningKey};
 use crate::admin::full_store_eviction::Eviction;
 use crate::admin::plugins::trial;
+use crate::admin::restore_check::RestoreCheck;
 use crate::admin::retention::RetentionTask;
 use crate::admin::tenant_cleanup::TenantCleanup;
 use crate::admin::{AdminState, live, overview};
 use crate::base::clock::Clock;
 use crate::base::config::{self, Config, Durability, FullStorePolicy};
 use crate::base::current_process::executable_path;
+use crate::base::json::TreeBudget;
 use crate::base::locks::KeyedLocks;
 use crate::base::memory;
 use crate::base::message::Tenant;
@@ -58,7 +60,7 @@ use crate::ngsi;
 use crate::ngsi::tenants::NgsiTenantData;
 use crate::plugin::compiler::Compiler;
 use crate::plugin::{PluginLimits, Plugins};
-use crate::store::{self, Store, StoreError};
+use crate::store::{self, Installation, Store, StoreError};
 
 /// Keeps the compiler from competing for a small machine's CPU right after startup.
 const PRECOMPILE_DELAY: Duration = Duration::from_secs(10);
@@ -73,7 +75,8 @@ pub(super) struct StartedGateway {
 }
 
 pub(super) async fn start_components(
-    config: Config,
+    mut config: Config,
+    installation: Installation,
     data_dir: &Path,
     metrics: telemetry::MetricsExporter,
     ports: TlsPorts,
@@ -91,6 +94,8 @@ pub(super) async fn start_components(
     let open_error = || format!("the database in {} cannot be used", data_dir.display());
     let Store { writer: mut write_connection, readers, long_reads, data_loss } =
         database::open(data_dir, &config.store).await.with_context(open_error)?;
+    let mut restore_check = RestoreCheck::run(&readers, installation, &clock).await.with_context(open_error)?;
+    restore_check.keep_restored_data(&mut config);
     let consumer_key = SigningKey::open(data_dir, KeyKind::Consumer)?;
     let login_key = SigningKey::open(data_dir, KeyKind::Login)?;
     let messaging_keys =
@@ -113,6 +118,7 @@ pub(super) async fn start_components(
         group: GroupLimits { window: config.consumer.window, max_members: config.limits.clients_per_consumer },
     };
     let (writer, writer_task) = Writer::spawn(write_connection, ledger, clock.clone(), consumer_limits);
+    restore_check.store(&writer).await;
     let inventory = Arc::new(managed_object::load_index(&readers).await?);
     let availability = AvailabilityMonitor::load(&readers, &clock).await?;
     let ids = ObjectIds::load(&readers).await?;
@@ -207,8 +213,9 @@ pub(super) async fn start_components(
     };
     tokio::spawn(supervised("held messages", held_retrier.run(stopping.clone())));
     // A request body waits for memory for at most a third of the request timeout.
-    let body_budget =
-        BodyBudget::new(2 * config.limits.bulk_bytes, Duration::from_secs(config.limits.request_seconds) / 3);
+    let memory_timeout = Duration::from_secs(config.limits.request_seconds) / 3;
+    let body_budget = BodyBudget::new(2 * config.limits.bulk_bytes, memory_timeout);
+    let json_trees = TreeBudget::new(config.limits.json_nodes, memory_timeout);
     let shared = SharedState {
         clock: clock.clone(),
         auth: Authenticator::new(users),
@@ -235,7 +242,7 @@ pub(super) async fn start_components(
     let shared = Arc::new(shared);
     let access = AccessControl::load(&shared.config.dsh, &shared.store, messaging_keys, ports, clock.clone()).await?;
     let dsh = dsh::DshState { core: shared.clone(), streams, access, closing: CancellationToken::new() };
-    let ngsi = ngsi::NgsiApp::load(shared.clone(), &ngsi).await?;
+    let ngsi = ngsi::NgsiApp::load(shared.clone(), &ngsi, json_trees.clone()).await?;
     let cumulocity = cumulocity::App {
         broker: Broker::start(&shared).await?,
         shared,
@@ -245,6 +252,7 @@ pub(super) async fn start_components(
         external_id_locks: KeyedLocks::new(),
         binaries,
         subscription_index,
+        json_trees,
         new_operations: cumulocity::mqtt::announcement_channel(),
         tokens: ConsumerTokens::new(&consumer_key, clock),
     };
@@ -271,6 +279,7 @@ pub(super) async fn start_components(
         metrics,
         listeners,
         data_loss,
+        restore_check,
     };
     Ok(StartedGateway { app: Arc::new(app), writer: writer_task, first_admin, pending_subscriptions })
 }

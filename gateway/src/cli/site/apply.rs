@@ -13,7 +13,6 @@ use crate::admin::site::FieldError;
 use crate::cli::client::{self, ClientArgs};
 use crate::cli::input_commands::warn_of_shared_filters;
 use crate::cli::output::{print, text};
-use crate::cli::payload_display::escape_lines;
 
 /// `tidegate apply`
 #[derive(Args, Debug)]
@@ -56,7 +55,7 @@ pub(crate) async fn run(ApplyArgs { file, dry_run, prune, json, gateway }: Apply
     if !dry_run {
         warn_of_shared_filters(&gateway.client()?).await;
     }
-    if json { print(&[response]) } else { print(&escape_lines(&result_lines(&response, dry_run, prune))) }
+    if json { print(&[response]) } else { print(&result_lines(&response, dry_run, prune)) }
 }
 
 /// The `errors` of the gateway's response to an invalid site.

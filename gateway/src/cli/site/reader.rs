@@ -15,7 +15,6 @@ use toml::de::{DeTable, DeValue};
 
 use crate::admin::site::toml_writer::format_key;
 use crate::admin::site::{FieldError, PLUGIN_CONTENT};
-use crate::base::telemetry::escape_controls;
 use crate::cli::output::eprint;
 use crate::cli::secrets::{read_text_with_lf, read_variable};
 
@@ -107,9 +106,10 @@ impl SiteFile {
         let root = Spanned::new(0..0, DeValue::Table(document.into_inner()));
         let line_index = LineIndex::new(&self.text);
         let describe = |FieldError { path, message }: &FieldError| {
-            let (offset, field) = locate(&root, path);
+            let (offset, field, value) = locate(&root, path);
+            let hint = if is_wrongly_quoted(value, message) { "; remove the quotes around the value" } else { "" };
             let (line, separator) = (line_index.line_of(offset), if field.is_empty() { "" } else { ": " });
-            (line, format!("{}:{line}: {field}{separator}{message}", self.name))
+            (line, format!("{}:{line}: {field}{separator}{message}{hint}", self.name))
         };
         let mut lines: Vec<_> = self.errors.iter().chain(&gateway_errors).map(describe).collect();
         lines.sort_by_key(|(line, _)| *line);
@@ -119,7 +119,7 @@ impl SiteFile {
 
 fn print_errors(name: &str, lines: &[String]) -> anyhow::Error {
     for line in lines {
-        eprint(&escape_controls(line));
+        eprint(line);
     }
     let count = if lines.len() == 1 { "1 error".to_owned() } else { format!("{} errors", lines.len()) };
     anyhow!("{name} has {count}; nothing was changed")
@@ -154,6 +154,19 @@ fn syntax_hint(line: &str, message: &str) -> &'static str {
     }
 }
 
+/// Whether `message` asks for a number or a flag where the file has one in quotes.
+fn is_wrongly_quoted(value: Option<&DeValue<'_>>, message: &str) -> bool {
+    let is_literal = |text: &str| matches!(text, "true" | "false") || text.parse().is_ok_and(f64::is_finite);
+    // A plugin reports its settings as a whole, in the words of serde.
+    if let Some((_, rest)) = message.split_once("invalid type: string \"") {
+        return rest.split('"').next().is_some_and(is_literal);
+    }
+    let lists_numbers =
+        message.strip_prefix("must be ").is_some_and(|rest| rest.starts_with(|char: char| char.is_ascii_digit()));
+    let wants_literal = lists_numbers || message.contains("number") || message.contains("true or false");
+    wants_literal && value.and_then(DeValue::as_str).is_some_and(|text| is_literal(text.trim()))
+}
+
 /// The offsets of a text's line feeds.
 struct LineIndex(Vec<usize>);
 
@@ -167,8 +180,9 @@ impl LineIndex {
     }
 }
 
-/// Returns the offset of the value at `path`, or else of the nearest value that encloses it, and the path as text.
-fn locate(root: &Spanned<DeValue<'_>>, path: &[String]) -> (usize, String) {
+/// Returns the offset of the value at `path`, or else of the nearest value that encloses it, the path as text,
+/// and the value.
+fn locate<'a, 't>(root: &'a Spanned<DeValue<'t>>, path: &[String]) -> (usize, String, Option<&'a DeValue<'t>>) {
     let (mut value, mut offset, mut field) = (Some(root), 0, String::new());
     for segment in path {
         let parent = value.map(Spanned::get_ref);
@@ -182,7 +196,7 @@ fn locate(root: &Spanned<DeValue<'_>>, path: &[String]) -> (usize, String) {
         }
         offset = value.map_or(offset, |value| value.span().start);
     }
-    (offset, field)
+    (offset, field, value.map(Spanned::get_ref))
 }
 
 /// Converts TOML to JSON, and reads what it refers to.

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Deserialize;
+use serde_json::json;
 use serde_json::value::RawValue;
-use serde_json::{Value, json};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::broadcast::{Receiver, Sender};
 use tokio::time::{Instant, sleep_until};
 
 use super::device_identity::DeviceIdentity;
-use super::rest_client::{MAX_PAGE_SIZE, RequestFailure};
+use super::rest_client::{MAX_OBJECT_NODES, MAX_PAGE_SIZE, RequestFailure};
 use super::smartrest::{DOWNSTREAM_TOPIC, operation_row};
 use super::topic_names::PERSISTENT;
 use crate::base::json;
@@ -129,7 +129,8 @@ impl OperationTopic {
         if &*self.topic != DOWNSTREAM_TOPIC {
             return operation.to_json();
         }
-        operation_row(&operation.parsed, operation.serial()?).map(String::into_bytes)
+        operation_row(&json::parse_pruned(operation.text.get(), MAX_OBJECT_NODES), operation.serial.as_deref()?)
+            .map(String::into_bytes)
     }
 
     async fn read_pending(&mut self, deliver: bool) -> Result<Vec<PendingOperation>, RequestFailure> {
@@ -151,12 +152,10 @@ impl OperationTopic {
             let mut operations: Vec<_> = operations.into_iter().map(PendingOperation::new).collect();
             let count = operations.len();
             let listed: HashMap<_, _> =
-                operations.iter().map(|operation| (operation.id("id"), operation.id("deviceId"))).collect();
+                operations.iter().map(|operation| (operation.id, operation.device_id)).collect();
             // The highest id cannot serve as a watermark, because a lower id may be stored later.
             new_operations.extend(
-                operations
-                    .drain(..)
-                    .filter(|operation| deliver && !self.sent_operations.contains_key(&operation.id("id"))),
+                operations.drain(..).filter(|operation| deliver && !self.sent_operations.contains_key(&operation.id)),
             );
             let is_last_page = count < MAX_PAGE_SIZE;
             if is_last_page && page == 1 {
@@ -188,31 +187,27 @@ struct OperationPage {
     operations: Vec<Box<RawValue>>,
 }
 
-/// A pending operation, as the REST API lists it.
+/// A pending operation, as the REST API lists it. It keeps no tree, because a page has thousands of operations.
 pub(super) struct PendingOperation {
-    /// Keeps all digits of numbers, unlike `parsed`.
     text: Box<RawValue>,
-    parsed: Value,
+    id: u64,
+    device_id: u64,
+    serial: Option<String>,
 }
 
 impl PendingOperation {
     fn new(text: Box<RawValue>) -> Self {
-        Self { parsed: serde_json::from_str(text.get()).unwrap_or_default(), text }
-    }
-
-    fn id(&self, field: &str) -> u64 {
-        self.parsed[field].as_str().and_then(|id| id.parse().ok()).unwrap_or_default()
-    }
-
-    fn serial(&self) -> Option<&str> {
-        let ids = self.parsed["deviceExternalIDs"]["externalIds"].as_array()?;
-        ids.iter().find(|id| id["type"] == SERIAL_TYPE)?["externalId"].as_str()
+        let parsed = json::parse_pruned(text.get(), MAX_OBJECT_NODES);
+        let id = |field: &str| parsed[field].as_str().and_then(|id| id.parse().ok()).unwrap_or_default();
+        let mut external_ids = parsed["deviceExternalIDs"]["externalIds"].as_array().into_iter().flatten();
+        let serial = external_ids.find(|id| id["type"] == SERIAL_TYPE).and_then(|id| id["externalId"].as_str());
+        Self { text, id: id("id"), device_id: id("deviceId"), serial: serial.map(str::to_owned) }
     }
 
     /// Adds `externalSource`, which shows a device whether an operation is for itself or for one of its children.
     fn to_json(&self) -> Option<Vec<u8>> {
         const SOURCE: &str = "externalSource";
-        let (serial, mut fields) = (self.serial(), Vec::new());
+        let (serial, mut fields) = (self.serial.as_deref(), Vec::new());
         let copied = json::for_each_field(self.text.get(), |name, raw| {
             if name != "deviceExternalIDs" && (name != SOURCE || serial.is_none()) {
                 json::write_field(&name, raw, &mut fields);

@@ -15,6 +15,7 @@ use tower_service::Service as _;
 
 use super::object_batch::ObjectBatch;
 use crate::access::SessionLogin;
+use crate::base::json::parse_pruned;
 use crate::base::json::{InvalidInput, JsonLimits};
 use crate::base::message::Tenant;
 use crate::base::telemetry::{RefusalReason, RefusedPublication, requests_refused};
@@ -30,6 +31,8 @@ use crate::mqtt::codec::{Reason, ReasonCode};
 use crate::mqtt::session::login_revoked;
 
 pub(super) const MAX_PAGE_SIZE: usize = 2_000;
+/// A stored object is read without the fragments that would take its tree beyond this size, which is about 8 MB.
+pub(super) const MAX_OBJECT_NODES: usize = 100_000;
 /// The largest response is a page of operations.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
@@ -183,7 +186,8 @@ impl RestClient {
         body: Vec<u8>,
     ) -> Result<Value, RequestFailure> {
         let request = Request::builder().method(method).uri(path).header(ACCEPT, "application/json");
-        Ok(serde_json::from_slice(&self.send_request(mode, request, body).await?).unwrap_or_default())
+        let response = self.send_request(mode, request, body).await?;
+        Ok(parse_pruned(&String::from_utf8_lossy(&response), MAX_OBJECT_NODES))
     }
 
     /// Like [`RestClient::send`] for a GET, but returns the JSON text, in which numbers keep all their digits.

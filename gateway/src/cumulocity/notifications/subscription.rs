@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::base::json::InvalidInput;
+use crate::base::json::{self, InvalidInput};
 use crate::base::message::Action;
 use crate::cumulocity::api::Api;
 use crate::cumulocity::fields::parse_id;
@@ -367,7 +367,7 @@ fn take_field(object: &mut Map<String, Value>, name: &str) -> Option<Value> {
 }
 
 fn parse_object(body: &[u8]) -> Result<Map<String, Value>, InvalidInput> {
-    into_object("", serde_json::from_slice(body).map_err(|error| InvalidInput::new("", error.to_string()))?)
+    into_object("", json::parse(body).map_err(|error| InvalidInput::new("", error.reason))?)
 }
 
 fn into_object(field: &str, value: Value) -> Result<Map<String, Value>, InvalidInput> {

@@ -47,6 +47,7 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
     caller.require(ROLE)?;
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
+    let body = app.json_trees.admit(body).await?;
     reject_duplicate_fields(&body, &json_limits(&app.config))?;
     let (subscription, extension) = Subscription::parse(&body)?;
     let (subscription, extension) =
@@ -66,6 +67,7 @@ pub(crate) async fn update(
     let tenant = &caller.require(ROLE)?.tenant;
     let (Parts { headers, uri, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
+    let body = app.json_trees.admit(body).await?;
     let old = parse_id(&id).and_then(|id| app.subscription_index.get(tenant, id)).ok_or_else(not_found)?;
     let orphaned_state = match parameter(&query(&uri), "discardState") {
         None | Some("false") => OrphanedState::Refuse,

@@ -75,17 +75,16 @@ impl BodyCache {
     }
 
     /// Returns the bodies and metadata of the held messages `ids`, which must be ascending. Deleted messages are
-    /// omitted.
-    pub async fn read_held(&self, ids: &[u64]) -> Result<Vec<(u64, Bytes, HeldMetadata)>, StoreError> {
+    /// omitted, and corrupt metadata is `None`.
+    pub async fn read_held(&self, ids: &[u64]) -> Result<Vec<(u64, Bytes, Option<HeldMetadata>)>, StoreError> {
         let ids_json = serde_json::to_string(ids).expect("invariant: numbers always serialize");
         let sql = "SELECT id, body, held FROM msg
                    WHERE id IN (SELECT value FROM json_each(?)) AND held IS NOT NULL ORDER BY id";
-        let rows: Vec<(i64, Vec<u8>, String)> = sqlx::query_as(sql).bind(ids_json).fetch_all(&self.readers).await?;
-        let parse_row = |(id, body, held): (i64, Vec<u8>, String)| {
-            let held = serde_json::from_str(&held).map_err(|error| StoreError::Database(error.into()))?;
-            Ok((id.cast_unsigned(), body.into(), held))
+        let rows: Vec<(i64, Vec<u8>, Vec<u8>)> = sqlx::query_as(sql).bind(ids_json).fetch_all(&self.readers).await?;
+        let parse_row = |(id, body, held): (i64, Vec<u8>, Vec<u8>)| {
+            (id.cast_unsigned(), body.into(), serde_json::from_slice(&held).ok())
         };
-        rows.into_iter().map(parse_row).collect()
+        Ok(rows.into_iter().map(parse_row).collect())
     }
 
     fn read_cached(&self, first_id: u64, ids: &[u64]) -> Option<Vec<(u64, Bytes)>> {

@@ -18,7 +18,7 @@ use super::{MAX_BATCH_BYTES, MAX_BATCH_MESSAGES, Pipeline, PipelineState, RouteO
 use crate::base::fault_points;
 use crate::base::message::Tenant;
 use crate::base::notification_frame::encode_message;
-use crate::base::telemetry::messages_dropped;
+use crate::base::telemetry::{CORRUPT_REASON, messages_dropped};
 use crate::engine::backlog::{HeldRelease, Topic, TopicKey};
 use crate::engine::consumer::{self, Slot};
 use crate::engine::delivery::decode_held;
@@ -243,15 +243,20 @@ impl PipelineState {
     ) -> Result<(Vec<HeldRelease>, Vec<RoutedMessage>), StoreError> {
         let mut dropped_ids: HashSet<u64> = ids.iter().copied().collect();
         let mut routed = Vec::with_capacity(ids.len());
+        let consumers = self.topics.get(topic).map_or(0, |topic| topic.active_consumer_count()) as u64;
         for (id, stored, held) in self.bodies.read_held(ids).await? {
-            let Some(route) = self.routes.get(&topic.tenant, held.subscription) else {
-                let consumers = self.topics.get(topic).map_or(0, |topic| topic.active_consumer_count());
-                messages_dropped("subscription_deleted").increment(consumers as u64);
+            let decoded = held.as_ref().and_then(|held| decode_held(&topic.tenant, &stored, held));
+            let Some((held, (message, kind))) = held.zip(decoded) else {
+                let (tenant, topic) = (&topic.tenant, &topic.name);
+                tracing::error!(%tenant, %topic, id, "dropping a corrupt held message; check the disk");
+                messages_dropped(CORRUPT_REASON).increment(consumers);
                 continue;
             };
-            if let Some((message, kind)) = decode_held(&topic.tenant, &stored, &held)
-                && let Ok(index) = ids.binary_search(&id)
-            {
+            let Some(route) = self.routes.get(&topic.tenant, held.subscription) else {
+                messages_dropped("subscription_deleted").increment(consumers);
+                continue;
+            };
+            if let Ok(index) = ids.binary_search(&id) {
                 dropped_ids.remove(&id);
                 let step = usize::from(held.step);
                 routed.push(RoutedMessage { step, ..RoutedMessage::new(index, Arc::new(message), route, kind.into()) });

@@ -8,6 +8,10 @@ use super::core;
 use crate::ngsi::error::Error;
 
 const MAX_TERMS: usize = 20_000;
+/// Limits on one expanded term, and on all that one object defines. Each use of a prefix copies it, so the size of the
+/// document does not bound them.
+const MAX_IRI_BYTES: usize = 512;
+const MAX_EXPANDED_BYTES: usize = 4 << 20;
 /// How long a chain of terms defined by other terms may be.
 const MAX_EXPANSION_DEPTH: usize = 8;
 
@@ -75,10 +79,18 @@ pub(super) fn define_terms(
     if terms.len() + new_terms.len() > MAX_TERMS {
         return Err(Error::bad_request(format!("@context: has more than {MAX_TERMS} terms")));
     }
-    let expanded: Vec<(Box<str>, Box<str>)> = new_terms
-        .iter()
-        .map(|(term, name)| ((*term).into(), expand(name, term, &new_terms, terms, MAX_EXPANSION_DEPTH).into()))
-        .collect();
+    let mut expanded: Vec<(Box<str>, Box<str>)> = Vec::with_capacity(new_terms.len());
+    let mut bytes = 0;
+    for (term, name) in &new_terms {
+        let iri = expand(name, term, &new_terms, terms, MAX_EXPANSION_DEPTH);
+        bytes += iri.len();
+        if iri.len() > MAX_IRI_BYTES || bytes > MAX_EXPANDED_BYTES {
+            return Err(Error::bad_request(format!(
+                "@context: a term may expand to at most {MAX_IRI_BYTES} bytes, and all terms to {MAX_EXPANDED_BYTES}"
+            )));
+        }
+        expanded.push(((*term).into(), iri.into()));
+    }
     terms.extend(expanded);
     Ok(())
 }

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::{Attribute, AttributeInstance, AttributeKind, NULL, RawJson};
-use crate::base::json::{InvalidInput, JsonFields, JsonLimits, for_each_element, is_null, string};
+use crate::base::json::{InvalidInput, JsonFields, JsonLimits, for_each_element, is_null, parse_tree, string};
 use crate::base::timestamps;
 use crate::ngsi::context::JsonLdContext;
 use crate::ngsi::names::{is_name, is_uri};
@@ -315,8 +315,8 @@ impl<'a> EntityParser<'a> {
             AttributeKind::GeoProperty => {
                 let mut tree = value.to_value();
                 if let Value::String(text) = &tree {
-                    tree =
-                        serde_json::from_str(text).map_err(|_| InvalidInput::new("", "must be a GeoJSON geometry"))?;
+                    let parsed = parse_tree(text, geo_query::MAX_GEOMETRY_NODES);
+                    tree = parsed.map_err(|_| InvalidInput::new("", "must be a GeoJSON geometry"))?;
                 }
                 geo_query::parse(&tree)?;
                 Ok(if value.as_str().starts_with('{') { value } else { RawJson::from(&tree) })

@@ -8,13 +8,15 @@ use geo::{
 };
 use serde_json::{Value, json};
 
-use crate::base::json::InvalidInput;
+use crate::base::json::{InvalidInput, parse_tree};
 use crate::ngsi::entity_model::{AttributeKind, Entity};
 
 /// The length of one degree of latitude, at the mean radius of the earth.
 const METRES_PER_DEGREE: f64 = 111_195.08;
 /// Maximum number of points in one geometry.
 const MAX_POINTS: usize = 10_000;
+/// Enough JSON values for a geometry of [`MAX_POINTS`] that is given as a string.
+pub(crate) const MAX_GEOMETRY_NODES: usize = 6 * MAX_POINTS;
 
 /// A spatial condition on entities.
 #[derive(Clone, Debug, PartialEq)]
@@ -45,7 +47,7 @@ impl GeoQuery {
     /// Parses `georel`, `geometry` and `coordinates`. `property` must be expanded.
     pub(crate) fn parse(georel: &str, kind: &str, coordinates: &Value, property: &str) -> Result<Self, InvalidInput> {
         let relation = GeoRelation::parse(georel)?;
-        let text = coordinates.as_str().map(serde_json::from_str::<Value>);
+        let text = coordinates.as_str().map(|text| parse_tree(text, MAX_GEOMETRY_NODES));
         let coordinates = match &text {
             Some(parsed) => parsed.as_ref().map_err(|_| InvalidInput::new("coordinates", "must be an array"))?,
             None => coordinates,

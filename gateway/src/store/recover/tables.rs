@@ -200,10 +200,12 @@ pub(super) const TABLES: [TableSpec; 51] = [
 ];
 
 /// Tables whose rows a repair always replaces, so the report leaves them out.
-pub(super) const UNREPORTED: [TableSpec; 2] = [
+pub(super) const UNREPORTED: [TableSpec; 3] = [
     // Indistinguishable from several indexes. Repairs rebuild the counters from the existing rows.
     TableSpec { recognizes: |_| false, ..table("meta", "", ANY) },
     table("ngsi_tenant", "", ANY),
+    // The next start writes it again.
+    TableSpec { recognizes: |_| false, ..table("installation", "", ANY) },
 ];
 
 fn starts_with(value: &Value, prefix: &str) -> bool {

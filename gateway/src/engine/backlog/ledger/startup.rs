@@ -156,9 +156,12 @@ async fn load_messages(
     }
 }
 
-/// Maps the id of each held message to its subscription.
+/// Maps the id of each held message to its subscription, which is 0 if the metadata is corrupt. No subscription has that
+/// id, so the message is dropped instead of blocking the start or its queue.
 async fn load_held(write_connection: &mut WriteConnection) -> Result<HashMap<u64, u64>, StoreError> {
-    let sql = "SELECT id, held ->> '$.subscription' FROM msg WHERE held IS NOT NULL";
+    let sql =
+        "SELECT id, CASE WHEN json_valid(held) THEN CAST(ifnull(held ->> '$.subscription', 0) AS INTEGER) ELSE 0 END
+               FROM msg WHERE held IS NOT NULL";
     let rows: Vec<(i64, i64)> = sqlx::query_as(sql).fetch_all(write_connection.connection()).await?;
     Ok(rows.into_iter().map(|(id, subscription)| (id.cast_unsigned(), subscription.cast_unsigned())).collect())
 }

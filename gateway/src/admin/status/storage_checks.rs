@@ -1,0 +1,18 @@
+//! The status of stored data: an incomplete restore, and messages that have become unreadable.
+
+use super::{StatusProblems, pluralize};
+use crate::admin::AdminState;
+use crate::base::telemetry::{CORRUPT_REASON, MESSAGES_DROPPED};
+
+pub(super) fn check_storage(app: &AdminState) -> StatusProblems {
+    let mut problems = StatusProblems::new();
+    if let Some(missing_settings) = app.restore_check.problem(&app.clock) {
+        problems.push(("restored", missing_settings));
+    }
+    let corrupt = MESSAGES_DROPPED.counts().into_iter().find(|(reason, _)| *reason == CORRUPT_REASON);
+    if let Some((_, count @ 1..)) = corrupt {
+        let messages = pluralize(usize::try_from(count).unwrap_or(usize::MAX), "corrupt held message");
+        problems.push(("lost", format!("{messages} dropped since startup; check the disk")));
+    }
+    problems
+}
