@@ -3,12 +3,15 @@
 mod durability;
 mod limits;
 mod malformed_packets;
+mod memory;
 mod mqtt5;
 mod permissions;
 pub(crate) mod qos2_clients;
+mod replays;
 mod retained;
 mod routing;
 mod sessions;
+mod shared_limits;
 mod shared_subscriptions;
 mod wills;
 

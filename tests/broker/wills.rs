@@ -102,7 +102,7 @@ async fn a_delayed_will_waits_for_its_delay_or_the_end_of_the_session() {
 }
 
 #[tokio::test]
-async fn a_stop_publishes_wills_and_a_crash_only_the_waiting_ones() {
+async fn a_stop_publishes_wills_and_a_crash_keeps_the_waiting_ones() {
     let mut broker = TestBroker::start().await;
     broker.new_session("watcher", "status/+", 1).await.disconnect().await;
     let retained = Will { will_retain: true, ..will("stopped") };
@@ -116,7 +116,6 @@ async fn a_stop_publishes_wills_and_a_crash_only_the_waiting_ones() {
     watcher.disconnect().await;
     broker.wait_for_rows("mqtt_message", 0).await;
 
-    let _connected = login("connected").persistent(HOUR).connect(broker.addr()).await;
     drop(login_with_delay("waiting", 3).persistent(HOUR).connect(broker.addr()).await);
     // On a slow machine, the delay may already have passed.
     let stored = "mqtt_session WHERE will_due NOT NULL OR EXISTS (SELECT * FROM mqtt_message)";
@@ -128,6 +127,36 @@ async fn a_stop_publishes_wills_and_a_crash_only_the_waiting_ones() {
     watcher.disconnect().await;
 
     broker.restart().await;
+    let mut watcher = broker.resume("watcher").await;
+    assert_eq!(broker.drain(&mut watcher, "status/marker").await, NOTHING, "a will is published once");
+}
+
+#[tokio::test]
+async fn a_crash_publishes_the_wills_of_the_connected_clients() {
+    let mut broker = TestBroker::start().await;
+    let addr = broker.addr();
+    broker.new_session("watcher", "status/+", 1).await.disconnect().await;
+    let _clean = Mqtt5Login::new("clean").will(Will { will_retain: true, ..will("clean") }).connect(addr).await;
+    let _persistent = login("persistent").persistent(HOUR).connect(addr).await;
+    let _returning = login_with_delay("returning", HOUR).persistent(HOUR).connect(addr).await;
+    let polite = [login("polite").connect(addr).await, login("polite2").persistent(HOUR).connect(addr).await];
+    broker.wait_for_rows("mqtt_session WHERE will NOT NULL", 5).await;
+    for client in polite {
+        client.disconnect().await;
+    }
+    broker.retain("acknowledged", "after the DISCONNECT").await;
+    broker.kill_and_restart().await;
+
+    assert_eq!(broker.retained("status/clean").await, ["status/clean offline"]);
+    broker.resume("returning").await.disconnect().await;
+    broker.client("returning").await.disconnect().await;
+    let mut watcher = broker.resume("watcher").await;
+    let mut wills = broker.drain(&mut watcher, "status/marker").await;
+    wills.sort();
+    assert_eq!(wills, ["status/clean offline", "status/persistent offline"]);
+    watcher.disconnect().await;
+    broker.wait_for_rows("mqtt_message", 0).await;
+    broker.kill_and_restart().await;
     let mut watcher = broker.resume("watcher").await;
     assert_eq!(broker.drain(&mut watcher, "status/marker").await, NOTHING, "a will is published once");
 }

@@ -8,10 +8,14 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use flowsdk::mqtt_serde::control_packet::MqttPacket;
+use flowsdk::mqtt_serde::mqttv5::subscribe::{MqttSubscribe, TopicSubscription};
+use flowsdk::mqtt_serde::mqttv5::will::Will;
 use serde_json::{Value, json};
 
 use crate::harness::{
-    ChildProcess, Consumer, Gateway, eventually, measurement, measurement_subscription, unique_filter, value_of,
+    ChildProcess, Consumer, Gateway, Mqtt5Login, eventually, measurement, measurement_subscription, unique_filter,
+    value_of,
 };
 
 fn as_root(program: &str) -> Command {
@@ -158,6 +162,63 @@ async fn full_disk_rejects_producers_until_space_is_freed() {
     receive_all(&mut reader, &accepted).await;
     receive_all(&mut late, &accepted).await;
     assert_no_redelivery(&mut gateway, &["reader", "late"]).await;
+}
+
+// Zigbee2MQTT replaces its retained state whenever it connects, and cannot work until that is acknowledged.
+#[tokio::test]
+#[ignore = "needs programs that .ci/run installs"]
+async fn full_disk_lets_clients_replace_retained_messages() {
+    let (mut gateway, disk, _) = start_on_small_disk("", "size=64m").await;
+    let addr = gateway.listener_addr("mqtt");
+    let bridge = Mqtt5Login::new("bridge").will(Will::new("bridge/state".into(), "offline".into(), 1, true));
+    let mut client = bridge.connect(addr).await;
+    client.retain("bridge/state", "online").await;
+    client.retain("bridge/devices", "[]").await;
+    let mut panel = Mqtt5Login::new("panel").persistent(3_600).connect(addr).await;
+    assert_eq!((panel.subscribe("bridge/state", 1).await, panel.subscribe("button", 0).await), (1, 0));
+    panel.receive().await;
+
+    let mut filler = fs::OpenOptions::new().append(true).open(disk.fill()).unwrap();
+    let devices = |round: usize| "x".repeat(round * 40_000);
+    for round in 1..=5 {
+        drop(client);
+        assert_eq!(panel.receive().await.payload, b"offline");
+        client = bridge.connect(addr).await;
+        assert_eq!(client.retain("bridge/state", "online").await, 0);
+        assert!(client.retain("bridge/devices", devices(round)).await < 0x80);
+        client.publish("button", 0, "pressed").await;
+        assert_eq!(panel.receive().await.payload, b"online");
+        assert_eq!(panel.receive().await.payload, b"pressed");
+        // The other program takes whatever becomes free.
+        while filler.write_all(&[0; 4096]).is_ok() {}
+    }
+    // Together, these writes are larger than the write-ahead log, so checkpoints must work too.
+    for round in 0..60 {
+        assert!(client.retain("bridge/devices", vec![round; 200_000]).await < 0x80);
+    }
+    client.disconnect().await;
+
+    gateway.kill9();
+    gateway.start_process().await;
+    let mut reader = Mqtt5Login::new("reader").connect(gateway.listener_addr("mqtt")).await;
+    reader.subscribe("bridge/devices", 0).await;
+    assert!(reader.receive().await.payload == [59; 200_000], "what was acknowledged was written");
+}
+
+#[tokio::test]
+#[ignore = "needs programs that .ci/run installs"]
+async fn full_disk_refuses_a_new_subscription_but_not_the_stored_one() {
+    let (gateway, disk, _) = start_on_small_disk("", "size=64m").await;
+    let addr = gateway.listener_addr("mqtt");
+    let login = Mqtt5Login::new("panel").persistent(3_600);
+    assert_eq!(login.connect(addr).await.subscribe("stored", 1).await, 1);
+    disk.fill();
+    let mut panel = login.connect(addr).await;
+    panel.send(&MqttSubscribe::new_simple(1, vec![TopicSubscription::new_simple("new".into(), 1)])).await;
+    assert!(matches!(panel.next().await, Some(MqttPacket::Disconnect5(_))));
+    let mut panel = login.connect(addr).await;
+    assert_eq!(panel.subscribe("stored", 1).await, 1);
+    assert_eq!(panel.publish("new", 1, "x").await, 0x10, "the refused filter matches nothing");
 }
 
 // Without a reserve, SQLite itself runs out of space.

@@ -1,8 +1,9 @@
 //! Deletes the oldest measurements and events when the store is nearly full (`retention.when_full = "delete-oldest"`).
 //!
 //! "Oldest" is the order of arrival, which is that of the ids. It does not depend on the devices' clocks, and it frees
-//! whole pages.
+//! whole pages. Messages that wait for an MQTT session or a consumer do not count, so they never push history out.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use sqlx::SqlitePool;
@@ -11,11 +12,15 @@ use tokio_util::sync::CancellationToken;
 
 use crate::base::config;
 use crate::base::telemetry::counters;
+use crate::broker::Broker;
+use crate::engine::backlog::TopicRegistry;
 use crate::engine::writer::{BackgroundJobError, Writer};
 use crate::store::{DatabaseSize, Statement, StoreError, Value};
 
 /// Eviction keeps the store below this percentage of its capacity.
 const HIGH_WATERMARK_PERCENT: u64 = 90;
+/// What a row of a topic's backlog adds to its message.
+const BACKLOG_ROW_BYTES: u64 = 64;
 /// Limit on the rows deleted per commit.
 const MAX_ROWS: u32 = 1000;
 /// Limit on the body bytes deleted per commit. The last row may exceed it.
@@ -35,6 +40,10 @@ pub struct Eviction {
     pub writer: Writer,
     /// The settings that determine the store's capacity.
     pub limits: config::StoreConfig,
+    /// Knows the size of the queues of MQTT sessions.
+    pub broker: Arc<Broker>,
+    /// Knows the size of the backlogs.
+    pub topics: TopicRegistry,
 }
 
 impl Eviction {
@@ -64,11 +73,18 @@ impl Eviction {
     /// Deletes one batch if the store is above the watermark. Returns whether it deleted anything.
     async fn evict_batch(&self) -> Result<bool, BackgroundJobError> {
         let size = DatabaseSize::measure(&self.store).await?;
+        if size.used() < size.capacity(&self.limits) / 100 * HIGH_WATERMARK_PERCENT {
+            return Ok(false);
+        }
+        // The queues can grow or shrink while the store is measured, so the larger of two readings counts.
+        let queued_before = self.queued_bytes();
+        let size = DatabaseSize::measure(&self.store).await?;
+        let queued_bytes = queued_before.max(self.queued_bytes());
         let capacity = size.capacity(&self.limits);
         // Deleted attachments are removed in the background; their space must not be freed a second time.
         let query = sqlx::query_scalar("SELECT ifnull(sum(length), 0) FROM binary WHERE owner IS NULL");
         let pending_bytes: i64 = query.fetch_one(&self.store).await?;
-        let watermark_bytes = capacity / 100 * HIGH_WATERMARK_PERCENT + pending_bytes.unsigned_abs();
+        let watermark_bytes = capacity / 100 * HIGH_WATERMARK_PERCENT + pending_bytes.unsigned_abs() + queued_bytes;
         let Some(excess) = size.used().checked_sub(watermark_bytes) else { return Ok(false) };
         // One percent more than necessary, so that the next message does not cause the next deletion.
         let ids = self.oldest_ids((excess + capacity / 100).min(MAX_BYTES)).await?;
@@ -78,6 +94,14 @@ impl Eviction {
         self.writer.delete_rows(statements.into()).await?;
         counters().objects_evicted.increment(ids.len() as u64);
         Ok(true)
+    }
+
+    /// The disk space of the messages that wait for delivery.
+    fn queued_bytes(&self) -> u64 {
+        let topics = self.topics.statistics(None);
+        let stored = topics.iter().filter(|topic| !topic.key.non_persistent);
+        stored.map(|topic| topic.bytes + BACKLOG_ROW_BYTES * topic.messages).sum::<u64>()
+            + self.broker.queued_disk_bytes()
     }
 
     /// Returns the ids of just enough of the oldest objects to free `bytes`. An event's size includes its attachment.

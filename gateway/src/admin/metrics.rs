@@ -69,6 +69,11 @@ fn observe(app: &AdminState, usage: Option<StoreUsage>) {
     }
     gauge!("tidegate_mqtt_sessions_limit").set(app.config.mqtt.sessions_per_tenant as f64);
     gauge!("tidegate_mqtt_retained_limit_bytes").set(app.config.mqtt.retained_bytes as f64);
+    let broker = app.broker.usage();
+    gauge!("tidegate_mqtt_session_memory_bytes").set(broker.session_memory as f64);
+    gauge!("tidegate_mqtt_session_memory_limit_bytes").set(broker.session_memory_limit as f64);
+    gauge!("tidegate_mqtt_queue_disk_bytes").set(broker.queue_disk as f64);
+    gauge!("tidegate_mqtt_queue_disk_limit_bytes").set(broker.queue_disk_limit as f64);
     observe_broker(&app.broker.statistics());
     observe_inputs(&app.inputs, app.config.metrics.topics);
     if let Some(status) = app.dsh.streams.kafka_status() {

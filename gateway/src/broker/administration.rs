@@ -7,6 +7,7 @@ use super::drops::DropSummary;
 use super::permissions::TopicPermissions;
 use super::service::Broker;
 use super::session_state::SessionState;
+use super::shared_limits::LimitSummary;
 use super::stored::statements;
 use super::subscriptions::SessionId;
 use crate::base::message::Tenant;
@@ -74,6 +75,8 @@ pub struct TenantStatistics {
     pub clients: usize,
     /// Persistent sessions.
     pub sessions: usize,
+    /// The user with the most of them.
+    pub user_with_most_sessions: Option<Arc<str>>,
     /// Subscriptions of all sessions.
     pub subscriptions: usize,
     /// Messages that have not been sent yet, counted once per session.
@@ -84,13 +87,40 @@ pub struct TenantStatistics {
     pub retained_messages: usize,
     /// Their memory.
     pub retained_bytes: usize,
+    /// The user with the largest part of it.
+    pub user_with_most_retained: Option<Arc<str>>,
     /// Accepted publications since startup.
     pub published: u64,
     /// Dropped messages by reason.
     pub drops: Vec<DropSummary>,
+    /// The shared limits that were enforced against its users.
+    pub limits: Vec<LimitSummary>,
+}
+
+/// What the sessions of all tenants use together, in bytes.
+pub struct BrokerUsage {
+    /// The memory of the sessions and their filters.
+    pub session_memory: usize,
+    /// Their part of `mqtt.memory_bytes`.
+    pub session_memory_limit: usize,
+    /// The disk space of the queued messages.
+    pub queue_disk: u64,
+    /// Their part of `store.max_bytes`.
+    pub queue_disk_limit: u64,
 }
 
 impl Broker {
+    /// The use of the limits that all tenants share.
+    pub fn usage(&self) -> BrokerUsage {
+        let state = self.state.lock();
+        BrokerUsage {
+            session_memory: state.memory.session_bytes(),
+            session_memory_limit: state.memory.session_limit(),
+            queue_disk: state.disk.used(),
+            queue_disk_limit: state.disk.limit(),
+        }
+    }
+
     /// Lists a tenant's sessions, sorted by client id and user.
     pub fn sessions(&self, tenant: &Tenant) -> Vec<SessionSummary> {
         let offset_ms = self.clock.to_wall_ms(0);
@@ -233,6 +263,9 @@ impl Broker {
                 retained_bytes: tenant.retained.bytes(),
                 published: tenant.published,
                 drops: state.drops.of_tenant(name),
+                limits: state.limits.of_tenant(name),
+                user_with_most_sessions: state.user_with_most_sessions(name).map(|(user, _)| user),
+                user_with_most_retained: tenant.retained.largest_user().cloned(),
             });
             for (_, session) in state.sessions_of(name) {
                 statistics.clients += usize::from(session.connection.is_some());

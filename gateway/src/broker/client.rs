@@ -12,22 +12,33 @@ use futures_util::future::BoxFuture;
 
 use super::drops::DropReason;
 use super::pending_writes::QueuedWrite;
+use super::queue::{ENTRY_MEMORY_BYTES, message_memory_bytes};
+use super::replays::ReplayDetector;
 use super::reserved_topics::is_reserved;
 use super::service::Broker;
 use super::session_state::{ClientSignals, SessionConnection};
 use super::state::session_removed;
-use super::stored::reading::read_messages;
+use super::stored::reading::{read_messages, read_span};
 use super::subscriptions::{FilterKind, SessionId};
 use crate::access::SessionLogin;
 use crate::engine::writer::WriteError;
 use crate::mqtt::codec::{
-    IncomingPublication, PacketAck, ProtocolVersion, Reason, ReasonCode, RetainHandling, SubscribeRequest,
+    IncomingPublication, LastWill, PacketAck, ProtocolVersion, Reason, ReasonCode, RetainHandling, SubscribeRequest,
+    SubscriptionOptions,
 };
 use crate::mqtt::message::ApplicationMessage;
 use crate::mqtt::session::{
     DeliveryTag, Disconnection, MqttLogin, Session, SessionEvent, SessionStart, SubscribeError, login_revoked,
 };
 use crate::mqtt::topics::SYS_PREFIX;
+use crate::store::StoreError;
+
+/// After this many matching subscriptions, a connection lets other tasks run before it handles its next packet.
+const MAX_MATCHES_WITHOUT_YIELDING: usize = 16_384;
+/// MQTT 3 does not limit a client's open QoS 2 handshakes. While the memory for sessions is full, this does.
+const MAX_OPEN_HANDSHAKES: usize = 1_024;
+/// The will of a Mosquitto bridge, which has no other mark with MQTT 5 or without `try_private`.
+const BRIDGE_STATE_PREFIX: &str = "$SYS/broker/connection/";
 
 /// A publication or PUBREL that has not been reported to the connection as complete.
 enum PendingCompletion {
@@ -62,6 +73,12 @@ pub struct BrokerSession {
     queued_writes: usize,
     reported_writes: usize,
     in_flight: usize,
+    /// Whether the write queue was above its limit after this client's last publication.
+    is_write_queue_full: bool,
+    /// The subscriptions that its publications have matched since it last yielded.
+    match_count: usize,
+    /// The filters that the current SUBSCRIBE has changed, with their previous options.
+    unconfirmed: Vec<(String, Option<SubscriptionOptions>)>,
 }
 
 impl BrokerSession {
@@ -80,13 +97,17 @@ impl BrokerSession {
             // Checking the user under the lock ensures that a concurrent removal finds the session.
             let mut state = broker.state.lock();
             let principal = user.principal().ok_or_else(login_revoked)?;
+            let now_ms = broker.now_ms();
+            let changes = state.tenants.get(&principal.tenant).map_or(0, |tenant| tenant.retained.change_count());
             let connection = SessionConnection {
                 signals: signals.clone(),
                 login: user,
                 peer: login.peer.clone(),
                 version: login.version,
+                replays: ReplayDetector::new(login.is_bridge, now_ms, changes),
+                will: None,
             };
-            let (id, start, needs_flush) = state.connect(login, principal, connection, broker.now_ms())?;
+            let (id, start, needs_flush) = state.connect(login, principal, connection, now_ms)?;
             (id, start, needs_flush.then(|| state.writes.flush(Some(id))), state.config.payload_bytes)
         };
         let mut session = Self {
@@ -106,6 +127,9 @@ impl BrokerSession {
             queued_writes: 0,
             reported_writes: 0,
             in_flight: 0,
+            is_write_queue_full: false,
+            match_count: 0,
+            unconfirmed: Vec::new(),
         };
         if let Some(flushed) = flushed {
             // Clients must be able to connect while the store is full, if only to empty it. The write is retried.
@@ -173,6 +197,13 @@ impl BrokerSession {
             Err(reason) => return Ok(PendingCompletion::Done(SessionEvent::Refused(reason))),
         };
         let mut state = self.broker.state.lock();
+        if qos == 2
+            && !state.memory.fits_sessions(0)
+            && state.sessions.get(&self.id).is_some_and(|session| session.awaiting_pubrel.len() > MAX_OPEN_HANDSHAKES)
+        {
+            let text = "too many publications await their PUBREL, and the broker's memory is full (mqtt.memory_bytes)";
+            return Err(Reason::new(ReasonCode::QuotaExceeded, text));
+        }
         let mut routed = match state.route_publication(self.id, message) {
             Ok(routed) => routed,
             // The message may fit later, so an MQTT 3 client should resend it instead of taking it for stored.
@@ -184,6 +215,7 @@ impl BrokerSession {
             Err(reason) => return Ok(PendingCompletion::Done(SessionEvent::Refused(reason))),
         };
         routed.qos_2_id = packet_id.filter(|_| qos == 2 && self.is_persistent).map(|packet_id| (self.id, packet_id));
+        self.match_count += routed.match_count;
         let has_receiver = !routed.receivers.is_empty() || !routed.durable_subscribers.is_empty();
         if !routed.needs_commit() && self.signals.completed_writes.load(Ordering::Acquire) == self.queued_writes {
             state.deliver(routed, None);
@@ -191,6 +223,7 @@ impl BrokerSession {
         }
         state.writes.push(QueuedWrite::Publication(self.signals.clone(), routed));
         self.queued_writes += 1;
+        self.is_write_queue_full = state.writes.message_bytes > state.memory.write_limit();
         Ok(PendingCompletion::Writing { has_receiver })
     }
 
@@ -231,25 +264,29 @@ impl BrokerSession {
 
     /// Takes the next packets from the session's queue.
     async fn take_deliveries(&mut self, quota: usize) -> Result<Vec<SessionEvent>, Reason> {
-        let ids = {
+        let must_read = {
             let mut state = self.broker.state.lock();
             if !state.can_send(self.id, quota) {
                 return Ok(Vec::new());
             }
-            state.sessions.get_mut(&self.id).ok_or_else(session_removed)?.queue.ids_to_read()
+            let queue = &mut state.sessions.get_mut(&self.id).ok_or_else(session_removed)?.queue;
+            queue.span_to_read().is_some() || !queue.ids_to_read().is_empty()
         };
-        if !ids.is_empty() {
+        let mut read_bytes = 0;
+        if must_read {
             // Boxed, so that this rare path does not enlarge the future of every call.
-            let read = Box::pin(read_messages(&self.broker.store, &ids)).await.map_err(|error| {
+            read_bytes = Box::pin(read_queue(&self.broker, self.id)).await.map_err(|error| {
                 tracing::error!(%error, cause = ?error, "cannot read the queue of an MQTT session");
                 Reason::from("the session's queue cannot be read")
             })?;
-            let mut state = self.broker.state.lock();
-            let unreadable = state.sessions.get_mut(&self.id).ok_or_else(session_removed)?.queue.cache(&read);
-            state.count_drops(self.id, DropReason::Unreadable, unreadable);
         }
         let (mut events, now_ms) = (Vec::new(), self.broker.now_ms());
-        self.in_flight = self.broker.state.lock().send(self.id, quota, now_ms, &mut events);
+        {
+            let mut state = self.broker.state.lock();
+            self.in_flight = state.send(self.id, quota, now_ms, &mut events);
+            // Only now, because freeing memory could otherwise undo the read before anything is sent.
+            state.add_message_memory(read_bytes);
+        }
         let is_qos_2 = |event: &SessionEvent| !matches!(event, SessionEvent::Delivery(sent) if sent.options.qos < 2);
         if self.is_persistent && events.iter().any(is_qos_2) {
             self.flush().await.map_err(|error| write_failure(&error))?;
@@ -257,10 +294,40 @@ impl BrokerSession {
         Ok(events)
     }
 
+    /// Undoes the changes of a SUBSCRIBE that gets no SUBACK.
+    fn revert_unconfirmed(&mut self) {
+        while let Some((filter, previous)) = self.unconfirmed.pop() {
+            self.broker.state.lock().revert_subscription(self.id, &filter, previous, self.broker.now_ms());
+        }
+    }
+
     /// Commits the session's changes.
     fn flush(&self) -> impl Future<Output = Result<(), WriteError>> + use<> {
         self.broker.state.lock().writes.flush(Some(self.id))
     }
+}
+
+/// Reads the next messages of a session's queue from the disk. Returns the memory that they use.
+async fn read_queue(broker: &Broker, id: SessionId) -> Result<usize, StoreError> {
+    let mut bytes = 0;
+    let span = broker.state.lock().sessions.get(&id).and_then(|session| session.queue.span_to_read());
+    if let Some(span) = span {
+        let rows = read_span(&broker.store, id, span).await?;
+        let entry_bytes = |ids: &[u32]| ENTRY_MEMORY_BYTES + size_of_val(ids);
+        bytes += rows.iter().map(|(_, options)| entry_bytes(&options.subscription_ids)).sum::<usize>();
+        let mut state = broker.state.lock();
+        let missing = state.sessions.get_mut(&id).map_or(0, |session| session.queue.expand(span, rows));
+        state.count_drops(id, DropReason::Unreadable, missing);
+    }
+    let ids = broker.state.lock().sessions.get_mut(&id).map(|session| session.queue.ids_to_read());
+    if let Some(ids) = ids.filter(|ids| !ids.is_empty()) {
+        let read = read_messages(&broker.store, &ids).await?;
+        bytes += read.values().flatten().map(|message| message_memory_bytes(message)).sum::<usize>();
+        let mut state = broker.state.lock();
+        let unreadable = state.sessions.get_mut(&id).map_or(0, |session| session.queue.cache(&read));
+        state.count_drops(id, DropReason::Unreadable, unreadable);
+    }
+    Ok(bytes)
 }
 
 fn success(has_receiver: bool) -> SessionEvent {
@@ -279,6 +346,28 @@ fn write_failure(error: &WriteError) -> Reason {
 impl Session for BrokerSession {
     fn start(&mut self) -> SessionStart {
         std::mem::take(&mut self.start)
+    }
+
+    fn set_will(&mut self, will: &LastWill) {
+        let publication = &will.publication;
+        if publication.topic.starts_with(BRIDGE_STATE_PREFIX) {
+            let mut state = self.broker.state.lock();
+            if let Some(connection) = state.sessions.get_mut(&self.id).and_then(|session| session.connection.as_mut()) {
+                connection.replays.is_bridge = true;
+            }
+        }
+        let fits = publication.payload.as_ref().is_some_and(|payload| payload.len() <= self.max_payload_bytes);
+        if fits
+            && !is_reserved(&publication.topic)
+            && let Ok(message) = self.to_message(publication.clone())
+        {
+            self.broker.state.lock().store_will(self.id, (will.delay_seconds, Box::new(message)));
+        }
+    }
+
+    fn is_busy(&self) -> bool {
+        let awaits_commit = self.is_write_queue_full && self.reported_writes < self.queued_writes;
+        awaits_commit || self.match_count >= MAX_MATCHES_WITHOUT_YIELDING
     }
 
     fn max_payload_bytes(&self) -> usize {
@@ -313,8 +402,9 @@ impl Session for BrokerSession {
 
     fn close(&mut self, mut disconnection: Disconnection) -> Option<IncomingPublication> {
         self.is_closed = true;
+        self.revert_unconfirmed();
         let will = disconnection.will.take_if(|will| !is_reserved(&will.publication.topic));
-        let will = will.and_then(|will| Some((will.delay_seconds, self.to_message(will.publication).ok()?)));
+        let will = will.and_then(|will| Some((will.delay_seconds, Box::new(self.to_message(will.publication).ok()?))));
         let now_ms = self.broker.now_ms();
         self.broker.state.lock().disconnect(self.id, will, disconnection.session_expiry_seconds, now_ms);
         self.reserved.close(disconnection)
@@ -349,11 +439,17 @@ impl Session for BrokerSession {
                 }
                 FilterKind::Ordinary { .. } => {}
             }
-            let subscribed = self.broker.state.lock().subscribe(self.id, (&filter, kind), options, retain_handling);
+            let now_ms = self.broker.now_ms();
+            let subscribed =
+                self.broker.state.lock().subscribe(self.id, (&filter, kind), options, retain_handling, now_ms);
             if subscribed.is_err() {
                 self.reserved.unsubscribe(&filter);
             }
-            Ok(subscribed.map(|()| options.qos)?)
+            let previous = subscribed?;
+            if previous != Some(options) {
+                self.unconfirmed.push((filter, previous));
+            }
+            Ok(options.qos)
         }
         .boxed()
     }
@@ -365,14 +461,17 @@ impl Session for BrokerSession {
 
     fn store_subscriptions(&mut self) -> BoxFuture<'_, Result<(), Reason>> {
         async move {
-            if !self.is_persistent {
-                return Ok(());
+            let stored = if self.is_persistent { self.flush().await } else { Ok(()) };
+            if let Err(error) = stored {
+                // A consumer of a reserved topic is stored on its own, and must be able to empty a full store.
+                let state = self.broker.state.lock();
+                if state.sessions.get(&self.id).is_some_and(|session| session.has_ordinary_subscriptions()) {
+                    // This closes the connection, which reverts the subscriptions.
+                    return Err(write_failure(&error));
+                }
             }
-            let Err(error) = self.flush().await else { return Ok(()) };
-            // A consumer of a reserved topic is stored on its own, and must be able to empty a full store.
-            let state = self.broker.state.lock();
-            let is_needed = state.sessions.get(&self.id).is_some_and(|session| session.has_ordinary_subscriptions());
-            if is_needed { Err(write_failure(&error)) } else { Ok(()) }
+            self.unconfirmed = Vec::new();
+            Ok(())
         }
         .boxed()
     }
@@ -429,6 +528,9 @@ impl Session for BrokerSession {
 
     fn take_events(&mut self, mut send_quota: usize) -> BoxFuture<'_, Vec<SessionEvent>> {
         async move {
+            if std::mem::take(&mut self.match_count) >= MAX_MATCHES_WITHOUT_YIELDING {
+                tokio::task::yield_now().await;
+            }
             let (mut events, mut end) = (Vec::new(), self.signals.end.get().filter(|_| !self.is_closed).cloned());
             for event in if self.uses_reserved { self.reserved.take_events(send_quota).await } else { Vec::new() } {
                 match event {

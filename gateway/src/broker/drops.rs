@@ -13,6 +13,10 @@ use crate::base::message::Tenant;
 pub enum DropReason {
     /// The queue exceeded `mqtt.queue_bytes`.
     QueueFull,
+    /// The stored messages of all sessions exceeded their part of `store.max_bytes`.
+    AllQueuesFull,
+    /// The messages in memory exceeded their part of `mqtt.memory_bytes`.
+    MemoryFull,
     /// The message waited for `mqtt.queue_seconds`.
     QueueAge,
     /// The message's own expiry interval passed.
@@ -28,8 +32,10 @@ pub enum DropReason {
 }
 
 impl DropReason {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 9] = [
         Self::QueueFull,
+        Self::AllQueuesFull,
+        Self::MemoryFull,
         Self::QueueAge,
         Self::MessageExpired,
         Self::SessionEnded,
@@ -43,6 +49,8 @@ impl DropReason {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::QueueFull => "queue_full",
+            Self::AllQueuesFull => "all_queues_full",
+            Self::MemoryFull => "memory_full",
             Self::QueueAge => "queue_age",
             Self::MessageExpired => "message_expired",
             Self::SessionEnded => "session_ended",
@@ -57,6 +65,10 @@ impl DropReason {
     pub fn description(self) -> &'static str {
         match self {
             Self::QueueFull => "the session's queue was full; raise mqtt.queue_bytes, or remove an unused session",
+            Self::AllQueuesFull => {
+                "all queues together were too large; raise store.max_bytes, or remove unused sessions"
+            }
+            Self::MemoryFull => "slow clients used up the broker's memory; raise mqtt.memory_bytes",
             Self::QueueAge => "the messages waited too long; raise mqtt.queue_seconds, or remove an unused session",
             Self::MessageExpired => "the expiry interval that the publisher set has passed",
             Self::SessionEnded => "the session expired or was removed; see mqtt.session_seconds",
@@ -82,6 +94,8 @@ pub struct DropSummary {
     pub last_at: Instant,
     /// The client that missed the latest.
     pub client_id: Arc<str>,
+    /// That client's user.
+    pub user: Arc<str>,
 }
 
 pub(super) struct DropStatistics(HashMap<(Tenant, DropReason), DropSummary>);
@@ -93,11 +107,21 @@ impl DropStatistics {
         Self(HashMap::new())
     }
 
-    pub(super) fn record(&mut self, tenant: &Tenant, client_id: &Arc<str>, reason: DropReason, count: u64) {
+    pub(super) fn record(
+        &mut self,
+        tenant: &Tenant,
+        user: &Arc<str>,
+        client_id: &Arc<str>,
+        reason: DropReason,
+        count: u64,
+    ) {
         reason.counter().increment(count);
         let key = (tenant.clone(), reason);
         let count = count + self.0.get(&key).map_or(0, |previous| previous.count);
-        self.0.insert(key, DropSummary { reason, count, last_at: Instant::now(), client_id: client_id.clone() });
+        self.0.insert(
+            key,
+            DropSummary { reason, count, last_at: Instant::now(), client_id: client_id.clone(), user: user.clone() },
+        );
     }
 
     pub(super) fn of_tenant(&self, tenant: &Tenant) -> Vec<DropSummary> {

@@ -15,28 +15,37 @@
 //! - Stored messages enter each queue in the order of their ids, so one id records how far a session has got.
 //! - A persistent session is committed before it sends a QoS 2 PUBLISH or a PUBREL. The packet id of a QoS 2
 //!   publication is committed with its message, and its removal before the PUBCOMP.
+//! - Memory does not grow with the number of stored messages (`queue/waiting.rs`, `released_rows.rs`).
 //!
-//! `stored/mod.rs` describes the tables.
+//! `stored/mod.rs` describes the tables, and `budgets.rs` the limits on all sessions together.
 
 mod administration;
+mod budgets;
 mod client;
 mod commit;
+mod commit_task;
 mod drops;
 mod durable_subscribers;
+mod filter_tree;
 mod last_messages;
 mod pending_writes;
 mod permissions;
 mod queue;
+mod ranking;
 mod recent;
+mod released_rows;
+mod replays;
+mod reserved_space;
 mod reserved_topics;
 mod retained;
 mod service;
 mod session_state;
+mod shared_limits;
 mod state;
 mod stored;
 mod subscriptions;
 
-pub use self::administration::{ConnectionSummary, RetainedSummary, SessionSummary, TenantStatistics};
+pub use self::administration::{BrokerUsage, ConnectionSummary, RetainedSummary, SessionSummary, TenantStatistics};
 pub use self::client::BrokerSession;
 pub use self::drops::{DropReason, DropSummary};
 pub use self::durable_subscribers::{DurableSubscriber, Publisher};
@@ -45,4 +54,5 @@ pub use self::permissions::TopicPermissions;
 pub use self::recent::MAX_PREVIEW_BYTES;
 pub use self::reserved_topics::is_reserved;
 pub use self::service::Broker;
+pub use self::shared_limits::{LimitSummary, SharedLimit};
 pub use self::subscriptions::SessionId;

@@ -83,6 +83,10 @@ pub(super) struct TopicAccess {
 impl TopicAccess {
     pub(super) const ADMIN: Self = Self { is_admin: true, publish: Vec::new(), subscribe: Vec::new() };
 
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.publish.iter().chain(&self.subscribe).map(|filter| 2 * size_of::<String>() + filter.len()).sum()
+    }
+
     pub(super) fn may_publish(&self, topic: &str) -> bool {
         self.is_admin || self.publish.iter().any(|allowed| filters_overlap(allowed, topic))
     }

@@ -1,17 +1,94 @@
 //! A tenant's retained messages.
 
+use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
+use crate::base::config::MqttConfig;
 use crate::mqtt::message::ApplicationMessage;
 use crate::mqtt::topics::{ARC_BYTES, Keyed, TopicFilter, ValueSet, fits_limit, value_bytes};
 
 /// Topics examined per step of a scan, during which the broker is locked.
 const SCAN_STEP_TOPICS: usize = 256;
 
-struct RetainedMessage {
-    message: Arc<ApplicationMessage>,
+/// Where a retained message came from.
+pub(super) struct RetainedOrigin {
+    /// Empty for a message from a version that did not record it.
+    pub(super) user: Arc<str>,
+    /// Whether the publisher keeps its connection between readings; see `replays.rs`.
+    pub(super) stays_connected: bool,
+    /// Whether inputs need the message and have not stored it yet.
+    pub(super) awaits_inputs: bool,
+}
+
+pub(super) struct RetainedMessage {
+    pub(super) message: Arc<ApplicationMessage>,
     /// The value of [`RetainedMessages::change_count`] after it was stored.
-    change: u64,
+    pub(super) change: u64,
+    /// The fields of [`RetainedOrigin`], which are smaller without its padding.
+    user: Arc<str>,
+    pub(super) stays_connected: bool,
+    awaits_inputs: AtomicBool,
+    /// The size of the topic's message on disk, which may be an earlier one. 0 if there is none.
+    stored_bytes: AtomicU32,
+}
+
+impl RetainedMessage {
+    pub(super) fn user(&self) -> &str {
+        &self.user
+    }
+
+    pub(super) fn awaits_inputs(&self) -> bool {
+        self.awaits_inputs.load(Ordering::Relaxed)
+    }
+
+    /// Records that the inputs have stored a message with this payload.
+    pub(super) fn confirm_inputs(&self, payload: &[u8]) {
+        if self.message.payload == payload {
+            self.awaits_inputs.store(false, Ordering::Relaxed);
+        }
+    }
+
+    pub(super) fn mark_stored(&self) {
+        self.stored_bytes.store(self.message.bytes() as u32, Ordering::Relaxed);
+    }
+
+    /// How much the topic's row grows if it is replaced with `message`. Returns `None` if there is no row.
+    pub(super) fn growth_on_disk(&self, message: &ApplicationMessage) -> Option<usize> {
+        let stored_bytes = self.stored_bytes.load(Ordering::Relaxed) as usize;
+        (stored_bytes > 0).then(|| message.bytes().saturating_sub(stored_bytes))
+    }
+}
+
+/// The memory of a topic before and after a publication that increases it.
+#[derive(Clone, Copy)]
+pub(super) struct RetainedGrowth {
+    old_bytes: Option<usize>,
+    new_bytes: usize,
+}
+
+impl RetainedGrowth {
+    fn bytes(self) -> usize {
+        self.new_bytes - self.old_bytes.unwrap_or(0)
+    }
+
+    /// Whether it fits the limit for all tenants together. `tenants` has the memory of each. Beyond the limit, there is
+    /// some space for existing topics, and more for tenants that have less than an equal share.
+    pub(super) fn fits_gateway(
+        self,
+        own_bytes: usize,
+        tenants: impl Iterator<Item = usize> + Clone,
+        config: &MqttConfig,
+    ) -> bool {
+        let limit = config.retained_bytes.saturating_mul(3).max(config.session_memory_bytes() / 2);
+        let holders = tenants.clone().filter(|bytes| *bytes > 0).count() + usize::from(own_bytes == 0);
+        let extra_bytes = match self.old_bytes {
+            _ if own_bytes + self.bytes() <= limit / holders => limit / 3,
+            Some(_) => limit / 6,
+            None => 0,
+        };
+        tenants.sum::<usize>() + self.bytes() <= limit.saturating_add(extra_bytes)
+    }
 }
 
 impl Keyed for RetainedMessage {
@@ -30,6 +107,8 @@ fn memory_bytes(message: &ApplicationMessage) -> usize {
 pub(super) struct RetainedMessages {
     messages: ValueSet<RetainedMessage>,
     bytes: usize,
+    /// The parts of `bytes`, by the user that published last.
+    bytes_by_user: HashMap<Arc<str>, usize>,
     change_count: u64,
 }
 
@@ -47,8 +126,19 @@ impl RetainedMessages {
         self.change_count
     }
 
-    pub(super) fn get(&self, topic: &str) -> Option<&Arc<ApplicationMessage>> {
-        self.messages.get(topic).map(|retained| &retained.message)
+    pub(super) fn entry(&self, topic: &str) -> Option<&RetainedMessage> {
+        self.messages.get(topic).map(|retained| &**retained)
+    }
+
+    /// Whether this very message is retained.
+    pub(super) fn contains(&self, message: &Arc<ApplicationMessage>) -> bool {
+        message.retain && self.entry(&message.topic).is_some_and(|retained| Arc::ptr_eq(&retained.message, message))
+    }
+
+    /// The known user whose messages use the most memory.
+    pub(super) fn largest_user(&self) -> Option<&Arc<str>> {
+        let known = self.bytes_by_user.iter().filter(|(user, _)| !user.is_empty());
+        known.max_by_key(|(_, bytes)| **bytes).map(|(user, _)| user)
     }
 
     pub(super) fn topics(&self) -> impl Iterator<Item = &str> {
@@ -61,31 +151,75 @@ impl RetainedMessages {
         [messages.next(), messages.next()].map(|retained| Some(retained?.message.clone()))
     }
 
-    pub(super) fn has_capacity_for(&self, message: &ApplicationMessage, limit: usize) -> bool {
-        let old_bytes = self.get(&message.topic).map(|old| memory_bytes(old));
-        message.payload.is_empty() || fits_limit(self.bytes, old_bytes, memory_bytes(message), limit)
+    /// Returns `None` if retaining the message needs no more memory.
+    pub(super) fn growth(&self, message: &ApplicationMessage) -> Option<RetainedGrowth> {
+        let old_bytes = self.entry(&message.topic).map(|old| memory_bytes(&old.message));
+        let new_bytes = memory_bytes(message);
+        (!message.payload.is_empty() && Some(new_bytes) > old_bytes).then_some(RetainedGrowth { old_bytes, new_bytes })
     }
 
-    /// Replaces the topic's message. An empty payload deletes it.
-    pub(super) fn put(&mut self, message: &Arc<ApplicationMessage>) {
+    /// One user can have the whole limit. The others then still get an equal share of it on top, because deleting a
+    /// retained message to make space would lose a device's state. Existing topics can take the total to twice the
+    /// limit, so those shares end at two and a half times.
+    pub(super) fn has_capacity_for(&self, growth: RetainedGrowth, user: &str, limit: usize) -> bool {
+        if fits_limit(self.bytes, growth.old_bytes, growth.new_bytes, limit) {
+            return true;
+        }
+        let own_bytes = self.bytes_by_user.get(user).copied();
+        let holders = self.bytes_by_user.len() + usize::from(own_bytes.is_none());
+        own_bytes.unwrap_or(0) + growth.bytes() <= limit / holders
+            && self.bytes + growth.bytes() <= (limit / 2).saturating_mul(5)
+    }
+
+    /// Replaces the topic's message, and returns the previous one. An empty payload deletes it.
+    pub(super) fn put(
+        &mut self,
+        message: &Arc<ApplicationMessage>,
+        origin: RetainedOrigin,
+    ) -> Option<Arc<RetainedMessage>> {
         if message.payload.is_empty() {
             return self.remove(&message.topic);
         }
         self.change_count += 1;
-        self.bytes += memory_bytes(message);
-        let replaced = self.messages.insert(RetainedMessage { message: message.clone(), change: self.change_count });
-        self.bytes -= replaced.map_or(0, |replaced| memory_bytes(&replaced.message));
+        let bytes = memory_bytes(message);
+        self.bytes += bytes;
+        // Sharing the name with the map keeps it from being allocated once per connection.
+        let user_entry = self.bytes_by_user.entry(origin.user);
+        let user = user_entry.key().clone();
+        *user_entry.or_default() += bytes;
+        let stored_bytes = self.entry(&message.topic).map_or(0, |old| old.stored_bytes.load(Ordering::Relaxed));
+        let replaced = self.messages.insert(RetainedMessage {
+            message: message.clone(),
+            change: self.change_count,
+            user,
+            stays_connected: origin.stays_connected,
+            awaits_inputs: origin.awaits_inputs.into(),
+            stored_bytes: stored_bytes.into(),
+        });
+        replaced.inspect(|replaced| self.subtract(replaced))
     }
 
-    fn remove(&mut self, topic: &str) {
-        self.bytes -= self.messages.remove(topic).map_or(0, |removed| memory_bytes(&removed.message));
+    fn remove(&mut self, topic: &str) -> Option<Arc<RetainedMessage>> {
+        self.messages.remove(topic).inspect(|removed| self.subtract(removed))
+    }
+
+    fn subtract(&mut self, removed: &RetainedMessage) {
+        let bytes = memory_bytes(&removed.message);
+        self.bytes -= bytes;
+        let Some(user_bytes) = self.bytes_by_user.get_mut(&removed.user) else { return };
+        *user_bytes -= bytes;
+        if *user_bytes == 0 {
+            self.bytes_by_user.remove(&removed.user);
+        }
     }
 
     /// Removes the messages whose expiry interval has passed, and returns their topics.
     pub(super) fn remove_expired(&mut self, now_ms: i64) -> Vec<String> {
         let expired = self.messages.iter().filter(|retained| retained.message.is_expired(now_ms));
         let topics: Vec<String> = expired.map(|retained| retained.message.topic.clone()).collect();
-        topics.iter().for_each(|topic| self.remove(topic));
+        for topic in &topics {
+            self.remove(topic);
+        }
         topics
     }
 

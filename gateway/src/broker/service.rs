@@ -1,17 +1,16 @@
-//! Starts the broker, and runs its commits and timers.
+//! Starts and stops the broker, and registers the subscribers inside the gateway.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use sqlx::SqlitePool;
-use tokio::time::{Instant, timeout_at};
 
-use super::commit::Commit;
+use super::budgets::DiskBudget;
+use super::commit_task::CommitTask;
 use super::durable_subscribers::DurableSubscriber;
 use super::recent::RecentLimits;
 use super::state::BrokerState;
-use super::stored::reading::load;
+use super::stored::loading::load;
 use crate::base::message::Tenant;
 use crate::base::supervisor::supervised;
 use crate::engine::backlog::TopicRegistry;
@@ -19,9 +18,12 @@ use crate::engine::writer::Writer;
 use crate::http::shared_state::SharedState;
 use crate::store::StoreError;
 
+/// How many of the retained messages that were lost at shutdown are named in the log.
+const MAX_LOGGED_TOPICS: usize = 10;
+
 /// The broker for the ordinary topics of all tenants.
 pub struct Broker {
-    pub(super) state: Mutex<BrokerState>,
+    pub(super) state: Arc<Mutex<BrokerState>>,
     pub(super) store: SqlitePool,
     pub(super) writer: Writer,
     /// Provides backlog time, which continues across restarts and ignores jumps of the system clock.
@@ -37,21 +39,53 @@ impl Broker {
         let (store, writer, clock) = (shared.store.clone(), shared.writer.clone(), shared.topics.clone());
         let config = &shared.config;
         let recent_limits = config.console.enabled.then(|| RecentLimits::for_profile(config.limits.profile));
-        let mut state = BrokerState::new(config.mqtt.clone(), recent_limits, shared.auth.clone());
-        let last_message_id = load(&store, &mut state, clock.now_ms()).await?;
+        let disk = DiskBudget::new(config.store.max_bytes, config.retention.when_full);
+        let mut state = BrokerState::new(config.mqtt.clone(), disk, recent_limits, shared.auth.clone());
+        load(&store, &mut state, clock.now_ms()).await?;
         state.writes.schedule();
-        let broker = Arc::new(Self { state: Mutex::new(state), store, writer, clock });
-        let commits = shared.stopping.clone().run_until_cancelled_owned(broker.clone().run(last_message_id));
-        tokio::spawn(supervised("MQTT broker", commits));
-        Ok(broker)
+        let state = Arc::new(Mutex::new(state));
+        let task = CommitTask::new(state.clone(), store.clone(), writer.clone(), clock.clone());
+        tokio::spawn(supervised("MQTT broker", shared.stopping.clone().run_until_cancelled_owned(task.run())));
+        Ok(Arc::new(Self { state, store, writer, clock }))
+    }
+
+    /// Publishes the wills that a crash has left, and starts the timers. Call it once the inputs have subscribed, and
+    /// before clients can connect.
+    pub fn publish_due_wills(&self) {
+        let mut state = self.state.lock();
+        state.expire(self.now_ms());
+        // Nobody waits for this. It removes the wills from the disk in the commit that publishes them.
+        drop(state.writes.flush(None));
     }
 
     /// Writes all pending changes. Call it at shutdown, after the connections have ended.
     pub async fn flush(&self) {
-        let flushed = self.state.lock().writes.flush(None);
-        if let Err(error) = flushed.await {
-            tracing::warn!(%error, "cannot store the last changes of the MQTT broker");
+        // A failed attempt shows that the store is full, so the second one can use its reserve.
+        for is_last_attempt in [false, true] {
+            let flushed = self.state.lock().writes.flush(None);
+            if let Err(error) = flushed.await
+                && is_last_attempt
+            {
+                tracing::warn!(%error, "cannot store the last changes of the MQTT broker");
+            }
         }
+        let state = self.state.lock();
+        let lost = &state.writes.dirty.retained;
+        if !lost.is_empty() {
+            let topics: Vec<_> = lost.iter().take(MAX_LOGGED_TOPICS).map(|(_, topic)| topic).collect();
+            tracing::error!(
+                count = lost.len(),
+                ?topics,
+                "retained MQTT messages could not be stored and are lost; free disk space, or raise store.max_bytes"
+            );
+        }
+    }
+
+    /// The disk space of the messages in the queues of all sessions, including those whose commit may be running.
+    pub fn queued_disk_bytes(&self) -> u64 {
+        let state = self.state.lock();
+        // A row can take up to twice its size.
+        state.disk.used() + 2 * state.writes.message_bytes as u64
     }
 
     /// Subscribes to a valid filter for ordinary topics.
@@ -84,32 +118,5 @@ impl Broker {
 
     pub(super) fn now_ms(&self) -> i64 {
         self.clock.now_ms()
-    }
-
-    async fn run(self: Arc<Self>, mut last_message_id: i64) {
-        let wakeup = self.state.lock().writes.wakeup.clone();
-        loop {
-            match self.next_commit() {
-                Ok(mut commit) => {
-                    let outcome = commit.write(&self.writer, last_message_id).await;
-                    commit.finish(&mut self.state.lock(), &outcome, &mut last_message_id);
-                    // A commit without statements never waits.
-                    tokio::task::consume_budget().await;
-                }
-                Err(deadline) => drop(timeout_at(deadline, wakeup.notified()).await),
-            }
-        }
-    }
-
-    /// Runs the timers, and returns the next commit, or else the time at which to try again.
-    fn next_commit(&self) -> Result<Commit, Instant> {
-        let (now_ms, mut state) = (self.now_ms(), self.state.lock());
-        if state.next_expiry_ms <= now_ms {
-            state.expire(now_ms);
-        }
-        Commit::collect(&mut state).ok_or_else(|| {
-            let next_expiry = Instant::now() + Duration::from_millis(state.next_expiry_ms.abs_diff(now_ms));
-            state.writes.due_at.map_or(next_expiry, |due_at| due_at.min(next_expiry))
-        })
     }
 }

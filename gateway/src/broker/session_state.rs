@@ -9,15 +9,23 @@ use futures_util::task::AtomicWaker;
 use super::drops::{DropReason, DropStatistics};
 use super::permissions::TopicAccess;
 use super::queue::{SendWindow, SessionQueue};
+use super::replays::ReplayDetector;
 use super::retained::RetainedMessages;
 use super::subscriptions::{Availability, FilterKind};
 use crate::access::{ClientConnection, SessionLogin};
-use crate::base::config::MqttConfig;
 use crate::base::message::Tenant;
 use crate::engine::writer::WriteError;
 use crate::mqtt::codec::{ProtocolVersion, Reason, SubscriptionOptions};
 use crate::mqtt::message::{ApplicationMessage, DeliveryOptions};
 use crate::mqtt::topics::TopicFilter;
+
+/// The memory of a session's entries in the broker's maps, and of the first node of each of its own maps.
+const MAP_BYTES: usize = 640;
+/// The memory of a packet id in a set.
+const PACKET_ID_BYTES: usize = 8;
+
+/// A message to publish if the connection is lost, and its delay in seconds.
+pub(super) type Will = (u32, Box<ApplicationMessage>);
 
 /// How the broker notifies a connection's task.
 #[derive(Default)]
@@ -37,6 +45,9 @@ pub(super) struct SessionConnection {
     pub(super) login: SessionLogin,
     pub(super) peer: ClientConnection,
     pub(super) version: ProtocolVersion,
+    pub(super) replays: ReplayDetector,
+    /// A copy of the will, which is stored in case the gateway crashes.
+    pub(super) will: Option<Will>,
 }
 
 impl SessionConnection {
@@ -61,6 +72,7 @@ pub(super) struct SessionState {
     pub(super) user: Arc<str>,
     pub(super) client_id: Arc<str>,
     pub(super) access: TopicAccess,
+    access_bytes: usize,
     /// 0 if the session ends with its connection.
     pub(super) expiry_seconds: u32,
     pub(super) connection: Option<SessionConnection>,
@@ -72,6 +84,8 @@ pub(super) struct SessionState {
     pub(super) subscriptions: BTreeMap<Box<str>, SubscriptionOptions>,
     /// The estimated memory of `subscriptions`.
     pub(super) filter_bytes: usize,
+    /// Whether its stored subscriptions did not fit the memory at startup.
+    pub(super) has_unloaded_filters: bool,
     pub(super) retained_scans: VecDeque<RetainedScan>,
     /// The filters whose retained messages the client has not all acknowledged. Those messages are not stored for the
     /// session, so they are looked up again after a restart.
@@ -79,32 +93,82 @@ pub(super) struct SessionState {
     pub(super) queue: SessionQueue,
     /// The committed packet ids of the client's QoS 2 publications that await their PUBREL.
     pub(super) awaiting_pubrel: BTreeSet<u16>,
-    /// Whether the session's row has been committed.
+    /// The id of the newest row of `mqtt_message` that may name the session, or 0.
+    pub(super) last_row_id: i64,
+    /// Whether the row of a persistent session has been committed.
     pub(super) has_row: bool,
+    /// Whether the will of the current connection may be on disk. For that, a clean session also has a row.
+    pub(super) has_stored_will: bool,
+    /// The value of [`SessionState::memory_bytes`] that the budget has counted.
+    pub(super) charged_bytes: usize,
+    /// Whether it was ended to make space for others, and only waits for its connection to close.
+    pub(super) is_evicted: bool,
     /// The number of messages dropped since startup.
     pub(super) dropped: u64,
 }
 
 impl SessionState {
     /// Creates an offline session that may do nothing.
-    pub(super) fn new(tenant: Tenant, user: Arc<str>, client_id: Arc<str>) -> Self {
+    pub(super) fn new(tenant: Tenant, user: Arc<str>, client_id: Arc<str>, queue: SessionQueue) -> Self {
         Self {
             tenant,
             user,
             client_id,
             access: TopicAccess::default(),
+            access_bytes: 0,
             expiry_seconds: 0,
             connection: None,
             since_ms: 0,
             will: None,
             subscriptions: BTreeMap::new(),
             filter_bytes: 0,
+            has_unloaded_filters: false,
             retained_scans: VecDeque::new(),
             awaiting_retained: BTreeSet::new(),
-            queue: SessionQueue::default(),
+            queue,
             awaiting_pubrel: BTreeSet::new(),
+            last_row_id: 0,
             has_row: false,
+            has_stored_will: false,
+            charged_bytes: 0,
+            is_evicted: false,
             dropped: 0,
+        }
+    }
+
+    /// The memory of a new session.
+    pub(super) fn base_bytes(user: &str, client_id: &str) -> usize {
+        size_of::<Self>() + MAP_BYTES + user.len() + client_id.len()
+    }
+
+    /// The memory of everything but the messages in its queue. This runs for each batch of packets, so it only adds up
+    /// counters.
+    pub(super) fn memory_bytes(&self) -> usize {
+        if self.is_evicted {
+            return 0;
+        }
+        let will = self.connected_will().map(|(_, will)| will).or(self.will.as_ref().map(|(_, will)| will));
+        Self::base_bytes(&self.user, &self.client_id)
+            + self.access_bytes
+            + self.filter_bytes
+            + will.map_or(0, |will| size_of::<ApplicationMessage>() + will.bytes())
+            + self.awaiting_pubrel.len() * PACKET_ID_BYTES
+            + self.queue.buffer_memory(self.connection.is_some())
+    }
+
+    pub(super) fn set_access(&mut self, access: TopicAccess) {
+        self.access_bytes = access.memory_bytes();
+        self.access = access;
+    }
+
+    pub(super) fn connected_will(&self) -> Option<&Will> {
+        self.connection.as_ref()?.will.as_ref()
+    }
+
+    /// Lets the connection, if there is one, look at the queue again.
+    pub(super) fn wake(&self) {
+        if let Some(connection) = &self.connection {
+            connection.signals.waker.wake();
         }
     }
 
@@ -135,6 +199,7 @@ impl SessionState {
     /// Whether deleting the session would lose no message on an ordinary topic.
     pub(super) fn is_dispensable(&self) -> bool {
         !self.has_ordinary_subscriptions()
+            && !self.has_unloaded_filters
             && self.queue.waiting_count() + self.queue.in_flight_count() + self.awaiting_pubrel.len() == 0
     }
 
@@ -145,8 +210,8 @@ impl SessionState {
             .then_some(Availability { is_connected, is_persistent })
     }
 
-    pub(super) fn window(&self, quota: usize, config: &MqttConfig) -> SendWindow {
-        SendWindow { quota, max_in_flight: config.in_flight.into(), awaits_retained: !self.retained_scans.is_empty() }
+    pub(super) fn window(&self, quota: usize, max_in_flight: usize) -> SendWindow {
+        SendWindow { quota, max_in_flight, awaits_retained: !self.retained_scans.is_empty() }
     }
 
     /// Whether the stored part of the queue may have changed since the last call.
@@ -183,6 +248,9 @@ impl SessionState {
         let filter = TopicFilter::parse(&scan.filter).ok();
         scan.after = filter.and_then(|filter| retained.scan_step(&filter, scan.after.as_deref(), scan.until, visit));
         self.retained_scans.pop_front_if(|scan| scan.after.is_none());
+        if self.retained_scans.is_empty() {
+            self.retained_scans.shrink_to_fit();
+        }
     }
 
     pub(super) fn count_drops(&mut self, statistics: &mut DropStatistics, reason: DropReason, count: usize) {
@@ -194,6 +262,6 @@ impl SessionState {
             tracing::warn!(client, user, reason, "an MQTT session has started to lose messages");
         }
         self.dropped += count as u64;
-        statistics.record(&self.tenant, &self.client_id, reason, count as u64);
+        statistics.record(&self.tenant, &self.user, &self.client_id, reason, count as u64);
     }
 }

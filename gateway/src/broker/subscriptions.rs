@@ -1,11 +1,26 @@
 //! A tenant's subscriptions to ordinary topics, and the choice of a message's receivers.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 
+use super::filter_tree::FilterTree;
 use super::reserved_topics::{SHARE_PREFIX, is_reserved};
 use crate::mqtt::codec::SubscriptionOptions;
 use crate::mqtt::message::{ApplicationMessage, DeliveryOptions};
-use crate::mqtt::topics::{TopicTree, check_filter};
+use crate::mqtt::topics::check_filter;
+
+/// The memory of a subscription without its text: two nodes of the tree, and its entries there and in the session.
+const SUBSCRIPTION_BYTES: usize = 640;
+/// The additional memory of a shared subscription.
+const GROUP_BYTES: usize = 256;
+/// The tree and the session each have a copy of the filter. The lookup of retained messages has two more.
+const FILTER_COPIES: usize = 4;
+
+/// The memory that a subscription uses if it shares nothing with others.
+pub(super) fn subscription_bytes(name: &str) -> usize {
+    let group_bytes = if name.starts_with(SHARE_PREFIX) { GROUP_BYTES } else { 0 };
+    SUBSCRIPTION_BYTES + group_bytes + FILTER_COPIES * name.len()
+}
 
 /// Identifies a session. It is also the row id of a persistent one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -54,6 +69,8 @@ pub(super) struct Receiver {
     pub(super) options: DeliveryOptions,
     /// Whether the session needs the message on disk.
     pub(super) is_durable: bool,
+    /// How many ids lie between the message's row and the session's previous one. The commit sets it.
+    pub(super) gap: u32,
 }
 
 type Subscriber = (SessionId, SubscriptionOptions);
@@ -62,11 +79,12 @@ type Subscriber = (SessionId, SubscriptionOptions);
 #[derive(Default)]
 struct FilterSubscribers {
     unshared: Vec<Subscriber>,
-    groups: Vec<SharedGroup>,
+    /// By name.
+    groups: BTreeMap<Box<str>, SharedGroup>,
 }
 
+#[derive(Default)]
 struct SharedGroup {
-    name: Box<str>,
     members: Vec<Subscriber>,
     /// The index of the member that is tried first for the next message.
     next: Cell<usize>,
@@ -74,18 +92,19 @@ struct SharedGroup {
 
 impl FilterSubscribers {
     fn list(&mut self, group: Option<&str>) -> &mut Vec<Subscriber> {
-        let Some(name) = group else { return &mut self.unshared };
-        let index = self.groups.iter().position(|group| *group.name == *name).unwrap_or_else(|| {
-            self.groups.push(SharedGroup { name: name.into(), members: Vec::new(), next: Cell::new(0) });
-            self.groups.len() - 1
-        });
-        &mut self.groups[index].members
+        match group {
+            Some(name) => &mut self.groups.entry(name.into()).or_default().members,
+            None => &mut self.unshared,
+        }
     }
 }
 
 impl SharedGroup {
     /// Chooses the next connected member, or else the next offline one.
     fn choose(&self, availability: impl Fn(SessionId) -> Option<Availability>) -> Option<&Subscriber> {
+        if let [only] = &self.members[..] {
+            return Some(only);
+        }
         let mut rotation = (0..self.members.len()).map(|step| (self.next.get() + step) % self.members.len());
         let state = |index: &usize| availability(self.members[*index].0);
         let connected = rotation.clone().find(|index| state(index).is_some_and(|state| state.is_connected));
@@ -96,7 +115,7 @@ impl SharedGroup {
 }
 
 #[derive(Default)]
-pub(super) struct SubscriptionTree(TopicTree<FilterSubscribers>);
+pub(super) struct SubscriptionTree(FilterTree<FilterSubscribers>);
 
 impl SubscriptionTree {
     /// Adds a subscription, or replaces its options. Ignores a reserved filter.
@@ -113,55 +132,78 @@ impl SubscriptionTree {
         let Ok(FilterKind::Ordinary { group, filter }) = FilterKind::parse(name) else { return };
         self.0.update(filter, |slot| {
             slot.take_if(|subscribers| {
-                subscribers.list(group).retain(|(id, _)| *id != session);
-                subscribers.groups.retain(|group| !group.members.is_empty());
+                let list = subscribers.list(group);
+                list.retain(|(id, _)| *id != session);
+                if list.len() < list.capacity() / 4 {
+                    list.shrink_to_fit();
+                }
+                if let Some(name) = group.filter(|_| list.is_empty()) {
+                    subscribers.groups.remove(name);
+                }
                 subscribers.unshared.is_empty() && subscribers.groups.is_empty()
             });
         });
     }
 
-    /// Returns each session that gets the message, once. `availability` is `None` for a session that may not.
+    /// Returns each session that gets the message, once, and the number of subscriptions that were examined.
+    /// `availability` is `None` for a session that may not get it.
     pub(super) fn receivers_of(
         &self,
         message: &ApplicationMessage,
         publisher: SessionId,
         availability: impl Fn(SessionId) -> Option<Availability>,
-    ) -> Vec<Receiver> {
-        let (mut receivers, mut list_count) = (Vec::new(), 0);
-        let receiver = |&(session, options): &Subscriber| {
-            let state = availability(session).filter(|_| !(options.no_local && session == publisher))?;
-            let options = DeliveryOptions {
-                qos: options.qos.min(message.qos as u8),
-                retain: message.retain && options.retain_as_published,
-                subscription_ids: options.identifier.as_slice().into(),
-            };
-            let is_durable = state.is_persistent && options.qos > 0;
-            (is_durable || state.is_connected).then_some(Receiver { session, options, is_durable })
-        };
-        self.0.for_each_match(&message.topic, &mut |FilterSubscribers { unshared, groups }| {
-            list_count += usize::from(!unshared.is_empty()) + groups.len();
-            receivers.reserve(unshared.len() + groups.len());
-            let chosen = groups.iter().filter_map(|group| group.choose(&availability));
-            receivers.extend(unshared.iter().chain(chosen).filter_map(receiver));
+    ) -> (Vec<Receiver>, usize) {
+        // Usually only one list matches. It has each session once, so it need not be copied and sorted.
+        let mut first_list: &[Subscriber] = &[];
+        let mut others: Vec<Subscriber> = Vec::new();
+        self.0.for_each_match(&message.topic, &mut |subscribers| {
+            if first_list.is_empty() {
+                first_list = &subscribers.unshared;
+            } else {
+                others.extend_from_slice(&subscribers.unshared);
+            }
+            others.extend(subscribers.groups.values().filter_map(|group| group.choose(&availability)));
         });
-        if list_count > 1 {
-            merge_duplicates(&mut receivers);
+        let matches = if others.is_empty() {
+            first_list
+        } else {
+            others.extend_from_slice(first_list);
+            others.sort_by_key(|(session, _)| *session);
+            &others[..]
+        };
+        let by_session = || matches.chunk_by(|left, right| left.0 == right.0);
+        let mut receivers = Vec::with_capacity(by_session().count());
+        for subscriptions in by_session() {
+            let session = subscriptions[0].0;
+            let Some(state) = availability(session) else { continue };
+            let Some(options) = delivery_options(message, subscriptions, session == publisher) else { continue };
+            let is_durable = state.is_persistent && options.qos > 0;
+            if is_durable || state.is_connected {
+                receivers.push(Receiver { session, options, is_durable, gap: 0 });
+            }
         }
-        receivers
+        (receivers, matches.len())
     }
 }
 
-fn merge_duplicates(receivers: &mut Vec<Receiver>) {
-    receivers.sort_by_key(|receiver| receiver.session);
-    receivers.dedup_by(|duplicate, kept| {
-        let is_duplicate = duplicate.session == kept.session;
-        if is_duplicate {
-            let (options, other) = (&mut kept.options, &duplicate.options);
-            options.qos = options.qos.max(other.qos);
-            options.retain |= other.retain;
-            options.subscription_ids = [&*options.subscription_ids, &*other.subscription_ids].concat().into();
-            kept.is_durable |= duplicate.is_durable;
+/// Combines the matching subscriptions of one session. Returns `None` if all of them exclude the message.
+fn delivery_options(
+    message: &ApplicationMessage,
+    subscriptions: &[Subscriber],
+    is_own_message: bool,
+) -> Option<DeliveryOptions> {
+    let mut max_qos = None;
+    let mut retain = false;
+    let mut identifiers = Vec::new();
+    for (_, options) in subscriptions {
+        if options.no_local && is_own_message {
+            continue;
         }
-        is_duplicate
-    });
+        max_qos = max_qos.max(Some(options.qos));
+        retain |= message.retain && options.retain_as_published;
+        if let Some(identifier) = options.identifier {
+            identifiers.push(identifier);
+        }
+    }
+    Some(DeliveryOptions { qos: max_qos?.min(message.qos as u8), retain, subscription_ids: identifiers.into() })
 }

@@ -158,6 +158,9 @@ pub trait Session: Send {
         SessionStart::default()
     }
 
+    /// Called once, before the CONNACK is sent, if the client has a will.
+    fn set_will(&mut self, _will: &LastWill) {}
+
     /// The size limit for payloads that the client publishes.
     fn max_payload_bytes(&self) -> usize;
 

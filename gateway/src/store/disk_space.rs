@@ -1,4 +1,4 @@
-//! Measures the database and the free disk space, and reserves space for the next start.
+//! Measures the database and the free disk space, and keeps some space allocated for when the disk is full.
 
 use std::fs::File;
 use std::io;
@@ -8,11 +8,11 @@ use nix::fcntl::posix_fallocate;
 use nix::sys::statvfs::{Statvfs, fstatvfs, statvfs};
 use sqlx::SqlitePool;
 
-use super::{StoreError, wal_path};
+use super::{PAGE_BYTES, StoreError, wal_path};
 use crate::base::config;
 
-/// A stopped gateway reserves disk space in this file, so that it can restart even if other programs have filled the
-/// disk.
+/// The gateway reserves disk space in this file, so that it can restart, delete data and replace retained messages even
+/// if other programs have filled the disk.
 const START_RESERVE_FILE: &str = "start-reserve";
 /// Enough for the write-ahead log and its index while consumers drain the backlog.
 const START_RESERVE_BYTES: u64 = 4 << 20;
@@ -57,6 +57,44 @@ impl DatabaseSize {
     pub fn capacity(&self, config: &config::StoreConfig) -> u64 {
         let growth = self.available.map_or(u64::MAX, |available| available.saturating_sub(config.reserve_bytes));
         config.max_bytes.min(self.database.saturating_add(growth))
+    }
+}
+
+/// The part of `store.reserve_bytes` that a running gateway has allocated, so that other programs cannot take it.
+pub(super) struct HeldReserve {
+    /// `None` if it cannot be created. The gateway then relies on the free space alone.
+    file: Option<File>,
+    bytes: u64,
+    target_bytes: u64,
+}
+
+impl HeldReserve {
+    pub(super) fn new(directory: &Path, reserve_bytes: u64) -> Self {
+        let file = File::create(directory.join(START_RESERVE_FILE)).ok();
+        Self { file, bytes: 0, target_bytes: START_RESERVE_BYTES.min(reserve_bytes / 2) }
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Allocates what is missing. Call it only while the disk has space.
+    pub(super) fn refill(&mut self) {
+        let Some(file) = self.file.as_ref().filter(|_| self.bytes < self.target_bytes) else { return };
+        if posix_fallocate(file, 0, self.target_bytes as libc::off_t).is_ok() {
+            self.bytes = self.target_bytes;
+        }
+    }
+
+    /// Frees as much as is missing for a write of `needed_bytes`. Little is freed at a time, and only right before it is
+    /// used, because the program that filled the disk may still be writing.
+    pub(super) fn release_for(&mut self, needed_bytes: u64) {
+        let Some(file) = &self.file else { return };
+        let missing = needed_bytes.saturating_sub(available_bytes_for_file(file).unwrap_or(u64::MAX));
+        let remaining = self.bytes.saturating_sub(missing.next_multiple_of(PAGE_BYTES));
+        if remaining < self.bytes && file.set_len(remaining).is_ok() {
+            self.bytes = remaining;
+        }
     }
 }
 

@@ -12,7 +12,7 @@ use sqlx::{AssertSqlSafe, Connection as _, Executor as _};
 use tokio::time::Instant;
 
 use super::checkpoint::{BackgroundCheckpointer, WalStatus};
-use super::disk_space::{available_bytes_for_file, create_start_reserve, file_len};
+use super::disk_space::{HeldReserve, available_bytes_for_file, create_start_reserve, file_len};
 use super::measurement_index::MeasurementIndexer;
 use super::measurement_series::SeriesCache;
 use super::unclean_stop::CLEAR_RUNNING;
@@ -62,6 +62,7 @@ pub struct WriteConnection {
     wal: Arc<File>,
     max_wal_bytes: u64,
     reserve_bytes: u64,
+    held_reserve: HeldReserve,
     max_commit_delay: Duration,
     /// `store.max_bytes` in pages, or the file's size at startup if that was larger.
     max_pages: u64,
@@ -117,6 +118,7 @@ impl WriteConnection {
             series: SeriesCache::default(),
             direct_connection,
             connection,
+            held_reserve: HeldReserve::new(&directory, config.reserve_bytes),
             directory,
             wal,
             max_wal_bytes: config.wal_bytes,
@@ -140,6 +142,7 @@ impl WriteConnection {
         if let Err(error @ StoreError::DiskFailed(_)) = writer.checkpoint_now() {
             return Err(error);
         }
+        writer.measure_free_space(0);
         Ok(writer)
     }
 
@@ -175,19 +178,11 @@ impl WriteConnection {
             return Err(StoreError::Full);
         }
         fault_points::point("before-commit");
-        let mut result = self.try_commit(transaction).await;
-        if !grows && matches!(result, Err(StoreError::Full)) {
-            // Either the database or the WAL is out of space. A checkpoint lets the WAL restart.
-            if available_bytes_for_file(&self.wal)
-                .is_ok_and(|available| available < self.reserve_bytes.max(FRAME_BYTES))
-            {
-                let _ = self.checkpoint_now();
-            }
-            self.limit_pages(self.max_pages + FULL_STORE_RESERVE_PAGES).await?;
-            result = self.try_commit(transaction).await;
-            self.limit_pages(self.max_pages).await?;
+        if grows {
+            self.try_commit(transaction).await?
+        } else {
+            self.commit_using_reserve(transaction).await?
         }
-        result?;
         fault_points::point("after-commit");
         self.indexer.add(transaction.measurements.len());
         if let Some(periodic_flush) = &mut self.periodic_flush {
@@ -200,6 +195,32 @@ impl WriteConnection {
         };
         self.pending_maintenance = Some(checkpoint_threshold);
         Ok(())
+    }
+
+    /// Commits a transaction that a full store must not refuse.
+    async fn commit_using_reserve(&mut self, transaction: &Transaction) -> Result<(), StoreError> {
+        let available = self.measure_free_space(transaction.max_disk_bytes());
+        let mut max_pages = self.max_pages + FULL_STORE_RESERVE_PAGES;
+        if let Some(available) = available.filter(|_| self.disk_is_low) {
+            // Pages that no checkpoint can write would keep the WAL from restarting, and so block all later commits.
+            max_pages = max_pages.min((self.database_length() + available) / PAGE_BYTES);
+        }
+        if max_pages >= self.max_pages {
+            let result = self.try_commit(transaction).await;
+            if !matches!(result, Err(StoreError::Full)) {
+                return result;
+            }
+        }
+        self.limit_pages(max_pages).await?;
+        let mut result = self.try_commit(transaction).await;
+        if matches!(result, Err(StoreError::Full)) && self.disk_is_low {
+            // The WAL may be out of space. A checkpoint lets it restart, and the reserve lets it grow.
+            let _ = self.checkpoint_now();
+            self.held_reserve.release_for(transaction.max_disk_bytes().saturating_sub(self.wal_length()));
+            result = self.try_commit(transaction).await;
+        }
+        self.limit_pages(self.max_pages).await?;
+        result
     }
 
     /// Checkpoints as needed after a commit, and retries a failed checkpoint. If the caller does not call this, the
@@ -227,7 +248,17 @@ impl WriteConnection {
         }
     }
 
+    /// Frees the space by which the next checkpoint will grow the database file, if the disk lacks it.
+    fn prepare_checkpoint(&mut self) {
+        if (self.disk_is_low || self.has_failed_checkpoints())
+            && let Ok(pages) = self.page_count()
+        {
+            self.held_reserve.release_for((pages * PAGE_BYTES).saturating_sub(self.database_length()));
+        }
+    }
+
     fn checkpoint_now(&mut self) -> Result<(), StoreError> {
+        self.prepare_checkpoint();
         let result = self.checkpointer.wait().and_then(|()| WalStatus::checkpoint(&self.direct_connection));
         result.map_err(|error| self.record_checkpoint_failure(error))?;
         if std::mem::take(&mut self.failed_checkpoints) > 0 {
@@ -267,6 +298,7 @@ impl WriteConnection {
         if must_drain || wal_status.pages >= WAL_RESTART_PAGES {
             self.checkpointer.wait()?;
             fault_points::point("end-log");
+            self.prepare_checkpoint();
             WalStatus::checkpoint(&self.direct_connection)?;
         } else if wal_status.pages.saturating_sub(wal_status.checkpointed) >= checkpoint_threshold
             && !self.checkpointer.is_busy()?
@@ -386,8 +418,8 @@ impl WriteConnection {
     /// database file.
     pub async fn warm_up(&mut self) -> Result<(), StoreError> {
         let target_len = WAL_RESTART_PAGES * FRAME_BYTES;
-        let free_space = available_bytes_for_file(&self.wal)
-            .map_or(u64::MAX, |available| available.saturating_sub(self.reserve_bytes));
+        let free_space =
+            self.available_bytes().map_or(u64::MAX, |available| available.saturating_sub(self.reserve_bytes));
         if self.wal_length() >= target_len || free_space < 2 * target_len {
             return Ok(());
         }
@@ -454,21 +486,40 @@ impl WriteConnection {
     /// pending from the WAL counts as used. Otherwise the checkpoint would run out of space, and so would every later
     /// write.
     fn has_space_for(&mut self, transaction: &Transaction) -> Result<bool, StoreError> {
+        let max_bytes = transaction.max_disk_bytes();
         // If the free space is unknown, rely on SQLite's own error.
-        let Ok(available) = available_bytes_for_file(&self.wal) else { return Ok(true) };
-        let (wal_len, max_bytes) = (self.wal_length(), transaction.max_disk_bytes());
-        // Fast path without a query: assume the worst case, that every WAL page will grow the file.
-        self.disk_is_low = available < self.reserve_bytes + wal_len + 2 * max_bytes;
+        let Some(available) = self.measure_free_space(max_bytes) else { return Ok(true) };
         if !self.disk_is_low {
             return Ok(true);
         }
+        let wal_len = self.wal_length();
         let (total, free) = (self.page_count()? * PAGE_BYTES, self.free_pages()? * PAGE_BYTES);
         let wal_status = WalStatus::query(&self.direct_connection)?;
         // A fully checkpointed WAL restarts from its beginning.
         let written = if wal_status.checkpointed < wal_status.pages { wal_status.pages * FRAME_BYTES } else { 0 };
         let growth = max_bytes.saturating_sub(free) + max_bytes.saturating_sub(wal_len.saturating_sub(written));
-        let pending_growth = total.saturating_sub(file_len(&self.directory.join(FILE_NAME)));
+        let pending_growth = total.saturating_sub(self.database_length());
         Ok(growth == 0 || available >= self.reserve_bytes + pending_growth + growth)
+    }
+
+    /// The free disk space, including the part that the gateway holds.
+    fn available_bytes(&self) -> Option<u64> {
+        Some(available_bytes_for_file(&self.wal).ok()? + self.held_reserve.bytes())
+    }
+
+    /// Returns [`WriteConnection::available_bytes`], and decides whether that is low for a commit of `max_bytes`.
+    fn measure_free_space(&mut self, max_bytes: u64) -> Option<u64> {
+        let available = self.available_bytes()?;
+        // Without a query, assume the worst case: that every WAL page will grow the file.
+        self.disk_is_low = available < self.reserve_bytes + self.wal_length() + 2 * max_bytes;
+        if available >= self.reserve_bytes {
+            self.held_reserve.refill();
+        }
+        Some(available)
+    }
+
+    fn database_length(&self) -> u64 {
+        file_len(&self.directory.join(FILE_NAME))
     }
 
     /// Avoids `stat`: once a file's timestamps have been read, Linux updates them on the next write, which can make the

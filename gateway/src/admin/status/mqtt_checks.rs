@@ -1,6 +1,7 @@
 //! The `mqtt` lines of the status: the broker's clients, sessions and retained messages, and dropped messages.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Instant;
 
 use super::{
@@ -11,7 +12,7 @@ use crate::access::{Authenticator, DEFAULT_TENANT, Principal, Role};
 use crate::base::config::MqttConfig;
 use crate::base::message::Tenant;
 use crate::base::timestamps::format_duration;
-use crate::broker::{DropReason, DropSummary, TenantStatistics};
+use crate::broker::{DropReason, DropSummary, LimitSummary, TenantStatistics};
 
 /// A publisher or an administrator asked for these drops, so they are not problems.
 const INTENDED_DROP_REASONS: [DropReason; 2] = [DropReason::MessageExpired, DropReason::Forbidden];
@@ -43,7 +44,9 @@ pub(super) fn check_broker(
         let counts: Vec<_> = totals.iter().map(|(reason, count)| format!("{count} {reason}")).collect();
         summary += &format!("; dropped since startup: {}", abbreviate_list(&counts));
     }
-    let mut problems = check_recent_drops(tenants, viewer, now);
+    let mut problems: StatusProblems =
+        tenants.iter().flat_map(|tenant| check_enforcements(tenant, viewer, now)).collect();
+    problems.extend(check_recent_drops(tenants, viewer, now));
     problems.extend(tenants.iter().flat_map(|tenant| check_limits(tenant, config, viewer)));
     (summary, problems)
 }
@@ -66,14 +69,44 @@ pub(super) fn check_anonymous_user(
     })
 }
 
+/// The metrics and statistics roles may not list clients or users.
+fn sees_clients(tenant: &Tenant, viewer: &Principal) -> bool {
+    (*tenant == viewer.tenant && viewer.allows(Role::TidegateMqttAdmin)) || viewer.allows(Role::TidegateOperator)
+}
+
+/// Names the user that uses the most of a limit, if `viewer` may know it.
+fn largest_user_note(user: Option<&Arc<str>>, tenant: &Tenant, viewer: &Principal) -> String {
+    let user = user.filter(|_| sees_clients(tenant, viewer));
+    user.map(|user| format!(", mostly by user {user:?}")).unwrap_or_default()
+}
+
+/// Reports the shared limits that were recently enforced in a tenant.
+fn check_enforcements(statistics: &TenantStatistics, viewer: &Principal, now: Instant) -> StatusProblems {
+    let mut problems = Vec::new();
+    for LimitSummary { limit, count, last_at, user } in &statistics.limits {
+        let age = now.saturating_duration_since(*last_at);
+        if age < REFUSAL_WARNING_PERIOD {
+            let description = format!(
+                "a shared limit ({}) was reached {}{}, most recently {} ago{}: {}",
+                limit.as_str(),
+                pluralize(*count as usize, "time"),
+                tenant_suffix(&statistics.tenant, viewer),
+                format_duration(age.as_secs()),
+                largest_user_note(Some(user), &statistics.tenant, viewer),
+                limit.description()
+            );
+            problems.push(("full", description));
+        }
+    }
+    problems
+}
+
 /// Reports the reasons for which messages were dropped recently, the most recent first.
 fn check_recent_drops(tenants: &[TenantStatistics], viewer: &Principal, now: Instant) -> StatusProblems {
     let mut recent = Vec::new();
     for TenantStatistics { tenant, drops, .. } in tenants {
-        // The metrics and statistics roles may not list clients.
-        let sees_clients = (*tenant == viewer.tenant && viewer.allows(Role::TidegateMqttAdmin))
-            || viewer.allows(Role::TidegateOperator);
-        for DropSummary { reason, count, last_at, client_id } in drops {
+        let sees_clients = sees_clients(tenant, viewer);
+        for DropSummary { reason, count, last_at, client_id, user } in drops {
             let age = now.saturating_duration_since(*last_at);
             if age >= REFUSAL_WARNING_PERIOD || INTENDED_DROP_REASONS.contains(reason) {
                 continue;
@@ -85,7 +118,7 @@ fn check_recent_drops(tenants: &[TenantStatistics], viewer: &Principal, now: Ins
                 tenant_suffix(tenant, viewer),
                 reason.as_str(),
                 format_duration(age.as_secs()),
-                if sees_clients { format!(" for client {client_id:?}") } else { String::new() },
+                if sees_clients { format!(" for client {client_id:?} of user {user:?}") } else { String::new() },
                 reason.description()
             );
             recent.push((age, text));
@@ -98,22 +131,25 @@ fn check_recent_drops(tenants: &[TenantStatistics], viewer: &Principal, now: Ins
 /// Reports a tenant whose sessions or retained messages are near their limit.
 fn check_limits(statistics: &TenantStatistics, config: &MqttConfig, viewer: &Principal) -> StatusProblems {
     let of_tenant = tenant_suffix(&statistics.tenant, viewer);
+    let note = |user: &Option<Arc<str>>| largest_user_note(user.as_ref(), &statistics.tenant, viewer);
     let mut problems = Vec::new();
     let (sessions, limit) = (statistics.sessions, config.sessions_per_tenant);
     if percent(sessions as u64, limit as u64) >= NEARLY_FULL_PERCENT {
         let description = format!(
-            "{sessions} of {limit} persistent sessions{of_tenant} are in use; new ones are refused at the limit: \
-             remove some with `tidegate mqtt remove-session`, or raise mqtt.sessions_per_tenant"
+            "{sessions} of {limit} persistent sessions{of_tenant} are in use{}; at the limit, the user with the most \
+             gets no more: remove some with `tidegate mqtt remove-session`, or raise mqtt.sessions_per_tenant",
+            note(&statistics.user_with_most_sessions)
         );
         problems.push(("filling", description));
     }
     let used = percent(statistics.retained_bytes as u64, config.retained_bytes as u64);
     if used >= NEARLY_FULL_PERCENT {
         let description = format!(
-            "the retained messages{of_tenant} use {used} % of their limit of {} ({}); new topics are refused at the \
-             limit: delete some, or raise mqtt.retained_bytes",
+            "the retained messages{of_tenant} use {used} % of their limit of {} ({}){}; new topics are refused at \
+             the limit: delete some, or raise mqtt.retained_bytes",
             format_bytes(config.retained_bytes as u64),
-            pluralize(statistics.retained_messages, "topic")
+            pluralize(statistics.retained_messages, "topic"),
+            note(&statistics.user_with_most_retained)
         );
         problems.push(("filling", description));
     }

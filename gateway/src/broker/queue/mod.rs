@@ -1,68 +1,26 @@
 //! The messages of one session: those that wait, and those in flight. This module does no I/O.
 
+mod usage;
+mod waiting;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
-
+pub(super) use self::usage::{ENTRY_MEMORY_BYTES, message_memory_bytes};
+use self::waiting::{QueuedMessage, WaitingEntry};
+pub(super) use self::waiting::{Span, SpanRow, WaitingMessages};
+use super::released_rows::{RowSummary, StoredMessage};
 use crate::base::fast_hash::FastHashMap;
 use crate::mqtt::codec::{AckType, PacketAck, Reason};
-use crate::mqtt::message::{
-    ApplicationMessage, DeliveryOptions, MAX_SESSION_PACKET_ID, MessageDelivery, QUEUE_ENTRY_BYTES,
-};
+use crate::mqtt::message::{ApplicationMessage, DeliveryOptions, MAX_SESSION_PACKET_ID, MessageDelivery};
 use crate::mqtt::session::SessionEvent;
 
-/// A stored message stays in memory only if the queue before it is shorter than this.
-const MAX_CACHED_BYTES: usize = 1 << 20;
 /// Messages are sent in batches of about this size.
 const MAX_SEND_BYTES: usize = 64 << 10;
 /// Messages are read from the disk in batches of about this size.
 const MAX_READ_BYTES: usize = 256 << 10;
-
-/// The ids of stored messages that no session needs any more.
-pub(super) type UnreferencedIds = Arc<Mutex<Vec<i64>>>;
-
-/// A row of `mqtt_message`, which all its receivers share. Dropping it schedules the row's deletion.
-pub(super) struct StoredMessage {
-    pub(super) id: i64,
-    pub(super) time_ms: i64,
-    pub(super) bytes: usize,
-    pub(super) unreferenced: UnreferencedIds,
-}
-
-impl Drop for StoredMessage {
-    fn drop(&mut self) {
-        self.unreferenced.lock().push(self.id);
-    }
-}
-
-/// A message in a queue. It is in memory, on disk, or both.
-pub(super) struct QueuedMessage {
-    pub(super) cached: Option<Arc<ApplicationMessage>>,
-    pub(super) stored: Option<Arc<StoredMessage>>,
-    pub(super) options: DeliveryOptions,
-}
-
-impl QueuedMessage {
-    fn time_and_size(&self) -> (i64, usize) {
-        match (&self.stored, &self.cached) {
-            (Some(stored), _) => (stored.time_ms, QUEUE_ENTRY_BYTES + stored.bytes),
-            (None, Some(message)) => (message.time_ms, QUEUE_ENTRY_BYTES + message.bytes()),
-            (None, None) => (0, QUEUE_ENTRY_BYTES),
-        }
-    }
-
-    fn size(&self) -> usize {
-        self.time_and_size().1
-    }
-
-    /// Frees the memory if the message can be read from the disk.
-    fn uncache(&mut self) {
-        if self.stored.is_some() {
-            self.cached = None;
-        }
-    }
-}
+/// The capacity that an idle session keeps for messages in flight.
+const IDLE_IN_FLIGHT_CAPACITY: usize = 8;
 
 /// A QoS 1 or 2 message whose handshake is not complete.
 struct InFlightMessage {
@@ -106,26 +64,21 @@ pub(super) struct SendWindow {
     pub(super) awaits_retained: bool,
 }
 
-#[derive(Default)]
 pub(super) struct SessionQueue {
     /// Retained messages for new subscriptions. They go first, because a live message may supersede them.
     retained: VecDeque<QueuedMessage>,
-    waiting: VecDeque<QueuedMessage>,
-    /// The size of `waiting`.
-    bytes: usize,
+    waiting: WaitingMessages,
     /// In the order of sending, and so of packet ids, which wrap around.
     in_flight: VecDeque<InFlightMessage>,
     last_packet_id: u16,
-    /// The highest id of a stored message that has left `waiting`.
-    sent_through: i64,
     /// Whether [`SessionQueue::progress`] may have changed.
     has_progressed: bool,
 }
 
 impl SessionQueue {
-    /// Creates the queue of a stored session. Pass its stored messages to [`SessionQueue::restore_message`], then call
+    /// Creates a queue. For a stored session, pass its rows to [`SessionQueue::restore_row`], then call
     /// [`SessionQueue::disconnect`].
-    pub(super) fn restore(sent_through: i64, in_flight: &[InFlightRecord]) -> Self {
+    pub(super) fn new(waiting: WaitingMessages, in_flight: &[InFlightRecord]) -> Self {
         let entry = |record: &InFlightRecord| InFlightMessage {
             packet_id: record.packet_id as u16,
             qos: record.qos as u8,
@@ -135,26 +88,41 @@ impl SessionQueue {
         };
         let in_flight: VecDeque<_> = in_flight.iter().map(entry).collect();
         let last_packet_id = in_flight.back().map_or(0, |last| last.packet_id);
-        Self { in_flight, last_packet_id, sent_through, ..Self::default() }
+        Self { retained: VecDeque::new(), waiting, in_flight, last_packet_id, has_progressed: false }
     }
 
-    /// Restores a stored message, unless the session has finished with it. Call it in the order of the ids.
-    pub(super) fn restore_message(&mut self, in_flight: &[InFlightRecord], id: i64, message: QueuedMessage) {
-        if id > self.sent_through {
-            self.push(message, false);
-        } else if let Some(index) = in_flight.iter().position(|record| record.message_id == id) {
-            self.in_flight[index].message = Some(message);
+    /// Restores a stored message, unless the session has finished with it. Call it in the order of the ids. Returns
+    /// whether the session needs the row.
+    pub(super) fn restore_row(
+        &mut self,
+        in_flight: &[InFlightRecord],
+        row: &RowSummary,
+        options: DeliveryOptions,
+    ) -> bool {
+        if row.id > self.waiting.sent_through() {
+            self.waiting.push_row(row, &options);
+            return true;
         }
+        let Some(index) = in_flight.iter().position(|record| record.message_id == row.id) else { return false };
+        let stored = StoredMessage::loaded(*row, self.waiting.released().clone());
+        self.in_flight[index].message = Some(QueuedMessage { cached: None, stored: Some(stored), options });
+        true
     }
 
-    /// The arguments for [`SessionQueue::restore`].
+    /// Whether the session still needs a row that names it as a receiver.
+    pub(super) fn needs_row(&self, id: i64) -> bool {
+        let mut in_flight_ids = self.in_flight.iter().filter_map(|entry| entry.message.as_ref()?.row_id());
+        id > self.waiting.sent_through() || in_flight_ids.find(|in_flight_id| *in_flight_id >= id) == Some(id)
+    }
+
+    /// The highest id that has left the waiting messages, and the messages in flight.
     pub(super) fn progress(&self) -> (i64, Vec<InFlightRecord>) {
         let record = |entry: &InFlightMessage| InFlightRecord {
             packet_id: entry.packet_id.into(),
             qos: entry.qos.into(),
-            message_id: entry.message.as_ref().and_then(|message| message.stored.as_ref()).map_or(0, |row| row.id),
+            message_id: entry.message.as_ref().and_then(QueuedMessage::row_id).unwrap_or(0),
         };
-        (self.sent_through, self.in_flight.iter().map(record).collect())
+        (self.waiting.sent_through(), self.in_flight.iter().map(record).collect())
     }
 
     /// Whether the progress may have changed since the last call.
@@ -163,11 +131,11 @@ impl SessionQueue {
     }
 
     pub(super) fn waiting_count(&self) -> usize {
-        self.waiting.len()
+        self.waiting.count()
     }
 
     pub(super) fn waiting_bytes(&self) -> usize {
-        self.bytes
+        self.waiting.bytes()
     }
 
     pub(super) fn in_flight_count(&self) -> usize {
@@ -193,52 +161,49 @@ impl SessionQueue {
         self.retained.push_back(QueuedMessage { cached: Some(message), stored: None, options });
     }
 
-    pub(super) fn push(&mut self, mut message: QueuedMessage, is_connected: bool) {
-        if !is_connected || self.bytes >= MAX_CACHED_BYTES {
-            message.uncache();
+    /// Appends a message. `stored` is its row, if that names this session.
+    pub(super) fn push(
+        &mut self,
+        message: &Arc<ApplicationMessage>,
+        stored: Option<&Arc<StoredMessage>>,
+        options: DeliveryOptions,
+        is_connected: bool,
+    ) {
+        if let Some(stored) = stored
+            && !(is_connected && self.waiting.keeps_up())
+        {
+            return self.waiting.push_on_disk(stored, &options);
         }
-        self.bytes += message.size();
-        self.waiting.push_back(message);
+        self.waiting.push_message(QueuedMessage { cached: Some(message.clone()), stored: stored.cloned(), options });
     }
 
-    fn pop_waiting(&mut self) -> Option<QueuedMessage> {
-        let message = self.waiting.pop_front()?;
-        self.bytes -= message.size();
-        if let Some(stored) = &message.stored {
-            (self.sent_through, self.has_progressed) = (stored.id, true);
-        }
-        Some(message)
-    }
-
-    /// Drops the oldest messages until the queue fits `max_bytes` or has only one. Returns their number.
-    pub(super) fn drop_excess(&mut self, max_bytes: usize) -> usize {
-        self.drop_while(|queue| queue.bytes > max_bytes && queue.waiting.len() > 1)
+    /// Drops the oldest messages until the queue fits `mqtt.queue_bytes` or has only one. Returns their number.
+    pub(super) fn drop_excess(&mut self) -> usize {
+        let dropped = self.waiting.drop_excess();
+        self.has_progressed |= dropped > 0;
+        dropped
     }
 
     /// Drops the messages that were published before `cutoff_ms`. Returns their number.
     pub(super) fn drop_older_than(&mut self, cutoff_ms: i64) -> usize {
-        self.drop_while(|queue| queue.waiting.front().is_some_and(|oldest| oldest.time_and_size().0 < cutoff_ms))
-    }
-
-    fn drop_while(&mut self, condition: impl Fn(&Self) -> bool) -> usize {
-        let mut count = 0;
-        while condition(self) && self.pop_waiting().is_some() {
-            count += 1;
-        }
-        count
+        let dropped = self.waiting.drop_older_than(cutoff_ms);
+        self.has_progressed |= dropped > 0;
+        dropped
     }
 
     /// Prepares for the next connection, which repeats the last step of each handshake. QoS 0 messages are discarded.
     pub(super) fn disconnect(&mut self) {
         self.retained.retain(|message| message.options.qos > 0);
-        self.waiting.retain(|message| message.options.qos > 0);
-        self.waiting.iter_mut().for_each(QueuedMessage::uncache);
-        self.waiting.shrink_to_fit();
-        self.bytes = self.waiting.iter().map(QueuedMessage::size).sum();
+        self.retained.shrink_to_fit();
+        self.waiting.compact(|message| message.options.qos > 0);
         for entry in &mut self.in_flight {
             (entry.step, entry.uses_quota) = (HandshakeStep::ResendPublish, false);
+            if let Some(message) = &mut entry.message {
+                message.uncache();
+            }
         }
         self.skip_impossible_resends();
+        self.in_flight.shrink_to_fit();
     }
 
     /// Without its message, a QoS 1 handshake is over. A QoS 2 client still needs the PUBREL to free the packet id.
@@ -255,7 +220,20 @@ impl SessionQueue {
     /// The messages that will be sent next, in order.
     fn upcoming(&mut self) -> impl Iterator<Item = &mut QueuedMessage> {
         let resends = self.in_flight.iter_mut().filter(|entry| entry.step == HandshakeStep::ResendPublish);
-        resends.filter_map(|entry| entry.message.as_mut()).chain(&mut self.waiting)
+        resends.filter_map(|entry| entry.message.as_mut()).chain(self.waiting.next_messages())
+    }
+
+    /// The span to read from the disk, if the next waiting message is in one.
+    pub(super) fn span_to_read(&self) -> Option<Span> {
+        match self.waiting.entries().front()? {
+            WaitingEntry::Span(span) => Some(*span),
+            WaitingEntry::Message(_) => None,
+        }
+    }
+
+    /// Takes the result of reading [`SessionQueue::span_to_read`]. Returns how many of its messages are missing.
+    pub(super) fn expand(&mut self, span: Span, rows: Vec<SpanRow>) -> usize {
+        self.waiting.expand(span, rows)
     }
 
     /// The ids to read from the disk, if the next message is not in memory.
@@ -266,13 +244,13 @@ impl SessionQueue {
             bytes += message.size();
             fits && message.cached.is_none()
         });
-        uncached.filter_map(|message| Some(message.stored.as_ref()?.id)).collect()
+        uncached.filter_map(|message| message.row_id()).collect()
     }
 
     /// Takes the result of reading [`SessionQueue::ids_to_read`], with `None` for unreadable messages. Returns how many
     /// of those were dropped.
     pub(super) fn cache(&mut self, read: &FastHashMap<i64, Option<Arc<ApplicationMessage>>>) -> usize {
-        let result = |message: &QueuedMessage| read.get(&message.stored.as_ref()?.id);
+        let result = |message: &QueuedMessage| read.get(&message.row_id()?);
         for message in self.upcoming().take(read.len()) {
             if let Some(contents) = result(message) {
                 message.cached.clone_from(contents);
@@ -280,11 +258,12 @@ impl SessionQueue {
         }
         let is_unreadable = |message: &QueuedMessage| matches!(result(message), Some(None));
         let resends = self.in_flight.iter_mut().filter_map(|entry| entry.message.take_if(|next| is_unreadable(next)));
-        let dropped = resends.count();
-        self.has_progressed |= dropped > 0;
+        let mut dropped = resends.count();
         self.skip_impossible_resends();
         // An unreadable message further back is dropped when it reaches the front.
-        dropped + self.drop_while(|queue| queue.waiting.front().is_some_and(is_unreadable))
+        dropped += self.waiting.drop_while(|_, oldest| oldest.as_message().is_some_and(is_unreadable));
+        self.has_progressed |= dropped > 0;
+        dropped
     }
 
     fn next_packet_id(&self) -> u16 {
@@ -295,8 +274,25 @@ impl SessionQueue {
         // Ids are assigned in a cycle, so only the oldest one can be in the way.
         let is_id_free = self.in_flight.front().is_none_or(|oldest| oldest.packet_id != self.next_packet_id());
         let has_capacity = window.quota > 0 && self.in_flight.len() < window.max_in_flight && is_id_free;
-        let next = self.retained.front().or(self.waiting.front().filter(|_| !window.awaits_retained));
-        next.is_some_and(|next| next.options.qos == 0 || has_capacity)
+        let is_qos_0 = match (self.retained.front(), self.waiting.entries().front()) {
+            (Some(next), _) => next.options.qos == 0,
+            (None, Some(next)) if !window.awaits_retained => {
+                next.as_message().is_some_and(|next| next.options.qos == 0)
+            }
+            (None, _) => return false,
+        };
+        is_qos_0 || has_capacity
+    }
+
+    /// Removes the next new message, unless it must first be read from the disk.
+    fn pop_cached(&mut self) -> Option<(Arc<ApplicationMessage>, QueuedMessage)> {
+        if let Some(queued) = self.retained.pop_front() {
+            return Some((queued.cached.clone()?, queued));
+        }
+        let message = self.waiting.entries().front()?.as_message()?.cached.clone()?;
+        let WaitingEntry::Message(queued) = self.waiting.pop()? else { return None };
+        self.has_progressed |= queued.stored.is_some();
+        Some((message, queued))
     }
 
     fn has_step(&self, step: HandshakeStep) -> bool {
@@ -342,11 +338,7 @@ impl SessionQueue {
             }
         }
         while !is_blocked && bytes < MAX_SEND_BYTES && self.can_send_new(window) {
-            let Some(message) = self.retained.front().or(self.waiting.front()).and_then(|next| next.cached.clone())
-            else {
-                break;
-            };
-            let Some(mut queued) = self.retained.pop_front().or_else(|| self.pop_waiting()) else { break };
+            let Some((message, mut queued)) = self.pop_cached() else { break };
             bytes += queued.size();
             if !admit(&message) {
                 continue;
@@ -360,9 +352,10 @@ impl SessionQueue {
                 (window.quota, self.last_packet_id, self.has_progressed) = (window.quota - 1, packet_id, true);
             }
         }
-        if self.waiting.is_empty() {
-            // A burst must not leave each idle session with a large buffer.
-            self.waiting.shrink_to(4);
+        // A burst must not leave each idle session with large buffers.
+        self.waiting.shrink();
+        if self.retained.is_empty() {
+            self.retained.shrink_to_fit();
         }
     }
 
@@ -381,6 +374,9 @@ impl SessionQueue {
                 let text = format_args!("unexpected {kind:?} packet for the QoS {qos} message {packet_id}");
                 return Err(Reason::protocol_error(text));
             }
+        }
+        if self.in_flight.is_empty() && self.waiting.count() == 0 {
+            self.in_flight.shrink_to(IDLE_IN_FLIGHT_CAPACITY);
         }
         self.has_progressed = true;
         Ok(true)

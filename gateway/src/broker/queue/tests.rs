@@ -4,14 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::*;
+use crate::broker::released_rows::SharedReleasedRows;
+use crate::broker::subscriptions::SessionId;
 
 const MAX_IN_FLIGHT: usize = 5;
 
 /// A persistent session, its disk, and a client that follows the protocol. A message's topic is its id.
-#[derive(Default)]
 struct Model {
     queue: SessionQueue,
-    unreferenced: UnreferencedIds,
+    released: SharedReleasedRows,
     /// The stored messages with their QoS, and the stored progress.
     rows: BTreeMap<i64, u8>,
     progress: (i64, Vec<InFlightRecord>),
@@ -27,25 +28,68 @@ fn contents(id: i64) -> Arc<ApplicationMessage> {
     Arc::new(ApplicationMessage { topic: id.to_string(), ..ApplicationMessage::default() })
 }
 
+fn row(id: i64) -> RowSummary {
+    RowSummary { id, time_ms: 0, message_bytes: 1, disk_bytes: 100, receiver_count: 1 }
+}
+
+fn options(qos: u8) -> DeliveryOptions {
+    DeliveryOptions { qos, ..Default::default() }
+}
+
+fn new_queue(released: &SharedReleasedRows, (sent_through, in_flight): &(i64, Vec<InFlightRecord>)) -> SessionQueue {
+    SessionQueue::new(WaitingMessages::new(SessionId(1), released.clone(), 1 << 20, *sent_through), in_flight)
+}
+
+impl Default for Model {
+    fn default() -> Self {
+        let released = SharedReleasedRows::default();
+        Self {
+            queue: new_queue(&released, &(0, Vec::new())),
+            released,
+            rows: BTreeMap::new(),
+            progress: (0, Vec::new()),
+            published: Vec::new(),
+            received: Vec::new(),
+            awaiting_release: BTreeSet::new(),
+            acks: VecDeque::new(),
+        }
+    }
+}
+
 impl Model {
-    fn queued(&self, id: i64, qos: u8, cached: Option<Arc<ApplicationMessage>>) -> QueuedMessage {
-        let stored = StoredMessage { id, time_ms: 0, bytes: 1, unreferenced: self.unreferenced.clone() };
-        QueuedMessage { cached, stored: Some(Arc::new(stored)), options: DeliveryOptions { qos, ..Default::default() } }
+    fn publish(&mut self, qos: u8) {
+        self.publish_while(qos, true);
     }
 
-    fn publish(&mut self, qos: u8) {
+    fn publish_while(&mut self, qos: u8, is_connected: bool) {
         self.published.push(qos);
         let id = self.published.len() as i64;
         self.rows.insert(id, qos);
-        self.queue.push(self.queued(id, qos, Some(contents(id))), true);
+        let stored = StoredMessage::new(row(id), self.released.clone());
+        self.queue.push(&contents(id), Some(&stored), options(qos), is_connected);
     }
 
+    /// Deletes the released rows, as the commit task does.
     fn delete_unreferenced(&mut self) {
-        let unreferenced = std::mem::take(&mut *self.unreferenced.lock());
-        self.rows.retain(|id, _| !unreferenced.contains(id));
+        let mut released = std::mem::take(&mut *self.released.lock());
+        for (id, _) in released.handed_over {
+            released.to_sweep.insert(id..=id);
+        }
+        let swept = released.to_sweep.take();
+        self.rows.retain(|id, _| {
+            let is_unneeded = swept.iter().any(|range| range.contains(id)) && !self.queue.needs_row(*id);
+            !is_unneeded && !released.unneeded.iter().any(|(unneeded, _)| unneeded == id)
+        });
+    }
+
+    fn rows_of(&self, span: Span) -> Vec<SpanRow> {
+        self.rows.range(span.first_id..=span.last_id).map(|(id, qos)| (row(*id), options(*qos))).collect()
     }
 
     fn send(&mut self, receive_maximum: usize) {
+        if let Some(span) = self.queue.span_to_read() {
+            self.queue.expand(span, self.rows_of(span));
+        }
         let ids = self.queue.ids_to_read();
         self.queue.cache(&ids.iter().map(|id| (*id, self.rows.contains_key(id).then(|| contents(*id)))).collect());
         let quota = receive_maximum.saturating_sub(self.queue.used_quota());
@@ -88,11 +132,9 @@ impl Model {
     }
 
     fn crash(&mut self) {
-        self.unreferenced = Arc::default();
-        self.queue = SessionQueue::restore(self.progress.0, &self.progress.1);
-        for (&id, &qos) in &self.rows {
-            self.queue.restore_message(&self.progress.1, id, self.queued(id, qos, None));
-        }
+        self.released = Arc::default();
+        self.queue = new_queue(&self.released, &self.progress);
+        self.rows.retain(|id, qos| self.queue.restore_row(&self.progress.1, &row(*id), options(*qos)));
         self.reconnect();
     }
 }
@@ -102,7 +144,7 @@ proptest! {
 
     #[test]
     fn qos_2_arrives_once_and_qos_1_at_least_once(
-        steps in prop::collection::vec(0..13u8, 0..150),
+        steps in prop::collection::vec(0..17u8, 0..150),
         receive_maximum in 1..8usize,
     ) {
         let mut model = Model::default();
@@ -114,6 +156,8 @@ proptest! {
                 9 => model.progress = model.queue.progress(),
                 10 => model.delete_unreferenced(),
                 11 => model.reconnect(),
+                12..=14 => model.publish_while(1 + step % 2, false),
+                15 => assert_eq!(model.queue.waiting.compact(|_| true), 0),
                 _ => model.crash(),
             }
         }
@@ -158,6 +202,33 @@ fn unreadable_messages_are_skipped() {
     (0..4).for_each(|_| model.publish(1));
     model.reconnect();
     model.rows.retain(|id, _| id % 2 == 0);
-    (0..2).for_each(|_| model.send(10));
+    for _ in 0..4 {
+        let span = model.queue.span_to_read().unwrap();
+        if model.queue.expand(span, model.rows_of(span)) == 0 {
+            model.send(10);
+        }
+    }
     assert_eq!(model.received, [2, 4]);
+
+    // The row can also be lost after its entry was created.
+    (0..2).for_each(|_| model.publish(1));
+    model.queue.upcoming().for_each(QueuedMessage::uncache);
+    model.rows.remove(&5);
+    model.send(10);
+    assert_eq!(model.received, [2, 4, 6]);
+}
+
+#[test]
+fn a_long_offline_queue_has_few_entries_and_drops_little_more_than_its_excess() {
+    let mut model = Model::default();
+    let mut dropped = 0;
+    for _ in 0..50_000 {
+        model.publish_while(1, false);
+        dropped += model.queue.drop_excess();
+        assert!(model.queue.waiting.entries().len() <= 64);
+        assert!(dropped == 0 || ((1 << 20) * 31 / 32..=1 << 20).contains(&model.queue.waiting_bytes()));
+    }
+    assert_eq!(dropped + model.queue.waiting_count(), 50_000);
+    assert_eq!(model.queue.disk_share(), 100 * model.queue.waiting_count());
+    assert!(!model.queue.needs_row(dropped as i64) && model.queue.needs_row(dropped as i64 + 1));
 }

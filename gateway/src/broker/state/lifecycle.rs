@@ -1,20 +1,23 @@
 //! Creates, resumes, expires and removes sessions, and changes their subscriptions.
 
+use super::limits::MemoryRequest;
 use super::{BrokerState, session_removed};
 use crate::access::Principal;
 use crate::base::message::Tenant;
 use crate::broker::drops::DropReason;
-use crate::broker::session_state::{RetainedScan, SessionConnection, SessionState};
-use crate::broker::subscriptions::{FilterKind, SessionId};
+use crate::broker::pending_writes::QueuedWrite;
+use crate::broker::session_state::{RetainedScan, SessionConnection, SessionState, Will};
+use crate::broker::shared_limits::SharedLimit;
+use crate::broker::subscriptions::{FilterKind, SessionId, subscription_bytes};
 use crate::mqtt::codec::{ProtocolVersion, Reason, ReasonCode, RetainHandling, SubscriptionOptions};
-use crate::mqtt::message::ApplicationMessage;
 use crate::mqtt::session::{MqttLogin, SessionStart, login_revoked};
-use crate::mqtt::topics::{MAX_CLIENT_FILTER_BYTES, estimated_bytes};
 
 /// How often old messages are removed from idle queues, and expired ones from the retained messages.
 const CLEANUP_INTERVAL_MS: i64 = 60_000;
 /// Each run of `expire` visits all sessions, so deadlines that are close together share one.
 const MIN_EXPIRY_INTERVAL_MS: i64 = 100;
+/// A will of this size is stored even if the memory for sessions is full.
+const SMALL_WILL_BYTES: usize = 1_024;
 
 impl BrokerState {
     /// Resumes or creates the session of a client that holds the lease on its client id. Also returns whether the
@@ -30,23 +33,30 @@ impl BrokerState {
         let existing = self.tenants.get(&tenant).and_then(|tenant| tenant.sessions.get(&key)).copied();
         let resumed = existing.filter(|id| self.sessions.get(id).is_some_and(|old| may_resume(old, login, now_ms)));
         let expiry_seconds = login.session_expiry_seconds.min(self.config.session_seconds);
+        let new_id = SessionId(self.last_session_id + 1);
+        // Clean sessions are limited by `limits.connections`, and an administrator must always be able to connect.
         if existing.is_none() && expiry_seconds > 0 {
-            self.reserve_persistent_session(&tenant, now_ms)?;
+            self.reserve_persistent_session(&tenant, &key.1, now_ms)?;
+            let bytes = SessionState::base_bytes(&key.1, &key.0);
+            self.reserve_memory(&MemoryRequest { tenant: &tenant, user: &key.1, session: new_id, bytes }, now_ms)?;
         }
         if let Some(replaced) = existing.filter(|_| resumed.is_none()) {
             self.delete_offline_session(replaced, now_ms);
         }
-        let id = resumed.unwrap_or_else(|| {
-            let id = SessionId(self.last_session_id + 1);
-            self.insert_session(id, SessionState::new(tenant, key.1, key.0));
-            id
-        });
+        if resumed.is_none() {
+            let session = SessionState::new(tenant, key.1, key.0, self.new_queue(new_id, 0, &[]));
+            self.insert_session(new_id, session);
+        }
+        let id = resumed.unwrap_or(new_id);
         let session = self.sessions.get_mut(&id).ok_or_else(session_removed)?;
         (session.connection, session.since_ms, session.will) = (Some(connection), now_ms, None);
         session.expiry_seconds = expiry_seconds;
-        self.writes.mark_session(id, session, None);
+        self.writes.mark_session(id, session);
+        self.memory.charge(session);
+        // A client that finds no session subscribes again.
+        let must_subscribe = std::mem::take(&mut session.has_unloaded_filters);
         let start = SessionStart {
-            is_resumed: resumed.is_some(),
+            is_resumed: resumed.is_some() && !must_subscribe,
             expiry_seconds,
             has_ordinary_topics: true,
             ..Default::default()
@@ -54,33 +64,27 @@ impl BrokerState {
         Ok((id, start, session.must_be_stored() || existing.is_some() || self.writes.will_count > 0))
     }
 
-    /// Makes sure that the tenant can have another persistent session. Clients that ask for one with a random id would
-    /// otherwise use up the limit, so the oldest session that holds nothing is removed.
-    fn reserve_persistent_session(&mut self, tenant: &Tenant, now_ms: i64) -> Result<(), Reason> {
-        let limit = self.config.sessions_per_tenant;
-        let persistent = || self.sessions_of(tenant).filter(|(_, session)| session.is_persistent());
-        if self.tenants.get(tenant).is_none_or(|tenant| tenant.sessions.len() < limit) || persistent().count() < limit {
-            return Ok(());
+    /// Stores the will of a connected client within a second, so that it can be published after a crash.
+    pub(in crate::broker) fn store_will(&mut self, id: SessionId, will: Will) {
+        let Some(session) = self.sessions.get_mut(&id) else { return };
+        let bytes = will.1.bytes();
+        if bytes > SMALL_WILL_BYTES && !self.memory.fits_sessions(bytes) {
+            return self.limits.record(SharedLimit::SessionMemory, &session.tenant, &session.user);
         }
-        let dispensable = persistent().filter(|(_, session)| session.connection.is_none() && session.is_dispensable());
-        let Some((oldest, _)) = dispensable.min_by_key(|(_, session)| session.since_ms) else {
-            let text = format!(
-                "the tenant has {limit} persistent sessions, which is the maximum (mqtt.sessions_per_tenant); raise \
-                 the limit, remove a session, or connect with a clean session"
-            );
-            return Err(Reason::new(ReasonCode::QuotaExceeded, text));
-        };
-        self.delete_offline_session(oldest, now_ms);
-        Ok(())
+        if let Some(connection) = &mut session.connection {
+            connection.will = Some(will);
+            self.writes.mark_row(id);
+            self.memory.charge(session);
+        }
     }
 
     /// Adds a new or restored session.
     pub(in crate::broker) fn insert_session(&mut self, id: SessionId, mut session: SessionState) {
-        session.access = self.access_of(&session);
+        session.set_access(self.access_of(&session));
         let tenant = self.tenants.entry(session.tenant.clone()).or_default();
         tenant.sessions.insert((session.client_id.clone(), session.user.clone()), id);
         for (filter, options) in &session.subscriptions {
-            session.filter_bytes += estimated_bytes(filter);
+            session.filter_bytes += subscription_bytes(filter);
             if let Ok(kind) = FilterKind::parse(filter) {
                 tenant.subscriptions.insert(kind, id, *options);
             }
@@ -90,14 +94,15 @@ impl BrokerState {
             }
         }
         self.last_session_id = self.last_session_id.max(id.0);
+        self.memory.charge(&mut session);
         self.sessions.insert(id, Box::new(session));
     }
 
-    /// Ends a session's connection. `will` has its delay in seconds.
+    /// Ends a session's connection.
     pub(in crate::broker) fn disconnect(
         &mut self,
         id: SessionId,
-        will: Option<(u32, ApplicationMessage)>,
+        will: Option<Will>,
         new_expiry_seconds: Option<u32>,
         now_ms: i64,
     ) {
@@ -108,13 +113,18 @@ impl BrokerState {
             session.expiry_seconds = seconds.min(self.config.session_seconds);
         }
         let will = will.filter(|_| is_logged_in);
-        session.will = will.map(|(delay, will)| (now_ms + i64::from(delay) * 1_000, Box::new(will)));
+        session.will = will.map(|(delay, will)| (now_ms + i64::from(delay) * 1_000, will));
         if !session.is_persistent() {
             return self.delete_offline_session(id, now_ms);
         }
         session.queue.disconnect();
-        self.writes.mark_session(id, session, None);
+        self.writes.mark_session(id, session);
+        self.memory.charge(session);
+        let has_stored_will = std::mem::take(&mut session.has_stored_will);
         self.publish_due_will(id, now_ms);
+        if has_stored_will {
+            self.writes.push(QueuedWrite::ForgetWill(id));
+        }
         let deadline_ms = self.sessions.get(&id).and_then(|session| session.next_deadline_ms());
         if let Some(deadline_ms) = deadline_ms.filter(|deadline_ms| *deadline_ms < self.next_expiry_ms) {
             self.next_expiry_ms = deadline_ms;
@@ -125,7 +135,8 @@ impl BrokerState {
     fn publish_due_will(&mut self, id: SessionId, now_ms: i64) {
         let Some(session) = self.sessions.get_mut(&id) else { return };
         if let Some((_, will)) = session.will.take_if(|(due_ms, _)| *due_ms <= now_ms) {
-            self.writes.mark_session(id, session, None);
+            self.writes.mark_session(id, session);
+            self.memory.charge(session);
             self.publish_will(id, *will, now_ms);
         }
     }
@@ -135,13 +146,19 @@ impl BrokerState {
         if let Some((_, will)) = self.sessions.get_mut(&id).and_then(|session| session.will.take()) {
             self.publish_will(id, *will, now_ms);
         }
-        let Some(session) = self.sessions.remove(&id) else { return };
+        let Some(mut session) = self.sessions.remove(&id) else { return };
+        self.memory.release(&mut session);
         if let Some(tenant) = self.tenants.get_mut(&session.tenant) {
             session.subscriptions.keys().for_each(|filter| tenant.subscriptions.remove(filter, id));
             tenant.sessions.remove(&(session.client_id.clone(), session.user.clone()));
         }
-        if session.must_be_stored() {
+        if session.must_be_stored() || session.has_stored_will {
             self.writes.mark_session_deleted(id);
+        } else {
+            self.writes.dirty.sessions.remove(&id);
+        }
+        if session.has_stored_will {
+            self.writes.push(QueuedWrite::ForgetWill(id));
         }
     }
 
@@ -156,7 +173,7 @@ impl BrokerState {
         // Its first commit may still be running.
         session.has_row |= session.is_persistent();
         session.expiry_seconds = 0;
-        self.writes.mark_session(id, session, None);
+        self.writes.mark_session(id, session);
     }
 
     /// Applies a change of a user's roles, permissions or password, or its removal.
@@ -168,7 +185,8 @@ impl BrokerState {
         let sessions = self.sessions_of(tenant).filter(|(_, session)| *session.user == *user);
         for (id, access) in sessions.map(|(id, session)| (id, self.access_of(session))).collect::<Vec<_>>() {
             let Some(session) = self.sessions.get_mut(&id) else { continue };
-            session.access = access;
+            session.set_access(access);
+            self.memory.charge(session);
             if let Some(connection) =
                 session.connection.as_ref().filter(|connection| connection.login.principal().is_none())
             {
@@ -187,6 +205,7 @@ impl BrokerState {
             let dropped = session.queue.drop_older_than(cutoff_ms);
             session.count_drops(&mut self.drops, DropReason::QueueAge, dropped);
             self.writes.mark_progress(*id, session);
+            self.memory.charge(session);
             if session.next_deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now_ms) {
                 due.push((*id, session.expires_ms().is_some_and(|expires_ms| expires_ms <= now_ms)));
             }
@@ -204,37 +223,52 @@ impl BrokerState {
         self.next_expiry_ms = deadlines.fold(next_cleanup_ms, i64::min).max(now_ms + MIN_EXPIRY_INTERVAL_MS);
     }
 
-    /// Adds or replaces a subscription. `name` is the filter as the client wrote it.
+    /// Checks that a session may have a subscription, and makes space for a new one.
+    fn admit_subscription(
+        &mut self,
+        id: SessionId,
+        (name, kind): (&str, FilterKind<'_>),
+        now_ms: i64,
+    ) -> Result<(), Reason> {
+        let session = self.sessions.get(&id).filter(|session| !session.is_evicted).ok_or_else(session_removed)?;
+        if matches!(kind, FilterKind::Ordinary { filter, .. } if !session.access.may_receive(filter)) {
+            let command = format!("tidegate mqtt allow {} --subscribe FILTER", session.user);
+            let text = format!("the user may not subscribe to this filter; allow it with: {command}");
+            return Err(Reason::new(ReasonCode::NotAuthorized, text));
+        }
+        if session.subscriptions.contains_key(name) {
+            return Ok(());
+        }
+        let limit = self.config.subscriptions_per_client;
+        if session.subscriptions.len() >= limit {
+            let text = format!("a client can have at most {limit} subscriptions (mqtt.subscriptions_per_client)");
+            return Err(Reason::new(ReasonCode::QuotaExceeded, text));
+        }
+        let (tenant, user) = (session.tenant.clone(), session.user.clone());
+        let request = MemoryRequest { tenant: &tenant, user: &user, session: id, bytes: subscription_bytes(name) };
+        self.reserve_memory(&request, now_ms)
+    }
+
+    /// Adds or replaces a subscription, and returns its previous options. `name` is the filter as the client wrote it.
     pub(in crate::broker) fn subscribe(
         &mut self,
         id: SessionId,
         (name, kind): (&str, FilterKind<'_>),
         options: SubscriptionOptions,
         retain_handling: RetainHandling,
-    ) -> Result<(), Reason> {
+        now_ms: i64,
+    ) -> Result<Option<SubscriptionOptions>, Reason> {
+        self.admit_subscription(id, (name, kind), now_ms)?;
         let session = self.sessions.get_mut(&id).ok_or_else(session_removed)?;
         let tenant = self.tenants.get_mut(&session.tenant).ok_or_else(session_removed)?;
-        if matches!(kind, FilterKind::Ordinary { filter, .. } if !session.access.may_receive(filter)) {
-            let command = format!("tidegate mqtt allow {} --subscribe FILTER", session.user);
-            let text = format!("the user may not subscribe to this filter; allow it with: {command}");
-            return Err(Reason::new(ReasonCode::NotAuthorized, text));
-        }
-        if !session.subscriptions.contains_key(name) {
-            let (limit, bytes) = (self.config.subscriptions_per_client, session.filter_bytes + estimated_bytes(name));
-            if session.subscriptions.len() >= limit {
-                let text = format!("a client can have at most {limit} subscriptions (mqtt.subscriptions_per_client)");
-                return Err(Reason::new(ReasonCode::QuotaExceeded, text));
-            }
-            if bytes > MAX_CLIENT_FILTER_BYTES {
-                let text = "the client's filters have too many levels in total; use fewer filters, with wildcards";
-                return Err(Reason::new(ReasonCode::QuotaExceeded, text));
-            }
-            session.filter_bytes = bytes;
-        }
         let previous = session.subscriptions.insert(name.into(), options);
+        if previous.is_none() {
+            session.filter_bytes += subscription_bytes(name);
+            self.memory.charge(session);
+        }
         if previous != Some(options) {
             tenant.subscriptions.insert(kind, id, options);
-            self.writes.mark_session(id, session, Some(name));
+            self.writes.mark_subscription(id, session, name, previous.is_none());
         }
         let wants_retained = retain_handling == RetainHandling::Always
             || (retain_handling == RetainHandling::IfNew && previous.is_none());
@@ -246,10 +280,26 @@ impl BrokerState {
             session.retained_scans.push_back(RetainedScan { filter: name.into(), options, until, after: None });
             if options.qos > 0 && session.is_persistent() && tenant.retained.count() > 0 {
                 session.awaiting_retained.insert(name.into());
-                self.writes.mark_session(id, session, None);
+                self.writes.mark_session(id, session);
             }
         }
-        Ok(())
+        Ok(previous)
+    }
+
+    /// Undoes a subscription that was not acknowledged. `previous` is the result of [`BrokerState::subscribe`].
+    pub(in crate::broker) fn revert_subscription(
+        &mut self,
+        id: SessionId,
+        name: &str,
+        previous: Option<SubscriptionOptions>,
+        now_ms: i64,
+    ) {
+        if let (Some(options), Ok(kind)) = (previous, FilterKind::parse(name)) {
+            // This fails only if the session has ended or lost its permission.
+            let _ = self.subscribe(id, (name, kind), options, RetainHandling::Never, now_ms);
+        } else {
+            self.unsubscribe(id, name);
+        }
     }
 
     /// Removes a subscription. Returns whether it existed. Messages that are already queued are still delivered.
@@ -258,13 +308,14 @@ impl BrokerState {
         if session.subscriptions.remove(name).is_none() {
             return false;
         }
-        session.filter_bytes -= estimated_bytes(name);
+        session.filter_bytes -= subscription_bytes(name);
+        self.memory.charge(session);
         session.awaiting_retained.remove(name);
         session.retained_scans.retain(|scan| *scan.filter != *name);
         if let Some(tenant) = self.tenants.get_mut(&session.tenant) {
             tenant.subscriptions.remove(name, id);
         }
-        self.writes.mark_session(id, session, Some(name));
+        self.writes.mark_subscription(id, session, name, false);
         true
     }
 }

@@ -6,14 +6,19 @@ use super::{BrokerState, session_removed};
 use crate::base::message::Tenant;
 use crate::base::telemetry::{LogThrottle, RefusalReason, RefusedPublication};
 use crate::broker::drops::DropReason;
-use crate::broker::durable_subscribers::{DurableSubscriber, Publisher};
+use crate::broker::durable_subscribers::Publisher;
 use crate::broker::pending_writes::{QueuedWrite, RoutedMessage};
-use crate::broker::queue::{QueuedMessage, StoredMessage};
+use crate::broker::queue::{ENTRY_MEMORY_BYTES, message_memory_bytes};
+use crate::broker::released_rows::StoredMessage;
+use crate::broker::retained::RetainedOrigin;
 use crate::broker::subscriptions::SessionId;
 use crate::mqtt::codec::{AckType, PacketAck, Reason, ReasonCode};
 use crate::mqtt::message::ApplicationMessage;
 use crate::mqtt::session::SessionEvent;
 use crate::mqtt::topics::check_name;
+
+/// Replaces `mqtt.in_flight` while the memory for sessions is full.
+const MIN_IN_FLIGHT: usize = 4;
 
 static REFUSAL_LOG_THROTTLE: LazyLock<LogThrottle> = LazyLock::new(|| LogThrottle::new(5));
 
@@ -25,85 +30,148 @@ impl BrokerState {
         message: ApplicationMessage,
     ) -> Result<RoutedMessage, Reason> {
         let session = self.sessions.get(&id).ok_or_else(session_removed)?;
-        let publisher = Publisher { user: session.user.clone(), client_id: session.client_id.clone() };
-        let recent_limits = self.recent_limits.map(|limits| limits.share(self.tenants.len()));
-        let tenant = self.tenants.get_mut(&session.tenant).ok_or_else(session_removed)?;
-        let mut durable_subscribers: Vec<Arc<dyn DurableSubscriber>> = Vec::new();
-        let refusal = if let Err(error) = check_name(&message.topic) {
-            Some((RefusalReason::UnknownTopic, ReasonCode::TopicNameInvalid, format!("the topic is invalid: {error}")))
-        } else if !session.access.may_publish(&message.topic) {
+        if let Err(error) = check_name(&message.topic) {
+            let reason = Reason::new(ReasonCode::TopicNameInvalid, format!("the topic is invalid: {error}"));
+            return Err(self.refuse(id, &message, RefusalReason::UnknownTopic, reason));
+        }
+        if !session.access.may_publish(&message.topic) {
             let command = format!("tidegate mqtt allow {} --publish FILTER", session.user);
             let text = format!("the user may not publish to this topic; allow it with: {command}");
-            Some((RefusalReason::Forbidden, ReasonCode::NotAuthorized, text))
-        } else if message.retain && !tenant.retained.has_capacity_for(&message, self.config.retained_bytes) {
-            let text = "the retained messages have reached mqtt.retained_bytes; delete some, or raise the limit";
-            Some((RefusalReason::LatestFull, ReasonCode::QuotaExceeded, text.to_owned()))
-        } else {
-            tenant
-                .durable_subscribers
-                .for_each_match(&message.topic, &mut |found| durable_subscribers.extend_from_slice(found));
-            let text = durable_subscribers.iter().find_map(|subscriber| subscriber.refusal(&message, &publisher));
-            text.map(|text| (RefusalReason::TopicFull, ReasonCode::QuotaExceeded, text))
-        };
-        if let Some((reason, code, text)) = refusal {
-            report_refusal(&session.tenant, &session.client_id, &message, reason, &text);
-            return Err(Reason::new(code, text));
+            return Err(self.refuse(
+                id,
+                &message,
+                RefusalReason::Forbidden,
+                Reason::new(ReasonCode::NotAuthorized, text),
+            ));
         }
+        let mut routed = RoutedMessage {
+            tenant: session.tenant.clone(),
+            receivers: Vec::new(),
+            durable_subscribers: Vec::new(),
+            publisher: Publisher { user: session.user.clone(), client_id: session.client_id.clone() },
+            qos_2_id: None,
+            match_count: 0,
+            is_status: message.retain && session.connected_will().is_some_and(|(_, will)| will.topic == message.topic),
+            message: Arc::new(message),
+        };
+        if routed.message.retain {
+            self.retain(id, &mut routed)?;
+        } else {
+            self.find_durable_subscribers(id, &mut routed)?;
+        }
+        let recent_limits = self.recent_limits.map(|limits| limits.share(self.tenants.len()));
+        let tenant = self.tenants.get_mut(&routed.tenant).ok_or_else(session_removed)?;
         self.counters.received.increment(1);
         tenant.published += 1;
-        let message = Arc::new(message);
-        if message.retain {
-            tenant.retained.put(&message);
-            self.writes.mark_retained(&session.tenant, message.topic.clone());
-        }
+        let message = &routed.message;
         let availability = |id| self.sessions.get(&id)?.availability(&message.topic);
-        let receivers = tenant.subscriptions.receivers_of(&message, id, availability);
+        (routed.receivers, routed.match_count) = tenant.subscriptions.receivers_of(message, id, availability);
         if let Some(limits) = recent_limits {
-            tenant.recent.record(&message, &session.client_id, limits);
+            tenant.recent.record(message, &routed.publisher.client_id, limits);
             // A tenant's first message makes the shares of the others smaller.
             if tenant.recent.sequence() == 1 {
                 self.tenants.values_mut().for_each(|tenant| tenant.recent.trim(limits));
             }
         }
-        let tenant = session.tenant.clone();
-        Ok(RoutedMessage { tenant, message, receivers, durable_subscribers, publisher, qos_2_id: None })
+        Ok(routed)
+    }
+
+    /// Adds the inputs that match, unless one of them refuses the message.
+    fn find_durable_subscribers(&self, id: SessionId, routed: &mut RoutedMessage) -> Result<(), Reason> {
+        let RoutedMessage { tenant, message, durable_subscribers, publisher, .. } = routed;
+        let subscribers = &self.tenants.get(tenant).ok_or_else(session_removed)?.durable_subscribers;
+        subscribers.for_each_match(&message.topic, &mut |found| durable_subscribers.extend_from_slice(found));
+        let refusal = durable_subscribers.iter().find_map(|subscriber| subscriber.refusal(message, publisher));
+        let Some(text) = refusal else { return Ok(()) };
+        Err(self.refuse(id, message, RefusalReason::TopicFull, Reason::new(ReasonCode::QuotaExceeded, text)))
+    }
+
+    /// Replaces the topic's retained message, and adds the inputs unless they already have it.
+    fn retain(&mut self, id: SessionId, routed: &mut RoutedMessage) -> Result<(), Reason> {
+        let message = routed.message.clone();
+        if let Some(text) = self.retained_refusal(id, &message) {
+            let reason = Reason::new(ReasonCode::QuotaExceeded, text);
+            return Err(self.refuse(id, &message, RefusalReason::LatestFull, reason));
+        }
+        let user = routed.publisher.user.clone();
+        let previous = self.tenants.get(&routed.tenant).and_then(|tenant| tenant.retained.entry(&message.topic));
+        let connection = self.sessions.get_mut(&id).and_then(|session| session.connection.as_mut());
+        let class = connection.map(|connection| connection.replays.classify(&message, &user, previous));
+        let class = class.unwrap_or_default();
+        let mut awaits_inputs = previous.is_some_and(|previous| previous.awaits_inputs());
+        if !class.is_replay {
+            self.find_durable_subscribers(id, routed)?;
+            awaits_inputs = !routed.durable_subscribers.is_empty();
+        }
+        let tenant = self.tenants.get_mut(&routed.tenant).ok_or_else(session_removed)?;
+        let origin = RetainedOrigin { user, stays_connected: class.stays_connected, awaits_inputs };
+        let replaced = tenant.retained.put(&message, origin);
+        self.writes.mark_retained(&routed.tenant, message.topic.clone());
+        // If queues still hold the replaced message, it now counts towards their limit.
+        if let Some(replaced) = replaced.filter(|replaced| Arc::strong_count(&replaced.message) > 1) {
+            self.memory.message_bytes += message_memory_bytes(&replaced.message);
+        }
+        Ok(())
+    }
+
+    /// Counts and logs a refused publication, and returns the reason for the client.
+    fn refuse(
+        &self,
+        publisher: SessionId,
+        message: &ApplicationMessage,
+        kind: RefusalReason,
+        reason: Reason,
+    ) -> Reason {
+        if let Some(session) = self.sessions.get(&publisher) {
+            report_refusal(&session.tenant, &session.client_id, message, kind, &reason.text);
+        }
+        reason
     }
 
     /// Counts a publication whose payload was discarded, and returns the reason for the client.
     pub(in crate::broker) fn refuse_oversized(&self, publisher: SessionId, message: &ApplicationMessage) -> Reason {
         let text = format!("the payload is larger than {} bytes (mqtt.payload_bytes)", self.config.payload_bytes);
-        if let Some(session) = self.sessions.get(&publisher) {
-            report_refusal(&session.tenant, &session.client_id, message, RefusalReason::TooLarge, &text);
-        }
-        Reason::new(ReasonCode::QuotaExceeded, text)
+        self.refuse(publisher, message, RefusalReason::TooLarge, Reason::new(ReasonCode::QuotaExceeded, text))
     }
 
     /// The will is queued even if it needs no commit, so that it follows the client's other publications.
     pub(super) fn publish_will(&mut self, publisher: SessionId, will: ApplicationMessage, now_ms: i64) {
         if let Ok(routed) = self.route_publication(publisher, ApplicationMessage { time_ms: now_ms, ..will }) {
-            self.writes.push(QueuedWrite::Will(routed));
+            self.writes.push(QueuedWrite::Will(RoutedMessage { is_status: true, ..routed }));
         }
     }
 
     /// Adds a message to the queues of its receivers. `stored` is its row, if it has one.
     pub(in crate::broker) fn deliver(&mut self, routed: RoutedMessage, stored: Option<&Arc<StoredMessage>>) {
-        for receiver in routed.receivers {
+        let RoutedMessage { message, receivers, match_count, .. } = routed;
+        let entry_bytes = receivers.len() * ENTRY_MEMORY_BYTES + match_count * size_of::<u32>();
+        for receiver in receivers {
             // During the commit, the session may have ended or gone offline.
             let Some(session) = self.sessions.get_mut(&receiver.session) else { continue };
-            if session.connection.is_none() && receiver.options.qos == 0 {
+            let is_connected = session.connection.is_some();
+            if !is_connected && receiver.options.qos == 0 {
                 continue;
             }
-            let (cached, stored) = (Some(routed.message.clone()), stored.filter(|_| receiver.is_durable).cloned());
-            session
-                .queue
-                .push(QueuedMessage { cached, stored, options: receiver.options }, session.connection.is_some());
-            let dropped = session.queue.drop_excess(self.config.queue_bytes);
+            session.queue.push(&message, stored.filter(|_| receiver.is_durable), receiver.options, is_connected);
+            let dropped = session.queue.drop_excess();
             session.count_drops(&mut self.drops, DropReason::QueueFull, dropped);
             self.writes.mark_progress(receiver.session, session);
-            if let Some(connection) = &session.connection {
-                connection.signals.waker.wake();
+            if is_connected {
+                session.wake();
+            } else {
+                self.memory.charge(session);
             }
         }
+        let is_in_memory = Arc::strong_count(&message) > 1 && entry_bytes > 0;
+        let bytes = if is_in_memory { entry_bytes + message_memory_bytes(&message) } else { 0 };
+        // A measurement divides a message among those that hold it, so only the queues must.
+        drop(message);
+        self.add_message_memory(bytes);
+    }
+
+    fn max_in_flight(&self) -> usize {
+        let configured = self.config.in_flight.into();
+        if self.memory.fits_sessions(0) { configured } else { MIN_IN_FLIGHT.min(configured) }
     }
 
     pub(super) fn queue_cutoff_ms(&self, now_ms: i64) -> i64 {
@@ -114,7 +182,7 @@ impl BrokerState {
     pub(in crate::broker) fn can_send(&self, id: SessionId, quota: usize) -> bool {
         let session = self.sessions.get(&id);
         session.is_some_and(|session| {
-            session.needs_retained_scan() || session.queue.can_send(session.window(quota, &self.config))
+            session.needs_retained_scan() || session.queue.can_send(session.window(quota, self.max_in_flight()))
         })
     }
 
@@ -128,13 +196,14 @@ impl BrokerState {
         events: &mut Vec<SessionEvent>,
     ) -> usize {
         let (cutoff_ms, first_event) = (self.queue_cutoff_ms(now_ms), events.len());
+        let max_in_flight = self.max_in_flight();
         let Some(session) = self.sessions.get_mut(&id) else { return 0 };
         if session.needs_retained_scan()
             && let Some(tenant) = self.tenants.get(&session.tenant)
         {
             session.scan_retained(&tenant.retained, now_ms);
         }
-        let window = session.window(quota, &self.config);
+        let window = session.window(quota, max_in_flight);
         let too_old = session.queue.drop_older_than(cutoff_ms);
         let (mut expired, mut forbidden, may_resend) = (0, 0, session.is_persistent());
         let admit = |message: &ApplicationMessage| {
@@ -148,6 +217,7 @@ impl BrokerState {
         session.count_drops(&mut self.drops, DropReason::MessageExpired, expired);
         session.count_drops(&mut self.drops, DropReason::Forbidden, forbidden);
         self.writes.mark_progress(id, session);
+        self.memory.charge(session);
         let deliveries = events[first_event..].iter().filter(|event| matches!(event, SessionEvent::Delivery(_)));
         self.counters.sent.increment(deliveries.count() as u64);
         session.queue.used_quota()
@@ -168,6 +238,7 @@ impl BrokerState {
             Ok(())
         });
         self.writes.mark_progress(id, session);
+        self.memory.charge(session);
         applied.map(|()| (unknown, session.queue.used_quota()))
     }
 

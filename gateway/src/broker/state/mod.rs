@@ -1,6 +1,7 @@
 //! The broker's state in memory, and the rules that change it. It does no I/O, and callers pass in the time.
 
 mod lifecycle;
+mod limits;
 mod messages;
 
 use std::collections::{BTreeMap, HashMap};
@@ -8,12 +9,16 @@ use std::sync::Arc;
 
 use metrics::{Counter, counter};
 
+use super::budgets::{DiskBudget, MemoryBudget};
 use super::drops::DropStatistics;
 use super::pending_writes::PendingWrites;
 use super::permissions::{TopicAccess, TopicPermissions};
+use super::queue::{InFlightRecord, SessionQueue, WaitingMessages};
 use super::recent::{RecentLimits, RecentMessages};
-use super::retained::RetainedMessages;
+use super::released_rows::RowSize;
+use super::retained::{RetainedMessage, RetainedMessages};
 use super::session_state::SessionState;
+use super::shared_limits::LimitStatistics;
 use super::subscriptions::{SessionId, SubscriptionTree};
 use crate::access::{Authenticator, Role};
 use crate::base::config::MqttConfig;
@@ -21,7 +26,6 @@ use crate::base::fast_hash::FastHashMap;
 use crate::base::message::Tenant;
 use crate::broker::durable_subscribers::DurableSubscriber;
 use crate::mqtt::codec::{Reason, ReasonCode};
-use crate::mqtt::message::ApplicationMessage;
 use crate::mqtt::topics::TopicTree;
 
 /// A client id and a user name. Including the user keeps one user from taking over another's session.
@@ -55,25 +59,42 @@ pub(super) struct BrokerState {
     pub(super) sessions: FastHashMap<SessionId, Box<SessionState>>,
     /// An id is not reused while a stored message may name it as a receiver.
     pub(super) last_session_id: i64,
-    /// When [`BrokerState::expire`] must run next.
+    /// The highest id that a row of `mqtt_message` has had.
+    pub(super) last_message_id: i64,
+    /// When [`BrokerState::expire`] must run next. The first run is started by the gateway.
     pub(super) next_expiry_ms: i64,
     pub(super) writes: PendingWrites,
+    pub(super) memory: MemoryBudget,
+    pub(super) disk: DiskBudget,
+    /// The session that was last refused memory, and until when that answer is repeated.
+    last_refusal: Option<(SessionId, i64)>,
     pub(super) drops: DropStatistics,
+    pub(super) limits: LimitStatistics,
     pub(super) counters: BrokerCounters,
 }
 
 impl BrokerState {
-    pub(super) fn new(config: MqttConfig, recent_limits: Option<RecentLimits>, auth: Authenticator) -> Self {
+    pub(super) fn new(
+        config: MqttConfig,
+        disk: DiskBudget,
+        recent_limits: Option<RecentLimits>,
+        auth: Authenticator,
+    ) -> Self {
         Self {
+            memory: MemoryBudget::new(&config),
+            disk,
+            last_refusal: None,
             config,
             recent_limits,
             auth,
             tenants: HashMap::new(),
             sessions: FastHashMap::default(),
             last_session_id: 0,
-            next_expiry_ms: 0,
+            last_message_id: 0,
+            next_expiry_ms: i64::MAX,
             writes: PendingWrites::default(),
             drops: DropStatistics::new(),
+            limits: LimitStatistics::new(),
             counters: BrokerCounters {
                 received: counter!("tidegate_mqtt_messages_received_total"),
                 sent: counter!("tidegate_mqtt_messages_sent_total"),
@@ -88,8 +109,39 @@ impl BrokerState {
         ids.filter_map(|id| Some((*id, &**self.sessions.get(id)?)))
     }
 
-    pub(super) fn retained_message(&self, tenant: &Tenant, topic: &str) -> Option<&ApplicationMessage> {
-        Some(self.tenants.get(tenant)?.retained.get(topic)?)
+    pub(super) fn retained_message(&self, tenant: &Tenant, topic: &str) -> Option<&RetainedMessage> {
+        self.tenants.get(tenant)?.retained.entry(topic)
+    }
+
+    /// Creates the queue of a session, with the progress that it has stored.
+    pub(super) fn new_queue(&self, id: SessionId, sent_through: i64, in_flight: &[InFlightRecord]) -> SessionQueue {
+        let waiting = WaitingMessages::new(id, self.writes.released.clone(), self.config.queue_bytes, sent_through);
+        SessionQueue::new(waiting, in_flight)
+    }
+
+    fn needs_row(&self, session: SessionId, row_id: i64) -> bool {
+        self.sessions.get(&session).is_some_and(|session| session.queue.needs_row(row_id))
+    }
+
+    /// Whether rows may have become unneeded. A row that was handed over to a session that still needs it has not.
+    pub(super) fn has_rows_to_sweep(&mut self) -> bool {
+        let mut released = self.writes.released.lock();
+        for (id, holder) in std::mem::take(&mut released.handed_over) {
+            if !self.needs_row(holder, id) {
+                released.to_sweep.insert(id..=id);
+            }
+        }
+        !released.to_sweep.is_empty()
+    }
+
+    /// Schedules the deletion of the rows that none of their receivers needs.
+    pub(super) fn release_unneeded_rows(&mut self, rows: &[(RowSize, Vec<SessionId>)]) {
+        for (row, receivers) in rows {
+            if !receivers.iter().any(|session| self.needs_row(*session, row.0)) {
+                self.writes.released.lock().unneeded.push(*row);
+                self.writes.schedule();
+            }
+        }
     }
 
     /// What a session may do, according to its user's current roles and permissions.

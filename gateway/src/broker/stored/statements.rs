@@ -4,10 +4,14 @@ use std::sync::LazyLock;
 
 use prost::Message;
 
-use super::encoding::{InFlightList, ReceiverList, ReceiverRecord, encode_options};
+use super::encoding::{
+    InFlightList, ReceiverList, ReceiverRecord, RetainedOriginRecord, encode_options, row_disk_bytes,
+};
 use crate::base::message::Tenant;
 use crate::broker::pending_writes::RoutedMessage;
 use crate::broker::permissions::TopicPermissions;
+use crate::broker::released_rows::{RowSize, RowSummary};
+use crate::broker::retained::RetainedMessage;
 use crate::broker::session_state::SessionState;
 use crate::broker::subscriptions::{Receiver, SessionId};
 use crate::mqtt::codec::SubscriptionOptions;
@@ -23,11 +27,13 @@ fn text(text: &str) -> Value {
 }
 
 pub(in crate::broker) fn put_session(id: SessionId, session: &SessionState) -> Statement {
-    let (sent_through, messages) = session.queue.progress();
+    // The row of a clean session only holds its will.
+    let (sent_through, messages) = if session.must_be_stored() { session.queue.progress() } else { (0, Vec::new()) };
     let awaiting_retained = session.awaiting_retained.iter().map(ToString::to_string).collect();
-    let (will_due, will) = match &session.will {
-        Some((due_ms, will)) => (Value::Int(*due_ms), blob(&**will)),
-        None => (Value::Null, Value::Null),
+    let (will_due, will_delay_seconds, will) = match (&session.will, session.connected_will()) {
+        (Some((due_ms, will)), _) => (Value::Int(*due_ms), 0, blob(&**will)),
+        (None, Some((delay_seconds, will))) => (Value::Null, *delay_seconds, blob(&**will)),
+        (None, None) => (Value::Null, 0, Value::Null),
     };
     Statement {
         sql: "INSERT OR REPLACE INTO mqtt_session(id, tenant, user, client_id, expiry_seconds, disconnected, will_due,
@@ -42,7 +48,7 @@ pub(in crate::broker) fn put_session(id: SessionId, session: &SessionState) -> S
             will_due,
             will,
             Value::Int(sent_through),
-            blob(&InFlightList { messages, awaiting_retained }),
+            blob(&InFlightList { messages, awaiting_retained, will_delay_seconds }),
         ],
     }
 }
@@ -79,11 +85,35 @@ pub(in crate::broker) fn delete_qos_2_id(id: SessionId, packet_id: u16) -> State
     Statement { sql: "DELETE FROM mqtt_received WHERE session = ? AND packet_id = ?", values }
 }
 
-pub(in crate::broker) fn put_retained(tenant: &Tenant, message: &ApplicationMessage) -> Statement {
+/// Writes a topic's current message. `published` is a message that the same change stores for its inputs.
+pub(in crate::broker) fn put_retained(
+    tenant: &Tenant,
+    retained: &RetainedMessage,
+    published: Option<&ApplicationMessage>,
+) -> Statement {
+    let is_published = published.is_some_and(|published| published.payload == retained.message.payload);
+    let origin = RetainedOriginRecord {
+        user: retained.user().to_owned(),
+        stays_connected: retained.stays_connected,
+        awaits_inputs: retained.awaits_inputs() && !is_published,
+    };
+    put_retained_row(tenant, &retained.message, &origin)
+}
+
+/// Writes a publication as its topic's retained message, in the change that stores it for its inputs.
+pub(in crate::broker) fn put_retained_publication(routed: &RoutedMessage) -> Statement {
+    let origin = RetainedOriginRecord { user: routed.publisher.user.to_string(), ..RetainedOriginRecord::default() };
+    put_retained_row(&routed.tenant, &routed.message, &origin)
+}
+
+fn put_retained_row(tenant: &Tenant, message: &ApplicationMessage, origin: &RetainedOriginRecord) -> Statement {
+    let mut encoded = Vec::with_capacity(message.encoded_len() + origin.encoded_len());
+    let appended = message.encode(&mut encoded).and_then(|()| origin.encode(&mut encoded));
+    appended.expect("invariant: a vector grows as needed");
     Statement {
         sql: "INSERT INTO mqtt_retained(tenant, topic, message) VALUES (?, ?, ?)
               ON CONFLICT DO UPDATE SET message = excluded.message",
-        values: vec![text(tenant.as_str()), text(&message.topic), blob(message)],
+        values: vec![text(tenant.as_str()), text(&message.topic), Value::Blob(encoded.into())],
     }
 }
 
@@ -105,36 +135,52 @@ pub(in crate::broker) fn delete_permissions(tenant: &Tenant, user: &str) -> Stat
     Statement { sql: "DELETE FROM mqtt_permission WHERE tenant = ? AND user = ?", values }
 }
 
-/// Inserts messages with their ids, several per statement where possible.
-pub(in crate::broker) fn insert_messages(messages: &[(i64, &RoutedMessage)]) -> impl Iterator<Item = Statement> {
+/// The values of a row of `mqtt_message`.
+pub(in crate::broker) type MessageRow = [Value; 4];
+
+/// Inserts messages, several per statement where possible.
+pub(in crate::broker) fn insert_messages(rows: Vec<MessageRow>) -> impl Iterator<Item = Statement> {
     const ROWS_PER_INSERT: usize = 16;
     // OR FAIL avoids SQLite's statement journal. It is safe because any error rolls back the whole transaction.
     const INSERT_ONE: &str = "INSERT OR FAIL INTO mqtt_message(id, time, receivers, message) VALUES (?, ?, ?, ?)";
     static INSERT_MANY: LazyLock<String> =
         LazyLock::new(|| INSERT_ONE.to_owned() + &", (?, ?, ?, ?)".repeat(ROWS_PER_INSERT - 1));
-    let (chunks, rest) = messages.as_chunks::<ROWS_PER_INSERT>();
-    let chunks = chunks
-        .iter()
-        .map(|chunk| Statement { sql: &INSERT_MANY, values: chunk.iter().flat_map(message_row).collect() });
-    chunks.chain(rest.iter().map(|message| Statement { sql: INSERT_ONE, values: message_row(message).into() }))
+    let mut rows = rows.into_iter();
+    std::iter::from_fn(move || {
+        if rows.len() < ROWS_PER_INSERT {
+            return Some(Statement { sql: INSERT_ONE, values: rows.next()?.into() });
+        }
+        Some(Statement { sql: &INSERT_MANY, values: rows.by_ref().take(ROWS_PER_INSERT).flatten().collect() })
+    })
 }
 
-fn message_row((id, RoutedMessage { message, receivers, .. }): &(i64, &RoutedMessage)) -> [Value; 4] {
-    let record = |Receiver { session, options, .. }: &Receiver| ReceiverRecord {
+pub(in crate::broker) fn message_row(id: i64, routed: &RoutedMessage) -> (MessageRow, RowSummary) {
+    let record = |Receiver { session, options, gap, .. }: &Receiver| ReceiverRecord {
         session: session.0,
         is_qos_2: options.qos == 2,
         retain: options.retain,
         subscription_ids: options.subscription_ids.to_vec(),
+        gap: *gap,
     };
-    let receivers = receivers.iter().filter(|receiver| receiver.is_durable).map(record).collect();
-    let receivers = ReceiverList { receivers, message_bytes: message.bytes() as u64 };
-    [Value::Int(*id), Value::Int(message.time_ms), blob(&receivers), blob(&**message)]
+    let message = &*routed.message;
+    let receivers = routed.receivers.iter().filter(|receiver| receiver.is_durable).map(record).collect();
+    let list = ReceiverList { receivers, message_bytes: message.bytes() as u64 };
+    let (list_blob, message_blob) = (list.encode_to_vec(), message.encode_to_vec());
+    let summary = RowSummary {
+        id,
+        time_ms: message.time_ms,
+        message_bytes: message.bytes() as u32,
+        disk_bytes: row_disk_bytes(list_blob.len() + message_blob.len()),
+        receiver_count: list.receivers.len() as u32,
+    };
+    let (list_blob, message_blob) = (Value::Blob(list_blob.into()), Value::Blob(message_blob.into()));
+    ([Value::Int(id), Value::Int(message.time_ms), list_blob, message_blob], summary)
 }
 
-/// Deletes the messages with these sorted ids.
-pub(in crate::broker) fn delete_messages(ids: &[i64]) -> impl Iterator<Item = Statement> {
-    ids.chunk_by(|id, next| id + 1 == *next).map(|run| Statement {
+/// Deletes these rows, which are sorted by id.
+pub(in crate::broker) fn delete_messages(rows: &[RowSize]) -> impl Iterator<Item = Statement> {
+    rows.chunk_by(|row, next| row.0 + 1 == next.0).map(|run| Statement {
         sql: "DELETE FROM mqtt_message WHERE id BETWEEN ? AND ?",
-        values: vec![Value::Int(run[0]), Value::Int(run[run.len() - 1])],
+        values: vec![Value::Int(run[0].0), Value::Int(run[run.len() - 1].0)],
     })
 }

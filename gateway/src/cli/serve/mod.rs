@@ -159,6 +159,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     tokio::spawn(supervised("store growth", store_forecast::record_growth(app.cumulocity.clone())));
     tokio::spawn(supervised("canaries", canary::roll_back_failing_canaries(app.clone())));
     app.ngsi.start();
+    app.broker.publish_due_wills();
     let stop = app.dsh.closing.clone();
     let router = routes::router(&app);
     remove_temporary_consumers(&app.cumulocity).await;

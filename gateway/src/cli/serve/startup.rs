@@ -153,10 +153,6 @@ pub(super) async fn start_components(
     ));
     let retention = RetentionTask::new(&config.retention, readers.clone(), writer.clone(), clock.clone());
     tokio::spawn(supervised("retention", retention.run(stopping.clone())));
-    if config.retention.when_full == FullStorePolicy::DeleteOldest {
-        let eviction = Eviction { store: readers.clone(), writer: writer.clone(), limits: config.store.clone() };
-        tokio::spawn(supervised("eviction", eviction.run(stopping.clone())));
-    }
     tokio::spawn(compile_ahead(plugins.clone(), stopping.clone()));
     tokio::spawn(supervised(
         "plugin quarantine",
@@ -259,6 +255,16 @@ pub(super) async fn start_components(
     let (cumulocity, dsh) = (Arc::new(cumulocity), Arc::new(dsh));
     cumulocity.push_manager.set_uplink_factory(Arc::new(CumulocityUplinks::new(&cumulocity, base_url)));
     cumulocity.push_manager.resume(&cumulocity.store).await?;
+    if cumulocity.config.retention.when_full == FullStorePolicy::DeleteOldest {
+        let eviction = Eviction {
+            store: cumulocity.store.clone(),
+            writer: cumulocity.writer.clone(),
+            limits: cumulocity.config.store.clone(),
+            broker: cumulocity.broker.clone(),
+            topics: cumulocity.topics.clone(),
+        };
+        tokio::spawn(supervised("eviction", eviction.run(cumulocity.stopping.clone())));
+    }
     let input_context = InputContext {
         app: cumulocity.clone(),
         dsh: dsh.clone(),

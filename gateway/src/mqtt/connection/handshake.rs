@@ -130,6 +130,9 @@ async fn open_session(
             "the client's maximum packet size is too small for a CONNACK",
         ));
     }
+    if let Some(will) = &connect.will {
+        session.set_will(will);
+    }
     let keep_alive = Duration::from_secs(lowered_keep_alive.unwrap_or(requested).into());
     Ok(AcceptedClient {
         client_id: session.client_id().map_or(login.client_id, str::to_owned),

@@ -1,0 +1,171 @@
+//! Submits the changes of a commit to the writer. The broker is not locked meanwhile.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+
+use super::{Commit, CommitOutcome, PlannedWrite};
+use crate::base::fault_points;
+use crate::broker::durable_subscribers::DurableSubscriber;
+use crate::broker::pending_writes::QueuedWrite;
+use crate::broker::stored::statements;
+use crate::engine::writer::{Change, CommitReply, WriteError, Writer};
+use crate::store::{Statement, WriteEffect};
+
+/// Changes that are submitted together.
+struct Submission {
+    changes: Vec<(Change, CommitReply)>,
+    may_be_delayed: bool,
+}
+
+impl Submission {
+    /// The future resolves after [`Submission::submit`]. Its result is `None` if there was nothing to write.
+    fn add(
+        &mut self,
+        effect: WriteEffect,
+        statements: Vec<Statement>,
+    ) -> impl Future<Output = Option<Result<(), WriteError>>> + use<> {
+        let (reply, result) = oneshot::channel();
+        let is_empty = statements.is_empty();
+        if !is_empty {
+            let change = Change { effect, statements, only_appends: self.may_be_delayed, ..Change::default() };
+            self.changes.push((change, reply));
+        }
+        async move { if is_empty { None } else { Some(result.await.unwrap_or(Err(WriteError::Stopping))) } }
+    }
+
+    async fn submit(self, writer: &Writer) {
+        writer.submit(self.changes, None).await;
+    }
+}
+
+/// The messages that inputs have staged, which must learn the result.
+struct InputTickets(Vec<(Arc<dyn DurableSubscriber>, u64)>);
+
+impl InputTickets {
+    fn finish(self, is_stored: bool) {
+        for (subscriber, ticket) in self.0 {
+            subscriber.finish(ticket, is_stored);
+        }
+    }
+}
+
+/// Adds the statements that store the messages of `writes` for their sessions and inputs.
+fn stage_messages<'a>(
+    writes: impl Iterator<Item = &'a mut PlannedWrite>,
+    statements: &mut Vec<Statement>,
+) -> InputTickets {
+    let mut rows = Vec::new();
+    let mut tickets = Vec::new();
+    for planned in writes {
+        let Some(routed) = planned.message() else { continue };
+        for subscriber in &routed.durable_subscribers {
+            tickets.push((subscriber.clone(), subscriber.stage(&routed.message, &routed.publisher, statements)));
+        }
+        if let Some(id) = planned.row_id {
+            let (row, summary) = statements::message_row(id, routed);
+            rows.push(row);
+            planned.row = Some(summary);
+        }
+    }
+    statements.extend(statements::insert_messages(rows));
+    InputTickets(tickets)
+}
+
+impl Commit {
+    /// Writes everything to the disk.
+    pub(in crate::broker) async fn write(&mut self, writer: &Writer) -> CommitOutcome {
+        let tickets = stage_messages(self.writes.iter_mut(), &mut self.adding);
+        self.deleted_messages.sort_unstable();
+        self.deleted_messages.dedup_by_key(|(id, _)| *id);
+        self.freeing.extend(statements::delete_messages(&self.deleted_messages));
+        // A handshake waits for a flush, so `store.max_commit_delay_ms` must not delay it.
+        let may_be_delayed = !self.writes.iter().any(|planned| matches!(planned.write, QueuedWrite::Flush(..)));
+        let mut submission = Submission { changes: Vec::new(), may_be_delayed };
+        let adding = submission.add(WriteEffect::Grows, std::mem::take(&mut self.adding));
+        let freeing = submission.add(WriteEffect::Frees, std::mem::take(&mut self.freeing));
+        let will_rows = submission.add(WriteEffect::Grows, std::mem::take(&mut self.will_rows));
+        let mut batches = Vec::new();
+        for batch in self.retained_batches.drain(..) {
+            let effect = if batch.uses_reserve { WriteEffect::Bookkeeping } else { WriteEffect::Grows };
+            batches.push((batch.topics, effect, submission.add(effect, batch.statements)));
+        }
+        let has_changes = !submission.changes.is_empty();
+        if has_changes {
+            fault_points::point("mqtt-staged");
+        }
+        submission.submit(writer).await;
+        let adding = adding.await;
+        let mut growth_results: Vec<_> = adding.iter().cloned().collect();
+        let mut outcome = CommitOutcome {
+            adding: adding.unwrap_or(Ok(())),
+            freeing: freeing.await.unwrap_or(Ok(())),
+            will_rows: will_rows.await.unwrap_or(Ok(())),
+            stored_retained: Vec::new(),
+            unstored_retained: Vec::new(),
+        };
+        tickets.finish(outcome.adding.is_ok());
+        for (topics, effect, result) in batches {
+            let result = result.await.unwrap_or(Ok(()));
+            let list = if result.is_ok() { &mut outcome.stored_retained } else { &mut outcome.unstored_retained };
+            list.extend(topics);
+            if effect == WriteEffect::Grows {
+                growth_results.push(result);
+            }
+        }
+        if growth_results.contains(&Err(WriteError::StoreFull)) {
+            self.reserved_space.set_store_full(true);
+        } else if growth_results.contains(&Ok(())) {
+            self.reserved_space.set_store_full(false);
+        }
+        if outcome.adding == Err(WriteError::StoreFull) {
+            self.write_to_reserve(writer).await;
+        }
+        if has_changes {
+            fault_points::point("mqtt-committed");
+        }
+        outcome
+    }
+
+    /// After a full store has refused the publications, writes those that replace a retained message into its reserve.
+    async fn write_to_reserve(&mut self, writer: &Writer) {
+        let mut space = self.reserved_space;
+        let mut statements = Vec::new();
+        // By the address of their signals. No write of a client succeeds after one has failed.
+        let mut failed_clients = HashSet::new();
+        for planned in &mut self.writes {
+            let client = match &planned.write {
+                QueuedWrite::Publication(client, _) => Some(Arc::as_ptr(client).addr()),
+                _ => None,
+            };
+            let Some(routed) = planned.message() else { continue };
+            let is_deletion = routed.is_durably_retained() && routed.message.payload.is_empty();
+            if is_deletion && !statements.is_empty() {
+                // It has been written already, but must stay after the earlier messages of its topic.
+                statements.push(statements::delete_retained(&routed.tenant, &routed.message.topic));
+            }
+            let fits = !is_deletion
+                && client.is_none_or(|client| !failed_clients.contains(&client))
+                && planned.reserve_bytes.is_some_and(|bytes| space.take(bytes, routed.is_status));
+            if fits {
+                statements.push(statements::put_retained_publication(routed));
+                statements.extend(routed.qos_2_id.map(|(id, packet_id)| statements::put_qos_2_id(id, packet_id)));
+                planned.is_in_reserve = true;
+            } else if routed.adds_data() {
+                failed_clients.extend(client);
+            }
+        }
+        let tickets = stage_messages(self.writes.iter_mut().filter(|planned| planned.is_in_reserve), &mut statements);
+        let mut submission = Submission { changes: Vec::new(), may_be_delayed: false };
+        let result = submission.add(WriteEffect::Bookkeeping, statements);
+        submission.submit(writer).await;
+        let is_stored = result.await == Some(Ok(()));
+        tickets.finish(is_stored);
+        if is_stored {
+            self.reserved_space = space;
+        } else {
+            self.writes.iter_mut().for_each(|planned| planned.is_in_reserve = false);
+        }
+    }
+}
