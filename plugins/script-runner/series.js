@@ -111,7 +111,8 @@ export class SeriesMapping {
         "device; set `trimDevice` to true");
     }
     const written = this.time?.find(scopes);
-    const time = new EngineDate(written === undefined ? uplink.time : this.times.read(written, uplink.time)).toISOString();
+    const instant = written === undefined ? uplink.time : this.times.read(written, uplink.time);
+    const time = new EngineDate(instant).toISOString();
     const externalIdType = this.idType;
     const objects = events.map((event) =>
       ({ api: "events", externalId, externalIdType, body: JSON.stringify({ ...event, time }) }));

@@ -1,5 +1,5 @@
-// The settings `device` and `type` of a LoRaWAN codec: templates as in the built-in `json` decoder, whose pointers refer
-// to the decoded data.
+// The settings `device` and `type` of a LoRaWAN codec: templates as in the built-in `json` decoder, whose pointers
+// refer to the decoded data.
 
 import { encodeUtf8 } from "./encoding.js";
 import { currentUser } from "./notices.js";

@@ -187,7 +187,9 @@ function readFormatted(format, text) {
       scanner[field] = Number(scanner.take(digits)?.[0]);
       if (Number.isNaN(scanner[field])) return undefined;
       if (directive === "y") scanner.year += scanner.year < 69 ? 2000 : 1900;
-      if (directive === "S" && !/[.,]/.test(format[index + 1])) scanner.fraction = scanner.take(/^[.,](\d+)/)?.[1] ?? "";
+      if (directive === "S" && !/[.,]/.test(format[index + 1])) {
+        scanner.fraction = scanner.take(/^[.,](\d+)/)?.[1] ?? "";
+      }
     } else if (directive === "f") {
       scanner.fraction = scanner.take(/^\d*/)?.[0] ?? "";
     } else {
@@ -266,7 +268,9 @@ export class TimeReader {
   #convert(fields) {
     if (fields.month === 0 && fields.day === 0) return NaN;
     const offset = fields.offset ?? this.zone;
-    if (offset === undefined && fields.hasUnknownZone) return "names a zone that is unknown or ambiguous; set `timeZone`";
+    if (offset === undefined && fields.hasUnknownZone) {
+      return "names a zone that is unknown or ambiguous; set `timeZone`";
+    }
     const local = fields.toLocalTime();
     return local === undefined ? undefined : local - (offset ?? 0) * 60_000;
   }

@@ -33,8 +33,8 @@ export function parseUplink(payload, arrivalTime, extraPorts) {
   const { eui, name, data, fPort, time, keyEnvelope } = fields;
   if (isReservedPort(fPort) && !extraPorts?.includes(fPort)) {
     if (extraPorts === undefined && fPort !== 0) {
-      report(`port:${fPort}`, `uplinks on port ${fPort} are left out, because LoRaWAN reserves it; set \`extraPorts\` ` +
-        `to [${fPort}] if the device sends readings there, or else to []`);
+      report(`port:${fPort}`, `uplinks on port ${fPort} are left out, because LoRaWAN reserves it; set ` +
+        `\`extraPorts\` to [${fPort}] if the device sends readings there, or else to []`);
     }
     return undefined;
   }
@@ -84,7 +84,8 @@ function findFields(event) {
     // TTN
     if (isObject(event.end_device_ids)) {
       const { dev_eui: eui, device_id: name } = event.end_device_ids;
-      const { frm_payload: data, f_port: fPort, received_at: time, app_s_key: keyEnvelope } = event.uplink_message ?? {};
+      const uplink = event.uplink_message ?? {};
+      const { frm_payload: data, f_port: fPort, received_at: time, app_s_key: keyEnvelope } = uplink;
       return { eui, name, data, fPort, time: event.received_at ?? time, keyEnvelope };
     }
     // ChirpStack 3

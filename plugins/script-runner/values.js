@@ -79,7 +79,7 @@ function lastWord(key) {
 }
 
 /**
- * Whether the user should hear that a value of the field `key` is left out.
+ * Whether the user should get a notice that a value of the field `key` is left out.
  * @param {Reason} reason
  * @param {string} key
  */

@@ -134,6 +134,9 @@ impl<'a, 'b> Collector<'a, 'b> {
             self.add_event(value);
             return Ok(());
         }
+        if value.kind() == Kind::String && decoder.values.ignores_string(key) {
+            return Ok(());
+        }
         match decoder.values.read(key, &value.text(), value.kind() == Kind::String) {
             Ok(number) => {
                 self.state.budget.count_number()?;

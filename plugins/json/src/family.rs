@@ -232,6 +232,10 @@ fn esphome(topic: &str) -> Option<TopicKind<'_>> {
     }
     let (node, rest) = topic.strip_suffix("/state")?.split_once('/')?;
     let (more, component, entity) = split_at_level(rest, |level| is_one_of(level, COMPONENTS))?;
+    // `shellies/DEVICE/sensor/state` matches the same filter.
+    if entity.is_empty() {
+        return Some(TopicKind::NoReadings);
+    }
     let device = if more.is_empty() { node } else { &topic[..node.len() + 1 + more.len()] };
     let (name, attribute) = entity.split_once('/').unwrap_or((entity, ""));
     let has_readings: fn(&str, &str) -> bool =

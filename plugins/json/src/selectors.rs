@@ -46,12 +46,19 @@ impl<T> Selectors<T> {
         Ok(selectors)
     }
 
+    fn is_empty(&self) -> bool {
+        self.names.is_empty() && self.pairs.is_empty()
+    }
+
     fn pair(&self, fragment: &str, series: &str) -> Option<&T> {
         self.pairs.get(fragment)?.get(series)
     }
 
     /// Returns the value of the most specific selector that matches.
     fn get(&self, fragment: &str, series: &str) -> Option<&T> {
+        if self.is_empty() {
+            return None;
+        }
         self.pair(fragment, series).or_else(|| self.names.get(series)).or_else(|| self.names.get(fragment))
     }
 }
@@ -136,6 +143,9 @@ impl SeriesRules {
     }
 
     pub(crate) fn rename<'a>(&'a self, fragment: &'a str, series: &'a str) -> (&'a str, &'a str) {
+        if self.rename.is_empty() {
+            return (fragment, series);
+        }
         let for_series = self.rename.pair(fragment, series).or_else(|| self.rename.names.get(series));
         match (self.rename.names.get(fragment), for_series) {
             (_, Some(Name::Pair(fragment, series))) | (Some(Name::Pair(fragment, series)), None) => (fragment, series),

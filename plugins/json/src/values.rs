@@ -31,12 +31,12 @@ const IDENTIFIERS: &[&str] = &[
     "firmware",
     "fw",
     "ver",
-    "time",
     "timestamp",
     "date",
 ];
 /// A field whose name ends in one of these words describes the device, unless its text is a number or on/off.
 const DESCRIPTIONS: &[&str] = &[
+    "time",
     "src",
     "dst",
     "source",
@@ -93,14 +93,12 @@ impl LeftOut {
         [&excerpt(text), " ", explanation, ", or add the name to `exclude`"].concat()
     }
 
-    /// Whether the user should hear of it, if the value's name ends in `key`.
+    /// Whether the user should get a notice, if the value's name ends in `key`.
     pub(crate) fn deserves_notice(self, key: &str) -> bool {
-        let word = last_word(key);
         match self {
             Self::NoValue => false,
-            Self::Text => !is_one_of(word, IDENTIFIERS) && !is_one_of(word, DESCRIPTIONS),
-            // A running time is a reading.
-            _ => word.eq_ignore_ascii_case("time") || !is_one_of(word, IDENTIFIERS),
+            Self::Text => !is_identifier(key) && !is_one_of(last_word(key), DESCRIPTIONS),
+            _ => !is_identifier(key),
         }
     }
 }
@@ -134,6 +132,12 @@ impl ValueReader {
         })
     }
 
+    /// Whether a string in the field `key` gives neither a series nor a notice. Most payloads have an id or a unit, and
+    /// this spares them the other checks.
+    pub(crate) fn ignores_string(&self, key: &str) -> bool {
+        !self.booleans && !self.numeric_strings && self.states.is_empty() && is_identifier(key)
+    }
+
     /// Reads the value of the field `key`.
     pub(crate) fn read<'a>(&'a self, key: &str, text: &'a str, is_quoted: bool) -> Result<Number<'a>, LeftOut> {
         let text = text.trim_ascii();
@@ -148,7 +152,7 @@ impl ValueReader {
             return Err(LeftOut::NoValue);
         }
         let may_be_plain = self.numeric_strings || !is_quoted;
-        let is_identifier = is_one_of(last_word(key), IDENTIFIERS) && !last_word(key).eq_ignore_ascii_case("time");
+        let is_identifier = is_identifier(key);
         if is_identifier && !may_be_plain {
             return Err(LeftOut::NoValue);
         }
@@ -189,9 +193,14 @@ fn looks_like_time(text: &str) -> bool {
     text.starts_with(|char: char| char.is_ascii_digit()) && marks.nth(1).is_some()
 }
 
+fn is_identifier(key: &str) -> bool {
+    is_one_of(last_word(key), IDENTIFIERS)
+}
+
 /// Returns `id` for `device_id`, `Unit` for `TempUnit`, and `Name` for `Name2`.
 pub(crate) fn last_word(key: &str) -> &str {
-    let key = key.trim_end_matches(|char: char| char.is_ascii_digit() || char == '_');
+    let suffix = key.bytes().rev().take_while(|byte| byte.is_ascii_digit() || *byte == b'_').count();
+    let key = &key[..key.len() - suffix];
     let is_boundary = |pair: &[u8]| {
         matches!(pair[0], b'_' | b'-' | b' ' | b'.') || (pair[0].is_ascii_lowercase() && pair[1].is_ascii_uppercase())
     };

@@ -142,6 +142,8 @@ impl Measurement {
         }
         if self.is_empty() {
             self.text.reserve(256);
+            self.series.reserve(16);
+            self.order.reserve(16);
         }
         let start = self.text.len();
         let fragment = self.push_name(fragment, RESERVED_FRAGMENTS.contains(&fragment));

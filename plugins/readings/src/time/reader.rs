@@ -75,7 +75,7 @@ impl TimeReader {
         if let Some(fields) = self.format.as_ref().and_then(|format| format.read(text)) {
             return self.convert(&fields, "does not fit `timeFormat`");
         }
-        if text.contains(['-', 'T'])
+        if text.bytes().any(|byte| matches!(byte, b'-' | b'T'))
             && let Some((local, offset)) = split(text)
         {
             return Ok(Written::Civil(local, offset));
