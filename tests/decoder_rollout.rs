@@ -12,8 +12,8 @@ use crate::harness::{
     Gateway, PASSWORD, TestRequest, USER, binary, eventually, loopback, measurement, tenant_subscription,
 };
 use crate::inputs::{
-    INPUTS, connect, create_input, find_device, input, input_status, json_input, measurements_of, publish, put_input,
-    register_device, upload_script, wait_for_measurements, wait_for_status, wait_for_values, with_fields,
+    INPUTS, connect, create_input, find_device, holding, input, input_status, json_input, measurements_of, publish,
+    put_input, register_device, upload_script, wait_for_measurements, wait_for_status, wait_for_values, with_fields,
 };
 use crate::plugin_registry::PATH as PLUGINS;
 
@@ -177,7 +177,7 @@ async fn decoders_are_tried_on_given_messages_and_on_samples() {
 async fn explain_shows_what_an_input_would_do() {
     let gateway = Gateway::start().await;
     let known = register_device(&gateway, "Known", "known").await;
-    create_input(&gateway, "in", &json_input("in/+")).await;
+    create_input(&gateway, "in", &holding(json_input("in/+"))).await;
     let explain = async |body: Value| gateway.post(&format!("{INPUTS}/in/explain"), &body).await.expect(200).json();
     assert_fails(&gateway, "explain --input in", "has not received a message yet");
     assert_fails(&gateway, "explain --topic in/a --payload 1", "name its input with --input");
@@ -370,10 +370,13 @@ async fn lifting_a_quarantine_decodes_the_held_messages() {
     let gateway = Gateway::with_config("[plugins]\nquarantine_faults = 1\n").await;
     upload_decoder(&gateway, 1, "while (text === 'loop') {}").await;
     create_input(&gateway, "in", &input("in/+", "count")).await;
-    create_input(&gateway, "hostile", &with_fields(input("hostile/+", "count"), &json!({"onFault": "drop"}))).await;
+    create_input(&gateway, "other", &input("other/+", "count")).await;
     let mut client = connect(&gateway, "sender").await;
-    publish(&mut client, "hostile/a", "loop").await;
-    wait_for_status(&gateway, "hostile", &json!({"dropped": {"fault": 1}})).await;
+    for name in ["in", "other"] {
+        publish(&mut client, &format!("{name}/a"), "loop").await;
+        wait_for_status(&gateway, name, &json!({"heldMessages": 1})).await;
+        gateway.delete(&format!("{INPUTS}/{name}/held?all=true")).await.expect(200);
+    }
     publish(&mut client, "in/a", "1").await;
     publish(&mut client, "in/a", "2").await;
     wait_for_status(&gateway, "in", &json!({"heldMessages": 2})).await;

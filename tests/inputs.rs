@@ -5,25 +5,41 @@ mod administration;
 mod common_devices;
 mod devices;
 pub(crate) mod durability;
+mod fairness;
 mod faults;
 mod identity;
 pub(crate) mod limits;
 mod notices;
 mod odd_payloads;
 mod routing;
+mod set_aside;
+mod slow_commits;
 mod sources;
 
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::harness::{Gateway, Mqtt5Client, Mqtt5Login, TEST_TIMEOUT, TestRequest, eventually, value_of};
+use crate::harness::{
+    Gateway, Mqtt5Client, Mqtt5Login, PASSWORD, TEST_TIMEOUT, TestRequest, USER, eventually, value_of,
+};
 use crate::plugin_registry;
 
 pub(crate) const INPUTS: &str = "/tidegate/v1/inputs";
 
 /// A decoder whose payload is its result, a JSON array of [`decoded_object`]s.
 const VERBATIM: &str = "export function onMessage(msg) { return JSON.parse(new TextDecoder().decode(msg.payload)) }";
+
+/// A decoder for a number. It hangs on `loop`, takes some milliseconds for `slow`, and overflows its stack on deeply
+/// nested arrays.
+const FRAGILE: &str = "
+export function onMessage(msg) {
+  const text = new TextDecoder().decode(msg.payload);
+  while (text === 'loop');
+  if (text === 'slow') { for (let i = 0; i < 300000; i++); return []; }
+  const payload = { type: 't', c8y_Reading: { R: { value: JSON.parse(text) } } };
+  return [{ cumulocityType: 'measurement', externalSource: [{ externalId: msg.wildcards[0] }], payload }];
+}";
 
 /// An object as a JavaScript decoder returns it.
 fn decoded_object(kind: &str, external_id: &str, payload: &Value) -> Value {
@@ -193,6 +209,19 @@ fn assert_fault(result: Result<(), String>, text: &str) {
 /// Makes an input drop the messages that its decoder fails on.
 fn dropping(input: Value) -> Value {
     with_fields(input, &json!({"onFault": "drop"}))
+}
+
+/// Makes the later messages of a source wait behind one that the decoder fails on.
+pub(crate) fn holding(input: Value) -> Value {
+    with_fields(input, &json!({"onFault": "hold"}))
+}
+
+/// The lines of one part of the status that `user` sees, each as its state and description.
+async fn status_lines(gateway: &Gateway, part: &str, user: &str) -> String {
+    let status = gateway.get("/tidegate/v1/status").user(user, PASSWORD).await.expect(200).json();
+    let lines = status["parts"].as_array().unwrap().iter().filter(|line| line["part"] == part);
+    let format = |line: &Value| [&line["state"], &line["about"]].map(|cell| cell.as_str().unwrap()).join(": ");
+    lines.map(format).collect::<Vec<_>>().join("\n")
 }
 
 /// The objects in a collection such as `/event/events`. `path` includes a query.

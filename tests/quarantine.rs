@@ -4,7 +4,8 @@
 use serde_json::{Value, json};
 
 use crate::harness::{
-    Gateway, PASSWORD, USER, component, eventually, measurement, measurement_subscription, typed_subscription, value_of,
+    Gateway, PASSWORD, USER, component, eventually, measurement, measurement_subscription, tenant_subscription,
+    typed_subscription, value_of,
 };
 use crate::held_messages::{quarantine_gateway, restore_plugin};
 use crate::plugin_faults::start_with_faulty_plugin;
@@ -245,4 +246,45 @@ async fn release_is_per_tenant_and_requires_a_role() {
         gateway.call("POST", &format!("{PATH}/{path}/release")).await.expect_error(404, "");
     }
     drop(components);
+}
+
+#[tokio::test]
+async fn devices_that_crash_a_plugin_do_not_stop_it_for_others() {
+    const PLUGINS: [(&str, &str, &str); 3] = [
+        ("filter", "filters", "(m) => { while (m.type === 'loop'); return true }"),
+        ("transform", "transforms", "(m) => { while (m.type === 'loop'); return m.body }"),
+        ("processor", "transforms", "export function onMessage(m) { while (m.type === 'loop'); return m }"),
+    ];
+    let gateway = Gateway::with_config("[plugins]\nquarantine_faults = 2\n").await;
+    let good = gateway.device("good").await;
+    let bad = [gateway.device("bad1").await, gateway.device("bad2").await];
+    let mut consumers = Vec::new();
+    for (world, list, text) in PLUGINS {
+        let upload = gateway.call("POST", &format!("{PATH}?name=my-{world}&world={world}"));
+        upload.body("text/javascript", text).await.expect(201);
+        let mut subscription = tenant_subscription(world, &["measurements"]);
+        subscription["tidegate"] = json!({list: [{"plugin": format!("my-{world}")}], "onFault": "drop"});
+        gateway.subscribe(&subscription).await;
+        consumers.push(gateway.consumer(world, "reader").await);
+    }
+    // At first the plugins have worked for no device, and later they have.
+    for value in 0..2 {
+        for device in bad.iter().cycle().take(10) {
+            gateway.measure(device, "loop", 99).await;
+        }
+        gateway.measure(&good, "t", value).await;
+        for consumer in &mut consumers {
+            assert_eq!(value_of(&consumer.receive().await.json()), value);
+        }
+        assert_eq!(gateway.metric("tidegate_plugin_quarantined").await, 0.0);
+    }
+    for (world, ..) in PLUGINS {
+        let faults = &get_plugin(&gateway, &format!("my-{world}/versions/1")).await["usage"]["faults"];
+        assert!(faults["deadline"].as_u64() <= Some(4), "the bad devices are excluded: {faults}");
+    }
+
+    // A release also ends their exclusion.
+    release(&gateway, "my-filter").await;
+    gateway.measure(&bad[0], "t", 2).await;
+    assert_eq!(value_of(&consumers[0].receive().await.json()), 2);
 }

@@ -198,7 +198,7 @@ topic = "fine/#"
 decoder = { plugin = "json" }
 [inputs.plugs]
 topic = "a/#/b" # inputs.plugs.topic: is not a valid MQTT filter
-onFault = "retry" # inputs.plugs.onFault: must be 'hold' or 'drop'
+onFault = "retry" # inputs.plugs.onFault: must be 'set-aside', 'hold' or 'drop'
 "max.Devices" = 1 # inputs.plugs."max.Devices": is not a known field
 decoder = { plugin = "convert" } # inputs.plugs.decoder.plugin: 'convert' is a transform
 [inputs.hook]

@@ -34,7 +34,8 @@ test("inputs", async (t) => {
 
   await t.test("held messages show their fault, and are retried and discarded", async () => {
     const decoder = '{"plugin":"json","settings":{"device":"{1}"}}';
-    await gateway.api("PUT", `${INPUTS}/plugs`, `{"topic":"tele/+/SENSOR","createDevices":false,"decoder":${decoder}}`);
+    const fields = '"topic":"tele/+/SENSOR","createDevices":false,"onFault":"hold"';
+    await gateway.api("PUT", `${INPUTS}/plugs`, `{${fields},"decoder":${decoder}}`);
     for (const [device, payload] of [
       ["new", '{"energy":12345678901234567890}'],
       [AWKWARD_TEXT, AWKWARD_TEXT],

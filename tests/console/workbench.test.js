@@ -141,10 +141,11 @@ test("the workbench", async (t) => {
   await step("a fix releases held messages", async () => {
     await send("plug2", { Note: AWKWARD_TEXT });
     await send("plug2", { ENERGY: { Power: 9, Voltage: 229 } });
-    await see("2 messages are held");
+    await see("1 message is held");
+    await eventually("the later message is decoded", async () => (await input()).status.waitingMessages === 0);
+    assert.equal((await input()).status.setAsideMessages, 1);
     assert.equal(await page.getByText("is storing device data").count(), 0);
     await click("Load newer");
-    await see("It waits behind an earlier message", results);
     await page.getByRole("button", { name: "Line 6" }).waitFor();
     await checkPage(page, "workbench-held");
     await edit("  console", "  if (!data.ENERGY) return [];\n  console");

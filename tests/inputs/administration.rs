@@ -8,7 +8,7 @@ use std::process::Output;
 use rusqlite::Connection;
 
 use super::*;
-use crate::harness::{PASSWORD, USER, tenant_subscription};
+use crate::harness::tenant_subscription;
 use crate::recover::recover;
 
 /// Runs `tidegate input` with the words of `line`. Returns whether it succeeded, and its standard output and error with
@@ -42,14 +42,6 @@ fn assert_command_fails(gateway: &Gateway, line: &str, expected: &str) {
 #[track_caller]
 fn assert_contains(text: &str, parts: &[&str]) {
     parts.iter().for_each(|part| assert!(text.contains(part), "{part:?} is not in:\n{text}"));
-}
-
-/// The lines of one part of the status that `user` sees, each as its state and description.
-async fn status_lines(gateway: &Gateway, part: &str, user: &str) -> String {
-    let status = gateway.get("/tidegate/v1/status").user(user, PASSWORD).await.expect(200).json();
-    let lines = status["parts"].as_array().unwrap().iter().filter(|line| line["part"] == part);
-    let format = |line: &Value| [&line["state"], &line["about"]].map(|cell| cell.as_str().unwrap()).join(": ");
-    lines.map(format).collect::<Vec<_>>().join("\n")
 }
 
 fn open_database(gateway: &Gateway) -> Connection {
@@ -97,9 +89,10 @@ async fn inputs_are_validated_rendered_and_kept_apart_by_tenant() {
     let status = json!({
         "received": 0, "decoded": 0, "objects": 0, "faults": 0, "dropped": {"fault": 0, "quota": 0, "discarded": 0},
         "refused": 0, "waitingMessages": 0, "heldMessages": 0, "bytes": 0, "sourcesWithState": 0, "createdDevices": 0,
+        "notices": [],
     });
     let defaults = json!({
-        "name": "plugs", "self": url, "onFault": "hold", "createDevices": true, "maxDevices": 10_000,
+        "name": "plugs", "self": url, "onFault": "set-aside", "createDevices": true, "maxDevices": 10_000,
         "quotaBytes": DEFAULT_QUOTA, "onFull": "evict-oldest", "status": status,
     });
     assert_eq!(created, with_fields(json_input("tele/+"), &defaults));
@@ -224,8 +217,10 @@ async fn commands_show_held_messages_and_decode_them_with_an_uploaded_file() {
         fs::write(gateway.path("my_scale.js"), script).unwrap();
     };
     write_decoder(r"/^\d+$/");
-    let created =
-        command(&gateway, &format!("create scales --topic scales/+ --decoder my_scale.js --settings {SETTINGS}"));
+    let created = command(
+        &gateway,
+        &format!("create scales --topic scales/+ --on-fault hold --decoder my_scale.js --settings {SETTINGS}"),
+    );
     assert_contains(&created, &["uploaded my_scale.js as my-scale 1"]);
     assert_contains(&command(&gateway, "samples scales"), &["has not received a message"]);
     let mut client = connect(&gateway, "terminal").await;
@@ -371,7 +366,7 @@ async fn recovery_keeps_held_messages_and_removes_the_rows_of_lost_inputs() {
     let mut gateway = Gateway::start().await;
     let mut client = connect(&gateway, "sensors").await;
     for name in ["kept", "lost"] {
-        create_input(&gateway, name, &json_input(&format!("{name}/+"))).await;
+        create_input(&gateway, name, &holding(json_input(&format!("{name}/+")))).await;
         publish(&mut client, &format!("{name}/a"), [0xff, 0, 0xfe]).await;
         publish(&mut client, &format!("{name}/a"), reading(1)).await;
         wait_for_status(&gateway, name, &json!({"heldMessages": 2})).await;

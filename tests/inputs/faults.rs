@@ -1,7 +1,7 @@
 //! What happens to a message that a decoder fails on, and to a decoder that keeps failing.
 
 use super::*;
-use crate::harness::{PASSWORD, component, tenant_subscription};
+use crate::harness::{component, tenant_subscription};
 use crate::plugin_registry::{PATH, upload};
 
 /// A decoder for payloads that match `pattern`, whose digits are the value.
@@ -26,7 +26,7 @@ async fn held_payloads(gateway: &Gateway, name: &str) -> Vec<(String, bool)> {
 async fn held_messages_survive_a_kill_and_a_fixed_version_decodes_them_in_order() {
     let mut gateway = Gateway::start().await;
     upload_script(&gateway, "scale", &number_decoder(r"/^\d+$/")).await.expect(201);
-    create_input(&gateway, "scales", &input("scales/+", "scale")).await;
+    create_input(&gateway, "scales", &holding(input("scales/+", "scale"))).await;
     let mut client = connect(&gateway, "terminal").await;
     for (scale, payload) in [("a", "1"), ("a", "2 kg"), ("b", "10"), ("a", "3"), ("a", "4 kg"), ("b", "11")] {
         publish(&mut client, &format!("scales/{scale}"), payload).await;
@@ -84,7 +84,8 @@ async fn failed_messages_can_be_dropped_or_discarded() {
     assert_eq!(gateway.metric("tidegate_plugin_quarantined").await, 0.0);
 
     // With this key, a fault blocks all topics of a device.
-    create_input(&gateway, "strict", &with_fields(json_input("strict/+/+"), &json!({"sourceKey": "{1}"}))).await;
+    create_input(&gateway, "strict", &with_fields(holding(json_input("strict/+/+")), &json!({"sourceKey": "{1}"})))
+        .await;
     let messages = [("a/x", "{bad".to_owned()), ("a/y", reading(2)), ("a/x", "{worse".into()), ("a/y", reading(3))];
     for (topic, payload) in messages {
         publish(&mut client, &format!("strict/{topic}"), payload).await;
@@ -134,7 +135,7 @@ async fn a_hostile_decoder_is_quarantined_and_harms_no_other_input_or_tenant() {
     let gateway = Gateway::with_config("[plugins]\nquarantine_faults = 6").await;
     let (neighbour, wasm) = (gateway.tenant("plant").await, component("faulty/hostile-decoder"));
     let hostile = dropping(input("hostile/+", "hostile"));
-    for user in [crate::harness::USER, &neighbour] {
+    for user in [USER, &neighbour] {
         upload(&gateway, "hostile", &wasm).user(user, PASSWORD).await.expect(201);
         put_input(&gateway, "hostile", &hostile).user(user, PASSWORD).await.expect(201);
     }
@@ -171,11 +172,14 @@ async fn a_hostile_decoder_is_quarantined_and_harms_no_other_input_or_tenant() {
     try_decode(&gateway, "hostile", "hostile/a", "harmless").await.unwrap();
     assert_eq!(version().await.get("quarantine"), None);
 
+    // It takes crashes for all sources, and for more than one.
     for _ in 0..3 {
         try_decode(&gateway, "hostile", "hostile/a", "trap").await.unwrap_err();
     }
+    assert_eq!(version().await.get("quarantine"), None);
+    try_decode(&gateway, "hostile", "hostile/b", "trap").await.unwrap_err();
     eventually("the quarantine", async || version().await.get("quarantine").cloned()).await;
-    put_input(&gateway, "hostile", &input("hostile/+", "hostile")).await.expect(200);
+    put_input(&gateway, "hostile", &holding(input("hostile/+", "hostile"))).await.expect(200);
     publish(&mut connect(&gateway, "late").await, "hostile/b", "harmless").await;
     assert_others_work().await;
     let status = input_status(&gateway, "hostile").await;

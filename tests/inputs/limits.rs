@@ -5,7 +5,7 @@ use flowsdk::mqtt_serde::mqttv5::Property;
 use flowsdk::mqtt_serde::mqttv5::publish::MqttPublish;
 
 use super::*;
-use crate::harness::{MqttClient, PASSWORD, USER, event, publication};
+use crate::harness::{MqttClient, event, publication};
 
 const QUOTA_EXCEEDED: u8 = 0x97;
 

@@ -82,7 +82,7 @@ async fn inputs_belong_to_their_tenant_and_are_removed_with_it() {
     let get_as_neighbour = |path: &str| gateway.get(path).user(&neighbour, PASSWORD);
     create_input(&gateway, "hall", &json_input("hall/+")).await;
     create_input(&gateway, "private", &json_input("private/+")).await;
-    put_input(&gateway, "hall", &json_input("hall/+")).user(&neighbour, PASSWORD).await.expect(201);
+    put_input(&gateway, "hall", &holding(json_input("hall/+"))).user(&neighbour, PASSWORD).await.expect(201);
     let mut client = connect(&gateway, "sensors").await;
     let login = Mqtt5Login::new("sensors").user(&neighbour, PASSWORD);
     let mut neighbour_client = login.connect(gateway.listener_addr("mqtt")).await;

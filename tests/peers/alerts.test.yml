@@ -99,7 +99,9 @@ tests:
       - {series: 'tidegate_mqtt_messages_dropped_total{job="tidegate", instance="good", reason="message_expired"}', values: 0+1x90}
       - {series: 'tidegate_mqtt_messages_dropped_total{job="tidegate", instance="good", reason="forbidden"}', values: 0+1x90}
       - {series: 'tidegate_input_held_messages{job="tidegate", instance="bad", input="plugs"}', values: 3x90}
-      - {series: 'tidegate_input_held_messages{job="tidegate", instance="good", input="plugs"}', values: 0x90}
+      - {series: 'tidegate_input_held_messages{job="tidegate", instance="good", input="plugs"}', values: 2x90}
+      - {series: 'tidegate_input_set_aside_messages{job="tidegate", instance="bad", input="plugs"}', values: 0x90}
+      - {series: 'tidegate_input_set_aside_messages{job="tidegate", instance="good", input="plugs"}', values: 2x90}
       - {series: 'tidegate_input_messages_dropped_total{job="tidegate", instance="bad", input="plugs", reason="fault"}', values: 0+1x90}
       - {series: 'tidegate_input_messages_dropped_total{job="tidegate", instance="good", input="plugs", reason="quota"}', values: 7x90}
       - {series: 'tidegate_input_messages_dropped_total{job="tidegate", instance="good", input="plugs", reason="discarded"}', values: 0+1x90}

@@ -181,7 +181,7 @@ groups:
             error. Switch the subscription to a working version: `tidegate plugin roll ID NAME VERSION`.
 
       - alert: TidegateInputHoldsMessages
-        expr: tidegate_input_held_messages > 0
+        expr: tidegate_input_held_messages - tidegate_input_set_aside_messages > 0
         for: 10m
         labels: {severity: warning}
         annotations:

@@ -76,17 +76,18 @@ pub(crate) async fn store_objects(
     caller: &Caller,
     objects: Vec<(u64, ParsedObject)>,
     change: Change,
+    now_ms: i64,
 ) -> Result<(), ApiError> {
     let (tenant, mode) = (&caller.principal.tenant, ProcessingOptions::skipping_full_topics());
     let changed: BTreeSet<u64> =
         objects.iter().filter(|(_, object)| object.changes_device()).map(|(id, _)| *id).collect();
-    let only_appends = changed.is_empty();
+    let only_appends = change.only_appends && changed.is_empty();
     let _locks = app.object_locks.lock_all(changed).await;
     let first_id = app.ids.allocate(objects.len() as u64, &app.writer).await?;
     app.availability.record_activity(objects.iter().map(|(device, _)| *device), &app.clock);
     let mut transaction = AlarmTransaction::new(app, caller, tenant, mode.clone());
     transaction.request.change = Change { only_appends, ..change };
-    let (mut updated, now_ms) = (BTreeMap::new(), app.clock.now_ms());
+    let mut updated = BTreeMap::new();
     for (id, (source, object)) in (first_id..).zip(objects) {
         let request = &mut transaction.request;
         match object {
@@ -107,7 +108,7 @@ pub(crate) async fn store_objects(
                     Entry::Occupied(entry) => entry.into_mut(),
                     Entry::Vacant(entry) => entry.insert(inventory::load(app, tenant, Some(source)).await?),
                 };
-                update_device(app, caller, device, &patch, &mut transaction)?;
+                update_device(app, caller, device, &patch, now_ms, &mut transaction)?;
             }
         }
     }
@@ -122,10 +123,13 @@ fn update_device(
     caller: &Caller,
     device: &mut ManagedObject,
     patch: &str,
+    now_ms: i64,
     transaction: &mut AlarmTransaction<'_>,
 ) -> Result<(), ApiError> {
     let (limits, max_bytes) = (json_limits(&app.config), app.config.limits.body_bytes);
-    let Some(after) = device.merge(patch.as_bytes(), app.clock.now_ms(), &limits, max_bytes)? else { return Ok(()) };
+    // Another update may have held the device's lock since `now_ms`.
+    let updated_ms = if device.updated_ms > now_ms { app.clock.now_ms() } else { now_ms };
+    let Some(after) = device.merge(patch.as_bytes(), updated_ms, &limits, max_bytes)? else { return Ok(()) };
     *device = ManagedObject { body: app.availability.prepare_for_store(after.id, &after.body, &app.clock), ..after };
     let body = inventory::render(device, caller);
     transaction.charge_bytes(body.len())?;

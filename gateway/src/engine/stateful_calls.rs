@@ -2,13 +2,16 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 
 use super::canary::{ActiveCanary, TimedResult};
 use super::consumer::slot_of;
 use crate::base::message::SourceId;
-use crate::plugin::{BatchResults, PluginFault, PluginInstance, Plugins, StatefulInput, StatefulOutcome};
+use crate::plugin::{
+    BatchResults, MAX_DECODING_TIME, PluginFault, PluginInstance, Plugins, StatefulInput, StatefulOutcome, World,
+};
 
 /// Returns a result for each input, in order. [`PluginFault::Stopped`] means that the input was not evaluated.
 ///
@@ -28,9 +31,15 @@ pub async fn call_stateful(
     let validated = |(result, time): TimedResult<Arc<StatefulOutcome>>| {
         (result.and_then(|outcome| validate(&outcome).map(|()| outcome)), time)
     };
+    let is_stopped = |(result, _): &TimedResult<Arc<StatefulOutcome>>| matches!(result, Err(PluginFault::Stopped));
+    let started = Instant::now();
     let mut states: HashMap<SourceId, Bytes> = HashMap::new();
     let mut results = Vec::with_capacity(inputs.len());
     while results.len() < inputs.len() {
+        if current.plugin().world() == World::Decoder && !results.is_empty() && started.elapsed() >= MAX_DECODING_TIME {
+            results.resize(inputs.len(), Err(PluginFault::Stopped));
+            break;
+        }
         // A covered source occurs once per round, because its next state depends on which result is chosen.
         let mut seen = HashSet::new();
         let round = inputs[results.len()..].iter().take_while(|input| !is_covered(input) || seen.insert(&input.source));
@@ -43,6 +52,8 @@ pub async fn call_stateful(
             call(plugins, &canary.instance, round.iter().filter(is_covered).cloned().collect()).await;
         for (input, result) in round.iter().zip(call(plugins, current, round.clone()).await) {
             let result = match is_covered(&input).then(|| canary_results.next()).flatten() {
+                // If only one version was evaluated, its result must not stand in for the other's.
+                Some(canary_result) if is_stopped(&result) || is_stopped(&canary_result) => Err(PluginFault::Stopped),
                 Some(canary_result) => canary.decide(validated(result), validated(canary_result)),
                 None => result.0,
             };

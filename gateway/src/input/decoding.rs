@@ -2,48 +2,25 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::time::Duration;
 
+use tokio::time::Instant;
+
+use super::batch::{Batch, BatchKind, BatchMessage, Disposition};
 use super::devices::{DevicePlan, PlannedDevice, parse_objects};
-use super::held::HeldIndex;
-use super::queue::QueuedMessage;
-use super::spec::ActiveInput;
+use super::fair_share::Origin;
+use super::late_results::LateMessage;
+use super::spec::{ActiveInput, InputOnFault};
 use crate::base::message::SourceId;
 use crate::base::raw_message::RawMessage;
 use crate::cumulocity::App;
 use crate::cumulocity::mixed_batch::ParsedObject;
 use crate::engine::plugin_state::{SourceState, StateChanges, StateLimits, StateTable};
 use crate::engine::stateful_calls::call_stateful;
-use crate::engine::subscription_extension::OnFault;
-use crate::plugin::{PluginFault, PluginInstance, StatefulEvent, StatefulInput, StatefulOutcome};
+use crate::plugin::{MAX_DECODING_TIME, PluginFault, PluginInstance, StatefulEvent, StatefulInput, StatefulOutcome};
 
-/// Where the messages of a batch come from.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum BatchKind {
-    New,
-    /// Held messages.
-    Retry,
-    /// Held messages, of which those that fail are dropped.
-    Discard,
-}
-
-/// What happens to one message.
-pub(super) enum Disposition {
-    /// Its objects are stored.
-    Decoded,
-    /// It waits behind an earlier message of its source.
-    Blocked,
-    /// It failed for this reason, and is held.
-    Held(String),
-    /// It failed for this reason, and is deleted.
-    Dropped(String),
-}
-
-/// The messages to decode, with their sources.
-pub(super) struct Batch {
-    pub(super) kind: BatchKind,
-    pub(super) messages: Vec<QueuedMessage>,
-    pub(super) sources: Vec<SourceId>,
-}
+/// Roughly what a trap costs, including the new instance.
+const TRAP_TIME: Duration = Duration::from_millis(5);
 
 /// The result of decoding a batch.
 pub(super) struct DecodedBatch<'a> {
@@ -54,111 +31,195 @@ pub(super) struct DecodedBatch<'a> {
     pub(super) states: StateChanges,
     /// The decoded messages with what the decoder returned, for the input's notices.
     pub(super) outcomes: Vec<(Arc<RawMessage>, Arc<StatefulOutcome>)>,
+    /// The decoded messages that had been set aside.
+    pub(super) late_messages: Vec<LateMessage>,
+    /// The senders of the messages that crashed the decoder, and an estimate of the time that this took.
+    pub(super) crashes: Vec<Origin>,
+    pub(super) crash_time: Duration,
+    /// The sources whose further messages wait behind one of this batch.
+    blocked: HashSet<SourceId>,
 }
 
 /// What decoding a batch depends on.
 pub(super) struct BatchDecoder<'a> {
     pub(super) app: &'a App,
     pub(super) active: &'a ActiveInput,
-    pub(super) held: &'a HeldIndex,
     pub(super) states: &'a StateTable,
+    pub(super) batch: &'a Batch,
+    /// If present, the messages fail for this reason instead of being stored.
+    pub(super) refusal: Option<&'a str>,
 }
 
 impl BatchDecoder<'_> {
-    /// With `refusal`, the messages fail for that reason instead of being stored.
-    pub(super) async fn decode<'p>(
-        &self,
-        batch: &Batch,
-        devices: DevicePlan<'p>,
-        refusal: Option<&str>,
-    ) -> DecodedBatch<'p> {
-        let is_blocked = |source: &SourceId| batch.kind == BatchKind::New && self.held.has_source(source);
-        let items = || batch.messages.iter().zip(&batch.sources);
-        let inputs = items().filter(|(_, source)| !is_blocked(source)).filter_map(|(queued, source)| {
-            let message = queued.message.clone()?;
-            let (state, now_ms) = (self.states.get(&(0, source.clone())), message.time_ms);
-            let event = StatefulEvent::Raw(message, self.active.filter.clone());
-            Some(StatefulInput { source: source.clone(), state, event, now_ms })
-        });
-        let inputs = inputs.collect();
-        let ActiveInput { decoder, canary, .. } = self.active;
-        let validate = |outcome: &StatefulOutcome| parse_objects(outcome, 0, &self.app.config).map(drop);
-        let mut results =
-            call_stateful(&self.app.plugins, decoder, canary.as_deref(), inputs, validate).await.into_iter();
-
+    /// Decodes for about [`MAX_DECODING_TIME`] at most.
+    pub(super) async fn decode<'p>(&self, devices: DevicePlan<'p>) -> DecodedBatch<'p> {
+        let started = Instant::now();
         let mut decoded = DecodedBatch {
             dispositions: Vec::new(),
             objects: Vec::new(),
             devices,
             states: StateChanges::default(),
             outcomes: Vec::new(),
+            late_messages: Vec::new(),
+            crashes: Vec::new(),
+            crash_time: Duration::ZERO,
+            blocked: HashSet::new(),
         };
-        let mut failed = HashSet::new();
-        // Sources whose later results build on a state that was rejected. The next batch decodes them again.
-        let mut outdated = HashSet::new();
-        for (queued, source) in items() {
-            if outdated.contains(source) && !failed.contains(source) {
+        let mut round_size = self.batch.messages.len();
+        loop {
+            let done = decoded.dispositions.len();
+            let rest = &self.batch.messages[done..];
+            let can_continue = self.decode_round(&rest[..round_size.min(rest.len())], &mut decoded).await;
+            let is_complete = decoded.dispositions.len() == self.batch.messages.len();
+            if is_complete || !can_continue || started.elapsed() >= MAX_DECODING_TIME {
                 break;
             }
-            let Some(message) = &queued.message else {
-                decoded.dispositions.push(Disposition::Dropped("the stored message is damaged".to_owned()));
-                continue;
-            };
-            let result = if is_blocked(source) { None } else { results.next() };
-            let disposition = match result.filter(|_| !failed.contains(source)) {
-                None => Disposition::Blocked,
-                Some(Err(PluginFault::Stopped | PluginFault::Loading)) => break,
-                // The plugin was not called and the message may be valid, so a discard must not delete it.
-                Some(Err(fault @ (PluginFault::Quarantined(_) | PluginFault::Unavailable(_)))) => {
-                    self.on_fault(BatchKind::Retry, fault.to_string())
-                }
-                Some(Err(fault)) => self.on_fault(batch.kind, fault.to_string()),
-                Some(Ok(outcome)) => {
-                    let added = match refusal {
-                        Some(reason) => Err(reason.to_owned()),
-                        None => decoded.add(self, source, &outcome, message),
-                    };
-                    if added.is_err() && outcome.state != self.states.get_staged(&decoded.states, &(0, source.clone()))
-                    {
-                        outdated.insert(source);
-                    }
-                    added.map_or_else(|reason| self.on_fault(batch.kind, reason), |()| Disposition::Decoded)
-                }
-            };
-            failed.extend(matches!(disposition, Disposition::Held(_)).then_some(source));
-            decoded.dispositions.push(disposition);
+            // The next round may end as early, and then its further calls are wasted.
+            round_size = 2 * (decoded.dispositions.len() - done);
         }
+        decoded.crash_time = decoded.crash_time.min(started.elapsed());
         decoded
     }
 
-    fn on_fault(&self, kind: BatchKind, reason: String) -> Disposition {
-        if kind == BatchKind::Discard || self.active.spec.on_fault == OnFault::Drop {
-            Disposition::Dropped(reason)
-        } else {
-            Disposition::Held(reason)
+    /// Calls the decoder, and evaluates its results up to the first that builds on a state which is not kept. Returns
+    /// `false` if the decoder has left messages to a later batch.
+    async fn decode_round(&self, messages: &[BatchMessage], decoded: &mut DecodedBatch<'_>) -> bool {
+        let inputs: Vec<_> = messages.iter().map(|claimed| self.input_for(claimed, decoded)).collect();
+        let is_called: Vec<_> = inputs.iter().map(Option::is_some).collect();
+        let inputs = inputs.into_iter().flatten().collect();
+        let ActiveInput { decoder, canary, .. } = self.active;
+        let validate = |outcome: &StatefulOutcome| parse_objects(outcome, 0, &self.app.config).map(drop);
+        let mut results =
+            call_stateful(&self.app.plugins, decoder, canary.as_deref(), inputs, validate).await.into_iter();
+
+        let mut outdated = HashSet::new();
+        for (claimed, is_called) in messages.iter().zip(is_called) {
+            let result = if is_called { results.next() } else { None };
+            let result = result.filter(|_| !decoded.is_blocked(claimed));
+            let disposition = match (&claimed.message, result) {
+                (None, _) => Disposition::Dropped("the stored message is damaged".to_owned()),
+                (_, None) => Disposition::Blocked,
+                (_, Some(Err(PluginFault::Stopped | PluginFault::Loading))) => return false,
+                _ if outdated.contains(&claimed.source) => return true,
+                (_, Some(Err(fault))) => self.on_plugin_fault(claimed, &fault, decoded),
+                (Some(message), Some(Ok(outcome))) => {
+                    let added = match self.refusal {
+                        Some(reason) => Err(reason.to_owned()),
+                        None => decoded.add(self, claimed, message, &outcome),
+                    };
+                    let is_state_kept = added.is_ok() && !claimed.is_overtaken();
+                    if !is_state_kept && outcome.state != self.state_of(claimed, decoded) {
+                        outdated.insert(&claimed.source);
+                    }
+                    added.map_or_else(|reason| self.on_fault(claimed, reason, decoded), |()| Disposition::Decoded)
+                }
+            };
+            decoded.dispositions.push(disposition);
         }
+        true
+    }
+
+    fn state_of(&self, claimed: &BatchMessage, decoded: &DecodedBatch<'_>) -> bytes::Bytes {
+        self.states.get_staged(&decoded.states, &(0, claimed.source.clone()))
+    }
+
+    /// `None` if the message is blocked or damaged.
+    fn input_for(&self, claimed: &BatchMessage, decoded: &DecodedBatch<'_>) -> Option<StatefulInput> {
+        let message = claimed.message.clone().filter(|_| !decoded.is_blocked(claimed))?;
+        Some(StatefulInput {
+            source: claimed.source.clone(),
+            state: self.state_of(claimed, decoded),
+            now_ms: message.time_ms,
+            event: StatefulEvent::Raw(message, self.active.filter.clone()),
+        })
+    }
+
+    fn on_plugin_fault(
+        &self,
+        claimed: &BatchMessage,
+        fault: &PluginFault,
+        decoded: &mut DecodedBatch<'_>,
+    ) -> Disposition {
+        let crash_time = match fault {
+            PluginFault::Quarantined(_) | PluginFault::Unavailable(_) => {
+                return self.on_outage(claimed, fault, decoded);
+            }
+            // The call was repeated on a new instance.
+            PluginFault::Deadline | PluginFault::Memory => {
+                Some(2 * Duration::from_millis(self.app.config.plugins.call_ms))
+            }
+            PluginFault::Trap(_) => Some(TRAP_TIME),
+            _ => None,
+        };
+        if let Some(time) = crash_time {
+            decoded.crashes.push(claimed.origin);
+            decoded.crash_time += time;
+        }
+        self.on_fault(claimed, fault.to_string(), decoded)
+    }
+
+    /// The decoder was not called and the message may be valid, so it is neither discarded nor set aside.
+    fn on_outage(&self, claimed: &BatchMessage, fault: &PluginFault, decoded: &mut DecodedBatch<'_>) -> Disposition {
+        if self.active.spec.on_fault == InputOnFault::Drop {
+            return Disposition::Dropped(fault.to_string());
+        }
+        decoded.block_source_of(claimed);
+        if self.was_set_aside(claimed) { Disposition::Blocked } else { Disposition::Held(fault.to_string()) }
+    }
+
+    fn on_fault(&self, claimed: &BatchMessage, reason: String, decoded: &mut DecodedBatch<'_>) -> Disposition {
+        match (self.batch.kind, self.active.spec.on_fault) {
+            (BatchKind::Discard, _) | (_, InputOnFault::Drop) => return Disposition::Dropped(reason),
+            (_, InputOnFault::Hold) => decoded.block_source_of(claimed),
+            (_, InputOnFault::SetAside) => {}
+        }
+        Disposition::Held(reason)
+    }
+
+    fn was_set_aside(&self, claimed: &BatchMessage) -> bool {
+        let sets_aside = self.active.spec.on_fault == InputOnFault::SetAside;
+        claimed.held.is_some_and(|held| held.is_overtaken || (sets_aside && held.has_failed()))
     }
 }
 
 impl DecodedBatch<'_> {
+    fn is_blocked(&self, claimed: &BatchMessage) -> bool {
+        claimed.is_blocked || (!claimed.is_overtaken() && self.blocked.contains(&claimed.source))
+    }
+
+    fn block_source_of(&mut self, claimed: &BatchMessage) {
+        if !claimed.is_overtaken() {
+            self.blocked.insert(claimed.source.clone());
+        }
+    }
+
     /// Adds all results of one message, or none of them.
     fn add(
         &mut self,
         decoder: &BatchDecoder<'_>,
-        source: &SourceId,
-        outcome: &Arc<StatefulOutcome>,
+        claimed: &BatchMessage,
         message: &Arc<RawMessage>,
+        outcome: &Arc<StatefulOutcome>,
     ) -> Result<(), String> {
         let (config, instance) = (&decoder.app.config, &decoder.active.decoder);
         let objects = parse_objects(outcome, message.time_ms, config).map_err(|fault| reject(instance, &fault))?;
         let devices_before = self.devices.new_count();
-        let objects = self.devices.add(objects)?;
-        let state = SourceState { bytes: outcome.state.clone(), wake_ms: None };
-        if let Err(fault) =
-            decoder.states.stage(&mut self.states, (0, source.clone()), state, Some(StateLimits::from(config)))
-        {
-            self.devices.truncate(devices_before);
-            return Err(reject(instance, &fault));
+        let objects = self.devices.add(objects, message)?;
+        // The state of an overtaken message is older than the source's.
+        if !claimed.is_overtaken() {
+            let state = SourceState { bytes: outcome.state.clone(), wake_ms: None };
+            let key = (0, claimed.source.clone());
+            if let Err(fault) = decoder.states.stage(&mut self.states, key, state, Some(StateLimits::from(config))) {
+                self.devices.truncate(devices_before);
+                return Err(reject(instance, &fault));
+            }
+        }
+        if decoder.was_set_aside(claimed) {
+            self.late_messages.push(LateMessage {
+                objects: self.objects.len()..self.objects.len() + objects.len(),
+                failed_ms: claimed.failed_ms.unwrap_or(message.time_ms),
+                is_overtaken: claimed.is_overtaken(),
+            });
         }
         self.objects.extend(objects);
         self.outcomes.push((message.clone(), outcome.clone()));

@@ -4,16 +4,19 @@ use std::collections::HashMap;
 
 use serde_json::json;
 
-use super::spec::InputSpec;
+use super::fair_share::Origin;
+use super::spec::{DEFAULT_MAX_DEVICES, InputSpec};
 use crate::base::config::Config;
 use crate::base::json::InvalidInput;
 use crate::base::message::Tenant;
+use crate::base::raw_message::RawMessage;
 use crate::cumulocity::App;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::inventory::external_id::ExternalId;
 use crate::cumulocity::inventory::external_id_index::SERIAL_TYPE;
-use crate::cumulocity::inventory::handlers::create_objects;
+use crate::cumulocity::inventory::handlers::store_new_objects;
 use crate::cumulocity::inventory::managed_object::{self, NewManagedObject};
+use crate::cumulocity::inventory::object_shares::{ObjectShares, is_within_share, reserve_of};
 use crate::cumulocity::mixed_batch::ParsedObject;
 use crate::cumulocity::processing_mode::ProcessingOptions;
 use crate::http::caller::Caller;
@@ -23,6 +26,12 @@ use crate::store::Statement;
 
 /// The type that Cumulocity gives to devices that it creates for decoded messages.
 const DEVICE_TYPE: &str = "c8y_GeneratedDeviceType";
+/// How the error for a device that the input may not create starts.
+pub(super) const UNKNOWN_DEVICE: &str = "no device has the external id";
+/// A client that has created fewer devices than this is taken for a single device, even if its user has many.
+const MAX_DEVICES_OF_SMALL_CLIENT: usize = 4;
+/// With more clients than this, all their counts are forgotten.
+const MAX_COUNTED_CLIENTS: usize = 20_000;
 
 /// Validates all objects of a message that arrived at `time_ms`.
 pub(crate) fn parse_objects(
@@ -67,28 +76,70 @@ pub(crate) enum PlannedDevice {
     New(usize),
 }
 
+/// The publisher of the message for which a device is created.
+pub(super) struct DeviceCreator {
+    user: Option<String>,
+    client: u64,
+}
+
+/// The devices that an input has created.
+pub(crate) struct CreatedDevices {
+    total: u64,
+    /// By the hash of the client, since startup.
+    by_client: HashMap<u64, usize>,
+}
+
+impl CreatedDevices {
+    pub(crate) fn new(total: u64) -> Self {
+        Self { total, by_client: HashMap::new() }
+    }
+
+    pub(super) fn total(&self) -> u64 {
+        self.total
+    }
+
+    pub(super) fn add(&mut self, creators: &[DeviceCreator]) {
+        self.total += creators.len() as u64;
+        if self.by_client.len() >= MAX_COUNTED_CLIENTS {
+            self.by_client.clear();
+        }
+        for creator in creators {
+            *self.by_client.entry(creator.client).or_default() += 1;
+        }
+    }
+}
+
 /// The devices that the messages of one batch need.
 pub(crate) struct DevicePlan<'a> {
     app: &'a App,
     tenant: &'a Tenant,
     spec: &'a InputSpec,
-    /// How many devices the input had created before.
-    created_before: u64,
+    created_before: &'a CreatedDevices,
+    /// The index of each new device.
     new: HashMap<ExternalId, usize>,
+    /// By that index.
+    creators: Vec<DeviceCreator>,
 }
 
 impl<'a> DevicePlan<'a> {
-    pub(crate) fn new(app: &'a App, tenant: &'a Tenant, spec: &'a InputSpec, created_before: u64) -> Self {
-        Self { app, tenant, spec, created_before, new: HashMap::new() }
+    pub(crate) fn new(
+        app: &'a App,
+        tenant: &'a Tenant,
+        spec: &'a InputSpec,
+        created_before: &'a CreatedDevices,
+    ) -> Self {
+        Self { app, tenant, spec, created_before, new: HashMap::new(), creators: Vec::new() }
     }
 
     /// Adds the devices of one message's objects, or none of them if the input may not create one.
     pub(crate) fn add(
         &mut self,
         objects: Vec<(ExternalId, ParsedObject)>,
+        message: &RawMessage,
     ) -> Result<Vec<(PlannedDevice, ParsedObject)>, String> {
         let count_before = self.new.len();
-        let planned: Result<_, _> = objects.into_iter().map(|(id, object)| Ok((self.add_one(id)?, object))).collect();
+        let planned: Result<_, _> =
+            objects.into_iter().map(|(id, object)| Ok((self.add_one(id, message)?, object))).collect();
         planned.inspect_err(|_| self.truncate(count_before))
     }
 
@@ -100,38 +151,93 @@ impl<'a> DevicePlan<'a> {
     pub(super) fn truncate(&mut self, count: usize) {
         if self.new.len() > count {
             self.new.retain(|_, index| *index < count);
+            self.creators.truncate(count);
         }
     }
 
-    fn add_one(&mut self, id: ExternalId) -> Result<PlannedDevice, String> {
+    fn add_one(&mut self, id: ExternalId, message: &RawMessage) -> Result<PlannedDevice, String> {
         if let Some(device) = self.app.inventory.find_external_id(self.tenant, &id.kind, &id.value) {
             return Ok(PlannedDevice::Existing(device));
         }
-        let index = self.new.len();
-        let object_limit = self.app.config.limits.objects_per_tenant;
-        let refusal = if let Some(index) = self.new.get(&id) {
+        if let Some(index) = self.new.get(&id) {
             return Ok(PlannedDevice::New(*index));
-        } else if !self.spec.create_devices {
-            "the input's createDevices is false".to_owned()
-        } else if self.created_before + index as u64 >= self.spec.max_devices {
-            format!("the input has already created {} devices (maxDevices)", self.spec.max_devices)
-        } else if self.app.inventory.counts(self.tenant).objects + index >= object_limit {
-            format!("the tenant already has {object_limit} managed objects (limits.objects_per_tenant)")
-        } else {
-            self.new.insert(id, index);
-            return Ok(PlannedDevice::New(index));
-        };
-        Err(format!("no device has the external id '{}' of type '{}', and {refusal}", id.value, id.kind))
+        }
+        let creator = DeviceCreator { user: message.user.clone(), client: Origin::client_of(message) };
+        if let Some(refusal) = self.refusal(&creator) {
+            return Err(format!("{UNKNOWN_DEVICE} '{}' of type '{}', and {refusal}", id.value, id.kind));
+        }
+        let index = self.new.len();
+        self.new.insert(id, index);
+        self.creators.push(creator);
+        Ok(PlannedDevice::New(index))
     }
 
-    /// Creates the new devices in one commit with `statement`, and returns the id of the first. The others follow it.
-    pub(super) async fn create(self, caller: &Caller, statement: Statement) -> Result<u64, ApiError> {
+    /// Why the input may not create another device, if it may not.
+    fn refusal(&self, creator: &DeviceCreator) -> Option<String> {
+        let max_devices = self.spec.max_devices;
+        let devices = self.created_before.total + self.new.len() as u64;
+        let max_objects = self.app.config.limits.objects_per_tenant;
+        let objects = self.app.inventory.counts(self.tenant).objects + self.new.len();
+        // A user who has set `maxDevices` expects exactly that many.
+        let reserves_devices = max_devices == DEFAULT_MAX_DEVICES && creator.user.is_some();
+        let sender = || creator.user.as_ref().map_or("the input".to_owned(), |user| format!("the user '{user}'"));
+        if !self.spec.create_devices {
+            Some("the input's createDevices is false".to_owned())
+        } else if devices >= max_devices {
+            Some(format!("the input has already created {max_devices} devices (maxDevices)"))
+        } else if objects >= max_objects {
+            Some(format!("the tenant already has {max_objects} managed objects (limits.objects_per_tenant)"))
+        } else if !self.has_share_left(creator, objects, max_objects) {
+            Some(format!(
+                "{} has used its share of {max_objects} managed objects (limits.objects_per_tenant)",
+                sender()
+            ))
+        } else if reserves_devices && !self.has_share_left(creator, devices as usize, max_devices as usize) {
+            Some(format!("{} has used its share of the input's {max_devices} devices (maxDevices)", sender()))
+        } else {
+            None
+        }
+    }
+
+    /// Whether the creator may add one to `used` of `limit`. See `object_shares`.
+    fn has_share_left(&self, creator: &DeviceCreator, used: usize, limit: usize) -> bool {
+        if limit - used > reserve_of(limit) {
+            return true;
+        }
+        let Some(user) = &creator.user else {
+            return is_within_share(self.created_before.total as usize + self.new.len(), used, limit);
+        };
+        let by_user = self.app.inventory.shares().created_by(self.tenant, user)
+            + self.creators.iter().filter(|other| other.user == creator.user).count();
+        let by_client = self.created_before.by_client.get(&creator.client).copied().unwrap_or_default()
+            + self.creators.iter().filter(|other| other.client == creator.client).count();
+        // All devices may share one user. Client ids can be invented, so they open only half of the reserve.
+        is_within_share(by_user, used, limit)
+            || (by_client < MAX_DEVICES_OF_SMALL_CLIENT && limit - used > reserve_of(limit) / 2)
+    }
+
+    /// Creates the new devices in one commit with `statement`. Returns the id of the first, which the others follow,
+    /// and their creators.
+    pub(super) async fn create(
+        self,
+        caller: &Caller,
+        statement: Statement,
+    ) -> Result<(u64, Vec<DeviceCreator>), ApiError> {
         let mut ids: Vec<_> = self.new.into_iter().collect();
         ids.sort_unstable_by_key(|(_, index)| *index);
         let devices =
             ids.iter().map(|(id, _)| generated_device(id, caller, &self.app.config)).collect::<Result<_, _>>()?;
+        let mut by_user = HashMap::<String, usize>::new();
+        for user in self.creators.iter().filter_map(|creator| creator.user.clone()) {
+            *by_user.entry(user).or_default() += 1;
+        }
+        let mut statements = vec![statement];
+        statements.extend(by_user.iter().map(|(user, count)| ObjectShares::add_statement(self.tenant, user, *count)));
         let mode = ProcessingOptions::skipping_full_topics();
-        let (created, _) = create_objects(self.app, caller, mode, devices, |_| vec![statement]).await?;
-        Ok(created.first().map_or(0, |device| device.id))
+        let (created, _) = store_new_objects(self.app, caller, mode, devices, |_| statements).await?;
+        for (user, count) in by_user {
+            self.app.inventory.shares().add(self.tenant, &user, count);
+        }
+        Ok((created.first().map_or(0, |device| device.id), self.creators))
     }
 }

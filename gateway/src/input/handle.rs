@@ -8,18 +8,22 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use super::batch::BatchKind;
 use super::context::InputContext;
-use super::decoding::BatchKind;
 use super::held::{self, HeldMessage};
 use super::queue::InputQueue;
+use super::retries::{PassScope, ReleaseOutcome, ReleasePass};
 use super::spec::ActiveInput;
-use super::worker::{InputWorker, ReleaseOutcome};
+use super::worker::InputWorker;
 use crate::cumulocity::error::ApiError;
 use crate::engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use crate::store::StoreError;
 
 /// The delay after the store has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The delay before a decoder that could not be loaded is loaded again. It doubles, because that may compile it.
+const INITIAL_RELOAD_DELAY: Duration = Duration::from_secs(5);
+const MAX_RELOAD_DELAY: Duration = Duration::from_secs(3_600);
 
 /// An input of a running gateway.
 pub(crate) struct Input {
@@ -44,10 +48,9 @@ impl Input {
     }
 
     pub(super) fn set_active(&self, active: Arc<ActiveInput>) {
-        let rejects_when_full = active.spec.rejects_when_full;
-        *self.active.write() = active;
+        *self.active.write() = active.clone();
         self.queue.notices.clear();
-        self.queue.set_quota(self.quota_bytes(), rejects_when_full);
+        self.queue.configure(&active, self.quota_bytes());
         self.queue.wakeup.notify_one();
     }
 
@@ -58,12 +61,25 @@ impl Input {
 
     /// Decodes the held messages again. Like the two methods below, it must run to completion.
     pub(crate) async fn release(&self) -> Result<ReleaseOutcome, ApiError> {
-        self.worker.lock().await.release(&self.active(), BatchKind::Retry).await
+        self.run_pass(BatchKind::Retry).await
     }
 
     /// Decodes the held messages again, and deletes those that fail.
     pub(crate) async fn discard_failed(&self) -> Result<ReleaseOutcome, ApiError> {
-        self.worker.lock().await.release(&self.active(), BatchKind::Discard).await
+        self.run_pass(BatchKind::Discard).await
+    }
+
+    /// Locks the worker for one batch at a time, so that new messages are decoded in between.
+    async fn run_pass(&self, kind: BatchKind) -> Result<ReleaseOutcome, ApiError> {
+        let mut pass = ReleasePass::new(kind, self.queue.inspect(PassScope::all));
+        while !self.context.stopping.is_cancelled() && !self.deleted.is_cancelled() {
+            let mut worker = self.worker.lock().await;
+            if !worker.continue_pass(&self.active(), &mut pass).await? {
+                break;
+            }
+        }
+        self.queue.wakeup.notify_one();
+        Ok(ReleaseOutcome { held: self.queue.statistics().held_messages, ..pass.outcome })
     }
 
     /// Deletes all held messages, and returns their number.
@@ -83,6 +99,22 @@ impl Input {
         }
     }
 
+    /// Loads the decoder again for as long as it is unavailable. A busy machine may have been too slow to compile it.
+    pub(super) async fn reload_unavailable_decoder(&self) {
+        let mut delay = INITIAL_RELOAD_DELAY;
+        while self.active().decoder.is_unavailable() {
+            if self.deleted.run_until_cancelled(sleep(delay)).await.is_none() {
+                return;
+            }
+            delay = MAX_RELOAD_DELAY.min(2 * delay);
+            if self.active().decoder.is_unavailable() {
+                self.load_plugins().await;
+                self.worker.lock().await.on_changed(false);
+                self.queue.wakeup.notify_one();
+            }
+        }
+    }
+
     /// Decodes messages until the input is deleted.
     pub(super) async fn run(&self) {
         let mut has_failed = false;
@@ -92,7 +124,6 @@ impl Input {
                 return;
             }
             let stepped = worker.step(&self.active()).await;
-            let next_retry = worker.next_retry();
             drop(worker);
             if stepped.is_err() || has_failed {
                 let error = stepped.as_ref().err().map(ToString::to_string);
@@ -103,16 +134,16 @@ impl Input {
                 self.queue.update_statistics(|statistics| statistics.store_error = error);
             }
             match stepped {
-                Ok(true) => {}
-                Ok(false) => self.wait_for_work(next_retry).await,
+                Ok(Some(due)) if due <= Instant::now() => tokio::task::yield_now().await,
+                Ok(due) => self.wait_for_work(due).await,
                 Err(_) => sleep(RETRY_DELAY).await,
             }
         }
     }
 
-    async fn wait_for_work(&self, next_retry: Option<Instant>) {
+    async fn wait_for_work(&self, due: Option<Instant>) {
         let woken = self.deleted.run_until_cancelled(self.queue.wakeup.notified());
-        match next_retry {
+        match due {
             Some(due) => drop(timeout_at(due, woken).await),
             None => drop(woken.await),
         }

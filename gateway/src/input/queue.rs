@@ -1,37 +1,62 @@
-//! An input's messages that wait to be decoded.
+//! An input's stored messages. Sources append to the queue, the worker claims from it, and eviction removes from it.
 //!
 //! The engine's backlog is not used, because it stores notification frames, commits cursors apart from other changes,
 //! and holds messages only for subscriptions.
 
-use std::collections::VecDeque;
+use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
-use parking_lot::Mutex;
+use futures_util::TryStreamExt as _;
+use parking_lot::{Mutex, RwLock};
 use prost::Message as _;
 use sqlx::SqlitePool;
 use tokio::sync::Notify;
 
+use super::batch::{Batch, BatchKind, BatchMessage};
+use super::budget::{InputBudget, InputUsage, excess_over};
+use super::fair_share::{Amount, MessageSummary, Origin, choose_victims, describe_sender, source_hash};
+use super::held::{HeldEntry, HeldIndex, failure_time};
 use super::notices::InputNotices;
+use super::queue_state::{MAX_SAMPLES, QueueState, WaitingEntry, summarize};
+use super::spec::{ActiveInput, InputOnFault};
 use super::statistics::InputStatistics;
 use crate::base::clock::Clock;
-use crate::base::message::Tenant;
+use crate::base::message::{SourceId, Tenant};
 use crate::base::raw_message::{RawMessage, RawProperty};
 use crate::broker::{DurableSubscriber, Publisher};
 use crate::engine::writer::{Change, WriteError, Writer};
 use crate::http::shared_state::SharedState;
 use crate::mqtt::codec::readable_properties;
 use crate::mqtt::message::ApplicationMessage;
+use crate::plugin::SourceKey;
 use crate::store::{Statement, StoreError, Value};
 
 /// The quota overhead per message, which bounds the number of small messages.
-pub(super) const MESSAGE_OVERHEAD_BYTES: u64 = 64;
+const MESSAGE_OVERHEAD_BYTES: u32 = 64;
 /// The worker reads messages beyond this size from the disk.
 const MAX_CACHED_BYTES: u64 = 1 << 20;
 /// A batch has at most this size, unless it is one message.
 pub(super) const MAX_BATCH_BYTES: u64 = 1 << 20;
-pub(super) const MAX_SAMPLES: usize = 20;
-/// The newest sample is kept whatever its size.
-const MAX_SAMPLE_BYTES: u64 = 256 << 10;
+/// An append of this many messages skips `store.max_commit_delay_ms`. A stream or another broker sends the next ones
+/// only after the commit, so the delay would limit their rate.
+const URGENT_APPEND_MESSAGES: usize = 10;
+/// An input is behind once a message has waited this long, plus two commit delays.
+const BEHIND_AFTER: Duration = Duration::from_secs(5);
+
+pub(super) const DELETE_WAITING: &str =
+    "DELETE FROM input_message WHERE input = ? AND seq IN (SELECT value FROM json_each(?))";
+pub(super) const DELETE_HELD: &str =
+    "DELETE FROM input_held WHERE input = ? AND seq IN (SELECT value FROM json_each(?))";
+const SELECT_WAITING: &str =
+    "SELECT seq, NULL, message FROM input_message WHERE input = ? AND seq IN (SELECT value FROM json_each(?))";
+const SELECT_HELD: &str =
+    "SELECT seq, source, message FROM input_held WHERE input = ? AND seq IN (SELECT value FROM json_each(?))";
+
+/// What a message with this encoded length counts towards the quota.
+pub(super) fn quota_size(encoded_bytes: usize) -> u32 {
+    u32::try_from(encoded_bytes).unwrap_or(u32::MAX).saturating_add(MESSAGE_OVERHEAD_BYTES)
+}
 
 /// Why messages were not added to an input.
 #[derive(Debug, thiserror::Error)]
@@ -43,62 +68,24 @@ pub(crate) enum AppendError {
     Write(#[from] WriteError),
 }
 
-/// A stored message.
-#[derive(Clone)]
-pub(super) struct QueuedMessage {
-    pub(super) seq: u64,
-    /// What it counts towards the quota.
-    pub(super) bytes: u64,
-    /// `None` if it has to be read, or could not be read.
-    pub(super) message: Option<Arc<RawMessage>>,
-}
-
-struct QueueEntry {
-    queued: QueuedMessage,
-    is_committed: bool,
-}
-
+/// Messages that are removed from memory, and still have to be deleted.
 #[derive(Default)]
-struct QueueState {
-    /// By `seq`. The worker takes entries only up to the first that is not committed.
-    waiting: VecDeque<QueueEntry>,
-    /// How many entries at the front the worker is decoding. They are not evicted.
-    claimed: usize,
-    /// The `seq` and size of the decoded messages that are kept.
-    samples: VecDeque<(u64, u64)>,
-    last_seq: u64,
-    waiting_bytes: u64,
-    cached_bytes: u64,
-    held_bytes: u64,
-    quota_bytes: u64,
-    rejects_when_full: bool,
-    statistics: InputStatistics,
+pub(super) struct Eviction {
+    waiting: Vec<u64>,
+    held: Vec<u64>,
+    offender: Option<String>,
+    is_for_shared_limit: bool,
 }
 
-impl QueueState {
-    fn remove(&mut self, index: usize) -> Option<QueuedMessage> {
-        let removed = self.waiting.remove(index)?.queued;
-        self.waiting_bytes -= removed.bytes;
-        self.cached_bytes -= removed.message.as_ref().map_or(0, |_| removed.bytes);
-        Some(removed)
-    }
-
-    /// The samples that remain once the first `count` waiting messages are decoded.
-    fn samples_after(&self, count: usize) -> VecDeque<(u64, u64)> {
-        let decoded = self.waiting.range(..count).map(|entry| (entry.queued.seq, entry.queued.bytes));
-        let (mut kept, mut total) = (VecDeque::new(), 0);
-        for (seq, bytes) in self.samples.iter().copied().chain(decoded).rev().take(MAX_SAMPLES) {
-            total += bytes;
-            if total > MAX_SAMPLE_BYTES && !kept.is_empty() {
-                break;
-            }
-            kept.push_front((seq, bytes));
-        }
-        kept
-    }
+/// A row of `input_message` or `input_held`.
+struct StoredMessage {
+    message: RawMessage,
+    /// Only a held message has these.
+    source: Option<String>,
+    failed_ms: Option<i64>,
 }
 
-/// The queue of one input. Sources append to it, and the input's worker takes from it.
+/// The queue of one input.
 pub(crate) struct InputQueue {
     pub(crate) id: u64,
     pub(crate) tenant: Tenant,
@@ -106,7 +93,12 @@ pub(crate) struct InputQueue {
     pub(crate) notices: InputNotices,
     /// Wakes the worker.
     pub(super) wakeup: Notify,
+    /// Change it only through [`InputQueue::update`].
     state: Mutex<QueueState>,
+    /// The source key, and the filter that it refers to.
+    source_key: RwLock<(Arc<SourceKey>, Arc<str>)>,
+    behind_after: Duration,
+    budget: Arc<InputBudget>,
     store: SqlitePool,
     writer: Writer,
     clock: Clock,
@@ -116,31 +108,94 @@ impl InputQueue {
     /// Reads the sizes of the input's stored messages. Those up to `position` are samples.
     pub(super) async fn load(
         shared: &SharedState,
+        budget: &Arc<InputBudget>,
         (id, tenant, name): (u64, Tenant, Arc<str>),
         position: u64,
-    ) -> Result<Self, StoreError> {
-        let sql = "SELECT seq, length(message) FROM input_message WHERE input = ? ORDER BY seq";
-        let rows: Vec<(u64, u64)> = sqlx::query_as(sql).bind(id.cast_signed()).fetch_all(&shared.store).await?;
-        let mut state = QueueState { last_seq: position, ..QueueState::default() };
-        for (seq, length) in rows {
-            let bytes = length + MESSAGE_OVERHEAD_BYTES;
+    ) -> Result<Arc<Self>, StoreError> {
+        let mut state = QueueState::new(HeldIndex::load(&shared.store, id).await?, position);
+        let query = sqlx::query_as("SELECT seq, length(message) FROM input_message WHERE input = ? ORDER BY seq");
+        let mut rows = query.bind(id.cast_signed()).fetch(&shared.store);
+        let committed_ms = Some(shared.clock.monotonic_ms());
+        while let Some(row) = rows.try_next().await? {
+            let (seq, length): (u64, u32) = row;
+            let bytes = quota_size(length as usize);
             if seq <= position {
                 state.samples.push_back((seq, bytes));
             } else {
-                state
-                    .waiting
-                    .push_back(QueueEntry { queued: QueuedMessage { seq, bytes, message: None }, is_committed: true });
-                (state.last_seq, state.waiting_bytes) = (seq, state.waiting_bytes + bytes);
+                state.insert_waiting(
+                    seq,
+                    WaitingEntry { origin: Origin::default(), bytes, committed_ms, message: None },
+                );
             }
         }
-        let (store, writer, clock) = (shared.store.clone(), shared.writer.clone(), shared.clock.clone());
-        let notices = InputNotices::default();
-        Ok(Self { id, tenant, name, notices, wakeup: Notify::new(), state: Mutex::new(state), store, writer, clock })
+        budget.update(InputUsage::default(), state.usage());
+        let queue = Arc::new(Self {
+            id,
+            tenant,
+            name,
+            notices: InputNotices::default(),
+            wakeup: Notify::new(),
+            state: Mutex::new(state),
+            source_key: RwLock::new((Arc::default(), "#".into())),
+            behind_after: BEHIND_AFTER + 2 * Duration::from_millis(shared.config.store.max_commit_delay_ms),
+            budget: budget.clone(),
+            store: shared.store.clone(),
+            writer: shared.writer.clone(),
+            clock: shared.clock.clone(),
+        });
+        budget.register(&queue);
+        Ok(queue)
     }
 
-    pub(super) fn set_quota(&self, quota_bytes: u64, rejects_when_full: bool) {
+    /// Applies a definition. [`InputQueue::identify_senders`] applies its source key to the waiting messages.
+    pub(super) fn configure(&self, active: &ActiveInput, quota_bytes: u64) {
+        *self.source_key.write() = (active.source_key().clone(), active.filter.clone());
+        self.update(|state| {
+            state.quota_bytes = quota_bytes;
+            state.sets_aside = active.spec.on_fault == InputOnFault::SetAside;
+            state.set_rejects_when_full(active.spec.rejects_when_full);
+        });
+    }
+
+    /// Reads the waiting messages to find their users, clients and sources.
+    pub(super) async fn identify_senders(&self) -> Result<(), StoreError> {
+        if self.inspect(|state| state.waiting().is_empty()) {
+            return Ok(());
+        }
+        let query = sqlx::query_as("SELECT seq, message FROM input_message WHERE input = ?");
+        let mut rows = query.bind(self.id.cast_signed()).fetch(&self.store);
+        while let Some(row) = rows.try_next().await? {
+            let (seq, encoded): (u64, Vec<u8>) = row;
+            let message = RawMessage::decode(&*encoded).unwrap_or_default();
+            let origin = Origin::new(&message, &self.source_of(&message));
+            self.update(|state| {
+                if let Some(entry) = state.remove_waiting(seq) {
+                    state.insert_waiting(seq, WaitingEntry { origin, ..entry });
+                }
+            });
+        }
+        Ok(())
+    }
+
+    pub(super) fn inspect<T>(&self, read: impl FnOnce(&QueueState) -> T) -> T {
+        read(&self.state.lock())
+    }
+
+    /// Changes the state, and starts an eviction if the input then has too much.
+    pub(super) fn update<T>(&self, change: impl FnOnce(&mut QueueState) -> T) -> T {
         let mut state = self.state.lock();
-        (state.quota_bytes, state.rejects_when_full) = (quota_bytes, rejects_when_full);
+        let before = state.usage();
+        let result = change(&mut state);
+        self.budget.update(before, state.usage());
+        if !excess_of(&state).is_zero() {
+            self.budget.overflow.notify_one();
+        }
+        result
+    }
+
+    fn source_of(&self, message: &RawMessage) -> SourceId {
+        let (key, filter) = &*self.source_key.read();
+        key.source_of(message, filter)
     }
 
     /// Stores messages in one commit with `statements`. The future must not be dropped before it completes, or the
@@ -150,41 +205,30 @@ impl InputQueue {
         messages: Vec<RawMessage>,
         mut statements: Vec<Statement>,
     ) -> Result<(), AppendError> {
-        if let Some(reason) = messages.first().and_then(|first| self.quota_refusal(first.encoded_len())) {
+        if let Some(reason) =
+            messages.first().and_then(|first| self.quota_refusal(first.encoded_len(), || first.clone()))
+        {
             return Err(AppendError::Full(reason));
         }
+        let only_appends = messages.len() < URGENT_APPEND_MESSAGES;
         let seqs: Vec<u64> = messages.into_iter().map(|message| self.stage_raw(message, &mut statements)).collect();
-        let committed = self.writer.commit(Change { only_appends: true, ..Change::writing_rows(statements) }).await;
+        let committed = self.writer.commit(Change { only_appends, ..Change::writing_rows(statements) }).await;
         seqs.into_iter().for_each(|seq| self.finish(seq, committed.is_ok()));
         Ok(committed?)
     }
 
     fn stage_raw(&self, message: RawMessage, statements: &mut Vec<Statement>) -> u64 {
         let encoded = message.encode_to_vec();
-        let bytes = encoded.len() as u64 + MESSAGE_OVERHEAD_BYTES;
-        let state = &mut *self.state.lock();
-        let mut evicted = None;
-        // Held messages are left out here, because the worker evicts them first.
-        while !state.rejects_when_full
-            && state.waiting_bytes + bytes > state.quota_bytes
-            && state.waiting.get(state.claimed).is_some_and(|entry| entry.is_committed)
-            && let Some(QueuedMessage { seq, .. }) = state.remove(state.claimed)
-        {
-            evicted = Some((evicted.map_or(seq, |(first, _)| first), seq));
-            state.statistics.dropped_for_quota += 1;
-            state.statistics.last_full_ms = Some(self.clock.now_ms());
-        }
-        if let Some((first, last)) = evicted {
-            statements.push(
-                self.statement("DELETE FROM input_message WHERE input = ? AND seq BETWEEN ? AND ?", [first, last]),
-            );
-        }
-        state.last_seq += 1;
-        let seq = state.last_seq;
-        let message = (state.cached_bytes + bytes <= MAX_CACHED_BYTES).then(|| Arc::new(message));
-        state.cached_bytes += message.as_ref().map_or(0, |_| bytes);
-        state.waiting_bytes += bytes;
-        state.waiting.push_back(QueueEntry { queued: QueuedMessage { seq, bytes, message }, is_committed: false });
+        let bytes = quota_size(encoded.len());
+        let origin = Origin::new(&message, &self.source_of(&message));
+        let can_cache = self.budget.can_cache(bytes.into());
+        let seq = self.update(|state| {
+            let is_cached = can_cache && state.usage().cached_bytes + u64::from(bytes) <= MAX_CACHED_BYTES;
+            let message = is_cached.then(|| Arc::new(message));
+            let seq = state.last_seq + 1;
+            state.insert_waiting(seq, WaitingEntry { origin, bytes, committed_ms: None, message });
+            seq
+        });
         statements.push(Statement {
             // The input may have been deleted in the meantime.
             sql: "INSERT INTO input_message(input, seq, message) SELECT ?1, ?2, ?3 FROM input WHERE id = ?1",
@@ -193,90 +237,219 @@ impl InputQueue {
         seq
     }
 
+    /// Returns why a message must be refused, if it must. `message` is only called if the input is full.
+    fn quota_refusal(&self, encoded_bytes: usize, message: impl FnOnce() -> RawMessage) -> Option<String> {
+        let bytes = u64::from(quota_size(encoded_bytes));
+        let mut state = self.state.lock();
+        let shares = state.shares()?;
+        let stored = state.usage().stored;
+        let quota = state.quota_bytes.min(self.budget.max_protected_bytes(stored));
+        let is_shared_limit = quota < state.quota_bytes;
+        // An empty input accepts a message above its quota, because a sender would otherwise resend it forever.
+        if stored.bytes + bytes <= quota || (stored.is_zero() && !is_shared_limit) {
+            return None;
+        }
+        let message = message();
+        let source = self.source_of(&message);
+        let origin = Origin::new(&message, &source);
+        if shares.fits_in_reserve(&origin, bytes, stored.bytes, quota) {
+            return None;
+        }
+        let [_, client_bytes, source_bytes] = shares.totals(&origin);
+        if client_bytes.max(source_bytes) >= stored.bytes / 4 || state.statistics.offender.is_none() {
+            state.statistics.offender = Some(describe_sender(&message, &source));
+        }
+        state.statistics.refused += 1;
+        state.statistics.last_full_ms = Some(self.clock.now_ms());
+        state.statistics.is_shared_limit = is_shared_limit;
+        let name = &self.name;
+        Some(format!("the input '{name}' has reached its quota of {quota} bytes; see 'tidegate input show {name}'"))
+    }
+
     /// A statement whose parameters are the input's id and `numbers`.
     pub(super) fn statement<const N: usize>(&self, sql: &'static str, numbers: [u64; N]) -> Statement {
         let values = [self.id].into_iter().chain(numbers).map(|number| Value::Int(number.cast_signed()));
         Statement { sql, values: values.collect() }
     }
 
-    /// Returns the oldest messages, and protects them from eviction until the next call or [`InputQueue::remove_claimed`].
-    pub(super) async fn claim(&self, max_messages: usize) -> Result<Vec<QueuedMessage>, StoreError> {
-        let mut claimed: Vec<QueuedMessage> = {
-            let (mut state, mut total) = (self.state.lock(), 0);
-            let fits = |entry: &&QueueEntry| {
-                total += entry.queued.bytes;
-                entry.is_committed && (total <= MAX_BATCH_BYTES || total == entry.queued.bytes)
-            };
-            let claimed: Vec<_> =
-                state.waiting.iter().take(max_messages).take_while(fits).map(|entry| entry.queued.clone()).collect();
-            state.claimed = claimed.len();
-            claimed
-        };
-        let sql = "SELECT seq, message FROM input_message WHERE input = ? AND seq IN (SELECT value FROM json_each(?))";
-        self.read_missing(sql, &mut claimed).await?;
-        Ok(claimed)
+    /// A statement whose parameters are the input's id and a JSON array of `seqs`, or `None` if there are none.
+    pub(super) fn list_statement(&self, sql: &'static str, seqs: &[u64]) -> Option<Statement> {
+        let values = || vec![Value::Int(self.id.cast_signed()), Value::Text(serde_json::Value::from(seqs).to_string())];
+        (!seqs.is_empty()).then(|| Statement { sql, values: values() })
     }
 
-    /// Reads the messages that are not in memory. `sql` selects `seq` and `message` by input and a JSON array of `seq`.
-    pub(super) async fn read_missing(
+    /// How long the oldest waiting message has been on disk.
+    pub(super) fn longest_wait(&self) -> Duration {
+        self.inspect(|state| self.longest_wait_in(state))
+    }
+
+    fn longest_wait_in(&self, state: &QueueState) -> Duration {
+        let oldest_ms = state.waiting().values().next().and_then(|entry| entry.committed_ms);
+        Duration::from_millis(oldest_ms.map_or(0, |oldest_ms| self.clock.monotonic_ms().abs_diff(oldest_ms)))
+    }
+
+    /// The messages that can be claimed, oldest first.
+    pub(super) fn summarize_waiting(&self) -> Vec<MessageSummary> {
+        self.inspect(|state| state.committed().map(summarize).collect())
+    }
+
+    /// Returns the `listed` waiting messages, or else the oldest. They are not evicted until the claim is released.
+    pub(super) async fn claim_waiting(
         &self,
-        sql: &'static str,
-        messages: &mut [QueuedMessage],
-    ) -> Result<(), StoreError> {
-        let missing: Vec<u64> =
-            messages.iter().filter(|queued| queued.message.is_none()).map(|queued| queued.seq).collect();
-        if missing.is_empty() {
-            return Ok(());
-        }
-        let query = sqlx::query_as(sql).bind(self.id.cast_signed()).bind(serde_json::Value::from(missing).to_string());
-        let rows: Vec<(u64, Vec<u8>)> = query.fetch_all(&self.store).await?;
-        for (seq, encoded) in rows {
-            if let Ok(index) = messages.binary_search_by_key(&seq, |queued| queued.seq) {
-                messages[index].message = RawMessage::decode(&*encoded).ok().map(Arc::new);
+        listed: Option<Vec<u64>>,
+        max_messages: usize,
+    ) -> Result<Batch, StoreError> {
+        let mut batch = self.update(|state| {
+            let seqs = listed.unwrap_or_else(|| state.committed().take(max_messages).map(|(seq, _)| *seq).collect());
+            let mut batch =
+                Batch { kind: BatchKind::New, messages: Vec::new(), is_cut_short: seqs.len() == max_messages };
+            let mut bytes = 0;
+            for (&seq, entry) in seqs.iter().filter_map(|seq| state.waiting().get_key_value(seq)) {
+                bytes += u64::from(entry.bytes);
+                if bytes > MAX_BATCH_BYTES && !batch.messages.is_empty() {
+                    batch.is_cut_short = true;
+                    break;
+                }
+                batch.messages.push(BatchMessage::new(seq, entry.origin, entry.bytes, entry.message.clone()));
+            }
+            state.claimed = batch.messages.iter().map(|claimed| claimed.seq).collect();
+            state.claimed.sort_unstable();
+            batch
+        });
+        let missing = batch.messages.iter().filter(|claimed| claimed.message.is_none());
+        let mut stored = self.read(SELECT_WAITING, missing.map(|claimed| claimed.seq).collect()).await?;
+        for claimed in &mut batch.messages {
+            if let Some(StoredMessage { message, .. }) = stored.remove(&claimed.seq) {
+                claimed.message = Some(Arc::new(message));
+            }
+            if let Some(message) = &claimed.message {
+                claimed.source = self.source_of(message);
+                claimed.origin.source = source_hash(&claimed.source);
             }
         }
-        Ok(())
+        self.inspect(|state| {
+            for claimed in &mut batch.messages {
+                claimed.is_blocked = state.held().blocker(claimed.origin.source, u64::MAX, state.sets_aside).is_some();
+            }
+        });
+        Ok(batch)
     }
 
-    /// The statements that move the position past the first `count` claimed messages, and delete old samples.
-    pub(super) fn advance_statements(&self, count: usize) -> [Statement; 2] {
-        let samples = self.state.lock().samples_after(count);
-        let seq_of = |sample: Option<&(u64, u64)>| sample.expect("invariant: a batch has a message").0;
-        [
-            self.statement("UPDATE input SET position = ?2 WHERE id = ?1", [seq_of(samples.back())]),
-            self.statement("DELETE FROM input_message WHERE input = ? AND seq < ?", [seq_of(samples.front())]),
-        ]
-    }
-
-    /// Call this once [`InputQueue::advance_statements`] are committed.
-    pub(super) fn remove_claimed(&self, count: usize) {
-        let mut state = self.state.lock();
-        state.samples = state.samples_after(count);
-        (0..count).for_each(|_| drop(state.remove(0)));
-        state.claimed = 0;
-        if state.waiting.len() < state.waiting.capacity() / 8 {
-            let capacity = state.waiting.len().max(count) * 2;
-            state.waiting.shrink_to(capacity);
+    /// Claims and reads the next held messages after `after`. Also returns `HeldSelection::scanned_to`.
+    pub(super) async fn claim_held(
+        &self,
+        kind: BatchKind,
+        after: u64,
+        max_messages: usize,
+        is_wanted: impl Fn(u64, &HeldEntry) -> bool,
+    ) -> Result<(Batch, Option<u64>), StoreError> {
+        let selection = self.update(|state| {
+            let selection = state.held().select(after, max_messages, state.sets_aside, is_wanted);
+            state.claimed = selection.messages.iter().map(|(seq, _)| *seq).collect();
+            selection
+        });
+        let mut stored = self.read(SELECT_HELD, selection.messages.iter().map(|(seq, _)| *seq).collect()).await?;
+        let mut batch = Batch { kind, messages: Vec::new(), is_cut_short: true };
+        for (seq, entry) in selection.messages {
+            let mut claimed = BatchMessage::new(seq, entry.origin, entry.bytes, None);
+            claimed.held = Some(entry);
+            if let Some(StoredMessage { message, source, failed_ms }) = stored.remove(&seq) {
+                claimed.failed_ms = failed_ms;
+                claimed.source = source.unwrap_or_default().as_str().into();
+                claimed.message = Some(Arc::new(message));
+            }
+            batch.messages.push(claimed);
         }
+        Ok((batch, selection.scanned_to))
     }
 
-    pub(super) fn set_held(&self, messages: usize, bytes: u64) {
-        let mut state = self.state.lock();
-        (state.statistics.held_messages, state.held_bytes) = (messages, bytes);
+    pub(super) fn release_claim(&self) {
+        self.update(|state| state.claimed.clear());
     }
 
-    /// How many bytes of held messages must be evicted.
-    pub(super) fn excess_held_bytes(&self) -> u64 {
-        let QueueState { held_bytes, waiting_bytes, quota_bytes, rejects_when_full, .. } = *self.state.lock();
-        if rejects_when_full { 0 } else { (held_bytes + waiting_bytes).saturating_sub(quota_bytes).min(held_bytes) }
+    /// Reads messages, and the sources of held ones. Damaged messages are left out.
+    async fn read(&self, sql: &'static str, seqs: Vec<u64>) -> Result<HashMap<u64, StoredMessage>, StoreError> {
+        if seqs.is_empty() {
+            return Ok(HashMap::new());
+        }
+        let query = sqlx::query_as(sql).bind(self.id.cast_signed()).bind(serde_json::Value::from(seqs).to_string());
+        let rows: Vec<(u64, Option<String>, Vec<u8>)> = query.fetch_all(&self.store).await?;
+        let decode = |(seq, source, encoded): (u64, Option<String>, Vec<u8>)| {
+            let failed_ms = source.as_ref().and_then(|_| failure_time(&encoded));
+            Some((seq, StoredMessage { message: RawMessage::decode(&*encoded).ok()?, source, failed_ms }))
+        };
+        Ok(rows.into_iter().filter_map(decode).collect())
+    }
+
+    /// Whether a new message of this source would wait behind a held one.
+    pub(crate) fn is_blocked(&self, source: &SourceId) -> bool {
+        self.inspect(|state| state.held().blocker(source_hash(source), u64::MAX, state.sets_aside).is_some())
+    }
+
+    pub(super) fn usage(&self) -> InputUsage {
+        self.inspect(QueueState::usage)
+    }
+
+    /// How much must be evicted to meet the input's own quota.
+    pub(super) fn excess(&self) -> Amount {
+        self.inspect(excess_of)
+    }
+
+    /// Removes the largest offender's messages from memory. Commit [`InputQueue::delete_statements`], and then call
+    /// [`InputQueue::finish_eviction`].
+    pub(super) async fn evict(&self, excess: Amount, is_for_shared_limit: bool) -> Option<Eviction> {
+        if excess.is_zero() {
+            return None;
+        }
+        let messages: Vec<_> = self.inspect(|state| state.summaries().collect());
+        let victims: Vec<u64> =
+            choose_victims(&messages, excess).into_iter().map(|index| messages[index].seq).collect();
+        drop(messages);
+        let mut eviction = Eviction { is_for_shared_limit, ..Eviction::default() };
+        self.update(|state| {
+            if state.shares().is_none() {
+                victims.iter().for_each(|seq| evict_one(state, *seq, &mut eviction));
+            }
+        });
+        let first =
+            victims.iter().find(|seq| [eviction.held.first(), eviction.waiting.first()].contains(&Some(seq)))?;
+        let sql = if eviction.held.first() == Some(first) { SELECT_HELD } else { SELECT_WAITING };
+        if let Some(StoredMessage { message, .. }) =
+            self.read(sql, vec![*first]).await.unwrap_or_default().remove(first)
+        {
+            eviction.offender = Some(describe_sender(&message, &self.source_of(&message)));
+        }
+        Some(eviction)
+    }
+
+    pub(super) fn delete_statements(&self, eviction: &Eviction) -> Vec<Statement> {
+        let waiting = self.list_statement(DELETE_WAITING, &eviction.waiting);
+        waiting.into_iter().chain(self.list_statement(DELETE_HELD, &eviction.held)).collect()
+    }
+
+    pub(super) fn finish_eviction(&self, eviction: Eviction) {
+        let now_ms = self.clock.now_ms();
+        self.update(|state| {
+            state.evicting_waiting = Amount::default();
+            state.evicting_held = Amount::default();
+            let statistics = &mut state.statistics;
+            statistics.dropped_for_quota += (eviction.waiting.len() + eviction.held.len()) as u64;
+            statistics.last_full_ms = Some(now_ms);
+            statistics.is_shared_limit = eviction.is_for_shared_limit;
+            if eviction.offender.is_some() {
+                statistics.offender = eviction.offender;
+            }
+        });
+        // The message that blocked a source may be gone.
+        self.wakeup.notify_one();
     }
 
     /// The newest messages, oldest first, whether or not they have been decoded.
     pub(crate) async fn samples(&self) -> Result<Vec<RawMessage>, StoreError> {
-        let oldest = {
-            let state = self.state.lock();
-            state.samples_after(state.waiting.len()).front().map_or(0, |(seq, _)| *seq)
-        };
+        let oldest = self.inspect(|state| {
+            let waiting = state.waiting().iter().map(|(seq, entry)| (*seq, entry.bytes));
+            state.samples_after(waiting).front().map_or(0, |(seq, _)| *seq)
+        });
         let sql = "SELECT message FROM input_message WHERE input = ? AND seq >= ? ORDER BY seq DESC LIMIT ?";
         let query =
             sqlx::query_scalar(sql).bind(self.id.cast_signed()).bind(oldest.cast_signed()).bind(MAX_SAMPLES as i64);
@@ -285,40 +458,27 @@ impl InputQueue {
     }
 
     pub(crate) fn statistics(&self) -> InputStatistics {
-        let state = self.state.lock();
-        let (waiting_messages, bytes) = (state.waiting.len(), state.waiting_bytes + state.held_bytes);
-        InputStatistics { waiting_messages, bytes, ..state.statistics.clone() }
+        self.inspect(|state| {
+            let evicting_held = state.evicting_held.messages as usize;
+            InputStatistics {
+                waiting_messages: state.waiting().len() + state.evicting_waiting.messages as usize,
+                held_messages: state.held().len() + evicting_held,
+                set_aside_messages: state.held().count_set_aside(state.sets_aside)
+                    + if state.sets_aside { evicting_held } else { 0 },
+                bytes: state.usage().stored.bytes + state.evicting_waiting.bytes + state.evicting_held.bytes,
+                behind_by: Some(self.longest_wait_in(state)).filter(|wait| *wait >= self.behind_after),
+                ..state.statistics.clone()
+            }
+        })
     }
 
     pub(crate) fn update_statistics(&self, update: impl FnOnce(&mut InputStatistics)) {
         update(&mut self.state.lock().statistics);
     }
 
-    fn quota_refusal(&self, message_bytes: usize) -> Option<String> {
-        let mut state = self.state.lock();
-        let used = state.waiting_bytes + state.held_bytes;
-        // An empty input accepts any message, because a sender would otherwise resend a large one forever.
-        if !state.rejects_when_full
-            || used == 0
-            || used + message_bytes as u64 + MESSAGE_OVERHEAD_BYTES <= state.quota_bytes
-        {
-            return None;
-        }
-        state.statistics.refused += 1;
-        state.statistics.last_full_ms = Some(self.clock.now_ms());
-        let (name, quota) = (&self.name, state.quota_bytes);
-        Some(format!("the input '{name}' has reached its quota of {quota} bytes; see 'tidegate input show {name}'"))
-    }
-}
-
-impl DurableSubscriber for InputQueue {
-    fn refusal(&self, message: &ApplicationMessage, _: &Publisher) -> Option<String> {
-        self.quota_refusal(message.bytes())
-    }
-
-    fn stage(&self, message: &ApplicationMessage, publisher: &Publisher, statements: &mut Vec<Statement>) -> u64 {
+    fn to_raw(&self, message: &ApplicationMessage, publisher: &Publisher) -> RawMessage {
         let properties = readable_properties(&message.properties).into_iter();
-        let message = RawMessage {
+        RawMessage {
             topic: message.topic.clone(),
             client_id: publisher.client_id.to_string(),
             payload: message.payload.clone(),
@@ -326,20 +486,60 @@ impl DurableSubscriber for InputQueue {
             properties: properties.map(|(name, value)| RawProperty { name, value }).collect(),
             transport: "mqtt".to_owned(),
             user: Some(publisher.user.to_string()),
-        };
-        self.stage_raw(message, statements)
+        }
+    }
+}
+
+fn excess_of(state: &QueueState) -> Amount {
+    let bytes = if state.shares().is_some() { 0 } else { excess_over(state.usage().stored.bytes, state.quota_bytes) };
+    Amount { messages: 0, bytes }
+}
+
+/// A message that is being stored or decoded stays. No other is evicted in its place, because it is about to leave or
+/// to be chosen again. The newest stays too, so that a message above the quota still gets decoded.
+fn evict_one(state: &mut QueueState, seq: u64, eviction: &mut Eviction) {
+    if state.claimed.binary_search(&seq).is_ok() {
+        return;
+    }
+    let one = |bytes: u32| Amount { messages: 1, bytes: bytes.into() };
+    if let Some(entry) = state.remove_held(seq) {
+        state.evicting_held = state.evicting_held.plus(one(entry.bytes));
+        state.has_evicted_held = true;
+        eviction.held.push(seq);
+    } else if seq < state.last_seq
+        && state.waiting().get(&seq).is_some_and(|entry| entry.committed_ms.is_some())
+        && let Some(entry) = state.remove_waiting(seq)
+    {
+        state.evicting_waiting = state.evicting_waiting.plus(one(entry.bytes));
+        eviction.waiting.push(seq);
+    }
+}
+
+impl Drop for InputQueue {
+    fn drop(&mut self) {
+        self.budget.update(self.state.get_mut().usage(), InputUsage::default());
+    }
+}
+
+impl DurableSubscriber for InputQueue {
+    fn refusal(&self, message: &ApplicationMessage, publisher: &Publisher) -> Option<String> {
+        self.quota_refusal(message.bytes(), || self.to_raw(message, publisher))
+    }
+
+    fn stage(&self, message: &ApplicationMessage, publisher: &Publisher, statements: &mut Vec<Statement>) -> u64 {
+        self.stage_raw(self.to_raw(message, publisher), statements)
     }
 
     fn finish(&self, seq: u64, is_stored: bool) {
-        let mut state = self.state.lock();
-        let Ok(index) = state.waiting.binary_search_by_key(&seq, |entry| entry.queued.seq) else { return };
-        if is_stored {
-            state.waiting[index].is_committed = true;
-            state.statistics.received += 1;
-        } else {
-            state.remove(index);
-        }
-        drop(state);
+        let now_ms = self.clock.monotonic_ms();
+        self.update(|state| {
+            if is_stored {
+                state.mark_committed(seq, now_ms);
+                state.statistics.received += 1;
+            } else {
+                state.remove_waiting(seq);
+            }
+        });
         self.wakeup.notify_one();
     }
 }

@@ -8,6 +8,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use super::budget::InputBudget;
 use super::context::InputContext;
 use super::handle::Input;
 use super::queue::InputQueue;
@@ -35,6 +36,7 @@ struct SourceTask {
 /// The inputs of the gateway. The methods that change one must run to completion.
 pub(crate) struct Inputs {
     pub(crate) context: Arc<InputContext>,
+    budget: Arc<InputBudget>,
     by_tenant: RwLock<BTreeMap<Tenant, InputsByName>>,
     /// By the id of the input.
     source_tasks: Mutex<HashMap<u64, SourceTask>>,
@@ -45,8 +47,13 @@ pub(crate) struct Inputs {
 impl Inputs {
     /// Starts the stored inputs. They store messages at once, and decode them when their plugins are loaded.
     pub(crate) async fn start(context: InputContext) -> anyhow::Result<Self> {
-        let (by_tenant, source_tasks) = (RwLock::default(), Mutex::default());
-        let inputs = Self { context: Arc::new(context), by_tenant, source_tasks, change_locks: KeyedLocks::new() };
+        let inputs = Self {
+            budget: Arc::new(InputBudget::new(&context.app.config)),
+            context: Arc::new(context),
+            by_tenant: RwLock::default(),
+            source_tasks: Mutex::default(),
+            change_locks: KeyedLocks::new(),
+        };
         let app = &inputs.context.app;
         let sql = "SELECT id, tenant, name, body, position, created_devices FROM input";
         let rows: Vec<(u64, String, String, String, u64, u64)> = sqlx::query_as(sql).fetch_all(&app.store).await?;
@@ -55,9 +62,14 @@ impl Inputs {
             let spec = serde_json::from_str(&body)
                 .map_err(|error| StoreError::Damaged(format!("the input '{name}' is unreadable: {error}")))?;
             let active = ActiveInput::load(inputs.loader(&tenant, LoadMode::Placeholder), id, spec).await?;
-            let queue = InputQueue::load(app, (id, tenant, name.into()), position).await?;
+            let queue = InputQueue::load(app, &inputs.budget, (id, tenant, name.into()), position).await?;
             inputs.activate(inputs.build(queue, active, created_devices).await?, true);
         }
+        inputs.budget.keep_stored_messages();
+        let (budget, writer) = (inputs.budget.clone(), app.writer.clone());
+        let eviction = async move { budget.run_eviction(&writer).await };
+        let eviction = inputs.context.stopping.clone().run_until_cancelled_owned(eviction);
+        inputs.context.tasks.spawn(supervised("input eviction", eviction));
         Ok(inputs)
     }
 
@@ -112,7 +124,8 @@ impl Inputs {
             self.replace(&input, None, active, source_position).await?;
             return Ok((input, false));
         }
-        let input = self.build(InputQueue::load(app, (id, tenant.clone(), name.into()), 0).await?, active, 0).await?;
+        let queue = InputQueue::load(app, &self.budget, (id, tenant.clone(), name.into()), 0).await?;
+        let input = self.build(queue, active, 0).await?;
         let _subscription_guard = app.subscription_lock.lock().await;
         self.check_can_store(tenant, &input.active()).await?;
         let limit = app.config.limits.inputs_per_tenant;
@@ -218,15 +231,17 @@ impl Inputs {
 
     async fn build(
         &self,
-        queue: InputQueue,
+        queue: Arc<InputQueue>,
         active: ActiveInput,
         created_devices: u64,
     ) -> Result<Arc<Input>, StoreError> {
-        let (context, queue, active) = (self.context.clone(), Arc::new(queue), Arc::new(active));
+        let (context, active) = (self.context.clone(), Arc::new(active));
         let worker = InputWorker::load(context.clone(), queue.clone(), created_devices).await?.into();
         let input =
             Input { queue, context, active: RwLock::new(active.clone()), worker, deleted: CancellationToken::new() };
         input.set_active(active);
+        // Eviction needs the senders before the plugins are loaded.
+        input.queue.identify_senders().await?;
         Ok(Arc::new(input))
     }
 
@@ -239,7 +254,7 @@ impl Inputs {
             if must_load_plugins {
                 input.load_plugins().await;
             }
-            input.run().await;
+            tokio::join!(input.run(), input.reload_unavailable_decoder());
         });
         self.context.tasks.spawn(supervised("input", work));
     }

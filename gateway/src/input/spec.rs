@@ -11,7 +11,7 @@ use crate::base::message::SourceId;
 use crate::base::raw_message::RawMessage;
 use crate::broker::is_reserved;
 use crate::engine::canary::ActiveCanary;
-use crate::engine::subscription_extension::{CanaryRollback, CanarySpec, OnFault, PluginRef};
+use crate::engine::subscription_extension::{CanaryRollback, CanarySpec, PluginRef};
 use crate::engine::subscription_plugin_loader::{PluginLoadError, SubscriptionPluginLoader};
 use crate::mqtt::topics::check_filter;
 use crate::plugin::{PluginId, PluginInstance, SourceKey, World};
@@ -36,14 +36,26 @@ const FIELDS: [&str; 11] = [
 /// Clients may send back what they have read.
 const READ_ONLY_FIELDS: [&str; 3] = ["name", "self", "status"];
 
+/// What happens to a message that cannot be decoded (`onFault`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum InputOnFault {
+    /// Keep it with its error, and go on with the later messages of its source.
+    #[default]
+    SetAside,
+    /// Keep it with its error. The later messages of its source wait behind it.
+    Hold,
+    /// Delete it.
+    Drop,
+}
+
 /// An input as `input.body` stores it. `docs/inputs.md` describes the fields.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct InputSpec {
     pub(crate) topic: String,
     pub(crate) source: InputSource,
     pub(crate) decoder: PluginRef,
-    /// `Hold` or `Drop`.
-    pub(crate) on_fault: OnFault,
+    pub(crate) on_fault: InputOnFault,
     pub(crate) source_key: Option<String>,
     pub(crate) create_devices: bool,
     pub(crate) max_devices: u64,
@@ -76,9 +88,11 @@ impl InputSpec {
             source,
             decoder: PluginRef::parse(decoder).map_err(|error| error.within("decoder"))?,
             on_fault: match text("onFault")?.as_deref() {
-                None | Some("hold") => OnFault::Hold,
-                Some("drop") => OnFault::Drop,
-                Some(_) => return Err(InvalidInput::new("onFault", "must be 'hold' or 'drop'")),
+                None => previous.map(|previous| previous.on_fault).unwrap_or_default(),
+                Some("set-aside") => InputOnFault::SetAside,
+                Some("hold") => InputOnFault::Hold,
+                Some("drop") => InputOnFault::Drop,
+                Some(_) => return Err(InvalidInput::new("onFault", "must be 'set-aside', 'hold' or 'drop'")),
             },
             source_key,
             create_devices: fields.get("createDevices").map_or(Ok(true), |raw| json::boolean(raw, "createDevices"))?,
@@ -176,7 +190,11 @@ impl ActiveInput {
 
     /// The source of a message.
     pub(crate) fn source_of(&self, message: &RawMessage) -> SourceId {
-        self.source_key.as_ref().unwrap_or(&self.decoder_key).source_of(message, &self.filter)
+        self.source_key().source_of(message, &self.filter)
+    }
+
+    pub(super) fn source_key(&self) -> &Arc<SourceKey> {
+        self.source_key.as_ref().unwrap_or(&self.decoder_key)
     }
 
     pub(crate) fn uses_plugin(&self, plugin: &PluginId) -> bool {

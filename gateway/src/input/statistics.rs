@@ -1,6 +1,7 @@
 //! The counters and the last errors of an input.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::base::raw_message::RawMessage;
 
@@ -24,13 +25,23 @@ pub(crate) struct InputStatistics {
     pub(crate) refused: u64,
     /// When a message was last dropped or refused for lack of space, in ms since the epoch.
     pub(crate) last_full_ms: Option<i64>,
+    /// The sender that had the most messages in the input at that time.
+    pub(crate) offender: Option<String>,
+    /// Whether that was for the limit on all inputs together, and not for the input's own quota.
+    pub(crate) is_shared_limit: bool,
+    /// When a message last failed for the first time and was kept, in ms since the epoch.
+    pub(crate) last_held_ms: Option<i64>,
     pub(crate) last_fault: Option<InputFault>,
     /// Why the other broker or the stream cannot be read.
     pub(crate) connection_error: Option<String>,
     /// Why decoded objects cannot be stored. The input keeps trying.
     pub(crate) store_error: Option<String>,
     pub(crate) waiting_messages: usize,
+    /// How long the oldest waiting message has waited, if that is unusually long.
+    pub(crate) behind_by: Option<Duration>,
     pub(crate) held_messages: usize,
+    /// The held messages that have failed and block no others.
+    pub(crate) set_aside_messages: usize,
     /// What waiting and held messages count towards the quota.
     pub(crate) bytes: u64,
     pub(crate) sources_with_state: usize,

@@ -1,56 +1,53 @@
 //! Takes an input's messages through its decoder, and commits the results together with the input's progress.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use prost::Message as _;
 use tokio::time::Instant;
 
+use super::batch::{Batch, BatchKind, BatchProgress, Disposition};
 use super::context::InputContext;
-use super::decoding::{Batch, BatchDecoder, BatchKind, DecodedBatch, Disposition};
-use super::devices::{DevicePlan, PlannedDevice};
-use super::held::HeldIndex;
-use super::queue::{InputQueue, QueuedMessage};
+use super::decoding::{BatchDecoder, DecodedBatch};
+use super::devices::{CreatedDevices, DevicePlan, PlannedDevice};
+use super::late_results::DeviceUpdateTimes;
+use super::queue::{DELETE_HELD, InputQueue};
+use super::retries::{ReleasePass, RetrySchedule};
+use super::scheduler::{Scheduler, Selection};
 use super::spec::ActiveInput;
-use super::statistics::InputFault;
 use crate::base::fault_points;
-use crate::base::message::SourceId;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::mixed_batch::store_objects;
 use crate::engine::plugin_state::StateTable;
 use crate::engine::writer::{Change, WriteError};
 use crate::http::caller::Caller;
-use crate::store::{Statement, StoreError, Value, WriteEffect};
+use crate::store::{StoreError, WriteEffect};
 
-/// A batch doubles up to this size while it takes less than [`MAX_BATCH_TIME`], and otherwise halves. A change to the
-/// input has to wait for the batch, or for a running release of held messages.
-const MAX_BATCH_MESSAGES: usize = 512;
-const MAX_BATCH_TIME: Duration = Duration::from_millis(500);
+/// The limit on a batch. Decoding ends it earlier if it takes long, but a slow commit is no reason for a small batch.
+const MAX_BATCH_MESSAGES: usize = 1_024;
+/// How often a batch is decoded again because someone else has just created one of its devices.
+const MAX_CONFLICTS: u32 = 5;
 /// The limit on held messages that one commit deletes.
 const MAX_DELETED_MESSAGES: usize = 4_096;
-/// The delay before held messages are retried. It doubles after each attempt that changes nothing.
-const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
-
-/// What became of an input's held messages.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct ReleaseOutcome {
-    pub(crate) decoded: u64,
-    pub(crate) dropped: u64,
-    pub(crate) held: usize,
-}
+/// A retry that releases messages runs this long before new messages get a turn.
+const RETRY_TIME_SLICE: Duration = Duration::from_millis(400);
+/// After a batch that releases nothing, a retry pauses this many times as long as the batch took.
+const RETRY_PAUSE_FACTOR: u32 = 4;
 
 /// The part of an input that only one task at a time may use.
 pub(super) struct InputWorker {
     context: Arc<InputContext>,
     queue: Arc<InputQueue>,
     caller: Caller,
-    held: HeldIndex,
     states: StateTable,
-    created_devices: u64,
+    created_devices: CreatedDevices,
+    /// Below [`MAX_BATCH_MESSAGES`] only after the gateway has refused a batch.
     batch_messages: usize,
-    retry_at: Instant,
-    backoff: Duration,
+    scheduler: Scheduler,
+    retries: RetrySchedule,
+    /// The automatic retry in progress, and when it continues.
+    retry_pass: Option<(ReleasePass, Instant)>,
+    /// Whether the source key may have changed since the waiting messages were stored.
+    must_identify_senders: bool,
 }
 
 impl InputWorker {
@@ -59,19 +56,21 @@ impl InputWorker {
         queue: Arc<InputQueue>,
         created_devices: u64,
     ) -> Result<Self, StoreError> {
-        let store = &context.app.store;
-        let (held, states) = (HeldIndex::load(store, queue.id).await?, StateTable::load(store, queue.id).await?);
-        let caller = Caller::internal(&queue.tenant, &context.base_url);
-        let (retry_at, backoff) = (Instant::now(), INITIAL_BACKOFF);
-        let worker =
-            Self { context, queue, caller, held, states, created_devices, batch_messages: 8, retry_at, backoff };
+        let config = &context.app.config;
+        let worker = Self {
+            caller: Caller::internal(&queue.tenant, &context.base_url),
+            states: StateTable::load(&context.app.store, queue.id).await?,
+            created_devices: CreatedDevices::new(created_devices),
+            batch_messages: MAX_BATCH_MESSAGES,
+            scheduler: Scheduler::new(Duration::from_millis(config.store.max_commit_delay_ms)),
+            retries: RetrySchedule::new(Duration::from_secs(config.plugins.retry_seconds)),
+            retry_pass: None,
+            must_identify_senders: true,
+            context,
+            queue,
+        };
         worker.publish_sizes();
         Ok(worker)
-    }
-
-    /// When the held messages should be retried, if there are any.
-    pub(super) fn next_retry(&self) -> Option<Instant> {
-        (self.held.len() > 0).then_some(self.retry_at)
     }
 
     /// Call this after the definition has changed. Held messages are retried before any new one.
@@ -79,116 +78,151 @@ impl InputWorker {
         if is_state_deleted {
             self.states = StateTable::new(self.queue.id);
         }
-        (self.retry_at, self.backoff) = (Instant::now(), INITIAL_BACKOFF);
+        self.retries.on_input_changed(Instant::now());
+        self.retry_pass = None;
+        self.scheduler.forget_crashes();
+        self.must_identify_senders = true;
         self.publish_sizes();
     }
 
-    /// Does the next piece of work. Returns `false` if there was none.
-    pub(super) async fn step(&mut self, active: &ActiveInput) -> Result<bool, ApiError> {
-        // Evict first, because a retry fails in a full store.
-        let excess_bytes = self.queue.excess_held_bytes();
-        if excess_bytes > 0 {
-            let (evicted, now_ms) = (self.delete_oldest_held(excess_bytes).await?, self.context.app.clock.now_ms());
-            self.queue.update_statistics(|statistics| {
-                statistics.dropped_for_quota += evicted;
-                statistics.last_full_ms = Some(now_ms);
-            });
-            // The message that blocked a source may be gone.
-            self.retry_at = self.retry_at.min(Instant::now() + INITIAL_BACKOFF);
+    /// Does the next piece of work. Returns when there is more, or `None` if that takes a new message.
+    pub(super) async fn step(&mut self, active: &ActiveInput) -> Result<Option<Instant>, ApiError> {
+        if self.must_identify_senders {
+            self.queue.identify_senders().await?;
+            self.must_identify_senders = false;
         }
-        if self.next_retry().is_some_and(|due| due <= Instant::now()) {
-            self.release(active, BatchKind::Retry).await?;
-        }
-        let messages = self.queue.claim(self.batch_messages).await?;
-        if messages.is_empty() {
-            return Ok(excess_bytes > 0);
-        }
-        if self.held.len() == 0 {
-            (self.retry_at, self.backoff) = (Instant::now() + INITIAL_BACKOFF, INITIAL_BACKOFF);
-        }
-        let source_of =
-            |queued: &QueuedMessage| queued.message.as_ref().map_or_else(|| "".into(), |raw| active.source_of(raw));
-        let mut batch = Batch { kind: BatchKind::New, sources: messages.iter().map(source_of).collect(), messages };
-        self.process(active, &mut batch).await?;
-        Ok(true)
+        self.retry_held(active).await?;
+        let next_batch_at = self.decode_waiting(active).await?;
+        let next_retry_at = match &self.retry_pass {
+            Some((_, continues_at)) => Some(*continues_at),
+            None => self.queue.inspect(|state| self.retries.next_pass_at(state, Instant::now())),
+        };
+        Ok(next_batch_at.into_iter().chain(next_retry_at).min())
     }
 
-    /// Decodes the held messages in order. A source stops at its first message that stays held.
-    pub(super) async fn release(&mut self, active: &ActiveInput, kind: BatchKind) -> Result<ReleaseOutcome, ApiError> {
-        let (mut outcome, mut failed, mut after) = (ReleaseOutcome::default(), HashSet::<SourceId>::new(), 0);
-        // The first message usually fails again, which makes those behind it pointless to decode.
-        self.batch_messages = 1;
-        loop {
-            let (mut messages, sources) = self.held.next_batch(after, &failed, self.batch_messages);
-            if messages.is_empty() || self.context.stopping.is_cancelled() {
+    /// Decodes one batch of waiting messages. Returns when there may be another.
+    async fn decode_waiting(&mut self, active: &ActiveInput) -> Result<Option<Instant>, ApiError> {
+        let listed = match self.scheduler.select(&self.queue, self.batch_messages) {
+            Selection::Oldest => None,
+            Selection::Listed(seqs) => Some(seqs),
+            Selection::WaitUntil(time) => return Ok(Some(time)),
+        };
+        let was_listed = listed.as_ref().is_some_and(|seqs| !seqs.is_empty());
+        let mut batch = self.queue.claim_waiting(listed, self.batch_messages).await?;
+        if batch.messages.is_empty() {
+            // The listed messages may just have been evicted.
+            return Ok(was_listed.then(Instant::now));
+        }
+        self.process(active, &mut batch, None).await?;
+        Ok(Some(Instant::now()))
+    }
+
+    /// Starts or continues the automatic retry, if it is due.
+    async fn retry_held(&mut self, active: &ActiveInput) -> Result<(), ApiError> {
+        let started = Instant::now();
+        if self.queue.update(|state| std::mem::take(&mut state.has_evicted_held)) {
+            self.retries.on_eviction(started);
+        }
+        if self.retry_pass.is_none() {
+            let revision = self.context.app.inventory.revision();
+            let scope = self.queue.inspect(|state| self.retries.start_pass(state, revision, started));
+            self.retry_pass = scope.map(|scope| (ReleasePass::new(BatchKind::Retry, scope), started));
+        }
+        while started.elapsed() < RETRY_TIME_SLICE
+            && let Some((mut pass, _)) = self.retry_pass.take_if(|(_, continues_at)| *continues_at <= Instant::now())
+        {
+            let batch_started = Instant::now();
+            let progress_before = pass.progress();
+            let continued = self.continue_pass(active, &mut pass).await;
+            if matches!(continued, Ok(false)) {
+                self.retries.finish_pass(pass.progress() > 0, Instant::now());
                 break;
             }
-            let sql = "SELECT seq, message FROM input_held WHERE input = ? AND seq IN (SELECT value FROM json_each(?))";
-            self.queue.read_missing(sql, &mut messages).await?;
-            let mut batch = Batch { kind, messages, sources };
-            for (index, disposition) in self.process(active, &mut batch).await?.iter().enumerate() {
-                after = batch.messages[index].seq;
-                match disposition {
-                    Disposition::Decoded => outcome.decoded += 1,
-                    Disposition::Dropped(_) => outcome.dropped += 1,
-                    Disposition::Held(_) | Disposition::Blocked => drop(failed.insert(batch.sources[index].clone())),
-                }
+            let has_progressed = pass.progress() > progress_before;
+            let pause = if has_progressed { Duration::ZERO } else { RETRY_PAUSE_FACTOR * batch_started.elapsed() };
+            self.retry_pass = Some((pass, Instant::now() + pause));
+            continued?;
+        }
+        Ok(())
+    }
+
+    /// Decodes the next batch of a pass over the held messages. Returns `false` at the end of the pass.
+    pub(super) async fn continue_pass(
+        &mut self,
+        active: &ActiveInput,
+        pass: &mut ReleasePass,
+    ) -> Result<bool, ApiError> {
+        let scope = pass.scope;
+        let max_messages = pass.batch_messages.min(self.batch_messages);
+        let claim =
+            self.queue.claim_held(pass.kind, pass.after, max_messages, move |seq, entry| scope.includes(seq, entry));
+        let (mut batch, Some(scanned_to)) = claim.await? else { return Ok(false) };
+        let claimed = batch.messages.len();
+        if claimed == 0 {
+            pass.after = scanned_to;
+            return Ok(true);
+        }
+        let dispositions = self.process(active, &mut batch, Some(&mut pass.update_times)).await?;
+        for disposition in &dispositions {
+            match disposition {
+                Disposition::Decoded => pass.outcome.decoded += 1,
+                Disposition::Dropped(_) => pass.outcome.dropped += 1,
+                Disposition::Held(_) | Disposition::Blocked => {}
             }
         }
-        let max_backoff = Duration::from_secs(self.context.app.config.plugins.retry_seconds);
-        self.backoff =
-            if outcome.decoded + outcome.dropped > 0 { INITIAL_BACKOFF } else { max_backoff.min(2 * self.backoff) };
-        self.retry_at = Instant::now() + self.backoff;
-        Ok(ReleaseOutcome { held: self.held.len(), ..outcome })
+        pass.after =
+            if dispositions.len() == claimed { scanned_to } else { batch.messages[dispositions.len() - 1].seq };
+        pass.batch_messages = pass.batch_messages.saturating_mul(2);
+        Ok(true)
     }
 
     /// Deletes all held messages, and returns their number.
     pub(super) async fn discard_all(&mut self) -> Result<u64, WriteError> {
         let mut total = 0;
-        while self.held.len() > 0 {
-            let deleted = self.delete_oldest_held(u64::MAX).await?;
-            self.queue.update_statistics(|statistics| statistics.discarded += deleted);
-            total += deleted;
+        loop {
+            let seqs: Vec<u64> = self.queue.inspect(|state| {
+                state.held().summaries().take(MAX_DELETED_MESSAGES).map(|message| message.seq).collect()
+            });
+            let Some(statement) = self.queue.list_statement(DELETE_HELD, &seqs) else { return Ok(total) };
+            self.context.app.writer.delete_rows(vec![statement]).await?;
+            total += self.queue.update(|state| {
+                let discarded = seqs.iter().filter_map(|seq| state.remove_held(*seq)).count() as u64;
+                state.statistics.discarded += discarded;
+                discarded
+            });
         }
-        Ok(total)
-    }
-
-    async fn delete_oldest_held(&mut self, bytes: u64) -> Result<u64, WriteError> {
-        let oldest = self.held.oldest(bytes, MAX_DELETED_MESSAGES);
-        let statement =
-            |last: &u64| self.queue.statement("DELETE FROM input_held WHERE input = ? AND seq <= ?", [*last]);
-        self.context.app.writer.delete_rows(oldest.last().map(statement).into_iter().collect()).await?;
-        oldest.iter().for_each(|seq| self.held.remove(*seq));
-        self.publish_sizes();
-        Ok(oldest.len() as u64)
     }
 
     /// Commits at least the first message of a batch, and returns what became of those that it committed.
     ///
     /// Some limits, such as the size of a notification, are checked for a request as a whole. A refused batch is
     /// therefore halved until it succeeds, or until the refusal belongs to one message.
-    async fn process(&mut self, active: &ActiveInput, batch: &mut Batch) -> Result<Vec<Disposition>, ApiError> {
-        let (started, mut refusal) = (Instant::now(), None);
-        let dispositions = loop {
-            match self.decode_and_commit(active, batch, refusal.as_deref()).await {
-                Ok(dispositions) => break dispositions,
-                // Someone else has just created one of the devices.
-                Err(error) if error.is_conflict() && started.elapsed() < MAX_BATCH_TIME => {}
-                Err(error) if error.is_temporary() || error.is_conflict() || refusal.is_some() => return Err(error),
+    async fn process(
+        &mut self,
+        active: &ActiveInput,
+        batch: &mut Batch,
+        mut update_times: Option<&mut DeviceUpdateTimes>,
+    ) -> Result<Vec<Disposition>, ApiError> {
+        let mut refusal = None;
+        let mut conflicts = 0;
+        let result = loop {
+            match self.decode_and_commit(active, batch, refusal.as_deref(), update_times.as_deref_mut()).await {
+                Err(error) if error.is_conflict() && conflicts < MAX_CONFLICTS => conflicts += 1,
+                Err(error) if error.is_temporary() || error.is_conflict() || refusal.is_some() => break Err(error),
                 Err(error) if batch.messages.len() == 1 => {
                     refusal = Some(format!("the gateway refuses the result: {error}"));
                 }
                 Err(_) => {
                     self.batch_messages = batch.messages.len() / 2;
                     batch.messages.truncate(self.batch_messages);
+                    batch.is_cut_short = true;
                 }
+                Ok(dispositions) => break Ok(dispositions),
             }
         };
-        self.batch_messages = match started.elapsed() < MAX_BATCH_TIME {
-            true => self.batch_messages.max(2 * batch.messages.len()).min(MAX_BATCH_MESSAGES),
-            false => batch.messages.len().div_ceil(2),
-        };
-        Ok(dispositions)
+        self.queue.release_claim();
+        self.batch_messages = MAX_BATCH_MESSAGES.min(2 * self.batch_messages);
+        result
     }
 
     async fn decode_and_commit(
@@ -196,111 +230,74 @@ impl InputWorker {
         active: &ActiveInput,
         batch: &Batch,
         refusal: Option<&str>,
+        mut update_times: Option<&mut DeviceUpdateTimes>,
     ) -> Result<Vec<Disposition>, ApiError> {
         let (app, queue) = (&self.context.app, &self.queue);
-        let decoder = BatchDecoder { app, active, held: &self.held, states: &self.states };
-        let devices = DevicePlan::new(app, &queue.tenant, &active.spec, self.created_devices);
-        let DecodedBatch { dispositions, objects, devices, states, outcomes } =
-            decoder.decode(batch, devices, refusal).await;
+        let decoder = BatchDecoder { app, active, states: &self.states, batch, refusal };
+        let decoded = decoder.decode(DevicePlan::new(app, &queue.tenant, &active.spec, &self.created_devices)).await;
+        let DecodedBatch {
+            dispositions, objects, devices, states, outcomes, late_messages, crashes, crash_time, ..
+        } = decoded;
         if dispositions.is_empty() {
             return Err(WriteError::Stopping.into());
         }
-        let (new_devices, mut first_device) = (devices.new_count() as u64, 0);
+        if batch.kind == BatchKind::New {
+            self.scheduler.record_crashes(&crashes, crash_time, Instant::now());
+            let results = batch.messages.iter().zip(&dispositions);
+            let successes = results.filter(|(_, disposition)| matches!(disposition, Disposition::Decoded));
+            self.scheduler.record_successes(successes.map(|(message, _)| message.origin));
+        }
+
+        let new_devices = devices.new_count() as u64;
+        let mut first_device = 0;
         if new_devices > 0 {
             let sql = "UPDATE input SET created_devices = created_devices + ?2 WHERE id = ?1";
-            first_device = devices.create(&self.caller, queue.statement(sql, [new_devices])).await?;
-            self.created_devices += new_devices;
+            let (first, creators) = devices.create(&self.caller, queue.statement(sql, [new_devices])).await?;
+            first_device = first;
+            self.created_devices.add(&creators);
+            if let Some(update_times) = &mut update_times {
+                update_times.add_new_devices(first..first + new_devices);
+            }
         }
         let with_id = |(device, object)| match device {
             PlannedDevice::Existing(id) => (id, object),
             PlannedDevice::New(index) => (first_device + index as u64, object),
         };
-        let objects: Vec<_> = objects.into_iter().map(with_id).collect();
-        let mut statements = self.progress_statements(batch, &dispositions);
+        let mut objects: Vec<_> = objects.into_iter().map(with_id).collect();
+        if let Some(update_times) = update_times {
+            update_times.remove_superseded(app, &queue.tenant, &mut objects, &late_messages).await?;
+        }
+
+        let progress = queue.inspect(|state| BatchProgress::new(batch, &dispositions, state));
+        let now_ms = app.clock.now_ms();
+        let mut statements = progress.statements(queue, now_ms);
         let states = self.states.prepare(states, &mut statements);
-        // Without objects, messages only move or disappear, which must also work in a full store.
-        let (object_count, effect) =
-            (objects.len(), if objects.is_empty() { WriteEffect::Bookkeeping } else { WriteEffect::Grows });
-        fault_points::point("input-decoded");
-        store_objects(app, &self.caller, objects, Change { statements, effect, ..Change::default() }).await?;
-        fault_points::point("input-committed");
-        queue.notices.record_decoded(&outcomes, app.clock.now_ms());
+        let object_count = objects.len() as u64;
+        // A retry that changes nothing must not write.
+        if !statements.is_empty() {
+            // Without objects, messages only move or disappear, which must also work in a full store.
+            let effect = if objects.is_empty() { WriteEffect::Bookkeeping } else { WriteEffect::Grows };
+            // With more messages waiting, `store.max_commit_delay_ms` would limit the rate to one batch per delay.
+            let only_appends = !batch.is_cut_short && dispositions.len() == batch.messages.len();
+            let change = Change { statements, effect, only_appends, ..Change::default() };
+            fault_points::point("input-decoded");
+            store_objects(app, &self.caller, objects, change, now_ms).await?;
+            fault_points::point("input-committed");
+        }
+        queue.notices.record_decoded(&outcomes, now_ms);
         self.states.apply(states);
-        self.apply(batch, &dispositions, object_count);
+        self.publish_sizes();
+        queue.update(|state| {
+            state.statistics.objects += object_count;
+            progress.apply(state, now_ms);
+        });
         Ok(dispositions)
     }
 
-    /// The statements that move the position, and add, update or delete held messages.
-    fn progress_statements(&self, batch: &Batch, dispositions: &[Disposition]) -> Vec<Statement> {
-        let (queue, is_new) = (&self.queue, batch.kind == BatchKind::New);
-        let mut statements = if is_new { queue.advance_statements(dispositions.len()).into() } else { Vec::new() };
-        for ((queued, source), disposition) in batch.messages.iter().zip(&batch.sources).zip(dispositions) {
-            let error =
-                if let Disposition::Held(reason) = disposition { Value::Text(reason.clone()) } else { Value::Null };
-            let (sql, values) = match (disposition, &queued.message) {
-                (Disposition::Held(_) | Disposition::Blocked, Some(message)) if is_new => (
-                    "INSERT INTO input_held(input, seq, error, source, message) SELECT ?1, ?2, ?3, ?4, ?5 FROM input WHERE id = ?1",
-                    vec![error, Value::Text(source.to_string()), Value::Blob(message.encode_to_vec().into())],
-                ),
-                (Disposition::Held(_), _) => {
-                    ("UPDATE input_held SET error = ?3 WHERE input = ?1 AND seq = ?2 AND error IS NOT ?3", vec![error])
-                }
-                (Disposition::Decoded | Disposition::Dropped(_), _) if !is_new => {
-                    ("DELETE FROM input_held WHERE input = ? AND seq = ?", Vec::new())
-                }
-                _ => continue,
-            };
-            statements.push_mut(queue.statement(sql, [queued.seq])).values.extend(values);
-        }
-        statements
-    }
-
-    /// Updates memory after a commit.
-    fn apply(&mut self, batch: &Batch, dispositions: &[Disposition], objects: usize) {
-        let is_new = batch.kind == BatchKind::New;
-        let (mut decoded, mut faults, mut dropped, mut last_fault) = (0, 0, 0, None);
-        for ((queued, source), disposition) in batch.messages.iter().zip(&batch.sources).zip(dispositions) {
-            match disposition {
-                Disposition::Held(_) | Disposition::Blocked if is_new => {
-                    self.held.insert(queued.seq, source, queued.bytes);
-                }
-                Disposition::Decoded | Disposition::Dropped(_) if !is_new => self.held.remove(queued.seq),
-                _ => {}
-            }
-            decoded += u64::from(matches!(disposition, Disposition::Decoded));
-            dropped += u64::from(matches!(disposition, Disposition::Dropped(_)));
-            if let Disposition::Held(reason) | Disposition::Dropped(reason) = disposition {
-                faults += u64::from(is_new);
-                last_fault = Some((reason, queued));
-            }
-        }
-        let time_ms = self.context.app.clock.now_ms();
-        self.queue.update_statistics(|statistics| {
-            statistics.decoded += decoded;
-            statistics.objects += objects as u64;
-            statistics.faults += faults;
-            *if batch.kind == BatchKind::Discard {
-                &mut statistics.discarded
-            } else {
-                &mut statistics.dropped_on_fault
-            } += dropped;
-            if let Some((reason, queued)) = last_fault {
-                let message = queued.message.clone().unwrap_or_default();
-                statistics.last_fault = Some(InputFault { time_ms, reason: reason.clone(), message });
-            }
-        });
-        self.publish_sizes();
-        if is_new {
-            self.queue.remove_claimed(dispositions.len());
-        }
-    }
-
-    /// Tells the queue what its quota and statistics need to know.
     fn publish_sizes(&self) {
         self.queue.update_statistics(|statistics| {
             statistics.sources_with_state = self.states.source_count();
-            statistics.created_devices = self.created_devices;
+            statistics.created_devices = self.created_devices.total();
         });
-        self.queue.set_held(self.held.len(), self.held.bytes());
     }
 }

@@ -69,6 +69,11 @@ impl PluginInstance {
         self.0.usage.has_exceeded_limits(self.0.hash)
     }
 
+    /// Whether the plugin could not be loaded or configured.
+    pub(crate) fn is_unavailable(&self) -> bool {
+        matches!(self.plugin().load_fault(), Some(PluginFault::Unavailable(_)))
+    }
+
     /// The settings text.
     #[must_use]
     pub fn settings(&self) -> &str {
@@ -116,14 +121,14 @@ impl PluginInstance {
     pub fn record_cached_verdict(&self, passes: bool, source: &SourceId) {
         self.0.subscription_usage.record_messages(1, usize::from(!passes));
         self.0.usage.record_messages(1, usize::from(!passes));
-        self.0.usage.refusals().record_success(source);
+        self.0.usage.failures().record_success(source);
     }
 
     /// Records that the cache dropped a message from `source` for several subscriptions. Counts it for the plugin, but
     /// not for each subscription.
     pub fn record_cached_drops(&self, subscriptions: usize, source: &SourceId) {
         self.0.usage.record_messages(subscriptions, subscriptions);
-        self.0.usage.refusals().record_success(source);
+        self.0.usage.failures().record_success(source);
     }
 
     /// The usage by this handle's subscription. Excludes calls and memory, which equal instances share.

@@ -357,8 +357,8 @@ impl Plugins {
             let per_message = messages.iter().map(&mut verdict).collect::<Option<Vec<_>>>()?;
             let dropped = per_message.iter().filter(|verdict| **verdict == Ok(false)).count();
             instance.0.usage.record_messages(per_message.len(), dropped);
-            let mut refusals = instance.0.usage.refusals();
-            messages.iter().for_each(|message| refusals.record_success(&message.source));
+            let mut failures = instance.0.usage.failures();
+            messages.iter().for_each(|message| failures.record_success(&message.source));
             Some(BatchResults { per_message, cpu_time: Duration::ZERO })
         };
         let cached: Vec<_> = batches.iter().map(&mut lookup).collect();
@@ -384,7 +384,8 @@ impl Plugins {
     }
 
     /// Calls a decoder or processor for each input, in order. Each input gets the state that the previous successful
-    /// one of its source returned. If the results grow too large, the rest are [`PluginFault::Stopped`].
+    /// one of its source returned. If the results grow too large, or a decoder takes long, the rest are
+    /// [`PluginFault::Stopped`].
     pub async fn call_stateful(
         &self,
         instance: &PluginInstance,

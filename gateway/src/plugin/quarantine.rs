@@ -1,12 +1,14 @@
-//! Quarantine for plugins that failed too often. They are not called until the quarantine is lifted.
+//! The plugins that failed too often, and worked for no source. `failure_tracker` decides when they are still called.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::host_functions::truncate;
+use super::usage_and_failures::TenantUsage;
 use super::{PluginFault, PluginId, PluginInstance};
 use crate::base::clock::Clock;
 use crate::base::message::Tenant;
@@ -28,6 +30,8 @@ pub struct Quarantine {
     entries: Mutex<HashMap<(Tenant, PluginId), QuarantineEntry>>,
     /// The number of entries. It is usually zero, and then lookups skip the lock.
     count: AtomicUsize,
+    /// The plugins that have failed, so that a release also reaches those that exclude only some sources.
+    tracked: Mutex<HashMap<(Tenant, PluginId), Weak<TenantUsage>>>,
     changes: UnboundedSender<QuarantineChange>,
     change_receiver: Mutex<Option<UnboundedReceiver<QuarantineChange>>>,
 }
@@ -38,6 +42,7 @@ impl Quarantine {
         Self {
             entries: Mutex::default(),
             count: AtomicUsize::new(0),
+            tracked: Mutex::default(),
             changes,
             change_receiver: Mutex::new(Some(change_receiver)),
         }
@@ -61,8 +66,12 @@ impl Quarantine {
         selected.map(|((tenant, plugin), entry)| (tenant.clone(), plugin.clone(), entry.clone())).collect()
     }
 
-    /// Releases a plugin from quarantine. Returns false if it was not in quarantine.
+    /// Releases a plugin from quarantine, for all sources. Returns false if it was not in quarantine.
     pub fn lift(&self, tenant: &Tenant, plugin: &PluginId) -> bool {
+        let usage = self.tracked.lock().remove(&(tenant.clone(), plugin.clone()));
+        if let Some(usage) = usage.and_then(|usage| usage.upgrade()) {
+            usage.failures().forget_failures();
+        }
         let lifted = self.set(tenant, plugin, None);
         if lifted {
             tracing::info!(%plugin, %tenant, "plugin released from quarantine");
@@ -82,10 +91,29 @@ impl Quarantine {
         self.change_receiver.lock().take()
     }
 
+    /// Does nothing if the plugin is already in quarantine.
     pub(super) fn impose(&self, instance: &PluginInstance, fault: &PluginFault) {
-        let (plugin, tenant, reason) = (instance.plugin().id(), instance.tenant(), truncate(&fault.to_string()).into());
+        let (plugin, tenant) = (instance.plugin().id(), instance.tenant());
+        if self.get(tenant, plugin).is_some() {
+            return;
+        }
+        let reason = truncate(&fault.to_string()).into();
         tracing::error!(%plugin, %tenant, ?reason, "plugin quarantined after too many failures");
         self.set(tenant, plugin, Some(QuarantineEntry { since_ms: Clock::system().now_ms(), reason }));
+    }
+
+    /// Ends the quarantine of a plugin that has succeeded. The sources on which it crashes stay excluded.
+    pub(super) fn end_after_success(&self, instance: &PluginInstance) {
+        let (plugin, tenant) = (instance.plugin().id(), instance.tenant());
+        if self.get(tenant, plugin).is_some() && self.set(tenant, plugin, None) {
+            tracing::info!(%plugin, %tenant, "plugin released from quarantine, because it has succeeded");
+        }
+    }
+
+    /// Call this for a plugin that has failed, so that [`Quarantine::lift`] can forget its failures.
+    pub(super) fn track(&self, instance: &PluginInstance) {
+        let key = (instance.tenant().clone(), instance.plugin().id().clone());
+        self.tracked.lock().insert(key, Arc::downgrade(&instance.0.usage));
     }
 
     /// The fault for the instance's messages, if its plugin is in quarantine.

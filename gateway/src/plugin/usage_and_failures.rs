@@ -1,15 +1,15 @@
-//! Tracks the resource usage and failures of each plugin, and decides when to quarantine it.
+//! Tracks the resource usage and failures of each plugin.
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 
+use super::PluginFault;
+use super::failure_tracker::FailureTracker;
 use super::host_functions::truncate;
-use super::{PluginFault, PluginLimits};
 use crate::base::clock::Clock;
-use crate::base::message::SourceId;
 
 /// The resources that a plugin's instances have used since the plugin was loaded.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
@@ -80,85 +80,8 @@ pub(super) struct TenantUsage {
     any_exceeded: AtomicBool,
     /// The hashes of the instances that have ever hit the time or memory limit of a call.
     exceeded_limits: Mutex<HashSet<u64>>,
-    failures: Mutex<FailureWindow>,
-    refusals: Mutex<RefusalTracker>,
+    failures: Mutex<FailureTracker>,
     last_fault: Mutex<Option<LastFault>>,
-}
-
-/// Counts failures in a time window that starts with the first one.
-#[derive(Default)]
-struct FailureWindow {
-    since: Option<Instant>,
-    count: u32,
-}
-
-impl FailureWindow {
-    /// Counts a failure. If that reaches the limit, resets the window and returns true.
-    fn record(&mut self, limits: &PluginLimits, now: Instant) -> bool {
-        let since = *self.since.get_or_insert(now);
-        if now.saturating_duration_since(since) >= Duration::from_secs(limits.quarantine_seconds) {
-            *self = Self { since: Some(now), count: 0 };
-        }
-        self.count += 1;
-        let too_many = self.count >= limits.quarantine_faults;
-        if too_many {
-            *self = Self::default();
-        }
-        too_many
-    }
-}
-
-/// Counts consecutive refusals, to tell a plugin that fails on everything from one that only refuses bad messages.
-#[derive(Default)]
-pub(super) struct RefusalTracker {
-    /// Refusals since the last success.
-    window: FailureWindow,
-    refused_sources: SourceSet,
-    /// Never reset.
-    successful_sources: SourceSet,
-}
-
-impl RefusalTracker {
-    pub(super) fn record_success(&mut self, source: &SourceId) {
-        (self.window, self.refused_sources) = (FailureWindow::default(), SourceSet::None);
-        self.successful_sources.add(source);
-    }
-
-    /// Returns true if there have been too many consecutive refusals. Refusals from a single source do not count if the
-    /// plugin has succeeded for another source, since one faulty device can account for any number of new or held
-    /// messages.
-    pub(super) fn record_refusal(&mut self, source: &SourceId, limits: &PluginLimits, now: Instant) -> bool {
-        self.refused_sources.add(source);
-        !self.refused_sources.is_single_and_differs_from(&self.successful_sources) && self.window.record(limits, now)
-    }
-}
-
-/// Distinguishes no source, one source and several.
-#[derive(Default)]
-enum SourceSet {
-    #[default]
-    None,
-    One(SourceId),
-    Several,
-}
-
-impl SourceSet {
-    fn add(&mut self, source: &SourceId) {
-        match self {
-            Self::None => *self = Self::One(source.clone()),
-            Self::One(only_source) if only_source != source => *self = Self::Several,
-            Self::One(_) | Self::Several => {}
-        }
-    }
-
-    /// Whether this is exactly one source, and `others` contains a different one.
-    fn is_single_and_differs_from(&self, others: &Self) -> bool {
-        match (self, others) {
-            (Self::One(only_source), Self::One(other_source)) => only_source != other_source,
-            (Self::One(_), Self::Several) => true,
-            _ => false,
-        }
-    }
 }
 
 impl TenantUsage {
@@ -217,13 +140,8 @@ impl TenantUsage {
         self.last_fault.lock()
     }
 
-    /// Counts a failed call. Returns true if there have been too many.
-    pub(super) fn record_failed_call(&self, limits: &PluginLimits, now: Instant) -> bool {
-        self.failures.lock().record(limits, now)
-    }
-
-    pub(super) fn refusals(&self) -> MutexGuard<'_, RefusalTracker> {
-        self.refusals.lock()
+    pub(super) fn failures(&self) -> MutexGuard<'_, FailureTracker> {
+        self.failures.lock()
     }
 
     pub(super) fn snapshot(&self) -> PluginUsage {
@@ -237,46 +155,6 @@ impl TenantUsage {
             cpu_time: Duration::from_nanos(self.cpu_ns.load(Relaxed)),
             memory_bytes: self.memory_bytes.load(Relaxed),
             last_fault: self.last_fault().clone(),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn failures_count_within_a_time_window() {
-        let limits = PluginLimits { quarantine_faults: 3, quarantine_seconds: 10, ..PluginLimits::default() };
-        let usage = TenantUsage::default();
-        let start = Instant::now();
-        let fail_at = |seconds| usage.record_failed_call(&limits, start + Duration::from_secs(seconds));
-        assert_eq!([fail_at(0), fail_at(9), fail_at(10), fail_at(11), fail_at(12)], [false, false, false, false, true]);
-        assert_eq!([fail_at(12), fail_at(13), fail_at(14)], [false, false, true], "the window is reset");
-    }
-
-    /// Whether the sequence triggers quarantine. Each word is a source, followed by `+` for a success or `-` for a
-    /// refusal.
-    fn triggers_quarantine(messages: &str) -> bool {
-        let limits = PluginLimits { quarantine_faults: 3, ..PluginLimits::default() };
-        let (mut refusals, mut exceeded) = (RefusalTracker::default(), false);
-        for message in messages.split(' ') {
-            let (source, sign) = message.split_at(1);
-            match sign {
-                "+" => refusals.record_success(&source.into()),
-                _ => exceeded |= refusals.record_refusal(&source.into(), &limits, Instant::now()),
-            }
-        }
-        exceeded
-    }
-
-    #[test]
-    fn refusals_count_if_consecutive_and_not_from_one_bad_source() {
-        for messages in ["a- a- a-", "a- b- c-", "a+ a- a- a-", "a+ b+ a- b- a- b-", "a- a- a+ a- b- a-"] {
-            assert!(triggers_quarantine(messages), "{messages}");
-        }
-        for messages in ["a- a- a+ a- a-", "b+ a- a- a- a- a-", "a+ b+ a- a- a- a-", "b+ a- a- a- b+ c- c- c-"] {
-            assert!(!triggers_quarantine(messages), "{messages}");
         }
     }
 }

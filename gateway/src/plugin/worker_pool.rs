@@ -14,6 +14,7 @@ use wasmtime::Engine;
 
 use super::compiler::lower_priority;
 use super::cpu_time::CpuStopwatch;
+use super::failure_tracker::{Crash, FailurePolicy};
 use super::fair_lock::TenantFairLock;
 use super::guest::{InstanceProperties, LiveInstance, PluginCall};
 use super::host_functions::{CallBatch, CallInput, LogLine, SharedDirectory};
@@ -30,6 +31,8 @@ const HOST_STACK_BYTES: usize = 2 << 20;
 const MAX_QUEUE_LENGTH: usize = 4096;
 /// A batch is not continued once its results have this size. See [`PluginCall::buffered_bytes`].
 const MAX_BUFFERED_BYTES: usize = 8 << 20;
+/// A decoder's batch is not continued after this CPU time, so that its input can turn to other sources.
+pub(crate) const MAX_DECODING_TIME: Duration = Duration::from_millis(200);
 
 /// Limits the messages and body bytes of one call, so that it fits in the guest's memory and time limits. A single
 /// message may exceed `bytes`.
@@ -85,6 +88,28 @@ struct PendingBatch<C: PluginCall> {
 
 fn buffered_bytes<C: PluginCall>(results: &CallResults<C>) -> usize {
     results.iter().flatten().map(C::buffered_bytes).sum()
+}
+
+/// Whether the rest of a batch should be left to a later request.
+fn is_batch_full<C: PluginCall>(instance: &PluginInstance, results: &BatchResults<C::Output>) -> bool {
+    let is_slow_decoder = instance.plugin().world() == World::Decoder && results.cpu_time >= MAX_DECODING_TIME;
+    is_slow_decoder || buffered_bytes::<C>(&results.per_message) >= MAX_BUFFERED_BYTES
+}
+
+fn failure_policy(instance: &PluginInstance) -> FailurePolicy {
+    match (instance.plugin().world(), &instance.plugin().id().tenant) {
+        (World::Decoder, Some(_)) => FailurePolicy::UploadedDecoder,
+        (World::Decoder, None) => FailurePolicy::BuiltInDecoder,
+        _ => FailurePolicy::Subscription,
+    }
+}
+
+/// What happens to the first messages of a batch.
+enum Admission {
+    /// The plugin is called for this many.
+    Call(usize),
+    /// This many get the fault without a call.
+    Fail(usize, PluginFault),
 }
 
 type Job = Box<dyn FnOnce(&mut Worker) + Send>;
@@ -223,8 +248,7 @@ impl WorkerPool {
                 for (PendingBatch { index, instance, batch }, partial) in reply.await.unwrap_or_default() {
                     let rest = batch.skip(partial.per_message.len());
                     batch_results[index].append(partial);
-                    let rest =
-                        rest.filter(|_| buffered_bytes::<C>(&batch_results[index].per_message) < MAX_BUFFERED_BYTES);
+                    let rest = rest.filter(|_| !is_batch_full::<C>(&instance, &batch_results[index]));
                     pending.extend(rest.map(|batch| PendingBatch { index, instance, batch }));
                 }
             }
@@ -235,7 +259,7 @@ impl WorkerPool {
         batch_results
     }
 
-    /// Groups the batches by worker. Batches of quarantined or unavailable plugins fail immediately.
+    /// Groups the batches by worker. A batch fails immediately if its plugin must not be called for any of it.
     fn assign_to_workers<C: PluginCall>(
         &self,
         pending: Vec<PendingBatch<C>>,
@@ -243,11 +267,14 @@ impl WorkerPool {
     ) -> Vec<Vec<PendingBatch<C>>> {
         let mut by_worker: Vec<Vec<PendingBatch<C>>> = self.queues.iter().map(|_| Vec::new()).collect();
         for pending in pending {
-            let Some(fault) = self.blocking_fault(&pending.instance) else {
-                by_worker[self.worker_index(&pending.instance)].push(pending);
-                continue;
-            };
             let messages = pending.batch.messages().len();
+            let fault = match self.shared.admit(&pending.instance, pending.batch.messages()) {
+                Admission::Fail(count, fault) if count == messages => fault,
+                _ => {
+                    by_worker[self.worker_index(&pending.instance)].push(pending);
+                    continue;
+                }
+            };
             pending.instance.0.usage.record_fault(&fault, messages);
             batch_results[pending.index].per_message.extend((0..messages).map(|_| Err(fault.clone())));
         }
@@ -263,7 +290,7 @@ impl WorkerPool {
         (instance.0.hash >> 32) as usize % last
     }
 
-    /// The fault of an instance that must not be called, because it is quarantined or not loaded.
+    /// The fault of an instance that is quarantined or not loaded.
     pub(super) fn blocking_fault(&self, instance: &PluginInstance) -> Option<PluginFault> {
         instance.plugin().load_fault().cloned().or_else(|| self.quarantine().fault_for(instance))
     }
@@ -419,7 +446,7 @@ impl Worker {
         if let Some(live) = live {
             self.cache.put(instance, live);
         }
-        self.shared.record_results::<C>(instance, batch.messages(), &per_message);
+        self.shared.record_results::<C>(instance, &per_message);
         let finished_at = Instant::now();
         let cpu_time = stopwatch.stop(finished_at);
         instance.plugin().0.call_seconds.record(finished_at - stopwatch.started);
@@ -520,7 +547,7 @@ impl PoolShared {
         results.into_iter().next().expect("invariant: one result for each message")
     }
 
-    /// Makes one call. A fault discards the live instance.
+    /// Makes one call, which may have results for only the first messages. A fault discards the live instance.
     fn call_once<C: PluginCall>(
         &self,
         instance: &PluginInstance,
@@ -531,9 +558,11 @@ impl PoolShared {
         if self.stopped.load(Relaxed) {
             return Err(PluginFault::Stopped);
         }
-        if let Some(fault) = self.quarantine.fault_for(instance) {
-            return Err(fault);
-        }
+        let batch = &match self.admit(instance, batch.messages()) {
+            Admission::Call(count) => batch.take(count),
+            Admission::Fail(count, fault) => return Ok((0..count).map(|_| Err(fault.clone())).collect()),
+        };
+        let started = stopwatch.started;
         instance.0.usage.record_call();
         let live_instance = match live.take() {
             Some(live) => Ok(live),
@@ -554,11 +583,45 @@ impl PoolShared {
             *live = Some(current);
             Ok(results)
         });
-        call_result.inspect_err(|fault| self.record_failed_call(instance, fault))
+        match &call_result {
+            Ok(results) => self.record_sources::<C>(instance, batch.messages(), results),
+            Err(fault) => self.record_failed_call(instance, batch.messages(), fault, started),
+        }
+        call_result
     }
 
-    /// Counts a failed call, and quarantines the plugin if it fails too often.
-    fn record_failed_call(&self, instance: &PluginInstance, fault: &PluginFault) {
+    /// Applies a quarantine, or the exclusion of sources, to the first messages.
+    fn admit<M: CallInput>(&self, instance: &PluginInstance, messages: &[Arc<M>]) -> Admission {
+        if let Some(fault) = instance.plugin().load_fault() {
+            return Admission::Fail(messages.len(), fault.clone());
+        }
+        let quarantine_fault = self.quarantine.fault_for(instance);
+        let is_quarantined = quarantine_fault.is_some();
+        let mut failures = instance.0.usage.failures();
+        if !failures.is_restricted(is_quarantined, &self.limits, Instant::now()) {
+            return Admission::Call(messages.len());
+        }
+        let policy = failure_policy(instance);
+        let admits = |message: &Arc<M>| failures.admits(message.source(), policy, is_quarantined, &self.limits);
+        let is_admitted = admits(&messages[0]);
+        let count = messages.iter().take_while(|message| admits(message) == is_admitted).count();
+        if is_admitted {
+            return Admission::Call(count);
+        }
+        let fault = quarantine_fault.unwrap_or_else(|| failures.restriction_fault());
+        drop(failures);
+        self.quarantine.track(instance);
+        Admission::Fail(count, fault)
+    }
+
+    /// Counts a failed call, and quarantines the plugin if it fails too often and for all sources.
+    fn record_failed_call<M: CallInput>(
+        &self,
+        instance: &PluginInstance,
+        messages: &[Arc<M>],
+        fault: &PluginFault,
+        started: Instant,
+    ) {
         let is_plugin_at_fault = match fault {
             PluginFault::Trap(_)
             | PluginFault::Memory
@@ -574,37 +637,65 @@ impl PoolShared {
         if matches!(fault, PluginFault::Deadline | PluginFault::Memory) {
             instance.0.usage.record_limit_exceeded(instance.0.hash);
         }
-        if is_plugin_at_fault && instance.0.usage.record_failed_call(&self.limits, Instant::now()) {
+        if !is_plugin_at_fault {
+            return;
+        }
+        let first = messages[0].source();
+        let policy = failure_policy(instance);
+        let is_source_known = match policy {
+            FailurePolicy::Subscription => messages.iter().all(|message| message.source() == first),
+            // An input must learn which message it is before the source is excluded, in order to set it aside.
+            FailurePolicy::UploadedDecoder | FailurePolicy::BuiltInDecoder => messages.len() == 1,
+        };
+        let crash = Crash { fault, source: is_source_known.then_some(first), duration: started.elapsed(), policy };
+        self.quarantine.track(instance);
+        let is_broken = instance.0.usage.failures().record_crash(&crash, &self.limits, Instant::now());
+        if is_broken {
             self.quarantine.impose(instance, fault);
         }
     }
 
-    fn record_results<C: PluginCall>(
+    /// Records for which sources a call has succeeded, and starts or ends a quarantine accordingly.
+    fn record_sources<C: PluginCall>(
         &self,
         instance: &PluginInstance,
         messages: &[Arc<C::Input>],
         results: &CallResults<C>,
     ) {
-        let dropped = results.iter().filter(|result| result.as_ref().is_ok_and(C::is_drop)).count();
-        instance.0.usage.record_messages(results.len(), dropped);
-        for fault in results.iter().filter_map(|result| result.as_ref().err()) {
-            self.report_fault(instance, fault);
-        }
-        // A decoder's errors usually mean bad payloads, with which any device could get a shared decoder quarantined.
-        if instance.plugin().world() == World::Decoder {
-            return;
-        }
-        let mut refusals = instance.0.usage.refusals();
-        for (source, result) in messages.iter().map(|message| message.source()).zip(results) {
+        // A decoder's errors usually mean bad payloads, and cost no more than a success.
+        let counts_refusals = failure_policy(instance) == FailurePolicy::Subscription;
+        let mut has_succeeded = false;
+        let mut quarantine_cause = None;
+        let mut failures = instance.0.usage.failures();
+        for (message, result) in messages.iter().zip(results) {
             match result {
-                Ok(_) => refusals.record_success(source),
-                Err(fault @ (PluginFault::Refused(_) | PluginFault::Output(_))) => {
-                    if refusals.record_refusal(source, &self.limits, Instant::now()) {
-                        self.quarantine.impose(instance, fault);
+                Ok(_) => {
+                    failures.record_success(message.source());
+                    has_succeeded = true;
+                    quarantine_cause = None;
+                }
+                Err(fault @ (PluginFault::Refused(_) | PluginFault::Output(_))) if counts_refusals => {
+                    if failures.record_refusal(message.source(), &self.limits, Instant::now()) {
+                        quarantine_cause.get_or_insert(fault);
                     }
                 }
                 Err(_) => {}
             }
+        }
+        drop(failures);
+        if let Some(fault) = quarantine_cause {
+            self.quarantine.track(instance);
+            self.quarantine.impose(instance, fault);
+        } else if has_succeeded {
+            self.quarantine.end_after_success(instance);
+        }
+    }
+
+    fn record_results<C: PluginCall>(&self, instance: &PluginInstance, results: &CallResults<C>) {
+        let dropped = results.iter().filter(|result| result.as_ref().is_ok_and(C::is_drop)).count();
+        instance.0.usage.record_messages(results.len(), dropped);
+        for fault in results.iter().filter_map(|result| result.as_ref().err()) {
+            self.report_fault(instance, fault);
         }
     }
 

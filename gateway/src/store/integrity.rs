@@ -178,8 +178,9 @@ const RULES: [ConsistencyRule; 25] = [
     ConsistencyRule {
         since_migration: 28,
         violation: "an input that holds a message beyond its position",
+        // A message that was decoded ahead of the position has no row in `input_message`.
         query: "SELECT 'input ' || id FROM input AS i
-                WHERE position < (SELECT max(seq) FROM input_held WHERE input = i.id)",
+                WHERE position < (SELECT max(seq) FROM input_held JOIN input_message USING (input, seq) WHERE input = i.id)",
     },
     ConsistencyRule {
         since_migration: 28,

@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 30] = files![
+const FILES: [(&str, &str); 31] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -44,6 +44,7 @@ const FILES: [(&str, &str); 30] = files![
     "0028_inputs",
     "0029_outputs",
     "0030_uplink",
+    "0032_object_shares",
     "0034_installation",
 ];
 
@@ -79,7 +80,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 30] = [
+    const RELEASED: [(i64, &str); 31] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -109,6 +110,7 @@ mod tests {
         (28, "8eb51826e203"),
         (29, "9bae4b459f00"),
         (30, "d0f020e639bb"),
+        (32, "2c29fd293304"),
         (34, "0fef1060a6cc"),
     ];
 }

@@ -15,7 +15,7 @@ import { pageOf, pagedTable } from "../../lib/table.js";
 import {
   card, codeBlock, copyable, emptyState, facts, linkButton, notice, pageHeader, stat, timeAgo,
 } from "../../lib/ui.js";
-import { droppedMessages, newSecrets, stateBadge } from "./summary.js";
+import { INPUT_ON_FAULT, droppedMessages, newSecrets, stateBadge } from "./summary.js";
 
 /** @import { Child } from "../../lib/dom.js" */
 
@@ -88,13 +88,16 @@ function decoderNotice({ text, topic }) {
 }
 
 /** @param {any} status */
-function problems({ connectionError, storeError, lastFault, heldMessages, dropped, refused, notices }) {
+function problems(status) {
+  const { connectionError, storeError, lastFault, heldMessages, dropped, refused, notices, largestSender } = status;
   return [
     connectionError && notice("bad", "Cannot read the source, and keeps trying: ", isolate(connectionError)),
     storeError && notice("bad", "Cannot store decoded objects, and keeps trying: ", isolate(storeError)),
     dropped.quota + refused > 0 && notice("warning",
       `The input has been full: it evicted ${count(dropped.quota, "message")} and refused ${number(refused)}. `,
+      largestSender && ["The largest sender was ", isolate(largestSender), ". "],
       "Discard held messages, or raise the quota."),
+    status.behindSeconds && notice("warning", "Messages arrive faster than they are decoded."),
     lastFault && heldMessages === 0 && dropped.fault > 0 && notice("warning",
       `The last fault was at ${dateTime(lastFault.time)}: `, isolate(lastFault.reason), " ",
       viewButton(lastFault.message)),
@@ -128,7 +131,7 @@ function settingsCards(input) {
       ["User", broker?.user],
       ["Client ID", code(broker?.clientId ?? broker?.generatedClientId)],
       ["Source key", code(input.sourceKey)],
-      ["On a fault", input.onFault === "hold" ? "Hold the message" : "Drop the message"],
+      ["On a fault", INPUT_ON_FAULT[input.onFault]],
       ["When full", ON_FULL[input.onFull]],
       ["New devices", input.createDevices ? `Create up to ${number(input.maxDevices)}` : "Treat as a fault"],
     ])),
@@ -168,7 +171,10 @@ export async function renderInput({ root, signal }, name) {
     shownProblems = text;
     notices.hidden = current.length === 0;
     heldCard.hidden = status.heldMessages === 0;
-    fill(heldSummary, "Once the fault is fixed, these messages are decoded in order. Other sources continue.",
+    const summary = status.setAsideMessages === status.heldMessages
+      ? "These messages were set aside, and later ones continue. Discard those that are damaged."
+      : "Once the fault is fixed or its message discarded, these messages are decoded in order. Other sources continue.";
+    fill(heldSummary, summary,
       status.heldMessages > MAX_LISTED_HELD && ` These are the oldest of ${number(status.heldMessages)}.`);
     return input;
   }

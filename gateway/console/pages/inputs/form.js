@@ -10,7 +10,7 @@ import { navigate } from "../../lib/page.js";
 import { choicesOf } from "../../lib/plugins.js";
 import { INPUTS, PLUGINS, checkIsNew, getAll } from "../../lib/resources.js";
 import { card, notice, pageHeader, toast } from "../../lib/ui.js";
-import { newSecrets } from "./summary.js";
+import { INPUT_ON_FAULT, newSecrets } from "./summary.js";
 
 /** @import { Child } from "../../lib/dom.js" */
 /** @typedef {Record<string, any>} Values */
@@ -59,8 +59,8 @@ function limitFields({ onFault, onFull, quotaBytes, sourceKey, createDevices = t
   const quota = { type: "number", min: 1024 / MIB, max: 2 ** 20, step: "any", placeholder: "Default" };
   return [
     fields(
-      field("On a fault", select("onFault", [["hold", "Hold the message"], ["drop", "Drop the message"]], onFault),
-        "A held message is decoded once the decoder is fixed."),
+      field("On a fault", select("onFault", Object.entries(INPUT_ON_FAULT), onFault),
+        "A message that is set aside is kept, and later ones continue. A held one stops its source."),
       field("Source key", input("sourceKey", sourceKey, { placeholder: "{topic}" }),
         "Tells senders apart: {clientId}, {1}, or a JSON pointer such as {/device/id}.")),
     fields(

@@ -5,6 +5,13 @@ import { badge } from "../../lib/ui.js";
 /** How long `tidegate status` also reports a dropped message. */
 const RECENT_MS = 15 * 60_000;
 
+/** The values of an input's `onFault`, with the default first. @type {Record<string, string>} */
+export const INPUT_ON_FAULT = {
+  "set-aside": "Set the message aside",
+  hold: "Hold the message and its source",
+  drop: "Drop the message",
+};
+
 /** Secrets that the gateway has generated, by input. Each waits in memory until the input's page has shown it. */
 export const newSecrets = /** @type {Map<string, string>} */ (new Map());
 
@@ -18,11 +25,17 @@ export function droppedMessages({ dropped }) {
  * @param {any} status
  * @returns {{state: string, tone: "bad" | "warning", reason?: string} | undefined}
  */
-export function problemOf({ storeError, connectionError, heldMessages, lastFault, dropped, refused }) {
+export function problemOf(status) {
+  const { storeError, connectionError, heldMessages, setAsideMessages = 0, lastFault, dropped, refused } = status;
+  const hasRecentFault = Date.now() - Date.parse(lastFault?.time) < RECENT_MS;
   if (storeError) return { state: "Cannot store", tone: "bad", reason: storeError };
   if (connectionError) return { state: "Not connected", tone: "bad", reason: connectionError };
-  if (heldMessages > 0) return { state: "Holding messages", tone: "warning", reason: lastFault?.reason };
-  if (dropped.fault > 0 && Date.now() - Date.parse(lastFault?.time) < RECENT_MS) {
+  if (status.behindSeconds) return { state: "Behind", tone: "warning" };
+  if (heldMessages > setAsideMessages) return { state: "Holding messages", tone: "warning", reason: lastFault?.reason };
+  if (setAsideMessages > 0 && hasRecentFault) {
+    return { state: "Setting messages aside", tone: "warning", reason: lastFault.reason };
+  }
+  if (dropped.fault > 0 && hasRecentFault) {
     return { state: "Dropping messages", tone: "warning", reason: lastFault.reason };
   }
   return dropped.quota + refused > 0 ? { state: "Has been full", tone: "warning" } : undefined;

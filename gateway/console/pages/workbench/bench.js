@@ -11,6 +11,7 @@ import { navigate } from "../../lib/page.js";
 import { describeUse } from "../../lib/plugins.js";
 import { draft as storedDraft, hasRole } from "../../lib/session.js";
 import { badge, button, card, confirmAction, copyable, errorNotice, notice, pageHeader, toast } from "../../lib/ui.js";
+import { INPUT_ON_FAULT } from "../inputs/summary.js";
 import { createCodeCard, loadCode, needsUpload, saveCode, versionsOf } from "./code.js";
 import { createPreview } from "./preview.js";
 import { createCanaryCard, versionsCard } from "./rollout.js";
@@ -57,8 +58,8 @@ export async function showBench(page, target, plugins) {
   const nameField = inputField("name", "Name of the input");
   const otherFields = [
     inputField("filter", "Topic filter"),
-    inputField("onFault", "On a fault", [["hold", "Hold the message"], ["drop", "Drop the message"]],
-      "A held message waits for a fix, and so do the device's later ones."),
+    inputField("onFault", "On a fault", Object.entries(INPUT_ON_FAULT),
+      "A message that is set aside is kept, and later ones continue. A held one stops its source."),
   ];
   const codeCard = createCodeCard({
     target, draft, plugins, signal, onEdit, extraField: !nameField && otherFields, newestMessage: preview.newestMessage,
@@ -181,7 +182,7 @@ export async function showBench(page, target, plugins) {
     await preview.run();
     const faults = preview.newFaults();
     const warning = faults > 0 && `The draft fails on ${count(faults, "message")} in the results.`;
-    const drops = target.input?.onFault === "hold" && draft.fields.onFault === "drop" &&
+    const drops = target.input && target.input.onFault !== "drop" && draft.fields.onFault === "drop" &&
       "Held messages that still fail are deleted.";
     if (await confirmIfNeeded("Deploy", [warning, drops, ...lossesFor(currentCode().plugin)])) {
       await activate(await upload(), draft.fields, false);

@@ -69,8 +69,8 @@ export async function createStatus({ url, input, loadStatus }, signal, onHeldCha
     fill(element,
       held > 0 && noticeWithActions("warning", [
         h("strong", null, `${count(held, "message is", "messages are")} held. `),
-        "Deploy a fix to release them in order.",
-        input && ' To skip bad messages instead, deploy with "Drop the message".',
+        input ? "Discard damaged ones, or deploy a decoder that reads them." : "Deploy a fix to release them in order.",
+        input?.onFault === "hold" && ' So that later messages continue, deploy with "Set the message aside".',
         lastFault && h("div", { class: "mono" }, isolate(faultText(lastFault))),
       ], input && heldMessageButtons(input.name, refresh)),
       hasReleased && notice("good", "No messages are held any more."),

@@ -70,7 +70,7 @@ export async function newInputTarget(topic, signal) {
       " already reads this topic. A second input would store its data twice."),
     world: "decoder",
     role: INPUT_ROLE,
-    fields: { name: unusedName(name, inputs), filter, onFault: "hold" },
+    fields: { name: unusedName(name, inputs), filter, onFault: "set-aside" },
     scriptName: name,
     initial: { plugin, settings },
     loadSamples: async (fields) => (topic ? brokerSamples(fields.filter ?? "", signal) : []),

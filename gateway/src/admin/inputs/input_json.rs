@@ -90,6 +90,15 @@ fn render_status(statistics: &InputStatistics) -> Value {
         "sourcesWithState": statistics.sources_with_state,
         "createdDevices": statistics.created_devices,
     });
+    if statistics.set_aside_messages > 0 {
+        status["setAsideMessages"] = statistics.set_aside_messages.into();
+    }
+    if let Some(wait) = statistics.behind_by {
+        status["behindSeconds"] = wait.as_secs().into();
+    }
+    if let Some(offender) = &statistics.offender {
+        status["largestSender"] = offender.as_str().into();
+    }
     if let Some(InputFault { time_ms, reason, .. }) = &statistics.last_fault {
         status["lastFault"] = json!({"time": format_ms(*time_ms), "reason": reason});
     }

@@ -43,6 +43,7 @@ fn observe_input(input: &Input, statistics: &InputStatistics) {
     }
     gauge!("tidegate_input_waiting_messages", &labels).set(statistics.waiting_messages as f64);
     gauge!("tidegate_input_held_messages", &labels).set(statistics.held_messages as f64);
+    gauge!("tidegate_input_set_aside_messages", &labels).set(statistics.set_aside_messages as f64);
     gauge!("tidegate_input_bytes", &labels).set(statistics.bytes as f64);
     gauge!("tidegate_input_quota_bytes", &labels).set(input.quota_bytes() as f64);
     gauge!("tidegate_input_failing", &labels).set(f64::from(u8::from(is_failing(statistics))));

@@ -23,13 +23,11 @@ use crate::cumulocity::error::ApiError;
 use crate::cumulocity::inventory::external_id::ExternalId;
 use crate::cumulocity::mixed_batch::ParsedObject;
 use crate::engine::consumer::slot_of;
-use crate::engine::subscription_extension::OnFault;
 use crate::http::caller::Caller;
 use crate::http::request::{PathParams, json_limits, read_body};
-use crate::input::{ActiveInput, DevicePlan, Input, PlannedDevice, parse_objects};
+use crate::input::{ActiveInput, CreatedDevices, DevicePlan, Input, InputOnFault, PlannedDevice, parse_objects};
 use crate::mqtt::topics::filters_overlap;
 use crate::plugin::{PluginFault, Verdict};
-use crate::store::StoreError;
 
 type ValidObjects = Vec<(ExternalId, ParsedObject)>;
 
@@ -48,7 +46,7 @@ struct InputExplanation<'a> {
     /// Always `fresh`: the decoder ran with empty state.
     instances: &'static str,
     devices: Vec<ExplainedDevice>,
-    on_fault: OnFault,
+    on_fault: InputOnFault,
     outcome: &'static str,
     /// Why the message would be held or dropped.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -101,13 +99,13 @@ pub(crate) async fn explain(
     if filters_overlap(&active.filter, &message.topic) {
         let source = active.source_of(&message);
         explanation.source = Some(source.to_string());
-        explanation.waits = has_held_messages(&app, &input, &source).await?;
+        explanation.waits = input.queue.is_blocked(&source);
         let objects = decode(&app, &active, &message, &source, &mut explanation.steps).await?;
         let objects = objects.map_err(|fault| fault.to_string());
-        match objects.and_then(|objects| plan_devices(&app, &input, &active, objects)) {
+        match objects.and_then(|objects| plan_devices(&app, &input, &active, &message, objects)) {
             Ok(devices) => (explanation.outcome, explanation.devices) = ("decoded", devices),
             Err(reason) => {
-                explanation.outcome = if active.spec.on_fault == OnFault::Drop { "dropped" } else { "held" };
+                explanation.outcome = if active.spec.on_fault == InputOnFault::Drop { "dropped" } else { "held" };
                 explanation.reason = Some(reason);
             }
         }
@@ -118,11 +116,6 @@ pub(crate) async fn explain(
 
 fn no_sample() -> ApiError {
     ApiError::unprocessable("The input has not received a message yet. Pass a topic and a payload to explain.")
-}
-
-async fn has_held_messages(app: &AdminState, input: &Input, source: &SourceId) -> Result<bool, StoreError> {
-    let query = sqlx::query_scalar("SELECT EXISTS (SELECT 1 FROM input_held WHERE input = ? AND source = ?)");
-    Ok(query.bind(input.queue.id.cast_signed()).bind(source.to_string()).fetch_one(&app.store).await?)
 }
 
 /// Runs the canary if it covers the source, and the current version unless the canary succeeds.
@@ -159,12 +152,14 @@ fn plan_devices(
     app: &AdminState,
     input: &Input,
     active: &ActiveInput,
+    message: &RawMessage,
     objects: ValidObjects,
 ) -> Result<Vec<ExplainedDevice>, String> {
     let ids: Vec<_> = objects.iter().map(|(id, _)| id.clone()).collect();
-    let mut plan = DevicePlan::new(app, &input.queue.tenant, &active.spec, input.queue.statistics().created_devices);
+    let created = CreatedDevices::new(input.queue.statistics().created_devices);
+    let mut plan = DevicePlan::new(app, &input.queue.tenant, &active.spec, &created);
     let mut seen = HashSet::new();
-    let devices = ids.into_iter().zip(plan.add(objects)?).filter(|(id, _)| seen.insert(id.clone()));
+    let devices = ids.into_iter().zip(plan.add(objects, message)?).filter(|(id, _)| seen.insert(id.clone()));
     let explained = devices.map(|(ExternalId { kind, value }, (device, _))| {
         let id = if let PlannedDevice::Existing(id) = device { Some(id.to_string()) } else { None };
         ExplainedDevice { external_id: value, external_id_type: kind, exists: id.is_some(), id }

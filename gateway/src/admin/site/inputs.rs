@@ -13,7 +13,6 @@ use crate::admin::inputs::handlers::check_quota;
 use crate::base::json::JsonFields;
 use crate::base::message::Tenant;
 use crate::cumulocity::error::ApiError;
-use crate::engine::subscription_extension::OnFault;
 use crate::http::request::json_limits;
 use crate::input::sources::spec::InputSource;
 use crate::input::{DEFAULT_MAX_DEVICES, Input, InputSpec};
@@ -160,7 +159,8 @@ fn render(app: &AdminState, spec: &InputSpec, decoder: Value) -> Fields {
         source,
         ("topic", (!has_default_topic).then(|| json!(spec.topic))),
         ("decoder", Some(decoder)),
-        ("onFault", (spec.on_fault != OnFault::Hold).then(|| json!(spec.on_fault))),
+        // An omitted `onFault` means different things for a new input and for an existing one.
+        ("onFault", Some(json!(spec.on_fault))),
         ("sourceKey", spec.source_key.as_deref().map(Value::from)),
         ("createDevices", (!spec.create_devices).then_some(Value::Bool(false))),
         ("maxDevices", (spec.max_devices != DEFAULT_MAX_DEVICES).then(|| json!(spec.max_devices))),

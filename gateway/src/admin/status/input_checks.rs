@@ -1,4 +1,5 @@
-//! The `inputs` lines of the status: held, dropped and refused messages, and inputs that cannot read or store.
+//! The `inputs` lines of the status: held, dropped and refused messages, and inputs that cannot read, store or
+//! keep up.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use crate::input::{Input, InputStatistics};
 /// Decoders choose their error texts, which can be longer than a screen.
 const MAX_REASON_CHARS: usize = 160;
 /// The states of inputs, most severe first.
-const STATES: [&str; 4] = ["failing", "dropped", "refused", "held"];
+const STATES: [&str; 5] = ["failing", "dropped", "refused", "behind", "held"];
 
 /// Returns the summary and the problems of `inputs`, as `viewer` may see them.
 pub(super) fn check_inputs(inputs: &[Arc<Input>], viewer: &Principal, now_ms: i64) -> (String, StatusProblems) {
@@ -38,6 +39,10 @@ pub(super) fn check_inputs(inputs: &[Arc<Input>], viewer: &Principal, now_ms: i6
         pluralize(inputs.len(), "input"),
         pluralize(waiting, "message")
     );
+    let set_aside: usize = inputs.iter().map(|input| input.queue.statistics().set_aside_messages).sum();
+    if set_aside > 0 {
+        summary += &format!("; {} set aside", pluralize(set_aside, "message"));
+    }
     let with_notices = inputs.iter().filter(|input| !input.queue.notices.list().is_empty());
     let names: Vec<_> = with_notices.map(|input| input.queue.name.to_string()).collect();
     if !names.is_empty() {
@@ -70,11 +75,29 @@ fn check_input(name: &str, statistics: &InputStatistics, sees_errors: bool, now_
     if let Some(error) = &statistics.connection_error {
         problems.push(("failing", format!("cannot read its broker or stream, and keeps trying{}", cause(error))));
     }
+    if let Some(wait) = statistics.behind_by {
+        let text = format!(
+            "{} waiting, the oldest for {}: the decoder does not keep up; see `tidegate input samples {name}` for what \
+             arrives",
+            pluralize(statistics.waiting_messages, "message"),
+            format_duration(wait.as_secs())
+        );
+        problems.push(("behind", text));
+    }
     let fault = statistics.last_fault.as_ref();
     let reason = fault.map(|fault| cause(&fault.reason)).unwrap_or_default();
-    if statistics.held_messages > 0 {
-        let (count, size) = (pluralize(statistics.held_messages, "message"), format_bytes(statistics.bytes));
+    let (count, size) = (pluralize(statistics.held_messages, "message"), format_bytes(statistics.bytes));
+    if statistics.held_messages > statistics.set_aside_messages {
         problems.push(("held", format!("{count} held ({size}){reason}; see `tidegate input held {name}`")));
+    } else if statistics.set_aside_messages > 0
+        // Messages that were set aside need nobody, so they are only reported for a while.
+        && let Some(age) = statistics.last_held_ms.and_then(recent)
+    {
+        let text = format!(
+            "{count} held ({size}) while later ones continue, most recently set aside {age}{reason}; see `tidegate \
+             input held {name}`"
+        );
+        problems.push(("held", text));
     } else if statistics.dropped_on_fault > 0
         && let Some(age) = fault.and_then(|fault| recent(fault.time_ms))
     {
@@ -87,10 +110,17 @@ fn check_input(name: &str, statistics: &InputStatistics, sees_errors: bool, now_
     }
     if let Some(age) = statistics.last_full_ms.and_then(recent) {
         let counts = [("dropped", statistics.dropped_for_quota), ("refused", statistics.refused)];
+        let sender = statistics.offender.as_deref().filter(|_| sees_errors);
+        let sender = sender.map(|sender| format!("; the largest sender{}", cause(sender))).unwrap_or_default();
+        let (limit, advice) = if statistics.is_shared_limit {
+            ("all inputs together were full", "raise store.max_bytes or limits.input_messages".to_owned())
+        } else {
+            ("the input was full", format!("raise the quota with `tidegate input update {name} --quota-bytes N`"))
+        };
         for (state, count) in counts.into_iter().filter(|(_, count)| *count > 0) {
             let text = format!(
-                "{} {state} since startup because the input was full, most recently {age}: clear its held messages, \
-                 or raise the quota with `tidegate input update {name} --quota-bytes N`",
+                "{} {state} since startup because {limit}, most recently {age}{sender}: clear its held messages, or \
+                 {advice}",
                 messages(count)
             );
             problems.push((state, text));
@@ -124,6 +154,16 @@ mod tests {
         let states: Vec<_> = problems.iter().map(|(state, text)| format!("{state} {}", &text[..1])).collect();
         assert_eq!(states, ["dropped 1", "dropped 2", "refused 3"]);
         assert_eq!(check_input("plugs", &statistics, true, WARNING_MS), []);
+    }
+
+    #[test]
+    fn messages_that_were_set_aside_stop_being_a_problem() {
+        let statistics =
+            InputStatistics { held_messages: 2, set_aside_messages: 2, last_held_ms: Some(0), ..with_fault("cut off") };
+        assert_eq!(input_state(&statistics, WARNING_MS - 1), Some("held"));
+        assert_eq!(input_state(&statistics, WARNING_MS), None);
+        let with_waiting_message = InputStatistics { set_aside_messages: 1, ..statistics };
+        assert_eq!(input_state(&with_waiting_message, WARNING_MS), Some("held"));
     }
 
     #[test]

@@ -73,6 +73,7 @@ impl Default for LimitsConfig {
             users_per_tenant: 1_000,
             subscriptions_per_tenant: 10_000,
             inputs_per_tenant: 2_000,
+            input_messages: 500_000,
             topics_per_tenant: 10_000,
             consumers_per_topic: 1_000,
             clients_per_consumer: 100,

@@ -37,6 +37,7 @@ impl Config {
         limits.objects_per_tenant = 10_000;
         limits.links_per_tenant = 20_000;
         limits.subscriptions_per_tenant = 2_000;
+        limits.input_messages = 60_000;
         limits.unsent_bytes = 4 * MIB;
         config.mqtt.memory_bytes = 32 * MIB;
         config.mqtt.retained_bytes = 4 * MIB;

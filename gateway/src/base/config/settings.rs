@@ -233,6 +233,8 @@ pub struct LimitsConfig {
     pub subscriptions_per_tenant: usize,
     /// Maximum inputs per tenant (422 if exceeded).
     pub inputs_per_tenant: usize,
+    /// Maximum waiting and held messages of all inputs together.
+    pub input_messages: u64,
     /// Maximum topics per tenant. A consumer whose first connection would create another gets 503.
     pub topics_per_tenant: usize,
     /// Maximum consumers per topic, connected or not. A further consumer gets 503 when it connects.

@@ -44,7 +44,8 @@ pub(super) fn input_lines(InputJson { fields, decoder }: &InputJson) -> Vec<Stri
         lines_of(fields, "", &["onFault", "sourceKey", "createDevices", "maxDevices", "quotaBytes", "onFull"]),
         lines_of(status, "", &["received", "decoded", "objects", "faults", "refused"]),
         lines_of(&status["dropped"], "dropped.", &["fault", "quota", "discarded"]),
-        lines_of(status, "", &["waitingMessages", "heldMessages", "bytes", "sourcesWithState", "createdDevices"]),
+        lines_of(status, "", &["waitingMessages", "behindSeconds", "heldMessages", "setAsideMessages", "bytes"]),
+        lines_of(status, "", &["largestSender", "sourcesWithState", "createdDevices"]),
         lines_of(status, "", &["connectionError", "storeError"]),
     ]
     .concat();

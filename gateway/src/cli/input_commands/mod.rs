@@ -62,7 +62,7 @@ enum InputCommand {
         #[arg(long, value_name = "N", default_value_t = 100)]
         limit: u32,
     },
-    /// Delete the held messages that cannot be decoded, so that those behind them continue
+    /// Delete the held messages that cannot be decoded, so that any behind them continue
     Discard {
         #[command(flatten)]
         input: InputName,

@@ -29,8 +29,8 @@ pub(super) struct InputOptions {
     /// JSON settings of the decoder; update changes only the given fields, and null removes one
     #[arg(long, value_name = "JSON", value_parser = parse_raw_json)]
     pub(super) settings: Option<Box<RawValue>>,
-    /// What happens to a message that cannot be decoded (default: hold)
-    #[arg(long, value_name = "POLICY", value_parser = ["hold", "drop"])]
+    /// What happens to a message that cannot be decoded (default for a new input: set-aside)
+    #[arg(long, value_name = "POLICY", value_parser = ["set-aside", "hold", "drop"])]
     on_fault: Option<String>,
     /// Template that tells the sources of messages apart, such as '{1}' or '{/device/id}', or `default`
     #[arg(long, value_name = "TEMPLATE")]

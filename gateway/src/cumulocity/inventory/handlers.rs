@@ -15,6 +15,7 @@ use tokio::sync::OwnedMutexGuard;
 use super::child_references::ReferenceOptions;
 use super::hierarchy::TraversalLimitExceeded;
 use super::managed_object::{ManagedObject, NewManagedObject};
+use super::object_shares::{ObjectShares, is_within_share};
 use super::relation::{LinkKind, LinkSide, Relation};
 use super::search::InventoryFilter;
 use super::{external_id, managed_object as inventory, search};
@@ -66,9 +67,38 @@ pub(crate) async fn create_object(
     Ok((objects.swap_remove(0), outcome))
 }
 
+/// Like [`store_new_objects`], within the caller's share of the tenant's objects.
+pub(crate) async fn create_objects(
+    app: &App,
+    caller: &Caller,
+    mode: ProcessingOptions,
+    new: Vec<NewManagedObject>,
+    extra_statements: impl FnOnce(u64) -> Vec<Statement>,
+) -> Result<(Vec<ManagedObject>, SubmitOutcome), ApiError> {
+    let (tenant, user, count) = (&caller.principal.tenant, &*caller.principal.user, new.len());
+    check_object_limit(app, tenant, count)?;
+    // The tenant's administrators have no share, because they could add any number of users.
+    let has_share = !caller.principal.allows(Role::UserManagementAdmin);
+    if has_share {
+        check_object_share(app, tenant, user, count)?;
+    }
+    let statements = |first_id| {
+        let mut statements = extra_statements(first_id);
+        if has_share {
+            statements.push(ObjectShares::add_statement(tenant, user, count));
+        }
+        statements
+    };
+    let (objects, outcome) = store_new_objects(app, caller, mode, new, statements).await?;
+    if has_share && outcome.stored {
+        app.inventory.shares().add(tenant, user, count);
+    }
+    Ok((objects, outcome))
+}
+
 /// Atomically stores and publishes new objects and binds their external ids, according to `mode`. `extra_statements`
 /// gets the first id and adds statements to the commit.
-pub(crate) async fn create_objects(
+pub(crate) async fn store_new_objects(
     app: &App,
     caller: &Caller,
     mode: ProcessingOptions,
@@ -123,6 +153,19 @@ fn check_object_limit(app: &App, tenant: &Tenant, additional: usize) -> Result<(
         return Err(ApiError::unprocessable(format!("A tenant may have at most {limit} managed objects.")));
     }
     Ok(())
+}
+
+fn check_object_share(app: &App, tenant: &Tenant, user: &str, additional: usize) -> Result<(), ApiError> {
+    let limit = app.config.limits.objects_per_tenant;
+    let before_last = additional.saturating_sub(1);
+    let created = app.inventory.shares().created_by(tenant, user) + before_last;
+    if is_within_share(created, app.inventory.counts(tenant).objects + before_last, limit) {
+        return Ok(());
+    }
+    Err(ApiError::unprocessable(format!(
+        "A tenant may have at most {limit} managed objects, and the rest are reserved for users that have created \
+         fewer. Delete objects, or raise limits.objects_per_tenant."
+    )))
 }
 
 /// Locks the external ids of new objects. Fails if one is already bound or occurs twice.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::external_id_index::ExternalIdIndex;
+use super::object_shares::ObjectShares;
 use super::relation::{LinkKind, LinkSide, Relation};
 use crate::base::fast_hash::FastHashMap;
 use crate::base::message::Tenant;
@@ -18,13 +19,14 @@ use crate::plugin::SourceDirectory;
 /// The index of all managed objects. It takes about 100 bytes per object plus its name, 150 bytes per external id, and
 /// 40 bytes per link.
 #[derive(Debug, Default)]
-pub struct InventoryIndex(RwLock<IndexState>);
+pub struct InventoryIndex(RwLock<IndexState>, ObjectShares);
 
 #[derive(Debug, Default)]
 struct IndexState {
     by_id: FastHashMap<u64, IndexEntry>,
     counts: FastHashMap<Tenant, InventoryCounts>,
     external_ids: ExternalIdIndex,
+    revision: u64,
 }
 
 #[derive(Debug)]
@@ -95,6 +97,17 @@ impl InventoryIndex {
         self.read().counts.get(tenant).copied().unwrap_or_default()
     }
 
+    /// How many objects each user has created.
+    pub(crate) fn shares(&self) -> &ObjectShares {
+        &self.1
+    }
+
+    /// A number that changes whenever an external id is bound or an object is removed, in any tenant.
+    #[must_use]
+    pub fn revision(&self) -> u64 {
+        self.read().revision
+    }
+
     /// Adds an object, or updates its name.
     pub fn insert(&self, tenant: &Tenant, id: u64, name: Option<&str>) {
         let name = name.map(Arc::from);
@@ -115,7 +128,9 @@ impl InventoryIndex {
 
     /// Adds an external id to an object.
     pub fn bind_external_id(&self, tenant: &Tenant, kind: &str, value: &str, id: u64) {
-        self.write().external_ids.bind(tenant, kind, value, id);
+        let mut state = self.write();
+        state.external_ids.bind(tenant, kind, value, id);
+        state.revision += 1;
     }
 
     /// Removes an external id.
@@ -133,6 +148,7 @@ impl InventoryIndex {
     /// Removes an object with its links and external ids.
     pub fn remove(&self, id: u64) {
         let state = &mut *self.write();
+        state.revision += 1;
         state.external_ids.remove_object(id);
         let links = state.links(id);
         let children: Vec<_> = links.map_or_else(Vec::new, |links| links.children.iter().copied().collect());

@@ -304,6 +304,7 @@ pub fn delete_statements<'a>(ids: impl IntoIterator<Item = &'a u64>) -> Vec<Stat
 /// If the store fails.
 pub async fn load_index(store: &SqlitePool) -> sqlx::Result<InventoryIndex> {
     let inventory = InventoryIndex::default();
+    inventory.shares().load(store).await?;
     let mut rows = sqlx::query("SELECT tenant, id, name, type FROM managed_object_key ORDER BY tenant").fetch(store);
     let mut tenant = Tenant::from("");
     while let Some(row) = rows.try_next().await? {

@@ -10,5 +10,6 @@ pub mod external_id_index;
 pub(crate) mod handlers;
 pub mod hierarchy;
 pub mod managed_object;
+pub(crate) mod object_shares;
 pub mod relation;
 pub mod search;

@@ -233,7 +233,8 @@ const REPAIRS: &[Repair] = &[
         INPUT_MIGRATION,
         "",
         "UPDATE input AS i
-         SET position = max(position, (SELECT ifnull(max(seq), 0) FROM input_held WHERE input = i.id))",
+         SET position = max(position, (
+           SELECT ifnull(max(seq), 0) FROM input_held JOIN input_message USING (input, seq) WHERE input = i.id))",
     ),
     // NGSI-LD.
     repair(

@@ -1,0 +1,250 @@
+//! The messages that an input decodes and commits together, and what their results change in its queue.
+
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::sync::{Arc, LazyLock};
+
+use prost::Message as _;
+
+use super::fair_share::Origin;
+use super::held::{HeldEntry, HoldCause, failed_mark, overtaken_mark};
+use super::queue::{DELETE_HELD, DELETE_WAITING, InputQueue};
+use super::queue_state::QueueState;
+use super::statistics::InputFault;
+use crate::base::message::SourceId;
+use crate::base::raw_message::RawMessage;
+use crate::store::{Statement, Value};
+
+static UNKNOWN_SOURCE: LazyLock<SourceId> = LazyLock::new(|| "".into());
+
+/// Where the messages of a batch come from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum BatchKind {
+    New,
+    /// Held messages.
+    Retry,
+    /// Held messages, of which those that fail are dropped.
+    Discard,
+}
+
+/// What happens to one message.
+pub(super) enum Disposition {
+    /// Its objects are stored.
+    Decoded,
+    /// It was not tried, and is held or stays held as it is.
+    Blocked,
+    /// It failed for this reason, and is held.
+    Held(String),
+    /// It failed for this reason, and is deleted.
+    Dropped(String),
+}
+
+/// A message that the worker has claimed.
+pub(super) struct BatchMessage {
+    pub(super) seq: u64,
+    pub(super) origin: Origin,
+    /// What it counts towards the quota.
+    pub(super) bytes: u32,
+    /// `None` if it is damaged.
+    pub(super) message: Option<Arc<RawMessage>>,
+    pub(super) source: SourceId,
+    /// Whether it is new, and must wait behind a held message.
+    pub(super) is_blocked: bool,
+    /// Present if it is held.
+    pub(super) held: Option<HeldEntry>,
+    /// When it first failed, if it is held and that is recorded.
+    pub(super) failed_ms: Option<i64>,
+}
+
+impl BatchMessage {
+    pub(super) fn new(seq: u64, origin: Origin, bytes: u32, message: Option<Arc<RawMessage>>) -> Self {
+        Self {
+            seq,
+            origin,
+            bytes,
+            message,
+            source: UNKNOWN_SOURCE.clone(),
+            is_blocked: false,
+            held: None,
+            failed_ms: None,
+        }
+    }
+
+    pub(super) fn is_overtaken(&self) -> bool {
+        self.held.is_some_and(|held| held.is_overtaken)
+    }
+}
+
+/// The messages to decode. Those of one source are in order.
+pub(super) struct Batch {
+    pub(super) kind: BatchKind,
+    pub(super) messages: Vec<BatchMessage>,
+    /// Whether further messages may be waiting for the commit of this batch.
+    pub(super) is_cut_short: bool,
+}
+
+/// What the first messages of a batch change in the queue.
+pub(super) struct BatchProgress<'a> {
+    kind: BatchKind,
+    results: Vec<(&'a BatchMessage, &'a Disposition)>,
+    /// The new samples, if the position moves. The last one is the position.
+    samples: Option<VecDeque<(u64, u32)>>,
+    /// New messages that are done while an earlier one still waits. Their rows are deleted.
+    ahead: Vec<u64>,
+    /// Held messages that a later one of their source overtakes.
+    overtaken: Vec<u64>,
+}
+
+impl<'a> BatchProgress<'a> {
+    pub(super) fn new(batch: &'a Batch, dispositions: &'a [Disposition], state: &QueueState) -> Self {
+        let results = batch.messages.iter().zip(dispositions).collect();
+        let mut progress = Self { kind: batch.kind, results, samples: None, ahead: Vec::new(), overtaken: Vec::new() };
+        if batch.kind == BatchKind::New {
+            progress.advance_position(state);
+        }
+        if state.sets_aside {
+            progress.find_overtaken(state);
+        }
+        progress
+    }
+
+    fn advance_position(&mut self, state: &QueueState) {
+        let mut done: Vec<_> = self.results.iter().map(|(message, _)| (message.seq, message.bytes)).collect();
+        done.sort_unstable();
+        let oldest =
+            done.iter().zip(state.waiting().keys()).take_while(|((done, _), waiting)| done == *waiting).count();
+        self.ahead = done[oldest..].iter().map(|(seq, _)| *seq).collect();
+        if oldest > 0 {
+            self.samples = Some(state.samples_after(done[..oldest].iter().copied()));
+        }
+    }
+
+    fn find_overtaken(&mut self, state: &QueueState) {
+        let is_held = |disposition: &Disposition| matches!(disposition, Disposition::Held(_));
+        if state.held().len() == 0 && !self.results.iter().any(|(_, disposition)| is_held(disposition)) {
+            return;
+        }
+        let mut newest_decoded = HashMap::new();
+        let mut decided = HashSet::new();
+        for (message, disposition) in self.results.iter().rev().filter(|(message, _)| !message.is_overtaken()) {
+            match disposition {
+                Disposition::Decoded => {
+                    newest_decoded.entry(message.origin.source).or_insert(message.seq);
+                }
+                Disposition::Held(_) if newest_decoded.contains_key(&message.origin.source) => {
+                    self.overtaken.push(message.seq);
+                }
+                _ => continue,
+            }
+            decided.insert(message.seq);
+        }
+        for (source, seq) in newest_decoded {
+            self.overtaken.extend(state.held().earlier(source, true, seq).filter(|seq| !decided.contains(seq)));
+        }
+    }
+
+    /// The statements that move the position, and add, update or delete held messages.
+    pub(super) fn statements(&self, queue: &InputQueue, now_ms: i64) -> Vec<Statement> {
+        let mut statements = Vec::new();
+        if let Some(((first, _), (last, _))) =
+            self.samples.as_ref().and_then(|samples| samples.front().zip(samples.back()))
+        {
+            statements.push(queue.statement("UPDATE input SET position = ?2 WHERE id = ?1", [*last]));
+            statements.push(queue.statement("DELETE FROM input_message WHERE input = ? AND seq < ?", [*first]));
+        }
+        statements.extend(queue.list_statement(DELETE_WAITING, &self.ahead));
+        let mut released = Vec::new();
+        let mark = |reason: &str| {
+            if HoldCause::of(Some(reason)) == HoldCause::NotTried { Vec::new() } else { failed_mark(now_ms) }
+        };
+        for (message, disposition) in &self.results {
+            match (message.held, disposition) {
+                (None, Disposition::Held(reason)) => {
+                    statements.extend(insert_held(queue, message, Some(reason), &mark(reason)))
+                }
+                (None, Disposition::Blocked) => statements.extend(insert_held(queue, message, None, &[])),
+                (Some(held), Disposition::Held(reason)) if !held.has_error(reason) => {
+                    let sql = "UPDATE input_held SET error = ?3 WHERE input = ?1 AND seq = ?2";
+                    statements.push_mut(queue.statement(sql, [message.seq])).values.push(Value::Text(reason.clone()));
+                    if message.failed_ms.is_none() && HoldCause::of(Some(reason)) != HoldCause::NotTried {
+                        statements.extend(append_mark(queue, &[message.seq], failed_mark(now_ms)));
+                    }
+                }
+                (Some(_), Disposition::Decoded | Disposition::Dropped(_)) => released.push(message.seq),
+                _ => {}
+            }
+        }
+        statements.extend(queue.list_statement(DELETE_HELD, &released));
+        statements.extend(append_mark(queue, &self.overtaken, overtaken_mark()));
+        statements
+    }
+
+    /// Updates memory once the statements are committed.
+    pub(super) fn apply(self, state: &mut QueueState, now_ms: i64) {
+        self.count(state, now_ms);
+        for (message, disposition) in self.results {
+            let entry = |error| HeldEntry::new(message.origin, message.bytes, error);
+            match (message.held, disposition) {
+                (None, Disposition::Held(reason)) => state.insert_held(message.seq, entry(Some(reason.as_str()))),
+                (None, Disposition::Blocked) => state.insert_held(message.seq, entry(None)),
+                (Some(_), Disposition::Held(reason)) => state.set_held_error(message.seq, reason),
+                (Some(_), Disposition::Decoded | Disposition::Dropped(_)) => {
+                    state.remove_held(message.seq);
+                }
+                _ => {}
+            }
+            if message.held.is_none() {
+                state.remove_waiting(message.seq);
+            }
+        }
+        for seq in self.overtaken {
+            state.mark_overtaken(seq);
+        }
+        if let Some(samples) = self.samples {
+            state.samples = samples;
+        }
+    }
+
+    fn count(&self, state: &mut QueueState, now_ms: i64) {
+        let statistics = &mut state.statistics;
+        let mut last_fault = None;
+        for (message, disposition) in &self.results {
+            match disposition {
+                Disposition::Decoded => statistics.decoded += 1,
+                Disposition::Dropped(_) if self.kind == BatchKind::Discard => statistics.discarded += 1,
+                Disposition::Dropped(_) => statistics.dropped_on_fault += 1,
+                Disposition::Held(_) if message.held.is_none_or(|held| !held.has_failed()) => {
+                    statistics.last_held_ms = Some(now_ms);
+                }
+                Disposition::Held(_) | Disposition::Blocked => {}
+            }
+            if let Disposition::Held(reason) | Disposition::Dropped(reason) = disposition {
+                statistics.faults += u64::from(self.kind == BatchKind::New);
+                last_fault = Some((reason, message));
+            }
+        }
+        if let Some((reason, failed)) = last_fault {
+            let message = failed.message.clone().unwrap_or_default();
+            statistics.last_fault = Some(InputFault { time_ms: now_ms, reason: reason.clone(), message });
+        }
+    }
+}
+
+fn append_mark(queue: &InputQueue, seqs: &[u64], mark: Vec<u8>) -> Option<Statement> {
+    let sql = "UPDATE input_held SET message = CAST(message || ?3 AS BLOB)
+               WHERE input = ?1 AND seq IN (SELECT value FROM json_each(?2))";
+    let mut statement = queue.list_statement(sql, seqs)?;
+    statement.values.push(Value::Blob(mark.into()));
+    Some(statement)
+}
+
+fn insert_held(queue: &InputQueue, message: &BatchMessage, error: Option<&String>, mark: &[u8]) -> Option<Statement> {
+    let sql =
+        "INSERT INTO input_held(input, seq, error, source, message) SELECT ?1, ?2, ?3, ?4, ?5 FROM input WHERE id = ?1";
+    let mut statement = queue.statement(sql, [message.seq]);
+    statement.values.push(error.cloned().map_or(Value::Null, Value::Text));
+    statement.values.push(Value::Text(message.source.to_string()));
+    let mut encoded = message.message.as_ref()?.encode_to_vec();
+    encoded.extend_from_slice(mark);
+    statement.values.push(Value::Blob(encoded.into()));
+    Some(statement)
+}

@@ -1,0 +1,208 @@
+//! The limit on the waiting and held messages of all inputs together, and the task that evicts messages.
+//!
+//! Eviction has a task of its own, because it looks at all messages of an input. That must not happen under the
+//! broker's lock, nor wait for a worker that is loading or calling its decoder. A quota is therefore exceeded for a
+//! moment before messages are evicted.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::sleep;
+
+use super::fair_share::Amount;
+use super::queue::InputQueue;
+use crate::base::config::Config;
+use crate::engine::writer::Writer;
+
+/// What a small message takes on disk at most, once it is held with its source and error.
+const MIN_STORED_BYTES: u64 = 512;
+/// The limit on the messages that all inputs together keep in memory until they are decoded.
+const MAX_CACHED_BYTES: u64 = 8 << 20;
+const EVICTION_INTERVAL: Duration = Duration::from_millis(50);
+/// The delay after the store has failed.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// What one input uses, or all of them.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct InputUsage {
+    pub(super) stored: Amount,
+    /// The part of `stored` that cannot be evicted, because `onFull` is `reject`.
+    pub(super) protected: Amount,
+    pub(super) cached_bytes: u64,
+}
+
+#[derive(Default)]
+struct BudgetState {
+    usage: InputUsage,
+    /// Raises the limit while messages remain that were stored under a higher one.
+    inherited: Amount,
+}
+
+/// What all inputs may store together.
+pub(super) struct InputBudget {
+    limit: Amount,
+    state: Mutex<BudgetState>,
+    queues: Mutex<Vec<Weak<InputQueue>>>,
+    /// Notified when an input exceeds its quota, or all exceed the limit.
+    pub(super) overflow: Notify,
+}
+
+/// How much to evict from `used`. That is a little more than the excess, so that eviction is rare.
+pub(super) fn excess_over(used: u64, limit: u64) -> u64 {
+    if used > limit { used - limit + limit / 32 } else { 0 }
+}
+
+impl InputBudget {
+    pub(super) fn new(config: &Config) -> Self {
+        // The database can need four times a message's size. A tiny store must still hold a few large messages.
+        let store_bytes = config.store.max_bytes;
+        let bytes = (store_bytes / 8).max((store_bytes / 2).min(2 << 20));
+        let limit = Amount { messages: config.limits.input_messages.min(bytes / MIN_STORED_BYTES), bytes };
+        Self { limit, state: Mutex::default(), queues: Mutex::default(), overflow: Notify::new() }
+    }
+
+    pub(super) fn register(&self, queue: &Arc<InputQueue>) {
+        let mut queues = self.queues.lock();
+        queues.retain(|queue| queue.strong_count() > 0);
+        queues.push(Arc::downgrade(queue));
+    }
+
+    /// Call this once the stored inputs are loaded, so that a new or lowered limit deletes nothing.
+    pub(super) fn keep_stored_messages(&self) {
+        let mut state = self.state.lock();
+        let stored = state.usage.stored;
+        // The limit itself is only exceeded by what arrives during one eviction.
+        let inherit =
+            |stored: u64, limit: u64| if stored > limit + limit / 8 { stored } else { stored.saturating_sub(limit) };
+        state.inherited = Amount {
+            messages: inherit(stored.messages, self.limit.messages),
+            bytes: inherit(stored.bytes, self.limit.bytes),
+        };
+    }
+
+    /// Replaces what one input uses.
+    pub(super) fn update(&self, before: InputUsage, after: InputUsage) {
+        let state = &mut *self.state.lock();
+        let usage = &mut state.usage;
+        usage.stored = usage.stored.plus(after.stored).minus(before.stored);
+        usage.protected = usage.protected.plus(after.protected).minus(before.protected);
+        usage.cached_bytes = usage.cached_bytes + after.cached_bytes - before.cached_bytes;
+        state.inherited.messages = state.inherited.messages.min(usage.stored.messages);
+        state.inherited.bytes = state.inherited.bytes.min(usage.stored.bytes);
+        if !self.excess_of(state).is_zero() {
+            self.overflow.notify_one();
+        }
+    }
+
+    pub(super) fn can_cache(&self, bytes: u64) -> bool {
+        self.state.lock().usage.cached_bytes + bytes <= MAX_CACHED_BYTES
+    }
+
+    /// The highest quota for an input that rejects messages and has stored `own`. Such an input cannot be made to
+    /// give anything back, so it may use only three quarters of what the others of its kind leave.
+    pub(super) fn max_protected_bytes(&self, own: Amount) -> u64 {
+        let state = self.state.lock();
+        let available = self.limit.plus(state.inherited).minus(state.usage.protected.minus(own));
+        let max_messages = available.messages / 4 * 3;
+        let max_bytes = available.bytes / 4 * 3;
+        if own.messages == 0 || own.messages < max_messages {
+            return max_bytes;
+        }
+        max_bytes.min(own.bytes / own.messages * max_messages)
+    }
+
+    fn excess_of(&self, state: &BudgetState) -> Amount {
+        let (stored, limit) = (state.usage.stored, self.limit.plus(state.inherited));
+        Amount { messages: excess_over(stored.messages, limit.messages), bytes: excess_over(stored.bytes, limit.bytes) }
+    }
+
+    /// Evicts messages whenever there are too many. Never returns.
+    pub(super) async fn run_eviction(&self, writer: &Writer) {
+        loop {
+            self.overflow.notified().await;
+            self.evict(writer).await;
+            sleep(EVICTION_INTERVAL).await;
+        }
+    }
+
+    async fn evict(&self, writer: &Writer) {
+        let queues: Vec<_> = self.queues.lock().iter().filter_map(Weak::upgrade).collect();
+        let mut evictions = Vec::new();
+        for queue in &queues {
+            evictions.extend(queue.evict(queue.excess(), false).await.map(|eviction| (queue, eviction)));
+        }
+        let excess = self.excess_of(&self.state.lock());
+        if let Some(queue) = largest_offender(&queues, excess) {
+            evictions.extend(queue.evict(excess, true).await.map(|eviction| (queue, eviction)));
+        }
+        if evictions.is_empty() {
+            return;
+        }
+        let statements = || evictions.iter().flat_map(|(queue, eviction)| queue.delete_statements(eviction)).collect();
+        // The writer logs the error.
+        while writer.delete_rows(statements()).await.is_err() {
+            sleep(RETRY_DELAY).await;
+        }
+        for (queue, eviction) in evictions {
+            queue.finish_eviction(eviction);
+        }
+    }
+}
+
+/// The largest input of the tenant that has the most, among the inputs that allow eviction.
+fn largest_offender(queues: &[Arc<InputQueue>], excess: Amount) -> Option<&Arc<InputQueue>> {
+    if excess.is_zero() {
+        return None;
+    }
+    let size = |amount: Amount| if excess.messages > 0 { amount.messages } else { amount.bytes };
+    let usages: Vec<_> = queues.iter().map(|queue| (queue, queue.usage())).collect();
+    let mut by_tenant = HashMap::new();
+    for (queue, usage) in &usages {
+        *by_tenant.entry(&queue.tenant).or_insert(0) += size(usage.stored);
+    }
+    let evictable = usages.iter().filter(|(_, usage)| usage.stored != usage.protected);
+    evictable.max_by_key(|(queue, usage)| (by_tenant[&queue.tenant], size(usage.stored))).map(|(queue, _)| *queue)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn budget() -> InputBudget {
+        let mut config = Config::default();
+        config.limits.input_messages = 1_000;
+        InputBudget::new(&config)
+    }
+
+    fn usage(messages: u64) -> InputUsage {
+        InputUsage { stored: Amount { messages, bytes: 100 * messages }, ..InputUsage::default() }
+    }
+
+    #[test]
+    fn messages_from_before_the_limit_stay_until_they_are_gone() {
+        let budget = budget();
+        let excess = || budget.excess_of(&budget.state.lock()).messages;
+        budget.update(usage(0), usage(5_000));
+        budget.keep_stored_messages();
+        budget.update(usage(5_000), usage(5_900));
+        assert_eq!(excess(), 0);
+        budget.update(usage(5_900), usage(0));
+        budget.update(usage(0), usage(1_001));
+        assert_eq!(excess(), 32);
+    }
+
+    #[test]
+    fn inputs_that_reject_leave_capacity_for_each_other() {
+        let budget = budget();
+        let first = usage(750).stored;
+        budget.update(usage(0), InputUsage { protected: first, ..usage(750) });
+        assert_eq!(budget.max_protected_bytes(first), first.bytes);
+        assert!(budget.max_protected_bytes(usage(100).stored) > 1 << 20);
+        let second = usage(186).stored;
+        budget.update(usage(0), InputUsage { protected: second, ..usage(186) });
+        assert_eq!(budget.max_protected_bytes(second), second.bytes);
+    }
+}
