@@ -117,7 +117,8 @@ mod tests {
             assert_eq!(query_parameters(&document, &item["delete"]), implemented, "{path}");
             let list_parameters = query_parameters(&document, &item["get"]);
             let page_parameters = ["currentPage", "pageSize", "withTotalPages", "withTotalElements"];
-            assert_eq!(list_parameters, [implemented, &page_parameters].concat(), "{path}");
+            let csv_parameters: &[&str] = if path == "/measurement/measurements" { &["format", "after"] } else { &[] };
+            assert_eq!(list_parameters, [implemented, csv_parameters, &page_parameters].concat(), "{path}");
         }
         assert_eq!(query_parameters(&document, &document["paths"]["/alarm/alarms"]["put"]), alarm::PARAMETERS);
         assert_eq!(query_parameters(&document, &document["paths"]["/alarm/alarms/count"]["get"]), alarm::PARAMETERS);
