@@ -11,6 +11,7 @@ mod identity;
 pub(crate) mod limits;
 mod notices;
 mod odd_payloads;
+mod other_brokers;
 mod routing;
 mod set_aside;
 mod slow_commits;

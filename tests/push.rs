@@ -7,7 +7,10 @@ mod consumers;
 mod dead_letters;
 mod editing;
 mod formats;
+mod influx;
 mod limits;
+mod loops;
+mod outages;
 mod targets;
 
 use std::ops::RangeInclusive;

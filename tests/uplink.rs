@@ -1,5 +1,7 @@
 //! The Cumulocity uplink (`docs/cumulocity-uplink.md`). A second gateway plays the cloud tenant.
 
+mod tenants;
+
 use serde_json::{Value, json};
 
 use crate::harness::{

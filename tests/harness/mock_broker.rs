@@ -59,10 +59,12 @@ pub(crate) struct MockBroker {
     published: mpsc::UnboundedReceiver<ReceivedPublish>,
 }
 
+type Responder = Box<dyn Fn(&Value) -> BrokerAction + Send>;
+
 struct BrokerState {
     script: Mutex<VecDeque<BrokerAction>>,
     /// Used when the script is empty.
-    default_action: Mutex<BrokerAction>,
+    responder: Mutex<Responder>,
     /// Overrides the script and the default for topics under `forbidden/`.
     forbidden: Mutex<Option<BrokerAction>>,
     /// Refuse MQTT 5, like a broker that only supports 3.1.1.
@@ -88,7 +90,7 @@ impl MockBroker {
         let (sender, published) = mpsc::unbounded_channel();
         let shared = Arc::new(BrokerState {
             script: Mutex::default(),
-            default_action: Mutex::new(BrokerAction::Ack),
+            responder: Mutex::new(Box::new(|_| BrokerAction::Ack)),
             forbidden: Mutex::default(),
             lacks_version_5: AtomicBool::new(false),
             connack_code: Mutex::new(0),
@@ -127,7 +129,12 @@ impl MockBroker {
 
     /// Sets the action to use when the script is empty.
     pub(crate) fn set_default(&self, action: BrokerAction) {
-        *self.shared.default_action.lock().unwrap() = action;
+        self.respond_with(move |_| action);
+    }
+
+    /// Like [`Self::set_default`], for an action that depends on the payload.
+    pub(crate) fn respond_with(&self, responder: impl Fn(&Value) -> BrokerAction + Send + 'static) {
+        *self.shared.responder.lock().unwrap() = Box::new(responder);
     }
 
     /// Sets the action for messages whose topic starts with `forbidden/`.
@@ -299,7 +306,7 @@ async fn serve(mut stream: Box<dyn AsyncStream>, shared: &BrokerState) -> io::Re
                 let qos = published.qos;
                 let forbidden = shared.forbidden.lock().unwrap().filter(|_| published.topic.starts_with("forbidden/"));
                 let scripted = forbidden.or_else(|| shared.script.lock().unwrap().pop_front());
-                let action = scripted.unwrap_or_else(|| *shared.default_action.lock().unwrap());
+                let action = scripted.unwrap_or_else(|| shared.responder.lock().unwrap()(&published.message));
                 let _ = shared.published.send(published);
                 let acknowledgement = if qos == 2 { 0x50 } else { 0x40 };
                 match action {

@@ -173,3 +173,51 @@ async fn influxdb_stores_what_the_output_writes() {
     assert_eq!(influx.query("SELECT R FROM taken").await[0]["R"], 1);
     assert_eq!(influx.query("SELECT * FROM tidegate_Test").await[0]["device"], "tidegate-test");
 }
+
+#[tokio::test]
+#[ignore = "needs programs that .ci/run installs"]
+async fn influxdb_keeps_late_aggregates_twin_events_and_cleared_alarms() {
+    let influx = InfluxDb::start().await;
+    influx.query("CREATE DATABASE site").await;
+    let gateway = Gateway::with_config(&format!("[push]\nallowed_networks = '{}'", influx.addr.ip())).await;
+    let mut subscription = tenant_subscription("Site", &["measurements", "events", "alarms"]);
+    subscription["tidegate"] = json!({"transforms": [{"plugin": "window", "settings": {"graceSeconds": 3600}}]});
+    gateway.subscribe(&subscription).await;
+    // InfluxDB 1 would read this precision as nanoseconds.
+    let uri = format!("http://{}/write?db=site&precision=us", influx.addr);
+    let push = json!({"uri": uri, "format": "influx", "batch": {"maxDelayMs": 0}});
+    let request = json!({"subscription": "Site", "subscriber": "influx", "push": push});
+    gateway.post("/tidegate/v1/consumers", &request).await.expect(201);
+
+    let device = create_device(&gateway, "pump1").await;
+    let at = |time: &str, mut body: Value| {
+        body["time"] = format!("2026-11-01T12:{time}Z").into();
+        body
+    };
+    // Each reading of the second minute closes the window of the first.
+    for (minute, value) in [(0, 10), (0, 20), (0, 30), (1, 0), (0, 100), (1, 0), (0, 200), (1, 0)] {
+        gateway.post_measurement(&at(&format!("0{minute}:05"), measurement(&device, "t", value))).await.expect(201);
+    }
+    for text in ["open", "closed"] {
+        gateway.post("/event/events", &event(&device, "door", text)).await.expect(201);
+    }
+    let mut raised = Value::Null;
+    for time in ["00:01", "00:02", "00:03"] {
+        raised = gateway.post("/alarm/alarms", &at(time, alarm(&device, "hot", "MAJOR"))).await.expect(201).json();
+    }
+    let alarm_path = format!("/alarm/alarms/{}", raised["id"].as_str().unwrap());
+    gateway.put(&alarm_path, &json!({"status": "CLEARED"})).await.expect(200);
+
+    let column = async |statement: &str, name: &str| -> Value {
+        influx.query(statement).await.iter().map(|row| row[name].clone()).collect()
+    };
+    eventually("the alarm is cleared", async || {
+        (column("SELECT last(status) FROM alarms", "last").await[0] == "CLEARED").then_some(())
+    })
+    .await;
+    let first_minute = "SELECT R FROM c8y_Reading WHERE time = '2026-11-01T12:00:00Z' GROUP BY tidegate_part";
+    assert_eq!(column(first_minute, "R").await, json!([20, 100, 200]));
+    assert_eq!(column(first_minute, "tidegate_part").await, json!(["", "2", "3"]));
+    assert_eq!(column("SELECT text FROM events GROUP BY tidegate_part", "text").await, json!(["open", "closed"]));
+    assert_eq!(column("SELECT status FROM alarms", "status").await, json!(["CLEARED", "CLEARED", "CLEARED"]));
+}

@@ -28,12 +28,12 @@ fn body(letter: &Value) -> Value {
     serde_json::from_str(letter["body"].as_str().unwrap()).unwrap()
 }
 
-async fn dead_values(gateway: &Gateway, path: &str) -> Vec<u64> {
+pub(super) async fn dead_values(gateway: &Gateway, path: &str) -> Vec<u64> {
     list(gateway, path, "pageSize=100").await.iter().map(|letter| value_of(&body(letter))).collect()
 }
 
 /// The numbers of stored and of dropped dead letters.
-async fn counts(gateway: &Gateway, path: &str) -> [u64; 2] {
+pub(super) async fn counts(gateway: &Gateway, path: &str) -> [u64; 2] {
     let output = describe(gateway, path).await;
     ["count", "dropped"].map(|name| output["deadLetters"][name].as_u64().unwrap())
 }
@@ -151,7 +151,7 @@ async fn only_refusals_of_the_message_become_dead_letters() {
     let raw = |path: &str| json!({"uri": endpoint.url(path), "format": "raw"});
     let mut cases = Vec::new();
     cases.extend(["/400", "/409", "/413", "/422", "/404/{type}", "/414/{type}"].map(|at| (raw(at), true)));
-    cases.extend(["/401/{type}", "/403/{type}", "/404", "/414", "/429", "/500"].map(|at| (raw(at), false)));
+    cases.extend(["/401/{type}", "/403/{type}", "/404", "/414", "/429", "/503"].map(|at| (raw(at), false)));
     cases.extend([
         (json!({"uri": endpoint.url("/400")}), false),
         (json!({"uri": endpoint.url("/400"), "deadLetters": true}), true),

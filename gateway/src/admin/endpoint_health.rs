@@ -12,6 +12,7 @@ use crate::base::timestamps;
 use crate::engine::backlog::{TopicKey, TopicStatistics};
 use crate::engine::push::PushConsumer;
 use crate::engine::push::dead_letters::DeadLetterTotals;
+use crate::engine::push::feedback::FeedbackLoop;
 use crate::ngsi::subscriptions::{CONSUMER, NgsiSubscription};
 
 /// A snapshot of the delivery state of external destinations.
@@ -35,6 +36,9 @@ pub(super) struct OutputHealth {
     pub(super) skipped: u64,
     /// Why an uplink cannot exchange operations.
     pub(super) operations_error: Option<String>,
+    pub(super) feedback_loop: Option<FeedbackLoop>,
+    /// Whether one message may be blocking an output that has no dead letters.
+    pub(super) needs_dead_letters: bool,
 }
 
 impl OutputHealth {
@@ -48,6 +52,8 @@ impl OutputHealth {
             dead_letters: push_consumer.dead_letters.totals(),
             skipped: push_consumer.skipped(),
             operations_error: push_consumer.operations_error().filter(|_| !paused),
+            feedback_loop: push_consumer.feedback_loop(),
+            needs_dead_letters: !paused && push_consumer.status.failures().needs_dead_letters,
         }
     }
 }

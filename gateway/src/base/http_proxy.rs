@@ -5,11 +5,10 @@ use std::{fmt, io};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use hyper::StatusCode;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 const MAX_RESPONSE_HEAD_BYTES: usize = 8 << 10;
-/// How much of the proxy's reason phrase an error shows.
-const MAX_REASON_CHARS: usize = 100;
 const HTTP_VERSION_PREFIX: &[u8] = b"HTTP/1.";
 
 /// The address of a proxy, and the login for it.
@@ -38,8 +37,9 @@ pub(crate) enum ProxyError {
     Unreachable(io::Error),
     #[error("the proxy did not answer with a valid HTTP response")]
     InvalidResponse,
+    /// `reason` is the standard phrase for the status, because the proxy's own may repeat the login in any form.
     #[error("the proxy answered CONNECT {target} with {status} {reason}")]
-    Refused { target: SocketAddr, status: u16, reason: String },
+    Refused { target: SocketAddr, status: u16, reason: &'static str },
 }
 
 impl HttpProxy {
@@ -60,8 +60,8 @@ impl HttpProxy {
         if (200..300).contains(&status) {
             return Ok(());
         }
-        let reason = status_line.next().unwrap_or_default().chars().filter(|char| matches!(char, ' '..='~'));
-        Err(ProxyError::Refused { target, status, reason: reason.take(MAX_REASON_CHARS).collect() })
+        let reason = StatusCode::from_u16(status).ok().and_then(|status| status.canonical_reason());
+        Err(ProxyError::Refused { target, status, reason: reason.unwrap_or("(unknown status)") })
     }
 }
 
@@ -104,9 +104,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn responses_are_bounded_and_printable() {
+    async fn responses_are_bounded_and_not_quoted() {
         let error = open(&format!("HTTP/1.1 403 \u{1b}{}\r\n\r\n", "x".repeat(500))).await.1.unwrap_err();
-        assert_eq!(error, format!("the proxy answered CONNECT [::1]:443 with 403 {}", "x".repeat(MAX_REASON_CHARS)));
+        assert_eq!(error, "the proxy answered CONNECT [::1]:443 with 403 Forbidden");
         let too_long = format!("HTTP/1.1 200 OK\r\nVia: {}\r\n\r\n", "x".repeat(MAX_RESPONSE_HEAD_BYTES));
         for response in [&*too_long, "SSH-2.0", "HTTP/1.1 OK\r\n\r\n"] {
             assert_eq!(open(response).await.1.unwrap_err(), ProxyError::InvalidResponse.to_string());

@@ -23,6 +23,7 @@ mod context;
 mod decoding;
 mod devices;
 mod fair_share;
+mod feedback;
 mod handle;
 mod held;
 mod late_results;

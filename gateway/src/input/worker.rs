@@ -9,6 +9,7 @@ use super::batch::{Batch, BatchKind, BatchProgress, Disposition};
 use super::context::InputContext;
 use super::decoding::{BatchDecoder, DecodedBatch};
 use super::devices::{CreatedDevices, DevicePlan, PlannedDevice};
+use super::feedback;
 use super::late_results::DeviceUpdateTimes;
 use super::queue::{DELETE_HELD, InputQueue};
 use super::retries::{ReleasePass, RetrySchedule};
@@ -264,6 +265,7 @@ impl InputWorker {
             PlannedDevice::New(index) => (first_device + index as u64, object),
         };
         let mut objects: Vec<_> = objects.into_iter().map(with_id).collect();
+        feedback::record_decoded(&self.context, queue, active, &outcomes, &objects);
         if let Some(update_times) = update_times {
             update_times.remove_superseded(app, &queue.tenant, &mut objects, &late_messages).await?;
         }

@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 31] = files![
+const FILES: [(&str, &str); 32] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -45,6 +45,7 @@ const FILES: [(&str, &str); 31] = files![
     "0029_outputs",
     "0030_uplink",
     "0032_object_shares",
+    "0033_influx_points",
     "0034_installation",
 ];
 
@@ -80,7 +81,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 31] = [
+    const RELEASED: [(i64, &str); 32] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -111,6 +112,7 @@ mod tests {
         (29, "9bae4b459f00"),
         (30, "d0f020e639bb"),
         (32, "2c29fd293304"),
+        (33, "8f162f407729"),
         (34, "0fef1060a6cc"),
     ];
 }

@@ -1,7 +1,8 @@
-//! The `endpoints` lines of the status that are specific to outputs: dead letters, pauses and failing operations.
+//! The `endpoints` lines of the status that are specific to outputs: dead letters, loops, pauses and failing operations.
 
 use super::{StatusProblems, format_bytes, pluralize};
 use crate::admin::endpoint_health::OutputHealth;
+use crate::engine::push::feedback::FeedbackLoop;
 
 /// The states of the `endpoints` lines, most severe first.
 pub(super) const ENDPOINT_STATES: [&str; 4] = ["failing", "dropped", "rejected", "paused"];
@@ -13,6 +14,14 @@ pub(super) fn check_output(output: &OutputHealth, sees_errors: bool) -> StatusPr
     if let Some(error) = &output.operations_error {
         let cause = if sees_errors { format!(": {error}") } else { String::new() };
         problems.push(("failing", format!("cannot exchange operations with the cloud, and keeps trying{cause}")));
+    }
+    if output.needs_dead_letters {
+        let text = "its oldest message keeps failing, and blocks the others until it expires; if that message is the \
+                    cause, set the output's deadLetters to true";
+        problems.push(("failing", text.to_owned()));
+    }
+    if let Some(feedback_loop) = &output.feedback_loop {
+        problems.push(("dropped", describe_loop(feedback_loop, sees_errors)));
     }
     // Dropped dead letters cannot be recovered, so they stop being a problem once the list has been dealt with.
     if dead_letters.count > 0 {
@@ -32,6 +41,19 @@ pub(super) fn check_output(output: &OutputHealth, sees_errors: bool) -> StatusPr
         problems.push(("paused", text));
     }
     problems
+}
+
+fn describe_loop(FeedbackLoop { inputs, skipped }: &FeedbackLoop, sees_filter: bool) -> String {
+    let names: Vec<_> = inputs.iter().map(|(name, _)| format!("the input '{name}'")).collect();
+    let filter = inputs.first().filter(|_| sees_filter).map(|(_, filter)| format!(" ({})", filter.escape_debug()));
+    format!(
+        "is in a loop with {}, which turns the output's messages into new ones for it; {} skipped to end the loop. \
+         Send to a topic or URL outside the input's filter{}, or leave the input's devices out of the output's \
+         subscription",
+        names.join(" and "),
+        pluralize(usize::try_from(*skipped).unwrap_or(usize::MAX), "message"),
+        filter.unwrap_or_default()
+    )
 }
 
 /// The most severe state of an output's problems, if it has any. `is_failing` says whether its last delivery failed.

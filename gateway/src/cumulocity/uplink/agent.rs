@@ -64,11 +64,4 @@ impl Agent {
         }
         Ok(id)
     }
-
-    /// Makes a device the agent's child. Linking twice has no effect.
-    pub(super) async fn link(&self, agent: &CloudId, device: &CloudId) -> UplinkResult<()> {
-        let path = format!("{MANAGED_OBJECTS}/{}/childDevices", agent.0);
-        let reference = json!({"managedObject": {"id": device.0}}).to_string();
-        self.cloud.write(Method::POST, &path, reference.into()).await.map_err(UplinkError::for_all_messages)
-    }
 }

@@ -1,16 +1,22 @@
 //! Requests to the REST API of the cloud tenant.
 
+use std::collections::HashMap;
+use std::sync::Arc;
+
 use bytes::Bytes;
 use hyper::header::{ACCEPT, CONTENT_TYPE};
 use hyper::{Method, Request, StatusCode};
+use parking_lot::Mutex;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
+use super::login_guard::LoginGuard;
 use crate::cumulocity::inventory::external_id::ExternalId;
 use crate::cumulocity::inventory::external_id_index::SERIAL_TYPE;
-use crate::engine::push::http_client::EndpointClient;
-use crate::engine::push::transport::{PushFailure, PushFailureKind};
+use crate::engine::push::http_client::{EndpointClient, SplittableRequest};
+use crate::engine::push::transport::{PushFailure, PushFailureKind, Suspicion};
 use crate::engine::writer::WriteError;
 
 pub(super) const MANAGED_OBJECTS: &str = "/inventory/managedObjects";
@@ -44,7 +50,12 @@ impl UplinkError {
 
     /// Marks the failure of a request that all messages depend on, so that it makes no dead letters.
     pub(super) fn for_all_messages(self) -> Self {
-        Self { failure: self.failure.with_message_specific(false), ..self }
+        Self { failure: self.failure.for_all_messages(), ..self }
+    }
+
+    /// Whether the cloud has answered with an error that requests about other objects may not get.
+    pub(super) fn may_concern_one_object(&self) -> bool {
+        self.status.is_some() && self.failure.suspicion != Suspicion::None
     }
 
     pub(super) fn is_not_found(&self) -> bool {
@@ -108,16 +119,29 @@ pub(super) struct CloudObject {
     pub(super) id: CloudId,
 }
 
+/// The body of a request.
+enum Payload {
+    /// Empty for a request without a body.
+    Object(Vec<u8>),
+    Measurements {
+        collection: Vec<u8>,
+        count: usize,
+    },
+}
+
 /// The client for one cloud tenant. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct CloudClient {
     client: EndpointClient,
     base_url: String,
+    pub(super) login: Arc<LoginGuard>,
+    /// The objects that were created, but may not have their external id yet. A retry must not create them again.
+    unbound: Arc<Mutex<HashMap<String, CloudId>>>,
 }
 
 impl CloudClient {
     pub(super) fn new(client: EndpointClient, base_url: String) -> Self {
-        Self { client, base_url }
+        Self { client, base_url, login: Arc::default(), unbound: Arc::default() }
     }
 
     pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> UplinkResult<T> {
@@ -131,7 +155,7 @@ impl CloudClient {
         path: &str,
         body: Vec<u8>,
     ) -> UplinkResult<T> {
-        let response = self.request(&method, path, JSON, Some(JSON), body).await?;
+        let response = self.request(&method, path, Payload::Object(body), Some(JSON)).await?;
         serde_json::from_slice(&response).map_err(|_| {
             let request = request_name(&method, path);
             UplinkError::unavailable(format!("{request}: the response is not from a Cumulocity tenant; check the URI"))
@@ -140,14 +164,13 @@ impl CloudClient {
 
     /// Sends JSON without an `Accept` header, so that the response has no body.
     pub(super) async fn write(&self, method: Method, path: &str, body: Vec<u8>) -> UplinkResult<()> {
-        self.request(&method, path, JSON, None, body).await.map(drop)
+        self.request(&method, path, Payload::Object(body), None).await.map(drop)
     }
 
     /// Creates all measurements of a collection, or none.
-    pub(super) async fn create_measurements(&self, collection: Vec<u8>) -> UplinkResult<()> {
-        self.request(&Method::POST, "/measurement/measurements", MEASUREMENT_COLLECTION, None, collection)
-            .await
-            .map(drop)
+    pub(super) async fn create_measurements(&self, collection: Vec<u8>, count: usize) -> UplinkResult<()> {
+        let payload = Payload::Measurements { collection, count };
+        self.request(&Method::POST, "/measurement/measurements", payload, None).await.map(drop)
     }
 
     /// Looks up the managed object with this serial number.
@@ -160,19 +183,42 @@ impl CloudClient {
         let mut path = Vec::new();
         ExternalId { kind: SERIAL_TYPE.into(), value: external_id.into() }.push_path(&mut path);
         let binding: Option<Binding> = if_found(self.get(&String::from_utf8_lossy(&path)).await)?;
+        if binding.is_some() {
+            self.unbound.lock().remove(external_id);
+        }
         Ok(binding.map(|binding| binding.managed_object.id))
     }
 
-    /// Creates a managed object with this serial number, or finds it if somebody else was faster. One request creates
-    /// and binds it, so a crash leaves no object that cannot be found.
+    /// Creates a managed object with this serial number, or finds it if somebody else was faster.
+    ///
+    /// Current releases of Cumulocity create and bind it in one request, so a crash leaves no object that cannot be
+    /// found. Those before May 2026 store `externalIds` as an ordinary fragment, and need a second request.
     pub(super) async fn create_object(&self, external_id: &str, mut object: Value) -> UplinkResult<CloudId> {
-        object["externalIds"] = json!([serial_number(external_id)]);
-        match self.exchange::<CloudObject>(Method::POST, MANAGED_OBJECTS, object.to_string().into()).await {
-            Err(error) if error.is_conflict() => {
-                self.find_object(external_id).await?.ok_or_else(|| error.for_all_messages())
+        let unbound = self.unbound.lock().get(external_id).cloned();
+        let id = match unbound {
+            Some(id) => id,
+            None => {
+                object["externalIds"] = json!([serial_number(external_id)]);
+                match self.exchange::<CloudObject>(Method::POST, MANAGED_OBJECTS, object.to_string().into()).await {
+                    Err(error) if error.is_conflict() => {
+                        // The lookup may lag behind, so this is no reason for a dead letter yet.
+                        let failure = error.failure.with_message_specific(false);
+                        return self.find_object(external_id).await?.ok_or(UplinkError { failure, ..error });
+                    }
+                    created => created?.id,
+                }
             }
-            created => Ok(created?.id),
+        };
+        self.unbound.lock().insert(external_id.to_owned(), id.clone());
+        let bound = match self.find_object(external_id).await? {
+            Some(found) => Ok(found),
+            None => self.bind(&id, external_id).await.map(|()| id),
+        };
+        // After a 404, the object itself is gone.
+        if bound.as_ref().err().is_none_or(UplinkError::is_not_found) {
+            self.unbound.lock().remove(external_id);
         }
+        bound
     }
 
     /// Gives a managed object another serial number.
@@ -185,11 +231,18 @@ impl CloudClient {
         &self,
         method: &Method,
         path: &str,
-        content_type: &str,
+        payload: Payload,
         accept: Option<&str>,
-        body: Vec<u8>,
     ) -> UplinkResult<Bytes> {
+        self.login.check(Instant::now())?;
         let mut request = Request::builder().method(method).uri(format!("{}{path}", self.base_url));
+        if matches!(payload, Payload::Measurements { count: 2.., .. }) {
+            request = request.extension(SplittableRequest);
+        }
+        let (content_type, body) = match payload {
+            Payload::Object(body) => (JSON, body),
+            Payload::Measurements { collection, .. } => (MEASUREMENT_COLLECTION, collection),
+        };
         if !body.is_empty() {
             request = request.header(CONTENT_TYPE, content_type);
         }
@@ -201,10 +254,14 @@ impl CloudClient {
         })?;
         let response = self.client.request(request).await?;
         if response.status().is_success() {
+            self.login.reset();
             return Ok(response.into_body());
         }
         let mut failure = self.client.failure(&response);
         failure.reason = format!("{}: {}", request_name(method, path), failure.reason);
+        if response.status() == StatusCode::UNAUTHORIZED {
+            failure = self.login.record_refusal(failure, Instant::now());
+        }
         Err(UplinkError { failure, status: Some(response.status()), failed_index: failed_index(response.body()) })
     }
 }

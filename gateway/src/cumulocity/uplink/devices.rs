@@ -11,6 +11,7 @@ use sqlx::SqlitePool;
 
 use super::agent::Agent;
 use super::cloud_client::{CloudClient, CloudId, MANAGED_OBJECTS, UplinkResult};
+use super::device_links::DeviceLinks;
 use super::item::{Item, Marker};
 use super::mappings::{Mapping, MappingKind, MappingStore, SentState};
 use crate::base::clock::Clock;
@@ -44,6 +45,7 @@ pub(super) struct DeviceDirectory {
     pub(super) clock: Clock,
     pub(super) cloud: CloudClient,
     pub(super) agent: Arc<Agent>,
+    pub(super) links: DeviceLinks,
     pub(super) mappings: Arc<MappingStore>,
     /// By local id. Deleted devices are evicted when it would have to grow.
     pub(super) cache: Mutex<HashMap<u64, CachedDevice>>,
@@ -108,10 +110,10 @@ impl DeviceDirectory {
             item.get(name).is_none() && current.as_ref().is_none_or(|current| raw_field(current, name).is_some())
         });
         let changes = item.changes_since(&mapping.sent.fields, &omitted.keys().map(String::as_str).collect::<Vec<_>>());
-        if changes.is_empty() {
-            return Ok(());
+        if !changes.is_empty() {
+            self.cloud.write(Method::PUT, &object_path(&mapping.cloud), changes.with_marker(marker).finish()).await?;
         }
-        self.cloud.write(Method::PUT, &object_path(&mapping.cloud), changes.with_marker(marker).finish()).await?;
+        // Also without changes, because the message may undo a dead letter, whose retry must then have no effect.
         mapping.sent.revision = revision;
         mapping.sent.fields = item.hashes().into_iter().chain(omitted).collect();
         self.mappings.save(MappingKind::Device, &mapping).await
@@ -169,15 +171,24 @@ impl DeviceDirectory {
             }
         };
         fault_points::point("uplink-device-found");
-        self.agent.link(agent, &id).await?;
+        self.links.link(agent, &id, &external_id).await?;
+        let last_revision = stored.as_ref().map(|stored| stored.sent.revision.clone()).unwrap_or_default();
         if !stored.is_some_and(|stored| stored.cloud == id && stored.sent.external_id == external_id) {
             let mut sent = SentState { external_id: external_id.clone(), ..SentState::default() };
             // A managed object in a message is sent next anyway, and with the subscription's transforms applied.
-            if let Some(current) = current.filter(|_| item.api() != Api::ManagedObjects) {
+            let is_outdated = last_revision.includes(&item.revision(marker.message_id));
+            if let Some(current) = current.filter(|_| item.api() != Api::ManagedObjects || is_outdated) {
                 let body = current.to_body(&[]).with_marker(marker).finish();
                 match self.cloud.write(Method::PUT, &object_path(&id), body).await {
-                    Ok(()) => sent.fields = current.hashes(),
-                    Err(error) if error.failure.is_message_specific => {
+                    Ok(()) => {
+                        sent.fields = current.hashes();
+                        // The retry of an earlier dead letter must not replace this state.
+                        let message_id = marker.message_id.max(last_revision.message_id);
+                        sent.revision = current.revision(message_id);
+                    }
+                    Err(error)
+                        if error.failure.is_message_specific || error.status.is_some_and(|status| status == 500) =>
+                    {
                         tracing::warn!(device = local, reason = error.failure.reason, "the cloud refused fragments");
                     }
                     Err(error) => return Err(error),

@@ -22,9 +22,13 @@ pub(super) async fn forward(
     let (local, revision) = (item.local_id(marker.message_id), item.revision(marker.message_id));
     let sent = SentState { revision, fields: item.hashes(), ..SentState::default() };
     if let Some(mapping) = mappings.get(MappingKind::Event, local).await? {
-        // A topic gets an event twice if two of its subscriptions match.
-        if mapping.sent.revision.includes(&sent.revision) || mapping.sent.fields == sent.fields {
+        if mapping.sent.revision.includes(&sent.revision) {
             return Ok(());
+        }
+        // A topic gets an event twice if two of its subscriptions match. An update can also undo one that has become a
+        // dead letter, whose retry must then have no effect.
+        if mapping.sent.fields == sent.fields {
+            return mappings.save(MappingKind::Event, &Mapping { sent, ..mapping }).await;
         }
         // Otherwise a plugin has made several events with the same id.
         if is_update {

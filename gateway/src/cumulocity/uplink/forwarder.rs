@@ -49,17 +49,20 @@ impl BatchTransport for Forwarder {
     }
 
     fn run(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.operations.run())
+        Box::pin(async {
+            tokio::join!(self.operations.run(), self.devices.links.run());
+        })
     }
 
     fn background_error(&self) -> Option<String> {
-        self.operations.error.lock().clone()
+        self.operations.error.lock().clone().or_else(|| self.devices.links.error())
     }
 }
 
 impl Forwarder {
     async fn send_batch(&self, batch: &[OutgoingMessage]) -> UplinkResult<()> {
         if batch.iter().all(OutgoingMessage::is_test) {
+            self.cloud.login.reset();
             return self.agent.refresh().await.map(drop);
         }
         let _guard = self.send_lock.lock().await;
@@ -131,7 +134,7 @@ impl Forwarder {
             collection.extend_from_slice(&item.to_body(&[]).with_source(device).with_marker(marker).finish());
         }
         collection.extend_from_slice(b"]}");
-        self.cloud.create_measurements(collection).await
+        self.cloud.create_measurements(collection, batch.len()).await
     }
 
     /// Returns a message's local device, its body and its marker.

@@ -13,10 +13,12 @@
 mod agent;
 mod alarms;
 mod cloud_client;
+mod device_links;
 mod devices;
 mod events;
 mod forwarder;
 mod item;
+mod login_guard;
 mod mappings;
 mod operations;
 
@@ -26,6 +28,7 @@ use sqlx::SqlitePool;
 
 use self::agent::Agent;
 use self::cloud_client::CloudClient;
+use self::device_links::DeviceLinks;
 use self::devices::DeviceDirectory;
 use self::forwarder::Forwarder;
 use self::mappings::MappingStore;
@@ -81,6 +84,7 @@ impl UplinkFactory for CumulocityUplinks {
             clock: self.clock.clone(),
             cloud: cloud.clone(),
             agent: agent.clone(),
+            links: DeviceLinks::new(cloud.clone(), agent.clone()),
             mappings: mappings.clone(),
             cache: parking_lot::Mutex::default(),
         });

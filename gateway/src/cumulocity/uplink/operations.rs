@@ -126,28 +126,33 @@ impl OperationRelay {
 
     /// Sends the status of each operation that has a new one.
     async fn report_changes(&self, app: &App) -> UplinkResult<()> {
-        for mut mapping in self.mappings.changed_operations().await? {
-            let (status, reason, results) = match self.load(app, &mapping).await? {
-                Some(operation) => {
-                    let body = with_braces(&operation.body);
-                    let item = Item::parse(Api::Operations, &body)?;
-                    let results = item.changes_since(&mapping.sent.fields, &[]);
-                    mapping.sent.fields = item.hashes();
-                    let reason = item.text(FAILURE_REASON).map(String::from);
-                    (String::from(operation.status), reason, results)
-                }
-                None => {
-                    let reason = "The operation or its device was deleted on the gateway.";
-                    (FAILED.to_owned(), Some(reason.to_owned()), RequestBody::default())
-                }
-            };
-            self.report(&mapping.cloud, &status, reason.as_deref(), results).await?;
-            fault_points::point("uplink-operation-reported");
-            let kind = if is_open(&status) { MappingKind::Operation } else { MappingKind::FinishedOperation };
-            mapping.sent.status = status;
-            self.mappings.commit(self.mappings.operation_statements(kind, &mapping)).await?;
+        let mut outcome = Ok(());
+        for mapping in self.mappings.changed_operations().await? {
+            defer_error(self.report_change(app, mapping).await, &mut outcome)?;
         }
-        Ok(())
+        outcome
+    }
+
+    async fn report_change(&self, app: &App, mut mapping: Mapping) -> UplinkResult<()> {
+        let (status, reason, results) = match self.load(app, &mapping).await? {
+            Some(operation) => {
+                let body = with_braces(&operation.body);
+                let item = Item::parse(Api::Operations, &body)?;
+                let results = item.changes_since(&mapping.sent.fields, &[]);
+                mapping.sent.fields = item.hashes();
+                let reason = item.text(FAILURE_REASON).map(String::from);
+                (String::from(operation.status), reason, results)
+            }
+            None => {
+                let reason = "The operation or its device was deleted on the gateway.";
+                (FAILED.to_owned(), Some(reason.to_owned()), RequestBody::default())
+            }
+        };
+        self.report(&mapping.cloud, &status, reason.as_deref(), results).await?;
+        fault_points::point("uplink-operation-reported");
+        let kind = if is_open(&status) { MappingKind::Operation } else { MappingKind::FinishedOperation };
+        mapping.sent.status = status;
+        self.mappings.commit(self.mappings.operation_statements(kind, &mapping)).await
     }
 
     /// Sets the status of an operation in the cloud. Gives up on one that is gone or cannot be changed, because it
@@ -199,15 +204,18 @@ impl OperationRelay {
             }
         }
         let mut has_progress = false;
+        let mut outcome = Ok(());
         for (operation, body) in &new {
-            has_progress |= self.relay(app, &agent, operation, body.get()).await?;
+            let relayed = self.relay(app, &agent, operation, body.get()).await;
+            has_progress |= matches!(relayed, Ok(true));
+            defer_error(relayed.map(drop), &mut outcome)?;
         }
         if is_complete {
             for mapping in unlisted.into_values() {
-                self.cancel_if_withdrawn(app, mapping).await?;
+                defer_error(self.cancel_if_withdrawn(app, mapping).await, &mut outcome)?;
             }
         }
-        Ok(has_progress && !is_complete)
+        outcome.map(|()| has_progress && !is_complete)
     }
 
     /// Creates a local operation unless there is one, or else fails the operation in the cloud. Returns whether it has
@@ -312,6 +320,15 @@ fn local_operation(app: &App, id: u64, device: u64, body: &str) -> Result<Operat
         return Err(InvalidInput::new("", format!("it has more than {max_bytes} bytes (limits.body_bytes)")));
     }
     operation::parse(&body, id, app.clock.now_ms(), &json_limits(&app.config))
+}
+
+/// Moves an error that may concern only one operation into `outcome`, so that it does not block the others.
+fn defer_error(result: UplinkResult<()>, outcome: &mut UplinkResult<()>) -> UplinkResult<()> {
+    if result.as_ref().is_err_and(UplinkError::may_concern_one_object) {
+        *outcome = result;
+        return Ok(());
+    }
+    result
 }
 
 fn is_open(status: &str) -> bool {

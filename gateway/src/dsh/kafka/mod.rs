@@ -175,6 +175,9 @@ impl Kafka {
                 Some((_, error)) if error.kind == ClientErrorKind::Other => {
                     Err(KafkaPushError::Unavailable(error.message))
                 }
+                Some((_, error)) if error.kind == ClientErrorKind::TooLarge => {
+                    Err(KafkaPushError::TooLarge(error.message))
+                }
                 Some((_, error)) => Err(KafkaPushError::Refused(error.message)),
             })
             .boxed()

@@ -18,8 +18,8 @@ impl stream::StreamSink for StreamRegistry {
         message: StreamMessage,
     ) -> BoxFuture<'static, BoxFuture<'static, Result<(), StreamPublishError>>> {
         let StreamMessage { stream: name, tenant, publisher, topic, payload, retained, may_be_dropped } = message;
-        let reject =
-            |reason: String| ready(ready(Err(StreamPublishError { is_permanent: true, reason })).boxed()).boxed();
+        let fail = |error: StreamPublishError| ready(ready(Err(error)).boxed()).boxed();
+        let reject = |reason: String| fail(StreamPublishError::Refused(reason));
         let Some(stream) = self.get(&name) else { return reject(format!("there is no stream '{name}'")) };
         if tenant.as_str() == EXTERNAL_ORIGIN {
             return reject("the tenant 'dsh' cannot write records".to_owned());
@@ -28,7 +28,7 @@ impl stream::StreamSink for StreamRegistry {
             return reject(error.to_string());
         }
         if let Err(reason) = check_key(&topic) {
-            return reject(format!("the topic cannot be used: {reason}"));
+            return fail(StreamPublishError::InvalidMessage(format!("the topic cannot be used: {reason}")));
         }
         let publisher = StreamPublisher::service(tenant.as_str(), &publisher);
         let publication = NewPublication {
@@ -40,15 +40,11 @@ impl stream::StreamSink for StreamRegistry {
         };
         let to_outcome = |result| match result {
             Ok(_) => Ok(()),
-            Err(error) => {
-                let is_permanent = matches!(
-                    error,
-                    RecordAppendError::TooLarge { .. }
-                        | RecordAppendError::TooLargeForKafka { .. }
-                        | RecordAppendError::Deleted
-                );
-                Err(StreamPublishError { is_permanent, reason: error.to_string() })
+            Err(error @ (RecordAppendError::TooLarge { .. } | RecordAppendError::TooLargeForKafka { .. })) => {
+                Err(StreamPublishError::InvalidMessage(error.to_string()))
             }
+            Err(error @ RecordAppendError::Deleted) => Err(StreamPublishError::Refused(error.to_string())),
+            Err(error) => Err(StreamPublishError::Unavailable(error.to_string())),
         };
         #[allow(
             clippy::async_yields_async,

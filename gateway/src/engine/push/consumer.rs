@@ -11,12 +11,15 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::dead_letters::DeadLetters;
+use super::feedback::{FeedbackLoop, OutputLoopGuard};
+use super::influx_points::InfluxPoints;
 use super::rendering::{MessageRenderer, test_frame};
 use super::status::PushStatus;
 use super::target_options::PushTarget;
 use super::transport::{DeliveryOptions, OutgoingMessage, PushFailure, PushFailureKind, PushNotifier, Transport};
 use crate::engine::backlog::{TopicKey, message_id};
 use crate::plugin::SourceDirectory;
+use crate::store::Statement;
 
 /// What a user can change about a push consumer.
 pub struct PushSettings {
@@ -45,6 +48,9 @@ pub struct PushConsumer {
     pub(super) active: Mutex<ActiveSettings>,
     pub(super) changed: Notify,
     pub(super) skipped: SkipCounter,
+    pub(super) influx_points: InfluxPoints,
+    /// Replaced together with the target.
+    pub(super) loop_guard: Mutex<Arc<OutputLoopGuard>>,
 }
 
 pub(super) struct ActiveSettings {
@@ -83,6 +89,11 @@ impl PushConsumer {
         }
     }
 
+    /// The loop through inputs in which the consumer has recently skipped messages.
+    pub(crate) fn feedback_loop(&self) -> Option<FeedbackLoop> {
+        self.loop_guard.lock().detected_loop()
+    }
+
     /// False once the consumer is unsubscribed, even if its task is still running.
     pub(super) fn is_subscribed(&self) -> bool {
         !self.unsubscribed.is_cancelled()
@@ -116,10 +127,7 @@ impl PushConsumer {
         let message = message.filter(|message| message.is_test() || options.transport.accepts(message));
         let message = message.ok_or_else(|| PushFailure::message_refused("the format cannot express this message"))?;
         options.wait_for_pacer().await;
-        match &options.transport {
-            Transport::Single(transport) => transport.send(message).await,
-            Transport::Batched(transport, _) => transport.send(vec![message]).await,
-        }
+        options.transport.send_alone(message).await
     }
 
     fn render_for(
@@ -128,8 +136,9 @@ impl PushConsumer {
         id: u64,
         stored: &Bytes,
     ) -> Result<Option<OutgoingMessage>, PushFailure> {
-        let Self { topic, consumer, sources, .. } = self;
-        MessageRenderer { target: &settings.target, topic, consumer, sources: &**sources }.render(id, stored)
+        let Self { topic, consumer, sources, influx_points, .. } = self;
+        let (target, loop_guard) = (&settings.target, &self.loop_guard.lock().clone());
+        MessageRenderer { target, topic, consumer, sources: &**sources, influx_points, loop_guard }.render(id, stored)
     }
 }
 
@@ -152,5 +161,9 @@ impl PushNotifier for PushConsumer {
         if self.skipped.newest_id.fetch_max(id, Ordering::Relaxed) < id {
             self.skipped.count.fetch_add(1, Ordering::Relaxed);
         }
+    }
+
+    fn status_statement(&self) -> Option<Statement> {
+        self.influx_points.save_statement()
     }
 }

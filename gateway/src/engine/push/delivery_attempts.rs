@@ -2,9 +2,11 @@
 //! window or batch allows.
 //!
 //! The next messages are sent once the previous ones are acknowledged or dropped by the topic. After a failure, all
-//! messages from the oldest unacknowledged one are sent again in order, with exponential backoff. If the endpoint blames
-//! a message without naming it, the following attempts have fewer messages, until that message is alone.
+//! messages from the oldest unacknowledged one are sent again in order, with exponential backoff. If a message or the size
+//! of the attempt may be the cause, the following attempts have fewer messages ([`AttemptSize`]). Once a message fails
+//! alone, later ones are sent ahead of it to find out whether it is the cause ([`BlameTracker`]).
 
+use std::collections::VecDeque;
 use std::future::ready;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -15,13 +17,17 @@ use futures_util::{FutureExt as _, StreamExt as _, stream};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
+use super::attempt_size::AttemptSize;
+use super::blame::{BlameTracker, FAILURES_BEFORE_PROBE, Verdict};
+use super::dead_letters::{DeadLetters, SetAsideError};
 use super::endpoint::PushEndpoint;
 use super::status::PushStatus;
 use super::transport::{
     BatchLimits, BatchTransport, DeliveryOptions, OutgoingMessage, PushFailure, PushFailureKind, PushNotifier,
-    PushTransport, RefusalPolicy, Transport,
+    PushTransport, RefusalPolicy, Suspicion, Transport,
 };
 use crate::base::clock::Clock;
+use crate::base::notification_frame::ParsedNotification;
 use crate::base::random::random_fraction;
 use crate::base::telemetry::{LogThrottle, push_requests};
 use crate::engine::backlog::{BodyCache, ConsumerConnection, TopicKey, message_id};
@@ -32,6 +38,9 @@ const REQUEST_GRACE: Duration = Duration::from_secs(2);
 
 /// Limit on bytes in flight to an endpoint without batches. The first message may exceed it.
 const MAX_IN_FLIGHT_BYTES: usize = 128 << 10;
+
+/// How often a probe is repeated while the endpoint is unreachable.
+const MAX_PROBE_REPETITIONS: u32 = 3;
 
 /// Rate limit for log lines about endpoints that start failing or recover.
 const MAX_LOG_LINES_PER_SECOND: u32 = 20;
@@ -77,27 +86,42 @@ struct FailedAttempt {
     /// How many messages may have caused the failure.
     suspects: usize,
     failure: PushFailure,
+    /// How long the request took, if it was a batch.
+    elapsed: Duration,
 }
 
-/// What the attempts for one set of claimed messages have shown about refusals.
-struct RefusalTracker {
-    /// Limit on the messages in the next attempt.
-    max_messages: usize,
-    /// The message that was refused last, and how often.
-    id: u64,
-    count: u32,
+/// What the attempts so far have shown.
+#[derive(Default)]
+struct DeliveryState {
+    /// Cancelled when the options are replaced, after which `size`, `blame` and `refusals` no longer apply.
+    replaced: Option<CancellationToken>,
+    size: AttemptSize,
+    blame: BlameTracker,
+    refusals: RefusalCounter,
+    /// Messages that were claimed in order to find a probe, in groups that are small enough for one attempt.
+    claimed_ahead: VecDeque<Vec<u64>>,
 }
 
-impl RefusalTracker {
-    /// Records a failure, and returns how often the endpoint has refused message `id`.
-    fn record(&mut self, id: u64, failure: &PushFailure) -> u32 {
-        if self.id != id {
-            (self.id, self.count) = (id, 0);
+impl DeliveryState {
+    fn use_options(&mut self, options: &DeliveryOptions) {
+        if self.replaced.as_ref().is_none_or(CancellationToken::is_cancelled) {
+            let claimed_ahead = std::mem::take(&mut self.claimed_ahead);
+            *self = Self { replaced: Some(options.replaced.clone()), claimed_ahead, ..Self::default() };
         }
-        if failure.is_message_specific {
-            (self.max_messages, self.count) = (1, self.count + 1);
-        }
-        self.count
+    }
+}
+
+/// The message that was refused last, and how often, for [`RefusalPolicy::DropAfter`].
+#[derive(Default)]
+struct RefusalCounter(Option<(u64, u32)>);
+
+impl RefusalCounter {
+    /// Records a refusal, and returns how often the endpoint has refused message `id`.
+    fn record(&mut self, id: u64) -> u32 {
+        self.0.take_if(|(refused, _)| *refused != id);
+        let (_, count) = self.0.get_or_insert((id, 0));
+        *count += 1;
+        *count
     }
 }
 
@@ -107,8 +131,12 @@ impl PushSender<'_> {
         let unsubscribed = self.connection.unsubscribed().clone();
         // When the messages that wait for a fuller batch were first seen.
         let mut waiting_since = None;
+        let mut state = DeliveryState::default();
         while !self.stopping.is_cancelled() {
-            let (next, batch_deadline) = self.claim(&mut waiting_since);
+            let (next, batch_deadline) = match state.claimed_ahead.pop_front() {
+                Some(ids) => (ids, None),
+                None => self.claim(&mut waiting_since),
+            };
             let delivered = if next.is_empty() {
                 tokio::select! {
                     biased;
@@ -122,7 +150,7 @@ impl PushSender<'_> {
                 tokio::select! {
                     biased;
                     () = unsubscribed.cancelled() => Err(PushExit::Unsubscribed),
-                    delivered = self.deliver(next) => delivered,
+                    delivered = self.deliver(next, &mut state) => delivered,
                 }
             };
             if let Err(exit) = delivered {
@@ -155,13 +183,14 @@ impl PushSender<'_> {
     }
 
     /// Retries until the messages are acknowledged or dropped.
-    async fn deliver(&self, mut ids: Vec<u64>) -> Result<(), PushExit> {
-        let mut refusals = RefusalTracker { max_messages: usize::MAX, id: 0, count: 0 };
+    async fn deliver(&self, mut ids: Vec<u64>, state: &mut DeliveryState) -> Result<(), PushExit> {
+        state.size.end_search();
+        state.refusals = RefusalCounter::default();
         loop {
             let delay = match self.notifier.options() {
                 None => Duration::MAX,
                 Some(options) => tokio::select! {
-                    delay = self.attempt(&options, &ids, &mut refusals) => delay,
+                    delay = self.attempt(&options, &ids, state) => delay,
                     () = async { self.stopping.cancelled().await; sleep(REQUEST_GRACE).await } => {
                         return Err(PushExit::Stopping)
                     }
@@ -187,10 +216,16 @@ impl PushSender<'_> {
     }
 
     /// Sends the first messages of `ids`, and returns the delay before the next attempt.
-    async fn attempt(&self, options: &DeliveryOptions, ids: &[u64], refusals: &mut RefusalTracker) -> Duration {
-        let ids = &ids[..ids.len().min(options.max_messages()).min(refusals.max_messages)];
+    async fn attempt(&self, options: &DeliveryOptions, ids: &[u64], state: &mut DeliveryState) -> Duration {
+        state.use_options(options);
+        let accepted: Vec<u64> = ids.iter().copied().take_while(|id| state.blame.take_accepted(*id)).collect();
+        if !accepted.is_empty() {
+            self.acknowledge(accepted).await;
+            return Duration::ZERO;
+        }
+        let count = ids.len().min(options.max_messages()).min(state.size.max_messages());
         // Read the bodies again for each attempt, so that they need not stay in memory during the backoff.
-        let stored = match self.connection.read(ids, self.bodies).await {
+        let stored = match self.connection.read(&ids[..count], self.bodies).await {
             Ok(stored) if stored.is_empty() => return Duration::ZERO,
             Ok(stored) => stored,
             Err(error) => {
@@ -199,37 +234,160 @@ impl PushSender<'_> {
             }
         };
         let result = match &options.transport {
-            Transport::Single(transport) => self.send_separately(options, &**transport, &stored).await,
-            Transport::Batched(transport, limits) => self.send_in_batches(options, &**transport, limits, &stored).await,
+            Transport::Single(transport) => self.send_separately(options, &**transport, &stored, state).await,
+            Transport::Batched(transport, limits) => {
+                self.send_in_batches(options, &**transport, limits, &stored, state).await
+            }
         };
-        let Err(FailedAttempt { id, suspects, failure }) = result else {
+        match result {
             // Before a message is dropped, each refusal must be attributed, so that policy stays with single messages.
-            if !matches!(options.on_refusal, RefusalPolicy::DropAfter(_)) {
-                refusals.max_messages = refusals.max_messages.saturating_mul(2);
+            Ok(()) if state.refusals.0.is_some() => Duration::ZERO,
+            Ok(()) => {
+                state.size.widen();
+                Duration::ZERO
             }
-            return Duration::ZERO;
-        };
-        let is_ambiguous = failure.is_message_specific && suspects > 1;
-        match (&options.transport, &options.on_refusal) {
             // The failure says nothing about the new settings.
-            _ if options.replaced.is_cancelled() => return Duration::ZERO,
-            (_, RefusalPolicy::DropAfter(max)) if refusals.record(id, &failure) >= *max => {
-                self.log_refusal(options, &failure, "dropped a message that the endpoint keeps refusing");
-                self.acknowledge(vec![id]).await;
-                return options.cooldown;
-            }
-            (Transport::Batched(..), _) | (_, RefusalPolicy::SetAside(_)) if is_ambiguous => {
-                refusals.max_messages = suspects / 2;
+            Err(_) if options.replaced.is_cancelled() => Duration::ZERO,
+            // Boxed to keep the task of each healthy consumer small.
+            Err(failed) => Box::pin(self.handle_failure(options, ids, stored, failed, state)).await,
+        }
+    }
+
+    /// Decides how to go on after a failed attempt with the messages `stored`, and returns the delay.
+    async fn handle_failure(
+        &self,
+        options: &DeliveryOptions,
+        ids: &[u64],
+        stored: Vec<StoredMessage>,
+        FailedAttempt { id, suspects, failure, elapsed }: FailedAttempt,
+        state: &mut DeliveryState,
+    ) -> Duration {
+        let is_ambiguous_refusal = failure.is_message_specific && suspects > 1;
+        match (&options.transport, &options.on_refusal) {
+            (Transport::Batched(..), _) | (_, RefusalPolicy::SetAside(_)) if is_ambiguous_refusal => {
+                state.size.limit_to(suspects / 2);
                 return Duration::ZERO;
             }
-            _ => {}
+            (Transport::Batched(..), _) => {
+                if state.size.record_failed_batch(suspects, elapsed, &failure) && state.blame.has_blamed() {
+                    return Duration::ZERO;
+                }
+            }
+            // The endpoint may accept the messages behind the failed one, and would get them again at each retry.
+            (Transport::Single(_), _) => state.size.limit_to(1),
         }
-        let delay = self.record_failure(&failure, options).max(options.cooldown);
+        if let RefusalPolicy::DropAfter(max) = options.on_refusal
+            && failure.is_message_specific
+            && state.refusals.record(id) >= max
+        {
+            self.log_refusal(options, &failure, "dropped a message that the endpoint keeps refusing");
+            self.acknowledge(vec![id]).await;
+            return options.cooldown;
+        }
+        let delay = self.record_failure(&failure, options, suspects).max(options.cooldown);
         if let Some(statement) = self.notifier.status_statement() {
             // If this fails, the next attempt stores the status.
             let _ = self.writer.commit_bookkeeping(vec![statement]).await;
         }
-        delay
+        let suspect = stored.into_iter().find(|(stored_id, _)| *stored_id == id && suspects == 1);
+        let (RefusalPolicy::SetAside(dead_letters), Some(suspect)) = (&options.on_refusal, suspect) else {
+            return delay;
+        };
+        let origin = ParsedNotification::parse(&suspect.1).description;
+        match state.blame.record_failure(id, &origin, failure.suspicion) {
+            Verdict::Retry => delay,
+            Verdict::Probe => {
+                let later = self.later_messages(options, ids, id, state);
+                let requested = unless_replaced(options, self.probe(options, later, delay, &mut state.blame)).await;
+                if state.blame.skips_backoff() { Duration::ZERO } else { delay.max(requested.unwrap_or_default()) }
+            }
+            Verdict::Blame { failures } => {
+                let failure = PushFailure::message_refused(blame_reason(&options.endpoint, &failure, failures));
+                if !self.set_blamed_aside(options, dead_letters, &suspect, failure, &state.blame).await {
+                    return delay;
+                }
+                state.blame.record_blame(&origin);
+                Duration::ZERO
+            }
+        }
+    }
+
+    /// Claims as many messages as the consumer's window allows, and returns those behind `suspect`.
+    fn later_messages(
+        &self,
+        options: &DeliveryOptions,
+        ids: &[u64],
+        suspect: u64,
+        state: &mut DeliveryState,
+    ) -> Vec<u64> {
+        let max_bytes = match &options.transport {
+            Transport::Single(_) => MAX_IN_FLIGHT_BYTES,
+            Transport::Batched(_, limits) => limits.max_bytes,
+        };
+        let claim = || Some(self.connection.claim(options.max_messages(), max_bytes)).filter(|ids| !ids.is_empty());
+        state.claimed_ahead.extend(std::iter::from_fn(claim));
+        let claimed = ids.iter().chain(state.claimed_ahead.iter().flatten()).copied();
+        let is_gap = |id: u64| message_id(id) != id;
+        claimed.filter(|id| !is_gap(*id) && *id > message_id(suspect) && self.connection.is_in_flight(*id)).collect()
+    }
+
+    /// Sends one of the messages `later` ahead of its turn. Returns the delay that the endpoint has asked for.
+    async fn probe(
+        &self,
+        options: &DeliveryOptions,
+        mut later: Vec<u64>,
+        backoff: Duration,
+        blame: &mut BlameTracker,
+    ) -> Duration {
+        let (id, message) = loop {
+            let Some(id) = blame.choose_probe(&later) else { return Duration::ZERO };
+            if let Some((_, stored)) = self.connection.read(&[id], self.bodies).await.unwrap_or_default().first()
+                && let Ok(Some(message)) = self.notifier.render(id, stored).await
+                && options.transport.accepts(&message)
+            {
+                break (id, message);
+            }
+            later.retain(|other| *other != id);
+        };
+        let mut repetitions = 0;
+        loop {
+            options.wait_for_pacer().await;
+            if options.replaced.is_cancelled() {
+                return Duration::ZERO;
+            }
+            let outcome = options.transport.send_alone(message.clone()).await;
+            count_request(&outcome);
+            // The suspect may have crashed the endpoint, and would do so again before each probe.
+            let is_down = |failure: &PushFailure| {
+                failure.kind == PushFailureKind::Unreachable && failure.suspicion == Suspicion::None
+            };
+            if repetitions < MAX_PROBE_REPETITIONS && outcome.as_ref().is_err_and(is_down) {
+                repetitions += 1;
+                sleep(backoff).await;
+                continue;
+            }
+            blame.record_probe(id, outcome.is_ok());
+            return outcome.err().and_then(|failure| failure.retry_after).unwrap_or_default();
+        }
+    }
+
+    /// Makes a dead letter of a message that fails while later ones are accepted. Returns false if it cannot be stored.
+    async fn set_blamed_aside(
+        &self,
+        options: &DeliveryOptions,
+        dead_letters: &DeadLetters,
+        suspect: &StoredMessage,
+        failure: PushFailure,
+        blame: &BlameTracker,
+    ) -> bool {
+        dead_letters.record_delivery(blame.last_accepted().unwrap_or_default());
+        if let Err(failed) = self.settle(options, suspect, 1, Err(failure)).await {
+            self.record_failure(&failed.failure, options, 1);
+            return false;
+        }
+        self.record_success(options);
+        self.acknowledge(vec![suspect.0]).await;
+        true
     }
 
     /// Sends all messages and acknowledges them in order up to the first failure. Later messages are sent again even if
@@ -239,6 +397,7 @@ impl PushSender<'_> {
         options: &DeliveryOptions,
         transport: &dyn PushTransport,
         stored: &[StoredMessage],
+        state: &mut DeliveryState,
     ) -> Result<(), FailedAttempt> {
         // The stream ends early if the options are replaced.
         let sends = stream::iter(0..stored.len())
@@ -252,6 +411,9 @@ impl PushSender<'_> {
             for (outcome, message) in outcomes.into_iter().zip(&mut messages) {
                 if let Some(outcome) = outcome {
                     self.notifier.record_attempt(&outcome);
+                    if outcome.is_ok() {
+                        state.blame.record_delivery();
+                    }
                     let is_named = outcome.as_ref().is_err_and(|failure| failure.kind == PushFailureKind::Refused);
                     result = self.settle(options, message, if is_named { 1 } else { stored.len() }, outcome).await;
                 }
@@ -294,6 +456,7 @@ impl PushSender<'_> {
         transport: &dyn BatchTransport,
         limits: &BatchLimits,
         stored: &[StoredMessage],
+        state: &mut DeliveryState,
     ) -> Result<(), FailedAttempt> {
         let (mut waiting, mut rendered, mut done) = (Vec::new(), Vec::new(), Vec::new());
         let mut result = Ok(());
@@ -325,11 +488,18 @@ impl PushSender<'_> {
             }
             let selected = limit_bytes(transport.select_batch(&rendered), &rendered, limits.max_bytes);
             let messages = remove_selected(&mut waiting, &selected);
+            let started = Instant::now();
             let request = transport.send(remove_selected(&mut rendered, &selected));
             let Some(outcome) = unless_replaced(options, request).await else { return Ok(()) };
             count_request(&outcome);
+            let elapsed = started.elapsed();
+            if outcome.is_ok() {
+                state.size.record_delivered_batch(messages.len(), elapsed);
+                state.blame.record_delivery();
+            }
             let decisive = if outcome.is_ok() { messages[messages.len() - 1] } else { messages[0] };
-            self.settle(options, decisive, messages.len(), outcome).await?;
+            let settled = self.settle(options, decisive, messages.len(), outcome).await;
+            settled.map_err(|failed| FailedAttempt { elapsed, ..failed })?;
             self.record_success(options);
             self.acknowledge(messages.iter().map(|(id, _)| *id).collect()).await;
         }
@@ -356,7 +526,7 @@ impl PushSender<'_> {
         suspects: usize,
         outcome: Result<(), PushFailure>,
     ) -> Result<(), FailedAttempt> {
-        let failed = |failure| FailedAttempt { id: *id, suspects, failure };
+        let failed = |failure| FailedAttempt { id: *id, suspects, failure, elapsed: Duration::ZERO };
         let RefusalPolicy::SetAside(dead_letters) = &options.on_refusal else { return outcome.map_err(failed) };
         let Err(failure) = outcome else {
             dead_letters.record_delivery(message_id(*id));
@@ -366,7 +536,10 @@ impl PushSender<'_> {
             return Err(failed(failure));
         }
         if let Err(error) = dead_letters.add(message_id(*id), stored, &failure.reason).await {
-            return Err(failed(PushFailure::new(PushFailureKind::Refused, format!("{}; {error}", failure.reason))));
+            // A full list has space again once the endpoint has accepted a later message.
+            let suspicion = if matches!(error, SetAsideError::Full) { Suspicion::Weak } else { Suspicion::None };
+            let failure = PushFailure::new(PushFailureKind::Refused, format!("{}; {error}", failure.reason));
+            return Err(failed(failure.with_suspicion(suspicion)));
         }
         self.log_refusal(options, &failure, "set a refused message aside as a dead letter");
         Ok(())
@@ -397,8 +570,12 @@ impl PushSender<'_> {
     }
 
     /// Records a failure, and returns the backoff.
-    fn record_failure(&self, failure: &PushFailure, options: &DeliveryOptions) -> Duration {
+    fn record_failure(&self, failure: &PushFailure, options: &DeliveryOptions, suspects: usize) -> Duration {
         let attempts = self.status.record_failure(&failure.reason, self.clock.now_ms());
+        let is_suspect = failure.suspicion == Suspicion::Strong && attempts >= FAILURES_BEFORE_PROBE;
+        let has_dead_letters = matches!(options.on_refusal, RefusalPolicy::SetAside(_));
+        self.status
+            .set_needs_dead_letters(!has_dead_letters && suspects == 1 && (is_suspect || failure.is_message_specific));
         if attempts == 1 {
             self.log_throttled(options, |TopicKey { tenant, name, non_persistent }, consumer, endpoint, suppressed| {
                 let reason = &failure.reason;
@@ -433,6 +610,19 @@ async fn unless_replaced<T>(options: &DeliveryOptions, request: impl Future<Outp
         result = request => Some(result),
         () = async { options.replaced.cancelled().await; sleep(REQUEST_GRACE).await } => None,
     }
+}
+
+/// The error of a dead letter that the endpoint has not refused in so many words.
+fn blame_reason(endpoint: &PushEndpoint, failure: &PushFailure, failures: u32) -> String {
+    let times = if failures == 1 { "once".to_owned() } else { format!("{failures} times in a row") };
+    let reason = &failure.reason;
+    if endpoint.scheme.starts_with("mqtt") && failure.kind == PushFailureKind::Unreachable {
+        return format!(
+            "the broker closed the connection {times} right after this message, and again after it had accepted a \
+             later one ({reason}); check that it allows the topic, the size, qos and retained"
+        );
+    }
+    format!("this message failed {times}, and again after the endpoint had accepted a later one: {reason}")
 }
 
 fn count_request(outcome: &Result<(), PushFailure>) {

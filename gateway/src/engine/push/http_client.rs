@@ -3,6 +3,7 @@
 //! Consumers with the same endpoint share a limited number of connections.
 
 use std::collections::HashMap;
+use std::error::Error;
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
@@ -27,7 +28,8 @@ use super::connection_options::ConnectionOptions;
 use super::connector::PushConnector;
 use super::endpoint::PushEndpoint;
 use super::http_status::response_failure;
-use super::transport::{PushFailure, PushFailureKind};
+use super::secret_filter::SecretFilter;
+use super::transport::{PushFailure, PushFailureKind, Suspicion, transfer_allowance};
 use crate::base::clock::Clock;
 use crate::base::config;
 use crate::base::outgoing_connections::OutgoingStream;
@@ -64,11 +66,14 @@ pub(super) struct HttpPushClient {
 pub(super) struct RequestOptions {
     pub headers: HeaderMap,
     pub connection: ConnectionOptions,
-    /// Texts to remove from the endpoint's error messages.
-    pub secrets: Vec<String>,
-    /// Can only shorten the configured timeout.
+    pub secrets: SecretFilter,
+    /// Can only shorten the configured timeout, and applies to requests of any size.
     pub timeout: Option<Duration>,
 }
+
+/// The extension of a request with several messages. It gets no extra time for its size, because it can be split.
+#[derive(Clone, Copy)]
+pub(crate) struct SplittableRequest;
 
 /// One consumer's client for its endpoint. Cheap to clone.
 #[derive(Clone)]
@@ -79,9 +84,10 @@ struct EndpointState {
     connector: PushConnector,
     endpoint: PushEndpoint,
     headers: HeaderMap,
-    secrets: Vec<String>,
+    secrets: SecretFilter,
     permits: Arc<Semaphore>,
     timeout: Duration,
+    has_own_timeout: bool,
     clock: Clock,
 }
 
@@ -115,6 +121,7 @@ impl HttpPushClient {
             headers,
             secrets,
             timeout: timeout.unwrap_or(self.timeout).min(self.timeout),
+            has_own_timeout: timeout.is_some(),
             clock: self.clock.clone(),
         }))
     }
@@ -172,7 +179,7 @@ impl EndpointClient {
     /// # Errors
     /// Fails if there is no complete response in time.
     pub(crate) async fn request(&self, request: Request<Bytes>) -> Result<Response<Bytes>, PushFailure> {
-        let EndpointState { connector, endpoint, permits, timeout: time_limit, .. } = &*self.0;
+        let EndpointState { permits, timeout: time_limit, .. } = &*self.0;
         let _permit = permits.acquire().await;
         let (parts, body) = self.send(request).await?.into_parts();
         match timeout(*time_limit, Limited::new(body, MAX_RESPONSE_BYTES).collect()).await {
@@ -181,8 +188,8 @@ impl EndpointClient {
                 PushFailureKind::Unavailable,
                 format!("the response has more than {MAX_RESPONSE_BYTES} bytes; check the URI"),
             )),
-            Ok(Err(error)) => Err(connector.to_failure(&*error, endpoint)),
-            Err(_) => Err(PushFailure::timed_out(*time_limit)),
+            Ok(Err(error)) => Err(self.connection_failure(&*error).with_suspicion(Suspicion::Strong)),
+            Err(_) => Err(PushFailure::timed_out(*time_limit).with_suspicion(Suspicion::Strong)),
         }
     }
 
@@ -208,14 +215,24 @@ impl EndpointClient {
     }
 
     async fn send(&self, request: Request<Bytes>) -> Result<Response<Incoming>, PushFailure> {
-        let EndpointState { pool, connector, endpoint, headers, timeout: time_limit, .. } = &*self.0;
+        let EndpointState { pool, headers, has_own_timeout, .. } = &*self.0;
+        let mut time_limit = self.0.timeout;
+        if !has_own_timeout && request.extensions().get::<SplittableRequest>().is_none() {
+            time_limit += transfer_allowance(request.body().len());
+        }
         let mut request = request.map(Full::new);
         request.headers_mut().entry(USER_AGENT).or_insert(HeaderValue::from_static(USER_AGENT_VALUE));
         request.headers_mut().extend(headers.clone());
-        match timeout(*time_limit, pool.request(request)).await {
-            Ok(response) => response.map_err(|error| connector.to_failure(&error, endpoint)),
-            Err(_) => Err(PushFailure::timed_out(*time_limit)),
+        match timeout(time_limit, pool.request(request)).await {
+            Ok(Ok(response)) => Ok(response),
+            Ok(Err(error)) if error.is_connect() => Err(self.connection_failure(&error)),
+            Ok(Err(error)) => Err(self.connection_failure(&error).with_suspicion(Suspicion::Strong)),
+            Err(_) => Err(PushFailure::timed_out(time_limit).with_suspicion(Suspicion::Strong)),
         }
+    }
+
+    fn connection_failure(&self, error: &(dyn Error + 'static)) -> PushFailure {
+        self.0.secrets.redact_failure(self.0.connector.to_failure(error, &self.0.endpoint))
     }
 }
 

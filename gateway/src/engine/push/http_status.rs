@@ -6,7 +6,8 @@ use bytes::Bytes;
 use hyper::header::RETRY_AFTER;
 use hyper::{Response, StatusCode};
 
-use super::transport::{PushFailure, PushFailureKind};
+use super::secret_filter::SecretFilter;
+use super::transport::{PushFailure, PushFailureKind, Suspicion};
 
 /// Upper bound on the delay that an endpoint can request with `Retry-After`.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
@@ -14,23 +15,34 @@ const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
 const MAX_EXCERPT_CHARS: usize = 300;
 
 /// Describes the response, with the start of its body but without any of `secrets`.
-pub(super) fn response_failure(response: &Response<Bytes>, secrets: &[String], now_ms: i64) -> PushFailure {
+pub(super) fn response_failure(response: &Response<Bytes>, secrets: &SecretFilter, now_ms: i64) -> PushFailure {
     let status = response.status();
     let excerpt = excerpt(response.body(), secrets);
     let separator = if excerpt.is_empty() { "" } else { ": " };
     let retry_after = response.headers().get(RETRY_AFTER);
+    let retry_after = retry_after.and_then(|value| parse_retry_after(value.to_str().ok()?, now_ms));
     PushFailure {
         kind: classify_status(status),
         reason: format!("the endpoint answered {status}{separator}{excerpt}{}", advice(status)),
-        retry_after: retry_after.and_then(|value| parse_retry_after(value.to_str().ok()?, now_ms)),
+        retry_after,
         is_message_specific: matches!(status.as_u16(), 400 | 409 | 413 | 422),
+        suspicion: if retry_after.is_some() { Suspicion::None } else { suspicion(status) },
+    }
+}
+
+fn suspicion(status: StatusCode) -> Suspicion {
+    match status.as_u16() {
+        ..=399 | 401 | 407 | 425 | 429 => Suspicion::None,
+        408 | 500..=502 | 504.. => Suspicion::Strong,
+        // A firewall or a permission can single out a message, and some proxies report a crash with 503.
+        _ => Suspicion::Weak,
     }
 }
 
 /// The start of a body, on one line. Endpoints often repeat the credentials that they refuse.
-fn excerpt(body: &[u8], secrets: &[String]) -> String {
-    let text = String::from_utf8_lossy(body).into_owned();
-    let text = secrets.iter().fold(text, |text, secret| text.replace(secret, "***"));
+fn excerpt(body: &[u8], secrets: &SecretFilter) -> String {
+    // Before the text is cut, which could leave the start of a secret.
+    let text = secrets.redact(&String::from_utf8_lossy(body));
     let words = text.split(|char: char| char.is_whitespace() || char.is_control()).filter(|word| !word.is_empty());
     let line = words.take(MAX_EXCERPT_CHARS).collect::<Vec<_>>().join(" ");
     match line.char_indices().nth(MAX_EXCERPT_CHARS) {
@@ -112,7 +124,7 @@ mod tests {
 
     #[test]
     fn excerpt_is_one_short_line_without_secrets() {
-        let secrets = ["s3cret".to_owned()];
+        let secrets = SecretFilter::new(["s3cret"]);
         assert_eq!(excerpt(b" bad\r\n\x1b[2Jtoken s3cret \xff", &secrets), "bad [2Jtoken *** \u{fffd}");
         let long = format!("{}s3cret and more", "ä".repeat(MAX_EXCERPT_CHARS - 2));
         assert_eq!(excerpt(long.as_bytes(), &secrets), format!("{}**…", "ä".repeat(MAX_EXCERPT_CHARS - 2)));

@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderName, HeaderValue};
 use hyper::{Request, StatusCode, Uri};
 
-use super::http_client::EndpointClient;
+use super::http_client::{EndpointClient, SplittableRequest};
 use super::mqtt::payload::write_json_body;
 use super::transport::{
     ACTION_HEADER, BatchTransport, NOTIFICATION_HEADER, OutgoingMessage, PushFailure, PushFailureKind, PushTransport,
@@ -31,9 +31,13 @@ pub(super) struct HttpTransport {
 }
 
 impl HttpTransport {
-    async fn post(&self, message: OutgoingMessage) -> Result<(), PushFailure> {
-        let OutgoingMessage { headers, media_type, body, destination, .. } = message;
+    async fn post(&self, message: OutgoingMessage, is_splittable: bool) -> Result<(), PushFailure> {
+        let OutgoingMessage { headers, media_type, body, destination, trace, .. } = message;
         let mut request = Request::post(self.uri_for(destination.as_deref())?);
+        if is_splittable {
+            request = request.extension(SplittableRequest);
+        }
+        trace.record(&body);
         // Names and ids have no control characters, so no header is dropped here.
         for (name, value) in headers {
             if let (Ok(name), Ok(value)) = (HeaderName::from_bytes(name.as_bytes()), HeaderValue::try_from(value)) {
@@ -77,7 +81,7 @@ impl PushTransport for HttpTransport {
 
     fn send(&self, message: OutgoingMessage) -> BoxFuture<'static, Result<(), PushFailure>> {
         let transport = self.clone();
-        Box::pin(async move { transport.post(message).await })
+        Box::pin(async move { transport.post(message, false).await })
     }
 }
 
@@ -122,12 +126,16 @@ impl BatchTransport for HttpBatchTransport {
     fn send(&self, mut batch: Vec<OutgoingMessage>) -> BoxFuture<'_, Result<(), PushFailure>> {
         let body = join_bodies(&batch, self.encoding).into();
         let last_id = batch.last().map_or("", OutgoingMessage::message_id).to_owned();
+        let is_splittable = batch.len() > 1;
+        let longest_trace = batch.iter().map(|message| &message.trace).max_by_key(|trace| trace.hops());
+        let trace = longest_trace.cloned().unwrap_or_default();
         let mut request = batch.swap_remove(0);
         if !request.is_test() {
             request.headers.retain(|(name, _)| name != NOTIFICATION_HEADER && name != ACTION_HEADER);
         }
         request.headers.push((LAST_MESSAGE_ID_HEADER.into(), last_id));
-        Box::pin(self.http.post(OutgoingMessage { body, media_type: self.media_type.to_string().into(), ..request }))
+        let media_type = self.media_type.to_string().into();
+        Box::pin(self.http.post(OutgoingMessage { body, media_type, trace, ..request }, is_splittable))
     }
 }
 

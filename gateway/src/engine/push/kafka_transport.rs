@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use hyper::header::HeaderValue;
 
-use super::transport::{OutgoingMessage, PushFailure, PushFailureKind, PushTransport, text_headers};
+use super::transport::{OutgoingMessage, PushFailure, PushFailureKind, PushTransport, Suspicion, text_headers};
 use crate::base::json::InvalidInput;
 use crate::base::message::Tenant;
 
@@ -52,6 +52,8 @@ pub struct KafkaMessage {
 pub enum KafkaPushError {
     /// The error persists until somebody changes a configuration.
     Refused(String),
+    /// The record, or the batch that it was in, is too large.
+    TooLarge(String),
     /// The cluster is overloaded or has an internal error.
     Unavailable(String),
     /// The cluster cannot be reached.
@@ -62,7 +64,13 @@ impl From<KafkaPushError> for PushFailure {
     fn from(error: KafkaPushError) -> Self {
         match error {
             KafkaPushError::Refused(reason) => Self::new(PushFailureKind::Refused, reason),
-            KafkaPushError::Unavailable(reason) => Self::new(PushFailureKind::Unavailable, reason),
+            KafkaPushError::TooLarge(reason) => {
+                Self::new(PushFailureKind::Refused, reason).with_suspicion(Suspicion::Strong)
+            }
+            // This includes a record that the cluster finds invalid.
+            KafkaPushError::Unavailable(reason) => {
+                Self::new(PushFailureKind::Unavailable, reason).with_suspicion(Suspicion::Weak)
+            }
             KafkaPushError::Unreachable(reason) => Self::new(PushFailureKind::Unreachable, reason),
         }
     }
@@ -127,6 +135,7 @@ impl PushTransport for KafkaTransport {
     }
 
     fn send(&self, outgoing: OutgoingMessage) -> BoxFuture<'static, Result<(), PushFailure>> {
+        outgoing.trace.record(&outgoing.body);
         let headers = outgoing.metadata(text_headers(&self.headers));
         let receipt = self.kafka.produce(KafkaMessage {
             topic: self.address.topic.clone(),

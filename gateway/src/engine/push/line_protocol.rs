@@ -3,10 +3,16 @@
 //! The protocol cannot express a line break in a name, and InfluxDB's parsers disagree about backslashes in names. Such
 //! characters are percent-encoded, so every backslash in a written name escapes the separator that follows it.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use std::hash::Hasher as _;
 
-use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits, MAX_NAME_CHARS};
+use siphasher::sip::SipHasher13;
+
+use super::influx_points::{FIRST_PART, InfluxPoints, PointKey};
+use super::influx_precision::Precision;
+use crate::base::json::{self, JsonFields, JsonLimits, MAX_NAME_CHARS};
 use crate::base::timestamps;
 
 /// Every line repeats the tags, so the number of fragments and the length of names bound the size of the output.
@@ -18,80 +24,137 @@ const RESERVED_MEASUREMENTS: [&str; 2] = ["events", "alarms"];
 const RESERVED_FIELDS: [&str; 6] = ["time", "_time", "_field", "_measurement", "device", "type"];
 /// What the `window` processor adds to a series.
 const AGGREGATES: [&str; 3] = ["min", "max", "count"];
-
-/// The unit of timestamps.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Precision {
-    Nanoseconds,
-    Microseconds,
-    Milliseconds,
-    Seconds,
-}
-
-impl Precision {
-    /// Reads the parameter `precision` from the query of the write URI. Like InfluxDB, uses the first one.
-    pub(super) fn from_query(query: Option<&str>) -> Result<Self, InvalidInput> {
-        let mut parameters = form_urlencoded::parse(query.unwrap_or_default().as_bytes());
-        let precision = parameters.find_map(|(name, value)| (name == "precision").then_some(value));
-        match precision.as_deref() {
-            None | Some("n" | "ns") => Ok(Self::Nanoseconds),
-            Some("u" | "us") => Ok(Self::Microseconds),
-            Some("ms") => Ok(Self::Milliseconds),
-            Some("s") => Ok(Self::Seconds),
-            Some(_) => Err(InvalidInput::new(
-                "uri",
-                "has an unsupported `precision`; use `ms`, or one of `s`, `us`, `u`, `ns` and `n`",
-            )),
-        }
-    }
-
-    /// Cannot overflow for a result of [`timestamps::parse`], which ends with the year 2261.
-    fn timestamp(self, unix_ms: i64) -> i64 {
-        match self {
-            Self::Nanoseconds => unix_ms * 1_000_000,
-            Self::Microseconds => unix_ms * 1000,
-            Self::Milliseconds => unix_ms,
-            Self::Seconds => unix_ms / 1000,
-        }
-    }
-}
+/// The tag that keeps points with the same time apart; see [`InfluxPoints`].
+const PART_TAG: &str = "tidegate_part";
+/// The fragment that marks an aggregate of the `window` processor.
+const WINDOW_FRAGMENT: &str = "tidegate_Window";
 
 /// Escaped field keys with their encoded values.
 type FieldSet = BTreeMap<String, String>;
 
-/// Renders a JSON body as lines, without a final line break. The result is empty if there is nothing to write.
-pub(super) fn render_lines(body: &[u8], api: &str, device: &str, precision: Precision) -> Vec<u8> {
-    let Ok(body) = JsonFields::parse(body, &BODY_LIMITS) else { return Vec::new() };
-    let points = match api.strip_suffix("WithChildren").unwrap_or(api) {
-        "measurements" | "test" => measurement_points(&body),
-        "events" => vec![("events".to_owned(), string_fields(&body, &["text"]))],
-        "alarms" => vec![("alarms".to_owned(), string_fields(&body, &["text", "severity", "status"]))],
-        _ => return Vec::new(),
-    };
-    let string = |name| json::string(body.get(name)?, name).ok();
-    let mut tags = String::new();
-    for (key, value) in [("device", device), ("type", string("type").as_deref().unwrap_or_default())] {
-        // InfluxDB refuses an empty tag value.
-        if !value.is_empty() {
-            tags.extend([",", key, "=", &escape_name(value, ", =")]);
-        }
-    }
-    // InfluxDB gives a line without a timestamp the time of its arrival.
-    let time = string("time").and_then(|time| timestamps::parse(&time).ok());
-    let timestamp = time.map(|unix_ms| format!(" {}", precision.timestamp(unix_ms))).unwrap_or_default();
+/// Renders one message of an output.
+pub(super) struct LineRenderer<'a> {
+    pub precision: Precision,
+    pub points: &'a InfluxPoints,
+    pub message_id: i64,
+    pub api: &'a str,
+    pub device: &'a str,
+}
 
-    let mut lines = String::new();
-    for (measurement, fields) in points.iter().filter(|(_, fields)| !fields.is_empty()) {
+impl LineRenderer<'_> {
+    /// Renders a JSON body as lines, without a final line break. The result is empty if there is nothing to write.
+    pub(super) fn render(&self, body: &[u8]) -> Vec<u8> {
+        let Ok(body) = JsonFields::parse(body, &BODY_LIMITS) else { return Vec::new() };
+        let api = self.api.strip_suffix("WithChildren").unwrap_or(self.api);
+        let mut points = match api {
+            "measurements" | "test" => measurement_points(&body),
+            "events" => vec![("events".to_owned(), string_fields(&body, &["text"]))],
+            "alarms" => vec![("alarms".to_owned(), string_fields(&body, &["text", "severity", "status"]))],
+            _ => return Vec::new(),
+        };
+        points.retain(|(_, fields)| !fields.is_empty());
+        if points.is_empty() {
+            return Vec::new();
+        }
+        let mut tags = String::new();
+        for (key, value) in [("device", self.device), ("type", text(&body, "type").as_deref().unwrap_or_default())] {
+            // InfluxDB refuses an empty tag value.
+            if !value.is_empty() {
+                tags.extend([",", key, "=", &escape_name(value, ", =")]);
+            }
+        }
+        // InfluxDB gives a line without a timestamp the time of its arrival.
+        let time_ms = self.time(&body, "time");
+        let key = time_ms.and_then(|time_ms| self.point_key(api, &body, &tags, time_ms));
+        let part = key.map_or(FIRST_PART, |key| self.points.assign_part(key, self.message_id, is_late(&body)));
+
+        let mut lines = String::new();
+        if let Some(key) = key.filter(|_| api == "alarms") {
+            let status = string_fields(&body, &["status"]);
+            for (time_ms, part) in self.earlier_occurrences(&body, key) {
+                self.write_line(&mut lines, "alarms", &tags, part, &status, Some(time_ms));
+            }
+        }
+        for (measurement, fields) in &points {
+            self.write_line(&mut lines, measurement, &tags, part, fields, time_ms);
+        }
+        lines.into_bytes()
+    }
+
+    fn time(&self, body: &JsonFields<'_>, name: &str) -> Option<i64> {
+        timestamps::parse(&text(body, name)?).ok().map(|time_ms| self.precision.round_down(time_ms))
+    }
+
+    /// Returns `None` for an ordinary measurement, which replaces another one with the same time.
+    fn point_key(&self, api: &str, body: &JsonFields<'_>, tags: &str, time_ms: i64) -> Option<PointKey> {
+        let key = |owner| {
+            let mut hasher = SipHasher13::new();
+            hasher.write(api.as_bytes());
+            hasher.write(tags.as_bytes());
+            PointKey { series: hasher.finish().cast_signed(), time_ms, owner }
+        };
+        if matches!(api, "events" | "alarms") {
+            return Some(key(text(body, "id").and_then(|id| id.parse().ok()).unwrap_or(-self.message_id)));
+        }
+        if body.get(WINDOW_FRAGMENT).is_some() {
+            return Some(key(-self.message_id));
+        }
+        // A late reading that `window` passes on can have the time of its window's aggregate.
+        let key = (!self.points.is_empty()).then(|| key(-self.message_id))?;
+        self.points.is_taken(key, self.message_id).then_some(key)
+    }
+
+    /// The times and parts of an alarm's other points, if the message may change their status.
+    fn earlier_occurrences(&self, body: &JsonFields<'_>, key: PointKey) -> BTreeMap<i64, i64> {
+        let is_new_occurrence = self.points.is_added_by(key, self.message_id);
+        let Some(status) = text(body, "status") else { return BTreeMap::new() };
+        if is_new_occurrence && status != "CLEARED" {
+            return BTreeMap::new();
+        }
+        let mut occurrences = self.points.earlier_points(key, self.message_id);
+        // The first point may be older than the remembered ones.
+        if let Some(time_ms) = self.time(body, "firstOccurrenceTime")
+            && !self.points.is_taken(PointKey { time_ms, ..key }, self.message_id)
+        {
+            occurrences.insert(time_ms, FIRST_PART);
+        }
+        occurrences.remove(&key.time_ms);
+        occurrences
+    }
+
+    fn write_line(
+        &self,
+        lines: &mut String,
+        measurement: &str,
+        tags: &str,
+        part: i64,
+        fields: &FieldSet,
+        time_ms: Option<i64>,
+    ) {
         if !lines.is_empty() {
             lines.push('\n');
         }
-        lines.extend([measurement.as_str(), &tags]);
+        lines.extend([measurement, tags]);
+        if part != FIRST_PART {
+            let _ = write!(lines, ",{PART_TAG}={part}");
+        }
         for (index, (key, value)) in fields.iter().enumerate() {
             lines.extend([if index == 0 { " " } else { "," }, key, "=", value]);
         }
-        lines.push_str(&timestamp);
+        if let Some(time_ms) = time_ms {
+            let _ = write!(lines, " {}", self.precision.timestamp(time_ms));
+        }
     }
-    lines.into_bytes()
+}
+
+fn text<'a>(body: &JsonFields<'a>, name: &str) -> Option<Cow<'a, str>> {
+    json::string(body.get(name)?, name).ok()
+}
+
+/// Whether the body is an aggregate for a window that was already emitted.
+fn is_late(body: &JsonFields<'_>) -> bool {
+    let window = body.get(WINDOW_FRAGMENT).and_then(|raw| JsonFields::parse(raw.as_bytes(), &BODY_LIMITS).ok());
+    window.is_some_and(|window| window.get("late") == Some("true"))
 }
 
 /// The escaped name and the fields of each fragment.
@@ -194,23 +257,55 @@ mod tests {
 
     const TIME: &str = "1970-01-01T00:00:01.500Z";
 
+    fn render_lines(body: &[u8], api: &str, device: &str, precision: Precision) -> Vec<u8> {
+        LineRenderer { precision, points: &InfluxPoints::new(1), message_id: 1, api, device }.render(body)
+    }
+
     fn render(body: &Value, api: &str, device: &str) -> String {
         String::from_utf8(render_lines(body.to_string().as_bytes(), api, device, Precision::Milliseconds)).unwrap()
     }
 
+    /// Renders messages in order and then again, as after a failure. Returns the lines of each.
+    fn render_all(api: &str, bodies: &[Value]) -> Vec<String> {
+        let points = InfluxPoints::new(1);
+        let render = |(message_id, body): (i64, &Value)| {
+            let renderer = LineRenderer { precision: Precision::Seconds, points: &points, message_id, api, device: "" };
+            String::from_utf8(renderer.render(body.to_string().as_bytes())).unwrap()
+        };
+        let lines: Vec<_> = (1..).zip(bodies).map(render).collect();
+        assert_eq!(Vec::from_iter((1..).zip(bodies).map(render)), lines, "a repetition adds nothing");
+        lines
+    }
+
     #[test]
-    fn precision_comes_from_the_query() {
-        let timestamp = |query| Precision::from_query(query).unwrap().timestamp(1500);
-        for query in [None, Some("db=precision"), Some("precision=n"), Some("db=a&precision=ns")] {
-            assert_eq!(timestamp(query), 1_500_000_000, "{query:?}");
-        }
-        assert_eq!([timestamp(Some("precision=u")), timestamp(Some("precision=us"))], [1_500_000; 2]);
-        assert_eq!([timestamp(Some("precision=ms&precision=s")), timestamp(Some("precision=s"))], [1500, 1]);
-        let latest = timestamps::parse("2261-12-31T23:59:59.999Z").unwrap();
-        assert_eq!(Precision::Nanoseconds.timestamp(latest), 9_214_646_399_999_000_000);
-        for query in ["precision=h", "precision=", "precision={type}"] {
-            assert_eq!(Precision::from_query(Some(query)).unwrap_err().field, "uri");
-        }
+    fn only_the_first_aggregate_of_a_window_has_the_plain_tags() {
+        let reading = json!({"time": TIME, "a": {"T": {"value": 1}}});
+        let aggregate = |window: Value| json!({"time": TIME, "a": reading["a"], WINDOW_FRAGMENT: window});
+        let [early, rest, late] = [json!({"early": true}), json!({}), json!({"late": true})].map(aggregate);
+        let expected = ["", ",tidegate_part=2", ",tidegate_part=3", ",tidegate_part=4", ",tidegate_part=5"];
+        assert_eq!(
+            render_all("measurements", &[early, rest.clone(), late.clone(), late, reading.clone()]),
+            expected.map(|tag| format!("a{tag} T=1 1"))
+        );
+        assert_eq!(render_all("measurements", &[reading.clone(), reading, rest]), ["a T=1 1"; 3]);
+    }
+
+    #[test]
+    fn status_of_an_alarm_reaches_all_of_its_points() {
+        let alarm = |id: &str, first: u32, second: u32, status: &str| {
+            let [first, time] = [first, second].map(|second| format!("1970-01-01T00:00:0{second}Z"));
+            json!({"id": id, "firstOccurrenceTime": first, "time": time, "status": status})
+        };
+        let alarms = [("7", 1, 2, "ACTIVE"), ("7", 1, 3, "ACTIVE"), ("7", 1, 3, "CLEARED"), ("8", 3, 3, "ACTIVE")];
+        assert_eq!(
+            render_all("alarms", &alarms.map(|(id, first, second, status)| alarm(id, first, second, status))),
+            [
+                "alarms status=\"ACTIVE\" 2",
+                "alarms status=\"ACTIVE\" 3",
+                "alarms status=\"CLEARED\" 1\nalarms status=\"CLEARED\" 2\nalarms status=\"CLEARED\" 3",
+                "alarms,tidegate_part=2 status=\"ACTIVE\" 3",
+            ]
+        );
     }
 
     #[test]

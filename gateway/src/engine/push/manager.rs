@@ -18,8 +18,10 @@ use super::consumer::{ActiveSettings, PushConsumer, PushSettings, SkipCounter};
 use super::dead_letters::{DeadLetterStore, DeadLetters};
 use super::delivery_attempts::{PushExit, PushSender};
 use super::endpoint::PushEndpoint;
+use super::feedback::{LoopDetector, OutputLoopGuard};
 use super::http_client::{HttpPushClient, RequestOptions};
 use super::http_transport::{HttpBatchTransport, HttpTransport};
+use super::influx_points::InfluxPoints;
 use super::kafka_transport::{KafkaSink, KafkaTransport};
 use super::mqtt::{self, BrokerPool};
 use super::pacer::Pacer;
@@ -70,6 +72,7 @@ struct PushManagerState {
     uplinks: OnceLock<Arc<dyn UplinkFactory>>,
     sources: Arc<dyn SourceDirectory>,
     dead_letters: DeadLetterStore,
+    loops: Arc<LoopDetector>,
     /// Keeps concurrent edits in the same order on disk and in memory.
     update_lock: tokio::sync::Mutex<()>,
     writer: Writer,
@@ -116,6 +119,7 @@ impl PushManager {
                 max_count: config.push.dead_letters,
                 max_bytes: config.push.dead_letter_bytes,
             },
+            loops: Arc::new(LoopDetector::new()),
             update_lock: tokio::sync::Mutex::default(),
             writer,
             bodies,
@@ -156,8 +160,10 @@ impl PushManager {
         let settings = PushSettings { target, paused: row.try_get("paused")? };
         let (last_delivered, dropped) = (row.try_get("last_delivered")?, row.try_get("dropped_dead_letters")?);
         let dead_letters = self.0.dead_letters.load(id, last_delivered, dropped).await?;
+        let influx_points = InfluxPoints::load(&self.0.dead_letters.readers, id).await?;
         let connection = self.attach(&topic, text("consumer")?).await?;
-        self.spawn(self.new_consumer(id, row.try_get("created")?, &connection, settings, dead_letters), connection);
+        let push = self.new_consumer(id, row.try_get("created")?, &connection, settings, dead_letters);
+        self.spawn(PushConsumer { influx_points, ..push }, connection);
         Ok(())
     }
 
@@ -232,6 +238,9 @@ impl PushManager {
         };
         // A full store accepts this, because repairing a consumer is how its backlog drains.
         self.0.writer.commit_bookkeeping(vec![statement]).await?;
+        if is_new_target {
+            *push.loop_guard.lock() = self.loop_guard(push.id, &push.topic, &target);
+        }
         if is_new_target || paused {
             push.status.clear();
         }
@@ -284,10 +293,16 @@ impl PushManager {
             dead_letters: Arc::new(dead_letters),
             unsubscribed: connection.unsubscribed().clone(),
             sources: self.0.sources.clone(),
+            influx_points: InfluxPoints::new(id),
+            loop_guard: Mutex::new(self.loop_guard(id, connection.topic().key(), &settings.target)),
             active: Mutex::new(ActiveSettings { settings: Arc::new(settings), options: None }),
             changed: Notify::new(),
             skipped: SkipCounter::default(),
         }
+    }
+
+    fn loop_guard(&self, id: u64, topic: &TopicKey, target: &PushTarget) -> Arc<OutputLoopGuard> {
+        Arc::new(OutputLoopGuard::new(self.0.loops.clone(), id, topic.tenant.clone(), target.endpoint()))
     }
 
     fn spawn(&self, push: PushConsumer, connection: ConsumerConnection) -> Arc<PushConsumer> {
@@ -377,6 +392,11 @@ impl PushManager {
     /// The error names the setting that would allow the endpoint.
     pub(crate) fn check(&self, endpoint: &PushEndpoint) -> Result<(), InvalidInput> {
         self.0.connector.check(endpoint)
+    }
+
+    /// Inputs report to it what they make of the messages of outputs.
+    pub(crate) fn loops(&self) -> &LoopDetector {
+        &self.0.loops
     }
 
     /// Opens connections according to the `push` settings.

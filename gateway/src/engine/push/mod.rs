@@ -4,16 +4,21 @@
 //! They are loaded from the `push` table at startup, or created through the API. Each has a task that attaches to its
 //! consumer like a WebSocket connection does. The task ends when the consumer is unsubscribed, by whatever means.
 
+mod attempt_size;
 mod backoff;
+mod blame;
 pub(crate) mod connection_options;
 pub(crate) mod connector;
 mod consumer;
 pub(crate) mod dead_letters;
 mod delivery_attempts;
 pub(crate) mod endpoint;
+pub(crate) mod feedback;
 pub(crate) mod http_client;
 mod http_status;
 mod http_transport;
+mod influx_points;
+mod influx_precision;
 pub(crate) mod kafka_transport;
 mod line_protocol;
 mod manager;
@@ -21,6 +26,7 @@ pub(crate) mod mqtt;
 mod pacer;
 mod placeholders;
 mod rendering;
+pub(crate) mod secret_filter;
 mod status;
 pub(crate) mod stream_transport;
 mod target_format;

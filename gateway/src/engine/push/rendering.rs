@@ -1,10 +1,13 @@
 //! Renders a stored message in the format of a push consumer's target.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::line_protocol::render_lines;
+use super::feedback::OutputLoopGuard;
+use super::influx_points::InfluxPoints;
+use super::line_protocol::LineRenderer;
 use super::mqtt::payload::encode_payload;
 use super::placeholders::Placeholder;
 use super::target_format::PushFormat;
@@ -23,6 +26,8 @@ use crate::plugin::SourceDirectory;
 const TEST_DEVICE: &str = "tidegate-test";
 /// Limit on a topic or URL path after its placeholders are replaced. Many servers refuse longer URLs.
 const MAX_DESTINATION_BYTES: usize = 8 << 10;
+/// Followed by the tenant and the name of an input.
+const WEBHOOK_PATH: &str = "/tidegate/v1/webhooks/";
 
 /// Renders the messages of one push consumer.
 pub(super) struct MessageRenderer<'a> {
@@ -30,10 +35,12 @@ pub(super) struct MessageRenderer<'a> {
     pub topic: &'a TopicKey,
     pub consumer: &'a str,
     pub sources: &'a dyn SourceDirectory,
+    pub influx_points: &'a InfluxPoints,
+    pub loop_guard: &'a Arc<OutputLoopGuard>,
 }
 
 impl MessageRenderer<'_> {
-    /// Returns `None` if the format cannot express the message.
+    /// Returns `None` if the format cannot express the message, or if it has come round in a loop.
     pub(super) fn render(&self, message_id: u64, stored: &Bytes) -> Result<Option<OutgoingMessage>, PushFailure> {
         let options = &self.target.options;
         let mut message = self.with_headers(message_id, stored);
@@ -43,6 +50,11 @@ impl MessageRenderer<'_> {
             return Ok(None);
         }
         message.destination = self.destination(&message)?;
+        if let Some(topic) = self.topic_at_input(&message) {
+            let source = message.notification_path().source.parse().unwrap_or_default();
+            let Ok(trace) = self.loop_guard.check(message_id, source, topic, &message.body) else { return Ok(None) };
+            message.trace = trace;
+        }
         match &options.format {
             PushFormat::Default | PushFormat::Cumulocity(_) => {}
             PushFormat::Raw => {
@@ -54,10 +66,15 @@ impl MessageRenderer<'_> {
             }
             PushFormat::Influx(_) if message.action() == Action::Delete.as_str() => return Ok(None),
             // A transform has already written line protocol.
-            PushFormat::Influx(_) if message.media_type.starts_with("text/") => {}
+            PushFormat::Influx(precision) if message.media_type.starts_with("text/") => {
+                if let Cow::Owned(converted) = precision.convert_lines(&message.body) {
+                    message.body = converted.into();
+                }
+            }
             PushFormat::Influx(precision) => {
                 let (api, device) = (message.notification_path().api, self.device(&message));
-                let lines = render_lines(&message.body, api, &device, *precision);
+                let (precision, points, message_id) = (*precision, self.influx_points, message_id.cast_signed());
+                let lines = LineRenderer { precision, points, message_id, api, device: &device }.render(&message.body);
                 if lines.is_empty() {
                     return Ok(None);
                 }
@@ -97,6 +114,20 @@ impl MessageRenderer<'_> {
             )));
         }
         Ok(Some(destination))
+    }
+
+    /// The topic on which an input could receive the message, or the input's name for a webhook.
+    fn topic_at_input<'m>(&'m self, message: &'m OutgoingMessage) -> Option<&'m str> {
+        let destination = message.destination.as_deref();
+        match &self.target.address {
+            TargetAddress::Mqtt(address) => Some(destination.unwrap_or(&address.topic)),
+            TargetAddress::Stream(address) => Some(destination.unwrap_or(&address.topic)),
+            // Only the topic of a stream has this option.
+            TargetAddress::Kafka(address) => address.retained.map(|_| message.notification_path().source),
+            TargetAddress::Http(uri) => {
+                destination.unwrap_or(uri.path()).split_once(WEBHOOK_PATH)?.1.split(['/', '?']).nth(1)
+            }
+        }
     }
 
     /// The external id of the message's source, or else its id.

@@ -30,18 +30,24 @@ pub trait StreamSink: Send + Sync {
     -> BoxFuture<'static, BoxFuture<'static, Result<(), StreamPublishError>>>;
 }
 
-/// Why a message could not be published to a stream.
+/// Why a message could not be published to a stream. Each variant has a description for operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StreamPublishError {
-    /// Whether the error persists until somebody changes a configuration.
-    pub is_permanent: bool,
-    /// A description for operators.
-    pub reason: String,
+pub enum StreamPublishError {
+    /// The stream will never accept this message.
+    InvalidMessage(String),
+    /// The error persists until somebody changes a configuration.
+    Refused(String),
+    /// The stream cannot store messages at the moment.
+    Unavailable(String),
 }
 
 impl From<StreamPublishError> for PushFailure {
-    fn from(StreamPublishError { is_permanent, reason }: StreamPublishError) -> Self {
-        Self::new(if is_permanent { PushFailureKind::Refused } else { PushFailureKind::Unavailable }, reason)
+    fn from(error: StreamPublishError) -> Self {
+        match error {
+            StreamPublishError::InvalidMessage(reason) => Self::message_refused(reason),
+            StreamPublishError::Refused(reason) => Self::new(PushFailureKind::Refused, reason),
+            StreamPublishError::Unavailable(reason) => Self::new(PushFailureKind::Unavailable, reason),
+        }
     }
 }
 
@@ -135,6 +141,7 @@ impl PushTransport for StreamTransport {
             retained: self.address.retained,
             may_be_dropped: self.address.qos == 0,
         };
+        outgoing.trace.record(&message.payload);
         let (queued_tx, queued_rx) = oneshot::channel();
         let previous_queued = self.previous_queued.lock().replace(queued_rx);
         let streams = self.streams.clone();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use hyper::Uri;
 
 use super::http_transport::BatchEncoding;
-use super::line_protocol::Precision;
+use super::influx_precision::Precision;
 use super::transport::BatchLimits;
 use super::uplink::UplinkOptions;
 use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits};
@@ -89,7 +89,7 @@ fn parse_format(fields: &JsonFields<'_>, http_uri: Option<&Uri>) -> Result<PushF
             "uri",
             "must have InfluxDB's write path: /write?db=NAME for version 1, or /api/v2/write?org=NAME&bucket=NAME",
         )),
-        ("influx", Some(uri)) => Precision::from_query(uri.query()).map(PushFormat::Influx),
+        ("influx", Some(uri)) => Precision::from_uri(uri).map(PushFormat::Influx),
         ("cumulocity", Some(uri)) => parse_uplink(fields, uri).map(PushFormat::Cumulocity),
         (name @ ("influx" | "cumulocity"), None) => {
             Err(InvalidInput::new("format", format!("{name} needs a URI that begins with https:// or http://")))

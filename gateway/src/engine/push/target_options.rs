@@ -190,6 +190,13 @@ impl PushTarget {
             _ => (None, None),
         };
         let options = SendOptions::parse(&fields, http_uri, limits)?;
+        let stored = normalize(to_value(object)?, &address, &headers);
+        let address = match (address, &options.format) {
+            (TargetAddress::Http(uri), PushFormat::Influx(precision)) => {
+                TargetAddress::Http(precision.request_uri(&uri))
+            }
+            (address, _) => address,
+        };
         let template = match &address {
             TargetAddress::Stream(address) => Template::parse(&address.topic, TemplateKind::StreamTopic)?,
             TargetAddress::Http(uri) if expands_placeholders => {
@@ -200,7 +207,6 @@ impl PushTarget {
             }
             _ => None,
         };
-        let stored = normalize(to_value(object)?, &address, &headers);
         Ok(Self { address, template, expands_placeholders, headers, basic_auth, connection, options, stored })
     }
 
@@ -239,7 +245,7 @@ impl PushTarget {
         RequestOptions {
             headers: headers.chain(basic_auth.map(|value| (AUTHORIZATION, value.clone()))).collect(),
             connection: self.connection.clone(),
-            secrets: target_secrets::secret_texts(&self.stored, basic_auth.and_then(|value| value.to_str().ok())),
+            secrets: target_secrets::http_secrets(&self.stored),
             timeout: None,
         }
     }

@@ -1,15 +1,18 @@
 //! The secrets in the JSON form of a push target. Responses show `***` in their place, and an update can send that
 //! back to keep them.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
+use super::secret_filter::{SecretFilter, login_secrets};
 use crate::base::json::InvalidInput;
 
 const REDACTED: &str = "***";
 /// The secrets besides the header values and the password in an MQTT URI.
 const SECRET_FIELDS: [&str; 4] = ["/password", "/sasKey", "/tls/key", "/proxy/password"];
-/// Shorter texts are not removed from an endpoint's answer, because they would match parts of ordinary words.
-const MIN_SEARCHED_BYTES: usize = 4;
+/// The parameters in which InfluxDB 1, webhooks and others expect a secret.
+const SECRET_PARAMETERS: [&str; 7] = ["p", "password", "secret", "token", "access_token", "key", "api_key"];
 
 /// The JSON pointers of the fields that hold a secret.
 fn secret_pointers(target: &Value) -> Vec<String> {
@@ -27,28 +30,26 @@ pub(super) fn redact(mut target: Value) -> Value {
     target
 }
 
-/// The texts to remove from an endpoint's answer, longest first. Includes the token in `Bearer TOKEN`.
-pub(super) fn secret_texts<'a>(target: &'a Value, authorization: Option<&'a str>) -> Vec<String> {
-    let pointers = secret_pointers(target);
-    let secrets = pointers.iter().filter_map(|pointer| target.pointer(pointer)?.as_str()).chain(authorization);
-    let mut texts: Vec<_> = secrets.flat_map(|secret| [Some(secret), secret.rsplit(' ').next()]).flatten().collect();
-    texts.retain(|text| text.len() >= MIN_SEARCHED_BYTES);
-    let mut texts: Vec<_> = texts.into_iter().flat_map(escaped_forms).collect();
-    texts.sort_by_key(|text| std::cmp::Reverse(text.len()));
-    texts.dedup();
-    texts
-}
-
-/// A text as it is, and as endpoints write it in JSON strings and URLs.
-fn escaped_forms(text: &str) -> [String; 4] {
-    let quoted = Value::from(text).to_string();
-    let json = &quoted[1..quoted.len() - 1];
-    let escape_unit = |unit: u16| match u8::try_from(unit) {
-        Ok(byte) if byte.is_ascii() => char::from(byte).to_string(),
-        _ => format!("\\u{unit:04x}"),
-    };
-    let url = form_urlencoded::byte_serialize(text.as_bytes()).collect();
-    [text.to_owned(), json.to_owned(), json.encode_utf16().map(escape_unit).collect(), url]
+/// The secrets that an HTTP endpoint or its proxy gets to see.
+pub(super) fn http_secrets(target: &Value) -> SecretFilter {
+    let mut secrets = Vec::new();
+    for login in [target, &target["proxy"]] {
+        secrets.extend(login_secrets(login["user"].as_str(), login["password"].as_str()));
+    }
+    for value in target["headers"].as_object().into_iter().flatten().filter_map(|(_, value)| value.as_str()) {
+        // As in `Bearer TOKEN`.
+        let token = value.rsplit(' ').next().unwrap_or_default();
+        secrets.extend([value.to_owned(), token.to_owned()]);
+        // The token is a login in `Basic BASE64`, and in InfluxDB's `Token USER:PASSWORD`.
+        let decoded = STANDARD.decode(token).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+        if let Some((user, password)) = decoded.as_deref().unwrap_or(token).split_once(':') {
+            secrets.extend(login_secrets(Some(user), Some(password)));
+        }
+    }
+    let query = target["uri"].as_str().and_then(|uri| uri.split_once('?')).map_or("", |(_, query)| query);
+    let parameters = form_urlencoded::parse(query.as_bytes()).filter(|(name, _)| SECRET_PARAMETERS.contains(&&**name));
+    secrets.extend(parameters.map(|(_, value)| value.into_owned()));
+    SecretFilter::new(secrets)
 }
 
 /// Replaces each `***` in `update` with the secret in `stored`. Returns the name of a replaced field, if there is one.
@@ -99,10 +100,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn secrets_are_also_searched_in_escaped_form() {
-        let texts = secret_texts(&serde_json::json!({"password": "pä\"ss"}), None);
-        for form in ["pä\"ss", r#"pä\"ss"#, r#"p\u00e4\"ss"#, "p%C3%A4%22ss"] {
-            assert!(texts.iter().any(|text| text == form), "{form} is not in {texts:?}");
-        }
+    fn secrets_of_all_fields_are_removed() {
+        let filter = http_secrets(&serde_json::json!({
+            "uri": "http://h/write?db=site&p=in%20query", "proxy": {"user": "u", "password": "of proxy"},
+            "headers": {"authorization": format!("Basic {}", STANDARD.encode("ann:in header")), "x-key": "Key token"},
+        }));
+        assert_eq!(filter.redact("site, in query, of proxy, in header, token"), "site, ***, ***, ***, ***");
     }
 }

@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::dead_letters::DeadLetters;
 use super::endpoint::PushEndpoint;
+use super::feedback::LoopTrace;
 use super::pacer::Pacer;
 use crate::store::Statement;
 
@@ -24,9 +25,16 @@ pub(super) const MESSAGE_ID_HEADER: &str = "Tidegate-Message-Id";
 pub(super) const ACTION_HEADER: &str = "Tidegate-Action";
 /// The API in the notification path of a test message.
 pub(super) const TEST_API: &str = "test";
+/// The slowest link that must be able to carry a message of any size.
+const MIN_LINK_BYTES_PER_SECOND: usize = 2 << 10;
+
+/// What is added to the timeout of a message that is sent alone, and so cannot be made smaller.
+pub(super) fn transfer_allowance(bytes: usize) -> Duration {
+    Duration::from_secs((bytes / MIN_LINK_BYTES_PER_SECOND) as u64)
+}
 
 /// A message to push, independent of the protocol.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct OutgoingMessage {
     /// Metadata, sent as HTTP or Kafka headers, or inside the MQTT payload.
     pub headers: Vec<(Cow<'static, str>, String)>,
@@ -37,6 +45,8 @@ pub(crate) struct OutgoingMessage {
     pub destination: Option<String>,
     /// Whether the payload for a broker or a stream is the body alone, without the metadata around it.
     pub is_raw: bool,
+    /// The transport passes it the bytes that it sends.
+    pub trace: LoopTrace,
 }
 
 impl OutgoingMessage {
@@ -187,6 +197,14 @@ pub(crate) enum Transport {
 }
 
 impl Transport {
+    /// Sends one message by itself.
+    pub(super) async fn send_alone(&self, message: OutgoingMessage) -> Result<(), PushFailure> {
+        match self {
+            Self::Single(transport) => transport.send(message).await,
+            Self::Batched(transport, _) => transport.send(vec![message]).await,
+        }
+    }
+
     pub(super) fn accepts(&self, message: &OutgoingMessage) -> bool {
         match self {
             Self::Single(_) => true,
@@ -224,8 +242,8 @@ pub(crate) trait BatchTransport: Send + Sync {
     /// ascending indices that begin with 0. The caller may send only a prefix of them, and offers the rest again.
     fn select_batch(&self, waiting: &[OutgoingMessage]) -> Vec<usize>;
 
-    /// Sends a batch. After a failure all of its messages are sent again, in smaller batches if the failure is
-    /// message-specific.
+    /// Sends a batch. After a failure all of its messages are sent again, in smaller batches if a message or the
+    /// batch's size may be the cause.
     fn send(&self, batch: Vec<OutgoingMessage>) -> BoxFuture<'_, Result<(), PushFailure>>;
 
     /// Whether the transport has a use for the message. Other messages are skipped and counted.
@@ -266,12 +284,34 @@ pub(crate) struct PushFailure {
     /// Whether the endpoint rejects this message in particular. With the kind [`PushFailureKind::Refused`], the endpoint
     /// has named the message. With another kind, any message in flight may be the cause.
     pub is_message_specific: bool,
+    /// Whether a message may be the cause although the endpoint does not say so.
+    pub suspicion: Suspicion,
+}
+
+/// How likely it is that a message has caused a failure that could also be an outage; see [`super::blame`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Suspicion {
+    /// The message did not reach the endpoint, or the endpoint has refused the login or asked for a delay.
+    None,
+    /// Such a failure usually concerns all messages, like the statuses 403 and 503.
+    Weak,
+    /// A message causes such a failure as easily as an outage does: a status 500, a closed connection, a timeout.
+    Strong,
 }
 
 impl PushFailure {
     /// Creates a failure without a requested delay.
     pub(crate) fn new(kind: PushFailureKind, reason: impl Into<String>) -> Self {
-        Self { kind, reason: reason.into(), retry_after: None, is_message_specific: false }
+        Self { kind, reason: reason.into(), retry_after: None, is_message_specific: false, suspicion: Suspicion::None }
+    }
+
+    pub(crate) fn with_suspicion(self, suspicion: Suspicion) -> Self {
+        Self { suspicion, ..self }
+    }
+
+    /// Marks a failure that no message is to be blamed for.
+    pub(crate) fn for_all_messages(self) -> Self {
+        Self { is_message_specific: false, suspicion: Suspicion::None, ..self }
     }
 
     /// Sets whether the failure is caused by this message in particular.

@@ -217,7 +217,7 @@ impl RemoteBrokerSpec {
         checked.map_err(|error| InvalidInput::new("broker.url", error.reason))
     }
 
-    pub(super) fn endpoint(&self) -> Result<PushEndpoint, InvalidInput> {
+    pub(crate) fn endpoint(&self) -> Result<PushEndpoint, InvalidInput> {
         let invalid = |reason: &str| InvalidInput::new("url", reason);
         let (scheme, rest) = split_scheme(&self.url).ok_or_else(|| invalid("must begin with mqtt:// or mqtts://"))?;
         let host_port = rest.strip_suffix('/').unwrap_or(rest);

@@ -47,7 +47,7 @@ const INPUT_SEQ: &str = "seq BETWEEN 1 AND 1 << 62";
 pub(super) const UNLISTED: TableSpec = TableSpec { is_binary: true, ..table("", "", ANY) };
 
 /// In the order of the report.
-pub(super) const TABLES: [TableSpec; 51] = [
+pub(super) const TABLES: [TableSpec; 52] = [
     TableSpec {
         // Indexes by tenant have three values too, but no NULL.
         recognizes: |values| values.len() == 4 || values.get(2) == Some(&Value::Null),
@@ -120,6 +120,7 @@ pub(super) const TABLES: [TableSpec; 51] = [
         advice: "Unfinished operations from the cloud may run again, and updated events may be stored there twice.",
         ..table("uplink_mapping", "cloud ids of uplinks", "json_valid(state)")
     },
+    table("influx_point", "points written to InfluxDB", "seq BETWEEN 0 AND 1 << 62 AND part BETWEEN 1 AND 1 << 62"),
     table("msg", "waiting messages", ANY),
     table("gap", "gap messages", ANY),
     TableSpec { recognizes: |values| !starts_with(&values[3], "{\"id\":"), ..table("stream", "streams", JSON_BODY) },

@@ -57,7 +57,7 @@ pub(crate) struct MqttAddress {
     /// The quality of service: 0 to 2.
     pub qos: u8,
     pub(super) retained: bool,
-    /// Whether repeated closes of the connection count as a refusal. NGSI-LD subscriptions drop refused messages, so
+    /// Whether a message is suspected when the connection ends after it. NGSI-LD subscriptions drop refused messages, so
     /// for them a faulty network must never look like one.
     pub(super) blames_closes: bool,
 }

@@ -15,7 +15,6 @@ pub(crate) mod broker_connection;
 mod broker_socket;
 pub(crate) mod broker_uri;
 mod client_id_locks;
-mod close_detector;
 mod login_options;
 pub(crate) mod payload;
 mod publish_loop;
@@ -27,7 +26,7 @@ pub(crate) mod v5;
 
 use std::collections::HashMap;
 use std::future::pending;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -42,10 +41,9 @@ use tokio_util::task::TaskTracker;
 use self::broker_connection::BrokerMessage;
 use self::broker_uri::{BrokerLogin, BrokerProtocolVersion, MqttAddress};
 use self::client_id_locks::ClientIdLocks;
-use self::close_detector::CloseDetector;
 use self::publish_loop::{BrokerPublication, BrokerPublisher, BrokerRequest, PublishOutcome};
 use super::connector::PushConnector;
-use super::transport::{OutgoingMessage, PushFailure, PushFailureKind, PushTransport, text_headers};
+use super::transport::{OutgoingMessage, PushFailure, PushFailureKind, PushTransport, Suspicion, text_headers};
 use crate::base::config;
 use crate::base::random::random_fraction;
 use crate::base::supervisor::supervised;
@@ -56,6 +54,9 @@ const MAX_IN_FLIGHT_PER_CONSUMER: usize = 256;
 /// Dedicated connections for consumers with QoS 0, per login. Brokers limit connections, and there may be thousands of
 /// consumers, so further ones publish with QoS 1 over the shared connection.
 const MAX_QOS_0_CONNECTIONS: usize = 64;
+/// How many of a consumer's messages have the connection to themselves after it has broken, so that a further break can
+/// be attributed. The cause need not be the oldest unacknowledged message, because acknowledgements may have been lost.
+const LONE_MESSAGES_AFTER_CLOSE: u32 = 20;
 
 /// Manages the connections to MQTT brokers. Cheap to clone.
 #[derive(Clone)]
@@ -86,8 +87,7 @@ struct MqttTransport {
     /// Set once a message of this consumer was refused, or may have made the broker close the shared connection.
     is_isolated: Arc<AtomicBool>,
     dedicated: OnceLock<UnboundedSender<BrokerRequest>>,
-    /// Present if repeated closes count as a refusal.
-    closes: Option<Arc<Mutex<CloseDetector>>>,
+    lone_messages_left: Arc<AtomicU32>,
     address: MqttAddress,
     headers: Vec<(Box<str>, HeaderValue)>,
 }
@@ -127,7 +127,7 @@ impl BrokerPool {
             qos_0_permit: OnceLock::new(),
             is_isolated: Arc::default(),
             dedicated: OnceLock::new(),
-            closes: address.blames_closes.then(Arc::default),
+            lone_messages_left: Arc::default(),
             address,
             headers,
         })
@@ -159,7 +159,7 @@ impl MqttTransport {
         }
     }
 
-    fn to_broker_message(&self, outgoing: OutgoingMessage, qos: u8) -> BrokerMessage {
+    fn to_broker_message(&self, outgoing: &OutgoingMessage, qos: u8) -> BrokerMessage {
         // The header values were validated as ASCII.
         let headers = || text_headers(&self.headers);
         let has_properties = outgoing.is_raw && self.address.login.version == BrokerProtocolVersion::V5;
@@ -168,6 +168,9 @@ impl MqttTransport {
             let all = outgoing.headers.iter().map(|(name, value)| (&**name, &**value)).chain(headers());
             user_properties.extend(all.map(|(name, value)| (name.to_owned(), value.to_owned())));
         }
+        let payload =
+            if outgoing.is_raw { outgoing.body.clone() } else { payload::encode_payload(outgoing, headers()).into() };
+        outgoing.trace.record(&payload);
         BrokerMessage {
             topic: outgoing.destination.as_deref().unwrap_or(&self.address.topic).into(),
             is_topic_variable: outgoing.destination.is_some(),
@@ -176,7 +179,7 @@ impl MqttTransport {
             retain: self.address.retained && !outgoing.is_test(),
             content_type: has_properties.then(|| outgoing.media_type.to_string()),
             user_properties,
-            payload: if outgoing.is_raw { outgoing.body } else { payload::encode_payload(&outgoing, headers()).into() },
+            payload,
         }
     }
 
@@ -205,10 +208,12 @@ impl PushTransport for MqttTransport {
 
     fn send(&self, outgoing: OutgoingMessage) -> BoxFuture<'static, Result<(), PushFailure>> {
         let (queue, qos) = self.route();
-        let expanded_topic = outgoing.destination.clone();
-        let message = self.to_broker_message(outgoing, qos);
-        let is_lone = self.closes.as_ref().is_some_and(|closes| closes.lock().next_is_lone());
-        let watched = self.closes.clone().map(|closes| (closes, (message.topic.clone(), message.payload.clone())));
+        let message = self.to_broker_message(&outgoing, qos);
+        let expanded_topic = outgoing.destination;
+        let lone_messages_left = self.lone_messages_left.clone();
+        let is_lone =
+            lone_messages_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok();
+        let blames_closes = self.address.blames_closes;
         let (reply, result) = oneshot::channel();
         let publication = BrokerPublication { message, is_qos_raised: qos > self.address.qos, is_lone, reply };
         // Sending only fails if the publisher's task has died.
@@ -216,12 +221,7 @@ impl PushTransport for MqttTransport {
         let is_isolated = self.is_isolated.clone();
         Box::pin(async move {
             match result.await {
-                Ok(PublishOutcome::Delivered) => {
-                    if let Some((closes, content)) = watched {
-                        closes.lock().clear_suspicion(&content);
-                    }
-                    Ok(())
-                }
+                Ok(PublishOutcome::Delivered) => Ok(()),
                 Ok(PublishOutcome::Failed(failure)) => Err(failure),
                 Ok(PublishOutcome::Isolate(mut failure)) => {
                     is_isolated.store(true, Ordering::Relaxed);
@@ -231,10 +231,13 @@ impl PushTransport for MqttTransport {
                 }
                 Ok(PublishOutcome::Interrupted { failure, is_suspect, was_alone }) => {
                     is_isolated.fetch_or(is_suspect, Ordering::Relaxed);
-                    Err(match watched {
-                        Some((closes, content)) => closes.lock().record_close(content, was_alone, failure),
-                        None => failure,
-                    })
+                    // A broker that is busy or shutting down says so.
+                    if !blames_closes || failure.kind == PushFailureKind::Unavailable {
+                        return Err(failure);
+                    }
+                    lone_messages_left.store(LONE_MESSAGES_AFTER_CLOSE, Ordering::Relaxed);
+                    // Even if the broker blames a message, it may be that of another consumer.
+                    Err(if was_alone { failure.with_suspicion(Suspicion::Strong) } else { failure.for_all_messages() })
                 }
                 Err(_) => Err(PushFailure::new(PushFailureKind::Unreachable, "the connection was closed")),
             }

@@ -5,8 +5,8 @@ use std::ops::ControlFlow;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, SystemTime};
 
-use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::{MutexGuard, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -18,7 +18,8 @@ use super::{v3, v5};
 use crate::base::random::{random, random_fraction};
 use crate::base::telemetry::LogThrottle;
 use crate::engine::push::connector::PushConnector;
-use crate::engine::push::transport::{PushFailure, PushFailureKind};
+use crate::engine::push::secret_filter::{SecretFilter, login_secrets};
+use crate::engine::push::transport::{PushFailure, PushFailureKind, transfer_allowance};
 
 /// How long to wait for publications in flight when the connection is no longer needed.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -199,10 +200,13 @@ impl BrokerPublisher {
             let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
             sas.token(&self.login.endpoint.host, &self.client_id, now)
         });
+        let password = token.or_else(|| self.login.password.clone());
+        // The errors of the MQTT library quote unexpected packets.
+        let secrets = SecretFilter::new(login_secrets(self.login.user.as_deref(), password.as_deref()));
         let options = BrokerConnectOptions {
             login: self.login.clone(),
             client_id: self.client_id.clone(),
-            password: token.or_else(|| self.login.password.clone()),
+            password,
             connector: self.connector.clone(),
             timeout: self.timeout,
         };
@@ -212,7 +216,10 @@ impl BrokerPublisher {
                 BrokerProtocolVersion::V5 => v5::connect(options).await,
             }
         };
-        timeout(self.timeout, connection).await.unwrap_or_else(|_| Err(PushFailure::timed_out(self.timeout)))
+        let connected = timeout(self.timeout, connection).await.map_err(|_| PushFailure::timed_out(self.timeout))?;
+        let connection = connected.map_err(|failure| secrets.redact_failure(failure))?;
+        let driver = connection.driver.map(move |failure| secrets.redact_failure(failure)).boxed();
+        Ok(BrokerConnection { driver, ..connection })
     }
 
     /// Publishes over one connection until it breaks or the queue is closed. From `renew_at` on, it only waits for the
@@ -227,6 +234,8 @@ impl BrokerPublisher {
         let mut keep_open_replies: Vec<oneshot::Sender<Result<(), PushFailure>>> = Vec::new();
         // The last acknowledgement, or the first publication after an idle period.
         let mut last_progress = Instant::now();
+        // Longer while a large message is in flight.
+        let mut time_limit = self.timeout;
         let mut sequence = 0u64;
         let mut qos_0_topic = None;
         let (mut is_renewing, mut last_was_lone) = (false, false);
@@ -253,7 +262,9 @@ impl BrokerPublisher {
                 } else {
                     if in_flight.is_empty() {
                         last_progress = Instant::now();
+                        time_limit = self.timeout;
                     }
+                    time_limit = time_limit.max(self.timeout + transfer_allowance(message.payload.len()));
                     qos_0_topic = (message.qos == 0).then(|| message.topic.clone());
                     let sent = connection.client.publish(message);
                     (sequence, last_was_lone) = (sequence + 1, is_lone);
@@ -283,15 +294,15 @@ impl BrokerPublisher {
                     return ControlFlow::Break(());
                 },
                 Some(()) = renewal, if !is_renewing => is_renewing = true,
-                () = sleep_until(last_progress + self.timeout), if !in_flight.is_empty() => {
-                    break PushFailure::timed_out(self.timeout)
+                () = sleep_until(last_progress + time_limit), if !in_flight.is_empty() => {
+                    break PushFailure::timed_out(time_limit)
                 }
             }
         };
         keep_open_replies.into_iter().for_each(|reply| drop(reply.send(Err(failure.clone()))));
         if !queue.waiting.is_empty() && !in_flight.is_empty() {
             // On the next connection, they would overtake the messages that are about to fail.
-            queue.fail_all(&failure.clone().with_message_specific(false));
+            queue.fail_all(&failure.clone().for_all_messages());
         }
         // Closing the connection resolves the futures of all unacknowledged publications.
         drop(connection);

@@ -12,7 +12,7 @@ use super::broker_connection::{
 };
 use super::broker_socket;
 use super::refusal_advice::{RefusalAdvice, with_advice};
-use crate::engine::push::transport::{PushFailure, PushFailureKind};
+use crate::engine::push::transport::{PushFailure, PushFailureKind, transfer_allowance};
 
 /// Limit on unacknowledged publications. By default Mosquitto accepts no more at QoS 2, and MQTT 3.1.1 cannot announce
 /// such a limit, so further messages would be lost.
@@ -42,7 +42,8 @@ pub(super) async fn connect(
     options.set_socket_connector(move |_, _| broker_socket::open(sockets.clone(), socket_login.clone()));
     let (client, mut events) = AsyncClient::builder(options).unbounded().build();
     let mut network = NetworkOptions::new();
-    network.set_connection_timeout(timeout.as_secs());
+    // This also limits each write. The publisher has its own timeouts, which allow for the size of a message.
+    network.set_connection_timeout((timeout + transfer_allowance(MAX_PACKET_BYTES)).as_secs());
     events.set_network_options(network);
     let failure = move |error: ConnectionError| match error {
         ConnectionError::ConnectionRefused(code) => {

@@ -18,7 +18,7 @@ use super::broker_connection::{
 use super::broker_socket;
 use super::broker_uri::BrokerLogin;
 use super::refusal_advice::{RefusalAdvice, with_advice};
-use crate::engine::push::transport::{PushFailure, PushFailureKind};
+use crate::engine::push::transport::{PushFailure, PushFailureKind, Suspicion};
 
 const PACKET_TOO_LARGE: u8 = DisconnectReasonCode::PacketTooLarge as u8;
 
@@ -146,7 +146,9 @@ impl BrokerClient for AsyncClient {
                     let failure = PushFailure::new(PushFailureKind::Refused, "the broker does not retain messages");
                     Some(Err(with_advice(failure, Some(RefusalAdvice::Retained))))
                 }
-                Err(PublishNoticeError::V5PubComp(reason)) => Some(Err(refusal_failure("message", &reason, false))),
+                Err(PublishNoticeError::V5PubComp(reason)) => {
+                    Some(Err(message_failure(&reason, None, is_topic_variable)))
+                }
                 Err(_) => None,
             }
         })
@@ -162,7 +164,10 @@ fn message_failure(reason: &impl fmt::Debug, advice: Option<RefusalAdvice>, is_t
     let blames_topic = matches!(advice, Some(RefusalAdvice::Permissions | RefusalAdvice::Topic));
     let blames_payload = matches!(advice, Some(RefusalAdvice::PayloadFormat));
     let failure = refusal_failure("message", reason, blames_topic || blames_payload);
-    with_advice(failure, advice).with_message_specific(blames_payload || (blames_topic && is_topic_variable))
+    // The reasons without advice are unspecific. EMQX, for example, uses one for a message that fails its validation.
+    let suspicion = if advice.is_some() { Suspicion::Weak } else { Suspicion::Strong };
+    let failure = with_advice(failure, advice).with_suspicion(suspicion);
+    failure.with_message_specific(blames_payload || (blames_topic && is_topic_variable))
 }
 
 /// Describes a DISCONNECT from the broker.

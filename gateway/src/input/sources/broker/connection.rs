@@ -9,6 +9,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::packets::{self, DISCONNECT, PINGREQ, RemotePacket, RemotePacketDecoder};
+use super::session::RemoteSession;
 use crate::base::outgoing_connections::OutgoingStream;
 use crate::engine::push::connector::PushConnector;
 use crate::engine::push::endpoint::PushEndpoint;
@@ -21,6 +22,9 @@ use crate::input::sources::spec::RemoteBrokerSpec;
 const READ_BYTES: usize = 8 << 10;
 /// Reading stops at about this size, which bounds a commit.
 const MAX_BATCH_BYTES: usize = 64 << 10;
+/// A resumed session that delivers nothing for this long gets a SUBSCRIBE after all, in case the broker has dropped the
+/// subscription.
+const RESUBSCRIBE_AFTER: Duration = Duration::from_secs(3600);
 
 pub(super) struct RemoteConnection {
     pub(super) decoder: RemotePacketDecoder,
@@ -31,14 +35,21 @@ pub(super) struct RemoteConnection {
     next_ping: Instant,
     /// Later than the limit on opening the connection, which has its own error.
     suback_due: Instant,
+    /// The SUBSCRIBE that a resumed session has not needed so far, and when to send it.
+    deferred_subscribe: Option<(BytesMut, Instant)>,
     timeout: Duration,
     connector: PushConnector,
     endpoint: PushEndpoint,
 }
 
 impl RemoteConnection {
-    /// Connects, logs in and asks for the subscription. The SUBACK arrives among the session's messages.
-    pub(super) async fn open(app: &SharedState, spec: &RemoteBrokerSpec, filter: &str) -> Result<Self, PushFailure> {
+    /// Connects, logs in and subscribes if necessary. The SUBACK arrives among the session's messages.
+    pub(super) async fn open(
+        app: &SharedState,
+        spec: &RemoteBrokerSpec,
+        filter: &str,
+        session: &mut RemoteSession<'_>,
+    ) -> Result<Self, PushFailure> {
         let limit = Duration::from_secs(app.config.push.timeout_seconds);
         let opened = async {
             let endpoint =
@@ -53,12 +64,23 @@ impl RemoteConnection {
                 ping_interval,
                 next_ping: Instant::now() + ping_interval,
                 suback_due: Instant::now() + 2 * limit,
+                deferred_subscribe: None,
                 timeout: limit,
                 connector,
                 endpoint,
             };
+            let has_subscription = session.begin_login().await;
             let has_session = connection.log_in(spec).await.map_err(|failure| with_advice(failure, spec))?;
-            connection.enqueue(&packets::encode_subscribe(spec.version(), filter)?);
+            if !has_session {
+                session.record_new_session();
+            }
+            let subscribe = packets::encode_subscribe(spec.version(), filter)?;
+            if has_session && has_subscription {
+                connection.deferred_subscribe = Some((subscribe, Instant::now() + RESUBSCRIBE_AFTER));
+                session.confirm().await;
+            } else {
+                connection.enqueue(&subscribe);
+            }
             // An earlier filter that overlaps the current one could make the broker send each message twice.
             if has_session && !spec.earlier_filters().is_empty() {
                 connection.enqueue(&packets::encode_unsubscribe(spec.version(), spec.earlier_filters())?);
@@ -95,6 +117,13 @@ impl RemoteConnection {
 
     /// Sends the queued packets, waits for bytes from the broker, and passes all that have arrived to the decoder.
     pub(super) async fn receive(&mut self) -> Result<(), PushFailure> {
+        // The answers to pings bring us here regularly.
+        if let Some((subscribe, _)) = self.deferred_subscribe.take_if(|(_, due)| *due <= Instant::now())
+            && !self.decoder.is_subscribed
+        {
+            self.suback_due = Instant::now() + 2 * self.timeout;
+            self.enqueue(&subscribe);
+        }
         self.flush().await?;
         if self.decoder.buffer.is_empty() {
             // Frees the memory of a large message.
@@ -102,6 +131,7 @@ impl RemoteConnection {
         }
         let silence = self.ping_interval + self.timeout;
         let deadline = Instant::now() + silence;
+        let awaits_suback = !self.decoder.is_subscribed && self.deferred_subscribe.is_none();
         loop {
             self.decoder.buffer.reserve(READ_BYTES);
             tokio::select! {
@@ -112,7 +142,7 @@ impl RemoteConnection {
                     Ok(_) => break,
                     Err(error) => return Err(self.to_failure(&error)),
                 },
-                () = sleep_until(self.suback_due), if !self.decoder.is_subscribed => {
+                () = sleep_until(self.suback_due), if awaits_suback => {
                     let mut failure = PushFailure::timed_out(2 * self.timeout);
                     failure.reason.push_str("; the broker has not confirmed the subscription");
                     return Err(failure);

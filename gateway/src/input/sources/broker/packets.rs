@@ -34,6 +34,8 @@ pub(super) enum RemotePacket {
         /// The keep-alive interval that the broker demands, in seconds.
         keep_alive: Option<u16>,
     },
+    /// The broker has confirmed the subscription.
+    Subscribed,
     Publish(RemotePublish),
     /// A PUBREL, with the PUBCOMP that answers it.
     Released([u8; 4]),
@@ -177,7 +179,7 @@ fn parse_v3(packet: &mut BytesMut) -> Result<RemotePacket, PushFailure> {
             Err(refusal_failure("connection", &code, code != v3::ConnectReturnCode::ServiceUnavailable))
         }
         v3::Packet::SubAck(suback) => match suback.return_codes.first().ok_or_else(invalid_packet)? {
-            v3::SubscribeReasonCode::Success(_) => Ok(RemotePacket::Other),
+            v3::SubscribeReasonCode::Success(_) => Ok(RemotePacket::Subscribed),
             code => Err(refusal_failure("subscription", code, true)),
         },
         v3::Packet::PubRel(pubrel) => Ok(RemotePacket::Released(encode_acknowledgement(PUBCOMP, pubrel.pkid))),
@@ -193,7 +195,7 @@ fn parse_v5(packet: &mut BytesMut) -> Result<RemotePacket, PushFailure> {
         }
         v5::Packet::ConnAck(v5::ConnAck { code, .. }) => Err(refusal_failure("connection", &code, is_permanent(code))),
         v5::Packet::SubAck(suback) => match suback.return_codes.first().ok_or_else(invalid_packet)? {
-            v5::SubscribeReasonCode::Success(_) => Ok(RemotePacket::Other),
+            v5::SubscribeReasonCode::Success(_) => Ok(RemotePacket::Subscribed),
             code => Err(refusal_failure("subscription", code, true)),
         },
         v5::Packet::PubRel(pubrel) => Ok(RemotePacket::Released(encode_acknowledgement(PUBCOMP, pubrel.pkid))),

@@ -1,0 +1,54 @@
+//! Reports what an input has made of messages that the gateway's own outputs have sent, so that loops can be detected;
+//! see [`crate::engine::push::feedback`].
+
+use std::sync::Arc;
+
+use super::context::InputContext;
+use super::queue::InputQueue;
+use super::sources::spec::InputSource;
+use super::spec::ActiveInput;
+use crate::base::raw_message::RawMessage;
+use crate::cumulocity::mixed_batch::ParsedObject;
+use crate::engine::push::feedback::InputRef;
+use crate::plugin::StatefulOutcome;
+
+/// Call this before the objects are stored. `objects` has those of all `decoded` messages, in order, with their devices.
+pub(super) fn record_decoded(
+    context: &InputContext,
+    queue: &InputQueue,
+    active: &ActiveInput,
+    decoded: &[(Arc<RawMessage>, Arc<StatefulOutcome>)],
+    objects: &[(u64, ParsedObject)],
+) {
+    let loops = context.app.push_manager.loops();
+    if !loops.watch_input() {
+        return;
+    }
+    let input = InputRef { name: queue.name.clone(), filter: Arc::downgrade(&active.filter) };
+    let broker = match &active.spec.source {
+        InputSource::Broker(broker) => broker.endpoint().ok(),
+        _ => None,
+    };
+    let is_webhook = matches!(active.spec.source, InputSource::Webhook(_));
+    let mut remaining = objects;
+    for (message, outcome) in decoded {
+        let Some((own, rest)) = remaining.split_at_checked(outcome.objects.len()) else { return };
+        remaining = rest;
+        let topic = if is_webhook { &*queue.name } else { &*message.topic };
+        let Some(trail) = loops.find_trail(&queue.tenant, &input, broker.as_ref(), topic, &message.payload) else {
+            continue;
+        };
+        for (device, object) in own {
+            loops.record_object(&trail, *device, type_and_time(object));
+        }
+    }
+}
+
+fn type_and_time(object: &ParsedObject) -> Option<(&str, i64)> {
+    let object = match object {
+        ParsedObject::Measurement(object) | ParsedObject::Event(object) => object,
+        ParsedObject::Alarm(alarm) => &alarm.object,
+        ParsedObject::Update(_) => return None,
+    };
+    Some((&object.kind, object.time_ms))
+}
