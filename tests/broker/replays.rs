@@ -28,7 +28,7 @@ async fn retain_as_bridge(broker: &TestBroker, payload: &str) {
 #[tokio::test]
 async fn inputs_skip_replays_but_not_repeated_readings() {
     let mut broker = TestBroker::start().await;
-    let input = json!({"topic": "rooms/+", "decoder": "json"});
+    let input = json!({"topic": "rooms/+", "decoder": {"plugin": "json"}});
     broker.gateway.put("/tidegate/v1/inputs/rooms", &input).await.expect(201);
     let mut watcher = broker.subscriber("watcher", "rooms/hall", 0).await;
     for _ in 0..3 {
