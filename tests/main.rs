@@ -78,6 +78,7 @@ mod push;
 mod quarantine;
 mod random_workload;
 mod recover;
+mod refused_logins;
 mod rollout;
 mod script_trials;
 mod shared_consumers;

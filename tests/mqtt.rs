@@ -2,7 +2,10 @@
 
 mod certificates;
 mod client_ids;
+mod client_limits;
 mod logins;
+#[cfg(target_os = "linux")]
+mod memory;
 mod protocol_rules;
 mod version_3_1;
 mod version_5;
@@ -17,7 +20,9 @@ use tokio_tungstenite::client_async;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 
-use crate::harness::{Gateway, MqttClient, PASSWORD, TestCa, USER, eventually, measurement_subscription};
+use crate::harness::{
+    Gateway, Mqtt5Login, MqttClient, PASSWORD, TestCa, USER, eventually, measurement_subscription, with_timeout,
+};
 
 /// Protocol names and levels.
 const V3_1: (&str, u8) = ("MQIsdp", 3);
@@ -274,6 +279,22 @@ async fn mqtt_works_over_tls_and_websockets() {
         assert_eq!(socket.next().await.unwrap().unwrap(), Message::binary(vec![0x20, 2, 0, 0]));
     }
     gateway.get("/mqtt").await.expect(426);
+}
+
+#[tokio::test]
+async fn websocket_answers_pings_and_the_closing_handshake() {
+    use flowsdk::mqtt_serde::control_packet::MqttControlPacket as _;
+    use futures_util::{SinkExt as _, StreamExt as _};
+
+    let gateway = Gateway::start().await;
+    let stream = TcpStream::connect(gateway.addr).await.unwrap();
+    let (mut socket, _) = client_async(format!("ws://{}/mqtt", gateway.addr), stream).await.unwrap();
+    socket.send(Message::binary(Mqtt5Login::new("browser").0.to_bytes().unwrap())).await.unwrap();
+    assert!(with_timeout("CONNACK", socket.next()).await.unwrap().unwrap().is_binary());
+    socket.send(Message::Ping("hello".into())).await.unwrap();
+    assert_eq!(with_timeout("the pong", socket.next()).await.unwrap().unwrap(), Message::Pong("hello".into()));
+    socket.close(None).await.unwrap();
+    assert_eq!(with_timeout("the close frame", socket.next()).await.unwrap().unwrap(), Message::Close(None));
 }
 
 #[tokio::test]

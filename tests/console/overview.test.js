@@ -10,6 +10,29 @@ import {
 
 const READING = JSON.stringify({ temperature: 21.5 });
 
+test("the overview shows refused logins until the device logs in", async (t) => {
+  const gateway = await startGateway(t);
+  await gateway.addUser("greenhouse", []);
+  const page = await openConsole(t, gateway);
+  const { see } = actionsOn(page);
+  await see("Healthy");
+  const login = { username: "greenhouse", clientId: AWKWARD_TEXT };
+  await assert.rejects(gateway.mqtt({ ...login, password: "outdated password" }));
+
+  await page.getByText("Needs attention", { exact: true }).waitFor();
+  await see('1 refused MQTT login as "greenhouse" from 127.0.0.1');
+  const row = page.getByRole("row", { name: /greenhouse/ });
+  const cells = await row.getByRole("cell").allTextContents();
+  assert.deepEqual(cells.slice(0, 2), ["greenhouse", "127.0.0.1"]);
+  assert.ok(cells[2].startsWith("<img src=x"), cells[2]);
+  assert.deepEqual([...cells.slice(3, 6), cells[7]], ["MQTT", "Wrong password", "1", "Locked out"]);
+  await checkPage(page, "overview-refused-logins");
+
+  await gateway.mqtt(login);
+  await row.getByText("Logged in since").waitFor();
+  await see("Healthy");
+});
+
 test("the overview", async (t) => {
   const gateway = await startGateway(t, ALLOW_LOOPBACK);
   const [page, client, cloud, broken] =
@@ -72,11 +95,11 @@ test("the overview", async (t) => {
     assert.ok(await focused.evaluate((element) => element === document.activeElement));
     assert.ok((await node(/^Input awkward/).getAttribute("title")).includes(AWKWARD_TEXT));
     await page.getByText("Needs attention", { exact: true }).waitFor();
-    await see("Correct the decoder");
+    await see("Look at the messages");
     await see("Check the address");
     const problems = await card("What needs attention").getByRole("listitem").allTextContents();
     assert.match(problems[0], /^OutputsFailingarchive of Climate: .*<img src=x.*Check the address/);
-    assert.match(problems[1], /^InputsHeldawkward: 1 message held.*Correct the decoder/);
+    assert.match(problems[1], /^InputsHeldawkward: 1 message held.*Look at the messages/);
     const links = await card("What needs attention").getByRole("link").evaluateAll((all) => all.map((a) => a.hash));
     assert.deepEqual(links, [`#/outputs/${archive.id}`, "#/inputs/awkward"]);
     assert.deepEqual(await card("What needs attention").locator("code").allTextContents(),

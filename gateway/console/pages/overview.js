@@ -11,6 +11,7 @@ import { createCharts } from "./overview/charts.js";
 import { createDiagram } from "./overview/diagram.js";
 import { createGuide } from "./overview/guide.js";
 import { checksCard, healthBadge, problemsCard } from "./overview/health.js";
+import { refusedLoginsCard } from "./overview/logins.js";
 import { lossesCard } from "./overview/losses.js";
 import { patch } from "./overview/patch.js";
 import { alarmsCard, diskCard } from "./overview/totals.js";
@@ -73,7 +74,8 @@ export async function render(page) {
     patch(figures, tiles(overview));
     const seesAllLosses = hasRole(...METRICS_ROLES);
     const cards = [losses && lossesCard(losses, seesAllLosses), alarms && alarmsCard(alarms), disk && diskCard(disk)];
-    patch(details, cards.some(Boolean) && h("div", { class: "overview-cards" }, cards), health && checksCard(health));
+    patch(details, health && refusedLoginsCard(health.refusedLogins),
+      cards.some(Boolean) && h("div", { class: "overview-cards" }, cards), health && checksCard(health));
     guide?.update(overview);
     diagram?.update(overview);
     charts?.update(overview);

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::jwt::{JwtCodec, JwtError, MAX_TOKEN_BYTES, is_unexpired};
 use super::signing_keys::SigningKey;
+use crate::access::limits::ConnectionOwner;
 use crate::base::clock::Clock;
 use crate::base::message::Tenant;
 use crate::base::random::random;
@@ -29,6 +30,13 @@ pub struct ConsumerClaims {
     pub shared: bool,
     /// Whether the token is for the non-persistent topic of that name.
     pub non_persistent: bool,
+}
+
+impl ConsumerClaims {
+    /// The party that connections with this token count against.
+    pub(crate) fn connection_owner(&self) -> ConnectionOwner {
+        ConnectionOwner::Consumers(self.tenant.clone(), self.subscription.as_str().into())
+    }
 }
 
 /// Why a token was rejected. The text is safe to send to the client.

@@ -5,10 +5,12 @@ mod basic_auth;
 mod client_connection;
 mod consumer_token;
 mod jwt;
+pub mod limits;
 mod login_table;
 mod login_throttle;
 mod login_token;
 mod passwords;
+pub(crate) mod refusal_history;
 mod roles;
 mod session_login;
 mod signing_keys;
@@ -16,6 +18,7 @@ mod user_map;
 
 use std::sync::Arc;
 
+pub(crate) use basic_auth::decode_basic;
 pub use basic_auth::{Authenticator, DEFAULT_TENANT};
 pub use client_connection::ClientConnection;
 pub use consumer_token::{ConsumerClaims, ConsumerTokenError, ConsumerTokens, MAX_TOKEN_MINUTES};

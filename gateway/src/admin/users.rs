@@ -177,9 +177,11 @@ async fn change_password(
     let password =
         |name| json::string(body_fields.get(name).ok_or_else(|| InvalidInput::new(name, "is required"))?, name);
     let (current_password, new_password) = (password("currentUserPassword")?, password("newPassword")?);
-    match app.auth.login(&format!("{tenant}/{user}"), current_password.as_bytes(), peer).await {
+    let login = format!("{tenant}/{user}");
+    match app.auth.login(&login, current_password.as_bytes(), peer).await {
         Err(error @ AuthError::BadCredentials) => {
-            app.refused_logins.count_and_delay(peer, error.reason()).await;
+            let user = app.refused_logins.claimed_user(peer, &login, current_password.as_bytes());
+            app.refused_logins.count_user_and_delay(peer, error.reason(), user).await;
             return Err(InvalidInput::new("currentUserPassword", "is not your password").into());
         }
         result => result?,

@@ -1,4 +1,4 @@
-//! Carries MQTT over a WebSocket, for servers and clients. The binary messages are concatenated into one byte stream.
+//! Carries MQTT over a WebSocket to another broker. The binary messages are concatenated into one byte stream.
 
 use std::io;
 use std::pin::Pin;

@@ -28,7 +28,8 @@ use crate::mqtt::codec::{
 };
 use crate::mqtt::message::ApplicationMessage;
 use crate::mqtt::session::{
-    DeliveryTag, Disconnection, MqttLogin, Session, SessionEvent, SessionStart, SubscribeError, login_revoked,
+    DeliveryTag, Disconnection, MqttLogin, SendQuota, Session, SessionEvent, SessionStart, SubscribeError,
+    login_revoked,
 };
 use crate::mqtt::topics::SYS_PREFIX;
 use crate::store::StoreError;
@@ -498,7 +499,18 @@ impl Session for BrokerSession {
         self.in_flight
     }
 
-    fn ready(&mut self, send_quota: usize) -> BoxFuture<'_, ()> {
+    fn shares_send_quota(&self) -> bool {
+        self.uses_reserved
+            && self
+                .broker
+                .state
+                .lock()
+                .sessions
+                .get(&self.id)
+                .is_some_and(|session| session.has_ordinary_subscriptions())
+    }
+
+    fn ready(&mut self, send_quota: SendQuota) -> BoxFuture<'_, ()> {
         if self.has_completion() {
             return async {}.boxed();
         }
@@ -512,7 +524,8 @@ impl Session for BrokerSession {
             // The reserved session makes progress only while it is polled, so it comes first.
             let is_ready = reserved.as_mut().is_some_and(|ready| ready.poll_unpin(context).is_ready())
                 || (awaits_write && has_result)
-                || (!*is_closed && (signals.end.get().is_some() || broker.state.lock().can_send(*id, send_quota)));
+                || (!*is_closed
+                    && (signals.end.get().is_some() || broker.state.lock().can_send(*id, send_quota.deliveries)));
             if is_ready { Poll::Ready(()) } else { Poll::Pending }
         })
         .boxed()
@@ -526,7 +539,7 @@ impl Session for BrokerSession {
         .boxed()
     }
 
-    fn take_events(&mut self, mut send_quota: usize) -> BoxFuture<'_, Vec<SessionEvent>> {
+    fn take_events(&mut self, mut send_quota: SendQuota) -> BoxFuture<'_, Vec<SessionEvent>> {
         async move {
             if std::mem::take(&mut self.match_count) >= MAX_MATCHES_WITHOUT_YIELDING {
                 tokio::task::yield_now().await;
@@ -540,14 +553,14 @@ impl Session for BrokerSession {
                     SessionEvent::End(reason) => end = end.or(Some(reason)),
                     event => {
                         let uses_quota = matches!(&event, SessionEvent::Message(message) if message.needs_ack);
-                        send_quota = send_quota.saturating_sub(uses_quota.into());
+                        send_quota.deliveries = send_quota.deliveries.saturating_sub(uses_quota.into());
                         events.push(event);
                     }
                 }
             }
             end = end.or(self.take_completions(&mut events).err());
             if end.is_none() && !self.is_closed {
-                match self.take_deliveries(send_quota).await {
+                match self.take_deliveries(send_quota.deliveries).await {
                     Ok(deliveries) if events.is_empty() => events = deliveries,
                     Ok(deliveries) => events.extend(deliveries),
                     Err(reason) => end = Some(reason),

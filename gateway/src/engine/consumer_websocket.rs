@@ -15,14 +15,17 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
-use tokio_tungstenite::tungstenite::protocol::{CloseFrame, WebSocketConfig};
+use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message};
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument as _;
 
 use super::backlog::TopicKey;
 use super::delivery::{Delivery, ParsedAck};
+use super::metered_socket::{MeteredSocket, UnparsedBytes};
 use super::writer::Writer;
+use crate::access::ClientConnection;
+use crate::access::limits::{BufferCharge, FREE_BUFFER_BYTES};
 use crate::base::telemetry::{LogThrottle, acknowledgements_ignored};
 
 /// The in-band command that unsubscribes the consumer. The server then closes the connection without a reply.
@@ -37,18 +40,19 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_PING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The options of a consumer's connection.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct WebSocketOptions {
+    /// The client's network connection.
+    pub peer: ClientConnection,
+    /// The size of the largest message, including those already in the backlog.
+    pub max_frame_bytes: usize,
     /// The connection is closed after this time without a text message in either direction, a ping or a pong.
     pub idle_timeout: Duration,
     /// Cancelled when the gateway stops.
     pub stopping: CancellationToken,
 }
 
-/// The configuration of a server-side socket. `frame_bytes` must cover the largest message, including those already in
-/// the backlog.
-#[must_use]
-pub fn config(frame_bytes: usize) -> WebSocketConfig {
+fn config(frame_bytes: usize) -> WebSocketConfig {
     WebSocketConfig::default()
         .max_message_size(Some(MAX_INCOMING_BYTES))
         .max_frame_size(Some(MAX_INCOMING_BYTES))
@@ -105,18 +109,45 @@ struct SocketWriter<S> {
     last_sent: Instant,
     /// Size of the largest frame passed to the socket.
     max_sent_bytes: usize,
+    /// Covers the frames until they are flushed.
+    charge: BufferCharge,
 }
 
-type SocketReader<S> = SplitStream<WebSocketStream<S>>;
+/// The receiving half.
+struct SocketReader<S> {
+    stream: SplitStream<WebSocketStream<S>>,
+    unparsed: UnparsedBytes,
+}
 
-/// Delivers messages until either side closes the connection. Detaches from the consumer on return.
-pub async fn serve<S>(socket: WebSocketStream<S>, mut delivery: Delivery, writer: Writer, options: WebSocketOptions)
+impl<S: AsyncRead + AsyncWrite + Unpin> SocketReader<S> {
+    /// Cancel safe.
+    async fn next(&mut self) -> Option<Result<Message, Error>> {
+        let next = self.stream.next().await;
+        if let Some(Ok(message)) = &next {
+            self.unparsed.record_message(message.len());
+        }
+        next
+    }
+}
+
+/// Delivers messages over an upgraded connection until either side closes it. Detaches from the consumer on return.
+pub async fn serve<S>(socket: S, mut delivery: Delivery, writer: Writer, options: WebSocketOptions)
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let (sink, mut incoming) = socket.split();
-    let mut outgoing =
-        SocketWriter { sink, outbox: VecDeque::new(), flushed: true, last_sent: Instant::now(), max_sent_bytes: 0 };
+    let unparsed = UnparsedBytes::default();
+    let socket = MeteredSocket::new(socket, unparsed.clone(), options.peer.empty_buffer_charge());
+    let socket = WebSocketStream::from_raw_socket(socket, Role::Server, Some(config(options.max_frame_bytes))).await;
+    let (sink, stream) = socket.split();
+    let mut incoming = SocketReader { stream, unparsed };
+    let mut outgoing = SocketWriter {
+        sink,
+        outbox: VecDeque::new(),
+        flushed: true,
+        last_sent: Instant::now(),
+        max_sent_bytes: 0,
+        charge: options.peer.empty_buffer_charge(),
+    };
     let started = Instant::now();
     let TopicKey { tenant, name: topic, non_persistent } = TopicKey::clone(delivery.connection.topic().key());
     let consumer = delivery.connection.consumer_name().to_owned();
@@ -173,6 +204,7 @@ where
     // Create these futures once, or each iteration would take locks that all connections share.
     let mut stopping = pin!(options.stopping.child_token().cancelled_owned());
     let mut unsubscribed = pin!(delivery.connection.unsubscribed().clone().cancelled_owned());
+    let mut evicted = pin!(options.peer.handle().evicted());
     // Browsers cannot send pings, but they answer ours.
     let ping_interval = MAX_PING_INTERVAL.min(options.idle_timeout / 3);
     let mut idle_check = pin!(sleep(ping_interval));
@@ -184,6 +216,10 @@ where
             match delivery.next_frames().await {
                 Ok(frames) => {
                     may_have_more = !frames.is_empty();
+                    if may_have_more {
+                        let bytes: usize = frames.iter().map(String::len).sum();
+                        outgoing.charge.set(bytes.saturating_sub(FREE_BUFFER_BYTES));
+                    }
                     outgoing.outbox.extend(frames.into_iter().map(Message::text));
                 }
                 Err(error) => {
@@ -196,6 +232,10 @@ where
             biased;
             () = &mut stopping => return WebSocketCloseReason::CloseWith(CloseCode::Away, "the gateway is stopping"),
             () = &mut unsubscribed => return WebSocketCloseReason::CloseWith(CloseCode::Normal, "unsubscribed"),
+            // There is no closing handshake, because its frame would wait behind the unread ones.
+            limit = &mut evicted => {
+                return WebSocketCloseReason::ConnectionLost(Error::Io(std::io::Error::other(limit.description())));
+            }
             first = incoming.next() => {
                 let first = match first {
                     Some(Ok(first)) => first,
@@ -341,6 +381,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> SocketWriter<S> {
         self.flushed = false;
         while !self.outbox.is_empty() {
             poll_fn(|context| self.sink.poll_ready_unpin(context)).await?;
+            self.charge.record_progress();
             if let Some(message) = self.outbox.pop_front() {
                 self.max_sent_bytes = self.max_sent_bytes.max(message.len());
                 if message.is_text() {
@@ -351,6 +392,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> SocketWriter<S> {
         }
         self.sink.flush().await?;
         self.flushed = true;
+        self.charge.set(0);
         Ok(())
     }
 }

@@ -6,22 +6,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::dead_and_slow_peers::{MonitoredSocket, ReadRateCheck};
 use crate::access::ClientConnection;
+use crate::access::limits::{ConnectionMemory, ConnectionSlots};
+use crate::access::refusal_history::LoginProtocol;
 use crate::base::telemetry::tls_handshakes_failed;
 
 /// Delay after a failed accept, for example when the process is out of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The limits on a listener's connections.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone)]
 pub struct ConnectionLimits {
-    /// Maximum open connections, including upgraded ones. Further connections wait in the kernel's queue.
+    /// `limits.connections`, which includes upgraded connections.
     pub connections: usize,
+    /// The memory budgets, which all listeners share.
+    pub memory: ConnectionMemory,
     /// Timeout for a request head, from its first byte. The TLS handshake has the same timeout.
     pub head_timeout: Duration,
     /// Minimum rate at which a peer must read its responses. A peer that is slower over
@@ -34,24 +37,20 @@ pub struct ConnectionLimits {
 /// A bound socket that accepts connections up to its limit.
 pub(crate) struct Acceptor {
     listener: TcpListener,
-    /// One permit for each connection that may be open.
-    pub(crate) permits: Arc<Semaphore>,
+    protocol: LoginProtocol,
+    pub(crate) slots: Arc<ConnectionSlots>,
     limits: ConnectionLimits,
 }
 
 impl Acceptor {
-    pub(crate) fn new(listener: TcpListener, limits: ConnectionLimits) -> Self {
-        Self { listener, permits: Arc::new(Semaphore::new(limits.connections)), limits }
+    pub(crate) fn new(listener: TcpListener, protocol: LoginProtocol, limits: ConnectionLimits) -> Self {
+        Self { listener, protocol, slots: ConnectionSlots::new(limits.connections), limits }
     }
 
-    /// Waits for a free permit, then for the next connection.
+    /// Waits for the next connection, then for its slot. Further connections wait in the kernel's queue meanwhile.
     pub(crate) async fn next(&self) -> (MonitoredSocket, ClientConnection) {
         loop {
-            let accepted = async {
-                let permit = self.permits.clone().acquire_owned().await.map_err(io::Error::other)?;
-                Ok::<_, io::Error>((self.listener.accept().await?, permit))
-            };
-            let ((stream, address), permit) = match accepted.await {
+            let (stream, address) = match self.listener.accept().await {
                 Ok(accepted) => accepted,
                 Err(error) => {
                     tracing::warn!(%error, "failed to accept a connection");
@@ -59,9 +58,12 @@ impl Acceptor {
                     continue;
                 }
             };
+            let memory = self.limits.memory.clone();
+            let peer = ClientConnection::accepted(address.ip(), self.protocol, self.slots.clone(), memory);
+            let slot = self.slots.acquire(peer.handle()).await;
             let read_rate = ReadRateCheck::new(self.limits.min_response_bytes_per_second, self.limits.head_timeout);
-            match MonitoredSocket::new(stream, self.limits.dead_peer_timeout, read_rate, permit) {
-                Ok(socket) => return (socket, ClientConnection::new(address.ip())),
+            match MonitoredSocket::new(stream, self.limits.dead_peer_timeout, read_rate, slot) {
+                Ok(socket) => return (socket, peer),
                 Err(error) => tracing::debug!(%error, "a connection closed before it was set up"),
             }
         }

@@ -9,7 +9,8 @@ use hyper::{HeaderMap, Method};
 
 use super::problem::{Problem, ProblemKind};
 use super::shared_state::HandlerState;
-use crate::access::{AuthError, ClientConnection, LoginTokens, PasswordVersion, Principal, Role, Roles};
+use crate::access::limits::ConnectionOwner;
+use crate::access::{AuthError, ClientConnection, LoginTokens, PasswordVersion, Principal, Role, Roles, decode_basic};
 use crate::base::config::Config;
 use crate::base::message::Tenant;
 
@@ -62,9 +63,16 @@ impl<S: HandlerState> FromRequestParts<S> for Caller {
             None => app.auth.verify_basic(header, peer).await,
         };
         match &verified {
-            Ok(_) => {}
+            Ok(Principal { tenant, user, .. }) => {
+                // Over the limit, the request is still served, and the listener then closes the connection.
+                peer.log_in(|| ConnectionOwner::User(tenant.clone(), user.clone()), false);
+                app.refused_logins.record_login(peer, Some((tenant.as_str(), user)), "");
+            }
             Err(error) if error.is_wrong_credentials() => {
-                app.refused_logins.count_and_delay(peer, error.reason()).await;
+                let user = header
+                    .and_then(decode_basic)
+                    .map(|(login, password)| app.refused_logins.claimed_user(peer, &login, password.as_bytes()));
+                app.refused_logins.count_user_and_delay(peer, error.reason(), user.unwrap_or_default()).await;
             }
             Err(error) => app.refused_logins.count(peer, error.reason()),
         }

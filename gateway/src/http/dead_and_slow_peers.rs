@@ -13,9 +13,9 @@ use std::time::Duration;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, Sleep, sleep};
 
+use crate::access::limits::ConnectionSlot;
 use crate::base::telemetry::responses_lost;
 
 /// Limits the unsent bytes that the kernel queues per connection, so that an urgent frame (the reply to a consumer's
@@ -31,7 +31,7 @@ pub(crate) struct MonitoredSocket {
     read_rate: ReadRateCheck,
     upgraded: Arc<AtomicBool>,
     /// Released when the socket closes, even after an upgrade.
-    _permit: OwnedSemaphorePermit,
+    _slot: ConnectionSlot,
 }
 
 /// Detects a dead peer by sampling the connection six times per dead-peer timeout.
@@ -64,13 +64,13 @@ struct PeerActivity {
 }
 
 impl MonitoredSocket {
-    /// Monitors `stream`, and holds `permit` while it is open. I/O fails if the peer does not respond on TCP for
+    /// Monitors `stream`, and holds `slot` while it is open. I/O fails if the peer does not respond on TCP for
     /// `dead_peer_timeout`, or fails the `read_rate` check.
     pub(super) fn new(
         stream: TcpStream,
         dead_peer_timeout: Duration,
         read_rate: ReadRateCheck,
-        permit: OwnedSemaphorePermit,
+        slot: ConnectionSlot,
     ) -> io::Result<Self> {
         stream.set_nodelay(true)?;
         let socket = SockRef::from(&stream);
@@ -88,7 +88,7 @@ impl MonitoredSocket {
             timer: Box::pin(sleep(interval)),
             is_suspect: false,
         };
-        Ok(Self { stream, liveness, read_rate, upgraded: Arc::default(), _permit: permit })
+        Ok(Self { stream, liveness, read_rate, upgraded: Arc::default(), _slot: slot })
     }
 
     /// The flag to set when the connection becomes a WebSocket. Its idle timeout then replaces the read rate check.
@@ -234,13 +234,11 @@ impl AsyncWrite for MonitoredSocket {
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
-    use std::sync::Arc;
-
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
-    use tokio::sync::Semaphore;
 
     use super::*;
+    use crate::access::limits::{ConnectionHandle, ConnectionSlots};
 
     async fn pair(dead_peer_timeout: Duration) -> (MonitoredSocket, TcpStream) {
         pair_with_period(dead_peer_timeout, Duration::from_secs(30)).await
@@ -249,10 +247,9 @@ mod tests {
     async fn pair_with_period(dead_peer_timeout: Duration, period: Duration) -> (MonitoredSocket, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (connected, accepted) = tokio::join!(TcpStream::connect(listener.local_addr().unwrap()), listener.accept());
-        let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
+        let slot = ConnectionSlots::new(1).acquire(&ConnectionHandle::new([127, 0, 0, 1].into())).await;
         (
-            MonitoredSocket::new(accepted.unwrap().0, dead_peer_timeout, ReadRateCheck::new(1, period), permit)
-                .unwrap(),
+            MonitoredSocket::new(accepted.unwrap().0, dead_peer_timeout, ReadRateCheck::new(1, period), slot).unwrap(),
             connected.unwrap(),
         )
     }

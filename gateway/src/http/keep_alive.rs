@@ -13,9 +13,10 @@ use std::time::Duration;
 
 use hyper::rt::{self, Timer};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, Sleep, sleep};
 use tokio_util::sync::CancellationToken;
+
+use crate::access::limits::{BufferCharge, ConnectionSlots};
 
 /// How long a connection stays open without a request. Common client pools close theirs earlier: Go's and Rust's after
 /// 90 s, `OkHttp`'s after 5 min.
@@ -23,6 +24,11 @@ pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 /// How long a client may keep sending after the last response before its connection is closed.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Size of a connection's read buffer. A request head that does not fit gets 431.
+pub(super) const MAX_HEAD_BYTES: usize = 64 << 10;
+/// A longer request head counts against the budget for connection buffers.
+const FREE_HEAD_BYTES: usize = 16 << 10;
 
 /// Marks a response that streams until the client disconnects. Its connection cannot serve another request and must be
 /// closed afterwards.
@@ -68,8 +74,8 @@ impl Future for NoopTimer {
 pub(super) struct KeepAliveOptions {
     /// Timeout for a request head from its first byte, and for the first request of a connection.
     pub(super) head_timeout: Duration,
-    /// The listener's connection permits. If none is free, idle connections are closed after `head_timeout`.
-    pub(super) connection_permits: Arc<Semaphore>,
+    /// The listener's slots. If it is full, idle connections are closed after `head_timeout`.
+    pub(super) slots: Arc<ConnectionSlots>,
     /// Set once the connection is a WebSocket, which has its own timeouts.
     pub(super) upgraded: Arc<AtomicBool>,
     /// Cancelled when the gateway stops.
@@ -87,6 +93,11 @@ pub(super) struct KeepAliveStream<S> {
     /// How long to drain the rest of a request after closing the sending half.
     linger: Duration,
     is_half_closed: bool,
+    /// The bytes of the current request head so far.
+    head_bytes: usize,
+    /// hyper keeps a grown buffer, so the charge follows the longest unfinished head.
+    max_head_bytes: usize,
+    head_charge: BufferCharge,
     options: KeepAliveOptions,
 }
 
@@ -102,7 +113,7 @@ enum WaitingFor {
 }
 
 impl<S> KeepAliveStream<S> {
-    pub(super) fn new(stream: S, phase: RequestPhase, options: KeepAliveOptions) -> Self {
+    pub(super) fn new(stream: S, phase: RequestPhase, head_charge: BufferCharge, options: KeepAliveOptions) -> Self {
         let timer = Box::pin(sleep(options.head_timeout));
         Self {
             stream,
@@ -112,6 +123,9 @@ impl<S> KeepAliveStream<S> {
             timer,
             linger: LINGER_TIMEOUT,
             is_half_closed: false,
+            head_bytes: 0,
+            max_head_bytes: 0,
+            head_charge,
             options,
         }
     }
@@ -121,6 +135,8 @@ impl<S> KeepAliveStream<S> {
         let phase = self.phase.0.load(Ordering::Relaxed);
         if phase != self.seen_phase {
             self.seen_phase = phase;
+            self.head_bytes = 0;
+            self.head_charge.record_progress();
             self.waiting = WaitingFor::Nothing;
         }
         phase % 2 == 1 || self.options.upgraded.load(Ordering::Relaxed)
@@ -150,7 +166,7 @@ impl<S> KeepAliveStream<S> {
                     "timed out waiting for the request head",
                 )));
             };
-            if since.elapsed() >= IDLE_TIMEOUT || self.options.connection_permits.available_permits() == 0 {
+            if since.elapsed() >= IDLE_TIMEOUT || self.options.slots.is_full() {
                 return Poll::Ready(Ok(()));
             }
             self.timer.as_mut().reset(now() + self.options.head_timeout);
@@ -167,11 +183,15 @@ impl<S: AsyncRead + Unpin> AsyncRead for KeepAliveStream<S> {
             return read;
         }
         if read.is_pending() {
+            // The head is unfinished, so the bytes so far include no body.
+            this.max_head_bytes = this.max_head_bytes.max(this.head_bytes.min(MAX_HEAD_BYTES));
+            this.head_charge.set(this.max_head_bytes.saturating_sub(FREE_HEAD_BYTES));
             let result = ready!(this.poll_timeout(context));
             // The client has already timed out, so do not linger.
             this.linger = Duration::ZERO;
             return Poll::Ready(result);
         }
+        this.head_bytes += buffer.filled().len() - filled_before;
         if buffer.filled().len() > filled_before && !matches!(this.waiting, WaitingFor::Head { .. }) {
             this.waiting = WaitingFor::Head { is_timer_set: false };
         }

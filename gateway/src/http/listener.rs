@@ -10,6 +10,7 @@ use std::time::Duration;
 use axum::response::Response;
 use futures_util::FutureExt as _;
 use hyper::body::{Body as _, Incoming};
+use hyper::header::{CONNECTION, HeaderValue};
 use hyper::http::uri::Scheme;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
@@ -22,16 +23,17 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::accept::{self, Acceptor, ConnectionLimits, handshake};
-use super::keep_alive::{EndlessResponse, IDLE_TIMEOUT, KeepAliveOptions, KeepAliveStream, NoopTimer, RequestPhase};
+use super::keep_alive::{
+    EndlessResponse, IDLE_TIMEOUT, KeepAliveOptions, KeepAliveStream, MAX_HEAD_BYTES, NoopTimer, RequestPhase,
+};
 use super::method_override::apply_method_override;
 use super::path_normalization::drop_empty_segments;
 use super::response_budget::ResponseBudget;
 use super::router_bypass::HttpHandlers;
 use crate::access::ClientConnection;
+use crate::access::refusal_history::LoginProtocol;
 use crate::base::telemetry::{ConnectionGuard, counters};
 
-/// Size of a connection's read buffer. A request head that does not fit gets 431.
-const MAX_HEAD_BYTES: usize = 64 << 10;
 /// How long requests may take to finish when the gateway stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -85,16 +87,17 @@ impl HttpListener {
             }
         });
         let connections = TaskTracker::new();
-        let acceptor = Acceptor::new(self.listener, limits);
+        let head_timeout = limits.head_timeout;
+        let acceptor = Acceptor::new(self.listener, LoginProtocol::Http, limits);
         loop {
             let (socket, peer) = tokio::select! {
                 () = stop.cancelled() => break,
                 accepted = acceptor.next() => accepted,
             };
-            let (service, tls, permits) = (service.clone(), self.tls.clone(), acceptor.permits.clone());
+            let (service, tls) = (service.clone(), self.tls.clone());
             let options = KeepAliveOptions {
-                head_timeout: limits.head_timeout,
-                connection_permits: permits,
+                head_timeout,
+                slots: acceptor.slots.clone(),
                 upgraded: socket.upgraded_flag(),
                 stop: stop.child_token(),
             };
@@ -104,9 +107,12 @@ impl HttpListener {
                 match tls {
                     None => serve_connection(socket, peer, service, options).await,
                     Some(tls) => {
-                        let handshake_result =
-                            options.stop.run_until_cancelled(handshake(&tls, socket, limits.head_timeout)).await;
-                        if let Some(Ok(stream)) = handshake_result {
+                        let handshake_result = tokio::select! {
+                            result = handshake(&tls, socket, head_timeout) => result,
+                            () = options.stop.cancelled() => return,
+                            _ = peer.handle().evicted() => return,
+                        };
+                        if let Ok(stream) = handshake_result {
                             serve_connection(stream, peer, service, options).await;
                         }
                     }
@@ -130,16 +136,22 @@ where
     let (phase, upgraded, stop) = (RequestPhase::default(), options.upgraded.clone(), options.stop.clone());
     let mut server = http1::Builder::new();
     server.timer(NoopTimer).header_read_timeout(IDLE_TIMEOUT).max_buf_size(MAX_HEAD_BYTES);
-    let stream = KeepAliveStream::new(stream, phase.clone(), options);
+    let stream = KeepAliveStream::new(stream, phase.clone(), peer.empty_buffer_charge(), options);
+    let handle = peer.handle().clone();
     let close_guard = peer.close_on_drop();
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(peer.clone());
         phase.toggle();
-        let phase = phase.clone();
-        service.call(request).inspect(move |response| {
-            if !response.as_ref().is_ok_and(|response| response.extensions().get::<EndlessResponse>().is_some()) {
+        let (phase, peer) = (phase.clone(), peer.clone());
+        service.call(request).map(move |Ok(mut response)| {
+            if response.extensions().get::<EndlessResponse>().is_none() {
                 phase.toggle();
             }
+            // The request was served from the listener's reserve, which must become free for the next client.
+            if peer.is_over_limit() && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            }
+            Ok::<_, Infallible>(response)
         })
     });
     // Responses are short, so copying them into one buffer is cheaper than a vectored write.
@@ -147,6 +159,7 @@ where
     let mut connection = pin!(server.serve_connection(TokioIo::new(stream), service).with_upgrades());
     let result = tokio::select! {
         result = connection.as_mut() => result,
+        _ = handle.evicted() => return,
         () = stop.cancelled() => {
             connection.as_mut().graceful_shutdown();
             connection.await

@@ -35,7 +35,7 @@ pub struct SharedState {
     pub auth: Authenticator,
     /// Issues and verifies the tokens that devices use for the REST API.
     pub login_tokens: LoginTokens,
-    /// Counts and delays refused logins.
+    /// Records and delays refused logins.
     pub refused_logins: RefusedLogins,
     /// Read connections to the operational store.
     pub store: SqlitePool,

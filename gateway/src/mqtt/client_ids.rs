@@ -31,12 +31,17 @@ pub struct ClientIdLease {
 }
 
 impl ClientIds {
+    /// Whether a connection holds `id`.
+    pub(super) fn is_held(&self, id: &str) -> bool {
+        self.0.lock().contains_key(id)
+    }
+
     /// Acquires `id`, first disconnecting its current holder. The caller must prefix `id` with its scope, such as the
     /// tenant.
     ///
     /// # Errors
     /// Fails if the current holder does not release the id in time.
-    pub async fn acquire(&self, id: &str) -> Result<ClientIdLease, Reason> {
+    pub(super) async fn acquire(&self, id: &str) -> Result<ClientIdLease, Reason> {
         let acquire = async {
             loop {
                 let signals = {

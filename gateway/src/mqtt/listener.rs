@@ -9,7 +9,8 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use super::MqttServer;
-use super::refusal_log::log_refusal;
+use super::refusal_log::report_failed_handshake;
+use crate::access::refusal_history::{LoginFailure, LoginProtocol};
 use crate::base::client_certificates::rejection_reason;
 use crate::base::common_name::common_name;
 use crate::http::accept::{self, Acceptor, ConnectionLimits};
@@ -34,7 +35,8 @@ impl MqttListener {
 
     /// Passes accepted connections to `server` until `stop` is cancelled.
     pub async fn serve(self, server: MqttServer, limits: ConnectionLimits, stop: CancellationToken) {
-        let acceptor = Acceptor::new(self.listener, limits);
+        let handshake_timeout = limits.head_timeout;
+        let acceptor = Acceptor::new(self.listener, LoginProtocol::Mqtt, limits);
         while let Some((socket, peer)) = stop.run_until_cancelled(acceptor.next()).await {
             // Mark the socket as long-lived. A consumer may take a long time over one message, so only the MQTT
             // keep-alive limits idleness.
@@ -44,7 +46,9 @@ impl MqttListener {
                 Some(tls) => {
                     let server = server.clone();
                     tokio::spawn(async move {
-                        match accept::handshake(&tls, socket, limits.head_timeout).await {
+                        let handshake = accept::handshake(&tls, socket, handshake_timeout);
+                        let Some(result) = peer.handle().until_evicted(handshake).await else { return };
+                        match result {
                             Ok(stream) => {
                                 let peer_certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
                                 let certificate_name = peer_certificate
@@ -52,8 +56,8 @@ impl MqttListener {
                                 server.spawn_connection(stream, peer, certificate_name);
                             }
                             Err(error) => {
-                                if let Some(reason) = describe_handshake_failure(&error) {
-                                    log_refusal("", &peer, &reason);
+                                if let Some((failure, reason)) = describe_handshake_failure(&error) {
+                                    report_failed_handshake(server.refused_logins(), &peer, failure, &reason);
                                 }
                             }
                         }
@@ -65,11 +69,11 @@ impl MqttListener {
 }
 
 /// Describes a failed TLS handshake. Returns `None` if the peer just disconnected or sent nothing, as health checks do.
-fn describe_handshake_failure(error: &io::Error) -> Option<String> {
+fn describe_handshake_failure(error: &io::Error) -> Option<(LoginFailure, String)> {
     if let Some(reason) = rejection_reason(error) {
-        return Some(format!("the client's certificate is not accepted: {reason}"));
+        return Some((LoginFailure::Certificate, format!("the client's certificate is not accepted: {reason}")));
     }
-    Some(match error.get_ref()?.downcast_ref::<rustls::Error>()? {
+    let reason = match error.get_ref()?.downcast_ref::<rustls::Error>()? {
         rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType) => {
             "the client does not use TLS, which this port requires".to_owned()
         }
@@ -77,5 +81,6 @@ fn describe_handshake_failure(error: &io::Error) -> Option<String> {
             format!("the client aborted the TLS handshake ({alert:?}); check that it trusts the gateway's certificate")
         }
         other => format!("the TLS handshake failed: {other}"),
-    })
+    };
+    Some((LoginFailure::Protocol, reason))
 }

@@ -13,6 +13,8 @@ use super::connection;
 use super::session::{MqttLogin, OpenedSession, SessionFactory};
 use crate::access::ClientConnection;
 use crate::base::telemetry::ConnectionGuard;
+use crate::http::refused_logins::RefusedLogins;
+use crate::http::shared_state::SharedState;
 
 /// How long connections may take to end when the gateway stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -20,7 +22,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 /// The limits that apply to the clients of all protocol families.
 #[derive(Clone, Copy)]
 pub struct ServerLimits {
-    /// Clients must send CONNECT within this time.
+    /// Clients must send CONNECT within this time, and may not pause for longer in a large packet.
     pub connect_timeout: Duration,
     /// `mqtt.keep_alive_seconds`
     pub max_keep_alive_seconds: u16,
@@ -33,6 +35,7 @@ pub struct ServerLimits {
 pub struct MqttServer(Arc<Inner>);
 
 struct Inner {
+    shared: Arc<SharedState>,
     session_factories: Vec<Box<dyn SessionFactory>>,
     client_ids: ClientIds,
     limits: ServerLimits,
@@ -43,9 +46,13 @@ struct Inner {
 impl MqttServer {
     /// Creates a server with one session factory per protocol family.
     #[must_use]
-    pub fn new(session_factories: Vec<Box<dyn SessionFactory>>, limits: ServerLimits) -> Self {
+    pub fn new(
+        shared: Arc<SharedState>,
+        session_factories: Vec<Box<dyn SessionFactory>>,
+        limits: ServerLimits,
+    ) -> Self {
         let (client_ids, stopping, connections) = (ClientIds::default(), CancellationToken::new(), TaskTracker::new());
-        Self(Arc::new(Inner { session_factories, client_ids, limits, stopping, connections }))
+        Self(Arc::new(Inner { shared, session_factories, client_ids, limits, stopping, connections }))
     }
 
     /// Serves a connection in a new task. See [`MqttLogin`] for `certificate_name`.
@@ -76,6 +83,10 @@ impl MqttServer {
             }
         };
         Err(Reason::new(ReasonCode::BadUserNameOrPassword, reason))
+    }
+
+    pub(super) fn refused_logins(&self) -> &RefusedLogins {
+        &self.0.shared.refused_logins
     }
 
     pub(super) fn limits(&self) -> ServerLimits {

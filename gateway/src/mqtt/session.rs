@@ -13,6 +13,8 @@ use super::codec::{
 };
 use super::message::MessageDelivery;
 use crate::access::ClientConnection;
+use crate::access::limits::{ConnectionLimit, ConnectionOwner};
+use crate::http::refused_logins::{ClaimedUser, RefusedLogins};
 
 /// The identity and credentials that a client presents when it connects.
 pub struct MqttLogin {
@@ -45,6 +47,30 @@ impl MqttLogin {
     pub fn token(&self) -> Option<&str> {
         let password = str::from_utf8(self.password.as_deref()?).ok()?;
         Some(password.trim_matches(|char: char| char.is_ascii_whitespace() || char == '\0'))
+    }
+
+    /// The client id in the CONNECT, which can be empty.
+    pub(super) fn sent_client_id(&self) -> &str {
+        if self.has_client_id { &self.client_id } else { "" }
+    }
+
+    /// The user that the client claims to be, for the report of a refusal.
+    pub(crate) fn claimed_user(&self, refused_logins: &RefusedLogins) -> ClaimedUser {
+        let Some(user) = &self.user else { return ClaimedUser::default() };
+        refused_logins.claimed_user(&self.peer, user, self.password.as_deref().unwrap_or_default())
+    }
+
+    /// Counts the connection against its authenticated `owner`, and acquires `id` as [`ClientIds::acquire`] does.
+    pub(crate) async fn admit(
+        &self,
+        owner: ConnectionOwner,
+        client_ids: &ClientIds,
+        id: &str,
+    ) -> Result<ClientIdLease, Reason> {
+        if !self.peer.log_in(|| owner, client_ids.is_held(id)) {
+            return Err(Reason::new(ReasonCode::QuotaExceeded, ConnectionLimit::Connections.description()));
+        }
+        client_ids.acquire(id).await
     }
 }
 
@@ -86,6 +112,19 @@ pub struct OutgoingPublication {
     pub needs_ack: bool,
     /// The identifier of the subscription, if the client set one.
     pub subscription_id: Option<u32>,
+}
+
+/// The number of further QoS 1 and 2 messages of each kind that the client accepts. Both draw on its receive maximum.
+#[derive(Clone, Copy)]
+pub struct SendQuota {
+    /// For [`SessionEvent::Message`]s.
+    pub messages: usize,
+    /// For [`SessionEvent::Delivery`]s.
+    pub deliveries: usize,
+}
+
+impl SendQuota {
+    pub(super) const NONE: Self = Self { messages: 0, deliveries: 0 };
 }
 
 /// Identifies an outgoing message to its session.
@@ -240,8 +279,14 @@ pub trait Session: Send {
         0
     }
 
+    /// Whether the client can receive both messages and deliveries, which must then leave some of its receive maximum to
+    /// each other. It is called after the subscriptions have changed.
+    fn shares_send_quota(&self) -> bool {
+        false
+    }
+
     /// Waits until [`Session::take_events`] may have events for this `send_quota`. Cancel safe.
-    fn ready(&mut self, send_quota: usize) -> BoxFuture<'_, ()>;
+    fn ready(&mut self, send_quota: SendQuota) -> BoxFuture<'_, ()>;
 
     /// Waits until the connection must close. It is polled instead of [`Session::ready`] while the client accepts no
     /// more data. Cancel safe.
@@ -251,9 +296,9 @@ pub trait Session: Send {
 
     /// Returns the events since the last call. The future is always polled to completion.
     ///
-    /// `send_quota` is the number of further QoS 1 and 2 messages that the client accepts. Deliveries must not exceed
-    /// it. The connection queues other messages that exceed it, so the session should stop producing them at 0.
-    fn take_events(&mut self, send_quota: usize) -> BoxFuture<'_, Vec<SessionEvent>>;
+    /// Deliveries must not exceed their quota, less the messages that are returned with them. The connection queues
+    /// messages that exceed theirs, so the session should stop producing them at 0.
+    fn take_events(&mut self, send_quota: SendQuota) -> BoxFuture<'_, Vec<SessionEvent>>;
 }
 
 /// The reason for ending the connection of a user whose login is no longer valid.

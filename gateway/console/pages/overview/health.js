@@ -13,6 +13,8 @@ import { badge, card, linkButton } from "../../lib/ui.js";
 /** @type {Record<string, [title: string, action?: string, address?: string]>} */
 const PARTS = {
   gateway: ["Gateway"],
+  logins: ["Logins"],
+  connections: ["Connections", "Open the clients", "#/explorer/clients"],
   publications: ["MQTT publications", "Open the clients", "#/explorer/clients"],
   mqtt: ["MQTT broker", "Open the clients", "#/explorer/clients"],
   inputs: ["Inputs", "Open the inputs", "#/inputs"],
@@ -31,8 +33,10 @@ const PARTS = {
  */
 const ADVICE = {
   "gateway unready": "Check the gateway's disk and its log.",
+  "logins refused": "Correct the client's login, or add its user.",
   "publications refused": "Correct the client's topic, payload or permissions.",
-  "inputs held": "Correct the decoder in the workbench, which releases the messages, or discard them.",
+  "inputs held": "Look at the messages. Discard damaged ones, or change the input if it should read them.",
+  "inputs behind": "Find the device that sends too much, or make the decoder faster.",
   "inputs failing": "Check the input's source, and the disk.",
   "topics filling": "Start the consumer that is behind, remove it, or raise the quota.",
   "topics held": "Correct the subscription's plugin in the workbench, which releases the messages.",

@@ -37,6 +37,8 @@ const ORIGINS = {
     address: () => "#/explorer/clients",
     reasons: {
       queue_full: "A session's queue was full",
+      all_queues_full: "All queues together were too large",
+      memory_full: "The broker's memory was full",
       queue_age: "They waited too long",
       message_expired: "Their expiry interval passed",
       session_ended: "The session ended",

@@ -8,7 +8,12 @@
  */
 /** @typedef {{count: number, rate: number}} Counter */
 /** @typedef {{part: string, state: string, about: string}} Check */
-/** @typedef {{isWell: boolean, parts: Check[]}} Health */
+/**
+ * @typedef {{protocol: string, tenant: string | null, reason: string, about: string, count: number, ageSeconds: number,
+ *   isProblem: boolean, hasLoggedIn: boolean, user?: string | null, address?: string,
+ *   clientId?: string | null}} RefusedLogin
+ */
+/** @typedef {{isWell: boolean, parts: Check[], refusedLogins: RefusedLogin[]}} Health */
 /** @typedef {Record<"critical" | "major" | "minor" | "warning", number>} Alarms */
 /**
  * @typedef {{name: string, source: string, topic: string, decoder: string, state: string, received: number,

@@ -396,24 +396,29 @@ struct Credentials {
     password: String,
 }
 
+/// Returns the login and the password in the value of an `Authorization: Basic` header.
+pub(crate) fn decode_basic(header: &[u8]) -> Option<(String, String)> {
+    let space = header.iter().position(|byte| *byte == b' ')?;
+    let (scheme, encoded) = header.split_at(space);
+    if !scheme.eq_ignore_ascii_case(b"basic") {
+        return None;
+    }
+    let decoded = BASE64.decode(encoded.trim_ascii()).ok()?;
+    // Python's `requests`, and thus c8y_api, sends Latin-1, while curl sends UTF-8. RFC 7617, section 2, allows both.
+    let text =
+        String::from_utf8(decoded).unwrap_or_else(|latin_1| latin_1.into_bytes().into_iter().map(char::from).collect());
+    let (login, password) = text.split_once(':')?;
+    Some((login.to_owned(), password.to_owned()))
+}
+
 impl Credentials {
     fn parse(header: &[u8]) -> Option<Self> {
-        let space = header.iter().position(|byte| *byte == b' ')?;
-        let (scheme, encoded) = header.split_at(space);
-        if !scheme.eq_ignore_ascii_case(b"basic") {
-            return None;
-        }
-        let decoded = BASE64.decode(encoded.trim_ascii()).ok()?;
-        // Python's `requests`, and thus c8y_api, sends Latin-1, while curl sends UTF-8. RFC 7617, section 2, allows
-        // both.
-        let text = String::from_utf8(decoded)
-            .unwrap_or_else(|latin_1| latin_1.into_bytes().into_iter().map(char::from).collect());
-        let (name, password) = text.split_once(':')?;
-        let (tenant, user) = name.split_once('/').unwrap_or((DEFAULT_TENANT, name));
+        let (name, password) = decode_basic(header)?;
+        let (tenant, user) = name.split_once('/').unwrap_or((DEFAULT_TENANT, &name));
         if tenant.is_empty() || user.is_empty() || password.is_empty() || password.len() > MAX_PASSWORD_BYTES {
             return None;
         }
-        Some(Self { tenant: tenant.into(), user: user.into(), password: password.into() })
+        Some(Self { tenant: tenant.into(), user: user.into(), password })
     }
 
     fn verify(self, user: Option<&UserRecord>) -> AuthOutcome {

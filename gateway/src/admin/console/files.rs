@@ -75,6 +75,7 @@ embedded! {
     "pages/overview/edges.js",
     "pages/overview/guide.js",
     "pages/overview/health.js",
+    "pages/overview/logins.js",
     "pages/overview/losses.js",
     "pages/overview/patch.js",
     "pages/overview/totals.js",

@@ -9,12 +9,14 @@ use axum::extract::State;
 use axum::response::Response;
 use serde_json::{Value, json};
 
+use super::connection_checks::{RecentRefusals, check_connections};
 use super::identity_checks::check_identities;
 use super::input_checks::check_inputs;
 use super::kafka_checks::check_kafka;
 use super::mqtt_checks::{check_anonymous_user, check_broker};
 use super::output_checks::{ENDPOINT_STATES, check_output, summarize_outputs};
 use super::storage_checks::check_storage;
+use crate::access::limits::offenders;
 use crate::access::{Principal, Role};
 use crate::admin::endpoint_health::{EndpointHealth, FailingEndpoint, without_response_body};
 use crate::admin::metrics::system_time;
@@ -25,6 +27,7 @@ use crate::base::config::{Config, FullStorePolicy};
 use crate::base::message::Tenant;
 use crate::base::telemetry::{RefusalReason, RefusalSummary, objects_evicted, refusal_summaries};
 use crate::base::timestamps::{self, format_duration};
+use crate::broker::TenantStatistics;
 use crate::cumulocity::error::ApiError;
 use crate::dsh::live::LatestUsage;
 use crate::engine::backlog::{ConsumerStatistics, OnFull, TopicKey, TopicStatistics};
@@ -101,11 +104,18 @@ pub(in crate::admin) fn report(
     topics: &[TopicStatistics],
     endpoints: &EndpointHealth,
 ) -> Value {
-    let lines = collect_status(app, principal, usage, topics, endpoints);
+    let broker_stats = app.broker.statistics();
+    let has_mqtt_clients = |tenant: &str| {
+        broker_stats.iter().any(|statistics| statistics.tenant.as_str() == tenant && statistics.clients > 0)
+    };
+    let history = app.refused_logins.history();
+    let logins = RecentRefusals::new(history, principal, sees_all_tenants(principal), has_mqtt_clients, Instant::now());
+    let lines = collect_status(app, principal, usage, topics, endpoints, broker_stats, &logins);
     let render = |line: &StatusLine| json!({"part": line.section, "state": line.state, "about": line.description});
     json!({
         "isWell": lines.iter().all(|line| line.state == OK),
         "parts": lines.iter().map(render).collect::<Value>(),
+        "refusedLogins": logins.render(),
     })
 }
 
@@ -115,15 +125,21 @@ fn collect_status(
     usage: Option<StoreUsage>,
     topic_stats: &[TopicStatistics],
     endpoints: &EndpointHealth,
+    mut broker_stats: Vec<TenantStatistics>,
+    logins: &RecentRefusals<'_>,
 ) -> Vec<StatusLine> {
     let (own_tenant, sees_all_tenants) = (&principal.tenant, sees_all_tenants(principal));
     let tenant_filter = (!sees_all_tenants).then_some(own_tenant);
     let names = DisplayNames { own_tenant, subscriptions: &endpoints.subscriptions };
     let mut lines = section_lines("gateway", check_gateway(app, sees_all_tenants));
+    lines.extend(section_lines("logins", logins.check()));
+    lines.extend(section_lines(
+        "connections",
+        check_connections(&offenders(), principal, sees_all_tenants, Instant::now()),
+    ));
     let mut refusals = refusal_summaries();
     refusals.retain(|summary| sees_all_tenants || summary.tenant.as_ref() == Some(own_tenant));
     lines.extend(section_lines("publications", check_publications(refusals, principal, &names, Instant::now())));
-    let mut broker_stats = app.broker.statistics();
     broker_stats.retain(|statistics| sees_all_tenants || statistics.tenant == *own_tenant);
     let (summary, mut problems) = check_broker(&broker_stats, &app.config.mqtt, principal, Instant::now());
     problems.extend(check_anonymous_user(&app.config.mqtt, &app.auth, tenant_filter));

@@ -4,6 +4,7 @@
 //! writes, and with thousands of topics.
 
 mod checks;
+mod connection_checks;
 mod identity_checks;
 mod input_checks;
 mod kafka_checks;

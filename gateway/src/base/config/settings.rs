@@ -212,7 +212,7 @@ pub struct LimitsConfig {
     pub json_nodes: usize,
     /// Maximum number of objects in a bulk request, or in a hierarchy that one request deletes (422 if exceeded).
     pub bulk_count: usize,
-    /// Maximum open connections per listener. Further connections wait in the kernel's queue until one closes.
+    /// Maximum logged-in connections per listener. An eighth more may be open while they log in.
     pub connections: usize,
     /// Maximum managed objects per tenant (422 if exceeded).
     pub objects_per_tenant: usize,
@@ -248,7 +248,7 @@ pub struct LimitsConfig {
     /// Timeout for receiving the request headers (the connection is closed), and separately for the body (408).
     pub request_seconds: u64,
     /// Memory budget for responses larger than 64 KiB that clients have not read yet. A response that does not fit is
-    /// replaced by 503.
+    /// replaced by 503. A second budget of this size covers unread messages and other connection buffers.
     pub unsent_bytes: usize,
     /// Minimum rate at which a client must read a response. A client that is slower over `request_seconds` is
     /// disconnected.

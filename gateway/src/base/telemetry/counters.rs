@@ -35,6 +35,7 @@ const COMMIT_FAILURE_REASONS: [&str; 4] = ["full", "unwritable", "locked", "fail
 const PUSH_OUTCOMES: [&str; 6] = ["delivered", "refused", "unavailable", "timeout", "unreachable", "forbidden"];
 const LOST_RESPONSE_REASONS: [&str; 2] = ["no_room", "slow"];
 const INVALID_RECORD_REASONS: [&str; 5] = ["key", "data", "anonymous", "foreign", "topic"];
+const CONNECTION_LIMITS: [&str; 4] = ["connections", "packet_memory", "buffer_memory", "stalled_packet"];
 const CONNECTION_KINDS: [&str; 4] = ["http", "https", "mqtt", "websocket"];
 
 // The status and the overview show these values, and the recorder's counters cannot be read back.
@@ -134,6 +135,7 @@ pub(super) fn register() {
     register_at_zero(acknowledgements_ignored, &IGNORED_ACK_REASONS);
     register_at_zero(messages_dropped, &DROP_REASONS);
     register_at_zero(logins_refused, &LOGIN_REFUSAL_REASONS);
+    register_at_zero(connections_limited, &CONNECTION_LIMITS);
     register_at_zero(requests_refused, &REQUEST_REFUSAL_REASONS);
     register_at_zero(commits_failed, &COMMIT_FAILURE_REASONS);
     register_at_zero(push_requests, &PUSH_OUTCOMES);
@@ -169,6 +171,11 @@ pub(crate) fn messages_dropped(reason: &'static str) -> Counter {
 
 pub(crate) fn logins_refused(reason: &'static str) -> Counter {
     counter!("tidegate_logins_refused_total", "reason" => reason)
+}
+
+/// Connections that were closed or refused at a limit on all connections together.
+pub(crate) fn connections_limited(reason: &'static str) -> Counter {
+    counter!("tidegate_connections_limited_total", "reason" => reason)
 }
 
 /// Producers' requests that were refused, by reason.

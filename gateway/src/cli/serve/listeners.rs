@@ -155,12 +155,12 @@ impl Listeners {
         ));
         let serve = async |listener: Option<HttpListener>| {
             if let Some(listener) = listener {
-                listener.serve(handlers.clone(), limits, response_budget.clone(), stop.clone()).await;
+                listener.serve(handlers.clone(), limits.clone(), response_budget.clone(), stop.clone()).await;
             }
         };
         let serve_mqtt = async |listener: Option<MqttListener>| {
             if let Some(listener) = listener {
-                listener.serve(mqtt.clone(), limits, stop.clone()).await;
+                listener.serve(mqtt.clone(), limits.clone(), stop.clone()).await;
             }
         };
         tokio::join!(serve(self.http), serve(self.https), serve_mqtt(self.mqtt), serve_mqtt(self.mqtts));

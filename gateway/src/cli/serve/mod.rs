@@ -19,6 +19,7 @@ use self::first_start::{print_banner, store_admin, write_login_file};
 use self::listeners::Listeners;
 use self::startup::{StartedGateway, start_components};
 use self::systemd::StartupGuard;
+use crate::access::limits::ConnectionMemory;
 use crate::admin::plugins::canary;
 use crate::admin::{AdminState, full_topic_alarms, overview, restore_check, routes, store_forecast};
 use crate::base::config::{Config, ListenAddr, NgsiAuth};
@@ -113,6 +114,11 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     let listeners = Listeners::bind(&config.http, &config.mqtt).await?;
     let limits = ConnectionLimits {
         connections: config.limits.connections,
+        // Several subscribers must be able to receive the largest message.
+        memory: ConnectionMemory::new(
+            config.mqtt.packet_memory_bytes(),
+            config.limits.unsent_bytes.max(config.mqtt.payload_bytes),
+        ),
         head_timeout: Duration::from_secs(config.limits.request_seconds),
         min_response_bytes_per_second: config.limits.answer_bytes_per_second,
         dead_peer_timeout: Duration::from_secs(config.consumer.dead_seconds),
@@ -165,6 +171,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     remove_temporary_consumers(&app.cumulocity).await;
     let device_sessions = CumulocitySessionFactory::new(app.cumulocity.clone(), app.clone(), router.clone(), base_url);
     let mqtt_server = mqtt::MqttServer::new(
+        app.cumulocity.shared.clone(),
         vec![Box::new(dsh::mqtt::DshSessionFactory(app.dsh.clone())), Box::new(device_sessions)],
         mqtt::ServerLimits {
             connect_timeout: limits.head_timeout,

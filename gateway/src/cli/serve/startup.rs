@@ -212,11 +212,12 @@ pub(super) async fn start_components(
     let memory_timeout = Duration::from_secs(config.limits.request_seconds) / 3;
     let body_budget = BodyBudget::new(2 * config.limits.bulk_bytes, memory_timeout);
     let json_trees = TreeBudget::new(config.limits.json_nodes, memory_timeout);
+    let auth = Authenticator::new(users);
     let shared = SharedState {
         clock: clock.clone(),
-        auth: Authenticator::new(users),
         login_tokens: LoginTokens::new(&login_key, clock.clone()),
-        refused_logins: RefusedLogins::default(),
+        refused_logins: RefusedLogins::new(auth.clone()),
+        auth,
         store: readers,
         long_reads,
         ids,

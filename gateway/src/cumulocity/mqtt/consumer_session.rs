@@ -28,7 +28,7 @@ use crate::mqtt::codec::{
     IncomingPublication, ProtocolVersion, Reason, ReasonCode, SubscribeRequest, SubscriptionOptions,
 };
 use crate::mqtt::session::login_revoked;
-use crate::mqtt::session::{DeliveryTag, Disconnection, MqttLogin, Session, SessionEvent, SubscribeError};
+use crate::mqtt::session::{DeliveryTag, Disconnection, MqttLogin, SendQuota, Session, SessionEvent, SubscribeError};
 
 const MAX_TOPICS_PER_CLIENT: usize = 100;
 const MAX_CONSUMER_NAME_CHARS: usize = 255;
@@ -336,7 +336,7 @@ impl Session for ClientSession {
         .boxed()
     }
 
-    fn ready(&mut self, send_quota: usize) -> BoxFuture<'_, ()> {
+    fn ready(&mut self, SendQuota { messages: send_quota, .. }: SendQuota) -> BoxFuture<'_, ()> {
         let consumers = self.consumers.iter_mut().map(|consumer| consumer.ready(send_quota).boxed());
         // Poll the device first, so that a busy consumer cannot starve its publications.
         let mut sources: Vec<_> = match &mut self.role {
@@ -354,7 +354,7 @@ impl Session for ClientSession {
         }
     }
 
-    fn take_events(&mut self, send_quota: usize) -> BoxFuture<'_, Vec<SessionEvent>> {
+    fn take_events(&mut self, SendQuota { messages: send_quota, .. }: SendQuota) -> BoxFuture<'_, Vec<SessionEvent>> {
         async move {
             if let Err(reason) = self.check_access() {
                 return vec![SessionEvent::End(reason)];

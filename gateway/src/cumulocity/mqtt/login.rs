@@ -10,6 +10,7 @@ use super::consumer_session::ClientSession;
 use super::device_identity::serial_from_client_id;
 use super::rest_client::RestClient;
 use crate::access::accounts::device_user_name;
+use crate::access::limits::ConnectionOwner;
 use crate::access::{AuthError, ConsumerClaims, ConsumerTokenError, DEFAULT_TENANT, Principal, SessionLogin};
 use crate::base::json::{MAX_NAME_CHARS, is_too_long};
 use crate::base::message::Tenant;
@@ -75,7 +76,13 @@ impl SessionFactory for CumulocitySessionFactory {
                     format!("user/{tenant}/{user}/{name}")
                 }
             };
-            let lease = client_ids.acquire(&id).await?;
+            let owner = match &identity {
+                ClientIdentity::Consumer(claims) => claims.connection_owner(),
+                ClientIdentity::User(Principal { tenant, user, .. }) => {
+                    ConnectionOwner::User(tenant.clone(), user.clone())
+                }
+            };
+            let lease = login.admit(owner, client_ids, &id).await?;
             let session: Box<dyn Session> = match identity {
                 ClientIdentity::Consumer(claims) => {
                     Box::new(ClientSession::for_token(self.app.clone(), login, claims).await?)
@@ -137,7 +144,8 @@ impl CumulocitySessionFactory {
                 Err(Reason::new(ReasonCode::ServerUnavailable, error.to_string()))
             }
             Err(error) => {
-                self.app.refused_logins.count_and_delay(&login.peer, error.reason()).await;
+                let user = login.claimed_user(&self.app.refused_logins);
+                self.app.refused_logins.count_user_and_delay(&login.peer, error.reason(), user).await;
                 Ok(None)
             }
         }

@@ -6,8 +6,6 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use hyper::{StatusCode, Uri};
 use hyper_util::rt::TokioIo;
-use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::protocol::Role;
 
 use super::consumer_login::attach_request;
 use super::token_handlers as tokens;
@@ -30,30 +28,32 @@ const MAX_MEMBER_NAME_CHARS: usize = 255;
 /// GET with an upgrade. Clients that may not connect get an HTTP error before the upgrade.
 pub(crate) async fn connect(State(app): AppState, mut request: Request) -> Result<Response, ApiError> {
     websocket_upgrade::check_request(&request)?;
-    let peer = client_connection(request.extensions())?.clone();
+    let peer = client_connection(request.extensions())?.for_consumer_websocket();
     let claims = match tokens::verify(&app, request.uri()) {
         Ok(claims) => claims,
         Err(error) => return Err(error.refuse(&app, &peer).await),
     };
+    app.refused_logins.record_login(&peer, None, "");
+    if !peer.log_in(|| claims.connection_owner(), false) {
+        return Err(Problem::unavailable("The gateway has reached limits.connections.").into());
+    }
     let unauthorized = |reason| ApiError::new(StatusCode::UNAUTHORIZED, "security/Unauthorized", reason);
     let request_to_attach = attach_request(&app, &claims, member_name(request.uri())?).map_err(unauthorized)?;
     let response = websocket_upgrade::handshake_response(&request, None)?;
     let connection = app.writer.attach(request_to_attach).await?;
     let idle_timeout = Duration::from_secs(app.config.consumer.idle_seconds);
-    let options = WebSocketOptions { idle_timeout, stopping: app.stopping.clone() };
     // Queued messages may exceed the current limit.
     let max_frame_bytes =
         app.config.limits.frame_bytes.max(connection.topic().max_message_bytes() + MAX_DELIVERY_HEADER_BYTES);
+    let options = WebSocketOptions { peer, max_frame_bytes, idle_timeout, stopping: app.stopping.clone() };
     let writer = app.writer.clone();
     let delivery = Delivery::new(connection, app.bodies.clone(), &app.epochs);
     let upgrade = hyper::upgrade::on(&mut request);
     app.tasks.spawn(async move {
         // If the peer has already gone, dropping `delivery` detaches it from the consumer.
         let Ok(upgraded) = upgrade.await else { return };
-        let config = Some(consumer_websocket::config(max_frame_bytes));
         let _connection_guard = ConnectionGuard::new("websocket");
-        let socket = WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, config).await;
-        consumer_websocket::serve(socket, delivery, writer, options).await;
+        consumer_websocket::serve(TokioIo::new(upgraded), delivery, writer, options).await;
     });
     Ok(response)
 }

@@ -17,6 +17,7 @@ use super::token_restriction::{
     MAX_REST_TOKEN_SECONDS, MqttTokenRequest, TokenRestriction, reject_relexp, seconds_field, text_field,
 };
 use super::tokens::{MAX_TOKEN_BYTES, MessagingTokenError, RestClaims};
+use crate::access::limits::ConnectionOwner;
 use crate::access::{ClientConnection, LoginTokens};
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits, for_each_field};
 use crate::dsh::error::Error;
@@ -55,6 +56,7 @@ pub(crate) async fn create_rest_token(
         let message = "The API client in 'tenant' does not exist, or the API key is wrong.";
         return Err(Problem::new(ProblemKind::Unauthorized, message).into());
     };
+    count_login(&app, peer, &client.id);
     let now = app.clock.now_ms().div_euclid(1_000);
     let claims = parse_rest_claims(&fields, client, now).map_err(invalid_request)?;
     if let Some(index) =
@@ -112,6 +114,7 @@ pub(crate) async fn create_mqtt_token(
         Ok(rest_claims) => rest_claims,
         Err(error) => return Err(refuse_token(&app, peer, &error).await),
     };
+    count_login(&app, peer, &rest_claims.client.id);
     let token_request =
         MqttTokenRequest::parse(&read_token_request(&app, &headers, body).await?).map_err(invalid_request)?;
     let forbidden = |message: String| Error::from(Problem::new(ProblemKind::Forbidden, message));
@@ -129,6 +132,12 @@ pub(crate) async fn create_mqtt_token(
 pub(crate) fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     let token = headers.get(AUTHORIZATION).map(HeaderValue::as_bytes).and_then(LoginTokens::parse_bearer)?;
     str::from_utf8(token).ok()
+}
+
+/// Counts the connection against an API client whose key or token was accepted over HTTP.
+pub(crate) fn count_login(app: &DshState, peer: &ClientConnection, api_client: &str) {
+    peer.log_in(|| ConnectionOwner::ApiClient(api_client.into()), false);
+    app.refused_logins.record_login(peer, None, "");
 }
 
 /// 401 for a request without credentials, counted as a refused login.

@@ -13,7 +13,7 @@ use hyper::http::request::Parts;
 
 use super::DshState;
 use super::access::permissions::split_topic;
-use super::access::token_handlers::{bearer_token, refuse_missing_credentials, refuse_token};
+use super::access::token_handlers::{bearer_token, count_login, refuse_missing_credentials, refuse_token};
 use super::access::tokens::MqttClaims;
 use super::error::Error;
 use super::streams::Stream;
@@ -36,7 +36,10 @@ impl FromRequestParts<Arc<DshState>> for AuthenticatedClient {
             ));
         };
         match app.access.tokens.verify_mqtt(token, app.clock.now_ms()) {
-            Ok(claims) => Ok(Self(claims)),
+            Ok(claims) => {
+                count_login(app, peer, &claims.tenant);
+                Ok(Self(claims))
+            }
             Err(error) => Err(refuse_token(app, peer, &error).await),
         }
     }

@@ -13,6 +13,7 @@ use self::session::DshSession;
 use super::DshState;
 use super::access::token_handlers::count_refused_token;
 use super::access::tokens::MessagingTokenError;
+use crate::access::limits::ConnectionOwner;
 use crate::mqtt::client_ids::ClientIds;
 use crate::mqtt::codec::{ProtocolVersion, Reason, ReasonCode};
 use crate::mqtt::session::{MqttLogin, OpenedSession, Session, SessionFactory};
@@ -52,7 +53,8 @@ impl SessionFactory for DshSessionFactory {
                 return Err(Reason::new(ReasonCode::UnsupportedProtocolVersion, text));
             }
             // The key is unambiguous, since neither name can contain a slash.
-            let lease = client_ids.acquire(&format!("dsh/{}/{}", claims.tenant, claims.client_id)).await?;
+            let id = format!("dsh/{}/{}", claims.tenant, claims.client_id);
+            let lease = login.admit(ConnectionOwner::ApiClient((&*claims.tenant).into()), client_ids, &id).await?;
             let session: Box<dyn Session> = Box::new(DshSession::new(app.clone(), claims));
             Ok(Some((session, lease)))
         }

@@ -19,7 +19,7 @@ use crate::dsh::live::check_key;
 use crate::dsh::log::Qos;
 use crate::dsh::streams::NewPublication;
 use crate::mqtt::codec::{IncomingPublication, Reason, SubscribeRequest};
-use crate::mqtt::session::{DeliveryTag, DrainContext, Session, SessionEvent, SubscribeError};
+use crate::mqtt::session::{DeliveryTag, DrainContext, SendQuota, Session, SessionEvent, SubscribeError};
 use crate::mqtt::topics::check_filter;
 
 pub(super) struct DshSession {
@@ -154,7 +154,7 @@ impl Session for DshSession {
         async {}.boxed()
     }
 
-    fn ready(&mut self, _send_quota: usize) -> BoxFuture<'_, ()> {
+    fn ready(&mut self, _send_quota: SendQuota) -> BoxFuture<'_, ()> {
         poll_fn(move |context| {
             let published = self.publications.poll_ready(context);
             if published.is_ready() { published } else { self.deliveries.poll_ready(context) }
@@ -162,7 +162,7 @@ impl Session for DshSession {
         .boxed()
     }
 
-    fn take_events(&mut self, _send_quota: usize) -> BoxFuture<'_, Vec<SessionEvent>> {
+    fn take_events(&mut self, _send_quota: SendQuota) -> BoxFuture<'_, Vec<SessionEvent>> {
         async {
             if let Err(reason) = self.check_client() {
                 return vec![SessionEvent::End(reason)];

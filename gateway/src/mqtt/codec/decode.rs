@@ -59,6 +59,11 @@ pub(crate) enum ClientPacket {
     Disconnect { publishes_will: bool, session_expiry_seconds: Option<u32> },
 }
 
+/// The length of the packet at the start of `buffer`, or 0 if that is not known.
+pub(crate) fn packet_len(buffer: &[u8]) -> usize {
+    fixed_header(buffer).ok().flatten().map_or(0, |(header_len, length)| header_len + length)
+}
+
 /// Decodes the packets of one connection.
 pub(crate) struct PacketDecoder {
     version: ProtocolVersion,
@@ -67,11 +72,22 @@ pub(crate) struct PacketDecoder {
     bytes_to_skip: usize,
     /// The client's topic aliases, starting with 1. An empty topic marks an alias that is not set.
     topic_aliases: Vec<String>,
+    alias_bytes: usize,
 }
 
 impl PacketDecoder {
     pub(crate) fn new(version: ProtocolVersion, max_payload_bytes: usize) -> Self {
-        Self { version, max_payload_bytes, bytes_to_skip: 0, topic_aliases: Vec::new() }
+        Self { version, max_payload_bytes, bytes_to_skip: 0, topic_aliases: Vec::new(), alias_bytes: 0 }
+    }
+
+    /// The total length of the aliased topics.
+    pub(crate) fn alias_bytes(&self) -> usize {
+        self.alias_bytes
+    }
+
+    /// How many bytes `buffer` must hold before its first packet can be decoded, or 0 if that is not known.
+    pub(crate) fn needed_bytes(&self, buffer: &[u8]) -> usize {
+        if self.bytes_to_skip > 0 { 0 } else { packet_len(buffer).min(self.max_packet_bytes()) }
     }
 
     /// The maximum packet size in the CONNACK of an MQTT 5 client.
@@ -158,7 +174,8 @@ impl PacketDecoder {
         self.topic_aliases.resize(self.topic_aliases.len().max(alias.into()), String::new());
         let aliased = &mut self.topic_aliases[usize::from(alias) - 1];
         if !topic.is_empty() {
-            topic.clone_into(aliased);
+            self.alias_bytes = self.alias_bytes - aliased.len() + topic.len();
+            *aliased = topic.to_owned();
         } else if aliased.is_empty() {
             return Err(Reason::protocol_error(format_args!("the topic alias {alias} has not been set")));
         }

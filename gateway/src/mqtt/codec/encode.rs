@@ -86,6 +86,19 @@ impl PacketEncoder {
         1 + variable_integer_len(length) + length <= self.client.max_packet_bytes as usize
     }
 
+    /// Whether the client accepts the SUBACK or UNSUBACK for this number of filters.
+    pub(crate) fn fits_subscription_ack(&self, filter_count: usize) -> bool {
+        // The packet id, the length of the properties, and a code for each filter.
+        self.fits(2 + 1 + filter_count)
+    }
+
+    pub(crate) fn fits_connack(&self, connack: &ConnAck<'_>) -> bool {
+        let mut out = Vec::new();
+        self.put_connack(&mut out, connack);
+        !out.is_empty()
+    }
+
+    /// Writes a CONNACK, unless it is too large for the client.
     pub(crate) fn put_connack(&self, out: &mut Vec<u8>, connack: &ConnAck<'_>) {
         let mut properties = Vec::new();
         let mut put = |id: u8, value: &[u8]| properties.extend([&[id], value].concat());
@@ -120,6 +133,17 @@ impl PacketEncoder {
 
     /// Writes a PUBLISH, or nothing if it is too large for the client.
     pub(crate) fn put_publish(&mut self, out: &mut Vec<u8>, publish: &Publish<'_>) -> Result<(), TooLargeForClient> {
+        self.put_publish_header(out, publish)?;
+        out.extend_from_slice(publish.payload);
+        Ok(())
+    }
+
+    /// Like [`Self::put_publish`], but leaves it to the caller to append the payload.
+    pub(crate) fn put_publish_header(
+        &mut self,
+        out: &mut Vec<u8>,
+        publish: &Publish<'_>,
+    ) -> Result<(), TooLargeForClient> {
         let mut property_len = publish.properties.len() + publish.expiry_seconds.map_or(0, |_| 5);
         property_len += publish.subscription_ids.iter().map(|id| 1 + variable_integer_len(*id as usize)).sum::<usize>();
         let is_v5 = self.is_v5();
@@ -136,7 +160,7 @@ impl PacketEncoder {
             property_len += alias.map_or(0, |_| TOPIC_ALIAS_PROPERTY_BYTES);
         }
         let length = length(topic, property_len);
-        out.reserve(5 + length);
+        out.reserve(5 + length - publish.payload.len());
         let (retain, dup) = (if publish.retain { RETAIN } else { 0 }, if publish.is_duplicate { DUP } else { 0 });
         out.push(PUBLISH | dup | publish.qos << 1 | retain);
         put_variable_integer(out, length);
@@ -160,7 +184,6 @@ impl PacketEncoder {
                 out.extend_from_slice(&alias.to_be_bytes());
             }
         }
-        out.extend_from_slice(publish.payload);
         Ok(())
     }
 
@@ -257,7 +280,8 @@ pub(crate) fn put_pingresp(out: &mut Vec<u8>) {
 /// Encodes an MQTT 3 PUBLISH with QoS 0, which can be shared between clients. `retain` marks it as a stored value
 /// instead of a live message.
 pub fn publish_packet(topic: &str, payload: &[u8], retain: bool) -> Bytes {
-    let mut out = Vec::new();
+    // The fixed header, and the length of the topic.
+    let mut out = Vec::with_capacity(5 + 2 + topic.len() + payload.len());
     let mut encoder = PacketEncoder::new(ClientCapabilities::of(ProtocolVersion::V3_1_1));
     // MQTT 3 clients have no size limit.
     let _ = encoder.put_publish(&mut out, &Publish { topic, payload, retain, ..Publish::default() });

@@ -21,6 +21,10 @@ struct AckBatch {
     packets: Vec<PacketAck>,
 }
 
+pub(super) fn publication_bytes(IncomingPublication { topic, payload, properties, .. }: &IncomingPublication) -> usize {
+    topic.len() + payload.as_ref().map_or(0, Vec::len) + properties.encoded.len()
+}
+
 impl<S: AsyncRead + AsyncWrite> Connection<S> {
     /// Handles all complete packets in the read buffer.
     pub(super) async fn handle_packets(&mut self) -> Result<(), ConnectionEnd> {
@@ -33,11 +37,12 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
 
     async fn handle_buffered_packets(&mut self, acks: &mut AckBatch) -> Result<(), ConnectionEnd> {
         loop {
-            self.is_paused = self.session.is_busy();
+            self.is_paused = self.session.is_busy() || !self.incoming.can_decode(self.pending_memory_bytes());
             if self.is_paused {
                 return Ok(());
             }
             let Some(packet) = self.decoder.decode(&mut self.incoming.buffer)? else { return Ok(()) };
+            self.incoming.finish_packet();
             match packet {
                 ClientPacket::Publish(publication) => self.publish(publication)?,
                 ClientPacket::Ack(ack) => match ack.kind {
@@ -106,8 +111,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
             }
             return Ok(());
         }
-        let IncomingPublication { topic, payload, properties, .. } = &publication;
-        let bytes = topic.len() + payload.as_ref().map_or(0, Vec::len) + properties.encoded.len();
+        let bytes = publication_bytes(&publication);
         self.session.publish(publication)?;
         self.pending.push_back(PendingPublication { ack, bytes, is_ignored: false });
         self.pending_bytes += bytes;
@@ -126,7 +130,20 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
         }
     }
 
+    /// Fails, before any subscription changes, if the client could not receive the response. It would wait forever.
+    fn check_response_fits(&self, response: &str, filter_count: usize) -> Result<(), Reason> {
+        if self.encoder.fits_subscription_ack(filter_count) {
+            return Ok(());
+        }
+        let text = format!(
+            "the {response} for {filter_count} filters exceeds the client's maximum packet size; send fewer filters \
+             in each packet"
+        );
+        Err(Reason::new(ReasonCode::PacketTooLarge, text))
+    }
+
     async fn subscribe(&mut self, packet_id: u16, requests: Vec<SubscribeRequest>) -> Result<(), Reason> {
+        self.check_response_fits("SUBACK", requests.len())?;
         let mut results = Vec::with_capacity(requests.len());
         for request in &requests {
             results.push(match self.session.subscribe(request).await {
@@ -142,15 +159,18 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
             });
         }
         self.session.store_subscriptions().await?;
+        self.update_quota_sharing();
         self.encoder.put_suback(&mut self.outgoing.buffer, packet_id, &results);
         Ok(())
     }
 
     async fn unsubscribe(&mut self, packet_id: u16, filters: Vec<String>, acks: &mut AckBatch) -> Result<(), Reason> {
+        self.check_response_fits("UNSUBACK", filters.len())?;
         // Flush acknowledgements first, to avoid redelivery.
         self.pass_acks(acks).await?;
         let existed: Vec<bool> = filters.iter().map(|filter| self.session.unsubscribe(filter)).collect();
         self.session.store_subscriptions().await?;
+        self.update_quota_sharing();
         self.encoder.put_unsuback(&mut self.outgoing.buffer, packet_id, &existed);
         Ok(())
     }

@@ -4,7 +4,9 @@ mod handshake;
 mod incoming;
 mod outgoing;
 mod packet_ids;
-mod socket_buffers;
+mod reader;
+mod send_quota;
+mod writer;
 
 use std::collections::{HashSet, VecDeque};
 use std::io;
@@ -18,21 +20,28 @@ use tracing::Instrument as _;
 
 use self::handshake::RECEIVE_MAXIMUM;
 use self::packet_ids::PacketIds;
-use self::socket_buffers::{BufferedReader, BufferedWriter, CLOSE_TIMEOUT, split};
+use self::reader::BufferedReader;
+use self::send_quota::QuotaSharing;
+use self::writer::{BufferedWriter, CLOSE_TIMEOUT};
 use super::MqttServer;
 use super::client_ids::ClientIdLease;
 use super::codec::decode::PacketDecoder;
 use super::codec::encode::PacketEncoder;
 use super::codec::{AckType, LastWill, Reason, ReasonCode};
-use super::session::{DeliveryTag, Disconnection, DrainContext, OutgoingPublication, Session};
+use super::session::{DeliveryTag, Disconnection, DrainContext, OutgoingPublication, SendQuota, Session};
 use crate::access::ClientConnection;
+use crate::access::limits::{ConnectionHandle, ConnectionLimit};
 use crate::base::telemetry::LogThrottle;
 
 /// We stop reading from the client when this many bytes of publications are pending in the session.
 const MAX_PENDING_BYTES: usize = 256 << 10;
-/// We stop polling the session when the write buffer reaches this size. If responses alone reach it, we also stop
-/// reading from the client.
-const MAX_WRITE_BUFFER_BYTES: usize = 64 << 10;
+/// We stop polling the session when this many bytes wait for the socket.
+const MAX_UNSENT_BYTES: usize = 8 << 10;
+/// We stop reading from the client when this many bytes of responses wait for the socket.
+const MAX_RESPONSE_BYTES: usize = 64 << 10;
+/// Estimates of the memory of a queued publication or message without its contents, and of a tracked packet id.
+const QUEUE_ENTRY_BYTES: usize = 128;
+const PACKET_ID_BYTES: usize = 24;
 /// We stop polling the session when this many of its messages are unacknowledged or waiting. The remaining packet ids
 /// suffice for its last batch.
 const MAX_UNACKNOWLEDGED: usize = 1 << 15;
@@ -66,6 +75,8 @@ enum ConnectionEnd {
         /// Whether the client may have sent more than was read.
         has_unread: bool,
     },
+    #[error("{}", .0.description())]
+    Evicted(ConnectionLimit),
     #[error("the gateway is stopping")]
     Stopping,
     /// The client violated the protocol, or the session ended the connection.
@@ -85,7 +96,7 @@ impl ConnectionEnd {
         let code = match self {
             Self::Disconnected { .. } | Self::ClosedWithoutDisconnect | Self::Io(_) | Self::Stalled => return None,
             Self::KeepAliveTimeout => ReasonCode::KeepAliveTimeout,
-            Self::TooManyUnacknowledged => ReasonCode::QuotaExceeded,
+            Self::TooManyUnacknowledged | Self::Evicted(_) => ReasonCode::QuotaExceeded,
             Self::TakenOver { .. } => ReasonCode::SessionTakenOver,
             Self::Stopping => ReasonCode::ServerShuttingDown,
             Self::Rejected(reason) => reason.code,
@@ -118,7 +129,7 @@ struct Connection<S> {
     pending: VecDeque<PendingPublication>,
     /// The size of the pending publications.
     pending_bytes: usize,
-    /// Whether packet handling is paused because the session is busy.
+    /// Whether packet handling is paused, because the session is busy or memory is short.
     is_paused: bool,
     /// Bytes of responses to the client's packets that have not been written to the socket yet.
     response_bytes: usize,
@@ -126,6 +137,9 @@ struct Connection<S> {
     awaiting_pubrel: HashSet<u16>,
     /// Messages that the client's receive maximum holds back.
     waiting: VecDeque<OutgoingPublication>,
+    /// The size of their payloads.
+    waiting_bytes: usize,
+    quota_sharing: QuotaSharing,
     /// Messages that are waiting for the client's PUBACK.
     unacknowledged: PacketIds,
     /// Messages that count as delivered once the write buffer is empty.
@@ -137,15 +151,20 @@ pub(super) async fn serve<S>(stream: S, peer: ClientConnection, certificate_name
 where
     S: AsyncRead + AsyncWrite + Unpin + Send,
 {
-    let (mut incoming, mut outgoing) = split(stream);
+    let (read_half, write_half) = tokio::io::split(stream);
+    let mut incoming = BufferedReader::new(read_half, peer.clone(), server.limits().connect_timeout);
+    let mut outgoing = BufferedWriter::new(write_half, &peer);
+    let handle = peer.handle().clone();
     // The first and the last phase are boxed, so that an idle connection does not pay for their futures.
-    let accepting = handshake::accept(&mut incoming, &mut outgoing, peer, certificate_name, server);
-    let Some(Some(accepted)) = Box::pin(server.stopping().run_until_cancelled(accepting)).await else { return };
+    let accepting = Box::pin(handshake::accept(&mut incoming, &mut outgoing, peer, certificate_name, server));
+    let accepting = handle.until_evicted(server.stopping().run_until_cancelled(accepting));
+    let Some(Some(Some(accepted))) = accepting.await else { return };
     let (connected_at, lease) = (Instant::now(), accepted.lease);
     let mut connection = Connection {
         incoming,
         outgoing,
         decoder: accepted.decoder,
+        quota_sharing: QuotaSharing::new(accepted.encoder.client().receive_maximum),
         encoder: accepted.encoder,
         session: accepted.session,
         client_id: accepted.client_id,
@@ -157,12 +176,13 @@ where
         response_bytes: 0,
         awaiting_pubrel: accepted.awaiting_pubrel.into_iter().collect(),
         waiting: VecDeque::new(),
+        waiting_bytes: 0,
         unacknowledged: PacketIds::default(),
         unsent: Vec::new(),
     };
     // The span has the highest level, so that it is enabled whenever one of its log lines is.
     let span = tracing::error_span!("mqtt", client = connection.client_id);
-    let Err(end) = connection.run(server, &lease, accepted.keep_alive_timeout).instrument(span.clone()).await;
+    let Err(end) = connection.run(server, &lease, &handle, accepted.keep_alive_timeout).instrument(span.clone()).await;
     if let Some(suppressed) = DISCONNECT_LOG_THROTTLE.try_pass(std::time::Instant::now()) {
         let seconds = connected_at.elapsed().as_secs();
         tracing::info!(client = connection.client_id, reason = %end, seconds, suppressed, "an MQTT client disconnected");
@@ -175,27 +195,36 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
         &mut self,
         server: &MqttServer,
         lease: &ClientIdLease,
+        handle: &ConnectionHandle,
         keep_alive_timeout: Option<Duration>,
     ) -> Result<std::convert::Infallible, ConnectionEnd> {
         let mut last_read_at = Instant::now();
+        self.update_quota_sharing();
         // Handle packets that arrived together with the CONNECT.
         self.handle_packets().await?;
         // Create these once, with a child token. Otherwise each packet would take locks that all connections share.
         let (mut stopping, mut taken_over) =
             (pin!(server.stopping().child_token().cancelled_owned()), pin!(lease.taken_over()));
+        let mut evicted = pin!(handle.evicted());
         let mut keep_alive = pin!(sleep(keep_alive_timeout.unwrap_or_default()));
         loop {
+            if self.quota_sharing.deliveries_go_next && self.send_quota().deliveries > 0 {
+                // Boxed, so that this rare path does not enlarge the future of every connection.
+                Box::pin(self.handle_session_events()).await?;
+                self.quota_sharing.deliveries_go_next = false;
+            }
             self.send_waiting()?;
             // The socket usually accepts everything at once, which saves a loop iteration.
-            if self.outgoing.buffer.is_empty() || self.outgoing.try_send().await? {
+            if self.outgoing.is_empty() || self.outgoing.try_send().await? {
                 self.on_flushed().await;
             }
-            let can_read = self.has_read_capacity();
-            let can_poll_session = self.outgoing.buffer.len() < MAX_WRITE_BUFFER_BYTES
+            self.outgoing.update_charge(self.tracking_bytes());
+            let can_read = self.prepare_read();
+            let can_poll_session = self.outgoing.len() < MAX_UNSENT_BYTES
                 && self.unacknowledged.len() + self.waiting.len() < MAX_UNACKNOWLEDGED;
             let (mut write_timeout, send_quota) = (self.session.write_timeout(), self.send_quota());
             if !can_read {
-                if !can_poll_session && self.outgoing.buffer.is_empty() {
+                if !can_poll_session && self.outgoing.is_empty() {
                     // Deadlock: the client's PUBACKs are queued behind publications that cannot complete until we read
                     // those PUBACKs.
                     return Err(ConnectionEnd::TooManyUnacknowledged);
@@ -215,6 +244,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
             };
             tokio::select! {
                 () = &mut stopping => return Err(ConnectionEnd::Stopping),
+                limit = &mut evicted => return Err(ConnectionEnd::Evicted(limit)),
                 () = &mut taken_over => {
                     let has_unread = Box::pin(self.read_before_takeover()).await?;
                     return Err(ConnectionEnd::TakenOver { has_unread });
@@ -226,7 +256,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
                     last_read_at = Instant::now();
                     self.handle_packets().await?;
                 }
-                drained = outgoing.send_with_timeout(write_timeout), if !outgoing.buffer.is_empty() => {
+                drained = outgoing.send_with_timeout(write_timeout), if !outgoing.is_empty() => {
                     if !drained? {
                         return Err(ConnectionEnd::Stalled);
                     }
@@ -237,6 +267,9 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
                     self.handle_session_events().await?;
                 }
                 () = &mut keep_alive, if keep_alive_timeout.is_some() => {
+                    if self.incoming.is_waiting_for_memory() {
+                        last_read_at = Instant::now();
+                    }
                     match last_read_at + keep_alive_timeout.unwrap_or_default() {
                         due if due <= Instant::now() => return Err(ConnectionEnd::KeepAliveTimeout),
                         due => keep_alive.as_mut().reset(due),
@@ -246,12 +279,36 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
         }
     }
 
-    /// Whether to read more from the client. Returning `false` applies backpressure.
-    fn has_read_capacity(&self) -> bool {
-        !self.is_paused
+    /// Prepares the read buffer, and returns whether to read more from the client. `false` applies backpressure.
+    fn prepare_read(&mut self) -> bool {
+        let accepts_packets = !self.is_paused
             && self.pending.len() < RECEIVE_MAXIMUM.into()
             && self.pending_bytes < MAX_PENDING_BYTES
-            && self.response_bytes < MAX_WRITE_BUFFER_BYTES
+            && self.response_bytes < MAX_RESPONSE_BYTES;
+        let packet_bytes = if accepts_packets { self.decoder.needed_bytes(&self.incoming.buffer) } else { 0 };
+        let has_memory = self.incoming.prepare(packet_bytes, self.pending_memory_bytes());
+        let can_read = accepts_packets && has_memory;
+        if !can_read {
+            self.incoming.restart_packet_timeout();
+        }
+        can_read
+    }
+
+    fn pending_memory_bytes(&self) -> usize {
+        self.pending_bytes + self.pending.len() * QUEUE_ENTRY_BYTES
+    }
+
+    /// The memory that the client can make the connection hold, besides its buffers and pending publications.
+    fn tracking_bytes(&self) -> usize {
+        let will_bytes = self.will.as_ref().map_or(0, |will| incoming::publication_bytes(&will.publication));
+        let waiting_bytes = self.waiting_bytes + self.waiting.len() * QUEUE_ENTRY_BYTES;
+        let packet_id_bytes = (self.unacknowledged.len() + self.awaiting_pubrel.len()) * PACKET_ID_BYTES;
+        self.client_id.len() + will_bytes + self.decoder.alias_bytes() + waiting_bytes + packet_id_bytes
+    }
+
+    /// An MQTT 3 client has no receive maximum to share.
+    fn update_quota_sharing(&mut self) {
+        self.quota_sharing.is_shared = self.encoder.is_v5() && self.session.shares_send_quota();
     }
 
     /// Handles the remaining input after a takeover. A client can reconnect before all its earlier packets have
@@ -259,13 +316,13 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
     async fn read_before_takeover(&mut self) -> Result<bool, ConnectionEnd> {
         let deadline = Instant::now() + TAKEOVER_READ_TIMEOUT;
         while Instant::now() < deadline {
-            if self.has_read_capacity() {
+            if self.prepare_read() {
                 let Ok(filled) = timeout(TAKEOVER_IDLE_TIMEOUT, self.incoming.fill()).await else { return Ok(false) };
                 if !filled? {
                     return Err(ConnectionEnd::ClosedWithoutDisconnect);
                 }
             } else if self.pending.is_empty()
-                || timeout_at(deadline, self.session.ready(0)).await.is_err()
+                || timeout_at(deadline, self.session.ready(SendQuota::NONE)).await.is_err()
                 || !self.handle_completions().await
             {
                 break;
@@ -277,6 +334,11 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
 
     /// Publishes the will, completes the pending publications, and closes the socket.
     async fn close(mut self, end: ConnectionEnd, lease: ClientIdLease, server: &MqttServer) {
+        self.incoming.discard_buffer();
+        // An evicted connection must free its memory now.
+        if matches!(end, ConnectionEnd::Evicted(_)) && !self.outgoing.is_empty() {
+            self.outgoing.abort();
+        }
         if matches!(end, ConnectionEnd::Stalled) {
             self.session.on_write_timeout();
         }
@@ -298,7 +360,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
         }
         let complete_all = async {
             while !self.pending.is_empty() {
-                self.session.ready(0).await;
+                self.session.ready(SendQuota::NONE).await;
                 self.handle_completions().await;
             }
         };
@@ -322,7 +384,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
     async fn drain(mut self, drain: DrainContext) {
         let acknowledge = async {
             while self.pending.iter().any(|pending| pending.ack.is_some()) {
-                self.session.ready(0).await;
+                self.session.ready(SendQuota::NONE).await;
                 self.handle_completions().await;
                 // The publications are stored even if the client no longer reads.
                 let _ = self.outgoing.try_send().await;

@@ -1,21 +1,32 @@
 //! Turns a session's events into packets for the client.
 
+use std::sync::Arc;
+
+use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 
+use super::writer::MAX_COPIED_PAYLOAD_BYTES;
 use super::{Connection, ConnectionEnd, PendingPublication};
 use crate::mqtt::codec::encode::Publish;
 use crate::mqtt::codec::{AckType, PacketAck, Reason, ReasonCode};
-use crate::mqtt::message::MessageDelivery;
-use crate::mqtt::session::SessionEvent;
+use crate::mqtt::message::{ApplicationMessage, MessageDelivery};
+use crate::mqtt::session::{SendQuota, SessionEvent};
 
 /// An estimate of the bytes that a PUBLISH adds to its topic and payload.
 const PUBLISH_OVERHEAD_BYTES: usize = 16;
 
+/// Lets a write buffer refer to the payload of a message.
+struct MessagePayload(Arc<ApplicationMessage>);
+
+impl AsRef<[u8]> for MessagePayload {
+    fn as_ref(&self) -> &[u8] {
+        &self.0.payload
+    }
+}
+
 impl<S: AsyncRead + AsyncWrite> Connection<S> {
-    /// The number of further QoS 1 and 2 messages that the client accepts.
-    pub(super) fn send_quota(&self) -> usize {
-        let in_flight = self.unacknowledged.len() + self.session.in_flight();
-        usize::from(self.encoder.client().receive_maximum).saturating_sub(in_flight)
+    pub(super) fn send_quota(&self) -> SendQuota {
+        self.quota_sharing.quota(self.unacknowledged.len(), self.session.in_flight())
     }
 
     /// Takes the session's events and writes the resulting packets.
@@ -28,16 +39,19 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
             _ => 0,
         };
         // Reserve once, to avoid repeated reallocation.
-        self.outgoing.buffer.reserve(events.iter().map(event_bytes).sum());
+        self.outgoing
+            .buffer
+            .reserve(events.iter().map(event_bytes).filter(|bytes| *bytes <= MAX_COPIED_PAYLOAD_BYTES).sum());
         for event in events {
             match event {
                 SessionEvent::Message(message) => {
+                    self.waiting_bytes += message.payload.len();
                     self.waiting.push_back(message);
                     self.send_waiting()?;
                 }
                 SessionEvent::Delivery(delivery) => self.send_delivery(&delivery)?,
                 SessionEvent::Release(packet_id) => self.put_ack(AckType::PubRel, packet_id, ReasonCode::Success),
-                SessionEvent::Packets(packets) => self.outgoing.buffer.extend_from_slice(&packets),
+                SessionEvent::Packets(packets) => self.outgoing.put_shared(packets),
                 completion => self.handle_completion(completion)?,
             }
         }
@@ -47,7 +61,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
     /// Like [`Connection::handle_session_events`], but drops outgoing messages. Returns `false` if the session has
     /// ended.
     pub(super) async fn handle_completions(&mut self) -> bool {
-        for event in self.session.take_events(0).await {
+        for event in self.session.take_events(SendQuota::NONE).await {
             if self.handle_completion(event).is_err() {
                 // Abandon the remaining publications without acknowledging them.
                 self.pending.clear();
@@ -93,10 +107,14 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
     /// Writes the waiting messages, as far as the client's receive maximum allows.
     pub(super) fn send_waiting(&mut self) -> Result<(), ConnectionEnd> {
         loop {
-            let has_quota = self.send_quota() > 0;
+            let has_quota = self.send_quota().messages > 0;
             let Some(message) = self.waiting.pop_front_if(|message| has_quota || !message.needs_ack) else {
                 return Ok(());
             };
+            self.waiting_bytes -= message.payload.len();
+            if message.needs_ack {
+                self.quota_sharing.record_message();
+            }
             let packet_id = match message.needs_ack {
                 true => self.unacknowledged.allocate(message.tag).ok_or(ConnectionEnd::TooManyUnacknowledged)?,
                 false => 0,
@@ -133,13 +151,17 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
             subscription_ids: &options.subscription_ids,
             properties: &message.properties,
         };
-        if self.encoder.put_publish(&mut self.outgoing.buffer, &publish).is_err() {
+        if self.encoder.put_publish_header(&mut self.outgoing.buffer, &publish).is_err() {
             // The standard requires us to continue as if the client had received the message.
             self.session.on_too_large(&message.topic);
             if options.qos > 0 {
                 let kind = if options.qos == 1 { AckType::PubAck } else { AckType::PubRec };
                 self.session.acknowledge_packets(&[PacketAck { kind, packet_id, is_error: true }])?;
             }
+        } else if message.payload.len() > MAX_COPIED_PAYLOAD_BYTES {
+            self.outgoing.put_shared(Bytes::from_owner(MessagePayload(message.clone())));
+        } else {
+            self.outgoing.buffer.extend_from_slice(&message.payload);
         }
         Ok(())
     }

@@ -1,17 +1,18 @@
 //! The endpoint for MQTT over WebSocket.
 
+mod frame_stream;
+
 use axum::Router;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use hyper::header::SEC_WEBSOCKET_PROTOCOL;
 use hyper_util::rt::TokioIo;
-use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 
+use self::frame_stream::FrameStream;
 use super::MqttServer;
+use super::codec::connect::MAX_CONNECT_PACKET_BYTES;
 use super::codec::decode::MAX_PUBLISH_HEADER_BYTES;
-use crate::base::websocket_stream::WebSocketByteStream;
 use crate::http::caller::client_connection;
 use crate::http::problem::Problem;
 use crate::http::websocket_upgrade;
@@ -40,19 +41,14 @@ fn connect(server: &MqttServer, mut request: Request) -> Result<Response, Proble
         response = websocket_upgrade::handshake_response(&request, Some(SUBPROTOCOL_3_1))?;
     }
     // The HTTP connection counts as closed once it is upgraded.
-    let peer = client_connection(request.extensions())?.upgraded();
+    let peer = client_connection(request.extensions())?.upgraded_to_mqtt();
     let upgrade = hyper::upgrade::on(&mut request);
     let server = server.clone();
     tokio::spawn(async move {
         let Ok(upgraded) = upgrade.await else { return };
         let max_bytes = MIN_MESSAGE_LIMIT_BYTES.max(server.limits().max_payload_bytes + MAX_PUBLISH_HEADER_BYTES);
-        let config = WebSocketConfig::default()
-            .max_message_size(Some(max_bytes))
-            .max_frame_size(Some(max_bytes))
-            .read_buffer_size(4 << 10)
-            .write_buffer_size(0);
-        let socket = WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(config)).await;
-        server.spawn_connection(WebSocketByteStream::new(socket), peer, None);
+        let stream = FrameStream::new(TokioIo::new(upgraded), MAX_CONNECT_PACKET_BYTES, max_bytes);
+        server.spawn_connection(stream, peer, None);
     });
     Ok(response)
 }
