@@ -19,7 +19,7 @@ async fn a_pointer_that_never_matches_is_shown_until_a_message_matches_it() {
     create_input(&gateway, "plugs", &json_with("tele/+", &json!({"device": "{1}", "time": "/time"}))).await;
     assert_eq!(texts(&input_status(&gateway, "plugs").await), [""; 0]);
     let mut client = connect(&gateway, "plug").await;
-    publish(&mut client, "tele/plug1", r#"{"Time":"2026-03-04T08:15:30Z","t":1}"#).await;
+    publish(&mut client, "tele/plug1", r#"{"t":1}"#).await;
     let status = wait_for_status(&gateway, "plugs", &json!({"decoded": 1})).await;
     let text = *texts(&status).iter().find(|text| text.contains("/time")).unwrap();
 

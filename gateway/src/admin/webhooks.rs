@@ -72,6 +72,7 @@ async fn authenticate(app: &AdminState, path: &WebhookPath, parts: &Parts) -> Re
             _ => None,
         };
         if let (true, Some(input)) = (WebhookSpec::verify(webhook, secret), input) {
+            app.refused_logins.record_login(peer, None, "");
             return Ok(input);
         }
         app.refused_logins.count_and_delay(peer, AuthError::BadCredentials.reason()).await;

@@ -7,8 +7,8 @@ use prost::Message as _;
 
 use super::fair_share::Origin;
 use super::held::{HeldEntry, HoldCause, failed_mark, overtaken_mark};
-use super::queue::{DELETE_HELD, DELETE_WAITING, InputQueue};
 use super::queue_state::QueueState;
+use super::rows::{DELETE_HELD, DELETE_WAITING, InputRows};
 use super::statistics::InputFault;
 use crate::base::message::SourceId;
 use crate::base::raw_message::RawMessage;
@@ -143,15 +143,15 @@ impl<'a> BatchProgress<'a> {
     }
 
     /// The statements that move the position, and add, update or delete held messages.
-    pub(super) fn statements(&self, queue: &InputQueue, now_ms: i64) -> Vec<Statement> {
+    pub(super) fn statements(&self, rows: InputRows, now_ms: i64) -> Vec<Statement> {
         let mut statements = Vec::new();
         if let Some(((first, _), (last, _))) =
             self.samples.as_ref().and_then(|samples| samples.front().zip(samples.back()))
         {
-            statements.push(queue.statement("UPDATE input SET position = ?2 WHERE id = ?1", [*last]));
-            statements.push(queue.statement("DELETE FROM input_message WHERE input = ? AND seq < ?", [*first]));
+            statements.push(rows.statement("UPDATE input SET position = ?2 WHERE id = ?1", [*last]));
+            statements.push(rows.statement("DELETE FROM input_message WHERE input = ? AND seq < ?", [*first]));
         }
-        statements.extend(queue.list_statement(DELETE_WAITING, &self.ahead));
+        statements.extend(rows.list_statement(DELETE_WAITING, &self.ahead));
         let mut released = Vec::new();
         let mark = |reason: &str| {
             if HoldCause::of(Some(reason)) == HoldCause::NotTried { Vec::new() } else { failed_mark(now_ms) }
@@ -159,22 +159,22 @@ impl<'a> BatchProgress<'a> {
         for (message, disposition) in &self.results {
             match (message.held, disposition) {
                 (None, Disposition::Held(reason)) => {
-                    statements.extend(insert_held(queue, message, Some(reason), &mark(reason)))
+                    statements.extend(insert_held(rows, message, Some(reason), &mark(reason)))
                 }
-                (None, Disposition::Blocked) => statements.extend(insert_held(queue, message, None, &[])),
+                (None, Disposition::Blocked) => statements.extend(insert_held(rows, message, None, &[])),
                 (Some(held), Disposition::Held(reason)) if !held.has_error(reason) => {
                     let sql = "UPDATE input_held SET error = ?3 WHERE input = ?1 AND seq = ?2";
-                    statements.push_mut(queue.statement(sql, [message.seq])).values.push(Value::Text(reason.clone()));
+                    statements.push_mut(rows.statement(sql, [message.seq])).values.push(Value::Text(reason.clone()));
                     if message.failed_ms.is_none() && HoldCause::of(Some(reason)) != HoldCause::NotTried {
-                        statements.extend(append_mark(queue, &[message.seq], failed_mark(now_ms)));
+                        statements.extend(append_mark(rows, &[message.seq], failed_mark(now_ms)));
                     }
                 }
                 (Some(_), Disposition::Decoded | Disposition::Dropped(_)) => released.push(message.seq),
                 _ => {}
             }
         }
-        statements.extend(queue.list_statement(DELETE_HELD, &released));
-        statements.extend(append_mark(queue, &self.overtaken, overtaken_mark()));
+        statements.extend(rows.list_statement(DELETE_HELD, &released));
+        statements.extend(append_mark(rows, &self.overtaken, overtaken_mark()));
         statements
     }
 
@@ -229,18 +229,18 @@ impl<'a> BatchProgress<'a> {
     }
 }
 
-fn append_mark(queue: &InputQueue, seqs: &[u64], mark: Vec<u8>) -> Option<Statement> {
+fn append_mark(rows: InputRows, seqs: &[u64], mark: Vec<u8>) -> Option<Statement> {
     let sql = "UPDATE input_held SET message = CAST(message || ?3 AS BLOB)
                WHERE input = ?1 AND seq IN (SELECT value FROM json_each(?2))";
-    let mut statement = queue.list_statement(sql, seqs)?;
+    let mut statement = rows.list_statement(sql, seqs)?;
     statement.values.push(Value::Blob(mark.into()));
     Some(statement)
 }
 
-fn insert_held(queue: &InputQueue, message: &BatchMessage, error: Option<&String>, mark: &[u8]) -> Option<Statement> {
+fn insert_held(rows: InputRows, message: &BatchMessage, error: Option<&String>, mark: &[u8]) -> Option<Statement> {
     let sql =
         "INSERT INTO input_held(input, seq, error, source, message) SELECT ?1, ?2, ?3, ?4, ?5 FROM input WHERE id = ?1";
-    let mut statement = queue.statement(sql, [message.seq]);
+    let mut statement = rows.statement(sql, [message.seq]);
     statement.values.push(error.cloned().map_or(Value::Null, Value::Text));
     statement.values.push(Value::Text(message.source.to_string()));
     let mut encoded = message.message.as_ref()?.encode_to_vec();

@@ -1,29 +1,15 @@
-//! The limit on the waiting and held messages of all inputs together, and the task that evicts messages.
-//!
-//! Eviction has a task of its own, because it looks at all messages of an input. That must not happen under the
-//! broker's lock, nor wait for a worker that is loading or calling its decoder. A quota is therefore exceeded for a
-//! moment before messages are evicted.
-
-use std::collections::HashMap;
-use std::sync::{Arc, Weak};
-use std::time::Duration;
+//! The limit on the waiting and held messages of all inputs together.
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::sleep;
 
 use super::fair_share::Amount;
-use super::queue::InputQueue;
 use crate::base::config::Config;
-use crate::engine::writer::Writer;
 
 /// What a small message takes on disk at most, once it is held with its source and error.
 const MIN_STORED_BYTES: u64 = 512;
 /// The limit on the messages that all inputs together keep in memory until they are decoded.
 const MAX_CACHED_BYTES: u64 = 8 << 20;
-const EVICTION_INTERVAL: Duration = Duration::from_millis(50);
-/// The delay after the store has failed.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// What one input uses, or all of them.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -45,7 +31,6 @@ struct BudgetState {
 pub(super) struct InputBudget {
     limit: Amount,
     state: Mutex<BudgetState>,
-    queues: Mutex<Vec<Weak<InputQueue>>>,
     /// Notified when an input exceeds its quota, or all exceed the limit.
     pub(super) overflow: Notify,
 }
@@ -61,13 +46,7 @@ impl InputBudget {
         let store_bytes = config.store.max_bytes;
         let bytes = (store_bytes / 8).max((store_bytes / 2).min(2 << 20));
         let limit = Amount { messages: config.limits.input_messages.min(bytes / MIN_STORED_BYTES), bytes };
-        Self { limit, state: Mutex::default(), queues: Mutex::default(), overflow: Notify::new() }
-    }
-
-    pub(super) fn register(&self, queue: &Arc<InputQueue>) {
-        let mut queues = self.queues.lock();
-        queues.retain(|queue| queue.strong_count() > 0);
-        queues.push(Arc::downgrade(queue));
+        Self { limit, state: Mutex::default(), overflow: Notify::new() }
     }
 
     /// Call this once the stored inputs are loaded, so that a new or lowered limit deletes nothing.
@@ -119,52 +98,10 @@ impl InputBudget {
         Amount { messages: excess_over(stored.messages, limit.messages), bytes: excess_over(stored.bytes, limit.bytes) }
     }
 
-    /// Evicts messages whenever there are too many. Never returns.
-    pub(super) async fn run_eviction(&self, writer: &Writer) {
-        loop {
-            self.overflow.notified().await;
-            self.evict(writer).await;
-            sleep(EVICTION_INTERVAL).await;
-        }
+    /// How much all inputs together must evict.
+    pub(super) fn excess(&self) -> Amount {
+        self.excess_of(&self.state.lock())
     }
-
-    async fn evict(&self, writer: &Writer) {
-        let queues: Vec<_> = self.queues.lock().iter().filter_map(Weak::upgrade).collect();
-        let mut evictions = Vec::new();
-        for queue in &queues {
-            evictions.extend(queue.evict(queue.excess(), false).await.map(|eviction| (queue, eviction)));
-        }
-        let excess = self.excess_of(&self.state.lock());
-        if let Some(queue) = largest_offender(&queues, excess) {
-            evictions.extend(queue.evict(excess, true).await.map(|eviction| (queue, eviction)));
-        }
-        if evictions.is_empty() {
-            return;
-        }
-        let statements = || evictions.iter().flat_map(|(queue, eviction)| queue.delete_statements(eviction)).collect();
-        // The writer logs the error.
-        while writer.delete_rows(statements()).await.is_err() {
-            sleep(RETRY_DELAY).await;
-        }
-        for (queue, eviction) in evictions {
-            queue.finish_eviction(eviction);
-        }
-    }
-}
-
-/// The largest input of the tenant that has the most, among the inputs that allow eviction.
-fn largest_offender(queues: &[Arc<InputQueue>], excess: Amount) -> Option<&Arc<InputQueue>> {
-    if excess.is_zero() {
-        return None;
-    }
-    let size = |amount: Amount| if excess.messages > 0 { amount.messages } else { amount.bytes };
-    let usages: Vec<_> = queues.iter().map(|queue| (queue, queue.usage())).collect();
-    let mut by_tenant = HashMap::new();
-    for (queue, usage) in &usages {
-        *by_tenant.entry(&queue.tenant).or_insert(0) += size(usage.stored);
-    }
-    let evictable = usages.iter().filter(|(_, usage)| usage.stored != usage.protected);
-    evictable.max_by_key(|(queue, usage)| (by_tenant[&queue.tenant], size(usage.stored))).map(|(queue, _)| *queue)
 }
 
 #[cfg(test)]

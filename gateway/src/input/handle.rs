@@ -49,7 +49,7 @@ impl Input {
 
     pub(super) fn set_active(&self, active: Arc<ActiveInput>) {
         *self.active.write() = active.clone();
-        self.queue.notices.clear();
+        self.queue.notices.reset(active.has_device_family());
         self.queue.configure(&active, self.quota_bytes());
         self.queue.wakeup.notify_one();
     }

@@ -17,7 +17,7 @@ use sqlx::SqlitePool;
 
 use super::devices::UNKNOWN_DEVICE;
 use super::fair_share::{MessageSummary, Origin};
-use super::queue::{MAX_BATCH_BYTES, quota_size};
+use super::rows::{MAX_BATCH_BYTES, quota_size};
 use crate::base::raw_message::RawMessage;
 use crate::store::StoreError;
 

@@ -41,6 +41,7 @@ struct NoticeState {
     decoded_messages: u64,
     last_decoded_ms: i64,
     shared_series: SharedSeries,
+    allows_shared_series: bool,
     users_that_chose_a_device: HashSet<Box<str>>,
 }
 
@@ -61,7 +62,9 @@ impl InputNotices {
             }
             for object in &outcome.objects {
                 state.record_device_name(message, &object.external_id);
-                if let Some(notice) = state.shared_series.check(&message.topic, object) {
+                if !state.allows_shared_series
+                    && let Some(notice) = state.shared_series.check(&message.topic, object)
+                {
                     state.add(&notice, Some(&message.topic), now_ms);
                 }
             }
@@ -73,9 +76,10 @@ impl InputNotices {
         self.0.lock().users_that_chose_a_device.contains(user)
     }
 
-    /// Forgets all notices, because they may not apply to the input's new settings.
-    pub(super) fn clear(&self) {
-        *self.0.lock() = NoticeState::default();
+    /// Forgets all notices, because they may not apply to the input's new settings. `allows_shared_series` is for
+    /// decoders that feed one series from several topics on purpose.
+    pub(super) fn reset(&self, allows_shared_series: bool) {
+        *self.0.lock() = NoticeState { allows_shared_series, ..NoticeState::default() };
     }
 
     /// The settings that no message has matched, and then the other notices in the order of their first occurrence.

@@ -19,6 +19,7 @@ use super::fair_share::{Amount, MessageSummary, Origin, choose_victims, describe
 use super::held::{HeldEntry, HeldIndex, failure_time};
 use super::notices::InputNotices;
 use super::queue_state::{MAX_SAMPLES, QueueState, WaitingEntry, summarize};
+use super::rows::{DELETE_HELD, DELETE_WAITING, InputRows, MAX_BATCH_BYTES, quota_size};
 use super::spec::{ActiveInput, InputOnFault};
 use super::statistics::InputStatistics;
 use crate::base::clock::Clock;
@@ -32,31 +33,18 @@ use crate::mqtt::message::ApplicationMessage;
 use crate::plugin::SourceKey;
 use crate::store::{Statement, StoreError, Value};
 
-/// The quota overhead per message, which bounds the number of small messages.
-const MESSAGE_OVERHEAD_BYTES: u32 = 64;
 /// The worker reads messages beyond this size from the disk.
 const MAX_CACHED_BYTES: u64 = 1 << 20;
-/// A batch has at most this size, unless it is one message.
-pub(super) const MAX_BATCH_BYTES: u64 = 1 << 20;
 /// An append of this many messages skips `store.max_commit_delay_ms`. A stream or another broker sends the next ones
 /// only after the commit, so the delay would limit their rate.
 const URGENT_APPEND_MESSAGES: usize = 10;
 /// An input is behind once a message has waited this long, plus two commit delays.
 const BEHIND_AFTER: Duration = Duration::from_secs(5);
 
-pub(super) const DELETE_WAITING: &str =
-    "DELETE FROM input_message WHERE input = ? AND seq IN (SELECT value FROM json_each(?))";
-pub(super) const DELETE_HELD: &str =
-    "DELETE FROM input_held WHERE input = ? AND seq IN (SELECT value FROM json_each(?))";
 const SELECT_WAITING: &str =
     "SELECT seq, NULL, message FROM input_message WHERE input = ? AND seq IN (SELECT value FROM json_each(?))";
 const SELECT_HELD: &str =
     "SELECT seq, source, message FROM input_held WHERE input = ? AND seq IN (SELECT value FROM json_each(?))";
-
-/// What a message with this encoded length counts towards the quota.
-pub(super) fn quota_size(encoded_bytes: usize) -> u32 {
-    u32::try_from(encoded_bytes).unwrap_or(u32::MAX).saturating_add(MESSAGE_OVERHEAD_BYTES)
-}
 
 /// Why messages were not added to an input.
 #[derive(Debug, thiserror::Error)]
@@ -105,6 +93,10 @@ pub(crate) struct InputQueue {
 }
 
 impl InputQueue {
+    pub(super) fn rows(&self) -> InputRows {
+        InputRows(self.id)
+    }
+
     /// Reads the sizes of the input's stored messages. Those up to `position` are samples.
     pub(super) async fn load(
         shared: &SharedState,
@@ -129,7 +121,7 @@ impl InputQueue {
             }
         }
         budget.update(InputUsage::default(), state.usage());
-        let queue = Arc::new(Self {
+        Ok(Arc::new(Self {
             id,
             tenant,
             name,
@@ -142,9 +134,7 @@ impl InputQueue {
             store: shared.store.clone(),
             writer: shared.writer.clone(),
             clock: shared.clock.clone(),
-        });
-        budget.register(&queue);
-        Ok(queue)
+        }))
     }
 
     /// Applies a definition. [`InputQueue::identify_senders`] applies its source key to the waiting messages.
@@ -264,18 +254,6 @@ impl InputQueue {
         state.statistics.is_shared_limit = is_shared_limit;
         let name = &self.name;
         Some(format!("the input '{name}' has reached its quota of {quota} bytes; see 'tidegate input show {name}'"))
-    }
-
-    /// A statement whose parameters are the input's id and `numbers`.
-    pub(super) fn statement<const N: usize>(&self, sql: &'static str, numbers: [u64; N]) -> Statement {
-        let values = [self.id].into_iter().chain(numbers).map(|number| Value::Int(number.cast_signed()));
-        Statement { sql, values: values.collect() }
-    }
-
-    /// A statement whose parameters are the input's id and a JSON array of `seqs`, or `None` if there are none.
-    pub(super) fn list_statement(&self, sql: &'static str, seqs: &[u64]) -> Option<Statement> {
-        let values = || vec![Value::Int(self.id.cast_signed()), Value::Text(serde_json::Value::from(seqs).to_string())];
-        (!seqs.is_empty()).then(|| Statement { sql, values: values() })
     }
 
     /// How long the oldest waiting message has been on disk.
@@ -423,8 +401,8 @@ impl InputQueue {
     }
 
     pub(super) fn delete_statements(&self, eviction: &Eviction) -> Vec<Statement> {
-        let waiting = self.list_statement(DELETE_WAITING, &eviction.waiting);
-        waiting.into_iter().chain(self.list_statement(DELETE_HELD, &eviction.held)).collect()
+        let waiting = self.rows().list_statement(DELETE_WAITING, &eviction.waiting);
+        waiting.into_iter().chain(self.rows().list_statement(DELETE_HELD, &eviction.held)).collect()
     }
 
     pub(super) fn finish_eviction(&self, eviction: Eviction) {

@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::budget::InputBudget;
 use super::context::InputContext;
+use super::eviction::InputEvictor;
 use super::handle::Input;
 use super::queue::InputQueue;
 use super::sources;
@@ -37,6 +38,7 @@ struct SourceTask {
 pub(crate) struct Inputs {
     pub(crate) context: Arc<InputContext>,
     budget: Arc<InputBudget>,
+    evictor: Arc<InputEvictor>,
     by_tenant: RwLock<BTreeMap<Tenant, InputsByName>>,
     /// By the id of the input.
     source_tasks: Mutex<HashMap<u64, SourceTask>>,
@@ -47,8 +49,10 @@ pub(crate) struct Inputs {
 impl Inputs {
     /// Starts the stored inputs. They store messages at once, and decode them when their plugins are loaded.
     pub(crate) async fn start(context: InputContext) -> anyhow::Result<Self> {
+        let budget = Arc::new(InputBudget::new(&context.app.config));
         let inputs = Self {
-            budget: Arc::new(InputBudget::new(&context.app.config)),
+            evictor: Arc::new(InputEvictor::new(budget.clone())),
+            budget,
             context: Arc::new(context),
             by_tenant: RwLock::default(),
             source_tasks: Mutex::default(),
@@ -63,11 +67,12 @@ impl Inputs {
                 .map_err(|error| StoreError::Damaged(format!("the input '{name}' is unreadable: {error}")))?;
             let active = ActiveInput::load(inputs.loader(&tenant, LoadMode::Placeholder), id, spec).await?;
             let queue = InputQueue::load(app, &inputs.budget, (id, tenant, name.into()), position).await?;
+            inputs.evictor.register(&queue);
             inputs.activate(inputs.build(queue, active, created_devices).await?, true);
         }
         inputs.budget.keep_stored_messages();
-        let (budget, writer) = (inputs.budget.clone(), app.writer.clone());
-        let eviction = async move { budget.run_eviction(&writer).await };
+        let (evictor, writer) = (inputs.evictor.clone(), app.writer.clone());
+        let eviction = async move { evictor.run(&writer).await };
         let eviction = inputs.context.stopping.clone().run_until_cancelled_owned(eviction);
         inputs.context.tasks.spawn(supervised("input eviction", eviction));
         Ok(inputs)
@@ -125,6 +130,7 @@ impl Inputs {
             return Ok((input, false));
         }
         let queue = InputQueue::load(app, &self.budget, (id, tenant.clone(), name.into()), 0).await?;
+        self.evictor.register(&queue);
         let input = self.build(queue, active, 0).await?;
         let _subscription_guard = app.subscription_lock.lock().await;
         self.check_can_store(tenant, &input.active()).await?;
@@ -165,15 +171,16 @@ impl Inputs {
         if input.deleted.is_cancelled() || expected.is_some_and(|expected| !Arc::ptr_eq(expected, &before)) {
             return Err(conflict());
         }
-        let mut statements = vec![queue.statement("UPDATE input SET body = ?2 WHERE id = ?1", [])];
+        let mut statements = vec![queue.rows().statement("UPDATE input SET body = ?2 WHERE id = ?1", [])];
         statements[0].values.push(Value::Text(after.spec.to_row()));
         // Another plugin could not interpret the state.
         let is_other_plugin = before.spec.decoder.plugin != after.spec.decoder.plugin;
-        statements.extend(is_other_plugin.then(|| queue.statement("DELETE FROM plugin_state WHERE owner = ?", [])));
+        statements
+            .extend(is_other_plugin.then(|| queue.rows().statement("DELETE FROM plugin_state WHERE owner = ?", [])));
         let is_other_source = before.spec.source != after.spec.source;
         if is_other_source {
             let statement =
-                statements.push_mut(queue.statement("UPDATE input SET source_position = ?2 WHERE id = ?1", []));
+                statements.push_mut(queue.rows().statement("UPDATE input SET source_position = ?2 WHERE id = ?1", []));
             statement.values.push(source_position.map_or(Value::Null, Value::Text));
         }
         let must_restart = is_other_source || before.spec.topic != after.spec.topic;
@@ -203,7 +210,11 @@ impl Inputs {
         let _change_guard = self.change_locks.lock((tenant.clone(), name.into())).await;
         let Some(input) = self.get(tenant, name) else { return Ok(false) };
         let _worker = input.worker.lock().await;
-        self.context.app.writer.delete_rows(vec![input.queue.statement("DELETE FROM input WHERE id = ?", [])]).await?;
+        self.context
+            .app
+            .writer
+            .delete_rows(vec![input.queue.rows().statement("DELETE FROM input WHERE id = ?", [])])
+            .await?;
         self.by_tenant.write().get_mut(tenant).map(|inputs| inputs.remove(name));
         self.deactivate(&input);
         Ok(true)

@@ -188,6 +188,17 @@ impl ActiveInput {
         Ok(active.with_canary(canary, instance))
     }
 
+    /// The decoder's settings, if it is a built-in one.
+    pub(crate) fn built_in_settings(&self) -> Option<serde_json::Value> {
+        let is_built_in = self.decoder.plugin().id().tenant.is_none();
+        is_built_in.then(|| serde_json::from_str(self.decoder.settings()).ok()).flatten()
+    }
+
+    /// Whether the decoder knows the topics of a device family, and names devices and series by them.
+    pub(crate) fn has_device_family(&self) -> bool {
+        self.built_in_settings().is_some_and(|settings| settings["family"].is_string())
+    }
+
     /// The source of a message.
     pub(crate) fn source_of(&self, message: &RawMessage) -> SourceId {
         self.source_key().source_of(message, &self.filter)

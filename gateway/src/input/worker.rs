@@ -11,8 +11,9 @@ use super::decoding::{BatchDecoder, DecodedBatch};
 use super::devices::{CreatedDevices, DevicePlan, PlannedDevice};
 use super::feedback;
 use super::late_results::DeviceUpdateTimes;
-use super::queue::{DELETE_HELD, InputQueue};
+use super::queue::InputQueue;
 use super::retries::{ReleasePass, RetrySchedule};
+use super::rows::DELETE_HELD;
 use super::scheduler::{Scheduler, Selection};
 use super::spec::ActiveInput;
 use crate::base::fault_points;
@@ -184,7 +185,7 @@ impl InputWorker {
             let seqs: Vec<u64> = self.queue.inspect(|state| {
                 state.held().summaries().take(MAX_DELETED_MESSAGES).map(|message| message.seq).collect()
             });
-            let Some(statement) = self.queue.list_statement(DELETE_HELD, &seqs) else { return Ok(total) };
+            let Some(statement) = self.queue.rows().list_statement(DELETE_HELD, &seqs) else { return Ok(total) };
             self.context.app.writer.delete_rows(vec![statement]).await?;
             total += self.queue.update(|state| {
                 let discarded = seqs.iter().filter_map(|seq| state.remove_held(*seq)).count() as u64;
@@ -253,7 +254,7 @@ impl InputWorker {
         let mut first_device = 0;
         if new_devices > 0 {
             let sql = "UPDATE input SET created_devices = created_devices + ?2 WHERE id = ?1";
-            let (first, creators) = devices.create(&self.caller, queue.statement(sql, [new_devices])).await?;
+            let (first, creators) = devices.create(&self.caller, queue.rows().statement(sql, [new_devices])).await?;
             first_device = first;
             self.created_devices.add(&creators);
             if let Some(update_times) = &mut update_times {
@@ -272,7 +273,7 @@ impl InputWorker {
 
         let progress = queue.inspect(|state| BatchProgress::new(batch, &dispositions, state));
         let now_ms = app.clock.now_ms();
-        let mut statements = progress.statements(queue, now_ms);
+        let mut statements = progress.statements(queue.rows(), now_ms);
         let states = self.states.prepare(states, &mut statements);
         let object_count = objects.len() as u64;
         // A retry that changes nothing must not write.

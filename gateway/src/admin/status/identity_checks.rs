@@ -6,8 +6,6 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use serde_json::Value;
-
 use super::{StatusProblems, abbreviate_list, tenant_suffix};
 use crate::access::{Principal, Role};
 use crate::admin::AdminState;
@@ -55,9 +53,9 @@ pub(super) fn check_identities(app: &AdminState, inputs: &[Arc<Input>], viewer: 
 
 /// The template that names the devices, if the decoder is a built-in one.
 fn device_template(active: &ActiveInput) -> Option<String> {
-    let is_built_in = active.decoder.plugin().id().tenant.is_none();
-    let settings: Value = serde_json::from_str(active.decoder.settings()).ok().filter(|_| is_built_in)?;
-    Some(settings["device"].as_str().unwrap_or("{clientId}").to_owned())
+    let settings = active.built_in_settings()?;
+    let default = if active.has_device_family() { "{topic}" } else { "{clientId}" };
+    Some(settings["device"].as_str().unwrap_or(default).to_owned())
 }
 
 /// For each permission that overlaps the input's filter, the numbers of the filter's wildcards that it fixes. Empty if

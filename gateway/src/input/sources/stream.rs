@@ -200,7 +200,7 @@ impl StreamReader {
     }
 
     fn position_statement(&self, position: StreamPosition) -> Statement {
-        let mut statement = self.queue.statement("UPDATE input SET source_position = ?2 WHERE id = ?1", []);
+        let mut statement = self.queue.rows().statement("UPDATE input SET source_position = ?2 WHERE id = ?1", []);
         statement.values.push(Value::Text(position.to_row()));
         statement
     }

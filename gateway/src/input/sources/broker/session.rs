@@ -64,7 +64,7 @@ impl<'a> RemoteSession<'a> {
     }
 
     async fn save(&self) {
-        let mut statement = self.queue.statement("UPDATE input SET source_position = ?2 WHERE id = ?1", []);
+        let mut statement = self.queue.rows().statement("UPDATE input SET source_position = ?2 WHERE id = ?1", []);
         let text = serde_json::to_string(&self.stored).expect("invariant: the state has only string keys");
         statement.values.push(Value::Text(text));
         // A failing store is reported with the next message, and the state in memory applies until a restart.

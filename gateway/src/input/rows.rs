@@ -1,0 +1,36 @@
+//! The size of an input's stored messages, and the statements that change their rows.
+
+use crate::store::{Statement, Value};
+
+/// The quota overhead per message, which bounds the number of small messages.
+const MESSAGE_OVERHEAD_BYTES: u32 = 64;
+/// A batch has at most this size, unless it is one message.
+pub(super) const MAX_BATCH_BYTES: u64 = 1 << 20;
+
+pub(super) const DELETE_WAITING: &str =
+    "DELETE FROM input_message WHERE input = ? AND seq IN (SELECT value FROM json_each(?))";
+pub(super) const DELETE_HELD: &str =
+    "DELETE FROM input_held WHERE input = ? AND seq IN (SELECT value FROM json_each(?))";
+
+/// What a message with this encoded length counts towards the quota.
+pub(super) fn quota_size(encoded_bytes: usize) -> u32 {
+    u32::try_from(encoded_bytes).unwrap_or(u32::MAX).saturating_add(MESSAGE_OVERHEAD_BYTES)
+}
+
+/// Builds statements for the input with this id.
+#[derive(Clone, Copy)]
+pub(super) struct InputRows(pub(super) u64);
+
+impl InputRows {
+    /// A statement whose parameters are the input's id and `numbers`.
+    pub(super) fn statement<const N: usize>(self, sql: &'static str, numbers: [u64; N]) -> Statement {
+        let values = [self.0].into_iter().chain(numbers).map(|number| Value::Int(number.cast_signed()));
+        Statement { sql, values: values.collect() }
+    }
+
+    /// A statement whose parameters are the input's id and a JSON array of `seqs`, or `None` if there are none.
+    pub(super) fn list_statement(self, sql: &'static str, seqs: &[u64]) -> Option<Statement> {
+        let values = || vec![Value::Int(self.0.cast_signed()), Value::Text(serde_json::Value::from(seqs).to_string())];
+        (!seqs.is_empty()).then(|| Statement { sql, values: values() })
+    }
+}
