@@ -57,7 +57,7 @@ impl TimeReader {
         let written = self.interpret(text.trim()).map_err(|reason| format!("time: {} {reason}", excerpt(text)))?;
         let time = match written {
             Written::Unix(time) => Some(time),
-            Written::Civil(local, Some(offset)) => offset.to_timestamp(local).ok().map(|time| time.as_millisecond()),
+            Written::Civil(local, Some(offset)) => offset.to_timestamp(local).ok().map(jiff::Timestamp::as_millisecond),
             Written::Civil(local, None) => self.resolve_local(local, text, arrival, notices),
             Written::Blank => None,
         };
