@@ -83,7 +83,10 @@ async fn large_documents_take_bounded_memory() {
     }
     gateway.post(ENTITIES, &json!({"id": "urn:a:c", "type": "T"})).await.expect(201);
     let peak_kib = gateway.peak_rss_kib();
-    println!("peak RSS: {} MiB, idle: {} MiB", peak_kib >> 10, idle_kib >> 10);
+    #[allow(clippy::print_stdout, reason = "the peak is the result of a run with LOAD_FACTOR")]
+    {
+        println!("peak RSS: {} MiB, idle: {} MiB", peak_kib >> 10, idle_kib >> 10);
+    }
     // A debug build takes more memory when it is idle.
     assert!(peak_kib - idle_kib < 64 << 10, "{peak_kib} KiB at the peak, {idle_kib} KiB when idle");
 }

@@ -159,7 +159,7 @@ impl<'a> BatchProgress<'a> {
         for (message, disposition) in &self.results {
             match (message.held, disposition) {
                 (None, Disposition::Held(reason)) => {
-                    statements.extend(insert_held(rows, message, Some(reason), &mark(reason)))
+                    statements.extend(insert_held(rows, message, Some(reason), &mark(reason)));
                 }
                 (None, Disposition::Blocked) => statements.extend(insert_held(rows, message, None, &[])),
                 (Some(held), Disposition::Held(reason)) if !held.has_error(reason) => {

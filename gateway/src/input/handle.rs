@@ -48,7 +48,8 @@ impl Input {
     }
 
     pub(super) fn set_active(&self, active: Arc<ActiveInput>) {
-        *self.active.write() = active.clone();
+        *self.active.write() = active;
+        let active = self.active();
         self.queue.notices.reset(active.has_device_family());
         self.queue.configure(&active, self.quota_bytes());
         self.queue.wakeup.notify_one();

@@ -179,9 +179,9 @@ impl WriteConnection {
         }
         fault_points::point("before-commit");
         if grows {
-            self.try_commit(transaction).await?
+            self.try_commit(transaction).await?;
         } else {
-            self.commit_using_reserve(transaction).await?
+            self.commit_using_reserve(transaction).await?;
         }
         fault_points::point("after-commit");
         self.indexer.add(transaction.measurements.len());

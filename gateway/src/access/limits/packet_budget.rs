@@ -90,9 +90,9 @@ impl PacketLedger {
 
     /// The earliest waiter among those whose owner holds the least.
     fn next_waiter(&self) -> Option<(u64, &Waiter)> {
-        let waiters = self.waiters.iter().map(|(id, waiter)| (*id, waiter));
+        let mut waiters = self.waiters.iter().map(|(id, waiter)| (*id, waiter));
         if self.waiters.len() <= 1 {
-            return waiters.last();
+            return waiters.next();
         }
         let totals = self.totals();
         waiters.min_by_key(|(_, waiter)| totals.of(&waiter.connection))

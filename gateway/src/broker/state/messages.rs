@@ -10,7 +10,7 @@ use crate::broker::durable_subscribers::Publisher;
 use crate::broker::pending_writes::{QueuedWrite, RoutedMessage};
 use crate::broker::queue::{ENTRY_MEMORY_BYTES, message_memory_bytes};
 use crate::broker::released_rows::StoredMessage;
-use crate::broker::retained::RetainedOrigin;
+use crate::broker::retained::{RetainedMessage, RetainedOrigin};
 use crate::broker::subscriptions::SessionId;
 use crate::mqtt::codec::{AckType, PacketAck, Reason, ReasonCode};
 use crate::mqtt::message::ApplicationMessage;
@@ -98,7 +98,7 @@ impl BrokerState {
         let connection = self.sessions.get_mut(&id).and_then(|session| session.connection.as_mut());
         let class = connection.map(|connection| connection.replays.classify(&message, &user, previous));
         let class = class.unwrap_or_default();
-        let mut awaits_inputs = previous.is_some_and(|previous| previous.awaits_inputs());
+        let mut awaits_inputs = previous.is_some_and(RetainedMessage::awaits_inputs);
         if !class.is_replay {
             self.find_durable_subscribers(id, routed)?;
             awaits_inputs = !routed.durable_subscribers.is_empty();

@@ -48,8 +48,9 @@ impl SecretFilter {
         text.split(' ').map(redact_word).collect::<Vec<_>>().join(" ")
     }
 
-    pub(crate) fn redact_failure(&self, failure: PushFailure) -> PushFailure {
-        PushFailure { reason: self.redact(&failure.reason), ..failure }
+    pub(crate) fn redact_failure(&self, mut failure: PushFailure) -> PushFailure {
+        failure.reason = self.redact(&failure.reason);
+        failure
     }
 }
 

@@ -198,7 +198,7 @@ impl<S: AsyncRead> BufferedReader<S> {
             Some(reservation) if has_progressed => reservation.record_progress(Instant::now().into()),
             Some(_) => {}
             None if bytes > space / 2 && bytes >= MIN_PROGRESS_BYTES => {
-                self.chunk_bytes = (2 * self.chunk_bytes).min(MAX_CHUNK_BYTES)
+                self.chunk_bytes = (2 * self.chunk_bytes).min(MAX_CHUNK_BYTES);
             }
             None if bytes < self.chunk_bytes / 4 => self.chunk_bytes = (self.chunk_bytes / 2).max(MIN_CHUNK_BYTES),
             None => {}

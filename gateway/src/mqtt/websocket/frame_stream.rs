@@ -178,7 +178,7 @@ impl<S: AsyncWrite + Unpin> FrameStream<S> {
             self.sent_bytes = 0;
             match self.decoder.unanswered_ping.take() {
                 Some(payload) if !self.has_queued_close => {
-                    self.queue_frame(OpCode::Control(Control::Pong), &payload)?
+                    self.queue_frame(OpCode::Control(Control::Pong), &payload)?;
                 }
                 _ => return Poll::Ready(Ok(())),
             }
