@@ -432,7 +432,7 @@ fn routes_are_added_only_through_the_route_tables() {
             found.insert(path.strip_prefix(&root).unwrap().to_str().unwrap().to_owned(), count);
         }
     }
-    let expected =
-        ["cli/serve/mod.rs", "http/routes.rs", "mqtt/websocket.rs", "admin/routes.rs"].map(|file| (file.to_owned(), 1));
+    let expected = ["cli/serve/mod.rs", "http/routes.rs", "mqtt/websocket/mod.rs", "admin/routes.rs"]
+        .map(|file| (file.to_owned(), 1));
     assert_eq!(found, expected.into(), "add routes to a table of `admin::routes::families`");
 }
