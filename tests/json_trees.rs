@@ -64,7 +64,7 @@ async fn large_documents_take_bounded_memory() {
         context[format!("t{term}")] = json!("p:a");
     }
     let hosted = gateway.post("/ngsi-ld/v1/jsonldContexts", &json!({"@context": context})).await;
-    hosted.expect_error(400, "a term may expand to at most");
+    hosted.expect_error(400, "the terms may expand to at most");
 
     // Bodies just within the limit, all at once. Most are invalid for other reasons, and some may have to wait too long.
     let is_ngsi = |request: &(&str, &str, String)| request.1.starts_with("/ngsi-ld");

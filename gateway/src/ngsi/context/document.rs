@@ -8,9 +8,8 @@ use super::core;
 use crate::ngsi::error::Error;
 
 const MAX_TERMS: usize = 20_000;
-/// Limits on one expanded term, and on all that one object defines. Each use of a prefix copies it, so the size of the
-/// document does not bound them.
-const MAX_IRI_BYTES: usize = 512;
+/// The limit on the expanded terms that one object defines. Each use of a prefix copies it, so the size of the document
+/// does not bound them.
 const MAX_EXPANDED_BYTES: usize = 4 << 20;
 /// How long a chain of terms defined by other terms may be.
 const MAX_EXPANSION_DEPTH: usize = 8;
@@ -84,9 +83,9 @@ pub(super) fn define_terms(
     for (term, name) in &new_terms {
         let iri = expand(name, term, &new_terms, terms, MAX_EXPANSION_DEPTH);
         bytes += iri.len();
-        if iri.len() > MAX_IRI_BYTES || bytes > MAX_EXPANDED_BYTES {
+        if bytes > MAX_EXPANDED_BYTES {
             return Err(Error::bad_request(format!(
-                "@context: a term may expand to at most {MAX_IRI_BYTES} bytes, and all terms to {MAX_EXPANDED_BYTES}"
+                "@context: the terms may expand to at most {MAX_EXPANDED_BYTES} bytes in all"
             )));
         }
         expanded.push(((*term).into(), iri.into()));
