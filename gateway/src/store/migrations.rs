@@ -44,9 +44,9 @@ const FILES: [(&str, &str); 32] = files![
     "0028_inputs",
     "0029_outputs",
     "0030_uplink",
-    "0032_object_shares",
-    "0033_influx_points",
-    "0034_installation",
+    "0031_object_shares",
+    "0032_influx_points",
+    "0033_installation",
 ];
 
 pub(crate) static MIGRATIONS: LazyLock<Migrator> =
@@ -111,8 +111,8 @@ mod tests {
         (28, "8eb51826e203"),
         (29, "9bae4b459f00"),
         (30, "d0f020e639bb"),
-        (32, "2c29fd293304"),
-        (33, "8f162f407729"),
-        (34, "0fef1060a6cc"),
+        (31, "2c29fd293304"),
+        (32, "8f162f407729"),
+        (33, "0fef1060a6cc"),
     ];
 }

@@ -187,6 +187,8 @@ mod tests {
     fn docs_list_every_metric_in_the_code() {
         let mut names = BTreeSet::new();
         collect_metric_names(&Path::new(env!("CARGO_MANIFEST_DIR")).join("gateway/src"), &mut names);
+        // A tag in InfluxDB, which has the same prefix as the metrics.
+        names.remove("tidegate_part");
         let documented: BTreeSet<_> = documented_metrics().map(|[name, ..]| name.to_owned()).collect();
         assert_eq!(names, documented);
     }
