@@ -22,6 +22,7 @@ pub(crate) mod random;
 pub mod raw_message;
 pub(crate) mod supervisor;
 pub mod telemetry;
+pub(crate) mod text;
 pub mod text_encoding;
 pub mod timestamps;
 pub mod tls;

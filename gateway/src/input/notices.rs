@@ -9,11 +9,12 @@ use parking_lot::Mutex;
 
 use super::shared_series::SharedSeries;
 use crate::base::raw_message::RawMessage;
+use crate::base::text::shorten;
 use crate::plugin::{DecoderNotices, Notice, StatefulOutcome};
 
 /// At this limit, a new notice replaces the one that was reported longest ago.
 const MAX_NOTICES: usize = 32;
-const MAX_TOPIC_BYTES: usize = 256;
+const MAX_TOPIC_CHARS: usize = 256;
 /// The limit on [`NoticeState::users_that_chose_a_device`].
 const MAX_USERS: usize = 256;
 
@@ -120,7 +121,7 @@ impl NoticeState {
     }
 
     fn add(&mut self, notice: &Notice, topic: Option<&str>, time_ms: i64) {
-        let topic = topic.map(|topic| topic[..topic.floor_char_boundary(MAX_TOPIC_BYTES)].into());
+        let topic = topic.map(|topic| shorten(topic, MAX_TOPIC_CHARS).into());
         let mut added = InputNotice { notice: notice.clone(), count: 1, time_ms, topic };
         if let Some(known) = self.reported.iter_mut().find(|known| known.notice.subject == notice.subject) {
             added.count += known.count;

@@ -3,13 +3,14 @@
 use std::hash::BuildHasher as _;
 
 use crate::base::fast_hash::FastHashMap;
+use crate::base::text::shorten;
 use crate::cumulocity::measurements::series::for_each_point;
 use crate::plugin::{DecodedObject, Notice};
 
 /// The limit on tracked topics, and on tracked series. Mixed series repeat on every device of a kind, so the first
 /// devices are enough to find them.
 const MAX_TRACKED: usize = 1_024;
-const MAX_TEXT_BYTES: usize = 96;
+const MAX_NAME_CHARS: usize = 96;
 
 /// Remembers which topic fed each series first.
 #[derive(Default)]
@@ -44,11 +45,12 @@ impl SharedSeries {
             let has_capacity = self.topics.len() < MAX_TRACKED;
             match self.topics.get(&series_key) {
                 Some(first) if first.key != topic_key && notice.is_none() => {
-                    let series = format!("{}.{}", shorten(point.fragment), shorten(&point.series));
+                    let series = format!("{}.{}", point.fragment, point.series);
                     notice = Some(describe(&series, &object.external_id, [&first.shortened, topic]));
                 }
                 None if has_capacity => {
-                    self.topics.insert(series_key, FirstTopic { key: topic_key, shortened: shorten(topic).into() });
+                    let shortened = shorten(topic, MAX_NAME_CHARS).into();
+                    self.topics.insert(series_key, FirstTopic { key: topic_key, shortened });
                 }
                 _ => {}
             }
@@ -69,17 +71,14 @@ impl SharedSeries {
     }
 }
 
-fn shorten(text: &str) -> &str {
-    &text[..text.floor_char_boundary(MAX_TEXT_BYTES)]
-}
-
 fn describe(series: &str, device: &str, topics: [&str; 2]) -> Notice {
-    let [first, second] = topics.map(shorten);
+    let [first, second] = topics.map(|topic| shorten(topic, MAX_NAME_CHARS));
+    let series = shorten(series, MAX_NAME_CHARS);
+    let device = shorten(device, MAX_NAME_CHARS);
     let text = format!(
-        "the topics '{first}' and '{second}' both feed the series {series} of the device '{}'. If they are different \
+        "the topics '{first}' and '{second}' both feed the series {series} of the device '{device}'. If they are different \
          readings, add the wildcard that tells them apart to the decoder's setting 'device', or give each topic an \
-         input with its own 'rename'",
-        shorten(device)
+         input with its own 'rename'"
     );
     Notice { subject: format!("shared-series:{series}").into(), text: text.into() }
 }
