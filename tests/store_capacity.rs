@@ -5,7 +5,10 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::harness::{Gateway, TestResponse, event, eventually, measurement, measurement_subscription, value_of};
+use crate::harness::{
+    Gateway, MockEndpoint, MockReply, TestResponse, event, eventually, measurement, measurement_subscription, value_of,
+};
+use crate::inputs::{connect, create_input, json_input, publish, wait_for_status};
 
 const ENTITIES: &str = "/ngsi-ld/v1/entities";
 const EVENTS: &str = "/event/events";
@@ -131,6 +134,122 @@ async fn delete_oldest_evicts_the_oldest_history() {
     assert!(list(EVENTS, "events").await.len().abs_diff(values.len()) < 20, "events are evicted at the same pace");
     assert_eq!(list("/alarm/alarms", "alarms").await.len(), 1);
     assert!(gateway.metric("tidegate_objects_evicted_total").await >= 2.0 * values[0] as f64 - 20.0);
+}
+
+/// A store with space for about 160 messages of `BALLAST_BYTES`.
+const SMALL_STORE: &str = "[store]\nmax_bytes = 16777216";
+const BALLAST_BYTES: usize = 100_000;
+
+/// Posts a large measurement that is queued in topics, but not stored as history.
+async fn queue_message(gateway: &Gateway, device: &str) -> TestResponse {
+    let mut large = measurement(device, "t", 0);
+    large["c8y_Ballast"] = json!("x".repeat(BALLAST_BYTES));
+    gateway.post("/measurement/measurements", &large).header("X-Cumulocity-Processing-Mode", "TRANSIENT").await
+}
+
+/// Creates a topic with one disconnected consumer. Returns the device that feeds it.
+async fn create_abandoned_topic(gateway: &Gateway, topic: &str) -> String {
+    let device = gateway.device(topic).await;
+    gateway.subscribe(&measurement_subscription(topic, &device)).await;
+    gateway.consumer(topic, "absent").await.close().await;
+    device
+}
+
+/// Posts large events until the gateway has evicted history twice. Returns how many events are left.
+async fn fill_history(gateway: &Gateway, device: &str) -> u64 {
+    let evicted = async || gateway.metric("tidegate_objects_evicted_total").await;
+    let large = event(device, "t", &"x".repeat(BALLAST_BYTES));
+    // The first eviction may have measured the store before the caller's last change.
+    for _ in 0..2 {
+        let before = evicted().await;
+        while evicted().await <= before {
+            let is_stored = async || (gateway.post(EVENTS, &large).await.status == 201).then_some(());
+            eventually("the store has free space", is_stored).await;
+        }
+    }
+    let list = gateway.get(&format!("{EVENTS}?pageSize=1&withTotalElements=true")).await.expect(200).json();
+    list["statistics"]["totalElements"].as_u64().unwrap()
+}
+
+#[tokio::test]
+async fn backlogs_dead_letters_and_inputs_evict_no_history() {
+    // Each queue takes 6 % of the store.
+    const QUEUED: u64 = 10;
+    // Eviction frees 1 % more than it must, and the samples of an input count as history.
+    const TOLERANCE: u64 = 5;
+    let config = format!("{SMALL_STORE}\n[retention]\nwhen_full = 'delete-oldest'\n{}", crate::ngsi::PUSH_CONFIG);
+    let gateway = Gateway::with_config(&config).await;
+    let logger = gateway.device("logger").await;
+    let device = create_abandoned_topic(&gateway, "Sub1").await;
+    fill_history(&gateway, &logger).await;
+    // This count is taken just after an eviction, like the later ones.
+    let expected = fill_history(&gateway, &logger).await;
+    let assert_history = async |situation: &str| {
+        let events = fill_history(&gateway, &logger).await;
+        assert!(events + TOLERANCE >= expected, "{events} of {expected} events are left with {situation}");
+    };
+
+    for _ in 0..QUEUED {
+        queue_message(&gateway, &device).await.expect(201);
+    }
+    assert_history("a backlog").await;
+
+    // The output takes over the backlog.
+    let endpoint = MockEndpoint::start().await;
+    endpoint.set_default(MockReply::Status(400));
+    let push = json!({"uri": endpoint.url("/"), "format": "raw"});
+    let output = json!({"subscription": "Sub1", "subscriber": "absent", "push": push});
+    let output = gateway.post("/tidegate/v1/consumers", &output).await.expect(201).json();
+    gateway.wait_for_backlog("Sub1", "absent", 0).await;
+    assert_history("dead letters").await;
+    let dead_letters = format!("/tidegate/v1/consumers/{}/dead-letters", output["id"].as_str().unwrap());
+    assert_eq!(gateway.delete(&dead_letters).await.expect(200).json()["deleted"], QUEUED);
+
+    create_input(&gateway, "logs", &json_input("logs/+")).await;
+    let mut client = connect(&gateway, "sensor").await;
+    for count in 1..=QUEUED {
+        publish(&mut client, "logs/a", "#".repeat(BALLAST_BYTES)).await;
+        wait_for_status(&gateway, "logs", &json!({"heldMessages": count})).await;
+    }
+    assert_history("held messages of an input").await;
+}
+
+#[tokio::test]
+async fn largest_backlog_is_full_before_the_store_is() {
+    const TOPIC: &str = "/tidegate/v1/topics/persistent/Large";
+    let mut gateway = Gateway::with_config(SMALL_STORE).await;
+    let large = create_abandoned_topic(&gateway, "Large").await;
+    let small = create_abandoned_topic(&gateway, "Small").await;
+    let mut queued = 0;
+    let refusal = loop {
+        let response = queue_message(&gateway, &large).await;
+        if response.status != 201 {
+            break response.expect_error(500, "topic 'Large'");
+        }
+        queued += 1;
+    };
+    assert!((100..130).contains(&queued) && refusal.contains("raise store.max_bytes"), "{queued}: {refusal}");
+    let (is_healthy, status, _) = gateway.run(&["status"], "");
+    let words = status.split_whitespace().collect::<Vec<_>>().join(" ");
+    assert!(!is_healthy && words.contains("Large uses") && words.contains("the store has for it"), "{status}");
+    assert!(!words.contains("Small uses"), "{status}");
+
+    for _ in 0..10 {
+        queue_message(&gateway, &small).await.expect(201);
+        gateway.post(EVENTS, &event(&small, "t", &"x".repeat(BALLAST_BYTES))).await.expect(201);
+    }
+    // The topic is now above its share, as it can be after an upgrade.
+    gateway.restart().await;
+    queue_message(&gateway, &large).await.expect_error(500, "store.max_bytes");
+    gateway.wait_for_backlog("Large", "absent", queued).await;
+
+    gateway.put(TOPIC, &json!({"onFull": "evict-oldest"})).await.expect(200);
+    for _ in 0..40 {
+        queue_message(&gateway, &large).await.expect(201);
+    }
+    let kept = gateway.get(TOPIC).await.expect(200).json()["consumers"][0]["messages"].as_u64().unwrap();
+    assert!((90..=queued).contains(&kept), "{kept} of {queued}");
+    gateway.wait_for_backlog("Small", "absent", 10).await;
 }
 
 /// The bytes that the process has passed to `write` and related system calls.

@@ -1,26 +1,22 @@
 //! Deletes the oldest measurements and events when the store is nearly full (`retention.when_full = "delete-oldest"`).
 //!
 //! "Oldest" is the order of arrival, which is that of the ids. It does not depend on the devices' clocks, and it frees
-//! whole pages. Messages that wait for an MQTT session or a consumer do not count, so they never push history out.
+//! whole pages. The queues of MQTT sessions, topics and inputs, and dead letters, do not count, so they never push
+//! history out.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use sqlx::SqlitePool;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::base::config;
+use super::AdminState;
 use crate::base::telemetry::counters;
-use crate::broker::Broker;
-use crate::engine::backlog::TopicRegistry;
-use crate::engine::writer::{BackgroundJobError, Writer};
-use crate::store::{DatabaseSize, Statement, StoreError, Value};
+use crate::engine::writer::BackgroundJobError;
+use crate::store::{DatabaseSize, Statement, StoreError, Value, estimate_table_bytes_without_rowid};
 
 /// Eviction keeps the store below this percentage of its capacity.
 const HIGH_WATERMARK_PERCENT: u64 = 90;
-/// What a row of a topic's backlog adds to its message.
-const BACKLOG_ROW_BYTES: u64 = 64;
 /// Limit on the rows deleted per commit.
 const MAX_ROWS: u32 = 1000;
 /// Limit on the body bytes deleted per commit. The last row may exceed it.
@@ -34,16 +30,8 @@ const LOG_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// The background task that evicts history.
 pub struct Eviction {
-    /// Read connections.
-    pub store: SqlitePool,
-    /// Commits the deletions.
-    pub writer: Writer,
-    /// The settings that determine the store's capacity.
-    pub limits: config::StoreConfig,
-    /// Knows the size of the queues of MQTT sessions.
-    pub broker: Arc<Broker>,
-    /// Knows the size of the backlogs.
-    pub topics: TopicRegistry,
+    /// The store, and all queues in it.
+    pub app: Arc<AdminState>,
 }
 
 impl Eviction {
@@ -58,7 +46,7 @@ impl Eviction {
                         tracing::warn!("the store is nearly full; deleting the oldest measurements and events");
                     }
                     Ok(true) => {}
-                    Ok(false) => drop(timeout(MAX_INTERVAL, self.writer.wait_for_growth()).await),
+                    Ok(false) => drop(timeout(MAX_INTERVAL, self.app.writer.wait_for_growth()).await),
                     Err(error) => {
                         tracing::warn!(%error, cause = ?error, "failed to delete the oldest measurements and events");
                         sleep(MAX_INTERVAL).await;
@@ -72,18 +60,18 @@ impl Eviction {
 
     /// Deletes one batch if the store is above the watermark. Returns whether it deleted anything.
     async fn evict_batch(&self) -> Result<bool, BackgroundJobError> {
-        let size = DatabaseSize::measure(&self.store).await?;
-        if size.used() < size.capacity(&self.limits) / 100 * HIGH_WATERMARK_PERCENT {
+        let size = DatabaseSize::measure(&self.app.store).await?;
+        if size.used() < size.capacity(&self.app.config.store) / 100 * HIGH_WATERMARK_PERCENT {
             return Ok(false);
         }
         // The queues can grow or shrink while the store is measured, so the larger of two readings counts.
         let queued_before = self.queued_bytes();
-        let size = DatabaseSize::measure(&self.store).await?;
+        let size = DatabaseSize::measure(&self.app.store).await?;
         let queued_bytes = queued_before.max(self.queued_bytes());
-        let capacity = size.capacity(&self.limits);
+        let capacity = size.capacity(&self.app.config.store);
         // Deleted attachments are removed in the background; their space must not be freed a second time.
         let query = sqlx::query_scalar("SELECT ifnull(sum(length), 0) FROM binary WHERE owner IS NULL");
-        let pending_bytes: i64 = query.fetch_one(&self.store).await?;
+        let pending_bytes: i64 = query.fetch_one(&self.app.store).await?;
         let watermark_bytes = capacity / 100 * HIGH_WATERMARK_PERCENT + pending_bytes.unsigned_abs() + queued_bytes;
         let Some(excess) = size.used().checked_sub(watermark_bytes) else { return Ok(false) };
         // One percent more than necessary, so that the next message does not cause the next deletion.
@@ -91,17 +79,22 @@ impl Eviction {
         let Some(last_id) = ids.last() else { return Ok(false) };
         let delete = |sql| Statement { sql, values: vec![Value::Int(*last_id)] };
         let statements = ["DELETE FROM measurement WHERE id <= ?", "DELETE FROM event WHERE id <= ?"].map(delete);
-        self.writer.delete_rows(statements.into()).await?;
+        self.app.writer.delete_rows(statements.into()).await?;
         counters().objects_evicted.increment(ids.len() as u64);
         Ok(true)
     }
 
-    /// The disk space of the messages that wait for delivery.
+    /// The disk space of all queued messages.
     fn queued_bytes(&self) -> u64 {
-        let topics = self.topics.statistics(None);
-        let stored = topics.iter().filter(|topic| !topic.key.non_persistent);
-        stored.map(|topic| topic.bytes + BACKLOG_ROW_BYTES * topic.messages).sum::<u64>()
-            + self.broker.queued_disk_bytes()
+        let inputs = self.app.inputs.list(None).into_iter().map(|input| {
+            let statistics = input.queue.statistics();
+            let messages = statistics.waiting_messages + statistics.held_messages;
+            estimate_table_bytes_without_rowid(messages as u64, statistics.bytes)
+        });
+        self.app.topics.disk_bytes()
+            + self.app.broker.queued_disk_bytes()
+            + self.app.push_manager.dead_letter_disk_bytes()
+            + inputs.sum::<u64>()
     }
 
     /// Returns the ids of just enough of the oldest objects to free `bytes`. An event's size includes its attachment.
@@ -110,7 +103,7 @@ impl Eviction {
                    UNION ALL
                    SELECT id, length(body) + ifnull((SELECT length FROM binary WHERE owner = event.id), 0) FROM event
                    ORDER BY id LIMIT ?";
-        let rows: Vec<(i64, i64)> = sqlx::query_as(sql).bind(MAX_ROWS).fetch_all(&self.store).await?;
+        let rows: Vec<(i64, i64)> = sqlx::query_as(sql).bind(MAX_ROWS).fetch_all(&self.app.store).await?;
         let mut total = 0;
         let needed = rows.into_iter().take_while(|(_, length)| {
             let is_needed = total < bytes;

@@ -118,8 +118,9 @@ impl FullTopicMonitor {
 
     /// Whether the topic would accept `needed_bytes`, with some headroom for later requests.
     fn has_capacity(&self, topic: &TopicKey, needed_bytes: u64) -> bool {
-        let TopicPolicy { quota_bytes, on_full, .. } = self.app.topics.policy(topic);
+        let TopicPolicy { on_full, .. } = self.app.topics.policy(topic);
         let Some(topic) = self.app.topics.get(topic) else { return true };
+        let quota_bytes = topic.quota_bytes();
         match on_full {
             OnFull::Reject => topic.bytes() + needed_bytes.max(quota_bytes * CLEAR_FREE_PERCENT / 100) <= quota_bytes,
             OnFull::EvictOldest | OnFull::Park => needed_bytes <= quota_bytes,

@@ -207,7 +207,7 @@ fn observe_topic(topic: &TopicStatistics) {
     gauge!("tidegate_topic_messages", &labels).set(topic.messages as f64);
     gauge!("tidegate_topic_bytes", &labels).set(topic.bytes as f64);
     gauge!("tidegate_messages_held", &labels).set(topic.held.values().map(|held| held.messages).sum::<u64>() as f64);
-    gauge!("tidegate_topic_quota_bytes", &labels).set(topic.policy.quota_bytes as f64);
+    gauge!("tidegate_topic_quota_bytes", &labels).set(topic.quota_bytes as f64);
     let refuses_when_full = topic.policy.on_full == OnFull::Reject && !topic.key.non_persistent;
     gauge!("tidegate_topic_refuses_when_full", &labels).set(f64::from(u8::from(refuses_when_full)));
     gauge!("tidegate_topic_oldest_seconds", &labels).set(ms_to_seconds(topic.oldest_age_ms.unwrap_or_default()));
@@ -295,6 +295,7 @@ mod tests {
         TopicStatistics {
             key: TopicKey { tenant: "edge".into(), name: name.into(), non_persistent: name.starts_with("Live") }.into(),
             policy: TopicPolicy { quota_bytes: 100, ttl_seconds: 4, on_full: OnFull::Reject, gap_messages: false },
+            quota_bytes: 100,
             messages: bytes / 10,
             bytes,
             oldest_age_ms: (bytes > 0).then_some(1_500),

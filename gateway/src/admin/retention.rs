@@ -252,8 +252,7 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let Store { mut writer, readers, .. } =
                 Store::open(dir.path(), &crate::base::config::StoreConfig::default()).await.unwrap();
-            let backlog =
-                BacklogLimits { quota_bytes: 1 << 20, ttl_seconds: 1, cache_bytes: 0, non_persistent_quota_bytes: 0 };
+            let backlog = BacklogLimits { quota_bytes: 1 << 20, ttl_seconds: 1, ..BacklogLimits::default() };
             let clock = Clock::manual(now_ms);
             let ledger = Ledger::load(&mut writer, readers.clone(), backlog, clock.clone()).await.unwrap();
             let limits =

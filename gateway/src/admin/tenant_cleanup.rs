@@ -145,7 +145,7 @@ mod tests {
         let Store { mut writer, readers, .. } =
             Store::open(dir, &crate::base::config::StoreConfig::default()).await.unwrap();
         let clock = Clock::manual(REMOVED_MS);
-        let limits = BacklogLimits { quota_bytes: 1, ttl_seconds: 1, cache_bytes: 0, non_persistent_quota_bytes: 0 };
+        let limits = BacklogLimits { quota_bytes: 1, ttl_seconds: 1, ..BacklogLimits::default() };
         let ledger = Ledger::load(&mut writer, readers.clone(), limits, clock.clone()).await.unwrap();
         let topics = ledger.topics();
         let limits =

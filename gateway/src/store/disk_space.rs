@@ -60,6 +60,15 @@ impl DatabaseSize {
     }
 }
 
+/// How much of `store.max_bytes` is used, whatever the free space of the disk.
+#[derive(Clone, Copy, Debug)]
+pub struct StoreFill {
+    /// Bytes in pages that hold data.
+    pub used_bytes: u64,
+    /// `store.max_bytes`, or the file's size at startup if that was larger.
+    pub max_bytes: u64,
+}
+
 /// The part of `store.reserve_bytes` that a running gateway has allocated, so that other programs cannot take it.
 pub(super) struct HeldReserve {
     /// `None` if it cannot be created. The gateway then relies on the free space alone.

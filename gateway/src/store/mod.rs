@@ -14,6 +14,7 @@ mod measurement_series;
 pub(crate) mod migrations;
 mod read_faults;
 mod recover;
+mod table_sizes;
 mod transaction;
 mod unclean_stop;
 mod upgrade_backup;
@@ -32,12 +33,13 @@ use sqlx::sqlite::{
 use sqlx::{ConnectOptions as _, SqlitePool};
 
 pub use backup::{BackupError, back_up_running, back_up_stopped};
-pub use disk_space::DatabaseSize;
+pub use disk_space::{DatabaseSize, StoreFill};
 pub use installation::Installation;
 pub use integrity::check;
 pub use long_reads::LongReads;
 pub use read_faults::{ReadFault, read_fault, wait_for_damage};
 pub use recover::{RecoverError, RecoveryReport, recover};
+pub(crate) use table_sizes::{estimate_table_bytes, estimate_table_bytes_without_rowid};
 pub use transaction::{CursorRow, MessageRow, ObjectRow, Statement, Transaction, Value, WriteEffect};
 pub use unclean_stop::{DataLoss, has_damaged_wal, has_missing_wal};
 pub use write_connection::WriteConnection;

@@ -12,7 +12,7 @@ use sqlx::{AssertSqlSafe, Connection as _, Executor as _};
 use tokio::time::Instant;
 
 use super::checkpoint::{BackgroundCheckpointer, WalStatus};
-use super::disk_space::{HeldReserve, available_bytes_for_file, create_start_reserve, file_len};
+use super::disk_space::{HeldReserve, StoreFill, available_bytes_for_file, create_start_reserve, file_len};
 use super::measurement_index::MeasurementIndexer;
 use super::measurement_series::SeriesCache;
 use super::unclean_stop::CLEAR_RUNNING;
@@ -526,6 +526,12 @@ impl WriteConnection {
     /// flush 25 % slower.
     fn wal_length(&self) -> u64 {
         (&*self.wal).seek(SeekFrom::End(0)).unwrap_or(0)
+    }
+
+    /// Measures the database without a call to the file system.
+    pub fn measure_fill(&self) -> Result<StoreFill, StoreError> {
+        let used_pages = self.page_count()?.saturating_sub(self.free_pages()?);
+        Ok(StoreFill { used_bytes: used_pages * PAGE_BYTES, max_bytes: self.max_pages * PAGE_BYTES })
     }
 
     fn page_count(&self) -> Result<u64, StoreError> {

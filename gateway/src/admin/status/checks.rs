@@ -290,11 +290,16 @@ fn check_streams(mut usages: Vec<(Arc<str>, LatestUsage)>, limit: u64) -> (Strin
     (summary, usages.iter().filter(|(_, usage)| used_percent(usage) >= NEARLY_FULL_PERCENT).map(to_problem).collect())
 }
 
-/// Whether a topic will soon refuse messages.
+/// Whether a topic's share of the store is less than its own quota.
+fn is_limited_by_store(topic: &TopicStatistics) -> bool {
+    topic.quota_bytes < topic.policy.quota_bytes
+}
+
+/// Whether a topic will soon refuse messages, or drop them earlier than its settings say.
 fn is_filling(topic: &TopicStatistics) -> bool {
     // Topics with other policies, and non-persistent topics, drop old messages instead of refusing new ones.
     let refuses_when_full = topic.policy.on_full == OnFull::Reject && !topic.key.non_persistent;
-    refuses_when_full && percent(topic.bytes, topic.policy.quota_bytes) >= NEARLY_FULL_PERCENT
+    (refuses_when_full || is_limited_by_store(topic)) && percent(topic.bytes, topic.quota_bytes) >= NEARLY_FULL_PERCENT
 }
 
 /// The state of a topic's most severe problem, if it has one.
@@ -311,9 +316,18 @@ fn check_topics(topics: &[TopicStatistics], names: &DisplayNames<'_>) -> (String
     let mut problems = Vec::new();
     for topic in topics {
         if is_filling(topic) {
-            let percent = percent(topic.bytes, topic.policy.quota_bytes);
-            let description =
-                format!("{} uses {percent} % of its quota; new messages are refused at 100 %", names.topic(&topic.key));
+            let percent = percent(topic.bytes, topic.quota_bytes);
+            let name = names.topic(&topic.key);
+            let description = if is_limited_by_store(topic) {
+                format!(
+                    "{name} uses {percent} % of the {} that the store has for it, and is full at 100 % (onFull is {}); \
+                     start or remove its consumers, or raise store.max_bytes",
+                    format_bytes(topic.quota_bytes),
+                    topic.policy.on_full.as_str()
+                )
+            } else {
+                format!("{name} uses {percent} % of its quota; new messages are refused at 100 %")
+            };
             problems.push((Reverse(percent), "filling", description));
         }
         let held: u64 = topic.held.values().map(|held| held.messages).sum();
@@ -580,6 +594,7 @@ mod tests {
         TopicStatistics {
             key: TopicKey { tenant: "edge".into(), name: name.into(), non_persistent: name.starts_with("Live") }.into(),
             policy: TopicPolicy { quota_bytes: 1_000, ttl_seconds: 36 * 3_600, on_full, gap_messages: false },
+            quota_bytes: 1_000,
             messages: 5,
             bytes: 800,
             oldest_age_ms: None,

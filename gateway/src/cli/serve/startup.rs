@@ -107,7 +107,14 @@ pub(super) async fn start_components(
         tail_bytes: cache_bytes,
         volatile_bytes: non_persistent_quota_bytes,
     } = config.backlog;
-    let backlog_limits = BacklogLimits { quota_bytes, ttl_seconds, cache_bytes, non_persistent_quota_bytes };
+    let deletes_oldest = config.retention.when_full == FullStorePolicy::DeleteOldest;
+    let backlog_limits = BacklogLimits {
+        quota_bytes,
+        ttl_seconds,
+        cache_bytes,
+        non_persistent_quota_bytes,
+        yields_to_history: deletes_oldest,
+    };
     let ledger = Ledger::load(&mut write_connection, readers.clone(), backlog_limits, clock.clone())
         .await
         .with_context(open_error)?;
@@ -256,16 +263,6 @@ pub(super) async fn start_components(
     let (cumulocity, dsh) = (Arc::new(cumulocity), Arc::new(dsh));
     cumulocity.push_manager.set_uplink_factory(Arc::new(CumulocityUplinks::new(&cumulocity, base_url)));
     cumulocity.push_manager.resume(&cumulocity.store).await?;
-    if cumulocity.config.retention.when_full == FullStorePolicy::DeleteOldest {
-        let eviction = Eviction {
-            store: cumulocity.store.clone(),
-            writer: cumulocity.writer.clone(),
-            limits: cumulocity.config.store.clone(),
-            broker: cumulocity.broker.clone(),
-            topics: cumulocity.topics.clone(),
-        };
-        tokio::spawn(supervised("eviction", eviction.run(cumulocity.stopping.clone())));
-    }
     let input_context = InputContext {
         app: cumulocity.clone(),
         dsh: dsh.clone(),
@@ -288,7 +285,11 @@ pub(super) async fn start_components(
         data_loss,
         restore_check,
     };
-    Ok(StartedGateway { app: Arc::new(app), writer: writer_task, first_admin, pending_subscriptions })
+    let app = Arc::new(app);
+    if deletes_oldest {
+        tokio::spawn(supervised("eviction", Eviction { app: app.clone() }.run(app.stopping.clone())));
+    }
+    Ok(StartedGateway { app, writer: writer_task, first_admin, pending_subscriptions })
 }
 
 /// Compiles the remaining built-in plugins and the JavaScript engine, after startup and the first requests.

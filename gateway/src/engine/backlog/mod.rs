@@ -43,6 +43,7 @@ mod peek;
 mod quota_enforcement;
 mod quota_errors;
 mod rate_meter;
+mod shared_quota;
 mod staged_batch;
 mod statistics;
 mod topic;

@@ -3,7 +3,7 @@
 use super::QuotaExceeded;
 use super::consumer_state::ConsumerState;
 use super::topic_log::TopicLog;
-use super::topic_settings::{OnFull, TopicPolicy};
+use super::topic_settings::OnFull;
 use crate::engine::backlog::staged_batch::{ReclaimPlan, TopicUpdate};
 
 /// Why a request's messages cannot be added to a batch.
@@ -26,7 +26,7 @@ pub(super) enum ReclaimError {
 
 /// Whether `needed_bytes` fit without evicting or parking.
 pub(super) fn fits_quota(log: &TopicLog, update: Option<&TopicUpdate>, needed_bytes: u64) -> bool {
-    used_bytes(log, update) + needed_bytes <= log.policy.quota_bytes
+    used_bytes(log, update) + needed_bytes <= log.quota_bytes()
 }
 
 /// The topic's size, including the changes staged in `update`.
@@ -41,13 +41,13 @@ pub(super) fn plan_reclaim(
     update: Option<&TopicUpdate>,
     needed_bytes: u64,
 ) -> Result<ReclaimPlan, ReclaimError> {
-    let TopicPolicy { quota_bytes: quota, on_full, .. } = log.policy;
+    let quota = log.quota_bytes();
     let (used, evicted_below) = (used_bytes(log, update), update.map_or(0, |update| update.evicted_below));
     let shortfall = (used + needed_bytes).saturating_sub(quota);
     if shortfall == 0 {
         return Ok(ReclaimPlan::default());
     }
-    match on_full {
+    match log.policy.on_full {
         OnFull::EvictOldest if needed_bytes <= quota => {
             if let Some(plan) = plan_eviction(log, evicted_below, shortfall) {
                 return Ok(plan);

@@ -11,11 +11,11 @@ use crate::base::timestamps::format_duration;
 /// A request's messages were rejected because a topic's backlog has reached its quota.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the backlog quota of topic '{}' would be exceeded ({}): {}raise the quota (PUT /tidegate/v1/topics/persistent/{})",
+    "the backlog quota of topic '{}' would be exceeded ({}): {}{}",
     topic.name,
     self.describe_usage(),
     cause.as_ref().map_or_else(String::new, |cause| cause.advice(&topic.name)),
-    topic.name
+    self.describe_remedy()
 )]
 pub struct QuotaExceeded {
     /// The full topic.
@@ -24,6 +24,8 @@ pub struct QuotaExceeded {
     pub used: u64,
     /// The topic's quota in bytes.
     pub quota: u64,
+    /// Whether `quota` is the topic's share of the limit on all backlogs, and not its own setting.
+    pub is_shared_limit: bool,
     /// Total size of the request's messages for this topic.
     pub needed: u64,
     /// Why the topic is full. `None` if the request alone exceeds the quota.
@@ -59,7 +61,16 @@ impl QuotaExceeded {
             FullTopicCause::from_held_messages(&statistics)
                 .or_else(|| FullTopicCause::from_slowest_consumer(statistics.consumers))
         });
-        Self { topic: topic.clone(), used, quota, needed, cause }
+        let is_shared_limit = quota < topics.configured_policy(topic).quota_bytes;
+        Self { topic: topic.clone(), used, quota, is_shared_limit, needed, cause }
+    }
+
+    fn describe_remedy(&self) -> String {
+        if self.is_shared_limit {
+            "raise store.max_bytes, which limits the backlogs of all topics together".to_owned()
+        } else {
+            format!("raise the quota (PUT /tidegate/v1/topics/persistent/{})", self.topic.name)
+        }
     }
 
     fn describe_usage(&self) -> String {

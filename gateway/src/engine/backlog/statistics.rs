@@ -21,6 +21,8 @@ pub struct TopicStatistics {
     pub key: Arc<TopicKey>,
     /// The topic's effective settings.
     pub policy: TopicPolicy,
+    /// The size at which the topic is full. It is below the policy's quota if all backlogs together are limited.
+    pub quota_bytes: u64,
     /// Number of stored messages.
     pub messages: u64,
     /// Their total size, which the quota limits.
@@ -147,6 +149,7 @@ impl TopicRegistry {
         TopicStatistics {
             key: topic.key().clone(),
             policy: TopicPolicy { gap_messages, ..policy },
+            quota_bytes: log.quota_bytes(),
             messages: log.messages,
             bytes: log.bytes,
             oldest_age_ms,

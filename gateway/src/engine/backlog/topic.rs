@@ -32,6 +32,7 @@ impl Topic {
         let now = Instant::now();
         let log = TopicLog {
             policy,
+            shared_quota_bytes: u64::MAX,
             entries: VecDeque::new(),
             held: HeldQueues::default(),
             non_persistent_bodies: VecDeque::new(),
@@ -164,7 +165,13 @@ impl Topic {
     #[must_use]
     pub fn free_bytes(&self) -> u64 {
         let log = self.log();
-        log.policy.quota_bytes.saturating_sub(log.bytes)
+        log.quota_bytes().saturating_sub(log.bytes)
+    }
+
+    /// The size at which the topic is full: its own quota, or its share of the store if that is less.
+    #[must_use]
+    pub fn quota_bytes(&self) -> u64 {
+        self.log().quota_bytes()
     }
 
     #[cfg(test)]

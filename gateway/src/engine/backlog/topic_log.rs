@@ -29,6 +29,8 @@ pub(super) struct TopicEntry {
 /// The mutable state of a topic. The writer updates it after each commit.
 pub(super) struct TopicLog {
     pub(super) policy: TopicPolicy,
+    /// The topic's share of the limit on all backlogs; see [`super::shared_quota`].
+    pub(super) shared_quota_bytes: u64,
     /// Sorted by id. Unreferenced entries stay until they reach the front.
     pub(super) entries: VecDeque<TopicEntry>,
     /// Messages that await evaluation.
@@ -74,6 +76,11 @@ pub(super) fn count_lost(messages: u64) {
 }
 
 impl TopicLog {
+    /// The size at which the topic is full.
+    pub(super) fn quota_bytes(&self) -> u64 {
+        self.policy.quota_bytes.min(self.shared_quota_bytes)
+    }
+
     pub(super) fn position(&self, id: u64) -> Option<usize> {
         position(&self.entries, id)
     }

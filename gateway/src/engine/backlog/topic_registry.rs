@@ -1,5 +1,6 @@
 //! The registry of all topics, with their settings and the clock by which messages expire.
 
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
@@ -34,6 +35,8 @@ pub(super) struct RegistryState {
     pub(super) times: Mutex<MessageTimes>,
     pub(super) backlog_clock: Mutex<BacklogClock>,
     pub(super) clock: Clock,
+    /// The disk space of all backlogs when their shares were last computed.
+    pub(super) last_disk_bytes: AtomicU64,
     watchers: TopicWatchers,
 }
 
@@ -53,6 +56,7 @@ impl TopicRegistry {
             times,
             backlog_clock,
             clock,
+            last_disk_bytes: AtomicU64::new(0),
             watchers: TopicWatchers::default(),
         }))
     }

@@ -15,7 +15,10 @@ use sqlx::SqlitePool;
 
 use crate::base::clock::Clock;
 use crate::engine::writer::{WriteError, Writer};
-use crate::store::{Statement, StoreError, Value};
+use crate::store::{Statement, StoreError, Value, estimate_table_bytes};
+
+/// The size of a typical error text and of the index entry.
+const BYTES_BESIDES_FRAME: u64 = 256;
 
 /// What the lists of all consumers have in common.
 #[derive(Clone)]
@@ -111,6 +114,11 @@ impl DeadLetters {
     pub(crate) fn totals(&self) -> DeadLetterTotals {
         let DeadLetterIndex { sizes, dropped } = &*self.index.lock();
         DeadLetterTotals { count: sizes.len() as u64, bytes: sizes.values().sum(), dropped: *dropped }
+    }
+
+    pub(super) fn disk_bytes(&self) -> u64 {
+        let DeadLetterTotals { count, bytes, .. } = self.totals();
+        estimate_table_bytes(count, bytes + count * BYTES_BESIDES_FRAME)
     }
 
     /// Records that the endpoint has accepted a message.

@@ -262,6 +262,11 @@ impl PushManager {
         self.consumers().values().filter(|push| push.topic.tenant == *tenant && push.is_subscribed()).cloned().collect()
     }
 
+    /// The estimated disk space of all dead letters.
+    pub(crate) fn dead_letter_disk_bytes(&self) -> u64 {
+        self.consumers().values().map(|push| push.dead_letters.disk_bytes()).sum()
+    }
+
     /// Looks up one of a tenant's push consumers.
     #[must_use]
     pub fn get(&self, tenant: &Tenant, id: u64) -> Option<Arc<PushConsumer>> {

@@ -479,6 +479,7 @@ impl CommitLoop {
         &mut self,
         batch: &[CommitItem],
     ) -> Result<Vec<Result<(), QuotaExceeded>>, StoreError> {
+        self.ledger.update_shared_quota(&self.write_connection);
         let mut staged = self.ledger.stage();
         staged.reserve(batch.len());
         let mut outcomes = Vec::with_capacity(batch.len());

@@ -39,6 +39,7 @@ impl TestWriter {
             ttl_seconds: TTL,
             cache_bytes: 1 << 20,
             non_persistent_quota_bytes: 100,
+            yields_to_history: false,
         };
         let ledger = Ledger::load(&mut write_connection, readers.clone(), limits, clock.clone()).await.unwrap();
         let (topics, bodies) = (ledger.topics(), ledger.bodies());

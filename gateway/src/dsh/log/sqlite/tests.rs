@@ -62,7 +62,7 @@ impl TestLog {
     async fn start_with(dir: &Path, retention: &'static str, config: &config::StoreConfig) -> Self {
         let Store { mut writer, readers, .. } = Store::open(dir, config).await.unwrap();
         let clock = Clock::manual(10 * HOUR_MS);
-        let limits = BacklogLimits { quota_bytes: 1, ttl_seconds: 1, cache_bytes: 0, non_persistent_quota_bytes: 0 };
+        let limits = BacklogLimits { quota_bytes: 1, ttl_seconds: 1, ..BacklogLimits::default() };
         let ledger = Ledger::load(&mut writer, readers.clone(), limits, clock.clone()).await.unwrap();
         let limits =
             ConsumerLimits { max_topics: 1, max_consumers: 1, group: GroupLimits { window: 1, max_members: 1 } };

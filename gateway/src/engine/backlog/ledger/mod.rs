@@ -14,6 +14,7 @@ use super::backlog_clock::BacklogTimeCheckpoint;
 use super::held_messages::HeldEntry;
 use super::missed_messages::MissReason;
 use super::quota_enforcement::{ReclaimError, StageError};
+use super::shared_quota::SharedQuota;
 use super::staged_batch::{AppendedMessage, ConsumerUpdate, StagedBatch};
 use super::topic::Topic;
 use super::topic_log::{NON_PERSISTENT_ID_BITS, TopicEntry, body_len};
@@ -44,10 +45,11 @@ pub struct Ledger {
     next_sweep_ms: i64,
     /// Whether there may be messages that will expire.
     may_expire: bool,
+    shared_quota: SharedQuota,
 }
 
 /// Size and age limits of backlogs.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct BacklogLimits {
     /// Default quota of a persistent topic.
     pub quota_bytes: u64,
@@ -57,6 +59,8 @@ pub struct BacklogLimits {
     pub cache_bytes: usize,
     /// Default quota of a non-persistent topic.
     pub non_persistent_quota_bytes: u64,
+    /// Whether the largest backlogs shrink when history needs their space (`delete-oldest`).
+    pub yields_to_history: bool,
 }
 
 impl Ledger {
@@ -70,6 +74,18 @@ impl Ledger {
     #[must_use]
     pub fn bodies(&self) -> BodyCache {
         self.bodies.clone()
+    }
+
+    /// Divides the store's space among the topics again, if that is due. Call this between batches.
+    pub fn update_shared_quota(&mut self, write_connection: &WriteConnection) {
+        // Garbage would count as other data, and take space from the remaining topics. If the store cannot be measured,
+        // the commit reports the error.
+        if self.garbage.is_empty()
+            && self.shared_quota.is_due()
+            && let Ok(store) = write_connection.measure_fill()
+        {
+            self.shared_quota.update(&self.topics, store);
+        }
     }
 
     /// Starts a batch. It deletes some of the garbage and is otherwise empty.
@@ -267,6 +283,7 @@ impl Ledger {
             self.garbage.extend(consumer_update.apply(&mut topic.log(), below));
         }
         for update in staged.topic_updates.into_values() {
+            self.shared_quota.record_append(update.bytes);
             update.topic.delete_below(update.deleted_below());
             missed_messages::count_dropped(
                 MissReason::Parked,

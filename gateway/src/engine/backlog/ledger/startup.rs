@@ -9,6 +9,7 @@ use super::{BacklogLimits, Ledger};
 use crate::base::clock::Clock;
 use crate::engine::backlog::backlog_clock::BacklogTimeCheckpoint;
 use crate::engine::backlog::held_messages::HeldEntry;
+use crate::engine::backlog::shared_quota::SharedQuota;
 use crate::engine::backlog::topic::Topic;
 use crate::engine::backlog::topic_key::TopicKey;
 use crate::engine::backlog::topic_log::TopicEntry;
@@ -48,7 +49,16 @@ impl Ledger {
         let stored = BacklogTimeCheckpoint::load(write_connection).await?;
         let reached_ms = stored.reached_ms.max(topics.times().newest_ms());
         topics.restore_clock(BacklogTimeCheckpoint { reached_ms, ..stored });
-        Ok(Self { bodies, topics, next_id, next_non_persistent_id: 0, garbage, next_sweep_ms: 0, may_expire: true })
+        Ok(Self {
+            bodies,
+            topics,
+            next_id,
+            next_non_persistent_id: 0,
+            garbage,
+            next_sweep_ms: 0,
+            may_expire: true,
+            shared_quota: SharedQuota::new(limits.yields_to_history),
+        })
     }
 }
 
