@@ -161,7 +161,8 @@ impl OutputCommands {
         let Some(topic) = &self.subscription else {
             bail!("--subscription is required: name the topic to send; `tidegate topics` lists them");
         };
-        let mut push = json!({});
+        // Otherwise one refused message would block the output until it expires.
+        let mut push = json!({"deadLetters": true});
         options.apply(&mut push)?;
         ensure!(push.get("uri").is_some(), "--uri is required, such as --uri https://example.com/readings");
         let is_same = |output: &Value| output["subscriber"] == **name && output["nonPersistent"] == *non_persistent;

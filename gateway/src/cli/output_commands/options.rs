@@ -33,7 +33,7 @@ pub(super) struct OutputOptions {
     /// Maximum number of publications or requests per second
     #[arg(long, value_name = "N")]
     max_per_second: Option<u64>,
-    /// Whether to set aside the messages that the endpoint refuses for good (default: true with a format or batches)
+    /// Whether to set aside the messages that the endpoint refuses for good (default for a new output: true)
     #[arg(long, value_name = "BOOL")]
     dead_letters: Option<bool>,
     /// Any fields of `push` as a JSON object, such as '{"keepAliveSeconds":60}'; null removes a field
