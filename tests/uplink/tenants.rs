@@ -83,6 +83,23 @@ async fn tenant_that_ignores_external_ids_at_creation_gets_each_object_once() {
 }
 
 #[tokio::test]
+async fn lookup_that_lags_behind_the_creation_makes_no_dead_letter() {
+    let lookups = AtomicUsize::new(0);
+    let site = start_site(&["measurements"], move |request, body| {
+        if request.starts_with("POST /identity/") && body.contains("pump") {
+            return Some(409);
+        }
+        // One lookup precedes the creation, and one follows it.
+        let is_lookup = request.starts_with("GET /identity/") && request.ends_with("pump");
+        (is_lookup && lookups.fetch_add(1, Ordering::SeqCst) < 2).then_some(404)
+    })
+    .await;
+    site.gateway.measure(&site.devices[0], "t", 1).await;
+    site.drain().await;
+    assert_eq!(site.values(&site.cloud_id("box2:device:pump").await).await, [1]);
+}
+
+#[tokio::test]
 async fn refused_login_is_not_repeated_until_the_output_is_tested() {
     let (is_refused, logins) = (Arc::new(AtomicBool::new(true)), Arc::new(AtomicUsize::new(0)));
     let (refuses, counter) = (is_refused.clone(), logins.clone());

@@ -53,6 +53,11 @@ impl UplinkError {
         Self { failure: self.failure.for_all_messages(), ..self }
     }
 
+    /// Keeps a 409 for an external id from making a dead letter at once. The id is bound, but its lookup may lag behind.
+    fn retry_conflict(self) -> Self {
+        if self.is_conflict() { Self { failure: self.failure.with_message_specific(false), ..self } } else { self }
+    }
+
     /// Whether the cloud has answered with an error that requests about other objects may not get.
     pub(super) fn may_concern_one_object(&self) -> bool {
         self.status.is_some() && self.failure.suspicion != Suspicion::None
@@ -201,9 +206,7 @@ impl CloudClient {
                 object["externalIds"] = json!([serial_number(external_id)]);
                 match self.exchange::<CloudObject>(Method::POST, MANAGED_OBJECTS, object.to_string().into()).await {
                     Err(error) if error.is_conflict() => {
-                        // The lookup may lag behind, so this is no reason for a dead letter yet.
-                        let failure = error.failure.with_message_specific(false);
-                        return self.find_object(external_id).await?.ok_or(UplinkError { failure, ..error });
+                        return self.find_object(external_id).await?.ok_or_else(|| error.retry_conflict());
                     }
                     created => created?.id,
                 }
@@ -212,7 +215,7 @@ impl CloudClient {
         self.unbound.lock().insert(external_id.to_owned(), id.clone());
         let bound = match self.find_object(external_id).await? {
             Some(found) => Ok(found),
-            None => self.bind(&id, external_id).await.map(|()| id),
+            None => self.bind(&id, external_id).await.map(|()| id).map_err(UplinkError::retry_conflict),
         };
         // After a 404, the object itself is gone.
         if bound.as_ref().err().is_none_or(UplinkError::is_not_found) {
