@@ -19,7 +19,10 @@ use crate::plugin::SourceDirectory;
 /// The index of all managed objects. It takes about 100 bytes per object plus its name, 150 bytes per external id, and
 /// 40 bytes per link.
 #[derive(Debug, Default)]
-pub struct InventoryIndex(RwLock<IndexState>, ObjectShares);
+pub struct InventoryIndex {
+    state: RwLock<IndexState>,
+    shares: ObjectShares,
+}
 
 #[derive(Debug, Default)]
 struct IndexState {
@@ -99,7 +102,7 @@ impl InventoryIndex {
 
     /// How many objects each user has created.
     pub(crate) fn shares(&self) -> &ObjectShares {
-        &self.1
+        &self.shares
     }
 
     /// A number that changes whenever an external id is bound or an object is removed, in any tenant.
@@ -285,11 +288,11 @@ impl InventoryIndex {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, IndexState> {
-        self.0.read()
+        self.state.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, IndexState> {
-        self.0.write()
+        self.state.write()
     }
 }
 

@@ -15,8 +15,7 @@ use tower_service::Service as _;
 
 use super::object_batch::ObjectBatch;
 use crate::access::SessionLogin;
-use crate::base::json::parse_pruned;
-use crate::base::json::{InvalidInput, JsonLimits};
+use crate::base::json::{InvalidInput, JsonLimits, parse_pruned};
 use crate::base::message::Tenant;
 use crate::base::telemetry::{RefusalReason, RefusedPublication, requests_refused};
 use crate::cumulocity::App;

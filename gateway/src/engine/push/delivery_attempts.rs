@@ -116,6 +116,10 @@ impl DeliveryState {
 struct RefusalCounter(Option<(u64, u32)>);
 
 impl RefusalCounter {
+    fn has_refusal(&self) -> bool {
+        self.0.is_some()
+    }
+
     /// Records a refusal, and returns how often the endpoint has refused message `id`.
     fn record(&mut self, id: u64) -> u32 {
         self.0.take_if(|(refused, _)| *refused != id);
@@ -241,7 +245,7 @@ impl PushSender<'_> {
         };
         match result {
             // Before a message is dropped, each refusal must be attributed, so that policy stays with single messages.
-            Ok(()) if state.refusals.0.is_some() => Duration::ZERO,
+            Ok(()) if state.refusals.has_refusal() => Duration::ZERO,
             Ok(()) => {
                 state.size.widen();
                 Duration::ZERO
@@ -263,13 +267,16 @@ impl PushSender<'_> {
         state: &mut DeliveryState,
     ) -> Duration {
         let is_ambiguous_refusal = failure.is_message_specific && suspects > 1;
+        // First choose the size of the next attempt.
         match (&options.transport, &options.on_refusal) {
+            // The endpoint is working, so the search for the refused message needs no backoff.
             (Transport::Batched(..), _) | (_, RefusalPolicy::SetAside(_)) if is_ambiguous_refusal => {
                 state.size.limit_to(suspects / 2);
                 return Duration::ZERO;
             }
             (Transport::Batched(..), _) => {
-                if state.size.record_failed_batch(suspects, elapsed, &failure) && state.blame.has_blamed() {
+                let is_searching = state.size.record_failed_batch(suspects, elapsed, &failure);
+                if is_searching && state.blame.has_blamed() {
                     return Duration::ZERO;
                 }
             }
@@ -289,6 +296,7 @@ impl PushSender<'_> {
             // If this fails, the next attempt stores the status.
             let _ = self.writer.commit_bookkeeping(vec![statement]).await;
         }
+        // Only a message that has failed alone can be blamed, and only if the output can set it aside.
         let suspect = stored.into_iter().find(|(stored_id, _)| *stored_id == id && suspects == 1);
         let (RefusalPolicy::SetAside(dead_letters), Some(suspect)) = (&options.on_refusal, suspect) else {
             return delay;
