@@ -160,8 +160,12 @@ async fn receive_all(consumer: &mut Consumer, devices: usize) {
     let mut seen = BTreeSet::new();
     let receiving = async {
         while seen.len() < devices {
-            match timeout(Duration::from_millis(500), consumer.receive()).await {
-                Ok(frame) => drop(seen.insert(frame.description)),
+            // Only the wait has a timeout. Cancelling the acknowledgement would lose the message.
+            match timeout(Duration::from_millis(500), consumer.next()).await {
+                Ok(frame) => {
+                    consumer.ack(&frame).await;
+                    seen.insert(frame.description);
+                }
                 Err(_) => assert!(consumer.try_ping(b"?").await),
             }
         }
@@ -173,9 +177,13 @@ async fn receive_all(consumer: &mut Consumer, devices: usize) {
 async fn share_of_a_stuck_client_moves_to_the_others() {
     let (gateway, _) = start_gateway("[consumer]\nidle_seconds = 4").await;
     let token = gateway.shared_token("Shared", "crew").await;
-    let _socket = connect_stuck(&gateway, &format!("{token}&consumer=a")).await;
-    let mut other = gateway.shared_consumer(&token, "b").await.unwrap();
+    // Posting can take longer than the idle timeout, so both clients connect afterwards.
+    gateway.shared_consumer(&token, "first").await.unwrap().close().await;
     let devices = post_from_many_devices(&gateway, 400_000).await;
+    let _socket = connect_stuck(&gateway, &format!("{token}&consumer=a")).await;
+    let has_messages = async || (gateway.metric("tidegate_messages_delivered_total").await > 0.0).then_some(());
+    eventually("the stuck client holds messages", has_messages).await;
+    let mut other = gateway.shared_consumer(&token, "b").await.unwrap();
     receive_all(&mut other, devices).await;
 }
 

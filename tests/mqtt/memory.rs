@@ -17,7 +17,7 @@ use tokio::net::TcpSocket;
 use tokio::task::JoinSet;
 
 use super::*;
-use crate::harness::{AsyncStream, Mqtt5Client, Mqtt5Login, open_upgrade, publication, with_timeout};
+use crate::harness::{AsyncStream, Mqtt5Client, Mqtt5Login, leb128, open_upgrade, publication, with_timeout};
 
 const SMALL_PROFILE: &str = "[limits]\nprofile = 'small'\n";
 const MEGABYTE: usize = 1_000_000;
@@ -165,10 +165,19 @@ fn connect_packet(number: usize) -> Vec<u8> {
 async fn unfinished_websocket_frames_without_a_login() {
     let mut test = LoadTest::start(SMALL_PROFILE).await;
     let addr = test.gateway.addr;
-    test.send_load(without_last_byte(frame(&vec![0x10; 1_100_000])), |_| websocket(addr)).await;
+    let connect = [vec![0x10], leb128(1_100_000), vec![0; 1_100_000]].concat();
+    test.send_load(without_last_byte(frame(&connect)), |_| websocket(addr)).await;
     test.assert_others_work().await;
     test.assert_bounded("unfinished frames without a login");
-    wait_for_log(&test.gateway, "a WebSocket frame has 1100000 bytes, at most 81924 are allowed").await;
+    wait_for_log(&test.gateway, "the CONNECT has 1100000 bytes, at most 81920 are allowed").await;
+}
+
+#[tokio::test]
+async fn first_websocket_frame_can_hold_more_than_the_connect() {
+    let mut test = LoadTest::start("").await;
+    let packets = [Mqtt5Login::new("camera").0.to_bytes().unwrap(), large_publish("good/x", 200_000)].concat();
+    let _socket = starting_with(websocket(test.gateway.addr).await, frame(&packets)).await;
+    assert_eq!(test.bystander.receive().await.payload.len(), 200_000);
 }
 
 #[tokio::test]

@@ -18,8 +18,8 @@ mod user_map;
 
 use std::sync::Arc;
 
-pub(crate) use basic_auth::decode_basic;
 pub use basic_auth::{Authenticator, DEFAULT_TENANT};
+pub(crate) use basic_auth::{decode_basic, split_login};
 pub use client_connection::ClientConnection;
 pub use consumer_token::{ConsumerClaims, ConsumerTokenError, ConsumerTokens, MAX_TOKEN_MINUTES};
 pub use jwt::MAX_TOKEN_BYTES;

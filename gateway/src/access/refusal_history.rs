@@ -9,6 +9,8 @@ const MAX_GROUPS: usize = 256;
 /// Keeps a client that tries many names from pushing the other addresses out.
 const MAX_GROUPS_PER_ADDRESS: usize = 32;
 const MAX_CLIENTS_PER_GROUP: usize = 16;
+/// A client that is refused this often in a row is not just a person who mistyped.
+pub(crate) const REPEATED_REFUSALS: u64 = 3;
 
 /// How a client tried to log in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -150,14 +152,12 @@ fn is_same_client(key: &RefusalKey, client: &RefusedClient, login: &AcceptedLogi
     let may_have_same_id = client.id.is_empty() || client.count == 1;
     match key.failure {
         LoginFailure::WrongPassword | LoginFailure::WrongKey => is_same_user && may_have_same_id,
-        // The corrected name is another one. Over HTTP, nothing else tells a person from a device at the same address.
+        // A corrected user name cannot be matched with the wrong one, and HTTP has no client id. So few refusals count
+        // as a person's typing mistakes, and many as a device that is still locked out.
         LoginFailure::UnknownUser if login.protocol == LoginProtocol::Http => client.count < REPEATED_REFUSALS,
         _ => may_have_same_id,
     }
 }
-
-/// A client that is refused this often in a row is not just a person who mistyped.
-pub(crate) const REPEATED_REFUSALS: u64 = 3;
 
 impl RefusalGroup {
     fn count_client(&mut self, id: String) {

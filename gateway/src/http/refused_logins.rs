@@ -8,11 +8,10 @@ use parking_lot::Mutex;
 use crate::access::refusal_history::{
     AcceptedLogin, LoginFailure, LoginProtocol, RefusalGroup, RefusalHistory, RefusalKey,
 };
-use crate::access::{
-    Authenticator, ClientConnection, DEFAULT_TENANT, LoginThrottle, MIN_PASSWORD_CHARS, check_user_name,
-};
+use crate::access::{Authenticator, ClientConnection, LoginThrottle, MIN_PASSWORD_CHARS, check_user_name, split_login};
 use crate::base::message::Tenant;
 use crate::base::telemetry::{LogThrottle, logins_refused};
+use crate::base::text::shorten;
 
 /// Maximum log lines per second about throttled addresses.
 const BACKOFF_LINES_PER_SECOND: u32 = 5;
@@ -44,7 +43,7 @@ pub(crate) struct ClaimedUser {
 }
 
 impl RefusedLogins {
-    /// Creates an empty record. `auth` tells which users exist.
+    /// Creates an empty record. `auth` is used to look up the users that clients name.
     #[must_use]
     pub fn new(auth: Authenticator) -> Self {
         Self {
@@ -105,12 +104,13 @@ impl RefusedLogins {
     /// only if they contain a space, come without a password, or are evidently swapped with it.
     pub(crate) fn claimed_user(&self, peer: &ClientConnection, login: &str, password: &[u8]) -> ClaimedUser {
         let (tenant, name) = split_login(login);
+        let tenant = Tenant::from(tenant);
         if self.auth.principal(&tenant, name).is_some() {
             return ClaimedUser { tenant: Some(tenant), name: Some(name.to_owned()), exists: true };
         }
         let is_swapped = str::from_utf8(password).is_ok_and(|password| {
             let (tenant, name) = split_login(password);
-            self.auth.principal(&tenant, name).is_some()
+            self.auth.principal(&Tenant::from(tenant), name).is_some()
         });
         let is_device_name = peer.protocol() == LoginProtocol::Mqtt
             && !password.is_empty()
@@ -121,7 +121,7 @@ impl RefusedLogins {
         let name = if tenant.is_some() { name } else { login };
         let is_safe = is_device_name || name.chars().count() < MIN_PASSWORD_CHARS;
         let name = shorten(name, if is_safe { MAX_NAME_CHARS } else { REVEALED_CHARS });
-        ClaimedUser { tenant, name: Some(name), exists: false }
+        ClaimedUser { tenant, name: Some(name.into_owned()), exists: false }
     }
 
     /// Keeps a refusal for the status, with the reason that was last counted for `peer`.
@@ -149,8 +149,8 @@ impl RefusedLogins {
         explanation: &str,
     ) {
         let key = RefusalKey { protocol: peer.protocol(), address: peer.address(), tenant, user: name, failure };
-        let client_id = shorten(client_id, MAX_NAME_CHARS);
-        let explanation = shorten(explanation, MAX_EXPLANATION_CHARS);
+        let client_id = shorten(client_id, MAX_NAME_CHARS).into_owned();
+        let explanation = shorten(explanation, MAX_EXPLANATION_CHARS).into_owned();
         self.history.lock().record_refusal(key, client_id, explanation, Instant::now());
     }
 
@@ -167,17 +167,5 @@ impl RefusedLogins {
     /// The latest refusals, the most recent first.
     pub(crate) fn history(&self) -> Vec<RefusalGroup> {
         self.history.lock().groups()
-    }
-}
-
-fn split_login(login: &str) -> (Tenant, &str) {
-    let (tenant, name) = login.split_once('/').unwrap_or((DEFAULT_TENANT, login));
-    (tenant.into(), name)
-}
-
-fn shorten(text: &str, max_chars: usize) -> String {
-    match text.char_indices().nth(max_chars) {
-        Some((end, _)) => format!("{}…", &text[..end]),
-        None => text.to_owned(),
     }
 }

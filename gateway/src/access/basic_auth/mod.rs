@@ -396,6 +396,11 @@ struct Credentials {
     password: String,
 }
 
+/// Splits a login of the form `[TENANT/]USER` into the tenant and the user name.
+pub(crate) fn split_login(login: &str) -> (&str, &str) {
+    login.split_once('/').unwrap_or((DEFAULT_TENANT, login))
+}
+
 /// Returns the login and the password in the value of an `Authorization: Basic` header.
 pub(crate) fn decode_basic(header: &[u8]) -> Option<(String, String)> {
     let space = header.iter().position(|byte| *byte == b' ')?;
@@ -414,7 +419,7 @@ pub(crate) fn decode_basic(header: &[u8]) -> Option<(String, String)> {
 impl Credentials {
     fn parse(header: &[u8]) -> Option<Self> {
         let (name, password) = decode_basic(header)?;
-        let (tenant, user) = name.split_once('/').unwrap_or((DEFAULT_TENANT, &name));
+        let (tenant, user) = split_login(&name);
         if tenant.is_empty() || user.is_empty() || password.is_empty() || password.len() > MAX_PASSWORD_BYTES {
             return None;
         }

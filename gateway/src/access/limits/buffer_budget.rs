@@ -19,8 +19,8 @@ pub(crate) const FREE_BUFFER_BYTES: usize = 80 << 10;
 /// Charges change in steps of this size, so that most changes need no lock.
 const STEP_BYTES: usize = 16 << 10;
 
-/// The address and length of a payload that several connections may refer to. It counts only once.
-type SharedPayload = (usize, usize);
+/// Identifies a payload by its address and length, so that it counts once however many connections refer to it.
+type PayloadKey = (usize, usize);
 
 /// The budget of the whole gateway.
 pub(crate) struct BufferBudget(Mutex<BufferLedger>);
@@ -29,8 +29,8 @@ pub(crate) struct BufferBudget(Mutex<BufferLedger>);
 struct BufferLedger {
     limit: usize,
     used: usize,
-    holders: HashMap<u64, (Holder, Vec<SharedPayload>)>,
-    reference_counts: HashMap<SharedPayload, usize>,
+    holders: HashMap<u64, (Holder, Vec<PayloadKey>)>,
+    reference_counts: HashMap<PayloadKey, usize>,
     checked_at: Option<Instant>,
 }
 
@@ -40,7 +40,7 @@ pub(crate) struct BufferCharge {
     connection: Arc<ConnectionHandle>,
     id: u64,
     bytes: usize,
-    payloads: Vec<SharedPayload>,
+    payloads: Vec<PayloadKey>,
 }
 
 impl BufferBudget {
@@ -54,7 +54,7 @@ impl BufferBudget {
 }
 
 impl BufferLedger {
-    fn insert(&mut self, id: u64, holder: Holder, payloads: Vec<SharedPayload>) {
+    fn insert(&mut self, id: u64, holder: Holder, payloads: Vec<PayloadKey>) {
         self.used += holder.bytes;
         for &(address, length) in &payloads {
             let count = self.reference_counts.entry((address, length)).or_default();
@@ -98,7 +98,7 @@ impl BufferLedger {
     }
 
     fn choose_victim(&self, now: Instant) -> Option<u64> {
-        let share = |payload: &SharedPayload| payload.1 / self.reference_counts[payload];
+        let share = |payload: &PayloadKey| payload.1 / self.reference_counts[payload];
         let holdings = self.holders.values().map(|(holder, payloads)| {
             let shared_bytes: usize = payloads.iter().map(share).sum();
             (holder, holder.bytes + shared_bytes)

@@ -20,7 +20,7 @@ pub(crate) struct ConnectionHandle {
     network: IpAddr,
     /// The first login on the connection.
     pub(super) login: OnceLock<ConnectionOwner>,
-    evicted_at: OnceLock<ConnectionLimit>,
+    eviction_reason: OnceLock<ConnectionLimit>,
     eviction: CancellationToken,
 }
 
@@ -30,7 +30,7 @@ impl ConnectionHandle {
             id: next_id(),
             network,
             login: OnceLock::new(),
-            evicted_at: OnceLock::new(),
+            eviction_reason: OnceLock::new(),
             eviction: CancellationToken::new(),
         })
     }
@@ -43,22 +43,22 @@ impl ConnectionHandle {
         self.login.get().is_some()
     }
 
-    /// Tells the connection to close, and records its owner as an offender.
+    /// Signals the connection to close, and records its owner as an offender.
     pub(crate) fn evict(&self, limit: ConnectionLimit) {
-        if self.evicted_at.set(limit).is_ok() {
+        if self.eviction_reason.set(limit).is_ok() {
             record_offender(self.owner(), limit);
             self.eviction.cancel();
         }
     }
 
     pub(super) fn is_evicted(&self) -> bool {
-        self.evicted_at.get().is_some()
+        self.eviction_reason.get().is_some()
     }
 
     /// Resolves when the connection must close.
     pub(crate) async fn evicted(&self) -> ConnectionLimit {
         self.eviction.cancelled().await;
-        *self.evicted_at.get().expect("invariant: set before the token is cancelled")
+        *self.eviction_reason.get().expect("invariant: set before the token is cancelled")
     }
 
     /// Runs `future`. Returns `None` if the connection is evicted first.

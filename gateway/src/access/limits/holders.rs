@@ -19,7 +19,7 @@ pub(super) struct Holder {
     pub(super) connection: Arc<ConnectionHandle>,
     pub(super) bytes: usize,
     since: Instant,
-    /// `None` if the gateway, and not the client, has the next move.
+    /// When the client last transferred data. `None` while the connection waits for the gateway, not for the client.
     pub(super) progress_at: Option<Instant>,
 }
 

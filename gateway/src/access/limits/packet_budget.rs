@@ -69,7 +69,7 @@ impl PacketBudget {
         PacketReservation { budget: self.clone(), id, grant }
     }
 
-    /// Evicts connections for as long as that serves a waiter with a better claim.
+    /// Evicts holders until none has to yield to the next waiter. See [`PacketLedger::choose_victim`].
     fn evict_for_waiters(&self, now: Instant) {
         let mut ledger = self.0.lock();
         if ledger.checked_at.is_some_and(|checked_at| now < checked_at + CHECK_INTERVAL) {

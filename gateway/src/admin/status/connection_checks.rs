@@ -42,7 +42,7 @@ fn sees_clients(tenant: Option<&Tenant>, viewer: &Principal) -> bool {
 }
 
 impl<'a> RecentRefusals<'a> {
-    /// `has_mqtt_clients` tells whether any client of a tenant is connected to the broker.
+    /// `has_mqtt_clients` returns whether any client of a tenant is connected to the broker.
     pub(super) fn new(
         history: Vec<RefusalGroup>,
         viewer: &'a Principal,
@@ -136,7 +136,7 @@ impl<'a> RecentRefusals<'a> {
     }
 }
 
-/// The name in the API, and the name in a sentence.
+/// The value of `protocol` in the API, and the protocol's name in descriptions.
 fn protocol_names(protocol: LoginProtocol) -> (&'static str, &'static str) {
     match protocol {
         LoginProtocol::Http => ("http", "HTTP"),
@@ -145,7 +145,8 @@ fn protocol_names(protocol: LoginProtocol) -> (&'static str, &'static str) {
     }
 }
 
-/// The name in the API, and a description that quotes nothing.
+/// The value of `reason` in the API, and a description. The description contains no text from the client, so every
+/// viewer may see it.
 fn failure_names(failure: LoginFailure) -> (&'static str, &'static str) {
     match failure {
         LoginFailure::WrongPassword => ("wrong_password", "wrong password"),
@@ -160,7 +161,7 @@ fn failure_names(failure: LoginFailure) -> (&'static str, &'static str) {
     }
 }
 
-/// The gateway's own explanation, where it says more than the description of the failure.
+/// The detailed reason of the latest refusal, if it adds to the description in [`failure_names`].
 fn explanation(group: &RefusalGroup) -> Option<&str> {
     let says_more = !matches!(group.key.failure, LoginFailure::WrongPassword | LoginFailure::UnknownUser);
     Some(group.explanation.as_str()).filter(|explanation| says_more && !explanation.is_empty())

@@ -8,7 +8,7 @@ use super::{
     NEARLY_FULL_PERCENT, REFUSAL_WARNING_PERIOD, StatusProblems, abbreviate_list, format_bytes, percent, pluralize,
     tenant_suffix,
 };
-use crate::access::{Authenticator, DEFAULT_TENANT, Principal, Role};
+use crate::access::{Authenticator, Principal, Role, split_login};
 use crate::base::config::MqttConfig;
 use crate::base::message::Tenant;
 use crate::base::timestamps::format_duration;
@@ -58,7 +58,7 @@ pub(super) fn check_anonymous_user(
     tenant_filter: Option<&Tenant>,
 ) -> Option<(&'static str, String)> {
     let login = config.anonymous_user.as_deref()?;
-    let (tenant, user) = login.split_once('/').unwrap_or((DEFAULT_TENANT, login));
+    let (tenant, user) = split_login(login);
     let tenant = Tenant::from(tenant);
     (tenant_filter.is_none_or(|own| *own == tenant) && auth.principal(&tenant, user).is_none()).then(|| {
         let description = format!(

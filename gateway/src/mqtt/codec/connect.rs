@@ -11,8 +11,6 @@ use super::reason::{Reason, ReasonCode};
 const CONNECT: u8 = 0x10;
 /// Allows for a 64 KiB token as the password, plus the other fields.
 const MAX_CONNECT_BYTES: usize = 80 << 10;
-/// The same with the fixed header.
-pub(crate) const MAX_CONNECT_PACKET_BYTES: usize = 4 + MAX_CONNECT_BYTES;
 /// The bit that Mosquitto's bridges set in the protocol level.
 const BRIDGE: u8 = 0x80;
 

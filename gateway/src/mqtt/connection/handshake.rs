@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::reader::BufferedReader;
 use super::writer::{BufferedWriter, CLOSE_TIMEOUT};
 use crate::access::refusal_history::LoginFailure;
-use crate::access::{ClientConnection, DEFAULT_TENANT};
+use crate::access::{ClientConnection, split_login};
 use crate::base::random::random;
 use crate::mqtt::MqttServer;
 use crate::mqtt::client_ids::ClientIdLease;
@@ -57,7 +57,7 @@ pub(super) async fn accept<S: AsyncRead + AsyncWrite>(
             let too_slow = "the login took longer than limits.request_seconds";
             let reason = match timeout_at(deadline, opening).await {
                 Ok(Ok(accepted)) => {
-                    let user = login.user.as_deref().map(|user| user.split_once('/').unwrap_or((DEFAULT_TENANT, user)));
+                    let user = login.user.as_deref().map(split_login);
                     server.refused_logins().record_login(&login.peer, user, login.sent_client_id());
                     return Some(accepted);
                 }

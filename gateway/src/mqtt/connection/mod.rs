@@ -39,8 +39,9 @@ const MAX_PENDING_BYTES: usize = 256 << 10;
 const MAX_UNSENT_BYTES: usize = 8 << 10;
 /// We stop reading from the client when this many bytes of responses wait for the socket.
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
-/// Estimates of the memory of a queued publication or message without its contents, and of a tracked packet id.
-const QUEUE_ENTRY_BYTES: usize = 128;
+/// An estimate of the memory of a pending publication or waiting message, without its contents.
+const ENTRY_OVERHEAD_BYTES: usize = 128;
+/// An estimate of the memory of a tracked packet id.
 const PACKET_ID_BYTES: usize = 24;
 /// We stop polling the session when this many of its messages are unacknowledged or waiting. The remaining packet ids
 /// suffice for its last batch.
@@ -157,8 +158,13 @@ where
     let handle = peer.handle().clone();
     // The first and the last phase are boxed, so that an idle connection does not pay for their futures.
     let accepting = Box::pin(handshake::accept(&mut incoming, &mut outgoing, peer, certificate_name, server));
-    let accepting = handle.until_evicted(server.stopping().run_until_cancelled(accepting));
-    let Some(Some(Some(accepted))) = accepting.await else { return };
+    let accepted = tokio::select! {
+        biased;
+        () = server.stopping().cancelled() => None,
+        _ = handle.evicted() => None,
+        accepted = accepting => accepted,
+    };
+    let Some(accepted) = accepted else { return };
     let (connected_at, lease) = (Instant::now(), accepted.lease);
     let mut connection = Connection {
         incoming,
@@ -295,13 +301,13 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
     }
 
     fn pending_memory_bytes(&self) -> usize {
-        self.pending_bytes + self.pending.len() * QUEUE_ENTRY_BYTES
+        self.pending_bytes + self.pending.len() * ENTRY_OVERHEAD_BYTES
     }
 
     /// The memory that the client can make the connection hold, besides its buffers and pending publications.
     fn tracking_bytes(&self) -> usize {
         let will_bytes = self.will.as_ref().map_or(0, |will| incoming::publication_bytes(&will.publication));
-        let waiting_bytes = self.waiting_bytes + self.waiting.len() * QUEUE_ENTRY_BYTES;
+        let waiting_bytes = self.waiting_bytes + self.waiting.len() * ENTRY_OVERHEAD_BYTES;
         let packet_id_bytes = (self.unacknowledged.len() + self.awaiting_pubrel.len()) * PACKET_ID_BYTES;
         self.client_id.len() + will_bytes + self.decoder.alias_bytes() + waiting_bytes + packet_id_bytes
     }

@@ -39,9 +39,8 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
             _ => 0,
         };
         // Reserve once, to avoid repeated reallocation.
-        self.outgoing
-            .buffer
-            .reserve(events.iter().map(event_bytes).filter(|bytes| *bytes <= MAX_COPIED_PAYLOAD_BYTES).sum());
+        let copied_bytes = events.iter().map(event_bytes).filter(|bytes| *bytes <= MAX_COPIED_PAYLOAD_BYTES).sum();
+        self.outgoing.buffer.reserve(copied_bytes);
         for event in events {
             match event {
                 SessionEvent::Message(message) => {

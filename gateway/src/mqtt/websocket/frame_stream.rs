@@ -33,8 +33,6 @@ pub(super) struct FrameStream<S> {
 #[derive(Default)]
 struct FrameDecoder {
     max_message_bytes: u64,
-    /// The limit for the next data frame. It is lower for the first one.
-    max_frame_bytes: u64,
     /// The part of the next frame's header that has arrived.
     header: Vec<u8>,
     frame: Option<IncomingFrame>,
@@ -115,11 +113,10 @@ impl FrameDecoder {
 
     fn count_data_frame(&mut self, length: u64, is_final: bool) -> io::Result<()> {
         let earlier_bytes = self.message_bytes.unwrap_or_default();
-        let limit = self.max_frame_bytes.min(self.max_message_bytes - earlier_bytes);
+        let limit = self.max_message_bytes - earlier_bytes;
         if length > limit {
             return Err(invalid(format!("a WebSocket frame has {length} bytes, at most {limit} are allowed here")));
         }
-        self.max_frame_bytes = self.max_message_bytes;
         self.message_bytes = (!is_final).then_some(earlier_bytes + length);
         Ok(())
     }
@@ -147,13 +144,9 @@ fn unmask(bytes: &mut [u8], mask: &mut [u8; 4]) {
 }
 
 impl<S: AsyncWrite + Unpin> FrameStream<S> {
-    /// Wraps an upgraded connection. The first data frame may have only `max_first_frame_bytes`.
-    pub(super) fn new(socket: S, max_first_frame_bytes: usize, max_message_bytes: usize) -> Self {
-        let decoder = FrameDecoder {
-            max_message_bytes: max_message_bytes as u64,
-            max_frame_bytes: max_first_frame_bytes as u64,
-            ..FrameDecoder::default()
-        };
+    /// Wraps an upgraded connection.
+    pub(super) fn new(socket: S, max_message_bytes: usize) -> Self {
+        let decoder = FrameDecoder { max_message_bytes: max_message_bytes as u64, ..FrameDecoder::default() };
         Self { socket, decoder, read_error: None, outgoing: Vec::new(), sent_bytes: 0, has_queued_close: false }
     }
 
@@ -264,8 +257,8 @@ mod tests {
         bytes
     }
 
-    fn decoder(max_frame_bytes: u64, max_message_bytes: u64) -> FrameDecoder {
-        FrameDecoder { max_message_bytes, max_frame_bytes, ..FrameDecoder::default() }
+    fn decoder(max_message_bytes: u64) -> FrameDecoder {
+        FrameDecoder { max_message_bytes, ..FrameDecoder::default() }
     }
 
     proptest! {
@@ -276,7 +269,7 @@ mod tests {
                 stream.extend(frame(if index == 0 { BINARY } else { CONTINUE }, index + 1 == parts.len(), part));
                 stream.extend(frame(PING, true, &[index as u8; 5]));
             }
-            let mut decoder = decoder(300, 1_800);
+            let mut decoder = decoder(1_800);
             let mut received = Vec::new();
             for chunk in stream.chunks_mut(read) {
                 let (decoded, error) = decoder.decode(chunk);
@@ -292,7 +285,7 @@ mod tests {
     fn invalid_frames_are_refused_after_the_bytes_before_them() {
         let unfinished = frame(BINARY, false, &[0; 8]);
         for (frames, decoded, reason) in [
-            (vec![frame(BINARY, true, &[0; 11])], 0, "at most 10 are allowed"),
+            (vec![frame(BINARY, true, &[0; 21])], 0, "at most 20 are allowed"),
             (vec![unfinished.clone(), frame(CONTINUE, true, &[0; 13])], 8, "at most 12 are allowed"),
             (vec![unfinished.clone(), unfinished], 8, "out of order"),
             (vec![frame(CONTINUE, true, b"x")], 0, "out of order"),
@@ -301,7 +294,7 @@ mod tests {
             (vec![vec![0x82, 1, b'x']], 0, "not masked"),
             (vec![vec![0xC2, 0x80, 0, 0, 0, 0]], 0, "reserved bit"),
         ] {
-            let (length, error) = decoder(10, 20).decode(&mut frames.concat());
+            let (length, error) = decoder(20).decode(&mut frames.concat());
             let error = error.unwrap().to_string();
             assert!(length == decoded && error.contains(reason), "{length}, {error}");
         }

@@ -11,7 +11,6 @@ use hyper_util::rt::TokioIo;
 
 use self::frame_stream::FrameStream;
 use super::MqttServer;
-use super::codec::connect::MAX_CONNECT_PACKET_BYTES;
 use super::codec::decode::MAX_PUBLISH_HEADER_BYTES;
 use crate::http::caller::client_connection;
 use crate::http::problem::Problem;
@@ -47,7 +46,7 @@ fn connect(server: &MqttServer, mut request: Request) -> Result<Response, Proble
     tokio::spawn(async move {
         let Ok(upgraded) = upgrade.await else { return };
         let max_bytes = MIN_MESSAGE_LIMIT_BYTES.max(server.limits().max_payload_bytes + MAX_PUBLISH_HEADER_BYTES);
-        let stream = FrameStream::new(TokioIo::new(upgraded), MAX_CONNECT_PACKET_BYTES, max_bytes);
+        let stream = FrameStream::new(TokioIo::new(upgraded), max_bytes);
         server.spawn_connection(stream, peer, None);
     });
     Ok(response)
