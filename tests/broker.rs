@@ -13,6 +13,7 @@ mod routing;
 mod sessions;
 mod shared_limits;
 mod shared_subscriptions;
+mod upgrades;
 mod wills;
 
 use std::net::SocketAddr;

@@ -136,7 +136,7 @@ async fn all_sessions_of_a_tenant_are_abandoned() {
 #[tokio::test]
 async fn abandoned_sessions_get_many_messages() {
     let test = LoadTest::start("150 abandoned sessions").await;
-    test.abandon_sessions(size(5, 150)).await;
+    test.abandon_sessions(size(150, 150)).await;
     // More than `mqtt.queue_bytes`.
     test.flood(size(9_000, 100_000), 4, |_| "load/x".to_owned()).await;
     test.finish().await;

@@ -1,6 +1,7 @@
 //! The limits that all clients share: the largest user pays, and the status names it.
 
 use flowsdk::mqtt_serde::control_packet::MqttPacket;
+use flowsdk::mqtt_serde::mqttv5::subscribe::{MqttSubscribe, TopicSubscription};
 
 use super::{HOUR, QUOTA_EXCEEDED, TestBroker, UNMATCHED, line};
 use crate::harness::{Mqtt5Client, Mqtt5Login, PASSWORD, eventually, measurement, publication};
@@ -147,6 +148,28 @@ async fn queues_neither_fill_the_store_nor_evict_history() {
     for remaining in (0..queued).rev() {
         assert_eq!(client.receive().await.payload[0], 239 - 3 * remaining, "the newest messages remain");
     }
+}
+
+// A publisher with many matches lets other tasks run in between. That must not cost it a commit each time.
+#[tokio::test]
+async fn publications_with_many_matches_share_their_commits() {
+    const MESSAGES: usize = 200;
+    let mut broker = TestBroker::with_config("[store]\nmax_commit_delay_ms = 1000").await;
+    let mut client = broker.new_session("groups", "hall", 1).await;
+    let filters = (0..1_000).map(|group| TopicSubscription::new_simple(format!("$share/g{group}/hall"), 1));
+    client.send(&MqttSubscribe::new_simple(1, filters.collect())).await;
+    assert!(matches!(client.next().await, Some(MqttPacket::SubAck5(_))));
+    client.disconnect().await;
+    let commits_before = broker.gateway.metric("tidegate_commit_seconds_count").await;
+    for _ in 0..MESSAGES {
+        broker.publisher.start_publishing(publication("hall", 1, "x")).await;
+    }
+    for _ in 0..MESSAGES {
+        assert!(matches!(broker.publisher.next().await, Some(MqttPacket::PubAck5(ack)) if ack.reason_code == 0));
+    }
+    // The publisher yields 11 times.
+    let commits = broker.gateway.metric("tidegate_commit_seconds_count").await - commits_before;
+    assert!(commits < 9.0, "{commits} commits");
 }
 
 // The rows of a rarely used session lie far apart, between those of a busy one that also shares them.

@@ -70,10 +70,21 @@ impl MemoryBudget {
         self.inherited_bytes = self.session_bytes;
     }
 
+    /// The session memory that is accepted without any countermeasure.
+    fn accepted_bytes(&self) -> usize {
+        self.session_limit().max(self.inherited_bytes)
+    }
+
+    /// Whether sessions must keep fewer handshakes open. This slows down all clients, so it does not apply yet when one
+    /// user has merely filled the limit.
+    pub(super) fn is_nearly_overdrawn(&self) -> bool {
+        self.session_bytes > self.accepted_bytes() + self.tolerance() / 2
+    }
+
     /// Whether a session must be removed.
     pub(super) fn is_overdrawn(&mut self) -> bool {
         self.inherited_bytes = self.inherited_bytes.min(self.session_bytes);
-        self.session_bytes > self.session_limit().max(self.inherited_bytes) + self.tolerance()
+        self.session_bytes > self.accepted_bytes() + self.tolerance()
     }
 
     /// Updates the charge of a session that may have changed.

@@ -36,7 +36,8 @@ use crate::store::StoreError;
 
 /// After this many matching subscriptions, a connection lets other tasks run before it handles its next packet.
 const MAX_MATCHES_WITHOUT_YIELDING: usize = 16_384;
-/// MQTT 3 does not limit a client's open QoS 2 handshakes. While the memory for sessions is full, this does.
+/// MQTT 3 does not limit a client's open QoS 2 handshakes. While the memory for sessions is nearly
+/// overdrawn, this does.
 const MAX_OPEN_HANDSHAKES: usize = 1_024;
 /// The will of a Mosquitto bridge, which has no other mark with MQTT 5 or without `try_private`.
 const BRIDGE_STATE_PREFIX: &str = "$SYS/broker/connection/";
@@ -199,7 +200,7 @@ impl BrokerSession {
         };
         let mut state = self.broker.state.lock();
         if qos == 2
-            && !state.memory.fits_sessions(0)
+            && state.memory.is_nearly_overdrawn()
             && state.sessions.get(&self.id).is_some_and(|session| session.awaiting_pubrel.len() > MAX_OPEN_HANDSHAKES)
         {
             let text = "too many publications await their PUBREL, and the broker's memory is full (mqtt.memory_bytes)";
@@ -226,6 +227,15 @@ impl BrokerSession {
         self.queued_writes += 1;
         self.is_write_queue_full = state.writes.message_bytes > state.memory.write_limit();
         Ok(PendingCompletion::Writing { has_receiver })
+    }
+
+    fn must_yield(&self) -> bool {
+        self.match_count >= MAX_MATCHES_WITHOUT_YIELDING
+    }
+
+    fn has_ordinary_subscriptions(&self) -> bool {
+        let state = self.broker.state.lock();
+        state.sessions.get(&self.id).is_some_and(|session| session.has_ordinary_subscriptions())
     }
 
     /// Whether the oldest pending publication has completed or failed.
@@ -368,7 +378,7 @@ impl Session for BrokerSession {
 
     fn is_busy(&self) -> bool {
         let awaits_commit = self.is_write_queue_full && self.reported_writes < self.queued_writes;
-        awaits_commit || self.match_count >= MAX_MATCHES_WITHOUT_YIELDING
+        awaits_commit || self.must_yield()
     }
 
     fn max_payload_bytes(&self) -> usize {
@@ -463,13 +473,12 @@ impl Session for BrokerSession {
     fn store_subscriptions(&mut self) -> BoxFuture<'_, Result<(), Reason>> {
         async move {
             let stored = if self.is_persistent { self.flush().await } else { Ok(()) };
-            if let Err(error) = stored {
-                // A consumer of a reserved topic is stored on its own, and must be able to empty a full store.
-                let state = self.broker.state.lock();
-                if state.sessions.get(&self.id).is_some_and(|session| session.has_ordinary_subscriptions()) {
-                    // This closes the connection, which reverts the subscriptions.
-                    return Err(write_failure(&error));
-                }
+            // A consumer of a reserved topic is stored on its own, and must be able to empty a full store.
+            if let Err(error) = stored
+                && self.has_ordinary_subscriptions()
+            {
+                // This closes the connection, which reverts the subscriptions.
+                return Err(write_failure(&error));
             }
             self.unconfirmed = Vec::new();
             Ok(())
@@ -500,18 +509,12 @@ impl Session for BrokerSession {
     }
 
     fn shares_send_quota(&self) -> bool {
-        self.uses_reserved
-            && self
-                .broker
-                .state
-                .lock()
-                .sessions
-                .get(&self.id)
-                .is_some_and(|session| session.has_ordinary_subscriptions())
+        self.uses_reserved && self.has_ordinary_subscriptions()
     }
 
     fn ready(&mut self, send_quota: SendQuota) -> BoxFuture<'_, ()> {
-        if self.has_completion() {
+        // `take_events` yields. Waiting for a commit instead would limit the size of commits.
+        if self.has_completion() || self.must_yield() {
             return async {}.boxed();
         }
         let awaits_write = matches!(self.pending.front(), Some(PendingCompletion::Writing { .. }));
@@ -541,9 +544,10 @@ impl Session for BrokerSession {
 
     fn take_events(&mut self, mut send_quota: SendQuota) -> BoxFuture<'_, Vec<SessionEvent>> {
         async move {
-            if std::mem::take(&mut self.match_count) >= MAX_MATCHES_WITHOUT_YIELDING {
+            if self.must_yield() {
                 tokio::task::yield_now().await;
             }
+            self.match_count = 0;
             let (mut events, mut end) = (Vec::new(), self.signals.end.get().filter(|_| !self.is_closed).cloned());
             for event in if self.uses_reserved { self.reserved.take_events(send_quota).await } else { Vec::new() } {
                 match event {

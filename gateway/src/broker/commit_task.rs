@@ -134,7 +134,7 @@ impl CommitTask {
         Some(self.next_sweep_step_at)
     }
 
-    /// Deletes all unneeded rows, then drops messages if that was not enough. Their rows are deleted by the next call.
+    /// Deletes all unneeded rows, then drops messages if that was not enough. The next call deletes their rows.
     /// Returns `false` if it could not make progress.
     async fn free_disk_space(&mut self) -> bool {
         self.extend_sweep();

@@ -80,6 +80,8 @@ pub(super) enum QueuedWrite {
     /// Removes the stored will of a connection that has ended. It is queued, so that no later write is acknowledged
     /// while a crash could still publish that will.
     ForgetWill(SessionId),
+    /// Removes the stored subscriptions and QoS 2 packet ids of a session that CONNACK reports as absent.
+    ForgetClientState(SessionId),
     /// Writes the changes of one session, or all changes.
     Flush(Option<SessionId>, CommitReply),
 }
@@ -88,7 +90,7 @@ impl QueuedWrite {
     pub(super) fn routed(&self) -> Option<&RoutedMessage> {
         match self {
             Self::Publication(_, routed) | Self::Will(routed) => Some(routed),
-            Self::Release(..) | Self::ForgetWill(_) | Self::Flush(..) => None,
+            Self::Release(..) | Self::ForgetWill(_) | Self::ForgetClientState(_) | Self::Flush(..) => None,
         }
     }
 }

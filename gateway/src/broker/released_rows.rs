@@ -1,8 +1,8 @@
 //! Tracks the rows of `mqtt_message` that sessions have finished with, without an entry for each stored row.
 //!
-//! A row whose receivers all have it in their queues in memory is deleted when the last of them drops it. If a receiver
-//! has it only in a span, memory does not tell who else needs it. So its id, or the id range of a dropped span, is
-//! noted, and a sweep later reads the receivers of those rows (`commit_task.rs`).
+//! While all receivers of a row hold its [`StoredMessage`], the row is reference counted, and deleted when the last
+//! reference is dropped. A span holds no such reference. So once a row has been part of a span, the broker only records
+//! its id as a candidate for deletion. A sweep later reads the candidates' receivers from the disk (`commit_task.rs`).
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ pub(super) type RowSize = (i64, u32);
 pub(super) struct ReleasedRows {
     /// Rows that no session needs. A row can be listed twice.
     pub(super) unneeded: Vec<RowSize>,
-    /// Rows that have left memory, each with a session that had it in a span.
+    /// Rows whose last reference was dropped, each with one session that had moved it into a span.
     pub(super) handed_over: Vec<(i64, SessionId)>,
     /// Rows that may be unneeded.
     pub(super) to_sweep: IdRanges,

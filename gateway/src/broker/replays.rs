@@ -82,7 +82,7 @@ mod tests {
             let class = detector.classify(&message, "sensor", retained.entry(""));
             let origin =
                 RetainedOrigin { user: "sensor".into(), stays_connected: class.stays_connected, awaits_inputs: false };
-            retained.put(&Arc::new(message), origin);
+            retained.put(&Arc::new(message), origin, 0);
             class.is_replay
         };
         times_ms.iter().map(publish).collect()

@@ -25,7 +25,7 @@ pub(super) struct RetainedMessage {
     pub(super) message: Arc<ApplicationMessage>,
     /// The value of [`RetainedMessages::change_count`] after it was stored.
     pub(super) change: u64,
-    /// The fields of [`RetainedOrigin`], which are smaller without its padding.
+    /// This and the next two fields are those of [`RetainedOrigin`]. Embedding that struct would add its padding.
     user: Arc<str>,
     pub(super) stays_connected: bool,
     awaits_inputs: AtomicBool,
@@ -49,13 +49,17 @@ impl RetainedMessage {
         }
     }
 
+    pub(super) fn stored_bytes(&self) -> usize {
+        self.stored_bytes.load(Ordering::Relaxed) as usize
+    }
+
     pub(super) fn mark_stored(&self) {
         self.stored_bytes.store(self.message.bytes() as u32, Ordering::Relaxed);
     }
 
     /// How much the topic's row grows if it is replaced with `message`. Returns `None` if there is no row.
     pub(super) fn growth_on_disk(&self, message: &ApplicationMessage) -> Option<usize> {
-        let stored_bytes = self.stored_bytes.load(Ordering::Relaxed) as usize;
+        let stored_bytes = self.stored_bytes();
         (stored_bytes > 0).then(|| message.bytes().saturating_sub(stored_bytes))
     }
 }
@@ -68,6 +72,13 @@ pub(super) struct RetainedGrowth {
 }
 
 impl RetainedGrowth {
+    /// Returns `None` if replacing `previous` with `message` needs no more memory.
+    pub(super) fn of(previous: Option<&RetainedMessage>, message: &ApplicationMessage) -> Option<Self> {
+        let old_bytes = previous.map(|previous| memory_bytes(&previous.message));
+        let new_bytes = memory_bytes(message);
+        (!message.payload.is_empty() && Some(new_bytes) > old_bytes).then_some(Self { old_bytes, new_bytes })
+    }
+
     fn bytes(self) -> usize {
         self.new_bytes - self.old_bytes.unwrap_or(0)
     }
@@ -151,13 +162,6 @@ impl RetainedMessages {
         [messages.next(), messages.next()].map(|retained| Some(retained?.message.clone()))
     }
 
-    /// Returns `None` if retaining the message needs no more memory.
-    pub(super) fn growth(&self, message: &ApplicationMessage) -> Option<RetainedGrowth> {
-        let old_bytes = self.entry(&message.topic).map(|old| memory_bytes(&old.message));
-        let new_bytes = memory_bytes(message);
-        (!message.payload.is_empty() && Some(new_bytes) > old_bytes).then_some(RetainedGrowth { old_bytes, new_bytes })
-    }
-
     /// One user can have the whole limit. The others then still get an equal share of it on top, because deleting a
     /// retained message to make space would lose a device's state. Existing topics can take the total to twice the
     /// limit, so those shares end at two and a half times.
@@ -171,11 +175,13 @@ impl RetainedMessages {
             && self.bytes + growth.bytes() <= (limit / 2).saturating_mul(5)
     }
 
-    /// Replaces the topic's message, and returns the previous one. An empty payload deletes it.
+    /// Replaces the topic's message, and returns the previous one. An empty payload deletes it. `stored_bytes` is
+    /// the size of the topic's message on disk, or 0 if there is none.
     pub(super) fn put(
         &mut self,
         message: &Arc<ApplicationMessage>,
         origin: RetainedOrigin,
+        stored_bytes: usize,
     ) -> Option<Arc<RetainedMessage>> {
         if message.payload.is_empty() {
             return self.remove(&message.topic);
@@ -187,14 +193,13 @@ impl RetainedMessages {
         let user_entry = self.bytes_by_user.entry(origin.user);
         let user = user_entry.key().clone();
         *user_entry.or_default() += bytes;
-        let stored_bytes = self.entry(&message.topic).map_or(0, |old| old.stored_bytes.load(Ordering::Relaxed));
         let replaced = self.messages.insert(RetainedMessage {
             message: message.clone(),
             change: self.change_count,
             user,
             stays_connected: origin.stays_connected,
             awaits_inputs: origin.awaits_inputs.into(),
-            stored_bytes: stored_bytes.into(),
+            stored_bytes: AtomicU32::new(stored_bytes as u32),
         });
         replaced.inspect(|replaced| self.subtract(replaced))
     }

@@ -135,7 +135,7 @@ fn complete(
             }
             notify(&client, outcome.freeing.clone());
         }
-        QueuedWrite::ForgetWill(_) => {}
+        QueuedWrite::ForgetWill(_) | QueuedWrite::ForgetClientState(_) => {}
         QueuedWrite::Flush(id, reply) => {
             let _ = reply.send(outcome.result(id.is_none_or(|id| growing_sessions.contains(&id))));
         }

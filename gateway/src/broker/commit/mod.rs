@@ -139,6 +139,7 @@ impl Commit {
                 self.add_session(state, *id);
                 self.add_deleted_sessions(state);
             }
+            QueuedWrite::ForgetClientState(id) => self.freeing.extend(statements::delete_client_state(*id)),
             QueuedWrite::Flush(None, _) => {}
         }
         self.writes.push(PlannedWrite { write, is_discarded, row_id, row: None, reserve_bytes, is_in_reserve: false });

@@ -40,7 +40,7 @@ impl Submission {
     }
 }
 
-/// The messages that inputs have staged, which must learn the result.
+/// The messages that inputs have staged. The inputs must be notified of the result.
 struct InputTickets(Vec<(Arc<dyn DurableSubscriber>, u64)>);
 
 impl InputTickets {
@@ -132,17 +132,22 @@ impl Commit {
     async fn write_to_reserve(&mut self, writer: &Writer) {
         let mut space = self.reserved_space;
         let mut statements = Vec::new();
-        // By the address of their signals. No write of a client succeeds after one has failed.
+        // No write of a client may succeed after one has failed. The address of its signals identifies a client.
         let mut failed_clients = HashSet::new();
         for planned in &mut self.writes {
             let client = match &planned.write {
                 QueuedWrite::Publication(client, _) => Some(Arc::as_ptr(client).addr()),
                 _ => None,
             };
+            // Deletions have been written already. They are repeated, so that they follow the rows that they delete.
+            if let QueuedWrite::Release(_, id, packet_id) = planned.write
+                && !statements.is_empty()
+            {
+                statements.push(statements::delete_qos_2_id(id, packet_id));
+            }
             let Some(routed) = planned.message() else { continue };
             let is_deletion = routed.is_durably_retained() && routed.message.payload.is_empty();
             if is_deletion && !statements.is_empty() {
-                // It has been written already, but must stay after the earlier messages of its topic.
                 statements.push(statements::delete_retained(&routed.tenant, &routed.message.topic));
             }
             let fits = !is_deletion

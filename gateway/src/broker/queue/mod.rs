@@ -19,8 +19,8 @@ use crate::mqtt::session::SessionEvent;
 const MAX_SEND_BYTES: usize = 64 << 10;
 /// Messages are read from the disk in batches of about this size.
 const MAX_READ_BYTES: usize = 256 << 10;
-/// The capacity that an idle session keeps for messages in flight.
-const IDLE_IN_FLIGHT_CAPACITY: usize = 8;
+/// The capacity that an idle session keeps for messages in flight. Bursts up to this size need no reallocation.
+const IDLE_IN_FLIGHT_CAPACITY: usize = 32;
 
 /// A QoS 1 or 2 message whose handshake is not complete.
 struct InFlightMessage {
@@ -161,7 +161,8 @@ impl SessionQueue {
         self.retained.push_back(QueuedMessage { cached: Some(message), stored: None, options });
     }
 
-    /// Appends a message. `stored` is its row, if that names this session.
+    /// Appends a message. Pass its row as `stored` if the message was written to disk for this session. A stored message
+    /// stays in memory only if the client is connected and has no long backlog.
     pub(super) fn push(
         &mut self,
         message: &Arc<ApplicationMessage>,
@@ -169,12 +170,15 @@ impl SessionQueue {
         options: DeliveryOptions,
         is_connected: bool,
     ) {
-        if let Some(stored) = stored
-            && !(is_connected && self.waiting.keeps_up())
-        {
-            return self.waiting.push_on_disk(stored, &options);
+        match stored {
+            Some(stored) if !is_connected || self.waiting.has_long_backlog() => {
+                self.waiting.push_on_disk(stored, &options);
+            }
+            _ => {
+                let queued = QueuedMessage { cached: Some(message.clone()), stored: stored.cloned(), options };
+                self.waiting.push_message(queued);
+            }
         }
-        self.waiting.push_message(QueuedMessage { cached: Some(message.clone()), stored: stored.cloned(), options });
     }
 
     /// Drops the oldest messages until the queue fits `mqtt.queue_bytes` or has only one. Returns their number.
@@ -368,8 +372,12 @@ impl SessionQueue {
         let is_released = matches!(entry.step, HandshakeStep::SendRelease | HandshakeStep::AwaitComplete);
         match (kind, entry.qos) {
             (AckType::PubRec, 2) if !is_error => (entry.message, entry.step) = (None, HandshakeStep::SendRelease),
-            (AckType::PubAck, 1) | (AckType::PubRec, 2) => drop(self.in_flight.remove(index)),
-            (AckType::PubComp, 2) if is_released => drop(self.in_flight.remove(index)),
+            (AckType::PubAck, 1) | (AckType::PubRec, 2) => {
+                self.in_flight.remove(index);
+            }
+            (AckType::PubComp, 2) if is_released => {
+                self.in_flight.remove(index);
+            }
             (_, qos) => {
                 let text = format_args!("unexpected {kind:?} packet for the QoS {qos} message {packet_id}");
                 return Err(Reason::protocol_error(text));

@@ -20,7 +20,7 @@ pub(in crate::broker) fn message_memory_bytes(message: &ApplicationMessage) -> u
     ARC_BYTES + size_of::<ApplicationMessage>() + ROUNDING_BYTES + message.bytes()
 }
 
-/// Tells whether a message is the retained one of its topic, whose memory has its own limit.
+/// Returns whether a message is the retained one of its topic, whose memory has its own limit.
 pub(in crate::broker) type IsRetained<'a> = &'a dyn Fn(&Arc<ApplicationMessage>) -> bool;
 
 /// The memory that an entry points to, with an equal part of what it shares with others.

@@ -164,9 +164,9 @@ impl WaitingMessages {
         })
     }
 
-    /// Whether the next stored message should get an entry of its own, if the client is connected.
-    pub(super) fn keeps_up(&self) -> bool {
-        self.bytes < MAX_CACHED_BYTES
+    /// Whether the queue is so long that further stored messages must wait on disk.
+    pub(super) fn has_long_backlog(&self) -> bool {
+        self.bytes >= MAX_CACHED_BYTES
     }
 
     pub(super) fn push_message(&mut self, message: QueuedMessage) {
@@ -294,7 +294,7 @@ impl WaitingMessages {
             self.released.lock().to_sweep.insert(read.first_id..=read.last_id);
         }
         for (row, options) in rows.into_iter().rev() {
-            // Startup has corrected the times that lie in the future.
+            // Startup corrects times that lie in the future, but only in the span and not on disk.
             let row = RowSummary { time_ms: row.time_ms.min(read.newest_ms), ..row };
             let stored = StoredMessage::loaded(row, self.released.clone());
             let message = QueuedMessage { cached: None, stored: Some(stored), options };

@@ -53,8 +53,12 @@ impl BrokerState {
         session.expiry_seconds = expiry_seconds;
         self.writes.mark_session(id, session);
         self.memory.charge(session);
-        // A client that finds no session subscribes again.
+        // A client that finds no session subscribes again. It also forgets its QoS 2 packet ids, and reuses them.
         let must_subscribe = std::mem::take(&mut session.has_unloaded_filters);
+        if must_subscribe {
+            session.awaiting_pubrel.clear();
+            self.writes.push(QueuedWrite::ForgetClientState(id));
+        }
         let start = SessionStart {
             is_resumed: resumed.is_some() && !must_subscribe,
             expiry_seconds,

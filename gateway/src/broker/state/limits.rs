@@ -6,6 +6,7 @@ use super::BrokerState;
 use crate::base::message::Tenant;
 use crate::broker::drops::DropReason;
 use crate::broker::ranking::{SessionUsage, UsageRanking};
+use crate::broker::retained::RetainedGrowth;
 use crate::broker::session_state::SessionState;
 use crate::broker::shared_limits::SharedLimit;
 use crate::broker::subscriptions::SessionId;
@@ -227,17 +228,13 @@ impl BrokerState {
     }
 
     /// Returns the reason why a retained message does not fit, if it does not.
-    pub(super) fn retained_refusal(&mut self, id: SessionId, message: &ApplicationMessage) -> Option<&'static str> {
+    pub(super) fn retained_refusal(&mut self, id: SessionId, growth: RetainedGrowth) -> Option<&'static str> {
         let session = self.sessions.get(&id)?;
         let retained = &self.tenants.get(&session.tenant)?.retained;
-        let growth = retained.growth(message)?;
+        let tenant_bytes = self.tenants.values().map(|tenant| tenant.retained.bytes());
         let text = if !retained.has_capacity_for(growth, &session.user, self.config.retained_bytes) {
             "the retained messages have reached mqtt.retained_bytes; delete some, or raise the limit"
-        } else if !growth.fits_gateway(
-            retained.bytes(),
-            self.tenants.values().map(|tenant| tenant.retained.bytes()),
-            &self.config,
-        ) {
+        } else if !growth.fits_gateway(retained.bytes(), tenant_bytes, &self.config) {
             "the retained messages of all tenants have reached their limit; delete some, or raise mqtt.retained_bytes"
         } else {
             return None;

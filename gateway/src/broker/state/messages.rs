@@ -10,14 +10,14 @@ use crate::broker::durable_subscribers::Publisher;
 use crate::broker::pending_writes::{QueuedWrite, RoutedMessage};
 use crate::broker::queue::{ENTRY_MEMORY_BYTES, message_memory_bytes};
 use crate::broker::released_rows::StoredMessage;
-use crate::broker::retained::{RetainedMessage, RetainedOrigin};
+use crate::broker::retained::{RetainedGrowth, RetainedMessage, RetainedOrigin};
 use crate::broker::subscriptions::SessionId;
 use crate::mqtt::codec::{AckType, PacketAck, Reason, ReasonCode};
 use crate::mqtt::message::ApplicationMessage;
 use crate::mqtt::session::SessionEvent;
 use crate::mqtt::topics::check_name;
 
-/// Replaces `mqtt.in_flight` while the memory for sessions is full.
+/// Replaces `mqtt.in_flight` while the memory for sessions is nearly overdrawn.
 const MIN_IN_FLIGHT: usize = 4;
 
 static REFUSAL_LOG_THROTTLE: LazyLock<LogThrottle> = LazyLock::new(|| LogThrottle::new(5));
@@ -89,23 +89,26 @@ impl BrokerState {
     /// Replaces the topic's retained message, and adds the inputs unless they already have it.
     fn retain(&mut self, id: SessionId, routed: &mut RoutedMessage) -> Result<(), Reason> {
         let message = routed.message.clone();
-        if let Some(text) = self.retained_refusal(id, &message) {
-            let reason = Reason::new(ReasonCode::QuotaExceeded, text);
-            return Err(self.refuse(id, &message, RefusalReason::LatestFull, reason));
-        }
         let user = routed.publisher.user.clone();
         let previous = self.tenants.get(&routed.tenant).and_then(|tenant| tenant.retained.entry(&message.topic));
         let connection = self.sessions.get_mut(&id).and_then(|session| session.connection.as_mut());
         let class = connection.map(|connection| connection.replays.classify(&message, &user, previous));
         let class = class.unwrap_or_default();
         let mut awaits_inputs = previous.is_some_and(RetainedMessage::awaits_inputs);
+        let stored_bytes = previous.map_or(0, RetainedMessage::stored_bytes);
+        if let Some(growth) = RetainedGrowth::of(previous, &message)
+            && let Some(text) = self.retained_refusal(id, growth)
+        {
+            let reason = Reason::new(ReasonCode::QuotaExceeded, text);
+            return Err(self.refuse(id, &message, RefusalReason::LatestFull, reason));
+        }
         if !class.is_replay {
             self.find_durable_subscribers(id, routed)?;
             awaits_inputs = !routed.durable_subscribers.is_empty();
         }
         let tenant = self.tenants.get_mut(&routed.tenant).ok_or_else(session_removed)?;
         let origin = RetainedOrigin { user, stays_connected: class.stays_connected, awaits_inputs };
-        let replaced = tenant.retained.put(&message, origin);
+        let replaced = tenant.retained.put(&message, origin, stored_bytes);
         self.writes.mark_retained(&routed.tenant, message.topic.clone());
         // If queues still hold the replaced message, it now counts towards their limit.
         if let Some(replaced) = replaced.filter(|replaced| Arc::strong_count(&replaced.message) > 1) {
@@ -164,14 +167,14 @@ impl BrokerState {
         }
         let is_in_memory = Arc::strong_count(&message) > 1 && entry_bytes > 0;
         let bytes = if is_in_memory { entry_bytes + message_memory_bytes(&message) } else { 0 };
-        // A measurement divides a message among those that hold it, so only the queues must.
+        // Measuring the queues divides a message's size by its reference count, which must not include this one.
         drop(message);
         self.add_message_memory(bytes);
     }
 
     fn max_in_flight(&self) -> usize {
         let configured = self.config.in_flight.into();
-        if self.memory.fits_sessions(0) { configured } else { MIN_IN_FLIGHT.min(configured) }
+        if self.memory.is_nearly_overdrawn() { MIN_IN_FLIGHT.min(configured) } else { configured }
     }
 
     pub(super) fn queue_cutoff_ms(&self, now_ms: i64) -> i64 {
@@ -234,7 +237,9 @@ impl BrokerState {
         let mut unknown = Vec::new();
         let applied = acks.iter().try_for_each(|ack| {
             let is_known = session.queue.acknowledge(*ack)?;
-            unknown.extend((!is_known && ack.kind == AckType::PubRec && !ack.is_error).then_some(ack.packet_id));
+            if !is_known && ack.kind == AckType::PubRec && !ack.is_error {
+                unknown.push(ack.packet_id);
+            }
             Ok(())
         });
         self.writes.mark_progress(id, session);

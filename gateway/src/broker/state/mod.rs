@@ -123,7 +123,8 @@ impl BrokerState {
         self.sessions.get(&session).is_some_and(|session| session.queue.needs_row(row_id))
     }
 
-    /// Whether rows may have become unneeded. A row that was handed over to a session that still needs it has not.
+    /// Whether there are candidates for deletion. Rows that were handed over to a span become candidates, unless that
+    /// span's session still needs them.
     pub(super) fn has_rows_to_sweep(&mut self) -> bool {
         let mut released = self.writes.released.lock();
         for (id, holder) in std::mem::take(&mut released.handed_over) {

@@ -79,10 +79,7 @@ async fn load_retained(store: &SqlitePool, state: &mut BrokerState) -> Result<()
         let RetainedOriginRecord { user, stays_connected, awaits_inputs } =
             decode(blob, "mqtt_retained.message").unwrap_or_default();
         let retained = &mut state.tenants.entry(row.try_get::<&str, _>(0)?.into()).or_default().retained;
-        retained.put(&message, RetainedOrigin { user: user.into(), stays_connected, awaits_inputs });
-        if let Some(entry) = retained.entry(&message.topic) {
-            entry.mark_stored();
-        }
+        retained.put(&message, RetainedOrigin { user: user.into(), stays_connected, awaits_inputs }, message.bytes());
     }
     Ok(())
 }

@@ -54,11 +54,14 @@ pub(in crate::broker) fn put_session(id: SessionId, session: &SessionState) -> S
 }
 
 pub(in crate::broker) fn delete_session(id: SessionId) -> [Statement; 3] {
-    let statements = [
-        "DELETE FROM mqtt_session WHERE id = ?",
-        "DELETE FROM mqtt_subscription WHERE session = ?",
-        "DELETE FROM mqtt_received WHERE session = ?",
-    ];
+    let session = Statement { sql: "DELETE FROM mqtt_session WHERE id = ?", values: vec![Value::Int(id.0)] };
+    let [subscriptions, packet_ids] = delete_client_state(id);
+    [session, subscriptions, packet_ids]
+}
+
+/// Deletes a session's subscriptions, and the packet ids of its client's QoS 2 publications.
+pub(in crate::broker) fn delete_client_state(id: SessionId) -> [Statement; 2] {
+    let statements = ["DELETE FROM mqtt_subscription WHERE session = ?", "DELETE FROM mqtt_received WHERE session = ?"];
     statements.map(|sql| Statement { sql, values: vec![Value::Int(id.0)] })
 }
 
