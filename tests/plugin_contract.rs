@@ -6,7 +6,7 @@ use std::fs;
 use serde_json::{Value, json};
 
 use crate::harness::{Frame, Gateway, MockEndpoint, component, tenant_subscription, value_of};
-use crate::inputs::{register_device, upload_script};
+use crate::inputs::{connect, create_input, input, publish, register_device, upload_script, wait_for_measurements};
 use crate::ngsi;
 use crate::plugin_registry::{subscription_with, upload};
 
@@ -57,6 +57,17 @@ async fn plugins_built_for_contract_1_1_0_still_run() {
         let pushed = endpoint.next().await;
         assert_eq!((ngsi::temperatures(&pushed.json()), pushed.header("site")), (vec![temperature], "Lyon"));
     }
+}
+
+#[tokio::test]
+async fn plugins_built_for_contract_1_2_0_still_run() {
+    let gateway = Gateway::start().await;
+    upload_old(&gateway, "1.2.0", "senml").await;
+    create_input(&gateway, "packs", &input("senml/+", "old-senml")).await;
+    let pack = json!([{"bn": "pump1:", "n": "temp", "u": "Cel", "v": 61.5}]);
+    publish(&mut connect(&gateway, "bridge").await, "senml/pump1", pack.to_string()).await;
+    let stored = wait_for_measurements(&gateway, "pump1", 1).await;
+    assert_eq!(stored[0]["temp"]["temp"]["value"].as_f64(), Some(61.5), "{stored:?}");
 }
 
 // Version 1.2 added `source-access`.

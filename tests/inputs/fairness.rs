@@ -115,6 +115,30 @@ async fn garbage_evicts_only_the_messages_of_its_sender() {
 }
 
 #[tokio::test]
+async fn a_publisher_that_invents_sources_leaves_decoder_state_to_others() {
+    const PADDED: &str = "export function onMessage(msg, context) { context.state.pad = 'x'.repeat(100); return [] }";
+    for (setting, limit) in [("state_sources", 40), ("state_total_bytes", 12_000)] {
+        let gateway = Gateway::with_config(&format!("[plugins]\nstate_bytes = 1024\n{setting} = {limit}")).await;
+        upload_script(&gateway, "padded&world=decoder", PADDED).await.expect(201);
+        create_input(&gateway, "rooms", &dropping(input("rooms/+", "padded"))).await;
+        let mut hostile = connect_new_user(&gateway, "mallory").await;
+        flood(&gateway, "rooms", &mut hostile, on_new_topics("rooms", 100, "")).await;
+        let flooded = wait_for_status(&gateway, "rooms", &json!({"waitingMessages": 0})).await;
+
+        try_decode(&gateway, "rooms", "rooms/kitchen", "").await.unwrap();
+        let reason = format!("the user 'mallory' has used its share of the decoder's state (plugins.{setting})");
+        assert_eq!(flooded["lastFault"]["reason"], reason);
+
+        // Another device may share the user, and the offender's known sources continue.
+        let decoded = flooded["decoded"].as_u64().unwrap();
+        let login = Mqtt5Login::new("sensor").user("mallory", PASSWORD);
+        publish(&mut login.connect(gateway.listener_addr("mqtt")).await, "rooms/hall", "").await;
+        publish(&mut hostile, "rooms/invented0", "").await;
+        wait_for_status(&gateway, "rooms", &json!({"decoded": decoded + 3})).await;
+    }
+}
+
+#[tokio::test]
 async fn a_full_input_refuses_only_the_sender_that_filled_it() {
     let gateway = Gateway::start().await;
     let fields = json!({"quotaBytes": 16_384, "onFull": "reject"});

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{connect, create_input, input_status, publish, put_input, wait_for_status};
+use super::{assert_notice, connect, create_input, input_status, publish, put_input, reading, wait_for_status};
 use crate::harness::Gateway;
 
 fn json_with(filter: &str, settings: &Value) -> Value {
@@ -35,6 +35,39 @@ async fn a_pointer_that_never_matches_is_shown_until_a_message_matches_it() {
     publish(&mut client, "tele/plug1", r#"{"t":3}"#).await;
     let status = wait_for_status(&gateway, "plugs", &json!({"decoded": 3})).await;
     assert!(!texts(&status).contains(&text), "{status}");
+}
+
+#[tokio::test]
+async fn a_near_miss_is_shown_until_a_message_matches() {
+    let gateway = Gateway::start().await;
+    create_input(&gateway, "plugs", &json_with("tele/+", &json!({"device": "{1}", "root": "/params"}))).await;
+    let mut client = connect(&gateway, "plug").await;
+    for _ in 0..2 {
+        publish(&mut client, "tele/plug1", r#"{"Params":{"t":1}}"#).await;
+    }
+    wait_for_status(&gateway, "plugs", &json!({"decoded": 2})).await;
+    assert_notice(&gateway, "plugs", "root", "`/Params`").await;
+    publish(&mut client, "tele/plug1", r#"{"params":{"t":1}}"#).await;
+    assert_eq!(texts(&wait_for_status(&gateway, "plugs", &json!({"decoded": 3})).await), [""; 0]);
+}
+
+#[tokio::test]
+async fn a_damaged_sample_is_reported() {
+    let mut gateway = Gateway::start().await;
+    create_input(&gateway, "plugs", &json_with("tele/+", &json!({"device": "{1}"}))).await;
+    let mut client = connect(&gateway, "plug").await;
+    for value in 0..2 {
+        publish(&mut client, "tele/plug1", reading(value)).await;
+    }
+    wait_for_status(&gateway, "plugs", &json!({"decoded": 2})).await;
+    gateway.stop().await;
+    let database = rusqlite::Connection::open(gateway.data_dir().join("tidegate.db")).unwrap();
+    assert_eq!(database.execute("UPDATE input_message SET message = x'ff' WHERE seq = 1", []).unwrap(), 1);
+    drop(database);
+    gateway.start_process().await;
+    let samples = gateway.get("/tidegate/v1/inputs/plugs/samples").await.expect(200).json();
+    assert_eq!(samples["messages"].as_array().unwrap().len(), 1);
+    assert_notice(&gateway, "plugs", "damaged sample", "missing from the samples").await;
 }
 
 #[tokio::test]

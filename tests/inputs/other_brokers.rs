@@ -95,4 +95,13 @@ async fn only_a_new_session_gets_a_subscribe_and_a_lost_one_is_reported() {
     broker.publish("plant/pump", 3).await;
     assert!(has_notice(&gateway).await);
     assert_eq!(wait_for_values(&gateway, "pump", 3).await, [1, 2, 3]);
+
+    // At startup, the input can connect before its decoder is loaded.
+    gateway.kill9();
+    gateway.start_process().await;
+    let mut broker = BrokerEnd::accept_login(&listener, false).await;
+    broker.confirm_subscription().await;
+    broker.publish("plant/pump", 4).await;
+    wait_for_values(&gateway, "pump", 4).await;
+    assert!(has_notice(&gateway).await);
 }

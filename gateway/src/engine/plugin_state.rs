@@ -10,6 +10,7 @@
 //! outdated, a commit also deletes the oldest segments and appends their current records again.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::ops::AddAssign;
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
@@ -65,6 +66,22 @@ pub struct StateLimits {
 impl From<&Config> for StateLimits {
     fn from(config: &Config) -> Self {
         Self { sources: config.plugins.state_sources, bytes: config.plugins.state_total_bytes }
+    }
+}
+
+/// What counts towards the [`StateLimits`], or a change in that.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StateUsage {
+    /// The sources with a state or a timer.
+    pub sources: isize,
+    /// The size of their records.
+    pub bytes: isize,
+}
+
+impl AddAssign for StateUsage {
+    fn add_assign(&mut self, other: Self) {
+        self.sources += other.sources;
+        self.bytes += other.bytes;
     }
 }
 
@@ -168,6 +185,15 @@ impl StateTable {
     #[must_use]
     pub fn get_staged(&self, changes: &StateChanges, key: &StateKey) -> Bytes {
         changes.states.get(key).map_or_else(|| self.get(key), |state| state.bytes.clone())
+    }
+
+    /// What the table would use if `changes` were committed.
+    #[must_use]
+    pub fn staged_usage(&self, changes: &StateChanges) -> StateUsage {
+        StateUsage {
+            sources: self.states.len().cast_signed() + changes.added_sources,
+            bytes: self.current_bytes.cast_signed() + changes.added_bytes,
+        }
     }
 
     /// The number of sources with a state or a timer.

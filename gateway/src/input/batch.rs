@@ -1,6 +1,6 @@
 //! The messages that an input decodes and commits together, and what their results change in its queue.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashSet, VecDeque};
 use std::sync::{Arc, LazyLock};
 
 use prost::Message as _;
@@ -10,6 +10,7 @@ use super::held::{HeldEntry, HoldCause, failed_mark, overtaken_mark};
 use super::queue_state::QueueState;
 use super::rows::{DELETE_HELD, DELETE_WAITING, InputRows};
 use super::statistics::InputFault;
+use crate::base::fast_hash::FastHashMap;
 use crate::base::message::SourceId;
 use crate::base::raw_message::RawMessage;
 use crate::store::{Statement, Value};
@@ -123,7 +124,8 @@ impl<'a> BatchProgress<'a> {
         if state.held().len() == 0 && !self.results.iter().any(|(_, disposition)| is_held(disposition)) {
             return;
         }
-        let mut newest_decoded = HashMap::new();
+        let mut newest_decoded = FastHashMap::<u64, u64>::default();
+        // Held messages of this batch, which the index still lists as they were.
         let mut decided = HashSet::new();
         for (message, disposition) in self.results.iter().rev().filter(|(message, _)| !message.is_overtaken()) {
             match disposition {
@@ -135,7 +137,9 @@ impl<'a> BatchProgress<'a> {
                 }
                 _ => continue,
             }
-            decided.insert(message.seq);
+            if message.held.is_some() {
+                decided.insert(message.seq);
+            }
         }
         for (source, seq) in newest_decoded {
             self.overtaken.extend(state.held().earlier(source, true, seq).filter(|seq| !decided.contains(seq)));

@@ -53,7 +53,8 @@ impl InputBudget {
     pub(super) fn keep_stored_messages(&self) {
         let mut state = self.state.lock();
         let stored = state.usage.stored;
-        // The limit itself is only exceeded by what arrives during one eviction.
+        // A small excess is what arrived during the last eviction. A larger one was stored under a higher limit, and
+        // then new messages get the whole limit in addition.
         let inherit =
             |stored: u64, limit: u64| if stored > limit + limit / 8 { stored } else { stored.saturating_sub(limit) };
         state.inherited = Amount {

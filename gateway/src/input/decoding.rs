@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::batch::{Batch, BatchKind, BatchMessage, Disposition};
@@ -11,11 +12,12 @@ use super::devices::{DevicePlan, PlannedDevice, parse_objects};
 use super::fair_share::Origin;
 use super::late_results::LateMessage;
 use super::spec::{ActiveInput, InputOnFault};
+use super::state_shares::StateShares;
 use crate::base::message::SourceId;
 use crate::base::raw_message::RawMessage;
 use crate::cumulocity::App;
 use crate::cumulocity::mixed_batch::ParsedObject;
-use crate::engine::plugin_state::{SourceState, StateChanges, StateLimits, StateTable};
+use crate::engine::plugin_state::{SourceState, StateChanges, StateLimits, StateTable, StateUsage};
 use crate::engine::stateful_calls::call_stateful;
 use crate::plugin::{MAX_DECODING_TIME, PluginFault, PluginInstance, StatefulEvent, StatefulInput, StatefulOutcome};
 
@@ -29,6 +31,8 @@ pub(super) struct DecodedBatch<'a> {
     pub(super) objects: Vec<(PlannedDevice, ParsedObject)>,
     pub(super) devices: DevicePlan<'a>,
     pub(super) states: StateChanges,
+    /// What each sender adds with `states`.
+    pub(super) state_shares: StateShares,
     /// The decoded messages with what the decoder returned, for the input's notices.
     pub(super) outcomes: Vec<(Arc<RawMessage>, Arc<StatefulOutcome>)>,
     /// The decoded messages that had been set aside.
@@ -45,6 +49,7 @@ pub(super) struct BatchDecoder<'a> {
     pub(super) app: &'a App,
     pub(super) active: &'a ActiveInput,
     pub(super) states: &'a StateTable,
+    pub(super) state_shares: &'a StateShares,
     pub(super) batch: &'a Batch,
     /// If present, the messages fail for this reason instead of being stored.
     pub(super) refusal: Option<&'a str>,
@@ -59,6 +64,7 @@ impl BatchDecoder<'_> {
             objects: Vec::new(),
             devices,
             states: StateChanges::default(),
+            state_shares: StateShares::default(),
             outcomes: Vec::new(),
             late_messages: Vec::new(),
             crashes: Vec::new(),
@@ -119,7 +125,7 @@ impl BatchDecoder<'_> {
         true
     }
 
-    fn state_of(&self, claimed: &BatchMessage, decoded: &DecodedBatch<'_>) -> bytes::Bytes {
+    fn state_of(&self, claimed: &BatchMessage, decoded: &DecodedBatch<'_>) -> Bytes {
         self.states.get_staged(&decoded.states, &(0, claimed.source.clone()))
     }
 
@@ -206,13 +212,11 @@ impl DecodedBatch<'_> {
         let devices_before = self.devices.new_count();
         let objects = self.devices.add(objects, message)?;
         // The state of an overtaken message is older than the source's.
-        if !claimed.is_overtaken() {
-            let state = SourceState { bytes: outcome.state.clone(), wake_ms: None };
-            let key = (0, claimed.source.clone());
-            if let Err(fault) = decoder.states.stage(&mut self.states, key, state, Some(StateLimits::from(config))) {
-                self.devices.truncate(devices_before);
-                return Err(reject(instance, &fault));
-            }
+        if !claimed.is_overtaken()
+            && let Err(reason) = self.stage_state(decoder, claimed, message, &outcome.state)
+        {
+            self.devices.truncate(devices_before);
+            return Err(reason);
         }
         if decoder.was_set_aside(claimed) {
             self.late_messages.push(LateMessage {
@@ -223,6 +227,41 @@ impl DecodedBatch<'_> {
         }
         self.objects.extend(objects);
         self.outcomes.push((message.clone(), outcome.clone()));
+        Ok(())
+    }
+
+    /// Stages the new state of a source, unless that exceeds a limit or the sender's share of it.
+    fn stage_state(
+        &mut self,
+        decoder: &BatchDecoder<'_>,
+        claimed: &BatchMessage,
+        message: &RawMessage,
+        state: &Bytes,
+    ) -> Result<(), String> {
+        let config = &decoder.app.config;
+        let before = decoder.states.staged_usage(&self.states);
+        // Without users, all messages of an input have the same sender.
+        if let Some(user) = &message.user
+            && !state.is_empty()
+        {
+            let previous = decoder.state_of(claimed, self);
+            let growth = StateUsage {
+                sources: isize::from(previous.is_empty()),
+                bytes: state.len().cast_signed() - previous.len().cast_signed(),
+            };
+            let exhausted =
+                decoder.state_shares.exhausted_setting(&self.state_shares, &claimed.origin, before, growth, config);
+            if let Some(setting) = exhausted {
+                return Err(format!("the user '{user}' has used its share of the decoder's state ({setting})"));
+            }
+        }
+        let key = (0, claimed.source.clone());
+        let state = SourceState { bytes: state.clone(), wake_ms: None };
+        let staged = decoder.states.stage(&mut self.states, key, state, Some(StateLimits::from(config)));
+        staged.map_err(|fault| reject(&decoder.active.decoder, &fault))?;
+        let after = decoder.states.staged_usage(&self.states);
+        let growth = StateUsage { sources: after.sources - before.sources, bytes: after.bytes - before.bytes };
+        self.state_shares.add(&claimed.origin, growth);
         Ok(())
     }
 }

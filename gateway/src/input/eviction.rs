@@ -12,9 +12,12 @@ use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use super::budget::InputBudget;
-use super::fair_share::Amount;
+use super::fair_share::{Amount, choose_victims};
 use super::queue::InputQueue;
+use super::queue_state::QueueState;
+use super::rows::{DELETE_HELD, DELETE_WAITING};
 use crate::engine::writer::Writer;
+use crate::store::Statement;
 
 const EVICTION_INTERVAL: Duration = Duration::from_millis(50);
 /// The delay after the store has failed.
@@ -50,23 +53,117 @@ impl InputEvictor {
         let queues: Vec<_> = self.queues.lock().iter().filter_map(Weak::upgrade).collect();
         let mut evictions = Vec::new();
         for queue in &queues {
-            evictions.extend(queue.evict(queue.excess(), false).await.map(|eviction| (queue, eviction)));
+            evictions.extend(Eviction::start(queue, queue.excess(), false).await);
         }
         let excess = self.budget.excess();
         if let Some(queue) = largest_offender(&queues, excess) {
-            evictions.extend(queue.evict(excess, true).await.map(|eviction| (queue, eviction)));
+            // With many inputs, the excess can be all that one has. The next round takes the rest from the largest.
+            let stored = queue.usage().stored;
+            let part = Amount {
+                messages: excess.messages.min(stored.messages.div_ceil(2)),
+                bytes: excess.bytes.min(stored.bytes.div_ceil(2)),
+            };
+            evictions.extend(Eviction::start(queue, part, true).await);
         }
         if evictions.is_empty() {
             return;
         }
-        let statements = || evictions.iter().flat_map(|(queue, eviction)| queue.delete_statements(eviction)).collect();
+        let statements = || evictions.iter().flat_map(Eviction::statements).collect();
         // The writer logs the error.
         while writer.delete_rows(statements()).await.is_err() {
             sleep(RETRY_DELAY).await;
         }
-        for (queue, eviction) in evictions {
-            queue.finish_eviction(eviction);
+        evictions.into_iter().for_each(Eviction::finish);
+    }
+}
+
+/// Messages of one input that are removed from memory, and still have to be deleted.
+struct Eviction {
+    queue: Arc<InputQueue>,
+    waiting: Vec<u64>,
+    held: Vec<u64>,
+    offender: Option<String>,
+    is_for_shared_limit: bool,
+}
+
+impl Eviction {
+    /// Removes the largest offender's messages from memory. Returns `None` if none can be removed.
+    async fn start(queue: &Arc<InputQueue>, excess: Amount, is_for_shared_limit: bool) -> Option<Self> {
+        if excess.is_zero() {
+            return None;
         }
+        let victims: Vec<u64> = {
+            let messages: Vec<_> = queue.inspect(|state| state.summaries().collect());
+            choose_victims(&messages, excess).into_iter().map(|index| messages[index].seq).collect()
+        };
+        let mut eviction =
+            Self { queue: queue.clone(), waiting: Vec::new(), held: Vec::new(), offender: None, is_for_shared_limit };
+        let first = queue.update(|state| {
+            // `onFull` may have become `reject` in the meantime.
+            if state.shares().is_some() {
+                return None;
+            }
+            let mut first = None;
+            for seq in victims {
+                if eviction.remove(state, seq) {
+                    first.get_or_insert(seq);
+                }
+            }
+            first
+        })?;
+        eviction.offender = queue.describe_sender_of(first, eviction.held.first() == Some(&first)).await;
+        Some(eviction)
+    }
+
+    /// Returns whether the message was removed. One that is being stored or decoded stays, and no other is evicted in
+    /// its place, because it is about to leave or to be chosen again. The newest waiting one stays too, so that a
+    /// message above the quota still gets decoded.
+    fn remove(&mut self, state: &mut QueueState, seq: u64) -> bool {
+        if state.claimed.binary_search(&seq).is_ok() {
+            return false;
+        }
+        let one = |bytes: u32| Amount { messages: 1, bytes: bytes.into() };
+        if let Some(entry) = state.remove_held(seq) {
+            state.evicting_held = state.evicting_held.plus(one(entry.bytes));
+            state.has_evicted_held = true;
+            self.held.push(seq);
+            return true;
+        }
+        let is_committed = state.waiting().get(&seq).is_some_and(|entry| entry.committed_ms.is_some());
+        if is_committed
+            && seq < state.last_seq
+            && let Some(entry) = state.remove_waiting(seq)
+        {
+            state.evicting_waiting = state.evicting_waiting.plus(one(entry.bytes));
+            self.waiting.push(seq);
+            return true;
+        }
+        false
+    }
+
+    fn statements(&self) -> Vec<Statement> {
+        let rows = self.queue.rows();
+        let waiting = rows.list_statement(DELETE_WAITING, &self.waiting);
+        waiting.into_iter().chain(rows.list_statement(DELETE_HELD, &self.held)).collect()
+    }
+
+    /// Call this once the statements are committed.
+    fn finish(self) {
+        let Self { queue, waiting, held, offender, is_for_shared_limit } = self;
+        let now_ms = queue.clock.now_ms();
+        queue.update(|state| {
+            state.evicting_waiting = Amount::default();
+            state.evicting_held = Amount::default();
+            let statistics = &mut state.statistics;
+            statistics.dropped_for_quota += (waiting.len() + held.len()) as u64;
+            statistics.last_full_ms = Some(now_ms);
+            statistics.is_shared_limit = is_for_shared_limit;
+            if offender.is_some() {
+                statistics.offender = offender;
+            }
+        });
+        // The message that blocked a source may be gone.
+        queue.wakeup.notify_one();
     }
 }
 

@@ -12,6 +12,9 @@ use crate::base::fast_hash::FastHashMap;
 use crate::base::message::SourceId;
 use crate::base::raw_message::RawMessage;
 
+/// Messages that have not failed are evicted last while they are at most this fraction of an input.
+const SPARED_DIVISOR: u64 = 8;
+
 /// Publishers choose their names, so the hash must resist deliberate collisions.
 static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
@@ -134,30 +137,39 @@ pub(super) fn size_class(total: u64) -> u8 {
 
 /// Returns the indexes of the messages to evict so that `excess` is freed, the largest offender's first. `messages`
 /// has the held ones and then the waiting ones, each oldest first.
+///
+/// Messages that were set aside stay until the input is full, and then it is always full. So that they do not cost good
+/// readings, messages that have not failed go last while they are a small part of the input.
 pub(super) fn choose_victims(messages: &[MessageSummary], excess: Amount) -> Vec<usize> {
+    let size = |message: &MessageSummary| if excess.messages > 0 { 1 } else { u64::from(message.bytes) };
     // A message that has failed counts double, because it is less likely to become a reading.
-    let weight = |message: &MessageSummary| {
-        let size = if excess.messages > 0 { 1 } else { u64::from(message.bytes) };
-        if message.has_failed { 2 * size } else { size }
-    };
+    let weight = |message: &MessageSummary| if message.has_failed { 2 * size(message) } else { size(message) };
     let mut shares = ShareTable::default();
+    let mut total = 0;
+    let mut untried = 0;
     for message in messages {
         shares.add(&message.origin, weight(message));
+        total += size(message);
+        if !message.has_failed {
+            untried += size(message);
+        }
     }
-    // What a source still has when it is this message's turn, so that equal offenders lose equally.
+    let spares_untried = untried <= total / SPARED_DIVISOR;
+    // What a source has left once its older messages are evicted, so that equal offenders lose equally.
     let mut remaining_by_source = FastHashMap::<u64, u64>::default();
     let mut ranked = Vec::with_capacity(messages.len());
     for (index, message) in messages.iter().enumerate().rev() {
         let remaining = remaining_by_source.entry(message.origin.source).or_default();
         *remaining += weight(message);
         let [user, client, source] = shares.totals(&message.origin);
-        ranked.push((Reverse((user, size_class(client.max(source)), size_class(*remaining))), index));
+        let is_spared = spares_untried && !message.has_failed;
+        ranked.push((is_spared, Reverse((user, size_class(client.max(source)), size_class(*remaining))), index));
     }
     ranked.sort_unstable();
 
     let mut missing = excess;
     let mut victims = Vec::new();
-    for (_, index) in ranked {
+    for (_, _, index) in ranked {
         if missing.is_zero() {
             break;
         }
@@ -206,6 +218,20 @@ mod tests {
         let of_source = |source| failed(Origin::example("bridge", "bridge", source), 100);
         let messages = ["a", "b", "b", "c", "b", "b"].map(of_source);
         assert_eq!(choose_victims(&messages, Amount { messages: 0, bytes: 200 }), [1, 2]);
+    }
+
+    #[test]
+    fn old_garbage_goes_before_a_few_readings_but_not_before_a_flood() {
+        let own_user = |name: &str| Origin::example(name, name, name);
+        let garbage: Vec<_> = (0..100).map(|device| failed(own_user(&device.to_string()), 100)).collect();
+        let evicted_readings = |count: usize| {
+            let reading = MessageSummary { has_failed: false, ..failed(own_user("busy"), 100) };
+            let messages = [garbage.clone(), vec![reading; count]].concat();
+            let victims = choose_victims(&messages, Amount { messages: 0, bytes: 500 });
+            victims.into_iter().filter(|index| !messages[*index].has_failed).count()
+        };
+        assert_eq!(evicted_readings(10), 0);
+        assert_eq!(evicted_readings(20), 5);
     }
 
     #[test]

@@ -38,6 +38,7 @@ mod scheduler;
 mod shared_series;
 pub(crate) mod sources;
 mod spec;
+mod state_shares;
 mod statistics;
 mod worker;
 

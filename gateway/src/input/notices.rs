@@ -39,6 +39,8 @@ struct NoticeState {
     reported: Vec<InputNotice>,
     /// The decoder's expectations, with those that any message has confirmed.
     expectations: DecoderNotices,
+    /// Has one bit for each expectation whose subject is in `reported`.
+    near_misses: u64,
     decoded_messages: u64,
     last_decoded_ms: i64,
     shared_series: SharedSeries,
@@ -77,10 +79,15 @@ impl InputNotices {
         self.0.lock().users_that_chose_a_device.contains(user)
     }
 
-    /// Forgets all notices, because they may not apply to the input's new settings. `allows_shared_series` is for
-    /// decoders that feed one series from several topics on purpose.
-    pub(super) fn reset(&self, allows_shared_series: bool) {
-        *self.0.lock() = NoticeState { allows_shared_series, ..NoticeState::default() };
+    /// Forgets all notices, because they may not apply to the input's new settings.
+    pub(super) fn clear(&self) {
+        let mut state = self.0.lock();
+        *state = NoticeState { allows_shared_series: state.allows_shared_series, ..NoticeState::default() };
+    }
+
+    /// Pass `true` for a decoder that feeds one series from several topics on purpose.
+    pub(super) fn set_allows_shared_series(&self, is_allowed: bool) {
+        self.0.lock().allows_shared_series = is_allowed;
     }
 
     /// The settings that no message has matched, and then the other notices in the order of their first occurrence.
@@ -101,12 +108,37 @@ impl NoticeState {
         if self.decoded_messages == 0 {
             self.expectations.expected = notices.expected.clone();
         }
-        // A canary can have other expectations. Comparing an `Arc` with itself takes no time.
-        if self.expectations.expected == notices.expected {
-            self.expectations.confirmed |= notices.confirmed;
-        }
         self.decoded_messages += 1;
         self.last_decoded_ms = now_ms;
+        if !Arc::ptr_eq(&self.expectations.expected, &notices.expected) {
+            // A canary can have other expectations.
+            if self.expectations.expected != notices.expected {
+                return;
+            }
+            // Keeping those of the new instance saves the next comparison.
+            self.expectations.expected = notices.expected.clone();
+        }
+        self.expectations.confirmed |= notices.confirmed;
+        self.update_near_misses(notices);
+    }
+
+    /// A decoder describes a near miss by confirming an expectation and reporting its subject. That notice is removed
+    /// once a message confirms the expectation without it.
+    fn update_near_misses(&mut self, notices: &DecoderNotices) {
+        let mut near_misses = 0;
+        for notice in &notices.reported {
+            if let Some(index) = notices.expected.iter().position(|expected| expected.subject == notice.subject) {
+                near_misses |= 1 << index;
+            }
+        }
+        let matched = self.near_misses & notices.confirmed & !near_misses;
+        self.near_misses = (self.near_misses | near_misses) & !matched;
+        if matched == 0 {
+            return;
+        }
+        for (_, expected) in notices.expected.iter().enumerate().filter(|(index, _)| matched & (1 << index) != 0) {
+            self.reported.retain(|known| known.notice.subject != expected.subject);
+        }
     }
 
     fn record_device_name(&mut self, message: &RawMessage, device: &str) {
@@ -121,11 +153,17 @@ impl NoticeState {
     }
 
     fn add(&mut self, notice: &Notice, topic: Option<&str>, time_ms: i64) {
-        let topic = topic.map(|topic| shorten(topic, MAX_TOPIC_CHARS).into());
-        let mut added = InputNotice { notice: notice.clone(), count: 1, time_ms, topic };
+        let topic = topic.map(|topic| shorten(topic, MAX_TOPIC_CHARS));
         if let Some(known) = self.reported.iter_mut().find(|known| known.notice.subject == notice.subject) {
-            added.count += known.count;
-            *known = added;
+            known.count += 1;
+            known.time_ms = time_ms;
+            // A decoder may report the same for every message, which should not allocate.
+            if known.notice.text != notice.text {
+                known.notice.text = notice.text.clone();
+            }
+            if known.topic.as_deref() != topic.as_deref() {
+                known.topic = topic.map(Box::from);
+            }
             return;
         }
         if self.reported.len() >= MAX_NOTICES
@@ -133,7 +171,7 @@ impl NoticeState {
         {
             self.reported.remove(oldest);
         }
-        self.reported.push(added);
+        self.reported.push(InputNotice { notice: notice.clone(), count: 1, time_ms, topic: topic.map(Box::from) });
     }
 }
 

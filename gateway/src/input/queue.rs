@@ -15,11 +15,11 @@ use tokio::sync::Notify;
 
 use super::batch::{Batch, BatchKind, BatchMessage};
 use super::budget::{InputBudget, InputUsage, excess_over};
-use super::fair_share::{Amount, MessageSummary, Origin, choose_victims, describe_sender, source_hash};
+use super::fair_share::{Amount, MessageSummary, Origin, describe_sender, source_hash};
 use super::held::{HeldEntry, HeldIndex, failure_time};
 use super::notices::InputNotices;
 use super::queue_state::{MAX_SAMPLES, QueueState, WaitingEntry, summarize};
-use super::rows::{DELETE_HELD, DELETE_WAITING, InputRows, MAX_BATCH_BYTES, quota_size};
+use super::rows::{InputRows, MAX_BATCH_BYTES, quota_size};
 use super::spec::{ActiveInput, InputOnFault};
 use super::statistics::InputStatistics;
 use crate::base::clock::Clock;
@@ -41,6 +41,8 @@ const URGENT_APPEND_MESSAGES: usize = 10;
 /// An input is behind once a message has waited this long, plus two commit delays.
 const BEHIND_AFTER: Duration = Duration::from_secs(5);
 
+const DAMAGED_SAMPLE: &str = "a stored message is damaged, and is missing from the samples; check the gateway's disk";
+
 const SELECT_WAITING: &str =
     "SELECT seq, NULL, message FROM input_message WHERE input = ? AND seq IN (SELECT value FROM json_each(?))";
 const SELECT_HELD: &str =
@@ -54,15 +56,6 @@ pub(crate) enum AppendError {
     Full(String),
     #[error(transparent)]
     Write(#[from] WriteError),
-}
-
-/// Messages that are removed from memory, and still have to be deleted.
-#[derive(Default)]
-pub(super) struct Eviction {
-    waiting: Vec<u64>,
-    held: Vec<u64>,
-    offender: Option<String>,
-    is_for_shared_limit: bool,
 }
 
 /// A row of `input_message` or `input_held`.
@@ -89,7 +82,7 @@ pub(crate) struct InputQueue {
     budget: Arc<InputBudget>,
     store: SqlitePool,
     writer: Writer,
-    clock: Clock,
+    pub(super) clock: Clock,
 }
 
 impl InputQueue {
@@ -245,6 +238,7 @@ impl InputQueue {
         if shares.fits_in_reserve(&origin, bytes, stored.bytes, quota) {
             return None;
         }
+        // Once the reserve is used up, small senders are refused too, and must not be named in the offender's place.
         let [_, client_bytes, source_bytes] = shares.totals(&origin);
         if client_bytes.max(source_bytes) >= stored.bytes / 4 || state.statistics.offender.is_none() {
             state.statistics.offender = Some(describe_sender(&message, &source));
@@ -373,53 +367,11 @@ impl InputQueue {
         self.inspect(excess_of)
     }
 
-    /// Removes the largest offender's messages from memory. Commit [`InputQueue::delete_statements`], and then call
-    /// [`InputQueue::finish_eviction`].
-    pub(super) async fn evict(&self, excess: Amount, is_for_shared_limit: bool) -> Option<Eviction> {
-        if excess.is_zero() {
-            return None;
-        }
-        let messages: Vec<_> = self.inspect(|state| state.summaries().collect());
-        let victims: Vec<u64> =
-            choose_victims(&messages, excess).into_iter().map(|index| messages[index].seq).collect();
-        drop(messages);
-        let mut eviction = Eviction { is_for_shared_limit, ..Eviction::default() };
-        self.update(|state| {
-            if state.shares().is_none() {
-                victims.iter().for_each(|seq| evict_one(state, *seq, &mut eviction));
-            }
-        });
-        let first =
-            victims.iter().find(|seq| [eviction.held.first(), eviction.waiting.first()].contains(&Some(seq)))?;
-        let sql = if eviction.held.first() == Some(first) { SELECT_HELD } else { SELECT_WAITING };
-        if let Some(StoredMessage { message, .. }) =
-            self.read(sql, vec![*first]).await.unwrap_or_default().remove(first)
-        {
-            eviction.offender = Some(describe_sender(&message, &self.source_of(&message)));
-        }
-        Some(eviction)
-    }
-
-    pub(super) fn delete_statements(&self, eviction: &Eviction) -> Vec<Statement> {
-        let waiting = self.rows().list_statement(DELETE_WAITING, &eviction.waiting);
-        waiting.into_iter().chain(self.rows().list_statement(DELETE_HELD, &eviction.held)).collect()
-    }
-
-    pub(super) fn finish_eviction(&self, eviction: Eviction) {
-        let now_ms = self.clock.now_ms();
-        self.update(|state| {
-            state.evicting_waiting = Amount::default();
-            state.evicting_held = Amount::default();
-            let statistics = &mut state.statistics;
-            statistics.dropped_for_quota += (eviction.waiting.len() + eviction.held.len()) as u64;
-            statistics.last_full_ms = Some(now_ms);
-            statistics.is_shared_limit = eviction.is_for_shared_limit;
-            if eviction.offender.is_some() {
-                statistics.offender = eviction.offender;
-            }
-        });
-        // The message that blocked a source may be gone.
-        self.wakeup.notify_one();
+    /// Names the sender of a waiting or held message for the status, if the message can be read.
+    pub(super) async fn describe_sender_of(&self, seq: u64, is_held: bool) -> Option<String> {
+        let sql = if is_held { SELECT_HELD } else { SELECT_WAITING };
+        let message = self.read(sql, vec![seq]).await.ok()?.remove(&seq)?.message;
+        Some(describe_sender(&message, &self.source_of(&message)))
     }
 
     /// The newest messages, oldest first, whether or not they have been decoded.
@@ -432,7 +384,11 @@ impl InputQueue {
         let query =
             sqlx::query_scalar(sql).bind(self.id.cast_signed()).bind(oldest.cast_signed()).bind(MAX_SAMPLES as i64);
         let rows: Vec<Vec<u8>> = query.fetch_all(&self.store).await?;
-        Ok(rows.iter().rev().filter_map(|encoded| RawMessage::decode(&**encoded).ok()).collect())
+        let samples: Vec<_> = rows.iter().rev().filter_map(|encoded| RawMessage::decode(&**encoded).ok()).collect();
+        if samples.len() < rows.len() {
+            self.notices.report("damaged sample", DAMAGED_SAMPLE, self.clock.now_ms());
+        }
+        Ok(samples)
     }
 
     pub(crate) fn statistics(&self) -> InputStatistics {
@@ -471,26 +427,6 @@ impl InputQueue {
 fn excess_of(state: &QueueState) -> Amount {
     let bytes = if state.shares().is_some() { 0 } else { excess_over(state.usage().stored.bytes, state.quota_bytes) };
     Amount { messages: 0, bytes }
-}
-
-/// A message that is being stored or decoded stays. No other is evicted in its place, because it is about to leave or
-/// to be chosen again. The newest stays too, so that a message above the quota still gets decoded.
-fn evict_one(state: &mut QueueState, seq: u64, eviction: &mut Eviction) {
-    if state.claimed.binary_search(&seq).is_ok() {
-        return;
-    }
-    let one = |bytes: u32| Amount { messages: 1, bytes: bytes.into() };
-    if let Some(entry) = state.remove_held(seq) {
-        state.evicting_held = state.evicting_held.plus(one(entry.bytes));
-        state.has_evicted_held = true;
-        eviction.held.push(seq);
-    } else if seq < state.last_seq
-        && state.waiting().get(&seq).is_some_and(|entry| entry.committed_ms.is_some())
-        && let Some(entry) = state.remove_waiting(seq)
-    {
-        state.evicting_waiting = state.evicting_waiting.plus(one(entry.bytes));
-        eviction.waiting.push(seq);
-    }
 }
 
 impl Drop for InputQueue {

@@ -175,13 +175,12 @@ impl Inputs {
         statements[0].values.push(Value::Text(after.spec.to_row()));
         // Another plugin could not interpret the state.
         let is_other_plugin = before.spec.decoder.plugin != after.spec.decoder.plugin;
-        statements
-            .extend(is_other_plugin.then(|| queue.rows().statement("DELETE FROM plugin_state WHERE owner = ?", [])));
+        if is_other_plugin {
+            statements.push(queue.rows().statement("DELETE FROM plugin_state WHERE owner = ?", []));
+        }
         let is_other_source = before.spec.source != after.spec.source;
         if is_other_source {
-            let statement =
-                statements.push_mut(queue.rows().statement("UPDATE input SET source_position = ?2 WHERE id = ?1", []));
-            statement.values.push(source_position.map_or(Value::Null, Value::Text));
+            statements.push(queue.rows().source_position_statement(source_position));
         }
         let must_restart = is_other_source || before.spec.topic != after.spec.topic;
         if must_restart {
@@ -196,6 +195,7 @@ impl Inputs {
         let stored = stored.await;
         if stored.is_ok() {
             worker.on_changed(is_other_plugin);
+            queue.notices.clear();
             input.set_active(after.clone());
             self.update_subscription(queue, before.spec.local_filter(), after.spec.local_filter());
         }
@@ -210,11 +210,8 @@ impl Inputs {
         let _change_guard = self.change_locks.lock((tenant.clone(), name.into())).await;
         let Some(input) = self.get(tenant, name) else { return Ok(false) };
         let _worker = input.worker.lock().await;
-        self.context
-            .app
-            .writer
-            .delete_rows(vec![input.queue.rows().statement("DELETE FROM input WHERE id = ?", [])])
-            .await?;
+        let statement = input.queue.rows().statement("DELETE FROM input WHERE id = ?", []);
+        self.context.app.writer.delete_rows(vec![statement]).await?;
         self.by_tenant.write().get_mut(tenant).map(|inputs| inputs.remove(name));
         self.deactivate(&input);
         Ok(true)

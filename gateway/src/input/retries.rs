@@ -50,7 +50,7 @@ impl PassScope {
     }
 }
 
-/// One pass over the held messages, oldest first. It takes turns with new messages, batch by batch.
+/// One pass over the held messages, oldest first. Its batches alternate with those of new messages.
 pub(super) struct ReleasePass {
     pub(super) kind: BatchKind,
     pub(super) scope: PassScope,

@@ -28,6 +28,13 @@ impl InputRows {
         Statement { sql, values: values.collect() }
     }
 
+    /// Stores how far a stream has been read, or the state of the session at another broker.
+    pub(super) fn source_position_statement(self, position: Option<String>) -> Statement {
+        let mut statement = self.statement("UPDATE input SET source_position = ?2 WHERE id = ?1", []);
+        statement.values.push(position.map_or(Value::Null, Value::Text));
+        statement
+    }
+
     /// A statement whose parameters are the input's id and a JSON array of `seqs`, or `None` if there are none.
     pub(super) fn list_statement(self, sql: &'static str, seqs: &[u64]) -> Option<Statement> {
         let values = || vec![Value::Int(self.0.cast_signed()), Value::Text(serde_json::Value::from(seqs).to_string())];

@@ -159,6 +159,14 @@ fn parse_count(fields: &JsonFields<'_>, name: &str, min: u64) -> Result<Option<u
     fields.get(name).map(|raw| parse(raw).ok_or_else(invalid)).transpose()
 }
 
+/// The settings of a built-in decoder that the gateway reads too.
+pub(crate) struct BuiltInSettings {
+    /// The template that names the devices.
+    pub(crate) device: Option<String>,
+    /// Whether the decoder knows the topics of a device family, and names devices and series by them.
+    pub(crate) has_family: bool,
+}
+
 /// An input's definition with its loaded plugins. It is replaced as a whole.
 #[derive(Clone)]
 pub(crate) struct ActiveInput {
@@ -189,14 +197,13 @@ impl ActiveInput {
     }
 
     /// The decoder's settings, if it is a built-in one.
-    pub(crate) fn built_in_settings(&self) -> Option<serde_json::Value> {
-        let is_built_in = self.decoder.plugin().id().tenant.is_none();
-        is_built_in.then(|| serde_json::from_str(self.decoder.settings()).ok()).flatten()
-    }
-
-    /// Whether the decoder knows the topics of a device family, and names devices and series by them.
-    pub(crate) fn has_device_family(&self) -> bool {
-        self.built_in_settings().is_some_and(|settings| settings["family"].is_string())
+    pub(crate) fn built_in_settings(&self) -> Option<BuiltInSettings> {
+        if self.decoder.plugin().id().tenant.is_some() {
+            return None;
+        }
+        let settings: serde_json::Value = serde_json::from_str(self.decoder.settings()).ok()?;
+        let device = settings["device"].as_str().map(str::to_owned);
+        Some(BuiltInSettings { device, has_family: settings["family"].is_string() })
     }
 
     /// The source of a message.

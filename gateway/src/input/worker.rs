@@ -16,6 +16,7 @@ use super::retries::{ReleasePass, RetrySchedule};
 use super::rows::DELETE_HELD;
 use super::scheduler::{Scheduler, Selection};
 use super::spec::ActiveInput;
+use super::state_shares::StateShares;
 use crate::base::fault_points;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::mixed_batch::store_objects;
@@ -30,7 +31,7 @@ const MAX_BATCH_MESSAGES: usize = 1_024;
 const MAX_CONFLICTS: u32 = 5;
 /// The limit on held messages that one commit deletes.
 const MAX_DELETED_MESSAGES: usize = 4_096;
-/// A retry that releases messages runs this long before new messages get a turn.
+/// A retry that releases messages runs this long before new messages are decoded again.
 const RETRY_TIME_SLICE: Duration = Duration::from_millis(400);
 /// After a batch that releases nothing, a retry pauses this many times as long as the batch took.
 const RETRY_PAUSE_FACTOR: u32 = 4;
@@ -41,6 +42,7 @@ pub(super) struct InputWorker {
     queue: Arc<InputQueue>,
     caller: Caller,
     states: StateTable,
+    state_shares: StateShares,
     created_devices: CreatedDevices,
     /// Below [`MAX_BATCH_MESSAGES`] only after the gateway has refused a batch.
     batch_messages: usize,
@@ -62,6 +64,7 @@ impl InputWorker {
         let worker = Self {
             caller: Caller::internal(&queue.tenant, &context.base_url),
             states: StateTable::load(&context.app.store, queue.id).await?,
+            state_shares: StateShares::default(),
             created_devices: CreatedDevices::new(created_devices),
             batch_messages: MAX_BATCH_MESSAGES,
             scheduler: Scheduler::new(Duration::from_millis(config.store.max_commit_delay_ms)),
@@ -79,6 +82,7 @@ impl InputWorker {
     pub(super) fn on_changed(&mut self, is_state_deleted: bool) {
         if is_state_deleted {
             self.states = StateTable::new(self.queue.id);
+            self.state_shares = StateShares::default();
         }
         self.retries.on_input_changed(Instant::now());
         self.retry_pass = None;
@@ -87,7 +91,7 @@ impl InputWorker {
         self.publish_sizes();
     }
 
-    /// Does the next piece of work. Returns when there is more, or `None` if that takes a new message.
+    /// Does the next piece of work. Returns the time of the next, or `None` if there is none until a message arrives.
     pub(super) async fn step(&mut self, active: &ActiveInput) -> Result<Option<Instant>, ApiError> {
         if self.must_identify_senders {
             self.queue.identify_senders().await?;
@@ -102,7 +106,7 @@ impl InputWorker {
         Ok(next_batch_at.into_iter().chain(next_retry_at).min())
     }
 
-    /// Decodes one batch of waiting messages. Returns when there may be another.
+    /// Decodes one batch of waiting messages. Returns the time at which to look for the next.
     async fn decode_waiting(&mut self, active: &ActiveInput) -> Result<Option<Instant>, ApiError> {
         let listed = match self.scheduler.select(&self.queue, self.batch_messages) {
             Selection::Oldest => None,
@@ -235,10 +239,20 @@ impl InputWorker {
         mut update_times: Option<&mut DeviceUpdateTimes>,
     ) -> Result<Vec<Disposition>, ApiError> {
         let (app, queue) = (&self.context.app, &self.queue);
-        let decoder = BatchDecoder { app, active, states: &self.states, batch, refusal };
+        let decoder =
+            BatchDecoder { app, active, states: &self.states, state_shares: &self.state_shares, batch, refusal };
         let decoded = decoder.decode(DevicePlan::new(app, &queue.tenant, &active.spec, &self.created_devices)).await;
         let DecodedBatch {
-            dispositions, objects, devices, states, outcomes, late_messages, crashes, crash_time, ..
+            dispositions,
+            objects,
+            devices,
+            states,
+            state_shares,
+            outcomes,
+            late_messages,
+            crashes,
+            crash_time,
+            ..
         } = decoded;
         if dispositions.is_empty() {
             return Err(WriteError::Stopping.into());
@@ -289,6 +303,7 @@ impl InputWorker {
         }
         queue.notices.record_decoded(&outcomes, now_ms);
         self.states.apply(states);
+        self.state_shares.merge(state_shares);
         self.publish_sizes();
         queue.update(|state| {
             state.statistics.objects += object_count;

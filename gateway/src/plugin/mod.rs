@@ -4,8 +4,10 @@
 //! failed call discards the live instance, and only the messages that cause the failure get a [`PluginFault`]. No other
 //! module uses wasmtime.
 
+mod admission;
 mod bindings;
 mod built_in_loader;
+mod caller;
 mod code_cache;
 pub mod compile_target;
 pub mod compiler;
@@ -39,6 +41,7 @@ mod usage_and_failures;
 mod verdict_cache;
 mod wasm_engine;
 mod worker_pool;
+mod worker_thread;
 
 pub use self::built_in_loader::{BuiltInPlugin, built_ins, is_reserved_name};
 pub use self::code_cache::digest;

@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::caller::{CallLimits, TrialCall};
 use super::guest::{FilterCall, LiveInstance, TransformCall};
 use super::host_functions::truncate;
 use super::metadata_call::MetadataCall;
 use super::source_key::SourceKey;
 use super::stateful_call::{ChainedInput, StatefulCall, StatefulEvent, StatefulInput};
-use super::worker_pool::{CallLimits, TrialCall};
 use super::{Interest, LogLine, PluginError, PluginFault, PluginInstance, Plugins, Verdict, World, configure_error};
 use crate::base::clock::Clock;
 use crate::base::message::{Message, SourceId};

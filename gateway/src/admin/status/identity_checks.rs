@@ -54,8 +54,8 @@ pub(super) fn check_identities(app: &AdminState, inputs: &[Arc<Input>], viewer: 
 /// The template that names the devices, if the decoder is a built-in one.
 fn device_template(active: &ActiveInput) -> Option<String> {
     let settings = active.built_in_settings()?;
-    let default = if active.has_device_family() { "{topic}" } else { "{clientId}" };
-    Some(settings["device"].as_str().unwrap_or(default).to_owned())
+    let default = if settings.has_family { "{topic}" } else { "{clientId}" };
+    Some(settings.device.unwrap_or_else(|| default.to_owned()))
 }
 
 /// For each permission that overlaps the input's filter, the numbers of the filter's wildcards that it fixes. Empty if

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::{REFUSAL_WARNING_PERIOD, StatusProblems, abbreviate_list, format_bytes, pluralize, tenant_suffix};
 use crate::access::{Principal, Role};
+use crate::base::text::shorten;
 use crate::base::timestamps::format_duration;
 use crate::input::{Input, InputStatistics};
 
@@ -20,6 +21,7 @@ pub(super) fn check_inputs(inputs: &[Arc<Input>], viewer: &Principal, now_ms: i6
         return (String::new(), Vec::new());
     }
     let (mut problems, mut waiting, mut decoded, mut dropped, mut refused) = (Vec::new(), 0, 0, 0, 0);
+    let mut set_aside = 0;
     for input in inputs {
         let (tenant, name, statistics) = (&input.queue.tenant, &input.queue.name, input.queue.statistics());
         // Errors can quote payloads, which the metrics and statistics roles may not read.
@@ -32,6 +34,7 @@ pub(super) fn check_inputs(inputs: &[Arc<Input>], viewer: &Principal, now_ms: i6
         decoded += statistics.decoded;
         dropped += statistics.dropped_on_fault + statistics.dropped_for_quota + statistics.discarded;
         refused += statistics.refused;
+        set_aside += statistics.set_aside_messages;
     }
     problems.sort_by_key(|(state, _)| STATES.iter().position(|known| known == state));
     let mut summary = format!(
@@ -39,7 +42,6 @@ pub(super) fn check_inputs(inputs: &[Arc<Input>], viewer: &Principal, now_ms: i6
         pluralize(inputs.len(), "input"),
         pluralize(waiting, "message")
     );
-    let set_aside: usize = inputs.iter().map(|input| input.queue.statistics().set_aside_messages).sum();
     if set_aside > 0 {
         summary += &format!("; {} set aside", pluralize(set_aside, "message"));
     }
@@ -58,11 +60,8 @@ pub(in crate::admin) fn input_state(statistics: &InputStatistics, now_ms: i64) -
 }
 
 fn check_input(name: &str, statistics: &InputStatistics, sees_errors: bool, now_ms: i64) -> StatusProblems {
-    let cause = |error: &str| match error.char_indices().nth(MAX_REASON_CHARS) {
-        _ if !sees_errors => String::new(),
-        Some((end, _)) => format!(": {}…", &error[..end]),
-        None => format!(": {error}"),
-    };
+    let cause =
+        |error: &str| if sees_errors { format!(": {}", shorten(error, MAX_REASON_CHARS)) } else { String::new() };
     let recent = |time_ms: i64| {
         let age = Duration::from_millis(now_ms.abs_diff(time_ms));
         (age < REFUSAL_WARNING_PERIOD).then(|| format!("{} ago", format_duration(age.as_secs())))
@@ -90,7 +89,7 @@ fn check_input(name: &str, statistics: &InputStatistics, sees_errors: bool, now_
     if statistics.held_messages > statistics.set_aside_messages {
         problems.push(("held", format!("{count} held ({size}){reason}; see `tidegate input held {name}`")));
     } else if statistics.set_aside_messages > 0
-        // Messages that were set aside need nobody, so they are only reported for a while.
+        // Messages that were set aside block nothing, so they are only reported for a while.
         && let Some(age) = statistics.last_held_ms.and_then(recent)
     {
         let text = format!(

@@ -21,7 +21,7 @@ use crate::engine::writer::WriteError;
 use crate::input::context::InputContext;
 use crate::input::queue::{AppendError, InputQueue};
 use crate::mqtt::topics::TopicTree;
-use crate::store::{Statement, StoreError, Value};
+use crate::store::{Statement, StoreError};
 
 const MAX_BATCH_RECORDS: usize = 256;
 /// The delay after an error, and while the input is full.
@@ -200,9 +200,7 @@ impl StreamReader {
     }
 
     fn position_statement(&self, position: StreamPosition) -> Statement {
-        let mut statement = self.queue.rows().statement("UPDATE input SET source_position = ?2 WHERE id = ?1", []);
-        statement.values.push(Value::Text(position.to_row()));
-        statement
+        self.queue.rows().source_position_statement(Some(position.to_row()))
     }
 
     fn set_error(&self, error: Option<String>) {

@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::input::context::InputContext;
 use crate::input::queue::InputQueue;
-use crate::store::Value;
 
 /// Its serialized form is stored, so the names must never change.
 #[derive(Serialize, Deserialize)]
@@ -64,9 +63,8 @@ impl<'a> RemoteSession<'a> {
     }
 
     async fn save(&self) {
-        let mut statement = self.queue.rows().statement("UPDATE input SET source_position = ?2 WHERE id = ?1", []);
         let text = serde_json::to_string(&self.stored).expect("invariant: the state has only string keys");
-        statement.values.push(Value::Text(text));
+        let statement = self.queue.rows().source_position_statement(Some(text));
         // A failing store is reported with the next message, and the state in memory applies until a restart.
         let _ = self.context.app.writer.commit_bookkeeping(vec![statement]).await;
     }

@@ -1,0 +1,168 @@
+//! One thread of the worker pool: its queue of jobs, and how long it stays with one batch.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender};
+use std::time::Instant;
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+
+use super::caller::{CallLimits, CallResults, PluginCaller};
+use super::compiler::lower_priority;
+use super::cpu_time::CpuStopwatch;
+use super::guest::PluginCall;
+use super::host_functions::CallBatch;
+use super::instance_cache::InstanceCache;
+use super::{BatchResults, PluginFault, PluginInstance};
+
+/// A batch is not continued once its results have this size. See [`PluginCall::buffered_bytes`].
+pub(super) const MAX_BUFFERED_BYTES: usize = 8 << 20;
+
+/// The unprocessed rest of a batch, with the batch's index in the request.
+pub(super) struct PendingBatch<C: PluginCall> {
+    pub(super) index: usize,
+    pub(super) instance: PluginInstance,
+    pub(super) batch: CallBatch<C::Input>,
+}
+
+pub(super) fn buffered_bytes<C: PluginCall>(results: &CallResults<C>) -> usize {
+    results.iter().flatten().map(C::buffered_bytes).sum()
+}
+
+type Job = Box<dyn FnOnce(&mut Worker) + Send>;
+
+pub(super) enum WorkerCommand {
+    /// The permit reserves the job's slot in the queue.
+    Run(Job, OwnedSemaphorePermit),
+    /// Wakes the thread so that it sees that the pool is stopped.
+    Stop,
+}
+
+/// The queue of one worker. The channel has capacity for all permits plus the stop command, so sending never blocks.
+pub(super) struct WorkerQueue {
+    pub(super) permits: Arc<Semaphore>,
+    pub(super) commands: SyncSender<WorkerCommand>,
+}
+
+impl WorkerQueue {
+    /// Waits for a slot in the queue and submits a job. If the job is dropped, the reply channel closes.
+    pub(super) async fn submit<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Worker) -> T + Send + 'static,
+    ) -> Result<oneshot::Receiver<T>, PluginFault> {
+        let permit = Arc::clone(&self.permits).acquire_owned().await.map_err(|_| PluginFault::Stopped)?;
+        let (reply, receiver) = oneshot::channel();
+        let job = Box::new(move |worker: &mut Worker| {
+            if !reply.is_closed() {
+                let _ = reply.send(work(worker));
+            }
+        });
+        self.commands.try_send(WorkerCommand::Run(job, permit)).map_err(|_| PluginFault::Stopped)?;
+        Ok(receiver)
+    }
+}
+
+/// The state of one worker thread.
+pub(super) struct Worker {
+    pub(super) caller: Arc<PluginCaller>,
+    pub(super) cache: InstanceCache,
+}
+
+impl Worker {
+    pub(super) fn run_at_low_priority(self, inbox: &Receiver<WorkerCommand>) {
+        if let Err(error) = lower_priority() {
+            tracing::warn!(%error, "could not lower the priority of the thread for plugin trials");
+        }
+        self.run(inbox);
+    }
+
+    pub(super) fn run(mut self, inbox: &Receiver<WorkerCommand>) {
+        loop {
+            let command = match self.cache.time_until_expiry() {
+                None => inbox.recv().map_err(|_| RecvTimeoutError::Disconnected),
+                Some(timeout) => inbox.recv_timeout(timeout),
+            };
+            match command {
+                _ if self.caller.stopped.load(Relaxed) => return,
+                Ok(WorkerCommand::Run(job, _permit)) => self.run_job(job),
+                Ok(WorkerCommand::Stop) | Err(RecvTimeoutError::Disconnected) => return,
+                Err(RecvTimeoutError::Timeout) => {}
+            }
+            self.cache.drop_idle();
+        }
+    }
+
+    fn run_job(&mut self, job: Job) {
+        let caller = Arc::clone(&self.caller);
+        let _ticking = caller.ticker.keep_ticking();
+        if catch_unwind(AssertUnwindSafe(|| job(self))).is_err() {
+            tracing::error!("a plugin call panicked; the thread's instances are dropped");
+            self.cache.clear();
+        }
+    }
+
+    /// Processes batches for about as long as one call may take. The rest is queued again, behind other work for this
+    /// thread.
+    pub(super) fn run_batches<C: PluginCall>(
+        &mut self,
+        batches: Vec<PendingBatch<C>>,
+    ) -> Vec<(PendingBatch<C>, BatchResults<C::Output>)> {
+        let deadline = Instant::now() + self.caller.limits.call_timeout();
+        let mut batch_results = Vec::with_capacity(batches.len());
+        for pending in batches {
+            let has_time = batch_results.is_empty() || Instant::now() < deadline;
+            let results = if has_time {
+                self.run_batch::<C>(&pending.instance, &pending.batch, deadline)
+            } else {
+                BatchResults::default()
+            };
+            batch_results.push((pending, results));
+        }
+        batch_results
+    }
+
+    /// Processes messages until `deadline`, but at least one. Stops early if the instance has to move to the isolation
+    /// worker.
+    fn run_batch<C: PluginCall>(
+        &mut self,
+        instance: &PluginInstance,
+        batch: &CallBatch<C::Input>,
+        deadline: Instant,
+    ) -> BatchResults<C::Output> {
+        let stopwatch = CpuStopwatch::start_cached();
+        let mut call_stopwatch = stopwatch;
+        let was_isolated = instance.has_exceeded_limits();
+        let call_limits = CallLimits::for_instance(instance);
+        let mut live = self.cache.take(instance).or_else(|| {
+            let mut spare = self.cache.take_spare(instance)?;
+            spare.reconfigure(instance, self.caller.instantiate_timeout(instance)).then_some(spare)
+        });
+        let mut per_message = Vec::new();
+        while let Some(rest) = batch.skip(per_message.len()) {
+            if !per_message.is_empty() {
+                let is_full = buffered_bytes::<C>(&per_message) >= MAX_BUFFERED_BYTES;
+                if is_full || Instant::now() >= deadline || instance.has_exceeded_limits() != was_isolated {
+                    break;
+                }
+                call_stopwatch = CpuStopwatch::start_cached();
+            }
+            per_message.append(&mut self.caller.call_with_retry::<C>(
+                instance,
+                &mut live,
+                &call_limits.take_for_one_call(&rest),
+                call_stopwatch,
+                deadline,
+            ));
+        }
+        if let Some(live) = live {
+            self.cache.put(instance, live);
+        }
+        self.caller.record_results::<C>(instance, &per_message);
+        let finished_at = Instant::now();
+        let cpu_time = stopwatch.stop(finished_at);
+        instance.plugin().0.call_seconds.record(finished_at - stopwatch.started);
+        instance.0.usage.record_cpu_time(cpu_time);
+        BatchResults { per_message, cpu_time }
+    }
+}
