@@ -19,6 +19,9 @@ pub(crate) const PASSWORD: &str = "a password of the benchmark";
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The binary to measure, unless several are compared.
+pub(crate) static DEFAULT_BINARY: LazyLock<GatewayBinary> = LazyLock::new(GatewayBinary::default_binary);
+
 /// The cargo profile that the binary was built with.
 pub(crate) fn profile() -> &'static str {
     let dir = crate::binary().parent().and_then(Path::file_name).and_then(|name| name.to_str());
@@ -109,8 +112,12 @@ impl Gateway {
     /// Starts the gateway with extra environment variables. Its plugins are precompiled, as in the packages; otherwise
     /// it would compile them during the first rounds.
     pub(crate) fn start_with(data: &Path, variables: &[(&str, &str)]) -> Result<Self> {
-        static DEFAULT_BINARY: LazyLock<GatewayBinary> = LazyLock::new(GatewayBinary::default_binary);
-        Self::start_program(&DEFAULT_BINARY, data, &[variables, &[DEFAULT_BINARY.compile_plugins()?]].concat())
+        Self::start_precompiled(&DEFAULT_BINARY, data, variables)
+    }
+
+    /// Like [`Self::start_with`], for any binary.
+    pub(crate) fn start_precompiled(program: &GatewayBinary, data: &Path, variables: &[(&str, &str)]) -> Result<Self> {
+        Self::start_program(program, data, &[variables, &[program.compile_plugins()?]].concat())
     }
 
     pub(crate) fn start_program(program: &GatewayBinary, data: &Path, variables: &[(&str, &str)]) -> Result<Self> {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 
 use crate::executables::data_dir;
+use crate::gateway::DEFAULT_BINARY;
 use crate::jetstream::{FlushPolicy, JetStream};
 use crate::page::{NOT_MEASURED, table};
 use crate::peer::{self, Peer};
@@ -98,7 +99,7 @@ impl SystemKind {
             Http => Box::new(TidegateHttp::start(setup, 1, None)?),
             HttpBatched => Box::new(TidegateHttp::start(setup, 16, None)?),
             HttpFiltered => Box::new(TidegateHttp::start(setup, 1, Some(&type_filter()))?),
-            OrdinaryTopic => Box::new(mqtt_brokers::start_tidegate(setup)?),
+            OrdinaryTopic => Box::new(mqtt_brokers::start_tidegate(&DEFAULT_BINARY, setup)?),
             Nats => Box::new(JetStream::start(setup, FlushPolicy::Default)?),
             NatsSyncAlways => Box::new(JetStream::start(setup, FlushPolicy::Always)?),
             Mosquitto => Box::new(mqtt_brokers::start_mosquitto(setup)?),

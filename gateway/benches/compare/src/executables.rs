@@ -19,9 +19,13 @@ pub(crate) fn binary() -> &'static Path {
 }
 
 pub(crate) fn build_gateway() -> Result<()> {
-    let path = find_or_build("BENCH_BINARY", "tidegate", &["build", "--release"])?;
-    BINARY.set(path).expect("invariant: the gateway is built once");
+    set_gateway(find_or_build("BENCH_BINARY", "tidegate", &["build", "--release"])?);
     Ok(())
+}
+
+/// Selects a binary that is already built, instead of [`build_gateway`].
+pub(crate) fn set_gateway(path: PathBuf) {
+    BINARY.set(path).expect("invariant: the gateway is selected once");
 }
 
 /// Call this before [`build_gateway`]. `cargo bench` replaces the gateway binary with one that also has the features

@@ -17,7 +17,9 @@ use tokio::runtime::Runtime;
 use self::decoding::DecodingSystem;
 use self::tidegate::{Decoder, InputGateway};
 use self::windows::WindowSystem;
+use crate::builds::BuildComparison;
 use crate::executables::data_dir;
+use crate::gateway::GatewayBinary;
 use crate::inbox::LINGER;
 use crate::peer::{MOSQUITTO, NODE_RED};
 use crate::process::ChildGuard;
@@ -121,6 +123,30 @@ fn measure_open_windows(quick: bool, report: &mut Report) -> Result<()> {
     let results = alternate(&mut systems, rounds)?;
     systems.into_iter().try_for_each(WindowSystem::close_windows)?;
     report.add(cpu_row(format!("{many} sources with open windows"), &format!("{few} sources"), &results, 1.5));
+    Ok(())
+}
+
+/// Compares the rates of two binaries with each decoder.
+pub(crate) fn compare_builds(comparison: &BuildComparison<'_>, report: &mut Report) -> Result<()> {
+    for (name, decoder) in [("`json`", Decoder::Json), ("JavaScript", Decoder::JavaScript)] {
+        let name = format!("rate of an input with {name}");
+        log_progress(&format!("builds: {name}"));
+        let dir = data_dir()?;
+        let runtime = Runtime::new()?;
+        let start = |binary: &GatewayBinary, folder: &str| {
+            let gateway = InputGateway::start_binary(binary, &dir.path().join(folder), decoder, None)?;
+            DecodingSystem::connect(gateway.server, comparison.round_duration, runtime.handle())
+        };
+        let mut systems = [start(comparison.after, "after")?, start(comparison.before, "before")?];
+        let [after, before] = alternate(&mut systems, comparison.rounds)?;
+        report.add(Row {
+            name,
+            measured: format!("{}: {}", comparison.after.name, describe(&after)),
+            baseline: format!("{}: {}", comparison.before.name, describe(&before)),
+            ratios: ratios(&after, &before, |round| round.rate),
+            target: None,
+        });
+    }
     Ok(())
 }
 

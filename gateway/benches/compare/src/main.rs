@@ -5,12 +5,14 @@
 //! - `-- brokers`, `-- topics`, `-- inputs`, `-- outputs` or `-- fanout` runs one comparison and only prints its
 //!   results.
 //! - `-- inputs --write` and `-- outputs --write` also replace that section of the page.
+//! - `-- builds` compares the two binaries in `BENCH_BINARIES=before=PATH,after=PATH` on ordinary topics and inputs.
 //! - `-- profile json`, `-- profile javascript` or `-- profile window` puts load on one input, for a profiler.
 //! - `-- --quick` uses short rounds and less data, and only prints the results.
 //! - `BENCH_BINARY` names the gateway to measure. By default, `cargo build --release` builds it.
 //! - `BENCH_SUITE` names the suite's executable. By default, `cargo bench --bench suite --no-run` builds it.
 
 mod admin_requests;
+mod builds;
 mod comparison;
 mod executables;
 mod fanout;
@@ -113,9 +115,14 @@ fn run(failures: &mut Failures) -> Result<()> {
             failures.check("fanout", fanout::measure(quick, &mut report));
             Ok(report.print()?)
         }
+        ["builds"] => {
+            let mut report = Report::new(false);
+            failures.check("builds", builds::measure(quick, &mut report));
+            Ok(report.print()?)
+        }
         _ => bail!(
-            "usage: compare [--quick] [brokers | topics | inputs | outputs | fanout | profile LOAD], or compare \
-             (inputs | outputs) --write"
+            "usage: compare [--quick] [brokers | topics | inputs | outputs | fanout | builds | profile LOAD], or \
+             compare (inputs | outputs) --write"
         ),
     }
 }

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 
 use anyhow::{Context, Result};
 
-use crate::gateway::{Gateway, PASSWORD, USER};
+use crate::gateway::{Gateway, GatewayBinary, PASSWORD, USER};
 use crate::mqtt_clients::{Login, MqttSystem};
 use crate::peer::{MOSQUITTO, RUMQTTD};
 use crate::process::ChildGuard;
@@ -24,10 +24,10 @@ pub(crate) fn mosquitto_config(address: SocketAddr) -> String {
     )
 }
 
-pub(crate) fn start_tidegate(setup: &Setup<'_>) -> Result<MqttSystem> {
+pub(crate) fn start_tidegate(binary: &GatewayBinary, setup: &Setup<'_>) -> Result<MqttSystem> {
     // A full queue drops its oldest messages, so a queue must hold the messages of a whole round.
     let settings = [("TIDEGATE_MQTT__ADDR", "127.0.0.1:0"), ("TIDEGATE_MQTT__QUEUE_BYTES", "1073741824")];
-    let gateway = Gateway::start_with(setup.dir, &settings)?;
+    let gateway = Gateway::start_precompiled(binary, setup.dir, &settings)?;
     let address = gateway.mqtt.context("the gateway has no MQTT listener")?;
     connect((gateway.process, address), Some((USER, PASSWORD)), setup)
 }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::clients::Server;
 use super::readings::{FILTER, MAPPING};
 use crate::admin_requests::{exchange, get, put};
-use crate::gateway::{Gateway, PASSWORD, USER};
+use crate::gateway::{DEFAULT_BINARY, Gateway, GatewayBinary, PASSWORD, USER};
 use crate::http_client::{HttpClient, post};
 use crate::mqtt_clients::Login;
 use crate::scenario::{SUBSCRIPTION, SUBSCRIPTIONS, create_token};
@@ -41,7 +41,16 @@ pub(super) struct InputGateway {
 
 impl InputGateway {
     pub(super) fn start(data: &Path, decoder: Decoder, processor: Option<Value>) -> Result<Self> {
-        let gateway = Gateway::start_with(data, &[("TIDEGATE_MQTT__ADDR", "127.0.0.1:0")])?;
+        Self::start_binary(&DEFAULT_BINARY, data, decoder, processor)
+    }
+
+    pub(super) fn start_binary(
+        binary: &GatewayBinary,
+        data: &Path,
+        decoder: Decoder,
+        processor: Option<Value>,
+    ) -> Result<Self> {
+        let gateway = Gateway::start_precompiled(binary, data, &[("TIDEGATE_MQTT__ADDR", "127.0.0.1:0")])?;
         let mut http = HttpClient::connect(gateway.http)?;
         let decoder = match decoder {
             Decoder::Json => json!({"plugin": "json", "settings": {"device": "{1}"}}),
