@@ -279,7 +279,7 @@ async fn upgrade_creates_the_tenants_of_existing_users() {
     for sql in [
         "DROP TABLE tenant",
         "ALTER TABLE user DROP COLUMN profile",
-        "INSERT INTO user SELECT 'old', name, hash, roles FROM user",
+        "INSERT INTO user(tenant, name, hash, roles) SELECT 'old', name, hash, roles FROM user",
         "DELETE FROM _sqlx_migrations WHERE description IN ('access', 'removal')",
     ] {
         sqlx::query(sql).execute(&mut database).await.unwrap();
