@@ -176,6 +176,22 @@ async fn correcting_a_wrong_year_loses_no_data() {
 }
 
 #[tokio::test]
+async fn status_reports_a_system_clock_that_the_gateway_does_not_follow() {
+    let mut fixture = ClockFixture::new(-unix_time_ms()).await;
+    let status = async |gateway: &Gateway| gateway.get("/tidegate/v1/status").await.json().to_string();
+    assert!(status(&fixture.gateway).await.contains("the system clock says 1970-01-01T"));
+    fixture.set_clock(4 * YEAR).await;
+    assert!(!status(&fixture.gateway).await.contains("the system clock says"));
+
+    // The gateway follows a clock that went back while it was stopped only if the system confirms the time.
+    let is_confirmed = std::path::Path::new("/run/systemd/timesync/synchronized").exists();
+    fixture.gateway.stop().await;
+    fixture.set_clock(YEAR).await;
+    fixture.gateway.start_process().await;
+    assert_eq!(status(&fixture.gateway).await.contains("delete clock.json"), !is_confirmed);
+}
+
+#[tokio::test]
 async fn clock_jump_while_stopped_loses_no_data() {
     let mut fixture = ClockFixture::new(0).await;
     fixture.store().await;

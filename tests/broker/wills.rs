@@ -74,6 +74,16 @@ async fn a_will_is_published_unless_the_client_disconnects_normally() {
 }
 
 #[tokio::test]
+async fn a_will_that_cannot_be_retained_still_reaches_subscribers() {
+    let mut broker = TestBroker::with_config("[mqtt]\nretained_bytes = 1024").await;
+    let mut watcher = broker.subscriber("watcher", "status/+", 1).await;
+    let large = Will::new("status/camera".into(), vec![b'x'; 4_000], 1, true);
+    drop(Mqtt5Login::new("camera").will(large).connect(broker.addr()).await);
+    assert_eq!(watcher.receive().await.payload.len(), 4_000);
+    assert_eq!(broker.retained("status/camera").await, NOTHING);
+}
+
+#[tokio::test]
 async fn a_delayed_will_waits_for_its_delay_or_the_end_of_the_session() {
     let mut broker = TestBroker::start().await;
     let (addr, mut watcher) = (broker.addr(), broker.subscriber("watcher", "status/+", 1).await);

@@ -12,7 +12,7 @@ use crate::base::timestamps;
 use crate::engine::backlog::{TopicKey, TopicStatistics};
 use crate::engine::push::PushConsumer;
 use crate::engine::push::dead_letters::DeadLetterTotals;
-use crate::engine::push::feedback::FeedbackLoop;
+use crate::engine::push::loop_detection::FeedbackLoop;
 use crate::ngsi::subscriptions::{CONSUMER, NgsiSubscription};
 
 /// A snapshot of the delivery state of external destinations.

@@ -104,7 +104,7 @@ fn observe(app: &AdminState, usage: Option<StoreUsage>) {
 }
 
 /// The system clock's time since the epoch. The gateway's own clock may differ from it.
-pub(super) fn system_time() -> Duration {
+fn system_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 

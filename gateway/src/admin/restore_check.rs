@@ -102,7 +102,7 @@ impl RestoreCheck {
         let settings: Vec<_> = self.missing.iter().map(|(key, value)| format!("{key} = {value}")).collect();
         Some(format!(
             "the database is from a backup of a gateway with settings that are missing here: {}; set those that you \
-             still need, and restart; this notice, and the retention times of the backup, end in {left}",
+             still need, and restart; this warning, and the retention times of the backup, end in {left}",
             settings.join(", ")
         ))
     }

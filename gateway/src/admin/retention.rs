@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::base::clock::Clock;
 use crate::base::config;
+use crate::base::timestamps::DAY_MS;
 use crate::cumulocity::device_data::table_mapping::id_list;
 use crate::engine::writer::{BackgroundJobError, WriteError, Writer};
 use crate::store::{Statement, Value};
@@ -22,7 +23,6 @@ const ROWS_PER_COMMIT: u32 = 1000;
 const TOMBSTONES_PER_READ: u32 = 100;
 /// The minimum lifetime of a tombstone. A request that saw the managed object may still be waiting for its commit.
 const TOMBSTONE_SECONDS: i64 = 60;
-const DAY_MS: i64 = 86_400_000;
 
 /// The queries for one table that is subject to retention.
 struct RetentionTable {

@@ -6,6 +6,9 @@ use jiff::Timestamp;
 use jiff::civil::Time;
 use jiff::fmt::temporal::{DateTimePrinter, Pieces, PiecesOffset};
 
+/// The length of a day.
+pub const DAY_MS: i64 = 86_400_000;
+
 /// Why a text is not a valid timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TimeError {

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::drops::DropSummary;
+use super::limit_statistics::LimitSummary;
 use super::permissions::TopicPermissions;
 use super::service::Broker;
 use super::session_state::SessionState;
-use super::shared_limits::LimitSummary;
 use super::stored::statements;
 use super::subscriptions::SessionId;
 use crate::base::message::Tenant;

@@ -48,7 +48,8 @@ impl Input {
     }
 
     pub(super) fn set_active(&self, active: Arc<ActiveInput>) {
-        *self.active.write() = active.clone();
+        *self.active.write() = active;
+        let active = self.active();
         let has_family = active.built_in_settings().is_some_and(|settings| settings.has_family);
         self.queue.notices.set_allows_shared_series(has_family);
         self.queue.configure(&active, self.quota_bytes());

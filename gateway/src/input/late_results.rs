@@ -1,7 +1,7 @@
 //! Keeps a message that was set aside from undoing what has happened since it arrived.
 //!
 //! Measurements and events have their own times, and are stored as they are. Inventory updates and the clearing of
-//! alarms change the present.
+//! alarms replace the current state, so they are skipped if that state is newer.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;

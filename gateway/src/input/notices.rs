@@ -8,8 +8,11 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::shared_series::SharedSeries;
+use crate::base::config::RetentionConfig;
 use crate::base::raw_message::RawMessage;
 use crate::base::text::shorten;
+use crate::base::timestamps::DAY_MS;
+use crate::cumulocity::mixed_batch::ParsedObject;
 use crate::plugin::{DecoderNotices, Notice, StatefulOutcome};
 
 /// At this limit, a new notice replaces the one that was reported longest ago.
@@ -71,6 +74,26 @@ impl InputNotices {
                     state.add(&notice, Some(&message.topic), now_ms);
                 }
             }
+        }
+    }
+
+    /// Reports objects that are stored with a time so old that retention deletes them at once.
+    pub(super) fn check_retention(&self, objects: &[(u64, ParsedObject)], config: &RetentionConfig, now_ms: i64) {
+        let expired = objects.iter().find_map(|(_, object)| {
+            let (object, setting, days) = match object {
+                ParsedObject::Measurement(object) => (object, "retention.measurements_days", config.measurements_days),
+                ParsedObject::Event(object) => (object, "retention.events_days", config.events_days),
+                ParsedObject::Alarm(_) | ParsedObject::Update(_) => return None,
+            };
+            let age_days = now_ms.saturating_sub(object.time_ms) / DAY_MS;
+            (age_days >= days.cast_signed()).then_some((&object.time, setting))
+        });
+        if let Some((time, setting)) = expired {
+            let text = format!(
+                "a message has the time {time}, which is older than {setting}, so its values are delivered but not \
+                 kept; correct the device's clock or the decoder's time setting, or raise {setting}"
+            );
+            self.report("expired time", &text, now_ms);
         }
     }
 

@@ -9,8 +9,8 @@ use super::batch::{Batch, BatchKind, BatchProgress, Disposition};
 use super::context::InputContext;
 use super::decoding::{BatchDecoder, DecodedBatch};
 use super::devices::{CreatedDevices, DevicePlan, PlannedDevice};
-use super::feedback;
 use super::late_results::DeviceUpdateTimes;
+use super::loop_detection;
 use super::queue::InputQueue;
 use super::retries::{ReleasePass, RetrySchedule};
 use super::rows::DELETE_HELD;
@@ -280,13 +280,14 @@ impl InputWorker {
             PlannedDevice::New(index) => (first_device + index as u64, object),
         };
         let mut objects: Vec<_> = objects.into_iter().map(with_id).collect();
-        feedback::record_decoded(&self.context, queue, active, &outcomes, &objects);
+        loop_detection::record_decoded(&self.context, queue, active, &outcomes, &objects);
         if let Some(update_times) = update_times {
             update_times.remove_superseded(app, &queue.tenant, &mut objects, &late_messages).await?;
         }
 
         let progress = queue.inspect(|state| BatchProgress::new(batch, &dispositions, state));
         let now_ms = app.clock.now_ms();
+        queue.notices.check_retention(&objects, &app.config.retention, now_ms);
         let mut statements = progress.statements(queue.rows(), now_ms);
         let states = self.states.prepare(states, &mut statements);
         let object_count = objects.len() as u64;

@@ -200,7 +200,7 @@ impl PluginCaller {
         match &call_result {
             Ok(results) => record_sources::<C>(&self.quarantine, &self.limits, instance, batch.messages(), results),
             Err(fault) => {
-                record_failed_call(&self.quarantine, &self.limits, instance, batch.messages(), fault, started)
+                record_failed_call(&self.quarantine, &self.limits, instance, batch.messages(), fault, started);
             }
         }
         call_result

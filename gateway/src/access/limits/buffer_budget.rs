@@ -1,7 +1,7 @@
-//! The memory that connections hold without being able to wait for it: messages that a client has not read yet, topic
-//! aliases, and the buffers of long request heads and WebSocket frames.
+//! Limits the memory of all connections for messages that a client has not read yet, topic aliases, and the buffers of
+//! long request heads and WebSocket frames. A connection cannot wait for this memory, so the limit closes connections.
 //!
-//! Above the limit, the largest owner loses its stalled connections. Above twice the limit, it also loses moving ones.
+//! Above the limit, the largest owner loses its stalled connections. Above twice the limit, it also loses active ones.
 
 use std::collections::HashMap;
 use std::sync::Arc;

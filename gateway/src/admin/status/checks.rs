@@ -19,10 +19,10 @@ use super::storage_checks::check_storage;
 use crate::access::limits::offenders;
 use crate::access::{Principal, Role};
 use crate::admin::endpoint_health::{EndpointHealth, FailingEndpoint, without_response_body};
-use crate::admin::metrics::system_time;
 use crate::admin::store_forecast::StoreUsage;
 use crate::admin::topics::monitored_statistics;
 use crate::admin::{AdminState, AdminStateExtractor, health};
+use crate::base::clock::Clock;
 use crate::base::config::{Config, FullStorePolicy};
 use crate::base::message::Tenant;
 use crate::base::telemetry::{RefusalReason, RefusalSummary, objects_evicted, refusal_summaries};
@@ -52,8 +52,6 @@ pub(super) const REFUSAL_WARNING_PERIOD: Duration = Duration::from_secs(15 * 60)
 const BEHIND_THRESHOLD_MS: u64 = 3_600_000;
 /// How long after startup a data loss counts as a problem. It cannot be repaired, so the warning has to expire.
 const DATA_LOSS_WARNING_MS: i64 = 24 * 3_600_000;
-/// The start of 2026. No version of the gateway is older, so an earlier time means that the clock was never set.
-const MIN_PLAUSIBLE_TIME: Duration = Duration::from_secs(1_767_225_600);
 
 /// One line of the report.
 #[derive(Debug, PartialEq, Eq)]
@@ -211,7 +209,7 @@ impl DisplayNames<'_> {
 fn check_gateway(app: &AdminState, sees_all_tenants: bool) -> (String, StatusProblems) {
     let mut problems: StatusProblems =
         health::unready_reason(app).map(|reason| ("unready", reason)).into_iter().collect();
-    problems.extend(check_clock(system_time()));
+    problems.extend(check_clock(&app.clock));
     if let Some(loss) = app.data_loss.as_ref().filter(|_| app.clock.monotonic_ms() < DATA_LOSS_WARNING_MS) {
         problems.push(("lost", loss.to_string()));
     }
@@ -225,9 +223,15 @@ fn check_gateway(app: &AdminState, sees_all_tenants: bool) -> (String, StatusPro
     (format!("{summary}: {}; version {version}, started {uptime} ago", app.listeners), problems)
 }
 
-fn check_clock(now: Duration) -> Option<(&'static str, String)> {
-    let formatted = timestamps::format_ms(i64::try_from(now.as_millis()).unwrap_or(i64::MAX));
-    (now < MIN_PLAUSIBLE_TIME).then(|| ("clock", format!("the system clock says {formatted}: set the correct time")))
+fn check_clock(clock: &Clock) -> Option<(&'static str, String)> {
+    let system_time = timestamps::format_ms(clock.unset_system_ms()?);
+    let own_time = timestamps::format_ms(clock.now_ms());
+    let description = format!(
+        "the system clock says {system_time}, which is before the gateway's last run or its release, so the gateway \
+         uses {own_time}: set the correct time; if the system clock is correct, stop the gateway and delete \
+         clock.json in its data directory"
+    );
+    Some(("clock", description))
 }
 
 /// Reports refused MQTT publications. Recent refusals are problems, and older ones appear only in the summary.
@@ -744,11 +748,5 @@ mod tests {
             "{summary}"
         );
         assert_eq!(status_after(RefusalReason::RowWarning, Duration::ZERO).1, []);
-    }
-
-    #[test]
-    fn unset_clock_is_reported() {
-        assert!(check_clock(Duration::ZERO).is_some_and(|(_, description)| description.contains("1970-01-01")));
-        assert!(check_clock(MIN_PLAUSIBLE_TIME).is_none());
     }
 }

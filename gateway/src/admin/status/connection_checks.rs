@@ -104,7 +104,7 @@ impl<'a> RecentRefusals<'a> {
         let reason = explanation(group).filter(|_| sees_client).unwrap_or(reason);
         text += &format!(", most recently {} ago: {}", format_duration(age.as_secs()), escape_controls(reason));
         if group.unresolved() == 0 {
-            text += "; the client has logged in since";
+            text += "; a client at that address has logged in since";
         }
         text
     }
@@ -183,7 +183,7 @@ pub(super) fn check_connections(
         }
         let owner = if sees_clients(owner.tenant(), viewer) { owner.to_string() } else { "a client".to_owned() };
         let owner = escape_controls(&owner);
-        counts.push(format!("{count} of {owner} ({})", limit.as_str()));
+        counts.push(format!("{} of {owner} ({})", pluralize(*count as usize, "connection"), limit.as_str()));
         let age = now.saturating_duration_since(*latest_at);
         // A mobile link can break in the middle of a packet, and the client then sends it again.
         if age < REFUSAL_WARNING_PERIOD && *limit != ConnectionLimit::StalledPacket {

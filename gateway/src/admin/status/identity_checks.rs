@@ -43,7 +43,8 @@ pub(super) fn check_identities(app: &AdminState, inputs: &[Arc<Input>], viewer: 
         let description = format!(
             "{name}{}: users with a restricted topic permission{who} can write to other devices, because the sender \
              chooses the device's name: name the device after {{user}} (msg.user in a script) or after a wildcard \
-             that the permission fixes, or allow these users all of {filter:?}",
+             that the permission fixes (with a separator from other placeholders), or allow \
+             these users all of {filter:?}",
             tenant_suffix(tenant, viewer)
         );
         problems.push(("open", description));
@@ -94,13 +95,15 @@ fn fixed_wildcards(filter: &str, permission: &str) -> Vec<usize> {
     (1..).zip(wildcards).filter(|(_, is_fixed)| *is_fixed).map(|(number, _)| number).collect()
 }
 
-/// Whether a template has placeholders, and the sender can choose the values of all of them.
+/// Whether a template has placeholders, and the sender can choose the values of all of them. Adjacent placeholders
+/// count as one: with `{user}{2}`, the user `meter1` can write to the devices of `meter10`.
 fn is_chosen_by_sender(template: &str, fixed_wildcards: &[usize]) -> bool {
-    let names: Vec<_> = template.split('{').skip(1).filter_map(|rest| Some(rest.split_once('}')?.0)).collect();
-    let is_fixed = |name: &&str| {
-        matches!(*name, "user" | "topic") || name.parse().is_ok_and(|number| fixed_wildcards.contains(&number))
+    let template = template.replace("}{", ",");
+    let groups: Vec<_> = template.split('{').skip(1).filter_map(|rest| Some(rest.split_once('}')?.0)).collect();
+    let is_fixed = |name: &str| {
+        matches!(name, "user" | "topic") || name.parse().is_ok_and(|number| fixed_wildcards.contains(&number))
     };
-    !names.is_empty() && !names.iter().any(is_fixed)
+    !groups.is_empty() && !groups.iter().any(|group| group.split(',').all(is_fixed))
 }
 
 #[cfg(test)]
@@ -114,6 +117,8 @@ mod tests {
             ("meters/+/#", &["meters/{user}/#"], "{/name}", true),
             ("meters/+/#", &["meters/{user}/#"], "{2}", true),
             ("meters/+/#", &["meters/{user}/#"], "{1}-{2}", false),
+            ("meters/+/#", &["meters/{user}/#"], "{1}{2}", true),
+            ("meters/+/#", &["meters/{user}/#"], "{user}{clientId}", true),
             ("meters/+/#", &["meters/{user}/#"], "{user}", false),
             ("meters/+/#", &["meters/{user}/#"], "{topic}", false),
             ("meters/+/#", &["meters/{user}/#"], "boiler", false),

@@ -93,8 +93,8 @@ fn check_input(name: &str, statistics: &InputStatistics, sees_errors: bool, now_
         && let Some(age) = statistics.last_held_ms.and_then(recent)
     {
         let text = format!(
-            "{count} held ({size}) while later ones continue, most recently set aside {age}{reason}; see `tidegate \
-             input held {name}`"
+            "{count} held ({size}) while later ones continue; the last one was set aside {age}{reason}; see \
+             `tidegate input held {name}`"
         );
         problems.push(("held", text));
     } else if statistics.dropped_on_fault > 0

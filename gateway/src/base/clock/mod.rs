@@ -140,6 +140,13 @@ impl Clock {
         self.read().0
     }
 
+    /// What the system clock shows, if the gateway takes it for not set and keeps its own time.
+    #[must_use]
+    pub fn unset_system_ms(&self) -> Option<i64> {
+        let is_unset = self.read().1.is_unset;
+        is_unset.then(|| self.0.source.read().shown_ms)
+    }
+
     /// Monotonic milliseconds since the clock was created.
     #[must_use]
     pub fn monotonic_ms(&self) -> i64 {

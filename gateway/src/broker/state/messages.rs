@@ -139,9 +139,18 @@ impl BrokerState {
 
     /// The will is queued even if it needs no commit, so that it follows the client's other publications.
     pub(super) fn publish_will(&mut self, publisher: SessionId, will: ApplicationMessage, now_ms: i64) {
-        if let Ok(routed) = self.route_publication(publisher, ApplicationMessage { time_ms: now_ms, ..will }) {
+        // Subscribers must learn that the client is gone, even if there is no space to retain that.
+        let retain = will.retain && self.fits_retained_limits(publisher, &will);
+        if let Ok(routed) = self.route_publication(publisher, ApplicationMessage { time_ms: now_ms, retain, ..will }) {
             self.writes.push(QueuedWrite::Will(RoutedMessage { is_status: true, ..routed }));
         }
+    }
+
+    fn fits_retained_limits(&mut self, publisher: SessionId, message: &ApplicationMessage) -> bool {
+        let tenant = self.sessions.get(&publisher).and_then(|session| self.tenants.get(&session.tenant));
+        let previous = tenant.and_then(|tenant| tenant.retained.entry(&message.topic));
+        let growth = RetainedGrowth::of(previous, message);
+        growth.is_none_or(|growth| self.retained_refusal(publisher, growth).is_none())
     }
 
     /// Adds a message to the queues of its receivers. `stored` is its row, if it has one.

@@ -11,6 +11,7 @@ use metrics::{Counter, counter};
 
 use super::budgets::{DiskBudget, MemoryBudget};
 use super::drops::DropStatistics;
+use super::limit_statistics::LimitStatistics;
 use super::pending_writes::PendingWrites;
 use super::permissions::{TopicAccess, TopicPermissions};
 use super::queue::{InFlightRecord, SessionQueue, WaitingMessages};
@@ -18,7 +19,6 @@ use super::recent::{RecentLimits, RecentMessages};
 use super::released_rows::RowSize;
 use super::retained::{RetainedMessage, RetainedMessages};
 use super::session_state::SessionState;
-use super::shared_limits::LimitStatistics;
 use super::subscriptions::{SessionId, SubscriptionTree};
 use crate::access::{Authenticator, Role};
 use crate::base::config::MqttConfig;

@@ -9,11 +9,11 @@ use sqlx::{Row as _, SqlitePool};
 
 use super::encoding::{InFlightList, ReceiverList, RetainedOriginRecord, decode_options};
 use super::reading::{RowHeader, decode};
+use crate::broker::limit_statistics::SharedLimit;
 use crate::broker::queue::InFlightRecord;
 use crate::broker::released_rows::RowSummary;
 use crate::broker::retained::RetainedOrigin;
 use crate::broker::session_state::SessionState;
-use crate::broker::shared_limits::SharedLimit;
 use crate::broker::state::BrokerState;
 use crate::broker::subscriptions::{SessionId, subscription_bytes};
 use crate::mqtt::message::ApplicationMessage;

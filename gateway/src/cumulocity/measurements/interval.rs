@@ -3,8 +3,9 @@
 use jiff::civil::Date;
 use jiff::{Timestamp, tz::Offset};
 
+use crate::base::timestamps::DAY_MS;
+
 const SECOND_MS: i64 = 1000;
-const DAY_MS: i64 = 86_400 * SECOND_MS;
 /// Buckets are counted from 2000-01-01, a Saturday. Weeks are counted from the following Sunday.
 const ORIGIN_MS: i64 = 946_684_800_000;
 const ORIGIN_YEAR: i64 = 2000;

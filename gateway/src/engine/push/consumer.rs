@@ -11,8 +11,8 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::dead_letters::DeadLetters;
-use super::feedback::{FeedbackLoop, OutputLoopGuard};
 use super::influx_points::InfluxPoints;
+use super::loop_detection::{FeedbackLoop, OutputLoopGuard};
 use super::rendering::{MessageRenderer, test_frame};
 use super::status::PushStatus;
 use super::target_options::PushTarget;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::feedback::OutputLoopGuard;
 use super::influx_points::InfluxPoints;
 use super::line_protocol::LineRenderer;
+use super::loop_detection::OutputLoopGuard;
 use super::mqtt::payload::encode_payload;
 use super::placeholders::Placeholder;
 use super::target_format::PushFormat;

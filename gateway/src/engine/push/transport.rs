@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::dead_letters::DeadLetters;
 use super::endpoint::PushEndpoint;
-use super::feedback::LoopTrace;
+use super::loop_detection::LoopTrace;
 use super::pacer::Pacer;
 use crate::store::Statement;
 

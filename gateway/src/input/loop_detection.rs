@@ -9,7 +9,7 @@ use super::sources::spec::InputSource;
 use super::spec::ActiveInput;
 use crate::base::raw_message::RawMessage;
 use crate::cumulocity::mixed_batch::ParsedObject;
-use crate::engine::push::feedback::InputRef;
+use crate::engine::push::loop_detection::InputRef;
 use crate::plugin::StatefulOutcome;
 
 /// Call this before the objects are stored. `objects` has those of all `decoded` messages, in order, with their devices.

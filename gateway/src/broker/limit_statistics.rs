@@ -51,7 +51,7 @@ impl SharedLimit {
                  sessions with `tidegate mqtt remove-session`, or raise mqtt.memory_bytes"
             }
             Self::MessageMemory => {
-                "messages for slow clients were dropped; `tidegate mqtt clients` shows their queues, or raise \
+                "messages for slow clients were dropped; find those clients with `tidegate mqtt clients`, or raise \
                  mqtt.memory_bytes"
             }
             Self::QueueDisk => {
