@@ -234,7 +234,8 @@ async fn a_retained_message_that_does_not_fit_the_store_blocks_no_other() {
     broker.gateway.signal("TERM");
     let is_reported = |line: &str| line.contains("retained MQTT messages could not be stored") && line.contains("big");
     eventually("the loss is logged", async || broker.gateway.stderr().lines().any(is_reported).then_some(())).await;
-    broker.restart().await;
+    broker.gateway.wait_for_exit().await;
+    broker.start_process().await;
     assert_eq!(broker.retained("#").await, ["a x", "later y", "z x"]);
 }
 

@@ -91,7 +91,8 @@ impl InputNotices {
         if let Some((time, setting)) = expired {
             let text = format!(
                 "a message has the time {time}, which is older than {setting}, so its values are delivered but not \
-                 kept; correct the device's clock or the decoder's time setting, or raise {setting}"
+                 kept; correct the device's clock, remove the decoder's time setting to use the time of arrival, or \
+                 raise {setting}"
             );
             self.report("expired time", &text, now_ms);
         }

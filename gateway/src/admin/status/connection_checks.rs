@@ -78,7 +78,7 @@ impl<'a> RecentRefusals<'a> {
         let problems = problems.map(|refusal| ("refused", self.describe(refusal))).collect();
         let summary = self.refusals.first().map(|latest| match self.refusals.len() - 1 {
             0 => self.describe(latest),
-            more => format!("{}; and {}", self.describe(latest), pluralize(more, "other client")),
+            more => format!("{}; `--json` lists {}", self.describe(latest), pluralize(more, "other client")),
         });
         (summary.unwrap_or_default(), problems)
     }

@@ -135,8 +135,11 @@ pub(crate) async fn run(InputArgs { gateway, json, command }: InputArgs) -> anyh
             let response: Value = request(&client, Method::POST, &input.path("/release"), None).await?;
             let line = format!("held messages: {} decoded, {} still held", response["decoded"], response["held"]);
             if !json && response["held"] != 0 {
-                let command = format!("tidegate input update {} --decoder PLUGIN", input.name);
-                eprint(&format!("an input keeps its decoder's version; to use a newer upload, run `{command}`"));
+                let name = &input.name;
+                eprint(&format!(
+                    "to delete messages that are damaged, run `tidegate input discard {name}`; to use a newer upload \
+                     of the decoder, run `tidegate input update {name} --decoder PLUGIN`"
+                ));
             }
             print(&[if json { response.to_string() } else { line }])
         }
