@@ -110,7 +110,7 @@ pub(crate) async fn delete(
     let statements = user_table(&app, tenant).remove(&name).await?;
     app.writer.delete_rows(statements).await?;
     app.auth.remove_user(tenant, &name);
-    app.broker.refresh_user(tenant, &name);
+    app.broker.remove_user(tenant, &name).await;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 

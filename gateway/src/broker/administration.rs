@@ -229,7 +229,18 @@ impl Broker {
         Ok(())
     }
 
-    /// Applies a change of a user's roles or password, or its removal, to its sessions.
+    /// Removes the sessions of a user that has been deleted.
+    ///
+    /// Deleting the user has also deleted their rows, but a concurrent commit of the broker may have written one again.
+    /// This waits until that is undone, so that a new user with the same name cannot inherit it after a crash.
+    pub async fn remove_user(&self, tenant: &Tenant, user: &str) {
+        self.refresh_user(tenant, user);
+        let flushed = self.state.lock().writes.flush(None);
+        // The writer logs a failure, and the broker repeats the deletion.
+        let _ = flushed.await;
+    }
+
+    /// Applies a change of a user's roles or password to its sessions.
     pub fn refresh_user(&self, tenant: &Tenant, user: &str) {
         self.state.lock().refresh_user(tenant, user, self.now_ms());
     }
