@@ -23,6 +23,8 @@ const SMALL_PROFILE: &str = "[limits]\nprofile = 'small'\n";
 const MEGABYTE: usize = 1_000_000;
 /// How far a load may raise the peak. The 50 connections would take at least 50 MB without the budgets.
 const MAX_GROWTH_KIB: u64 = 36 << 10;
+/// What a connection may hold outside the budgets. Only `limits.connections`, which is 512, limits the sum of that.
+const FREE_BUFFER_KIB: u64 = 80;
 const QUOTA_EXCEEDED: u8 = 0x97;
 
 fn connection_count() -> usize {
@@ -96,7 +98,8 @@ impl LoadTest {
         let (count, idle, peak) = (connection_count(), self.idle_kib, self.gateway.peak_rss_kib());
         let report = format!("{load}, {count} connections: idle {} MiB, peak {} MiB\n", idle >> 10, peak >> 10);
         std::io::Write::write_all(&mut std::io::stderr(), report.as_bytes()).unwrap();
-        assert!(peak.saturating_sub(idle) < MAX_GROWTH_KIB, "{report}");
+        let further_connections = count.min(512) as u64 - 50;
+        assert!(peak.saturating_sub(idle) < MAX_GROWTH_KIB + further_connections * FREE_BUFFER_KIB, "{report}");
     }
 
     /// Waits until a `connections` problem in the status contains these texts.
