@@ -53,7 +53,7 @@ async fn a_near_miss_is_shown_until_a_message_matches() {
 
 #[tokio::test]
 async fn a_reading_that_is_older_than_the_retention_time_is_reported() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::builder().default_retention().start().await;
     create_input(&gateway, "plugs", &json_with("tele/+", &json!({"device": "{1}", "time": "/at"}))).await;
     let mut client = connect(&gateway, "plug").await;
     let days_ago = |days: i64| json!({"t": 1, "at": jiff::Timestamp::now().as_second() - days * 86_400}).to_string();
