@@ -17,7 +17,9 @@ use tokio::net::TcpSocket;
 use tokio::task::JoinSet;
 
 use super::*;
-use crate::harness::{AsyncStream, Mqtt5Client, Mqtt5Login, leb128, open_upgrade, publication, with_timeout};
+use crate::harness::{
+    ADMIN_AUTH_HEADER, AsyncStream, Mqtt5Client, Mqtt5Login, leb128, open_upgrade, publication, with_timeout,
+};
 
 const SMALL_PROFILE: &str = "[limits]\nprofile = 'small'\n";
 const MEGABYTE: usize = 1_000_000;
@@ -322,6 +324,17 @@ async fn unfinished_request_heads() {
     test.send_load(head.into(), |_| tcp(addr)).await;
     test.assert_offender("(not logged in)", "limits.unsent_bytes").await;
     test.assert_bounded("unfinished request heads");
+}
+
+#[tokio::test]
+async fn unfinished_request_bodies() {
+    let mut test = LoadTest::start(SMALL_PROFILE).await;
+    let addr = test.gateway.addr;
+    let head =
+        format!("POST /event/events HTTP/1.1\r\nHost: x\r\n{ADMIN_AUTH_HEADER}Content-Length: {MEGABYTE}\r\n\r\n");
+    test.send_load([head.into_bytes(), vec![b' '; MEGABYTE - 1]].concat(), |_| tcp(addr)).await;
+    test.assert_others_work().await;
+    test.assert_bounded("unfinished request bodies");
 }
 
 #[tokio::test]

@@ -148,13 +148,18 @@ async fn read_within_limits(
     let declared_bytes = check_content_length(headers, limit)?;
     let read = async {
         let mut body = body;
-        let mut buffer = BytesMut::with_capacity(declared_bytes.unwrap_or_default().min(SMALL_BODY_BYTES));
+        let mut buffer = BytesMut::new();
         let mut reservation = BodyReservation::default();
+        // A body that is declared as large waits for the budget at its first data. If it read its free part first, each
+        // waiting connection would hold that part, and its read buffer would have grown too.
+        let initial_bytes = declared_bytes.unwrap_or_default().min(SMALL_BODY_BYTES + 1);
         while let Some(data) = next_data(&mut body).await? {
             if buffer.len() + data.len() > limit.bytes {
                 return Err(too_large(limit));
             }
-            app.body_budget.reserve(&mut reservation, buffer.len() + data.len()).await?;
+            let needed_bytes = initial_bytes.max(buffer.len() + data.len());
+            app.body_budget.reserve(&mut reservation, needed_bytes).await?;
+            buffer.reserve(needed_bytes - buffer.len());
             buffer.extend_from_slice(&data);
         }
         Ok((buffer.freeze(), reservation))
