@@ -198,6 +198,8 @@ impl BrokerState {
             }
             if !exists {
                 self.discard_session(id, now_ms);
+                // A connected session lasts until its connection has closed, and its row must not come back meanwhile.
+                self.writes.dirty.deleted_sessions.push(id);
             }
         }
     }
