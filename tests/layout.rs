@@ -1,29 +1,33 @@
-//! The layering of the source: each folder of `gateway/src` uses only itself and earlier folders, no protocol family
-//! uses another, and modules have no import cycles.
+//! The layering of the source: each folder of `gateway/src` uses only itself and earlier folders, only `admin` and
+//! `cli` use a protocol family, and modules have no import cycles.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
 /// See `gateway/ARCHITECTURE.md`.
-const FOLDERS: [&str; 14] = [
+const FOLDERS: [&str; 16] = [
     "base",
     "store",
     "access",
     "plugin",
     "engine",
+    "output",
     "http",
     "mqtt",
     "broker",
+    "core",
+    "input",
     "cumulocity",
     "dsh",
     "ngsi",
-    "input",
     "admin",
     "cli",
 ];
 /// Each protocol family must work without the others.
 const PROTOCOL_FAMILIES: [&str; 3] = ["cumulocity", "dsh", "ngsi"];
+/// These folders must work without any protocol family. A family contributes a source or a destination through a trait.
+const PROTOCOL_NEUTRAL: [&str; 4] = ["output", "broker", "core", "input"];
 /// Keeps the top level small enough to read at a glance.
 const MAX_TOP_LEVEL_ENTRIES: usize = 18;
 
@@ -130,6 +134,17 @@ fn no_protocol_family_uses_another() {
     for (module, text) in all.iter().filter(|(module, _)| PROTOCOL_FAMILIES.contains(&&*module[0])) {
         for name in used_folders(module, text, &all) {
             assert!(name == module[0] || !PROTOCOL_FAMILIES.contains(&&*name), "{} uses {name}", module.join("::"));
+        }
+    }
+}
+
+#[test]
+fn inputs_outputs_broker_and_core_use_no_protocol_family() {
+    let mut all = BTreeMap::new();
+    collect_modules(&source(), &[], &mut all);
+    for (module, text) in all.iter().filter(|(module, _)| PROTOCOL_NEUTRAL.contains(&&*module[0])) {
+        for name in used_folders(module, text, &all) {
+            assert!(!PROTOCOL_FAMILIES.contains(&&*name), "{} uses {name}", module.join("::"));
         }
     }
 }

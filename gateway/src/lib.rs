@@ -3,19 +3,21 @@
 //!
 //! Each module depends only on those listed before it, which a test enforces:
 //!
-//! - [`base`]: messages and frames, JSON, time, settings, logs and metrics, outgoing connections.
+//! - [`base`]: messages, frames and readings, JSON, time, settings, logs and metrics, outgoing connections.
 //! - [`store`]: the SQLite database.
 //! - [`access`]: tenants, users, roles and tokens.
 //! - [`plugin`]: the WebAssembly sandbox.
 //! - [`engine`]: the message path. [`engine::pipeline`] leads to the disk, and [`engine::delivery`] from there to the
 //!   consumers.
+//! - [`output`]: sends messages to HTTP endpoints, MQTT brokers and the destinations that protocol families contribute.
 //! - [`http`]: HTTP listeners, and code shared by all handlers.
 //! - [`mqtt`]: the MQTT server, shared by all protocol families.
 //! - [`broker`]: the MQTT broker for ordinary topics.
+//! - [`core`](mod@crate::core): the application state, devices, their data, and subscriptions.
+//! - `input`: stores raw messages from devices, and decodes them.
 //! - [`cumulocity`]: the Cumulocity protocol family: ingest APIs and Notifications 2.0.
 //! - [`dsh`]: the Data Services Hub protocol family: streams and the Messaging API.
 //! - [`ngsi`]: the NGSI-LD protocol family: entities, queries and subscriptions.
-//! - `input`: stores raw messages from devices, and decodes them.
 //! - [`admin`]: the `/tidegate/v1` API, health, metrics and background jobs.
 //! - [`cli`]: the commands. `serve` assembles the gateway.
 //!
@@ -26,6 +28,7 @@ pub mod admin;
 pub mod base;
 pub mod broker;
 pub mod cli;
+pub mod core;
 pub mod cumulocity;
 pub mod dsh;
 pub mod engine;
@@ -33,5 +36,6 @@ pub mod http;
 mod input;
 pub mod mqtt;
 pub mod ngsi;
+pub mod output;
 pub mod plugin;
 pub mod store;

@@ -14,7 +14,7 @@ use nix::time::{ClockId, clock_gettime};
 use serde_json::Value;
 use tidegate::base::config::PluginEngine;
 use tidegate::base::message::{Action, Message, Tenant};
-use tidegate::cumulocity::api::Api;
+use tidegate::core::api::Api;
 use tidegate::plugin::compiler::Compiler;
 use tidegate::plugin::{
     BuiltInPlugin, Plugin, PluginFault, PluginId, PluginInstance, PluginLimits, PluginSource, Plugins, World,

@@ -12,7 +12,7 @@ use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE};
 
 use super::AdminStateExtractor;
 use crate::access::Role;
-use crate::cumulocity::error::ApiError;
+use crate::core::error::ApiError;
 use crate::http::caller::Caller;
 use crate::store;
 

@@ -11,15 +11,15 @@ use super::push_consumers::{attempt_response, find};
 use crate::admin::AdminStateExtractor;
 use crate::base::notification_frame::ParsedNotification;
 use crate::base::timestamps;
-use crate::cumulocity::error::ApiError;
-use crate::cumulocity::fields::parse_id;
-use crate::cumulocity::paging::PageRequest;
-use crate::cumulocity::request::render_json_page;
-use crate::cumulocity::response::read_response;
-use crate::engine::push::dead_letters::DeadLetter;
+use crate::core::error::ApiError;
+use crate::core::fields::parse_id;
+use crate::core::paging::PageRequest;
+use crate::core::paging::render_json_page;
+use crate::core::response::read_response;
 use crate::http::caller::Caller;
 use crate::http::json_response::ok;
 use crate::http::request::{PathParams, query};
+use crate::output::dead_letters::DeadLetter;
 
 /// GET: lists a page of dead letters, oldest first.
 pub(crate) async fn list(

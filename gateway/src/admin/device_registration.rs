@@ -26,12 +26,12 @@ use crate::access::{Role, Roles, check_user_name, generate_password, unusable_pa
 use crate::base::json::{InvalidInput, JsonFields};
 use crate::base::message::Tenant;
 use crate::base::{json, timestamps};
-use crate::cumulocity::error::ApiError;
-use crate::cumulocity::fields::scalar_text;
+use crate::core::error::ApiError;
+use crate::core::fields::scalar_text;
+use crate::core::paging::PageRequest;
+use crate::core::paging::render_json_page;
+use crate::core::response::{WriteResponse, read_response};
 use crate::cumulocity::mqtt::DeviceRegistrar;
-use crate::cumulocity::paging::PageRequest;
-use crate::cumulocity::request::render_json_page;
-use crate::cumulocity::response::{WriteResponse, read_response};
 use crate::http::caller::Caller;
 use crate::http::json_response::ok;
 use crate::http::request::{PathParams, encode_path_segment, json_limits, query, read_body};

@@ -10,10 +10,10 @@ use crate::base::clock::Clock;
 use crate::base::message::Tenant;
 use crate::base::timestamps;
 use crate::engine::backlog::{TopicKey, TopicStatistics};
-use crate::engine::push::PushConsumer;
-use crate::engine::push::dead_letters::DeadLetterTotals;
-use crate::engine::push::loop_detection::FeedbackLoop;
 use crate::ngsi::subscriptions::{CONSUMER, NgsiSubscription};
+use crate::output::PushConsumer;
+use crate::output::dead_letters::DeadLetterTotals;
+use crate::output::loop_detection::FeedbackLoop;
 
 /// A snapshot of the delivery state of external destinations.
 pub(super) struct EndpointHealth {

@@ -13,12 +13,12 @@ use sqlx::SqlitePool;
 use tokio::time::Instant;
 
 use crate::base::message::{Action, Tenant};
-use crate::cumulocity::App;
-use crate::cumulocity::alarms::handlers as alarms;
-use crate::cumulocity::error::ApiError;
-use crate::cumulocity::inventory::external_id::{ExternalId, find};
-use crate::cumulocity::inventory::handlers as inventory;
-use crate::cumulocity::inventory::managed_object::parse;
+use crate::core::App;
+use crate::core::alarms::raising;
+use crate::core::devices::external_id::{ExternalId, find};
+use crate::core::devices::managed_object::parse;
+use crate::core::devices::storage;
+use crate::core::error::ApiError;
 use crate::engine::backlog::{OnFull, QuotaExceeded, TopicKey, TopicPolicy};
 use crate::engine::pipeline::PipelineRequest;
 use crate::engine::writer::Change;
@@ -131,13 +131,13 @@ impl FullTopicMonitor {
         let topic = &refusal.topic;
         let caller = Caller::internal(&topic.tenant, &self.base_url);
         let source = self.find_or_create_gateway_object(&caller).await?;
-        alarms::raise_internal(&self.app, &caller, source, &alarm_type(topic), &refusal.to_string()).await
+        raising::raise_internal(&self.app, &caller, source, &alarm_type(topic), &refusal.to_string()).await
     }
 
     async fn clear(&self, topic: &TopicKey) -> Result<(), ApiError> {
         let caller = Caller::internal(&topic.tenant, &self.base_url);
         match find(&self.app.store, topic.tenant.as_str(), &external_id()).await? {
-            Some(source) => alarms::clear_internal(&self.app, &caller, source, &alarm_type(topic)).await,
+            Some(source) => raising::clear_internal(&self.app, &caller, source, &alarm_type(topic)).await,
             None => Ok(()),
         }
     }
@@ -152,8 +152,8 @@ impl FullTopicMonitor {
         let body = json!({"name": "Tidegate", "type": "tidegate_Gateway"}).to_string();
         let new_object = parse(body.as_bytes(), &caller.principal.user, &json_limits(&app.config))?;
         let object = new_object.into_stored(app.ids.allocate(1, &app.writer).await?, app.clock.now_ms());
-        let statements = vec![inventory::insert_statement(tenant, &object), id.bind_statement(tenant, object.id)];
-        let created = inventory::build_message(tenant, &object, Action::Create, inventory::render(&object, caller));
+        let statements = vec![storage::insert_statement(tenant, &object), id.bind_statement(tenant, object.id)];
+        let created = storage::build_message(tenant, &object, Action::Create, storage::render(&object, caller));
         let change = Change { statements, skip_full: true, ..Change::default() };
         app.pipeline
             .submit(tenant, PipelineRequest { messages: vec![created], change, ..PipelineRequest::default() })

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::{AdminState, AdminStateExtractor};
 use crate::access::{AuthError, IssuedToken, PasswordLogin, Principal, Role, SessionLogin};
-use crate::cumulocity::error::ApiError;
+use crate::core::error::ApiError;
 use crate::http::caller::{Caller, bearer_token};
 use crate::http::json_response::ok;
 use crate::http::problem::{Problem, ProblemKind};

@@ -19,7 +19,7 @@ use crate::access::{DEFAULT_TENANT, Role};
 use crate::base::config::FullStorePolicy;
 use crate::base::telemetry::escape_label;
 use crate::broker::TenantStatistics;
-use crate::cumulocity::error::ApiError;
+use crate::core::error::ApiError;
 use crate::dsh::kafka::{ConnectionState, KafkaStatus};
 use crate::engine::backlog::{ConsumerStatistics, OnFull, TopicKey, TopicStatistics};
 use crate::http::caller::Caller;

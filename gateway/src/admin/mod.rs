@@ -40,17 +40,17 @@ use axum::extract::State;
 use crate::base::locks::{KeyedLocks, KeyedSemaphore};
 use crate::base::message::Tenant;
 use crate::base::telemetry::MetricsExporter;
-use crate::cumulocity;
-use crate::cumulocity::error::ApiError;
+use crate::core::App;
+use crate::core::error::ApiError;
 use crate::http::shared_state::{HandlerState, SharedState};
 use crate::input::Inputs;
 use crate::store::DataLoss;
 use crate::{dsh, ngsi};
 
-/// Shared state of the admin handlers. Dereferences to the Cumulocity state.
+/// Shared state of the admin handlers. Dereferences to [`App`].
 pub struct AdminState {
-    /// The Cumulocity APIs and the shared core.
-    pub cumulocity: Arc<cumulocity::App>,
+    /// Devices, their data and subscriptions.
+    pub core: Arc<App>,
     /// Streams and the Messaging API.
     pub dsh: Arc<dsh::DshState>,
     /// The NGSI-LD API.
@@ -80,10 +80,10 @@ pub struct AdminState {
 pub(crate) type AdminStateExtractor = State<Arc<AdminState>>;
 
 impl Deref for AdminState {
-    type Target = cumulocity::App;
+    type Target = App;
 
-    fn deref(&self) -> &cumulocity::App {
-        &self.cumulocity
+    fn deref(&self) -> &App {
+        &self.core
     }
 }
 
@@ -91,6 +91,6 @@ impl HandlerState for Arc<AdminState> {
     type Error = ApiError;
 
     fn shared(&self) -> &SharedState {
-        &self.cumulocity.shared
+        &self.core.shared
     }
 }

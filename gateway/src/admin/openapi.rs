@@ -41,10 +41,7 @@ mod tests {
     use crate::admin::routes::families;
     use crate::base::json;
     use crate::base::json::{JsonFields, JsonLimits};
-    use crate::cumulocity::alarms::alarm;
-    use crate::cumulocity::events::event;
-    use crate::cumulocity::measurements::measurement;
-    use crate::cumulocity::operations::operation;
+    use crate::cumulocity::{alarms, events, measurements, operations};
     use crate::mqtt::websocket;
 
     #[tokio::test]
@@ -108,10 +105,10 @@ mod tests {
     fn documented_query_parameters_match_the_filters() {
         let document = parse_document();
         for (path, implemented) in [
-            ("/measurement/measurements", measurement::PARAMETERS),
-            ("/event/events", event::PARAMETERS),
-            ("/alarm/alarms", alarm::PARAMETERS),
-            ("/devicecontrol/operations", operation::PARAMETERS),
+            ("/measurement/measurements", measurements::parameters::PARAMETERS),
+            ("/event/events", events::parameters::PARAMETERS),
+            ("/alarm/alarms", alarms::parameters::PARAMETERS),
+            ("/devicecontrol/operations", operations::parameters::PARAMETERS),
         ] {
             let item = &document["paths"][path];
             assert_eq!(query_parameters(&document, &item["delete"]), implemented, "{path}");
@@ -120,8 +117,14 @@ mod tests {
             let csv_parameters: &[&str] = if path == "/measurement/measurements" { &["format", "after"] } else { &[] };
             assert_eq!(list_parameters, [implemented, csv_parameters, &page_parameters].concat(), "{path}");
         }
-        assert_eq!(query_parameters(&document, &document["paths"]["/alarm/alarms"]["put"]), alarm::PARAMETERS);
-        assert_eq!(query_parameters(&document, &document["paths"]["/alarm/alarms/count"]["get"]), alarm::PARAMETERS);
+        assert_eq!(
+            query_parameters(&document, &document["paths"]["/alarm/alarms"]["put"]),
+            alarms::parameters::PARAMETERS
+        );
+        assert_eq!(
+            query_parameters(&document, &document["paths"]["/alarm/alarms/count"]["get"]),
+            alarms::parameters::PARAMETERS
+        );
     }
 
     /// Checks for duplicate field names, which an ordinary parser would silently drop.

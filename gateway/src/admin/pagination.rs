@@ -1,7 +1,7 @@
 //! Pagination of in-memory lists.
 
 use crate::base::json::InvalidInput;
-use crate::cumulocity::paging::PageRequest;
+use crate::core::paging::PageRequest;
 
 const DEFAULT_LIMIT: u32 = 100;
 const MAX_LIMIT: u32 = 1_000;

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use crate::base::clock::Clock;
 use crate::base::config;
 use crate::base::timestamps::DAY_MS;
-use crate::cumulocity::device_data::table_mapping::id_list;
+use crate::core::device_data::table_mapping::id_list;
 use crate::engine::writer::{BackgroundJobError, WriteError, Writer};
 use crate::store::{Statement, Value};
 

@@ -15,7 +15,7 @@ use super::{
     messaging_management as messaging, metrics, mqtt_broker, openapi, overview, push_consumers as push, status,
     tenants, topics, users, webhooks,
 };
-use crate::cumulocity::error::ApiError;
+use crate::core::error::ApiError;
 use crate::http::routes::{HttpRoute, route};
 use crate::http::shared_state::HandlerState;
 use crate::http::{cors, routes};
@@ -52,7 +52,7 @@ pub(super) fn families() -> [RouteFamily; 4] {
     [
         RouteFamily::new(stateful_routes(), stateless_routes(), Arc::clone),
         RouteFamily::new(cumulocity::routes::stateful_routes(), cumulocity::routes::stateless_routes(), |app| {
-            app.cumulocity.clone()
+            app.core.clone()
         }),
         RouteFamily::new(dsh::routes::stateful_routes(), dsh::routes::stateless_routes(), |app| app.dsh.clone()),
         RouteFamily::new(ngsi::routes::stateful_routes(), std::iter::empty(), |app| app.ngsi.clone()),

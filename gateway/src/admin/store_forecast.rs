@@ -9,7 +9,7 @@ use std::time::Duration;
 use sqlx::SqlitePool;
 
 use crate::base::config::{Config, FullStorePolicy};
-use crate::cumulocity::App;
+use crate::core::App;
 use crate::engine::writer::BackgroundJobError;
 use crate::store::{DatabaseSize, Statement, Value};
 

@@ -18,12 +18,12 @@ use crate::admin::{AdminState, AdminStateExtractor};
 use crate::base::json::{InvalidInput, JsonField, JsonFields};
 use crate::base::message::Tenant;
 use crate::base::{config, json, timestamps};
-use crate::cumulocity::device_data::list_parameters::reject_unknown_parameters;
-use crate::cumulocity::error::ApiError;
-use crate::cumulocity::notifications::subscription::check_name;
-use crate::cumulocity::paging::PageRequest;
-use crate::cumulocity::request::render_json_page;
-use crate::cumulocity::response::read_response;
+use crate::core::error::ApiError;
+use crate::core::paging::PageRequest;
+use crate::core::paging::render_json_page;
+use crate::core::parameters::reject_unknown_parameters;
+use crate::core::response::read_response;
+use crate::core::subscriptions::subscription::check_name;
 use crate::engine::backlog::{
     ConsumerStatistics, HeldStatistics, OnFull, TopicKey, TopicPolicy, TopicSettings, TopicStatistics,
 };

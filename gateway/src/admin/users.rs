@@ -14,10 +14,10 @@ use crate::access::{AuthError, Principal, Role, Roles};
 use crate::admin::{AdminState, AdminStateExtractor};
 use crate::base::json::{self, InvalidInput, JsonFields};
 use crate::base::message::Tenant;
-use crate::cumulocity::error::ApiError;
-use crate::cumulocity::paging::PageRequest;
-use crate::cumulocity::request::render_json_page;
-use crate::cumulocity::response::{WriteResponse, read_response};
+use crate::core::error::ApiError;
+use crate::core::paging::render_json_page;
+use crate::core::paging::{MAX_PAGE_SIZE, PageRequest};
+use crate::core::response::{WriteResponse, read_response};
 use crate::http::caller::{Caller, client_connection, require_password_login};
 use crate::http::request::{PathParams, encode_path_segment, json_limits, parameter, query, read_body};
 use crate::store::Statement;
@@ -195,7 +195,7 @@ async fn change_password(
 /// GET `/user/roles`: lists the roles that the caller's tenant can grant, on a single page.
 pub(crate) async fn list_roles(caller: Caller, uri: Uri, headers: HeaderMap) -> Result<Response, ApiError> {
     let query = query(&uri);
-    let page = PageRequest { size: crate::cumulocity::paging::MAX_PAGE_SIZE, ..PageRequest::parse(&query)? };
+    let page = PageRequest { size: MAX_PAGE_SIZE, ..PageRequest::parse(&query)? };
     let roles = Roles::all_for_tenant(&caller.principal.tenant);
     let roles: Vec<_> = roles.iter().map(|role| render_role(&caller, role)).collect();
     let total = roles.len() as u64;

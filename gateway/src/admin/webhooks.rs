@@ -13,7 +13,7 @@ use crate::access::{AuthError, LoginTokens};
 use crate::base::json::InvalidInput;
 use crate::base::message::Tenant;
 use crate::base::raw_message::{RawMessage, RawProperty};
-use crate::cumulocity::error::ApiError;
+use crate::core::error::ApiError;
 use crate::http::caller::client_connection;
 use crate::http::problem::{Problem, ProblemKind};
 use crate::http::request::{BodyLimit, PathParams, parameter, query, read_bytes};

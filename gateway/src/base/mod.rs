@@ -1,6 +1,7 @@
 //! Foundations for all other modules: messages and frames, JSON, time, configuration, logs and metrics, TLS and
 //! outgoing connections.
 
+pub(crate) mod backoff;
 pub mod client_certificates;
 pub mod clock;
 pub mod common_name;
@@ -20,6 +21,7 @@ pub mod outgoing_connections;
 mod pem;
 pub(crate) mod random;
 pub mod raw_message;
+pub mod reading;
 pub(crate) mod supervisor;
 pub mod telemetry;
 pub(crate) mod text;

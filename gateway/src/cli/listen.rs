@@ -12,11 +12,12 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::client::consumer::{Consumer, ConsumerSpec, Notification, stop_token, unless_stopped};
-use super::client::retry::{ClientBackoff, ConnectError, MAX_BACKOFF};
+use super::client::retry::{ConnectError, MAX_BACKOFF, RECONNECT_BACKOFF, next_delay};
 use super::client::{ClientArgs, GatewayClient};
+use super::output::{eprint, escape_line};
+use crate::base::backoff::ExponentialBackoff;
 use crate::base::random::random;
-use crate::cli::output::{eprint, escape_line};
-use crate::cumulocity::fields::parse_id;
+use crate::core::fields::parse_id;
 use crate::http::request::encode_path_segment;
 
 /// How many subscriptions to fetch when checking whether any of them feeds the topic.
@@ -84,7 +85,7 @@ pub(crate) async fn run(args: ListenArgs) -> anyhow::Result<()> {
     // The client id is random; otherwise two processes would keep taking the consumer over from each other. It is
     // stable within this process, so that a reconnect replaces the old connection.
     let mqtt_client_id = args.mqtt.then(|| format!("tidegate{:08x}", u32::from_be_bytes(random())));
-    let (backoff, last_notice) = (ClientBackoff::default(), String::new());
+    let (backoff, last_notice) = (RECONNECT_BACKOFF, String::new());
     let mut listener = TopicListener {
         client,
         args,
@@ -112,7 +113,7 @@ struct TopicListener {
     /// Messages printed and acknowledged.
     printed_count: u64,
     /// Reset whenever a message arrives.
-    backoff: ClientBackoff,
+    backoff: ExponentialBackoff,
     /// The last message written to standard error.
     last_notice: String,
 }
@@ -138,9 +139,9 @@ impl TopicListener {
                 Err(ConnectError::Transient(reason)) => self.notify(format!("{reason}; trying again")),
             }
             if started_at.elapsed() > MAX_BACKOFF {
-                self.backoff = ClientBackoff::default();
+                self.backoff.reset();
             }
-            if unless_stopped(&self.stop, sleep(self.backoff.next_delay())).await.is_none() {
+            if unless_stopped(&self.stop, sleep(next_delay(&mut self.backoff))).await.is_none() {
                 return Ok(());
             }
         }
@@ -247,7 +248,7 @@ impl TopicListener {
         while self.args.count != Some(self.printed_count) {
             let Some(notification) = unless_stopped(&stop, consumer.next()).await else { return Ok(()) };
             let notification = notification?;
-            self.backoff = ClientBackoff::default();
+            self.backoff.reset();
             if !self.print(&notification)? {
                 return Ok(());
             }

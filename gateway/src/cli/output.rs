@@ -10,7 +10,7 @@ use serde::de::IgnoredAny;
 use serde_json::Value;
 
 use crate::base::telemetry::escape_controls;
-use crate::cumulocity::fields::parse_id;
+use crate::core::fields::parse_id;
 
 /// The reader of standard output has exited, as in `… | head -1`. The command then ends silently.
 #[derive(Debug, thiserror::Error)]

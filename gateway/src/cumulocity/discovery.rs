@@ -6,9 +6,9 @@ use axum::response::Response;
 use hyper::{HeaderMap, Uri};
 use serde_json::{Map, Value, json};
 
-use super::error::ApiError;
-use super::response::read_response;
-use crate::cumulocity::AppState;
+use crate::core::AppState;
+use crate::core::error::ApiError;
+use crate::core::response::read_response;
 use crate::http::caller::{BaseUrl, Caller};
 
 /// The root resource of one API: its path, its collection and its named queries.

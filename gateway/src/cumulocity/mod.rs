@@ -1,104 +1,15 @@
-//! Cumulocity: the ingest APIs with their operational store, and Notifications 2.0 with its subscriptions and
-//! consumers.
+//! Cumulocity's APIs as a view of [`crate::core`]: REST, Notifications 2.0, MQTT with SmartREST, and the uplink.
 
 pub mod alarms;
-pub mod api;
 pub mod binaries;
 pub mod device_data;
 pub(crate) mod discovery;
-pub mod error;
 pub mod events;
-pub mod fields;
 pub mod inventory;
 pub mod measurements;
-pub(crate) mod mixed_batch;
 pub mod mqtt;
 pub mod notifications;
 pub mod operations;
-pub(crate) mod ownership;
-pub mod paging;
-pub mod processing_mode;
 pub(crate) mod request;
-pub(crate) mod response;
 pub(crate) mod routes;
 pub(crate) mod uplink;
-
-use std::ops::Deref;
-use std::sync::Arc;
-
-use axum::extract::State;
-use tokio::sync::broadcast;
-
-use self::binaries::blob_store::BlobStore;
-use self::error::ApiError;
-use self::inventory::availability::AvailabilityMonitor;
-use self::inventory::external_id::ExternalId;
-use self::inventory::hierarchy::InventoryIndex;
-use self::notifications::subscription::Subscription;
-use self::notifications::subscription_index::SubscriptionIndex;
-use crate::access::ConsumerTokens;
-use crate::base::json::TreeBudget;
-use crate::base::locks::KeyedLocks;
-use crate::base::message::Tenant;
-use crate::broker::Broker;
-use crate::engine::routing_table::SubscriptionRoute;
-use crate::http::shared_state::{HandlerState, SharedState};
-
-/// The state of the Cumulocity APIs. It dereferences to [`SharedState`].
-pub struct App {
-    /// The state that all protocol families share.
-    pub shared: Arc<SharedState>,
-    /// The MQTT broker, which shares the connections of users.
-    pub broker: Arc<Broker>,
-    /// The in-memory index of managed objects.
-    pub inventory: Arc<InventoryIndex>,
-    /// The availability of monitored devices.
-    pub availability: AvailabilityMonitor,
-    /// Locks on objects that are being changed. A device's lock also protects its alarms.
-    pub object_locks: KeyedLocks<u64>,
-    /// Locks on external ids that are being bound or unbound. Take them after the object locks.
-    pub external_id_locks: KeyedLocks<(Tenant, ExternalId)>,
-    /// The contents of files.
-    pub binaries: Arc<BlobStore>,
-    /// Finds the subscriptions that match a message.
-    pub subscription_index: Arc<SubscriptionIndex>,
-    /// Announces devices that have a new operation.
-    pub new_operations: broadcast::Sender<u64>,
-    /// Limits the document trees that requests build.
-    pub json_trees: TreeBudget,
-    /// Issues and verifies consumer tokens.
-    pub tokens: ConsumerTokens,
-}
-
-impl App {
-    /// Activates a subscription. The engine gets its route before any message can match it.
-    pub(crate) fn activate_subscription(&self, subscription: Subscription, route: SubscriptionRoute) {
-        let tenant = route.topic.tenant.clone();
-        self.routes.insert(route);
-        self.subscription_index.insert(&tenant, subscription);
-    }
-
-    /// Deactivates a subscription, if it is active.
-    pub(crate) fn deactivate_subscription(&self, tenant: &Tenant, id: u64) {
-        self.subscription_index.remove(tenant, id);
-        self.routes.remove(tenant, id);
-    }
-}
-
-pub(crate) type AppState = State<Arc<App>>;
-
-impl Deref for App {
-    type Target = SharedState;
-
-    fn deref(&self) -> &SharedState {
-        &self.shared
-    }
-}
-
-impl HandlerState for Arc<App> {
-    type Error = ApiError;
-
-    fn shared(&self) -> &SharedState {
-        &self.shared
-    }
-}

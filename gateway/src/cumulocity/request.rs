@@ -7,15 +7,13 @@ use hyper::HeaderMap;
 use hyper::header::{HeaderName, HeaderValue};
 use hyper::http::Extensions;
 use hyper::http::request::Parts;
-use serde_json::Value;
 
-use super::error::ApiError;
-use super::fields::{missing_fields_error, parse_id};
-use super::paging::{PageEnvelope, PageRequest, QueryParameters};
-use super::processing_mode::{ProcessingMode, ProcessingOptions};
 use crate::base::json;
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
-use crate::cumulocity::App;
+use crate::core::App;
+use crate::core::error::ApiError;
+use crate::core::fields::{missing_fields_error, parse_id};
+use crate::core::processing_mode::{ProcessingMode, ProcessingOptions};
 use crate::http::problem::Problem;
 
 /// The id in the third path segment, as in `/inventory/managedObjects/1`. `None` if it is not a valid id.
@@ -38,22 +36,6 @@ pub(crate) fn check_single_object_size(app: &App, body: &[u8]) -> Result<(), Api
         );
     }
     Ok(())
-}
-
-/// Renders a page of JSON elements from a collection of `total` elements.
-pub(crate) fn render_json_page(
-    url: &str,
-    query: &QueryParameters<'_>,
-    name: &str,
-    page: PageRequest,
-    elements: Vec<Value>,
-    total: u64,
-) -> Vec<u8> {
-    let has_more = page.offset() + (elements.len() as u64) < total;
-    let mut body = Vec::new();
-    let push = |element: Value, out: &mut Vec<u8>| out.extend_from_slice(element.to_string().as_bytes());
-    PageEnvelope { url, query, name, page, has_more, total: Some(total) }.render(elements, push, &mut body);
-    body
 }
 
 /// Parses up to `max_elements` objects of a collection. An error includes the index of the invalid object.

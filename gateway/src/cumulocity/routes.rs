@@ -4,25 +4,26 @@ use std::sync::Arc;
 
 use axum::routing::{get, post, put};
 
-use super::alarms::alarm::Alarm;
 use super::alarms::handlers as alarms;
 use super::binaries::{event_handlers as attachments, inventory_handlers as files};
-use super::device_data::{delete_handlers, get_handlers, ingest};
-use super::events::event::Event;
+use super::device_data::{delete_handlers, get_handlers, post_handlers};
+use super::discovery;
 use super::events::handlers as events;
-use super::inventory::relation::LinkKind;
 use super::inventory::{
     child_handlers as children, create_and_bulk_handlers as collection, external_id_handlers as identity,
     handlers as inventory,
 };
-use super::measurements::measurement::Measurement;
 use super::measurements::{series_handlers, supported_series};
 use super::notifications::{
     subscription_handlers as subscriptions, token_handlers as tokens, websocket_upgrade as consumer,
 };
 use super::operations::handlers as operations;
-use super::operations::operation::Operation;
-use super::{App, discovery};
+use crate::core::App;
+use crate::core::alarms::alarm::Alarm;
+use crate::core::devices::relation::LinkKind;
+use crate::core::events::event::Event;
+use crate::core::measurements::measurement::Measurement;
+use crate::core::operations::operation::Operation;
 use crate::http::router_bypass::FastRoute;
 use crate::http::routes::{HttpRoute, route};
 
@@ -131,8 +132,8 @@ fn subscription_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
 /// Fast paths for the most frequent of the [`stateless_routes`].
 pub(crate) fn fast_routes(app: &Arc<App>) -> [FastRoute; 2] {
     [
-        FastRoute::post("/measurement/measurements", ingest::create::<Measurement>, app.clone()),
-        FastRoute::post("/event/events", ingest::create::<Event>, app.clone()),
+        FastRoute::post("/measurement/measurements", post_handlers::create::<Measurement>, app.clone()),
+        FastRoute::post("/event/events", post_handlers::create::<Event>, app.clone()),
     ]
 }
 
@@ -144,7 +145,7 @@ pub(crate) fn stateless_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
             "/measurement/measurements",
             "GET, POST, DELETE",
             get(get_handlers::list::<Measurement>)
-                .post(ingest::create::<Measurement>)
+                .post(post_handlers::create::<Measurement>)
                 .delete(delete_handlers::delete_all::<Measurement>),
         ),
         route("/measurement/measurements/series", "GET", get(series_handlers::series)),
@@ -153,7 +154,9 @@ pub(crate) fn stateless_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
         route(
             "/event/events",
             "GET, POST, DELETE",
-            get(get_handlers::list::<Event>).post(ingest::create::<Event>).delete(delete_handlers::delete_all::<Event>),
+            get(get_handlers::list::<Event>)
+                .post(post_handlers::create::<Event>)
+                .delete(delete_handlers::delete_all::<Event>),
         ),
         route("/notification2", "GET", get(subscriptions::resource)),
         route("/notification2/token", "GET, POST", get(tokens::get).post(tokens::create)),

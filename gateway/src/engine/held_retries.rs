@@ -13,6 +13,7 @@ use super::backlog::{HeldRelease, Topic, TopicRegistry};
 use super::pipeline::Pipeline;
 use super::routing_table::RoutingTable;
 use super::writer::Writer;
+use crate::base::backoff::{ExponentialBackoff, equal_jitter};
 use crate::base::message::Tenant;
 use crate::base::random::random_fraction;
 use crate::base::supervisor::supervised;
@@ -105,13 +106,16 @@ impl HeldRetrier {
 }
 
 async fn retry(pipeline: Pipeline, tenant: Tenant, subscription: u64, max_backoff: Duration) {
-    let mut backoff = INITIAL_BACKOFF.min(max_backoff);
+    let mut backoff = ExponentialBackoff::new(INITIAL_BACKOFF, max_backoff);
     loop {
         // Add jitter, so that the subscriptions of one plugin do not all retry at once.
-        tokio::time::sleep(backoff.mul_f64(0.5 + random_fraction() / 2.0)).await;
+        tokio::time::sleep(equal_jitter(backoff.delay(), random_fraction())).await;
         let released = pipeline.release(&tenant, [subscription]).await;
         tracing::debug!(%tenant, subscription, ?released, "retried held messages");
-        let no_progress = released.passed + released.dropped == 0;
-        backoff = if no_progress { (2 * backoff).min(max_backoff) } else { INITIAL_BACKOFF.min(max_backoff) };
+        if released.passed + released.dropped == 0 {
+            backoff.grow();
+        } else {
+            backoff.reset();
+        }
     }
 }

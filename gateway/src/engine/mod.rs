@@ -1,7 +1,7 @@
 //! The engine: the path that every message takes, whichever protocol family it belongs to.
 //!
 //! ```text
-//! pipeline (select, filter, transform) ─▶ writer (one commit with the objects) ─▶ backlog ─▶ WebSocket or push
+//! pipeline (select, filter, transform) ─▶ writer (one commit with the objects) ─▶ backlog ─▶ WebSocket or output
 //! ```
 
 pub mod backlog;
@@ -16,7 +16,6 @@ pub mod object_ids;
 pub mod pipeline;
 pub mod plugin_registry;
 pub mod plugin_state;
-pub mod push;
 pub mod quarantine_storage;
 pub mod routing_table;
 pub mod stateful_calls;

@@ -8,9 +8,9 @@ use crate::access::{AuthError, ConsumerTokenError};
 use crate::base::json::{InvalidInput, TreeError};
 use crate::engine::consumer::JoinError;
 use crate::engine::plugin_registry::RegistryError;
-use crate::engine::push::CreatePushError;
 use crate::engine::subscription_plugin_loader::PluginLoadError;
 use crate::engine::writer::{AttachError, BackgroundJobError, WriteError};
+use crate::output::CreatePushError;
 use crate::plugin::{PluginError, PluginFault};
 use crate::store::{BackupError, StoreError};
 

@@ -18,10 +18,10 @@ use crate::engine::delivery::ConnectionEpochs;
 use crate::engine::object_ids::ObjectIds;
 use crate::engine::pipeline::Pipeline;
 use crate::engine::plugin_registry::PluginRegistry;
-use crate::engine::push::PushManager;
 use crate::engine::routing_table::RoutingTable;
 use crate::engine::writer::Writer;
 use crate::http::refused_logins::RefusedLogins;
+use crate::output::PushManager;
 use crate::plugin::Plugins;
 use crate::store::LongReads;
 

@@ -15,7 +15,8 @@ use super::queue::InputQueue;
 use super::retries::{PassScope, ReleaseOutcome, ReleasePass};
 use super::spec::ActiveInput;
 use super::worker::InputWorker;
-use crate::cumulocity::error::ApiError;
+use crate::base::backoff::ExponentialBackoff;
+use crate::core::error::ApiError;
 use crate::engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use crate::store::StoreError;
 
@@ -103,12 +104,12 @@ impl Input {
 
     /// Loads the decoder again for as long as it is unavailable. A busy machine may have been too slow to compile it.
     pub(super) async fn reload_unavailable_decoder(&self) {
-        let mut delay = INITIAL_RELOAD_DELAY;
+        let mut backoff = ExponentialBackoff::new(INITIAL_RELOAD_DELAY, MAX_RELOAD_DELAY);
         while self.active().decoder.is_unavailable() {
-            if self.deleted.run_until_cancelled(sleep(delay)).await.is_none() {
+            if self.deleted.run_until_cancelled(sleep(backoff.delay())).await.is_none() {
                 return;
             }
-            delay = MAX_RELOAD_DELAY.min(2 * delay);
+            backoff.grow();
             if self.active().decoder.is_unavailable() {
                 self.load_plugins().await;
                 self.worker.lock().await.on_changed(false);

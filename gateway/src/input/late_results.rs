@@ -8,10 +8,10 @@ use std::ops::Range;
 
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits, write_field};
 use crate::base::message::Tenant;
-use crate::cumulocity::App;
-use crate::cumulocity::error::ApiError;
-use crate::cumulocity::inventory::handlers as inventory;
-use crate::cumulocity::mixed_batch::ParsedObject;
+use crate::core::App;
+use crate::core::devices::storage;
+use crate::core::error::ApiError;
+use crate::core::mixed_batch::ParsedObject;
 use crate::http::request::json_limits;
 
 /// A decoded message that had been set aside.
@@ -48,7 +48,7 @@ impl DeviceUpdateTimes {
                         superseded.insert(index);
                     }
                     (id, ParsedObject::Update(patch)) => {
-                        let device = inventory::load(app, tenant, Some(*id)).await?;
+                        let device = storage::load(app, tenant, Some(*id)).await?;
                         let updated_ms = *self.0.entry(*id).or_insert(device.updated_ms);
                         if late.is_overtaken || updated_ms > late.failed_ms {
                             *patch = only_new_fields(patch, &device.body, &json_limits(&app.config))?;

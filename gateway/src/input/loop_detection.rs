@@ -1,5 +1,5 @@
 //! Reports what an input has made of messages that the gateway's own outputs have sent, so that loops can be detected;
-//! see [`crate::engine::push::feedback`].
+//! see [`crate::output::loop_detection`].
 
 use std::sync::Arc;
 
@@ -8,8 +8,8 @@ use super::queue::InputQueue;
 use super::sources::spec::InputSource;
 use super::spec::ActiveInput;
 use crate::base::raw_message::RawMessage;
-use crate::cumulocity::mixed_batch::ParsedObject;
-use crate::engine::push::loop_detection::InputRef;
+use crate::core::mixed_batch::ParsedObject;
+use crate::output::loop_detection::InputRef;
 use crate::plugin::StatefulOutcome;
 
 /// Call this before the objects are stored. `objects` has those of all `decoded` messages, in order, with their devices.

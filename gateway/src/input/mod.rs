@@ -1,4 +1,4 @@
-//! Inputs: store raw messages from devices, and decode them into Cumulocity objects.
+//! Inputs: store raw messages from devices, and decode them into measurements, events, alarms and device updates.
 //!
 //! ```text
 //! broker, webhook, other broker, stream ─▶ queue (one commit) ─▶ worker: decode, validate ─▶ pipeline (one commit)

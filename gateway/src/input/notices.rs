@@ -12,7 +12,7 @@ use crate::base::config::RetentionConfig;
 use crate::base::raw_message::RawMessage;
 use crate::base::text::shorten;
 use crate::base::timestamps::DAY_MS;
-use crate::cumulocity::mixed_batch::ParsedObject;
+use crate::core::mixed_batch::ParsedObject;
 use crate::plugin::{DecoderNotices, Notice, StatefulOutcome};
 
 /// At this limit, a new notice replaces the one that was reported longest ago.

@@ -21,7 +21,7 @@ use crate::base::locks::KeyedLocks;
 use crate::base::message::Tenant;
 use crate::base::supervisor::supervised;
 use crate::broker::DurableSubscriber;
-use crate::cumulocity::error::ApiError;
+use crate::core::error::ApiError;
 use crate::engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use crate::plugin::PluginId;
 use crate::store::{Statement, StoreError, Value};

@@ -11,6 +11,7 @@ use super::batch::BatchKind;
 use super::held::{HeldEntry, HoldCause};
 use super::late_results::DeviceUpdateTimes;
 use super::queue_state::QueueState;
+use crate::base::backoff::ExponentialBackoff;
 
 /// The delay before held messages are retried. It doubles after each pass that changes nothing.
 const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
@@ -84,8 +85,7 @@ impl ReleasePass {
 pub(super) struct RetrySchedule {
     /// `None` while nothing can be retried.
     due: Option<Instant>,
-    backoff: Duration,
-    max_backoff: Duration,
+    backoff: ExponentialBackoff,
     has_input_changed: bool,
     /// The revision of the inventory at the start of the last pass.
     inventory_revision: Option<u64>,
@@ -95,8 +95,7 @@ impl RetrySchedule {
     pub(super) fn new(max_backoff: Duration) -> Self {
         Self {
             due: Some(Instant::now()),
-            backoff: INITIAL_BACKOFF,
-            max_backoff,
+            backoff: ExponentialBackoff::new(INITIAL_BACKOFF, max_backoff),
             has_input_changed: false,
             inventory_revision: None,
         }
@@ -104,7 +103,7 @@ impl RetrySchedule {
 
     pub(super) fn on_input_changed(&mut self, now: Instant) {
         self.has_input_changed = true;
-        self.backoff = INITIAL_BACKOFF;
+        self.backoff.reset();
         self.due = Some(now);
     }
 
@@ -123,7 +122,7 @@ impl RetrySchedule {
             self.due.get_or_insert(now + INITIAL_BACKOFF);
         } else {
             self.due = None;
-            self.backoff = INITIAL_BACKOFF;
+            self.backoff.reset();
             self.has_input_changed = false;
         }
         self.due
@@ -143,15 +142,19 @@ impl RetrySchedule {
         let includes_faults = std::mem::take(&mut self.has_input_changed);
         let includes_unknown_devices = includes_faults || has_inventory_changed;
         if !includes_unknown_devices && state.held().len() == state.held().count_set_aside(state.sets_aside) {
-            self.due = Some(now + self.backoff);
+            self.due = Some(now + self.backoff.delay());
             return None;
         }
         Some(PassScope { includes_faults, includes_unknown_devices, ..PassScope::all(state) })
     }
 
     pub(super) fn finish_pass(&mut self, has_progressed: bool, now: Instant) {
-        self.backoff = if has_progressed { INITIAL_BACKOFF } else { self.max_backoff.min(2 * self.backoff) };
-        self.due = Some(now + self.backoff);
+        if has_progressed {
+            self.backoff.reset();
+        } else {
+            self.backoff.grow();
+        }
+        self.due = Some(now + self.backoff.delay());
     }
 }
 

@@ -3,8 +3,8 @@
 use std::hash::BuildHasher as _;
 
 use crate::base::fast_hash::FastHashMap;
+use crate::base::reading::for_each_value;
 use crate::base::text::shorten;
-use crate::cumulocity::measurements::series::for_each_point;
 use crate::plugin::{DecodedObject, Notice};
 
 /// The limit on tracked topics, and on tracked series. Mixed series repeat on every device of a kind, so the first
@@ -40,12 +40,12 @@ impl SharedSeries {
         }
         let mut notice = None;
         // The body has been validated, so it can be read.
-        let _ = for_each_point(&object.body, |point| {
-            let series_key = self.topics.hasher().hash_one((device, point.fragment, &point.series));
+        let _ = for_each_value(&object.body, |value| {
+            let series_key = self.topics.hasher().hash_one((device, value.name));
             let has_capacity = self.topics.len() < MAX_TRACKED;
             match self.topics.get(&series_key) {
                 Some(first) if first.key != topic_key && notice.is_none() => {
-                    let series = format!("{}.{}", point.fragment, point.series);
+                    let series = format!("{}.{}", value.name.fragment, value.name.series);
                     notice = Some(describe(&series, &object.external_id, [&first.shortened, topic]));
                 }
                 None if has_capacity => {

@@ -6,7 +6,7 @@
 use super::fair_share::Origin;
 use crate::base::config::Config;
 use crate::base::fast_hash::FastHashMap;
-use crate::cumulocity::inventory::object_shares::reserve_of;
+use crate::core::devices::object_shares::reserve_of;
 use crate::engine::plugin_state::StateUsage;
 
 /// A sender's share is this fraction of the free reserve. It is small because a restart resets the totals, and then

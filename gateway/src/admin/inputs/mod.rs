@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use crate::access::Role;
 use crate::admin::AdminState;
-use crate::cumulocity::error::ApiError;
+use crate::core::error::ApiError;
 use crate::http::caller::Caller;
 use crate::input::Input;
 

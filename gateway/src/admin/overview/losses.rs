@@ -14,8 +14,8 @@ use crate::base::message::Tenant;
 use crate::base::telemetry::{MESSAGES_DROPPED, REQUESTS_REFUSED, RefusalReason, objects_evicted, refusal_summaries};
 use crate::broker::TenantStatistics;
 use crate::engine::backlog::TopicStatistics;
-use crate::engine::push::PushConsumer;
 use crate::input::{Input, InputStatistics};
+use crate::output::PushConsumer;
 
 const MAX_LISTED_LOSSES: usize = 20;
 /// The only count that survives a restart.

@@ -32,7 +32,7 @@ use super::topics::{monitored_statistics, round_to_hundredths};
 use super::{AdminState, AdminStateExtractor, status};
 use crate::access::{Principal, Role};
 use crate::base::timestamps::format_ms;
-use crate::cumulocity::error::ApiError;
+use crate::core::error::ApiError;
 use crate::http::caller::Caller;
 use crate::http::json_response::ok;
 use crate::http::problem::Problem;

@@ -22,10 +22,10 @@ use crate::admin::{AdminState, AdminStateExtractor, topics};
 use crate::base::json::JsonFields;
 use crate::base::message::Message;
 use crate::base::notification_frame::{MAX_DELIVERY_HEADER_BYTES, encode_message};
-use crate::cumulocity::error::ApiError;
-use crate::cumulocity::fields::parse_id;
-use crate::cumulocity::notifications::subscription_handlers::not_found;
-use crate::cumulocity::notifications::subscription_index::source_ancestors;
+use crate::core::error::ApiError;
+use crate::core::fields::parse_id;
+use crate::core::subscriptions::errors::not_found;
+use crate::core::subscriptions::subscription_index::source_ancestors;
 use crate::engine::consumer::slot_of;
 use crate::engine::routing_table::SubscriptionRoute;
 use crate::engine::subscription_extension::OnFault;
@@ -102,7 +102,7 @@ pub(crate) async fn explain(
     let message = Arc::new(samples::parse_message(tenant, &sample, &limits)?);
     let request_body = sample_validation::request_body(&sample, &message);
     let refusal = match request_body {
-        Some(body) => sample_validation::validate_sample(&app.cumulocity, &caller, &message, body).await?,
+        Some(body) => sample_validation::validate_sample(&app.core, &caller, &message, body).await?,
         None => None,
     };
     let index = match_index(&app, &route, &message)?;

@@ -9,7 +9,7 @@ use super::samples::TrialOutcome;
 use crate::admin::AdminState;
 use crate::base::message::{Message, SourceId};
 use crate::base::raw_message::RawMessage;
-use crate::cumulocity::error::ApiError;
+use crate::core::error::ApiError;
 use crate::plugin::{
     PluginError, PluginFault, PluginInstance, StatefulEvent, TrialResult, TrialRunner, Verdict, World,
 };

@@ -13,7 +13,7 @@ use crate::admin::inputs::{INPUTS_PATH, find_input};
 use crate::admin::{AdminState, AdminStateExtractor};
 use crate::base::json::InvalidInput;
 use crate::base::telemetry::canaries_rolled_back;
-use crate::cumulocity::error::ApiError;
+use crate::core::error::ApiError;
 use crate::engine::canary::{StartCanaryRequest, check_shared_state};
 use crate::engine::subscription_extension::{CanaryRollback, CanarySpec, PluginRef};
 use crate::engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};

@@ -6,19 +6,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::json::{InvalidInput, JsonFields};
 use crate::base::message::{Action, Message};
-use crate::cumulocity::App;
-use crate::cumulocity::alarms::alarm::{self, Alarm};
-use crate::cumulocity::api::Api;
-use crate::cumulocity::device_data::ingest::Ingestible;
-use crate::cumulocity::device_data::object::parse_posted;
-use crate::cumulocity::device_data::object_api::ApiObject;
-use crate::cumulocity::error::ApiError;
-use crate::cumulocity::events::event::Event;
-use crate::cumulocity::inventory::handlers::check_new_object;
-use crate::cumulocity::inventory::managed_object;
-use crate::cumulocity::measurements::measurement::Measurement;
-use crate::cumulocity::operations::handlers::check_device;
-use crate::cumulocity::operations::operation;
+use crate::core::App;
+use crate::core::alarms::alarm;
+use crate::core::alarms::alarm::Alarm;
+use crate::core::api::Api;
+use crate::core::device_data::ingest::Ingestible;
+use crate::core::device_data::object_kind::DeviceObject;
+use crate::core::devices::creation::check_new_object;
+use crate::core::devices::managed_object;
+use crate::core::error::ApiError;
+use crate::core::events::event::Event;
+use crate::core::measurements::measurement::Measurement;
+use crate::core::operations::operation;
+use crate::core::operations::storage::check_device;
+use crate::cumulocity::device_data::posted_objects::parse_posted;
 use crate::http::caller::Caller;
 use crate::http::request::json_limits;
 
@@ -84,12 +85,12 @@ async fn validate(app: &App, caller: &Caller, api: Api, body: &[u8]) -> Result<(
 }
 
 /// Validates `body` and checks that its sources exist. `parse` validates one object and returns its source.
-fn validate_with_source<T: ApiObject>(
+fn validate_with_source<T: DeviceObject>(
     app: &App,
     caller: &Caller,
     body: &[u8],
     parse: impl Fn(&JsonFields<'_>) -> Result<u64, InvalidInput>,
 ) -> Result<(), ApiError> {
-    let sources = parse_posted(None, body, &json_limits(&app.config), &T::API.names, parse)?;
-    T::API.check_sources(app, &caller.principal, sources.as_slice().iter().copied())
+    let sources = parse_posted(None, body, &json_limits(&app.config), &T::KIND.names, parse)?;
+    T::KIND.check_sources(app, &caller.principal, sources.as_slice().iter().copied())
 }

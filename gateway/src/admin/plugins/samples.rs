@@ -17,11 +17,11 @@ use serde_json::value::RawValue;
 use crate::base::json;
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
 use crate::base::message::{Action, Message, Tenant};
-use crate::cumulocity::api::Api;
-use crate::cumulocity::device_data::message::{id_text, message_from_fields};
-use crate::cumulocity::device_data::object::raw_field;
-use crate::cumulocity::fields::parse_id;
-use crate::cumulocity::inventory::external_id_index::SERIAL_TYPE;
+use crate::core::api::Api;
+use crate::core::device_data::message::{id_text, message_from_fields};
+use crate::core::device_data::object::raw_field;
+use crate::core::devices::external_id_index::SERIAL_TYPE;
+use crate::core::fields::parse_id;
 use crate::plugin::{
     DecodedObject, LogLine, Notice, PluginError, PluginFault, ScriptPosition, StatefulOutcome, TrialResult, Verdict,
     World,
@@ -388,7 +388,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::cumulocity::device_data::message::message_from_body;
+    use crate::core::device_data::message::message_from_body;
 
     fn read(text: &str) -> Result<Message, InvalidInput> {
         parse_message_or_body(&"t".into(), text.as_bytes(), &JsonLimits::default())

@@ -11,7 +11,7 @@ use super::trial::{TrialSpec, acquire_permit, reject_unknown_fields, report_resp
 use crate::access::Role;
 use crate::admin::{AdminState, AdminStateExtractor};
 use crate::base::json::{self, InvalidInput, JsonFields};
-use crate::cumulocity::error::ApiError;
+use crate::core::error::ApiError;
 use crate::engine::plugin_registry::script_world;
 use crate::http::caller::Caller;
 use crate::http::request::{json_limits, read_body};

@@ -10,7 +10,7 @@ use super::field_errors::{FieldError, FieldErrors};
 use super::plan::{ChangeAction, PlannedStep, Planner, SiteChange};
 use super::{inputs, mqtt_permissions, outputs, plugins, streams, subscriptions, topics};
 use crate::admin::AdminState;
-use crate::cumulocity::error::ApiError;
+use crate::core::error::ApiError;
 use crate::http::caller::Caller;
 
 /// How many of the completed changes the error of a failed step lists.

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::document::{ItemKind, build_section};
 use super::{inputs, mqtt_permissions, outputs, plugins, streams, subscriptions, topics};
 use crate::admin::AdminState;
-use crate::cumulocity::error::ApiError;
+use crate::core::error::ApiError;
 use crate::http::caller::Caller;
 
 /// Fails if the caller lacks the role of a section that has items, because an export that silently omits them would be

@@ -12,7 +12,7 @@ use crate::admin::AdminState;
 use crate::admin::inputs::handlers::check_quota;
 use crate::base::json::JsonFields;
 use crate::base::message::Tenant;
-use crate::cumulocity::error::ApiError;
+use crate::core::error::ApiError;
 use crate::http::request::json_limits;
 use crate::input::sources::spec::InputSource;
 use crate::input::{DEFAULT_MAX_DEVICES, Input, InputSpec};

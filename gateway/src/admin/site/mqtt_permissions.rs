@@ -14,7 +14,7 @@ use crate::admin::mqtt_broker::{parse_permissions, store_permissions};
 use crate::admin::users::{store_and_activate, user_table};
 use crate::base::message::Tenant;
 use crate::broker::TopicPermissions;
-use crate::cumulocity::error::ApiError;
+use crate::core::error::ApiError;
 use crate::http::request::json_limits;
 
 const KIND: ItemKind = ItemKind::MqttPermissions;

@@ -14,12 +14,12 @@ use crate::access::AuthError;
 use crate::admin::AdminState;
 use crate::admin::push_consumers::check_access;
 use crate::base::message::Tenant;
-use crate::cumulocity::error::ApiError;
-use crate::cumulocity::notifications::subscription::check_name;
+use crate::core::error::ApiError;
+use crate::core::subscriptions::subscription::check_name;
 use crate::engine::backlog::{ConsumerStatistics, TopicKey};
-use crate::engine::push::PushConsumer;
-use crate::engine::push::target_options::PushTarget;
 use crate::http::request::json_limits;
+use crate::output::PushConsumer;
+use crate::output::target_options::PushTarget;
 
 const KIND: ItemKind = ItemKind::Output;
 

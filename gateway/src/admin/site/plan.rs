@@ -10,7 +10,7 @@ use super::document::ItemKind;
 use super::field_errors::{FieldErrors, Fields, SitePath};
 use crate::admin::AdminState;
 use crate::base::message::Tenant;
-use crate::cumulocity::error::ApiError;
+use crate::core::error::ApiError;
 use crate::engine::backlog::TopicKey;
 use crate::http::caller::Caller;
 

@@ -14,7 +14,7 @@ use super::plan::Planner;
 use crate::admin::AdminState;
 use crate::base::json::{self, compare_numbers, find_numbers, parse_tree};
 use crate::base::message::Tenant;
-use crate::cumulocity::error::ApiError;
+use crate::core::error::ApiError;
 use crate::engine::plugin_registry::{PluginVersion, RegistryError};
 use crate::engine::subscription_extension::{PluginRef, PluginSettings};
 use crate::engine::subscription_plugin_loader::{LoadMode, PluginLoadError, SubscriptionPluginLoader};

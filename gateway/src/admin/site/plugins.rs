@@ -12,7 +12,7 @@ use super::plan::{ChangeAction, Planner, SiteChange};
 use super::plugin_refs::{PluginCatalog, PluginFile, PluginLabels};
 use crate::admin::AdminState;
 use crate::admin::plugins::handlers::{delete_versions, parse_world};
-use crate::cumulocity::error::ApiError;
+use crate::core::error::ApiError;
 use crate::engine::plugin_registry::{PluginLanguage, PluginUpload, PluginVersion, RegistryError, plugin_source};
 use crate::http::caller::Caller;
 use crate::plugin::{self, PluginSource};

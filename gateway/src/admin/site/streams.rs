@@ -11,7 +11,7 @@ use super::plan::Planner;
 use crate::access::Role;
 use crate::admin::AdminState;
 use crate::admin::tenants::tenant_table;
-use crate::cumulocity::error::ApiError;
+use crate::core::error::ApiError;
 use crate::dsh::streams::StreamSettings;
 use crate::dsh::streams::handlers::{check_name, check_update, remove_if_exists, store};
 use crate::http::request::json_limits;

@@ -10,7 +10,7 @@ use crate::admin::AdminState;
 use crate::admin::topics::{apply_settings, defaults_key, render_policy, store_settings};
 use crate::base::json::JsonFields;
 use crate::base::message::Tenant;
-use crate::cumulocity::notifications::subscription::check_name;
+use crate::core::subscriptions::subscription::check_name;
 use crate::engine::backlog::{OnFull, TopicKey, TopicPolicy, TopicSettings};
 use crate::http::request::json_limits;
 

@@ -28,7 +28,7 @@ use crate::base::message::Tenant;
 use crate::base::telemetry::{RefusalReason, RefusalSummary, objects_evicted, refusal_summaries};
 use crate::base::timestamps::{self, format_duration};
 use crate::broker::TenantStatistics;
-use crate::cumulocity::error::ApiError;
+use crate::core::error::ApiError;
 use crate::dsh::live::LatestUsage;
 use crate::engine::backlog::{ConsumerStatistics, OnFull, TopicKey, TopicStatistics};
 use crate::http::caller::Caller;

@@ -2,7 +2,7 @@
 
 use super::{StatusProblems, format_bytes, pluralize};
 use crate::admin::endpoint_health::OutputHealth;
-use crate::engine::push::loop_detection::FeedbackLoop;
+use crate::output::loop_detection::FeedbackLoop;
 
 /// The states of the `endpoints` lines, most severe first.
 pub(super) const ENDPOINT_STATES: [&str; 4] = ["failing", "dropped", "rejected", "paused"];

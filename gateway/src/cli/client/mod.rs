@@ -37,7 +37,7 @@ use crate::base::connection_errors::{Misconfiguration, is_caused_by, root_cause}
 use crate::base::outgoing_connections::{AddressPolicy, OutgoingStream, RemoteHost};
 use crate::base::tls;
 use crate::cli::output::escape_line;
-use crate::cumulocity::paging::MAX_PAGE_SIZE;
+use crate::core::paging::MAX_PAGE_SIZE;
 
 pub(crate) mod consumer;
 pub(crate) mod mqtt;

@@ -6,12 +6,14 @@ use hyper::StatusCode;
 use tokio_tungstenite::tungstenite;
 use tokio_tungstenite::tungstenite::error::ProtocolError;
 
+use crate::base::backoff::{ExponentialBackoff, equal_jitter};
 use crate::base::connection_errors::root_cause;
 use crate::base::random::random_fraction;
 
-/// The delay after the first failure. Each further failure multiplies it by 1.5.
-const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 pub(crate) const MAX_BACKOFF: Duration = Duration::from_secs(30);
+/// The delays between reconnects, before jitter.
+pub(crate) const RECONNECT_BACKOFF: ExponentialBackoff =
+    ExponentialBackoff::new(Duration::from_millis(100), MAX_BACKOFF).with_factor(1.5);
 
 /// Why a connection failed or was lost.
 #[derive(Debug)]
@@ -49,32 +51,12 @@ impl From<ConnectError> for anyhow::Error {
     }
 }
 
-/// Exponential backoff for consecutive connection failures.
-#[derive(Debug, Default)]
-pub(crate) struct ClientBackoff {
-    failures: u32,
-}
-
-impl ClientBackoff {
-    /// Whether no attempt has failed yet.
-    pub(crate) fn is_first_attempt(&self) -> bool {
-        self.failures == 0
-    }
-
-    /// Records a failure and returns the delay before the next attempt.
-    pub(crate) fn next_delay(&mut self) -> Duration {
-        let delay = backoff_delay(self.failures, random_fraction());
-        self.failures = self.failures.saturating_add(1);
-        delay
-    }
-}
-
-/// Computes the delay after `failures` failures. Jitter shortens it by up to half, so that many clients do not
-/// reconnect at the same moment.
-fn backoff_delay(failures: u32, jitter: f64) -> Duration {
-    const MAX_EXPONENT: u32 = 20; // INITIAL_BACKOFF * 1.5^20 already exceeds MAX_BACKOFF.
-    let factor = 1.5_f64.powi(failures.min(MAX_EXPONENT).cast_signed());
-    INITIAL_BACKOFF.mul_f64(factor).min(MAX_BACKOFF).mul_f64(1.0 - jitter / 2.0)
+/// Records a failure and returns the delay before the next attempt. Jitter shortens it by up to half, so that many
+/// clients do not reconnect at the same moment.
+pub(crate) fn next_delay(backoff: &mut ExponentialBackoff) -> Duration {
+    let delay = equal_jitter(backoff.delay(), random_fraction());
+    backoff.grow();
+    delay
 }
 
 /// Classifies a refused WebSocket upgrade. The token was just issued, so 401 means that the gateway has changed its
@@ -107,7 +89,7 @@ mod tests {
     #[test]
     fn backoff_grows_to_the_maximum_with_jitter() {
         for (failures, seconds) in [(0, 0.1), (1, 0.15), (2, 0.225), (14, 29.193), (15, 30.0), (u32::MAX, 30.0)] {
-            let (max, min) = (backoff_delay(failures, 0.0), backoff_delay(failures, 1.0));
+            let [min, max] = [0.0, 1.0].map(|jitter| equal_jitter(RECONNECT_BACKOFF.delay_after(failures), jitter));
             assert!((max.as_secs_f64() - seconds).abs() < 0.001, "{failures}: {max:?}");
             assert!((min.as_secs_f64() - seconds / 2.0).abs() < 0.001, "{failures}: {min:?}");
         }

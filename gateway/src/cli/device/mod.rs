@@ -11,8 +11,8 @@ use self::list::ListArgs;
 use self::register::RegisterArgs;
 use self::send::SendArgs;
 use super::client::{ClientArgs, Error, GatewayClient};
-use crate::cumulocity::inventory::external_id::ExternalId;
-use crate::cumulocity::inventory::external_id_index::SERIAL_TYPE;
+use crate::core::devices::external_id::ExternalId;
+use crate::core::devices::external_id_index::SERIAL_TYPE;
 
 /// `tidegate device`
 #[derive(Args, Debug)]

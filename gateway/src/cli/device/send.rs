@@ -10,8 +10,9 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use super::{find_by_serial, parse_serial};
+use crate::base::backoff::ExponentialBackoff;
 use crate::cli::client::mqtt::{MqttClient, MqttEvent};
-use crate::cli::client::retry::{ClientBackoff, ConnectError};
+use crate::cli::client::retry::{ConnectError, RECONNECT_BACKOFF, next_delay};
 use crate::cli::client::{GatewayClient, REQUEST_TIMEOUT};
 use crate::cli::output::{eprint, print};
 
@@ -75,7 +76,7 @@ struct DeviceClient<'a> {
     /// Identifies the device to the gateway.
     client_id: String,
     mqtt: MqttClient,
-    backoff: ClientBackoff,
+    backoff: ExponentialBackoff,
     /// Number of error responses received.
     error_count: usize,
 }
@@ -84,7 +85,7 @@ impl<'a> DeviceClient<'a> {
     async fn connect(client: &'a GatewayClient, serial: &str) -> Result<Self, ConnectError> {
         let client_id = format!("d:{serial}");
         let mqtt = connect_and_subscribe(client, &client_id).await?;
-        Ok(Self { client, client_id, mqtt, backoff: ClientBackoff::default(), error_count: 0 })
+        Ok(Self { client, client_id, mqtt, backoff: RECONNECT_BACKOFF, error_count: 0 })
     }
 
     /// Sends lines from standard input as they arrive, and prints responses in between. Reconnects if the gateway goes
@@ -111,7 +112,7 @@ impl<'a> DeviceClient<'a> {
             while let Err(failure) = self.send(&mut rows).await {
                 self.reconnect(failure).await?;
             }
-            self.backoff = ClientBackoff::default();
+            self.backoff.reset();
         }
     }
 
@@ -162,10 +163,10 @@ impl<'a> DeviceClient<'a> {
     async fn reconnect(&mut self, mut failure: ConnectError) -> anyhow::Result<()> {
         loop {
             let ConnectError::Transient(reason) = failure else { return Err(failure.into()) };
-            if self.backoff.is_first_attempt() {
+            if !self.backoff.has_grown() {
                 eprint(&format!("{reason}; trying again"));
             }
-            sleep(self.backoff.next_delay()).await;
+            sleep(next_delay(&mut self.backoff)).await;
             match connect_and_subscribe(self.client, &self.client_id).await {
                 Ok(mqtt) => {
                     self.mqtt = mqtt;

@@ -17,7 +17,7 @@ use self::options::OutputOptions;
 use super::client::{self, ClientArgs, GatewayClient};
 use super::output::{eprint, print, print_result, text};
 use crate::base::telemetry::escape_controls;
-use crate::cumulocity::paging::MAX_PAGE_SIZE;
+use crate::core::paging::MAX_PAGE_SIZE;
 use crate::http::request::encode_path_segment;
 
 const CONSUMERS_PATH: &str = "/tidegate/v1/consumers";

@@ -13,7 +13,7 @@ use serde_json::value::RawValue;
 use crate::base::json;
 use crate::base::json::{JsonFields, JsonLimits};
 use crate::base::text_encoding::decode;
-use crate::cumulocity::api::Api;
+use crate::core::api::Api;
 
 /// Size limit for one JSON text.
 const MAX_TEXT_BYTES: usize = 64 << 20;

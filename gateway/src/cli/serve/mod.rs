@@ -27,11 +27,11 @@ use crate::base::current_process::environment;
 use crate::base::data_dir::{self, describe_data_dir, lock};
 use crate::base::supervisor::supervised;
 use crate::base::telemetry;
-use crate::cumulocity::alarms::unavailability;
-use crate::cumulocity::error::ApiError;
-use crate::cumulocity::inventory::availability::silence;
+use crate::core::alarms::unavailability;
+use crate::core::devices::availability::silence;
+use crate::core::error::ApiError;
+use crate::core::subscriptions::startup::load_plugins;
 use crate::cumulocity::mqtt::{CumulocitySessionFactory, remove_temporary_consumers};
-use crate::cumulocity::notifications::startup::load_plugins;
 use crate::cumulocity::routes::fast_routes;
 use crate::dsh;
 use crate::http::accept::ConnectionLimits;
@@ -135,8 +135,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
             Ok(gateway) => gateway,
             Err(error) => return Err(database::request_recovery_if_damaged(error, &args.data, recover_at_start)),
         };
-    let load_task =
-        tokio::spawn(supervised("plugin loading", load_plugins(app.cumulocity.clone(), pending_subscriptions)));
+    let load_task = tokio::spawn(supervised("plugin loading", load_plugins(app.core.clone(), pending_subscriptions)));
     if tokio::time::timeout(PLUGIN_LOAD_TIMEOUT, load_task).await.is_err() {
         tracing::warn!("plugins are still being loaded; their messages are held until then");
     }
@@ -155,23 +154,23 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
         site_file::apply(&app, site).await?;
     }
 
-    tokio::spawn(supervised("full topic alarms", full_topic_alarms::run(app.cumulocity.clone(), base_url.clone())));
+    tokio::spawn(supervised("full topic alarms", full_topic_alarms::run(app.core.clone(), base_url.clone())));
     tokio::spawn(supervised(
         "device availability",
-        unavailability::monitor_availability(app.cumulocity.clone(), base_url.clone()),
+        unavailability::monitor_availability(app.core.clone(), base_url.clone()),
     ));
-    app.tasks.spawn(supervised("device silence", silence::track_across_restarts(app.cumulocity.clone())));
+    app.tasks.spawn(supervised("device silence", silence::track_across_restarts(app.core.clone())));
     tokio::spawn(supervised("overview history", overview::record_history(app.clone())));
-    tokio::spawn(supervised("store growth", store_forecast::record_growth(app.cumulocity.clone())));
+    tokio::spawn(supervised("store growth", store_forecast::record_growth(app.core.clone())));
     tokio::spawn(supervised("canaries", canary::roll_back_failing_canaries(app.clone())));
     app.ngsi.start();
     app.broker.publish_due_wills();
     let stop = app.dsh.closing.clone();
     let router = routes::router(&app);
-    remove_temporary_consumers(&app.cumulocity).await;
-    let device_sessions = CumulocitySessionFactory::new(app.cumulocity.clone(), app.clone(), router.clone(), base_url);
+    remove_temporary_consumers(&app.core).await;
+    let device_sessions = CumulocitySessionFactory::new(app.core.clone(), app.clone(), router.clone(), base_url);
     let mqtt_server = mqtt::MqttServer::new(
-        app.cumulocity.shared.clone(),
+        app.core.shared.clone(),
         vec![Box::new(dsh::mqtt::DshSessionFactory(app.dsh.clone())), Box::new(device_sessions)],
         mqtt::ServerLimits {
             connect_timeout: limits.head_timeout,
@@ -180,7 +179,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
         },
     );
     let router = router.merge(mqtt::websocket::router(mqtt_server.clone(), ApiError::from));
-    let handlers = HttpHandlers { router, fast_routes: fast_routes(&app.cumulocity).into() };
+    let handlers = HttpHandlers { router, fast_routes: fast_routes(&app.core).into() };
     let listener_task = tokio::spawn(supervised(
         "listeners",
         listeners.serve(handlers, mqtt_server.clone(), limits, response_budget, stop.clone()),

@@ -28,12 +28,14 @@ use crate::base::message::Tenant;
 use crate::base::supervisor::supervised;
 use crate::base::telemetry;
 use crate::broker::Broker;
-use crate::cumulocity::binaries::blob_store::BlobStore;
-use crate::cumulocity::inventory::availability::AvailabilityMonitor;
-use crate::cumulocity::inventory::managed_object;
-use crate::cumulocity::notifications::subscription_index::{SubscriptionIndex, build_selector};
+use crate::core::App;
+use crate::core::blob_store::BlobStore;
+use crate::core::devices::availability::AvailabilityMonitor;
+use crate::core::devices::managed_object;
+use crate::core::operations::storage::announcement_channel;
+use crate::core::subscriptions::startup::activate_stored;
+use crate::core::subscriptions::subscription_index::{SubscriptionIndex, build_selector};
 use crate::cumulocity::uplink::CumulocityUplinks;
-use crate::cumulocity::{self, notifications};
 use crate::dsh;
 use crate::dsh::access::AccessControl;
 use crate::dsh::access::endpoint::TlsPorts;
@@ -48,7 +50,6 @@ use crate::engine::object_ids::ObjectIds;
 use crate::engine::pipeline::{Pipeline, PipelineLimits};
 use crate::engine::plugin_registry::{PluginRegistry, RegistryLimits};
 use crate::engine::plugin_state::StateLimits;
-use crate::engine::push::PushManager;
 use crate::engine::quarantine_storage;
 use crate::engine::routing_table::RoutingTable;
 use crate::engine::writer::{ConsumerLimits, Writer};
@@ -58,6 +59,7 @@ use crate::http::shared_state::SharedState;
 use crate::input::{InputContext, Inputs};
 use crate::ngsi;
 use crate::ngsi::tenants::NgsiTenantData;
+use crate::output::PushManager;
 use crate::plugin::compiler::Compiler;
 use crate::plugin::{PluginLimits, Plugins};
 use crate::store::{self, Installation, Store, StoreError};
@@ -138,8 +140,7 @@ pub(super) async fn start_components(
     let registry_limits =
         RegistryLimits { max_versions: config.plugins.versions_per_tenant, max_bytes: config.plugins.tenant_bytes };
     let registry = PluginRegistry::new(readers.clone(), writer.clone(), plugins.clone(), registry_limits);
-    let pending_subscriptions =
-        notifications::startup::activate_stored(&readers, &registry, &subscription_index, &routes).await?;
+    let pending_subscriptions = activate_stored(&readers, &registry, &subscription_index, &routes).await?;
     routes.load_states(&readers).await?;
     registry.prune_compiled_code().await?;
     let users = load_users(&readers).await?;
@@ -247,7 +248,7 @@ pub(super) async fn start_components(
     let access = AccessControl::load(&shared.config.dsh, &shared.store, messaging_keys, ports, clock.clone()).await?;
     let dsh = dsh::DshState { core: shared.clone(), streams, access, closing: CancellationToken::new() };
     let ngsi = ngsi::NgsiApp::load(shared.clone(), &ngsi, json_trees.clone()).await?;
-    let cumulocity = cumulocity::App {
+    let core = App {
         broker: Broker::start(&shared).await?,
         shared,
         inventory,
@@ -257,22 +258,22 @@ pub(super) async fn start_components(
         binaries,
         subscription_index,
         json_trees,
-        new_operations: cumulocity::mqtt::announcement_channel(),
+        new_operations: announcement_channel(),
         tokens: ConsumerTokens::new(&consumer_key, clock),
     };
-    let (cumulocity, dsh) = (Arc::new(cumulocity), Arc::new(dsh));
-    cumulocity.push_manager.set_uplink_factory(Arc::new(CumulocityUplinks::new(&cumulocity, base_url)));
-    cumulocity.push_manager.resume(&cumulocity.store).await?;
+    let (core, dsh) = (Arc::new(core), Arc::new(dsh));
+    core.push_manager.set_uplink_factory(Arc::new(CumulocityUplinks::new(&core, base_url)));
+    core.push_manager.resume(&core.store).await?;
     let input_context = InputContext {
-        app: cumulocity.clone(),
-        dsh: dsh.clone(),
+        app: core.clone(),
+        streams: dsh.streams.clone(),
         base_url: base_url.to_owned(),
         stopping: CancellationToken::new(),
         tasks: TaskTracker::new(),
     };
     let app = AdminState {
         inputs: Inputs::start(input_context).await?,
-        cumulocity,
+        core,
         dsh,
         ngsi,
         account_locks: KeyedLocks::new(),

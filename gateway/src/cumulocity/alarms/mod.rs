@@ -1,6 +1,4 @@
-//! `/alarm`: the alarm model and its REST API.
+//! `/alarm`: the REST API of alarms.
 
-pub mod alarm;
 pub(crate) mod handlers;
-pub mod open_counts;
-pub(crate) mod unavailability;
+pub(crate) mod parameters;

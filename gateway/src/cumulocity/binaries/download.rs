@@ -11,10 +11,10 @@ use hyper::header::{
 };
 use hyper::{HeaderMap, StatusCode};
 
-use super::blob_store::BlobReader;
 use super::header_parameters::content_disposition;
 use super::upload::DEFAULT_MEDIA_TYPE;
-use crate::cumulocity::error::ApiError;
+use crate::core::blob_store::BlobReader;
+use crate::core::error::ApiError;
 use crate::http::response_budget::CHUNK_BYTES;
 
 /// Builds the response to a GET with these headers. `name` and `media_type` may be arbitrary text.

@@ -1,10 +1,9 @@
 //! Files in the inventory (`/inventory/binaries`) and attachments of events (`/event/events/{id}/binaries`).
 //!
 //! ```text
-//! request ─▶ upload.rs (multipart.rs) ─▶ blob_store.rs, chunk by chunk ─▶ commit that attaches the blob to its owner
+//! request ─▶ upload.rs (multipart.rs) ─▶ core/blob_store.rs, chunk by chunk ─▶ commit that attaches the blob
 //! ```
 
-pub mod blob_store;
 mod download;
 pub(crate) mod event_handlers;
 mod header_parameters;

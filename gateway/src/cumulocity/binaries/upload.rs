@@ -9,11 +9,11 @@ use hyper::header::{CONTENT_DISPOSITION, CONTENT_TYPE, EXPECT, HeaderName};
 use hyper::{HeaderMap, StatusCode};
 use tokio::time::Instant;
 
-use super::blob_store::{BlobWriter, CHUNK_BYTES};
 use super::header_parameters::{file_name, parameter};
 use super::multipart::{MultipartError, MultipartEvent, MultipartParser};
-use crate::cumulocity::App;
-use crate::cumulocity::error::ApiError;
+use crate::core::App;
+use crate::core::blob_store::{BlobWriter, CHUNK_BYTES};
+use crate::core::error::ApiError;
 use crate::http::problem::Problem;
 use crate::http::request::{BodyLimit, body_timeout, check_content_length, next_data, too_large};
 

@@ -4,16 +4,17 @@ use axum::extract::State;
 use axum::response::Response;
 use hyper::{HeaderMap, Uri};
 
-use super::list;
-use super::list::ListResult;
-use super::list_parameters::ObjectFilter;
 use super::object_api::ApiObject;
-use crate::cumulocity::error::ApiError;
-use crate::cumulocity::ownership;
-use crate::cumulocity::paging::{MAX_PAGE_BYTES, PageEnvelope, PageRequest, QueryParameters};
+use crate::core::device_data::filter::ObjectFilter;
+use crate::core::device_data::list;
+use crate::core::device_data::list::ListResult;
+use crate::core::error::ApiError;
+use crate::core::ownership;
+use crate::core::paging::{MAX_PAGE_BYTES, PageEnvelope, PageRequest};
+use crate::core::parameters::QueryParameters;
+use crate::core::response::read_response;
+use crate::core::{App, AppState};
 use crate::cumulocity::request::PathId;
-use crate::cumulocity::response::read_response;
-use crate::cumulocity::{App, AppState};
 use crate::http::caller::Caller;
 use crate::http::request::{acquire_list_connection, query};
 

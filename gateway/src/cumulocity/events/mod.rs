@@ -1,4 +1,4 @@
-//! `/event`: the event model and its REST API.
+//! `/event`: the REST API of events.
 
-pub mod event;
 pub(crate) mod handlers;
+pub(crate) mod parameters;

@@ -1,7 +1,5 @@
 //! `/inventory/managedObjects/{id}/childDevices`, `childAssets` and `childAdditions` (Cumulocity OpenAPI, "Child
 //! operations").
-//!
-//! Links produce no notifications. They may form cycles, but every traversal still terminates.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -14,28 +12,28 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
 
 use super::child_references::{ChildPost, ReferenceOptions, push_reference};
-use super::handlers::{
-    PATH, create_object, created_response, invalid_filter_error, load, not_found, push_object, render_page,
-};
-use super::managed_object::{ManagedObject, parse};
-use super::relation::{LinkKind, LinkSide, Relation};
+use super::handlers::{PATH, created_response, invalid_filter_error, push_object, render_page};
 use super::search::InventoryFilter;
 use super::{child_references as children, search};
 use crate::access::Role;
 use crate::base::json::InvalidInput;
 use crate::base::message::Tenant;
-use crate::cumulocity::device_data::table_mapping::id_list;
-use crate::cumulocity::error::ApiError;
-use crate::cumulocity::fields::parse_id;
-use crate::cumulocity::ownership;
-use crate::cumulocity::paging::{MAX_PAGE_BYTES, PageEnvelope, PageRequest};
-use crate::cumulocity::processing_mode::{ProcessingMode, ProcessingOptions};
+use crate::core::devices::creation::create_object;
+use crate::core::devices::links::{
+    add_links, check_link_limits, insert_statement, remove_links, require_child, touch_statement,
+};
+use crate::core::devices::managed_object::{ManagedObject, parse};
+use crate::core::devices::relation::{LinkKind, LinkSide, Relation};
+use crate::core::devices::storage::{load, not_found};
+use crate::core::error::ApiError;
+use crate::core::fields::parse_id;
+use crate::core::paging::{MAX_PAGE_BYTES, PageEnvelope, PageRequest};
+use crate::core::processing_mode::{ProcessingMode, ProcessingOptions};
+use crate::core::response::{WriteResponse, read_response};
+use crate::core::{App, AppState, ownership};
 use crate::cumulocity::request::parse_processing_options;
-use crate::cumulocity::response::{WriteResponse, read_response};
-use crate::cumulocity::{App, AppState};
 use crate::http::caller::Caller;
 use crate::http::request::{json_limits, query, read_body};
-use crate::store::{Statement, Value};
 
 /// The request path of a collection of children, or of one child.
 pub(crate) struct ChildPath {
@@ -65,15 +63,6 @@ impl ChildPath {
     /// Returns the parent's id, or 404 if the tenant has no such object.
     fn require_parent(&self, app: &App, tenant: &Tenant) -> Result<u64, ApiError> {
         self.parent.filter(|parent| app.inventory.exists(tenant, *parent)).ok_or_else(not_found)
-    }
-
-    /// Fails with 422, in Cumulocity's wording, if the link does not exist.
-    fn require_child(&self, app: &App, parent: u64, child: u64) -> Result<(), ApiError> {
-        if app.inventory.is_child(self.kind, parent, child) {
-            return Ok(());
-        }
-        let message = format!("managedObject {child} is not a child of {parent}");
-        Err(ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, "inventory/Invalid Data", message))
     }
 
     fn push_child(
@@ -171,82 +160,6 @@ fn check_mode(mode: &ProcessingOptions) -> Result<(), ApiError> {
         .into())
 }
 
-/// Links existing objects to a parent.
-async fn add_links(
-    app: &App,
-    tenant: &Tenant,
-    kind: LinkKind,
-    parent: u64,
-    children: BTreeSet<u64>,
-) -> Result<(), ApiError> {
-    let mut linked_ids = children.clone();
-    if !linked_ids.insert(parent) {
-        return Err(ApiError::unprocessable(format!("The managed object '{parent}' cannot be its own child.")));
-    }
-    let _lock = app.object_locks.lock_all(linked_ids).await;
-    if !app.inventory.exists(tenant, parent) {
-        return Err(not_found());
-    }
-    if let Some(unknown) = children.iter().find(|child| !app.inventory.exists(tenant, **child)) {
-        let message = format!("Finding device data from database failed : there is no managed object '{unknown}'");
-        return Err(ApiError::not_found("inventory", message));
-    }
-    let new_children: BTreeSet<u64> =
-        children.into_iter().filter(|child| !app.inventory.is_child(kind, parent, *child)).collect();
-    check_link_limits(app, tenant, parent, new_children.len())?;
-    if !new_children.is_empty() {
-        let statements = vec![
-            insert_statement(kind, parent, &new_children),
-            touch_statement(new_children.iter().chain([&parent]), app.clock.now_ms()),
-        ];
-        app.writer.commit_rows(statements).await?;
-    }
-    for child in new_children {
-        app.inventory.link(kind, parent, child);
-    }
-    Ok(())
-}
-
-/// Checks that the parent can take `additional` children. The caller holds the parent's lock.
-fn check_link_limits(app: &App, tenant: &Tenant, parent: u64, additional: usize) -> Result<(), ApiError> {
-    let limits = &app.config.limits;
-    if app.inventory.child_count(parent) + additional > limits.children_per_object {
-        let limit = limits.children_per_object;
-        return Err(ApiError::unprocessable(format!("A managed object may have at most {limit} children.")));
-    }
-    if app.inventory.counts(tenant).links + additional > limits.links_per_tenant {
-        let limit = limits.links_per_tenant;
-        return Err(ApiError::unprocessable(format!(
-            "A tenant may have at most {limit} links between managed objects."
-        )));
-    }
-    // The child's ancestors will be the parent's ancestors plus the parent itself.
-    if app.inventory.ancestor_ids(parent, limits.ancestors - 1).is_err() {
-        let limit = limits.ancestors;
-        return Err(ApiError::unprocessable(format!("A managed object may have at most {limit} ancestors.")));
-    }
-    Ok(())
-}
-
-fn insert_statement(kind: LinkKind, parent: u64, children: &BTreeSet<u64>) -> Statement {
-    Statement {
-        sql: "INSERT INTO link(parent, kind, child) SELECT ?, ?, value FROM json_each(?)",
-        values: link_values(kind, parent, children),
-    }
-}
-
-/// Adding or removing a link updates `lastUpdated` at both ends.
-fn touch_statement<'a>(objects: impl IntoIterator<Item = &'a u64>, now_ms: i64) -> Statement {
-    Statement {
-        sql: "UPDATE managed_object SET updated = ? WHERE id IN (SELECT value FROM json_each(?))",
-        values: vec![Value::Int(now_ms), Value::Text(id_list(objects))],
-    }
-}
-
-fn link_values(kind: LinkKind, parent: u64, children: &BTreeSet<u64>) -> Vec<Value> {
-    vec![Value::Int(parent.cast_signed()), Value::Int(kind as i64), Value::Text(id_list(children))]
-}
-
 /// GET: returns a page of children as full objects.
 pub(crate) async fn list(
     State(app): AppState,
@@ -288,7 +201,7 @@ pub(crate) async fn get(
     let tenant = &caller.require(Role::InventoryRead)?.tenant;
     let parent = path.require_parent(&app, tenant)?;
     let child = load(&app, tenant, path.child).await?;
-    path.require_child(&app, parent, child.id)?;
+    require_child(&app, path.kind, parent, child.id)?;
     let mut body = Vec::new();
     path.push_child(&app, &caller, parent, ReferenceOptions::default(), &child, &mut body);
     Ok(read_response(&headers, "managedobjectreference", body))
@@ -305,7 +218,10 @@ pub(crate) async fn delete(
     ownership::require(&app, &caller, Role::InventoryAdmin, path.parent.into_iter().chain(path.child)).await?;
     check_mode(&parse_processing_options(&headers, &extensions)?)?;
     let child = path.child.ok_or_else(not_found)?;
-    remove_links(&app, &caller.principal.tenant, &path, BTreeSet::from([child])).await
+    let tenant = &caller.principal.tenant;
+    let parent = path.require_parent(&app, tenant)?;
+    remove_links(&app, tenant, path.kind, parent, BTreeSet::from([child])).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 /// DELETE: atomically removes the links listed in the body.
@@ -322,33 +238,8 @@ pub(crate) async fn delete_many(
     let children = children::parse_references(&body, &json_limits(&app.config))?;
     ownership::require(&app, &caller, Role::InventoryAdmin, path.parent.into_iter().chain(children.iter().copied()))
         .await?;
-    remove_links(&app, &caller.principal.tenant, &path, children.into_iter().collect()).await
-}
-
-/// Removes links, which must all exist.
-async fn remove_links(
-    app: &App,
-    tenant: &Tenant,
-    path: &ChildPath,
-    children: BTreeSet<u64>,
-) -> Result<Response, ApiError> {
-    let parent = path.require_parent(app, tenant)?;
-    let _lock = app.object_locks.lock_all(children.iter().copied().chain([parent]).collect()).await;
-    path.require_parent(app, tenant)?;
-    for child in &children {
-        if !app.inventory.exists(tenant, *child) {
-            return Err(not_found());
-        }
-        path.require_child(app, parent, *child)?;
-    }
-    let statement = Statement {
-        sql: "DELETE FROM link WHERE parent = ? AND kind = ? AND child IN (SELECT value FROM json_each(?))",
-        values: link_values(path.kind, parent, &children),
-    };
-    let statements = vec![statement, touch_statement(children.iter().chain([&parent]), app.clock.now_ms())];
-    app.writer.delete_rows(statements).await?;
-    for child in children {
-        app.inventory.unlink(path.kind, parent, child);
-    }
+    let tenant = &caller.principal.tenant;
+    let parent = path.require_parent(&app, tenant)?;
+    remove_links(&app, tenant, path.kind, parent, children.into_iter().collect()).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }

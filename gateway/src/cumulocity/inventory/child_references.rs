@@ -1,13 +1,13 @@
 //! Links between managed objects: parses requests that add or remove them, and renders them.
 
-use super::hierarchy::{Ancestor, InventoryIndex, RelatedObjects};
-use super::relation::{LinkSide, Relation};
 use crate::base::json;
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
-use crate::cumulocity::fields::{
+use crate::core::devices::hierarchy::{Ancestor, InventoryIndex, RelatedObjects};
+use crate::core::devices::relation::{LinkSide, Relation};
+use crate::core::fields::{
     MANAGED_OBJECT_PATH, missing_fields_error, parse_id, parse_id_value, push_decimal, push_self,
 };
-use crate::cumulocity::paging::{QueryParameters, flag, flag_or};
+use crate::core::parameters::{QueryParameters, flag, flag_or};
 
 /// Maximum number of references of one kind that are inlined in an object. The rest are in the collection that `self`
 /// links to.
@@ -228,7 +228,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
-    use crate::cumulocity::inventory::relation::LinkKind;
+    use crate::core::devices::relation::LinkKind;
 
     fn parse(content_type: Option<&str>, body: &str) -> Result<ChildPost, InvalidInput> {
         parse_posted(content_type, body.as_bytes(), &JsonLimits::default())

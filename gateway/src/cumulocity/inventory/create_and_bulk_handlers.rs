@@ -9,21 +9,20 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode};
 
 use super::child_references::ReferenceOptions;
-use super::handlers::{
-    PATH, build_message, create_object, create_objects, created_response, load, not_found, push_object, render,
-    render_page, submit, update_index, update_statement,
-};
-use super::managed_object::{ManagedObject, parse_fields};
+use super::handlers::{PATH, created_response, push_object, render_page};
 use crate::access::Role;
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
 use crate::base::message::Action;
-use crate::cumulocity::device_data::list::ListResult;
-use crate::cumulocity::error::ApiError;
-use crate::cumulocity::fields::parse_id_value;
-use crate::cumulocity::paging::{PageEnvelope, PageRequest};
+use crate::core::device_data::list::ListResult;
+use crate::core::devices::creation::{create_object, create_objects};
+use crate::core::devices::managed_object::{ManagedObject, parse_fields};
+use crate::core::devices::storage::{build_message, load, not_found, render, submit, update_index, update_statement};
+use crate::core::error::ApiError;
+use crate::core::fields::parse_id_value;
+use crate::core::paging::{PageEnvelope, PageRequest};
+use crate::core::response::WriteResponse;
+use crate::core::{App, AppState};
 use crate::cumulocity::request::{check_single_object_size, parse_elements, parse_processing_options};
-use crate::cumulocity::response::WriteResponse;
-use crate::cumulocity::{App, AppState};
 use crate::engine::writer::Change;
 use crate::engine::writer::WriteError;
 use crate::http::caller::Caller;

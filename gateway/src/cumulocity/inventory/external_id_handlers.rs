@@ -1,25 +1,22 @@
 //! `/identity` (Cumulocity OpenAPI): external ids of managed objects.
 
-use std::collections::BTreeSet;
-
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, Request, State};
 use axum::response::{IntoResponse, Response};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode};
 
-use super::external_id as identity;
-use super::external_id::ExternalId;
+use super::external_id_json;
 use crate::access::Role;
-use crate::base::message::Tenant;
-use crate::cumulocity::error::ApiError;
-use crate::cumulocity::ownership;
+use crate::core::devices::binding::{bind, not_found, unbind, wait_until_indexed};
+use crate::core::devices::external_id as identity;
+use crate::core::devices::external_id::ExternalId;
+use crate::core::error::ApiError;
+use crate::core::response::{WriteResponse, read_response};
+use crate::core::{AppState, ownership};
 use crate::cumulocity::request::PathId;
-use crate::cumulocity::response::{WriteResponse, read_response};
-use crate::cumulocity::{App, AppState};
 use crate::http::caller::Caller;
 use crate::http::request::{json_limits, read_body};
-use crate::store::Statement;
 
 /// POST: binds an external id to an object.
 pub(crate) async fn create(
@@ -44,29 +41,6 @@ pub(crate) async fn create(
     }))
 }
 
-/// Binds an external id to an object. Idempotent.
-async fn bind(app: &App, tenant: &Tenant, object_id: u64, id: &ExternalId) -> Result<(), ApiError> {
-    let _object_lock = app.object_locks.lock(object_id).await;
-    let _external_id_lock = app.external_id_locks.lock((tenant.clone(), id.clone())).await;
-    if !app.inventory.exists(tenant, object_id) {
-        let message = format!("Global id not found: there is no managed object '{object_id}'");
-        return Err(ApiError::not_found("identity", message));
-    }
-    match identity::find(&app.store, tenant.as_str(), id).await? {
-        Some(bound) if bound == object_id => return Ok(()),
-        Some(_) => return Err(id.conflict_error()),
-        None => {}
-    }
-    let limit = app.config.limits.external_ids_per_object;
-    if identity::list_for_object(&app.store, object_id).await?.len() >= limit {
-        return Err(identity::limit_error(limit));
-    }
-    let statements = vec![id.bind_statement(tenant, object_id)];
-    app.writer.commit_rows(statements).await?;
-    app.inventory.bind_external_id(tenant, &id.kind, &id.value, object_id);
-    Ok(())
-}
-
 /// Returns the id from the path, or 422 if it is not a number.
 fn require_global_id(id: Option<u64>) -> Result<u64, ApiError> {
     let invalid = || {
@@ -88,7 +62,7 @@ pub(crate) async fn list(
     let exists = app.inventory.exists(tenant, object_id);
     let ids = if exists { identity::list_for_object(&app.store, object_id).await? } else { Vec::new() };
     let mut body = Vec::new();
-    identity::render_all(&ids, object_id, &caller.base_url, &mut body);
+    external_id_json::render_all(&ids, object_id, &caller.base_url, &mut body);
     Ok(read_response(&headers, "externalidcollection", body))
 }
 
@@ -97,11 +71,11 @@ pub(crate) async fn search(State(app): AppState, caller: Caller, request: Reques
     let tenant = &caller.require(Role::IdentityRead)?.tenant;
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
-    let ids = identity::parse_search(&body, &json_limits(&app.config))?;
+    let ids = external_id_json::parse_search(&body, &json_limits(&app.config))?;
     let objects = identity::find_all(&app.store, tenant.as_str(), &ids).await?;
     wait_until_indexed(&app, tenant, objects.iter().map(|(index, object_id)| (&ids[*index], *object_id))).await;
     let mut body = b"{".to_vec();
-    identity::push_array(
+    external_id_json::push_array(
         objects.iter().map(|(index, object_id)| (&ids[*index], *object_id)),
         &caller.base_url,
         &mut body,
@@ -131,29 +105,11 @@ pub(crate) async fn get(
     Ok(read_response(&headers, "externalid", body))
 }
 
-/// Waits until these objects are in the in-memory index, which other requests consult. A new object is stored slightly
-/// before it is indexed. The request that creates it holds the locks of its external ids until then.
-async fn wait_until_indexed(app: &App, tenant: &Tenant, found: impl IntoIterator<Item = (&ExternalId, u64)>) {
-    let unindexed = found.into_iter().filter(|(_, object_id)| !app.inventory.exists(tenant, *object_id));
-    let pending: BTreeSet<_> = unindexed.map(|(id, _)| (tenant.clone(), id.clone())).collect();
-    for id in pending {
-        drop(app.external_id_locks.lock(id).await);
-    }
-}
-
 /// DELETE: unbinds an external id but keeps the object.
 pub(crate) async fn delete(State(app): AppState, caller: Caller, path: ExternalIdPath) -> Result<Response, ApiError> {
     caller.require(Role::IdentityAdmin)?;
     let id = parse_path(path)?;
-    let tenant = &caller.principal.tenant;
-    let _external_id_lock = app.external_id_locks.lock((tenant.clone(), id.clone())).await;
-    identity::find(&app.store, tenant.as_str(), &id).await?.ok_or_else(not_found)?;
-    let statement = Statement {
-        sql: "DELETE FROM external_id WHERE tenant = ? AND type = ? AND value = ?",
-        values: id.key_values(tenant),
-    };
-    app.writer.delete_rows(vec![statement]).await?;
-    app.inventory.unbind_external_id(tenant, &id.kind, &id.value);
+    unbind(&app, &caller.principal.tenant, &id).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -161,8 +117,4 @@ pub(crate) async fn delete(State(app): AppState, caller: Caller, path: ExternalI
 fn parse_path(path: ExternalIdPath) -> Result<ExternalId, ApiError> {
     let Path((kind, value)) = path.map_err(|_| not_found())?;
     Ok(ExternalId { kind, value })
-}
-
-fn not_found() -> ApiError {
-    ApiError::not_found("identity", "External ID not found")
 }

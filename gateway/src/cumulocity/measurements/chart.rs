@@ -5,9 +5,9 @@
 use std::collections::HashMap;
 
 use super::interval::AggregationInterval;
-use super::series::{SeriesPoint, for_each_point};
 use super::statistics::{AggregationFunction, RunningStatistics};
 use crate::base::json::InvalidInput;
+use crate::base::reading::{NamedValue, ValueName, for_each_value};
 use crate::base::{json, timestamps};
 
 /// Maximum number of time buckets. The newest are kept.
@@ -78,8 +78,8 @@ impl<'w> Chart<'w> {
     /// # Errors
     /// If the chart would become too large.
     pub(super) fn add(&mut self, time_ms: i64, measurement: &str) -> Result<bool, InvalidInput> {
-        for_each_point(measurement, |point| {
-            let Some(column) = self.find_or_add_column(&point)? else { return Ok(()) };
+        for_each_value(measurement, |value| {
+            let Some(column) = self.find_or_add_column(value.name)? else { return Ok(()) };
             if self.bucket_starts.last().is_none_or(|start| time_ms < *start) {
                 if self.bucket_starts.len() == MAX_BUCKETS {
                     self.truncated = true;
@@ -89,7 +89,7 @@ impl<'w> Chart<'w> {
                 }
                 self.bucket_starts.push(self.spec.interval.bucket_start(time_ms));
             }
-            self.add_value(column, &point)
+            self.add_value(column, &value)
         })?;
         Ok(!self.truncated)
     }
@@ -97,12 +97,12 @@ impl<'w> Chart<'w> {
     /// Returns the column of a series, or `None` if the series was not requested.
     fn find_or_add_column(
         &mut self,
-        SeriesPoint { fragment, series, .. }: &SeriesPoint<'_>,
+        ValueName { fragment, series }: ValueName<'_>,
     ) -> Result<Option<usize>, InvalidInput> {
         self.name_buffer.clear();
-        self.name_buffer.extend([fragment, ".", &**series]);
+        self.name_buffer.extend([fragment, ".", series]);
         let candidates = self.columns_by_name.get(&*self.name_buffer).into_iter().flatten();
-        if let Some(column) = candidates.copied().find(|column| *self.columns[*column].fragment == **fragment) {
+        if let Some(column) = candidates.copied().find(|column| *self.columns[*column].fragment == *fragment) {
             return Ok(Some(column));
         }
         let position = self.series_positions.get(&*self.name_buffer).copied();
@@ -118,8 +118,8 @@ impl<'w> Chart<'w> {
         let column = self.columns.len();
         self.columns.push(SeriesColumn {
             position: position.unwrap_or_default(),
-            fragment: (*fragment).into(),
-            series: Box::from(&**series),
+            fragment: fragment.into(),
+            series: series.into(),
             unit: Box::default(),
             unit_bucket: usize::MAX,
             cells: Vec::new(),
@@ -129,19 +129,19 @@ impl<'w> Chart<'w> {
     }
 
     /// Adds a value to the current bucket.
-    fn add_value(&mut self, column: usize, point: &SeriesPoint<'_>) -> Result<(), InvalidInput> {
+    fn add_value(&mut self, column: usize, value: &NamedValue<'_>) -> Result<(), InvalidInput> {
         let bucket = self.bucket_starts.len() - 1;
         let column = &mut self.columns[column];
         if column.unit_bucket == usize::MAX || (self.spec.use_oldest_units && column.unit_bucket != bucket) {
             (column.unit_bucket, column.unit) = (bucket, Box::default());
         }
         // If a bucket has several units, the lexicographically smallest wins.
-        let is_smallest = column.unit.is_empty() || *point.unit < *column.unit;
-        if column.unit_bucket == bucket && !point.unit.is_empty() && is_smallest {
-            column.unit = Box::from(&*point.unit);
+        let is_smallest = column.unit.is_empty() || *value.unit < *column.unit;
+        if column.unit_bucket == bucket && !value.unit.is_empty() && is_smallest {
+            column.unit = Box::from(&*value.unit);
         }
         match column.cells.last_mut() {
-            Some((last, statistics)) if *last == bucket => statistics.add(point.value),
+            Some((last, statistics)) if *last == bucket => statistics.add(value.number),
             _ if self.cell_count == MAX_CELLS => {
                 let reason = format!(
                     "the response would have more than {MAX_CELLS} values; ask for fewer series, less time or a longer \
@@ -151,7 +151,7 @@ impl<'w> Chart<'w> {
             }
             _ => {
                 self.cell_count += 1;
-                column.cells.push((bucket, RunningStatistics::new(point.value)));
+                column.cells.push((bucket, RunningStatistics::new(value.number)));
             }
         }
         Ok(())

@@ -3,10 +3,10 @@
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-use super::measurement::Measurement;
-use super::series::for_each_point;
 use crate::base::json;
 use crate::base::json::InvalidInput;
+use crate::base::reading::for_each_value;
+use crate::core::measurements::measurement::Measurement;
 
 const HEADER_ROW: &str = "time,source,device_name,fragment.series,value,unit\n";
 
@@ -30,15 +30,15 @@ pub(super) fn render(
             Ok(())
         })?;
         let device_name = device_name(measurement.source).unwrap_or_default();
-        for_each_point(&json_text, |point| {
+        for_each_value(&json_text, |value| {
             let _ = write!(csv, "{time},{},", measurement.source);
             push_field(&device_name, &mut csv);
             csv.push(',');
-            push_field(&format!("{}.{}", point.fragment, point.series), &mut csv);
-            let rounded = point.value.to_string();
-            let is_exact = json::compare_numbers(&rounded, point.text).is_eq();
-            let _ = write!(csv, ",{},", if is_exact { &rounded } else { point.text });
-            push_field(&point.unit, &mut csv);
+            push_field(&format!("{}.{}", value.name.fragment, value.name.series), &mut csv);
+            let rounded = value.number.to_string();
+            let is_exact = json::compare_numbers(&rounded, value.text).is_eq();
+            let _ = write!(csv, ",{},", if is_exact { &rounded } else { value.text });
+            push_field(&value.unit, &mut csv);
             csv.push('\n');
             if csv.len() > max_bytes {
                 return Err(InvalidInput::new(

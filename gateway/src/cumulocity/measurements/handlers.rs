@@ -4,42 +4,27 @@ use axum::response::{IntoResponse as _, Response};
 use hyper::HeaderMap;
 use hyper::header::{ACCEPT, CONTENT_TYPE, LINK};
 
-use super::csv;
-use super::measurement;
-use super::measurement::Measurement;
-use crate::access::Role;
-use crate::base::json::{InvalidInput, JsonFields};
-use crate::cumulocity::App;
-use crate::cumulocity::api::Api;
-use crate::cumulocity::device_data::ingest::Ingestible;
-use crate::cumulocity::device_data::object::NewObject;
+use super::{csv, parameters};
+use crate::base::json::InvalidInput;
+use crate::core::App;
+use crate::core::device_data::object_kind::DeviceObject;
+use crate::core::error::ApiError;
+use crate::core::measurements::measurement::Measurement;
+use crate::core::paging::{MAX_PAGE_BYTES, PageEnvelope};
+use crate::core::parameters::parameter;
 use crate::cumulocity::device_data::object_api::{ApiObject, ObjectApi};
-use crate::cumulocity::error::ApiError;
-use crate::cumulocity::paging::{MAX_PAGE_BYTES, PageEnvelope, parameter};
-use crate::engine::writer::Change;
-use crate::http::caller::Caller;
-use crate::store::ObjectRow;
 
 const CSV: &str = "text/csv";
 
 const API: &ObjectApi = &ObjectApi {
-    api: Api::Measurements,
+    kind: Measurement::KIND,
     path: "/measurement/measurements",
-    names: measurement::NAMES,
-    read_role: Role::MeasurementRead,
-    admin_role: Role::MeasurementAdmin,
-    error_prefix: "measurement",
-    parse_filter: measurement::parse_filter,
-    parameters: measurement::PARAMETERS,
-    delete_sql: "DELETE FROM measurement WHERE id IN (SELECT value FROM json_each(?))",
+    parse_filter: parameters::parse_filter,
+    parameters: parameters::PARAMETERS,
 };
 
 impl ApiObject for Measurement {
     const API: &'static ObjectApi = API;
-
-    fn write_json(&self, _: &App, caller: &Caller, out: &mut Vec<u8>) {
-        self.render(&caller.base_url, out);
-    }
 
     fn render_alternative_format(
         objects: &[Self],
@@ -64,18 +49,4 @@ fn next_link(page: &PageEnvelope<'_>, last: &Measurement) -> Result<String, Inva
     let url = page.url_without(&["format", "pageSize", "currentPage", "after"]);
     let position = last.position()?;
     Ok(format!("<{url}format=csv&pageSize={}&after={position}>; rel=\"next\"", page.page.size))
-}
-
-impl Ingestible for Measurement {
-    fn parse(object: &JsonFields<'_>) -> Result<NewObject, InvalidInput> {
-        measurement::parse(object)
-    }
-
-    fn from_new(id: u64, new: NewObject, _: i64) -> Self {
-        Self::new(id, new)
-    }
-
-    fn rows(change: &mut Change) -> &mut Vec<ObjectRow> {
-        &mut change.measurements
-    }
 }

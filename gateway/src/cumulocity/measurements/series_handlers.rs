@@ -9,16 +9,16 @@ use sqlx::{QueryBuilder, Row as _, SqliteConnection};
 
 use super::chart::{Chart, ChartSpec};
 use super::interval::AggregationInterval;
-use super::measurement;
-use super::measurement::Measurement;
+use super::parameters;
 use super::statistics::AggregationFunction;
 use crate::access::Role;
 use crate::base::json::InvalidInput;
-use crate::cumulocity::AppState;
-use crate::cumulocity::device_data::list_parameters::{ObjectFilter, TimeRange};
-use crate::cumulocity::error::ApiError;
-use crate::cumulocity::ownership;
-use crate::cumulocity::paging::{MAX_PAGE_BYTES, QueryParameters, flag_or, parameter};
+use crate::core::device_data::filter::{ObjectFilter, TimeRange};
+use crate::core::error::ApiError;
+use crate::core::measurements::measurement::Measurement;
+use crate::core::paging::MAX_PAGE_BYTES;
+use crate::core::parameters::{QueryParameters, flag_or, parameter};
+use crate::core::{AppState, ownership};
 use crate::http::caller::Caller;
 use crate::http::problem::Problem;
 use crate::http::request::{acquire_list_connection, query};
@@ -67,7 +67,7 @@ fn parse_filter(query: &QueryParameters<'_>) -> Result<ObjectFilter, ApiError> {
         }
     }
     let time = TimeRange::parse(query, "dateFrom", "dateTo")?;
-    Ok(ObjectFilter { source: measurement::parse_source_parameter(query), time, ..ObjectFilter::default() })
+    Ok(ObjectFilter { source: parameters::parse_source_parameter(query), time, ..ObjectFilter::default() })
 }
 
 fn parse_spec(query: &QueryParameters<'_>) -> Result<ChartSpec, ApiError> {

@@ -19,9 +19,9 @@ use crate::access::{ConsumerClaims, Principal, Role};
 use crate::base::message::Tenant;
 use crate::base::telemetry::{RefusalReason, RefusedPublication, messages_dropped};
 use crate::broker::is_reserved;
-use crate::cumulocity::App;
+use crate::core::App;
+use crate::core::subscriptions::subscription::check_name;
 use crate::cumulocity::notifications::consumer_login::attach_request;
-use crate::cumulocity::notifications::subscription::check_name;
 use crate::engine::backlog::{AttachRequest, TopicKey};
 use crate::engine::consumer::ConsumerKind;
 use crate::mqtt::codec::{

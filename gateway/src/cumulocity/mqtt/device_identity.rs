@@ -10,9 +10,9 @@ use super::rest_client::{RequestFailure, RestClient};
 use super::topic_names::PERSISTENT;
 use crate::access::accounts::device_user_name;
 use crate::base::message::Tenant;
-use crate::cumulocity::App;
-use crate::cumulocity::inventory::external_id::ExternalId;
-use crate::cumulocity::inventory::external_id_index::SERIAL_TYPE;
+use crate::core::App;
+use crate::core::devices::external_id::ExternalId;
+use crate::core::devices::external_id_index::SERIAL_TYPE;
 
 /// The type of a device that specifies none.
 pub(super) const DEFAULT_DEVICE_TYPE: &str = "c8y_MQTTDevice";

@@ -11,8 +11,8 @@ use super::object_batch::ObjectBatch;
 use super::rest_client::RequestFailure;
 use super::topic_names::{INVENTORY, JsonTopic, TopicAction};
 use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits, for_each_element};
-use crate::cumulocity::App;
-use crate::cumulocity::inventory::external_id_index::SERIAL_TYPE;
+use crate::core::App;
+use crate::core::devices::external_id_index::SERIAL_TYPE;
 use crate::http::request::{encode_path_segment, json_limits};
 
 /// The field that identifies the source by its external id.

@@ -15,8 +15,8 @@ use crate::access::{AuthError, ConsumerClaims, ConsumerTokenError, DEFAULT_TENAN
 use crate::base::json::{MAX_NAME_CHARS, is_too_long};
 use crate::base::message::Tenant;
 use crate::broker::BrokerSession;
-use crate::cumulocity::App;
-use crate::cumulocity::error::ApiError;
+use crate::core::App;
+use crate::core::error::ApiError;
 use crate::cumulocity::notifications::token_handlers::count_refused_login;
 use crate::mqtt::client_ids::ClientIds;
 use crate::mqtt::codec::{ProtocolVersion, Reason, ReasonCode};

@@ -18,5 +18,4 @@ mod topic_consumer;
 mod topic_names;
 
 pub use self::login::{CumulocitySessionFactory, DeviceRegistrar};
-pub(crate) use self::operation_delivery::announcement_channel;
 pub use self::temporary_consumer::remove_temporary_consumers;

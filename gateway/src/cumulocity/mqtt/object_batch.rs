@@ -8,15 +8,16 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 
 use crate::base::json::{InvalidInput, JsonFields};
-use crate::cumulocity::App;
-use crate::cumulocity::alarms::alarm::{self, NewAlarm};
-use crate::cumulocity::alarms::handlers as alarms;
-use crate::cumulocity::device_data::ingest::{self, Ingestible as _};
-use crate::cumulocity::device_data::object::NewObject;
-use crate::cumulocity::error::ApiError;
-use crate::cumulocity::events::event::Event;
-use crate::cumulocity::measurements::measurement::Measurement;
-use crate::cumulocity::processing_mode::ProcessingOptions;
+use crate::core::App;
+use crate::core::alarms::alarm::NewAlarm;
+use crate::core::alarms::{alarm, raising};
+use crate::core::device_data::ingest;
+use crate::core::device_data::ingest::Ingestible as _;
+use crate::core::device_data::object::NewObject;
+use crate::core::error::ApiError;
+use crate::core::events::event::Event;
+use crate::core::measurements::measurement::Measurement;
+use crate::core::processing_mode::ProcessingOptions;
 use crate::http::caller::Caller;
 
 /// Parsed objects of one API that have not been ingested yet.
@@ -62,7 +63,8 @@ impl ObjectBatch {
             Self::Alarms(objects) => {
                 let mut outcomes = Vec::with_capacity(objects.len());
                 for (index, single_alarm) in objects.chunks(1).enumerate() {
-                    outcomes.push(alarms::raise_all(app, caller, mode.for_object(index), single_alarm).await.map(drop));
+                    outcomes
+                        .push(raising::raise_all(app, caller, mode.for_object(index), single_alarm).await.map(drop));
                 }
                 ready(outcomes).boxed()
             }
@@ -79,7 +81,7 @@ impl ObjectBatch {
         let created = match self {
             Self::Measurements(objects) => ingest::ingest::<Measurement>(app, caller, mode, objects).await,
             Self::Events(objects) => ingest::ingest::<Event>(app, caller, mode, objects).await,
-            Self::Alarms(objects) => alarms::raise_all(app, caller, mode, objects).await,
+            Self::Alarms(objects) => raising::raise_all(app, caller, mode, objects).await,
         };
         created.map(drop)
     }

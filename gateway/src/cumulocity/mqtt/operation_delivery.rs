@@ -8,8 +8,8 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
+use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
-use tokio::sync::broadcast::{Receiver, Sender};
 use tokio::time::{Instant, sleep_until};
 
 use super::device_identity::DeviceIdentity;
@@ -17,21 +17,14 @@ use super::rest_client::{MAX_OBJECT_NODES, MAX_PAGE_SIZE, RequestFailure};
 use super::smartrest::{DOWNSTREAM_TOPIC, operation_row};
 use super::topic_names::PERSISTENT;
 use crate::base::json;
-use crate::cumulocity::App;
-use crate::cumulocity::inventory::external_id_index::SERIAL_TYPE;
+use crate::core::App;
+use crate::core::devices::external_id_index::SERIAL_TYPE;
 use crate::mqtt::codec::SubscriptionOptions;
 
 /// The topics on which devices get operations as JSON.
 pub(super) const JSON_TOPICS: [&str; 2] = ["devicecontrol/notifications", "notification/operations"];
 /// How long to wait before reading again after a read that failed or needed more than one page.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
-/// How many announcements a busy session may lag behind. Beyond that, it reads the database.
-const ANNOUNCEMENT_CAPACITY: usize = 256;
-
-/// Creates the channel that announces the device of each new operation to sessions.
-pub(crate) fn announcement_channel() -> Sender<u64> {
-    Sender::new(ANNOUNCEMENT_CAPACITY)
-}
 
 /// A device's subscription to operations.
 pub(super) struct OperationTopic {

@@ -24,7 +24,7 @@ use super::topic_names::{JsonTopic, PERSISTENT, RowTopic, topic_hint};
 use crate::base::telemetry::{EXAMPLE_BYTES, RefusalReason};
 use crate::base::text_encoding::decode;
 use crate::broker::is_reserved;
-use crate::cumulocity::App;
+use crate::core::App;
 use crate::mqtt::codec::{IncomingPublication, Reason};
 
 const MAX_BATCH_PUBLICATIONS: usize = 256;

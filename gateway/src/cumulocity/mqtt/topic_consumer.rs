@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::temporary_consumer::{TemporaryConsumer, is_temporary};
-use crate::cumulocity::App;
+use crate::core::App;
 use crate::engine::backlog::AttachRequest;
 use crate::engine::delivery::Delivery;
 use crate::engine::writer::AttachError;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::access::ConsumerClaims;
-use crate::cumulocity::App;
+use crate::core::App;
 use crate::engine::backlog::{AttachRequest, TopicKey};
 use crate::engine::consumer::ConsumerKind;
 

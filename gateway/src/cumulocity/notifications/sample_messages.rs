@@ -4,24 +4,26 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::subscription::Subscription;
 use crate::base::json::InvalidInput;
 use crate::base::message::{Action, Message};
 use crate::base::timestamps;
-use crate::cumulocity::App;
-use crate::cumulocity::alarms::alarm::Alarm;
-use crate::cumulocity::api::Api;
-use crate::cumulocity::device_data::list::{self, ListError};
-use crate::cumulocity::device_data::list_parameters::{ObjectFilter, TimeRange};
-use crate::cumulocity::device_data::message::message_from_body;
-use crate::cumulocity::device_data::object_api::ApiObject;
-use crate::cumulocity::error::ApiError;
-use crate::cumulocity::events::event::Event;
-use crate::cumulocity::inventory::relation::LinkKind;
-use crate::cumulocity::inventory::{handlers as inventory, search};
-use crate::cumulocity::measurements::measurement::Measurement;
-use crate::cumulocity::operations::operation::Operation;
-use crate::cumulocity::paging::{MAX_PAGE_BYTES, PageRequest};
+use crate::core::App;
+use crate::core::alarms::alarm::Alarm;
+use crate::core::api::Api;
+use crate::core::device_data::filter::{ObjectFilter, TimeRange};
+use crate::core::device_data::list;
+use crate::core::device_data::list::ListError;
+use crate::core::device_data::message::message_from_body;
+use crate::core::device_data::object_kind::DeviceObject;
+use crate::core::devices::relation::LinkKind;
+use crate::core::devices::storage;
+use crate::core::error::ApiError;
+use crate::core::events::event::Event;
+use crate::core::measurements::measurement::Measurement;
+use crate::core::operations::operation::Operation;
+use crate::core::paging::{MAX_PAGE_BYTES, PageRequest};
+use crate::core::subscriptions::subscription::Subscription;
+use crate::cumulocity::inventory::search;
 use crate::http::caller::Caller;
 use crate::http::request::acquire_list_connection;
 
@@ -90,7 +92,7 @@ async fn managed_object_messages(
 ) -> Result<Vec<Arc<Message>>, ApiError> {
     let tenant = &caller.principal.tenant;
     let objects = match subscription.source {
-        Some(_) => vec![inventory::load(app, tenant, subscription.source).await?],
+        Some(_) => vec![storage::load(app, tenant, subscription.source).await?],
         None => {
             let filter = search::InventoryFilter::newest_first();
             let page = PageRequest::first(max_count);
@@ -100,13 +102,13 @@ async fn managed_object_messages(
                 .objects
         }
     };
-    let message = |object| inventory::build_message(tenant, object, action, inventory::render(object, caller));
+    let message = |object| storage::build_message(tenant, object, action, storage::render(object, caller));
     Ok(objects.iter().map(message).collect())
 }
 
 /// Returns the CREATE messages of the newest objects that match `filter`, newest first. Their total size is at most
 /// `max_bytes`.
-async fn newest_messages<T: ApiObject>(
+async fn newest_messages<T: DeviceObject>(
     app: &App,
     caller: &Caller,
     filter: ObjectFilter,
@@ -119,8 +121,9 @@ async fn newest_messages<T: ApiObject>(
     let list_result =
         list::list::<T>(&mut store, tenant.as_str(), &filter, &page, max_bytes).await.map_err(map_sample_error)?;
     drop(store);
-    let message =
-        |object: &T| Ok(Arc::new(message_from_body(tenant, T::API.api, Action::Create, &object.to_json(app, caller))?));
+    let message = |object: &T| {
+        Ok(Arc::new(message_from_body(tenant, T::KIND.api, Action::Create, &object.to_json(app, caller))?))
+    };
     list_result.objects.iter().map(message).collect()
 }
 

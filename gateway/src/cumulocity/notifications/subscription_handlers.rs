@@ -1,7 +1,6 @@
 //! `/notification2/subscriptions`, and the update of a subscription, which Cumulocity does not have.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
@@ -9,24 +8,22 @@ use axum::response::{IntoResponse, Response};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
 
-use super::subscription::{Subscription, SubscriptionContext};
-use super::subscription_changes::{self, SubscriptionError};
-use crate::access::{AuthError, Role};
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
-use crate::base::message::Tenant;
-use crate::cumulocity::error::ApiError;
-use crate::cumulocity::fields::parse_id;
-use crate::cumulocity::paging::{PageEnvelope, PageRequest};
+use crate::core::error::ApiError;
+use crate::core::fields::parse_id;
+use crate::core::paging::{PageEnvelope, PageRequest};
+use crate::core::response::{WriteResponse, read_response};
+use crate::core::subscriptions::errors::not_found;
+use crate::core::subscriptions::subscription::{ROLE, Subscription, SubscriptionContext};
+use crate::core::subscriptions::subscription_changes;
+use crate::core::{App, AppState};
 use crate::cumulocity::request::PathId;
-use crate::cumulocity::response::{WriteResponse, read_response};
-use crate::cumulocity::{App, AppState};
 use crate::engine::pipeline::OrphanedState;
 use crate::engine::subscription_extension::SubscriptionExtension;
 use crate::http::caller::Caller;
 use crate::http::request::{PathParams, json_limits, parameter, query, read_body};
 
 const PATH: &str = "/notification2/subscriptions";
-pub(crate) const ROLE: Role = Role::Notification2Admin;
 
 /// GET `/notification2`: returns the API's links.
 pub(crate) async fn resource(caller: Caller, headers: HeaderMap) -> Result<Response, ApiError> {
@@ -162,14 +159,6 @@ pub(crate) async fn delete_by_query(State(app): AppState, caller: Caller, uri: U
     }
 }
 
-/// Deactivates the subscriptions of deleted objects. Their rows were deleted along with the objects.
-pub(crate) fn deactivate_for_sources(app: &App, tenant: &Tenant, sources: &BTreeSet<u64>) {
-    let has_deleted_source = |subscription: &Subscription| subscription.source.is_some_and(|id| sources.contains(&id));
-    for subscription in app.subscription_index.list(tenant, has_deleted_source) {
-        app.deactivate_subscription(tenant, subscription.id);
-    }
-}
-
 fn render(app: &App, caller: &Caller, subscription: &Subscription, extension: &SubscriptionExtension) -> String {
     let name = subscription.source.and_then(|source| app.inventory.name(source));
     subscription.render(caller.principal.tenant.as_str(), extension, &caller.base_url, name.as_deref())
@@ -179,31 +168,6 @@ fn render_active(app: &App, caller: &Caller, subscription: &Subscription) -> Str
     let route = app.routes.get(&caller.principal.tenant, subscription.id);
     let extension = route.map(|route| route.extension.clone()).unwrap_or_default();
     render(app, caller, subscription, &extension)
-}
-
-impl From<SubscriptionError> for ApiError {
-    fn from(error: SubscriptionError) -> Self {
-        let conflict = |message: String| Self::new(StatusCode::CONFLICT, "reliable-notification/Conflict", message);
-        match error {
-            SubscriptionError::Invalid(invalid) => invalid.into(),
-            SubscriptionError::Plugin(error) => error.into(),
-            SubscriptionError::Refused(error) => error.into(),
-            SubscriptionError::NotFound => not_found(),
-            SubscriptionError::TenantRemoved => AuthError::BadCredentials.into(),
-            SubscriptionError::UnknownSource(_) => Self::not_found("reliable-notification", error.to_string()),
-            SubscriptionError::Duplicate(message) => {
-                Self::new(StatusCode::CONFLICT, "reliable-notification/Duplicate", message)
-            }
-            SubscriptionError::CanaryRunning(_) => conflict(error.to_string()),
-            SubscriptionError::OrphanedState { .. } => {
-                conflict(format!("{error} To delete that state, repeat the request with '?discardState=true'."))
-            }
-        }
-    }
-}
-
-pub(crate) fn not_found() -> ApiError {
-    ApiError::not_found("reliable-notification", "Finding subscription from database failed")
 }
 
 /// `context` and `source` of a query.

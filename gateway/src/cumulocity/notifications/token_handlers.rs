@@ -7,13 +7,13 @@ use hyper::http::request::Parts;
 use hyper::{StatusCode, Uri};
 
 use super::consumer_login::token_topic;
-use super::subscription::check_name;
 use crate::access::{AuthError, ClientConnection, ConsumerClaims, ConsumerTokenError, Role};
 use crate::base::json;
 use crate::base::json::{InvalidInput, JsonFields};
 use crate::base::message::Tenant;
-use crate::cumulocity::error::ApiError;
-use crate::cumulocity::{App, AppState};
+use crate::core::error::ApiError;
+use crate::core::subscriptions::subscription::check_name;
+use crate::core::{App, AppState};
 use crate::http::caller::{Caller, client_connection};
 use crate::http::request::{json_limits, parameter, query, read_body};
 

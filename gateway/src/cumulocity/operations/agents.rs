@@ -3,15 +3,18 @@
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 
-use super::operation::Operation;
-use crate::cumulocity::App;
-use crate::cumulocity::device_data::list::ListError;
-use crate::cumulocity::device_data::list_parameters::{ObjectFilter, id_parameter};
-use crate::cumulocity::device_data::table_mapping::id_list;
-use crate::cumulocity::error::ApiError;
-use crate::cumulocity::inventory::external_id;
-use crate::cumulocity::inventory::relation::LinkKind;
-use crate::cumulocity::paging::{MAX_PAGE_BYTES, QueryParameters};
+use crate::core::App;
+use crate::core::device_data::filter::ObjectFilter;
+use crate::core::device_data::list::ListError;
+use crate::core::device_data::table_mapping::id_list;
+use crate::core::devices::external_id;
+use crate::core::devices::relation::LinkKind;
+use crate::core::error::ApiError;
+use crate::core::operations::operation::Operation;
+use crate::core::paging::MAX_PAGE_BYTES;
+use crate::core::parameters::QueryParameters;
+use crate::cumulocity::device_data::list_parameters::id_parameter;
+use crate::cumulocity::inventory::external_id_json;
 use crate::http::caller::Caller;
 use crate::http::request::acquire_list_connection;
 
@@ -74,7 +77,7 @@ pub(crate) async fn load_external_ids(
             Entry::Vacant(vacant) => {
                 let ids = external_id::list_for_object(&mut *store, device).await?;
                 let mut text = Vec::new();
-                external_id::render_all(&ids, device, &caller.base_url, &mut text);
+                external_id_json::render_all(&ids, device, &caller.base_url, &mut text);
                 vacant.insert(text)
             }
         };

@@ -1,5 +1,5 @@
-//! `/devicecontrol`: the operation model and its REST API.
+//! `/devicecontrol`: the REST API of operations.
 
 pub(crate) mod agents;
 pub(crate) mod handlers;
-pub mod operation;
+pub(crate) mod parameters;

@@ -17,10 +17,11 @@ use super::mappings::{Mapping, MappingKind, MappingStore, SentState};
 use crate::base::clock::Clock;
 use crate::base::message::Tenant;
 use crate::base::{fault_points, random};
-use crate::cumulocity::api::Api;
-use crate::cumulocity::device_data::object::raw_field;
-use crate::cumulocity::inventory::hierarchy::InventoryIndex;
-use crate::cumulocity::inventory::managed_object::{self, ManagedObject};
+use crate::core::api::Api;
+use crate::core::device_data::object::raw_field;
+use crate::core::devices::hierarchy::InventoryIndex;
+use crate::core::devices::managed_object;
+use crate::core::devices::managed_object::ManagedObject;
 use crate::plugin::SourceDirectory as _;
 
 /// How long after its creation a device may still get its external id. Most clients add it in a second request.

@@ -15,8 +15,8 @@ use super::item::{Item, Marker};
 use super::mappings::MappingStore;
 use super::operations::OperationRelay;
 use crate::base::fault_points;
-use crate::cumulocity::api::Api;
-use crate::engine::push::transport::{BatchTransport, OutgoingMessage, PushFailure};
+use crate::core::api::Api;
+use crate::output::transport::{BatchTransport, OutgoingMessage, PushFailure};
 
 /// The transport of one uplink.
 pub(super) struct Forwarder {

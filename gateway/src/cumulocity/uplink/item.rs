@@ -7,10 +7,10 @@ use super::cloud_client::{CloudId, UplinkError, UplinkResult};
 use super::mappings::{FieldHashes, Revision, stable_hash};
 use crate::base::json::{self, JsonField, JsonFields, JsonLimits};
 use crate::base::timestamps;
-use crate::cumulocity::api::Api;
-use crate::cumulocity::device_data::message::id_text;
-use crate::cumulocity::device_data::object::{raw_field, with_braces};
-use crate::cumulocity::inventory::relation::Relation;
+use crate::core::api::Api;
+use crate::core::device_data::message::id_text;
+use crate::core::device_data::object::{raw_field, with_braces};
+use crate::core::devices::relation::Relation;
 
 /// The fragment that names the gateway and the message, so that repeats can be recognized.
 const MARKER: &str = "tidegate_Uplink";

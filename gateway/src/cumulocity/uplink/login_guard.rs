@@ -7,8 +7,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::base::backoff::ExponentialBackoff;
 use crate::base::timestamps::format_duration;
-use crate::engine::push::transport::PushFailure;
+use crate::output::transport::PushFailure;
 
 const INITIAL_DELAY: Duration = Duration::from_secs(5 * 60);
 /// With this delay, 100 logins take more than six weeks.
@@ -20,7 +21,7 @@ pub(super) struct LoginGuard(Mutex<Option<RefusedLogin>>);
 
 struct RefusedLogin {
     failure: PushFailure,
-    delay: Duration,
+    backoff: ExponentialBackoff,
     retry_at: Instant,
 }
 
@@ -36,19 +37,20 @@ impl LoginGuard {
     /// Records a 401, and returns the failure to report.
     pub(super) fn record_refusal(&self, mut failure: PushFailure, now: Instant) -> PushFailure {
         let mut refused = self.0.lock();
-        let delay = match &*refused {
-            None => INITIAL_DELAY,
-            // Another request that was in flight.
-            Some(earlier) if now < earlier.retry_at => earlier.delay,
-            Some(earlier) => MAX_DELAY.min(2 * earlier.delay),
-        };
+        let mut backoff =
+            refused.as_ref().map_or(ExponentialBackoff::new(INITIAL_DELAY, MAX_DELAY), |earlier| earlier.backoff);
+        // A refusal before `retry_at` belongs to another request that was in flight.
+        if refused.as_ref().is_some_and(|earlier| now >= earlier.retry_at) {
+            backoff.grow();
+        }
+        let delay = backoff.delay();
         failure.reason = format!(
             "{}. So that the tenant does not lock the user, the next login waits {}, or until the output is edited or \
              tested",
             failure.reason,
             format_duration(delay.as_secs())
         );
-        *refused = Some(RefusedLogin { failure: failure.clone(), delay, retry_at: now + delay });
+        *refused = Some(RefusedLogin { failure: failure.clone(), backoff, retry_at: now + delay });
         failure
     }
 
@@ -61,7 +63,7 @@ impl LoginGuard {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::engine::push::transport::PushFailureKind;
+    use crate::output::transport::PushFailureKind;
 
     #[test]
     fn six_weeks_with_a_wrong_password_do_not_lock_the_user() {

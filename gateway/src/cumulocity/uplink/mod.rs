@@ -33,14 +33,14 @@ use self::devices::DeviceDirectory;
 use self::forwarder::Forwarder;
 use self::mappings::MappingStore;
 use self::operations::OperationRelay;
-use super::App;
-use super::inventory::hierarchy::InventoryIndex;
 use crate::base::clock::Clock;
 use crate::base::locks::KeyedLocks;
-use crate::engine::push::transport::BatchTransport;
-use crate::engine::push::uplink::{UplinkFactory, UplinkSpec};
+use crate::core::App;
+use crate::core::devices::hierarchy::InventoryIndex;
 use crate::engine::writer::Writer;
 use crate::http::caller::Caller;
+use crate::output::transport::BatchTransport;
+use crate::output::uplink::{UplinkFactory, UplinkSpec};
 
 /// Creates the transports of push consumers with `"format":"cumulocity"`.
 pub(crate) struct CumulocityUplinks {

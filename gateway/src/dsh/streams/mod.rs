@@ -2,6 +2,7 @@
 
 mod forwarding;
 pub(crate) mod handlers;
+mod input_source;
 mod kafka_push;
 mod publishing;
 mod settings;

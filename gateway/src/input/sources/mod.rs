@@ -4,6 +4,7 @@
 mod broker;
 pub(crate) mod spec;
 mod stream;
+pub(crate) mod stream_source;
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use self::stream::StreamReader;
 use super::context::InputContext;
 use super::queue::InputQueue;
 use crate::access::Principal;
-use crate::cumulocity::error::ApiError;
+use crate::core::error::ApiError;
 
 /// Checks that the user may read the source. Returns the `input.source_position` at which a new input starts.
 pub(super) async fn prepare(
@@ -27,7 +28,7 @@ pub(super) async fn prepare(
     match source {
         InputSource::Topic | InputSource::Webhook(_) => Ok(None),
         InputSource::Broker(broker) => Ok(broker.check_allowed(&context.app.push_manager).map(|()| None)?),
-        InputSource::Stream(name) => stream::end_position(context, principal, name).map(Some),
+        InputSource::Stream(name) => Ok(Some(context.streams.end_position(principal, name)?.to_row())),
     }
 }
 

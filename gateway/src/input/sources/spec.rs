@@ -11,10 +11,10 @@ use crate::access::generate_password;
 use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits};
 use crate::base::message::Tenant;
 use crate::base::random::random;
-use crate::engine::push::PushManager;
-use crate::engine::push::endpoint::PushEndpoint;
-use crate::engine::push::mqtt::broker_uri::{BrokerProtocolVersion, MAX_STRING_BYTES, parse_endpoint, split_scheme};
 use crate::http::request::encode_path_segment;
+use crate::output::PushManager;
+use crate::output::endpoint::PushEndpoint;
+use crate::output::mqtt::broker_uri::{BrokerProtocolVersion, MAX_STRING_BYTES, parse_endpoint, split_scheme};
 
 const MIN_SECRET_CHARS: usize = 16;
 const MAX_SECRET_CHARS: usize = 256;

@@ -17,12 +17,12 @@ use super::document::{ContextPart, define_terms, split_parts};
 use super::{JsonLdContext, core, hash_id};
 use crate::base::clock::Clock;
 use crate::base::message::Tenant;
-use crate::engine::push::PushManager;
 use crate::engine::writer::{WriteError, Writer};
 use crate::http::request::encode_path_segment;
 use crate::ngsi::error::{Error, ErrorKind};
 use crate::ngsi::names::is_uri;
 use crate::ngsi::tenants::header_tenant_name;
+use crate::output::PushManager;
 use crate::store::{Statement, Value as Column};
 
 /// The path under which hosted contexts are served.

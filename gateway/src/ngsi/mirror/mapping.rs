@@ -5,10 +5,11 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 
 use super::history::FieldHistory;
-use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits, string};
+use crate::base::json::{InvalidInput, JsonFields, JsonLimits, string};
 use crate::base::message::{Action, Tenant};
 use crate::base::notification_frame::ParsedNotification;
-use crate::base::timestamps;
+use crate::base::reading::{MeasurementFragment, NamedValue};
+use crate::base::{json, timestamps};
 use crate::ngsi::context::JsonLdContext;
 use crate::ngsi::entity_model::parse::{EntityFragment, NewAttribute, NewInstance};
 use crate::ngsi::entity_model::update::{OverwriteMode, create_entity};
@@ -261,24 +262,34 @@ fn parse_fields(body: &str) -> Option<JsonFields<'_>> {
     JsonFields::from_validated(body, &JsonLimits { fields: usize::MAX, ..JsonLimits::default() }).ok()
 }
 
-/// Maps each series of a measurement to an attribute named `FRAGMENT_SERIES`.
+/// Maps each value of a measurement to an attribute. A fragment or series that repeats a field is ambiguous, so it is
+/// left out.
 fn measurement_attributes(measurement: &JsonFields<'_>) -> Vec<NewAttribute> {
+    let has_unique_fields = |object: &str| parse_fields(object).is_some();
+    let fragments = measurement.iter().filter_map(|field| MeasurementFragment::from_field(&field.name, field.raw));
     let mut attributes = Vec::new();
-    for fragment in measurement.iter().filter(|field| field.name != "source" && field.raw.starts_with('{')) {
-        for series in parse_fields(fragment.raw).iter().flatten().filter(|series| series.raw.starts_with('{')) {
-            let Some(fields) = parse_fields(series.raw) else { continue };
-            let Some(value) = fields.get("value").filter(|raw| json::number(raw, "").is_ok()) else { continue };
-            let name = format!("{}_{}", fragment.name, series.name);
-            let mut attribute = new_attribute(&name, AttributeKind::Property, RawJson::new(value));
-            let unit = fields.get("unit").and_then(|raw| string(raw, "unit").ok()).filter(|unit| !unit.is_empty());
-            if let Some(unit) = unit {
-                let code = UNITS.iter().find(|(symbol, _)| *symbol == unit).map_or(&*unit, |(_, code)| code);
-                attribute.instances[0].details.push(("unitCode".into(), Some(RawJson::text(code))));
+    for fragment in fragments.filter(|fragment| has_unique_fields(fragment.raw)) {
+        // The fragment has just been read, so this cannot fail.
+        let _ = fragment.for_each_value(|value| {
+            if has_unique_fields(value.raw) {
+                attributes.push(value_attribute(&value));
             }
-            attributes.push(attribute);
-        }
+            Ok(())
+        });
     }
     attributes
+}
+
+/// Maps a value to an attribute named `FRAGMENT_SERIES`.
+fn value_attribute(value: &NamedValue<'_>) -> NewAttribute {
+    let name = format!("{}_{}", value.name.fragment, value.name.series);
+    let mut attribute = new_attribute(&name, AttributeKind::Property, RawJson::new(value.text));
+    let unit = &*value.unit;
+    if !unit.is_empty() {
+        let code = UNITS.iter().find(|(symbol, _)| *symbol == unit).map_or(unit, |(_, code)| code);
+        attribute.instances[0].details.push(("unitCode".into(), Some(RawJson::text(code))));
+    }
+    attribute
 }
 
 /// Maps an event or alarm to an attribute that is named after its type and has its text as the value.

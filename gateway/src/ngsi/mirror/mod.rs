@@ -22,8 +22,8 @@ use super::visibility::MIRRORED_ID_PREFIX as ID;
 use crate::access::DEFAULT_TENANT;
 use crate::base::supervisor::supervised;
 use crate::engine::backlog::TopicKey;
-use crate::engine::push::endpoint::PushEndpoint;
-use crate::engine::push::transport::{
+use crate::output::endpoint::PushEndpoint;
+use crate::output::transport::{
     DeliveryOptions, OutgoingMessage, PushFailure, PushFailureKind, PushNotifier, PushTransport, Transport,
 };
 

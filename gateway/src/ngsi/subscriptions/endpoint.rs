@@ -7,9 +7,9 @@ use hyper::header::{HeaderName, HeaderValue};
 use serde_json::{Map, Value};
 
 use crate::base::json::InvalidInput;
-use crate::engine::push::endpoint;
-use crate::engine::push::mqtt::broker_uri::{BrokerProtocolVersion, MqttAddress as Broker};
-use crate::engine::push::target_options::parse_uri;
+use crate::output::endpoint;
+use crate::output::mqtt::broker_uri::{BrokerProtocolVersion, MqttAddress as Broker};
+use crate::output::target_options::parse_uri;
 
 /// Headers that the gateway sets itself.
 const RESERVED_HEADERS: [&str; 8] =

@@ -21,14 +21,15 @@ use crate::base::message::{Action, Message};
 use crate::base::notification_frame;
 use crate::base::timestamps;
 use crate::engine::backlog::message_id;
-use crate::engine::push::PushManager;
-use crate::engine::push::mqtt::payload::encode_payload;
-use crate::engine::push::transport::{self, OutgoingMessage, PushFailure, PushFailureKind, PushNotifier};
 use crate::engine::routing_table::RoutingTable;
 use crate::ngsi::NgsiApp;
 use crate::ngsi::entity_model::geojson::to_feature;
 use crate::ngsi::entity_model::render::ObjectBuilder;
 use crate::ngsi::tenants;
+use crate::output::PushManager;
+use crate::output::mqtt::payload::encode_payload;
+use crate::output::transport;
+use crate::output::transport::{OutgoingMessage, PushFailure, PushFailureKind, PushNotifier};
 use crate::plugin::{PluginFault, PluginInstance, Plugins};
 use crate::store::Statement;
 

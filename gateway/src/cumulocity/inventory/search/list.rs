@@ -16,10 +16,10 @@ use super::list_parameters::InventoryFilter;
 use super::property::{ObjectView, PropertyValue};
 use super::query_language::{Expression, SortOrder};
 use super::query_sql::{column, push_condition, push_order, split};
-use crate::cumulocity::device_data::list::{ListError, ListResult};
-use crate::cumulocity::device_data::table_mapping::{id_column, id_list};
-use crate::cumulocity::inventory::managed_object::ManagedObject;
-use crate::cumulocity::paging::PageRequest;
+use crate::core::device_data::list::{ListError, ListResult};
+use crate::core::device_data::table_mapping::{id_column, id_list};
+use crate::core::devices::managed_object::ManagedObject;
+use crate::core::paging::PageRequest;
 use crate::store::LongReads;
 
 /// Objects per step, which is a few milliseconds of work.
@@ -240,8 +240,8 @@ mod tests {
 
     use super::*;
     use crate::base::config;
-    use crate::cumulocity::inventory::hierarchy::InventoryIndex;
-    use crate::cumulocity::inventory::relation::LinkKind;
+    use crate::core::devices::hierarchy::InventoryIndex;
+    use crate::core::devices::relation::LinkKind;
     use crate::cumulocity::inventory::search::query_language::InventoryQuery;
     use crate::store::Store;
 

@@ -7,12 +7,11 @@ use super::full_text::SearchTerms;
 use super::property::{Property, PropertyValue};
 use super::query_language::{Comparison, Expression, InventoryQuery, SortOrder};
 use crate::base::json::InvalidInput;
+use crate::core::devices::hierarchy::InventoryIndex;
+use crate::core::devices::relation::{LinkKind, LinkSide, Relation};
+use crate::core::fields::parse_id;
+use crate::core::parameters::{QueryParameters, flag, parameter};
 use crate::cumulocity::device_data::list_parameters::text_parameter;
-use crate::cumulocity::fields::parse_id;
-use crate::cumulocity::inventory::hierarchy::InventoryIndex;
-use crate::cumulocity::inventory::relation::{LinkKind, LinkSide, Relation};
-use crate::cumulocity::paging as page;
-use crate::cumulocity::paging::{flag, parameter};
 
 /// Maximum number of ids in the `ids` parameter.
 const MAX_IDS: usize = 2000;
@@ -40,7 +39,7 @@ impl InventoryFilter {
     ///
     /// # Errors
     /// Names the parameter with an invalid value.
-    pub fn parse(query: &page::QueryParameters<'_>, inventory: &InventoryIndex) -> Result<Self, InvalidInput> {
+    pub fn parse(query: &QueryParameters<'_>, inventory: &InventoryIndex) -> Result<Self, InvalidInput> {
         let mut filter = Self::parse_query(query, inventory)?;
         let terms = text_parameter(query, "text")?.map(|text| SearchTerms::parse(&text)).transpose()?;
         filter.conditions.extend(terms.map(Expression::TextSearch));
@@ -78,7 +77,7 @@ impl InventoryFilter {
     ///
     /// # Errors
     /// Describes the syntax error and its position.
-    pub fn parse_query(query: &page::QueryParameters<'_>, inventory: &InventoryIndex) -> Result<Self, InvalidInput> {
+    pub fn parse_query(query: &QueryParameters<'_>, inventory: &InventoryIndex) -> Result<Self, InvalidInput> {
         let (text, only_devices) = match (parameter(query, "query"), parameter(query, "q")) {
             (Some(text), _) => (text, false),
             (None, Some(text)) => (text, true),

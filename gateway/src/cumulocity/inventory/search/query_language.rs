@@ -19,9 +19,9 @@ use super::full_text::SearchTerms;
 use super::property::{ObjectView, Property, PropertyValue, has_path};
 use super::wildcard::Wildcard;
 use crate::base::json::InvalidInput;
-use crate::cumulocity::fields::parse_id;
-use crate::cumulocity::inventory::hierarchy::InventoryIndex;
-use crate::cumulocity::inventory::relation::{LinkKind, LinkSide, Relation};
+use crate::core::devices::hierarchy::InventoryIndex;
+use crate::core::devices::relation::{LinkKind, LinkSide, Relation};
+use crate::core::fields::parse_id;
 
 const MAX_QUERY_BYTES: usize = 8192;
 /// Maximum number of comparisons and sort keys in a query.

@@ -6,7 +6,7 @@ use sqlx::{QueryBuilder, Sqlite};
 
 use super::property::{Property, PropertyValue};
 use super::query_language::{Comparison, Expression, SortOrder};
-use crate::cumulocity::device_data::table_mapping::id_list;
+use crate::core::device_data::table_mapping::id_list;
 
 /// An expression split into two parts whose conjunction is equivalent to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -16,7 +16,7 @@ use super::{control_characters, template_table};
 use crate::base::json::JsonFields;
 use crate::base::telemetry::RefusalReason;
 use crate::base::timestamps;
-use crate::cumulocity::fields::MANAGED_OBJECT_PATH;
+use crate::core::fields::MANAGED_OBJECT_PATH;
 use crate::cumulocity::mqtt::device_identity::{DEFAULT_DEVICE_TYPE, DeviceIdentity, default_name};
 use crate::cumulocity::mqtt::limits::MAX_PAYLOAD_BYTES;
 use crate::cumulocity::mqtt::object_batch::ObjectBatch;

@@ -11,13 +11,13 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::packets::{self, DISCONNECT, PINGREQ, RemotePacket, RemotePacketDecoder};
 use super::session::RemoteSession;
 use crate::base::outgoing_connections::OutgoingStream;
-use crate::engine::push::connector::PushConnector;
-use crate::engine::push::endpoint::PushEndpoint;
-use crate::engine::push::mqtt::broker_connection::{KEEP_ALIVE_SECONDS, connection_failure};
-use crate::engine::push::mqtt::broker_uri::BrokerProtocolVersion;
-use crate::engine::push::transport::{PushFailure, PushFailureKind};
 use crate::http::shared_state::SharedState;
 use crate::input::sources::spec::RemoteBrokerSpec;
+use crate::output::connector::PushConnector;
+use crate::output::endpoint::PushEndpoint;
+use crate::output::mqtt::broker_connection::{KEEP_ALIVE_SECONDS, connection_failure};
+use crate::output::mqtt::broker_uri::BrokerProtocolVersion;
+use crate::output::transport::{PushFailure, PushFailureKind};
 
 const READ_BYTES: usize = 8 << 10;
 /// Reading stops at about this size, which bounds a commit.

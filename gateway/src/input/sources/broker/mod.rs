@@ -23,12 +23,12 @@ use self::session::RemoteSession;
 use super::spec::RemoteBrokerSpec;
 use crate::base::random::random_fraction;
 use crate::base::raw_message::RawMessage;
-use crate::engine::push::secret_filter::{SecretFilter, login_secrets};
-use crate::engine::push::transport::PushFailure;
 use crate::input::context::InputContext;
 use crate::input::queue::{AppendError, InputQueue};
 use crate::input::statistics::InputFault;
 use crate::mqtt::topics::filters_overlap;
+use crate::output::secret_filter::{SecretFilter, login_secrets};
+use crate::output::transport::PushFailure;
 
 /// The delay before offering messages again to a full input or a failing store.
 const RETRY_DELAY: Duration = Duration::from_millis(500);

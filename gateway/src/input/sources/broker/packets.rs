@@ -6,11 +6,11 @@ use bytes::{Buf as _, BytesMut};
 use {rumqttc as v5, rumqttc_v4 as v3};
 
 use crate::base::raw_message::RawProperty;
-use crate::engine::push::mqtt::broker_connection::{KEEP_ALIVE_SECONDS, refusal_failure};
-use crate::engine::push::mqtt::broker_uri::BrokerProtocolVersion;
-use crate::engine::push::mqtt::v5::is_permanent;
-use crate::engine::push::transport::{PushFailure, PushFailureKind};
 use crate::input::sources::spec::RemoteBrokerSpec;
+use crate::output::mqtt::broker_connection::{KEEP_ALIVE_SECONDS, refusal_failure};
+use crate::output::mqtt::broker_uri::BrokerProtocolVersion;
+use crate::output::mqtt::v5::is_permanent;
+use crate::output::transport::{PushFailure, PushFailureKind};
 
 pub(super) const PINGREQ: [u8; 2] = [0xc0, 0];
 pub(super) const DISCONNECT: [u8; 2] = [0xe0, 0];

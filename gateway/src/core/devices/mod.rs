@@ -1,0 +1,14 @@
+//! The device registry: managed objects, their hierarchy, their external ids and their availability.
+
+pub mod availability;
+pub(crate) mod binding;
+pub(crate) mod creation;
+pub(crate) mod deletion;
+pub mod external_id;
+pub mod external_id_index;
+pub mod hierarchy;
+pub(crate) mod links;
+pub mod managed_object;
+pub(crate) mod object_shares;
+pub mod relation;
+pub(crate) mod storage;

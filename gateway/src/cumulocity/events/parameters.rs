@@ -1,0 +1,44 @@
+//! The query parameters that select events.
+
+use crate::base::json::InvalidInput;
+use crate::core::device_data::filter::ObjectFilter;
+use crate::core::error::ApiError;
+use crate::core::parameters::QueryParameters;
+use crate::cumulocity::device_data::list_parameters::non_empty_parameter;
+
+/// The query parameters that filter events.
+pub(crate) const PARAMETERS: &[&str] = &[
+    "source",
+    "withSourceAssets",
+    "withSourceDevices",
+    "withSourceAdditions",
+    "withSourceChildren",
+    "type",
+    "dateFrom",
+    "dateTo",
+    "createdFrom",
+    "createdTo",
+    "lastUpdatedFrom",
+    "lastUpdatedTo",
+    "fragmentType",
+    "fragmentValue",
+    "revert",
+];
+
+/// Parses the filter parameters. The first of a repeated parameter wins, and unknown parameters are ignored.
+///
+/// # Errors
+/// Names the parameter with an invalid value.
+pub(crate) fn parse_filter(query: &QueryParameters<'_>) -> Result<ObjectFilter, ApiError> {
+    let text = |name| non_empty_parameter(query, name).map(Box::<str>::from);
+    let filter = ObjectFilter {
+        kinds: text("type").into_iter().collect(),
+        fragment: text("fragmentType"),
+        fragment_value: text("fragmentValue"),
+        ..ObjectFilter::parse_with_children(query)?
+    };
+    if filter.fragment_value.is_some() && filter.fragment.is_none() {
+        return Err(InvalidInput::new("fragmentValue", "requires the parameter fragmentType").into());
+    }
+    Ok(filter)
+}

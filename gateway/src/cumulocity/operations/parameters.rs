@@ -1,0 +1,29 @@
+//! The query parameters that select operations.
+
+use crate::base::json::InvalidInput;
+use crate::core::device_data::filter::ObjectFilter;
+use crate::core::error::ApiError;
+use crate::core::operations::operation::STATUSES;
+use crate::core::parameters::QueryParameters;
+use crate::cumulocity::device_data::list_parameters::{list_parameter, non_empty_parameter};
+
+/// The query parameters that filter operations.
+pub(crate) const PARAMETERS: &[&str] =
+    &["deviceId", "agentId", "status", "fragmentType", "dateFrom", "dateTo", "revert"];
+
+/// Parses the filter parameters, except `agentId`. The first of a repeated parameter wins, and unknown parameters are
+/// ignored.
+///
+/// # Errors
+/// Names the parameter with an invalid value.
+pub(crate) fn parse_filter(query: &QueryParameters<'_>) -> Result<ObjectFilter, ApiError> {
+    if non_empty_parameter(query, "bulkOperationId").is_some() {
+        return Err(InvalidInput::new("bulkOperationId", "this gateway has no bulk operations").into());
+    }
+    let statuses = list_parameter(query, "status");
+    if statuses.iter().any(|status| !STATUSES.contains(&&**status)) {
+        return Err(InvalidInput::new("status", format!("must be one of {}", STATUSES.join(", "))).into());
+    }
+    let fragment = non_empty_parameter(query, "fragmentType").map(Box::from);
+    Ok(ObjectFilter { statuses, fragment, ..ObjectFilter::parse(query, "deviceId")? })
+}
