@@ -2,6 +2,9 @@
 //!
 //! A device gets one over MQTT. It is self-contained, and survives a restart. A user gets one by logging in with a
 //! password over HTTP. It names an entry of the [`LoginTable`], so it can be renewed and revoked.
+//!
+//! Every request checks the token against its user, so changes to roles and passwords take effect at once, and revoking
+//! a device's token needs no stored state.
 
 use argon2::password_hash::phc::PasswordHash;
 use aws_lc_rs::hmac;

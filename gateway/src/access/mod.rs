@@ -1,4 +1,7 @@
 //! Authentication and authorization: users and roles, Basic credentials, signing keys and tokens.
+//!
+//! A `Principal` carries the version of the password that was verified, so a password change also invalidates logins
+//! that are still in progress.
 
 pub mod accounts;
 mod basic_auth;

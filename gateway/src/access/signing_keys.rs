@@ -1,4 +1,7 @@
 //! The keys that sign tokens. Each kind of token has its own key in its own file.
+//!
+//! Gateways that accept each other's tokens need copies of the key file. Keys are not shared through Kafka, so access
+//! to the cluster does not reveal them.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Write as _};

@@ -1,6 +1,8 @@
 //! Serves the web console's files at `/console/`, without authentication, and redirects browsers there from `/`.
 //!
 //! Redirects are relative, so that they also work behind a proxy that adds a path prefix.
+//!
+//! A file is compressed at its first request, so an unused console costs no memory or startup time.
 
 mod files;
 

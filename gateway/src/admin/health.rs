@@ -1,4 +1,7 @@
 //! `/health`: liveness and readiness probes.
+//!
+//! Readiness fails while the gateway stops, and for problems that affect the whole store: the disk rejects writes, a
+//! commit stalls, checkpoints or reads keep failing, or corruption was found. A single failed write does not count.
 
 use axum::extract::State;
 use hyper::StatusCode;

@@ -1,4 +1,7 @@
 //! `/openapi.json`: the OpenAPI 3.1 description of the HTTP API.
+//!
+//! The document is written by hand. Handlers stream their input and respond with stored text, so there are no types to
+//! generate it from.
 
 use std::convert::Infallible;
 use std::iter;

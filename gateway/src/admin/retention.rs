@@ -2,6 +2,8 @@
 //!
 //! Rows are deleted oldest first in small commits that interleave with other writes. Producers are barely affected,
 //! even by a device with millions of measurements. Deletions send no notifications.
+//!
+//! Retention does not wait for idle time, because a busy gateway is never idle and has the most data to delete.
 
 use std::time::Duration;
 

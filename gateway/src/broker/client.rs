@@ -1,4 +1,7 @@
 //! The connection of a user to the broker. It passes reserved topics on to the session of a protocol family.
+//!
+//! A session belongs to a user and a client id. With the client id alone, any user could take over another user's
+//! queue. The will is stored in the background, so CONNECT does not wait for it.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;

@@ -1,4 +1,7 @@
 //! Subscribers inside the gateway, which store each message in the broker's commit.
+//!
+//! Inputs are such subscribers. Their rows are committed together with the packet id of a QoS 2 publication, and
+//! decoded later, so a slow decoder delays neither the publisher nor other subscribers.
 
 use std::sync::Arc;
 

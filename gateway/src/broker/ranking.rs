@@ -1,5 +1,7 @@
 //! Finds who uses the most of a shared limit: the largest tenant, then its largest user, then that user's largest
 //! session. Ranking in this order keeps many small sessions or users from hiding behind one larger neighbour.
+//!
+//! Fixed shares would waste most of each limit at a site whose devices all have the same user.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BinaryHeap};

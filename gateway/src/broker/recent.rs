@@ -1,4 +1,7 @@
 //! The last message of each recently used topic of a tenant, retained or not. It is kept in memory only.
+//!
+//! The console's explorer polls this table instead of subscribing. An open explorer therefore adds no work per
+//! publication, and shows topics that were used before it was opened.
 
 use std::sync::Arc;
 

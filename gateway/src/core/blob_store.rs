@@ -3,6 +3,9 @@
 //! A blob starts without an owner and is attached in the commit that also updates the owning object. A background task
 //! deletes blobs that have no owner and are not in use: aborted uploads (including those interrupted by a crash), and
 //! deleted or replaced files.
+//!
+//! Because files are in the database, backups and store limits cover them. Each chunk has its own commit, so uploads do
+//! not delay producers.
 
 use std::collections::HashMap;
 use std::sync::Arc;

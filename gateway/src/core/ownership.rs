@@ -1,5 +1,8 @@
 //! Authorization by ownership. The owner of a managed object needs no role to read, update or delete it, to send and
 //! read its data, to read and add its external ids, or to link and unlink it with other objects of the same owner.
+//!
+//! The check needs to know which objects a request refers to. So a user without the role who posts an invalid
+//! measurement gets the validation error first.
 
 use std::collections::BTreeSet;
 

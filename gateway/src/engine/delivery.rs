@@ -5,6 +5,8 @@
 //! backlog ─▶ claim (window, share, order) ─▶ read bodies ─▶ frame or Notification ─▶ WebSocket or push
 //! WebSocket or push ─▶ acknowledgement ─▶ consumer group ─▶ writer (the last reference deletes the message)
 //! ```
+//!
+//! An acknowledgement identifies its connection, so a late one from an earlier connection is ignored.
 
 use std::borrow::Cow;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -2,7 +2,8 @@
 //!
 //! An upload is compiled, linked and configured before it is stored, so unusable plugins are never stored. Each upload
 //! becomes an immutable version of its name, and the number of a deleted version is never reused. A version is loaded
-//! once for all of its users, and stays in memory as long as any of them holds it.
+//! once for all of its users, and stays in memory as long as any of them holds it. Because uploads are in the database,
+//! backups, store limits and tenant removal cover them.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 

@@ -1,4 +1,6 @@
 //! The routing table: the active subscriptions of all protocol families, by tenant and id.
+//!
+//! A `SubscriptionRoute` is replaced atomically, so a message sees either the old or the new version of a plugin.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};

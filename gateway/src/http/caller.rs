@@ -1,4 +1,6 @@
 //! The authenticated user of a request, and the base URL for links in the response.
+//!
+//! `Forwarded` headers are ignored, because any client can send them. `http.public_url` replaces them.
 
 use axum::extract::FromRequestParts;
 use hyper::header::{AUTHORIZATION, HOST, HeaderValue, ORIGIN};

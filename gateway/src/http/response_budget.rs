@@ -2,7 +2,8 @@
 //!
 //! [`ResponseBudget::reserve`] wraps the body so that it is written in chunks; the socket disconnects clients that read
 //! too slowly. If the budget is exhausted, the client gets 503, or only the status if its request has changed
-//! something.
+//! something. The client would repeat such a request after a 503. Slow clients are detected by bytes per second,
+//! because no timeout fits all response sizes.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,4 +1,6 @@
 //! Bypasses the router for the most frequent device requests, which it would box and copy several times.
+//!
+//! These are the POST requests for measurements and events. A layer that is added to the router does not see them.
 
 use std::sync::Arc;
 

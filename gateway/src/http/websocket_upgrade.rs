@@ -1,4 +1,6 @@
 //! The upgrade of a request to a WebSocket (RFC 6455).
+//!
+//! The WebSocket feature of axum is off, because it depends on an older tungstenite than the gateway does.
 
 use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;

@@ -1,4 +1,8 @@
 //! Takes an input's messages through its decoder, and commits the results together with the input's progress.
+//!
+//! A batch is limited by decoding time, never by commit time. Retries alternate with new messages, batch by batch, so
+//! neither can stall the other. A batch that the engine refuses is halved and submitted again, so filters with state in
+//! memory can see a message twice.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! Helpers for all NGSI-LD handlers: authorization, tenants, contexts and content negotiation.
+//!
+//! Handlers take `ReadAccess` or `WriteAccess`, so the route and the method determine the required role, never the text
+//! of the path.
 
 use std::sync::Arc;
 

@@ -2,7 +2,8 @@
 //!
 //! A mirrored entity holds the fields, measurements, events and alarms of a managed object. So it is visible only to
 //! users who may read all of these over REST: by their roles, or as the object's owner. The rule goes by the entity's
-//! id, so it also covers entities that remain after the mirror is switched off.
+//! id, so it also covers entities that remain after the mirror is switched off. It is checked on each read and
+//! notification, so changes to roles and owners take effect at once.
 
 use std::sync::Arc;
 

@@ -1,4 +1,6 @@
 //! Parses the fields `tls` and `proxy` of a push target, which apply to HTTP and MQTT alike.
+//!
+//! Certificates and keys are PEM text and not paths, because a tenant must not read the gateway's files.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! One push consumer: its settings, which can be replaced while it runs, and its state.
+//!
+//! An edit replaces the `DeliveryOptions` and not the task, so the consumer stays attached and keeps its position. A
+//! request in flight gets some time to complete, because aborting it can cause a duplicate.
 
 use std::future::ready;
 use std::sync::Arc;

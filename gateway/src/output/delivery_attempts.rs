@@ -5,6 +5,8 @@
 //! messages from the oldest unacknowledged one are sent again in order, with exponential backoff. If a message or the size
 //! of the attempt may be the cause, the following attempts have fewer messages ([`AttemptSize`]). Once a message fails
 //! alone, later ones are sent ahead of it to find out whether it is the cause ([`BlameTracker`]).
+//!
+//! A batch is claimed only when it is complete or due. Until then, its messages stay in the backlog and take no memory.
 
 use std::collections::VecDeque;
 use std::future::ready;

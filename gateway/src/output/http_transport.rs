@@ -1,4 +1,7 @@
 //! Push over HTTP. Each message or batch is a POST, and a 2xx status confirms its delivery.
+//!
+//! Requests are sent one at a time, to keep the order across retries. An error response does not by itself discard a
+//! message, because even a 4xx can be the endpoint's mistake. The consumer's `RefusalPolicy` decides.
 
 use std::io::Write as _;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! The plugins that are built into the gateway, and loading of files that replace them.
+//!
+//! Built-in plugins that are not cached are compiled shortly after startup, so that the first script does not have to
+//! wait for the script runner to compile.
 
 use std::fs::File;
 use std::io::Read as _;

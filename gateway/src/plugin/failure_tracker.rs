@@ -4,6 +4,10 @@
 //! often, it is *restricted* for `plugins.quarantine_seconds`: it is no longer called for the sources on which it has
 //! crashed. It is quarantined only if it works for no source. Even then it is tried on other sources, and one success
 //! ends the quarantine.
+//!
+//! The errors that a decoder returns never count, and its input limits the time that crashes take
+//! (`input/scheduler.rs`). The built-in decoders bound their work, so that a hostile payload gives an error instead of
+//! a timeout.
 
 use std::hash::BuildHasher as _;
 use std::time::{Duration, Instant};

@@ -2,6 +2,12 @@
 //!
 //! Stateful instances live as long as their subscription, and [`StatefulLimit`] bounds their number. Stateless
 //! instances are cached up to a capacity, and are evicted from the tenant that has the most.
+//!
+//! A filter that loses its state lets the wrong messages through, so a subscription that would exceed the limit is
+//! refused. If a database already exceeds it, the least recently used instance loses its state.
+//!
+//! The cache is not a plain LRU cache: messages call the instances in a cycle, so LRU would evict each one just before
+//! its next use. Instead, a full cache admits only a few of the new instances.
 
 use std::collections::HashMap;
 use std::num::NonZeroUsize;

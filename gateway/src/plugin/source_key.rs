@@ -1,4 +1,7 @@
 //! Templates that name the source of a raw message before it is decoded.
+//!
+//! An input's order and state go by this key and not by device, because a message that cannot be decoded names no
+//! device.
 
 use std::fmt::Write as _;
 

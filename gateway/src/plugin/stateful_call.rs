@@ -1,7 +1,8 @@
 //! Calls decoders and processors, whose state belongs to the host.
 //!
 //! The guest gets one message per call. A batch still reaches the worker thread as a whole, where each message starts
-//! from the state that the previous message of its source left.
+//! from the state that the previous message of its source left. With several messages per call, each guest would have
+//! to pass that state from message to message itself.
 
 use std::collections::HashMap;
 use std::sync::Arc;

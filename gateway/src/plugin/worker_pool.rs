@@ -1,4 +1,8 @@
 //! Starts the threads that run guests, and assigns batches to them. A live instance stays on the thread that created it.
+//!
+//! Tenants without plugins never wait for these threads. A tenant occupies a thread for about the time limit of one
+//! call, and then the rest of its work is queued again. New settings and samples run on a low-priority thread,
+//! round-robin between tenants, so a `configure` call that hangs blocks no live message.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;

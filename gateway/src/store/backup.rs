@@ -2,6 +2,9 @@
 //!
 //! A backup is a snapshot of the database without its free pages. The write-ahead log cannot be reset while the backup
 //! runs, so the backup is aborted if the log grows too large.
+//!
+//! The snapshot is one `VACUUM INTO`, because SQLite's backup API would restart after every write. It goes to a
+//! temporary file, so a slow client blocks nothing.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;

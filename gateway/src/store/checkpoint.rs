@@ -1,4 +1,11 @@
 //! Checkpoints, which copy the write-ahead log into the database file, and a thread that runs them in the background.
+//!
+//! SQLite's automatic checkpoints would take about a fifth of the writer's time. Under load, the thread never reaches
+//! the end of the log, so the writer copies the last pages itself between two commits. Flushes stay on the writer's
+//! thread: moving them only makes the batches smaller.
+//!
+//! With `store.durability = "second"`, the write connection flushes the log through a separate file descriptor. It
+//! cannot rely on checkpoints, because a checkpoint may skip its work and does not report all errors.
 
 use std::path::Path;
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};

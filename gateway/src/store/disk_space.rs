@@ -1,4 +1,8 @@
 //! Measures the database and the free disk space, and keeps some space allocated for when the disk is full.
+//!
+//! A full store keeps a reserve for deletions and acknowledgements, so that it can be emptied without a restart. Free
+//! pages return to the file system in small steps. Some are kept, because reusing a page is cheaper than growing the
+//! file. `write_connection.rs` applies both rules.
 
 use std::fs::File;
 use std::io;

@@ -1,4 +1,6 @@
 //! Read-only integrity checks: a quick one at startup, and the full one of `tidegate check`.
+//!
+//! The quick check runs before the database is opened for writing, so a rejected database stays unchanged.
 
 use std::fs;
 use std::path::Path;

@@ -5,6 +5,10 @@
 //! 3. Moved from `measurement_recent` to `measurement_by_source`, where each device has pages of its own.
 //!
 //! Readers see all stages through the views `measurement_of_tenant` and `measurement_place`.
+//!
+//! The indexes are ordinary tables, because SQLite cannot defer index updates. Without `measurement_recent`, each batch
+//! would write one page per device. The move must not use the reserve of a full store. Events are rarer and are updated
+//! in place, so they have an ordinary index.
 
 use rusqlite::Connection;
 

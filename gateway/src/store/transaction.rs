@@ -1,4 +1,6 @@
 //! The rows of one commit, and the SQL that writes them.
+//!
+//! Every write declares its `WriteEffect`. The default is `Grows`, so a forgotten declaration cannot bypass a limit.
 
 use bytes::Bytes;
 use rusqlite::types::{ToSqlOutput, ValueRef};

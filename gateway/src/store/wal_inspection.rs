@@ -3,6 +3,10 @@
 //! SQLite replays the WAL up to the first frame with a wrong checksum and silently ignores the rest. That is right for
 //! a commit that a power cut interrupted, but it also hides damage. The formats of the WAL and of its index (`-shm`)
 //! are described at sqlite.org/walformat.html.
+//!
+//! A failed flush ends the process, and can leave a WAL that is cached but not on the disk. The next start therefore
+//! rewrites the last commit. A checkpoint alone would not do: a power cut during it would leave half of that commit in
+//! the database file.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufReader, Read};

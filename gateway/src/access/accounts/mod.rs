@@ -1,5 +1,9 @@
 //! Validates changes to tenants and users, and returns the SQL statements for them. The caller must hold the tenant's
 //! lock from before the call until it has committed the statements.
+//!
+//! The REST API and the offline commands both get their SQL here, so they apply the same rules. Every tenant keeps at
+//! least one user administrator. Gateway-wide roles exist only in the default tenant, so no other tenant can grant
+//! them.
 
 mod tenants;
 mod users;

@@ -1,4 +1,7 @@
 //! Creates, lists and removes tenants.
+//!
+//! The name of a removed tenant is never reused, because old tokens contain it and would give access to the new
+//! tenant's topics.
 
 use sqlx::{Row as _, SqlitePool};
 

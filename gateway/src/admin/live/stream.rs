@@ -2,6 +2,8 @@
 //!
 //! The stream polls its sources, and only when the connection asks for more data. So a slow client gets a smaller
 //! sample, and nothing waits for it.
+//!
+//! NGSI-LD's topics cannot be watched, because they have other access rules.
 
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -2,6 +2,8 @@
 //!
 //! Increases are taken for each counter and then summed, so that deleting a topic does not lower a series. A tenant
 //! without traffic needs no memory, and one with traffic about 13 KB, plus two values for each counter.
+//!
+//! The history is a ring buffer in memory, so an idle gateway does not write to its disk.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};

@@ -1,4 +1,7 @@
 //! `/tidegate/v1/subscriptions/{id}/explain`: a dry run that shows how the engine would process one message.
+//!
+//! The console composes a trace from the `explain` routes, so roles apply to each step, and there is no second dry run
+//! that could diverge from the engine.
 
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -7,6 +7,8 @@
 //!
 //! Each kind of item has a module that plans and exports it, with the parser and the effects of the item's own route.
 //! Planning changes nothing. A step is not undone if a later one fails, but the next plan contains only what is left.
+//! The gateway does this and not the command, because only the gateway can compare secrets, and validate settings
+//! against a plugin that is not uploaded yet. Receivers are changed before senders, each in its own commit.
 
 mod apply;
 mod document;

@@ -1,4 +1,7 @@
 //! Exact comparison of numbers as they are written, without rounding them to `f64`.
+//!
+//! An `f64` cannot tell 19-digit serial numbers apart. The plugin interface passes numbers as `f64`, so `threshold` and
+//! `deadband` fetch the digits through `body-access` when rounding could change the result.
 
 use std::cmp::Ordering;
 

@@ -3,6 +3,9 @@
 //! A body is parsed once, and its values stay raw text. Use [`string`], [`number`] and [`boolean`] to read a value, and
 //! [`write_one_line`] to copy it to the output. Code that does need a tree must first pass the body through
 //! [`TreeBudget`].
+//!
+//! Bodies are stored as the client wrote them, so key order and number formats reach consumers unchanged. The gateway
+//! only puts a body on one line, and escapes the characters that some clients treat as line breaks.
 
 mod byte_search;
 mod compare;

@@ -4,6 +4,9 @@
 //! where they happen, and current state (backlogs, sizes), which is read at each scrape.
 //!
 //! `docs/metrics.md` has the only table of all metrics. Its descriptions become the help texts of the output.
+//!
+//! With this split, the message path needs no label lookups, and a deleted topic leaves no stale series. Each MQTT or
+//! WebSocket connection runs in a tracing span that names its client, so its log calls need not repeat the name.
 
 mod counters;
 mod log_escaping;

@@ -1,5 +1,8 @@
 //! One group commit of the broker: collects the pending writes here, writes them (`writing.rs`), and applies their
 //! outcome to the state (`completion.rs`).
+//!
+//! The broker does not use the stream log, which deletes only its oldest records: one offline session would keep the
+//! messages of all others on disk.
 
 mod completion;
 mod writing;

@@ -1,4 +1,6 @@
 //! Runs the demo's gateway as a child process, in a temporary directory.
+//!
+//! The demo can therefore kill the gateway, and sees only what any client would see.
 
 use std::fs::{self, DirBuilder, File};
 use std::hash::{BuildHasher, RandomState};

@@ -1,4 +1,6 @@
 //! Counts of a device's open alarms, which its managed object shows in a fragment.
+//!
+//! The counts are computed from the alarms and never from the fragment, which clients can overwrite.
 
 use sqlx::{Row as _, SqliteExecutor};
 

@@ -1,4 +1,6 @@
 //! Explains why a subscription does not match a message, for `explain`.
+//!
+//! The reasons are computed separately from the subscription index, and tested against it.
 
 use super::subscription::{Subscription, SubscriptionContext};
 use crate::base::message::{Action, Message};

@@ -1,4 +1,6 @@
 //! Activates the stored subscriptions at startup. Their plugins follow later, because they can be slow to load.
+//!
+//! Until its plugins are loaded, a subscription's messages are held, regardless of `onFault`.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -3,6 +3,10 @@
 //! Only tenant, API, action and source are matched here. Plugins handle everything that depends on a message's content.
 //! As an optimization, subscriptions with the same `typeFilter` are skipped as a group when that filter is known to
 //! drop the message.
+//!
+//! A message looks up the subscriptions of its source's ancestors, and subscriptions do not list descendants, so a
+//! changed link takes effect at once. A message whose source has more than `limits.ancestors` ancestors is refused, so
+//! that no subscription silently misses it.
 
 use std::collections::BTreeMap;
 use std::hash::Hash;

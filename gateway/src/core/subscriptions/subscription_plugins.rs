@@ -1,5 +1,7 @@
 //! Loads the plugins of a subscription: the built-in ones that implement `typeFilter` and `fragmentsToCopy`, and those
 //! that it names.
+//!
+//! Those two fields always run as plugins, so their grammar is implemented only there.
 
 use std::sync::Arc;
 

@@ -1,4 +1,8 @@
 //! Authenticates MQTT clients by token, password or certificate, and opens their sessions.
+//!
+//! A client certificate maps to a user, which is created on the first connection, so roles, ownership and removal work
+//! as for registered devices. A removed device keeps its row in `new_device`, because its certificate would otherwise
+//! create the user again.
 
 use std::sync::Arc;
 

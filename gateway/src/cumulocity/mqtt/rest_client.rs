@@ -1,5 +1,9 @@
 //! An in-process client for the REST API, so that an MQTT publication has the same effect as the equivalent HTTP
 //! request.
+//!
+//! A failed publication is acknowledged only if its error is on an allowlist: client errors and a full topic. Any other
+//! error closes the connection, so a new kind of store error cannot lose data. Requests carry a `MissedTopics` list, in
+//! which the backlog records the full topics that it skips instead of failing.
 
 use std::future::pending;
 use std::sync::{Arc, OnceLock};

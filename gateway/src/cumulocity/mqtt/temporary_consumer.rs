@@ -2,7 +2,8 @@
 //!
 //! They are ordinary consumers of a persistent topic, so a slow client misses nothing while it is connected. Their
 //! names contain [`TEMPORARY_MARKER`], which other consumer names cannot. At startup, the marker identifies the
-//! consumers that a crash left behind.
+//! consumers that a crash left behind. A random suffix ensures that removing one cannot affect the client's next
+//! connection.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,6 @@
 //! Requests to the REST API of the cloud tenant.
+//!
+//! The uplink uses REST and polls for operations, because only a REST response means that the data is stored.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,4 +1,6 @@
 //! Finds, creates and updates the cloud's counterparts of local devices.
+//!
+//! An update sends only the fields that changed, so edits in the cloud survive.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,6 +1,9 @@
 //! Messaging API tokens. A client exchanges its API key for a REST token, and the REST token for MQTT tokens.
 //!
 //! The claims match those of the Data Services Hub, because its client libraries read them.
+//!
+//! Nothing is stored per token. A token contains its API client's random `generation`, so deleting the client
+//! invalidates the token, even if a new client gets the same name.
 
 use std::sync::Arc;
 

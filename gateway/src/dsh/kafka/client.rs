@@ -1,4 +1,7 @@
 //! The interface to a Kafka client library. Only its implementation depends on the cargo feature `kafka`.
+//!
+//! The library is librdkafka, because no Rust client is as proven in production. It is optional because it needs
+//! OpenSSL and a C build.
 
 use std::ops::Range;
 use std::sync::Arc;

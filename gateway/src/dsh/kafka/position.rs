@@ -1,4 +1,7 @@
 //! The stored progress in one Kafka partition, and the decision whether a record that was read is new.
+//!
+//! Positions are not kept in a consumer group, because only a position in the gateway's own database can be committed
+//! together with the records.
 
 use std::hash::Hasher as _;
 use std::ops::Range;

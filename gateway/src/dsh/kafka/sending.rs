@@ -1,4 +1,11 @@
 //! Sends one partition's spool to Kafka, in order, with one batch in flight.
+//!
+//! The spool's producer never times out: librdkafka's retries are idempotent, whereas a record that the gateway sends
+//! again could be written twice.
+//!
+//! A batch is no larger than the topic's `max.message.bytes`, because the records after a refused batch would overtake
+//! it. That can still happen if the limit is unknown or a permission changes during a batch. The overtaken records are
+//! then sent again at once. If the gateway crashes before that, they never reach Kafka.
 
 use std::pin::pin;
 use std::time::{Duration, Instant};

@@ -1,4 +1,7 @@
 //! A stream's latest values: memory accounting and lookup by filter.
+//!
+//! Values are looked up when the client is ready for them, because copying them at SUBSCRIBE would take memory for each
+//! client. A value that has changed since then is skipped: the client gets the change as a live message.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! The in-memory side of a stream: its latest values and the fan-out of publications to subscribers.
+//!
+//! A message is encoded once for all clients that receive it under the same topic. Fan-out and subscribing take the
+//! same lock, so latest values and live messages never overtake each other.
 
 mod latest_values;
 mod subscriber_inbox;

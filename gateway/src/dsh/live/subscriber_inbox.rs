@@ -1,5 +1,8 @@
 //! A subscriber's outgoing queue. When the queue is full, it records offset ranges to replay from the log instead of
 //! packets.
+//!
+//! The queue is therefore bounded, and no QoS 1 message is lost. QoS 0 messages that are not retained are dropped
+//! first.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

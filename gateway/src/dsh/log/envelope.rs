@@ -1,4 +1,6 @@
 //! The Protocol Buffers envelopes around a record's key and payload, and their conversion to publications.
+//!
+//! A record that cannot be delivered to clients stays in the log, as on Kafka.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! The queue between a client's PUBLISH packets and the stream logs. It applies the rate limit and preserves order.
+//!
+//! Publications above the limit wait here, because MQTT 3.1.1 cannot refuse a message and pings must still be read. The
+//! queue outlives the connection. A publication that cannot be stored closes the connection.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;

@@ -1,4 +1,7 @@
 //! Encodes publications as records and appends them to a stream's log.
+//!
+//! Publications bypass the engine's pipeline, because no plugin filters them and their order is that of their
+//! partition. They use the same writer, and so share its commits.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,8 @@
 //! One connection of a consumer. It claims messages, reads their bodies and acknowledges them. When it is dropped, its
 //! unacknowledged messages are reassigned to the other connections.
+//!
+//! The token decides whether a consumer is shared or exclusive. While a client is connected, a token for the other mode
+//! is refused. Otherwise it switches the mode and keeps the cursor, so scaling a consumer out loses no messages.
 
 use std::sync::Arc;
 use std::time::Instant;

@@ -5,6 +5,9 @@
 //! the quota. Further losses are merged into a gap until it is delivered, so a consumer has at most one gap besides
 //! those in flight. Messages that a full topic skipped never had an id, so their gap takes a new one and follows the
 //! backlog.
+//!
+//! `GAP_FLAG` distinguishes a gap from the message whose id it takes, so a late acknowledgement of the lost message
+//! does not acknowledge the gap.
 
 use std::collections::BTreeMap;
 

@@ -3,7 +3,8 @@
 //!
 //! A topic has one queue of held messages per slot. Later messages of that slot join the queue, whichever subscription
 //! they match, which keeps each source in order. Consumers never see held messages. Released messages are appended like
-//! new ones, in queue order.
+//! new ones, in queue order. They get new ids, so ids always increase and the delivery rules need no special case. The
+//! cost is that their time to live restarts, and that they go to the consumers that exist at the time of the release.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};

@@ -1,5 +1,7 @@
 //! Non-persistent topics without connected consumers. Each keeps its newest message for a while, because a consumer
 //! that reconnects resumes with it.
+//!
+//! These topics are kept outside the topic registry, so code that lists or counts topics can ignore them.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,4 +1,6 @@
 //! Enforces a topic's quota: decides which messages are evicted, or which consumers are parked, when it is full.
+//!
+//! A commit never evicts messages that it adds itself. A request that would require that moves to the next commit.
 
 use super::QuotaExceeded;
 use super::consumer_state::ConsumerState;

@@ -1,4 +1,6 @@
 //! Statistics of topics and consumers, for the REST API and the metrics.
+//!
+//! Statistics need no background task: topics update their counters under a lock that they already hold.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! The task that processes a tenant's queue: collects requests into batches, and takes each batch through the stages.
+//!
+//! Batches grow with the load. A batch starts when the previous one is on disk, or earlier if enough requests are
+//! waiting. A full queue applies backpressure: requests wait instead of failing.
 
 use std::future::ready;
 use std::sync::Arc;

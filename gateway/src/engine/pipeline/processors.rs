@@ -1,7 +1,8 @@
 //! Runs processors, and keeps their state changes until it is known which of them will be committed.
 //!
 //! Processors run only on held messages and on timers. The requests of a batch succeed or fail separately, so a state
-//! that several of them have changed could not be committed with them. A release is one commit.
+//! that several of them have changed could not be committed with them. A release is one commit. The cost is a second
+//! commit per batch, and that non-persistent topics cannot have processors.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;

@@ -7,6 +7,8 @@
 //! These batches alternate with those of the tenant's new requests. Each is committed before it ends, so that the next
 //! batch sees the current state of the queues. Release requests that arrive in the meantime join the running ones, so a
 //! thousand subscriptions need no more batches than one that holds as many messages.
+//!
+//! A release may exceed the quota and use the reserve of a full store, because it deletes as much data as it adds.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;

@@ -1,5 +1,9 @@
 //! Decodes the packets of MQTT 3.1, 3.1.1 and 5 clients, and encodes the server's. The codec uses no other module, so
 //! that `gateway/fuzz` can include it.
+//!
+//! No library is used, because the codec must skip oversized payloads without buffering them, accept the harmless
+//! deviations of real clients, give the exact reason for a refusal, and forward MQTT 5 properties without re-encoding
+//! them.
 
 pub(super) mod connect;
 pub(super) mod decode;

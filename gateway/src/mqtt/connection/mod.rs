@@ -1,4 +1,8 @@
 //! The per-connection loop: reads packets, drives the session, and writes responses in order, with backpressure.
+//!
+//! Publications are acknowledged in order, once their effect is on disk. They are completed even if the client has
+//! disconnected. A client that both publishes and consumes can deadlock under backpressure. The gateway disconnects it,
+//! because reading further would need unbounded memory.
 
 mod handshake;
 mod incoming;

@@ -1,6 +1,8 @@
 //! The subset of JSON-LD contexts that NGSI-LD needs: terms and prefixes that map to IRIs.
 //!
-//! Entities are stored with expanded names, and are compacted with the context that each client chooses.
+//! Entities are stored with expanded names, and are compacted with the context that each client chooses. Clients with
+//! different contexts therefore share entities, and conditions are plain string comparisons. A full JSON-LD processor
+//! would need network access.
 
 pub(crate) mod core;
 mod document;

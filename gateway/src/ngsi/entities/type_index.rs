@@ -2,6 +2,9 @@
 //!
 //! `ngsi_type` lists the rows of each type in ascending order, which is the order of creation. Triggers keep
 //! `ngsi_type_block`, the number of entities in each block of such a list (migration 0024).
+//!
+//! The blocks speed up counts and offsets, because SQLite can count or skip rows only by walking an index. Attribute
+//! values are not indexed, since that would cost a page write for each attribute of each update.
 
 use serde::Serialize;
 use sqlx::SqliteConnection;

@@ -1,5 +1,8 @@
 //! Mirrors devices as entities. The mirror is a durable push consumer of all messages from the gateway's other APIs,
 //! and its transport writes to the entity store.
+//!
+//! It receives the messages through `RoutingTable::set_catch_all_topic`. NGSI-LD notifications do not take that route,
+//! so there is no loop.
 
 mod history;
 mod mapping;

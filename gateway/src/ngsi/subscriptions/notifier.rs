@@ -1,5 +1,8 @@
 //! Builds notifications from the messages in a subscription's topic, and delivers them with the subscription's current
 //! settings.
+//!
+//! Each subscription is a topic with one consumer, so its notifications survive crashes and outages like any other
+//! message. A `:` in the name marks these topics. When full, they drop old messages instead of refusing new ones.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

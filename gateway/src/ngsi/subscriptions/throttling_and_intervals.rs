@@ -1,4 +1,6 @@
 //! Timer-driven notifications: periodic ones, and those delayed by throttling.
+//!
+//! After a restart, a `timeInterval` resumes from the last notification, so schedules need no writes of their own.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,8 @@
 //! The interface to a broker connection that both MQTT versions implement.
+//!
+//! Both use the maintained fork of rumqttc, because the original does not report when a message was delivered, and
+//! hangs after some refusals. The gateway supplies the sockets, so the allowed networks are enforced and one TLS
+//! library suffices.
 
 use std::error::Error;
 use std::io::{self, ErrorKind};

@@ -1,4 +1,7 @@
 //! The task for one broker connection. It publishes queued messages in order, and reconnects with backoff.
+//!
+//! When a broker closes a shared connection, only the consumer of the oldest unacknowledged message moves to a
+//! dedicated connection. An outage therefore does not open thousands of connections.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;

@@ -7,6 +7,8 @@
 //! - The damaged files are renamed, but never changed or deleted.
 //! - The new database replaces them only after it has passed [`check`] and is on disk.
 //! - Rows are streamed. Memory grows only with the bookkeeping, by a few bytes per page.
+//!
+//! A new table may need an entry in `tables.rs`, and a new rule of `tidegate check` needs its repair in `repairs.rs`.
 
 mod btree;
 mod copy;

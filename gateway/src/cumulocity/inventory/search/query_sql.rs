@@ -1,6 +1,8 @@
 //! Pushes parts of a query down to SQL. SQL can evaluate text searches and conditions on an object's id, creation and
 //! update times, name, type, owner and top-level field names. The rest of the query is evaluated on the objects that
 //! SQL returns.
+//!
+//! Triggers maintain small search tables for this (`migrations/0013_search.sql`), so filtering reads no JSON bodies.
 
 use sqlx::{QueryBuilder, Sqlite};
 

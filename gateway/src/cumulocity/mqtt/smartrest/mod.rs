@@ -2,6 +2,9 @@
 //! them.
 //!
 //! Each row is translated into the equivalent REST requests, so behaviour does not depend on the device's protocol.
+//!
+//! A row that arrives late must not overwrite newer data. Its time is compared with stored events, or with the time in
+//! the fragment that it would replace, so the managed object needs no extra fields.
 
 mod control_characters;
 mod csv;

@@ -1,4 +1,7 @@
 //! The next checkpoint: changes that are in the log but not yet in `stream_partition` and `stream_latest`.
+//!
+//! Saving latest values in each commit would write a page per value. The list of unsaved values holds only record ids,
+//! and a checkpoint copies each value from the log.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;

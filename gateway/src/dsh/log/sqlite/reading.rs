@@ -1,4 +1,7 @@
 //! Reads records from one partition by offset, or from all partitions in arrival order.
+//!
+//! Records need an order across partitions, because each origin has its own partitions and two origins can write to the
+//! same topic. The sequence number `seq`, which the API calls `mark`, provides that order.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,4 +1,7 @@
 //! The connections of a consumer: which messages each has in flight, and which it gets next.
+//!
+//! The window is per connection, so a client that stops acknowledging does not stall the other clients of a shared
+//! consumer.
 
 #[cfg(test)]
 mod tests;

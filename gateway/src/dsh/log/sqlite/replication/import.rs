@@ -1,4 +1,7 @@
 //! Appends records that other writers have put into Kafka.
+//!
+//! Kafka replicates the local log instead of replacing it, so a gateway works while the cluster is unreachable. Offsets
+//! are local too, because the API returns a record's offset before Kafka has seen the record.
 
 use std::sync::Arc;
 
