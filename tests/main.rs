@@ -27,6 +27,7 @@ mod demo;
 mod device_command;
 mod device_registration;
 mod device_tokens;
+mod devices;
 mod documents;
 mod explain;
 mod harness;

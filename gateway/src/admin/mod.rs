@@ -5,6 +5,7 @@ mod backup;
 mod console;
 mod dead_letters;
 mod device_registration;
+pub(crate) mod devices;
 mod endpoint_health;
 pub mod full_store_eviction;
 pub(crate) mod full_topic_alarms;

@@ -7,6 +7,7 @@ use axum::routing::{delete, get, post, put};
 use axum::{Router, middleware};
 use hyper::{HeaderMap, Uri};
 
+use super::devices::{DEVICES_PATH, handlers as device_handlers};
 use super::inputs::handlers as inputs;
 use super::plugins::{canary, explain, handlers as plugins, input_canary, input_explain, script_trial, trial};
 use super::site::handlers as site;
@@ -86,6 +87,7 @@ fn stateful_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
         .chain(account_routes())
         .chain(topic_routes())
         .chain(broker_routes())
+        .chain(device_routes())
         .chain(input_routes())
         .chain(plugin_routes())
         .chain(webhook_routes())
@@ -189,6 +191,19 @@ fn broker_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
             get(mqtt_broker::get_permissions)
                 .put(mqtt_broker::update_permissions)
                 .delete(mqtt_broker::delete_permissions),
+        ),
+    ]
+    .into_iter()
+}
+
+/// Devices and their current values.
+fn device_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
+    [
+        route(DEVICES_PATH, "GET", get(device_handlers::list)),
+        route(
+            format!("{DEVICES_PATH}/{{id}}"),
+            "GET, PUT, DELETE",
+            get(device_handlers::get).put(device_handlers::rename).delete(device_handlers::delete),
         ),
     ]
     .into_iter()

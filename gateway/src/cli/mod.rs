@@ -70,7 +70,7 @@ enum Command {
     Listen(ListenArgs),
     /// Run a demo with simulated devices and a crash
     Demo(DemoArgs),
-    /// Register and list devices, or send data as a device
+    /// Manage devices and show their current values, or send data as a device
     Device(DeviceArgs),
     /// Manage users, their roles and their passwords
     User(UserArgs),

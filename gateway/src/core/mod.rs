@@ -12,9 +12,11 @@ use tokio::sync::broadcast;
 
 use self::blob_store::BlobStore;
 use self::devices::availability::AvailabilityMonitor;
+use self::devices::connections::DeviceConnections;
 use self::devices::external_id::ExternalId;
 use self::devices::hierarchy::InventoryIndex;
 use self::error::ApiError;
+use self::measurements::current_values::CurrentValues;
 use self::subscriptions::subscription::Subscription;
 use self::subscriptions::subscription_index::SubscriptionIndex;
 use crate::access::ConsumerTokens;
@@ -53,6 +55,10 @@ pub struct App {
     pub inventory: Arc<InventoryIndex>,
     /// The availability of monitored devices.
     pub availability: AvailabilityMonitor,
+    /// The devices that are connected.
+    pub device_connections: DeviceConnections,
+    /// The newest value of each series of recently requested devices.
+    pub current_values: CurrentValues,
     /// Locks on objects that are being changed. A device's lock also protects its alarms.
     pub object_locks: KeyedLocks<u64>,
     /// Locks on external ids that are being bound or unbound. Take them after the object locks.

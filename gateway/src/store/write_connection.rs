@@ -15,6 +15,7 @@ use super::checkpoint::{BackgroundCheckpointer, WalStatus};
 use super::disk_space::{HeldReserve, StoreFill, available_bytes_for_file, create_start_reserve, file_len};
 use super::measurement_index::MeasurementIndexer;
 use super::measurement_series::SeriesCache;
+use super::measurement_watch::MeasurementWatch;
 use super::unclean_stop::CLEAR_RUNNING;
 use super::wal_format::FRAME_BYTES;
 use super::{BUSY_TIMEOUT, FILE_NAME, LongReads, PAGE_BYTES, StoreError, Transaction, WriteEffect, wal_path};
@@ -71,6 +72,7 @@ pub struct WriteConnection {
     long_reads: LongReads,
     indexer: MeasurementIndexer,
     series: SeriesCache,
+    watch: MeasurementWatch,
     checkpointer: BackgroundCheckpointer,
     /// Set by a commit until `maintain_wal` has run: the number of pages, not yet checkpointed, that starts a
     /// checkpoint.
@@ -116,6 +118,7 @@ impl WriteConnection {
         let mut writer = Self {
             indexer: MeasurementIndexer::load(&direct_connection)?,
             series: SeriesCache::default(),
+            watch: MeasurementWatch::default(),
             direct_connection,
             connection,
             held_reserve: HeldReserve::new(&directory, config.reserve_bytes),
@@ -185,6 +188,7 @@ impl WriteConnection {
         }
         fault_points::point("after-commit");
         self.indexer.add(transaction.measurements.len());
+        self.watch.record(&transaction.measurements);
         if let Some(periodic_flush) = &mut self.periodic_flush {
             periodic_flush.unflushed_since.get_or_insert_with(Instant::now);
         }
@@ -336,6 +340,12 @@ impl WriteConnection {
     /// Whether the write lock is available, that is, not held by another process.
     pub async fn can_lock(&mut self) -> bool {
         self.execute("BEGIN IMMEDIATE; ROLLBACK".to_owned()).await.is_ok()
+    }
+
+    /// Reports the measurements that this connection commits.
+    #[must_use]
+    pub fn measurement_watch(&self) -> MeasurementWatch {
+        self.watch.clone()
     }
 
     /// The value of `store.max_commit_delay_ms`.

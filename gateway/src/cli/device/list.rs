@@ -9,6 +9,7 @@ use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use super::SERIAL_TYPE;
+use super::values::{fetch_device, named_values, value_with_unit, warn_of_missing_values};
 use crate::cli::client::{Error, GatewayClient};
 use crate::cli::output::{cell, eprint, print, table, text};
 
@@ -26,6 +27,9 @@ pub(super) struct ListArgs {
     /// Maximum number of devices to list
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..2000))]
     limit: u32,
+    /// Show the current values of each device
+    #[arg(long)]
+    values: bool,
     /// Print JSON, including the external ids
     #[arg(long)]
     json: bool,
@@ -36,17 +40,30 @@ pub(super) async fn run(client: &GatewayClient, args: &ListArgs) -> anyhow::Resu
     let limit = usize::try_from(args.limit).unwrap_or(usize::MAX);
     let has_more = devices.len() > limit;
     devices.truncate(limit);
-    let devices: Vec<Value> = stream::iter(devices)
-        .map(|device| with_external_ids(client, device))
+    let devices: Vec<Option<Value>> = stream::iter(devices)
+        .map(|device| async move {
+            if args.values {
+                fetch_values(client, &device).await
+            } else {
+                with_external_ids(client, device).await.map(Some)
+            }
+        })
         .buffered(MAX_CONCURRENT_REQUESTS)
         .try_collect()
         .await?;
+    let devices: Vec<Value> = devices.into_iter().flatten().collect();
     if args.json {
-        print(&[json!({"managedObjects": devices})])?;
+        let field = if args.values { "devices" } else { "managedObjects" };
+        print(&[json!({field: devices})])?;
     } else if devices.is_empty() {
         eprint("no devices found");
+    } else if args.values {
+        print(&value_table(&devices))?;
     } else {
         print(&device_table(&devices))?;
+    }
+    if args.values {
+        warn_of_missing_values(&devices);
     }
     if has_more {
         eprint(&format!("there are more than {limit} devices: raise --limit, or filter with search words or --query"));
@@ -84,6 +101,26 @@ async fn with_external_ids(client: &GatewayClient, mut device: Value) -> Result<
         Err(error) => return Err(error),
     }
     Ok(device)
+}
+
+/// Returns `None` for an object that is not a device, or was deleted after it was listed.
+async fn fetch_values(client: &GatewayClient, object: &Value) -> Result<Option<Value>, Error> {
+    match fetch_device(client, &format!("id:{}", text(&object["id"]))).await {
+        Ok(device) => Ok(Some(device)),
+        Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+fn value_table(devices: &[Value]) -> Vec<String> {
+    const HEADERS: &[&str] = &["DEVICE", "NAME", "LAST SEEN", "VALUES"];
+    let row = |device: &Value| {
+        let values = named_values(device).into_iter().map(|(name, value)| format!("{name}={}", value_with_unit(value)));
+        let values: Vec<String> = values.collect();
+        let values = if values.is_empty() { "-".to_owned() } else { values.join(", ") };
+        vec![cell(&device["id"]), cell(&device["name"]), cell(&device["lastSeen"]), values]
+    };
+    table(HEADERS, HEADERS.len(), devices.iter().map(row))
 }
 
 fn device_table(devices: &[Value]) -> Vec<String> {

@@ -1,13 +1,16 @@
-//! `tidegate device`: register devices, list them, and send data as a device.
+//! `tidegate device`: register and manage devices, show their values, and send data as a device.
 
 mod list;
+mod manage;
 mod register;
 mod send;
+mod values;
 
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
 use self::list::ListArgs;
+use self::manage::{RenameArgs, TargetArgs};
 use self::register::RegisterArgs;
 use self::send::SendArgs;
 use super::client::{ClientArgs, Error, GatewayClient};
@@ -29,6 +32,12 @@ enum DeviceCommand {
     Register(RegisterArgs),
     /// List devices
     List(ListArgs),
+    /// Show a device with its current values
+    Show(TargetArgs),
+    /// Change the name of a device; its id stays the same
+    Rename(RenameArgs),
+    /// Delete a device with its data
+    Delete(TargetArgs),
     /// Send SmartREST rows over MQTT as a device and print the responses; fails on an error response
     Send(SendArgs),
 }
@@ -42,6 +51,9 @@ pub(crate) async fn run(args: DeviceArgs) -> anyhow::Result<()> {
     match args.command {
         DeviceCommand::Register(args) => register::run(&client, &args).await,
         DeviceCommand::List(args) => list::run(&client, &args).await,
+        DeviceCommand::Show(args) => manage::show(&client, &args).await,
+        DeviceCommand::Rename(args) => manage::rename(&client, &args).await,
+        DeviceCommand::Delete(args) => manage::delete(&client, &args).await,
         DeviceCommand::Send(args) => send::run(&client, &args).await,
     }
 }

@@ -31,7 +31,9 @@ use crate::broker::Broker;
 use crate::core::App;
 use crate::core::blob_store::BlobStore;
 use crate::core::devices::availability::AvailabilityMonitor;
+use crate::core::devices::connections::DeviceConnections;
 use crate::core::devices::managed_object;
+use crate::core::measurements::current_values::CurrentValues;
 use crate::core::operations::storage::announcement_channel;
 use crate::core::subscriptions::startup::activate_stored;
 use crate::core::subscriptions::subscription_index::{SubscriptionIndex, build_selector};
@@ -96,6 +98,7 @@ pub(super) async fn start_components(
     let open_error = || format!("the database in {} cannot be used", data_dir.display());
     let Store { writer: mut write_connection, readers, long_reads, data_loss } =
         database::open(data_dir, &config.store).await.with_context(open_error)?;
+    let current_values = CurrentValues::new(write_connection.measurement_watch());
     let mut restore_check = RestoreCheck::run(&readers, installation, &clock).await.with_context(open_error)?;
     restore_check.keep_restored_data(&mut config);
     let consumer_key = SigningKey::open(data_dir, KeyKind::Consumer)?;
@@ -253,6 +256,8 @@ pub(super) async fn start_components(
         shared,
         inventory,
         availability,
+        device_connections: DeviceConnections::default(),
+        current_values,
         object_locks: KeyedLocks::new(),
         external_id_locks: KeyedLocks::new(),
         binaries,

@@ -173,6 +173,12 @@ impl AvailabilityMonitor {
         }
     }
 
+    /// The availability of a device, or `None` if it is not monitored.
+    #[must_use]
+    pub fn state(&self, id: u64, clock: &Clock) -> Option<AvailabilityState> {
+        self.read().get(&id)?.current_state(clock)
+    }
+
     /// Whether a device is in maintenance, which suppresses its alarms.
     #[must_use]
     pub fn is_in_maintenance(&self, id: u64) -> bool {

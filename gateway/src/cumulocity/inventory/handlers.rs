@@ -13,22 +13,21 @@ use super::search::InventoryFilter;
 use crate::access::Role;
 use crate::access::accounts::{AccountError, UserTable};
 use crate::base::json::InvalidInput;
-use crate::base::message::Action;
 use crate::core::device_data::list::ListResult;
 use crate::core::device_data::object::stored_text;
 use crate::core::devices::deletion::{CascadeOptions, delete_with_descendants};
 use crate::core::devices::external_id;
 use crate::core::devices::managed_object::ManagedObject;
-use crate::core::devices::storage::{build_message, load, not_found, render, submit, update_index, update_statement};
+use crate::core::devices::storage::{load, not_found, render};
+use crate::core::devices::update::{UpdateOutcome, update_object};
 use crate::core::error::ApiError;
 use crate::core::paging::{MAX_PAGE_BYTES, PageEnvelope, PageRequest};
 use crate::core::parameters::flag;
 use crate::core::response::{WriteResponse, read_response};
 use crate::core::{App, AppState, ownership};
 use crate::cumulocity::request::{PathId, parse_processing_options};
-use crate::engine::writer::Change;
 use crate::http::caller::Caller;
-use crate::http::request::{json_limits, query, read_body};
+use crate::http::request::{query, read_body};
 
 pub(crate) const PATH: &str = "/inventory/managedObjects";
 
@@ -160,30 +159,17 @@ pub(crate) async fn update(
     ownership::require(&app, &caller, Role::InventoryAdmin, id).await?;
     let (Parts { headers, extensions, .. }, body) = request.into_parts();
     let mode = parse_processing_options(&headers, &extensions)?;
-    let limit = app.config.limits.body_bytes;
     let patch = read_body(&app, &headers, body, app.body_limit()).await?;
-    let tenant = &caller.principal.tenant;
-    let _lock = app.object_locks.lock(id.ok_or_else(not_found)?).await;
-    let before = load(&app, tenant, id).await?;
+    let outcome = update_object(&app, &caller, mode, id.ok_or_else(not_found)?, &patch).await?;
     let response = WriteResponse { status: StatusCode::OK, location: None, media_name: "managedobject" };
-    let Some(mut after) = before.merge(&patch, app.clock.now_ms(), &json_limits(&app.config), limit)? else {
-        app.availability.record_activity([before.id], &app.clock);
-        return Ok(response.respond(&headers, || {
-            let mut body = Vec::new();
-            before.render_unchanged(&caller.base_url, &mut body);
-            body
-        }));
-    };
-    after.body = app.availability.prepare_for_store(after.id, &after.body, &app.clock);
-    let messages = vec![build_message(tenant, &after, Action::Update, render(&after, &caller))];
-    let outcome = submit(&app, tenant, mode, messages, Change::writing_rows(vec![update_statement(&after)])).await?;
-    if outcome.stored {
-        update_index(&app, tenant, &after);
-    }
-    outcome.published?;
     Ok(response.respond(&headers, || {
         let mut body = Vec::new();
-        push_object(&app, &caller, ReferenceOptions::default(), &after, &mut body);
+        match &outcome {
+            UpdateOutcome::Changed(object) => {
+                push_object(&app, &caller, ReferenceOptions::default(), object, &mut body);
+            }
+            UpdateOutcome::Heartbeat(object) => object.render_unchanged(&caller.base_url, &mut body),
+        }
         body
     }))
 }

@@ -11,6 +11,7 @@ use super::topic_names::PERSISTENT;
 use crate::access::accounts::device_user_name;
 use crate::base::message::Tenant;
 use crate::core::App;
+use crate::core::devices::connections::DeviceConnectionGuard;
 use crate::core::devices::external_id::ExternalId;
 use crate::core::devices::external_id_index::SERIAL_TYPE;
 
@@ -25,6 +26,8 @@ pub(super) struct DeviceIdentity {
     pub(super) serial: String,
     /// The cached id of its managed object.
     id: Mutex<Option<u64>>,
+    /// Shows the device as online, once its managed object is known.
+    connection: parking_lot::Mutex<Option<DeviceConnectionGuard>>,
 }
 
 /// Extracts the device identifier from a client id: `[connectionType:]deviceIdentifier[:defaultTemplate]`. A client id
@@ -43,7 +46,8 @@ pub(super) fn default_name(serial: &str) -> String {
 
 impl DeviceIdentity {
     pub(super) fn new(app: Arc<App>, tenant: Tenant, rest_client: RestClient, client_id: &str) -> Self {
-        Self { app, tenant, rest_client, serial: serial_from_client_id(client_id).to_owned(), id: Mutex::default() }
+        let serial = serial_from_client_id(client_id).to_owned();
+        Self { app, tenant, rest_client, serial, id: Mutex::default(), connection: parking_lot::Mutex::default() }
     }
 
     /// The id of the managed object, if there is one.
@@ -52,8 +56,13 @@ impl DeviceIdentity {
         // The cached object may have been deleted.
         if id.is_none_or(|id| !self.exists(id)) {
             *id = self.look_up(SERIAL_TYPE, &self.serial).await.map_err(|failure| self.explain_forbidden(failure))?;
+            self.mark_connected(*id);
         }
         Ok(*id)
+    }
+
+    fn mark_connected(&self, id: Option<u64>) {
+        *self.connection.lock() = id.map(|id| self.app.device_connections.add(id));
     }
 
     /// Whether the tenant has this managed object.
@@ -97,6 +106,7 @@ impl DeviceIdentity {
             Ok(created) => {
                 let id = object_id(&created);
                 *self.id.lock().await = id;
+                self.mark_connected(id);
                 id.map(|id| (id, true)).ok_or_else(RequestFailure::unexpected)
             }
             // Another connection created it first.

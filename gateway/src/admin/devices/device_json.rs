@@ -1,0 +1,63 @@
+//! The JSON of a device.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Value, json};
+
+use crate::base::reading::ValueName;
+use crate::base::timestamps::format_ms;
+use crate::core::devices::status::DeviceStatus;
+use crate::core::measurements::value_search::{CurrentValue, DeviceValues, ValueData};
+
+pub(super) fn render_device(device: &DeviceStatus) -> Value {
+    let mut rendered = json!({
+        "id": device.address,
+        "objectId": device.id.to_string(),
+        "name": device.name,
+        "online": device.online,
+        "lastSeen": device.last_seen_ms.map(format_ms),
+    });
+    if let Some(values) = &device.values {
+        add_values(values, &mut rendered);
+    }
+    rendered
+}
+
+fn add_values(found: &DeviceValues, device: &mut Value) {
+    let mut by_name: BTreeMap<String, Vec<&CurrentValue>> = BTreeMap::new();
+    for value in &found.values {
+        let name = ValueName { fragment: &value.fragment, series: &value.series };
+        by_name.entry(name.to_string()).or_default().push(value);
+    }
+    let mut values = Map::new();
+    let mut ambiguous = Vec::new();
+    for (name, candidates) in by_name {
+        if let [value] = candidates[..] {
+            values.insert(name, render_value(value));
+            continue;
+        }
+        // Dots in fragments and series can give two values the same name.
+        for value in candidates {
+            let mut rendered = render_value(value);
+            rendered["fragment"] = value.fragment.as_str().into();
+            rendered["series"] = value.series.as_str().into();
+            ambiguous.push(rendered);
+        }
+    }
+    device["values"] = values.into();
+    if !ambiguous.is_empty() {
+        device["ambiguousValues"] = ambiguous.into();
+    }
+    if !found.is_complete {
+        device["incomplete"] = true.into();
+    }
+}
+
+fn render_value(value: &CurrentValue) -> Value {
+    let ValueData::Number(number) = &value.data;
+    let mut rendered = json!({"value": number, "time": format_ms(value.time_ms)});
+    if !value.unit.is_empty() {
+        rendered["unit"] = value.unit.as_str().into();
+    }
+    rendered
+}

@@ -1,0 +1,107 @@
+//! The handlers that list, show, rename and delete devices.
+
+use axum::extract::{Request, State};
+use axum::response::{IntoResponse, Response};
+use hyper::header::CONTENT_TYPE;
+use hyper::http::request::Parts;
+use hyper::{StatusCode, Uri};
+use serde_json::json;
+
+use super::DEVICES_PATH;
+use super::device_json::render_device;
+use crate::access::Role;
+use crate::admin::AdminStateExtractor;
+use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits};
+use crate::core::App;
+use crate::core::devices::address::no_such_device;
+use crate::core::devices::deletion::{CascadeOptions, delete_with_descendants};
+use crate::core::devices::listing::{self, DeviceEntry};
+use crate::core::devices::status::{self, DeviceStatus};
+use crate::core::devices::update::update_object;
+use crate::core::error::ApiError;
+use crate::core::paging::{PageEnvelope, PageRequest};
+use crate::core::processing_mode::ProcessingOptions;
+use crate::http::caller::Caller;
+use crate::http::json_response::ok;
+use crate::http::request::{PathParams, json_limits, parameter, query, read_body};
+
+/// GET: lists a page of devices, sorted by name.
+pub(crate) async fn list(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
+    let tenant = &caller.require(Role::InventoryRead)?.tenant;
+    let query = query(&uri);
+    let page = PageRequest::parse(&query)?;
+    let search = parameter(&query, "search").unwrap_or_default();
+    let found = listing::list(&app, tenant, search, page).await?;
+    let url = format!("{}{DEVICES_PATH}", caller.base_url);
+    let envelope =
+        PageEnvelope { url: &url, query: &query, name: "devices", page, has_more: found.has_more, total: found.total };
+    let devices = status::load(&app, &caller, found.objects).await?;
+    let push = |device: DeviceStatus, out: &mut Vec<u8>| {
+        out.extend_from_slice(render_device(&device).to_string().as_bytes());
+    };
+    let mut body = Vec::new();
+    envelope.render(devices, push, &mut body);
+    Ok(([(CONTENT_TYPE, "application/json")], body).into_response())
+}
+
+/// GET `/{id}`.
+pub(crate) async fn get(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(address): PathParams<String>,
+) -> Result<Response, ApiError> {
+    let entry = listing::find(&app, &caller, Role::InventoryRead, &address).await?;
+    device_response(&app, &caller, entry).await
+}
+
+/// PUT `/{id}`: sets the name. The device's address stays the same.
+pub(crate) async fn rename(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(address): PathParams<String>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let found = listing::find(&app, &caller, Role::InventoryAdmin, &address).await;
+    // As on other routes, missing rights are reported before a bad body, and a missing device after it.
+    let found = match found {
+        Err(error) if error.status == StatusCode::FORBIDDEN => return Err(error),
+        found => found,
+    };
+    let (Parts { headers, .. }, body) = request.into_parts();
+    let body = read_body(&app, &headers, body, app.body_limit()).await?;
+    let name = parse_name(&body, &json_limits(&app.config))?;
+    let entry = found?;
+    let patch = json!({"name": name}).to_string();
+    update_object(&app, &caller, ProcessingOptions::persistent(), entry.id, patch.as_bytes()).await?;
+    device_response(&app, &caller, DeviceEntry { name: Some(name), ..entry }).await
+}
+
+/// DELETE `/{id}`: deletes a device, but not its child devices.
+pub(crate) async fn delete(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    PathParams(address): PathParams<String>,
+) -> Result<Response, ApiError> {
+    let entry = listing::find(&app, &caller, Role::InventoryAdmin, &address).await?;
+    let options = CascadeOptions { cascade: false, force: false };
+    delete_with_descendants(&app, &caller, ProcessingOptions::persistent(), entry.id, options).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+fn parse_name(body: &[u8], limits: &JsonLimits) -> Result<String, InvalidInput> {
+    let fields = JsonFields::parse(body, limits)?;
+    if let Some(other) = fields.iter().find(|field| field.name != "name") {
+        return Err(InvalidInput::new(&other.name, "cannot be changed here; send only name"));
+    }
+    let raw = fields.get("name").ok_or_else(|| InvalidInput::new("name", "is required"))?;
+    let name = json::string(raw, "name")?;
+    if name.is_empty() {
+        return Err(InvalidInput::new("name", "must not be empty"));
+    }
+    Ok(name.into_owned())
+}
+
+async fn device_response(app: &App, caller: &Caller, entry: DeviceEntry) -> Result<Response, ApiError> {
+    let device = status::load(app, caller, vec![entry]).await?.pop().ok_or_else(no_such_device)?;
+    Ok(ok(&render_device(&device)))
+}

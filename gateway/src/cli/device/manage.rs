@@ -1,0 +1,76 @@
+//! `tidegate device show`, `rename` and `delete`
+
+use clap::Args;
+use serde_json::{Value, json};
+
+use super::values::{device_path, fetch_device, named_values, value_with_unit, warn_of_missing_values};
+use crate::cli::client::GatewayClient;
+use crate::cli::output::{cell, print, table, text};
+
+/// The arguments of a command for one device.
+#[derive(Args, Debug)]
+pub(super) struct TargetArgs {
+    /// The device's serial or other external id, or its number as in id:42
+    #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    device: String,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// `tidegate device rename`
+#[derive(Args, Debug)]
+pub(super) struct RenameArgs {
+    #[command(flatten)]
+    target: TargetArgs,
+    /// The new name
+    name: String,
+}
+
+pub(super) async fn show(client: &GatewayClient, args: &TargetArgs) -> anyhow::Result<()> {
+    let device = fetch_device(client, &args.device).await?;
+    if args.json {
+        print(&[&device])?;
+    } else {
+        print(&describe(&device))?;
+    }
+    warn_of_missing_values(std::slice::from_ref(&device));
+    Ok(())
+}
+
+pub(super) async fn rename(client: &GatewayClient, args: &RenameArgs) -> anyhow::Result<()> {
+    let device = client.put(&device_path(&args.target.device), &json!({"name": args.name})).await?;
+    if args.target.json {
+        return print(&[device]);
+    }
+    print(&[format!("renamed {} to {}", text(&device["id"]), text(&device["name"]))])
+}
+
+pub(super) async fn delete(client: &GatewayClient, args: &TargetArgs) -> anyhow::Result<()> {
+    client.delete(&device_path(&args.device)).await?;
+    if args.json {
+        return print(&[json!({"deleted": args.device})]);
+    }
+    print(&[format!("deleted {}", args.device)])
+}
+
+fn describe(device: &Value) -> Vec<String> {
+    let online = match device["online"].as_bool() {
+        Some(true) => "yes",
+        Some(false) => "no",
+        None => "unknown",
+    };
+    let mut lines = vec![
+        format!("id:         {}", cell(&device["id"])),
+        format!("name:       {}", cell(&device["name"])),
+        format!("online:     {online}"),
+        format!("last seen:  {}", cell(&device["lastSeen"])),
+    ];
+    let values = named_values(device);
+    if !values.is_empty() {
+        let rows = values.into_iter().map(|(name, value)| vec![name, value_with_unit(value), cell(&value["time"])]);
+        lines.push(String::new());
+        lines.extend(table(&["NAME", "VALUE", "TIME"], 3, rows));
+    }
+    lines
+}

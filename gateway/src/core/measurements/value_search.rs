@@ -1,0 +1,179 @@
+//! The state of the search for one device's current values. It does no I/O.
+//!
+//! The search reads the device's measurements newest first, and keeps its cursor. Every measurement at or after the
+//! cursor has been applied, or is superseded by one that has. So a value found there is the newest of its series, while
+//! a value from a back-dated measurement before the cursor is only a candidate.
+
+use serde_json::Number;
+
+use crate::base::json::InvalidInput;
+use crate::base::reading::{NamedValue, for_each_value};
+
+/// The time and the id of a measurement. Of two measurements with the same time, the higher id is the newer.
+pub(super) type Position = (i64, i64);
+
+/// The cursor of a search that has read all measurements.
+pub(super) const OLDEST: Position = (i64::MIN, i64::MIN);
+const NEWEST: Position = (i64::MAX, i64::MAX);
+/// Longer units are cut off, to limit the memory of a value.
+const MAX_UNIT_CHARS: usize = 100;
+/// Estimated memory of a device and of a value, without their text.
+const DEVICE_BYTES: usize = 200;
+const VALUE_BYTES: usize = 160;
+
+/// What a value holds.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum ValueData {
+    Number(Number),
+}
+
+/// The newest reading of one of a device's values.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct CurrentValue {
+    pub(crate) fragment: String,
+    pub(crate) series: String,
+    pub(crate) data: ValueData,
+    /// Empty if the value has no unit.
+    pub(crate) unit: String,
+    pub(crate) time_ms: i64,
+}
+
+/// The current values of a device.
+#[derive(Debug)]
+pub(crate) struct DeviceValues {
+    pub(crate) values: Vec<CurrentValue>,
+    /// False while the search has not reached some values.
+    pub(crate) is_complete: bool,
+}
+
+struct SeriesState {
+    fragment: String,
+    name: String,
+    newest: Option<Candidate>,
+}
+
+struct Candidate {
+    position: Position,
+    data: ValueData,
+    unit: String,
+}
+
+pub(super) struct ValueSearch {
+    /// Sorted by fragment and name.
+    series: Vec<SeriesState>,
+    pub(super) cursor: Position,
+}
+
+impl Default for ValueSearch {
+    fn default() -> Self {
+        Self { series: Vec::new(), cursor: NEWEST }
+    }
+}
+
+impl ValueSearch {
+    /// Sets the series to look for. `names` must be sorted.
+    pub(super) fn set_series(&mut self, names: Vec<(String, String)>) {
+        let mut previous = std::mem::take(&mut self.series).into_iter().peekable();
+        self.series.reserve_exact(names.len());
+        for (fragment, name) in names {
+            let kept = previous.next_if(|series| series.fragment == fragment && series.name == name);
+            self.series.push(kept.unwrap_or(SeriesState { fragment, name, newest: None }));
+        }
+        // A series that is gone may have made space for one that the search has skipped so far.
+        if previous.peek().is_some() {
+            self.restart();
+        }
+    }
+
+    /// Forgets all that was found.
+    pub(super) fn restart(&mut self) {
+        self.cursor = NEWEST;
+        for series in &mut self.series {
+            series.newest = None;
+        }
+    }
+
+    /// Takes the values of a measurement that are newer than those found so far.
+    pub(super) fn apply(&mut self, position: Position, body: &str) -> Result<(), InvalidInput> {
+        for_each_value(body, |value| {
+            let name = (value.name.fragment, value.name.series);
+            let found = self.series.binary_search_by(|series| (&*series.fragment, &*series.name).cmp(&name));
+            if let Ok(index) = found {
+                let newest = &mut self.series[index].newest;
+                if newest.as_ref().is_none_or(|newest| newest.position < position) {
+                    *newest = Candidate::new(position, &value);
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// The ids of the measurements that the values come from.
+    pub(super) fn measurement_ids(&self) -> impl Iterator<Item = u64> {
+        self.series.iter().filter_map(|series| Some(series.newest.as_ref()?.position.1.cast_unsigned()))
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.cursor == OLDEST || self.series.iter().all(|series| self.confirmed(series).is_some())
+    }
+
+    /// The values that are known to be the newest.
+    pub(super) fn values(&self) -> DeviceValues {
+        let values = self.series.iter().filter_map(|series| {
+            let newest = self.confirmed(series)?;
+            Some(CurrentValue {
+                fragment: series.fragment.clone(),
+                series: series.name.clone(),
+                data: newest.data.clone(),
+                unit: newest.unit.clone(),
+                time_ms: newest.position.0,
+            })
+        });
+        DeviceValues { values: values.collect(), is_complete: self.is_complete() }
+    }
+
+    /// An estimate of the memory in use.
+    pub(super) fn bytes(&self) -> usize {
+        let value_bytes = |series: &SeriesState| {
+            let unit_bytes = series.newest.as_ref().map_or(0, |newest| newest.unit.len());
+            VALUE_BYTES + series.fragment.len() + series.name.len() + unit_bytes
+        };
+        DEVICE_BYTES + self.series.iter().map(value_bytes).sum::<usize>()
+    }
+
+    fn confirmed<'a>(&self, series: &'a SeriesState) -> Option<&'a Candidate> {
+        series.newest.as_ref().filter(|newest| newest.position >= self.cursor)
+    }
+}
+
+impl Candidate {
+    fn new(position: Position, value: &NamedValue<'_>) -> Option<Self> {
+        // A large counter would lose digits as a float.
+        let number = match value.text.parse::<i64>() {
+            Ok(integer) => Number::from(integer),
+            Err(_) => Number::from_f64(value.number)?,
+        };
+        let unit = value.unit.chars().take(MAX_UNIT_CHARS).collect();
+        Some(Self { position, data: ValueData::Number(number), unit })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn back_dated_value_is_withheld_until_the_search_reaches_it() {
+        let mut search = ValueSearch::default();
+        search.set_series(vec![("a".to_owned(), "b".to_owned())]);
+        search.cursor = (50, 1);
+        assert_eq!(search.apply((10, 9), r#"{"a":{"b":{"value":1}}}"#), Ok(()));
+        assert!(!search.is_complete());
+        assert!(search.values().values.is_empty());
+
+        assert_eq!(search.apply((20, 2), r#"{"a":{"b":{"value":2}}}"#), Ok(()));
+        search.cursor = (20, 2);
+        assert!(search.is_complete());
+        assert_eq!(search.values().values[0].data, ValueData::Number(2.into()));
+    }
+}
