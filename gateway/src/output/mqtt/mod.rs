@@ -146,7 +146,7 @@ impl BrokerPool {
 
 impl MqttTransport {
     /// The connection for the next message, and the QoS to use on it.
-    fn route(&self) -> (&UnboundedSender<BrokerRequest>, u8) {
+    fn next_connection(&self) -> (&UnboundedSender<BrokerRequest>, u8) {
         let MqttAddress { login, qos, .. } = &self.address;
         if login.options.needs_single_connection() {
             return (&self.connections.shared, *qos);
@@ -207,7 +207,7 @@ impl PushTransport for MqttTransport {
     }
 
     fn send(&self, outgoing: OutgoingMessage) -> BoxFuture<'static, Result<(), PushFailure>> {
-        let (queue, qos) = self.route();
+        let (queue, qos) = self.next_connection();
         let message = self.to_broker_message(&outgoing, qos);
         let expanded_topic = outgoing.destination;
         let lone_messages_left = self.lone_messages_left.clone();
