@@ -1,2 +1,2 @@
--- How many managed objects a user has created. See gateway/src/cumulocity/inventory/object_shares.rs.
+-- How many managed objects a user has created.
 ALTER TABLE user ADD COLUMN created_objects INTEGER NOT NULL DEFAULT 0;
