@@ -9,8 +9,8 @@ use anyhow::{Context as _, bail};
 use axum::Router;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use hyper::StatusCode;
-use serde_json::json;
+use hyper::{Method, StatusCode};
+use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
@@ -87,7 +87,7 @@ async fn simulate(gateway: &mut GatewayProcess) -> anyhow::Result<()> {
 /// Creates the inputs and a consumer that stays offline, and sends the back-dated readings through them.
 async fn create_history(client: &GatewayClient, pump: &Pump, now_ms: i64) -> anyhow::Result<()> {
     let site = json!({"inputs": sensors::inputs(), "subscriptions": {"archive": {"apis": ["measurements"]}}});
-    client.put("/tidegate/v1/site", &site).await?;
+    apply_site(client, &site).await?;
     let offline_consumer = ConsumerSpec {
         subscription: "archive",
         subscriber: "nightlyExport",
@@ -115,6 +115,12 @@ async fn create_history(client: &GatewayClient, pump: &Pump, now_ms: i64) -> any
     timeout(HISTORY_TIMEOUT, decoded).await.context("the gateway did not decode the back-dated readings in time")?
 }
 
+/// The request has no timeout, because the gateway first loads the site's plugins, which is slow on a small machine.
+async fn apply_site(client: &GatewayClient, site: &Value) -> anyhow::Result<()> {
+    client.send_unlimited::<Value>(Method::PUT, "/tidegate/v1/site", site.to_string().into()).await?;
+    Ok(())
+}
+
 async fn create_outputs(client: &GatewayClient, endpoint_url: &str) -> anyhow::Result<()> {
     let site = json!({
         "subscriptions": {
@@ -126,7 +132,7 @@ async fn create_outputs(client: &GatewayClient, endpoint_url: &str) -> anyhow::R
             "pager": {"subscription": "alerts", "uri": format!("{endpoint_url}/pager"), "format": "raw"},
         },
     });
-    client.put("/tidegate/v1/site", &site).await?;
+    apply_site(client, &site).await?;
     Ok(())
 }
 
