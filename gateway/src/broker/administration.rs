@@ -231,8 +231,9 @@ impl Broker {
 
     /// Removes the sessions of a user that has been deleted.
     ///
-    /// Deleting the user has also deleted their rows, but a concurrent commit of the broker may have written one again.
-    /// This waits until that is undone, so that a new user with the same name cannot inherit it after a crash.
+    /// A trigger deletes the session rows together with the user, but a concurrent commit of the broker can write a row
+    /// again. This method waits until the broker has deleted such rows, so that a new user with the same name cannot
+    /// inherit a session after a crash.
     pub async fn remove_user(&self, tenant: &Tenant, user: &str) {
         self.refresh_user(tenant, user);
         let flushed = self.state.lock().writes.flush(None);

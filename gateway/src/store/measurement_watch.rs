@@ -1,6 +1,6 @@
-//! Tells a cache which measurements were committed since it last asked.
+//! Records which measurements were committed since the cache of current values last read a device.
 //!
-//! The table cannot answer that: measurements are committed out of id order, and can have any time. For each watched
+//! A query cannot find them: measurements are committed out of id order, and can have any time. For each watched
 //! source, only the newest measurement of each combination of series is noted, so the writer parses nothing. While no
 //! source is watched, a commit only takes one lock.
 

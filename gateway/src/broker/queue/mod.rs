@@ -161,8 +161,8 @@ impl SessionQueue {
         self.retained.push_back(QueuedMessage { cached: Some(message), stored: None, options });
     }
 
-    /// Appends a message. Pass its row as `stored` if the message was written to disk for this session. A stored message
-    /// stays in memory only if the client is connected and has no long backlog.
+    /// Appends a message. `stored` is its row, if that row lists the queue's MQTT session as a receiver. A stored
+    /// message stays in memory only if the client is connected and has no long backlog.
     pub(super) fn push(
         &mut self,
         message: &Arc<ApplicationMessage>,
