@@ -1,4 +1,4 @@
-//! The MQTT broker: ordinary topics, MQTT 5 and persistent sessions. See `docs/broker.md`.
+//! The MQTT broker: ordinary topics, MQTT 5 and persistent sessions. See `docs/reference/broker.md`.
 
 mod durability;
 mod limits;

@@ -1,5 +1,5 @@
 //! Inputs: raw messages that a decoder turns into measurements, events, alarms and inventory updates. See
-//! `docs/inputs.md`.
+//! `docs/reference/inputs.md`.
 
 mod administration;
 mod common_devices;

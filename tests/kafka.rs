@@ -1,4 +1,4 @@
-//! Tests against Apache Kafka (`docs/kafka.md`). They need a gateway with the feature `kafka`:
+//! Tests against Apache Kafka (`docs/compatibility/dsh/kafka.md`). They need a gateway with the feature `kafka`:
 //!
 //! ```text
 //! cargo build --features kafka && cp target/debug/tidegate /tmp/tidegate-kafka

@@ -1,4 +1,4 @@
-//! Limits in `docs/configuration.md` that do not belong to a single API. The other limits are tested with the feature
+//! Limits in `docs/reference/configuration.md` that do not belong to a single API. The other limits are tested with the feature
 //! that they limit.
 
 use std::time::{Duration, Instant};

@@ -15,7 +15,7 @@ use crate::plugin_registry::upload;
 
 const KAFKA_PREFIX: &str = "tidegate_kafka_";
 
-/// A metric family, as described by `/metrics` or by docs/metrics.md.
+/// A metric family, as described by `/metrics` or by docs/reference/metrics.md.
 #[derive(Debug, PartialEq, Eq)]
 struct MetricFamily {
     kind: String,
@@ -24,10 +24,10 @@ struct MetricFamily {
 }
 
 fn metrics_reference() -> String {
-    std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/metrics.md")).unwrap()
+    std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/metrics.md")).unwrap()
 }
 
-/// The metric families listed in the tables of docs/metrics.md.
+/// The metric families listed in the tables of docs/reference/metrics.md.
 fn documented_families() -> BTreeMap<String, MetricFamily> {
     let mut families = BTreeMap::new();
     for row in metrics_reference().lines().filter(|line| line.starts_with("| `")) {
@@ -134,7 +134,7 @@ async fn reference_lists_exactly_the_exported_metrics() {
     assert!(undocumented.is_empty(), "not documented: {undocumented:?}");
 }
 
-// Covers the alert rules and the prose of docs/metrics.md.
+// Covers the alert rules and the prose of docs/reference/metrics.md.
 #[test]
 fn reference_mentions_only_existing_metrics() {
     let documented = documented_families();

@@ -1,4 +1,4 @@
-//! The commands `output`, `apply`, `export` and `serve --site` (`docs/commands.md`).
+//! The commands `output`, `apply`, `export` and `serve --site` (`docs/reference/commands.md`).
 //!
 //! The commands block their thread, so the mock endpoints need a multi-threaded runtime.
 

@@ -1,4 +1,4 @@
-//! Trying plugins on the gateway before they are used (`docs/rolling-out-plugins.md`, "Try and explain").
+//! Trying plugins on the gateway before they are used (`docs/reference/rolling-out-plugins.md`, "Try and explain").
 
 use std::cell::Cell;
 

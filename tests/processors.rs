@@ -1,5 +1,5 @@
 //! Processors: plugins that turn a message into any number of messages, and have durable state and timers. See
-//! `docs/processors.md`.
+//! `docs/reference/processors.md`.
 
 mod limits;
 mod window;

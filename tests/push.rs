@@ -1,4 +1,4 @@
-//! Push consumers, which POST the messages of a topic to an HTTP endpoint (`docs/push.md`).
+//! Push consumers, which POST the messages of a topic to an HTTP endpoint (`docs/reference/outputs.md`).
 
 mod batches;
 mod brokers;

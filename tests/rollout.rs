@@ -1,4 +1,4 @@
-//! Switching plugin versions without losing messages: canaries, promotion and rollback (`docs/plugins.md`).
+//! Switching plugin versions without losing messages: canaries, promotion and rollback (`docs/reference/plugins.md`).
 
 mod load;
 

@@ -259,7 +259,7 @@ async fn backup_before_upgrade_can_be_restored() {
     gateway.restart().await;
     assert_eq!(read_format(&copy).await, FIRST_RELEASE_FORMAT, "a start without an upgrade makes no new backup");
 
-    // Restore as docs/storage.md describes. The current binary stands in for the earlier release.
+    // Restore as docs/reference/storage.md describes. The current binary stands in for the earlier release.
     gateway.stop().await;
     for end in ["", "-wal", "-shm"] {
         let _ = fs::remove_file(gateway.data_dir().join(format!("tidegate.db{end}")));

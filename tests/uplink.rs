@@ -1,4 +1,4 @@
-//! The Cumulocity uplink (`docs/cumulocity-uplink.md`). A second gateway plays the cloud tenant.
+//! The Cumulocity uplink (`docs/compatibility/cumulocity/uplink.md`). A second gateway plays the cloud tenant.
 
 mod tenants;
 

@@ -186,7 +186,11 @@ fn generate_envelopes(directory: &Path) {
     let generated = directory.join("generated");
     fs::create_dir(&generated).unwrap();
     let outputs = ["python", "java"].map(|language| format!("--{language}_out={}", generated.display()));
-    let status = Command::new("protoc").current_dir(source("docs")).args(outputs).arg("envelopes.proto").status();
+    let status = Command::new("protoc")
+        .current_dir(source("docs/compatibility/dsh"))
+        .args(outputs)
+        .arg("envelopes.proto")
+        .status();
     assert!(status.expect("protoc is not installed").success());
 }
 

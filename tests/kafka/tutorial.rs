@@ -1,4 +1,4 @@
-//! Runs the commands in the first section of `docs/kafka.md`, which use curl and kcat.
+//! Runs the commands in the first section of `docs/compatibility/dsh/kafka.md`, which use curl and kcat.
 
 use std::fs;
 use std::process::Command;
@@ -24,7 +24,7 @@ async fn paste(gateway: &Gateway, commands: &str) -> String {
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
 async fn first_records_travel_in_both_directions() {
-    let manual = fs::read_to_string(source("docs/kafka.md")).unwrap();
+    let manual = fs::read_to_string(source("docs/compatibility/dsh/kafka.md")).unwrap();
     let section = manual.split("\n## Send the first records\n").nth(1).unwrap().split("\n## ").next().unwrap();
     let blocks: Vec<_> = section.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
     let [write, consume, produce, read] = blocks[..] else { panic!("expected four blocks: {blocks:#?}") };
@@ -37,7 +37,7 @@ async fn first_records_travel_in_both_directions() {
     fixture.wait_for_status(&["spool empty"]).await;
     let printed = paste(gateway, consume).await;
     assert!(printed.contains("house/kitchen\n") && printed.ends_with("21\n"), "{printed}");
-    fs::copy(source("docs/envelopes.proto"), gateway.path("envelopes.proto")).unwrap();
+    fs::copy(source("docs/compatibility/dsh/envelopes.proto"), gateway.path("envelopes.proto")).unwrap();
     paste(gateway, produce).await;
     eventually("the value arrives", async || {
         (fixture.latest().await == ["house/hall=19", "house/kitchen=21"]).then_some(())

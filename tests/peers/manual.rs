@@ -40,7 +40,7 @@ fn mosquitto_clients(gateway: &Gateway) -> String {
 #[ignore = "needs programs that .ci/run installs"]
 async fn first_broker_example_works() {
     let gateway = Gateway::start().await;
-    let page = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/broker.md"));
+    let page = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/broker.md"));
     let commands = page.split("```sh\n").nth(1).unwrap().split("```").next().unwrap();
     assert_eq!(run_in_shell(&gateway, &mosquitto_clients(&gateway), commands), "hall/temp 21.5\n");
 }
@@ -51,7 +51,7 @@ async fn messaging_api_tutorial_works() {
     let gateway = Gateway::start().await;
     let program = format!("tidegate() {{ '{}' \"$@\"; }}\n", crate::harness::binary());
     let prelude = program + &mosquitto_clients(&gateway);
-    let stdout = paste(&gateway, "messaging-api.md", "The first message", &prelude);
+    let stdout = paste(&gateway, "compatibility/dsh/messaging-api.md", "The first message", &prelude);
     assert!(stdout.contains("/tt/weather/utrecht/t 21.5\n") && stdout.ends_with("22.5"), "{stdout}");
 }
 
@@ -69,6 +69,6 @@ async fn ngsi_tutorial_works() {
     let clients = ["mosquitto_pub", "mosquitto_sub", "curl"].map(|name| (name, "command"));
     let programs: String = [broker].into_iter().chain(clients).map(port_wrapper).collect();
     let prelude = format!("trap 'kill $(jobs -p)' EXIT\n{programs}");
-    let stdout = paste(&gateway, "ngsi-ld.md", "The first notification", &prelude);
+    let stdout = paste(&gateway, "compatibility/ngsi-ld.md", "The first notification", &prelude);
     assert!(stdout.contains(r#""type":"Notification""#) && stdout.contains("urn:ngsi-ld:Room:1"), "{stdout}");
 }

@@ -95,7 +95,7 @@ async fn mosquitto_bridge_carries_messages_both_ways() {
 async fn documented_certificate_commands_work() {
     let test_ca = TestCa::new();
     let directory = tempfile::tempdir().unwrap();
-    let page = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/mqtt.md"));
+    let page = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/compatibility/cumulocity/mqtt.md"));
     let section = page.split("\n## Log in with a certificate\n").nth(1).unwrap().split("\n## ").next().unwrap();
     let blocks: Vec<_> = section.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
     let [create_certificates, _, publish] = *blocks else { panic!("{} blocks", blocks.len()) };

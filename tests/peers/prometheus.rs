@@ -40,9 +40,9 @@ async fn run_query(url: &str, query: &str) -> Vec<Value> {
     response["data"]["result"].as_array().cloned().unwrap_or_default()
 }
 
-/// Runs the commands in docs/metrics.md that write the Prometheus configuration, redirected to the test's directory.
+/// Runs the commands in docs/reference/metrics.md that write the Prometheus configuration, redirected to the test's directory.
 fn configure(gateway: &Gateway) {
-    let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/metrics.md")).unwrap();
+    let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/metrics.md")).unwrap();
     let commands =
         page.split("\n## Alert rules\n").nth(1).unwrap().split("```sh\n").nth(1).unwrap().split("```").next().unwrap();
     let directory = gateway.path(".").display().to_string();

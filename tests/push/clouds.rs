@@ -1,4 +1,4 @@
-//! Outputs to stand-ins for AWS IoT Core and Azure IoT Hub, with the options of the recipes in `docs/clouds.md`.
+//! Outputs to stand-ins for AWS IoT Core and Azure IoT Hub, with the options of the recipes in `docs/reference/clouds.md`.
 
 use std::fs;
 
@@ -78,9 +78,9 @@ async fn expect_errors(gateway: &Gateway, target: &Value, cases: &[(Value, &[&st
     }
 }
 
-/// Checks that the recipes for AWS and Azure in `docs/clouds.md` are valid parts of a site file.
+/// Checks that the recipes for AWS and Azure in `docs/reference/clouds.md` are valid parts of a site file.
 async fn check_recipes(gateway: &Gateway, ca: &TestCa) {
-    let page = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/clouds.md"));
+    let page = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/clouds.md"));
     let site: String = page.split("```toml\n").skip(1).take(3).map(|rest| rest.split("```").next().unwrap()).collect();
     let site = site.replace("amazonaws.com", "localhost").replace("azure-devices.net", "localhost");
     let (certificate, key) = ca.client_pem(CLOUD_DEVICE);

@@ -1,4 +1,4 @@
-# Prometheus alert rules for Tidegate. They expect a scrape job named `tidegate`; see docs/metrics.md.
+# Prometheus alert rules for Tidegate. They expect a scrape job named `tidegate`; see docs/reference/metrics.md.
 # `summary` says what is wrong, and `description` says what to do. Run the commands on the gateway's machine, as a user
 # who may read its topics.
 groups:
@@ -48,7 +48,7 @@ groups:
         annotations:
           summary: Tidegate on {{ $labels.instance }} is refusing MQTT publications ({{ $labels.reason }}). The clients may not notice.
           description: >-
-            `tidegate status` shows the client, topic and payload of the latest one, and why it was refused. docs/mqtt.md explains the reasons.
+            `tidegate status` shows the client, topic and payload of the latest one, and why it was refused. docs/compatibility/cumulocity/mqtt.md explains the reasons.
 
       - alert: TidegateTopicNearlyFull
         expr: tidegate_topic_bytes / tidegate_topic_quota_bytes > 0.8 and tidegate_topic_refuses_when_full == 1
@@ -328,7 +328,7 @@ groups:
         annotations:
           summary: Tidegate on {{ $labels.instance }} is dropping records from or to Kafka ({{ $labels.reason }}).
           description: >-
-            `tidegate status` shows the stream and the cause. docs/kafka.md says how Kafka clients must write records.
+            `tidegate status` shows the stream and the cause. docs/compatibility/dsh/kafka.md says how Kafka clients must write records.
 
       - alert: TidegateDiskNearlyFull
         expr: tidegate_disk_available_bytes < tidegate_database_limit_bytes - tidegate_database_bytes and tidegate_store_deletes_oldest == 0
@@ -346,7 +346,7 @@ groups:
           summary: Tidegate on {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory limit.
           description: >-
             At the limit, the kernel kills the process. No message is lost. Lower the limits that affect memory (see
-            docs/troubleshooting.md), or raise the service's `MemoryMax=`.
+            docs/reference/troubleshooting.md), or raise the service's `MemoryMax=`.
 
       - alert: TidegateOutOfDescriptors
         expr: process_open_fds{job="tidegate"} / process_max_fds{job="tidegate"} > 0.9

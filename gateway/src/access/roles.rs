@@ -184,7 +184,7 @@ mod tests {
 
     #[test]
     fn docs_list_all_roles_and_their_tenants() {
-        let reference = include_str!("../../../docs/access.md");
+        let reference = include_str!("../../../docs/reference/access.md");
         let documented: Vec<_> = reference
             .lines()
             .filter(|line| line.starts_with("| `ROLE_"))

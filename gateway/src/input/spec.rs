@@ -49,7 +49,7 @@ pub(crate) enum InputOnFault {
     Drop,
 }
 
-/// An input as `input.body` stores it. `docs/inputs.md` describes the fields.
+/// An input as `input.body` stores it. `docs/reference/inputs.md` describes the fields.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct InputSpec {
     pub(crate) topic: String,

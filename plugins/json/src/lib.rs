@@ -1,4 +1,4 @@
-//! A decoder that makes a series of every number in a JSON payload. `docs/decoders.md` describes the rules.
+//! A decoder that makes a series of every number in a JSON payload. `docs/reference/decoders.md` describes the rules.
 
 mod collector;
 #[cfg(target_arch = "wasm32")]

@@ -1,4 +1,4 @@
-//! A decoder for the JSON form of SenML (RFC 8428). `docs/decoders.md` describes the rules.
+//! A decoder for the JSON form of SenML (RFC 8428). `docs/reference/decoders.md` describes the rules.
 
 #[cfg(target_arch = "wasm32")]
 mod component;

@@ -1,4 +1,4 @@
-//! A processor that aggregates measurements over tumbling windows. `docs/processors.md` describes the rules.
+//! A processor that aggregates measurements over tumbling windows. `docs/reference/processors.md` describes the rules.
 
 mod aggregate;
 #[cfg(target_arch = "wasm32")]

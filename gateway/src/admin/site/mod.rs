@@ -1,5 +1,5 @@
 //! `/tidegate/v1/site`: one document that describes a tenant's plugins, inputs, subscriptions, topic settings, outputs,
-//! streams and MQTT permissions. `docs/site-file.md` describes it.
+//! streams and MQTT permissions. `docs/reference/site-file.md` describes it.
 //!
 //! ```text
 //! document ─▶ plan: validate, compare with the current state ─▶ steps, sorted ─▶ run one by one

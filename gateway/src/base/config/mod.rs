@@ -1,5 +1,5 @@
 //! The configuration. Later sources win: the profile's defaults, a TOML file, the environment
-//! (`TIDEGATE_<SECTION>__<KEY>`), and command-line flags (applied by the caller). `docs/configuration.md` is the
+//! (`TIDEGATE_<SECTION>__<KEY>`), and command-line flags (applied by the caller). `docs/reference/configuration.md` is the
 //! reference for operators; tests compare it with this module.
 
 mod allowed_values;
@@ -26,7 +26,7 @@ mod tests {
     use super::*;
     use crate::base::config::allowed_values::{KEYS, ValueRule};
 
-    const REFERENCE: &str = include_str!("../../../../docs/configuration.md");
+    const REFERENCE: &str = include_str!("../../../../docs/reference/configuration.md");
 
     /// Each key with its default, formatted as in the reference and sorted by key.
     fn defaults(profile: Profile) -> Vec<(String, String)> {

@@ -3,7 +3,7 @@
 //! [`MetricsExporter::render`] combines two kinds of metrics in the Prometheus text format: events, which are counted
 //! where they happen, and current state (backlogs, sizes), which is read at each scrape.
 //!
-//! `docs/metrics.md` has the only table of all metrics. Its descriptions become the help texts of the output.
+//! `docs/reference/metrics.md` has the only table of all metrics. Its descriptions become the help texts of the output.
 //!
 //! With this split, the message path needs no label lookups, and a deleted topic leaves no stale series. Each MQTT or
 //! WebSocket connection runs in a tracing span that names its client, so its log calls need not repeat the name.
@@ -37,7 +37,7 @@ pub(crate) use self::log_escaping::escape as escape_controls;
 use self::log_escaping::{EscapedFields, EscapedJson};
 use super::config::{LogConfig, LogFormat};
 
-const REFERENCE: &str = include_str!("../../../../docs/metrics.md");
+const REFERENCE: &str = include_str!("../../../../docs/reference/metrics.md");
 
 /// Bucket bounds in seconds, from a commit that does not wait for the disk to one with a noticeable delay.
 const COMMIT_SECONDS_BUCKETS: &[f64] = &[0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0];

@@ -48,7 +48,7 @@ const CONSUMER_CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// `tidegate serve`
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct ServeArgs {
-    /// Configuration file (TOML); docs/configuration.md lists every key
+    /// Configuration file (TOML); docs/reference/configuration.md lists every key
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
     /// Site file (TOML) to apply at startup, as `tidegate apply` does (default: the value of TIDEGATE_SITE)

@@ -17,7 +17,7 @@ use crate::cli::output::{print, text};
 /// `tidegate apply`
 #[derive(Args, Debug)]
 pub(crate) struct ApplyArgs {
-    /// The site file (TOML); docs/site-file.md describes it
+    /// The site file (TOML); docs/reference/site-file.md describes it
     file: PathBuf,
     /// Only check the file and show what would change
     #[arg(long)]
