@@ -11,6 +11,8 @@ pub(crate) mod current_process;
 pub(crate) mod data_dir;
 pub(crate) mod fast_hash;
 pub(crate) mod fault_points;
+#[cfg(test)]
+pub(crate) mod generated_docs;
 pub(crate) mod http_proxy;
 pub mod json;
 pub mod locks;
@@ -22,6 +24,7 @@ mod pem;
 pub(crate) mod random;
 pub mod raw_message;
 pub mod reading;
+pub(crate) mod spec;
 pub(crate) mod supervisor;
 pub mod telemetry;
 pub(crate) mod text;
