@@ -42,8 +42,8 @@ fn check_value(raw: &str, schema: &Value) -> Result<(), String> {
         return check_enum(raw, &allowed);
     }
     match schema["type"].as_str() {
-        Some("object") if !raw.starts_with('{') => Err("must be an object".to_owned()),
-        Some("array") if !raw.starts_with('[') => Err("must be an array".to_owned()),
+        Some("object") if !raw.starts_with('{') => Err("must be a JSON object".to_owned()),
+        Some("array") if !raw.starts_with('[') => Err("must be a JSON array".to_owned()),
         Some("boolean") => json::boolean(raw, "").map(drop).map_err(|error| error.reason),
         Some("string") => {
             let text = json::string(raw, "").map_err(|error| error.reason)?;

@@ -72,7 +72,7 @@ fn errors_name_the_field_and_what_it_must_be() {
         (r#"{"count":-0}"#, "count: must be a whole number from 0 to 4294967295"),
         (r#"{"count":4294967296}"#, "count: must be a whole number from 0 to 4294967295"),
         (r#"{"headers":{"a":null}}"#, "headers.a: must be a string"),
-        (r#"{"steps":{}}"#, "steps: must be an array"),
+        (r#"{"steps":{}}"#, "steps: must be a JSON array"),
         (r#"{"steps":[{"settings":{}},{}]}"#, "steps[1].settings: is missing"),
         (r#"{"steps":[{"settings":{}},{"settings":{}},{"settings":{}}]}"#, "steps: must have at most 2 entries"),
     ] {
