@@ -6,6 +6,7 @@ pub(crate) mod client;
 mod context_commands;
 mod demo;
 mod device;
+mod field_assignments;
 mod input_commands;
 mod listen;
 mod manual;

@@ -8,6 +8,7 @@ use serde_json::{Map, Value, json};
 
 use crate::base::json::{self, InvalidInput};
 use crate::base::text_encoding::BYTE_ORDER_MARK;
+use crate::cli::field_assignments::{FieldAssignments, merge, set_field};
 use crate::cli::output::text;
 use crate::cli::secrets::{read_secret, read_secret_file, read_variable};
 
@@ -39,6 +40,8 @@ pub(super) struct OutputOptions {
     /// Any fields of `push` as a JSON object, such as '{"keepAliveSeconds":60}'; null removes a field
     #[arg(long, value_name = "JSON", value_parser = parse_object)]
     options: Option<Map<String, Value>>,
+    #[command(flatten)]
+    assignments: FieldAssignments,
 
     /// User at the endpoint; the password is read from TIDEGATE_OUTPUT_PASSWORD
     #[arg(long, help_heading = LOGIN_HEADING, value_name = "USER")]
@@ -102,7 +105,7 @@ pub(super) struct OutputOptions {
 }
 
 impl OutputOptions {
-    /// Applies `--options`, and then the other options.
+    /// Applies `--options` first, and `--set` last.
     pub(super) fn apply(&self, push: &mut Value) -> anyhow::Result<()> {
         // The gateway fills in these fields by protocol, and would refuse them for another one.
         if self.uri.as_deref().is_some_and(|uri| protocol(uri) != protocol(text(&push["uri"]))) {
@@ -145,7 +148,7 @@ impl OutputOptions {
             ("sasKey", json!(read(&self.sas_key_file)?)),
         ];
         for (path, value) in fields.into_iter().filter(|(_, value)| !value.is_null()) {
-            merge(push, path.rsplit('.').fold(value, |value, name| json!({name: value})));
+            set_field(push, path, value);
         }
         for (name, variable) in &self.header_env {
             // The variable is not named, because the user may have passed the secret itself by mistake.
@@ -156,31 +159,13 @@ impl OutputOptions {
         for (name, file) in &self.header_file {
             merge(push, json!({"headers": {name: read_secret_file(Path::new(file))?}}));
         }
-        Ok(())
+        self.assignments.apply(push)
     }
 }
 
 /// A URI's scheme, without the `s` of TLS.
 fn protocol(uri: &str) -> &str {
     uri.split(':').next().unwrap_or_default().trim_end_matches('s')
-}
-
-/// Applies a JSON merge patch (RFC 7396). The case of names is ignored, because the gateway lowercases header names.
-fn merge(target: &mut Value, patch: Value) {
-    let Value::Object(changes) = patch else {
-        *target = patch;
-        return;
-    };
-    let mut fields = if let Value::Object(fields) = target.take() { fields } else { Map::new() };
-    for (name, change) in changes {
-        let stored_name = fields.keys().find(|stored| stored.eq_ignore_ascii_case(&name)).cloned();
-        let mut value = stored_name.and_then(|stored| fields.remove(&stored)).unwrap_or_default();
-        merge(&mut value, change);
-        if !value.is_null() {
-            fields.insert(name, value);
-        }
-    }
-    *target = Value::Object(fields);
 }
 
 fn parse_object(text: &str) -> Result<Map<String, Value>, InvalidInput> {
@@ -191,19 +176,4 @@ fn parse_header_source(text: &str) -> Result<(String, String), &'static str> {
     let parts = text.split_once('=').filter(|(name, source)| !name.is_empty() && !source.is_empty());
     let (name, source) = parts.ok_or("expected the header's name, =, and the variable or file that has its value")?;
     Ok((name.to_owned(), source.to_owned()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn merge_changes_nested_fields_and_removes_null() {
-        let mut push = json!({"qos": 1, "tls": {"key": "***", "alpn": ["a"]}, "headers": {"x-a": "***", "x-b": "***"}});
-        merge(
-            &mut push,
-            json!({"qos": null, "tls": {"alpn": ["b"]}, "headers": {"X-A": "1", "X-B": null}, "batch": {}}),
-        );
-        assert_eq!(push, json!({"tls": {"key": "***", "alpn": ["b"]}, "headers": {"X-A": "1"}, "batch": {}}));
-    }
 }
