@@ -1,4 +1,4 @@
-//! Invalid targets are refused when the output is created.
+//! The fields of a target: invalid ones are refused, and the command line can set each of them.
 
 use super::*;
 use crate::harness::MockBroker;
@@ -62,6 +62,12 @@ async fn invalid_targets_are_refused_with_the_field() {
         (&mqtts, json!({"tls": {"certificate": pem("ca.pem"), "key": SECRET}}), "push.tls.key"),
         (&http, proxy(format!("socks5://{}", endpoint.addr)), "push.proxy.url"),
         (&http, proxy(format!("http://box:{SECRET}@{}", endpoint.addr)), "push.proxy.url"),
+        (&stream, json!({"user": "box"}), "push.user: is for endpoints with https://, http://, mqtt:// or mqtts://"),
+        (&stream, json!({"qos": 2}), "push.qos: must be 0 or 1 for a stream"),
+        (&mqtt, json!({"gatewayId": "box1"}), "push.gatewayId: is for the format cumulocity only"),
+        (&mqtt, json!({"password": "ä".repeat(32_768)}), "push.password: must have at most 65535 bytes"),
+        (&mqtt, json!({"clientId": "box", "sasKey": [SECRET]}), "push.sasKey: must be a string"),
+        (&http, json!({"format": "influx", "batch": {"encoding": "lines"}}), "push.batch.encoding: is determined"),
         (&stream, proxy(endpoint.url("")), "push.proxy"),
     ];
     let uris = [&http, &mqtt, &stream].map(|uri| ["/{serial}", "/{api}{Device}"].map(|rest| format!("{uri}{rest}")));
@@ -82,4 +88,39 @@ async fn invalid_targets_are_refused_with_the_field() {
     assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
     assert_eq!(describe(&gateway, PATH).await["consumers"], json!([]));
     assert_eq!((endpoint.connections(), broker.connections()), (0, 0));
+}
+
+#[tokio::test]
+async fn set_changes_fields_that_have_no_option() {
+    let (gateway, _) = start_gateway("").await;
+    let broker = MockBroker::start().await;
+    let uri = format!("mqtt://{}/t", broker.addr);
+    let push = json!({"uri": uri, "maxInFlight": 5});
+    let request = json!({"subscription": "Sub1", "subscriber": "cloud", "paused": true, "push": push});
+    gateway.post(PATH, &request).await.expect(201);
+    std::fs::write(gateway.path("payload"), "0\n").unwrap();
+    let update = |assignments: &[&str]| {
+        let mut command = gateway.cli_command(&["output", "update", "cloud"], "");
+        command.args(assignments.iter().flat_map(|assignment| ["--set", *assignment]));
+        String::from_utf8(command.output().unwrap().stderr).unwrap()
+    };
+
+    assert_eq!(update(&["keepAliveSeconds=60", "maxInFlight=null", "clientId=\"42\""]), "");
+    assert_eq!(update(&["will.topic=state=gone", "will.payload=@payload"]), "");
+    let too_deep = format!("{}a=1", "a.".repeat(16));
+    for (assignment, expected) in [
+        ("qos", "--set needs FIELD=VALUE"),
+        ("will.=1", "1 to 16 names"),
+        (&too_deep, "1 to 16 names"),
+        ("password=@missing", "cannot read missing"),
+        ("keepAlive=1", "push.keepAlive: is not a known field"),
+    ] {
+        let error = update(&["qos=0", assignment]);
+        assert!(error.contains(expected), "{assignment}: {error}");
+    }
+    let expected = json!({
+        "uri": uri, "headers": {}, "mqttVersion": "mqtt5.0", "qos": 1, "keepAliveSeconds": 60, "clientId": "42",
+        "will": {"topic": "state=gone", "payload": "0"},
+    });
+    assert_eq!(describe(&gateway, PATH).await["consumers"][0]["push"], expected);
 }

@@ -1,4 +1,4 @@
-//! Parses the fields `tls` and `proxy` of a push target, which apply to HTTP and MQTT alike.
+//! The fields `tls` and `proxy` of a push target, which apply to HTTP and MQTT alike.
 //!
 //! Certificates and keys are PEM text and not paths, because a tenant must not read the gateway's files.
 
@@ -10,20 +10,22 @@ use rustls::ClientConfig;
 use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
 use rustls::sign::SingleCertAndKey;
+use schemars::JsonSchema;
+use serde::Deserialize;
 use tokio_rustls::TlsConnector;
 
 use super::endpoint::PushEndpoint;
 use crate::base::http_proxy::HttpProxy;
-use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits};
+use crate::base::json::InvalidInput;
 use crate::base::tls;
 
 /// Large enough for a system's whole list of CAs.
-const MAX_PEM_BYTES: usize = 256 << 10;
+const MAX_PEM_CHARS: usize = 256 << 10;
 const MAX_ALPN_PROTOCOLS: usize = 8;
 /// TLS's limit on the length of a protocol name.
 const MAX_ALPN_BYTES: usize = 255;
 /// Limit on the proxy's URL, user and password.
-const MAX_PROXY_FIELD_BYTES: usize = 1024;
+const MAX_PROXY_FIELD_CHARS: usize = 1024;
 
 /// How to reach an endpoint. Consumers with different options never share a connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -32,81 +34,109 @@ pub(crate) struct ConnectionOptions {
     pub(super) proxy: Option<Arc<HttpProxy>>,
 }
 
-/// The validated field `tls`. Certificates and the key stay PEM text, so that options can be compared.
-#[derive(PartialEq, Eq, Hash)]
+/// The fields of outputs that open their own connections.
+#[derive(Deserialize, JsonSchema)]
+pub(super) struct ConnectionFields {
+    /// Certificates for an `https://` or `mqtts://` URI. Certificates and keys are PEM text of up to 256 KiB, not file
+    /// names. In a site file, `{ file = "box1.key" }` reads the text from a file.
+    tls: Option<TlsOptions>,
+    /// Connects through an HTTP proxy. Every connection is a `CONNECT` tunnel, also without TLS, so the proxy must
+    /// allow `CONNECT` to the destination's IP address and port.
+    proxy: Option<ProxyFields>,
+}
+
+// Certificates and the key stay PEM text, so that options can be compared.
+#[derive(Clone, PartialEq, Eq, Hash, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
 pub(super) struct TlsOptions {
-    identity: Option<ClientIdentityPem>,
+    /// The client certificate, followed by its intermediate CAs, if any. Needs `key`.
+    #[schemars(length(max = MAX_PEM_CHARS))]
+    certificate: Option<String>,
+    /// The certificate's private key: RSA, ECDSA or Ed25519, not encrypted. Responses show it as `***`.
+    #[schemars(length(max = MAX_PEM_CHARS), extend("writeOnly" = true))]
+    key: Option<String>,
+    /// The CAs that this output trusts, instead of the gateway's setting `push.ca` or the system's trust store.
+    #[schemars(length(max = MAX_PEM_CHARS))]
     ca: Option<String>,
+    /// Up to 8 ALPN protocol names of 1 to 255 bytes, such as `["x-amzn-mqtt-ca"]`. Only for `mqtts://`.
+    #[serde(default)]
+    #[schemars(length(max = MAX_ALPN_PROTOCOLS), extend("x-error" = alpn_rule()))]
     alpn: Vec<String>,
 }
 
-#[derive(PartialEq, Eq, Hash)]
-struct ClientIdentityPem {
-    certificate: String,
-    key: String,
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct ProxyFields {
+    /// The proxy, as `http://HOST:PORT`. Its address must be in the gateway's setting `push.allowed_networks`. A public
+    /// address is also allowed if `push.allow_plain` is set.
+    #[schemars(length(max = MAX_PROXY_FIELD_CHARS))]
+    url: String,
+    /// The user for Basic authentication at the proxy, without a colon.
+    #[schemars(length(max = MAX_PROXY_FIELD_CHARS))]
+    user: Option<String>,
+    /// The password at the proxy. Responses show it as `***`.
+    #[schemars(length(max = MAX_PROXY_FIELD_CHARS), extend("writeOnly" = true))]
+    password: Option<String>,
 }
 
 /// Omits the key.
 impl fmt::Debug for TlsOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TlsOptions")
-            .field("has_certificate", &self.identity.is_some())
+            .field("has_certificate", &self.certificate.is_some())
             .field("has_ca", &self.ca.is_some())
             .field("alpn", &self.alpn)
             .finish()
     }
 }
 
-impl ConnectionOptions {
-    /// Reads `tls` and `proxy` from the fields of a push target.
-    ///
+impl ConnectionFields {
     /// # Errors
     /// The error names the invalid field, and never quotes a secret.
-    pub(crate) fn parse(
-        fields: &JsonFields<'_>,
-        endpoint: &PushEndpoint,
-        limits: &JsonLimits,
-    ) -> Result<Self, InvalidInput> {
-        if endpoint.port == 0
-            && let Some(name) = ["tls", "proxy"].into_iter().find(|name| fields.get(name).is_some())
-        {
-            return Err(InvalidInput::new(name, "is for HTTP and MQTT endpoints only"));
+    pub(super) fn to_options(&self, endpoint: &PushEndpoint) -> Result<ConnectionOptions, InvalidInput> {
+        if let Some(tls) = &self.tls {
+            tls.check(endpoint).map_err(|error| error.within("tls"))?;
         }
-        let tls = parse_object(fields, "tls", limits, |fields| TlsOptions::parse(fields, endpoint))?;
-        let proxy = parse_object(fields, "proxy", limits, parse_proxy)?;
-        Ok(Self { tls: tls.map(Arc::new), proxy: proxy.map(Arc::new) })
+        let proxy = self.proxy.as_ref().map(to_proxy).transpose().map_err(|error| error.within("proxy"))?;
+        Ok(ConnectionOptions { tls: self.tls.clone().map(Arc::new), proxy: proxy.map(Arc::new) })
     }
+}
 
+impl ConnectionOptions {
     pub(super) fn has_client_certificate(&self) -> bool {
-        self.tls.as_ref().is_some_and(|tls| tls.identity.is_some())
+        self.tls.as_ref().is_some_and(|tls| tls.certificate.is_some())
     }
 }
 
 impl TlsOptions {
-    fn parse(fields: &JsonFields<'_>, endpoint: &PushEndpoint) -> Result<Self, InvalidInput> {
+    fn check(&self, endpoint: &PushEndpoint) -> Result<(), InvalidInput> {
         if !endpoint.is_secure() {
             return Err(InvalidInput::new("", format!("needs a URI that begins with {}s://", endpoint.scheme)));
         }
-        fields.reject_unknown(&["certificate", "key", "ca", "alpn"])?;
-        let identity = match (parse_pem(fields, "certificate")?, parse_pem(fields, "key")?) {
+        for (name, text) in [("certificate", &self.certificate), ("key", &self.key), ("ca", &self.ca)] {
+            if text.as_ref().is_some_and(|text| !text.contains("-----")) {
+                let reason = "must be the content of a PEM file (-----BEGIN …), not the name of a file";
+                return Err(InvalidInput::new(name, reason));
+            }
+        }
+        match (&self.certificate, &self.key) {
             (Some(certificate), Some(key)) => {
-                tls::client_identity(&certificate, &key)?;
-                Some(ClientIdentityPem { certificate, key })
+                tls::client_identity(certificate, key)?;
             }
             (Some(_), None) => return Err(InvalidInput::new("key", "is missing; a certificate needs its private key")),
             (None, Some(_)) => return Err(InvalidInput::new("certificate", "is missing; a key needs its certificate")),
-            (None, None) => None,
-        };
-        let ca = parse_pem(fields, "ca")?;
-        if let Some(ca) = &ca {
+            (None, None) => {}
+        }
+        if let Some(ca) = &self.ca {
             tls::connector_trusting(ca).map_err(|error| InvalidInput::new("ca", error.to_string()))?;
         }
-        let alpn = match fields.get("alpn") {
-            Some(_) if endpoint.scheme != "mqtts" => return Err(InvalidInput::new("alpn", "is for mqtts:// only")),
-            Some(raw) => parse_alpn(raw)?,
-            None => Vec::new(),
-        };
-        Ok(Self { identity, ca, alpn })
+        if !self.alpn.is_empty() && endpoint.scheme != "mqtts" {
+            return Err(InvalidInput::new("alpn", "is for mqtts:// only"));
+        }
+        if !self.alpn.iter().all(|name| (1..=MAX_ALPN_BYTES).contains(&name.len())) {
+            return Err(InvalidInput::new("alpn", alpn_rule()));
+        }
+        Ok(())
     }
 
     /// A connector that trusts `tls.ca` alone, if that is set.
@@ -116,7 +146,7 @@ impl TlsOptions {
 
     /// Sets the client certificate and the ALPN protocols.
     pub(super) fn apply(&self, config: &mut ClientConfig) -> Result<(), InvalidInput> {
-        if let Some(ClientIdentityPem { certificate, key }) = &self.identity {
+        if let (Some(certificate), Some(key)) = (&self.certificate, &self.key) {
             let identity = tls::client_identity(certificate, key)?;
             config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(identity));
         }
@@ -129,60 +159,17 @@ impl TlsOptions {
     }
 }
 
-/// Parses the optional object `name` with `parse`, and prefixes errors with that name.
-pub(super) fn parse_object<T>(
-    fields: &JsonFields<'_>,
-    name: &str,
-    limits: &JsonLimits,
-    parse: impl FnOnce(&JsonFields<'_>) -> Result<T, InvalidInput>,
-) -> Result<Option<T>, InvalidInput> {
-    let parsed = fields.get(name).map(|raw| parse(&JsonFields::from_validated(raw, limits)?));
-    parsed.transpose().map_err(|error| error.within(name))
+fn alpn_rule() -> String {
+    format!("must be an array of at most {MAX_ALPN_PROTOCOLS} names of 1 to {MAX_ALPN_BYTES} bytes")
 }
 
-/// Reads the optional string `name`, of at most `max_bytes`.
-pub(super) fn parse_text(
-    fields: &JsonFields<'_>,
-    name: &str,
-    max_bytes: usize,
-) -> Result<Option<String>, InvalidInput> {
-    let Some(raw) = fields.get(name) else { return Ok(None) };
-    let text = json::string(raw, name)?;
-    if text.len() > max_bytes {
-        return Err(InvalidInput::new(name, format!("must have at most {max_bytes} bytes")));
-    }
-    Ok(Some(text.into_owned()))
-}
-
-fn parse_pem(fields: &JsonFields<'_>, name: &str) -> Result<Option<String>, InvalidInput> {
-    match parse_text(fields, name, MAX_PEM_BYTES)? {
-        Some(text) if !text.contains("-----") => {
-            Err(InvalidInput::new(name, "must be the content of a PEM file (-----BEGIN …), not the name of a file"))
-        }
-        text => Ok(text),
-    }
-}
-
-fn parse_alpn(array: &str) -> Result<Vec<String>, InvalidInput> {
-    let invalid = || {
-        let reason = format!("must be an array of at most {MAX_ALPN_PROTOCOLS} names of 1 to {MAX_ALPN_BYTES} bytes");
-        InvalidInput::new("alpn", reason)
-    };
-    let names: Vec<String> = serde_json::from_str(array).map_err(|_| invalid())?;
-    let are_valid = names.iter().all(|name| (1..=MAX_ALPN_BYTES).contains(&name.len()));
-    if are_valid && names.len() <= MAX_ALPN_PROTOCOLS { Ok(names) } else { Err(invalid()) }
-}
-
-fn parse_proxy(fields: &JsonFields<'_>) -> Result<HttpProxy, InvalidInput> {
-    fields.reject_unknown(&["url", "user", "password"])?;
-    let text = |name| parse_text(fields, name, MAX_PROXY_FIELD_BYTES);
-    let url = text("url")?.ok_or_else(|| InvalidInput::new("url", "is missing"))?;
+fn to_proxy(ProxyFields { url, user, password }: &ProxyFields) -> Result<HttpProxy, InvalidInput> {
     if url.contains('@') {
         return Err(InvalidInput::new("url", "must not contain a login; set proxy.user and proxy.password"));
     }
     let PushEndpoint { host, port, .. } =
-        parse_proxy_url(&url).ok_or_else(|| InvalidInput::new("url", "must have the form http://HOST:PORT"))?;
-    let credentials = match (text("user")?, text("password")?) {
+        parse_proxy_url(url).ok_or_else(|| InvalidInput::new("url", "must have the form http://HOST:PORT"))?;
+    let credentials = match (user, password.as_deref()) {
         (Some(user), _) if user.contains(':') => return Err(InvalidInput::new("user", "must not contain a colon")),
         (Some(user), password) => Some(format!("{user}:{}", password.unwrap_or_default())),
         (None, Some(_)) => return Err(InvalidInput::new("user", "is missing; a password needs a user")),
@@ -212,10 +199,9 @@ mod tests {
     use super::*;
 
     fn parse(scheme: &'static str, target: &Value) -> Result<ConnectionOptions, String> {
-        let (text, limits) = (target.to_string(), JsonLimits::default());
         let endpoint = PushEndpoint { scheme, host: "h".to_owned(), port: 1 };
-        let fields = JsonFields::from_validated(&text, &limits).unwrap();
-        ConnectionOptions::parse(&fields, &endpoint, &limits).map_err(|error| error.to_string())
+        let fields = crate::base::spec::parse::<ConnectionFields>(&target.to_string());
+        fields.and_then(|fields| fields.to_options(&endpoint)).map_err(|error| error.to_string())
     }
 
     fn identity() -> (String, String) {
@@ -246,7 +232,7 @@ mod tests {
             (with_key(&certificate), "tls.key: the text contains no PEM private key"),
             (with_key(empty_key), "tls.key: must be an undamaged RSA"),
             (with_key("/etc/box.key"), "tls.key: must be the content of a PEM file"),
-            (with_key(&"-".repeat(MAX_PEM_BYTES + 1)), "tls.key: must have at most"),
+            (with_key(&"-".repeat(MAX_PEM_CHARS + 1)), "tls.key: must have at most"),
             (
                 json!({"tls": {"certificate": format!("{other_certificate}{certificate}"), "key": key}}),
                 "tls.certificate: the certificates are in the wrong order",
@@ -266,7 +252,7 @@ mod tests {
             (proxy("http://h"), "proxy.url: must have the form"),
             (proxy("http://h:1/path"), "proxy.url: must have the form"),
             (proxy("h:1"), "proxy.url: must have the form"),
-            (proxy(&"h".repeat(MAX_PROXY_FIELD_BYTES + 1)), "proxy.url: must have at most"),
+            (proxy(&"h".repeat(MAX_PROXY_FIELD_CHARS + 1)), "proxy.url: must have at most"),
             (json!({"proxy": {"url": "http://h:1", "user": "a:b"}}), "proxy.user: must not contain a colon"),
             (json!({"proxy": {"url": "http://h:1", "password": "p"}}), "proxy.user: is missing"),
         ] {

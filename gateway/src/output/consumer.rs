@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::dead_letters::DeadLetters;
-use super::influx_points::InfluxPoints;
+use super::formats::influx::points::InfluxPoints;
 use super::loop_detection::{FeedbackLoop, OutputLoopGuard};
 use super::rendering::{MessageRenderer, test_frame};
 use super::status::PushStatus;

@@ -18,19 +18,19 @@ use super::consumer::{ActiveSettings, PushConsumer, PushSettings, SkipCounter};
 use super::dead_letters::{DeadLetterStore, DeadLetters};
 use super::delivery_attempts::{PushExit, PushSender};
 use super::endpoint::PushEndpoint;
+use super::formats::cumulocity::UplinkFactory;
+use super::formats::influx::points::InfluxPoints;
 use super::http_client::{HttpPushClient, RequestOptions};
-use super::http_transport::{HttpBatchTransport, HttpTransport};
-use super::influx_points::InfluxPoints;
-use super::kafka_transport::{KafkaSink, KafkaTransport};
+use super::kinds::http::transport::HttpTransport;
+use super::kinds::kafka::transport::KafkaSink;
+use super::kinds::stream::transport::StreamSink;
 use super::loop_detection::{LoopDetector, OutputLoopGuard};
 use super::mqtt::{self, BrokerPool};
 use super::pacer::Pacer;
+use super::services::{OutputServices, TransportContext};
 use super::status::PushStatus;
-use super::stream_transport::{StreamSink, StreamTransport};
-use super::target_format::PushFormat;
-use super::target_options::{PushTarget, TargetAddress};
+use super::target_options::PushTarget;
 use super::transport::{DeliveryOptions, PushNotifier, PushTransport, RefusalPolicy, Transport};
-use super::uplink::{UplinkFactory, UplinkSpec};
 use crate::base::clock::Clock;
 use crate::base::config::Config;
 use crate::base::json::{InvalidInput, JsonLimits};
@@ -64,12 +64,7 @@ pub enum CreatePushError {
 pub struct PushManager(Arc<PushManagerState>);
 
 struct PushManagerState {
-    connector: PushConnector,
-    http: HttpPushClient,
-    brokers: BrokerPool,
-    streams: Arc<dyn StreamSink>,
-    kafka: Arc<dyn KafkaSink>,
-    uplinks: OnceLock<Arc<dyn UplinkFactory>>,
+    services: OutputServices,
     sources: Arc<dyn SourceDirectory>,
     dead_letters: DeadLetterStore,
     loops: Arc<LoopDetector>,
@@ -105,12 +100,14 @@ impl PushManager {
     ) -> anyhow::Result<Self> {
         let connector = PushConnector::new(&config.push)?;
         Ok(Self(Arc::new(PushManagerState {
-            http: HttpPushClient::new(&config.push, connector.clone(), clock.clone()),
-            brokers: BrokerPool::new(&config.push, connector.clone(), tasks.clone()),
-            connector,
-            streams,
-            kafka,
-            uplinks: OnceLock::new(),
+            services: OutputServices {
+                http: HttpPushClient::new(&config.push, connector.clone(), clock.clone()),
+                brokers: BrokerPool::new(&config.push, connector.clone(), tasks.clone()),
+                connector,
+                streams,
+                kafka,
+                uplinks: OnceLock::new(),
+            },
             sources,
             dead_letters: DeadLetterStore {
                 readers,
@@ -134,7 +131,7 @@ impl PushManager {
 
     /// Sets what creates Cumulocity uplinks. Call this before any push consumer is resumed or created.
     pub(crate) fn set_uplink_factory(&self, factory: Arc<dyn UplinkFactory>) {
-        self.0.uplinks.get_or_init(|| factory);
+        self.0.services.uplinks.get_or_init(|| factory);
     }
 
     /// Restarts the stored push consumers. Call this before clients can connect, so that no client attaches to one of
@@ -172,19 +169,7 @@ impl PushManager {
     /// # Errors
     /// The error names the field within `push`.
     pub fn check_target(&self, tenant: &Tenant, target: &PushTarget) -> Result<(), InvalidInput> {
-        let check_endpoint = || self.0.connector.with_options(&target.connection).check(&target.endpoint());
-        let checked = match &target.address {
-            TargetAddress::Stream(address) if self.0.streams.has_stream(&address.stream) => Ok(()),
-            TargetAddress::Stream(address) => {
-                Err(InvalidInput::new("uri", format!("there is no stream '{}'", address.stream)))
-            }
-            TargetAddress::Kafka(address) => {
-                self.0.kafka.check(tenant, &address.topic).map_err(|reason| InvalidInput::new("uri", reason))
-            }
-            TargetAddress::Mqtt(address) => address.check().and_then(|()| check_endpoint()),
-            TargetAddress::Http(_) => check_endpoint(),
-        };
-        checked.map_err(|error| error.within("push"))
+        target.destination.check(&self.0.services, tenant).map_err(|error| error.within("push"))
     }
 
     /// Creates a push consumer. An existing consumer that is not connected is converted, and keeps its backlog.
@@ -253,7 +238,7 @@ impl PushManager {
     /// # Errors
     /// Returns the reason for the failure as text.
     pub async fn fetch(&self, url: &str, accept: &'static str) -> Result<Bytes, String> {
-        self.0.http.get(url, accept).await
+        self.0.services.http.get(url, accept).await
     }
 
     /// A tenant's push consumers, oldest first.
@@ -321,15 +306,14 @@ impl PushManager {
     /// Creates the transport for `settings`, and starts its background work.
     fn activate(&self, push: &PushConsumer, settings: Arc<PushSettings>) {
         let target = &settings.target;
-        let has_dead_letters = target.options.has_dead_letters;
         let options = DeliveryOptions {
-            on_refusal: if has_dead_letters {
+            on_refusal: if target.has_dead_letters() {
                 RefusalPolicy::SetAside(push.dead_letters.clone())
             } else {
                 RefusalPolicy::Retry
             },
-            max_in_flight: target.options.max_in_flight.unwrap_or(usize::MAX),
-            pacer: target.options.max_per_second.map(|rate| Arc::new(Pacer::new(rate))),
+            max_in_flight: target.destination.max_in_flight().unwrap_or(usize::MAX),
+            pacer: target.destination.shared().max_per_second.map(|rate| Arc::new(Pacer::new(rate))),
             ..DeliveryOptions::new(self.transport_for(push, target), target.endpoint())
         };
         let (transport, replaced, paused) = (options.transport.clone(), options.replaced.clone(), settings.paused);
@@ -396,7 +380,7 @@ impl PushManager {
     /// # Errors
     /// The error names the setting that would allow the endpoint.
     pub(crate) fn check(&self, endpoint: &PushEndpoint) -> Result<(), InvalidInput> {
-        self.0.connector.check(endpoint)
+        self.0.services.connector.check(endpoint)
     }
 
     /// Inputs report to it what they make of the messages of outputs.
@@ -406,65 +390,30 @@ impl PushManager {
 
     /// Opens connections according to the `push` settings.
     pub(crate) fn connector(&self) -> &PushConnector {
-        &self.0.connector
+        &self.0.services.connector
     }
 
     /// Creates a transport to an HTTP endpoint, with an optional response timeout.
     pub(crate) fn http_transport(&self, uri: Uri, timeout: Option<Duration>) -> Arc<dyn PushTransport> {
         let options = RequestOptions { timeout, ..RequestOptions::default() };
-        let client = self.0.http.client_for(PushEndpoint::from_uri(&uri), options);
+        let client = self.0.services.http.client_for(PushEndpoint::from_uri(&uri), options);
         Arc::new(HttpTransport { client, uri, gzip: false, blames_message_for_client_errors: true })
     }
 
     /// Creates a transport to a topic on an MQTT broker.
     pub(crate) fn mqtt_transport(&self, address: mqtt::broker_uri::MqttAddress) -> Arc<dyn PushTransport> {
-        self.0.brokers.transport(address, Vec::new())
+        self.0.services.brokers.transport(address, Vec::new())
     }
 
     fn transport_for(&self, push: &PushConsumer, target: &PushTarget) -> Transport {
-        let (headers, tenant, consumer) = (target.headers.clone(), push.topic.tenant.clone(), push.consumer.clone());
-        Transport::Single(match &target.address {
-            TargetAddress::Stream(address) => Arc::new(StreamTransport {
-                streams: self.0.streams.clone(),
-                address: address.clone(),
-                headers,
-                tenant,
-                consumer,
-                previous_queued: Mutex::default(),
-            }),
-            TargetAddress::Kafka(address) => Arc::new(KafkaTransport {
-                kafka: self.0.kafka.clone(),
-                address: address.clone(),
-                headers,
-                tenant,
-                consumer,
-            }),
-            TargetAddress::Mqtt(address) => self.0.brokers.transport(address.clone(), headers),
-            TargetAddress::Http(uri) => return self.transport_for_http(push, target, uri),
-        })
-    }
-
-    fn transport_for_http(&self, push: &PushConsumer, target: &PushTarget, uri: &Uri) -> Transport {
-        let client = self.0.http.client_for(target.endpoint(), target.request_options());
-        let http = HttpTransport {
-            client,
-            uri: uri.clone(),
-            gzip: target.options.gzip,
-            blames_message_for_client_errors: false,
-        };
-        let Some((limits, encoding)) = target.options.batch else { return Transport::Single(Arc::new(http)) };
-        let PushFormat::Cumulocity(options) = &target.options.format else {
-            let media_type = target.options.batch_media_type(encoding);
-            return Transport::Batched(Arc::new(HttpBatchTransport { http, encoding, media_type }), limits);
-        };
-        let spec = UplinkSpec {
+        target.destination.transport(&TransportContext {
+            services: &self.0.services,
             push_id: push.id,
-            tenant: push.topic.tenant.clone(),
-            base_url: uri.to_string().trim_end_matches('/').to_owned(),
-            options: options.clone(),
-            client: http.client,
-        };
-        Transport::Batched(self.0.uplinks.get().expect("invariant: the factory is set at startup").create(spec), limits)
+            tenant: &push.topic.tenant,
+            consumer: &push.consumer,
+            headers: &target.headers,
+            secrets: target.secret_filter(),
+        })
     }
 
     fn consumers(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<PushConsumer>>> {

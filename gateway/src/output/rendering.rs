@@ -5,13 +5,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::influx_points::InfluxPoints;
-use super::line_protocol::LineRenderer;
+use super::formats::RenderContext;
+use super::formats::influx::points::InfluxPoints;
 use super::loop_detection::OutputLoopGuard;
 use super::mqtt::payload::encode_payload;
 use super::placeholders::Placeholder;
-use super::target_format::PushFormat;
-use super::target_options::{PushTarget, TargetAddress};
+use super::target_options::PushTarget;
 use super::transport::{
     ACTION_HEADER, MESSAGE_ID_HEADER, NOTIFICATION_HEADER, OutgoingMessage, PushFailure, TEST_API, text_headers,
 };
@@ -26,8 +25,6 @@ use crate::plugin::SourceDirectory;
 const TEST_DEVICE: &str = "tidegate-test";
 /// Limit on a topic or URL path after its placeholders are replaced. Many servers refuse longer URLs.
 const MAX_DESTINATION_BYTES: usize = 8 << 10;
-/// Followed by the tenant and the name of an input.
-const WEBHOOK_PATH: &str = "/tidegate/v1/webhooks/";
 
 /// Renders the messages of one push consumer.
 pub(super) struct MessageRenderer<'a> {
@@ -42,44 +39,25 @@ pub(super) struct MessageRenderer<'a> {
 impl MessageRenderer<'_> {
     /// Returns `None` if the format cannot express the message, or if it has come round in a loop.
     pub(super) fn render(&self, message_id: u64, stored: &Bytes) -> Result<Option<OutgoingMessage>, PushFailure> {
-        let options = &self.target.options;
+        let PushTarget { destination, format, .. } = self.target;
         let mut message = self.with_headers(message_id, stored);
         // Without metadata, a gap message would look like data.
-        let has_metadata = matches!(options.format, PushFormat::Default) && options.batch.is_none();
+        let has_metadata = format.has_metadata() && !destination.is_batched();
         if !has_metadata && message.notification_path().api == "gap" {
             return Ok(None);
         }
         message.destination = self.destination(&message)?;
-        if let Some(topic) = self.topic_at_input(&message) {
+        if let Some(topic) = destination.topic_at_input(&message) {
             let source = message.notification_path().source.parse().unwrap_or_default();
             let Ok(trace) = self.loop_guard.check(message_id, source, topic, &message.body) else { return Ok(None) };
             message.trace = trace;
         }
-        match &options.format {
-            PushFormat::Default | PushFormat::Cumulocity(_) => {}
-            PushFormat::Raw => {
-                message.is_raw = true;
-                // A batch has one content type, and needs the type of each body to join them.
-                if let (Some(content_type), None) = (&options.content_type, options.batch) {
-                    message.media_type = content_type.to_string().into();
-                }
-            }
-            PushFormat::Influx(_) if message.action() == Action::Delete.as_str() => return Ok(None),
-            // A transform has already written line protocol.
-            PushFormat::Influx(precision) if message.media_type.starts_with("text/") => {
-                if let Cow::Owned(converted) = precision.convert_lines(&message.body) {
-                    message.body = converted.into();
-                }
-            }
-            PushFormat::Influx(precision) => {
-                let (api, device) = (message.notification_path().api, self.device(&message));
-                let (precision, points, message_id) = (*precision, self.influx_points, message_id.cast_signed());
-                let lines = LineRenderer { precision, points, message_id, api, device: &device }.render(&message.body);
-                if lines.is_empty() {
-                    return Ok(None);
-                }
-                (message.body, message.media_type) = (lines.into(), "text/plain".into());
-            }
+        let device = |message: &OutgoingMessage| self.device(message).into_owned();
+        let context = RenderContext { message_id, device: &device, influx_points: self.influx_points };
+        let Some(mut message) = format.render(message, &context) else { return Ok(None) };
+        // A batch has one content type, and needs the type of each body to join them.
+        if let Some(content_type) = format.content_type().filter(|_| !destination.is_batched()) {
+            message.media_type = content_type.to_owned().into();
         }
         self.check_size(&message)?;
         Ok(Some(message))
@@ -116,20 +94,6 @@ impl MessageRenderer<'_> {
         Ok(Some(destination))
     }
 
-    /// The topic on which an input could receive the message, or the input's name for a webhook.
-    fn topic_at_input<'m>(&'m self, message: &'m OutgoingMessage) -> Option<&'m str> {
-        let destination = message.destination.as_deref();
-        match &self.target.address {
-            TargetAddress::Mqtt(address) => Some(destination.unwrap_or(&address.topic)),
-            TargetAddress::Stream(address) => Some(destination.unwrap_or(&address.topic)),
-            // Only the topic of a stream has this option.
-            TargetAddress::Kafka(address) => address.retained.map(|_| message.notification_path().source),
-            TargetAddress::Http(uri) => {
-                destination.unwrap_or(uri.path()).split_once(WEBHOOK_PATH)?.1.split(['/', '?']).nth(1)
-            }
-        }
-    }
-
     /// The external id of the message's source, or else its id.
     fn device<'m>(&self, message: &'m OutgoingMessage) -> Cow<'m, str> {
         if message.is_test() {
@@ -140,12 +104,11 @@ impl MessageRenderer<'_> {
     }
 
     fn check_size(&self, message: &OutgoingMessage) -> Result<(), PushFailure> {
-        let Some(max_bytes) = self.target.options.max_message_bytes else { return Ok(()) };
-        let bytes = match self.target.address {
-            TargetAddress::Mqtt(_) | TargetAddress::Stream(_) => {
-                encode_payload(message, text_headers(&self.target.headers)).len()
-            }
-            TargetAddress::Http(_) | TargetAddress::Kafka(_) => message.body.len(),
+        let Some(max_bytes) = self.target.destination.shared().max_message_bytes else { return Ok(()) };
+        let bytes = if self.target.destination.wraps_body() {
+            encode_payload(message, text_headers(&self.target.headers)).len()
+        } else {
+            message.body.len()
         };
         if bytes > max_bytes {
             return Err(PushFailure::message_refused(format!(

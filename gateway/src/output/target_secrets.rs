@@ -1,5 +1,5 @@
 //! The secrets in the JSON form of a push target. Responses show `***` in their place, and an update can send that
-//! back to keep them.
+//! back to keep them. A secret is a field with `writeOnly` in the schema of its kind, or the password in a URI.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -9,37 +9,45 @@ use super::secret_filter::{SecretFilter, login_secrets};
 use crate::base::json::InvalidInput;
 
 const REDACTED: &str = "***";
-/// The secrets besides the header values and the password in an MQTT URI.
-const SECRET_FIELDS: [&str; 4] = ["/password", "/sasKey", "/tls/key", "/proxy/password"];
 /// The parameters in which InfluxDB 1, webhooks and others expect a secret.
 const SECRET_PARAMETERS: [&str; 7] = ["p", "password", "secret", "token", "access_token", "key", "api_key"];
 
 /// The JSON pointers of the fields that hold a secret.
-fn secret_pointers(target: &Value) -> Vec<String> {
-    // A header name can contain `~`, but no `/`.
-    let headers = target["headers"].as_object().into_iter().flatten();
-    let headers = headers.map(|(name, _)| format!("/headers/{}", name.replace('~', "~0")));
-    SECRET_FIELDS.into_iter().map(String::from).chain(headers).filter(|path| target.pointer(path).is_some()).collect()
+fn secret_pointers(object: &Value, schema: &Value) -> Vec<String> {
+    let mut pointers = Vec::new();
+    for (name, value) in object.as_object().into_iter().flatten() {
+        let field_schema = schema["properties"].get(name).unwrap_or(&schema["additionalProperties"]);
+        let pointer = format!("/{}", name.replace('~', "~0").replace('/', "~1"));
+        if field_schema["writeOnly"] == true {
+            pointers.push(pointer);
+        } else {
+            pointers.extend(secret_pointers(value, field_schema).iter().map(|inner| format!("{pointer}{inner}")));
+        }
+    }
+    pointers
 }
 
-/// Replaces the secrets, except for the password in an MQTT URI.
-pub(super) fn redact(mut target: Value) -> Value {
-    for pointer in secret_pointers(&target) {
+/// Replaces the secrets, except for the password in a URI.
+pub(super) fn redact(mut target: Value, schema: &Value) -> Value {
+    for pointer in secret_pointers(&target, schema) {
         *target.pointer_mut(&pointer).expect("invariant: the field exists") = REDACTED.into();
     }
     target
 }
 
-/// The secrets that an HTTP endpoint or its proxy gets to see.
-pub(super) fn http_secrets(target: &Value) -> SecretFilter {
-    let mut secrets = Vec::new();
+/// The secrets that an endpoint or its proxy gets to see, and could repeat in an error.
+pub(super) fn sent_secrets(target: &Value, schema: &Value) -> SecretFilter {
+    // A private key is never sent.
+    let pointers = secret_pointers(target, schema).into_iter().filter(|pointer| !pointer.starts_with("/tls/"));
+    let mut secrets: Vec<_> =
+        pointers.filter_map(|pointer| target.pointer(&pointer)?.as_str()).map(String::from).collect();
     for login in [target, &target["proxy"]] {
         secrets.extend(login_secrets(login["user"].as_str(), login["password"].as_str()));
     }
     for value in target["headers"].as_object().into_iter().flatten().filter_map(|(_, value)| value.as_str()) {
         // As in `Bearer TOKEN`.
         let token = value.rsplit(' ').next().unwrap_or_default();
-        secrets.extend([value.to_owned(), token.to_owned()]);
+        secrets.push(token.to_owned());
         // The token is a login in `Basic BASE64`, and in InfluxDB's `Token USER:PASSWORD`.
         let decoded = STANDARD.decode(token).ok().and_then(|bytes| String::from_utf8(bytes).ok());
         if let Some((user, password)) = decoded.as_deref().unwrap_or(token).split_once(':') {
@@ -56,9 +64,9 @@ pub(super) fn http_secrets(target: &Value) -> SecretFilter {
 ///
 /// # Errors
 /// Fails if `stored` has no such secret.
-pub(super) fn restore(update: &mut Value, stored: &Value) -> Result<Option<String>, InvalidInput> {
+pub(super) fn restore(update: &mut Value, stored: &Value, schema: &Value) -> Result<Option<String>, InvalidInput> {
     let mut restored = None;
-    for pointer in secret_pointers(update) {
+    for pointer in secret_pointers(update, schema) {
         let Some(value) = update.pointer_mut(&pointer).filter(|value| **value == REDACTED) else { continue };
         let field = pointer[1..].replace('/', ".");
         // The names of HTTP headers are stored in lower case.
@@ -77,8 +85,9 @@ pub(super) fn restore(update: &mut Value, stored: &Value) -> Result<Option<Strin
 
 /// Rejects a new target that was copied from a response. Header values are not checked, because released versions
 /// accept `***` there.
-pub(super) fn reject_redacted(target: &Value) -> Result<(), InvalidInput> {
-    let redacted = SECRET_FIELDS.into_iter().find(|field| target.pointer(field).is_some_and(|value| value == REDACTED));
+pub(super) fn reject_redacted(target: &Value, schema: &Value) -> Result<(), InvalidInput> {
+    let mut pointers = secret_pointers(target, schema).into_iter().filter(|pointer| !pointer.starts_with("/headers/"));
+    let redacted = pointers.find(|pointer| target.pointer(pointer).is_some_and(|value| value == REDACTED));
     redacted.map_or(Ok(()), |pointer| Err(no_stored_secret(&pointer[1..].replace('/', "."))))
 }
 
@@ -101,10 +110,11 @@ mod tests {
 
     #[test]
     fn secrets_of_all_fields_are_removed() {
-        let filter = http_secrets(&serde_json::json!({
+        let target = serde_json::json!({
             "uri": "http://h/write?db=site&p=in%20query", "proxy": {"user": "u", "password": "of proxy"},
             "headers": {"authorization": format!("Basic {}", STANDARD.encode("ann:in header")), "x-key": "Key token"},
-        }));
+        });
+        let filter = sent_secrets(&target, &crate::output::kinds::schemas()[0]);
         assert_eq!(filter.redact("site, in query, of proxy, in header, token"), "site, ***, ***, ***, ***");
     }
 }

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use clap::Args;
+use clap::builder::PossibleValuesParser;
 use serde_json::{Map, Value, json};
 
 use crate::base::json::{self, InvalidInput};
@@ -11,6 +12,7 @@ use crate::base::text_encoding::BYTE_ORDER_MARK;
 use crate::cli::field_assignments::{FieldAssignments, merge, set_field};
 use crate::cli::output::text;
 use crate::cli::secrets::{read_secret, read_secret_file, read_variable};
+use crate::output::formats;
 
 const LOGIN_HEADING: &str = "Login and connection";
 const HTTP_HEADING: &str = "HTTP";
@@ -22,8 +24,8 @@ pub(super) struct OutputOptions {
     /// The endpoint: https://, http://, mqtts://, mqtt://, stream: or kafka:
     #[arg(long, value_name = "URI")]
     uri: Option<String>,
-    /// What to send: the body alone, InfluxDB line protocol, or Cumulocity requests
-    #[arg(long, value_name = "FORMAT", value_parser = ["raw", "influx", "cumulocity"])]
+    /// What to send for each message (default: its body with its metadata)
+    #[arg(long, value_name = "FORMAT", value_parser = PossibleValuesParser::new(formats::names()))]
     format: Option<String>,
     /// Content type of the format raw
     #[arg(long, value_name = "TYPE")]

@@ -39,8 +39,8 @@ use crate::core::App;
 use crate::core::devices::hierarchy::InventoryIndex;
 use crate::engine::writer::Writer;
 use crate::http::caller::Caller;
+use crate::output::formats::cumulocity::{UplinkFactory, UplinkSpec};
 use crate::output::transport::BatchTransport;
-use crate::output::uplink::{UplinkFactory, UplinkSpec};
 
 /// Creates the transports of push consumers with `"format":"cumulocity"`.
 pub(crate) struct CumulocityUplinks {

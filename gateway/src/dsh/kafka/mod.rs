@@ -45,7 +45,7 @@ use super::log::sqlite::replication::{PartitionId, Replica, ReplicationOptions};
 use crate::base::clock::Clock;
 use crate::base::config::{Config, KafkaAcknowledgement};
 use crate::base::supervisor::supervised;
-use crate::output::kafka_transport::KafkaPushError;
+use crate::output::kinds::kafka::transport::KafkaPushError;
 
 /// The prefix of all topics that belong to streams.
 pub(super) const TOPIC_PREFIX: &str = "stream.";

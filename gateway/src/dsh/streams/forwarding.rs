@@ -6,8 +6,8 @@ use futures_util::future::{BoxFuture, ready};
 use super::{NewPublication, StreamPublisher, StreamRegistry};
 use crate::dsh::live::check_key;
 use crate::dsh::log::{EXTERNAL_ORIGIN, Qos, RecordAppendError};
-use crate::output::stream_transport as stream;
-use crate::output::stream_transport::{StreamMessage, StreamPublishError};
+use crate::output::kinds::stream::transport as stream;
+use crate::output::kinds::stream::transport::{StreamMessage, StreamPublishError};
 
 impl stream::StreamSink for StreamRegistry {
     fn has_stream(&self, name: &str) -> bool {

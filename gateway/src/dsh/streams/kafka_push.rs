@@ -11,7 +11,7 @@ use crate::base::message::Tenant;
 use crate::dsh::kafka::client::OutgoingRecord;
 use crate::dsh::kafka::{Kafka, TOPIC_PREFIX, parse_topic};
 use crate::dsh::log::{EXTERNAL_ORIGIN, Envelopes, Qos};
-use crate::output::kafka_transport::{KafkaMessage, KafkaPushError, KafkaSink};
+use crate::output::kinds::kafka::transport::{KafkaMessage, KafkaPushError, KafkaSink};
 
 impl KafkaSink for StreamRegistry {
     fn check(&self, tenant: &Tenant, topic: &str) -> Result<(), String> {

@@ -8,8 +8,8 @@ use serde_json::{Map, Value};
 
 use crate::base::json::InvalidInput;
 use crate::output::endpoint;
+use crate::output::kinds::http::uri::parse_uri;
 use crate::output::mqtt::broker_uri::{BrokerProtocolVersion, MqttAddress as Broker};
-use crate::output::target_options::parse_uri;
 
 /// Headers that the gateway sets itself.
 const RESERVED_HEADERS: [&str; 8] =

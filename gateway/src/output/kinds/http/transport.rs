@@ -13,9 +13,10 @@ use futures_util::future::BoxFuture;
 use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderName, HeaderValue};
 use hyper::{Request, StatusCode, Uri};
 
-use super::http_client::{EndpointClient, SplittableRequest};
-use super::mqtt::payload::write_json_body;
-use super::transport::{
+use super::batch::BatchEncoding;
+use crate::output::http_client::{EndpointClient, SplittableRequest};
+use crate::output::mqtt::payload::write_json_body;
+use crate::output::transport::{
     ACTION_HEADER, BatchTransport, NOTIFICATION_HEADER, OutgoingMessage, PushFailure, PushFailureKind, PushTransport,
 };
 
@@ -25,7 +26,7 @@ const MAX_INLINE_GZIP_BYTES: usize = 16 << 10;
 
 /// One consumer's transport to an HTTP endpoint. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct HttpTransport {
+pub(crate) struct HttpTransport {
     pub client: EndpointClient,
     pub uri: Uri,
     pub gzip: bool,
@@ -104,13 +105,6 @@ async fn compress(body: Bytes) -> Bytes {
         // The runtime is shutting down, and drops this task too.
         Err(_) => std::future::pending().await,
     }
-}
-
-/// How the messages of a batch are joined.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum BatchEncoding {
-    JsonArray,
-    Lines,
 }
 
 /// Posts several messages in one request.

@@ -15,12 +15,13 @@ pub(crate) mod broker_connection;
 mod broker_socket;
 pub(crate) mod broker_uri;
 mod client_id_locks;
+pub(super) mod config;
 mod login_options;
 pub(crate) mod payload;
 mod publish_loop;
 mod refusal_advice;
 mod sas_token;
-pub(super) mod strings;
+pub(crate) mod strings;
 mod v3;
 pub(crate) mod v5;
 
@@ -42,11 +43,11 @@ use self::broker_connection::BrokerMessage;
 use self::broker_uri::{BrokerLogin, BrokerProtocolVersion, MqttAddress};
 use self::client_id_locks::ClientIdLocks;
 use self::publish_loop::{BrokerPublication, BrokerPublisher, BrokerRequest, PublishOutcome};
-use super::connector::PushConnector;
-use super::transport::{OutgoingMessage, PushFailure, PushFailureKind, PushTransport, Suspicion, text_headers};
-use crate::base::config;
+use crate::base::config::PushConfig;
 use crate::base::random::random_fraction;
 use crate::base::supervisor::supervised;
+use crate::output::connector::PushConnector;
+use crate::output::transport::{OutgoingMessage, PushFailure, PushFailureKind, PushTransport, Suspicion, text_headers};
 
 /// Limit on a consumer's publications in flight. It is large because the next ones wait for the last acknowledgement,
 /// which some brokers delay by 40 ms (Nagle's algorithm).
@@ -60,7 +61,7 @@ const LONE_MESSAGES_AFTER_CLOSE: u32 = 20;
 
 /// Manages the connections to MQTT brokers. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct BrokerPool(Arc<BrokerPoolState>);
+pub(crate) struct BrokerPool(Arc<BrokerPoolState>);
 
 struct BrokerPoolState {
     connector: PushConnector,
@@ -95,7 +96,7 @@ struct MqttTransport {
 impl BrokerPool {
     /// Creates a pool from the `push` settings. Its tasks are spawned on `tasks`, and end when their transports are
     /// dropped.
-    pub(super) fn new(settings: &config::PushConfig, connector: PushConnector, tasks: TaskTracker) -> Self {
+    pub(crate) fn new(settings: &PushConfig, connector: PushConnector, tasks: TaskTracker) -> Self {
         Self(Arc::new(BrokerPoolState {
             connector,
             timeout: Duration::from_secs(settings.timeout_seconds),
@@ -107,7 +108,7 @@ impl BrokerPool {
     }
 
     /// Creates a transport that adds `headers` to each message.
-    pub(super) fn transport(
+    pub(crate) fn transport(
         &self,
         address: MqttAddress,
         headers: Vec<(Box<str>, HeaderValue)>,

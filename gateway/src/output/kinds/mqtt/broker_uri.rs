@@ -5,24 +5,22 @@ use std::sync::Arc;
 
 use percent_encoding::percent_decode_str;
 use rustls::pki_types::ServerName;
+use schemars::JsonSchema;
+use serde::Deserialize;
 
-use super::login_options::{LoginOptions, parse_mqtt_string, parse_retained};
+use super::login_options::LoginOptions;
 pub(crate) use super::strings::MAX_STRING_BYTES;
 use super::strings::is_disallowed;
-use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
-use crate::output::connection_options::{ConnectionOptions, parse_text};
+use crate::base::json::InvalidInput;
 use crate::output::endpoint::PushEndpoint;
 
-/// The end of the user name that Azure IoT Hub expects.
-const AZURE_API_VERSION: &str = "?api-version=2021-04-12";
-const MAX_AZURE_DEVICE_ID_BYTES: usize = 128;
-
 /// The MQTT version to use with a broker.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Deserialize, JsonSchema)]
+#[schemars(extend("x-error" = "must be mqtt3.1.1 or mqtt5.0"))]
 pub(crate) enum BrokerProtocolVersion {
-    /// 3.1.1
+    #[serde(rename = "mqtt3.1.1")]
     V3,
-    /// 5.0
+    #[serde(rename = "mqtt5.0")]
     V5,
 }
 
@@ -105,51 +103,6 @@ impl MqttAddress {
         Ok(Self { uri: uri.into(), login, topic: topic.into(), qos, retained: false, blames_closes: false })
     }
 
-    /// Adds the MQTT options in the fields of a push target.
-    ///
-    /// # Errors
-    /// The error names the invalid field, and never quotes a secret.
-    pub(crate) fn with_options(
-        mut self,
-        fields: &JsonFields<'_>,
-        connection: ConnectionOptions,
-        limits: &JsonLimits,
-    ) -> Result<Self, InvalidInput> {
-        let options = LoginOptions::parse(fields, connection, limits)?;
-        let BrokerLogin { endpoint, version, user, password, .. } = &mut self.login;
-        for (name, in_uri, in_field) in [
-            ("user", &mut *user, parse_mqtt_string(fields, "user")?),
-            ("password", &mut *password, parse_text(fields, "password", MAX_STRING_BYTES)?),
-        ] {
-            if in_uri.is_some() && in_field.is_some() {
-                return Err(InvalidInput::new(name, "is also in the URI; give it only once"));
-            }
-            *in_uri = in_uri.take().or(in_field);
-        }
-        if let (Some(_), Some(device)) = (&options.sas, &options.client_id) {
-            if password.is_some() {
-                return Err(InvalidInput::new("sasKey", "cannot be combined with a password"));
-            }
-            if self.qos == 2 {
-                return Err(InvalidInput::new("qos", "must be 0 or 1 with sasKey, because Azure IoT Hub has no QoS 2"));
-            }
-            // Percent-encoding can triple the id's length in the token, which must fit into an MQTT string.
-            if device.len() > MAX_AZURE_DEVICE_ID_BYTES {
-                let reason = format!("must have at most {MAX_AZURE_DEVICE_ID_BYTES} bytes with sasKey");
-                return Err(InvalidInput::new("clientId", reason));
-            }
-            user.get_or_insert_with(|| format!("{}/{device}/{AZURE_API_VERSION}", endpoint.host));
-        }
-        if *version == BrokerProtocolVersion::V3 && user.is_none() && password.is_some() {
-            return Err(InvalidInput::new("user", "is missing; with mqtt3.1.1, a password needs a user"));
-        }
-        if options.websocket_path.is_some() && !has_port(&self.uri) {
-            endpoint.port = default_websocket_port(endpoint);
-        }
-        self.login.options = Arc::new(options);
-        Ok(Self { retained: parse_retained(fields)?, blames_closes: true, ..self })
-    }
-
     /// Rejects a new address that brokers would refuse. Separate from [`MqttAddress::parse`], so that stored addresses
     /// stay readable.
     ///
@@ -218,13 +171,6 @@ pub(crate) fn parse_endpoint(scheme: &'static str, host_port: &str) -> Result<Pu
         },
     };
     Ok(PushEndpoint { scheme, host: host.to_owned(), port })
-}
-
-/// Whether a valid URI names a port.
-fn has_port(uri: &str) -> bool {
-    let authority = uri.split('/').nth(2).unwrap_or_default();
-    let after_host = authority.rsplit(['@', ']']).next().unwrap_or_default();
-    after_host.split_once(':').is_some_and(|(_, port)| !port.is_empty())
 }
 
 pub(super) fn default_websocket_port(endpoint: &PushEndpoint) -> u16 {
@@ -301,67 +247,6 @@ mod tests {
         }
         let error = MqttAddress::parse("mqtt://:p@h/t", BrokerProtocolVersion::V3, 1).unwrap_err();
         assert!(error.to_string().contains("a user"));
-    }
-
-    fn with_options(uri: &str, qos: u8, object: &str) -> Result<MqttAddress, String> {
-        let limits = JsonLimits::default();
-        let fields = JsonFields::from_validated(object, &limits).unwrap();
-        let address = MqttAddress::parse(uri, BrokerProtocolVersion::V3, qos).unwrap();
-        address.with_options(&fields, ConnectionOptions::default(), &limits).map_err(|error| error.to_string())
-    }
-
-    #[test]
-    fn options_set_the_login_and_the_default_port() {
-        for (uri, port) in
-            [("mqtts://h/t:1", 443), ("mqtt://u:1@[::1]/t", 80), ("mqtts://h:8883/t", 8883), ("mqtt://[::1]:1/t", 1)]
-        {
-            assert_eq!(
-                with_options(uri, 1, r#"{"webSocket":"/mqtt?a=b"}"#).unwrap().login.endpoint.port,
-                port,
-                "{uri}"
-            );
-        }
-        let address = with_options("mqtt://u@h/t", 1, r#"{"password":"p"}"#).unwrap();
-        assert_eq!((address.login.password.as_deref(), &*address.to_string()), (Some("p"), "mqtt://u@h/t"));
-        let is_shared = |object| with_options("mqtt://h/t", 1, object).unwrap().login == plain_login();
-        assert!(is_shared(r#"{"retained":true}"#) && !is_shared(r#"{"keepAliveSeconds":60}"#));
-    }
-
-    fn plain_login() -> BrokerLogin {
-        MqttAddress::parse("mqtt://h/other", BrokerProtocolVersion::V3, 0).unwrap().login
-    }
-
-    #[test]
-    fn invalid_options_name_the_field() {
-        let long = |template: &str, bytes: usize| template.replace('@', &"x".repeat(bytes));
-        for (object, error) in [
-            (r#"{"password":"p"}"#, "user: is missing"),
-            (r#"{"clientId":""}"#, "clientId: must not be empty"),
-            (r#"{"clientId":"a\n"}"#, "clientId: must not be empty"),
-            (&long(r#"{"clientId":"@"}"#, MAX_STRING_BYTES + 1), "clientId: must have at most"),
-            (r#"{"keepAliveSeconds":0}"#, "keepAliveSeconds: must be a whole number from 1 to 65535"),
-            (r#"{"retained":1}"#, "retained: must be true or false"),
-            (r#"{"will":{}}"#, "will.topic: is missing"),
-            (r#"{"will":{"topic":"a/#"}}"#, "will.topic: must not contain the wildcards"),
-            (r#"{"will":{"topic":"{device}"}}"#, "will.topic: must not contain placeholders"),
-            (r#"{"will":{"topic":"a","qos":3}}"#, "will.qos: must be a whole number from 0 to 2"),
-            (r#"{"will":{"topic":"a","retain":true}}"#, "will.retain: is not a known field"),
-            (r#"{"webSocket":"mqtt"}"#, "webSocket: must be a URL path"),
-            (r#"{"webSocket":"/a b"}"#, "webSocket: must be a URL path"),
-            (&long(r#"{"webSocket":"/@"}"#, 2048), "webSocket: must have at most"),
-            (r#"{"sasKey":"a2V5"}"#, "clientId: is missing"),
-            (&long(r#"{"sasKey":"a2V5","clientId":"@"}"#, 129), "clientId: must have at most 128"),
-            (&long(r#"{"sasKey":"@","clientId":"d"}"#, 260), "sasKey: must have at most"),
-            (r#"{"sasKey":"HostName=h;DeviceId=d","clientId":"d"}"#, "sasKey: must be the device's key"),
-            (r#"{"sasKey":"a2V5","clientId":"d","password":"p"}"#, "sasKey: cannot be combined"),
-            (r#"{"sasKey":"a2V5","clientId":"d","sasTokenSeconds":3}"#, "sasTokenSeconds: must be a whole number"),
-            (r#"{"sasTokenSeconds":60}"#, "sasTokenSeconds: only applies with sasKey"),
-        ] {
-            let found = with_options("mqtt://h/t", 1, object).unwrap_err();
-            assert!(found.starts_with(error), "{error}: {found}");
-        }
-        assert!(with_options("mqtt://u@h/t", 1, r#"{"user":"v"}"#).unwrap_err().starts_with("user: is also in"));
-        assert!(with_options("mqtt://h/t", 2, r#"{"sasKey":"a2V5","clientId":"d"}"#).unwrap_err().starts_with("qos: "));
     }
 
     #[test]

@@ -66,17 +66,17 @@ impl PointIndex {
 }
 
 /// The points of one output, in the table `influx_point`.
-pub(super) struct InfluxPoints {
+pub(crate) struct InfluxPoints {
     push_id: u64,
     index: Mutex<PointIndex>,
 }
 
 impl InfluxPoints {
-    pub(super) fn new(push_id: u64) -> Self {
+    pub(crate) fn new(push_id: u64) -> Self {
         Self { push_id, index: Mutex::default() }
     }
 
-    pub(super) async fn load(readers: &SqlitePool, push_id: u64) -> Result<Self, StoreError> {
+    pub(crate) async fn load(readers: &SqlitePool, push_id: u64) -> Result<Self, StoreError> {
         let sql = "SELECT seq, series, time, owner, part, message FROM influx_point WHERE push = ? ORDER BY seq";
         let rows: Vec<(i64, i64, i64, i64, i64, i64)> =
             sqlx::query_as(sql).bind(push_id.cast_signed()).fetch_all(readers).await?;
@@ -130,7 +130,7 @@ impl InfluxPoints {
     }
 
     /// The statement that stores the points added since the last call. Each one replaces the oldest row.
-    pub(super) fn save_statement(&self) -> Option<Statement> {
+    pub(crate) fn save_statement(&self) -> Option<Statement> {
         let mut index = self.index.lock();
         let unsaved = std::mem::take(&mut index.unsaved);
         if unsaved == 0 {

@@ -10,8 +10,8 @@ use std::hash::Hasher as _;
 
 use siphasher::sip::SipHasher13;
 
-use super::influx_points::{FIRST_PART, InfluxPoints, PointKey};
-use super::influx_precision::Precision;
+use super::points::{FIRST_PART, InfluxPoints, PointKey};
+use super::precision::Precision;
 use crate::base::json::{JsonFields, JsonLimits, MAX_NAME_CHARS};
 use crate::base::reading::MeasurementFragment;
 use crate::base::{json, timestamps};

@@ -9,12 +9,12 @@ use hyper::header::HeaderValue;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::mqtt::payload::encode_payload;
-use super::transport::{OutgoingMessage, PushFailure, PushFailureKind, PushTransport, text_headers};
 use crate::base::json::InvalidInput;
 use crate::base::message::Tenant;
+use crate::output::mqtt::payload::encode_payload;
+use crate::output::transport::{OutgoingMessage, PushFailure, PushFailureKind, PushTransport, text_headers};
 
-const SCHEME: &str = "stream:";
+pub(super) const SCHEME: &str = "stream:";
 const PLACEHOLDERS: [&str; 4] = ["{device}", "{source}", "{api}", "{type}"];
 /// Limit on messages that wait for their commit.
 const MAX_IN_FLIGHT: usize = 256;
@@ -72,7 +72,7 @@ pub struct StreamMessage {
 
 /// The destination of a stream push consumer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct StreamAddress {
+pub(super) struct StreamAddress {
     pub(super) stream: Box<str>,
     /// A template with placeholders.
     pub(super) topic: Box<str>,
@@ -81,10 +81,6 @@ pub(crate) struct StreamAddress {
 }
 
 impl StreamAddress {
-    pub(super) fn matches_scheme(uri: &str) -> bool {
-        uri.starts_with(SCHEME)
-    }
-
     /// # Errors
     /// The error says what is wrong with the URI.
     pub(super) fn parse(uri: &str, qos: u8, retained: bool) -> Result<Self, InvalidInput> {
@@ -107,9 +103,6 @@ impl StreamAddress {
         }
         if literal_text.contains(['+', '#', '\0']) {
             return Err(InvalidInput::new("uri", "must have a topic without the wildcards + and #"));
-        }
-        if qos > 1 {
-            return Err(InvalidInput::new("qos", "must be 0 or 1 for a stream"));
         }
         Ok(Self { stream: stream.into(), topic: topic.into(), qos, retained })
     }

@@ -6,11 +6,11 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use hyper::header::HeaderValue;
 
-use super::transport::{OutgoingMessage, PushFailure, PushFailureKind, PushTransport, Suspicion, text_headers};
 use crate::base::json::InvalidInput;
 use crate::base::message::Tenant;
+use crate::output::transport::{OutgoingMessage, PushFailure, PushFailureKind, PushTransport, Suspicion, text_headers};
 
-const SCHEME: &str = "kafka:";
+pub(super) const SCHEME: &str = "kafka:";
 /// Kafka's limit on the length of a topic name.
 const MAX_TOPIC_CHARS: usize = 249;
 /// Limit on messages that wait for the cluster's acknowledgement.
@@ -78,22 +78,13 @@ impl From<KafkaPushError> for PushFailure {
 
 /// The destination of a Kafka push consumer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct KafkaAddress {
+pub(super) struct KafkaAddress {
     pub(super) topic: Arc<str>,
     /// `None` unless the topic belongs to a stream, because other topics have no latest values.
     pub(super) retained: Option<bool>,
 }
 
 impl KafkaAddress {
-    pub(super) fn matches_scheme(uri: &str) -> bool {
-        uri.starts_with(SCHEME)
-    }
-
-    /// Whether `uri` names one of a stream's Kafka topics.
-    pub(super) fn is_stream_topic(uri: &str) -> bool {
-        uri.strip_prefix(SCHEME).is_some_and(|topic| topic.starts_with("stream."))
-    }
-
     /// # Errors
     /// The error says what is wrong with the URI.
     pub(super) fn parse(uri: &str, retained: bool) -> Result<Self, InvalidInput> {
@@ -116,7 +107,7 @@ impl KafkaAddress {
         if topic.starts_with("__") {
             return reject("must not name a topic that begins with __, as Kafka's internal topics do");
         }
-        Ok(Self { topic: topic.into(), retained: Self::is_stream_topic(uri).then_some(retained) })
+        Ok(Self { topic: topic.into(), retained: topic.starts_with("stream.").then_some(retained) })
     }
 }
 

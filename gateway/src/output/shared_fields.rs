@@ -1,0 +1,104 @@
+//! The fields that several kinds of output flatten into their configuration. Their doc comments are shown to users.
+
+use std::collections::BTreeMap;
+
+use hyper::header::{HeaderName, HeaderValue};
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use crate::base::json::InvalidInput;
+
+pub(super) const MAX_URI_BYTES: usize = 2048;
+/// Limits on a consumer's own headers: their number, and the total size of names and values.
+pub(super) const MAX_HEADERS: usize = 32;
+pub(super) const MAX_HEADER_BYTES: usize = 8 << 10;
+
+/// Headers that a consumer may not set, because they belong to the connection, the message or the gateway.
+const RESERVED_HEADERS: [&str; 9] =
+    ["connection", "date", "expect", "host", "keep-alive", "te", "trailer", "transfer-encoding", "upgrade"];
+const RESERVED_PREFIXES: [&str; 3] = ["content-", "proxy-", "tidegate-"];
+
+/// The fields of every output.
+#[derive(Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct SharedFields {
+    /// Headers to add to each message: up to 32, with 8 KiB of ASCII text in total. Responses show their values as
+    /// `***`, and the log never shows them. `Host`, `Date`, connection headers such as `Connection` and
+    /// `Transfer-Encoding`, and names that begin with `Content-`, `Proxy-` or `Tidegate-` are not allowed.
+    #[serde(default)]
+    #[schemars(extend("maxProperties" = MAX_HEADERS, "additionalProperties" = {"type": "string", "writeOnly": true}))]
+    pub headers: BTreeMap<String, String>,
+    /// Whether a message that the destination refuses permanently is set aside as a dead letter, so that later messages
+    /// continue. Default: `true` if `format` or `batch` is given, otherwise `false`. The console and
+    /// `tidegate output create` set it to `true`.
+    pub dead_letters: Option<bool>,
+    /// The limit on requests or published messages per second. They are spaced evenly, without bursts. Default: no
+    /// limit.
+    #[schemars(range(min = 1, max = 1_000_000))]
+    pub max_per_second: Option<u32>,
+    /// A message with a larger body or MQTT payload is not sent, and counts as refused. Without dead letters, it blocks
+    /// the output. Default: no limit.
+    #[schemars(range(min = 1, max = 268_435_456))]
+    pub max_message_bytes: Option<usize>,
+}
+
+/// The field of outputs that send further messages before the first is acknowledged.
+#[derive(Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct InFlightLimit {
+    /// The limit on this output's messages that are sent but not yet acknowledged. Default: 256.
+    #[schemars(range(min = 1, max = 256))]
+    pub max_in_flight: Option<usize>,
+}
+
+impl SharedFields {
+    /// Header names keep their case, because over MQTT they become JSON field names.
+    pub(super) fn checked_headers(&self) -> Result<Vec<(Box<str>, HeaderValue)>, InvalidInput> {
+        let bytes: usize = self.headers.iter().map(|(name, text)| name.len() + text.len()).sum();
+        if self.headers.len() > MAX_HEADERS || bytes > MAX_HEADER_BYTES {
+            let reason = format!("must be at most {MAX_HEADERS} headers of {MAX_HEADER_BYTES} bytes");
+            return Err(InvalidInput::new("headers", reason));
+        }
+        let mut headers: Vec<(Box<str>, HeaderValue)> = Vec::new();
+        for (name, text) in &self.headers {
+            let invalid = |reason: &str| InvalidInput::new(name, reason).within("headers");
+            let value = parse_header(name, text).map_err(invalid)?;
+            if headers.iter().any(|(existing, _)| existing.eq_ignore_ascii_case(name)) {
+                return Err(invalid("occurs twice"));
+            }
+            headers.push((name.as_str().into(), value));
+        }
+        Ok(headers)
+    }
+}
+
+fn parse_header(name: &str, text: &str) -> Result<HeaderValue, &'static str> {
+    let name = HeaderName::from_bytes(name.as_bytes()).map_err(|_| "is not a valid header name")?;
+    let name = name.as_str();
+    if RESERVED_HEADERS.contains(&name) || RESERVED_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
+        return Err("is a header that the gateway sets itself");
+    }
+    let mut value = HeaderValue::from_str(text).ok().filter(|_| text.is_ascii()).ok_or("must be visible ASCII text")?;
+    value.set_sensitive(true);
+    Ok(value)
+}
+
+pub(super) fn default_qos() -> u8 {
+    1
+}
+
+/// Checks a limit in bytes. A schema can only limit characters.
+pub(super) fn check_bytes(field: &str, text: &str, max_bytes: usize) -> Result<(), InvalidInput> {
+    if text.len() > max_bytes {
+        return Err(InvalidInput::new(field, format!("must have at most {max_bytes} bytes")));
+    }
+    Ok(())
+}
+
+/// Lists the alternatives for an error message, as in `a, b or c`.
+pub(super) fn join_with_or<'a>(names: impl Iterator<Item = &'a str>) -> String {
+    match names.collect::<Vec<_>>().as_slice() {
+        [others @ .., last] if !others.is_empty() => format!("{} or {last}", others.join(", ")),
+        only => only.concat(),
+    }
+}
