@@ -25,7 +25,7 @@ impl FieldAssignments {
     /// Changes `object`, in the order of the command line. Errors do not quote a value, which may be a secret.
     pub(super) fn apply(&self, object: &mut Value) -> anyhow::Result<()> {
         for assignment in &self.assignments {
-            let (path, text) = assignment.split_once('=').context("--set needs FIELD=VALUE, such as --set qos=1")?;
+            let (path, text) = assignment.split_once('=').context("--set needs FIELD=VALUE")?;
             let is_path = !path.split('.').any(str::is_empty) && path.split('.').count() <= MAX_PATH_SEGMENTS;
             ensure!(is_path, "--set needs a field before the =: 1 to {MAX_PATH_SEGMENTS} names, separated by dots");
             let value = parse_value(text).with_context(|| format!("--set {path}"))?;

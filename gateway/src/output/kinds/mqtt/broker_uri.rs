@@ -6,7 +6,7 @@ use std::sync::Arc;
 use percent_encoding::percent_decode_str;
 use rustls::pki_types::ServerName;
 use schemars::JsonSchema;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use super::login_options::LoginOptions;
 pub(crate) use super::strings::MAX_STRING_BYTES;
@@ -15,7 +15,7 @@ use crate::base::json::InvalidInput;
 use crate::output::endpoint::PushEndpoint;
 
 /// The MQTT version to use with a broker.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[schemars(extend("x-error" = "must be mqtt3.1.1 or mqtt5.0"))]
 pub(crate) enum BrokerProtocolVersion {
     #[serde(rename = "mqtt3.1.1")]
