@@ -2,12 +2,15 @@
 //! fails.
 
 use std::fmt;
+use std::num::NonZeroU32;
 use std::str::FromStr;
 
-use serde::{Deserialize, Serialize};
+use schemars::JsonSchema;
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 
 use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits, for_each_element};
+use crate::base::spec;
 use crate::plugin::World;
 
 /// Limit on a subscription's filters, and separately on its transforms.
@@ -37,11 +40,11 @@ pub struct SubscriptionExtension {
     pub rolled_back: Option<CanaryRollback>,
 }
 
-/// What happens to a message on which a plugin fails (`tidegate.onFault`).
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
+/// What happens to a message on which a plugin fails.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum OnFault {
-    /// Keep the message on disk for a retry. Later messages of the same source wait behind it.
+    /// Keep the message on disk for a retry. Later messages of the same device wait behind it.
     #[default]
     Hold,
     /// Discard the message.
@@ -50,16 +53,43 @@ pub enum OnFault {
     Pass,
 }
 
-/// A plugin with its version and settings: an element of `tidegate.filters` or `tidegate.transforms`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+/// A plugin with its version and settings.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[schemars(deny_unknown_fields)]
 pub struct PluginRef {
-    /// The plugin's name.
+    /// The name of a built-in plugin, or of one that you have uploaded.
+    #[schemars(extend("x-missing" = "must name a plugin"))]
     pub plugin: String,
-    /// In a request, `None` means the latest version, whose number is then filled in. Built-in plugins have no version.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    /// The plugin's version. The default, `latest`, selects the version that is newest when you save; a later upload
+    /// does not replace it. Built-in plugins have no versions.
+    #[serde(default, deserialize_with = "deserialize_version", skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "RequestedVersion", extend("x-error" = "must be a positive integer or \"latest\""))]
     pub version: Option<u32>,
-    /// The settings that the plugin is configured with.
+    /// The plugin's own settings, which are passed to it unchanged.
+    #[serde(default)]
+    #[schemars(with = "serde_json::Value")]
     pub settings: PluginSettings,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(untagged)]
+enum RequestedVersion {
+    Number(NonZeroU32),
+    Keyword(VersionKeyword),
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+enum VersionKeyword {
+    Latest,
+}
+
+/// `None` stands for the latest version. Loading the plugin fills in its number.
+fn deserialize_version<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u32>, D::Error> {
+    Ok(match Option::deserialize(deserializer)? {
+        Some(RequestedVersion::Number(number)) => Some(number.get()),
+        Some(RequestedVersion::Keyword(VersionKeyword::Latest)) | None => None,
+    })
 }
 
 /// JSON text that is passed unchanged to a plugin's `configure`, so that numbers keep their digits.
@@ -207,13 +237,7 @@ impl SubscriptionExtension {
                 .get("metadata")
                 .map(|raw| PluginRef::parse(raw).map_err(|error| error.within("metadata")))
                 .transpose()?,
-            on_fault: match fields.get("onFault").map(|raw| json::string(raw, "onFault")).transpose()?.as_deref() {
-                None => None,
-                Some("hold") => Some(OnFault::Hold),
-                Some("drop") => Some(OnFault::Drop),
-                Some("pass") => Some(OnFault::Pass),
-                Some(_) => return Err(InvalidInput::new("onFault", "must be 'hold', 'drop' or 'pass'")),
-            },
+            on_fault: fields.get("onFault").map(spec::parse).transpose().map_err(|error| error.within("onFault"))?,
             ..Self::default()
         })
     }
@@ -319,26 +343,17 @@ impl ExtensionJson<'_> {
 
 impl PluginRef {
     pub(crate) fn parse(raw: &str) -> Result<Self, InvalidInput> {
-        let fields = JsonFields::from_validated(raw, &JsonLimits::default())?;
-        fields.reject_unknown(&["plugin", "version", "settings"])?;
-        let (plugin, version, settings) = Self::parse_parts(&fields)?;
-        Ok(Self { plugin, version, settings: settings.unwrap_or_default() })
+        spec::parse(raw)
     }
 
     /// Parses `plugin`, `version` and `settings` from an object that may have other fields.
     pub(super) fn parse_parts(
         fields: &JsonFields<'_>,
     ) -> Result<(String, Option<u32>, Option<PluginSettings>), InvalidInput> {
-        let plugin = fields.get("plugin").ok_or_else(|| InvalidInput::new("plugin", "must name a plugin"))?;
-        let version = match fields.get("version") {
-            None | Some("\"latest\"") => None,
-            Some(number) => match number.parse() {
-                Ok(version) if version > 0 => Some(version),
-                _ => return Err(InvalidInput::new("version", "must be a positive integer or \"latest\"")),
-            },
-        };
+        let [plugin, version] = ["plugin", "version"].map(|name| fields.get(name).unwrap_or("null"));
+        let named = Self::parse(&format!(r#"{{"plugin":{plugin},"version":{version}}}"#))?;
         let settings = fields.get("settings").map(PluginSettings::new).transpose()?;
-        Ok((json::string(plugin, "plugin")?.into_owned(), version, settings))
+        Ok((named.plugin, named.version, settings))
     }
 }
 
