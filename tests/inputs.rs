@@ -3,6 +3,7 @@
 
 mod administration;
 mod common_devices;
+mod definitions;
 mod devices;
 pub(crate) mod durability;
 mod fairness;

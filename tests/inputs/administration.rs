@@ -203,6 +203,29 @@ async fn commands_change_only_the_given_options_and_handle_secrets() {
 }
 
 #[tokio::test]
+async fn set_changes_any_field_and_the_kind() {
+    let gateway = Gateway::with_config("[push]\nallowed_networks = '127.0.0.1'").await;
+    let created = command(&gateway, "create in --decoder json --set webhook={} --set maxDevices=7");
+    assert_contains(&created, &["webhook URL: http://", "webhook secret: "]);
+    assert_eq!(json_command(&gateway, "show in")["maxDevices"], 7);
+    for (options, error) in [
+        ("--set maxDevice=1", "maxDevice: is not a known field"),
+        ("--set maxDevices=many", "maxDevices: must be a whole number"),
+        ("--set decoder.plugin=senml", "use --decoder"),
+        ("--new-secret --set webhook.secret=a-secret-of-some-length", "use only one of them"),
+    ] {
+        assert_command_fails(&gateway, &format!("update in {options}"), error);
+    }
+    let url = closed_port_url();
+    command(&gateway, &format!("update in --set broker.url={url} --set broker.clientId=box --set maxDevices=null"));
+    let expected = format!(
+        "name: in\ntopic: #\nbroker.url: {url}\nbroker.clientId: box\nbroker.version: mqtt3.1.1\ndecoder: json\n\
+         settings: {{}}\nonFault: set-aside\ncreateDevices: true\nmaxDevices: 10000\n"
+    );
+    assert_contains(&command(&gateway, "show in"), &[&expected]);
+}
+
+#[tokio::test]
 async fn commands_show_held_messages_and_decode_them_with_an_uploaded_file() {
     const SETTINGS: &str = r#"{"id":89490200000123456781}"#;
     let gateway = Gateway::start().await;

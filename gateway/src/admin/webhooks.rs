@@ -17,7 +17,7 @@ use crate::core::error::ApiError;
 use crate::http::caller::client_connection;
 use crate::http::problem::{Problem, ProblemKind};
 use crate::http::request::{BodyLimit, PathParams, parameter, query, read_bytes};
-use crate::input::sources::spec::{InputSource, WebhookSpec};
+use crate::input::sources::webhook::verify_secret;
 use crate::input::{AppendError, Input};
 use crate::mqtt::topics::{check_name, filters_overlap};
 
@@ -49,7 +49,7 @@ pub(super) async fn receive(
         payload: payload.to_vec(),
         time_ms: app.clock.now_ms(),
         properties: properties(&parts),
-        transport: active.spec.source.transport().to_owned(),
+        transport: active.spec.source.kind().transport.to_owned(),
         user: None,
     };
     match input.queue.append(vec![message], Vec::new()).await {
@@ -67,11 +67,8 @@ async fn authenticate(app: &AdminState, path: &WebhookPath, parts: &Parts) -> Re
     if let Some(secret) = parameter(&query, SECRET_PARAMETER).map(str::as_bytes).or(bearer) {
         let input = app.inputs.get(&Tenant::from(path.tenant.as_str()), &path.name);
         let active = input.as_deref().map(Input::active);
-        let webhook = match active.as_ref().map(|active| &active.spec.source) {
-            Some(InputSource::Webhook(webhook)) => Some(webhook),
-            _ => None,
-        };
-        if let (true, Some(input)) = (WebhookSpec::verify(webhook, secret), input) {
+        let source = active.as_ref().map(|active| &*active.spec.source);
+        if let (true, Some(input)) = (verify_secret(source, secret), input) {
             app.refused_logins.record_login(peer, None, "");
             return Ok(input);
         }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use super::context::InputContext;
 use super::queue::InputQueue;
-use super::sources::spec::InputSource;
 use super::spec::ActiveInput;
 use crate::base::raw_message::RawMessage;
 use crate::core::mixed_batch::ParsedObject;
@@ -25,16 +24,13 @@ pub(super) fn record_decoded(
         return;
     }
     let input = InputRef { name: queue.name.clone(), filter: Arc::downgrade(&active.filter) };
-    let broker = match &active.spec.source {
-        InputSource::Broker(broker) => broker.endpoint().ok(),
-        _ => None,
-    };
-    let is_webhook = matches!(active.spec.source, InputSource::Webhook(_));
+    let source = &active.spec.source;
+    let broker = source.remote_broker();
     let mut remaining = objects;
     for (message, outcome) in decoded {
         let Some((own, rest)) = remaining.split_at_checked(outcome.objects.len()) else { return };
         remaining = rest;
-        let topic = if is_webhook { &*queue.name } else { &*message.topic };
+        let topic = source.sent_topic(&queue.name, &message.topic);
         let Some(trail) = loops.find_trail(&queue.tenant, &input, broker.as_ref(), topic, &message.payload) else {
             continue;
         };

@@ -136,7 +136,7 @@ impl InputQueue {
         self.update(|state| {
             state.quota_bytes = quota_bytes;
             state.sets_aside = active.spec.on_fault == InputOnFault::SetAside;
-            state.set_rejects_when_full(active.spec.rejects_when_full);
+            state.set_rejects_when_full(active.spec.rejects_when_full());
         });
     }
 

@@ -13,7 +13,7 @@ use super::context::InputContext;
 use super::eviction::InputEvictor;
 use super::handle::Input;
 use super::queue::InputQueue;
-use super::sources;
+use super::sources::ReaderContext;
 use super::spec::{ActiveInput, InputSpec};
 use super::worker::InputWorker;
 use crate::access::{AuthError, Principal};
@@ -28,7 +28,7 @@ use crate::store::{Statement, StoreError, Value};
 
 type InputsByName = BTreeMap<Arc<str>, Arc<Input>>;
 
-/// The task that reads another broker or a stream.
+/// The task that fetches the messages of an input.
 struct SourceTask {
     stop: CancellationToken,
     task: JoinHandle<()>,
@@ -63,7 +63,7 @@ impl Inputs {
         let rows: Vec<(u64, String, String, String, u64, u64)> = sqlx::query_as(sql).fetch_all(&app.store).await?;
         for (id, tenant, name, body, position, created_devices) in rows {
             let tenant = Tenant::from(tenant.as_str());
-            let spec = serde_json::from_str(&body)
+            let spec = InputSpec::from_row(&body)
                 .map_err(|error| StoreError::Damaged(format!("the input '{name}' is unreadable: {error}")))?;
             let active = ActiveInput::load(inputs.loader(&tenant, LoadMode::Placeholder), id, spec).await?;
             let queue = InputQueue::load(app, &inputs.budget, (id, tenant, name.into()), position).await?;
@@ -111,12 +111,13 @@ impl Inputs {
     ) -> Result<(Arc<Input>, bool), ApiError> {
         InputSpec::check_name(name)?;
         let (app, tenant) = (&self.context.app, &principal.tenant);
-        let source_position = sources::prepare(&self.context, principal, &spec.source).await?;
+        spec.source.check_allowed(app)?;
+        let source_position = spec.source.start_position(&self.context, principal)?;
         let _change_guard = self.change_locks.lock((tenant.clone(), name.into())).await;
         let existing = self.get(tenant, name);
         if previous
             .zip(existing.as_ref())
-            .is_some_and(|(previous, input)| previous.source != input.active().spec.source)
+            .is_some_and(|(previous, input)| previous.source.differs_from(&*input.active().spec.source))
         {
             return Err(conflict());
         }
@@ -178,7 +179,7 @@ impl Inputs {
         if is_other_plugin {
             statements.push(queue.rows().statement("DELETE FROM plugin_state WHERE owner = ?", []));
         }
-        let is_other_source = before.spec.source != after.spec.source;
+        let is_other_source = before.spec.source.differs_from(&*after.spec.source);
         if is_other_source {
             statements.push(queue.rows().source_position_statement(source_position));
         }
@@ -288,8 +289,13 @@ impl Inputs {
     fn start_source(&self, input: &Input) {
         let (active, stop) = (input.active(), self.context.stopping.child_token());
         input.queue.update_statistics(|statistics| statistics.connection_error = None);
-        let (context, queue, source) = (self.context.clone(), input.queue.clone(), active.spec.source.clone());
-        if let Some(reading) = sources::read(context, queue, source, active.filter.clone(), stop.clone()) {
+        let context = ReaderContext {
+            context: self.context.clone(),
+            queue: input.queue.clone(),
+            filter: active.filter.clone(),
+            stop: stop.clone(),
+        };
+        if let Some(reading) = active.spec.source.reader(context) {
             let task = self.context.tasks.spawn(supervised("input source", reading));
             self.source_tasks.lock().insert(input.queue.id, SourceTask { stop, task });
         }

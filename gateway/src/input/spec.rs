@@ -1,43 +1,29 @@
 //! The definition of an input, and its form with a loaded decoder.
+//!
+//! [`InputSpec`] has the fields that all kinds share. It follows the rules for a kind's struct in `sources/kind.rs`.
 
 use std::sync::Arc;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::sources::spec::InputSource;
+use super::sources::{InputSource, default_source};
 use crate::base::config::allowed_range;
-use crate::base::json::{self, InvalidInput, JsonFields};
+use crate::base::json::InvalidInput;
 use crate::base::message::SourceId;
 use crate::base::raw_message::RawMessage;
-use crate::broker::is_reserved;
 use crate::engine::canary::ActiveCanary;
 use crate::engine::subscription_extension::{CanaryRollback, CanarySpec, PluginRef};
 use crate::engine::subscription_plugin_loader::{PluginLoadError, SubscriptionPluginLoader};
 use crate::mqtt::topics::check_filter;
 use crate::plugin::{PluginId, PluginInstance, SourceKey, World};
 
-pub(crate) const DEFAULT_MAX_DEVICES: u64 = 10_000;
+pub(super) const DEFAULT_MAX_DEVICES: u64 = 10_000;
 const MIN_QUOTA_BYTES: u64 = 1 << 10;
 const MAX_NAME_CHARS: usize = 64;
 
-const FIELDS: [&str; 11] = [
-    "topic",
-    "webhook",
-    "broker",
-    "stream",
-    "decoder",
-    "onFault",
-    "sourceKey",
-    "createDevices",
-    "maxDevices",
-    "quotaBytes",
-    "onFull",
-];
-/// Clients may send back what they have read.
-const READ_ONLY_FIELDS: [&str; 3] = ["name", "self", "status"];
-
-/// What happens to a message that cannot be decoded (`onFault`).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// What happens to a message that cannot be decoded.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum InputOnFault {
     /// Keep it with its error, and go on with the later messages of its source.
@@ -45,68 +31,95 @@ pub(crate) enum InputOnFault {
     SetAside,
     /// Keep it with its error. The later messages of its source wait behind it.
     Hold,
-    /// Delete it.
+    /// Delete it, and count it.
     Drop,
 }
 
-/// An input as `input.body` stores it. `docs/reference/inputs.md` describes the fields.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum InputOnFull {
+    /// Delete and count the oldest messages of the sender that has the most in the input.
+    #[default]
+    EvictOldest,
+    /// Refuse new messages. A webhook responds with 503, and reading from another broker or a stream pauses.
+    Reject,
+}
+
+/// An input takes messages from one place, stores them, and decodes them into the values, events and alarms of devices.
+/// It reads the gateway's own MQTT broker, unless one field, such as `webhook` or `broker`, names another place. Its
+/// name has 1 to 64 letters, digits, `-` and `_`.
+#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(title = "Input", deny_unknown_fields)]
 pub(crate) struct InputSpec {
+    /// The MQTT filter that selects the messages, such as `tele/+/SENSOR`. Required to read the gateway's own broker or
+    /// another one; otherwise it defaults to `#`.
+    #[serde(default)]
+    #[schemars(!default, with = "Option<String>")]
     pub(crate) topic: String,
-    pub(crate) source: InputSource,
+    /// The plugin that decodes each message, such as the built-in `json`. Changing to another plugin deletes the
+    /// state that the decoder has kept.
+    #[schemars(extend("x-missing" = r#"is required, such as {"plugin":"json"}"#))]
     pub(crate) decoder: PluginRef,
+    // The schema has no default, so that an exported site always has this field.
+    /// What happens to a message that cannot be decoded. If you omit it, a new input gets `set-aside`, and an existing
+    /// one keeps its value.
+    #[serde(default)]
+    #[schemars(!default, with = "Option<InputOnFault>")]
     pub(crate) on_fault: InputOnFault,
+    /// A template that tells the sources of messages apart. Each source has its own decoder state, and is decoded in
+    /// order. Set it if several devices share a topic, or if one device needs the same state on several topics.
+    ///
+    /// It can contain `{topic}`, `{clientId}`, `{user}`, what a wildcard of `topic` matched (`{1}`, `{2}`), and a JSON
+    /// pointer into the payload (`{/device/id}`). Only the first 512 bytes of the result count. Defaults to the
+    /// decoder's choice, usually `{topic}`.
     pub(crate) source_key: Option<String>,
+    /// Whether to create unknown devices. Otherwise their messages fail, and `onFault` applies.
+    #[serde(default = "default_create_devices")]
     pub(crate) create_devices: bool,
+    /// How many devices the input may create. The messages of further devices fail, and `onFault` applies.
+    #[serde(default = "default_max_devices")]
     pub(crate) max_devices: u64,
-    /// `None` follows `backlog.quota_bytes`.
+    /// The limit on the input's waiting and held messages, each of which counts 64 bytes more than its size. Defaults
+    /// to the setting `backlog.quota_bytes`; more than that needs `ROLE_TIDEGATE_OPERATOR`.
+    #[schemars(range(min = MIN_QUOTA_BYTES, max = max_quota_bytes()))]
     pub(crate) quota_bytes: Option<u64>,
-    /// Otherwise a full input evicts its oldest messages.
-    pub(crate) rejects_when_full: bool,
+    /// What happens when `quotaBytes` is reached.
+    #[serde(default)]
+    pub(super) on_full: InputOnFull,
+
+    #[serde(skip, default = "default_source")]
+    pub(crate) source: Box<dyn InputSource>,
+    #[serde(skip)]
     pub(crate) canary: Option<CanarySpec>,
+    #[serde(skip)]
     pub(crate) rolled_back: Option<CanaryRollback>,
 }
 
+fn default_create_devices() -> bool {
+    true
+}
+
+fn default_max_devices() -> u64 {
+    DEFAULT_MAX_DEVICES
+}
+
+fn max_quota_bytes() -> u64 {
+    *allowed_range("backlog.quota_bytes").end()
+}
+
 impl InputSpec {
-    /// Parses the body of a PUT that replaces `previous`. Also returns the secret of a webhook, if one was generated.
-    pub(crate) fn parse(
-        fields: &JsonFields<'_>,
-        previous: Option<&Self>,
-    ) -> Result<(Self, Option<String>), InvalidInput> {
-        fields.without(&READ_ONLY_FIELDS).reject_unknown(&FIELDS)?;
-        let text = |name| fields.get(name).map(|raw| json::string(raw, name)).transpose();
-        let (source, secret) = InputSource::parse(fields, previous.map(|previous| &previous.source))?;
-        let decoder = fields
-            .get("decoder")
-            .ok_or_else(|| InvalidInput::new("decoder", r#"is required, such as {"plugin":"json"}"#))?;
-        let source_key = text("sourceKey")?.map(String::from);
-        if let Some(template) = &source_key {
+    /// Checks what the schema cannot.
+    pub(super) fn check(&self) -> Result<(), InvalidInput> {
+        if let Some(template) = &self.source_key {
             SourceKey::parse(template).map_err(|reason| InvalidInput::new("sourceKey", reason))?;
         }
-        let spec = Self {
-            topic: parse_topic(text("topic")?.as_deref(), &source)?,
-            source,
-            decoder: PluginRef::parse(decoder).map_err(|error| error.within("decoder"))?,
-            on_fault: match text("onFault")?.as_deref() {
-                None => previous.map(|previous| previous.on_fault).unwrap_or_default(),
-                Some("set-aside") => InputOnFault::SetAside,
-                Some("hold") => InputOnFault::Hold,
-                Some("drop") => InputOnFault::Drop,
-                Some(_) => return Err(InvalidInput::new("onFault", "must be 'set-aside', 'hold' or 'drop'")),
-            },
-            source_key,
-            create_devices: fields.get("createDevices").map_or(Ok(true), |raw| json::boolean(raw, "createDevices"))?,
-            max_devices: parse_count(fields, "maxDevices", 0)?.unwrap_or(DEFAULT_MAX_DEVICES),
-            quota_bytes: parse_quota(fields)?,
-            rejects_when_full: match text("onFull")?.as_deref() {
-                None | Some("evict-oldest") => false,
-                Some("reject") => true,
-                Some(_) => return Err(InvalidInput::new("onFull", "must be 'evict-oldest' or 'reject'")),
-            },
-            canary: None,
-            rolled_back: None,
-        };
-        Ok((spec, secret))
+        let invalid_topic = |reason: &str| InvalidInput::new("topic", reason);
+        if self.topic.is_empty() {
+            return Err(invalid_topic("must be an MQTT filter, such as 'tele/+/SENSOR'"));
+        }
+        self.source.check_topic(&self.topic).map_err(invalid_topic)?;
+        check_filter(&self.topic).map_err(|reason| invalid_topic(&format!("is not a valid MQTT filter: {reason}")))
     }
 
     pub(crate) fn check_name(name: &str) -> Result<(), InvalidInput> {
@@ -122,41 +135,12 @@ impl InputSpec {
 
     /// The filter at the gateway's own broker, if that is the source.
     pub(crate) fn local_filter(&self) -> Option<&str> {
-        matches!(self.source, InputSource::Topic).then_some(&self.topic)
+        self.source.reads_own_broker().then_some(&self.topic)
     }
 
-    pub(super) fn to_row(&self) -> String {
-        serde_json::to_string(self).expect("invariant: strings and numbers serialize")
+    pub(super) fn rejects_when_full(&self) -> bool {
+        self.on_full == InputOnFull::Reject
     }
-}
-
-fn parse_topic(topic: Option<&str>, source: &InputSource) -> Result<String, InvalidInput> {
-    let invalid = |reason: &str| Err(InvalidInput::new("topic", reason));
-    match (topic, source) {
-        (None, InputSource::Webhook(_) | InputSource::Stream(_)) => Ok("#".to_owned()),
-        (None | Some(""), _) => invalid("must be an MQTT filter, such as 'tele/+/SENSOR'"),
-        (Some(topic), InputSource::Topic) if is_reserved(topic) => invalid(
-            "is reserved for one of the gateway's APIs; an input reads ordinary topics, or a stream by its name",
-        ),
-        (Some(topic), _) => match check_filter(topic) {
-            Ok(()) => Ok(topic.to_owned()),
-            Err(reason) => invalid(&format!("is not a valid MQTT filter: {reason}")),
-        },
-    }
-}
-
-fn parse_quota(fields: &JsonFields<'_>) -> Result<Option<u64>, InvalidInput> {
-    let max = *allowed_range("backlog.quota_bytes").end();
-    match parse_count(fields, "quotaBytes", MIN_QUOTA_BYTES)? {
-        Some(bytes) if bytes > max => Err(InvalidInput::new("quotaBytes", format!("must be at most {max}"))),
-        quota => Ok(quota),
-    }
-}
-
-fn parse_count(fields: &JsonFields<'_>, name: &str, min: u64) -> Result<Option<u64>, InvalidInput> {
-    let parse = |raw: &str| raw.parse().ok().filter(|count| *count >= min);
-    let invalid = || InvalidInput::new(name, format!("must be a whole number, at least {min}"));
-    fields.get(name).map(|raw| parse(raw).ok_or_else(invalid)).transpose()
 }
 
 /// The settings of a built-in decoder that the gateway reads too.

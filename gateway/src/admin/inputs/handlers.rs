@@ -21,6 +21,7 @@ use crate::http::caller::Caller;
 use crate::http::json_response::ok;
 use crate::http::problem::{Problem, ProblemKind};
 use crate::http::request::{PathParams, json_limits, parameter, query, read_body};
+use crate::input::sources::SpecOrigin;
 use crate::input::{HeldMessage, InputSpec};
 
 const JSON: [(HeaderName, &str); 1] = [(CONTENT_TYPE, "application/json")];
@@ -63,12 +64,14 @@ pub(crate) async fn put(
     let body = app.json_trees.admit(body).await?;
     let previous = app.inputs.get(&principal.tenant, &name).map(|input| input.active());
     let previous = previous.as_ref().map(|active| &active.spec);
-    let (mut spec, secret) = InputSpec::parse(&JsonFields::parse(&body, &json_limits(&app.config))?, previous)?;
+    let fields = JsonFields::parse(&body, &json_limits(&app.config))?;
+    let (mut spec, secret) = InputSpec::parse(&fields, previous, SpecOrigin::Api)?;
+    let kind = spec.source.kind();
     spec.quota_bytes = check_quota(&app, &caller, spec.quota_bytes, previous)?;
     let (input, is_new) = app.inputs.put(principal, &name, spec, previous).await?;
     let mut rendered = InputJson::complete(&input, &caller.base_url);
     if let Some(secret) = secret {
-        rendered.fields["webhook"]["secret"] = secret.into();
+        rendered.fields[kind.name][secret.field] = secret.value.into();
     }
     let response = (JSON, [(CACHE_CONTROL, "no-store")], rendered.to_text()).into_response();
     if !is_new {

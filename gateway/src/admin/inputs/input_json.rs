@@ -7,6 +7,7 @@ use super::INPUTS_PATH;
 use super::raw_json::render_raw;
 use crate::base::timestamps::format_ms;
 use crate::engine::subscription_extension::PluginRef;
+use crate::input::sources::InputAddress;
 use crate::input::{Input, InputFault, InputNotice, InputStatistics};
 
 /// An input as the API renders and accepts it.
@@ -37,24 +38,12 @@ impl InputJson {
     fn new(input: &Input, base_url: &str, statistics: &InputStatistics) -> Self {
         let active = input.active();
         let (spec, name) = (&active.spec, &*input.queue.name);
-        let mut fields = json!({
-            "name": name,
-            "self": format!("{base_url}{INPUTS_PATH}/{name}"),
-            "topic": spec.topic,
-            "onFault": spec.on_fault,
-            "createDevices": spec.create_devices,
-            "maxDevices": spec.max_devices,
-            "quotaBytes": input.quota_bytes(),
-            "onFull": if spec.rejects_when_full { "reject" } else { "evict-oldest" },
-            "status": render_status(statistics),
-        });
+        let mut fields = spec.to_response(&InputAddress { base_url, tenant: &input.queue.tenant, name });
+        fields["name"] = name.into();
+        fields["self"] = format!("{base_url}{INPUTS_PATH}/{name}").into();
+        fields["quotaBytes"] = input.quota_bytes().into();
+        fields["status"] = render_status(statistics);
         fields["status"]["notices"] = input.queue.notices.list().iter().map(render_notice).collect();
-        if let Some(template) = &spec.source_key {
-            fields["sourceKey"] = template.as_str().into();
-        }
-        if let Some((field, source)) = spec.source.render(base_url, &input.queue.tenant, name) {
-            fields[field] = source;
-        }
         Self { fields, decoder: spec.decoder.clone() }
     }
 

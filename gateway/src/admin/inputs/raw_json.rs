@@ -7,11 +7,12 @@ use serde_json::{Map, Value, json};
 use crate::base::json::{self, InvalidInput, JsonFields};
 use crate::base::raw_message::{RawMessage, RawProperty};
 use crate::base::timestamps;
+use crate::input::sources::check_transport;
 
 const FIELDS: [&str; 8] = ["topic", "clientId", "user", "time", "payload", "payloadBase64", "properties", "transport"];
 /// Clients may send back a held message as they have read it.
 const HELD_FIELDS: [&str; 2] = ["source", "error"];
-const TRANSPORTS: [&str; 3] = ["mqtt", "webhook", "stream"];
+const DEFAULT_TRANSPORT: &str = "mqtt";
 /// Decoders name devices after the client by default, so a message without a client id still needs one.
 const DEFAULT_CLIENT_ID: &str = "sample";
 
@@ -63,10 +64,8 @@ pub(crate) fn parse_raw(fields: &JsonFields<'_>, now_ms: i64) -> Result<RawMessa
     let text = |name: &str| fields.get(name).map(|raw| json::string(raw, name).map(String::from)).transpose();
     let parse_time =
         |time: String| timestamps::parse(&time).map_err(|error| InvalidInput::new("time", error.to_string()));
-    let transport = text("transport")?.unwrap_or_else(|| TRANSPORTS[0].to_owned());
-    if !TRANSPORTS.contains(&transport.as_str()) {
-        return Err(InvalidInput::new("transport", "must be 'mqtt', 'webhook' or 'stream'"));
-    }
+    let transport = text("transport")?.unwrap_or_else(|| DEFAULT_TRANSPORT.to_owned());
+    check_transport(&transport)?;
     Ok(RawMessage {
         topic: text("topic")?.ok_or_else(|| InvalidInput::new("topic", "is required, such as 'hall/temp'"))?,
         client_id: text("clientId")?.unwrap_or_else(|| DEFAULT_CLIENT_ID.to_owned()),

@@ -18,7 +18,6 @@ use crate::admin::topics::round_to_hundredths;
 use crate::admin::{AdminState, status};
 use crate::engine::backlog::{ConsumerStatistics, TopicKey, TopicStatistics};
 use crate::engine::routing_table::SubscriptionRoute;
-use crate::input::sources::spec::InputSource;
 
 const MAX_LISTED_INPUTS: usize = 20;
 const MAX_LISTED_TOPICS: usize = 20;
@@ -40,15 +39,9 @@ pub(super) fn render_inputs(readings: &Readings, rates: &Rates, now_ms: i64) -> 
     let items = inputs.iter().take(MAX_LISTED_INPUTS).map(|(input, statistics, state, rate)| {
         let active = input.active();
         let spec = &active.spec;
-        let source = match spec.source {
-            InputSource::Topic => "mqtt",
-            InputSource::Webhook(_) => "webhook",
-            InputSource::Broker(_) => "broker",
-            InputSource::Stream(_) => "stream",
-        };
         json!({
             "name": *input.queue.name,
-            "source": source,
+            "source": spec.source.kind().name,
             "topic": spec.topic,
             "decoder": spec.decoder.plugin,
             "state": state.unwrap_or(OK),

@@ -4,11 +4,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use crate::base::json::InvalidInput;
+use crate::input::sources;
 
 /// Further errors are not reported.
 const MAX_ERRORS: usize = 200;
 /// Other fields depend on these, so parsing again without one of them would report false errors.
-const DECISIVE_FIELDS: [&str; 8] = ["webhook", "broker", "stream", "format", "batch", "user", "password", "sasKey"];
+const DECISIVE_FIELDS: [&str; 5] = ["format", "batch", "user", "password", "sasKey"];
 
 pub(super) type Fields = Map<String, Value>;
 
@@ -88,7 +89,8 @@ impl FieldErrors {
             // The name of an unknown field can itself contain a dot.
             let is_top_level = fields.contains_key(&error.field);
             let name = if is_top_level { &error.field } else { segments(&error.field).next().unwrap_or_default() };
-            let (was_present, is_decisive) = (fields.remove(name).is_some(), DECISIVE_FIELDS.contains(&name));
+            let was_present = fields.remove(name).is_some();
+            let is_decisive = DECISIVE_FIELDS.contains(&name) || sources::field_names().any(|kind| kind == name);
             if is_top_level {
                 self.add(&path.join(&error.field), error.reason);
             } else if was_present || self.0.len() == count_before {

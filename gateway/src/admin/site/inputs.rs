@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::document::{ItemKind, SiteItem};
-use super::field_errors::{Fields, SitePath, to_text};
+use super::field_errors::{Fields, SitePath, into_fields, to_text};
 use super::plan::{Planner, SiteChange};
 use super::plugin_refs::{PlannedPluginRef, PluginCatalog, PluginLabels};
 use super::secrets::SecretPath;
@@ -14,8 +14,8 @@ use crate::base::json::JsonFields;
 use crate::base::message::Tenant;
 use crate::core::error::ApiError;
 use crate::http::request::json_limits;
-use crate::input::sources::spec::InputSource;
-use crate::input::{DEFAULT_MAX_DEVICES, Input, InputSpec};
+use crate::input::sources::{GeneratedSecret, SpecOrigin};
+use crate::input::{self, Input, InputSpec, replace_secrets};
 use crate::plugin::World;
 
 const KIND: ItemKind = ItemKind::Input;
@@ -45,21 +45,18 @@ pub(super) async fn plan(
             catalog.check_ref(planner, World::Decoder, decoder).await?;
         }
         let Some(mut spec) = spec else { continue };
-        if let InputSource::Stream(stream) = &spec.source {
-            planner.used.insert((ItemKind::Stream, stream.clone()));
+        if let Some(stream) = spec.source.stream_name() {
+            planner.used.insert((ItemKind::Stream, stream.to_owned()));
         }
         spec.quota_bytes = check_quota(app, caller, spec.quota_bytes, previous.as_ref())?;
         let current = previous.as_ref().zip(current_decoder).map(|(previous, decoder)| render(app, previous, decoder));
         let desired = render(app, &spec, decoder.as_ref().map(PlannedPluginRef::canonical).unwrap_or_default());
         let Some(mut change) = planner.compare(KIND, &name, current.as_ref(), &desired) else { continue };
-        match &spec.source {
-            InputSource::Stream(stream) => streams.check_use(planner, &path.join("stream"), stream)?,
-            InputSource::Broker(broker) => {
-                broker
-                    .check_allowed(&app.push_manager)
-                    .unwrap_or_else(|error| planner.errors.add_invalid(&path, error));
-            }
-            InputSource::Topic | InputSource::Webhook(_) => {}
+        if let Some(stream) = spec.source.stream_name() {
+            streams.check_use(planner, &path.join(spec.source.kind().name), stream)?;
+        }
+        if let Err(error) = spec.source.check_allowed(app) {
+            planner.errors.add_invalid(&path, error);
         }
         let Some(decoder) = decoder else { continue };
         if let Some(input) = &existing {
@@ -78,13 +75,9 @@ pub(super) async fn plan(
 fn parse(
     planner: &mut Planner<'_>,
     path: &SitePath,
-    mut fields: Fields,
+    fields: Fields,
     previous: Option<&InputSpec>,
 ) -> Option<InputSpec> {
-    // In a request, an omitted password stays as it is. A site describes the whole input.
-    if let Some(Value::Object(broker)) = fields.get_mut("broker") {
-        broker.entry("password").or_insert_with(|| "".into());
-    }
     let limits = json_limits(&planner.app.config);
     let has_topic = fields.contains_key("topic");
     let parse = |fields: &Fields| {
@@ -93,12 +86,14 @@ fn parse(
         if has_topic {
             fields.entry("topic").or_insert_with(|| "#".into());
         }
-        InputSpec::parse(&JsonFields::from_validated(&to_text(&fields), &limits)?, previous)
+        InputSpec::parse(&JsonFields::from_validated(&to_text(&fields), &limits)?, previous, SpecOrigin::Site)
     };
     let (spec, generated_secret) = planner.errors.parse(path, fields, parse)?;
-    if generated_secret.is_some() {
-        let message = r#"needs a secret, such as secret = { env = "WEBHOOK_SECRET" }"#;
-        planner.errors.add(&path.join("webhook"), message);
+    // Applying a site shows no secrets, so nobody would learn a generated one.
+    if let Some(GeneratedSecret { field, .. }) = generated_secret {
+        let kind = spec.source.kind().name;
+        let variable = format!("{kind}_{field}").to_ascii_uppercase();
+        planner.errors.add(&path.join(kind), format!(r#"needs a secret, such as {field} = {{ env = "{variable}" }}"#));
     }
     Some(spec)
 }
@@ -131,41 +126,23 @@ pub(super) fn prune(planner: &mut Planner<'_>) {
 }
 
 pub(super) fn export(app: &AdminState, tenant: &Tenant, labels: &PluginLabels) -> Vec<(String, Fields)> {
+    let schema = input::schema();
     let mut items = Vec::new();
     for input in app.inputs.list(Some(tenant)) {
         let (name, spec) = (&input.queue.name, &input.active().spec);
-        let mut fields = render(app, spec, labels.render(&spec.decoder));
-        for (source, field) in [("webhook", "secret"), ("broker", "password")] {
-            if let Some(secret) = fields.get_mut(source).and_then(|source| source.get_mut(field)) {
-                *secret = SecretPath::new(&["input", &**name, source, field], "").reference();
-            }
-        }
-        items.push((name.to_string(), fields));
+        let mut fields = Value::Object(render(app, spec, labels.render(&spec.decoder)));
+        replace_secrets(&mut fields, &schema, &["input", &**name], |path| SecretPath::new(path, "").reference());
+        items.push((name.to_string(), into_fields(fields)));
     }
     items
 }
 
-/// The fields that differ from their defaults. They include the broker's password, and the hash of a webhook's secret.
+/// The fields that differ from their defaults, including secrets.
 fn render(app: &AdminState, spec: &InputSpec, decoder: Value) -> Fields {
-    let (source, has_default_topic) = match &spec.source {
-        InputSource::Topic => (("topic", None), false),
-        InputSource::Webhook(webhook) => {
-            (("webhook", Some(json!({"secret": webhook.secret_sha256}))), spec.topic == "#")
-        }
-        InputSource::Broker(broker) => (("broker", Some(broker.to_json_with_password())), false),
-        InputSource::Stream(stream) => (("stream", Some(json!(stream))), spec.topic == "#"),
-    };
-    let fields = [
-        source,
-        ("topic", (!has_default_topic).then(|| json!(spec.topic))),
-        ("decoder", Some(decoder)),
-        // An omitted `onFault` means different things for a new input and for an existing one.
-        ("onFault", Some(json!(spec.on_fault))),
-        ("sourceKey", spec.source_key.as_deref().map(Value::from)),
-        ("createDevices", (!spec.create_devices).then_some(Value::Bool(false))),
-        ("maxDevices", (spec.max_devices != DEFAULT_MAX_DEVICES).then(|| json!(spec.max_devices))),
-        ("quotaBytes", spec.quota_bytes.filter(|bytes| *bytes != app.config.backlog.quota_bytes).map(Value::from)),
-        ("onFull", spec.rejects_when_full.then(|| json!("reject"))),
-    ];
-    fields.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
+    let mut fields = into_fields(spec.to_site());
+    fields.insert("decoder".to_owned(), decoder);
+    if spec.quota_bytes == Some(app.config.backlog.quota_bytes) {
+        fields.remove("quotaBytes");
+    }
+    fields
 }

@@ -15,7 +15,6 @@ use crate::core::error::ApiError;
 use crate::dsh::streams::StreamSettings;
 use crate::dsh::streams::handlers::{check_name, check_update, remove_if_exists, store};
 use crate::http::request::json_limits;
-use crate::input::sources::spec::InputSource;
 
 const KIND: ItemKind = ItemKind::Stream;
 
@@ -74,9 +73,7 @@ pub(super) fn prune(planner: &mut Planner<'_>, described: &SiteStreams) {
     let (app, tenant) = (planner.app, planner.tenant);
     let mut used = BTreeSet::new();
     for input in app.inputs.list(None).iter().filter(|input| !planner.changing_ids.contains(&input.queue.id)) {
-        if let InputSource::Stream(name) = &input.active().spec.source {
-            used.insert(name.clone());
-        }
+        used.extend(input.active().spec.source.stream_name().map(str::to_owned));
     }
     for push in app.push_manager.list(tenant).iter().filter(|push| !planner.changing_ids.contains(&push.id)) {
         used.extend(push.settings().target.stream_name().map(str::to_owned));

@@ -28,7 +28,8 @@ pub(super) fn check_inputs(inputs: &[Arc<Input>], viewer: &Principal, now_ms: i6
         let sees_errors = (*tenant == viewer.tenant && viewer.allows(Role::TidegateInputAdmin))
             || viewer.allows(Role::TidegateOperator);
         let suffix = tenant_suffix(tenant, viewer);
-        let found = check_input(name, &statistics, sees_errors, now_ms).into_iter();
+        let peer = input.active().spec.source.peer_name();
+        let found = check_input(name, peer, &statistics, sees_errors, now_ms).into_iter();
         problems.extend(found.map(|(state, text)| (state, format!("{name}{suffix}: {text}"))));
         waiting += statistics.waiting_messages;
         decoded += statistics.decoded;
@@ -55,11 +56,12 @@ pub(super) fn check_inputs(inputs: &[Arc<Input>], viewer: &Principal, now_ms: i6
 
 /// The most severe state of an input's problems, if it has any.
 pub(in crate::admin) fn input_state(statistics: &InputStatistics, now_ms: i64) -> Option<&'static str> {
-    let problems = check_input("", statistics, false, now_ms);
+    let problems = check_input("", "", statistics, false, now_ms);
     STATES.into_iter().find(|known| problems.iter().any(|(state, _)| state == known))
 }
 
-fn check_input(name: &str, statistics: &InputStatistics, sees_errors: bool, now_ms: i64) -> StatusProblems {
+/// `peer` is what the input reads, such as `broker`.
+fn check_input(name: &str, peer: &str, statistics: &InputStatistics, sees_errors: bool, now_ms: i64) -> StatusProblems {
     let cause =
         |error: &str| if sees_errors { format!(": {}", shorten(error, MAX_REASON_CHARS)) } else { String::new() };
     let recent = |time_ms: i64| {
@@ -72,7 +74,7 @@ fn check_input(name: &str, statistics: &InputStatistics, sees_errors: bool, now_
         problems.push(("failing", format!("cannot store decoded objects, and keeps trying{}", cause(error))));
     }
     if let Some(error) = &statistics.connection_error {
-        problems.push(("failing", format!("cannot read its broker or stream, and keeps trying{}", cause(error))));
+        problems.push(("failing", format!("cannot read its {peer}, and keeps trying{}", cause(error))));
     }
     if let Some(wait) = statistics.behind_by {
         let text = format!(
@@ -149,10 +151,10 @@ mod tests {
             last_full_ms: Some(0),
             ..with_fault("bad")
         };
-        let problems = check_input("plugs", &statistics, true, WARNING_MS - 1);
+        let problems = check_input("plugs", "broker", &statistics, true, WARNING_MS - 1);
         let states: Vec<_> = problems.iter().map(|(state, text)| format!("{state} {}", &text[..1])).collect();
         assert_eq!(states, ["dropped 1", "dropped 2", "refused 3"]);
-        assert_eq!(check_input("plugs", &statistics, true, WARNING_MS), []);
+        assert_eq!(check_input("plugs", "broker", &statistics, true, WARNING_MS), []);
     }
 
     #[test]
@@ -175,7 +177,7 @@ mod tests {
             ..with_fault(&error)
         };
         for (sees_errors, chars) in [(true, MAX_REASON_CHARS), (false, 0)] {
-            let problems = check_input("plugs", &statistics, sees_errors, WARNING_MS);
+            let problems = check_input("plugs", "broker", &statistics, sees_errors, WARNING_MS);
             let shown: Vec<_> = problems.iter().map(|(state, text)| (*state, text.matches('ä').count())).collect();
             assert_eq!(shown, [("failing", chars), ("failing", chars), ("held", chars)]);
         }

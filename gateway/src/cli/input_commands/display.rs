@@ -1,15 +1,19 @@
 //! Formats inputs and their raw messages for a terminal.
 
+use anyhow::Context as _;
 use serde_json::Value;
 
 use crate::admin::inputs::input_json::InputJson;
+use crate::base::json::{JsonFields, JsonLimits};
 use crate::cli::output::{cell, plugin_name, table, text};
 use crate::cli::payload_display::{escape_lines, payload_line};
+use crate::input::{InputSpec, sources};
 
 pub(super) fn input_table(inputs: &[Value]) -> Vec<String> {
     let row = |input: &Value| {
         let status = &input["status"];
-        let mut row = vec![cell(&input["name"]), source(input), cell(&input["topic"]), plugin_name(&input["decoder"])];
+        let source = sources::from_response(input).map_or_else(|_| "unknown".to_owned(), |source| source.summary());
+        let mut row = vec![cell(&input["name"]), source, cell(&input["topic"]), plugin_name(&input["decoder"])];
         row.extend(["received", "decoded", "waitingMessages", "heldMessages"].map(|name| cell(&status[name])));
         let dropped = status["dropped"].as_object().into_iter().flatten();
         row.push(dropped.filter_map(|(_, count)| count.as_u64()).sum::<u64>().to_string());
@@ -19,29 +23,50 @@ pub(super) fn input_table(inputs: &[Value]) -> Vec<String> {
     table(&headers, 4, inputs.iter().map(row))
 }
 
-fn source(input: &Value) -> String {
-    match (input["broker"]["url"].as_str(), input["stream"].as_str()) {
-        (Some(url), _) => url.to_owned(),
-        (_, Some(stream)) => format!("stream {stream}"),
-        _ if input["webhook"].is_object() => "webhook".to_owned(),
-        _ => "local".to_owned(),
+/// A `name: value` line for each of the fields that `object` has.
+fn lines_of(object: &Value, prefix: &str, names: &[&str]) -> Vec<String> {
+    let present = names.iter().filter(|name| !object[**name].is_null());
+    present.map(|name| format!("{prefix}{name}: {}", cell(&object[*name]))).collect()
+}
+
+/// The fields of the definition. A response has them sorted by name, so their order is taken from the structs.
+fn definition_lines(input: &InputJson) -> anyhow::Result<Vec<String>> {
+    let InputJson { fields, decoder } = input;
+    let spec: InputSpec = serde_json::from_str(&input.to_text())?;
+    let mut lines = lines_of(fields, "", &["name"]);
+    for name in names_in_order(&serde_json::to_string(&spec)?)? {
+        if name == "decoder" {
+            lines.extend(source_lines(fields)?);
+            let version = decoder.version.map(|version| format!(" {version}")).unwrap_or_default();
+            lines.push(format!("decoder: {}{version}", decoder.plugin));
+            lines.push(format!("settings: {}", decoder.settings.as_str()));
+        } else {
+            lines.extend(lines_of(fields, "", &[&name]));
+        }
     }
+    Ok(lines)
+}
+
+fn source_lines(fields: &Value) -> anyhow::Result<Vec<String>> {
+    let source = sources::from_response(fields)?;
+    let kind = source.kind().name;
+    if !fields[kind].is_object() {
+        return Ok(lines_of(fields, "", &[kind]));
+    }
+    let names = names_in_order(&source.to_text())?;
+    Ok(names.iter().flat_map(|name| lines_of(&fields[kind], &format!("{kind}."), &[name])).collect())
+}
+
+fn names_in_order(object: &str) -> anyhow::Result<Vec<String>> {
+    let fields = JsonFields::from_validated(object, &JsonLimits::default())?;
+    Ok(fields.iter().map(|field| field.name.to_string()).collect())
 }
 
 /// One `name: value` line for each field and counter, then the errors and the last fault.
-pub(super) fn input_lines(InputJson { fields, decoder }: &InputJson) -> Vec<String> {
-    let (broker, status) = (&fields["broker"], &fields["status"]);
-    let lines_of = |object: &Value, prefix: &str, names: &[&str]| -> Vec<String> {
-        let present = names.iter().filter(|name| !object[**name].is_null());
-        present.map(|name| format!("{prefix}{name}: {}", cell(&object[*name]))).collect()
-    };
-    let version = decoder.version.map(|version| format!(" {version}")).unwrap_or_default();
+pub(super) fn input_lines(input: &InputJson) -> anyhow::Result<Vec<String>> {
+    let status = &input.fields["status"];
     let mut lines = [
-        lines_of(fields, "", &["name", "topic", "stream"]),
-        lines_of(&fields["webhook"], "webhook.", &["url"]),
-        lines_of(broker, "broker.", &["url", "user", "clientId", "generatedClientId", "version"]),
-        vec![format!("decoder: {}{version}", decoder.plugin), format!("settings: {}", decoder.settings.as_str())],
-        lines_of(fields, "", &["onFault", "sourceKey", "createDevices", "maxDevices", "quotaBytes", "onFull"]),
+        definition_lines(input).context("cannot interpret the gateway's response; print it with --json")?,
         lines_of(status, "", &["received", "decoded", "objects", "faults", "refused"]),
         lines_of(&status["dropped"], "dropped.", &["fault", "quota", "discarded"]),
         lines_of(status, "", &["waitingMessages", "behindSeconds", "heldMessages", "setAsideMessages", "bytes"]),
@@ -54,7 +79,7 @@ pub(super) fn input_lines(InputJson { fields, decoder }: &InputJson) -> Vec<Stri
         lines.push(format!("last fault: {} {}", text(&fault["time"]), text(&fault["reason"])));
         lines.extend(message_lines(&fault["message"]).iter().map(|line| format!("  {line}")));
     }
-    escape_lines(&lines)
+    Ok(escape_lines(&lines))
 }
 
 fn notice_line(notice: &Value) -> String {

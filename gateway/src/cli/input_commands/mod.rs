@@ -26,6 +26,7 @@ use crate::base::json::{JsonFields, JsonLimits, is_null, write_field};
 use crate::engine::plugin_registry::PluginLanguage;
 use crate::engine::subscription_extension::{PluginRef, PluginSettings};
 use crate::http::request::encode_path_segment;
+use crate::input::sources;
 use crate::plugin::World;
 
 /// `tidegate input`
@@ -109,7 +110,7 @@ pub(crate) async fn run(InputArgs { gateway, json, command }: InputArgs) -> anyh
         }
         InputCommand::Show(input) => {
             let found: InputJson = request(&client, Method::GET, &input.path(""), None).await?;
-            if json { print(&[found.to_text()]) } else { print(&input_lines(&found)) }
+            if json { print(&[found.to_text()]) } else { print(&input_lines(&found)?) }
         }
         InputCommand::Create(definition) => create(&client, &definition, json).await,
         InputCommand::Update(definition) => update(&client, &definition, json).await,
@@ -162,7 +163,7 @@ async fn create(client: &GatewayClient, definition: &DefinitionArgs, json: bool)
 pub(super) async fn warn_of_shared_filters(client: &GatewayClient) {
     // A user who applies a site without inputs may lack the role to list them.
     let inputs = client.get_all_pages(INPUTS_PATH, "inputs").await.unwrap_or_default();
-    let reads_own_broker = |input: &&Value| ["webhook", "broker", "stream"].iter().all(|field| input[field].is_null());
+    let reads_own_broker = |input: &&Value| sources::from_response(input).is_ok_and(|source| source.reads_own_broker());
     let mut names_by_filter = BTreeMap::<_, Vec<_>>::new();
     for input in inputs.iter().filter(reads_own_broker) {
         names_by_filter.entry(text(&input["topic"])).or_default().push(text(&input["name"]));
@@ -254,9 +255,10 @@ async fn resolve_decoder(
 }
 
 fn stored_lines(verb: &str, InputJson { fields, .. }: &InputJson) -> Vec<String> {
-    let (mut lines, webhook) = (vec![format!("{verb} the input {}", text(&fields["name"]))], &fields["webhook"]);
-    lines.extend(webhook["url"].as_str().map(|url| format!("webhook URL: {url}")));
-    lines.extend(webhook["secret"].as_str().map(|secret| format!("webhook secret: {secret} (it is not shown again)")));
+    let mut lines = vec![format!("{verb} the input {}", text(&fields["name"]))];
+    if let Ok(source) = sources::from_response(fields) {
+        lines.extend(source.setup_lines());
+    }
     lines
 }
 

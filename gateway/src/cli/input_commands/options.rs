@@ -1,4 +1,6 @@
 //! The options of `tidegate input create` and `update`, and how they change an input's fields.
+//!
+//! `--set` reaches every field of every kind, so a new field or kind needs no option here.
 
 use std::path::{Path, PathBuf};
 
@@ -8,12 +10,13 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use crate::access::generate_password;
+use crate::cli::field_assignments::FieldAssignments;
 use crate::cli::plugin::arguments::{parse_raw_json, parse_version};
 use crate::cli::secrets::read_secret;
+use crate::input::sources;
 
 /// The value of an option that resets its field.
 const DEFAULT: &str = "default";
-const SOURCE_FIELDS: [&str; 3] = ["webhook", "broker", "stream"];
 const SOURCE_HEADING: &str = "Source";
 
 /// The fields of an input. Those without an option keep their value.
@@ -47,6 +50,8 @@ pub(super) struct InputOptions {
     /// What happens when the quota is reached (default: evict-oldest)
     #[arg(long, value_name = "POLICY", value_parser = ["evict-oldest", "reject"])]
     on_full: Option<String>,
+    #[command(flatten)]
+    assignments: FieldAssignments,
 
     /// Read the gateway's own MQTT topics (the default for a new input)
     #[arg(long, help_heading = SOURCE_HEADING, requires = "topic")]
@@ -105,18 +110,28 @@ impl InputOptions {
                 fields[name] = value;
             }
         }
+        let previous_kind = sources::field_names().find(|name| !fields[name].is_null());
         self.select_source(fields);
+        self.remove_replaced_kind(fields, previous_kind);
         self.apply_to_broker(fields)?;
-        self.apply_to_webhook(fields)
+        let generated_secret = self.apply_to_webhook(fields)?;
+        self.assignments.apply(fields)?;
+        ensure!(fields.get("decoder").is_none(), "--set cannot change the decoder: use --decoder and --settings");
+        self.remove_replaced_kind(fields, previous_kind);
+        let is_secret_kept = generated_secret.as_ref().is_none_or(|secret| fields["webhook"]["secret"] == *secret);
+        ensure!(is_secret_kept, "--set would replace the secret of --new-secret: use only one of them");
+        Ok(generated_secret)
+    }
+
+    /// Removes the field of the input's previous kind, if an option has selected another kind.
+    fn remove_replaced_kind(&self, fields: &mut Value, previous_kind: Option<&str>) {
+        let Some(previous) = previous_kind else { return };
+        if self.local || sources::field_names().any(|name| name != previous && !fields[name].is_null()) {
+            fields[previous] = Value::Null;
+        }
     }
 
     fn select_source(&self, fields: &mut Value) {
-        let selected = [self.webhook, self.broker.is_some(), self.stream.is_some()];
-        if self.local || selected.contains(&true) {
-            for (name, _) in SOURCE_FIELDS.into_iter().zip(selected).filter(|(_, is_selected)| !is_selected) {
-                fields[name] = Value::Null;
-            }
-        }
         if self.webhook {
             fields["webhook"] = json!({});
         } else if let Some(url) = &self.broker {

@@ -1,48 +1,68 @@
-//! The sources of inputs. The gateway's broker and `admin::webhooks` append to an input's queue themselves, whereas
-//! another broker or a stream is read by a task.
+//! The kinds of input, which differ in where their messages come from.
+//!
+//! A kind is a folder with one struct that implements [`InputSource`], and an entry in [`KINDS`]. The API, the site
+//! file, the command line and the reference page follow from that struct; see `kind.rs`.
 
 mod broker;
-pub(crate) mod spec;
+mod kind;
+mod local;
 mod stream;
 pub(crate) mod stream_source;
+pub(crate) mod webhook;
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
 
-use futures_util::future::BoxFuture;
-use tokio_util::sync::CancellationToken;
+use serde_json::Value;
 
-use self::broker::BrokerReader;
-use self::spec::InputSource;
-use self::stream::StreamReader;
-use super::context::InputContext;
-use super::queue::InputQueue;
-use crate::access::Principal;
-use crate::core::error::ApiError;
+pub(crate) use self::kind::{GeneratedSecret, InputAddress, InputSource, SourceKind, SpecOrigin};
+pub(super) use self::kind::{ReaderContext, SourceRequest};
+use crate::base::json::{InvalidInput, JsonFields};
 
-/// Checks that the user may read the source. Returns the `input.source_position` at which a new input starts.
-pub(super) async fn prepare(
-    context: &InputContext,
-    principal: &Principal,
-    source: &InputSource,
-) -> Result<Option<String>, ApiError> {
-    match source {
-        InputSource::Topic | InputSource::Webhook(_) => Ok(None),
-        InputSource::Broker(broker) => Ok(broker.check_allowed(&context.app.push_manager).map(|()| None)?),
-        InputSource::Stream(name) => Ok(Some(context.streams.end_position(principal, name)?.to_row())),
-    }
+/// The kinds that an input selects with a field of the kind's name.
+pub(super) static KINDS: &[&SourceKind] = &[&webhook::KIND, &broker::KIND, &stream::KIND];
+
+/// The source of an input that has none of the fields of [`KINDS`].
+pub(super) fn default_source() -> Box<dyn InputSource> {
+    Box::new(local::LocalSource)
 }
 
-/// Returns the task that reads the source until `stop` is cancelled, if the source needs one.
-pub(super) fn read(
-    context: Arc<InputContext>,
-    queue: Arc<InputQueue>,
-    source: InputSource,
-    filter: Arc<str>,
-    stop: CancellationToken,
-) -> Option<BoxFuture<'static, ()>> {
-    match source {
-        InputSource::Topic | InputSource::Webhook(_) => None,
-        InputSource::Broker(spec) => Some(Box::pin(BrokerReader { context, queue, spec, filter, stop }.run())),
-        InputSource::Stream(name) => Some(Box::pin(StreamReader { context, queue, name, filter, stop }.run())),
+fn all_kinds() -> impl Iterator<Item = &'static SourceKind> {
+    KINDS.iter().copied().chain([&local::KIND])
+}
+
+pub(super) fn find_kind(name: &str) -> Option<&'static SourceKind> {
+    all_kinds().find(|kind| kind.name == name)
+}
+
+/// The fields of an input that select its kind.
+pub(crate) fn field_names() -> impl Iterator<Item = &'static str> {
+    KINDS.iter().map(|kind| kind.name)
+}
+
+/// Checks that some kind of input produces raw messages with this `transport`.
+pub(crate) fn check_transport(transport: &str) -> Result<(), InvalidInput> {
+    if all_kinds().any(|kind| kind.transport == transport) {
+        return Ok(());
+    }
+    let known: BTreeSet<_> = all_kinds().map(|kind| format!("'{}'", kind.transport)).collect();
+    Err(InvalidInput::new("transport", format!("must be one of {}", Vec::from_iter(known).join(", "))))
+}
+
+/// Parses the source among the fields of an input. It is incomplete until [`InputSource::resolve`] has run.
+pub(super) fn parse(fields: &JsonFields<'_>) -> Result<Box<dyn InputSource>, InvalidInput> {
+    let mut selected = KINDS.iter().filter_map(|kind| Some((kind, fields.get(kind.name)?)));
+    let Some((kind, raw)) = selected.next() else { return Ok(default_source()) };
+    if let Some((other, _)) = selected.next_back() {
+        let reason = format!("an input can have only one of '{}' and '{}'", kind.name, other.name);
+        return Err(InvalidInput::new(other.name, reason));
+    }
+    kind.parse(raw).map_err(|error| error.within(kind.name))
+}
+
+/// Reads the source of an input that the API has rendered, for display.
+pub(crate) fn from_response(input: &Value) -> serde_json::Result<Box<dyn InputSource>> {
+    match KINDS.iter().find(|kind| !input[kind.name].is_null()) {
+        Some(kind) => (kind.deserialize)(&input[kind.name]),
+        None => Ok(default_source()),
     }
 }

@@ -8,11 +8,11 @@ use futures_util::FutureExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::RemoteBrokerSpec;
 use super::packets::{self, DISCONNECT, PINGREQ, RemotePacket, RemotePacketDecoder};
 use super::session::RemoteSession;
 use crate::base::outgoing_connections::OutgoingStream;
 use crate::http::shared_state::SharedState;
-use crate::input::sources::spec::RemoteBrokerSpec;
 use crate::output::connector::PushConnector;
 use crate::output::endpoint::PushEndpoint;
 use crate::output::mqtt::broker_connection::{KEEP_ALIVE_SECONDS, connection_failure};
@@ -58,7 +58,7 @@ impl RemoteConnection {
             let socket = connector.connect(&endpoint).await;
             let ping_interval = Duration::from_secs(KEEP_ALIVE_SECONDS.into()) / 2;
             let mut connection = Self {
-                decoder: RemotePacketDecoder::new(spec.version(), app.config.mqtt.payload_bytes),
+                decoder: RemotePacketDecoder::new(spec.version, app.config.mqtt.payload_bytes),
                 socket: socket.map_err(|error| connection_failure(&connector, &error, &endpoint))?,
                 outgoing: BytesMut::new(),
                 ping_interval,
@@ -74,7 +74,7 @@ impl RemoteConnection {
             if !has_session {
                 session.record_new_session();
             }
-            let subscribe = packets::encode_subscribe(spec.version(), filter)?;
+            let subscribe = packets::encode_subscribe(spec.version, filter)?;
             if has_session && has_subscription {
                 connection.deferred_subscribe = Some((subscribe, Instant::now() + RESUBSCRIBE_AFTER));
                 session.confirm().await;
@@ -83,7 +83,7 @@ impl RemoteConnection {
             }
             // An earlier filter that overlaps the current one could make the broker send each message twice.
             if has_session && !spec.earlier_filters().is_empty() {
-                connection.enqueue(&packets::encode_unsubscribe(spec.version(), spec.earlier_filters())?);
+                connection.enqueue(&packets::encode_unsubscribe(spec.version, spec.earlier_filters())?);
             }
             connection.flush().await?;
             Ok(connection)
@@ -210,7 +210,7 @@ fn closed() -> PushFailure {
 fn with_advice(mut failure: PushFailure, spec: &RemoteBrokerSpec) -> PushFailure {
     if failure.kind == PushFailureKind::Unreachable {
         failure.reason.push_str("; check the port, and whether it needs mqtts://");
-        if spec.version() == BrokerProtocolVersion::V5 {
+        if spec.version == BrokerProtocolVersion::V5 {
             failure.reason.push_str(" or the version mqtt3.1.1");
         }
     }

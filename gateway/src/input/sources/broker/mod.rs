@@ -1,234 +1,197 @@
-//! Reads an input's messages from another MQTT broker.
-//!
-//! One task reads what has arrived, commits it, and only then acknowledges it. While the input is full, the task pings
-//! but does not read, so further messages stay in the broker's session.
-//!
-//! It uses the packet types of rumqttc, but not its event loop. That loop cannot ping without reading, cannot skip an
-//! oversized packet, and with MQTT 5 cannot subscribe in a session that an earlier process has started.
+//! Inputs that subscribe at another MQTT broker.
 
 mod connection;
 mod packets;
+mod reader;
 mod session;
 
-use std::pin::pin;
-use std::sync::Arc;
-use std::time::Duration;
+use futures_util::future::BoxFuture;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
-use tokio::time::{Instant, sleep, timeout};
-use tokio_util::sync::CancellationToken;
+use self::reader::BrokerReader;
+use super::{GeneratedSecret, InputAddress, InputSource, ReaderContext, SourceKind, SourceRequest, SpecOrigin};
+use crate::base::json::InvalidInput;
+use crate::base::random::random;
+use crate::core::App;
+use crate::output::endpoint::PushEndpoint;
+use crate::output::mqtt::broker_uri::{BrokerProtocolVersion, MAX_STRING_BYTES, parse_endpoint, split_scheme};
 
-use self::connection::RemoteConnection;
-use self::packets::{RemotePacket, RemotePacketDecoder, RemotePublish};
-use self::session::RemoteSession;
-use super::spec::RemoteBrokerSpec;
-use crate::base::random::random_fraction;
-use crate::base::raw_message::RawMessage;
-use crate::input::context::InputContext;
-use crate::input::queue::{AppendError, InputQueue};
-use crate::input::statistics::InputFault;
-use crate::mqtt::topics::filters_overlap;
-use crate::output::secret_filter::{SecretFilter, login_secrets};
-use crate::output::transport::PushFailure;
+pub(super) static KIND: SourceKind = SourceKind::new::<RemoteBrokerSpec>("broker", "mqtt");
 
-/// The delay before offering messages again to a full input or a failing store.
-const RETRY_DELAY: Duration = Duration::from_millis(500);
-const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Only a connection that lasts this long resets the backoff, because a broker may close each one after the login.
-const STABLE_AFTER: Duration = Duration::from_secs(10);
-const UNMATCHED_TOPIC: &str = "the broker sent a topic that the input's filter does not match; if the broker rewrites \
-                               topics, write the filter as they arrive";
+/// How many filters of an input are remembered, including the current one.
+const MAX_REMEMBERED_FILTERS: usize = 8;
 
-/// The task that subscribes at another broker.
-pub(super) struct BrokerReader {
-    pub(super) context: Arc<InputContext>,
-    pub(super) queue: Arc<InputQueue>,
-    pub(super) spec: RemoteBrokerSpec,
-    pub(super) filter: Arc<str>,
-    pub(super) stop: CancellationToken,
+/// Reads `topic` at another MQTT broker, with QoS 1 in a persistent session, so that the broker keeps the messages
+/// while the gateway is down. `topic` cannot begin with `$share/`.
+#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(deny_unknown_fields)]
+struct RemoteBrokerSpec {
+    /// `mqtt://HOST[:PORT]` or `mqtts://HOST[:PORT]`. The port defaults to 1883 or 8883. A broker in a private network
+    /// must be in the setting `push.allowed_networks`, and `push.ca` names the CAs for `mqtts`.
+    #[schemars(extend("x-missing" = "is required, and must begin with mqtt:// or mqtts://"))]
+    url: String,
+    /// The user to log in as. With `mqtt3.1.1`, a password needs a user.
+    user: Option<String>,
+    /// The password, which the gateway stores and never shows. An empty one removes it. A change without it keeps the
+    /// password only if `url` and `user` stay the same; a site file without it removes it.
+    #[schemars(extend("writeOnly" = true))]
+    password: Option<String>,
+    /// Names the session at the broker. No other client or input may use it. Defaults to a random id.
+    client_id: Option<String>,
+    // Kept apart from `client_id`, so that a copy of the rendered input gets a session of its own.
+    /// The random client id that is in use if there is no `clientId`.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[schemars(extend("readOnly" = true))]
+    generated_client_id: String,
+    /// The MQTT version. With `mqtt5.0`, the decoder also gets the properties of each message.
+    #[serde(default = "default_version")]
+    version: BrokerProtocolVersion,
+    /// The input's filters, from the current one to the oldest. The session may still be subscribed to any of them.
+    #[serde(default)]
+    #[schemars(skip)]
+    filters: Vec<String>,
 }
 
-/// The packets that have arrived together.
-#[derive(Default)]
-struct ReceivedBatch {
-    messages: Vec<RawMessage>,
-    /// Messages that are too large or malformed, or that the input's filter does not match.
-    dropped: Vec<InputFault>,
-    /// In order of arrival, as MQTT requires.
-    acknowledgements: Vec<u8>,
-    has_suback: bool,
-    /// Ends the connection once the messages before it are stored.
-    failure: Option<PushFailure>,
+fn default_version() -> BrokerProtocolVersion {
+    BrokerProtocolVersion::V3
 }
 
-impl BrokerReader {
-    /// Reads and reconnects until `stop` is cancelled.
-    pub(super) async fn run(self) {
-        let app = &self.context.app;
-        let max_backoff = Duration::from_secs(app.config.push.retry_seconds);
-        let (mut attempts, mut logged_reason) = (0_u32, None);
-        let secrets = SecretFilter::new(login_secrets(self.spec.user.as_deref(), self.spec.password.as_deref()));
-        let mut session = RemoteSession::load(&self.context, &self.queue, &self.filter).await;
-        while let Some(opened) =
-            self.stop.run_until_cancelled(RemoteConnection::open(app, &self.spec, &self.filter, &mut session)).await
-        {
-            let failure = match opened {
-                Ok(mut connection) => {
-                    let opened_at = Instant::now();
-                    self.set_error(None);
-                    let failure = self.serve(&mut connection, &mut session).await.err();
-                    if opened_at.elapsed() >= STABLE_AFTER {
-                        (attempts, logged_reason) = (0, None);
-                    }
-                    let _ = timeout(DISCONNECT_TIMEOUT, connection.close()).await;
-                    let Some(failure) = failure else { return };
-                    failure
-                }
-                Err(failure) => failure,
-            };
-            let failure = secrets.redact_failure(failure);
-            if logged_reason.as_ref() != Some(&failure.reason) {
-                let (tenant, input, reason) = (&self.queue.tenant, &self.queue.name, &failure.reason);
-                tracing::warn!(%tenant, %input, reason, "an input cannot read from its broker, and keeps trying");
-                logged_reason = Some(reason.clone());
-            }
-            attempts = attempts.saturating_add(1);
-            let backoff = failure.backoff(attempts, max_backoff, random_fraction());
-            self.set_error(Some(failure.reason));
-            self.stop.run_until_cancelled(sleep(backoff)).await;
-        }
+impl InputSource for RemoteBrokerSpec {
+    fn kind(&self) -> &'static SourceKind {
+        &KIND
     }
 
-    /// Returns `Ok` when `stop` is cancelled.
-    async fn serve(
-        &self,
-        connection: &mut RemoteConnection,
-        session: &mut RemoteSession<'_>,
-    ) -> Result<(), PushFailure> {
-        loop {
-            let batch = self.take_batch(&mut connection.decoder);
-            if batch.has_suback {
-                session.confirm().await;
-            }
-            if !self.store(connection, &batch.messages).await? {
-                return Ok(());
-            }
-            for fault in batch.dropped {
-                self.queue.update_statistics(|statistics| {
-                    statistics.faults += 1;
-                    statistics.dropped_on_fault += 1;
-                    statistics.last_fault = Some(fault);
-                });
-            }
-            connection.enqueue(&batch.acknowledgements);
-            if let Some(failure) = batch.failure {
-                return Err(failure);
-            }
-            let Some(received) = self.stop.run_until_cancelled(connection.receive()).await else { return Ok(()) };
-            received?;
-        }
+    fn check_topic(&self, filter: &str) -> Result<(), &'static str> {
+        // The prefix is not part of the topics, so the wildcards would be taken from the wrong levels.
+        if filter.starts_with("$share/") { Err("must not be a shared subscription") } else { Ok(()) }
     }
 
-    fn take_batch(&self, decoder: &mut RemotePacketDecoder) -> ReceivedBatch {
-        let mut batch = ReceivedBatch::default();
-        loop {
-            match decoder.next_packet() {
-                Ok(Some(RemotePacket::Publish(publish))) => self.add_message(&mut batch, publish),
-                Ok(Some(RemotePacket::Released(response))) => batch.acknowledgements.extend(response),
-                Ok(Some(RemotePacket::Subscribed)) => batch.has_suback = true,
-                Ok(Some(_)) => {}
-                Ok(None) => return batch,
-                Err(failure) => return ReceivedBatch { failure: Some(failure), ..batch },
-            }
+    fn resolve(&mut self, request: &SourceRequest<'_>) -> Result<Option<GeneratedSecret>, InvalidInput> {
+        let previous = request.previous_as::<Self>();
+        let keeps_password = self.password.is_none() && request.origin == SpecOrigin::Api;
+        normalize_mqtt_string("user", &mut self.user)?;
+        normalize_mqtt_string("password", &mut self.password)?;
+        normalize_mqtt_string("clientId", &mut self.client_id)?;
+        if keeps_password {
+            // Otherwise a user who may change the input could have the password sent to a server of their own.
+            let same_login = previous.filter(|previous| previous.url == self.url && previous.user == self.user);
+            self.password = same_login.and_then(|previous| previous.password.clone());
         }
+        self.endpoint()?;
+        if self.version == BrokerProtocolVersion::V3 && self.user.is_none() && self.password.is_some() {
+            return Err(InvalidInput::new("user", "is required with a password, unless the version is mqtt5.0"));
+        }
+        self.continue_session(previous, request.filter);
+        Ok(None)
     }
 
-    fn add_message(&self, batch: &mut ReceivedBatch, publish: RemotePublish) {
-        batch.acknowledgements.extend(publish.acknowledgement.into_iter().flatten());
-        // Each new subscription would repeat the retained messages.
-        if publish.is_retained {
+    fn check_allowed(&self, app: &App) -> Result<(), InvalidInput> {
+        let checked = self.endpoint().and_then(|endpoint| app.push_manager.check(&endpoint));
+        checked.map_err(|error| InvalidInput::new("broker.url", error.reason))
+    }
+
+    fn reader(&self, ReaderContext { context, queue, filter, stop }: ReaderContext) -> Option<BoxFuture<'static, ()>> {
+        Some(Box::pin(BrokerReader { context, queue, spec: self.clone(), filter, stop }.run()))
+    }
+
+    fn remote_broker(&self) -> Option<PushEndpoint> {
+        self.endpoint().ok()
+    }
+
+    fn to_response(&self, _address: &InputAddress<'_>) -> Value {
+        let mut shown = self.clone();
+        if shown.client_id.is_some() {
+            shown.generated_client_id.clear();
+        }
+        json!(shown)
+    }
+
+    fn summary(&self) -> String {
+        self.url.clone()
+    }
+
+    fn peer_name(&self) -> &'static str {
+        "broker"
+    }
+}
+
+impl RemoteBrokerSpec {
+    fn continue_session(&mut self, previous: Option<&Self>, filter: &str) {
+        self.filters = vec![filter.to_owned()];
+        let Some(previous) = previous else {
+            // MQTT 3.1.1 brokers are only required to accept client ids of up to 23 letters and digits.
+            self.generated_client_id = format!("tidegate{:014x}", u64::from_be_bytes(random()) >> 8);
             return;
-        }
-        let RemotePublish { mut topic, mut content, .. } = publish;
-        if !filters_overlap(&self.filter, &topic) {
-            let matches = |filter: &String| filters_overlap(filter, &topic) || restore_dots(filter, &topic).is_some();
-            match restore_dots(&self.filter, &topic) {
-                Some(restored) => topic = restored,
-                // The session may still hold messages for an earlier filter.
-                None if self.spec.earlier_filters().iter().any(matches) => return,
-                None => content = Err(UNMATCHED_TOPIC.to_owned()),
-            }
-        }
-        let time_ms = self.context.app.clock.now_ms();
-        let (client_id, transport) = (self.queue.name.to_string(), "mqtt".to_owned());
-        let message = RawMessage { topic, client_id, time_ms, transport, ..RawMessage::default() };
-        match content {
-            Ok((payload, properties)) => batch.messages.push(RawMessage { payload, properties, ..message }),
-            Err(reason) => batch.dropped.push(InputFault { time_ms, reason, message: Arc::new(message) }),
-        }
+        };
+        self.generated_client_id.clone_from(&previous.generated_client_id);
+        self.filters.extend(previous.filters.iter().filter(|earlier| *earlier != filter).cloned());
+        self.filters.truncate(MAX_REMEMBERED_FILTERS);
     }
 
-    /// Appends the messages, however long that takes. Returns `false` if `stop` is cancelled first.
-    async fn store(&self, connection: &mut RemoteConnection, messages: &[RawMessage]) -> Result<bool, PushFailure> {
-        if messages.is_empty() {
-            return Ok(true);
+    fn endpoint(&self) -> Result<PushEndpoint, InvalidInput> {
+        let invalid = |reason: &str| InvalidInput::new("url", reason);
+        let (scheme, rest) = split_scheme(&self.url).ok_or_else(|| invalid("must begin with mqtt:// or mqtts://"))?;
+        let host_port = rest.strip_suffix('/').unwrap_or(rest);
+        if host_port.contains(['@', '/', '?', '#']) {
+            return Err(invalid("must have only a host and a port; use the fields 'user', 'password' and 'topic'"));
         }
-        loop {
-            let mut append = pin!(self.queue.append(messages.to_vec(), Vec::new()));
-            let appended = tokio::select! {
-                appended = &mut append => appended,
-                failure = connection.keep_alive() => {
-                    // An append must run to completion.
-                    let _ = append.await;
-                    return Err(failure);
-                }
-            };
-            self.set_error(match &appended {
-                Ok(()) | Err(AppendError::Full(_)) => None,
-                Err(AppendError::Write(error)) => Some(format!("the messages cannot be stored: {error}")),
-            });
-            if appended.is_ok() {
-                return Ok(true);
-            }
-            tokio::select! {
-                () = self.stop.cancelled() => return Ok(false),
-                failure = connection.keep_alive() => return Err(failure),
-                () = sleep(RETRY_DELAY) => {}
-            }
-        }
+        parse_endpoint(scheme, host_port).map_err(invalid)
     }
 
-    fn set_error(&self, error: Option<String>) {
-        self.queue.update_statistics(|statistics| statistics.connection_error = error);
+    fn client_id(&self) -> &str {
+        self.client_id.as_deref().unwrap_or(&self.generated_client_id)
+    }
+
+    /// The filters that the input had before its current one.
+    fn earlier_filters(&self) -> &[String] {
+        self.filters.get(1..).unwrap_or_default()
     }
 }
 
-/// RabbitMQ treats dots as slashes, so it delivers `plant/1/pump` for the filter `plant.1/+`. Returns the topic with the
-/// filter's dots, so that the wildcards get the right levels, or `None` if that does not make it match.
-fn restore_dots(filter: &str, topic: &str) -> Option<String> {
-    let mut levels = topic.split('/');
-    let mut restored = Vec::new();
-    for pattern in filter.split('/').take_while(|pattern| *pattern != "#") {
-        restored.push(levels.by_ref().take(pattern.split('.').count()).collect::<Vec<_>>().join("."));
+/// Checks that MQTT can carry the text, and turns an empty one into `None`.
+fn normalize_mqtt_string(field: &str, text: &mut Option<String>) -> Result<(), InvalidInput> {
+    text.take_if(|text| text.is_empty());
+    if text.as_ref().is_some_and(|text| text.len() > MAX_STRING_BYTES || text.contains(char::is_control)) {
+        let reason = format!("must have at most {MAX_STRING_BYTES} bytes, and no control characters");
+        return Err(InvalidInput::new(field, reason));
     }
-    restored.extend(levels.map(str::to_owned));
-    let restored = restored.join("/");
-    (restored.len() == topic.len() && filters_overlap(filter, &restored)).then_some(restored)
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
 
+    fn resolve(broker: &Value, filter: &str, previous: Option<&RemoteBrokerSpec>) -> RemoteBrokerSpec {
+        let mut spec = RemoteBrokerSpec::deserialize(broker).unwrap();
+        let previous = previous.map(|previous| previous as &dyn InputSource);
+        spec.resolve(&SourceRequest { origin: SpecOrigin::Api, filter, previous }).unwrap();
+        spec
+    }
+
     #[test]
-    fn only_dots_of_the_filter_are_restored() {
-        for (filter, topic, expected) in [
-            ("plant.1/+", "plant/1/pump", Some("plant.1/pump")),
-            ("+/v1.2.3/#", "a/v1/2/3/b/c", Some("a/v1.2.3/b/c")),
-            ("plant.1/+", "plant/2/pump", None),
-            ("plant.1/+", "plant/1", None),
-            ("plant.1/+", "plant/1/pump/x", None),
+    fn password_is_kept_only_for_the_same_url_and_user() {
+        let stored = resolve(&json!({"url": "mqtt://a", "user": "u", "password": "p"}), "#", None);
+        for (changed, password) in [
+            (json!({"url": "mqtt://a", "user": "u"}), Some("p")),
+            (json!({"url": "mqtt://b", "user": "u"}), None),
+            (json!({"url": "mqtt://a", "user": "v"}), None),
+            (json!({"url": "mqtt://a", "user": "u", "password": ""}), None),
         ] {
-            assert_eq!(restore_dots(filter, topic).as_deref(), expected, "{topic}");
+            assert_eq!(resolve(&changed, "#", Some(&stored)).password.as_deref(), password, "{changed}");
         }
+    }
+
+    #[test]
+    fn only_the_latest_filters_are_remembered() {
+        let mut spec = None;
+        for filter in ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9", "5"] {
+            spec = Some(resolve(&json!({"url": "mqtt://a"}), filter, spec.as_ref()));
+        }
+        assert_eq!(spec.unwrap().earlier_filters(), ["9", "8", "7", "6", "4", "3", "2"]);
     }
 }

@@ -5,8 +5,8 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::{Buf as _, BytesMut};
 use {rumqttc as v5, rumqttc_v4 as v3};
 
+use super::RemoteBrokerSpec;
 use crate::base::raw_message::RawProperty;
-use crate::input::sources::spec::RemoteBrokerSpec;
 use crate::output::mqtt::broker_connection::{KEEP_ALIVE_SECONDS, refusal_failure};
 use crate::output::mqtt::broker_uri::BrokerProtocolVersion;
 use crate::output::mqtt::v5::is_permanent;
@@ -215,7 +215,7 @@ pub(super) fn invalid_packet() -> PushFailure {
 pub(super) fn encode_connect(spec: &RemoteBrokerSpec) -> Result<BytesMut, PushFailure> {
     let (keep_alive, client_id) = (KEEP_ALIVE_SECONDS, spec.client_id().to_owned());
     let login = (spec.user.clone(), spec.password.clone().map(Into::into));
-    if spec.version() == BrokerProtocolVersion::V3 {
+    if spec.version == BrokerProtocolVersion::V3 {
         let auth = match login {
             (Some(username), Some(password)) => v3::ConnectAuth::UsernamePassword { username, password },
             (Some(username), None) => v3::ConnectAuth::Username { username },

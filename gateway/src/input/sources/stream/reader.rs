@@ -8,10 +8,10 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::stream_source::{StreamBatch, StreamPosition, StreamReadError, StreamReadRequest};
 use crate::engine::writer::WriteError;
 use crate::input::context::InputContext;
 use crate::input::queue::{AppendError, InputQueue};
+use crate::input::sources::stream_source::{StreamBatch, StreamPosition, StreamReadError, StreamReadRequest};
 use crate::mqtt::topics::TopicTree;
 use crate::store::{Statement, StoreError};
 

@@ -1,0 +1,241 @@
+//! What a kind of input provides.
+//!
+//! A kind's struct derives `Serialize`, `Deserialize` and `JsonSchema`, and its doc comments are written for users. It
+//! is stored as it serializes, so names must never change, and a new field needs a default. Attributes decide where a
+//! field appears:
+//!
+//! | `#[schemars(…)]` | in a request | in a response | in an exported site |
+//! |---|---|---|---|
+//! | none | checked | shown | unless it has its default |
+//! | `extend("writeOnly" = true)`, for a secret | checked | hidden | as a reference to a variable |
+//! | `extend("readOnly" = true)` | ignored | shown | no |
+//! | `skip`, for the kind's own state | refused | hidden | no |
+//!
+//! The command line reads responses into the same struct. So hidden fields need a default, and `deny_unknown_fields` is
+//! given to schemars but not to serde, which tolerates the fields of a newer gateway.
+
+use std::any::Any;
+use std::sync::{Arc, LazyLock};
+
+use futures_util::future::BoxFuture;
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio_util::sync::CancellationToken;
+
+use crate::access::Principal;
+use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
+use crate::base::message::Tenant;
+use crate::base::spec;
+use crate::core::App;
+use crate::core::error::ApiError;
+use crate::input::context::InputContext;
+use crate::input::queue::InputQueue;
+use crate::input::schema_fields::writable_text;
+use crate::output::endpoint::PushEndpoint;
+
+/// The registration of a kind.
+pub(crate) struct SourceKind {
+    /// Names the kind in the store and in the overview, and its field in the API.
+    pub(crate) name: &'static str,
+    /// The `transport` of its raw messages.
+    pub(crate) transport: &'static str,
+    pub(in crate::input) schema: LazyLock<Value>,
+    /// Reads what the gateway itself has written, without checking it.
+    pub(in crate::input) deserialize: fn(&Value) -> serde_json::Result<Box<dyn InputSource>>,
+    parse_checked: fn(&str) -> Result<Box<dyn InputSource>, InvalidInput>,
+}
+
+impl SourceKind {
+    pub(super) const fn new<T>(name: &'static str, transport: &'static str) -> Self
+    where
+        T: InputSource + DeserializeOwned + JsonSchema,
+    {
+        Self {
+            name,
+            transport,
+            schema: LazyLock::new(spec::schema::<T>),
+            deserialize: |value| Ok(Box::new(T::deserialize(value)?)),
+            parse_checked: |text| Ok(Box::new(spec::parse::<T>(text)?)),
+        }
+    }
+
+    /// Parses the value of the kind's field in a request.
+    pub(super) fn parse(&self, raw: &str) -> Result<Box<dyn InputSource>, InvalidInput> {
+        if !raw.starts_with('{') {
+            return (self.parse_checked)(raw);
+        }
+        let fields = JsonFields::from_validated(raw, &JsonLimits::default())?;
+        (self.parse_checked)(&writable_text(&fields, &self.schema))
+    }
+}
+
+/// Where the messages of an input come from.
+pub(crate) trait InputSource: SourceData {
+    fn kind(&self) -> &'static SourceKind;
+
+    /// The `topic` of an input that has none. `None` makes it required.
+    fn default_topic(&self) -> Option<&'static str> {
+        None
+    }
+
+    /// Refuses a filter that this kind cannot read.
+    fn check_topic(&self, _filter: &str) -> Result<(), &'static str> {
+        Ok(())
+    }
+
+    /// Completes a parsed source: checks what the schema cannot, and inherits secrets and state from the previous one.
+    /// The paths of errors are relative to the kind's field.
+    fn resolve(&mut self, _request: &SourceRequest<'_>) -> Result<Option<GeneratedSecret>, InvalidInput> {
+        Ok(None)
+    }
+
+    /// Checks that the configuration allows this source. The paths of errors are relative to the input.
+    fn check_allowed(&self, _app: &App) -> Result<(), InvalidInput> {
+        Ok(())
+    }
+
+    /// Checks that the user may read the source, and returns the `input.source_position` at which reading starts.
+    fn start_position(&self, _context: &InputContext, _principal: &Principal) -> Result<Option<String>, ApiError> {
+        Ok(None)
+    }
+
+    /// The task that fetches the messages, or `None` if their senders append them to the queue.
+    fn reader(&self, _context: ReaderContext) -> Option<BoxFuture<'static, ()>> {
+        None
+    }
+
+    /// Whether the input subscribes to its `topic` at the gateway's own broker.
+    fn reads_own_broker(&self) -> bool {
+        false
+    }
+
+    /// The stream that it reads, which a site must provide and must not prune.
+    fn stream_name(&self) -> Option<&str> {
+        None
+    }
+
+    /// For loop detection: the other broker through which an output could reach the input.
+    fn remote_broker(&self) -> Option<PushEndpoint> {
+        None
+    }
+
+    /// For loop detection: the topic under which an output has recorded a message that arrives with `topic`.
+    fn sent_topic<'a>(&self, _input_name: &'a str, topic: &'a str) -> &'a str {
+        topic
+    }
+
+    /// The value for a response. The caller removes the hidden fields.
+    fn to_response(&self, _address: &InputAddress<'_>) -> Value {
+        self.to_value()
+    }
+
+    /// The value that a site is compared with. A secret field must change whenever the secret does.
+    fn to_site(&self) -> Value {
+        self.to_value()
+    }
+
+    /// The column SOURCE of `tidegate input list`.
+    fn summary(&self) -> String {
+        self.kind().name.to_owned()
+    }
+
+    /// What `tidegate input create` and `update` print so that the user can set up the sender.
+    fn setup_lines(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Completes "cannot read its …" in `tidegate status`.
+    fn peer_name(&self) -> &'static str {
+        "source"
+    }
+}
+
+/// `Clone` and `Serialize` for trait objects.
+pub(crate) trait SourceData: Any + Send + Sync {
+    fn clone_source(&self) -> Box<dyn InputSource>;
+
+    /// All fields in the order of their declaration, including secrets.
+    fn to_text(&self) -> String;
+
+    /// The stored form, including secrets.
+    fn to_value(&self) -> Value {
+        serde_json::from_str(&self.to_text()).expect("invariant: serde_json reads what it has written")
+    }
+}
+
+impl<T: InputSource + Clone + Serialize> SourceData for T {
+    fn clone_source(&self) -> Box<dyn InputSource> {
+        Box::new(self.clone())
+    }
+
+    fn to_text(&self) -> String {
+        serde_json::to_string(self).expect("invariant: a source has only string keys")
+    }
+}
+
+impl Clone for Box<dyn InputSource> {
+    fn clone(&self) -> Self {
+        self.clone_source()
+    }
+}
+
+impl dyn InputSource {
+    pub(super) fn downcast<T: InputSource>(&self) -> Option<&T> {
+        (self as &dyn Any).downcast_ref()
+    }
+
+    pub(in crate::input) fn differs_from(&self, other: &Self) -> bool {
+        self.kind().name != other.kind().name || self.to_value() != other.to_value()
+    }
+}
+
+/// Where the definition of an input was written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SpecOrigin {
+    /// A client cannot read secrets, so it omits those that it wants to keep.
+    Api,
+    /// A site describes the whole input, so it omits a secret that it wants to remove.
+    Site,
+}
+
+/// The circumstances in which a source is defined.
+pub(crate) struct SourceRequest<'a> {
+    pub(crate) origin: SpecOrigin,
+    /// The input's `topic`.
+    pub(crate) filter: &'a str,
+    /// The source that is replaced, which may be of another kind.
+    pub(crate) previous: Option<&'a (dyn InputSource + 'static)>,
+}
+
+impl SourceRequest<'_> {
+    /// The source that is replaced, if it is a `T`.
+    pub(super) fn previous_as<T: InputSource>(&self) -> Option<&T> {
+        self.previous?.downcast()
+    }
+}
+
+/// A secret that the gateway has chosen. Only the response to that request shows it.
+pub(crate) struct GeneratedSecret {
+    /// Its name within the kind's field.
+    pub(crate) field: &'static str,
+    pub(crate) value: String,
+}
+
+/// Where a client finds an input.
+pub(crate) struct InputAddress<'a> {
+    pub(crate) base_url: &'a str,
+    pub(crate) tenant: &'a Tenant,
+    pub(crate) name: &'a str,
+}
+
+/// What the task of a source works with.
+pub(crate) struct ReaderContext {
+    pub(crate) context: Arc<InputContext>,
+    pub(crate) queue: Arc<InputQueue>,
+    /// The input's `topic`.
+    pub(crate) filter: Arc<str>,
+    /// The task must end soon after this is cancelled, because a change of the input waits for it.
+    pub(crate) stop: CancellationToken,
+}
