@@ -2,6 +2,8 @@
 //!
 //! The commands block their thread, so the mock endpoints need a multi-threaded runtime.
 
+mod own_queue;
+
 use std::fs;
 use std::process::Output;
 

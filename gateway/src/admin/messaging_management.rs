@@ -9,10 +9,10 @@ use axum::response::{IntoResponse, Response};
 use hyper::{StatusCode, Uri};
 use serde_json::{Value, json};
 
+use super::output_queues::changes;
 use super::pagination::paginate;
-use super::topics::{
-    authorize_read, defaults_key, list_topics, resolve_tenant, round_to_hundredths, subscriptions_for, topic_key,
-};
+use super::queue_policy::defaults_key;
+use super::topics::{authorize_read, list_topics, resolve_tenant, round_to_hundredths, subscriptions_for, topic_key};
 use crate::access::{AuthError, Role};
 use crate::admin::{AdminState, AdminStateExtractor};
 use crate::base::message::Tenant;
@@ -141,7 +141,8 @@ pub(crate) async fn unsubscribe(
             "This consumer is managed by the gateway. Delete its NGSI-LD subscription or disable ngsi.mirror.";
         return Err(ApiError::unprocessable(message));
     }
-    if app.writer.unsubscribe(key, &name).await? {
+    let _site_guard = app.site_locks.lock(tenant).await;
+    if changes::delete(&app, &key, &name).await? {
         Ok(StatusCode::NO_CONTENT.into_response())
     } else {
         Err(ApiError::not_found(

@@ -17,10 +17,12 @@ mod messaging_management;
 mod metrics;
 mod mqtt_broker;
 mod openapi;
+pub(crate) mod output_queues;
 pub(crate) mod overview;
 pub(crate) mod pagination;
 pub mod plugins;
 mod push_consumers;
+mod queue_policy;
 pub(crate) mod restore_check;
 pub mod retention;
 pub mod routes;
@@ -60,7 +62,8 @@ pub struct AdminState {
     pub(crate) inputs: Inputs,
     /// Per-tenant locks for changes to users and settings. The default tenant's lock also guards the set of tenants.
     pub account_locks: KeyedLocks<Tenant>,
-    /// Per-tenant locks for applying and exporting a site file. Take one before any other lock.
+    /// Per-tenant locks for applying and exporting a site file, and for changing outputs. Take one before any other
+    /// lock.
     pub site_locks: KeyedLocks<Tenant>,
     /// Limits concurrent plugin trials.
     pub trial_permits: KeyedSemaphore<Tenant>,

@@ -4,25 +4,31 @@ use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
+use hyper::header::{CONTENT_TYPE, HeaderName, LOCATION};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
+use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::output_queues::changes::{self, OutputDefinition, OwnQueue};
+use super::output_queues::limits::queue_settings;
+use super::output_queues::spec::{ALWAYS_PERSISTENT, NOT_WITH_SUBSCRIPTION, OutputQueueSpec};
 use super::pagination::paginate;
-use crate::access::{AuthError, Role};
+use super::queue_policy::protect_backlog;
+use crate::access::Role;
 use crate::admin::{AdminState, AdminStateExtractor};
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
 use crate::base::message::Tenant;
 use crate::base::{json, timestamps};
 use crate::core::error::ApiError;
 use crate::core::fields::parse_id;
-use crate::core::paging::PageRequest;
-use crate::core::paging::render_json_page;
+use crate::core::paging::{PageEnvelope, PageRequest};
 use crate::core::response::read_response;
+use crate::core::subscriptions::errors::parse_discard_state;
 use crate::core::subscriptions::subscription::check_name;
 use crate::engine::backlog::TopicKey;
 use crate::http::caller::Caller;
-use crate::http::json_response::{created, ok};
+use crate::http::json_response::ok;
 use crate::http::problem::Problem;
 use crate::http::request::{PathParams, json_limits, query, read_body};
 use crate::output::PushConsumer;
@@ -33,9 +39,10 @@ const ROLE: Role = Role::Notification2Admin;
 /// An uplink reads the inventory and creates operations, so the user who sets it up must be allowed to do both.
 const UPLINK_ROLES: [Role; 2] = [Role::InventoryRead, Role::DeviceControlAdmin];
 const PATH: &str = "/tidegate/v1/consumers";
+const JSON: [(HeaderName, &str); 1] = [(CONTENT_TYPE, "application/json")];
 
 /// The fields of a response that a PUT ignores, so that a client can send back what it has read.
-const READ_ONLY_FIELDS: [&str; 9] = [
+const READ_ONLY_FIELDS: [&str; 11] = [
     "id",
     "self",
     "creationTime",
@@ -45,12 +52,14 @@ const READ_ONLY_FIELDS: [&str; 9] = [
     "skipped",
     "deadLetters",
     "operationsError",
+    "ownsQueue",
+    "heldMessages",
 ];
 const REQUEST_FIELDS: [&str; 5] = ["subscription", "subscriber", "nonPersistent", "push", "paused"];
 
 /// POST `{"subscription", "subscriber", "nonPersistent", "push", "paused"}`: creates a push consumer. See
 /// [`PushTarget::parse`] for `push`. The consumer receives all later messages, and any that are already pending for a
-/// consumer of that name.
+/// consumer of that name. Without `subscription`, the fields of [`OutputQueueSpec`] give it its own queue.
 pub(crate) async fn create(
     State(app): AdminStateExtractor,
     caller: Caller,
@@ -60,17 +69,37 @@ pub(crate) async fn create(
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let body = app.json_trees.admit(body).await?;
-    let PushConsumerRequest { topic, consumer, target, paused } =
+    let PushConsumerRequest { topic, consumer, target, paused, queue } =
         PushConsumerRequest::parse(&body, tenant, &json_limits(&app.config))?;
     check_access(&app, &caller, &target)?;
-    let _subscription_guard = app.subscription_lock.lock().await;
-    // The tenant may have been removed since the caller authenticated.
-    if !app.auth.has_tenant(tenant) {
-        return Err(AuthError::BadCredentials.into());
+    let _site_guard = app.site_locks.lock(tenant.clone()).await;
+    let own_queue = queue.map(|spec| define_queue(&app, &caller, &topic, spec, &target)).transpose()?;
+    let push_consumer = changes::create(&app, topic, &consumer, OutputDefinition { target, paused, own_queue }).await?;
+    let location = [(LOCATION, url_of(&caller, &push_consumer))];
+    Ok((StatusCode::CREATED, location, JSON, render(&app, &caller, &push_consumer)).into_response())
+}
+
+fn define_queue(
+    app: &AdminState,
+    caller: &Caller,
+    topic: &TopicKey,
+    spec: OutputQueueSpec,
+    target: &PushTarget,
+) -> Result<OwnQueue, ApiError> {
+    let mut settings = queue_settings(app, caller, topic, &spec)?;
+    if let Some(field) = protect_backlog(app, topic, &mut settings).first() {
+        let message = format!("{field}: this value would drop waiting messages; lower it after they have been sent");
+        return Err(ApiError::new(StatusCode::CONFLICT, "output/Conflict", message));
     }
-    let id = app.ids.allocate(1, &app.writer).await?;
-    let push_consumer = app.push_manager.create(id, topic, consumer, target, paused).await?;
-    Ok(created(&render(&caller, &push_consumer)))
+    Ok(OwnQueue { spec: spec.with_default_apis(target), settings })
+}
+
+fn first_queue_field(fields: &JsonFields<'_>) -> Option<&'static str> {
+    OutputQueueSpec::field_names().into_iter().find(|name| fields.get(name).is_some())
+}
+
+fn reject_queue_fields(fields: &JsonFields<'_>) -> Result<(), InvalidInput> {
+    first_queue_field(fields).map_or(Ok(()), |name| Err(InvalidInput::new(name, NOT_WITH_SUBSCRIPTION)))
 }
 
 /// Checks that the caller may send messages to `target`.
@@ -88,29 +117,29 @@ pub(super) fn check_access(app: &AdminState, caller: &Caller, target: &PushTarge
     Ok(())
 }
 
-/// PUT `{"push", "paused"}`: replaces the given fields. The consumer keeps its position.
+/// PUT `{"push", "paused"}` and the fields of an own queue: replaces the given fields. The consumer keeps its position.
 pub(crate) async fn update(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(id): PathParams<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    caller.require(ROLE)?;
-    let (Parts { headers, .. }, body) = request.into_parts();
+    let tenant = &caller.require(ROLE)?.tenant;
+    let (Parts { headers, uri, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let body = app.json_trees.admit(body).await?;
+    let _site_guard = app.site_locks.lock(tenant.clone()).await;
     let push_consumer = find(&app, &caller, &id)?;
     let limits = json_limits(&app.config);
     let fields = JsonFields::parse(&body, &limits)?.without(&READ_ONLY_FIELDS);
-    fields.reject_unknown(&REQUEST_FIELDS)?;
-    let current = render(&caller, &push_consumer);
+    fields.without(&OutputQueueSpec::field_names()).reject_unknown(&REQUEST_FIELDS)?;
+    let current = render_consumer(&caller, &push_consumer);
     for name in ["subscription", "subscriber", "nonPersistent"] {
         if fields.get(name).is_some_and(|raw| serde_json::from_str::<Value>(raw).ok().as_ref() != Some(&current[name]))
         {
             return Err(InvalidInput::new(name, "cannot be changed; create another push consumer").into());
         }
     }
-    let _subscription_guard = app.subscription_lock.lock().await;
     let settings = push_consumer.settings();
     let target = match fields.get("push") {
         Some(raw) => {
@@ -121,8 +150,17 @@ pub(crate) async fn update(
         None => settings.target.clone(),
     };
     let paused = fields.get("paused").map_or(Ok(settings.paused), |raw| json::boolean(raw, "paused"))?;
-    app.push_manager.update(&push_consumer, target, paused).await?;
-    Ok(ok(&render(&caller, &push_consumer)))
+    let own_queue = if let Some(active) = OutputQueueSpec::of(&app, &push_consumer) {
+        // Delivered messages must not count as waiting.
+        app.writer.flush_acknowledgements().await;
+        Some(define_queue(&app, &caller, &push_consumer.topic, active.with_changes(&fields)?, &target)?)
+    } else {
+        reject_queue_fields(&fields)?;
+        None
+    };
+    let definition = OutputDefinition { target, paused, own_queue };
+    changes::update(&app, &push_consumer, definition, parse_discard_state(&uri)?).await?;
+    Ok((JSON, render(&app, &caller, &push_consumer)).into_response())
 }
 
 /// POST: sends a test message, and reports the endpoint's answer.
@@ -155,9 +193,14 @@ pub(crate) async fn list(
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
     let push_consumers = app.push_manager.list(tenant);
-    let rendered = paginate(&push_consumers, page).map(|push_consumer| render(&caller, push_consumer)).collect();
     let url = format!("{}{PATH}", caller.base_url);
-    let body = render_json_page(&url, &query, "consumers", page, rendered, push_consumers.len() as u64);
+    let total = push_consumers.len() as u64;
+    let has_more = page.offset() + u64::from(page.size) < total;
+    let envelope = PageEnvelope { url: &url, query: &query, name: "consumers", page, has_more, total: Some(total) };
+    let append =
+        |push_consumer: &Arc<PushConsumer>, out: &mut Vec<u8>| out.extend(render(&app, &caller, push_consumer));
+    let mut body = Vec::new();
+    envelope.render(paginate(&push_consumers, page), append, &mut body);
     Ok(read_response(&headers, "consumercollection", body))
 }
 
@@ -169,7 +212,7 @@ pub(crate) async fn get(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let push_consumer = find(&app, &caller, &id)?;
-    Ok(read_response(&headers, "consumer", render(&caller, &push_consumer).to_string().into_bytes()))
+    Ok(read_response(&headers, "consumer", render(&app, &caller, &push_consumer)))
 }
 
 /// DELETE: unsubscribes the consumer, deletes its backlog and abandons any request in flight.
@@ -178,8 +221,9 @@ pub(crate) async fn delete(
     caller: Caller,
     PathParams(id): PathParams<String>,
 ) -> Result<Response, ApiError> {
+    let _site_guard = app.site_locks.lock(caller.require(ROLE)?.tenant.clone()).await;
     let push_consumer = find(&app, &caller, &id)?;
-    app.writer.unsubscribe(push_consumer.topic.clone(), &push_consumer.consumer).await?;
+    changes::delete(&app, &push_consumer.topic, &push_consumer.consumer).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -195,12 +239,14 @@ struct PushConsumerRequest {
     consumer: Box<str>,
     target: PushTarget,
     paused: bool,
+    queue: Option<OutputQueueSpec>,
 }
 
 impl PushConsumerRequest {
     fn parse(body: &[u8], tenant: &Tenant, limits: &JsonLimits) -> Result<Self, InvalidInput> {
         let fields = JsonFields::parse(body, limits)?;
-        if let Some(unknown) = fields.iter().find(|field| !REQUEST_FIELDS.contains(&&*field.name)) {
+        let other_fields = fields.without(&OutputQueueSpec::field_names());
+        if let Some(unknown) = other_fields.iter().find(|field| !REQUEST_FIELDS.contains(&&*field.name)) {
             return Err(InvalidInput::new(&unknown.name, "is not a known field of a push consumer"));
         }
         let mandatory = |field: &str| {
@@ -213,21 +259,66 @@ impl PushConsumerRequest {
         };
         let non_persistent =
             fields.get("nonPersistent").map_or(Ok(false), |raw| json::boolean(raw, "nonPersistent"))?;
+        let (topic, queue) = if fields.get("subscription").is_some() {
+            reject_queue_fields(&fields)?;
+            (TopicKey { tenant: tenant.clone(), name: name("subscription")?, non_persistent }, None)
+        } else {
+            check_own_queue_is_meant(&fields, limits)?;
+            if non_persistent {
+                return Err(InvalidInput::new("nonPersistent", ALWAYS_PERSISTENT));
+            }
+            let spec = OutputQueueSpec::default().with_changes(&fields)?;
+            (TopicKey::for_output(tenant, &name("subscriber")?), Some(spec))
+        };
         Ok(Self {
-            topic: Arc::new(TopicKey { tenant: tenant.clone(), name: name("subscription")?, non_persistent }),
+            topic: Arc::new(topic),
             consumer: name("subscriber")?,
             target: PushTarget::parse(mandatory("push")?, limits).map_err(|error| error.within("push"))?,
             paused: fields.get("paused").map_or(Ok(false), |raw| json::boolean(raw, "paused"))?,
+            queue,
         })
     }
 }
 
-fn render(caller: &Caller, push_consumer: &PushConsumer) -> Value {
+/// A request that says nothing about what to send has probably lost its `subscription`.
+fn check_own_queue_is_meant(fields: &JsonFields<'_>, limits: &JsonLimits) -> Result<(), InvalidInput> {
+    let push = fields.get("push").and_then(|raw| JsonFields::from_validated(raw, limits).ok());
+    if first_queue_field(fields).is_some() || push.is_some_and(|push| push.get("format").is_some()) {
+        return Ok(());
+    }
+    let message = "Following mandatory fields should be included: subscription, or what the output sends, such as \
+                   \"apis\": [\"measurements\"]";
+    Err(InvalidInput::new("", message))
+}
+
+fn url_of(caller: &Caller, push_consumer: &PushConsumer) -> String {
+    format!("{}{PATH}/{}", caller.base_url, push_consumer.id)
+}
+
+/// Returns JSON text, because a tree would change the digits of numbers in a plugin's settings.
+fn render(app: &AdminState, caller: &Caller, push_consumer: &PushConsumer) -> Vec<u8> {
+    #[derive(Serialize)]
+    struct OutputJson {
+        #[serde(flatten)]
+        fields: Value,
+        #[serde(flatten)]
+        queue: Option<OutputQueueSpec>,
+    }
+    let mut fields = render_consumer(caller, push_consumer);
+    let queue = OutputQueueSpec::of(app, push_consumer);
+    if queue.is_some() {
+        fields["ownsQueue"] = true.into();
+        fields["heldMessages"] = app.topics.held_statistics(&push_consumer.topic, push_consumer.id).messages.into();
+    }
+    serde_json::to_vec(&OutputJson { fields, queue }).expect("invariant: an output serializes")
+}
+
+fn render_consumer(caller: &Caller, push_consumer: &PushConsumer) -> Value {
     let (failures, settings) = (push_consumer.status.failures(), push_consumer.settings());
     let dead_letters = push_consumer.dead_letters.totals();
     let mut body = json!({
         "id": push_consumer.id.to_string(),
-        "self": format!("{}{PATH}/{}", caller.base_url, push_consumer.id),
+        "self": url_of(caller, push_consumer),
         "subscription": push_consumer.topic.name,
         "subscriber": push_consumer.consumer,
         "nonPersistent": push_consumer.topic.non_persistent,

@@ -12,6 +12,7 @@ use hyper::{HeaderMap, StatusCode, Uri};
 use serde_json::{Value, json};
 
 use super::pagination::paginate;
+use super::queue_policy::{defaults_key, site_defaults};
 use super::tenants::tenant_table;
 use crate::access::{AuthError, Role};
 use crate::admin::{AdminState, AdminStateExtractor};
@@ -86,7 +87,8 @@ pub(crate) async fn update(
     let tenant = authorize_write(&app, &caller, parameter(&query, "tenant")).await?;
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let key = topic_key(&tenant, &names.0, &names.1)?;
-    if !key.is_subscription_owned() || app.topics.get(&key).is_none() {
+    let has_reserved_name = key.is_subscription_owned() || key.owning_output().is_some();
+    if !has_reserved_name || app.topics.get(&key).is_none() {
         check_name("name", &key.name)?;
     }
     let fields = JsonFields::parse(&body, &json_limits(&app.config))?;
@@ -95,8 +97,31 @@ pub(crate) async fn update(
     {
         return Err(InvalidInput::new(&field.name, "is only for persistent topics").into());
     }
-    store_settings(&app, &key, |current| apply_settings(current, &fields)).await?;
+    store_settings(&app, &key, |current| complete_for_output(&app, &key, apply_settings(current, &fields)?)).await?;
     Ok(ok(&render_with_consumers(&app, &caller, &key)))
+}
+
+/// An output's own queue falls back to the defaults for outputs. It has only the settings that the output has as
+/// fields, because an export would lose the others.
+fn complete_for_output(
+    app: &AdminState,
+    key: &TopicKey,
+    settings: TopicSettings,
+) -> Result<TopicSettings, InvalidInput> {
+    if key.owning_output().is_none() || !app.topics.contains(key) {
+        return Ok(settings);
+    }
+    let active = app.topics.policy(key);
+    let requested = settings.apply_to(active);
+    if requested.on_full != active.on_full || requested.gap_messages != active.gap_messages {
+        return Err(InvalidInput::new("", "Only quotaBytes and ttlSeconds can be set for an output's own queue."));
+    }
+    let defaults = site_defaults(app, &key.tenant, true);
+    Ok(TopicSettings {
+        quota_bytes: settings.quota_bytes.or(defaults.quota_bytes),
+        ttl_seconds: settings.ttl_seconds,
+        ..defaults
+    })
 }
 
 /// Replaces a topic's settings with what `update` returns for the current ones.
@@ -128,7 +153,8 @@ pub(crate) async fn delete(
     let tenant = authorize_write(&app, &caller, parameter(&query, "tenant")).await?;
     let key = topic_key(&tenant, &names.0, &names.1)?;
     let _guard = app.account_locks.lock(tenant).await;
-    app.writer.set_topic_settings(key, TopicSettings::default()).await?;
+    let settings = complete_for_output(&app, &key, TopicSettings::default())?;
+    app.writer.set_topic_settings(key, settings).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -291,11 +317,6 @@ fn render_defaults(app: &AdminState, caller: &Caller, tenant: &Tenant) -> Value 
     json!({"self": url, "settings": render_settings(settings), "policy": render_policy(policy)})
 }
 
-/// A topic key that can have no settings of its own, so its policy is the tenant's default.
-pub(crate) fn defaults_key(tenant: &Tenant) -> TopicKey {
-    TopicKey { tenant: tenant.clone(), name: "".into(), non_persistent: false }
-}
-
 /// The subscriptions that feed a topic.
 pub(crate) fn subscriptions_for(app: &AdminState, key: &TopicKey) -> Vec<Arc<SubscriptionRoute>> {
     let mut routes = app.routes.list(&key.tenant);
@@ -330,6 +351,9 @@ fn render(app: &AdminState, caller: &Caller, key: &Arc<TopicKey>, subscriptions:
         "settings": render_settings(app.topics.topic_settings(key)),
         "policy": render_policy(app.topics.policy(key)),
     });
+    if let Some(output) = key.owning_output() {
+        topic["output"] = output.into();
+    }
     let stats = app.topics.topic_statistics(key);
     topic["figures"] = stats.map_or_else(
         || json!({"messages": 0, "bytes": 0, "heldMessages": 0, "consumers": 0, "clients": 0}),

@@ -57,7 +57,7 @@ pub(super) fn authorize(user: &Principal) -> Result<(), AuthError> {
 /// messages of all tenants.
 pub(super) fn readable_topic(user: &Principal, persistence: &str, name: &str) -> Result<Arc<TopicKey>, ApiError> {
     let key = topic_key(&user.tenant, persistence, name)?;
-    check_name("topic", name)?;
+    check_name("topic", key.owning_output().unwrap_or(name))?;
     Ok(key)
 }
 

@@ -101,7 +101,7 @@ pub(super) fn render_topics(
     let items = topics.iter().take(MAX_LISTED_TOPICS).map(|(key, topic)| render_topic(app, user, key, topic, rates));
     json!({
         "total": topics.len(),
-        "subscriptions": routes.len(),
+        "subscriptions": routes.iter().filter(|route| route.topic.owning_output().is_none()).count(),
         "consumers": topics.iter().map(|(_, topic)| topic.consumers.len()).sum::<usize>(),
         "outputs": endpoints.outputs.len(),
         "items": items.collect::<Value>(),
@@ -162,6 +162,9 @@ fn render_topic(app: &AdminState, user: &Principal, key: &TopicKey, topic: &Topi
         "subscriptions": topic.subscription_count,
         "consumers": {"total": topic.consumers.len(), "items": consumers},
     });
+    if let Some(output) = key.owning_output() {
+        item["output"] = output.into();
+    }
     if status::reads_statistics(user) {
         item["rate"] = round_to_hundredths(topic.rate(rates)).into();
         item["messages"] = topic.statistics.map_or(0, |topic| topic.messages).into();

@@ -155,9 +155,13 @@ pub(crate) async fn explain(
 fn match_index(app: &AdminState, route: &SubscriptionRoute, message: &Message) -> Result<SubscriptionMatch, ApiError> {
     let tenant = &route.topic.tenant;
     let subscription = app.subscription_index.get(tenant, route.id).ok_or_else(not_found)?;
+    if let Some(device) = subscription.device.as_ref().filter(|device| !device.selects(&app.inventory, message)) {
+        let reason = format!("the output sends only the data of the device '{}'", device.address);
+        return Ok(SubscriptionMatch { types: Vec::new(), reason: Some(reason) });
+    }
     let ancestors = source_ancestors(&app.inventory, message, app.config.limits.ancestors)?;
     let Ok(matching) =
-        app.subscription_index.matching(message, |_, _| false, || Ok::<_, Infallible>(ancestors.clone()));
+        app.subscription_index.matching(message, |_, _| false, |_| true, || Ok::<_, Infallible>(ancestors.clone()));
     let types = matching.into_iter().filter(|(id, _)| *id == route.id).map(|(_, kind)| kind).collect();
     Ok(SubscriptionMatch { types, reason: subscription.mismatch_reason(message, &ancestors) })
 }

@@ -328,11 +328,18 @@ pub(crate) async fn delete_versions(
 ) -> Result<(), ApiError> {
     for row in versions {
         let id = row.id(tenant);
-        let (routes, inputs) = (app.routes.routes_using_plugin(tenant, &id), app.inputs.using_plugin(tenant, &id));
+        let mut routes = app.routes.routes_using_plugin(tenant, &id);
+        let inputs = app.inputs.using_plugin(tenant, &id);
+        let outputs: Vec<_> =
+            routes.iter().filter_map(|route| route.topic.owning_output().map(str::to_owned)).collect();
+        routes.retain(|route| route.topic.owning_output().is_none());
         let subscriptions = routes.iter().map(|route| format!("{} ({})", route.id, route.topic.name));
         let inputs = inputs.iter().map(|input| input.queue.name.to_string());
-        let users: Vec<_> =
-            list_users("subscriptions", subscriptions).into_iter().chain(list_users("inputs", inputs)).collect();
+        let users: Vec<_> = list_users("subscriptions", subscriptions)
+            .into_iter()
+            .chain(list_users("inputs", inputs))
+            .chain(list_users("outputs", outputs.into_iter()))
+            .collect();
         if !users.is_empty() {
             let text =
                 format!("Version {} of plugin '{}' is used by {}.", row.version, row.name, users.join("; and by "));

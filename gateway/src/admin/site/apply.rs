@@ -101,7 +101,7 @@ async fn plan(
     let topic_items = take(ItemKind::Topic);
     inputs::plan(planner, take(ItemKind::Input), &catalog, &site_streams).await?;
     subscriptions::plan(planner, take(ItemKind::Subscription), &catalog).await?;
-    outputs::plan(planner, take(ItemKind::Output), &site_streams, &topic_items)?;
+    outputs::plan(planner, take(ItemKind::Output), &catalog, &site_streams, &topic_items).await?;
     mqtt_permissions::plan(planner, take(ItemKind::MqttPermissions)).await?;
 
     inputs::prune(planner);

@@ -18,7 +18,7 @@ pub(super) async fn export(app: &AdminState, caller: &Caller) -> Result<Value, A
         (ItemKind::Plugin, plugin_items),
         (ItemKind::Stream, streams::export(app).await?),
         (ItemKind::Topic, topics::export(app, tenant)),
-        (ItemKind::Output, outputs::export(app, tenant)),
+        (ItemKind::Output, outputs::export(app, tenant, &labels)),
         (ItemKind::Subscription, subscriptions::export(app, tenant, &labels).await?),
         (ItemKind::Input, inputs::export(app, tenant, &labels)),
         (ItemKind::MqttPermissions, mqtt_permissions::export(app, tenant)),

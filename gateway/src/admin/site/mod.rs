@@ -17,6 +17,7 @@ mod field_errors;
 pub(super) mod handlers;
 mod inputs;
 mod mqtt_permissions;
+mod output_queues;
 mod outputs;
 mod plan;
 mod plugin_refs;

@@ -1,4 +1,4 @@
-//! `[outputs.SUBSCRIBER]`. An output is identified by its name and its topic.
+//! `[outputs.NAME]`. An output is identified by its name and its topic.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,11 +7,14 @@ use serde_json::{Value, json};
 
 use super::document::{ItemKind, SiteItem};
 use super::field_errors::{Fields, SitePath, into_fields, to_text};
+use super::output_queues::{self, PlannedQueue};
 use super::plan::{Planner, SiteChange};
+use super::plugin_refs::{PluginCatalog, PluginLabels};
 use super::secrets::SecretPath;
 use super::streams::SiteStreams;
-use crate::access::AuthError;
 use crate::admin::AdminState;
+use crate::admin::output_queues::changes::{self, OutputDefinition};
+use crate::admin::output_queues::spec::{ALWAYS_PERSISTENT, NOT_WITH_SUBSCRIPTION};
 use crate::admin::push_consumers::check_access;
 use crate::base::message::Tenant;
 use crate::core::error::ApiError;
@@ -24,9 +27,10 @@ use crate::output::target_options::PushTarget;
 const KIND: ItemKind = ItemKind::Output;
 
 /// `topic_items` are the site's `[topics]`, which an output can read without a subscription.
-pub(super) fn plan(
+pub(super) async fn plan(
     planner: &mut Planner<'_>,
     items: Vec<SiteItem>,
+    catalog: &PluginCatalog,
     streams: &SiteStreams,
     topic_items: &[SiteItem],
 ) -> Result<(), ApiError> {
@@ -44,7 +48,8 @@ pub(super) fn plan(
     for SiteItem { name, path, mut fields } in items {
         planner.errors.check_name(&path, check_name("", &name));
         let paused = planner.errors.take_flag(&path, &mut fields, "paused");
-        let topic = take_topic(planner, &path, &mut fields);
+        let topic = take_topic(planner, &path, &name, &mut fields);
+        let queue_fields = output_queues::take_fields(&mut fields);
         let current = topic.clone().and_then(|topic| existing.get(&(name.as_str().into(), topic))).cloned();
         // An update keeps the braces in the URI of an earlier release's consumer literal.
         let target = planner.errors.parse(&path, fields, |fields| match &current {
@@ -52,11 +57,18 @@ pub(super) fn plan(
             None => PushTarget::parse(&to_text(fields), &json_limits(&app.config)),
         });
         let Some(topic) = topic else { continue };
+        let owns_queue = topic.owning_output().is_some();
         if !seen.insert((name.clone(), topic.clone())) {
-            planner.errors.add(&path, "has the same name and subscription as an earlier output");
+            let identity = if owns_queue { "name" } else { "name and subscription" };
+            planner.errors.add(&path, format!("has the same {identity} as an earlier output"));
         }
         let is_known = planner.subscription_topics.contains(&topic) || described_topics.contains(&topic);
-        if !(is_known || current.is_some() || app.routes.has_route_to(&topic)) {
+        let mut queue = None;
+        if owns_queue {
+            queue =
+                PlannedQueue::parse(planner, catalog, &path, queue_fields, &topic, target.as_ref(), current.as_deref())
+                    .await?;
+        } else if !(is_known || current.is_some() || app.routes.has_route_to(&topic)) {
             let kind = if topic.non_persistent { "non-persistent" } else { "persistent" };
             let message = format!("there is no {kind} subscription '{0}'; add [subscriptions.{0}]", topic.name);
             planner.errors.add(&path.join("subscription"), message);
@@ -66,43 +78,52 @@ pub(super) fn plan(
         let Some(target) = target else { continue };
         planner.used.extend(target.stream_name().map(|stream| (ItemKind::Stream, stream.to_owned())));
 
-        let current_fields =
-            current.as_ref().map(|push| push.settings()).map(|settings| canonical(&settings.target, settings.paused));
+        let current_fields = current.as_ref().map(|push| {
+            let settings = push.settings();
+            let mut fields = canonical(&settings.target, settings.paused);
+            fields.extend(output_queues::active_fields(app, push, |named| catalog.canonical(named)));
+            fields
+        });
+        let mut desired = canonical(&target, paused);
+        desired.extend(queue.iter().flat_map(|queue| queue.canonical(app, tenant)));
         let label = if repeated.contains(&name) { label_with_topic(&name, &topic) } else { name.clone() };
-        let Some(mut change) = planner.compare(KIND, &label, current_fields.as_ref(), &canonical(&target, paused))
-        else {
-            continue;
-        };
+        let Some(mut change) = planner.compare(KIND, &label, current_fields.as_ref(), &desired) else { continue };
         check_target(planner, &path, &target, streams)?;
-        if let Some(push) = current {
-            planner.changing_ids.insert(push.id);
-            planner.add_step(change, async move {
-                app.push_manager.update(&push, target, paused).await?;
-                Ok(())
-            });
-            continue;
+        if let Some(queue) = &mut queue {
+            queue.check(planner, &path, &topic, current.as_deref(), &mut change).await?;
         }
-        planner.count_new(&path, &mut count, app.config.limits.push_consumers, "limits.push_consumers");
-        check_takeover(planner, &path, &topic, &name, &mut change);
+        if let Some(push) = &current {
+            planner.changing_ids.insert(push.id);
+        } else {
+            planner.count_new(&path, &mut count, app.config.limits.push_consumers, "limits.push_consumers");
+            check_takeover(planner, &path, &topic, &name, &mut change);
+        }
+        let orphaned_state = planner.orphaned_state();
         planner.add_step(change, async move {
-            let _subscription_guard = app.subscription_lock.lock().await;
-            // The tenant may have been removed since the caller authenticated.
-            if !app.auth.has_tenant(tenant) {
-                return Err(AuthError::BadCredentials.into());
+            let mut definition = OutputDefinition { target, paused, own_queue: None };
+            if let Some(queue) = queue {
+                definition.own_queue = Some(queue.resolve(app, tenant).await?);
             }
-            let id = app.ids.allocate(1, &app.writer).await?;
-            app.push_manager.create(id, topic, name.into(), target, paused).await?;
-            Ok(())
+            match current {
+                Some(push) => changes::update(app, &push, definition, orphaned_state).await,
+                None => changes::create(app, topic, &name, definition).await.map(drop),
+            }
         });
     }
     Ok(())
 }
 
-/// Removes the fields `subscription` and `nonPersistent`.
-fn take_topic(planner: &mut Planner<'_>, path: &SitePath, fields: &mut Fields) -> Option<Arc<TopicKey>> {
+/// Removes the fields `subscription` and `nonPersistent`. Without them, the topic is the output's own queue.
+fn take_topic(planner: &mut Planner<'_>, path: &SitePath, output: &str, fields: &mut Fields) -> Option<Arc<TopicKey>> {
     let non_persistent = planner.errors.take_flag(path, fields, "nonPersistent");
     if !fields.contains_key("subscription") {
-        planner.errors.add(&path.join("subscription"), "is missing; it names the subscription whose messages are sent");
+        if non_persistent {
+            planner.errors.add(&path.join("nonPersistent"), ALWAYS_PERSISTENT);
+        }
+        return Some(Arc::new(TopicKey::for_output(planner.tenant, output)));
+    }
+    for name in output_queues::take_fields(fields).keys() {
+        planner.errors.add(&path.join(name), NOT_WITH_SUBSCRIPTION);
     }
     let name = planner.errors.take_string(path, fields, "subscription")?;
     check_name("subscription", &name).map_err(|error| planner.errors.add_invalid(path, error)).ok()?;
@@ -150,16 +171,17 @@ pub(super) fn prune(planner: &mut Planner<'_>) {
         };
         let waiting = consumer_statistics(app, &push.topic, &push.consumer).map_or(0, |stats| stats.backlog_messages);
         change.note_deletion(waiting, "waiting message");
+        change.note_deletion(app.topics.held_statistics(&push.topic, push.id).messages, "held message");
         change.note_deletion(push.dead_letters.totals().count, "dead letter");
         planner.changing_ids.insert(push.id);
         planner.add_step(change, async move {
-            app.writer.unsubscribe(push.topic.clone(), &push.consumer).await?;
+            changes::delete(app, &push.topic, &push.consumer).await?;
             Ok(())
         });
     }
 }
 
-pub(super) fn export(app: &AdminState, tenant: &Tenant) -> Vec<(String, Fields)> {
+pub(super) fn export(app: &AdminState, tenant: &Tenant, labels: &PluginLabels) -> Vec<(String, Fields)> {
     let outputs = sorted(app, tenant);
     let mut items = Vec::new();
     for push in &outputs {
@@ -174,7 +196,12 @@ pub(super) fn export(app: &AdminState, tenant: &Tenant) -> Vec<(String, Fields)>
         }
         let mut rendered = Value::from(fields);
         SecretPath::new(&["output", &**name], &qualifier).replace_redacted(&mut rendered, &complete.into());
-        rendered["subscription"] = json!(topic.name);
+        if topic.owning_output().is_none() {
+            rendered["subscription"] = json!(topic.name);
+        }
+        for (name, value) in output_queues::export(app, push, labels) {
+            rendered[name] = value;
+        }
         for (flag, _) in [("nonPersistent", topic.non_persistent), ("paused", settings.paused)]
             .into_iter()
             .filter(|(_, is_set)| *is_set)
@@ -218,6 +245,9 @@ fn canonical(target: &PushTarget, paused: bool) -> Fields {
 
 /// For example, `uplink (cloud)`.
 fn label_with_topic(name: &str, topic: &TopicKey) -> String {
+    if topic.owning_output().is_some() {
+        return name.to_owned();
+    }
     format!("{name} ({}{})", topic.name, if topic.non_persistent { ", non-persistent" } else { "" })
 }
 

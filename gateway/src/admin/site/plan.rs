@@ -12,6 +12,7 @@ use crate::admin::AdminState;
 use crate::base::message::Tenant;
 use crate::core::error::ApiError;
 use crate::engine::backlog::TopicKey;
+use crate::engine::pipeline::OrphanedState;
 use crate::http::caller::Caller;
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
@@ -84,6 +85,10 @@ pub(super) struct Planner<'a> {
     pub(super) subscription_topics: BTreeSet<Arc<TopicKey>>,
     /// The topics of the site's outputs.
     pub(super) output_topics: BTreeSet<Arc<TopicKey>>,
+    /// The existing and planned subscriptions, including those of outputs.
+    subscription_count: usize,
+    /// The existing and planned topics with settings, including the queues of outputs.
+    topic_count: usize,
 }
 
 impl<'a> Planner<'a> {
@@ -102,6 +107,8 @@ impl<'a> Planner<'a> {
             used: BTreeSet::new(),
             subscription_topics: BTreeSet::new(),
             output_topics: BTreeSet::new(),
+            subscription_count: app.subscription_index.count(&caller.principal.tenant),
+            topic_count: app.topics.keys_with_settings(&caller.principal.tenant).len(),
         }
     }
 
@@ -150,9 +157,29 @@ impl<'a> Planner<'a> {
     /// Deletions make no space, because they run last.
     pub(super) fn count_new(&mut self, path: &SitePath, count: &mut usize, limit: usize, setting: &str) {
         *count += 1;
-        if *count > limit {
+        self.check_limit(path, *count, limit, setting);
+    }
+
+    pub(super) fn count_new_subscription(&mut self, path: &SitePath) {
+        self.subscription_count += 1;
+        let limit = self.app.config.limits.subscriptions_per_tenant;
+        self.check_limit(path, self.subscription_count, limit, "limits.subscriptions_per_tenant");
+    }
+
+    pub(super) fn count_new_topic(&mut self, path: &SitePath) {
+        self.topic_count += 1;
+        self.check_limit(path, self.topic_count, self.app.config.limits.topics_per_tenant, "limits.topics_per_tenant");
+    }
+
+    fn check_limit(&mut self, path: &SitePath, count: usize, limit: usize, setting: &str) {
+        if count > limit {
             self.errors.add(path, format!("would exceed the limit of {limit} ({setting})"));
         }
+    }
+
+    /// Only `--prune` may delete the state of a processor.
+    pub(super) fn orphaned_state(&self) -> OrphanedState {
+        if self.prune { OrphanedState::Discard } else { OrphanedState::Refuse }
     }
 
     pub(super) fn topic_key(&self, name: &str, non_persistent: bool) -> Arc<TopicKey> {

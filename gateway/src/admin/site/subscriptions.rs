@@ -16,7 +16,7 @@ use crate::core::error::ApiError;
 use crate::core::subscriptions::subscription::{Subscription, check_name};
 use crate::core::subscriptions::subscription_changes;
 use crate::core::subscriptions::subscription_plugins::build_route;
-use crate::engine::pipeline::{OrphanedState, RouteChangeError};
+use crate::engine::pipeline::RouteChangeError;
 use crate::engine::routing_table::SubscriptionRoute;
 use crate::engine::subscription_extension::{PluginPosition, PluginRef, SubscriptionExtension};
 use crate::engine::subscription_plugin_loader::{LoadMode, PluginLoadError, SubscriptionPluginLoader};
@@ -26,7 +26,7 @@ const KIND: ItemKind = ItemKind::Subscription;
 const PLUGIN_LISTS: [(&str, World); 2] = [("filters", World::Filter), ("transforms", World::Transform)];
 
 /// The filters and the transforms.
-type PluginLists = [Vec<PlannedPluginRef>; 2];
+pub(super) type PluginLists = [Vec<PlannedPluginRef>; 2];
 
 pub(super) async fn plan(
     planner: &mut Planner<'_>,
@@ -38,7 +38,7 @@ pub(super) async fn plan(
         .into_iter()
         .map(|(subscription, route)| ((route.topic.clone(), subscription.source), (subscription, route)))
         .collect();
-    let (mut count, mut seen) = (existing.len(), BTreeSet::new());
+    let mut seen = BTreeSet::new();
     for SiteItem { name, path, mut fields } in items {
         planner.errors.check_name(&path, check_name("", &name));
         let non_persistent = planner.errors.take_flag(&path, &mut fields, "nonPersistent");
@@ -70,25 +70,15 @@ pub(super) async fn plan(
             planner.changing_ids.insert(current.id);
             check_update(planner, &path, route, &lists, &mut change);
         } else {
-            planner.count_new(
-                &path,
-                &mut count,
-                app.config.limits.subscriptions_per_tenant,
-                "limits.subscriptions_per_tenant",
-            );
+            planner.count_new_subscription(&path);
         }
         if is_new_device {
             source.plan_creation(planner, &path, &mut change)?;
         }
         subscription.subscription = name;
-        let orphaned_state = if planner.prune { OrphanedState::Discard } else { OrphanedState::Refuse };
+        let orphaned_state = planner.orphaned_state();
         planner.add_step(change, async move {
-            for (resolved, planned) in [&mut extension.filters, &mut extension.transforms].into_iter().zip(lists) {
-                resolved.clear();
-                for named in planned {
-                    resolved.push(named.resolve(app, tenant).await?);
-                }
-            }
+            [extension.filters, extension.transforms] = resolve_plugins(app, tenant, lists).await?;
             subscription.source = source.find_or_create(app, caller).await?;
             if subscription.id == 0 {
                 subscription_changes::create(app, tenant, subscription, extension).await?;
@@ -101,8 +91,23 @@ pub(super) async fn plan(
     Ok(())
 }
 
+/// Fills in the versions of the filters and the transforms.
+pub(super) async fn resolve_plugins(
+    app: &AdminState,
+    tenant: &Tenant,
+    lists: PluginLists,
+) -> Result<[Vec<PluginRef>; 2], ApiError> {
+    let mut resolved_lists = [Vec::new(), Vec::new()];
+    for (resolved, planned) in resolved_lists.iter_mut().zip(lists) {
+        for named in planned {
+            resolved.push(named.resolve(app, tenant).await?);
+        }
+    }
+    Ok(resolved_lists)
+}
+
 /// Parses the references to plugins, and leaves placeholders in `fields`. Also returns whether all were valid.
-fn take_plugin_lists(
+pub(super) fn take_plugin_lists(
     planner: &mut Planner<'_>,
     catalog: &PluginCatalog,
     path: &SitePath,
@@ -153,7 +158,7 @@ fn parse(
 
 /// Checks the references that differ from the active ones. The others keep their stored version and text, so that they
 /// also keep their instances.
-async fn check_plugins(
+pub(super) async fn check_plugins(
     planner: &mut Planner<'_>,
     catalog: &PluginCatalog,
     lists: &mut PluginLists,
@@ -182,7 +187,7 @@ fn is_fragments_marker(planned: &PlannedPluginRef) -> bool {
 }
 
 /// Checks `typeFilter` and `fragmentsToCopy`, by building a route with only the plugins that implement them.
-async fn check_built_in_plugins(
+pub(super) async fn check_built_in_plugins(
     planner: &mut Planner<'_>,
     path: &SitePath,
     subscription: &Subscription,
@@ -209,7 +214,7 @@ async fn check_built_in_plugins(
 }
 
 /// Checks the update against a running canary, and notes the state that it deletes.
-fn check_update(
+pub(super) fn check_update(
     planner: &mut Planner<'_>,
     path: &SitePath,
     active: &SubscriptionRoute,
@@ -272,7 +277,8 @@ pub(super) async fn export(
 }
 
 fn list(app: &AdminState, tenant: &Tenant) -> Vec<(Arc<Subscription>, Arc<SubscriptionRoute>)> {
-    let subscriptions = app.subscription_index.list(tenant, |_| true).into_iter();
+    let subscriptions =
+        app.subscription_index.list(tenant, |subscription| !subscription.belongs_to_output()).into_iter();
     subscriptions
         .filter_map(|subscription| app.routes.get(tenant, subscription.id).map(|route| (subscription, route)))
         .collect()
@@ -309,7 +315,7 @@ fn render_with_plugins(
     fields
 }
 
-fn add_plugin_lists<T>(fields: &mut Fields, lists: [&[T]; 2], render_plugin: impl Fn(&T) -> Value) {
+pub(super) fn add_plugin_lists<T>(fields: &mut Fields, lists: [&[T]; 2], render_plugin: impl Fn(&T) -> Value) {
     for ((name, _), list) in PLUGIN_LISTS.into_iter().zip(lists).filter(|(_, list)| !list.is_empty()) {
         fields.insert(name.to_owned(), list.iter().map(&render_plugin).collect());
     }

@@ -7,16 +7,15 @@ use super::document::{ItemKind, SiteItem};
 use super::field_errors::{Fields, SitePath, into_fields, to_text};
 use super::plan::{ChangeAction, Planner, SiteChange};
 use crate::admin::AdminState;
-use crate::admin::topics::{apply_settings, defaults_key, render_policy, store_settings};
+use crate::admin::queue_policy::{policy_of, protect_backlog, site_defaults};
+use crate::admin::topics::{apply_settings, render_policy, store_settings};
 use crate::base::json::JsonFields;
 use crate::base::message::Tenant;
 use crate::core::subscriptions::subscription::check_name;
-use crate::engine::backlog::{OnFull, TopicKey, TopicPolicy, TopicSettings};
+use crate::engine::backlog::{TopicKey, TopicSettings};
 use crate::http::request::json_limits;
 
 const KIND: ItemKind = ItemKind::Topic;
-/// The default quota of a topic with an output, which has to outlast an outage of the network.
-const OUTPUT_QUOTA_BYTES: u64 = 256 << 20;
 
 pub(super) fn plan_and_prune(planner: &mut Planner<'_>, items: Vec<SiteItem>) {
     let (app, tenant) = (planner.app, planner.tenant);
@@ -25,10 +24,6 @@ pub(super) fn plan_and_prune(planner: &mut Planner<'_>, items: Vec<SiteItem>) {
     let mut with_output = planner.output_topics.clone();
     with_output.extend(staying_outputs.map(|push| push.topic.clone()));
     let with_settings: BTreeSet<_> = app.topics.keys_with_settings(tenant).into_iter().filter(is_describable).collect();
-    let mut count = app.topics.keys_with_settings(tenant).len();
-    let mut count_new = |planner: &mut Planner<'_>, path: &SitePath| {
-        planner.count_new(path, &mut count, app.config.limits.topics_per_tenant, "limits.topics_per_tenant");
-    };
 
     let mut described = BTreeSet::new();
     for SiteItem { name, path, fields } in items {
@@ -45,7 +40,7 @@ pub(super) fn plan_and_prune(planner: &mut Planner<'_>, items: Vec<SiteItem>) {
             continue;
         };
         if !with_settings.contains(&key) {
-            count_new(planner, &path);
+            planner.count_new_topic(&path);
         }
         add_step(planner, change, key, settings);
     }
@@ -57,7 +52,7 @@ pub(super) fn plan_and_prune(planner: &mut Planner<'_>, items: Vec<SiteItem>) {
         } else if exists(app, key) {
             plan_without_table(planner, key, with_output.contains(key));
         } else {
-            count_new(planner, &SitePath::default().join("subscriptions").join(&key.name));
+            planner.count_new_topic(&SitePath::default().join("subscriptions").join(&key.name));
             plan_new_without_table(planner, key, with_output.contains(key));
         }
     }
@@ -111,28 +106,20 @@ fn prune_unused(planner: &mut Planner<'_>, key: &Arc<TopicKey>, has_output: bool
 
 fn add_step(planner: &mut Planner<'_>, mut change: SiteChange, key: Arc<TopicKey>, mut settings: TopicSettings) {
     let app = planner.app;
-    for field in protect_backlog(app, &key, &mut settings) {
-        change
-            .add_note(&format!("keeps {field} for now, because waiting messages would be dropped; apply again later"));
-    }
+    postpone_lower_limits(app, &key, &mut settings, &mut change);
     planner.add_step(change, async move { store_settings(app, &key, |_| Ok(settings)).await });
 }
 
-/// Keeps the current quota and time to live in `settings` where lower ones would drop waiting messages. Returns the
-/// names of the fields that it kept.
-fn protect_backlog(app: &AdminState, key: &TopicKey, settings: &mut TopicSettings) -> Vec<&'static str> {
-    let Some(stats) = app.topics.topic_statistics(key) else { return Vec::new() };
-    let (current, desired) = (stats.policy, policy_of(app, &key.tenant, *settings));
-    let mut kept = Vec::new();
-    if desired.quota_bytes < current.quota_bytes.min(stats.bytes) {
-        settings.quota_bytes = Some(current.quota_bytes);
-        kept.push("quotaBytes");
+pub(super) fn postpone_lower_limits(
+    app: &AdminState,
+    key: &TopicKey,
+    settings: &mut TopicSettings,
+    change: &mut SiteChange,
+) {
+    for field in protect_backlog(app, key, settings) {
+        change
+            .add_note(&format!("keeps {field} for now, because waiting messages would be dropped; apply again later"));
     }
-    if desired.ttl_ms() < current.ttl_ms().min(stats.oldest_age_ms.unwrap_or_default()) {
-        settings.ttl_seconds = Some(current.ttl_seconds);
-        kept.push("ttlSeconds");
-    }
-    kept
 }
 
 /// Exports what differs from the site file's defaults. So a topic that was created through the API shows its policy.
@@ -154,32 +141,16 @@ pub(super) fn export(app: &AdminState, tenant: &Tenant) -> Vec<(String, Fields)>
     items
 }
 
-/// The settings of a topic for which the site gives none. What an operator has set for the tenant takes precedence.
-fn site_defaults(app: &AdminState, tenant: &Tenant, has_output: bool) -> TopicSettings {
-    let of_tenant = app.topics.tenant_settings(tenant);
-    let quota_bytes = OUTPUT_QUOTA_BYTES.min(app.config.store.max_bytes / 4);
-    let raises_quota = has_output && of_tenant.quota_bytes.is_none() && quota_bytes > app.config.backlog.quota_bytes;
-    TopicSettings {
-        quota_bytes: raises_quota.then_some(quota_bytes),
-        ttl_seconds: None,
-        on_full: of_tenant.on_full.or(Some(OnFull::EvictOldest)),
-        gap_messages: of_tenant.gap_messages.or(Some(true)),
-    }
-}
-
-/// Non-persistent topics have no settings, and those of NGSI-LD subscriptions are named after ids.
+/// Non-persistent topics have no settings, and those of NGSI-LD subscriptions are named after ids. An output's table
+/// describes its own queue.
 fn is_describable(key: &Arc<TopicKey>) -> bool {
-    !key.non_persistent && !key.is_subscription_owned()
+    !key.non_persistent && !key.is_subscription_owned() && key.owning_output().is_none()
 }
 
 fn exists(app: &AdminState, key: &TopicKey) -> bool {
     app.topics.topic_settings(key) != TopicSettings::default()
         || app.topics.contains(key)
         || app.routes.has_route_to(key)
-}
-
-fn policy_of(app: &AdminState, tenant: &Tenant, settings: TopicSettings) -> TopicPolicy {
-    settings.apply_to(app.topics.policy(&defaults_key(tenant)))
 }
 
 /// Topics are compared by their effective policy, whether it is inherited or their own.

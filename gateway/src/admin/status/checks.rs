@@ -146,7 +146,13 @@ fn collect_status(
     let (summary, mut problems) = check_inputs(&inputs, principal, app.clock.now_ms());
     problems.extend(check_identities(app, &inputs, principal));
     lines.extend(section_lines("inputs", (summary, problems)));
-    lines.extend(section_lines("topics", check_topics(topic_stats, &names)));
+    let (queues, topics): (Vec<_>, Vec<_>) = topic_stats.iter().partition(|topic| topic.key.owning_output().is_some());
+    if !topics.is_empty() || queues.is_empty() {
+        lines.extend(section_lines("topics", check_topics(topics, &names)));
+    }
+    if !queues.is_empty() {
+        lines.extend(section_lines("queues", check_topics(queues, &names)));
+    }
     let mut stalled = endpoints.failing_consumers();
     stalled.extend(endpoints.paused_consumers());
     lines.extend(section_lines("consumers", check_consumers(topic_stats, &stalled, &names)));
@@ -194,13 +200,17 @@ impl DisplayNames<'_> {
     }
 
     fn topic(&self, key: &TopicKey) -> String {
-        self.qualify(&key.tenant, &key.name)
+        match key.owning_output() {
+            Some(output) => self.qualify(&key.tenant, &format!("output {output}")),
+            None => self.qualify(&key.tenant, &key.name),
+        }
     }
 
     /// NGSI-LD consumers are named after their subscription.
     fn consumer(&self, key: &TopicKey, consumer: &str) -> String {
         match self.subscriptions.get(key) {
             Some(subscription) => self.qualify(&key.tenant, &subscription.id),
+            None if key.owning_output().is_some() => self.topic(key),
             None => format!("{consumer} of {}", self.topic(key)),
         }
     }
@@ -316,16 +326,23 @@ pub(in crate::admin) fn consumer_state(topic: &TopicStatistics, consumer: &Consu
     classify_lag(consumer, topic.policy.ttl_ms(), topic.key.non_persistent).map(ConsumerLag::state)
 }
 
-fn check_topics(topics: &[TopicStatistics], names: &DisplayNames<'_>) -> (String, StatusProblems) {
+/// `topics` are either the own queues of outputs, or other topics.
+fn check_topics<'a>(
+    topics: impl IntoIterator<Item = &'a TopicStatistics>,
+    names: &DisplayNames<'_>,
+) -> (String, StatusProblems) {
+    let topics: Vec<_> = topics.into_iter().collect();
+    let are_own_queues = topics.iter().any(|topic| topic.key.owning_output().is_some());
+    let remedy = if are_own_queues { "repair or delete the output" } else { "start or remove its consumers" };
     let mut problems = Vec::new();
-    for topic in topics {
+    for topic in &topics {
         if is_filling(topic) {
             let percent = percent(topic.bytes, topic.quota_bytes);
             let name = names.topic(&topic.key);
             let description = if is_limited_by_store(topic) {
                 format!(
                     "{name} uses {percent} % of the {} that the store has for it, and is full at 100 % (onFull is {}); \
-                     start or remove its consumers, or raise store.max_bytes",
+                     {remedy}, or raise store.max_bytes",
                     format_bytes(topic.quota_bytes),
                     topic.policy.on_full.as_str()
                 )
@@ -345,13 +362,12 @@ fn check_topics(topics: &[TopicStatistics], names: &DisplayNames<'_>) -> (String
     let (messages, bytes): (u64, u64) =
         (topics.iter().map(|topic| topic.messages).sum(), topics.iter().map(|topic| topic.bytes).sum());
     let consumers: usize = topics.iter().map(|topic| topic.consumers.len()).sum();
-    let summary = format!(
-        "{}, {}, {} ({})",
-        pluralize(topics.len(), "topic"),
-        pluralize(consumers, "consumer"),
-        format_pending(messages),
-        format_bytes(bytes)
-    );
+    let counts = if are_own_queues {
+        pluralize(topics.len(), "queue")
+    } else {
+        format!("{}, {}", pluralize(topics.len(), "topic"), pluralize(consumers, "consumer"))
+    };
+    let summary = format!("{counts}, {} ({})", format_pending(messages), format_bytes(bytes));
     (summary, problems.into_iter().map(|(_, state, description)| (state, description)).collect())
 }
 
@@ -462,13 +478,17 @@ fn check_endpoints(
         );
     }
     problems.sort_by_key(|(state, _)| ENDPOINT_STATES.iter().position(|known| known == state));
-    let summary = format!(
-        "{}, {}{}",
-        pluralize(outputs.len(), "push consumer"),
-        pluralize(subscriptions.len(), "NGSI-LD subscription"),
-        summarize_outputs(outputs)
-    );
-    (summary, problems)
+    let all_own_queues = !outputs.is_empty() && outputs.iter().all(|output| output.topic.owning_output().is_some());
+    let counts = if all_own_queues && subscriptions.is_empty() {
+        pluralize(outputs.len(), "output")
+    } else {
+        format!(
+            "{}, {}",
+            pluralize(outputs.len(), "push consumer"),
+            pluralize(subscriptions.len(), "NGSI-LD subscription")
+        )
+    };
+    (counts + &summarize_outputs(outputs), problems)
 }
 
 fn check_plugins(

@@ -48,8 +48,8 @@ fn describe_loop(FeedbackLoop { inputs, skipped }: &FeedbackLoop, sees_filter: b
     let filter = inputs.first().filter(|_| sees_filter).map(|(_, filter)| format!(" ({})", filter.escape_debug()));
     format!(
         "is in a loop with {}, which turns the output's messages into new ones for it; {} skipped to end the loop. \
-         Send to a topic or URL outside the input's filter{}, or leave the input's devices out of the output's \
-         subscription",
+         Send to a topic or URL outside the input's filter{}, or leave the input's devices out of what the \
+         output sends",
         names.join(" and "),
         pluralize(usize::try_from(*skipped).unwrap_or(usize::MAX), "message"),
         filter.unwrap_or_default()

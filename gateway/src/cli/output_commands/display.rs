@@ -2,18 +2,32 @@
 
 use serde_json::Value;
 
+use crate::admin::output_queues::spec::OutputQueueSpec;
 use crate::cli::output::{cell, table, text};
 use crate::cli::payload_display::{escape_lines, payload_line};
 
 pub(super) fn output_table(outputs: &[Value]) -> Vec<String> {
     let row = |output: &Value| {
-        let mut row: Vec<_> = ["subscriber", "subscription", "id"].map(|name| cell(&output[name])).into();
+        let mut row = vec![cell(&output["subscriber"]), selection(output), cell(&output["id"])];
         row.extend([cell(&output["push"]["uri"]), cell(&output["push"]["format"]), state(output).to_owned()]);
         row.extend([cell(&output["waitingMessages"]), cell(&output["deadLetters"]["count"])]);
         row
     };
-    let headers = ["OUTPUT", "SUBSCRIPTION", "ID", "URI", "FORMAT", "STATE", "WAITING", "DEAD LETTERS"];
+    let selection_header = if outputs.iter().any(owns_queue) { "SENDS" } else { "SUBSCRIPTION" };
+    let headers = ["OUTPUT", selection_header, "ID", "URI", "FORMAT", "STATE", "WAITING", "DEAD LETTERS"];
     table(&headers, 6, outputs.iter().map(row))
+}
+
+pub(super) fn owns_queue(output: &Value) -> bool {
+    output["ownsQueue"] == true
+}
+
+/// The kinds of data that an output selects, or else the subscription that does so.
+fn selection(output: &Value) -> String {
+    match output["apis"].as_array() {
+        Some(apis) => apis.iter().map(cell).collect::<Vec<_>>().join(","),
+        None => cell(&output["subscription"]),
+    }
 }
 
 fn state(output: &Value) -> &'static str {
@@ -29,13 +43,22 @@ fn state(output: &Value) -> &'static str {
 /// One `name: value` line for each field and counter, then the errors.
 pub(super) fn output_lines(output: &Value) -> Vec<String> {
     let mut lines = vec![format!("name: {}", text(&output["subscriber"])), format!("state: {}", state(output))];
-    for name in ["id", "subscription", "nonPersistent", "creationTime"] {
+    let selection =
+        if owns_queue(output) { OutputQueueSpec::field_names() } else { vec!["subscription", "nonPersistent"] };
+    for name in ["id"].into_iter().chain(selection).chain(["creationTime"]) {
         push_field_lines(name, &output[name], &mut lines);
     }
     push_field_lines("push", &output["push"], &mut lines);
-    for name in
-        ["waitingMessages", "skipped", "deadLetters", "attempts", "failingSince", "lastError", "operationsError"]
-    {
+    for name in [
+        "waitingMessages",
+        "heldMessages",
+        "skipped",
+        "deadLetters",
+        "attempts",
+        "failingSince",
+        "lastError",
+        "operationsError",
+    ] {
         push_field_lines(name, &output[name], &mut lines);
     }
     escape_lines(&lines)

@@ -2,22 +2,29 @@
 
 mod display;
 mod options;
+mod queue_options;
 
 use std::collections::BTreeMap;
 
 use anyhow::{bail, ensure};
 use bytes::Bytes;
-use clap::builder::NonEmptyStringValueParser;
+use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser};
 use clap::{Args, Subcommand, value_parser};
 use hyper::{Method, StatusCode};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use self::display::{dead_letter_lines, output_lines, output_table};
 use self::options::OutputOptions;
+use self::queue_options::QueueOptions;
 use super::client::{self, ClientArgs, GatewayClient};
 use super::output::{eprint, print, print_result, text};
+use crate::admin::devices::DEVICES_PATH;
+use crate::admin::output_queues::spec::OutputQueueSpec;
 use crate::base::telemetry::escape_controls;
 use crate::core::paging::MAX_PAGE_SIZE;
+use crate::core::subscriptions::errors::DISCARD_STATE_HINT;
+use crate::core::subscriptions::subscription::check_name;
 use crate::http::request::encode_path_segment;
 
 const CONSUMERS_PATH: &str = "/tidegate/v1/consumers";
@@ -30,7 +37,7 @@ pub(crate) struct OutputArgs {
     /// Print the gateway's response as JSON
     #[arg(long, global = true)]
     json: bool,
-    /// The topic that the output reads; required for `create`, and if several outputs have the same name
+    /// The Notifications 2.0 topic that the output reads instead of its own queue
     #[arg(long, global = true, value_name = "TOPIC")]
     subscription: Option<String>,
     #[command(subcommand)]
@@ -43,11 +50,11 @@ enum OutputCommand {
     List,
     /// Show an output's fields, counters and errors
     Show(OutputName),
-    /// Create an output; --subscription and --uri are required
+    /// Create an output; --uri is required, with --format or --apis
     Create(Box<CreateArgs>),
     /// Change the given options of an output; its waiting messages are kept
     Update(Box<UpdateArgs>),
-    /// Stop sending; messages wait in the topic
+    /// Stop sending; messages wait in the queue
     Pause(OutputName),
     /// Continue sending after a pause
     Resume(OutputName),
@@ -89,14 +96,34 @@ struct CreateArgs {
     non_persistent: bool,
     #[command(flatten)]
     options: OutputOptions,
+    #[command(flatten)]
+    queue: QueueOptions,
 }
 
 #[derive(Args, Debug)]
 struct UpdateArgs {
     #[command(flatten)]
     output: OutputName,
+    /// Give these fields their default again
+    #[arg(long, value_name = "FIELDS", value_delimiter = ',')]
+    #[arg(value_parser = PossibleValuesParser::new(OutputQueueSpec::field_names()))]
+    reset: Vec<String>,
+    /// Allow removing a plugin that has state, such as open windows
+    #[arg(long)]
+    discard_state: bool,
     #[command(flatten)]
     options: OutputOptions,
+    #[command(flatten)]
+    queue: QueueOptions,
+}
+
+/// The body of a POST or PUT. It is not a tree, so that the numbers in a plugin's settings keep their digits.
+#[derive(Serialize)]
+struct OutputRequest<'a> {
+    #[serde(flatten)]
+    fields: Value,
+    #[serde(flatten)]
+    queue: &'a QueueOptions,
 }
 
 #[derive(Args, Debug)]
@@ -157,34 +184,68 @@ impl OutputCommands {
         print(&output_lines(&output))
     }
 
-    async fn create(&self, CreateArgs { name, paused, non_persistent, options }: &CreateArgs) -> anyhow::Result<()> {
-        let Some(topic) = &self.subscription else {
-            bail!("--subscription is required: name the topic to send; `tidegate topics` lists them");
-        };
+    async fn create(
+        &self,
+        CreateArgs { name, paused, non_persistent, options, queue }: &CreateArgs,
+    ) -> anyhow::Result<()> {
         // Otherwise one refused message would block the output until it expires.
         let mut push = json!({"deadLetters": true});
         options.apply(&mut push)?;
         ensure!(push.get("uri").is_some(), "--uri is required, such as --uri https://example.com/readings");
+        ensure!(
+            self.subscription.is_some() || push.get("format").is_some() || *queue != QueueOptions::default(),
+            "--apis, --format or --subscription is required: say what to send, such as --apis measurements"
+        );
+        check_name("the output's name", name)?;
         let is_same = |output: &Value| output["subscriber"] == **name && output["nonPersistent"] == *non_persistent;
         let exists = self.fetch_all().await?.iter().any(is_same);
         ensure!(!exists, "the output {name} already exists; change it with `tidegate output update {name}`");
-        let request = json!({
-            "subscription": topic, "subscriber": name, "nonPersistent": non_persistent, "paused": paused, "push": push,
+        let fields = json!({
+            "subscription": self.subscription, "subscriber": name, "nonPersistent": non_persistent, "paused": paused,
+            "push": push,
         });
-        let created = self.client.post(CONSUMERS_PATH, &request).await?;
+        let created = self.save(Method::POST, CONSUMERS_PATH, &OutputRequest { fields, queue }).await?;
         // The gateway accepts any topic name, so a misspelled one would go unnoticed.
-        if self.client.get(&topic_path(&created)).await.is_ok_and(|topic| topic["subscriptions"] == 0) {
+        if let Some(topic) = &self.subscription
+            && self.client.get(&topic_path(&created)).await.is_ok_and(|topic| topic["subscriptions"] == 0)
+        {
             eprint(&format!("no subscription feeds the topic {topic} yet; `tidegate subscriptions` lists them"));
         }
         self.print_change("created", &created)
     }
 
-    async fn update(&self, UpdateArgs { output, options }: &UpdateArgs) -> anyhow::Result<()> {
+    async fn update(
+        &self,
+        UpdateArgs { output, reset, discard_state, options, queue }: &UpdateArgs,
+    ) -> anyhow::Result<()> {
         let mut output = self.find(output).await?;
         // The gateway shows secrets as `***`, and keeps the stored secret when it gets that text back.
         let mut push = output["push"].take();
         options.apply(&mut push)?;
-        self.print_change("updated", &self.client.put(&path(&output, ""), &json!({"push": push})).await?)
+        let mut fields = json!({"push": push});
+        for name in reset {
+            fields[name] = Value::Null;
+        }
+        let path = path(&output, if *discard_state { "?discardState=true" } else { "" });
+        match self.save(Method::PUT, &path, &OutputRequest { fields, queue }).await {
+            Err(error) if error.to_string().contains(DISCARD_STATE_HINT) => {
+                bail!(error.to_string().replace(DISCARD_STATE_HINT, "--discard-state"))
+            }
+            updated => self.print_change("updated", &updated?),
+        }
+    }
+
+    /// The request has no timeout, because the gateway may have to compile a plugin first.
+    async fn save(&self, method: Method, path: &str, request: &OutputRequest<'_>) -> anyhow::Result<Value> {
+        let saved: Value = self.client.send_unlimited(method, path, serde_json::to_vec(request)?.into()).await?;
+        // The gateway accepts a device that does not exist yet, so a misspelled one would go unnoticed.
+        if let Some(device) = &request.queue.device
+            && let Err(error) = self.client.get(&format!("{DEVICES_PATH}/{}", encode_path_segment(device))).await
+            && error.status() == Some(StatusCode::NOT_FOUND)
+        {
+            eprint(&format!("there is no device {device} yet; `tidegate device list` lists them"));
+        }
+        Ok(saved)
     }
 
     async fn set_paused(&self, output: &OutputName, paused: bool) -> anyhow::Result<()> {

@@ -205,7 +205,11 @@ impl ExplainTarget {
         }
         let query = self.topic.as_ref().map(|name| format!("?subscription={}", encode_path_segment(name)));
         let path = format!("/notification2/subscriptions{}", query.unwrap_or_default());
-        let subscriptions = client.get_all_pages(&path, "subscriptions").await?;
+        let mut subscriptions = client.get_all_pages(&path, "subscriptions").await?;
+        if self.topic.is_none() {
+            let outputs = client.get_all_pages("/tidegate/v1/consumers", "consumers").await?;
+            subscriptions.extend(outputs.into_iter().filter(|output| output["ownsQueue"] == true));
+        }
         ensure!(
             !subscriptions.is_empty(),
             "no subscription could forward the message; 'tidegate subscriptions' lists them with their topics"
@@ -217,7 +221,10 @@ impl ExplainTarget {
         );
         let heading = |subscription: &Value| {
             let id = text(&subscription["id"]).to_owned();
-            let line = format!("subscription {id} to the topic {}:", text(&subscription["subscription"]));
+            let line = match subscription["subscriber"].as_str() {
+                Some(output) => format!("output {output}:"),
+                None => format!("subscription {id} to the topic {}:", text(&subscription["subscription"])),
+            };
             (id, Some(line))
         };
         Ok(subscriptions.iter().map(heading).collect())
@@ -310,11 +317,16 @@ impl ExplainResponse {
 
     /// Describes what the topic would do with the forwarded frames.
     fn topic_line(&self) -> String {
-        let mut notes =
-            vec![if self.wanted { "stored for its consumers" } else { "not stored: the topic has no consumer" }];
+        let topic = format!("topic {}", text(&self.topic["name"]));
+        let (queue, storage) = match self.topic["output"].as_str() {
+            Some(output) => (format!("queue of {output}"), "stored"),
+            None if self.wanted => (topic, "stored for its consumers"),
+            None => (topic, "not stored: the topic has no consumer"),
+        };
+        let mut notes = vec![storage];
         notes.extend(self.full_topic_note());
         notes.extend(self.waits.then_some("it waits behind a held message of its source"));
-        format!("topic {}: {}", text(&self.topic["name"]), notes.join("; "))
+        format!("{queue}: {}", notes.join("; "))
     }
 }
 

@@ -21,7 +21,7 @@ use self::startup::{StartedGateway, start_components};
 use self::systemd::StartupGuard;
 use crate::access::limits::ConnectionMemory;
 use crate::admin::plugins::canary;
-use crate::admin::{AdminState, full_topic_alarms, overview, restore_check, routes, store_forecast};
+use crate::admin::{AdminState, full_topic_alarms, output_queues, overview, restore_check, routes, store_forecast};
 use crate::base::config::{Config, ListenAddr, NgsiAuth};
 use crate::base::current_process::environment;
 use crate::base::data_dir::{self, describe_data_dir, lock};
@@ -149,6 +149,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     if let Some(admin) = first_admin {
         store_admin(&app, admin.account).await?;
     }
+    output_queues::changes::remove_leftovers(&app).await?;
     // The site may name the administrator. The listeners do not serve yet, so it applies to every device's data.
     if let Some(site) = site {
         site_file::apply(&app, site).await?;

@@ -1,10 +1,15 @@
 //! The API errors for subscriptions.
 
-use hyper::StatusCode;
+use hyper::{StatusCode, Uri};
 
 use super::subscription_changes::SubscriptionError;
 use crate::access::AuthError;
 use crate::core::error::ApiError;
+use crate::engine::pipeline::OrphanedState;
+use crate::http::request::{parameter, query};
+
+/// The part of an error that a command replaces with its own option.
+pub(crate) const DISCARD_STATE_HINT: &str = "'?discardState=true'";
 
 impl From<SubscriptionError> for ApiError {
     fn from(error: SubscriptionError) -> Self {
@@ -21,7 +26,7 @@ impl From<SubscriptionError> for ApiError {
             }
             SubscriptionError::CanaryRunning(_) => conflict(error.to_string()),
             SubscriptionError::OrphanedState { .. } => {
-                conflict(format!("{error} To delete that state, repeat the request with '?discardState=true'."))
+                conflict(format!("{error} To delete that state, repeat the request with {DISCARD_STATE_HINT}."))
             }
         }
     }
@@ -29,4 +34,13 @@ impl From<SubscriptionError> for ApiError {
 
 pub(crate) fn not_found() -> ApiError {
     ApiError::not_found("reliable-notification", "Finding subscription from database failed")
+}
+
+/// Reads the parameter that overrides [`SubscriptionError::OrphanedState`].
+pub(crate) fn parse_discard_state(uri: &Uri) -> Result<OrphanedState, ApiError> {
+    match parameter(&query(uri), "discardState") {
+        None | Some("false") => Ok(OrphanedState::Refuse),
+        Some("true") => Ok(OrphanedState::Discard),
+        Some(_) => Err(ApiError::unprocessable("discardState: must be 'true' or 'false'")),
+    }
 }

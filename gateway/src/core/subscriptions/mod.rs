@@ -1,5 +1,6 @@
 //! Subscriptions: their definition and storage, and the selection of those that match a message.
 
+pub mod device_selector;
 pub(crate) mod errors;
 mod mismatch_reasons;
 pub(crate) mod startup;

@@ -5,12 +5,14 @@ use std::collections::HashSet;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use super::device_selector::DeviceSelector;
 use crate::access::Role;
 use crate::base::json;
 use crate::base::json::InvalidInput;
 use crate::base::message::Action;
 use crate::core::api::Api;
 use crate::core::fields::parse_id;
+use crate::engine::backlog::owning_output;
 use crate::engine::subscription_extension::SubscriptionExtension;
 
 /// The role that is needed to read and change subscriptions.
@@ -38,6 +40,9 @@ pub struct Subscription {
     pub context: SubscriptionContext,
     /// Id of the managed object; set if and only if the context is `mo`.
     pub source: Option<u64>,
+    /// Restricts the tenant-wide subscription of an output to one device.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub device: Option<DeviceSelector>,
     /// Name of the topic.
     pub subscription: String,
     /// Whether the topic is the non-persistent one of that name.
@@ -120,6 +125,7 @@ impl Subscription {
             id: 0,
             context,
             source,
+            device: None,
             subscription,
             non_persistent,
             apis,
@@ -190,6 +196,11 @@ impl Subscription {
     pub fn follows_children(&self) -> bool {
         let names_with_children = || self.apis.iter().flatten().any(|name| name.ends_with("WithChildren"));
         self.context == SubscriptionContext::Mo && (self.includes_all_apis() || names_with_children())
+    }
+
+    /// Whether the subscription feeds an output's own queue. Users see and change it only as a part of that output.
+    pub(crate) fn belongs_to_output(&self) -> bool {
+        owning_output(&self.subscription).is_some()
     }
 
     /// Whether both have the same context, source and topic. Filters are not compared.
@@ -332,7 +343,7 @@ fn parse_filter(object: &mut Map<String, Value>, context: SubscriptionContext) -
 
 /// Rejects quotes other than `'`. They would become part of the type name, which then matches no message. In a list of
 /// types, they are only allowed inside `'`.
-fn check_quotes(type_filter: &str) -> Result<(), String> {
+pub(crate) fn check_quotes(type_filter: &str) -> Result<(), String> {
     const TYPOGRAPHIC: &str = "‘’‚‛“”„‟«»‹›´`′″＇＂";
     let text = type_filter.trim_start();
     let is_list = text.starts_with('\'') || text.starts_with("type eq ");

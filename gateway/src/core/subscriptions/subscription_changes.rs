@@ -67,7 +67,8 @@ impl From<RouteChangeError> for SubscriptionError {
     }
 }
 
-/// Stores and activates a new subscription. Returns it with its id, and with the versions of its plugins filled in.
+/// Stores and activates a new subscription. Returns it with the versions of its plugins filled in, and with a new id
+/// unless it had one.
 pub(crate) async fn create(
     app: &App,
     tenant: &Tenant,
@@ -75,7 +76,9 @@ pub(crate) async fn create(
     extension: SubscriptionExtension,
 ) -> Result<(Subscription, SubscriptionExtension), SubscriptionError> {
     check_can_create(app, tenant, &subscription)?;
-    subscription.id = app.ids.allocate(1, &app.writer).await?;
+    if subscription.id == 0 {
+        subscription.id = app.ids.allocate(1, &app.writer).await?;
+    }
     let loader = strict_loader(app, tenant);
     let route = build_route(loader, &subscription, extension).await?;
     let _subscription_guard = app.subscription_lock.lock().await;

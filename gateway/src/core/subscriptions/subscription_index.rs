@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use super::device_selector::DeviceSelector;
 use super::subscription::Subscription;
 use crate::base::fast_hash::FastHashMap;
 use crate::base::message::{Action, Message, SourceId, Tenant};
@@ -53,6 +54,8 @@ impl SubscriptionIndex {
     /// `filter_drops` gets one subscription of a group and the group's size, and returns whether its type filter is
     /// known to drop the message. Such groups are skipped.
     ///
+    /// `is_from` returns whether the message comes from a device.
+    ///
     /// `ancestors` returns the ids of all ancestors of the message's source, without duplicates and without the source
     /// itself. It is only called if a subscription follows children and the API supports that.
     ///
@@ -62,6 +65,7 @@ impl SubscriptionIndex {
         &self,
         message: &Message,
         filter_drops: impl Fn(&Subscription, usize) -> bool,
+        is_from: impl Fn(&DeviceSelector) -> bool,
         ancestors: impl FnOnce() -> Result<Vec<u64>, E>,
     ) -> Result<Vec<(u64, &'static str)>, E> {
         let tenants = self.read();
@@ -75,6 +79,7 @@ impl SubscriptionIndex {
         let tenant_wide = tenant_wide.filter(|group| !group.try_drop_for_all(api, message.action, &filter_drops));
         let tenant_wide =
             tenant_wide.flat_map(|group| group.subscriptions.iter().map(|(subscription, _)| subscription));
+        let tenant_wide = tenant_wide.filter(|subscription| subscription.device.as_ref().is_none_or(&is_from));
         let direct_matches = by_source.chain(tenant_wide).map(|subscription| (subscription, true));
         let by_ancestor = ancestors
             .iter()
@@ -223,7 +228,8 @@ pub(crate) fn build_selector(
     Box::new(move |message, filter_drops| {
         // The `typeFilter` is the subscription's first filter.
         let filter_drops = |subscription: &Subscription, count| filter_drops(subscription.id, count);
-        index.matching(message, filter_drops, || source_ancestors(&inventory, message, max_ancestors))
+        let is_from = |device: &DeviceSelector| device.selects(&inventory, message);
+        index.matching(message, filter_drops, is_from, || source_ancestors(&inventory, message, max_ancestors))
     })
 }
 
@@ -286,7 +292,8 @@ mod tests {
 
     /// Returns the matching subscription ids and their frame types, sorted.
     fn matches(index: &SubscriptionIndex, message: &Message, ancestors: &[u64]) -> Vec<(u64, &'static str)> {
-        let mut matches = index.matching(message, |_, _| false, || Ok::<_, Infallible>(ancestors.to_vec())).unwrap();
+        let mut matches =
+            index.matching(message, |_, _| false, |_| true, || Ok::<_, Infallible>(ancestors.to_vec())).unwrap();
         matches.sort_unstable();
         matches
     }
@@ -330,7 +337,7 @@ mod tests {
         let index = SubscriptionIndex::default();
         index.insert(&"t".into(), subscription(1, Some(10), &["events", "measurements"]));
         let looks_up_ancestors =
-            |tenant, api| index.matching(&message(tenant, api, 12), |_, _| false, || Err("asked")).is_err();
+            |tenant, api| index.matching(&message(tenant, api, 12), |_, _| false, |_| true, || Err("asked")).is_err();
         assert!(!looks_up_ancestors("t", Api::Events), "no subscription follows children");
         index.insert(&"t".into(), subscription(2, Some(10), &["eventsWithChildren"]));
         assert!(looks_up_ancestors("t", Api::Events) && looks_up_ancestors("t", Api::Alarms));
@@ -358,7 +365,7 @@ mod tests {
                 subscription.type_filter.as_deref() == Some("a")
             };
             let message = Message { action, ..message("t", api, 7) };
-            let found = index.matching(&message, filter_drops, || Ok::<_, Infallible>(Vec::new())).unwrap();
+            let found = index.matching(&message, filter_drops, |_| true, || Ok::<_, Infallible>(Vec::new())).unwrap();
             let mut evaluated_filters = evaluated_filters.take();
             evaluated_filters.sort_unstable();
             (found.into_iter().map(|(id, _)| id).collect::<Vec<_>>(), evaluated_filters)

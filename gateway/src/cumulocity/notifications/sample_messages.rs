@@ -16,7 +16,7 @@ use crate::core::device_data::list::ListError;
 use crate::core::device_data::message::message_from_body;
 use crate::core::device_data::object_kind::DeviceObject;
 use crate::core::devices::relation::LinkKind;
-use crate::core::devices::storage;
+use crate::core::devices::{address, storage};
 use crate::core::error::ApiError;
 use crate::core::events::event::Event;
 use crate::core::measurements::measurement::Measurement;
@@ -34,6 +34,18 @@ pub(crate) async fn newest_matching(
     subscription: &Subscription,
     max_count: u32,
 ) -> Result<VecDeque<Arc<Message>>, ApiError> {
+    let mut subscription = subscription.clone();
+    if let Some(device) = &subscription.device {
+        let tenant = &caller.principal.tenant;
+        subscription.source = match device.id_type {
+            Some(_) => device.find(&app.inventory, tenant),
+            None => address::candidates(app, tenant, &device.address).await?.pop(),
+        };
+        if subscription.source.is_none() {
+            return Ok(VecDeque::new());
+        }
+    }
+    let subscription = &subscription;
     let mut newest = Vec::new();
     let mut bytes_left = MAX_PAGE_BYTES;
     for api in Api::ALL {

@@ -9,16 +9,16 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
 
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
+use crate::base::message::Tenant;
 use crate::core::error::ApiError;
 use crate::core::fields::parse_id;
 use crate::core::paging::{PageEnvelope, PageRequest};
 use crate::core::response::{WriteResponse, read_response};
-use crate::core::subscriptions::errors::not_found;
+use crate::core::subscriptions::errors::{not_found, parse_discard_state};
 use crate::core::subscriptions::subscription::{ROLE, Subscription, SubscriptionContext};
 use crate::core::subscriptions::subscription_changes;
 use crate::core::{App, AppState};
 use crate::cumulocity::request::PathId;
-use crate::engine::pipeline::OrphanedState;
 use crate::engine::subscription_extension::SubscriptionExtension;
 use crate::http::caller::Caller;
 use crate::http::request::{PathParams, json_limits, parameter, query, read_body};
@@ -65,12 +65,8 @@ pub(crate) async fn update(
     let (Parts { headers, uri, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let body = app.json_trees.admit(body).await?;
-    let old = parse_id(&id).and_then(|id| app.subscription_index.get(tenant, id)).ok_or_else(not_found)?;
-    let orphaned_state = match parameter(&query(&uri), "discardState") {
-        None | Some("false") => OrphanedState::Refuse,
-        Some("true") => OrphanedState::Discard,
-        Some(_) => return Err(ApiError::unprocessable("discardState: must be 'true' or 'false'")),
-    };
+    let old = find(&app, tenant, parse_id(&id))?;
+    let orphaned_state = parse_discard_state(&uri)?;
     reject_duplicate_fields(&body, &json_limits(&app.config))?;
     let (subscription, extension) = old.parse_update(&body, tenant.as_str())?;
     let extension = subscription_changes::update(&app, tenant, subscription.clone(), extension, orphaned_state).await?;
@@ -126,7 +122,7 @@ pub(crate) async fn get(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(ROLE)?.tenant;
-    let subscription = id.and_then(|id| app.subscription_index.get(tenant, id)).ok_or_else(not_found)?;
+    let subscription = find(&app, tenant, id)?;
     let body = render_active(&app, &caller, &subscription).into_bytes();
     Ok(read_response(&headers, "subscription", body))
 }
@@ -134,7 +130,8 @@ pub(crate) async fn get(
 /// DELETE: deletes one subscription. Its topic and consumers remain.
 pub(crate) async fn delete(State(app): AppState, caller: Caller, PathId(id): PathId) -> Result<Response, ApiError> {
     let tenant = &caller.require(ROLE)?.tenant;
-    match subscription_changes::delete(&app, tenant, |subscription| Some(subscription.id) == id).await? {
+    let id = find(&app, tenant, id)?.id;
+    match subscription_changes::delete(&app, tenant, |subscription| subscription.id == id).await? {
         0 => Err(not_found()),
         _ => Ok(StatusCode::NO_CONTENT.into_response()),
     }
@@ -157,6 +154,11 @@ pub(crate) async fn delete_by_query(State(app): AppState, caller: Caller, uri: U
             Ok(StatusCode::NO_CONTENT.into_response())
         }
     }
+}
+
+fn find(app: &App, tenant: &Tenant, id: Option<u64>) -> Result<Arc<Subscription>, ApiError> {
+    let subscription = id.and_then(|id| app.subscription_index.get(tenant, id));
+    subscription.filter(|subscription| !subscription.belongs_to_output()).ok_or_else(not_found)
 }
 
 fn render(app: &App, caller: &Caller, subscription: &Subscription, extension: &SubscriptionExtension) -> String {
@@ -191,7 +193,8 @@ impl SubscriptionQuery {
     }
 
     fn matches(&self, subscription: &Subscription) -> bool {
-        self.context.is_none_or(|context| context == subscription.context)
+        !subscription.belongs_to_output()
+            && self.context.is_none_or(|context| context == subscription.context)
             && self.source.is_none_or(|source| Some(source) == subscription.source)
     }
 }

@@ -64,6 +64,7 @@ pub use staged_batch::StagedBatch;
 pub use statistics::{ConsumerStatistics, TopicStatistics};
 pub use topic::Topic;
 pub use topic_key::TopicKey;
+pub(crate) use topic_key::owning_output;
 pub use topic_registry::TopicRegistry;
 pub use topic_settings::{OnFull, SettingsScope, TopicPolicy, TopicSettings};
 pub use watchers::{TopicWatcher, TopicWatchers, WatchedMessage, WatchedMessages};

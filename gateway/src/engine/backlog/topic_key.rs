@@ -2,6 +2,14 @@
 
 use crate::base::message::Tenant;
 
+/// The names that users give to topics have no dot.
+const OUTPUT_PREFIX: &str = "output.";
+
+/// The name of the output that owns the topic of this name, if one does.
+pub(crate) fn owning_output(topic: &str) -> Option<&str> {
+    topic.strip_prefix(OUTPUT_PREFIX)
+}
+
 /// Identifies a topic. Subscriptions with the same name and persistence feed the same topic.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct TopicKey {
@@ -14,6 +22,16 @@ pub struct TopicKey {
 }
 
 impl TopicKey {
+    /// The key of an output's own queue.
+    pub(crate) fn for_output(tenant: &Tenant, output: &str) -> Self {
+        Self { tenant: tenant.clone(), name: format!("{OUTPUT_PREFIX}{output}").into(), non_persistent: false }
+    }
+
+    /// The name of the output whose own queue this is.
+    pub(crate) fn owning_output(&self) -> Option<&str> {
+        owning_output(&self.name).filter(|_| !self.non_persistent)
+    }
+
     /// Whether the topic belongs to a single subscription of a protocol family, and is named like `ngsi-ld:1234`. Such
     /// a topic never rejects a message, because the change that the message reports has already happened. The topic's
     /// consumer gets gap messages instead.

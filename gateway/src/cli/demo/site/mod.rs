@@ -123,12 +123,13 @@ async fn apply_site(client: &GatewayClient, site: &Value) -> anyhow::Result<()> 
 
 async fn create_outputs(client: &GatewayClient, endpoint_url: &str) -> anyhow::Result<()> {
     let site = json!({
-        "subscriptions": {
-            "averages": {"apis": ["measurements"], "transforms": [{"plugin": "window", "settings": {"seconds": 15}}]},
-            "alerts": {"apis": ["alarms", "events"]},
-        },
+        "subscriptions": {"alerts": {"apis": ["alarms", "events"]}},
         "outputs": {
-            "historian": {"subscription": "averages", "uri": format!("{endpoint_url}/historian"), "format": "raw"},
+            "historian": {
+                "uri": format!("{endpoint_url}/historian"),
+                "format": "raw",
+                "transforms": [{"plugin": "window", "settings": {"seconds": 15}}],
+            },
             "pager": {"subscription": "alerts", "uri": format!("{endpoint_url}/pager"), "format": "raw"},
         },
     });
