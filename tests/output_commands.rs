@@ -2,6 +2,7 @@
 //!
 //! The commands block their thread, so the mock endpoints need a multi-threaded runtime.
 
+mod held;
 mod own_queue;
 
 use std::fs;

@@ -204,6 +204,8 @@ const TABLE: &[(&str, &str, Access)] = &[
     ("GET PUT DELETE", "/tidegate/v1/subscriptions/{id}/canary", Roles("NOTIFICATION_2_ADMIN")),
     ("POST", "/tidegate/v1/subscriptions/{id}/canary/promote", Roles("NOTIFICATION_2_ADMIN")),
     ("POST", "/tidegate/v1/subscriptions/{id}/explain", Roles("NOTIFICATION_2_ADMIN")),
+    ("GET DELETE", "/tidegate/v1/subscriptions/{id}/held", Roles("NOTIFICATION_2_ADMIN")),
+    ("POST", "/tidegate/v1/subscriptions/{id}/release", Roles("NOTIFICATION_2_ADMIN")),
     ("GET", "/tidegate/v1/subscriptions/{id}/usage", Roles("TIDEGATE_PLUGIN_ADMIN NOTIFICATION_2_ADMIN")),
     ("GET PUT", "/tidegate/v1/site", SITE_MANAGERS),
     ("GET", "/tidegate/v1/status", STATISTICS),

@@ -4,6 +4,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use hyper::{HeaderMap, StatusCode, Uri};
 use serde_json::{Value, json};
 
@@ -85,11 +86,18 @@ fn not_found() -> ApiError {
 }
 
 fn render(dead_letter: &DeadLetter) -> Value {
-    let ParsedNotification { description, action, body, media_type } = ParsedNotification::parse(&dead_letter.frame);
+    let time = timestamps::format_ms(dead_letter.time_ms);
+    let mut rendered = render_stored_message(dead_letter.message_id, &time, &dead_letter.frame);
+    rendered["error"] = json!(dead_letter.error);
+    rendered
+}
+
+/// The fields that dead letters and held messages share.
+pub(super) fn render_stored_message(id: u64, time: &str, stored: &Bytes) -> Value {
+    let ParsedNotification { description, action, body, media_type } = ParsedNotification::parse(stored);
     let mut rendered = json!({
-        "messageId": dead_letter.message_id.to_string(),
-        "time": timestamps::format_ms(dead_letter.time_ms),
-        "error": dead_letter.error,
+        "messageId": id.to_string(),
+        "time": time,
         "notification": String::from_utf8_lossy(&description),
         "action": String::from_utf8_lossy(&action),
         "contentType": media_type,

@@ -10,6 +10,7 @@ mod endpoint_health;
 pub mod full_store_eviction;
 pub(crate) mod full_topic_alarms;
 mod health;
+mod held_messages;
 pub(crate) mod inputs;
 pub(crate) mod live;
 mod login;

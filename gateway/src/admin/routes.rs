@@ -12,7 +12,7 @@ use super::inputs::handlers as inputs;
 use super::plugins::{canary, explain, handlers as plugins, input_canary, input_explain, script_trial, trial};
 use super::site::handlers as site;
 use super::{
-    AdminState, backup, console, dead_letters, device_registration as devices, health, live, login,
+    AdminState, backup, console, dead_letters, device_registration as devices, health, held_messages, live, login,
     messaging_management as messaging, metrics, mqtt_broker, openapi, overview, push_consumers as push, status,
     tenants, topics, users, webhooks,
 };
@@ -107,6 +107,12 @@ fn subscription_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
         ),
         route("/tidegate/v1/subscriptions/{id}/canary/promote", "POST", post(canary::promote)),
         route("/tidegate/v1/subscriptions/{id}/usage", "GET", get(plugins::get_subscription_usage)),
+        route(
+            "/tidegate/v1/subscriptions/{id}/held",
+            "GET, DELETE",
+            get(held_messages::list).delete(held_messages::discard),
+        ),
+        route("/tidegate/v1/subscriptions/{id}/release", "POST", post(held_messages::release)),
         route("/tidegate/v1/consumers", "GET, POST", get(push::list).post(push::create)),
         route("/tidegate/v1/consumers/{id}", "GET, PUT, DELETE", get(push::get).put(push::update).delete(push::delete)),
         route("/tidegate/v1/consumers/{id}/test", "POST", post(push::test)),

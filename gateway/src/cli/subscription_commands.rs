@@ -1,4 +1,4 @@
-//! `tidegate subscriptions`: list and remove subscriptions on a running gateway.
+//! `tidegate subscriptions`: list and remove subscriptions on a running gateway, and manage their held messages.
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
@@ -6,6 +6,7 @@ use hyper::StatusCode;
 use serde_json::{Value, json};
 
 use super::client::ClientArgs;
+use super::output_commands::held::HeldCommand;
 use super::plugin::rollout;
 use crate::cli::output::{cell, parse_subscription_id, plugin_name, print, print_result, table, text};
 use crate::http::request::encode_path_segment;
@@ -16,7 +17,7 @@ pub(crate) struct SubscriptionsArgs {
     #[command(flatten)]
     gateway: ClientArgs,
     /// Print the gateway's responses as JSON, including each subscription's canary
-    #[arg(long)]
+    #[arg(long, global = true)]
     json: bool,
     #[command(subcommand)]
     command: Option<SubscriptionsCommand>,
@@ -30,6 +31,15 @@ enum SubscriptionsCommand {
         #[arg(long, value_name = "NAME")]
         topic: String,
     },
+    #[command(flatten)]
+    Held(HeldCommand<SubscriptionId>),
+}
+
+#[derive(Args, Debug)]
+struct SubscriptionId {
+    /// The subscription's id
+    #[arg(value_parser = parse_subscription_id)]
+    id: u64,
 }
 
 /// Runs `tidegate subscriptions`.
@@ -39,6 +49,9 @@ enum SubscriptionsCommand {
 pub(crate) async fn run_subscriptions(args: SubscriptionsArgs) -> anyhow::Result<()> {
     let SubscriptionsArgs { gateway, json, command } = args;
     let client = gateway.client()?;
+    if let Some(SubscriptionsCommand::Held(command)) = &command {
+        return command.run(&client, command.owner().id, json).await;
+    }
     let mut subscriptions = client.get_all_pages("/notification2/subscriptions", "subscriptions").await?;
     if let Some(SubscriptionsCommand::Remove { topic }) = command {
         subscriptions.retain(|entry| entry["subscription"] == *topic);

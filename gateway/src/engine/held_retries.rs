@@ -12,7 +12,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::backlog::{HeldRelease, Topic, TopicRegistry};
 use super::pipeline::Pipeline;
 use super::routing_table::RoutingTable;
-use super::writer::Writer;
+use super::writer::{WriteError, Writer};
 use crate::base::backoff::{ExponentialBackoff, equal_jitter};
 use crate::base::message::Tenant;
 use crate::base::random::random_fraction;
@@ -84,24 +84,37 @@ impl HeldRetrier {
 
     /// Deletes the held messages of subscriptions that do not exist, and counts them under `reason`.
     async fn drop_orphaned(&self, topic: &Arc<Topic>, deleted: Vec<u64>, reason: &'static str) {
-        loop {
-            let ids: Vec<u64> = deleted
-                .iter()
-                .flat_map(|id| topic.oldest_held_by_subscription(*id, DELETE_BATCH_SIZE))
-                .take(DELETE_BATCH_SIZE)
-                .collect();
-            let missed = ids.len() * topic.active_consumer_count();
-            if ids.is_empty() {
-                return;
-            }
-            let releases = ids.into_iter().map(|id| HeldRelease { id, body: None }).collect();
-            if self.writer.release(topic.clone(), releases).await.is_err() {
-                // The writer has logged the error. The next scan tries again.
-                return;
-            }
-            messages_dropped(reason).increment(missed as u64);
-            tokio::time::sleep(DELETE_INTERVAL).await;
+        // The writer has logged the error. The next scan tries again.
+        let _ = drop_held(&self.writer, topic, &deleted, reason).await;
+    }
+}
+
+/// Deletes all held messages of these subscriptions, counts them under `reason`, and returns their number.
+pub(crate) async fn drop_held(
+    writer: &Writer,
+    topic: &Arc<Topic>,
+    subscriptions: &[u64],
+    reason: &'static str,
+) -> Result<u64, WriteError> {
+    let mut total = 0;
+    loop {
+        let releases: Vec<_> = subscriptions
+            .iter()
+            .flat_map(|id| topic.oldest_held_by_subscription(*id, DELETE_BATCH_SIZE, usize::MAX))
+            .take(DELETE_BATCH_SIZE)
+            .map(|id| HeldRelease { id, body: None })
+            .collect();
+        let count = releases.len();
+        if count > 0 {
+            writer.release(topic.clone(), releases).await?;
+            messages_dropped(reason).increment((count * topic.active_consumer_count()) as u64);
+            total += count as u64;
         }
+        // Waiting for an empty batch might never end while new messages are being held.
+        if count < DELETE_BATCH_SIZE {
+            return Ok(total);
+        }
+        tokio::time::sleep(DELETE_INTERVAL).await;
     }
 }
 

@@ -193,7 +193,7 @@ async fn lift_quarantine(app: &AdminState, tenant: &Tenant, plugins: &[PluginId]
     let using_routes = plugins.iter().flat_map(|plugin| app.routes.routes_using_plugin(tenant, plugin));
     let subscription_ids: BTreeSet<u64> = using_routes.map(|route| route.id).collect();
     let subscriptions = subscription_ids.len();
-    let ReleaseSummary { mut passed, mut dropped, mut held } =
+    let ReleaseSummary { mut passed, mut dropped, mut held, .. } =
         app.pipeline.release(tenant, subscription_ids.clone()).await;
     let routes = subscription_ids.into_iter().filter_map(|id| app.routes.get(tenant, id));
     let holding_routes = routes.filter(|route| app.topics.held_statistics(&route.topic, route.id).messages > 0);

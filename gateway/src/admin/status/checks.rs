@@ -353,8 +353,11 @@ fn check_topics<'a>(
         }
         let held: u64 = topic.held.values().map(|held| held.messages).sum();
         if held > 0 {
-            let description =
+            let mut description =
                 format!("{}: {} because a plugin is failing", names.topic(&topic.key), format_pending(held));
+            if let Some(output) = topic.key.owning_output() {
+                description += &format!("; see `tidegate output held {output}`");
+            }
             problems.push((Reverse(0), "held", description));
         }
     }

@@ -79,13 +79,13 @@ fn push_field_lines(name: &str, value: &Value, lines: &mut Vec<String>) {
     }
 }
 
-/// A heading for a dead letter, the endpoint's reason for refusing it, and its body.
-pub(super) fn dead_letter_lines(letter: &Value) -> Vec<String> {
-    let [id, time, action, notification, error] =
-        ["messageId", "time", "action", "notification", "error"].map(|name| text(&letter[name]));
-    escape_lines(&[
-        format!("message {id}: {time} {action} {notification}"),
-        format!("  error: {error}"),
-        format!("  {}", payload_line(letter, "body")),
-    ])
+/// A heading for a dead letter or a held message, its error if it has one, and its body.
+pub(super) fn message_lines(message: &Value) -> Vec<String> {
+    let [id, time, action, notification] =
+        ["messageId", "time", "action", "notification"].map(|name| text(&message[name]));
+    let mut lines = vec![format!("message {id}: {time} {action} {notification}")];
+    lines.extend(message["source"].as_str().map(|device| format!("  device: {device}")));
+    lines.extend(message["error"].as_str().map(|error| format!("  error: {error}")));
+    lines.push(format!("  {}", payload_line(message, "body")));
+    escape_lines(&lines)
 }

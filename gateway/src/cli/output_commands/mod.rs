@@ -1,6 +1,7 @@
 //! `tidegate output`: manage outputs, which the API calls push consumers, and their dead letters.
 
 mod display;
+pub(super) mod held;
 mod options;
 mod queue_options;
 
@@ -14,7 +15,8 @@ use hyper::{Method, StatusCode};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use self::display::{dead_letter_lines, output_lines, output_table};
+use self::display::{message_lines, output_lines, output_table, owns_queue};
+use self::held::HeldCommand;
 use self::options::OutputOptions;
 use self::queue_options::QueueOptions;
 use super::client::{self, ClientArgs, GatewayClient};
@@ -73,6 +75,8 @@ enum OutputCommand {
     Retry(DeadLetterIds),
     /// Delete dead letters
     Discard(DeadLetterIds),
+    #[command(flatten)]
+    Held(HeldCommand<OutputName>),
     /// Delete an output with its waiting messages and dead letters
     Delete(OutputName),
 }
@@ -153,6 +157,7 @@ pub(crate) async fn run(OutputArgs { gateway, json, subscription, command }: Out
         OutputCommand::DeadLetters { output, limit } => outputs.print_dead_letters(&output, limit).await,
         OutputCommand::Retry(letters) => outputs.retry(&letters).await,
         OutputCommand::Discard(letters) => outputs.discard(&letters).await,
+        OutputCommand::Held(command) => outputs.run_held(&command).await,
         OutputCommand::Delete(output) => outputs.delete(&output).await,
     }
 }
@@ -273,8 +278,7 @@ impl OutputCommands {
     async fn print_dead_letters(&self, output: &OutputName, limit: u32) -> anyhow::Result<()> {
         let output = self.find(output).await?;
         let response = self.client.get_unlimited(&path(&output, &format!("/dead-letters?pageSize={limit}"))).await?;
-        let lines: Vec<_> =
-            response["deadLetters"].as_array().into_iter().flatten().flat_map(dead_letter_lines).collect();
+        let lines: Vec<_> = response["deadLetters"].as_array().into_iter().flatten().flat_map(message_lines).collect();
         print_result(self.json, response, &lines, "there are no dead letters")?;
         if let Some(count) = output["deadLetters"]["count"].as_u64().filter(|&count| count > u64::from(limit)) {
             eprint(&format!("these are the oldest {limit} of {count} dead letters; --limit N prints more"));
@@ -335,6 +339,15 @@ impl OutputCommands {
         } else {
             print(&[format!("dead letters: {} discarded", response["deleted"])])
         }
+    }
+
+    async fn run_held(&self, command: &HeldCommand<OutputName>) -> anyhow::Result<()> {
+        let output = self.find(command.owner()).await?;
+        ensure!(
+            owns_queue(&output),
+            "this output's plugins belong to a subscription; use `tidegate subscriptions held`"
+        );
+        command.run(&self.client, text(&output["id"]).parse()?, self.json).await
     }
 
     /// Sends a request that waits for the endpoint, which may take longer than other requests are allowed to.

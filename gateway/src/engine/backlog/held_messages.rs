@@ -13,7 +13,12 @@ use serde::{Deserialize, Serialize};
 
 use super::missed_messages::{MissReason, MissedMessages};
 use crate::base::message::ApiName;
+use crate::base::text::shorten;
 use crate::engine::consumer::Slot;
+
+/// A topic keeps the errors of this many messages, which is the default length of a list of held messages.
+const MAX_ERRORS: usize = 100;
+const MAX_ERROR_CHARS: usize = 500;
 
 /// Stored with a held message. Together with the body, it is all that is needed to evaluate the message again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,6 +56,8 @@ pub(super) struct HeldQueues {
     /// For each queue, the subscription of its oldest message.
     queue_heads: BTreeSet<(u64, Slot)>,
     totals_by_subscription: BTreeMap<u64, HeldTotals>,
+    /// Why the oldest failing messages failed at their last retry, by message id. Only in memory.
+    errors: BTreeMap<u64, String>,
 }
 
 /// A subscription with held messages.
@@ -102,6 +109,19 @@ impl HeldQueues {
         self.entries.get(&id)
     }
 
+    pub(super) fn set_error(&mut self, id: u64, error: &str) {
+        if self.entries.contains_key(&id) {
+            self.errors.insert(id, shorten(error, MAX_ERROR_CHARS).into_owned());
+        }
+        if self.errors.len() > MAX_ERRORS {
+            self.errors.pop_last();
+        }
+    }
+
+    pub(super) fn error(&self, id: u64) -> Option<&str> {
+        self.errors.get(&id).map(String::as_str)
+    }
+
     /// Whether `slot` has held messages, so that new ones must queue behind them.
     pub(super) fn has_queue(&self, slot: Slot) -> bool {
         self.first_in(slot, 0).is_some()
@@ -125,6 +145,7 @@ impl HeldQueues {
     /// Removes a message and returns its length.
     fn take(&mut self, id: u64) -> Option<u32> {
         let HeldEntry { subscription, len, slot, .. } = self.entries.remove(&id)?;
+        self.errors.remove(&id);
         self.by_queue.remove(&(slot, id));
         self.by_subscription.remove(&(subscription, id));
         let next = self.first_in(slot, 0);
@@ -223,6 +244,20 @@ mod tests {
             queues.push(HeldEntry { id: index as u64 + 1, subscription: *subscription, len: 10, slot: *slot });
         }
         queues
+    }
+
+    #[test]
+    fn only_the_oldest_errors_are_kept_and_go_with_their_messages() {
+        let mut queues = HeldQueues::default();
+        for id in 0..=MAX_ERRORS as u64 {
+            queues.push(HeldEntry { id, subscription: 1, len: 1, slot: 0 });
+            queues.set_error(id, &"x".repeat(2 * MAX_ERROR_CHARS));
+        }
+        assert_eq!(queues.error(0).map(|error| error.chars().count()), Some(MAX_ERROR_CHARS + 1));
+        assert_eq!(queues.error(MAX_ERRORS as u64), None);
+        queues.remove([0]);
+        queues.set_error(0, "too late");
+        assert_eq!(queues.error(0), None);
     }
 
     #[test]

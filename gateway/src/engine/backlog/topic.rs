@@ -136,10 +136,29 @@ impl Topic {
         log.held.oldest_in_queues(queues.keys().copied(), max_messages, max_bytes)
     }
 
-    /// The oldest held messages of `subscription`, in ascending order.
+    /// The oldest held messages of `subscription`, in ascending order. The last one may exceed `max_bytes`.
     #[must_use]
-    pub fn oldest_held_by_subscription(&self, subscription: u64, max_messages: usize) -> Vec<u64> {
-        self.log().held.ids_by_subscription(subscription).take(max_messages).collect()
+    pub fn oldest_held_by_subscription(&self, subscription: u64, max_messages: usize, max_bytes: usize) -> Vec<u64> {
+        let log = self.log();
+        let mut ids = Vec::new();
+        let mut bytes = 0;
+        for id in log.held.ids_by_subscription(subscription).take(max_messages) {
+            ids.push(id);
+            bytes += log.held.get(id).map_or(0, |entry| entry.len as usize);
+            if bytes >= max_bytes {
+                break;
+            }
+        }
+        ids
+    }
+
+    /// Records why a retry of a held message failed.
+    pub(crate) fn set_held_error(&self, id: u64, error: &str) {
+        self.log().held.set_error(id, error);
+    }
+
+    pub(crate) fn held_error(&self, id: u64) -> Option<String> {
+        self.log().held.error(id).map(str::to_owned)
     }
 
     /// Number of consumers that are not parked.

@@ -21,11 +21,11 @@ impl PipelineState {
             }
             let verdicts = self.plugins.filter(calls).await;
             for (index, verdict) in call_map.resolve(routed, verdicts) {
-                routed[index].outcome = match verdict {
-                    Ok(true) => RouteOutcome::Passed,
-                    Ok(false) => RouteOutcome::Dropped,
-                    Err(fault) => self.outcome_of_fault(&routed[index].route, &fault),
-                };
+                match verdict {
+                    Ok(true) => routed[index].outcome = RouteOutcome::Passed,
+                    Ok(false) => routed[index].outcome = RouteOutcome::Dropped,
+                    Err(fault) => self.apply_fault(&mut routed[index], fault),
+                }
                 routed[index].step += usize::from(routed[index].outcome == RouteOutcome::Passed);
             }
         }
@@ -64,9 +64,14 @@ impl PipelineState {
                     last = Some((before.clone(), transformed.clone()));
                     routed[index].message = transformed;
                 }
-                Err(fault) => routed[index].outcome = self.outcome_of_fault(&routed[index].route, &fault),
+                Err(fault) => self.apply_fault(&mut routed[index], fault),
             }
         }
+    }
+
+    fn apply_fault(&self, routed: &mut RoutedMessage, fault: PluginFault) {
+        routed.outcome = self.outcome_of_fault(&routed.route, &fault);
+        routed.fault = Some(Box::new(fault));
     }
 
     /// Applies the route's `onFault` policy. The sandbox has already logged and counted the fault.

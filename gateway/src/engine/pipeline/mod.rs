@@ -37,7 +37,8 @@ use crate::base::message::{Message, Tenant};
 use crate::base::supervisor::supervised;
 use crate::base::telemetry::requests_refused;
 use crate::engine::plugin_state::StateLimits;
-use crate::plugin::Plugins;
+use crate::plugin::{PluginFault, Plugins};
+pub(crate) use release_held::DISCARDED_REASON;
 use release_held::ReleaseRequest;
 pub use release_held::ReleaseSummary;
 use route_change::QueuedRouteChange;
@@ -161,6 +162,8 @@ struct RoutedMessage {
     /// Number of filters that the message has passed.
     step: usize,
     outcome: RouteOutcome,
+    /// The last failure of a plugin on this message. Boxed, because most messages have none.
+    fault: Option<Box<PluginFault>>,
     /// Whether this is a notification, which may be merged with the previous one for the same subscription.
     is_notification: bool,
     /// Whether the topic has only watchers. Such a message is never held, and never fails its request.
@@ -282,6 +285,7 @@ impl RoutedMessage {
             kind,
             step: 0,
             outcome: RouteOutcome::Passed,
+            fault: None,
             is_notification: false,
             is_only_watched: false,
             wake_step: None,

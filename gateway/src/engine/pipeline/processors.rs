@@ -159,7 +159,7 @@ impl PipelineState {
                     let must_retry = fault == PluginFault::Stopped || routed.wake_step.is_some();
                     let outcome =
                         if must_retry { RouteOutcome::Held } else { self.outcome_of_fault(&routed.route, &fault) };
-                    expanded.push(RoutedMessage { outcome, ..routed });
+                    expanded.push(RoutedMessage { outcome, fault: Some(Box::new(fault)), ..routed });
                 }
             }
         }

@@ -26,11 +26,14 @@ use crate::engine::consumer::{self, Slot};
 use crate::engine::delivery::decode_held;
 use crate::engine::routing_table::SubscriptionRoute;
 use crate::engine::writer::WriteError;
+use crate::plugin::PluginFault;
 use crate::store::StoreError;
 
 /// A release batch has this many parts, each as large as a batch of requests, so that it catches up with newly held
 /// messages.
 const PARTS_PER_RELEASE: usize = 4;
+/// The reason under which the held messages that a user deletes are counted.
+pub(crate) const DISCARDED_REASON: &str = "discarded";
 
 /// The result of a release.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,6 +42,8 @@ pub struct ReleaseSummary {
     pub passed: u64,
     /// Messages that were filtered out, or whose subscription no longer exists.
     pub dropped: u64,
+    /// Messages that failed again and were deleted on request.
+    pub discarded: u64,
     /// Messages that the subscriptions still hold.
     pub held: u64,
 }
@@ -47,14 +52,20 @@ pub struct ReleaseSummary {
 pub(super) struct ReleaseRequest {
     topic: Arc<Topic>,
     subscriptions: Vec<u64>,
-    progress: ProgressSender,
+    caller: ReleaseCaller,
 }
 
-/// Reports progress to the caller. Dropping all senders signals that the release is finished.
-type ProgressSender = mpsc::UnboundedSender<ReleaseSummary>;
+/// A caller that waits for a release.
+#[derive(Clone)]
+pub(super) struct ReleaseCaller {
+    /// Dropping all senders signals that the release is finished.
+    progress: mpsc::UnboundedSender<ReleaseSummary>,
+    /// The subscription whose messages are deleted if they fail again.
+    discards: Option<u64>,
+}
 
 /// The queues of a topic that are being released, each with the callers that wait for it.
-type ActiveQueues = HashMap<Slot, Vec<ProgressSender>>;
+type ActiveQueues = HashMap<Slot, Vec<ReleaseCaller>>;
 
 /// A tenant's releases in progress.
 #[derive(Default)]
@@ -73,6 +84,21 @@ impl Pipeline {
     /// Other subscriptions' messages in the same queues are released too. A queue that starts with another
     /// subscription's message is left to that subscription's release.
     pub async fn release(&self, tenant: &Tenant, subscriptions: impl IntoIterator<Item = u64>) -> ReleaseSummary {
+        self.run_release(tenant, subscriptions, None).await
+    }
+
+    /// Like [`Pipeline::release`], but deletes the subscription's messages on which a plugin fails again. They stay if
+    /// the plugin cannot be called, because that says nothing about the messages.
+    pub(crate) async fn discard_failing(&self, tenant: &Tenant, subscription: u64) -> ReleaseSummary {
+        self.run_release(tenant, [subscription], Some(subscription)).await
+    }
+
+    async fn run_release(
+        &self,
+        tenant: &Tenant,
+        subscriptions: impl IntoIterator<Item = u64>,
+        discards: Option<u64>,
+    ) -> ReleaseSummary {
         let routes = subscriptions.into_iter().filter_map(|subscription| self.0.routes.get(tenant, subscription));
         let routes: Vec<Arc<SubscriptionRoute>> = routes.collect();
         let mut by_topic: BTreeMap<&TopicKey, Vec<u64>> = BTreeMap::new();
@@ -83,14 +109,16 @@ impl Pipeline {
         let requests = self.queue(tenant).release_requests.clone();
         for (topic, subscriptions) in by_topic {
             let Some(topic) = self.0.topics.get(topic) else { continue };
+            let caller = ReleaseCaller { progress: progress.clone(), discards };
             // The gateway may be stopping.
-            let _ = requests.send(ReleaseRequest { topic, subscriptions, progress: progress.clone() }).await;
+            let _ = requests.send(ReleaseRequest { topic, subscriptions, caller }).await;
         }
         drop(progress);
         let mut released = ReleaseSummary::default();
-        while let Some(ReleaseSummary { passed, dropped, .. }) = progress_receiver.recv().await {
+        while let Some(ReleaseSummary { passed, dropped, discarded, .. }) = progress_receiver.recv().await {
             released.passed += passed;
             released.dropped += dropped;
+            released.discarded += discarded;
         }
         let held = routes.iter().map(|route| self.0.topics.held_statistics(&route.topic, route.id).messages);
         ReleaseSummary { held: held.sum(), ..released }
@@ -113,11 +141,11 @@ impl PendingReleases {
 
     /// Adds the queues of the requests received since the last batch.
     fn resolve_requests(&mut self) {
-        for ReleaseRequest { topic, subscriptions, progress } in self.requests.drain(..) {
+        for ReleaseRequest { topic, subscriptions, caller } in self.requests.drain(..) {
             for slot in subscriptions.iter().flat_map(|leader| topic.queues_led_by(*leader)) {
                 let (_, queues) =
                     self.topics.entry(topic.id).or_insert_with(|| (topic.clone(), ActiveQueues::default()));
-                queues.entry(slot).or_default().push(progress.clone());
+                queues.entry(slot).or_default().push(caller.clone());
             }
         }
     }
@@ -198,37 +226,60 @@ impl PipelineState {
         fault_points::point("release-judged");
 
         let (mut failed_slots, mut is_released) = (HashSet::new(), vec![false; ids.len()]);
+        let mut discarded_ids = HashSet::new();
         for results in routed.chunk_by(|result, next| result.request_index == next.request_index) {
             let index = results[0].request_index;
             let (id, slot) = oldest[index];
-            if results.iter().any(|result| result.outcome == RouteOutcome::Held) {
-                // Later messages in this queue stay held, and are evaluated again after this one.
-                failed_slots.insert(slot);
-            } else if !failed_slots.contains(&slot) {
-                is_released[index] = true;
-                // The frame size is not checked: a message accepted before the limit was lowered is still delivered.
-                releases.extend(results.iter().map(|RoutedMessage { message, kind, outcome, .. }| HeldRelease {
-                    id,
-                    body: (*outcome == RouteOutcome::Passed).then(|| encode_message(message, kind, &message.body)),
-                }));
+            if failed_slots.contains(&slot) {
+                continue;
             }
+            let mut failed = results.iter().filter(|result| result.outcome == RouteOutcome::Held).peekable();
+            if let Some(&first) = failed.peek() {
+                let may_discard = queues[&slot].iter().any(|caller| caller.discards == Some(first.route.id));
+                if may_discard && failed.all(has_caused_its_fault) {
+                    discarded_ids.insert(id);
+                } else {
+                    // Later messages in this queue stay held, and are evaluated again after this one.
+                    failed_slots.insert(slot);
+                    if let Some(fault) = first.fault.as_deref().filter(|fault| **fault != PluginFault::Stopped) {
+                        topic.set_held_error(id, &fault.to_string());
+                    }
+                    continue;
+                }
+            }
+            is_released[index] = true;
+            // The frame size is not checked: a message accepted before the limit was lowered is still delivered.
+            releases.extend(results.iter().map(|RoutedMessage { message, kind, outcome, .. }| HeldRelease {
+                id,
+                body: (*outcome == RouteOutcome::Passed).then(|| encode_message(message, kind, &message.body)),
+            }));
         }
         let mut released: HashMap<Slot, ReleaseSummary> = HashMap::new();
         for results in releases.chunk_by(|result, next| result.id == next.id) {
             let Ok(index) = ids.binary_search(&results[0].id) else { continue };
-            let ReleaseSummary { passed, dropped, .. } = released.entry(oldest[index].1).or_default();
-            *if results.iter().any(|result| result.body.is_some()) { passed } else { dropped } += 1;
+            let summary = released.entry(oldest[index].1).or_default();
+            if discarded_ids.contains(&results[0].id) {
+                summary.discarded += 1;
+            } else if results.iter().any(|result| result.body.is_some()) {
+                summary.passed += 1;
+            } else {
+                summary.dropped += 1;
+            }
         }
         if !releases.is_empty() {
             let (statements, states) = updates.prepare(|index| is_released[index]);
             self.writer.release_with(topic.clone(), releases, statements).await?;
             states.apply();
+            if !discarded_ids.is_empty() {
+                messages_dropped(DISCARDED_REASON)
+                    .increment((discarded_ids.len() * topic.active_consumer_count()) as u64);
+            }
             fault_points::point("release-committed");
         }
         for (slot, released) in released {
             // The caller may have stopped waiting.
-            queues.get(&slot).into_iter().flatten().for_each(|progress| {
-                let _ = progress.send(released);
+            queues.get(&slot).into_iter().flatten().for_each(|caller| {
+                let _ = caller.progress.send(released);
             });
         }
         queues.retain(|slot, _| !failed_slots.contains(slot));
@@ -266,4 +317,10 @@ impl PipelineState {
         }
         Ok((dropped_ids.into_iter().map(|id| HeldRelease { id, body: None }).collect(), routed))
     }
+}
+
+/// Whether a plugin was called with the message, and failed.
+fn has_caused_its_fault(routed: &RoutedMessage) -> bool {
+    use PluginFault::{Loading, Quarantined, Stopped, Unavailable};
+    !matches!(routed.fault.as_deref(), None | Some(Stopped | Loading | Quarantined(_) | Unavailable(_)))
 }
