@@ -16,6 +16,7 @@ mod broker;
 mod builds;
 mod chart;
 mod console;
+mod device_list;
 mod entity_notifications;
 mod entity_queries;
 mod filters;
@@ -100,7 +101,7 @@ struct Plan {
 /// The name of a part on the command line, and the function that measures it.
 type Part = (&'static str, fn(&Plan, &mut Report) -> Result<()>);
 
-const PARTS: [Part; 17] = [
+const PARTS: [Part; 18] = [
     ("posts", posts::measure),
     ("plugins", plugins::measure),
     ("filters", filters::measure),
@@ -108,6 +109,7 @@ const PARTS: [Part; 17] = [
     ("footprint", footprint::measure),
     ("scale", scale::measure),
     ("lists", measure_lists),
+    ("values", device_list::measure),
     ("devices", mqtt_devices::measure),
     ("broker", broker::measure),
     ("entities", entity_notifications::measure),

@@ -53,6 +53,8 @@ struct Round {
     rate: f64,
     /// The CPU time of all server processes per reading, in microseconds.
     cpu: f64,
+    /// The bytes that they write to disk per reading.
+    written_bytes: f64,
 }
 
 fn compare_with_node_red(quick: bool, report: &mut Report) -> Result<()> {
@@ -126,11 +128,14 @@ fn measure_open_windows(quick: bool, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// Compares the rates of two binaries with each decoder.
+/// Compares the rates and the written bytes of two binaries with each decoder.
 pub(crate) fn compare_builds(comparison: &BuildComparison<'_>, report: &mut Report) -> Result<()> {
-    for (name, decoder) in [("`json`", Decoder::Json), ("JavaScript", Decoder::JavaScript)] {
-        let name = format!("rate of an input with {name}");
-        log_progress(&format!("builds: {name}"));
+    for (name, decoder) in [
+        ("`json`", Decoder::Json),
+        ("`json`, Zigbee2MQTT with a text", Decoder::Zigbee2Mqtt),
+        ("JavaScript", Decoder::JavaScript),
+    ] {
+        log_progress(&format!("builds: an input with {name}"));
         let dir = data_dir()?;
         let runtime = Runtime::new()?;
         let start = |binary: &GatewayBinary, folder: &str| {
@@ -140,10 +145,18 @@ pub(crate) fn compare_builds(comparison: &BuildComparison<'_>, report: &mut Repo
         let mut systems = [start(comparison.after, "after")?, start(comparison.before, "before")?];
         let [after, before] = alternate(&mut systems, comparison.rounds)?;
         report.add(Row {
-            name,
+            name: format!("rate of an input with {name}"),
             measured: format!("{}: {}", comparison.after.name, describe(&after)),
             baseline: format!("{}: {}", comparison.before.name, describe(&before)),
             ratios: ratios(&after, &before, |round| round.rate),
+            target: None,
+        });
+        let bytes = |rounds: &[Round]| median(rounds.iter().map(|round| round.written_bytes));
+        report.add(Row {
+            name: format!("bytes written per message with {name}"),
+            measured: format!("{}: {:.0}", comparison.after.name, bytes(&after)),
+            baseline: format!("{}: {:.0}", comparison.before.name, bytes(&before)),
+            ratios: ratios(&after, &before, |round| round.written_bytes),
             target: None,
         });
     }
@@ -190,14 +203,21 @@ fn alternate<const N: usize>(systems: &mut [impl InputSystem; N], rounds: usize)
 
 fn run_round(system: &mut dyn InputSystem) -> Result<Round> {
     let total_cpu = |processes: &[ChildGuard]| processes.iter().map(ChildGuard::total_cpu).sum::<Result<Duration>>();
+    let total_written = |processes: &[ChildGuard]| processes.iter().map(ChildGuard::written_bytes).sum::<Result<u64>>();
     flush_disks()?;
+    let written_before = total_written(system.processes())?;
     let (cpu_before, started) = (total_cpu(system.processes())?, Instant::now());
     let readings = system.publish_round()?;
     let elapsed = started.elapsed();
     std::thread::sleep(LINGER);
     let cpu = total_cpu(system.processes())? - cpu_before;
+    let written = total_written(system.processes())? - written_before;
     system.verify_round(readings)?;
-    Ok(Round { rate: readings as f64 / elapsed.as_secs_f64(), cpu: cpu.as_secs_f64() * 1e6 / readings as f64 })
+    Ok(Round {
+        rate: readings as f64 / elapsed.as_secs_f64(),
+        cpu: cpu.as_secs_f64() * 1e6 / readings as f64,
+        written_bytes: written as f64 / readings as f64,
+    })
 }
 
 fn describe(rounds: &[Round]) -> String {

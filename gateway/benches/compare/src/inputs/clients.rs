@@ -11,7 +11,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::readings::{payload, topic};
+use super::readings::Firmware;
 use crate::inbox::Inbox;
 use crate::load::Schedule;
 use crate::mqtt_clients::{Login, client, consume};
@@ -30,6 +30,8 @@ pub(super) struct Server {
     pub(super) subscriber: Login,
     /// The topic on which the subscriber receives the results.
     pub(super) output_topic: String,
+    /// The readings that it decodes.
+    pub(super) firmware: Firmware,
 }
 
 /// The readings of one round. It ends when either limit is reached.
@@ -49,6 +51,7 @@ pub(super) struct Clients {
     pub(super) processes: Vec<ChildGuard>,
     pub(super) inbox: Inbox,
     publishers: Vec<AsyncClient>,
+    firmware: Firmware,
     sent: Arc<SendTimes>,
     runtime: Handle,
 }
@@ -60,7 +63,7 @@ impl Clients {
         runtime: &Handle,
         mut record: impl FnMut(&[u8], &Inbox, &SendTimes) -> Result<()> + Send + 'static,
     ) -> Result<Self> {
-        let Server { processes, address, credentials, subscriber, output_topic } = server;
+        let Server { processes, address, credentials, subscriber, output_topic, firmware } = server;
         let (inbox, sent) = (Inbox::default(), Arc::new(SendTimes::new()));
         let record = {
             let (inbox, sent) = (inbox.clone(), sent.clone());
@@ -78,7 +81,7 @@ impl Clients {
             publisher
         };
         let publishers = (0..PUBLISHERS).map(connect).collect();
-        Ok(Self { processes, inbox, publishers, sent, runtime: runtime.clone() })
+        Ok(Self { processes, inbox, publishers, firmware, sent, runtime: runtime.clone() })
     }
 
     /// Publishes with [`IN_FLIGHT`] readings unacknowledged, and returns their number once all are acknowledged.
@@ -88,7 +91,8 @@ impl Clients {
         let readings = Arc::new(readings);
         let mut tasks = JoinSet::new();
         for publisher in self.publishers.iter().cycle().take(IN_FLIGHT) {
-            tasks.spawn_on(publish_one_by_one(publisher.clone(), schedule.clone(), readings.clone()), &self.runtime);
+            let publishing = publish_one_by_one(publisher.clone(), self.firmware, schedule.clone(), readings.clone());
+            tasks.spawn_on(publishing, &self.runtime);
         }
         let counts = self.runtime.block_on(async { timeout(max_wait, tasks.join_all()).await });
         // A subscriber that has failed returns no permits, and its error is the better explanation.
@@ -97,7 +101,12 @@ impl Clients {
     }
 }
 
-async fn publish_one_by_one(publisher: AsyncClient, schedule: Arc<Schedule>, readings: Arc<Readings>) -> Result<u64> {
+async fn publish_one_by_one(
+    publisher: AsyncClient,
+    firmware: Firmware,
+    schedule: Arc<Schedule>,
+    readings: Arc<Readings>,
+) -> Result<u64> {
     let mut count = 0;
     loop {
         let permit = match &readings.permits {
@@ -108,9 +117,9 @@ async fn publish_one_by_one(publisher: AsyncClient, schedule: Arc<Schedule>, rea
         if let Some(permit) = permit {
             permit.forget();
         }
-        let topic = topic(readings.plugs[number as usize % readings.plugs.len()]);
+        let topic = firmware.topic(readings.plugs[number as usize % readings.plugs.len()]);
         let options = PublishOptions::new(QoS::AtLeastOnce);
-        let published = publisher.publish_tracked(topic, payload(&readings.time, number), options).await?;
+        let published = publisher.publish_tracked(topic, firmware.payload(&readings.time, number), options).await?;
         published.wait_completion_async().await?;
         count += 1;
     }

@@ -30,9 +30,10 @@ impl DecodingSystem {
     pub(super) fn connect(server: Server, round_duration: Duration, runtime: &Handle) -> Result<Self> {
         let permits = Arc::new(Semaphore::new(MAX_UNDELIVERED));
         let (returned, mut is_first) = (permits.clone(), true);
+        let firmware = server.firmware;
         let clients = Clients::connect(server, runtime, move |measurement, inbox, sent| {
             if std::mem::take(&mut is_first) {
-                check_measurement(measurement)?;
+                check_measurement(measurement, firmware)?;
             }
             inbox.lock().record_number(sequence_number(measurement), sent, Instant::now());
             returned.add_permits(1);

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::clients::Server;
 use super::decoding::MAX_UNDELIVERED;
-use super::readings::{FILTER, MAPPING};
+use super::readings::{FILTER, Firmware, MAPPING};
 use crate::mqtt_brokers::mosquitto_config;
 use crate::mqtt_clients::Login;
 use crate::peer::{LOG_FILE, MOSQUITTO, NODE_RED};
@@ -60,6 +60,7 @@ pub(super) fn start(dir: &Path) -> Result<Server> {
         address,
         credentials: None,
         subscriber: Login { client_id: "subscriber".to_owned(), credentials: None },
+        firmware: Firmware::Tasmota,
         output_topic: OUTPUT_TOPIC.to_owned(),
     })
 }

@@ -6,8 +6,46 @@ use anyhow::{Result, ensure};
 use memchr::memmem;
 use serde_json::Value;
 
-/// The filter that matches the topics of all plugs.
+/// The filter that matches the topics of all plugs with Tasmota.
 pub(super) const FILTER: &str = "tele/+/SENSOR";
+
+/// The format of the plugs' topics and payloads.
+#[derive(Clone, Copy)]
+pub(super) enum Firmware {
+    Tasmota,
+    Zigbee2Mqtt,
+}
+
+impl Firmware {
+    pub(super) fn filter(self) -> &'static str {
+        match self {
+            Self::Tasmota => FILTER,
+            Self::Zigbee2Mqtt => "zigbee2mqtt/+",
+        }
+    }
+
+    pub(super) fn topic(self, plug: usize) -> String {
+        match self {
+            Self::Tasmota => format!("tele/plug{plug}/SENSOR"),
+            Self::Zigbee2Mqtt => format!("zigbee2mqtt/plug{plug}"),
+        }
+    }
+
+    pub(super) fn payload(self, time: &str, number: u64) -> String {
+        match self {
+            Self::Tasmota => tasmota_payload(time, number),
+            Self::Zigbee2Mqtt => zigbee_payload(time, number),
+        }
+    }
+
+    /// The numbers that are the same in each reading, by their path in the measurement.
+    fn constant_series(self) -> &'static [(&'static str, f64)] {
+        match self {
+            Self::Tasmota => &TASMOTA_SERIES,
+            Self::Zigbee2Mqtt => &[("/energy/energy", 12.345), ("/power/power", 45.0), ("/state/state", 1.0)],
+        }
+    }
+}
 
 /// The mapping of the decoder `json`, for a reading whose numbers are one level deep. The JavaScript decoder and
 /// Node-RED's function node both run this code.
@@ -26,8 +64,7 @@ function toMeasurement(reading, time) {
 }
 ";
 
-/// The numbers that are the same in each reading, by their path in the measurement.
-const CONSTANT_SERIES: [(&str, f64); 5] = [
+const TASMOTA_SERIES: [(&str, f64); 5] = [
     ("/ENERGY/Total", 12.345),
     ("/ENERGY/Power", 45.0),
     ("/ENERGY/Voltage", 230.0),
@@ -35,12 +72,19 @@ const CONSTANT_SERIES: [(&str, f64); 5] = [
     ("/DS18B20/Temperature", 21.5),
 ];
 
-pub(super) fn topic(plug: usize) -> String {
-    format!("tele/plug{plug}/SENSOR")
+/// A reading with a text that is the same in each message. Its counter is the sequence number.
+fn zigbee_payload(time: &str, number: u64) -> String {
+    format!(
+        concat!(
+            r#"{{"last_seen":"{}Z","C1":{},"energy":12.345,"power":45,"voltage":230,"linkquality":120,"#,
+            r#""state":"ON","power_on_behavior":"previous"}}"#
+        ),
+        time, number
+    )
 }
 
 /// A reading in Tasmota's format. Its counter is the sequence number.
-pub(super) fn payload(time: &str, number: u64) -> String {
+fn tasmota_payload(time: &str, number: u64) -> String {
     format!(
         concat!(
             r#"{{"Time":"{}","COUNTER":{{"C1":{}}},"#,
@@ -65,13 +109,13 @@ pub(super) fn sequence_number(measurement: &[u8]) -> Option<u64> {
 }
 
 /// Checks that a system has applied the whole mapping.
-pub(super) fn check_measurement(body: &[u8]) -> Result<()> {
+pub(super) fn check_measurement(body: &[u8], firmware: Firmware) -> Result<()> {
     let measurement: Value = serde_json::from_slice(body)?;
     let has_series =
         |(path, value): &(&str, f64)| measurement.pointer(path).is_some_and(|series| series["value"] == *value);
     let is_complete = measurement["type"] == "telemetry"
         && measurement["time"].is_string()
-        && CONSTANT_SERIES.iter().all(has_series)
+        && firmware.constant_series().iter().all(has_series)
         && sequence_number(body).is_some();
     ensure!(is_complete, "the measurement does not match the reading: {measurement}");
     Ok(())

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 
 use super::clients::Server;
-use super::readings::{FILTER, MAPPING};
+use super::readings::{Firmware, MAPPING};
 use crate::admin_requests::{exchange, get, put};
 use crate::gateway::{DEFAULT_BINARY, Gateway, GatewayBinary, PASSWORD, USER};
 use crate::http_client::{HttpClient, post};
@@ -31,6 +31,8 @@ pub(super) enum Decoder {
     Json,
     /// `json` with the time from the payload instead of the time of arrival.
     JsonWithTime,
+    /// `json` with that family.
+    Zigbee2Mqtt,
     JavaScript,
 }
 
@@ -52,9 +54,11 @@ impl InputGateway {
     ) -> Result<Self> {
         let gateway = Gateway::start_precompiled(binary, data, &[("TIDEGATE_MQTT__ADDR", "127.0.0.1:0")])?;
         let mut http = HttpClient::connect(gateway.http)?;
+        let firmware = if matches!(decoder, Decoder::Zigbee2Mqtt) { Firmware::Zigbee2Mqtt } else { Firmware::Tasmota };
         let decoder = match decoder {
             Decoder::Json => json!({"plugin": "json", "settings": {"device": "{1}"}}),
             Decoder::JsonWithTime => json!({"plugin": "json", "settings": {"device": "{1}", "time": "/Time"}}),
+            Decoder::Zigbee2Mqtt => json!({"plugin": "json", "settings": {"family": "zigbee2mqtt"}}),
             Decoder::JavaScript => {
                 let path = "/tidegate/v1/plugins?name=tasmota&world=decoder";
                 let upload = post(USER, path, "Content-Type: text/javascript\r\n", &[MAPPING, ON_MESSAGE].concat());
@@ -62,7 +66,7 @@ impl InputGateway {
                 json!({"plugin": "tasmota"})
             }
         };
-        put(&mut http, INPUT, &json!({"topic": FILTER, "decoder": decoder}))?;
+        put(&mut http, INPUT, &json!({"topic": firmware.filter(), "decoder": decoder}))?;
         let filter = json!({"apis": ["measurements"]});
         let mut subscription = json!({"context": "tenant", "subscription": SUBSCRIPTION, "subscriptionFilter": filter});
         if let Some(processor) = processor {
@@ -75,6 +79,7 @@ impl InputGateway {
             processes: vec![gateway.process],
             credentials: Some((USER.to_owned(), PASSWORD.to_owned())),
             subscriber: Login { client_id: CONSUMER.to_owned(), credentials: Some((String::new(), token)) },
+            firmware,
             output_topic: format!("notification2/{SUBSCRIPTION}"),
         };
         Ok(Self { server, http })
