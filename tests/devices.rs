@@ -1,5 +1,8 @@
 //! `/tidegate/v1/devices` and the commands that use it: devices and their current values.
 
+mod discrete_values;
+mod watching;
+
 use serde_json::{Value, json};
 
 use crate::harness::{Gateway, PASSWORD, eventually, object_subscription};
@@ -258,4 +261,17 @@ async fn commands_show_values_from_smartrest_and_inputs() {
     assert_eq!(run(&["delete", "pump1"]), "deleted pump1\n");
     let (succeeded, _, stderr) = gateway.run(&["device", "show", "pump1"], "");
     assert!(!succeeded && stderr.contains("no such device"), "{stderr}");
+}
+
+#[tokio::test]
+async fn values_of_other_objects_are_shown_on_request_but_never_listed() {
+    let gateway = Gateway::start().await;
+    let asset = create_object(&gateway, &json!({"name": "Tank"})).await;
+    send(&gateway, &asset, "level", 3, 0).await;
+    let shown = gateway.get(&format!("{DEVICES}/id:{asset}?anyObject=true")).await.expect(200).json();
+    assert_eq!(shown["values"]["level"]["value"], 3);
+    let pump = create_device(&gateway, "Pump", SERIAL, "pump").await;
+    create_device(&gateway, "Valve", SERIAL, "valve").await;
+    assert_eq!(listed_ids(&gateway, &format!("ids={asset},{pump}")).await, json!(["pump"]));
+    gateway.get(&format!("{DEVICES}?ids=x")).await.expect_error(422, "ids: must be ids");
 }

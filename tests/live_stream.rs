@@ -16,10 +16,10 @@ const LIVE: &str = "/tidegate/v1/live";
 const MQTT: &str = "/tidegate/v1/mqtt";
 const BACKLOG: &str = "/tidegate/v1/topics/persistent/Sub1/messages";
 
-struct LiveStream(Lines<BufReader<TcpStream>>);
+pub(crate) struct LiveStream(Lines<BufReader<TcpStream>>);
 
 impl LiveStream {
-    async fn open(gateway: &Gateway, user: &str, query: &str) -> Self {
+    pub(crate) async fn open(gateway: &Gateway, user: &str, query: &str) -> Self {
         Self::try_open(gateway, &basic_auth(user, PASSWORD).1, query).await.unwrap()
     }
 
@@ -43,7 +43,7 @@ impl LiveStream {
     }
 
     /// The next line that is not a heartbeat.
-    async fn next(&mut self) -> Value {
+    pub(crate) async fn next(&mut self) -> Value {
         let next = async {
             loop {
                 let line: Value = serde_json::from_str(&self.next_text().await.unwrap()).unwrap();
@@ -56,7 +56,7 @@ impl LiveStream {
     }
 
     /// Reads until `count` messages have been shown or skipped, and returns those that were shown.
-    async fn sample_of(&mut self, count: u64) -> Vec<Value> {
+    pub(crate) async fn sample_of(&mut self, count: u64) -> Vec<Value> {
         let (mut shown, mut skipped) = (Vec::new(), 0);
         while shown.len() as u64 + skipped < count {
             match self.next().await {
@@ -68,7 +68,7 @@ impl LiveStream {
         shown
     }
 
-    async fn wait_for_end(mut self) {
+    pub(crate) async fn wait_for_end(mut self) {
         with_timeout("the end of the stream", async { while self.next_text().await.is_some() {} }).await;
     }
 }

@@ -148,6 +148,7 @@ const TABLE: &[(&str, &str, Access)] = &[
     ("GET", "/tidegate/v1/devices", Roles("INVENTORY_READ")),
     ("GET", "/tidegate/v1/devices/{id}", Roles("INVENTORY_READ")),
     ("PUT DELETE", "/tidegate/v1/devices/{id}", Roles("INVENTORY_ADMIN")),
+    ("GET", "/tidegate/v1/devices/{id}/changes", Roles("MEASUREMENT_READ")),
     ("GET", "/tidegate/v1/inputs", Roles("TIDEGATE_INPUT_ADMIN")),
     ("GET PUT DELETE", "/tidegate/v1/inputs/{name}", Roles("TIDEGATE_INPUT_ADMIN")),
     ("GET PUT DELETE", "/tidegate/v1/inputs/{name}/canary", Roles("TIDEGATE_INPUT_ADMIN")),

@@ -2,6 +2,7 @@
 
 import { Context } from "./context.js";
 import { loadCodec } from "./codec.js";
+import { reportDiscrete } from "./discrete.js";
 import { currentUser, report } from "./notices.js";
 import { chooseTime } from "./plausibility.js";
 import { asList, faultText, isObject, quote, refusePromise, toJson } from "./results.js";
@@ -60,7 +61,7 @@ class ScriptMessage {
   }
 }
 
-/** Decoders can also report notices. The method is on the prototype, so it costs nothing per message. */
+/** Decoders can also report notices and values. The methods are on the prototype, so they cost nothing per message. */
 class DecoderContext extends Context {
   /**
    * @param {unknown} subject
@@ -68,6 +69,27 @@ class DecoderContext extends Context {
    */
   notice(subject, text = subject) {
     report(String(subject), String(text));
+  }
+
+  /**
+   * Reports on/off and text values. Skips `undefined` and `null`, which stand for fields that a payload lacks.
+   * @param {unknown} externalId
+   * @param {unknown} values
+   * @param {{idType?: unknown, time?: Date | number | string}} [options]
+   */
+  reportValues(externalId, values, { idType = "c8y_Serial", time } = {}) {
+    if (typeof externalId !== "string") throw invalidArgument("the external id", "a string", externalId);
+    if (typeof idType !== "string") throw invalidArgument("idType", "a string", idType);
+    if (!isObject(values)) throw invalidArgument("the values", 'an object such as {door: "open"}', values);
+    const instant = time === undefined ? undefined : new EngineDate(time).getTime();
+    if (Number.isNaN(instant)) throw invalidArgument("time", "a valid date", time);
+    const present = Object.entries(values).filter(([, value]) => value !== undefined && value !== null);
+    for (const [name, value] of present) {
+      if (typeof value !== "boolean" && typeof value !== "string") {
+        throw invalidArgument(name, "a boolean or a string (numbers belong in a measurement)", value);
+      }
+    }
+    reportDiscrete(externalId, idType, instant, present);
   }
 }
 
@@ -176,4 +198,13 @@ function withPlausibleTime(payload, arrival) {
  */
 function invalid(index, field, expected, found) {
   return new TypeError(`result[${index}]${field} must be ${expected}, not ${quote(found)}`);
+}
+
+/**
+ * @param {string} name
+ * @param {string} expected
+ * @param {unknown} found
+ */
+function invalidArgument(name, expected, found) {
+  return new TypeError(`reportValues: ${name} must be ${expected}, not ${quote(found)}`);
 }

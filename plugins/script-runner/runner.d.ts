@@ -23,6 +23,16 @@ export const notices: {
 /** The gateway's interface `sender`. */
 export const sender: { user(): string | null | undefined };
 
+/** The gateway's interface `values`. */
+export const hostValues: {
+  report(
+    externalId: string,
+    externalIdType: string | undefined,
+    time: number | undefined,
+    values: { name: string; value: { tag: string; val: boolean | string } }[],
+  ): void;
+};
+
 /** Formats an exception, with its position in the script. */
 export function describe(error: unknown): string;
 /** Freezes a value recursively. */

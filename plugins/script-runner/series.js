@@ -3,6 +3,7 @@
 // The rules are those of the built-in `json` decoder, in plugins/json and plugins/readings. The gateway's tests run its
 // test cases against this implementation too.
 
+import { reportDiscrete } from "./discrete.js";
 import { confirm, excerpt, expect, report, reportNearMiss } from "./notices.js";
 import { Pointer } from "./pointer.js";
 import { PayloadError, isObject } from "./results.js";
@@ -11,7 +12,7 @@ import { SeriesRules, joinKey } from "./selectors.js";
 import { readFlag, readSetting } from "./settings.js";
 import { Template, checkLength } from "./template.js";
 import { TimeReader } from "./times.js";
-import { LEFT_OUT, NO_READING, ValueReader, deservesNotice } from "./values.js";
+import { LEFT_OUT, NO_READING, ON, ValueReader, isReading } from "./values.js";
 
 /** The settings that `SeriesMapping` reads. */
 export const SERIES_SETTINGS = [
@@ -33,6 +34,7 @@ const RESERVED_FRAGMENTS = new Set(["id", "self", "source", "type", "time", "cre
  * @property {unknown[]} scopes Where pointers are looked up.
  * @property {Measurement} measurement
  * @property {{type: string, text: string}[]} events
+ * @property {import("./discrete.js").DiscreteValue[]} discrete
  */
 
 export class SeriesMapping {
@@ -99,21 +101,31 @@ export class SeriesMapping {
     // A bare number is named after the topic.
     const fields = isObject(part) ? part : { [this.root?.keys.at(-1) ?? nameOfTopic(message.topic)]: part };
     /** @type {Collected} */
-    const collected = { scopes, measurement: new Measurement(), events: [] };
+    const collected = { scopes, measurement: new Measurement(), events: [], discrete: [] };
     for (const key of Object.keys(fields)) this.#visit(fields, key, key, joinKey("", key), "", 1, collected);
-    const { measurement, events } = collected;
-    if (measurement.size === 0 && events.length === 0) return [];
+    const { measurement, events, discrete } = collected;
+    const hasObjects = measurement.size > 0 || events.length > 0;
+    if (!hasObjects && discrete.length === 0) return [];
 
     const placeholders = { scopes, message, devEui: uplink.device };
-    const externalId = this.device?.render(placeholders, this.trimsDevice) ?? uplink.device;
+    const written = this.time?.find(scopes);
+    let externalId;
+    let instant;
+    try {
+      externalId = this.device?.render(placeholders, this.trimsDevice) ?? uplink.device;
+      instant = written === undefined ? uplink.time : this.times.read(written, uplink.time);
+    } catch (error) {
+      if (hasObjects) throw error;
+      // Status messages often lack the fields of readings.
+      return [];
+    }
     if (externalId !== externalId.trim()) {
       report("device:spaces", `the device ${excerpt(externalId)} has spaces around its name, which make it another ` +
         "device; set `trimDevice` to true");
     }
-    const written = this.time?.find(scopes);
-    const instant = written === undefined ? uplink.time : this.times.read(written, uplink.time);
     const time = new EngineDate(instant).toISOString();
     const externalIdType = this.idType;
+    if (discrete.length > 0) reportDiscrete(externalId, externalIdType, Math.trunc(instant), discrete);
     const objects = events.map((event) =>
       ({ api: "events", externalId, externalIdType, body: JSON.stringify({ ...event, time }) }));
     if (measurement.size > 0) {
@@ -177,21 +189,33 @@ export class SeriesMapping {
    * @param {string} series
    * @param {Collected} collected
    */
-  #visitText(text, key, fragment, series, { measurement, events }) {
+  #visitText(text, key, fragment, series, { measurement, events, discrete }) {
     const { rules } = this;
     if (rules.isEvent(fragment, series)) {
-      if (!NO_READING.test(text.trim())) events.push({ type: selector(...rules.rename(fragment, series)), text });
+      if (NO_READING.test(text.trim())) return;
+      const type = selector(...rules.rename(fragment, series));
+      events.push({ type, text });
+      discrete.push([type, text]);
       return;
     }
     const result = this.values.read(key, text.trim());
     if (typeof result === "object") {
       measurement.add(...rules.rename(fragment, series), result.value, rules.unit(fragment, series) ?? result.unit);
-    } else if (result !== undefined && this.#leftOut.size < MAX_VALUE_NOTICES && deservesNotice(result, key)) {
+      return;
+    }
+    if (result === undefined || !isReading(result, key)) return;
+    const isDiscrete = result === "onOff" || result === "text";
+    if (isDiscrete) {
+      const value = result === "onOff" ? ON.test(text.trim()) : text.trim();
+      discrete.push([selector(...rules.rename(fragment, series)), value]);
+    }
+    if (this.#leftOut.size < MAX_VALUE_NOTICES) {
       const [kind, explanation] = LEFT_OUT[result];
       const name = selector(fragment, series);
+      const scope = isDiscrete ? " of charts and outputs" : "";
       this.#leftOut.add(`${kind}:${name}`);
       report(`${kind}:${name}`,
-        `\`${name}\` is left out: ${excerpt(text)} ${explanation}, or add the name to \`exclude\``);
+        `\`${name}\` is left out${scope}: ${excerpt(text)} ${explanation}, or add the name to \`exclude\``);
     }
   }
 }

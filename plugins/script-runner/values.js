@@ -10,8 +10,8 @@ const IDENTIFIERS = new Set(
     .split(" "));
 /** A field whose name ends in one of these words describes the device, unless its text is a number or on/off. */
 const DESCRIPTIONS = new Set(
-  ("time src dst source method topic host hostname manufacturer brand description label location device sensor " +
-    "meter protocol mic units").split(" "));
+  ("time uptime src dst source method topic host hostname manufacturer brand description label location device " +
+    "sensor meter protocol mic units").split(" "));
 const NOT_FINITE = /^[+\-−]?(?:nan|inf|infinity|ovf|nan\(ind\)|1\.#inf|1\.#ind|1\.#qnan|∞)$/i;
 const TIME = /^\d[^:/-]{0,7}[:/-][^:/-]{0,6}[:/-]/;
 /** Sign, mantissa, exponent and unit. */
@@ -19,6 +19,7 @@ const NUMBER = /^([+\-−]?)([\d.,'’ \xa0\u202f]+)(e[+-]?\d+)?\s*(.*)$/i;
 const UNIT = /^(?!\/)(?:m[23]|[a-z%/\x80-\uffff]){1,12}$/i;
 const GROUPED = /^[1-9]\d{0,2}(\D)\d{3}(?:\1\d{3})*$/;
 
+export const ON = /^(?:true|on|online)$/i;
 export const NO_READING = /^(?:|unknown|unavailable|none|null|n\/a)$/i;
 
 /** Why a value does not become a series: the start of the notice's subject, and the explanation. */
@@ -79,11 +80,11 @@ function lastWord(key) {
 }
 
 /**
- * Whether the user should get a notice that a value of the field `key` is left out.
+ * Whether a value of the field `key` is a reading, and not a description of the device.
  * @param {Reason} reason
  * @param {string} key
  */
-export function deservesNotice(reason, key) {
+export function isReading(reason, key) {
   const word = lastWord(key);
   return !IDENTIFIERS.has(word) && !(reason === "text" && DESCRIPTIONS.has(word));
 }
@@ -115,7 +116,7 @@ export class ValueReader {
   read(key, text) {
     const state = this.states.get(text.toLowerCase());
     if (state !== undefined) return { value: state };
-    if (/^(?:true|on|online)$/i.test(text)) return this.booleans ? { value: 1 } : "onOff";
+    if (ON.test(text)) return this.booleans ? { value: 1 } : "onOff";
     if (/^(?:false|off|offline)$/i.test(text)) return this.booleans ? { value: 0 } : "onOff";
     if (NO_READING.test(text) || TIME.test(text)) return undefined;
     const number = parseNumber(text, this.separator);

@@ -2,7 +2,7 @@
 //!
 //! "Oldest" is the order of arrival, which is that of the ids. It does not depend on the devices' clocks, and it frees
 //! whole pages. The queues of MQTT sessions, topics and inputs, and dead letters, do not count, so they never push
-//! history out.
+//! history out. The changes of on/off and text values are deleted like measurements.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -78,7 +78,12 @@ impl Eviction {
         let ids = self.oldest_ids((excess + capacity / 100).min(MAX_BYTES)).await?;
         let Some(last_id) = ids.last() else { return Ok(false) };
         let delete = |sql| Statement { sql, values: vec![Value::Int(*last_id)] };
-        let statements = ["DELETE FROM measurement WHERE id <= ?", "DELETE FROM event WHERE id <= ?"].map(delete);
+        let statements = [
+            "DELETE FROM measurement WHERE id <= ?",
+            "DELETE FROM event WHERE id <= ?",
+            "DELETE FROM value_change WHERE id <= ?",
+        ]
+        .map(delete);
         self.app.writer.delete_rows(statements.into()).await?;
         counters().objects_evicted.increment(ids.len() as u64);
         Ok(true)
@@ -102,6 +107,8 @@ impl Eviction {
         let sql = "SELECT id, length(body) FROM measurement
                    UNION ALL
                    SELECT id, length(body) + ifnull((SELECT length FROM binary WHERE owner = event.id), 0) FROM event
+                   UNION ALL
+                   SELECT id, length(name) + length(json) FROM value_change
                    ORDER BY id LIMIT ?";
         let rows: Vec<(i64, i64)> = sqlx::query_as(sql).bind(MAX_ROWS).fetch_all(&self.app.store).await?;
         let mut total = 0;

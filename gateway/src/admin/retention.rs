@@ -96,7 +96,7 @@ macro_rules! tenants {
     };
 }
 
-const TABLES: [RetentionTable; 4] = [
+const TABLES: [RetentionTable; 5] = [
     table!(
         "measurement",
         "measurement_place",
@@ -108,6 +108,7 @@ const TABLES: [RetentionTable; 4] = [
     // As on Cumulocity, only cleared alarms expire.
     table!("alarm", " AND status = 'CLEARED'"),
     table!("operation", ""),
+    table!("value_change", ""),
 ];
 
 /// The background task that deletes expired and orphaned objects.
@@ -123,7 +124,13 @@ impl RetentionTask {
     /// Creates the task. Nothing is deleted until [`RetentionTask::run`] is called.
     #[must_use]
     pub fn new(config: &config::RetentionConfig, store: SqlitePool, writer: Writer, clock: Clock) -> Self {
-        let days = [config.measurements_days, config.events_days, config.alarms_days, config.operations_days];
+        let days = [
+            config.measurements_days,
+            config.events_days,
+            config.alarms_days,
+            config.operations_days,
+            config.measurements_days,
+        ];
         let retention_ms = days.map(|days| i64::try_from(days).unwrap_or(i64::MAX).saturating_mul(DAY_MS));
         Self { store, writer, clock, retention_ms }
     }

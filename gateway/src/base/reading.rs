@@ -9,6 +9,9 @@
 
 use std::borrow::Cow;
 use std::fmt;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
 
 use crate::base::json::{self, InvalidInput};
 
@@ -26,6 +29,30 @@ pub struct Reading<'a> {
     pub value: NamedValue<'a>,
 }
 
+/// A value that is not a number, and so is not part of a measurement.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum DiscreteValue {
+    /// On or off.
+    OnOff(bool),
+    /// A short text.
+    Text(String),
+}
+
+impl DiscreteValue {
+    /// The length of the text, or 0 for on and off.
+    #[must_use]
+    pub fn text_bytes(&self) -> usize {
+        match self {
+            Self::OnOff(_) => 0,
+            Self::Text(text) => text.len(),
+        }
+    }
+}
+
+/// The discrete values that a device has reported together, with their names.
+pub type NamedDiscreteValues = Arc<[(String, DiscreteValue)]>;
+
 /// The name of a value. It is displayed as `FRAGMENT.SERIES`, or as one word if both are equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ValueName<'a> {
@@ -33,6 +60,17 @@ pub struct ValueName<'a> {
     pub fragment: &'a str,
     /// The field of the fragment.
     pub series: &'a str,
+}
+
+impl ValueName<'_> {
+    /// Compares the displayed form without allocating it.
+    #[must_use]
+    pub fn is_displayed_as(self, text: &str) -> bool {
+        if self.fragment == self.series {
+            return text == self.series;
+        }
+        text.strip_prefix(self.fragment).and_then(|rest| rest.strip_prefix('.')) == Some(self.series)
+    }
 }
 
 impl fmt::Display for ValueName<'_> {

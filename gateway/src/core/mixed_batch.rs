@@ -1,4 +1,4 @@
-//! Stores measurements, events, alarms and inventory updates in one commit, as inputs need.
+//! Stores measurements, events, alarms, inventory updates and discrete values in one commit, as inputs need.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,6 +13,7 @@ use super::device_data::ingest::add_to_request;
 use super::device_data::object::NewObject;
 use super::devices::managed_object::ManagedObject;
 use super::devices::{managed_object, storage};
+use super::discrete::cache::{DiscreteReport, UnwrittenValues};
 use super::error::ApiError;
 use super::events::event;
 use super::events::event::Event;
@@ -26,6 +27,7 @@ use crate::base::timestamps;
 use crate::engine::writer::Change;
 use crate::http::caller::Caller;
 use crate::http::request::json_limits;
+use crate::store::{FeedEntry, FeedValues, WriteEffect};
 
 /// Satisfies the parsers until the device is known.
 const PLACEHOLDER_SOURCE: &str = r#"{"id":"1"}"#;
@@ -70,24 +72,38 @@ impl ParsedObject {
     }
 }
 
-/// Stores and publishes pairs of device and object, in order and in one commit with `change`. Roles are not checked. A
-/// full topic misses the messages.
+/// Stores and publishes pairs of device and object, in order and in one commit with `reports` and `change`. Roles are
+/// not checked. A full topic misses the messages.
 ///
 /// An alarm with the status CLEARED clears the open alarm of its type, because the sender cannot know that alarm's id.
-pub(crate) async fn store_objects(
-    app: &Arc<App>,
+pub(crate) async fn store_objects<'a>(
+    app: &'a Arc<App>,
     caller: &Caller,
     objects: Vec<(u64, ParsedObject)>,
-    change: Change,
+    reports: &'a [(u64, DiscreteReport)],
+    mut change: Change,
     now_ms: i64,
-) -> Result<(), ApiError> {
+) -> Result<UnwrittenValues<'a>, ApiError> {
     let (tenant, mode) = (&caller.principal.tenant, ProcessingOptions::skipping_full_topics());
-    let changed: BTreeSet<u64> =
+    for (device, object) in &objects {
+        if let ParsedObject::Measurement(new) = object {
+            app.current_values.discrete.note_measurement(*device, new.time_ms, &new.body);
+        }
+    }
+    let mut discrete = app.current_values.discrete.begin(reports, now_ms);
+    let mut changed: BTreeSet<u64> =
         objects.iter().filter(|(_, object)| object.changes_device()).map(|(id, _)| *id).collect();
+    changed.extend(&discrete.devices);
     let only_appends = change.only_appends && changed.is_empty();
     let _locks = app.object_locks.lock_all(changed).await;
+    let statements = discrete.stage(app, tenant).await?;
+    if !statements.is_empty() {
+        change.effect = WriteEffect::Grows;
+        change.statements.extend(statements);
+    }
     let first_id = app.ids.allocate(objects.len() as u64, &app.writer).await?;
-    app.availability.record_activity(objects.iter().map(|(device, _)| *device), &app.clock);
+    let reporting = reports.iter().filter(|(_, report)| !report.is_last_will()).map(|(device, _)| *device);
+    app.availability.record_activity(objects.iter().map(|(device, _)| *device).chain(reporting), &app.clock);
     let mut transaction = AlarmTransaction::new(app, caller, tenant, mode.clone());
     transaction.request.change = Change { only_appends, ..change };
     let mut updated = BTreeMap::new();
@@ -118,7 +134,12 @@ pub(crate) async fn store_objects(
     transaction.request.change.statements.extend(updated.values().map(storage::update_statement));
     transaction.submit_after_updates(&updated).await?;
     updated.values().for_each(|device| storage::update_index(app, tenant, device));
-    Ok(())
+    let unwritten = discrete.finish();
+    app.current_values.feed().offer(&reports.iter().map(|(source, report)| {
+        let values = FeedValues::Discrete(report.values.clone());
+        (tenant, FeedEntry { source: *source, time_ms: report.time_ms, values })
+    }));
+    Ok(unwritten)
 }
 
 fn update_device(

@@ -32,6 +32,7 @@ pub mod api;
 pub mod blob_store;
 pub mod device_data;
 pub mod devices;
+pub(crate) mod discrete;
 pub mod error;
 pub mod events;
 pub mod fields;
@@ -57,7 +58,7 @@ pub struct App {
     pub availability: AvailabilityMonitor,
     /// The devices that are connected.
     pub device_connections: DeviceConnections,
-    /// The newest value of each series of recently requested devices.
+    /// The current values of devices.
     pub current_values: CurrentValues,
     /// Locks on objects that are being changed. A device's lock also protects its alarms.
     pub object_locks: KeyedLocks<u64>,

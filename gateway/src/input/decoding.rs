@@ -16,6 +16,7 @@ use super::state_shares::StateShares;
 use crate::base::message::SourceId;
 use crate::base::raw_message::RawMessage;
 use crate::core::App;
+use crate::core::discrete::cache::DiscreteReport;
 use crate::core::mixed_batch::ParsedObject;
 use crate::engine::plugin_state::{SourceState, StateChanges, StateLimits, StateTable, StateUsage};
 use crate::engine::stateful_calls::call_stateful;
@@ -29,6 +30,9 @@ pub(super) struct DecodedBatch<'a> {
     /// For the first messages of the batch. The rest were not evaluated.
     pub(super) dispositions: Vec<Disposition>,
     pub(super) objects: Vec<(PlannedDevice, ParsedObject)>,
+    pub(super) reports: Vec<(PlannedDevice, DiscreteReport)>,
+    /// Why some on/off or text values have no device.
+    pub(super) missing_device: Option<String>,
     pub(super) devices: DevicePlan<'a>,
     pub(super) states: StateChanges,
     /// What each sender adds with `states`.
@@ -62,6 +66,8 @@ impl BatchDecoder<'_> {
         let mut decoded = DecodedBatch {
             dispositions: Vec::new(),
             objects: Vec::new(),
+            reports: Vec::new(),
+            missing_device: None,
             devices,
             states: StateChanges::default(),
             state_shares: StateShares::default(),
@@ -226,6 +232,13 @@ impl DecodedBatch<'_> {
             });
         }
         self.objects.extend(objects);
+        for reported in &outcome.values {
+            match self.devices.add_values(reported, !outcome.objects.is_empty(), message) {
+                Ok(report) => self.reports.extend(report),
+                // As faults, the status messages of foreign devices would fill the input with held messages.
+                Err(reason) => self.missing_device = Some(reason),
+            }
+        }
         self.outcomes.push((message.clone(), outcome.clone()));
         Ok(())
     }

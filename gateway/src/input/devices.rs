@@ -17,12 +17,13 @@ use crate::core::devices::external_id_index::SERIAL_TYPE;
 use crate::core::devices::managed_object;
 use crate::core::devices::managed_object::NewManagedObject;
 use crate::core::devices::object_shares::{ObjectShares, is_within_share, reserve_of};
+use crate::core::discrete::cache::DiscreteReport;
 use crate::core::error::ApiError;
 use crate::core::mixed_batch::ParsedObject;
 use crate::core::processing_mode::ProcessingOptions;
 use crate::http::caller::Caller;
 use crate::http::request::json_limits;
-use crate::plugin::{DecodedObject, PluginFault, StatefulOutcome};
+use crate::plugin::{DecodedObject, PluginFault, ReportedValues, StatefulOutcome};
 use crate::store::Statement;
 
 /// The type that Cumulocity gives to devices that it creates for decoded messages.
@@ -142,6 +143,26 @@ impl<'a> DevicePlan<'a> {
         let planned: Result<_, _> =
             objects.into_iter().map(|(id, object)| Ok((self.add_one(id, message)?, object))).collect();
         planned.inspect_err(|_| self.truncate(count_before))
+    }
+
+    /// Adds the device of on/off and text values. Returns `None` for the last will of an unknown device, which a broker
+    /// may retain long after the device is gone.
+    pub(super) fn add_values(
+        &mut self,
+        reported: &ReportedValues,
+        has_objects: bool,
+        message: &RawMessage,
+    ) -> Result<Option<(PlannedDevice, DiscreteReport)>, String> {
+        let report = DiscreteReport { time_ms: reported.time_ms, values: reported.values.clone(), has_objects };
+        let kind = reported.external_id_type.as_deref().unwrap_or(SERIAL_TYPE);
+        if let Some(device) = self.app.inventory.find_external_id(self.tenant, kind, &reported.external_id) {
+            return Ok(Some((PlannedDevice::Existing(device), report)));
+        }
+        let id = ExternalId::new(kind, &reported.external_id).map_err(|error| error.to_string())?;
+        if report.is_last_will() && !self.new.contains_key(&id) {
+            return Ok(None);
+        }
+        Ok(Some((self.add_one(id, message)?, report)))
     }
 
     pub(super) fn new_count(&self) -> usize {

@@ -12,6 +12,8 @@ use crate::base::config::RetentionConfig;
 use crate::base::raw_message::RawMessage;
 use crate::base::text::shorten;
 use crate::base::timestamps::DAY_MS;
+use crate::core::discrete::cache::UnwrittenValues;
+use crate::core::discrete::device_state::MAX_VALUES_PER_DEVICE;
 use crate::core::mixed_batch::ParsedObject;
 use crate::plugin::{DecoderNotices, Notice, StatefulOutcome};
 
@@ -66,6 +68,9 @@ impl InputNotices {
             for notice in &outcome.notices.reported {
                 state.add(notice, Some(&message.topic), now_ms);
             }
+            for reported in &outcome.values {
+                state.record_device_name(message, &reported.external_id);
+            }
             for object in &outcome.objects {
                 state.record_device_name(message, &object.external_id);
                 if !state.allows_shared_series
@@ -74,6 +79,27 @@ impl InputNotices {
                     state.add(&notice, Some(&message.topic), now_ms);
                 }
             }
+        }
+    }
+
+    /// Reports on/off and text values that a commit has not stored.
+    pub(super) fn record_unwritten(&self, unwritten: &UnwrittenValues<'_>, missing_device: Option<&str>, now_ms: i64) {
+        if let Some(reason) = missing_device {
+            self.report("values:device", &format!("on/off or text values are left out: {reason}"), now_ms);
+        }
+        if let Some(name) = unwritten.refused {
+            let text = format!(
+                "`{name}` is left out, because its device already has {MAX_VALUES_PER_DEVICE} on/off and text values; \
+                 exclude those that you do not need"
+            );
+            self.report("values:limit", &text, now_ms);
+        }
+        if let Some(name) = unwritten.volatile {
+            let text = format!(
+                "`{name}` has a new text in every message, so the value is stored only once an hour; exclude it, or \
+                 make it an event to keep every text"
+            );
+            self.report("values:volatile", &text, now_ms);
         }
     }
 

@@ -249,6 +249,8 @@ impl InputWorker {
         let DecodedBatch {
             dispositions,
             objects,
+            reports,
+            missing_device,
             devices,
             states,
             state_shares,
@@ -279,11 +281,12 @@ impl InputWorker {
                 update_times.add_new_devices(first..first + new_devices);
             }
         }
-        let with_id = |(device, object)| match device {
-            PlannedDevice::Existing(id) => (id, object),
-            PlannedDevice::New(index) => (first_device + index as u64, object),
+        let id_of = |device| match device {
+            PlannedDevice::Existing(id) => id,
+            PlannedDevice::New(index) => first_device + index as u64,
         };
-        let mut objects: Vec<_> = objects.into_iter().map(with_id).collect();
+        let mut objects: Vec<_> = objects.into_iter().map(|(device, object)| (id_of(device), object)).collect();
+        let reports: Vec<_> = reports.into_iter().map(|(device, report)| (id_of(device), report)).collect();
         loop_detection::record_decoded(&self.context, queue, active, &outcomes, &objects);
         if let Some(update_times) = update_times {
             update_times.remove_superseded(app, &queue.tenant, &mut objects, &late_messages).await?;
@@ -303,8 +306,9 @@ impl InputWorker {
             let only_appends = !batch.is_cut_short && dispositions.len() == batch.messages.len();
             let change = Change { statements, effect, only_appends, ..Change::default() };
             fault_points::point("input-decoded");
-            store_objects(app, &self.caller, objects, change, now_ms).await?;
+            let unwritten = store_objects(app, &self.caller, objects, &reports, change, now_ms).await?;
             fault_points::point("input-committed");
+            queue.notices.record_unwritten(&unwritten, missing_device.as_deref(), now_ms);
         }
         queue.notices.record_decoded(&outcomes, now_ms);
         self.states.apply(states);

@@ -81,6 +81,7 @@ pub(super) mod script {
             "tidegate:plugin/log": super::filter::tidegate::plugin::log,
             "tidegate:plugin/notices": super::decoder::tidegate::plugin::notices,
             "tidegate:plugin/sender": super::decoder::tidegate::plugin::sender,
+            "tidegate:plugin/values": super::decoder::tidegate::plugin::values,
         },
     });
 }

@@ -11,7 +11,7 @@ use super::bindings::filter::tidegate::plugin::{body_access, log, source_access,
 use super::cpu_time::{CpuBudget, CpuStopwatch};
 use super::json_pointer::PointerValue;
 use super::memory_limiter::MemoryLimiter;
-use super::{DecoderNotices, PluginId, PluginInstance, PluginLimits, json_pointer as pointer};
+use super::{DecoderNotices, PluginId, PluginInstance, PluginLimits, ReportedValues, json_pointer as pointer};
 use crate::base::message::{Message, SourceId, Tenant};
 use crate::base::raw_message::RawMessage;
 use crate::base::telemetry::LogThrottle;
@@ -115,6 +115,9 @@ pub(super) struct HostState {
     pub(super) raw_message: Option<Arc<RawMessage>>,
     /// What a decoder has reported during its current call.
     pub(super) notices: DecoderNotices,
+    /// The on/off and text values of a decoder's current call, and their number.
+    pub(super) values: Vec<ReportedValues>,
+    pub(super) value_count: usize,
     /// The lines logged since the last call began, or during configuration.
     pub(super) log_lines: Vec<LogLine>,
     log_throttle: Arc<LogThrottle>,
@@ -137,6 +140,8 @@ impl HostState {
             batch: None,
             raw_message: None,
             notices: DecoderNotices::default(),
+            values: Vec::new(),
+            value_count: 0,
             log_lines: Vec::new(),
             log_throttle: Arc::clone(log_throttle),
             plugin: instance.plugin().id().clone(),

@@ -140,7 +140,7 @@ impl World {
             Self::Filter => &["types", "body-access", "source-access", "log"],
             Self::Transform | Self::Processor => &["types", "source-access", "log"],
             Self::Metadata => &["types", "log"],
-            Self::Decoder => &["types", "log", "notices", "sender"],
+            Self::Decoder => &["types", "log", "notices", "sender", "values"],
         }
     }
 }

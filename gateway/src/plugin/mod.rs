@@ -37,6 +37,7 @@ mod notices;
 mod outcome;
 pub mod precompiled;
 mod quarantine;
+mod reported_values;
 mod script_position;
 mod settings_error;
 mod source_key;
@@ -60,7 +61,9 @@ pub(crate) use self::manager::MAX_SCRIPT_BYTES;
 use self::manager::configure_error;
 pub use self::manager::{PluginSource, Plugins};
 pub use self::notices::{DecoderNotices, Notice};
-pub use self::outcome::{BatchResults, DecodedObject, Interest, PluginError, PluginFault, StatefulOutcome, Verdict};
+pub use self::outcome::{
+    BatchResults, DecodedObject, Interest, PluginError, PluginFault, ReportedValues, StatefulOutcome, Verdict,
+};
 pub use self::quarantine::{Quarantine, QuarantineChange, QuarantineEntry};
 pub use self::script_position::ScriptPosition;
 pub use self::source_key::SourceKey;

@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use super::{DecoderNotices, PluginId};
 use crate::base::message::Message;
+use crate::base::reading::NamedDiscreteValues;
 
 /// Why a plugin returned no result for a message. The texts come from the guest or from wasmtime. They are truncated
 /// and contain no file paths.
@@ -102,6 +103,8 @@ pub enum Verdict {
 pub struct StatefulOutcome {
     /// A decoder's objects, which have not been validated.
     pub objects: Vec<DecodedObject>,
+    /// A decoder's on/off and text values.
+    pub values: Vec<ReportedValues>,
     /// A processor's messages.
     pub messages: Vec<Arc<Message>>,
     /// The new state of the source.
@@ -127,11 +130,33 @@ pub struct DecodedObject {
     pub body: String,
 }
 
+/// On/off and text values from a decoder. See `values` in `wit/plugin.wit`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ReportedValues {
+    /// The external id of the device, which has not been validated.
+    pub external_id: String,
+    /// The type of that id, unless it is the default.
+    pub external_id_type: Option<String>,
+    /// Milliseconds since 1970.
+    pub time_ms: i64,
+    /// Never empty.
+    pub values: NamedDiscreteValues,
+}
+
+impl ReportedValues {
+    /// An estimate of the memory in use.
+    pub(super) fn bytes(&self) -> usize {
+        let id_bytes = self.external_id.len() + self.external_id_type.as_ref().map_or(0, String::len);
+        let text_bytes: usize = self.values.iter().map(|(name, value)| name.len() + value.text_bytes()).sum();
+        size_of::<Self>() + size_of_val(&*self.values) + id_bytes + text_bytes
+    }
+}
+
 impl StatefulOutcome {
-    /// Whether both have the same objects and messages.
+    /// Whether both have the same objects, values and messages.
     #[must_use]
     pub fn has_same_results(&self, other: &Self) -> bool {
-        self.objects == other.objects && self.messages == other.messages
+        self.objects == other.objects && self.values == other.values && self.messages == other.messages
     }
 
     pub(super) fn result_bytes(&self) -> usize {

@@ -18,7 +18,7 @@ use super::bindings::processor::Processor;
 use super::bindings::processor::exports::tidegate::plugin::processing;
 use super::guest::{self, Guest, LiveInstance, OutputLimits, PluginCall, fault_from_error, refusal_fault};
 use super::host_functions::{CallBatch, CallInput, HostState};
-use super::{DecodedObject, PluginFault, StatefulOutcome, exact_numbers};
+use super::{DecodedObject, PluginFault, ReportedValues, StatefulOutcome, exact_numbers};
 use crate::base::json::is_too_long;
 use crate::base::message::{Action, ApiName, Message, SourceId};
 use crate::base::raw_message::RawMessage;
@@ -96,7 +96,8 @@ impl PluginCall for StatefulCall {
     }
 
     fn buffered_bytes(outcome: &Self::Output) -> usize {
-        outcome.result_bytes() + outcome.state.len()
+        let value_bytes: usize = outcome.values.iter().map(ReportedValues::bytes).sum();
+        outcome.result_bytes() + outcome.state.len() + value_bytes
     }
 
     fn call(
@@ -166,6 +167,7 @@ fn decode(
     let decoded = decoder.tidegate_plugin_decoding().call_decode(&mut *store, message, state);
     store.data_mut().raw_message = None;
     let notices = store.data_mut().notices.take();
+    let values = store.data_mut().take_values();
     let decoded = decoded.map_err(|error| fault_from_error(store, &error))?;
     let to_object = |decoding::DecodedObject { api, external_id, external_id_type, body }| DecodedObject {
         api,
@@ -177,6 +179,7 @@ fn decode(
         objects: decoded.objects.into_iter().map(to_object).collect(),
         state: decoded.state.into(),
         notices,
+        values,
         ..StatefulOutcome::default()
     }))
 }

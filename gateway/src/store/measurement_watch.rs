@@ -2,13 +2,13 @@
 //!
 //! A query cannot find them: measurements are committed out of id order, and can have any time. For each watched
 //! source, only the newest measurement of each combination of series is noted, so the writer parses nothing. While no
-//! source is watched, a commit only takes one lock.
+//! source is watched, a commit does no work for its rows.
 
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::ObjectRow;
+use super::{ObjectRow, ValueFeed};
 use crate::base::fast_hash::FastHashMap;
 
 /// Limit for one source, whose notes are searched linearly.
@@ -18,7 +18,11 @@ const MAX_NOTES: usize = 100_000;
 
 /// The watched sources and their new measurements. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct MeasurementWatch(Arc<Mutex<WatchState>>);
+pub struct MeasurementWatch {
+    state: Arc<Mutex<WatchState>>,
+    /// Gets a copy of every measurement with series.
+    pub feed: ValueFeed,
+}
 
 #[derive(Default)]
 struct WatchState {
@@ -38,7 +42,7 @@ impl MeasurementWatch {
     /// measurements may have been missed, because the source was not watched or a limit was reached.
     #[must_use]
     pub fn renew(&self, source: u64) -> Option<Vec<u64>> {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         let notes = state.remove(source);
         state.by_source.insert(source, Vec::new());
         Some(notes?.iter().map(|note| note.position.1).collect())
@@ -46,12 +50,13 @@ impl MeasurementWatch {
 
     /// Stops watching a source.
     pub fn stop(&self, source: u64) {
-        self.0.lock().remove(source);
+        self.state.lock().remove(source);
     }
 
     /// Notes measurements after their commit, and before they are acknowledged.
     pub(super) fn record(&self, measurements: &[ObjectRow]) {
-        let mut state = self.0.lock();
+        self.feed.offer_measurements(measurements);
+        let mut state = self.state.lock();
         if state.by_source.is_empty() {
             return;
         }

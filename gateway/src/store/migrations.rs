@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 32] = files![
+const FILES: [(&str, &str); 33] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -47,6 +47,7 @@ const FILES: [(&str, &str); 32] = files![
     "0031_object_shares",
     "0032_influx_points",
     "0033_installation",
+    "0034_discrete_values",
 ];
 
 pub(crate) static MIGRATIONS: LazyLock<Migrator> =
@@ -81,7 +82,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 32] = [
+    const RELEASED: [(i64, &str); 33] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -114,5 +115,6 @@ mod tests {
         (31, "566a56440d2d"),
         (32, "8f162f407729"),
         (33, "0fef1060a6cc"),
+        (34, "c0f60d2b5836"),
     ];
 }

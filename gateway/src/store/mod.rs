@@ -19,6 +19,7 @@ mod table_sizes;
 mod transaction;
 mod unclean_stop;
 mod upgrade_backup;
+mod value_feed;
 mod wal_format;
 mod wal_inspection;
 mod write_connection;
@@ -44,6 +45,7 @@ pub use recover::{RecoverError, RecoveryReport, recover};
 pub(crate) use table_sizes::{estimate_table_bytes, estimate_table_bytes_without_rowid};
 pub use transaction::{CursorRow, MessageRow, ObjectRow, Statement, Transaction, Value, WriteEffect};
 pub use unclean_stop::{DataLoss, has_damaged_wal, has_missing_wal};
+pub use value_feed::{FeedEntry, FeedValues, ValueFeed, ValueWatcher};
 pub use write_connection::WriteConnection;
 
 use migrations::MIGRATIONS;

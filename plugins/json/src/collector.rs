@@ -1,20 +1,29 @@
-//! Walks a payload, and collects its series and events.
+//! Walks a payload, and collects its series, its events, and its on/off and text values.
 
 use std::borrow::Cow;
 
+use readings::discrete::{DiscreteValue, NamedValues};
 use readings::document::{Kind, Value};
-use readings::measurement::{Measurement, push_key};
+use readings::measurement::{Measurement, push_key, selector};
 use readings::number;
 use readings::text::is_no_reading;
 
 use crate::family::{Family, Layout};
 use crate::message::MessageState;
-use crate::values::{LeftOut, last_word};
+use crate::values::{LeftOut, boolean, last_word};
 
 /// The type and the text of an event.
 pub(crate) type Event<'a> = (String, Cow<'a, str>);
 
-/// Collects one measurement, and the events that have its device and time.
+/// One measurement, and the other results that have its device and time.
+#[derive(Default)]
+pub(crate) struct Collected<'a> {
+    pub(crate) measurement: Measurement,
+    pub(crate) events: Vec<Event<'a>>,
+    pub(crate) discrete: NamedValues,
+}
+
+/// Walks one object of a payload.
 pub(crate) struct Collector<'a, 'b> {
     state: &'b mut MessageState<'a>,
     /// The values that name the device, the type and the time.
@@ -23,8 +32,7 @@ pub(crate) struct Collector<'a, 'b> {
     series: String,
     /// Whether the current value is not a reading in the protocol that the topic suggests.
     is_suspect: bool,
-    measurement: Measurement,
-    events: Vec<Event<'a>>,
+    collected: Collected<'a>,
 }
 
 impl<'a, 'b> Collector<'a, 'b> {
@@ -35,13 +43,12 @@ impl<'a, 'b> Collector<'a, 'b> {
             fragment: String::new(),
             series: String::new(),
             is_suspect: false,
-            measurement: Measurement::default(),
-            events: Vec::new(),
+            collected: Collected::default(),
         }
     }
 
     /// `name` is the fragment if neither the topic's layout nor `root` has one.
-    pub(crate) fn collect(mut self, root: Value<'a>, name: &str) -> Result<(Measurement, Vec<Event<'a>>), String> {
+    pub(crate) fn collect(mut self, root: Value<'a>, name: &str) -> Result<Collected<'a>, String> {
         if let Some(Layout { fragment: Some(fragment), path, has_readings, .. }) = self.state.layout {
             push_key(fragment, &mut self.fragment);
             let mut last_key: &str = fragment;
@@ -57,12 +64,15 @@ impl<'a, 'b> Collector<'a, 'b> {
         } else {
             self.visit_fragment(name, root)?;
         }
-        Ok((self.measurement, self.events))
+        Ok(self.collected)
     }
 
     fn visit_fragment(&mut self, key: &str, value: Value<'a>) -> Result<(), String> {
         if self.state.decoder.family == Some(Family::Shelly) && key == "events" {
-            self.events.extend(value.children().filter_map(shelly_event));
+            for (component, text) in value.children().filter_map(shelly_event) {
+                self.collected.discrete.push((component.clone(), DiscreteValue::text(&text)));
+                self.collected.events.push((component, text));
+            }
             return Ok(());
         }
         self.fragment.clear();
@@ -163,7 +173,7 @@ impl<'a, 'b> Collector<'a, 'b> {
         }
         let unit = decoder.rules.unit(fragment, series).or(written_unit);
         let unit = unit.or_else(|| decoder.family?.unit(fragment, series, key));
-        self.measurement.add(decoder.rules.rename(fragment, series), number, unit, &mut self.state.budget)
+        self.collected.measurement.add(decoder.rules.rename(fragment, series), number, unit, &mut self.state.budget)
     }
 
     fn add_event(&mut self, value: Value<'a>) {
@@ -171,9 +181,22 @@ impl<'a, 'b> Collector<'a, 'b> {
         if is_no_reading(text.trim_ascii()) {
             return;
         }
+        self.add_discrete(DiscreteValue::text(&text));
+        self.collected.events.push((self.renamed(), text));
+    }
+
+    fn add_discrete(&mut self, value: DiscreteValue) {
+        if self.state.remaining_discrete > 0 && !self.is_suspect {
+            self.state.remaining_discrete -= 1;
+            self.collected.discrete.push((self.renamed(), value));
+        }
+    }
+
+    /// The name of the current value, after `rename`.
+    fn renamed(&self) -> String {
         let (fragment, series) = names(&self.fragment, &self.series);
         let (fragment, series) = self.state.decoder.rules.rename(fragment, series);
-        self.events.push((selector(fragment, series).into_owned(), text));
+        selector(fragment, series).into_owned()
     }
 
     /// Reports a value that gives no series. If it is the whole payload and not JSON, the message is a fault, because
@@ -183,6 +206,14 @@ impl<'a, 'b> Collector<'a, 'b> {
         if family.is_none() {
             self.state.check_plain_payload(value, reason)?;
         }
+        if !reason.is_reading(key) {
+            return Ok(());
+        }
+        if matches!(reason, LeftOut::OnOff | LeftOut::Text) {
+            let text = value.text();
+            let text = text.trim_ascii();
+            self.add_discrete(boolean(text).map_or_else(|| DiscreteValue::text(text), DiscreteValue::OnOff));
+        }
         let is_expected = match (family, reason) {
             // ESPHome's way of saying that a sensor has no value.
             (Some(Family::EspHome), LeftOut::NotFinite) => true,
@@ -191,7 +222,7 @@ impl<'a, 'b> Collector<'a, 'b> {
             (Some(_), LeftOut::Text) => last_word(key) != "state",
             _ => self.is_suspect,
         };
-        if !is_expected && reason.deserves_notice(key) {
+        if !is_expected {
             let (fragment, series) = names(&self.fragment, &self.series);
             let name = selector(fragment, series);
             self.state.notices.left_out(reason.subject(), &name, &|| reason.explain(&value.text()));
@@ -203,11 +234,6 @@ impl<'a, 'b> Collector<'a, 'b> {
 /// A value directly in the payload has its key as both names.
 fn names<'a>(fragment: &'a str, series: &'a str) -> (&'a str, &'a str) {
     (fragment, if series.is_empty() { fragment } else { series })
-}
-
-/// Returns the name of a value as a user writes it in the settings.
-pub(crate) fn selector<'a>(fragment: &'a str, series: &str) -> Cow<'a, str> {
-    if fragment == series { fragment.into() } else { [fragment, ".", series].concat().into() }
 }
 
 /// Reads an entry of `NotifyEvent`, such as the press of a button. The firmware's own events are left out.

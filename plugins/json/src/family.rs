@@ -92,6 +92,22 @@ impl Family {
         kind.unwrap_or(TopicKind::Foreign)
     }
 
+    /// Returns the device whose availability a topic without readings has.
+    pub(crate) fn availability_of(self, topic: &str) -> Option<&str> {
+        let (path, last) = topic.rsplit_once('/')?;
+        match (self, last) {
+            (Self::Tasmota, "LWT") => tasmota_device(path).map(|(_, device)| device),
+            (Self::Shelly, "online") => Some(path.strip_prefix("shellies/").unwrap_or(path)),
+            (Self::Zigbee2Mqtt, "availability") => match zigbee2mqtt(path)? {
+                TopicKind::Readings(layout) => Some(layout.device),
+                _ => None,
+            },
+            // Home Assistant announces itself on a topic of the same form.
+            (Self::EspHome, "status") if path != "homeassistant" => Some(path),
+            _ => None,
+        }
+    }
+
     /// Returns the unit that the protocol fixes for a value.
     pub(crate) fn unit(self, fragment: &str, series: &str, key: &str) -> Option<&'static str> {
         Some(match (self, key) {
@@ -123,8 +139,7 @@ fn tasmota(topic: &str) -> Option<TopicKind<'_>> {
         return Some(TopicKind::NoReadings);
     }
     let (path, name) = topic.rsplit_once('/')?;
-    let (before, prefix, after) = split_at_level(path, |level| matches!(level, "tele" | "stat" | "cmnd"))?;
-    let device = if after.is_empty() { before.rsplit('/').next()? } else { after };
+    let (prefix, device) = tasmota_device(path)?;
     Some(match (prefix, without_number(name)) {
         _ if device.is_empty() => return None,
         ("cmnd", _) => TopicKind::NoReadings,
@@ -133,6 +148,13 @@ fn tasmota(topic: &str) -> Option<TopicKind<'_>> {
         _ if name.bytes().any(|byte| byte.is_ascii_lowercase()) => return None,
         _ => TopicKind::NoReadings,
     })
+}
+
+/// Returns the prefix and the device of a topic without its last level.
+fn tasmota_device(path: &str) -> Option<(&str, &str)> {
+    let (before, prefix, after) = split_at_level(path, |level| matches!(level, "tele" | "stat" | "cmnd"))?;
+    let device = if after.is_empty() { before.rsplit('/').next()? } else { after };
+    Some((prefix, device))
 }
 
 /// These topics also carry the firmware's statistics, and the answer to every command that reads a setting.

@@ -1,5 +1,6 @@
 //! A decoder that makes a series of every number in a JSON payload. `docs/reference/decoders.md` describes the rules.
 
+mod availability;
 mod collector;
 #[cfg(target_arch = "wasm32")]
 mod component;

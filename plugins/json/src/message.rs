@@ -2,19 +2,20 @@
 
 use std::borrow::Cow;
 
+use readings::discrete::MAX_VALUES;
 use readings::document::{Document, Error, Kind, Pointer, Value};
-use readings::measurement::{Budget, Measurement, event};
+use readings::measurement::{Budget, Measurement, event, selector};
 use readings::notices::Notices;
 use readings::number::DecimalSeparator;
 use readings::target::Placeholders;
 use readings::text::{self, excerpt, is_no_reading};
 use readings::{Object, RawMessage};
 
-use crate::Json;
-use crate::collector::{Collector, selector};
+use crate::collector::{Collected, Collector};
 use crate::family::{Family, Layout, TopicKind};
 use crate::usage::SelectorUsage;
 use crate::values::LeftOut;
+use crate::{Json, availability};
 
 const NOT_TEXT: &str = "the payload is not UTF-8 text; binary payloads need a decoder of their own";
 
@@ -33,12 +34,19 @@ pub(crate) fn decode(decoder: &Json, message: &RawMessage<'_>) -> Result<Vec<Obj
             message.host.report("family", &text);
             return Ok(Vec::new());
         }
-        (TopicKind::NoReadings, Some(_)) => return Ok(Vec::new()),
+        (TopicKind::NoReadings, Some(family)) => {
+            availability::report(decoder, family, message);
+            return Ok(Vec::new());
+        }
         (_, None) => None,
     };
     let text = text::from_payload(message.payload);
     let is_utf8 = matches!(text, Cow::Borrowed(_));
     let document = parse(&text, decoder.values.separator)?;
+    // A filter that spells out the end of the topic shows that the user wants this topic.
+    let is_by_wildcard = || message.wildcards.last().is_some_and(|levels| message.topic.ends_with(levels.as_str()));
+    // The text in commands and logs would create devices that do not exist.
+    let skips_discrete = matches!(topic_kind, TopicKind::NoReadings) && is_by_wildcard();
     let mut state = MessageState {
         decoder,
         message,
@@ -47,14 +55,13 @@ pub(crate) fn decode(decoder: &Json, message: &RawMessage<'_>) -> Result<Vec<Obj
         layout: layout.filter(|_| decoder.family.is_some()),
         guessed: family.zip(layout).filter(|_| decoder.family.is_none()),
         budget: Budget::default(),
+        remaining_discrete: if skips_discrete { 0 } else { MAX_VALUES },
         notices: Notices::new(message.host),
         usage: SelectorUsage::default(),
         previous: None,
         objects: Vec::new(),
     };
     let result = state.read_payload();
-    // A filter that spells out the end of the topic shows that the user wants this topic.
-    let is_by_wildcard = || message.wildcards.last().is_some_and(|levels| message.topic.ends_with(levels.as_str()));
     match (family.filter(|_| decoder.family.is_none()), &topic_kind, result) {
         (Some(family), TopicKind::NoReadings, Err(error)) => {
             return Err(format!("{error}; set `family` to `{}` to skip topics without readings", family.name()));
@@ -110,6 +117,8 @@ pub(crate) struct MessageState<'a> {
     /// Without that setting, the family that the topic suggests. It affects only the notices.
     pub(crate) guessed: Option<(Family, &'a Layout<'a>)>,
     pub(crate) budget: Budget,
+    /// How many more on/off and text values the message may give.
+    pub(crate) remaining_discrete: usize,
     pub(crate) notices: Notices<'a>,
     pub(crate) usage: SelectorUsage,
     previous: Option<Previous>,
@@ -199,17 +208,23 @@ impl<'a> MessageState<'a> {
     ) -> Result<(), String> {
         let Json { target, .. } = self.decoder;
         let name = self.decoder.root.as_ref().map_or_else(|| name_of_topic(self.message.topic), Pointer::last_key);
-        let (measurement, events) = Collector::new(self, values).collect(root, name)?;
-        if measurement.is_empty() && events.is_empty() {
+        let Collected { measurement, events, discrete } = Collector::new(self, values).collect(root, name)?;
+        let has_objects = !measurement.is_empty() || !events.is_empty();
+        if !has_objects && discrete.is_empty() {
             return Ok(());
         }
         let base_name = self.layout.map_or("", |layout| layout.device);
         let placeholders = Placeholders { message: self.message, values, base_name };
-        let device =
-            target.device(placeholders, &mut self.notices).map_err(|error| self.add_hint(error, values, root))?;
         let written_time = values.get(target.pointers.len()).copied().flatten().map(Value::text);
-        let read_time = |text| self.decoder.times.read(text, self.message.time, &mut self.notices);
-        let time = written_time.as_deref().map(read_time).transpose()?;
+        let (device, time) = match self.device_and_time(placeholders, root, written_time.as_deref()) {
+            Ok(found) => found,
+            Err(error) if has_objects => return Err(error),
+            // Status messages often share a topic with readings, and lack their fields.
+            Err(_) => return Ok(()),
+        };
+        if !discrete.is_empty() {
+            self.message.host.report_values(&device, target.id_type.as_deref(), time, discrete);
+        }
         for (name, text) in events {
             let event = event(device.clone(), &name, time, &text);
             self.budget.count_object(device.len() + event.body.len())?;
@@ -227,6 +242,18 @@ impl<'a> MessageState<'a> {
             self.objects.push(measurement.finish(device, &kind, time));
         }
         Ok(())
+    }
+
+    fn device_and_time(
+        &mut self,
+        placeholders: Placeholders<'_>,
+        root: Value<'_>,
+        written_time: Option<&str>,
+    ) -> Result<(String, Option<i64>), String> {
+        let device = self.decoder.target.device(placeholders, &mut self.notices);
+        let device = device.map_err(|error| self.add_hint(error, placeholders.values, root))?;
+        let read_time = |text| self.decoder.times.read(text, self.message.time, &mut self.notices);
+        Ok((device, written_time.map(read_time).transpose()?))
     }
 
     /// Adds to the error of a template what its pointer was probably meant to be.

@@ -37,6 +37,7 @@ const IDENTIFIERS: &[&str] = &[
 /// A field whose name ends in one of these words describes the device, unless its text is a number or on/off.
 const DESCRIPTIONS: &[&str] = &[
     "time",
+    "uptime",
     "src",
     "dst",
     "source",
@@ -93,8 +94,8 @@ impl LeftOut {
         [&excerpt(text), " ", explanation, ", or add the name to `exclude`"].concat()
     }
 
-    /// Whether the user should get a notice, if the value's name ends in `key`.
-    pub(crate) fn deserves_notice(self, key: &str) -> bool {
+    /// Whether a value whose name ends in `key` is a reading, and not a time or a description of the device.
+    pub(crate) fn is_reading(self, key: &str) -> bool {
         match self {
             Self::NoValue => false,
             Self::Text => !is_identifier(key) && !is_one_of(last_word(key), DESCRIPTIONS),
@@ -145,7 +146,8 @@ impl ValueReader {
         if let Some((_, number)) = self.states.iter().find(|(state, _)| state.eq_ignore_ascii_case(text)) {
             return plain(number);
         }
-        if let Some(number) = boolean(text) {
+        if let Some(is_on) = boolean(text) {
+            let number = if is_on { "1" } else { "0" };
             return if self.booleans { plain(number) } else { Err(LeftOut::OnOff) };
         }
         if is_no_reading(text) || looks_like_time(text) {
@@ -181,10 +183,10 @@ fn parse_states(states: BTreeMap<String, f64>) -> Result<Vec<(String, String)>, 
     Ok(states.into_iter().map(convert).collect())
 }
 
-/// Returns 1 or 0 for the words that devices use for on and off.
-fn boolean(text: &str) -> Option<&'static str> {
+/// Reads the words that devices use for on and off.
+pub(crate) fn boolean(text: &str) -> Option<bool> {
     let is_true = is_one_of(text, &["true", "on", "online"]);
-    if is_true { Some("1") } else { is_one_of(text, &["false", "off", "offline"]).then_some("0") }
+    if is_true { Some(true) } else { is_one_of(text, &["false", "off", "offline"]).then_some(false) }
 }
 
 /// Whether the text is like `2026-03-04` or `0T08:15:30`.

@@ -69,6 +69,11 @@ fn families_read_the_usual_topics_of_their_devices() {
 }
 
 #[test]
+fn on_off_values_text_and_availability_are_reported() {
+    vectors::decoder("discrete-values", Json::parse, Json::decode);
+}
+
+#[test]
 fn byte_that_is_not_utf8_costs_no_value() {
     let host = RecordingHost::default();
     let message = vectors::raw_message(b"{\"t\":\"21.5 \xb0C\",\"unit\":\"\xb0C\",\"\xb5\":1}", &host);

@@ -3,6 +3,7 @@
 //! Everything here bounds its work and memory, because a trap or a timeout would quarantine a built-in plugin for the
 //! whole tenant, while an error affects only one message.
 
+pub mod discrete;
 pub mod document;
 pub mod measurement;
 pub mod notices;
@@ -25,7 +26,7 @@ pub struct RawMessage<'a> {
     pub payload: &'a [u8],
     /// The time of arrival, in Unix milliseconds.
     pub time: i64,
-    /// Takes the message's notices, and knows its user.
+    /// Takes the message's notices and its on/off and text values, and knows its user.
     pub host: &'a dyn notices::Host,
 }
 
@@ -66,6 +67,26 @@ macro_rules! export_decoder {
 
             fn user(&self) -> Option<String> {
                 tidegate::plugin::sender::user()
+            }
+
+            fn report_values(
+                &self,
+                device: &str,
+                id_type: Option<&str>,
+                time: Option<i64>,
+                values: $crate::discrete::NamedValues,
+            ) {
+                use tidegate::plugin::values::{DiscreteValue, NamedValue, report};
+
+                let convert = |(name, value)| {
+                    let value = match value {
+                        $crate::discrete::DiscreteValue::OnOff(is_on) => DiscreteValue::OnOff(is_on),
+                        $crate::discrete::DiscreteValue::Text(text) => DiscreteValue::Text(text),
+                    };
+                    NamedValue { name, value }
+                };
+                let values: Vec<_> = values.into_iter().map(convert).collect();
+                report(device, id_type, time, &values);
             }
         }
 

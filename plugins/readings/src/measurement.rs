@@ -1,5 +1,6 @@
 //! Builds measurements that the gateway's API accepts, whatever names a payload uses.
 
+use std::borrow::Cow;
 use std::ops::Range;
 
 use crate::text::push_string;
@@ -38,6 +39,12 @@ pub fn push_key(key: &str, name: &mut String) {
         }
         name.push(char);
     }
+}
+
+/// Returns the name of a value as a user writes it in the settings.
+#[must_use]
+pub fn selector<'a>(fragment: &'a str, series: &str) -> Cow<'a, str> {
+    if fragment == series { fragment.into() } else { [fragment, ".", series].concat().into() }
 }
 
 fn is_allowed_ascii(byte: u8) -> bool {

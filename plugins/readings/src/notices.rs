@@ -2,10 +2,12 @@
 
 use std::fmt::Debug;
 
+use crate::discrete::NamedValues;
+
 /// The gateway keeps 16 notices of a message. The rest is reserved for those about its time and its device.
 const MAX_VALUE_NOTICES: usize = 10;
 
-/// The gateway's interfaces `notices` and `sender`. Each call leaves the sandbox, so ordinary messages need few.
+/// The gateway's interfaces `notices`, `sender` and `values`. Each call leaves the sandbox, so use few.
 pub trait Host: Debug {
     /// Reports a notice about the current message.
     fn report(&self, subject: &str, text: &str);
@@ -13,6 +15,8 @@ pub trait Host: Debug {
     fn confirm(&self, subject: &str);
     /// Returns the user that published the current message.
     fn user(&self) -> Option<String>;
+    /// Reports on/off and text values of the current message.
+    fn report_values(&self, device: &str, id_type: Option<&str>, time: Option<i64>, values: NamedValues);
 }
 
 /// A setting that should match some message.
@@ -49,7 +53,9 @@ impl<'a> Notices<'a> {
     /// Reports that the value `name` is left out. `reason` follows the name in a sentence.
     pub fn left_out(&mut self, kind: &str, name: &str, reason: &dyn Fn() -> String) {
         if self.subjects.len() < MAX_VALUE_NOTICES {
-            self.report(&[kind, ":", name].concat(), &|| ["`", name, "` is left out: ", &reason()].concat());
+            // The device still shows a value that is on/off or text.
+            let scope = if kind == "number" { ": " } else { " of charts and outputs: " };
+            self.report(&[kind, ":", name].concat(), &|| ["`", name, "` is left out", scope, &reason()].concat());
         }
     }
 

@@ -9,8 +9,9 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use kit::Decimal;
+use readings::discrete::DiscreteValue;
 use readings::document::{Document, Kind, Value, is_number};
-use readings::measurement::{Budget, Measurement, event, push_key};
+use readings::measurement::{Budget, Measurement, event, push_key, selector};
 use readings::notices::{Expectation, Notices};
 use readings::number::DecimalSeparator;
 use readings::settings::Settings;
@@ -141,6 +142,7 @@ impl<'a> Pack<'a> {
         let device = self.decoder.target.device(placeholders, &mut self.notices)?;
         let unit = record.unit.as_deref().or(self.base.unit.as_deref());
         let name = self.name(&record, unit);
+        let (fragment, mut series) = split_name(&name);
         let value = match &record.reading {
             Some(Reading::Number(number)) => Some(add_numbers(self.base.value.as_deref(), number)?),
             Some(Reading::Boolean(boolean)) => Some(if *boolean { "1" } else { "0" }.into()),
@@ -148,6 +150,8 @@ impl<'a> Pack<'a> {
                 let event = event(device.clone(), &name, Some(time), text);
                 self.budget.count_object(device.len() + event.body.len())?;
                 self.events.push(event);
+                let values = vec![(selector(&fragment, &series).into_owned(), DiscreteValue::text(text))];
+                self.message.host.report_values(&device, self.decoder.target.id_type.as_deref(), Some(time), values);
                 None
             }
             None => None,
@@ -163,7 +167,6 @@ impl<'a> Pack<'a> {
                 entry.insert(Measurement::default())
             }
         };
-        let (fragment, mut series) = split_name(&name);
         if let Some(value) = value {
             measurement.add((&fragment, &series), &value, unit, &mut self.budget)?;
         }

@@ -6,6 +6,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs;
 
+use readings::discrete::{DiscreteValue, NamedValues};
 use readings::notices::Host;
 use readings::{Object, RawMessage};
 use serde::Deserialize;
@@ -70,6 +71,8 @@ struct DecoderMessage {
     /// A part of the text of each notice, by subject.
     #[serde(default)]
     notices: BTreeMap<String, String>,
+    /// The on/off and text values by `DEVICE/NAME`, if the case checks them.
+    values: Option<BTreeMap<String, Value>>,
     expected: Option<Vec<Value>>,
     error: Option<String>,
 }
@@ -83,6 +86,8 @@ pub struct RecordingHost {
     pub notices: RefCell<BTreeMap<String, String>>,
     /// The confirmed subjects.
     pub confirmed: RefCell<Vec<String>>,
+    /// The on/off and text values, by `DEVICE/NAME`.
+    pub values: RefCell<BTreeMap<String, Value>>,
 }
 
 impl Host for RecordingHost {
@@ -96,6 +101,16 @@ impl Host for RecordingHost {
 
     fn user(&self) -> Option<String> {
         self.user.clone()
+    }
+
+    fn report_values(&self, device: &str, _id_type: Option<&str>, _time: Option<i64>, values: NamedValues) {
+        for (name, value) in values {
+            let value = match value {
+                DiscreteValue::OnOff(is_on) => json!(is_on),
+                DiscreteValue::Text(text) => json!(text),
+            };
+            self.values.borrow_mut().insert(format!("{device}/{name}"), value);
+        }
     }
 }
 
@@ -117,7 +132,7 @@ pub fn decoder<D>(
     run_cases(
         name,
         parse,
-        |case, decoder, DecoderMessage { topic, wildcards, user, payload, notices, expected, error }| {
+        |case, decoder, DecoderMessage { topic, wildcards, user, payload, notices, values, expected, error }| {
             let host = RecordingHost { user: user.clone(), ..RecordingHost::default() };
             let default = raw_message(payload.as_bytes(), &host);
             let message = RawMessage { topic: topic.as_deref().unwrap_or(default.topic), wildcards, ..default };
@@ -127,6 +142,9 @@ pub fn decoder<D>(
             };
             let actual = decode(decoder, &message).map(|objects| objects.into_iter().map(to_json).collect::<Vec<_>>());
             assert_eq!(actual, expected.clone().ok_or_else(|| error.clone().unwrap()), "{case}: {payload}");
+            if let Some(values) = values {
+                assert_eq!(host.values.take(), *values, "{case}: {payload}");
+            }
             let reported = if actual.is_ok() { host.notices.take() } else { BTreeMap::new() };
             assert!(reported.keys().eq(notices.keys()), "{case}: {payload}: {reported:?}");
             for (subject, part) in notices {

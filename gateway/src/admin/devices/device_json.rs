@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
-use crate::base::reading::ValueName;
 use crate::base::timestamps::format_ms;
 use crate::core::devices::status::DeviceStatus;
-use crate::core::measurements::value_search::{CurrentValue, DeviceValues, ValueData};
+use crate::core::measurements::value_search::CurrentValue;
 
 pub(super) fn render_device(device: &DeviceStatus) -> Value {
     let mut rendered = json!({
@@ -17,17 +16,19 @@ pub(super) fn render_device(device: &DeviceStatus) -> Value {
         "online": device.online,
         "lastSeen": device.last_seen_ms.map(format_ms),
     });
-    if let Some(values) = &device.values {
-        add_values(values, &mut rendered);
+    if let Some(found) = &device.values {
+        add_values(&found.values, &mut rendered);
+        if !found.is_complete {
+            rendered["incomplete"] = true.into();
+        }
     }
     rendered
 }
 
-fn add_values(found: &DeviceValues, device: &mut Value) {
+pub(crate) fn add_values(found: &[CurrentValue], device: &mut Value) {
     let mut by_name: BTreeMap<String, Vec<&CurrentValue>> = BTreeMap::new();
-    for value in &found.values {
-        let name = ValueName { fragment: &value.fragment, series: &value.series };
-        by_name.entry(name.to_string()).or_default().push(value);
+    for value in found {
+        by_name.entry(value.name().to_string()).or_default().push(value);
     }
     let mut values = Map::new();
     let mut ambiguous = Vec::new();
@@ -48,14 +49,10 @@ fn add_values(found: &DeviceValues, device: &mut Value) {
     if !ambiguous.is_empty() {
         device["ambiguousValues"] = ambiguous.into();
     }
-    if !found.is_complete {
-        device["incomplete"] = true.into();
-    }
 }
 
 fn render_value(value: &CurrentValue) -> Value {
-    let ValueData::Number(number) = &value.data;
-    let mut rendered = json!({"value": number, "time": format_ms(value.time_ms)});
+    let mut rendered = json!({"value": value.data, "time": format_ms(value.time_ms)});
     if !value.unit.is_empty() {
         rendered["unit"] = value.unit.as_str().into();
     }

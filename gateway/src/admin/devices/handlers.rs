@@ -20,7 +20,9 @@ use crate::core::devices::status::{self, DeviceStatus};
 use crate::core::devices::update::update_object;
 use crate::core::error::ApiError;
 use crate::core::paging::{PageEnvelope, PageRequest};
+use crate::core::parameters::flag;
 use crate::core::processing_mode::ProcessingOptions;
+use crate::cumulocity::inventory::search::parse_ids;
 use crate::http::caller::Caller;
 use crate::http::json_response::ok;
 use crate::http::request::{PathParams, json_limits, parameter, query, read_body};
@@ -31,7 +33,8 @@ pub(crate) async fn list(State(app): AdminStateExtractor, caller: Caller, uri: U
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
     let search = parameter(&query, "search").unwrap_or_default();
-    let found = listing::list(&app, tenant, search, page).await?;
+    let ids = parameter(&query, "ids").map(parse_ids).transpose()?;
+    let found = listing::list(&app, tenant, search, ids.as_ref(), page).await?;
     let url = format!("{}{DEVICES_PATH}", caller.base_url);
     let envelope =
         PageEnvelope { url: &url, query: &query, name: "devices", page, has_more: found.has_more, total: found.total };
@@ -49,8 +52,13 @@ pub(crate) async fn get(
     State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(address): PathParams<String>,
+    uri: Uri,
 ) -> Result<Response, ApiError> {
-    let entry = listing::find(&app, &caller, Role::InventoryRead, &address).await?;
+    let entry = if flag(&query(&uri), "anyObject") {
+        listing::find_object(&app, &caller, Role::InventoryRead, &address).await?
+    } else {
+        listing::find(&app, &caller, Role::InventoryRead, &address).await?
+    };
     device_response(&app, &caller, entry).await
 }
 

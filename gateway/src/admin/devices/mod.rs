@@ -1,6 +1,6 @@
 //! `/tidegate/v1/devices`: the devices of the caller's tenant, with their current values.
 
-mod device_json;
+pub(super) mod device_json;
 pub(super) mod handlers;
 
 pub(crate) const DEVICES_PATH: &str = "/tidegate/v1/devices";

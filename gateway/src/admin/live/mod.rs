@@ -1,10 +1,12 @@
-//! Read-only views of messages, which consume nothing: the live stream, the last messages of MQTT topics, and
-//! the backlogs of topics.
+//! Read-only views of messages, which consume nothing: the live stream, the last messages of MQTT topics, the
+//! backlogs of topics, and the changes of values.
 
+mod device_values;
 mod mqtt_topics;
 mod stream;
 mod stream_limits;
 mod topic_messages;
+mod value_changes;
 
 use std::sync::Arc;
 
@@ -17,6 +19,7 @@ use crate::http::routes::{HttpRoute, route};
 pub(super) fn routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
     [
         route("/tidegate/v1/live", "GET", get(stream::open)),
+        route("/tidegate/v1/devices/{id}/changes", "GET", get(value_changes::list)),
         route("/tidegate/v1/mqtt/topics", "GET", get(mqtt_topics::list_topics)),
         route("/tidegate/v1/mqtt/messages", "GET", get(mqtt_topics::list_messages)),
         route("/tidegate/v1/topics/{persistence}/{topic}/messages", "GET", get(topic_messages::list)),

@@ -1,4 +1,5 @@
-//! `/tidegate/v1/live`: one endless response with a JSON line for each overview, MQTT message or message of a topic.
+//! `/tidegate/v1/live`: one endless response with a JSON line for each overview, MQTT message, message of a topic, or
+//! report of a device's values.
 //!
 //! The stream polls its sources, and only when the connection asks for more data. So a slow client gets a smaller
 //! sample, and nothing waits for it.
@@ -19,6 +20,7 @@ use serde::Serialize;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
+use super::device_values::WatchedDevices;
 use super::mqtt_topics::{self, render_message};
 use super::stream_limits::StreamPermit;
 use super::topic_messages::{self, RenderedMessage};
@@ -50,6 +52,7 @@ enum Line<'a> {
     Skipped { count: u64 },
     Overview { overview: Value },
     Mqtt(Value),
+    Values(Value),
     Message(&'a RenderedMessage),
 }
 
@@ -66,32 +69,45 @@ pub(super) async fn open(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let (query, user) = (query(&uri), caller.principal);
-    reject_unknown_parameters(&query, &["overview", "mqtt", "topic", "persistence"])?;
-    let wants_overview = (parameter(&query, "overview").unwrap_or("false").parse::<bool>())
-        .map_err(|_| InvalidInput::new("overview", "must be true or false"))?;
-    let (filter, topic) = (parameter(&query, "mqtt"), parameter(&query, "topic"));
-    if !wants_overview && filter.is_none() && topic.is_none() {
-        return Err(ApiError::unprocessable("Select what to stream with overview=true, mqtt=FILTER or topic=NAME."));
+    let query = query(&uri);
+    let user = &caller.principal;
+    reject_unknown_parameters(&query, &["overview", "mqtt", "topic", "persistence", "values", "device"])?;
+    let flag = |name: &str| {
+        let text = parameter(&query, name).unwrap_or("false");
+        text.parse::<bool>().map_err(|_| InvalidInput::new(name, "must be true or false"))
+    };
+    let wants_overview = flag("overview")?;
+    let wants_values = flag("values")?;
+    let device = parameter(&query, "device");
+    if device.is_some() && !wants_values {
+        return Err(InvalidInput::new("device", "needs values=true").into());
     }
-    authorize(&user, filter.is_some(), topic.is_some())?;
+    let (filter, topic) = (parameter(&query, "mqtt"), parameter(&query, "topic"));
+    if !wants_overview && !wants_values && filter.is_none() && topic.is_none() {
+        return Err(ApiError::unprocessable(
+            "Select what to stream with overview=true, values=true, mqtt=FILTER or topic=NAME.",
+        ));
+    }
+    authorize(user, filter.is_some(), topic.is_some())?;
     filter.map(check_filter).transpose().map_err(|reason| mqtt_topics::invalid_filter("mqtt", reason))?;
     let persistence = parameter(&query, "persistence").unwrap_or("persistent");
     if !["persistent", "non-persistent"].contains(&persistence) {
         return Err(InvalidInput::new("persistence", "must be persistent or non-persistent").into());
     }
-    let topic = topic.map(|name| topic_messages::readable_topic(&user, persistence, name)).transpose()?;
-    let permit = app.live_streams.acquire(&user)?;
+    let topic = topic.map(|name| topic_messages::readable_topic(user, persistence, name)).transpose()?;
+    let values = if wants_values { Some(WatchedDevices::open(&app, &caller, device).await?) } else { None };
+    let permit = app.live_streams.acquire(user)?;
     let mut first_lines = Line::Ready.render();
     if wants_overview {
-        first_lines += &Line::Overview { overview: overview::render(&app, &user).await? }.render();
+        first_lines += &Line::Overview { overview: overview::render(&app, user).await? }.render();
     }
     let live = LiveStream {
         token: bearer_token(&headers).map(Box::from),
         next_overview: wants_overview.then(|| Instant::now() + OVERVIEW_INTERVAL),
         mqtt: filter.map(|filter| app.broker.recent_cursor(&user.tenant, filter)),
         topic: topic.map(|topic| app.topics.watchers().watch(topic)),
-        user,
+        values,
+        caller,
         app,
         _permit: permit,
     };
@@ -120,12 +136,13 @@ fn authorize(user: &Principal, reads_mqtt: bool, reads_topic: bool) -> Result<()
 struct LiveStream {
     app: Arc<AdminState>,
     /// The user at the time of the request.
-    user: Principal,
+    caller: Caller,
     /// The token of the request, unless it had a password.
     token: Option<Box<[u8]>>,
     next_overview: Option<Instant>,
     mqtt: Option<RecentCursor>,
     topic: Option<TopicWatcher>,
+    values: Option<WatchedDevices>,
     _permit: StreamPermit,
 }
 
@@ -133,11 +150,13 @@ impl LiveStream {
     /// Returns the next lines, or `None` to end the response.
     async fn next_lines(&mut self) -> Option<String> {
         let heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
-        let interval = if self.mqtt.is_some() || self.topic.is_some() { POLL_INTERVAL } else { IDLE_INTERVAL };
+        let has_messages = self.mqtt.is_some() || self.topic.is_some() || self.values.is_some();
+        let interval = if has_messages { POLL_INTERVAL } else { IDLE_INTERVAL };
         loop {
             self.app.dsh.closing.run_until_cancelled(sleep(interval)).await?;
             let user = self.current_user()?;
             let mut lines = self.mqtt_lines() + &self.topic_lines();
+            lines += &self.value_lines(&user).await.ok()?;
             if self.next_overview.is_some_and(|due| due <= Instant::now()) {
                 self.next_overview = Some(Instant::now() + OVERVIEW_INTERVAL);
                 lines += &Line::Overview { overview: overview::render(&self.app, &user).await.ok()? }.render();
@@ -156,7 +175,7 @@ impl LiveStream {
         let app = &self.app;
         let user = match &self.token {
             Some(token) => app.login_tokens.verify(token, &app.auth, app.clock.now_ms()).ok()?,
-            None => app.auth.refresh(&self.user)?,
+            None => app.auth.refresh(&self.caller.principal)?,
         };
         authorize(&user, self.mqtt.is_some(), self.topic.is_some()).ok()?;
         Some(user)
@@ -166,6 +185,14 @@ impl LiveStream {
         let Some(cursor) = &mut self.mqtt else { return String::new() };
         let (messages, skipped) = self.app.broker.poll_recent(cursor);
         render_mqtt_poll(messages, skipped)
+    }
+
+    async fn value_lines(&self, user: &Principal) -> Result<String, ApiError> {
+        let Some(watched) = &self.values else { return Ok(String::new()) };
+        let caller = Caller { principal: user.clone(), base_url: self.caller.base_url.clone() };
+        let (reports, skipped) = watched.poll(&self.app, &caller).await?;
+        let lines = reports.into_iter().map(|report| Line::Values(report).render());
+        Ok(skipped_line(skipped).into_iter().chain(lines).collect())
     }
 
     fn topic_lines(&self) -> String {

@@ -17,14 +17,15 @@ use serde_json::value::RawValue;
 use crate::base::json;
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
 use crate::base::message::{Action, Message, Tenant};
+use crate::base::reading::DiscreteValue;
 use crate::core::api::Api;
 use crate::core::device_data::message::{id_text, message_from_fields};
 use crate::core::device_data::object::raw_field;
 use crate::core::devices::external_id_index::SERIAL_TYPE;
 use crate::core::fields::parse_id;
 use crate::plugin::{
-    DecodedObject, LogLine, Notice, PluginError, PluginFault, ScriptPosition, StatefulOutcome, TrialResult, Verdict,
-    World,
+    DecodedObject, LogLine, Notice, PluginError, PluginFault, ReportedValues, ScriptPosition, StatefulOutcome,
+    TrialResult, Verdict, World,
 };
 
 /// Parses `{"api","action","source","type","time","body"}`. Only `body`, a JSON object, is required. `api` defaults to
@@ -189,12 +190,30 @@ impl RenderedObject {
     }
 }
 
+/// An on/off or text value from a decoder.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct RenderedValue {
+    external_id: String,
+    name: String,
+    value: DiscreteValue,
+}
+
+impl RenderedValue {
+    fn all_of(reported: &ReportedValues) -> impl Iterator<Item = Self> {
+        let values = reported.values.iter().cloned();
+        values.map(|(name, value)| Self { external_id: reported.external_id.clone(), name, value })
+    }
+}
+
 /// What a decoder or processor has returned.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct RenderedResults {
     #[serde(skip_serializing_if = "Option::is_none")]
     objects: Option<Vec<RenderedObject>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    values: Vec<RenderedValue>,
     #[serde(skip_serializing_if = "Option::is_none")]
     messages: Option<Vec<EmittedMessage>>,
     state_bytes: usize,
@@ -212,10 +231,11 @@ struct RenderedResults {
 
 impl RenderedResults {
     fn new(outcome: &StatefulOutcome, world: World) -> Self {
-        let StatefulOutcome { objects, messages, state, wake_after_ms, is_late, notices } = outcome;
+        let StatefulOutcome { objects, values, messages, state, wake_after_ms, is_late, notices } = outcome;
         let is_decoder = world == World::Decoder;
         Self {
             objects: is_decoder.then(|| objects.iter().map(RenderedObject::new).collect()),
+            values: values.iter().flat_map(RenderedValue::all_of).collect(),
             messages: (!is_decoder).then(|| messages.iter().map(|message| EmittedMessage::new(message)).collect()),
             state_bytes: state.len(),
             wake_after_milliseconds: *wake_after_ms,

@@ -9,7 +9,7 @@ use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use super::SERIAL_TYPE;
-use super::values::{fetch_device, named_values, value_with_unit, warn_of_missing_values};
+use super::values::{fetch_with_values, named_values, value_with_unit, warn_of_missing_values};
 use crate::cli::client::{Error, GatewayClient};
 use crate::cli::output::{cell, eprint, print, table, text};
 
@@ -40,18 +40,13 @@ pub(super) async fn run(client: &GatewayClient, args: &ListArgs) -> anyhow::Resu
     let limit = usize::try_from(args.limit).unwrap_or(usize::MAX);
     let has_more = devices.len() > limit;
     devices.truncate(limit);
-    let devices: Vec<Option<Value>> = stream::iter(devices)
-        .map(|device| async move {
-            if args.values {
-                fetch_values(client, &device).await
-            } else {
-                with_external_ids(client, device).await.map(Some)
-            }
-        })
-        .buffered(MAX_CONCURRENT_REQUESTS)
-        .try_collect()
-        .await?;
-    let devices: Vec<Value> = devices.into_iter().flatten().collect();
+    let devices: Vec<Value> = if args.values {
+        let ids: Vec<&str> = devices.iter().map(|device| text(&device["id"])).collect();
+        fetch_with_values(client, &ids).await?
+    } else {
+        let lookups = stream::iter(devices).map(|device| with_external_ids(client, device));
+        lookups.buffered(MAX_CONCURRENT_REQUESTS).try_collect().await?
+    };
     if args.json {
         let field = if args.values { "devices" } else { "managedObjects" };
         print(&[json!({field: devices})])?;
@@ -101,15 +96,6 @@ async fn with_external_ids(client: &GatewayClient, mut device: Value) -> Result<
         Err(error) => return Err(error),
     }
     Ok(device)
-}
-
-/// Returns `None` for an object that is not a device, or was deleted after it was listed.
-async fn fetch_values(client: &GatewayClient, object: &Value) -> Result<Option<Value>, Error> {
-    match fetch_device(client, &format!("id:{}", text(&object["id"]))).await {
-        Ok(device) => Ok(Some(device)),
-        Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(None),
-        Err(error) => Err(error),
-    }
 }
 
 fn value_table(devices: &[Value]) -> Vec<String> {

@@ -5,6 +5,7 @@ mod manage;
 mod register;
 mod send;
 mod values;
+mod watch;
 
 use clap::{Args, Subcommand};
 use serde_json::Value;
@@ -13,6 +14,7 @@ use self::list::ListArgs;
 use self::manage::{RenameArgs, TargetArgs};
 use self::register::RegisterArgs;
 use self::send::SendArgs;
+use self::watch::WatchArgs;
 use super::client::{ClientArgs, Error, GatewayClient};
 use crate::core::devices::external_id::ExternalId;
 use crate::core::devices::external_id_index::SERIAL_TYPE;
@@ -34,6 +36,8 @@ enum DeviceCommand {
     List(ListArgs),
     /// Show a device with its current values
     Show(TargetArgs),
+    /// Print the values of one device or of all devices as they arrive
+    Watch(WatchArgs),
     /// Change the name of a device; its id stays the same
     Rename(RenameArgs),
     /// Delete a device with its data
@@ -52,6 +56,7 @@ pub(crate) async fn run(args: DeviceArgs) -> anyhow::Result<()> {
         DeviceCommand::Register(args) => register::run(&client, &args).await,
         DeviceCommand::List(args) => list::run(&client, &args).await,
         DeviceCommand::Show(args) => manage::show(&client, &args).await,
+        DeviceCommand::Watch(args) => watch::run(&client, &args).await,
         DeviceCommand::Rename(args) => manage::rename(&client, &args).await,
         DeviceCommand::Delete(args) => manage::delete(&client, &args).await,
         DeviceCommand::Send(args) => send::run(&client, &args).await,

@@ -3,28 +3,56 @@
 use serde_json::Value;
 
 use crate::admin::devices::DEVICES_PATH;
-use crate::cli::client::{Error, GatewayClient};
+use crate::cli::client::GatewayClient;
 use crate::cli::output::{cell, eprint, text};
 use crate::http::request::encode_path_segment;
 
 /// Each request continues the gateway's search for rarely sent values.
 const MAX_REQUESTS: usize = 200;
+/// A page of this many devices is within the gateway's size limit even if each has hundreds of values.
+const PAGE_SIZE: usize = 100;
 
 pub(super) fn device_path(address: &str) -> String {
     format!("{DEVICES_PATH}/{}", encode_path_segment(address))
 }
 
-/// Fetches a device, and repeats the request until the gateway has found all its values.
-pub(super) async fn fetch_device(client: &GatewayClient, address: &str) -> Result<Value, Error> {
-    let path = device_path(address);
-    let mut device = client.get(&path).await?;
+pub(super) async fn fetch_device(client: &GatewayClient, address: &str) -> anyhow::Result<Value> {
+    fetch_until_complete(client, &device_path(address), is_incomplete).await
+}
+
+/// Fetches the devices with these object ids, sorted by name. Omits objects that are not devices, or no longer exist.
+pub(super) async fn fetch_with_values(client: &GatewayClient, ids: &[&str]) -> anyhow::Result<Vec<Value>> {
+    let mut devices = Vec::new();
+    for ids in ids.chunks(PAGE_SIZE) {
+        let path = format!("{DEVICES_PATH}?pageSize={PAGE_SIZE}&ids={}", ids.join(","));
+        let lacks_values = |page: &Value| page["devices"].as_array().into_iter().flatten().any(is_incomplete);
+        let mut page = fetch_until_complete(client, &path, lacks_values).await?;
+        if let Value::Array(found) = page["devices"].take() {
+            devices.extend(found);
+        }
+    }
+    devices.sort_by(|first, second| text(&first["name"]).cmp(text(&second["name"])));
+    Ok(devices)
+}
+
+/// Repeats a request until the gateway has found all values.
+async fn fetch_until_complete(
+    client: &GatewayClient,
+    path: &str,
+    lacks_values: fn(&Value) -> bool,
+) -> anyhow::Result<Value> {
+    let mut response = client.get_unlimited(path).await?;
     for _ in 1..MAX_REQUESTS {
-        if device["incomplete"] != true {
+        if !lacks_values(&response) {
             break;
         }
-        device = client.get(&path).await?;
+        response = client.get_unlimited(path).await?;
     }
-    Ok(device)
+    Ok(response)
+}
+
+fn is_incomplete(device: &Value) -> bool {
+    device["incomplete"] == true
 }
 
 /// The values of a device with their names. An ambiguous name is shown with its two parts in quotes.
@@ -46,7 +74,7 @@ pub(super) fn warn_of_missing_values(devices: &[Value]) {
     if devices.iter().any(|device| device.get("values").is_none()) {
         eprint("values are hidden: reading them needs the role ROLE_MEASUREMENT_READ");
     }
-    if devices.iter().any(|device| device["incomplete"] == true) {
+    if devices.iter().any(is_incomplete) {
         eprint("some rarely sent values were not found yet: run the command again to continue the search");
     }
 }

@@ -18,6 +18,8 @@ pub(super) struct ExplainedStep {
     #[serde(default)]
     objects: Vec<ResultBody>,
     #[serde(default)]
+    values: Vec<StepValue>,
+    #[serde(default)]
     messages: Vec<ResultBody>,
     #[serde(default)]
     state_bytes: usize,
@@ -47,6 +49,14 @@ struct StepLogLine {
 #[derive(Deserialize)]
 struct StepNotice {
     text: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct StepValue {
+    external_id: String,
+    name: String,
+    value: Box<RawValue>,
 }
 
 /// A decoded object or an emitted message.
@@ -86,8 +96,12 @@ impl ExplainedStep {
             let device = result.external_id.as_ref().map(|id| format!(" of {id}")).unwrap_or_default();
             format!("  {}{device}: {}", result.api, result.content())
         });
+        let values = self
+            .values
+            .iter()
+            .map(|StepValue { external_id, name, value }| format!("  value {external_id}/{name}: {value}"));
         let log = self.log.iter().map(|StepLogLine { level, text }| format!("  log {level}: {text}"));
         let notices = self.notices.iter().chain(&self.unmatched).map(|notice| format!("  notice: {}", notice.text));
-        [notes.join(", ")].into_iter().chain(results).chain(notices).chain(log).collect()
+        [notes.join(", ")].into_iter().chain(results).chain(values).chain(notices).chain(log).collect()
     }
 }

@@ -1,5 +1,7 @@
 //! Finds devices, which are the managed objects with the fragment `c8y_IsDevice`.
 
+use std::collections::BTreeSet;
+
 use sqlx::sqlite::SqliteRow;
 use sqlx::{FromRow, Row as _};
 
@@ -7,18 +9,21 @@ use super::address::{ambiguous_address, candidates, no_such_device};
 use crate::access::Role;
 use crate::base::message::Tenant;
 use crate::core::device_data::list::ListResult;
+use crate::core::device_data::table_mapping::id_list;
 use crate::core::error::ApiError;
 use crate::core::paging::PageRequest;
 use crate::core::{App, ownership};
 use crate::http::caller::Caller;
 
-/// Builds a query over the devices of tenant `?1` that contain `?2` in their name or in an external id.
+/// Builds a query over the devices of tenant `?1` that contain `?2` in their name or in an external id. `?3`
+/// is null, or a JSON array with the ids to select from.
 macro_rules! device_query {
     ($columns:literal, $rest:literal) => {
         concat!(
             "SELECT ",
             $columns,
             r#" FROM managed_object_key AS key WHERE tenant = ?1
+               AND (?3 IS NULL OR key.id IN (SELECT value FROM json_each(?3)))
                AND (SELECT instr(names, '"c8y_IsDevice"') FROM managed_object_shape WHERE id = key.shape)
                AND (?2 = '' OR instr(lower(name), lower(?2)) OR 'id:' || key.id = ?2
                  OR EXISTS (SELECT 1 FROM external_id WHERE object = key.id AND instr(lower(value), lower(?2)))) "#,
@@ -46,14 +51,17 @@ pub(crate) async fn list(
     app: &App,
     tenant: &Tenant,
     search: &str,
+    ids: Option<&BTreeSet<u64>>,
     page: PageRequest,
 ) -> sqlx::Result<ListResult<DeviceEntry>> {
+    let ids = ids.map(id_list);
     let mut connection = app.long_reads.begin().await?;
     // One extra row shows whether there is a next page.
     let mut objects: Vec<DeviceEntry> =
-        sqlx::query_as(device_query!("id, name, owner", "ORDER BY name, id LIMIT ?3 OFFSET ?4"))
+        sqlx::query_as(device_query!("id, name, owner", "ORDER BY name, id LIMIT ?4 OFFSET ?5"))
             .bind(tenant.as_str())
             .bind(search)
+            .bind(ids.as_deref())
             .bind(i64::from(page.size) + 1)
             .bind(page.offset().cast_signed())
             .fetch_all(&mut *connection)
@@ -62,7 +70,7 @@ pub(crate) async fn list(
     objects.truncate(page.size as usize);
     let mut total = None;
     if page.wants_total() {
-        let query = sqlx::query_scalar(device_query!("count(*)", "")).bind(tenant.as_str()).bind(search);
+        let query = sqlx::query_scalar(device_query!("count(*)", "")).bind(tenant.as_str()).bind(search).bind(ids);
         let count: i64 = query.fetch_one(&mut *connection).await?;
         total = Some(count.cast_unsigned());
     }
@@ -72,15 +80,32 @@ pub(crate) async fn list(
 /// Returns the device with this address, if the caller has `role` or owns it. Other callers do not learn whether it
 /// exists.
 pub(crate) async fn find(app: &App, caller: &Caller, role: Role, address: &str) -> Result<DeviceEntry, ApiError> {
-    let tenant = &caller.principal.tenant;
-    let ids = candidates(app, tenant, address).await?;
+    let id = resolve(app, caller, role, address).await?;
+    let query = sqlx::query_as(device_query!("id, name, owner", "AND key.id = ?4"));
+    let query = query.bind(caller.principal.tenant.as_str()).bind("").bind(None::<&str>).bind(id.cast_signed());
+    query.fetch_optional(&app.store).await?.ok_or_else(no_such_device)
+}
+
+/// Like [`find`], for any managed object. Child devices and assets can have values too.
+pub(crate) async fn find_object(
+    app: &App,
+    caller: &Caller,
+    role: Role,
+    address: &str,
+) -> Result<DeviceEntry, ApiError> {
+    let id = resolve(app, caller, role, address).await?;
+    let query = sqlx::query_as("SELECT id, name, owner FROM managed_object_key WHERE tenant = ? AND id = ?");
+    let query = query.bind(caller.principal.tenant.as_str()).bind(id.cast_signed());
+    query.fetch_optional(&app.store).await?.ok_or_else(no_such_device)
+}
+
+/// Like [`find_object`], but returns only the id.
+pub(crate) async fn resolve(app: &App, caller: &Caller, role: Role, address: &str) -> Result<u64, ApiError> {
+    let ids = candidates(app, &caller.principal.tenant, address).await?;
     ownership::require(app, caller, role, ids.clone()).await?;
-    let id = match ids[..] {
-        [] => return Err(no_such_device()),
-        [id] => id,
-        _ => return Err(ambiguous_address(&ids)),
-    };
-    let query = sqlx::query_as(device_query!("id, name, owner", "AND key.id = ?3"));
-    let entry = query.bind(tenant.as_str()).bind("").bind(id.cast_signed()).fetch_optional(&app.store).await?;
-    entry.ok_or_else(no_such_device)
+    match ids[..] {
+        [] => Err(no_such_device()),
+        [id] => Ok(id),
+        _ => Err(ambiguous_address(&ids)),
+    }
 }

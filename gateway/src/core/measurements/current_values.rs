@@ -1,4 +1,4 @@
-//! The current values of devices, read from their stored measurements. Nothing is written for them.
+//! The current numbers of devices, read from their stored measurements. Nothing is written for them.
 //!
 //! `measurement_series` lists the series of a device, and a [`ValueSearch`] reads measurements until it has them all.
 //! A request reads a limited number of measurements. The searches are cached, so the next request continues where this
@@ -17,10 +17,11 @@ use tokio::sync::Mutex;
 use super::value_search::{DeviceValues, OLDEST, Position, ValueSearch};
 use crate::base::fast_hash::FastHashMap;
 use crate::core::device_data::table_mapping::id_list;
+use crate::core::discrete::cache::DiscreteCache;
 use crate::core::error::ApiError;
 use crate::core::paging::MAX_PAGE_BYTES;
 use crate::http::shared_state::SharedState;
-use crate::store::MeasurementWatch;
+use crate::store::{MeasurementWatch, ValueFeed};
 
 /// Limit for the cached searches of all tenants. A whole page fits, so repeating a request always makes progress.
 const MAX_CACHE_BYTES: usize = MAX_PAGE_BYTES;
@@ -35,6 +36,8 @@ const MAX_STEP_ROWS: usize = 1024;
 
 /// The cache of current values.
 pub struct CurrentValues {
+    /// The values that are not numbers.
+    pub(crate) discrete: DiscreteCache,
     watch: MeasurementWatch,
     /// Locked for a whole request, because the watch hands out each note only once.
     cache: Mutex<SearchCache>,
@@ -49,10 +52,19 @@ impl CurrentValues {
     /// Creates an empty cache.
     #[must_use]
     pub fn new(watch: MeasurementWatch) -> Self {
-        Self { watch, cache: Mutex::new(SearchCache { searches: LruCache::unbounded(), bytes: 0 }) }
+        Self {
+            discrete: DiscreteCache::new(),
+            watch,
+            cache: Mutex::new(SearchCache { searches: LruCache::unbounded(), bytes: 0 }),
+        }
     }
 
-    /// Returns the values of distinct devices, in the same order. The caller must check access to them.
+    /// The values of all types, as they are committed.
+    pub(crate) fn feed(&self) -> &ValueFeed {
+        &self.watch.feed
+    }
+
+    /// Returns the numbers of distinct devices, in the same order. The caller must check access to them.
     pub(crate) async fn read(&self, app: &SharedState, devices: &[u64]) -> Result<Vec<DeviceValues>, ApiError> {
         let mut cache = self.cache.lock().await;
         // Watch all devices before the first query, so that each measurement is either read or noted. The searches

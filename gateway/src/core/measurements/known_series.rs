@@ -9,7 +9,7 @@ use sqlx::sqlite::SqliteRow;
 use sqlx::{FromRow, Row as _};
 
 use crate::access::Role;
-use crate::base::reading::for_each_reading;
+use crate::base::reading::for_each_value;
 use crate::core::devices::storage::not_found;
 use crate::core::error::ApiError;
 use crate::core::{App, ownership};
@@ -111,11 +111,11 @@ async fn refresh_stale_entries(app: &App, source: i64, entries: &mut Vec<SeriesE
         cursor = (row.try_get("placed_time")?, row.try_get("placed")?);
         object.clear();
         object.extend(["{", std::str::from_utf8(row.try_get("body")?).unwrap_or_default(), "}"]);
-        for_each_reading(source.cast_unsigned(), cursor.0, &object, |reading| {
-            let name = (reading.value.name.fragment, reading.value.name.series);
+        for_each_value(&object, |value| {
+            let name = (value.name.fragment, value.name.series);
             let index = entries.binary_search_by(|entry| (&*entry.fragment, &*entry.name).cmp(&name));
             if let Some(entry) = index.ok().map(|index| &mut entries[index]).filter(|entry| entry.is_stale()) {
-                updates.push(entry.update_statement(source, cursor.1, (reading.time_ms, cursor.1)));
+                updates.push(entry.update_statement(source, cursor.1, cursor));
                 entry.measurement_id = cursor.1;
                 remaining -= 1;
             }

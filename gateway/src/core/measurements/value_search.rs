@@ -4,10 +4,11 @@
 //! cursor has been applied, or is superseded by one that has. So a value found there is the newest of its series, while
 //! a value from a back-dated measurement before the cursor is only a candidate.
 
+use serde::Serialize;
 use serde_json::Number;
 
 use crate::base::json::InvalidInput;
-use crate::base::reading::{NamedValue, for_each_value};
+use crate::base::reading::{DiscreteValue, NamedValue, Reading, ValueName, for_each_value};
 
 /// The time and the id of a measurement. Of two measurements with the same time, the higher id is the newer.
 pub(super) type Position = (i64, i64);
@@ -22,9 +23,11 @@ const DEVICE_BYTES: usize = 200;
 const VALUE_BYTES: usize = 160;
 
 /// What a value holds.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
+#[serde(untagged)]
 pub(crate) enum ValueData {
     Number(Number),
+    Discrete(DiscreteValue),
 }
 
 /// The newest reading of one of a device's values.
@@ -36,6 +39,22 @@ pub(crate) struct CurrentValue {
     /// Empty if the value has no unit.
     pub(crate) unit: String,
     pub(crate) time_ms: i64,
+}
+
+impl CurrentValue {
+    pub(crate) fn from_reading(Reading { time_ms, value, .. }: &Reading<'_>) -> Option<Self> {
+        let (data, unit) = data_and_unit(value)?;
+        let ValueName { fragment, series } = value.name;
+        Some(Self { fragment: fragment.to_owned(), series: series.to_owned(), data, unit, time_ms: *time_ms })
+    }
+
+    pub(crate) fn from_discrete(name: String, value: DiscreteValue, time_ms: i64) -> Self {
+        Self { fragment: name.clone(), series: name, data: ValueData::Discrete(value), unit: String::new(), time_ms }
+    }
+
+    pub(crate) fn name(&self) -> ValueName<'_> {
+        ValueName { fragment: &self.fragment, series: &self.series }
+    }
 }
 
 /// The current values of a device.
@@ -101,7 +120,7 @@ impl ValueSearch {
             if let Ok(index) = found {
                 let newest = &mut self.series[index].newest;
                 if newest.as_ref().is_none_or(|newest| newest.position < position) {
-                    *newest = Candidate::new(position, &value);
+                    *newest = data_and_unit(&value).map(|(data, unit)| Candidate { position, data, unit });
                 }
             }
             Ok(())
@@ -146,16 +165,14 @@ impl ValueSearch {
     }
 }
 
-impl Candidate {
-    fn new(position: Position, value: &NamedValue<'_>) -> Option<Self> {
-        // A large counter would lose digits as a float.
-        let number = match value.text.parse::<i64>() {
-            Ok(integer) => Number::from(integer),
-            Err(_) => Number::from_f64(value.number)?,
-        };
-        let unit = value.unit.chars().take(MAX_UNIT_CHARS).collect();
-        Some(Self { position, data: ValueData::Number(number), unit })
-    }
+fn data_and_unit(value: &NamedValue<'_>) -> Option<(ValueData, String)> {
+    // A large counter would lose digits as a float.
+    let number = match value.text.parse::<i64>() {
+        Ok(integer) => Number::from(integer),
+        Err(_) => Number::from_f64(value.number)?,
+    };
+    let unit = value.unit.chars().take(MAX_UNIT_CHARS).collect();
+    Some((ValueData::Number(number), unit))
 }
 
 #[cfg(test)]

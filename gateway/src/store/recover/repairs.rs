@@ -13,6 +13,7 @@ const INDEX_WATERMARK_MIGRATION: i64 = 22;
 const KAFKA_MIGRATION: i64 = 26;
 const BROKER_MIGRATION: i64 = 27;
 const INPUT_MIGRATION: i64 = 28;
+const DISCRETE_VALUE_MIGRATION: i64 = 34;
 
 struct Repair {
     /// The migration that added the tables involved.
@@ -91,6 +92,11 @@ const REPAIRS: &[Repair] = &[
         "",
         "UPDATE meta SET v = (SELECT ifnull(max(id), 0) FROM measurement) WHERE k = 'indexed_measurement'",
     ),
+    repair(
+        DISCRETE_VALUE_MIGRATION,
+        "",
+        "UPDATE meta SET v = max(v, (SELECT ifnull(max(id), 0) + 1 FROM value_change)) WHERE k = 'object_id'",
+    ),
     // Topics and consumers.
     repair(
         1,
@@ -159,6 +165,11 @@ const REPAIRS: &[Repair] = &[
          WHERE json_type(CASE series.type WHEN 'object' THEN series.value ELSE '{}' END, '$.value') \
            IN ('integer', 'real')
          ON CONFLICT DO UPDATE SET measurement = max(measurement, excluded.measurement)",
+    ),
+    repair(
+        DISCRETE_VALUE_MIGRATION,
+        "",
+        "DELETE FROM discrete_value WHERE source NOT IN (SELECT id FROM managed_object)",
     ),
     // Streams.
     repair(18, "", "DELETE FROM stream_partition WHERE stream NOT IN (SELECT id FROM stream)"),

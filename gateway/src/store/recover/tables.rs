@@ -42,12 +42,13 @@ const fn table(name: &'static str, label: &'static str, valid_if: &'static str) 
 const ANY: &str = "true";
 const JSON_BODY: &str = "json_valid(body)";
 const FIELDS_BODY: &str = "json_valid('{' || body || '}')";
+const DISCRETE_JSON: &str = "CASE WHEN json_valid(json) THEN json_type(json) IN ('true', 'false', 'text') END";
 /// A garbled number must not overflow the input's position.
 const INPUT_SEQ: &str = "seq BETWEEN 1 AND 1 << 62";
 pub(super) const UNLISTED: TableSpec = TableSpec { is_binary: true, ..table("", "", ANY) };
 
 /// In the order of the report.
-pub(super) const TABLES: [TableSpec; 52] = [
+pub(super) const TABLES: [TableSpec; 54] = [
     TableSpec {
         // Indexes by tenant have three values too, but no NULL.
         recognizes: |values| values.len() == 4 || values.get(2) == Some(&Value::Null),
@@ -73,6 +74,8 @@ pub(super) const TABLES: [TableSpec; 52] = [
     },
     table("gone", "pending deletions", ANY),
     table("measurement", "measurements", FIELDS_BODY),
+    table("discrete_value", "on/off and text values", DISCRETE_JSON),
+    table("value_change", "changes of on/off and text values", DISCRETE_JSON),
     table("event", "events", FIELDS_BODY),
     table("alarm", "alarms", FIELDS_BODY),
     table("operation", "operations", FIELDS_BODY),

@@ -1,0 +1,13 @@
+//! Discrete values: the on/off and text values of devices. Decoders report them; subscriptions do not see them.
+//!
+//! Most devices repeat all their fields in every message, so only changes are written, in the commit of the message's
+//! other results. Live watchers get every report, because a repeated `"action":"single"` is another press of a button.
+//!
+//! `migrations/0034_discrete_values.sql` describes the tables.
+
+pub(crate) mod cache;
+pub(crate) mod device_state;
+pub(crate) mod rows;
+
+/// The name of the on/off value with which a device reports its availability.
+pub(crate) const ONLINE: &str = "online";
