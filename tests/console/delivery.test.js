@@ -1,4 +1,4 @@
-// The pages for subscriptions, outputs and topics.
+// The pages for subscriptions, outputs and queues.
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
@@ -14,11 +14,11 @@ const TOPIC = "/tidegate/v1/topics/persistent/cloud";
 /** More digits than a JavaScript number has. */
 const LIMIT = "20.000000000000000001";
 
-test("subscriptions, outputs and topics", async (t) => {
+test("subscriptions, outputs and queues", async (t) => {
   const [gateway, endpoint] = await Promise.all([startGateway(t, ALLOW_LOOPBACK), startEndpoint(t)]);
   const device = await gateway.api("POST", "/inventory/managedObjects", { name: `Pump ${AWKWARD_TEXT}` });
   const page = await openConsole(t, gateway, { address: "#/subscriptions" });
-  const { click, confirm, follow, label, see, seeCount, seePage, seeRows, seeToast } = actionsOn(page);
+  const { click, confirm, follow, label, row, see, seeCount, seePage, seeRows, seeToast } = actionsOn(page);
   const currentId = () => page.url().split("/").pop();
   const reading = (value) =>
     ({ source: { id: device.id }, type: AWKWARD_TEXT, time: new Date().toISOString(), T: { T: { value } } });
@@ -28,7 +28,7 @@ test("subscriptions, outputs and topics", async (t) => {
   await t.test("empty pages say what to do", async () => {
     for (const section of ["topics", "outputs", "subscriptions"]) {
       await visit(page, `#/${section}`);
-      await see(`No ${section} yet`);
+      await see(section === "outputs" ? "No outputs yet" : "No subscriptions yet");
       await checkPage(page, `${section}-empty`);
     }
   });
@@ -89,7 +89,7 @@ test("subscriptions, outputs and topics", async (t) => {
     for (const [name, settings] of [["old", { ttlSeconds: 600 }], ["fresh", { onFull: "park", gapMessages: true }]]) {
       await visit(page, "#/subscriptions/new");
       await label("Name").fill(name);
-      await label("When a new topic is full").selectOption("park");
+      await label("When a new queue is full").selectOption("park");
       await click("Create subscription");
       await seePage(name);
       assert.deepEqual((await gateway.api("GET", `/tidegate/v1/topics/persistent/${name}`)).settings, settings);
@@ -97,7 +97,9 @@ test("subscriptions, outputs and topics", async (t) => {
     await click("Delete");
     await confirm("Delete");
     await seePage("Subscriptions");
-    assert.equal(await page.locator("tbody tr").count(), 2);
+    // A queue with settings outlives its subscription.
+    await see("0 subscriptions", row("fresh"));
+    assert.equal(await page.locator("tbody a[href^='#/subscriptions/']").count(), 2);
     await checkPage(page, "subscriptions");
   });
 
@@ -164,7 +166,7 @@ test("subscriptions, outputs and topics", async (t) => {
     assert.deepEqual(changes.filter(({ kind }) => kind === "output"), []);
   });
 
-  await t.test("dead letters are inspected, retried and deleted", async () => {
+  await t.test("dead letters are inspected, retried and discarded", async () => {
     Object.assign(endpoint, { status: 400, answer: AWKWARD_TEXT });
     for (const value of [31, 32, 33]) await measure(value);
     await page.getByRole("button", { name: "View" }).nth(2).click();
@@ -172,15 +174,33 @@ test("subscriptions, outputs and topics", async (t) => {
     await confirm("Close");
     await checkPage(page, "output");
     endpoint.status = 200;
-    await page.getByRole("button", { name: /^Retry/ }).first().click();
+    await page.getByRole("button", { name: /^Retry the message/ }).first().click();
     await seeToast("Delivered the message.");
     assert.match(endpoint.bodies.pop(), /"value":31/);
-    await page.getByRole("button", { name: /^Delete the message/ }).last().click();
-    await confirm("Delete");
+    await page.getByRole("button", { name: /^Discard the message/ }).last().click();
+    await confirm("Discard");
     await seeRows(1);
-    await click("Delete all dead letters");
-    await confirm("Delete");
-    await see("None. Messages that");
+    await click("Discard all");
+    await confirm("Discard");
+    await page.getByRole("heading", { name: "Dead letters" }).waitFor({ state: "hidden" });
+    assert.deepEqual((await gateway.api("GET", `/tidegate/v1/consumers/${outputId}/dead-letters`)).deadLetters, []);
+  });
+
+  await t.test("retrying all dead letters stops after ten failures in a row, and delivers in order", async () => {
+    const values = Array.from({ length: 11 }, (_, index) => 60 + index);
+    const sent = () => endpoint.bodies.splice(0).map((body) => Number(/"value":(\d+)/.exec(body)?.[1]));
+    endpoint.status = 400;
+    for (const value of values) await measure(value);
+    await seeRows(11);
+    sent();
+    await click("Retry all");
+    await seeToast("0 messages went through; 11 left.");
+    assert.deepEqual(sent(), values.slice(0, 10));
+    endpoint.status = 200;
+    await seeCount("button[aria-busy]", 0);
+    await click("Retry all");
+    await seeToast("11 messages went through; 0 left.");
+    assert.deepEqual(sent(), values);
   });
 
   await t.test("each kind of output is created, and an edit without changes changes nothing", async () => {
@@ -254,6 +274,7 @@ test("subscriptions, outputs and topics", async (t) => {
     await client.subscribeAsync("notification2/cloud", { qos: 1 });
     await client.endAsync();
     await visit(page, "#/topics/persistent/cloud");
+    await row("threshold").waitFor();
     await click("Show messages for hook");
     await page.getByRole("dialog").getByText('"value":41').waitFor();
     await confirm("Close");
@@ -263,9 +284,9 @@ test("subscriptions, outputs and topics", async (t) => {
     await gateway.api("POST", "/measurement/measurements", { measurements },
       { "Content-Type": "application/vnd.com.nsn.cumulocity.measurementcollection+json" });
     await see("Sampled");
-    await seeCount("details", 50);
+    await seeCount("main details", 50);
     await click("Pause");
-    await page.locator("summary").first().click();
+    await page.locator("main summary").first().click();
     await checkPage(page, "topic");
     await click("Remove the consumer lost");
     await confirm("Remove");
@@ -290,12 +311,23 @@ test("subscriptions, outputs and topics", async (t) => {
     await eventually("the backlog is delivered", async () => (await gateway.api("GET", TOPIC)).figures.messages === 0);
   });
 
+  await t.test("subscriptions that share a queue link to each other", async () => {
+    const { id } = await gateway.api("POST", "/notification2/subscriptions",
+      { context: "tenant", subscription: "cloud", subscriptionFilter: { apis: ["alarms"] } });
+    await visit(page, "#/subscriptions");
+    await see("2 subscriptions", row("cloud"));
+    await follow("cloud");
+    await follow(`Subscription ${id}`);
+    await row(`Subscription ${subscriptionId}`).waitFor();
+    await row("hook").waitFor();
+  });
+
   await t.test("a user who can only read topics gets no actions and no messages", async (t) => {
     await gateway.addUser("reader", ["TENANT_STATISTICS_READ"]);
     const reader = await openConsole(t, gateway, { user: "reader", address: "#/topics/persistent/cloud" });
     await reader.getByRole("cell", { name: "hook" }).waitFor();
     assert.deepEqual(await reader.getByRole("main").getByRole("button").allTextContents(), []);
-    assert.deepEqual(await reader.getByRole("navigation").getByRole("link").allTextContents(), ["Overview", "Topics"]);
+    assert.deepEqual(await reader.getByRole("navigation").getByRole("link").allTextContents(), ["Overview", "Queues"]);
   });
 
   await t.test("a user who only manages subscriptions also gets a topic that drops its oldest messages", async (t) => {
@@ -305,6 +337,8 @@ test("subscriptions, outputs and topics", async (t) => {
     await click("Create subscription", builder);
     await builder.getByText("No outputs.").waitFor();
     assert.equal((await gateway.api("GET", "/tidegate/v1/topics/persistent/mine")).policy.onFull, "evict-oldest");
+    await visit(builder, "#/subscriptions");
+    assert.deepEqual(await builder.locator("td:first-child").allTextContents(), ["cloud", "old", "means", "mine"]);
     await visit(builder, "#/outputs");
     await builder.getByRole("link", { name: "hook" }).waitFor();
   });

@@ -68,7 +68,7 @@ test("devices and alarms", async (t) => {
 
   await t.test("the list has pages, a search and filters", async () => {
     await visit(page, "#/devices");
-    assert.match(await row("Pump 1").innerText(), /Available\s+1 critical/);
+    assert.match(await row("Pump 1").innerText(), /Temperature.inlet 21.5 °C.*Online\s+1 critical/s);
     await row("Meter").getByText("5 h ago").waitFor();
     await checkPage(page, "devices-busy");
     await click("Next");
@@ -86,34 +86,34 @@ test("devices and alarms", async (t) => {
 
   await t.test("a device shows last values and charts, and follows new data", async () => {
     await visit(page, `#/devices/${pump.id}`);
-    await tile("Pressure · P").getByText("1,013.25 hPa").waitFor();
-    await tile("v1.battery · cell.a").getByText("87 %").waitFor();
-    await page.getByRole("img", { name: "Chart of Temperature · inlet, Temperature · outlet in °C" }).waitFor();
+    await tile("Pressure.P").getByText("1,013.25 hPa").waitFor();
+    await tile("v1.battery.cell.a").getByText("87 %").waitFor();
+    await page.getByRole("img", { name: "Chart of Temperature.inlet, Temperature.outlet in °C" }).waitFor();
     assert.equal(await page.locator(".chart").count(), 2);
     await checkPage(page, "device");
-    // The new pressure is followed by more measurements than a refresh reads.
+    // Later measurements of another value must not hide the new pressure.
     const common = { source: { id: pump.id }, type: "t", time: minutesAgo(0) };
     const flows = range(40).map((value) => ({ ...common, flow: { flow: { value, unit: "l/s" } } }));
     const pressure = { ...common, c8y_Pressure: { P: { value: 990, unit: "hPa" } } };
     await gateway.api("POST", "/measurement/measurements", { measurements: [pressure, ...flows] });
-    await tile("Pressure · P").getByText("990 hPa").waitFor();
+    await tile("Pressure.P").getByText("990 hPa").waitFor();
     await page.getByRole("img", { name: "Chart of flow in l/s" }).waitFor();
     for (const label of ["Last 15 minutes", "Last 24 hours", "Last 7 days", "Last 30 days"]) {
       const response = page.waitForResponse(/measurements\/series/);
       await page.getByLabel("Time range").selectOption({ label });
       assert.equal((await response).status(), 200, label);
     }
-    await page.getByRole("img", { name: "Chart of v1.battery · cell.a in %" }).waitFor();
+    await page.getByRole("img", { name: "Chart of v1.battery.cell.a in %" }).waitFor();
   });
 
   await t.test("hundreds of series have pages, and the range reaches back to the last value", async () => {
     await visit(page, `#/devices/${meter.id}`);
-    await see("1–12 of 300 series");
+    await see("1–12 of 300 values");
     await seeCount(".chart", 12);
     assert.equal(await page.getByLabel("Time range").inputValue(), "6h");
     await click("Next");
-    await tile("channel · c12").waitFor();
-    await page.getByLabel("Filter series").fill("c299");
+    await tile("channel.c12").waitFor();
+    await page.getByLabel("Filter values").fill("c299");
     await seeCount(".chart", 1);
   });
 
@@ -125,9 +125,9 @@ test("devices and alarms", async (t) => {
     await gateway.api("POST", "/measurement/measurements", { measurements });
     await visit(page, `#/devices/${id}`);
     await seeCount(".chart", 6);
-    await see("1e-300", tile("x · c"));
+    await see("1e-300", tile("x.c"));
     assert.doesNotMatch(await page.locator("main").innerHTML(), /NaN|Infinity|[\d,]{30}/);
-    const chart = (name) => page.locator(".chart", { hasText: `x · ${name}` });
+    const chart = (name) => page.locator(".chart", { hasText: `x.${name}` });
     const ticks = await chart("d").locator(".chart-y span").allTextContents();
     assert.ok(ticks.every((tick) => tick > 0.1 && tick < 0.3), ticks.join());
     assert.match(await chart("b").locator(".chart-dots").getAttribute("d"), /^M0\.0 /);
@@ -146,7 +146,8 @@ test("devices and alarms", async (t) => {
     await visit(page, `#/devices/${awkward.id}/details`);
     await page.getByRole("link", { name: "Pump 1" }).waitFor();
     await visit(page, `#/devices/${pump.id}/details`);
-    assert.match(await page.locator(".facts").innerText(), /SN-4711 c8y_Serial.*Hardware\s+P-200\s+Availability/s);
+    assert.match(await page.locator(".facts").innerText(),
+      /SN-4711\s+Type\s+c8y_Pump.*Hardware\s+P-200\s+Availability/s);
     await checkPage(page, "device-details");
   });
 
@@ -236,5 +237,56 @@ test("devices and alarms", async (t) => {
     const tabs = await reader.locator(".tabs a").allTextContents();
     assert.deepEqual(tabs, ["Alarms", "Operations", "Children", "Details"]);
     assert.deepEqual(refused, []);
+  });
+});
+
+test("the values of an ordinary device", async (t) => {
+  const gateway = await startGateway(t);
+  const decoder = { plugin: "json", settings: { device: "{1}" } };
+  await gateway.api("PUT", "/tidegate/v1/inputs/rooms", { topic: "rooms/+", decoder });
+  const client = await gateway.mqtt();
+  const report = (values) => client.publishAsync("rooms/hall", JSON.stringify(values), { qos: 1 });
+  const listed = async () => (await gateway.api("GET", "/tidegate/v1/devices")).devices;
+  await report({ battery: 90, linkquality: 70, mode: "eco", occupancy: true, online: true, temperature: 21.5 });
+  const { objectId } = await eventually("the device exists", async () => (await listed()).find(({ online }) => online));
+  const page = await openConsole(t, gateway, { address: "#/inputs" });
+  const { click, confirm, label, row, see, seePage } = actionsOn(page);
+
+  await t.test("arrive over the live stream, the main ones first", async () => {
+    for (const [address, mode] of [["#/devices", "boost"], [`#/devices/${objectId}`, AWKWARD_TEXT]]) {
+      await Promise.all([page.waitForResponse(/v1\/live/), visit(page, address)]);
+      await see("Online");
+      await page.route(/v1\/devices/, (route) => route.fulfill({ status: 500 }));
+      await report({ mode });
+      await see(mode.slice(0, 20));
+      if (address === "#/devices") {
+        assert.deepEqual(await row("hall").locator(".values > span").allTextContents(),
+          ["temperature 21.5", "occupancy On", "mode boost", "battery 90", "+1 more"]);
+      }
+      await page.unrouteAll();
+    }
+    assert.deepEqual(await page.locator(".stat > span").allTextContents(),
+      ["temperature", "occupancy", "mode", "battery", "linkquality"]);
+    await checkPage(page, "device-values");
+  });
+
+  await t.test("have a history of changes if they are text", async () => {
+    await click("History of mode");
+    await row("eco").waitFor();
+    assert.deepEqual(await page.locator("dialog td:last-child").allTextContents(), [AWKWARD_TEXT, "boost", "eco"]);
+    await confirm("Close");
+  });
+
+  await t.test("stay when it is renamed, and go when it is deleted", async () => {
+    await click("Rename");
+    await label("Name").fill("Entrance");
+    await confirm("Save");
+    await seePage("Entrance");
+    await see("21.5");
+    assert.deepEqual((await listed()).map(({ id, name }) => [id, name]), [["hall", "Entrance"]]);
+    await click("Delete");
+    await confirm("Delete");
+    await see("No devices yet");
+    assert.deepEqual(await listed(), []);
   });
 });

@@ -55,8 +55,8 @@ test("inputs", async (t) => {
 
     const device = (externalId) => ({ externalIds: [{ type: "c8y_Serial", externalId }] });
     await gateway.api("POST", "/inventory/managedObjects", { managedObjects: [device("new"), device("binary")] });
-    await click("Retry");
-    await seeToast("3 still held");
+    await click("Retry all");
+    await seeToast("3 left");
     await click("Discard failing");
     await confirm("Discard");
     await held.waitFor({ state: "hidden" });

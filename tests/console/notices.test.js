@@ -14,7 +14,7 @@ test("an input's page and its trace show notices", async (t) => {
   }
   const page = await openConsole(t, gateway, { address: "#/inputs/rooms" });
   const { click, label, see } = actionsOn(page);
-  await see("both feed the series temperature.temperature");
+  await see("both feed the value temperature of");
   await page.locator(".notice", { hasText: "/timestamp" }).waitFor();
   await checkPage(page, "input-notices");
 

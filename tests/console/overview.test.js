@@ -115,11 +115,11 @@ test("the overview", async (t) => {
     await Promise.all(Array.from({ length: 25 }, (_, index) =>
       Promise.all([addInput(`a${index}`, `a${index}/+`), subscribe(`A${index}`)])));
     await node("22 more inputs").waitFor();
-    await node("22 more topics").waitFor();
+    await node("20 more queues").waitFor();
     assert.equal(await node(/^(Input awkward|Input hall|Output archive)/).count(), 3);
     await diagram.getByRole("button", { name: "Show more" }).press("Enter");
     assert.equal(await node(/^Input /).count(), 20);
-    await node("6 more topics").waitFor();
+    await node("6 more queues").waitFor();
     await checkPage(page, "overview-large");
   });
 

@@ -58,7 +58,7 @@ test("plugins", async (t) => {
       return quarantine();
     });
     await visit(page, "#/plugins");
-    await page.getByRole("row", { name: "hot-one filter 1 subscription Quarantined" }).waitFor();
+    await page.getByRole("row", { name: "hot-one filter 1 queue Quarantined" }).waitFor();
     await checkPage(page, "plugins");
     await page.getByRole("link", { name: "hot-one" }).click();
     await page.getByRole("link", { name: "cloud" }).waitFor();

@@ -11,7 +11,7 @@ import {
 const OPENAPI = JSON.parse(fs.readFileSync(new URL("../../docs/openapi.json", import.meta.url)));
 const DOCUMENTED = Object.keys(OPENAPI.paths).map((path) => new RegExp(`^${path.replace(/\{.*?\}/g, "[^/]+")}$`));
 
-const pageLinks = (page) => page.getByRole("navigation", { name: "Pages" }).getByRole("link");
+const pageLinks = (page) => page.getByRole("navigation", { name: "Pages" }).locator("a");
 
 /** Opens each page of the navigation. Returns the requests that failed or are not documented. */
 async function visitAll(page) {
@@ -53,7 +53,9 @@ test("the shell", async (t) => {
   });
 
   await t.test("every page opens, with documented routes only", async () => {
-    assert.equal(await pageLinks(page).count(), 13);
+    assert.equal(await pageLinks(page).count(), 12);
+    const folded = await pageLinks(page).filter({ visible: false }).allTextContents();
+    assert.deepEqual(folded, ["Subscriptions", "Streams", "NGSI-LD"]);
     assert.deepEqual(await visitAll(page), []);
     await visit(page, `#/${encodeURIComponent(AWKWARD_TEXT)}`);
     await checkPage(page, "not-found");
@@ -110,7 +112,7 @@ test("the shell", async (t) => {
     const { roles } = await gateway.api("GET", "/user/roles?pageSize=100");
     await gateway.addUser("reader", roles.flatMap(({ id }) => /^ROLE_(.*_READ)$/.exec(id)?.[1] ?? []));
     const reader = await openConsole(t, gateway, { user: "reader" });
-    assert.deepEqual(await pageLinks(reader).allTextContents(), ["Overview", "Devices", "Alarms", "Topics", "NGSI-LD"]);
+    assert.deepEqual(await pageLinks(reader).allTextContents(), ["Overview", "Devices", "Alarms", "Queues", "NGSI-LD"]);
     assert.deepEqual(await visitAll(reader), []);
     await visit(reader, "#/outputs");
     await reader.getByText("This page needs ROLE_NOTIFICATION_2_ADMIN").waitFor();

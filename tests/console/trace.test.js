@@ -44,13 +44,13 @@ test("a trace shows where a message stops", async (t) => {
     await gateway.api("PUT", "/tidegate/v1/inputs/other", { topic: "tele/+", decoder });
     assert.deepEqual(await trace("{broken"), ["The decoder “json” fails"]);
     await subscribe("alarms", ["alarms"]);
-    assert.deepEqual(await trace('{"ENERGY":{"Power":40}}'), ["No subscription selects it"]);
+    assert.deepEqual(await trace('{"ENERGY":{"Power":40}}'), ["No output selects it"]);
     subscription = await subscribe("cloud", ["measurements"], {
       filters: [{ plugin: "threshold", settings: { value: "/ENERGY/Power/value", above: 100 } }],
       transforms: [{ plugin: "unit-conversion", settings: { series: "/ENERGY/Power", factor: 0.001, unit: "kW" } }],
     });
     assert.deepEqual(await trace(), ["The filter “threshold” drops it"]);
-    assert.deepEqual(await trace('{"ENERGY":{"Power":1500}}'), ["The topic “cloud” has no consumer"]);
+    assert.deepEqual(await trace('{"ENERGY":{"Power":1500}}'), ["The queue “cloud” has no consumer"]);
     assert.equal(await actionOf("Add an output"), "#/outputs/new?subscription=cloud");
     await result.getByText("Show the result").last().click();
     await result.getByText('"value": 1.5,').waitFor();
@@ -79,7 +79,7 @@ test("a trace shows where a message stops", async (t) => {
     assert.deepEqual(await stops(), ["The filter “threshold” drops it"]);
     await visit(page, `#/trace?subscription=${subscription.id}`);
     await page.getByRole("button", { name: '"value":600' }).click();
-    assert.deepEqual(await stops(), ["The topic “cloud” is full and refuses it"]);
+    assert.deepEqual(await stops(), ["The queue “cloud” is full and refuses it"]);
   });
 
   await t.test("for pasted messages that are invalid or reserved", async () => {
@@ -97,7 +97,7 @@ test("a trace shows where a message stops", async (t) => {
       { transforms: [{ plugin: "window", settings: { seconds: 86400 } }] });
     await visit(page, `#/trace?subscription=${id}`);
     await page.getByRole("button", { name: '"value":600' }).click();
-    assert.deepEqual(await stops(), ["The topic “means” has no consumer"]);
+    assert.deepEqual(await stops(), ["The queue “means” has no consumer"]);
     const spec = { subscription: "means", subscriber: "uplink", push: { uri: endpoint.url } };
     const uplink = await gateway.api("POST", "/tidegate/v1/consumers", spec);
     assert.deepEqual(await trace(), []);

@@ -316,7 +316,7 @@ test("the workbench", async (t) => {
     await see("Decoded: 1", results);
     await edit(/reading: \{\n.*\n.*/, "temperature: { value: 21.5 }, humidity: 40,");
     await see("Series missing: 1", results);
-    await see("fragment: {series: {value", results);
+    await see("group: {name: {value", results);
   });
 
   await step("a stale page undoes no deployment, and faults can be dropped", async () => {

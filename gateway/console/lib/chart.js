@@ -127,7 +127,8 @@ export function chart(label, { format = number, fromZero = false } = {}) {
     const labels = new Set(ticks.map((tick) => format(tick))).size === ticks.length ? format : String;
     fill(yAxis, ticks.map((tick) => h("span", null, labels(tick))).reverse());
     /** @type {Intl.DateTimeFormatOptions} */
-    const style = end - start > 2 * DAY_MS ? { month: "short", day: "numeric" }
+    const style = end - start > 8 * DAY_MS ? { month: "short", day: "numeric" }
+      : end - start > 2 * DAY_MS ? { weekday: "short", hour: "numeric", minute: "numeric" }
       : { timeStyle: end - start < SHORT_MS ? "medium" : "short" };
     fill(xAxis, [0, 1, 2, 3].map((third) =>
       h("span", null, new Date(start + (third * (end - start)) / 3).toLocaleString(undefined, style))));

@@ -1,17 +1,12 @@
 // Shows the state of consumers and outputs.
 
-import { path } from "./api.js";
-import { h } from "./dom.js";
-import { bytes, duration, number } from "./format.js";
-import { link } from "./links.js";
-import { canManageDelivery, newOutputAddress, topicPath } from "./resources.js";
-import { badge, emptyState, linkButton, timeAgo } from "./ui.js";
+import { bytes } from "./format.js";
+import { badge } from "./ui.js";
 
-/** @import { Column } from "./table.js" */
 /** @import { Tone } from "./ui.js" */
 /** @typedef {{text: string, tone: Tone, advice?: string}} DeliveryState `advice` is set if messages do not arrive. */
 
-/** What a full topic does, by the setting `onFull`. */
+/** What a full queue does, by the setting `onFull`. */
 export const ON_FULL = /** @type {Record<string, string>} */ ({
   "evict-oldest": "Drop the oldest messages",
   reject: "Refuse new messages",
@@ -60,29 +55,4 @@ export function withOutputs(topic, outputs) {
   const consumers = topic?.consumers ?? outputs.map(({ subscriber }) => ({ name: subscriber }));
   return consumers.map((consumer) =>
     ({ ...consumer, output: outputs.find(({ subscriber }) => subscriber === consumer.name) }));
-}
-
-/** @type {Column<any>[]} */
-export const CONSUMER_COLUMNS = [
-  {
-    title: "Consumer",
-    cell: ({ name, output }) =>
-      (output ? h("a", { href: path`#/outputs/${output.id}` }, name) : h("strong", null, name)),
-  },
-  { title: "State", cell: (consumer) => stateBadge(consumerState(consumer)) },
-  { title: "Waiting", kind: "number", cell: ({ messages }) => number(messages) },
-  { title: "Oldest", kind: "number", cell: ({ oldestAgeSeconds }) => duration(oldestAgeSeconds) },
-  { title: "Last delivery", kind: "number", cell: ({ lastAcknowledged }) => timeAgo(lastAcknowledged) },
-];
-
-/** @param {any} item A topic or a subscription. */
-export function noConsumers(item) {
-  const text = "A topic keeps messages only while it has a consumer: an output, or a WebSocket or MQTT client.";
-  const add = canManageDelivery() && linkButton("Add an output", newOutputAddress(item), { kind: "primary" });
-  return emptyState("output", "No consumers", text, add);
-}
-
-/** @param {any} item A subscription or an output. */
-export function topicLink(item) {
-  return link(`#${topicPath(item)}`, null, item.subscription);
 }

@@ -55,13 +55,19 @@ export function searchCondition(text) {
   return `(name eq '*${escaped}*' or text eq '"${escaped.replaceAll('"', " ")}"')`;
 }
 
-/** @param {any} subscription */
-export function devicesOf({ context, source }) {
-  return context === "mo" ? deviceLink(source) : "All devices";
+/** @param {any} selector A subscription, or an output with its own queue. */
+export function devicesOf({ context, source, device }) {
+  return context === "mo" ? deviceLink(source) : device ?? "All devices";
 }
 
-/** The kinds of device data that a subscription can select. */
-export const APIS = ["measurements", "events", "alarms", "operations", "managedobjects"];
+/** The kinds of device data that an output or a subscription can select. */
+export const DATA_KINDS = /** @type {Record<string, string>} */ ({
+  measurements: "Measurements",
+  events: "Events",
+  alarms: "Alarms",
+  operations: "Operations",
+  managedobjects: "Device changes",
+});
 
 /** @type {Record<string, import("./ui.js").Tone>} The most severe is first. */
 export const SEVERITIES = { CRITICAL: "bad", MAJOR: "bad", MINOR: "warning", WARNING: "info" };

@@ -1,6 +1,7 @@
 // Formats numbers, times and text for display.
 
 export const MIB = 2 ** 20;
+export const HOUR_SECONDS = 3600;
 
 const MISSING = "–";
 const wholeNumbers = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });

@@ -1,52 +1,186 @@
-// Describes the source of an input, and acts on its held messages.
+// The kinds of input and their fields: how the console names, edits and shows them.
 
-import { path, request } from "./api.js";
-import { count, number } from "./format.js";
-import { INPUTS } from "./resources.js";
-import { button, confirmAction, toast } from "./ui.js";
+import { ON_FULL } from "./consumers.js";
+import { h } from "./dom.js";
+import { checkbox, field, input, select, urlInput } from "./form.js";
+import { MIB, number } from "./format.js";
+import { card, copyable, notice } from "./ui.js";
+
+/** @import { Child } from "./dom.js" */
+/** @typedef {Record<string, any>} Values The values of the form's controls. */
+
+/**
+ * @typedef {object} InputKind
+ * @property {string} title
+ * @property {string} choice Its entry in the list "Read from".
+ * @property {boolean} [needsTopic]
+ * @property {(input: any) => string} [describe] Says more than the title.
+ * @property {(input: any) => Child} [controls] The input may be new, or of another kind.
+ * @property {(values: Values, input: any, controls: HTMLElement) => void} [update] Called after each edit.
+ * @property {(values: Values, input: any) => unknown} [read] Returns the kind's field of the input.
+ * @property {(input: any) => [string, Child][]} [facts]
+ * @property {(input: any) => Child} [card] For the input's page.
+ */
+
+const OWN_BROKER = "mqtt";
+const SECRET = { type: "password", autocomplete: "new-password" };
+
+/** The values of an input's `onFault`, with the default first. @type {Record<string, string>} */
+export const INPUT_ON_FAULT = {
+  "set-aside": "Set the message aside",
+  hold: "Hold the message and its source",
+  drop: "Drop the message",
+};
+
+const fields = (/** @type {Child[]} */ ...children) => h("div", { class: "fields" }, ...children);
+const code = (/** @type {string} */ text) => text && h("code", null, text);
+
+/**
+ * By the name of the kind's field in an input. The gateway keeps a secret or password that `read` leaves out.
+ * @type {Record<string, InputKind>}
+ */
+export const INPUT_KINDS = {
+  [OWN_BROKER]: { title: "This gateway's broker", choice: "A topic of this gateway's broker", needsTopic: true },
+  webhook: {
+    title: "Webhook",
+    choice: "A webhook",
+    controls: ({ webhook }) => field("Secret", input("secret", "", { ...SECRET, minlength: 16, maxlength: 256 }),
+      `At least 16 characters. Leave it blank to ${webhook ? "keep the current one" : "have one generated"}.`),
+    read: ({ secret }) => ({ secret: secret || undefined }),
+    card: webhookCard,
+  },
+  broker: {
+    title: "Other broker",
+    choice: "Another MQTT broker",
+    needsTopic: true,
+    describe: ({ broker }) => `Broker ${broker.url}`,
+    controls: ({ broker }) => [
+      field("Broker URL", urlInput("url", broker?.url, { required: true, placeholder: "mqtts://broker.example.com" }),
+        "A broker in a private network must be listed in the setting push.allowed_networks."),
+      fields(
+        field("User", input("user", broker?.user)),
+        field("Password", input("password", "", SECRET), broker && "Leave it blank to keep the current one.")),
+      notice("warning", "Another URL or user removes the stored password. Enter it again."),
+      broker && checkbox("removesPassword", "Remove the stored password"),
+      fields(
+        field("Client ID", input("clientId", broker?.clientId, { placeholder: broker?.generatedClientId }),
+          "Leave it blank for a generated one."),
+        field("Protocol", select("version", [["mqtt3.1.1", "MQTT 3.1.1"], ["mqtt5.0", "MQTT 5"]], broker?.version))),
+    ],
+    update({ url, user, password, removesPassword }, { broker }, controls) {
+      const isSameLogin = url.trim() === broker?.url && user === broker.user;
+      const losesPassword = broker?.user && !isSameLogin && password === "" && !removesPassword;
+      controls.querySelector(".notice")?.toggleAttribute("hidden", !losesPassword);
+    },
+    read: ({ url, user, password, removesPassword, clientId, version }, { broker }) => ({
+      ...broker,
+      url: url.trim(),
+      user: user || undefined,
+      password: password || (removesPassword ? "" : undefined),
+      clientId: clientId || undefined,
+      version,
+    }),
+    facts: ({ broker }) => [["User", broker.user], ["Client ID", code(broker.clientId ?? broker.generatedClientId)]],
+  },
+  stream: {
+    title: "Stream",
+    choice: "A stream",
+    describe: ({ stream }) => `Stream ${stream}`,
+    controls: ({ stream }) => field("Stream name", input("stream", stream, { required: true }),
+      "The topic filter applies to the keys of its records, without /tt/NAME/."),
+    read: ({ stream }) => stream.trim(),
+  },
+};
 
 /** @param {any} input */
-export function readsOwnBroker({ webhook, broker, stream }) {
-  return !webhook && !broker && !stream;
+export function kindOfInput(input) {
+  return Object.keys(INPUT_KINDS).find((name) => input[name]) ?? OWN_BROKER;
 }
 
 /** @param {any} input */
-export function describeSource({ webhook, broker, stream }) {
-  if (webhook) return "Webhook";
-  if (broker) return `Broker ${broker.url}`;
-  return stream ? `Stream ${stream}` : "This gateway's broker";
+export function readsOwnBroker(input) {
+  return kindOfInput(input) === OWN_BROKER;
+}
+
+/** @param {any} input */
+export function describeSource(input) {
+  const { title, describe } = INPUT_KINDS[kindOfInput(input)];
+  return describe?.(input) ?? title;
 }
 
 /**
- * The buttons that retry and discard an input's held messages.
- * @param {string} name
- * @param {() => unknown} onChange
+ * The fields of a new input that a link can set.
+ * @param {URLSearchParams} query
  */
-export function heldMessageButtons(name, onChange) {
-  const target = INPUTS + path`/${name}`;
+export function prefilledInput(query) {
+  return { stream: query.get("stream") };
+}
 
-  async function retry() {
-    const { decoded, held } = await request("POST", `${target}/release`);
-    toast(`Decoded ${count(decoded, "message")}; ${number(held)} still held.`, held > 0 ? "warning" : "good");
-    await onChange();
-  }
-
-  /** @param {boolean} all */
-  async function discard(all) {
-    const consequence = all
-      ? "All held messages are deleted, including those that only wait behind a failing one."
-      : "Messages that still fail are deleted. Those that wait behind them are decoded.";
-    if (!(await confirmAction(`Discard ${all ? "all held" : "the failing"} messages?`, consequence, "Discard"))) return;
-    const { discarded } = await request("DELETE", `${target}/held`, { query: { all } });
-    toast(`Discarded ${count(discarded, "message")}.`);
-    await onChange();
-  }
-
+/** @param {any} current */
+export function limitFields({ onFault, onFull, quotaBytes, sourceKey, createDevices = true, maxDevices = 10_000 }) {
+  const quota = { type: "number", min: 1024 / MIB, max: 2 ** 20, step: "any", placeholder: "Default" };
   return [
-    button("Retry", retry, { small: true }),
-    button("Discard failing", () => discard(false), { small: true, kind: "danger" }),
-    button("Discard all", () => discard(true), { small: true, kind: "danger" }),
+    fields(
+      field("On a fault", select("onFault", Object.entries(INPUT_ON_FAULT), onFault),
+        "A message that is set aside is kept, and later ones continue. A held one stops its source."),
+      field("Source key", input("sourceKey", sourceKey, { placeholder: "{topic}" }),
+        "Tells senders apart: {clientId}, {1}, or a JSON pointer such as {/device/id}.")),
+    fields(
+      field("Quota in MiB", input("quota", quotaBytes && quotaBytes / MIB, quota), "For waiting and held messages."),
+      field("When full",
+        select("onFull", ["evict-oldest", "reject"].map((policy) => [policy, ON_FULL[policy]]), onFull))),
+    checkbox("createDevices", "Create unknown devices", createDevices),
+    fields(field("Maximum number of devices to create",
+      input("maxDevices", maxDevices, { type: "number", min: 0, required: true }))),
   ];
+}
+
+/**
+ * The body of the PUT, without the decoder. Fields that the form lacks are kept.
+ * @param {Values} values
+ * @param {any} current
+ */
+export function inputSpec(values, current) {
+  const { kind, onFault, onFull, createDevices } = values;
+  const sources = Object.entries(INPUT_KINDS).map(([name, { read }]) =>
+    [name, name === kind ? read?.(values, current) : undefined]);
+  return {
+    ...current,
+    ...Object.fromEntries(sources),
+    topic: values.topic || undefined,
+    sourceKey: values.sourceKey || undefined,
+    maxDevices: Number(values.maxDevices),
+    quotaBytes: values.quota ? Math.round(values.quota * MIB) : undefined,
+    onFault, onFull, createDevices,
+  };
+}
+
+/**
+ * @param {any} input
+ * @returns {[string, Child][]}
+ */
+export function inputFacts(input) {
+  return [
+    ["Source", describeSource(input)],
+    ["Topic filter", code(input.topic)],
+    ...INPUT_KINDS[kindOfInput(input)].facts?.(input) ?? [],
+    ["Source key", code(input.sourceKey)],
+    ["On a fault", INPUT_ON_FAULT[input.onFault]],
+    ["When full", ON_FULL[input.onFull]],
+    ["New devices", input.createDevices ? `Create up to ${number(input.maxDevices)}` : "Treat as a fault"],
+  ];
+}
+
+/** @param {any} input */
+function webhookCard({ webhook }) {
+  const { secret } = webhook;
+  return card({ title: "Webhook" },
+    h("p", null, "POST to this URL with the header ", h("code", null, "Authorization: Bearer SECRET"),
+      ". A path after the URL becomes the message's topic."),
+    copyable(webhookUrl(webhook)),
+    secret
+      ? [notice("warning", "Copy the secret now. The gateway cannot show it again."), copyable(secret)]
+      : h("p", { class: "muted" }, "The secret cannot be shown again. Edit the input to set a new one."));
 }
 
 /**

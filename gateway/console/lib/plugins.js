@@ -6,17 +6,23 @@ import { PLUGINS } from "./resources.js";
 
 /** @typedef {{plugin: string, version?: number, settings?: any}} PluginUse As in an input or a subscription. */
 
+export const ON_FAULT = /** @type {Record<string, string>} */ ({
+  hold: "Hold the message until the plugin works",
+  drop: "Drop the message",
+  pass: "Skip the plugin",
+});
+
 export const BUILT_IN_DESCRIPTIONS = /** @type {Record<string, string>} */ ({
   threshold: "Forwards values above or below a limit.",
   deadband: "Forwards values that changed by more than a band.",
   "rate-limit": "Forwards one message per device in a set time.",
   sampling: "Forwards every nth message of a device.",
   geofence: "Forwards positions inside or outside a fence.",
-  "unit-conversion": "Multiplies a series by a factor, and adds an offset.",
+  "unit-conversion": "Multiplies a value by a factor, and adds an offset.",
   window: "Emits the mean, minimum, maximum and count per time window.",
   "fragments-to-copy": "Keeps only the fragments that the subscription names. It has no settings.",
-  "type-filter": "Forwards the types that the subscription names.",
-  json: "Makes a series of every number in a JSON payload.",
+  "type-filter": "Forwards the selected types.",
+  json: "Reads the values in a JSON payload.",
   senml: "Reads SenML in JSON (RFC 8428).",
   "ngsi-metadata": "Changes the metadata that is sent with NGSI-LD notifications.",
 });
@@ -40,12 +46,15 @@ export function pluginLink(use) {
 }
 
 /**
- * The plugins of these kinds that a user can choose. A subscription's own field configures `type-filter`.
+ * The plugins of these kinds that a user can choose. Fields of a subscription configure the implied ones.
  * @param {any[]} plugins
  * @param {string[]} worlds
+ * @param {string} [chosen] Is never left out.
  */
-export function choicesOf(plugins, worlds) {
-  return plugins.filter((plugin) => worlds.includes(worldOf(plugin)) && plugin.name !== "type-filter");
+export function choicesOf(plugins, worlds, chosen) {
+  const implied = ["type-filter", "fragments-to-copy"];
+  return plugins.filter((plugin) =>
+    worlds.includes(worldOf(plugin)) && (plugin.name === chosen || !implied.includes(plugin.name)));
 }
 
 /**
@@ -63,13 +72,13 @@ export function faultCount(usage) {
 }
 
 /**
- * The filters and transforms of a subscription, in the order in which they run.
- * @param {any} subscription
+ * The filters and transforms of a subscription or an output, in the order in which they run.
+ * @param {any} selector
  * @returns {{place: string, index: number, use: PluginUse}[]}
  */
-export function stepsOf(subscription) {
+export function stepsOf(selector) {
   return ["filters", "transforms"].flatMap((name) =>
-    /** @type {PluginUse[]} */ (subscription.tidegate?.[name] ?? [])
+    /** @type {PluginUse[]} */ ((selector.tidegate ?? selector)[name] ?? [])
       .map((use, index) => ({ place: `${name}[${index}]`, index, use })));
 }
 
@@ -93,7 +102,7 @@ export function findNumbers(value, path = []) {
  */
 export function exampleSettings(plugin, message, filter = "") {
   const found = findNumbers(message?.body).find(({ path }) => path.at(-1) === "value");
-  const keys = found?.path.slice(0, -1) ?? ["c8y_Temperature", "T"];
+  const keys = found?.path.slice(0, -1) ?? ["temperature", "temperature"];
   const series = keys.map((key) => `/${key.replaceAll("~", "~0").replaceAll("/", "~1")}`).join("");
   return {
     json: { device: /[+#]/.test(filter) ? "{1}" : "{topic}" },

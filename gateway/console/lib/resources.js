@@ -1,4 +1,4 @@
-// The paths, roles and requests of inputs, plugins, subscriptions, topics and outputs.
+// The paths, roles and requests of the gateway's objects. The API calls a queue a topic, and an output a consumer.
 
 import { get, getIfExists, path } from "./api.js";
 import { hasRole } from "./session.js";
@@ -10,6 +10,7 @@ export const NEARLY_FULL = 0.8;
 export const SUBSCRIPTIONS = "/notification2/subscriptions";
 export const OUTPUTS = "/tidegate/v1/consumers";
 export const PLUGINS = "/tidegate/v1/plugins";
+export const DEVICES = "/tidegate/v1/devices";
 export const INPUTS = "/tidegate/v1/inputs";
 
 /** @type {Record<string, string[]>} */
@@ -42,12 +43,53 @@ export async function getAll(target, signal, query) {
 }
 
 /**
- * The end of a topic's address, in the console and in the API.
- * @param {any} item A topic, or a subscription or output of it.
+ * Lists the selectors: the objects that select device data and run plugins on it. A selector is a subscription, or an
+ * output with its own queue. The routes below `/tidegate/v1/subscriptions` take the ID of either.
+ * @param {AbortSignal} signal
+ */
+export async function getSelectors(signal) {
+  const [outputs, subscriptions] = await Promise.all([getAll(OUTPUTS, signal), getAll(SUBSCRIPTIONS, signal)]);
+  return [...outputs.filter(({ ownsQueue }) => ownsQueue), ...subscriptions];
+}
+
+/** @param {any} selector */
+export function describeSelector({ id, ownsQueue, subscriber, subscription }) {
+  const noun = ownsQueue ? "output" : "subscription";
+  return {
+    noun,
+    name: /** @type {string} */ (ownsQueue ? subscriber : subscription),
+    address: path`#/${noun}s/${id}`,
+    workbench: path`#/workbench?${noun}=${id}`,
+    source: (ownsQueue ? OUTPUTS : SUBSCRIPTIONS) + path`/${id}`,
+    url: path`/tidegate/v1/subscriptions/${id}`,
+  };
+}
+
+/**
+ * The selector that an address of the workbench or the trace names.
+ * @param {URLSearchParams} query
+ */
+export function selectorIn(query) {
+  const id = query.get("output") ?? query.get("subscription");
+  return id ? { id, ownsQueue: query.has("output") } : undefined;
+}
+
+/**
+ * @param {any} item A queue, or a subscription or output of it.
+ * @returns {{persistence: string, name: string}}
+ */
+export function queueOf(item) {
+  const persistence = item.persistence ?? (item.nonPersistent ? "non-persistent" : "persistent");
+  return { persistence, name: item.name ?? item.subscription };
+}
+
+/**
+ * The end of a queue's address, in the console and in the API.
+ * @param {any} item
  */
 export function topicPath(item) {
-  const persistence = item.persistence ?? (item.nonPersistent ? "non-persistent" : "persistent");
-  return path`/topics/${persistence}/${item.name ?? item.subscription}`;
+  const { persistence, name } = queueOf(item);
+  return path`/topics/${persistence}/${name}`;
 }
 
 /**

@@ -9,7 +9,7 @@
  * @property {IconName} icon
  * @property {string} module The name of the module and the style sheet in `pages/`.
  * @property {string[]} roles The user needs one of them. An empty list admits every user.
- * @property {string} [group] Starts a group in the navigation.
+ * @property {string} [standsInFor] Another section with the same pages. The navigation shows that one if it can.
  */
 
 /**
@@ -27,18 +27,30 @@ function section(segment, title, icon, roles, rest) {
 const [INPUTS, PLUGINS, SUBSCRIPTIONS] = ["TIDEGATE_INPUT_ADMIN", "TIDEGATE_PLUGIN_ADMIN", "NOTIFICATION_2_ADMIN"];
 const STATISTICS = ["TENANT_STATISTICS_READ", "TIDEGATE_METRICS_READ", "TIDEGATE_OPERATOR"];
 
-export const SECTIONS = [
-  section("", "Overview", "overview", [], { module: "overview" }),
-  section("explorer", "MQTT explorer", "explorer", ["TIDEGATE_MQTT_ADMIN"], { group: "Receive" }),
-  section("inputs", "Inputs", "input", [INPUTS]),
-  section("devices", "Devices", "device", ["INVENTORY_READ"]),
-  section("alarms", "Alarms", "alarm", ["ALARM_READ"], { module: "devices" }),
-  section("workbench", "Workbench", "code", [INPUTS, PLUGINS, SUBSCRIPTIONS], { group: "Process" }),
-  section("plugins", "Plugins", "plugin", [PLUGINS, SUBSCRIPTIONS, INPUTS]),
-  section("subscriptions", "Subscriptions", "filter", [SUBSCRIPTIONS]),
-  section("topics", "Topics", "topic", STATISTICS, { group: "Deliver" }),
-  section("outputs", "Outputs", "output", [SUBSCRIPTIONS]),
-  section("streams", "Streams", "stream", ["TIDEGATE_STREAM_ADMIN", "TIDEGATE_STREAM_DATA"]),
-  section("entities", "NGSI-LD", "entity", ["INVENTORY_READ"]),
-  section("trace", "Trace a message", "trace", [INPUTS, SUBSCRIPTIONS], { group: "Troubleshoot" }),
+/** @type {{title?: string, isFolded?: boolean, sections: Section[]}[]} */
+export const GROUPS = [
+  { sections: [
+    section("", "Overview", "overview", [], { module: "overview" }),
+    section("devices", "Devices", "device", ["INVENTORY_READ"]),
+    section("alarms", "Alarms", "alarm", ["ALARM_READ"], { module: "devices" }),
+  ] },
+  { title: "Connect", sections: [
+    section("explorer", "MQTT explorer", "explorer", ["TIDEGATE_MQTT_ADMIN"]),
+    section("inputs", "Inputs", "input", [INPUTS]),
+    section("outputs", "Outputs", "output", [SUBSCRIPTIONS]),
+  ] },
+  { title: "Process", sections: [
+    section("workbench", "Workbench", "code", [INPUTS, PLUGINS, SUBSCRIPTIONS]),
+    section("plugins", "Plugins", "plugin", [PLUGINS, SUBSCRIPTIONS, INPUTS]),
+  ] },
+  { title: "Troubleshoot", sections: [section("trace", "Trace a message", "trace", [INPUTS, SUBSCRIPTIONS])] },
+  // Users of ordinary devices need none of these pages.
+  { title: "Other APIs", isFolded: true, sections: [
+    section("subscriptions", "Subscriptions", "filter", [SUBSCRIPTIONS]),
+    section("topics", "Queues", "topic", STATISTICS, { module: "subscriptions", standsInFor: "subscriptions" }),
+    section("streams", "Streams", "stream", ["TIDEGATE_STREAM_ADMIN", "TIDEGATE_STREAM_DATA"]),
+    section("entities", "NGSI-LD", "entity", ["INVENTORY_READ"]),
+  ] },
 ];
+
+export const SECTIONS = GROUPS.flatMap(({ sections }) => sections);

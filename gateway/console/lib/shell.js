@@ -4,7 +4,7 @@ import { logOut } from "./api.js";
 import { fill, h } from "./dom.js";
 import { icon } from "./icons.js";
 import { endSession } from "./login.js";
-import { SECTIONS } from "./sections.js";
+import { GROUPS, SECTIONS } from "./sections.js";
 import { currentLogin, hasRole } from "./session.js";
 import { button, notice, toasts } from "./ui.js";
 
@@ -37,17 +37,28 @@ export function isAllowed({ roles }) {
   return roles.length === 0 || hasRole(...roles);
 }
 
-/** @param {string} currentSegment */
-function navigationLinks(currentSegment) {
-  /** @type {string | undefined} */
-  let pendingGroup;
-  return SECTIONS.map((section) => {
-    pendingGroup = section.group ?? pendingGroup;
-    if (!isAllowed(section)) return [];
-    const group = pendingGroup;
-    pendingGroup = undefined;
-    const attributes = { href: `#/${section.segment}`, "aria-current": section.segment === currentSegment && "page" };
-    return [group && h("small", null, group), h("a", attributes, icon(section.icon), section.title)];
+/**
+ * The entry of the navigation that leads to a section's pages.
+ * @param {Section | undefined} section
+ */
+function entryOf(section) {
+  return SECTIONS.find((other) => other.segment === section?.standsInFor && isAllowed(other)) ?? section;
+}
+
+/**
+ * @param {string} currentSegment
+ * @param {boolean} isUnfolded
+ */
+function navigationLinks(currentSegment, isUnfolded) {
+  const current = entryOf(SECTIONS.find(({ segment }) => segment === currentSegment));
+  return GROUPS.map(({ title, isFolded, sections }) => {
+    const links = sections.filter((section) => isAllowed(section) && entryOf(section) === section).map((section) =>
+      h("a", { href: `#/${section.segment}`, "aria-current": section === current && "page" },
+        icon(section.icon), section.title));
+    if (links.length === 0) return [];
+    if (!isFolded) return [title && h("small", null, title), ...links];
+    const open = isUnfolded || sections.some((section) => section === current);
+    return h("details", { open }, h("summary", null, title), links);
   });
 }
 
@@ -71,7 +82,7 @@ export function createShell() {
   /** @type {HTMLButtonElement} */
   const menuButton = button("Menu", toggleMenu, { icon: "menu", kind: "quiet" });
   menuButton.classList.add("menu-button");
-  links.addEventListener("click", () => setMenuOpen(false));
+  links.addEventListener("click", ({ target }) => /** @type {Element} */ (target).closest("a") && setMenuOpen(false));
 
   fill(document.body,
     h("header", { class: "sidebar" },
@@ -91,7 +102,7 @@ export function createShell() {
     main,
     /** @param {string} segment */
     markCurrent(segment) {
-      fill(links, navigationLinks(segment));
+      fill(links, navigationLinks(segment, Boolean(links.querySelector("[open]"))));
       setMenuOpen(false);
     },
     /** @param {boolean} isReachable */

@@ -22,7 +22,7 @@ export function siteFileButton(signal) {
     const toml = await response.text();
     const files = [...toml.matchAll(/^\[plugins\..*\]\nfile = "(.*)"$/gm)].map(([, name]) => name);
     dialog("Site file", (close) => [
-      h("p", null, "It describes the plugins, inputs, subscriptions, topics and outputs. ",
+      h("p", null, "It describes this gateway's setup, such as its inputs, outputs and plugins. ",
         h("code", null, "tidegate apply site.toml"), " sets up a gateway from it."),
       files.length > 0 && notice("warning",
         h("p", null, "It does not contain your scripts and components. Save these files beside it:"),

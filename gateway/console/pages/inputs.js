@@ -23,7 +23,7 @@ function stateCell({ status }) {
 /** @param {Page} page */
 async function renderList({ root, signal }) {
   const actions = [
-    linkButton("Webhook, broker or stream", "#/inputs?new=true", { icon: "plus" }),
+    linkButton("Other source", "#/inputs?new=true", { icon: "plus" }),
     linkButton("New input", "#/workbench", { kind: "primary", icon: "plus" }),
   ];
   const list = pagedTable({
@@ -40,11 +40,11 @@ async function renderList({ root, signal }) {
     ],
     load: async (page) => pageFrom(await get(INPUTS, pageQuery(page), signal), "inputs"),
     empty: () => emptyState("input", "No inputs yet",
-      "An input takes raw messages from an MQTT topic, a webhook, another broker or a stream, and decodes them.",
+      "An input takes raw messages from an MQTT topic or another source, such as a webhook, and decodes them.",
       linkButton("New input", "#/workbench", { kind: "primary", icon: "plus" })),
   });
   await list.refresh();
-  const description = "Turn raw messages into measurements, events and alarms. Counters restart with the gateway.";
+  const description = "Turn raw messages into devices and their values. Counters restart with the gateway.";
   fill(root, pageHeader("Inputs", { description, actions }), card({}, list.element));
   every(REFRESH_MS, signal, list.refresh);
 }

@@ -1,21 +1,24 @@
 // Outputs: the list, and the state of one output.
 
 import { get, path, request } from "../lib/api.js";
-import { outputState, stateBadge, topicLink } from "../lib/consumers.js";
+import { ON_FULL, outputState, stateBadge } from "../lib/consumers.js";
 import { deleteButton } from "../lib/delete-button.js";
+import { DATA_KINDS } from "../lib/devices.js";
 import { fill, h, isolate } from "../lib/dom.js";
 import { bytes, count, duration, number, rate } from "../lib/format.js";
+import { deadLetterCard } from "../lib/held-messages.js";
+import { link } from "../lib/links.js";
 import { REFRESH_MS, every, keepLoaded } from "../lib/live.js";
 import { navigate } from "../lib/page.js";
-import { OUTPUTS, canReadTopics, getTopicOf, topicPath } from "../lib/resources.js";
+import { pluginCards, quotaUse, showWaitingMessages, usedShare, watchCard } from "../lib/queues.js";
+import { NEARLY_FULL, OUTPUTS, canReadTopics, getTopicOf, queueOf, topicPath } from "../lib/resources.js";
 import { siteFileButton } from "../lib/site-file.js";
 import { pageFrom, pageQuery, pagedTable } from "../lib/table.js";
 import {
   badge, button, card, emptyState, facts, linkButton, notice, pageHeader, problemText, stat, timeAgo,
 } from "../lib/ui.js";
-import { deadLetterCard } from "./outputs/dead-letters.js";
 import { renderEdit, renderNew } from "./outputs/form.js";
-import { KINDS, kindOf } from "./outputs/kinds.js";
+import { FIELDS, KINDS, OWN_QUEUE_FIELDS, kindOf, valueOf } from "./outputs/kinds.js";
 
 /** @import { Page } from "../lib/page.js" */
 
@@ -28,7 +31,7 @@ export async function render(page) {
 }
 
 /**
- * Adds to each output its `consumer`, which has the backlog, if the user may read topics.
+ * Adds to each output its `topic`, and its `consumer`, which has the backlog, if the user may read queues.
  * @param {any[]} outputs
  * @param {AbortSignal} signal
  */
@@ -37,8 +40,29 @@ async function withConsumers(outputs, signal) {
   const topics = new Map([...byTopic].map(([key, output]) => [key, getTopicOf(output, signal)]));
   return Promise.all(outputs.map(async (output) => {
     const topic = await topics.get(topicPath(output));
-    return { ...output, consumer: topic?.consumers.find((/** @type {any} */ { name }) => name === output.subscriber) };
+    const consumer = topic?.consumers.find((/** @type {any} */ { name }) => name === output.subscriber);
+    return { ...output, topic, consumer };
   }));
+}
+
+/** @param {any} output */
+function heldText({ heldMessages }) {
+  return heldMessages > 0 ? `${count(heldMessages, "message")} held` : undefined;
+}
+
+/** @param {any} output */
+function dataOf(output) {
+  if (!output.ownsQueue) return ["Subscription ", link(`#${topicPath(output)}`, null, output.subscription)];
+  return output.apis.map((/** @type {string} */ api) => DATA_KINDS[api]).join(", ");
+}
+
+/**
+ * @param {import("./outputs/kinds.js").Field[]} fields
+ * @param {any} object
+ * @returns {[string, string][]}
+ */
+function factsOf(fields, object) {
+  return fields.filter(({ isShown }) => isShown).map((spec) => [spec.label, valueOf(spec, object)]);
 }
 
 /** @param {Page} page */
@@ -48,8 +72,8 @@ async function renderList({ root, signal }) {
     columns: [
       { title: "Name", cell: ({ id, subscriber }) => h("a", { href: path`#/outputs/${id}` }, subscriber) },
       { title: "State", cell: (output) =>
-        [stateBadge(outputState(output)), problemText(output.lastError)] },
-      { title: "Topic", cell: topicLink },
+        [stateBadge(outputState(output)), problemText(output.lastError ?? heldText(output))] },
+      { title: "Data", cell: dataOf },
       {
         title: "Destination",
         cell: ({ push }) => h("div", { class: "outputs-destination" },
@@ -67,18 +91,20 @@ async function renderList({ root, signal }) {
       return { ...outputs, rows: await withConsumers(outputs.rows, signal) };
     },
     empty: () => emptyState("output", "No outputs yet",
-      "Send data to an HTTP endpoint, an MQTT broker, InfluxDB, AWS, Azure, Cumulocity, a stream or Kafka.", create()),
+      "Send data to an HTTP endpoint, an MQTT broker, a database such as InfluxDB, or a cloud.", create()),
   });
   await keepLoaded(list, signal);
-  const description = "An output sends a topic's messages to a destination, and retries while that is unreachable.";
+  const description = "An output sends device data to a destination, and queues it while that is unreachable.";
   fill(root, pageHeader("Outputs", { description, actions: [siteFileButton(signal), create()] }),
     card({}, list.element));
 }
 
 /** @param {any} output A result of `withConsumers`. */
-function summaryOf({ consumer, deadLetters, lastError, failingSince, attempts, operationsError, paused, skipped }) {
+function summaryOf(output) {
+  const { topic, consumer, deadLetters, lastError, failingSince, attempts, operationsError, paused, skipped } = output;
   return [
-    paused && notice("warning", "The output is paused. Messages wait within the topic's quota and time to live."),
+    topic && usedShare(topic) >= NEARLY_FULL && notice("bad", "The queue is nearly full. Raise its quota."),
+    paused && notice("warning", "The output is paused. Messages wait within the queue's quota and time to live."),
     lastError && notice("bad", h("strong", null, "Delivery began to fail ", timeAgo(failingSince),
       ` (${count(attempts, "attempt")}).`), h("p", null, lastError)),
     operationsError && notice("bad", "Operations are not relayed: ", isolate(operationsError)),
@@ -109,7 +135,8 @@ async function renderDetail({ root, signal }, id) {
   let output = await load();
   const [status, summary, testResult] = [h("span"), h("div", { class: "stack" }), h("div", { role: "status" })];
   testResult.hidden = true;
-  const deadLetters = deadLetterCard(output, signal, refresh);
+  const queue = h("div");
+  const deadLetters = deadLetterCard(target, signal, refresh);
   const pause = button("", async () => {
     await request("PUT", target, { json: { paused: !output.paused } });
     await refresh();
@@ -119,6 +146,12 @@ async function renderDetail({ root, signal }, id) {
     fill(status, stateBadge(outputState(output)));
     fill(pause, output.paused ? "Resume" : "Pause");
     fill(summary, ...summaryOf(output));
+    const { quotaBytes, ttlSeconds, onFull } = output.topic?.policy ?? output;
+    fill(queue, facts([
+      ["Quota", output.topic ? quotaUse(output.topic) : bytes(quotaBytes)],
+      ["Time to live", duration(ttlSeconds)],
+      ["When full", ON_FULL[onFull]],
+    ]));
   }
 
   async function refresh() {
@@ -142,10 +175,13 @@ async function renderDetail({ root, signal }, id) {
     onDeleted: () => navigate("#/outputs"),
   });
 
-  await deadLetters.refresh();
+  const [plugins] = await Promise.all([output.ownsQueue && pluginCards(output, signal), deadLetters.refresh()]);
   show();
   every(REFRESH_MS, signal, refresh);
   const { push } = output;
+  const keepsLetters = push.deadLetters ?? Boolean(push.format ?? push.batch);
+  const trace = output.ownsQueue && linkButton("Trace a message", path`#/trace?output=${id}`, { small: true });
+  const showWaiting = () => showWaitingMessages(output, { name: output.subscriber }, signal);
   fill(root,
     pageHeader(output.subscriber, {
       parent: ["Outputs", "#/outputs"],
@@ -154,9 +190,17 @@ async function renderDetail({ root, signal }, id) {
     }),
     testResult,
     summary,
-    card({ title: "Destination" }, facts([
-      ["Kind", KINDS[kindOf(push)].title], ["Address", h("code", null, push.uri)], ["Topic", topicLink(output)],
-      ["User", push.user], ["Client ID", push.clientId], ["Gateway ID", push.gatewayId], ["Proxy", push.proxy?.url],
-    ])),
-    deadLetters.element);
+    plugins?.held,
+    deadLetters.element,
+    h("div", { class: "columns" },
+      card({ title: "Destination" }, facts([
+        ["Kind", KINDS[kindOf(push)].title],
+        ...factsOf(FIELDS, push),
+        ["If it refuses", keepsLetters ? "Keep the message as a dead letter" : "The message blocks the output"],
+      ])),
+      card({ title: "What it sends", actions: trace },
+        facts([["Data", dataOf(output)], ...factsOf(Object.values(OWN_QUEUE_FIELDS).flat(), output)])),
+      card({ title: "Queue", actions: button("Show waiting messages", showWaiting, { small: true }) }, queue)),
+    plugins?.usage,
+    watchCard(queueOf(output), signal));
 }

@@ -4,27 +4,29 @@ import { get } from "../lib/api.js";
 import { fill, h } from "../lib/dom.js";
 import { count, duration, number, rate, shortNumber } from "../lib/format.js";
 import { link } from "../lib/links.js";
-import { every, follow } from "../lib/live.js";
+import { REFRESH_MS, every, follow } from "../lib/live.js";
+import { patch } from "../lib/patch.js";
+import { DEVICES } from "../lib/resources.js";
 import { hasRole } from "../lib/session.js";
 import { card, emptyState, notice, pageHeader, stat } from "../lib/ui.js";
 import { createCharts } from "./overview/charts.js";
-import { createDiagram } from "./overview/diagram.js";
+import { createDiagram, queuesAddress } from "./overview/diagram.js";
 import { createGuide } from "./overview/guide.js";
 import { checksCard, healthBadge, problemsCard } from "./overview/health.js";
 import { refusedLoginsCard } from "./overview/logins.js";
 import { lossesCard } from "./overview/losses.js";
-import { patch } from "./overview/patch.js";
-import { alarmsCard, diskCard } from "./overview/totals.js";
+import { alarmsCard, diskCard, valuesCard } from "./overview/totals.js";
 
 /** @import { Page } from "../lib/page.js" */
 /** @import { Overview } from "./overview/types.js" */
 
 const HISTORY_PATH = "/tidegate/v1/overview/history";
 const HISTORY_MS = 10_000;
+const SHOWN_DEVICES = 6;
 const METRICS_ROLES = ["TIDEGATE_METRICS_READ", "TIDEGATE_OPERATOR"];
 
 /** @param {Overview} overview */
-function tiles({ mqtt, traffic, backlog, devices, alarms }) {
+function tiles({ mqtt, traffic, backlog, devices, alarms, topics }) {
   const total = (/** @type {{count: number}} */ counter) => ({ detail: `${shortNumber(counter.count)} since startup` });
   const stored = traffic?.stored ?? traffic?.decoded;
   const open = alarms ? alarms.critical + alarms.major + alarms.minor + alarms.warning : 0;
@@ -34,8 +36,8 @@ function tiles({ mqtt, traffic, backlog, devices, alarms }) {
     ["#/explorer", mqtt && stat("MQTT messages", rate(mqtt.rate), { detail: count(mqtt.clients, "client") })],
     ["#/devices", stored && stat(traffic?.stored ? "Stored" : "Decoded", rate(stored.rate), total(stored))],
     ["#/outputs", traffic && stat("Delivered", rate(traffic.acknowledged.rate), total(traffic.acknowledged))],
-    ["#/topics", traffic && stat("Backlog", number(backlog), { detail: "messages waiting" })],
-    ["#/devices", devices === undefined ? undefined : stat("Devices", number(devices), { detail: "in the inventory" })],
+    [queuesAddress(topics), traffic && stat("Backlog", number(backlog), { detail: "messages waiting" })],
+    ["#/devices", devices === undefined ? undefined : stat("Devices", number(devices), { detail: "in total" })],
     ["#/alarms", alarms && stat("Open alarms", number(open), {
       detail: `${urgent > 0 ? number(urgent) : "none"} critical or major`,
       tone: urgent > 0 ? "bad" : "neutral",
@@ -54,13 +56,14 @@ export async function render(page) {
     await Promise.all([get("/tidegate/v1/overview", {}, page.signal), readsStatistics && loadHistory()]);
 
   const [status, description] = [h("span", { role: "status" }), h("span")];
-  const [warning, problems, figures, details] = [1, 2, 3, 4].map(() => h("div", { class: "overview-part" }));
+  const [warning, problems, figures, values, details] =
+    [1, 2, 3, 4, 5].map(() => h("div", { class: "overview-part" }));
   const guide = createGuide(first);
   const diagram = (first.inputs || first.topics) && createDiagram(page.signal);
   const charts = history ? createCharts(history) : undefined;
   fill(page.root,
     pageHeader("Overview", { status, description }),
-    warning, problems, guide?.element, figures, diagram?.element, charts?.element, details,
+    warning, problems, guide?.element, figures, diagram?.element, values, charts?.element, details,
     Object.keys(first).length === 1 && card({}, emptyState("user", "Your roles allow no part of the overview",
       "An administrator can grant ROLE_TENANT_STATISTICS_READ, which shows the health and the traffic.")));
 
@@ -85,4 +88,11 @@ export async function render(page) {
   follow({ overview: true }, page.signal, (line) => line.type === "overview" && update(line.overview),
     (error) => patch(warning, notice("warning", `This page is not being updated. ${error.message}`)));
   if (charts) every(HISTORY_MS, page.signal, async () => charts.setHistory(await loadHistory()));
+  if (hasRole("INVENTORY_READ") && hasRole("MEASUREMENT_READ")) {
+    const refresh = async () =>
+      patch(values, valuesCard((await get(DEVICES, { pageSize: SHOWN_DEVICES }, page.signal)).devices));
+    // A failure must not hide the gateway's health, and the next refresh tries again.
+    refresh().catch(() => {});
+    every(REFRESH_MS, page.signal, refresh);
+  }
 }

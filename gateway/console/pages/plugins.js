@@ -3,10 +3,10 @@
 import { get, path, request } from "../lib/api.js";
 import { deleteButton } from "../lib/delete-button.js";
 import { fill, h, isolate } from "../lib/dom.js";
-import { bytes, count, number } from "../lib/format.js";
+import { bytes, capitalize, count, number } from "../lib/format.js";
 import { navigate } from "../lib/page.js";
 import { BUILT_IN_DESCRIPTIONS, faultCount, fetchPluginFile, stepsOf, worldOf } from "../lib/plugins.js";
-import { INPUTS, PLUGINS, SUBSCRIPTIONS, getAll } from "../lib/resources.js";
+import { INPUTS, PLUGINS, describeSelector, getAll, getSelectors } from "../lib/resources.js";
 import { hasRole } from "../lib/session.js";
 import { pageOf, pagedTable } from "../lib/table.js";
 import {
@@ -43,8 +43,9 @@ function sum(versions, value) {
 
 /** @param {any[]} versions */
 function usedBy(versions) {
-  const counts = ["input", "subscription"].flatMap((noun) => {
-    const total = sum(versions, (version) => version[`${noun}s`]);
+  // The gateway counts outputs with their own queues as subscriptions.
+  const counts = Object.entries({ inputs: "input", subscriptions: "queue" }).flatMap(([field, noun]) => {
+    const total = sum(versions, (version) => version[field]);
     return total > 0 ? [count(total, noun)] : [];
   });
   const held = sum(versions, ({ heldMessages }) => heldMessages);
@@ -79,19 +80,24 @@ async function renderList(page) {
 }
 
 /**
- * The inputs and subscriptions that run a plugin, as far as the user may read them.
+ * The inputs, outputs and subscriptions that run a plugin, as far as the user may read them.
  * @param {any} plugin
  * @param {AbortSignal} signal
  */
 async function findUses({ name, builtIn }, signal) {
-  const [inputs, subscriptions] = await Promise.all([getAll(INPUTS, signal), getAll(SUBSCRIPTIONS, signal)]);
-  const implied = (/** @type {any} */ { subscriptionFilter, fragmentsToCopy }) =>
-    [{ plugin: subscriptionFilter?.typeFilter && "type-filter" }, { plugin: fragmentsToCopy && "fragments-to-copy" }];
+  const [inputs, selectors] = await Promise.all([getAll(INPUTS, signal), getSelectors(signal)]);
+  const implied = (/** @type {any} */ item) => [
+    { plugin: (item.subscriptionFilter ?? item).typeFilter && "type-filter" },
+    { plugin: item.fragmentsToCopy && "fragments-to-copy" },
+  ];
   return [
     ...inputs.map((input) =>
       ({ ...input.decoder, kind: "Input", title: input.name, href: path`#/inputs/${input.name}` })),
-    ...subscriptions.flatMap((item) => [...stepsOf(item).map(({ use }) => use), ...implied(item)].map((use) =>
-      ({ ...use, kind: "Subscription", title: item.subscription, href: path`#/subscriptions/${item.id}` }))),
+    ...selectors.flatMap((item) => {
+      const { noun, name: title, address: href } = describeSelector(item);
+      const uses = [...stepsOf(item).map(({ use }) => use), ...implied(item)];
+      return uses.map((use) => ({ ...use, kind: capitalize(noun), title, href }));
+    }),
   ].filter(({ plugin, version }) => plugin === name && !version === Boolean(builtIn));
 }
 

@@ -1,13 +1,13 @@
 // "Why did my message not arrive?": shows each step of one message's path.
 
-import { APIS } from "../lib/devices.js";
+import { DATA_KINDS } from "../lib/devices.js";
 import { fill, h } from "../lib/dom.js";
 import { checkbox, field, form, input, select, textArea } from "../lib/form.js";
 import { count } from "../lib/format.js";
 import { icon } from "../lib/icons.js";
 import { readsOwnBroker } from "../lib/inputs.js";
 import { parseJsonField } from "../lib/json.js";
-import { INPUTS, canManageDelivery, getAll } from "../lib/resources.js";
+import { INPUTS, canManageDelivery, describeSelector, getAll, selectorIn } from "../lib/resources.js";
 import { hasRole } from "../lib/session.js";
 import { card, codeBlock, disclosure, emptyState, linkButton, notice, pageHeader, showError } from "../lib/ui.js";
 import { Trace } from "./trace/explain.js";
@@ -62,10 +62,10 @@ function resultOf({ branches, omitted }) {
   return [
     verdict(related, omitted === 0),
     omitted > 0 && notice("warning", `This trace is incomplete: ${count(omitted, "more check")} did not run. ` +
-      "To trace one subscription, start from its page."),
+      "To trace one output or subscription, start from its page."),
     related.map(({ title, steps }) => card({ title }, pathElement(steps))),
     others.length > 0 && card({}, h("details", null,
-      h("summary", null, `Subscriptions that do not select it (${others.length})`),
+      h("summary", null, `Others that do not select it (${others.length})`),
       pathElement(others.map(({ steps }) => ({ ...steps[0], stops: false, tone: "neutral" }))))),
     h("small", { class: "muted" }, "The trace uses the current settings. Plugins start without state, so a filter " +
       "such as deadband may drop the real message. The sender's login and permissions are not checked."),
@@ -77,15 +77,17 @@ export async function render({ root, query, signal }) {
   const canTraceRaw = hasRole("TIDEGATE_INPUT_ADMIN");
   const inputs = await getAll(INPUTS, signal);
   const otherInputs = inputs.filter((item) => !readsOwnBroker(item)).map(({ name }) => name);
-  const subscriptionId = query.get("subscription");
+  const selector = selectorIn(query);
   const placeholder = () => card({}, emptyState("trace", "Pick or paste a message",
     "You will see each step of its way, and where it stops. Nothing is stored or sent."));
   const result = h("section", { class: "stack", "aria-label": "Path of the message", tabindex: -1 }, placeholder());
 
   /** @type {[string, string][]} */
   const formats = canTraceRaw ? [["raw", "MQTT or webhook payload"]] : [];
-  for (const api of canManageDelivery() ? APIS : []) formats.push([api, `Cumulocity JSON: ${api}`]);
-  const format = select("format", formats, subscriptionId && "measurements");
+  for (const [api, title] of Object.entries(DATA_KINDS)) {
+    if (canManageDelivery()) formats.push([api, `${title} as JSON`]);
+  }
+  const format = select("format", formats, selector && "measurements");
   const via = select("via", [["", "This gateway's broker"], ...otherInputs], query.get("input"));
   const topic = input("topic", query.get("topic"), { required: true, placeholder: "tele/kitchen/SENSOR" });
   const clientId = input("clientId", "", { placeholder: "Optional" });
@@ -101,7 +103,7 @@ export async function render({ root, query, signal }) {
   async function trace() {
     running.abort();
     running = new AbortController();
-    const current = new Trace(AbortSignal.any([signal, running.signal]), subscriptionId);
+    const current = new Trace(AbortSignal.any([signal, running.signal]), selector);
     fill(result, notice("info", "Tracing…"));
     try {
       if (format.value === "raw") {
@@ -163,9 +165,10 @@ export async function render({ root, query, signal }) {
   const [newest] = await recent?.refresh() ?? [];
   fill(root,
     pageHeader("Trace a message", {
-      description: subscriptionId
-        ? ["This trace covers one subscription. ", h("a", { href: "#/trace" }, "Trace through all of them")]
-        : "Why did a message not arrive? Follow it through inputs, subscriptions and topics to its consumers.",
+      description: selector
+        ? [`This trace covers one ${describeSelector(selector).noun}. `,
+          h("a", { href: "#/trace" }, "Trace through all of them")]
+        : "Why did a message not arrive? Follow it from its input to the outputs.",
     }),
     h("div", { class: "trace-layout" },
       h("div", { class: "stack" },

@@ -1,23 +1,26 @@
 // What the device pages share.
 
 import { SEVERITIES } from "../../lib/devices.js";
-import { count, sentenceCase } from "../../lib/format.js";
+import { count } from "../../lib/format.js";
 import { indentJson } from "../../lib/json.js";
 import { hasRole } from "../../lib/session.js";
 import { badge, button, copyable, infoDialog, tabs } from "../../lib/ui.js";
 
 /**
- * `false` for a device whose availability is not monitored. Clients can write any JSON into the fragment.
- * @param {any} device
+ * @param {any} object A managed object. Clients can write any JSON into its fragments.
+ * @param {boolean | null | undefined} online
  */
-export function availabilityBadge(device) {
-  const status = device.c8y_Availability?.status;
-  const tone = status === "AVAILABLE" ? "good" : status === "UNAVAILABLE" ? "bad" : "neutral";
-  return typeof status === "string" && badge(sentenceCase(status), tone);
+export function statusBadges(object, online) {
+  const isInMaintenance = object.c8y_Availability?.status === "MAINTENANCE";
+  return [
+    isInMaintenance && badge("Maintenance"),
+    typeof online === "boolean" && (online ? badge("Online", "good") : badge("Offline", "bad")),
+    ...alarmBadges(object),
+  ].filter(Boolean);
 }
 
 /** @param {any} device */
-export function alarmBadges(device) {
+function alarmBadges(device) {
   return Object.entries(SEVERITIES).flatMap(([severity, tone]) => {
     const open = device.c8y_ActiveAlarmsStatus?.[severity.toLowerCase()];
     if (!Number.isInteger(open) || open <= 0) return [];

@@ -1,18 +1,23 @@
 // The page of one device.
 
-import { ApiError, get, path } from "../../lib/api.js";
+import { ApiError, get, path, request } from "../../lib/api.js";
+import { deleteButton } from "../../lib/delete-button.js";
 import { deviceLink, deviceName } from "../../lib/devices.js";
 import { fill, h, isolate } from "../../lib/dom.js";
+import { field, formDialog, input } from "../../lib/form.js";
 import { dateTime } from "../../lib/format.js";
 import { REFRESH_MS, every, keepLoaded } from "../../lib/live.js";
+import { navigate } from "../../lib/page.js";
+import { DEVICES } from "../../lib/resources.js";
 import { hasRole } from "../../lib/session.js";
 import { pageFrom, pageQuery, pagedTable } from "../../lib/table.js";
-import { card, codeBlock, emptyState, facts, pageHeader, tabs, timeAgo } from "../../lib/ui.js";
+import { button, card, codeBlock, disclosure, emptyState, facts, pageHeader, tabs, timeAgo } from "../../lib/ui.js";
+import { followValues } from "../../lib/values.js";
 import { alarmCard } from "./alarms.js";
-import { alarmBadges, availabilityBadge, jsonButton } from "./common.js";
-import { deviceTable } from "./list.js";
-import { measurementCards } from "./measurements.js";
+import { jsonButton, statusBadges } from "./common.js";
+import { deviceTable, rowsOfObjects } from "./list.js";
 import { operationCard } from "./operations.js";
+import { valueCards } from "./values.js";
 
 /** @import { Child } from "../../lib/dom.js" */
 /** @import { Page } from "../../lib/page.js" */
@@ -20,6 +25,8 @@ import { operationCard } from "./operations.js";
 const MAX_LISTED_IDS = 20;
 const STANDARD_FIELD =
   /^(id|self|name|type|owner|creationTime|lastUpdated|child(Devices|Assets|Additions)|(device|asset|addition)Parents)$/;
+/** The gateway gives these types to every device and ID that an input creates, so they say nothing. */
+const DEFAULT_TYPES = ["c8y_GeneratedDeviceType", "c8y_Serial"];
 const CHILD_KINDS = { childDevices: "Child devices", childAssets: "Child assets", childAdditions: "Additions" };
 
 /**
@@ -42,6 +49,11 @@ async function eventCard({ signal }, device) {
   return card({}, list.element);
 }
 
+/** @param {string | undefined} type */
+function ownType(type = "") {
+  return DEFAULT_TYPES.includes(type) ? "" : type;
+}
+
 /** @param {any} device */
 function childKinds(device) {
   return Object.entries(CHILD_KINDS).filter(([kind]) => device[kind]?.count > 0);
@@ -57,7 +69,8 @@ function childCards({ signal }, device) {
       const query = { withChildren: false, ...pageQuery(page) };
       const response = await get(path`/inventory/managedObjects/${device.id}/${kind}`, query, signal);
       const references = pageFrom(response, "references");
-      return { ...references, rows: references.rows.map((reference) => reference.managedObject) };
+      const objects = references.rows.map((reference) => reference.managedObject);
+      return { ...references, rows: await rowsOfObjects(objects, signal) };
     }
     const list = deviceTable(load, () => emptyState("device", "No children"), signal);
     await list.refresh();
@@ -80,12 +93,12 @@ function detailCards(device, externalIds) {
     .flatMap((parents) => parents?.references ?? []).slice(0, MAX_LISTED_IDS);
   const fragments = Object.entries(device).filter(([name]) => !STANDARD_FIELD.test(name));
   const lines = (/** @type {Child[]} */ items) => items.length > 0 && items.map((item) => h("div", null, item));
-  return h("div", { class: "columns" },
-    card({ title: "Identity" }, facts([
-      ["ID", h("code", null, device.id)],
+  return card({ title: "Identity" },
+    facts([
+      ["Number", h("code", null, device.id)],
       ["External IDs", lines(externalIds.map(({ type, externalId }) =>
-        [h("code", null, externalId), " ", h("span", { class: "muted" }, type)]))],
-      ["Type", device.type],
+        [h("code", null, externalId), " ", h("span", { class: "muted" }, ownType(type))]))],
+      ["Type", ownType(device.type)],
       ["Owner", device.owner],
       ["Part of", lines(ancestors.map(({ managedObject }) => deviceLink(managedObject)))],
       ["Hardware", text(hardware?.model, hardware?.revision)],
@@ -96,8 +109,33 @@ function detailCards(device, externalIds) {
       ["Last message", lastMessage && dateTime(lastMessage)],
       ["Created", dateTime(device.creationTime)],
       ["Updated", dateTime(device.lastUpdated)],
-    ])),
-    card({ title: "Fragments" }, codeBlock(Object.fromEntries(fragments))));
+    ]),
+    disclosure("Other stored fields", () => codeBlock(Object.fromEntries(fragments))));
+}
+
+/**
+ * @param {Page} page
+ * @param {any} device
+ */
+function deviceActions(page, device) {
+  const target = DEVICES + path`/id:${device.id}`;
+  const rename = () => formDialog("Rename the device", {
+    submitText: "Save",
+    async submit({ name }, close) {
+      await request("PUT", target, { json: { name: name.trim() } });
+      close();
+      await page.reload();
+    },
+  }, field("Name", input("name", device.name, { required: true }), "Its ID stays the same."));
+  return [
+    button("Rename", rename),
+    deleteButton({
+      what: `the device ${deviceName(device)}`,
+      consequence: "Its values, history and alarms are deleted. An input can create it again at its next message.",
+      target,
+      onDeleted: () => navigate("#/devices"),
+    }),
+  ];
 }
 
 /**
@@ -106,17 +144,18 @@ function detailCards(device, externalIds) {
  */
 export async function renderDevice(page, id) {
   const { root, segments, signal } = page;
-  if (!/^\d{1,18}$/.test(id)) throw new ApiError(404, "There is no such device. A device's ID is a number.");
+  if (!/^\d{1,18}$/.test(id)) throw new ApiError(404, "There is no such device. The address needs its number.");
   const target = path`/inventory/managedObjects/${id}`;
   const [device, identity] = await Promise.all([
     get(target, { withChildren: false, withChildrenCount: true, withParents: true }, signal),
     hasRole("IDENTITY_READ") && get(path`/identity/globalIds/${id}/externalIds`, {}, signal).catch(() => {}),
   ]);
   const externalIds = identity?.externalIds?.slice(0, MAX_LISTED_IDS) ?? [];
+  const values = valueCards(page, id);
 
   /** @type {[title: string, isShown: boolean, content: () => Promise<Child> | Child][]} */
   const views = [
-    ["Measurements", hasRole("MEASUREMENT_READ"), () => measurementCards(page, id)],
+    ["Values", hasRole("MEASUREMENT_READ"), () => values.elements],
     ["Alarms", hasRole("ALARM_READ"), () => alarmCard(page, id, refreshStatus)],
     ["Events", hasRole("EVENT_READ"), () => eventCard(page, device)],
     ["Operations", hasRole("DEVICE_CONTROL_READ"), () => operationCard(page, device)],
@@ -127,14 +166,26 @@ export async function renderDevice(page, id) {
   const [title, , content] = shown.find(([title]) => title.toLowerCase() === segments[2]) ?? shown[0];
   const address = (/** @type {string} */ title) => path`#/devices/${id}/${title.toLowerCase()}`;
 
-  const status = h("span", { class: "row" }, availabilityBadge(device), alarmBadges(device));
+  const status = h("span", { class: "row" });
+  const showValues = (/** @type {any[]} */ [current]) => title === "Values" && values.update(current);
+  const track = followValues({ device: `id:${id}` }, signal, showValues, refreshStatus);
+  /** @returns {Promise<any>} */
   async function refreshStatus() {
-    const current = await get(target, { withChildren: false }, signal);
-    fill(status, availabilityBadge(current), alarmBadges(current));
+    const reading = get(DEVICES + path`/id:${id}`, { anyObject: true }, signal).then((one) => [one]);
+    const [[current], object] = await Promise.all([track(reading), get(target, { withChildren: false }, signal)]);
+    fill(status, statusBadges(object, current.online));
+    showValues([current]);
+    return current;
   }
-  const summary = [device.type, externalIds[0]?.externalId].filter(Boolean).map((text) => [isolate(text), " · "]);
+  const current = await refreshStatus();
+  const type = ownType(device.type);
   fill(root,
-    pageHeader(deviceName(device), { parent: ["Devices", "#/devices"], status, description: [...summary, `ID ${id}`] }),
+    pageHeader(deviceName(device), {
+      parent: ["Devices", "#/devices"],
+      status,
+      description: [type && [isolate(type), " · "], "ID ", h("code", null, current.id)],
+      actions: hasRole("INVENTORY_ADMIN") && "c8y_IsDevice" in device && deviceActions(page, device),
+    }),
     tabs(shown.map(([title]) => [title, address(title)]), address(title)));
   root.append(h("div", { class: "stack" }, await content()));
   every(REFRESH_MS, signal, refreshStatus);

@@ -1,15 +1,15 @@
-// Charts of some series over a range of time.
+// Charts of some values over a range of time.
 
 import { get, path } from "../../lib/api.js";
 import { chart } from "../../lib/chart.js";
 import { fill, h } from "../../lib/dom.js";
 import { select } from "../../lib/form.js";
-import { withExponent } from "../../lib/format.js";
 import { replaceQuery } from "../../lib/page.js";
 import { card, emptyState, errorNotice } from "../../lib/ui.js";
+import { valueFormat, valueName } from "../../lib/values.js";
 
 /** @import { Point } from "../../lib/chart.js" */
-/** @import { DeviceSeries } from "./last-values.js" */
+/** @import { Value } from "../../lib/values.js" */
 
 const HOUR_MS = 3_600_000;
 const MIN_SPAN_MS = 60_000;
@@ -27,17 +27,7 @@ const LINES_PER_CHART = 5;
 /** The gateway reads every measurement in the range, so an open page waits this many times as long as that took. */
 const IDLE_FACTOR = 20;
 
-/**
- * Rounds to this many digits, but never before the decimal point.
- * @param {number} digits
- */
-export function valueFormat(digits) {
-  const options = { maximumSignificantDigits: digits, maximumFractionDigits: 0, roundingPriority: "morePrecision" };
-  const { format } = new Intl.NumberFormat("en", /** @type {Intl.NumberFormatOptions} */ (options));
-  return (/** @type {number} */ value) => withExponent(value, Math.min(digits, 5)) ?? format(value);
-}
-
-const formatAverage = valueFormat(5);
+const formatAverage = valueFormat(3, 2);
 
 /**
  * Interrupts the line where the device was silent for much longer than usual.
@@ -54,20 +44,23 @@ function withGaps(points) {
 /**
  * Groups the lines of a response by unit. Series without a unit have nothing in common, so each gets its own chart.
  * @param {any} response
- * @param {DeviceSeries[]} wanted
+ * @param {Value[]} wanted
  */
 function toGroups(response, wanted) {
   const rows = Object.entries(response.values).map(([time, cells]) => ({ time: Date.parse(time), cells }));
   /** @type {{unit: string, lines: {name: string, points: Point[]}[]}[]} */
   const groups = [];
-  response.series.forEach((/** @type {any} */ { type, name, unit }, /** @type {number} */ column) => {
+  const columns = /** @type {any[]} */ (response.series).map(({ type, name, unit }, column) =>
+    ({ unit, column, position: wanted.findIndex((value) => value.name === valueName(type, name)) }));
+  const known = columns.filter(({ position }) => position >= 0).sort((a, b) => a.position - b.position);
+  for (const { unit, column, position } of known) {
     /** @type {Point[]} */
     const points = rows.flatMap(({ time, cells }) => (cells[column] ? [[time, cells[column].avg]] : []));
-    const line = { name: wanted.find(({ key }) => key === `${type}.${name}`)?.label ?? name, points: withGaps(points) };
+    const line = { name: wanted[position].label, points: withGaps(points) };
     const group = unit && groups.find((other) => other.unit === unit && other.lines.length < LINES_PER_CHART);
     if (group) group.lines.push(line);
     else groups.push({ unit, lines: [line] });
-  });
+  }
   return groups;
 }
 
@@ -87,7 +80,7 @@ export function historyCard({ query, signal }, source) {
   const content = h("div", { class: "devices-charts" });
   /** @type {Map<string, ReturnType<typeof chart>>} Charts are reused, so that a refresh keeps the cursor. */
   let charts = new Map();
-  /** @type {DeviceSeries[]} */
+  /** @type {Value[]} */
   let shown = [];
   let isRangeChosen = query.has("range");
   let [selection, nextRefresh, lastRequest] = ["", 0, 0];
@@ -117,17 +110,19 @@ export function historyCard({ query, signal }, source) {
 
   /**
    * Loads the charts if the series or the range have changed, or if a refresh is due.
-   * @param {DeviceSeries[]} wanted
+   * @param {Value[]} wanted
    */
   async function update(wanted) {
     shown = wanted;
     if (wanted.length === 0) return;
     const now = Date.now();
-    const newest = Math.max(...wanted.map(({ last }) => last?.time ?? 0));
+    const newest = Math.max(...wanted.map(({ time }) => Date.parse(time)));
     if (!isRangeChosen) choice.value = (RANGES.slice(1).find(({ ms }) => now - ms < newest) ?? RANGES[1]).key;
     isRangeChosen = true;
     const range = RANGES[choice.selectedIndex];
-    const seriesQuery = wanted.map(({ key }) => path`series=${key}`).join("&");
+    // The API wants both parts of a name. A name with a dot may still be one part that stands for two equal ones.
+    const keys = wanted.flatMap(({ name }) => [`${name}.${name}`, name]).filter((key) => key.includes("."));
+    const seriesQuery = keys.map((key) => path`series=${key}`).join("&");
     if (selection === range.key + seriesQuery && now < nextRefresh) return;
     [selection, nextRefresh] = [range.key + seriesQuery, Infinity];
     const request = ++lastRequest;

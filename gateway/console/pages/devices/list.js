@@ -1,83 +1,87 @@
 // The list of devices, which also shows the children of a device.
 
-import { get } from "../../lib/api.js";
+import { get, path } from "../../lib/api.js";
 import { SEVERITIES, deviceLink, searchCondition } from "../../lib/devices.js";
 import { fill, h } from "../../lib/dom.js";
 import { searchBox, select } from "../../lib/form.js";
 import { count } from "../../lib/format.js";
 import { every } from "../../lib/live.js";
 import { replaceQuery } from "../../lib/page.js";
+import { DEVICES } from "../../lib/resources.js";
 import { hasRole } from "../../lib/session.js";
-import { pageFrom, pageQuery, pagedTable } from "../../lib/table.js";
+import { PAGE_SIZE, pageFrom, pageQuery, pagedTable } from "../../lib/table.js";
 import { card, emptyState, linkButton, pageHeader, showError, timeAgo } from "../../lib/ui.js";
-import { alarmBadges, availabilityBadge, sectionTabs } from "./common.js";
+import { followValues, valueSummary } from "../../lib/values.js";
+import { sectionTabs, statusBadges } from "./common.js";
 
 /** @import { Child } from "../../lib/dom.js" */
 /** @import { PageOfRows } from "../../lib/table.js" */
 
-const REFRESH_MS = 15_000;
-const PARALLEL_REQUESTS = 3;
+const REFRESH_MS = 10_000;
 
-const IS_DEVICE = "has(c8y_IsDevice)";
 const HAS_ALARMS = Object.keys(SEVERITIES).map((name) => `c8y_ActiveAlarmsStatus.${name.toLowerCase()} gt 0`);
 /** @type {[key: string, label: string, condition: string][]} */
 const VIEWS = [
-  ["", "All devices", IS_DEVICE],
+  ["", "All devices", ""],
   ["alarms", "With open alarms", `(${HAS_ALARMS.join(" or ")})`],
-  ["unavailable", "Unavailable", "c8y_Availability.status eq 'UNAVAILABLE'"],
-  ["objects", "All managed objects", ""],
+  ["unavailable", "Overdue", "c8y_Availability.status eq 'UNAVAILABLE'"],
+  ["objects", "With groups and parts", ""],
 ];
 
 /**
- * A paged table of managed objects.
+ * Makes rows of managed objects. A row is a device with its managed `object`, which has the counts of alarms.
+ * @param {any[]} objects
+ * @param {AbortSignal} signal
+ */
+export async function rowsOfObjects(objects, signal) {
+  const ids = objects.map(({ id }) => id).join();
+  /** @type {any[]} */
+  const devices = ids ? (await get(DEVICES, { ids, pageSize: PAGE_SIZE }, signal)).devices : [];
+  const rows = [];
+  for (const object of objects) {
+    // The list lacks groups and parts, which can also have values.
+    const device = devices.find(({ objectId }) => objectId === object.id) ??
+      await get(DEVICES + path`/id:${object.id}`, { anyObject: true }, signal);
+    rows.push({ ...device, object });
+  }
+  return rows;
+}
+
+/**
+ * @param {any[]} devices
+ * @param {AbortSignal} signal
+ */
+async function rowsOfDevices(devices, signal) {
+  const ids = devices.map(({ objectId }) => objectId).join();
+  const query = { ids, pageSize: PAGE_SIZE, withChildren: false };
+  /** @type {any[]} */
+  const objects = ids ? (await get("/inventory/managedObjects", query, signal)).managedObjects : [];
+  const rows = devices.map((device) => ({ ...device, object: objects.find(({ id }) => id === device.objectId) }));
+  // A device can be deleted between the two requests.
+  return rows.filter(({ object }) => object);
+}
+
+/**
  * @param {(page: number) => Promise<PageOfRows<any>>} load
  * @param {() => Child} empty
  * @param {AbortSignal} signal
  */
 export function deviceTable(load, empty, signal) {
-  /** @type {Map<string, string | null>} The time of each device's newest measurement. */
-  const times = new Map();
-  /** @type {any[]} */
-  let pending = [];
-  let runningRequests = 0;
-  const timeCell = (/** @type {string | null | undefined} */ time) =>
-    time ? timeAgo(time) : h("span", { class: "muted nowrap" }, time === null ? "None" : "–");
-
-  // Only monitored devices record their last message. The others on this page are looked up after it is shown.
-  async function lookUpTimes() {
-    runningRequests++;
-    for (let device; !signal.aborted && (device = pending.shift()); ) {
-      const query = { source: device.id, pageSize: 1 };
-      const response = await get("/measurement/measurements", query, signal).catch(() => {});
-      if (!response) break;
-      times.set(device.id, response.measurements[0]?.time ?? null);
-      const cell = list.element.querySelector(`[data-device="${device.id}"]`);
-      if (cell) fill(cell, timeCell(times.get(device.id)));
-    }
-    runningRequests--;
-  }
-
   const list = pagedTable({
     columns: [
-      { title: "Name", cell: deviceLink },
-      { title: "Type", cell: (device) => h("span", { class: "muted" }, device.type ?? "–") },
-      { title: "Status", cell: (device) => {
-        const badges = [availabilityBadge(device), ...alarmBadges(device)];
-        return badges.some(Boolean) && h("span", { class: "row" }, badges);
+      { title: "Name", cell: ({ object }) => deviceLink(object) },
+      hasRole("MEASUREMENT_READ") &&
+        { title: "Values", cell: (row) => h("div", { "data-values": row.objectId }, valueSummary(row)) },
+      { title: "Status", cell: ({ object, online }) => {
+        const badges = statusBadges(object, online);
+        return badges.length > 0 && h("span", { class: "row nowrap" }, badges);
       } },
-      { title: "Last data", cell: ({ id, c8y_Availability }) =>
-        h("span", { "data-device": id }, timeCell(c8y_Availability?.lastMessage ?? times.get(id))) },
+      { title: "Last seen", cell: (row) => h("div", { "data-seen": row.objectId }, timeAgo(row.lastSeen)) },
     ],
-    async load(page) {
-      const result = await load(page);
-      if (hasRole("MEASUREMENT_READ")) {
-        pending = result.rows.filter((device) => !device.c8y_Availability?.lastMessage);
-        for (let started = runningRequests; started < PARALLEL_REQUESTS; started++) void lookUpTimes();
-      }
-      return result;
-    },
+    load,
     empty,
   });
+  list.element.classList.add("devices-list");
   every(REFRESH_MS, signal, list.refresh);
   return list;
 }
@@ -91,21 +95,42 @@ export async function renderDeviceList({ root, query, signal }) {
     onchange: () => applyFilter().catch(showError),
   });
 
-  function condition() {
-    return [VIEWS[view.selectedIndex][2], search && searchCondition(search)].filter(Boolean).join(" and ");
-  }
-
-  async function load(/** @type {number} */ page) {
-    const filter = condition();
+  /** @param {number} page */
+  async function readPage(page) {
+    if (view.value === "") {
+      const found = pageFrom(await get(DEVICES, { search, ...pageQuery(page) }, signal), "devices");
+      return { ...found, rows: await rowsOfDevices(found.rows, signal) };
+    }
+    const filter = [VIEWS[view.selectedIndex][2], search && searchCondition(search)].filter(Boolean).join(" and ");
     const parameters = { query: `${filter && `$filter=${filter} `}$orderby=name`, withChildren: false };
     const response = await get("/inventory/managedObjects", { ...parameters, ...pageQuery(page) }, signal);
-    const text = count(response.statistics.totalElements, view.value === "objects" ? "object" : "device");
-    if (filter === condition() && text !== total.textContent) total.textContent = text;
-    return pageFrom(response, "managedObjects");
+    return { ...pageFrom(response, "managedObjects"), rows: await rowsOfObjects(response.managedObjects, signal) };
+  }
+
+  /**
+   * @param {number} page
+   * @returns {Promise<PageOfRows<any>>}
+   */
+  async function load(page) {
+    const filter = view.value + search;
+    const reading = readPage(page);
+    await track(reading.then(({ rows }) => rows));
+    const found = await reading;
+    const text = count(found.total ?? 0, view.value === "objects" ? "object" : "device");
+    if (filter === view.value + search && text !== total.textContent) total.textContent = text;
+    return found;
+  }
+
+  /** @param {any[]} rows */
+  function redraw(rows) {
+    for (const row of rows) {
+      list.element.querySelector(`[data-values="${row.objectId}"]`)?.replaceChildren(valueSummary(row));
+      list.element.querySelector(`[data-seen="${row.objectId}"]`)?.replaceChildren(timeAgo(row.lastSeen));
+    }
   }
 
   const empty = () => search || view.value
-    ? emptyState("search", "No device matches", search && "Search for a part of a name, or for a whole external ID.")
+    ? emptyState("search", "No device matches")
     : emptyState("device", "No devices yet",
       "A device appears when an input decodes its first message, or when it connects with Cumulocity's protocols.", [
         hasRole("TIDEGATE_INPUT_ADMIN") && linkButton("Create an input", "#/workbench", { kind: "primary" }),
@@ -113,6 +138,7 @@ export async function renderDeviceList({ root, query, signal }) {
           linkButton("Register a device", "#/devices/registrations"),
       ]);
   const list = deviceTable(load, empty, signal);
+  const track = followValues({}, signal, redraw, () => firstLoad.then(() => list.refresh()));
 
   function applyFilter(text = search) {
     search = text;
@@ -120,11 +146,12 @@ export async function renderDeviceList({ root, query, signal }) {
     return list.refresh(1);
   }
 
-  await list.refresh();
+  const firstLoad = list.refresh();
+  await firstLoad;
   fill(root,
     pageHeader("Devices", { description: "Everything that sends data to this gateway." }),
     sectionTabs("#/devices"),
     card({},
-      h("div", { class: "row" }, searchBox("Search by name or external ID", applyFilter, search), view, total),
+      h("div", { class: "row" }, searchBox("Search by name or ID", applyFilter, search), view, total),
       list.element));
 }

@@ -5,15 +5,8 @@ import { badge } from "../../lib/ui.js";
 /** How long `tidegate status` also reports a dropped message. */
 const RECENT_MS = 15 * 60_000;
 
-/** The values of an input's `onFault`, with the default first. @type {Record<string, string>} */
-export const INPUT_ON_FAULT = {
-  "set-aside": "Set the message aside",
-  hold: "Hold the message and its source",
-  drop: "Drop the message",
-};
-
-/** Secrets that the gateway has generated, by input. Each waits in memory until the input's page has shown it. */
-export const newSecrets = /** @type {Map<string, string>} */ (new Map());
+/** The responses to saving, by input. They can have a generated secret, which the input's page shows once. */
+export const justSaved = /** @type {Map<string, any>} */ (new Map());
 
 /** @param {any} status */
 export function droppedMessages({ dropped }) {

@@ -1,14 +1,16 @@
 // The forms that create and edit an output.
 
-import { get, path, request } from "../../lib/api.js";
+import { path, request, requestExactly } from "../../lib/api.js";
+import { DATA_KINDS } from "../../lib/devices.js";
 import { fill, h } from "../../lib/dom.js";
-import { field, form, input, select, textArea, urlInput } from "../../lib/form.js";
+import { checkbox, field, form, input, select, textArea, urlInput } from "../../lib/form.js";
 import { icon } from "../../lib/icons.js";
 import { navigate } from "../../lib/page.js";
-import { OUTPUTS, SUBSCRIPTIONS, getAll, topicPath } from "../../lib/resources.js";
+import { pluginList, updateSelector } from "../../lib/plugin-list.js";
+import { OUTPUTS, PLUGINS, getAll } from "../../lib/resources.js";
 import { hasRole } from "../../lib/session.js";
-import { card, emptyState, linkButton, pageHeader, toast } from "../../lib/ui.js";
-import { FIELDS, HEADER_FORMATS, KINDS, addressHint, kindOf } from "./kinds.js";
+import { card, pageHeader, toast } from "../../lib/ui.js";
+import { FIELDS, KINDS, OWN_QUEUE_FIELDS, kindOf, valueOf } from "./kinds.js";
 
 /** @import { Page } from "../../lib/page.js" */
 /** @import { Field } from "./kinds.js" */
@@ -18,11 +20,10 @@ const PARENT = ["Outputs", "#/outputs"];
 
 /**
  * @param {Field} spec
- * @param {any} push
+ * @param {any} value
  * @param {boolean} required
  */
-function createControl({ name, type, example }, push, required) {
-  const value = name.split(".").reduce((parent, key) => parent?.[key], push);
+function createControl({ name, type, example }, value, required) {
   const attributes = { required, placeholder: example };
   if (Array.isArray(type)) {
     return select(name, type.map(([option, text]) => [JSON.stringify(option) ?? "", text]), JSON.stringify(value));
@@ -33,7 +34,7 @@ function createControl({ name, type, example }, push, required) {
   }
   if (type === "password") return input(name, value, { ...attributes, type, autocomplete: "new-password" });
   if (type === "number") return input(name, value, { ...attributes, type, min: 0, step: "any" });
-  if (["uri", "_server", "proxy.url"].includes(name)) return urlInput(name, value, attributes);
+  if (type === "url") return urlInput(name, value, attributes);
   return input(name, type === "list" ? value?.join(", ") : value, attributes);
 }
 
@@ -41,10 +42,10 @@ function createControl({ name, type, example }, push, required) {
  * @param {Field} spec
  * @param {string} text
  */
-function parseValue({ name, type }, text) {
+function parseValue({ name, type, scale }, text) {
   if (text === "") return undefined;
   if (Array.isArray(type)) return JSON.parse(text);
-  if (type === "number") return Number(text);
+  if (type === "number") return scale ? Math.round(Number(text) * scale) : Number(text);
   if (type === "list") return text.split(",").map((item) => item.trim());
   if (name !== "headers") return name === "uri" ? text.trim() : text;
   return Object.fromEntries(text.split("\n").filter((line) => line.trim()).map((line, index) => {
@@ -52,6 +53,88 @@ function parseValue({ name, type }, text) {
     if (!header) throw new Error(`Header ${index + 1} must have the form "Name: value".`);
     return [header.trim(), value.trim()];
   }));
+}
+
+/**
+ * @param {Field} spec
+ * @param {any} object
+ */
+function createField(spec, object, required = false) {
+  const control = createControl(spec, valueOf(spec, object), required);
+  const hint = control.value.includes("***") ? "Leave it unchanged to keep the stored secret." : spec.hint;
+  const element = field(spec.label, control, hint);
+  element.classList.toggle("outputs-wide", spec.name === "uri" || control.tagName === "TEXTAREA");
+  return { spec, element };
+}
+
+/** @param {ReturnType<typeof createField>[]} fields */
+function grid(fields) {
+  return h("div", { class: "fields outputs-fields" }, fields.map(({ element }) => element));
+}
+
+/**
+ * @param {ReturnType<typeof createField>[]} fields
+ * @param {Record<string, string>} values
+ */
+function hideUnneeded(fields, values) {
+  for (const { spec: { needs }, element } of fields) {
+    element.hidden = typeof needs === "function" ? !needs(values) : needs !== undefined && values[needs] === "";
+  }
+}
+
+/**
+ * @param {string} title
+ * @param {import("../../lib/dom.js").Child[]} children
+ */
+function folded(title, ...children) {
+  const element = h("details", null, h("summary", null, title), h("div", { class: "stack" }, ...children));
+  // The browser cannot point at an invalid control that is folded away.
+  element.addEventListener("invalid", () => (element.open = true), true);
+  return element;
+}
+
+/**
+ * The controls for what an output with its own queue selects, and for that queue.
+ * @param {any} current
+ * @param {AbortSignal} signal
+ */
+async function ownQueueEditor(current, signal) {
+  const plugins = await getAll(PLUGINS, signal);
+  const filters = pluginList("filter", current.filters ?? [], plugins);
+  const transforms = pluginList("transform", current.transforms ?? [], plugins);
+  const parts = Object.fromEntries(Object.entries(OWN_QUEUE_FIELDS).map(([part, specs]) =>
+    [part, specs.map((spec) => createField(spec, current))]));
+  const fields = Object.values(parts).flat();
+  const steps = folded("Filters and transforms", filters.element, transforms.element, grid(parts.plugins));
+  return {
+    element: card({ title: "What to send" },
+      h("fieldset", null, h("legend", null, "Data"),
+        Object.entries(DATA_KINDS).map(([api, label]) => checkbox(`api:${api}`, label, current.apis.includes(api)))),
+      grid(parts.selection),
+      steps,
+      folded("Queue", h("p", { class: "muted" }, "Messages wait on disk. Size it for the longest outage."),
+        grid(parts.queue))),
+    /** @param {Record<string, string>} values */
+    update(values) {
+      hideUnneeded(fields, values);
+      filters.sync();
+      transforms.sync();
+      if (steps.querySelector("li")) steps.open = true;
+    },
+    /**
+     * Leaves out unchanged fields, so that a default stays a default. `null` resets a field.
+     * @param {Record<string, string>} values
+     */
+    read(values) {
+      const apis = Object.keys(DATA_KINDS).filter((api) => values[`api:${api}`]);
+      if (apis.length === 0) throw new Error("Choose at least one kind of data.");
+      const changes = fields.flatMap(({ spec, element }) => {
+        const value = parseValue(spec, element.hidden ? "" : values[spec.name]);
+        return value === current[spec.name] ? [] : [[spec.name, value ?? null]];
+      });
+      return { ...Object.fromEntries(changes), apis, filters: filters.read(), transforms: transforms.read() };
+    },
+  };
 }
 
 /**
@@ -66,29 +149,14 @@ function pushEditor(kindName, current) {
   const main = (!current && kind.setup) || kind.main;
   const entries = [...main, ...kind.more.filter((name) => !main.includes(name) && !main.includes(`${name}!`))];
   const fields = entries.map((entry) => {
-    let spec = /** @type {Field} */ (FIELDS.find(({ name }) => name === entry.replace("!", "")));
-    if (spec.name === "uri") spec = { ...spec, example: kind.example, hint: addressHint(kindName) || undefined };
-    if (spec.name === "format" && ["http", "kafka"].includes(kindName)) spec = { ...spec, type: HEADER_FORMATS };
-    const control = createControl(spec, initial, entry.endsWith("!"));
-    const hint = control.value.includes("***") ? "Leave it unchanged to keep the stored secret." : spec.hint;
-    const element = field(spec.label, control, hint);
-    element.classList.toggle("outputs-wide", spec.name === "uri" || control.tagName === "TEXTAREA");
-    return { spec, element };
+    const spec = /** @type {Field} */ (FIELDS.find(({ name }) => name === entry.replace("!", "")));
+    return createField({ ...spec, ...kind.fields?.[spec.name] }, initial, entry.endsWith("!"));
   });
-  const grid = (/** @type {typeof fields} */ part) =>
-    h("div", { class: "fields outputs-fields" }, part.map(({ element }) => element));
-  const more = h("details", null, h("summary", null, "More settings"), grid(fields.slice(main.length)));
-  // The browser cannot point at an invalid control that is folded away.
-  more.addEventListener("invalid", () => (more.open = true), true);
 
   return {
-    element: card({ title: "Destination" }, grid(fields.slice(0, main.length)), more),
-    /** @param {Record<string, string>} values */
-    update(values) {
-      for (const { spec: { needs }, element } of fields) {
-        element.hidden = typeof needs === "function" ? !needs(values) : needs !== undefined && values[needs] === "";
-      }
-    },
+    element: card({ title: "Destination" },
+      grid(fields.slice(0, main.length)), folded("More settings", grid(fields.slice(main.length)))),
+    update: (/** @type {Record<string, string>} */ values) => hideUnneeded(fields, values),
     /** @param {Record<string, string>} values */
     read(values) {
       const push = structuredClone(initial);
@@ -109,8 +177,7 @@ function pushEditor(kindName, current) {
 
 /** @param {Page} page */
 function renderKinds({ root, query }) {
-  const kinds = Object.entries(KINDS).filter(([name]) =>
-    !["stream", "kafka"].includes(name) || hasRole("TIDEGATE_STREAM_DATA"));
+  const kinds = Object.entries(KINDS).filter(([, { role }]) => !role || hasRole(role));
   const addressOf = (/** @type {string} */ kind) =>
     `#/outputs/new?${new URLSearchParams({ ...Object.fromEntries(query), kind })}`;
   fill(root,
@@ -125,27 +192,21 @@ export async function renderNew(page) {
   const { root, query, signal } = page;
   const kind = query.get("kind") ?? "";
   if (!Object.hasOwn(KINDS, kind)) return renderKinds(page);
-  const { title, description } = KINDS[kind];
+  const { title, description, apis = ["measurements"] } = KINDS[kind];
   const header = pageHeader(`New output: ${title}`, { parent: PARENT, description });
   const requested = { subscription: query.get("subscription"), nonPersistent: query.has("nonPersistent") };
-  const subscriptions = [...(requested.subscription ? [requested] : []), ...await getAll(SUBSCRIPTIONS, signal)];
-  const topics = new Map(subscriptions.map((item) => [topicPath(item), item]));
-  if (topics.size === 0) {
-    const create = linkButton("New subscription", "#/subscriptions/new", { kind: "primary", icon: "plus" });
-    const text = "An output sends the messages that a subscription selects.";
-    return fill(root, header, card({}, emptyState("filter", "Create a subscription first", text, create)));
-  }
-  const options = [...topics].map(([key, { subscription, nonPersistent }]) =>
-    /** @type {[string, string]} */ ([key, nonPersistent ? `${subscription} (in memory)` : subscription]));
+  const queue = requested.subscription ? undefined : await ownQueueEditor({ apis }, signal);
   const editor = pushEditor(kind, undefined);
   const element = form({
     submitText: "Create output",
     draftName: `output:${kind}:${requested.subscription}`,
     cancel: PARENT[1],
-    update: editor.update,
+    update(values) {
+      editor.update(values);
+      queue?.update(values);
+    },
     submit: async (values) => {
-      const { subscription, nonPersistent } = topics.get(values.topic);
-      const json = { subscription, nonPersistent, subscriber: values.subscriber, push: editor.read(values) };
+      const json = { ...(queue?.read(values) ?? requested), subscriber: values.subscriber, push: editor.read(values) };
       const { id } = await request("POST", OUTPUTS, { json });
       toast("Created the output. It gets the messages that arrive from now on.");
       navigate(path`#/outputs/${id}`);
@@ -154,10 +215,18 @@ export async function renderNew(page) {
   card({}, h("div", { class: "fields" },
     field("Name", input("subscriber", "", { required: true, pattern: "[A-Za-z0-9]{1,255}" }),
       "Only letters and digits, such as cloudHook."),
-    field("Subscription", select("topic", options, null, { required: true }), "The output sends its messages."))),
-  editor.element);
+    !queue && field("Subscription", input("", requested.subscription, { readonly: true, name: null }),
+      "The output sends its messages."))),
+  editor.element,
+  queue?.element);
   element.classList.add("narrow");
   fill(root, header, element);
+}
+
+/** @param {any} output */
+function shownSettings(output) {
+  const { push, apis, filters, transforms } = output;
+  return [push, apis, filters, transforms, Object.values(OWN_QUEUE_FIELDS).flat().map((spec) => valueOf(spec, output))];
 }
 
 /**
@@ -165,22 +234,27 @@ export async function renderNew(page) {
  * @param {string} id
  */
 export async function renderEdit({ root, signal }, id) {
-  const load = () => get(OUTPUTS + path`/${id}`, {}, signal);
-  const { push, subscriber } = await load();
+  const load = () => requestExactly("GET", OUTPUTS + path`/${id}`, { signal });
+  const output = await load();
+  const { push, subscriber } = output;
+  const queue = output.ownsQueue ? await ownQueueEditor(output, signal) : undefined;
   const back = path`#/outputs/${id}`;
   const editor = pushEditor(kindOf(push), push);
   const element = form({
     submitText: "Save",
     draftName: `output:${id}`,
-    original: { opened: push, read: async () => (await load()).push },
+    original: { opened: shownSettings(output), read: async () => shownSettings(await load()) },
     cancel: back,
-    update: editor.update,
+    update(values) {
+      editor.update(values);
+      queue?.update(values);
+    },
     submit: async (values) => {
-      await request("PUT", OUTPUTS + path`/${id}`, { json: { push: editor.read(values) } });
+      await updateSelector(OUTPUTS + path`/${id}`, { ...queue?.read(values), push: editor.read(values) });
       toast("Saved the output.");
       navigate(back);
     },
-  }, editor.element);
+  }, editor.element, queue?.element);
   element.classList.add("narrow");
   const description = "Waiting messages are kept. If you change the host, proxy or CAs, enter the secrets again.";
   fill(root, pageHeader("Edit output", { parent: [subscriber, back], description }), element);

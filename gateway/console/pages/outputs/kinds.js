@@ -1,12 +1,17 @@
-// The kinds of destination, and the fields of `push` that apply to each.
+// The kinds, formats and fields of outputs. The form and the page of an output are built from these tables.
+
+import { HOUR_SECONDS, MIB } from "../../lib/format.js";
+import { ON_FAULT } from "../../lib/plugins.js";
 
 /** @import { IconName } from "../../lib/icons.js" */
 
 /**
  * @typedef {object} Field
- * @property {string} name The path in `push`. Names that begin with `_` are only for `compose`.
+ * @property {string} name The path in the edited object. Names that begin with `_` are only for `compose`.
  * @property {string} label
- * @property {"number" | "password" | "text-area" | "secret-area" | "list" | [value: unknown, text: string][]} [type]
+ * @property {"number" | "password" | "url" | "text-area" | "secret-area" | "list" | [unknown, string][]} [type]
+ * @property {number} [scale] The stored number is the entered one times this.
+ * @property {boolean} [isShown] Whether the output's page shows it.
  * @property {string} [hint]
  * @property {string} [example]
  * @property {string | ((values: Record<string, string>) => boolean)} [needs] Another field that must have a value.
@@ -19,7 +24,9 @@
  * @property {IconName} icon
  * @property {string[]} main The fields that are always shown. A `!` marks the required ones.
  * @property {string[]} more The fields that are folded away.
- * @property {string} [example] A URI.
+ * @property {Record<string, Partial<Field>>} [fields] Where its fields differ from `FIELDS`.
+ * @property {string} [role] A further role that the user needs.
+ * @property {string[]} [apis] The data that a new output sends, if not only measurements.
  * @property {object} [defaults] The `push` of a new output.
  * @property {string[]} [setup] Replaces `main` for a new output.
  * @property {(values: Record<string, string>) => object} [compose] Makes fields of `push` from those of `setup`.
@@ -32,25 +39,40 @@ const QOS = [[undefined, "Default"], [0, "0: at most once"], [1, "1: at least on
 /** @type {[unknown, string][]} */
 const MQTT_VERSIONS = [[undefined, "Default"], ["mqtt5.0", "5"], ["mqtt3.1.1", "3.1.1"]];
 /** @type {[unknown, string][]} For the destinations that get metadata in headers. */
-export const HEADER_FORMATS = [[undefined, "Body, metadata in headers"], ["raw", "Body only"]];
+const HEADER_FORMATS = [[undefined, "Body, metadata in headers"], ["raw", "Body only"]];
 const PLACEHOLDERS = "To tell the receiver which device a message is from, put {device} in it: the external ID. " +
   "It can also contain {source}, {api} and {type}.";
+const PRIVATE = "A host in a private network must be listed in the setting push.allowed_networks.";
 /** @param {Record<string, string>} values */
 const hasBatches = (values) => values["batch.encoding"] !== "";
 
-/** @type {Field[]} */
+/** @type {Record<"selection" | "plugins" | "queue", Field[]>} For an output with its own queue, by part of the form. */
+export const OWN_QUEUE_FIELDS = {
+  selection: [
+    { name: "device", label: "Device", isShown: true, example: "All", hint: "Its ID, as shown on the device's page." },
+    { name: "deviceIdType", label: "Type of the ID", isShown: true, example: "Any", needs: "device" },
+    { name: "typeFilter", label: "Types", isShown: true, example: "All", hint: "One, or several as 'a' or 'b'." },
+  ],
+  plugins: [{ name: "onFault", label: "If a plugin fails", type: Object.entries(ON_FAULT) }],
+  queue: [
+    { name: "quotaBytes", label: "Quota in MiB", type: "number", scale: MIB, example: "Default" },
+    { name: "ttlSeconds", label: "Time to live in hours", type: "number", scale: HOUR_SECONDS, example: "Default" },
+  ],
+};
+
+/** @type {Field[]} The fields of `push`. */
 export const FIELDS = [
-  { name: "uri", label: "Address" },
-  { name: "_server", label: "Server URL", example: "https://influx.example:8086" },
+  { name: "uri", label: "Address", type: "url", isShown: true },
+  { name: "_server", label: "Server URL", type: "url", example: "https://influx.example:8086", hint: PRIVATE },
   { name: "_bucket", label: "Bucket or database" },
   { name: "_org", label: "Organization", hint: "Leave it blank for InfluxDB 1." },
   { name: "_token", label: "API token", type: "password", needs: "_org" },
   { name: "_endpoint", label: "Endpoint", example: "EXAMPLE-ats.iot.eu-west-1.amazonaws.com" },
   { name: "_topic", label: "MQTT topic", example: "sites/box1/{api}/{device}", hint: PLACEHOLDERS },
   { name: "_hub", label: "Host name of the hub", example: "EXAMPLE.azure-devices.net" },
-  { name: "gatewayId", label: "Gateway ID", hint: "The external ID in the tenant. Each gateway needs its own." },
-  { name: "clientId", label: "Client ID", hint: "The device's name at the broker. Each gateway needs its own." },
-  { name: "user", label: "User" },
+  { name: "gatewayId", label: "Gateway ID", isShown: true, hint: "The external ID in the tenant, unique per gateway." },
+  { name: "clientId", label: "Client ID", isShown: true, hint: "The name at the broker, unique per gateway." },
+  { name: "user", label: "User", isShown: true },
   { name: "password", label: "Password", type: "password" },
   { name: "sasKey", label: "Device key", type: "password" },
   { name: "sasTokenSeconds", label: "Token lifetime in seconds", type: "number", example: "3600" },
@@ -80,7 +102,7 @@ export const FIELDS = [
   { name: "tls.key", label: "Private key", type: "secret-area", example: "PEM text" },
   { name: "tls.ca", label: "Trusted CAs", type: "text-area", example: "PEM text" },
   { name: "tls.alpn", label: "ALPN protocols", type: "list" },
-  { name: "proxy.url", label: "Proxy", example: "http://proxy.example:3128" },
+  { name: "proxy.url", label: "Proxy", type: "url", isShown: true, example: "http://proxy.example:3128" },
   { name: "proxy.user", label: "Proxy user", needs: "proxy.url" },
   { name: "proxy.password", label: "Proxy password", type: "password", needs: "proxy.url" },
   { name: "maxPerSecond", label: "Limit per second", type: "number" },
@@ -106,7 +128,10 @@ export const KINDS = {
     title: "HTTP endpoint",
     description: "POST each message, or batches of them, to a URL.",
     icon: "output",
-    example: "https://hooks.example/in",
+    fields: {
+      uri: { example: "https://hooks.example/in", hint: `${PLACEHOLDERS} ${PRIVATE}` },
+      format: { type: HEADER_FORMATS },
+    },
     main: ["uri!", "batch.encoding", "headers"],
     more: ["format", "contentType", "gzip", ...HTTP],
   },
@@ -114,7 +139,7 @@ export const KINDS = {
     title: "MQTT broker",
     description: "Publish to Mosquitto, EMQX, HiveMQ or any other broker.",
     icon: "explorer",
-    example: "mqtts://broker.example/site1/{device}/{type}",
+    fields: { uri: { example: "mqtts://broker.example/site1/{device}/{type}", hint: `${PLACEHOLDERS} ${PRIVATE}` } },
     defaults: { format: "raw" },
     main: ["uri!", "user", "password"],
     more: MQTT,
@@ -137,6 +162,7 @@ export const KINDS = {
     title: "AWS IoT Core",
     description: "Publish as a thing with a certificate, within AWS's limits.",
     icon: "upload",
+    fields: { uri: { hint: PLACEHOLDERS } },
     defaults: { format: "raw", maxPerSecond: 80, maxInFlight: 20, maxMessageBytes: 131072 },
     setup: ["_endpoint!", "_topic!", ...AWS_LOGIN],
     compose: ({ _endpoint, _topic }) => ({ uri: `mqtts://${_endpoint}/${_topic}` }),
@@ -160,7 +186,8 @@ export const KINDS = {
     title: "Cumulocity",
     description: "Forward devices and their data to a tenant, and relay its operations.",
     icon: "device",
-    example: "https://example.cumulocity.com",
+    fields: { uri: { example: "https://example.cumulocity.com" } },
+    apis: ["measurements", "events", "alarms", "managedobjects"],
     defaults: { format: "cumulocity" },
     main: ["uri!", "user", "password", "gatewayId!"],
     more: ["operationPollSeconds", ...HTTP],
@@ -169,7 +196,8 @@ export const KINDS = {
     title: "Stream",
     description: "Write to a stream on this gateway, for its MQTT clients.",
     icon: "stream",
-    example: "stream:weather/{source}/{api}",
+    role: "TIDEGATE_STREAM_DATA",
+    fields: { uri: { example: "stream:weather/{source}/{api}", hint: PLACEHOLDERS } },
     main: ["uri!", "retained"],
     more: ["qos", ...QUEUE, "headers"],
   },
@@ -177,7 +205,8 @@ export const KINDS = {
     title: "Kafka",
     description: "Write to a topic of the Kafka cluster in the gateway's configuration.",
     icon: "topic",
-    example: "kafka:readings",
+    role: "TIDEGATE_STREAM_DATA",
+    fields: { uri: { example: "kafka:readings" }, format: { type: HEADER_FORMATS } },
     main: ["uri!"],
     more: [...QUEUE, "headers"],
   },
@@ -188,13 +217,17 @@ export const KINDS = {
  * @returns {string} A key of `KINDS`.
  */
 export function kindOf({ uri, format, sasKey }) {
-  if (format === "influx" || format === "cumulocity") return format;
+  if (Object.hasOwn(KINDS, format)) return format;
   if (sasKey) return "azure";
   if (/^mqtts:\/\/[^/]*\.amazonaws\.com[:/]/i.test(uri)) return "aws";
   return /^(mqtt|stream|kafka)/i.exec(uri)?.[1].toLowerCase() ?? "http";
 }
 
-/** @param {string} kind */
-export function addressHint(kind) {
-  return ["http", "mqtt", "aws", "stream"].includes(kind) && PLACEHOLDERS;
+/**
+ * @param {Field} field
+ * @param {any} object
+ */
+export function valueOf({ name, scale }, object) {
+  const value = name.split(".").reduce((parent, key) => parent?.[key], object);
+  return value && scale ? value / scale : value;
 }

@@ -1,17 +1,18 @@
-// The diagram of the site: inputs, devices, subscriptions, topics, and consumers with outputs.
+// The diagram of the site: inputs, devices and outputs. Subscriptions get a column only if the site has any.
 //
 // The nodes are nested lists of links, so they also make sense without the lines.
 
 import { path } from "../../lib/api.js";
 import { h, svg } from "../../lib/dom.js";
-import { bytes, capitalize, count, number, rate, shortNumber } from "../../lib/format.js";
+import { capitalize, count, number, rate, shortNumber } from "../../lib/format.js";
 import { icon } from "../../lib/icons.js";
+import { INPUT_KINDS } from "../../lib/inputs.js";
 import { link, mayOpen } from "../../lib/links.js";
+import { patch } from "../../lib/patch.js";
 import { newOutputAddress, topicPath } from "../../lib/resources.js";
 import { button, card } from "../../lib/ui.js";
 import { drawEdges } from "./edges.js";
 import { toneOf } from "./health.js";
-import { patch } from "./patch.js";
 
 /** @import { IconName } from "../../lib/icons.js" */
 /** @import { Edge } from "./edges.js" */
@@ -33,23 +34,20 @@ import { patch } from "./patch.js";
  */
 
 const HUB = "devices";
-/** How many inputs, topics, and consumers of a topic are shown at first. */
-const LIMITS = { inputs: 5, topics: 4, consumers: 3 };
-/** @type {Record<string, string>} */
-const SOURCES = { webhook: "Webhook", broker: "Other broker", stream: "Stream" };
+/** How many inputs, queues, and consumers of a queue are shown at first. */
+const LIMITS = { inputs: 5, topics: 6, consumers: 3 };
 
 /** @type {(key: string, title: string, address: string, detail?: string) => DiagramNode} */
 const planned = (key, title, address, detail) => ({ key, icon: "plus", title, address, detail, isPlanned: true });
 
 /**
- * Stands in for the topics of an empty site.
- * @type {DiagramNode[]}
+ * The page that lists all of the site's queues.
+ * @param {Overview["topics"]} topics
  */
-const FIRST_ROUTE = [
-  planned("new subscription", "Subscribe", "#/subscriptions/new", "Selects the data"),
-  { ...planned("new topic", "Its topic", "#/topics", "Queues it on disk"), icon: "topic" },
-  planned("new output", "Add an output", "#/outputs/new", "Sends it on"),
-];
+export function queuesAddress(topics) {
+  if (!mayOpen("#/outputs")) return "#/topics";
+  return topics?.subscriptions || topics?.items.some(({ output }) => !output) ? "#/subscriptions" : "#/outputs";
+}
 
 /** @type {(key: string, hidden: number, noun: string, address: string) => DiagramNode[]} */
 const more = (key, hidden, noun, address) =>
@@ -58,26 +56,28 @@ const more = (key, hidden, noun, address) =>
 /** @type {(input: Input) => DiagramNode} */
 const inputNode = ({ name, source, topic, state, rate, waitingMessages, heldMessages }) => ({
   key: `input ${name}`, icon: "input", kind: "Input", title: name, address: path`#/inputs/${name}`,
-  detail: SOURCES[source] ?? topic, state, rate, waiting: waitingMessages + heldMessages,
+  detail: source === "mqtt" ? topic : INPUT_KINDS[source]?.title,
+  state, rate, waiting: waitingMessages + heldMessages,
 });
 
 const topicAddress = (/** @type {Topic} */ topic) => `#${topicPath(topic)}`;
 
-/** @type {(topic: Topic) => DiagramNode} */
-function subscriptionNode(topic) {
-  const { name, subscriptions, firstSubscription: first, rate } = topic;
-  const key = `subscription ${topicAddress(topic)}`;
-  const isActive = Boolean(rate);
-  // Such a topic belongs to an NGSI-LD subscription, or to the mirror.
-  if (name.includes(":")) {
-    return { key, icon: "entity", title: "NGSI-LD", address: "#/entities/subscriptions", isActive };
+/**
+ * One node stands for a queue and what feeds it: its subscriptions, or the output that owns it.
+ * @type {(topic: Topic) => DiagramNode}
+ */
+function topicNode(topic) {
+  const { name, subscriptions, firstSubscription: first, state, rate, output } = topic;
+  const key = topicAddress(topic);
+  if (output) {
+    const node = consumerNode(topic, topic.consumers.items[0] ?? { name: output, state, push: true });
+    return { ...node, key, state: node.state === "ok" ? state : node.state };
   }
-  if (subscriptions === 0) return planned(key, "No subscription", "#/subscriptions/new", "Nothing arrives");
-  // Subscriptions have the name of the topic that they feed.
-  const node = { key, icon: /** @type {const} */ ("filter"), title: name, isActive };
-  if (!first || subscriptions > 1) {
-    return { ...node, detail: count(subscriptions, "subscription"), address: "#/subscriptions" };
-  }
+  /** @type {DiagramNode} */
+  const node = { key, icon: "filter", kind: "Queue", title: name, address: key, state, rate };
+  // Such a queue belongs to an NGSI-LD subscription, or to the mirror.
+  if (name.includes(":")) return { ...node, icon: "entity", detail: "NGSI-LD" };
+  if (!first || subscriptions > 1) return { ...node, detail: count(subscriptions, "subscription") };
   // What `*` selects depends on the subscription's context, which the overview does not include.
   const data = first.apis.includes("*") ? "" : first.apis.join(", ");
   return {
@@ -85,13 +85,6 @@ function subscriptionNode(topic) {
     detail: first.plugins.join(" → ") || data,
   };
 }
-
-/** @type {(topic: Topic) => DiagramNode} */
-const topicNode = (topic) => ({
-  key: topicAddress(topic), icon: "topic", kind: "Topic", title: topic.name, address: topicAddress(topic),
-  state: topic.state, rate: topic.rate,
-  detail: topic.persistence === "persistent" ? topic.bytes ? `${bytes(topic.bytes)} on disk` : "On disk" : "In memory",
-});
 
 /** @type {(topic: Topic, consumer: Consumer) => DiagramNode} */
 const consumerNode = (topic, { name, state, push, output, clients, messages, rate }) => ({
@@ -177,7 +170,7 @@ export function createDiagram(signal) {
       ...more("more inputs", (inputs?.total ?? 0) - shownInputs.length, "input", "#/inputs"),
       ...(inputs?.total === 0 ? [planned("new input", "Add an input", "#/workbench", "For any payload")] : []),
       {
-        key: "api", icon: "code", title: "Device API", detail: "HTTP, SmartREST", address: "#/devices",
+        key: "api", icon: "code", title: "Device API", detail: "Cumulocity's protocols", address: "#/devices",
         // What inputs did not decode came this way. The margin covers the moment between the two counts.
         isActive: (traffic?.stored?.rate ?? 0) > 1.01 * (traffic?.decoded.rate ?? 0),
       },
@@ -185,7 +178,8 @@ export function createDiagram(signal) {
 
     /** @type {(topic: Topic) => [string, HTMLElement[]]} */
     const topicRow = (topic) => {
-      const [subscription, node] = [subscriptionNode(topic), topicNode(topic)];
+      const node = topicNode(topic);
+      if (topic.output) return [node.key, [connect(node, HUB, node.key)]];
       const toNode = (/** @type {Consumer} */ consumer) => consumerNode(topic, consumer);
       const consumers = choose(topic.consumers.items, LIMITS.consumers, toNode).map(toNode);
       consumers.push(...more(`more ${node.key}`, topic.consumers.total - consumers.length, "consumer", node.address));
@@ -195,30 +189,28 @@ export function createDiagram(signal) {
         consumers.push(planned(`new ${node.key}`, title, newOutputAddress(topic), detail));
       }
       return [node.key, [
-        connect(subscription, HUB, subscription.key),
-        connect(node, subscription.key, node.key),
+        connect(node, HUB, node.key),
         list(`Consumers of ${topic.name}`, consumers.map((one) => [one.key, [connect(one, node.key, one.key)]])),
       ]];
     };
     const rows = choose(topics?.items ?? [], LIMITS.topics, topicNode).map(topicRow);
-    for (const node of more("more topics", (topics?.total ?? 0) - rows.length, "topic", "#/topics")) {
-      rows.push([node.key, [connect(node, HUB, node.key)]]);
-    }
-    if (topics?.total === 0 && mayOpen("#/subscriptions")) {
-      const [subscription, topic, output] = FIRST_ROUTE;
-      rows.push([subscription.key, [
-        connect(subscription, HUB, subscription.key),
-        connect(topic, subscription.key, topic.key),
-        list("Consumers", [[output.key, [connect(output, topic.key, output.key)]]]),
-      ]]);
-    }
+    const hasSubscriptions = rows.some(([, content]) => content.length > 1);
+    element.classList.toggle("overview-subscribed", hasSubscriptions);
+    const titles = hasSubscriptions ? ["Subscriptions", "Outputs and consumers"] : ["Outputs"];
+    patch(headings, ["Inputs", "Devices", ...titles].map((text) => h("span", null, text)));
+    const address = queuesAddress(topics);
+    const noun = address === "#/outputs" ? "output" : "queue";
+    const rest = topics?.total === 0 && mayOpen("#/outputs")
+      ? [planned("new output", "Add an output", "#/outputs/new", "Sends the data on")]
+      : more("more queues", (topics?.total ?? 0) - rows.length, noun, address);
+    for (const node of rest) rows.push([node.key, [connect(node, HUB, node.key)]]);
 
     const hubTitle = devices === undefined ? "Devices" : number(devices);
     const hubDetail = devices === undefined ? undefined : devices === 1 ? "device" : "devices";
     patch(nodes,
       list("Sources", sources.map((node) => [node.key, [connect(node, node.key, HUB)]])),
       nodeElement({ key: HUB, icon: "device", title: hubTitle, detail: hubDetail, address: "#/devices" }),
-      rows.length > 0 && list("Topics", rows));
+      rows.length > 0 && list("Destinations", rows));
     shown = new Set(edges.flatMap(({ from, to }) => [from, to]));
     draw();
   }
@@ -227,9 +219,8 @@ export function createDiagram(signal) {
   const observer = new ResizeObserver(draw);
   observer.observe(nodes);
   signal.addEventListener("abort", () => observer.disconnect());
-  const headings = ["Sources", "Devices", "Subscriptions", "Topics", "Consumers and outputs"];
+  const headings = h("div", { class: "overview-headings", "aria-hidden": "true" });
   const element = card({ title: "Message flow", actions: toggle, class: "overview-diagram" },
-    h("div", { class: "overview-headings", "aria-hidden": "true" }, headings.map((text) => h("span", null, text))),
-    h("div", { class: "overview-flow" }, canvas, nodes));
+    headings, h("div", { class: "overview-flow" }, canvas, nodes));
   return { element, update };
 }

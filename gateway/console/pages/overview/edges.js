@@ -1,7 +1,7 @@
 // Draws the lines between the nodes of the diagram, wherever the style sheet has placed them.
 
 import { svg } from "../../lib/dom.js";
-import { patch } from "./patch.js";
+import { patch } from "../../lib/patch.js";
 
 /** @typedef {{from: string, to: string, look: string}} Edge `from` and `to` are the keys of nodes. */
 

@@ -3,9 +3,9 @@
 import { h } from "../../lib/dom.js";
 import { icon } from "../../lib/icons.js";
 import { publishCommand } from "../../lib/mqtt.js";
+import { patch } from "../../lib/patch.js";
 import { currentLogin, hasRole } from "../../lib/session.js";
 import { button, card, copyable, linkButton } from "../../lib/ui.js";
-import { patch } from "./patch.js";
 
 /** @import { Child } from "../../lib/dom.js" */
 /** @import { Listener } from "../../lib/mqtt.js" */
@@ -64,7 +64,7 @@ function steps({ mqtt, inputs, topics, devices }) {
       title: "Decode it with an input",
       isDone: hasInput,
       content: [
-        h("p", null, "An input stores the raw messages of a topic, and turns them into devices and measurements."),
+        h("p", null, "An input stores the raw messages of a topic, and turns them into devices and their values."),
         action("Create an input", "#/workbench"),
       ],
     },
@@ -72,10 +72,8 @@ function steps({ mqtt, inputs, topics, devices }) {
       title: "Deliver it with an output",
       isDone: Boolean(topics?.outputs),
       content: [
-        h("p", null, "A subscription selects the data. An output sends it to an HTTP endpoint, a broker or a cloud."),
-        topics?.subscriptions
-          ? action("Add an output", "#/outputs/new")
-          : action("Add a subscription", "#/subscriptions/new"),
+        h("p", null, "An output sends the values to InfluxDB, an HTTP endpoint, a broker or a cloud."),
+        action("Add an output", "#/outputs/new"),
       ],
     },
   ];

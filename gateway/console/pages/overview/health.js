@@ -18,8 +18,9 @@ const PARTS = {
   publications: ["MQTT publications", "Open the clients", "#/explorer/clients"],
   mqtt: ["MQTT broker", "Open the clients", "#/explorer/clients"],
   inputs: ["Inputs", "Open the inputs", "#/inputs"],
-  topics: ["Topics", "Open the topics", "#/topics"],
-  consumers: ["Consumers", "Open the topics", "#/topics"],
+  topics: ["Queues", "Open the queues", "#/topics"],
+  queues: ["Queues", "Open the outputs", "#/outputs"],
+  consumers: ["Consumers", "Open the queues", "#/topics"],
   endpoints: ["Outputs", "Open the outputs", "#/outputs"],
   plugins: ["Plugins", "Open the plugins", "#/plugins"],
   streams: ["Streams", "Open the streams", "#/streams"],
@@ -40,8 +41,10 @@ const ADVICE = {
   "inputs failing": "Check the input's source, and the disk.",
   "topics filling": "Start the consumer that is behind, remove it, or raise the quota.",
   "topics held": "Correct the subscription's plugin in the workbench, which releases the messages.",
+  "queues filling": "Repair or resume the output, or raise its quota.",
+  "queues held": "Correct the output's plugin in the workbench, or discard the messages.",
   "consumers behind": "Start the consumer's client, or remove the consumer if nobody needs it.",
-  "consumers expiring": "Start the consumer's client soon, or raise the topic's time to live.",
+  "consumers expiring": "Start the consumer's client soon, or raise the queue's time to live.",
   "consumers parked": "Connect the consumer's client again, or remove the consumer.",
   "consumers refusing": "Raise the client's limit on the size of a message.",
   "endpoints failing": "Check the address and the credentials. The gateway keeps the messages and retries.",
@@ -90,10 +93,12 @@ function subjectOf({ part, about }, { inputs, topics }) {
   const input = part === "inputs" && inputs?.items.find(({ name }) => isAbout(name));
   if (input) return ["Open the input", path`#/inputs/${input.name}`];
   for (const topic of topics?.items ?? []) {
+    const owner = topic.output && isAbout(`output ${topic.output}`) && topic.consumers.items[0]?.output;
+    if (owner) return ["Open the output", path`#/outputs/${owner.id}`];
     const consumer = topic.consumers.items.find(({ name }) => isAbout(`${name} of ${topic.name}`));
     if (part === "endpoints" && consumer?.output) return ["Open the output", path`#/outputs/${consumer.output.id}`];
     if (part === "topics" ? isAbout(topic.name) : part === "consumers" && consumer) {
-      return ["Open the topic", `#${topicPath(topic)}`];
+      return ["Open the queue", `#${topicPath(topic)}`];
     }
   }
   return undefined;
@@ -104,7 +109,9 @@ function subjectOf({ part, about }, { inputs, topics }) {
  * @param {Overview} overview
  */
 function problemItem(problem, overview) {
-  const { part, state, about } = problem;
+  const { state, about } = problem;
+  // The advice for a consumer's client does not suit an output.
+  const part = problem.part === "consumers" && /^output \w+:/.test(about) ? "endpoints" : problem.part;
   const [title, ...list] = PARTS[part] ?? [part];
   const [action = "", address = ""] = subjectOf(problem, overview) ?? list;
   const advice = !/^and \d+ more$/.test(about) && ADVICE[`${part} ${state}`];

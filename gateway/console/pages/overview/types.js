@@ -22,7 +22,7 @@
  *   output?: {id: string, endpoint: string}}} Consumer
  * @typedef {{name: string, persistence: string, state: string, subscriptions: number, rate?: number, messages?: number,
  *   bytes?: number, firstSubscription?: {id: string, apis: string[], plugins: string[]},
- *   consumers: List<Consumer>}} Topic
+ *   consumers: List<Consumer>, output?: string}} Topic `output` names the output that owns the queue.
  * @typedef {{origin: string, name?: string, id?: string, kind: string, reason: string, count: number,
  *   rate?: number}} Loss
  * @typedef {{usedBytes: number, capacityBytes: number, availableBytes: number | null, fullInSeconds: number | null,

@@ -48,6 +48,6 @@ export function openUpload(page, pluginName) {
     },
   },
   field("File", file, "JavaScript (.js), or a WebAssembly component (.wasm)."),
-  field("Name", name, "Lower-case letters, digits and hyphens. Inputs and subscriptions keep their current version."),
+  field("Name", name, "Lower-case letters, digits and hyphens. Inputs and outputs keep their current version."),
   world, progress);
 }

@@ -2,30 +2,21 @@
 
 import { path, requestExactly } from "../../lib/api.js";
 import { ON_FULL } from "../../lib/consumers.js";
-import { deviceSearch } from "../../lib/devices.js";
+import { DATA_KINDS, deviceSearch } from "../../lib/devices.js";
 import { fill, h, isolate } from "../../lib/dom.js";
 import { checkbox, field, form, input, select } from "../../lib/form.js";
 import { navigate } from "../../lib/page.js";
+import { pluginList, updateSelector } from "../../lib/plugin-list.js";
+import { ON_FAULT } from "../../lib/plugins.js";
 import { PLUGINS, SUBSCRIPTIONS, getAll } from "../../lib/resources.js";
 import { hasRole } from "../../lib/session.js";
 import { card, pageHeader, toast } from "../../lib/ui.js";
-import { pluginList } from "./plugin-list.js";
-import { createSubscription, updateSubscription } from "./save.js";
+import { createSubscription } from "./save.js";
 
 /** @import { Page } from "../../lib/page.js" */
 
-export const ON_FAULT = /** @type {Record<string, string>} */ ({
-  hold: "Hold the message until the plugin works",
-  drop: "Drop the message",
-  pass: "Skip the plugin",
-});
-
 const APIS = {
-  measurements: "Measurements",
-  events: "Events",
-  alarms: "Alarms",
-  operations: "Operations",
-  managedobjects: "Inventory changes",
+  ...DATA_KINDS,
   eventsWithChildren: "Events, also of children",
   alarmsWithChildren: "Alarms, also of children",
   "*": "Everything (*)",
@@ -73,7 +64,7 @@ export async function renderForm({ root, signal }, id) {
     checkbox("inventoryUpdates", "Include updates and deletions, not only new devices", tidegate.inventoryUpdates);
   const policies = Object.entries(ON_FULL).map(([policy, text], index) =>
     /** @type {[string, string]} */ ([index === 0 ? "" : policy, text]));
-  const onFull = field("When a new topic is full", select("onFull", policies), "An existing topic keeps its settings.");
+  const onFull = field("When a new queue is full", select("onFull", policies), "An existing queue keeps its settings.");
 
   /** @param {Record<string, any>} values */
   function update(values) {
@@ -106,7 +97,7 @@ export async function renderForm({ root, signal }, id) {
     };
     const { subscription, context, nonPersistent } = values;
     const source = context === "mo" ? { id: values.source } : undefined;
-    if (id) await updateSubscription(id, settings);
+    if (id) await updateSelector(path`/tidegate/v1/subscriptions/${id}`, settings);
     const savedId =
       id ?? await createSubscription({ ...settings, subscription, context, source, nonPersistent }, values.onFull);
     toast("Saved the subscription.");
@@ -126,7 +117,7 @@ export async function renderForm({ root, signal }, id) {
   card({ title: "Selection" },
     !id && [
       h("div", { class: "fields" },
-        field("Name", name, "Only letters and digits, such as perMinute. Subscriptions with one name feed one topic."),
+        field("Name", name, "Only letters and digits, such as perMinute. Subscriptions with one name feed one queue."),
         field("Devices", select("context", [["tenant", "All devices"], ["mo", "One device"]]))),
       device,
     ],

@@ -1,8 +1,7 @@
 // Creates and updates subscriptions.
 
-import { ApiError, path, request } from "../../lib/api.js";
+import { ApiError, request } from "../../lib/api.js";
 import { SUBSCRIPTIONS, getAll } from "../../lib/resources.js";
-import { confirmAction } from "../../lib/ui.js";
 
 const PLUGIN_LABELS = /** @type {Record<string, string>} */ ({ filters: "Filter", transforms: "Transform" });
 
@@ -42,24 +41,5 @@ async function applySite(json, dryRun) {
     const texts = errors.map(({ path: [, , name = "Name", index], message }) =>
       `${name in PLUGIN_LABELS && index ? `${PLUGIN_LABELS[name]} ${Number(index) + 1}` : name}: ${message}`);
     throw new Error(texts.join("; "), { cause: error });
-  }
-}
-
-/**
- * Asks first if the update would delete the state of a processor.
- * @param {string} id
- * @param {object} json
- */
-export async function updateSubscription(id, json) {
-  const target = path`/tidegate/v1/subscriptions/${id}`;
-  try {
-    await request("PUT", target, { json });
-  } catch (error) {
-    if (!(error instanceof ApiError && error.status === 409 && error.message.includes("discardState"))) throw error;
-    const consequence = "You have removed a processor that still has state, such as open windows. That state is lost.";
-    if (!(await confirmAction("Delete the processor's state?", consequence, "Delete the state"))) {
-      throw new Error("Nothing was saved. Add the processor again to keep its state.", { cause: error });
-    }
-    await request("PUT", target, { json, query: { discardState: true } });
   }
 }

@@ -1,10 +1,14 @@
-// Asks the gateway what each input and subscription would do with a message.
+// Asks the gateway what each input, output and subscription would do with a message.
 
 import { get, path, request } from "../../lib/api.js";
+import { DATA_KINDS } from "../../lib/devices.js";
+import { capitalize } from "../../lib/format.js";
 import { readsOwnBroker } from "../../lib/inputs.js";
 import { matchesFilter } from "../../lib/mqtt.js";
-import { INPUTS, OUTPUTS, SUBSCRIPTIONS, canManageDelivery, getAll, topicPath } from "../../lib/resources.js";
-import { inputSteps, stop, subscriptionSteps } from "./steps.js";
+import {
+  INPUTS, OUTPUTS, canManageDelivery, describeSelector, getAll, getSelectors, topicPath,
+} from "../../lib/resources.js";
+import { inputSteps, selectorSteps, stop } from "./steps.js";
 
 /** @import { Step } from "./steps.js" */
 
@@ -33,11 +37,11 @@ export class Trace {
 
   /**
    * @param {AbortSignal} signal
-   * @param {string | null} subscriptionId Restricts the trace to this subscription.
+   * @param {object | undefined} only Restricts the trace to this output or subscription.
    */
-  constructor(signal, subscriptionId) {
+  constructor(signal, only) {
     this.signal = signal;
-    this.subscriptionId = subscriptionId;
+    this.only = only;
   }
 
   /**
@@ -65,7 +69,7 @@ export class Trace {
   async followRaw(message, inputName) {
     const { topic } = message;
     if (!inputName && RESERVED_TOPIC.test(topic)) {
-      const text = "Inputs do not read the topics of the gateway's other APIs. Trace the data as Cumulocity JSON.";
+      const text = "Inputs do not read the topics of the gateway's other APIs. Trace the data as JSON.";
       return this.#add("Inputs", stop("The topic is reserved", text, false, "info"));
     }
     const inputs = inputName ? [{ name: inputName }]
@@ -89,6 +93,9 @@ export class Trace {
   async #followDecoded({ steps, devices, message: { time } }) {
     /** @type {any[]} */
     const objects = steps.at(-1).objects;
+    if (objects.length === 0) {
+      this.#add("Outputs", stop("It has only on/off or text values", "Outputs do not get these.", false, "info"));
+    }
     for (const [index, { api, externalId, externalIdType, body }] of objects.entries()) {
       const id = devices.find((/** @type {any} */ device) =>
         device.externalId === externalId && device.externalIdType === externalIdType)?.id ?? NEW_DEVICE_ID;
@@ -106,44 +113,43 @@ export class Trace {
   async followObject(sample, prefix = "") {
     if (!canManageDelivery()) {
       const text = "Following it further needs ROLE_NOTIFICATION_2_ADMIN.";
-      return this.#add(`${prefix}Subscriptions`, { title: "Not traced", text, tone: "neutral" });
+      return this.#add(`${prefix}Outputs`, { title: "Not traced", text, tone: "neutral" });
     }
-    const { signal, subscriptionId } = this;
-    const [subscriptions, outputs] = await (this.#lists ??= Promise.all([
-      subscriptionId ? get(SUBSCRIPTIONS + path`/${subscriptionId}`, {}, signal).then((only) => [only])
-        : getAll(SUBSCRIPTIONS, signal),
+    const { signal, only } = this;
+    const [selectors, outputs] = await (this.#lists ??= Promise.all([
+      only ? Promise.all([get(describeSelector(only).source, {}, signal)]) : getSelectors(signal),
       getAll(OUTPUTS, signal),
     ]));
     const { api, body } = sample;
     const source = String(sample.source ?? body.source?.id ?? body.deviceId ?? body.id);
-    const coversSource = (/** @type {any} */ item) => item.context === "tenant" || item.source.id === source;
+    const coversSource = (/** @type {any} */ item) => item.context !== "mo" || item.source.id === source;
     const mayCoverParent = (/** @type {any} */ { subscriptionFilter }) => ["events", "alarms"].includes(api) &&
       (subscriptionFilter?.apis ?? ["*"])
         .some((/** @type {string} */ name) => ["*", `${api}WithChildren`].includes(name));
-    const candidates = subscriptionId ? subscriptions
-      : [...subscriptions.filter(coversSource),
-        ...subscriptions.filter((item) => !coversSource(item) && mayCoverParent(item))];
+    const candidates = only ? selectors
+      : [...selectors.filter(coversSource),
+        ...selectors.filter((item) => !coversSource(item) && mayCoverParent(item))];
 
     /** @type {Branch[]} */
     const branches = [];
-    for (const subscription of candidates) {
-      const explanation = await this.#explain(path`/tidegate/v1/subscriptions/${subscription.id}`, sample);
+    for (const selector of candidates) {
+      const { noun, name, url } = describeSelector(selector);
+      const explanation = await this.#explain(url, sample);
       if (!explanation) continue;
       if (explanation.refusal) {
         const { status, message } = explanation.refusal;
         return this.#add("API", stop(`The API refuses it with status ${status}`, message));
       }
-      const ownOutputs = outputs.filter((output) => topicPath(output) === topicPath(subscription));
+      const ownOutputs = outputs.filter((output) => topicPath(output) === topicPath(selector));
       branches.push({
-        title: `${prefix}Subscription ${subscription.subscription}`,
-        steps: subscriptionSteps(subscription, explanation, ownOutputs),
-        unrelated: explanation.index.types.length === 0 && !subscriptionId,
+        title: `${prefix}${capitalize(noun)} ${name}`,
+        steps: selectorSteps(selector, explanation, ownOutputs),
+        unrelated: explanation.index.types.length === 0 && !only,
       });
     }
     if (branches.length === candidates.length && branches.every(({ unrelated }) => unrelated)) {
-      const text = `Data leaves the gateway only through a subscription, and none selects ${api} of this device.`;
-      this.#add(`${prefix}Subscriptions`,
-        stop("No subscription selects it", text, ["Create a subscription", "#/subscriptions/new"]));
+      const text = `${DATA_KINDS[api]} of this device do not leave the gateway.`;
+      this.#add(`${prefix}Outputs`, stop("No output selects it", text, ["Create an output", "#/outputs/new"]));
     }
     this.branches.push(...branches);
   }

@@ -6,7 +6,7 @@ import { fill, h } from "../../lib/dom.js";
 import { field, searchBox, select } from "../../lib/form.js";
 import { ownFieldsText } from "../../lib/json.js";
 import { payloadExcerpt } from "../../lib/payload.js";
-import { INPUTS, canManageDelivery } from "../../lib/resources.js";
+import { INPUTS, canManageDelivery, selectorIn } from "../../lib/resources.js";
 import { hasRole } from "../../lib/session.js";
 import { button, card, errorNotice, showError, timeAgo } from "../../lib/ui.js";
 
@@ -38,7 +38,7 @@ export function recentMessages(inputs, query, signal, pick) {
   let device = null;
   let lastRequest = 0;
   const initial = query.has("input") ? `samples:${query.get("input")}`
-    : query.has("subscription") && "stored:measurement";
+    : selectorIn(query) && "stored:measurement";
   const source = select("source", sources, initial || null, { onchange: refresh });
   const filterBox = searchBox("Topic filter, such as tele/#", (text) => {
     filter = text;

@@ -4,7 +4,7 @@ import { path } from "../../lib/api.js";
 import { consumerState, withOutputs } from "../../lib/consumers.js";
 import { h, isolate } from "../../lib/dom.js";
 import { bytes, count } from "../../lib/format.js";
-import { NEARLY_FULL, canReadTopics, newOutputAddress, topicPath } from "../../lib/resources.js";
+import { NEARLY_FULL, canReadTopics, describeSelector, newOutputAddress, topicPath } from "../../lib/resources.js";
 
 /** @import { Child } from "../../lib/dom.js" */
 /** @import { Tone } from "../../lib/ui.js" */
@@ -122,34 +122,34 @@ export function inputSteps(name, { filter, outcome, reason, waits, devices, step
 
 /**
  * @param {any} explanation
- * @param {any[]} outputs The outputs of its topic.
+ * @param {any[]} outputs The outputs of its queue.
  * @returns {Step[]}
  */
 function topicSteps({ outcome, topic, wanted, fits, frames }, outputs) {
   const { name, policy, figures } = topic;
   const isLater = outcome === "consumed";
   /** @type {Action | false} */
-  const open = canReadTopics() && ["Open the topic", `#${topicPath(topic)}`];
+  const open = canReadTopics() && ["Open the queue", `#${topicPath(topic)}`];
   if (!wanted) {
-    const text = "A topic keeps messages only while it has a consumer. Add an output, or connect a client.";
-    return [stop(`The topic “${name}” has no consumer`, text, ["Add an output", newOutputAddress(topic)])];
+    const text = "A queue keeps messages only while it has a consumer. Add an output, or connect a client.";
+    return [stop(`The queue “${name}” has no consumer`, text, ["Add an output", newOutputAddress(topic)])];
   }
   const quota = topic.persistence === "persistent"
     ? `${bytes(figures.bytes)} of its quota of ${bytes(policy.quotaBytes)} are used.` : "It is kept in memory only.";
   const exceedsQuota = frames.some((/** @type {any} */ frame) => frame.bytes > policy.quotaBytes);
   if (!fits && (policy.onFull === "reject" || exceedsQuota)) {
     const text = `${quota} Start or remove the consumer that is furthest behind, or raise the quota.`;
-    return [stop(`The topic “${name}” is full and refuses it`, text, open)];
+    return [stop(`The queue “${name}” is full and refuses it`, text, open)];
   }
   const consumers = withOutputs(topic, outputs)
     .map((consumer) => ({ ...consumer, ...consumerState(consumer) }))
     .sort((first, second) => Number(!first.advice) - Number(!second.advice));
   /** @type {Step} */
-  const stored = fits ? pass(`The topic “${name}” stores ${isLater ? "later results" : "it"}`, quota)
-    : { title: `The topic “${name}” is full, and drops old messages`, tone: "warning", text: quota, action: open };
+  const stored = fits ? pass(`The queue “${name}” stores ${isLater ? "later results" : "it"}`, quota)
+    : { title: `The queue “${name}” is full, and drops old messages`, tone: "warning", text: quota, action: open };
   // The size of a later result is unknown, so `fits` says little about it.
   if (isLater && policy.onFull === "reject" && figures.bytes >= NEARLY_FULL * policy.quotaBytes) {
-    Object.assign(stored, { title: `The topic “${name}” is nearly full`, tone: "warning", action: open });
+    Object.assign(stored, { title: `The queue “${name}” is nearly full`, tone: "warning", action: open });
   }
   const steps = consumers.slice(0, MAX_LISTED).map(({ name, output, text, tone, advice, messages }) => {
     const subject = `The ${output ? "output" : "consumer"} “${name}”`;
@@ -170,29 +170,30 @@ function topicSteps({ outcome, topic, wanted, fits, frames }, outputs) {
 }
 
 /**
- * @param {any} subscription
+ * @param {any} selector
  * @param {any} explanation
- * @param {any[]} outputs The outputs of its topic.
+ * @param {any[]} outputs The outputs of its queue.
  * @returns {Step[]}
  */
-export function subscriptionSteps({ id, subscription: name }, explanation, outputs) {
+export function selectorSteps(selector, explanation, outputs) {
+  const { noun, name, address, workbench } = describeSelector(selector);
   const { outcome, index, waits, steps: calls } = explanation;
   /** @type {Action} */
-  const edit = ["Edit the subscription", path`#/subscriptions/${id}/edit`];
+  const edit = [`Edit the ${noun}`, `${address}/edit`];
   /** @type {Action} */
-  const fix = ["Fix it in the workbench", path`#/workbench?subscription=${id}`];
+  const fix = ["Fix it in the workbench", workbench];
   if (index.types.length === 0) {
-    return [stop(`The subscription “${name}” does not select it`, index.reason, edit, "warning")];
+    return [stop(`The ${noun} “${name}” does not select it`, index.reason, edit, "warning")];
   }
-  const steps = [pass(`The subscription “${name}” selects it`, `As ${index.types.join(" and ")}.`),
+  const steps = [pass(`The ${noun} “${name}” selects it`, `As ${index.types.join(" and ")}.`),
     ...calls.map(pluginStep)];
   if (outcome === "held") return stopAtLast(steps, "The message is held until the plugin works.", fix, "bad");
   if (outcome === "dropped") {
-    return calls.at(-1).fault ? stopAtLast(steps, "The subscription drops it, because a plugin failed.", fix, "bad")
+    return calls.at(-1).fault ? stopAtLast(steps, `The ${noun} drops it, because a plugin failed.`, fix, "bad")
       : stopAtLast(steps, "If it should pass, change or remove this filter.", edit, "warning");
   }
   if (outcome === "too-large") {
-    const text = "It exceeds the setting limits.frame_bytes. Keep fewer fragments, or raise the limit.";
+    const text = "It exceeds the setting limits.frame_bytes. Send fewer values, or raise the limit.";
     return [...steps, stop("The message is too large", text, edit)];
   }
   if (waits) {

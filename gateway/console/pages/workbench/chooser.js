@@ -8,7 +8,7 @@ import { count } from "../../lib/format.js";
 import { describeSource, readsOwnBroker } from "../../lib/inputs.js";
 import { navigate } from "../../lib/page.js";
 import { describeUse, stepsOf } from "../../lib/plugins.js";
-import { INPUTS, SUBSCRIPTIONS, getAll } from "../../lib/resources.js";
+import { INPUTS, describeSelector, getAll, getSelectors } from "../../lib/resources.js";
 import { hasRole } from "../../lib/session.js";
 import { pageOf, pagedTable } from "../../lib/table.js";
 import { badge, card, emptyState, linkButton, pageHeader } from "../../lib/ui.js";
@@ -17,7 +17,7 @@ import { badge, card, emptyState, linkButton, pageHeader } from "../../lib/ui.js
 
 /** @param {AbortSignal} signal */
 export async function chooser(signal) {
-  const [inputs, subscriptions] = await Promise.all([getAll(INPUTS, signal), getAll(SUBSCRIPTIONS, signal)]);
+  const [inputs, selectors] = await Promise.all([getAll(INPUTS, signal), getSelectors(signal)]);
   const inputList = await listOf(inputs, [
     { title: "Input", cell: ({ name, status }) => h("div", { class: "row" },
       h("a", { href: path`#/workbench?input=${name}` }, name),
@@ -27,13 +27,15 @@ export async function chooser(signal) {
     { title: "Decoder", cell: ({ decoder }) => describeUse(decoder) },
   ], emptyState("input", "No inputs yet",
     "An input turns a device's own payloads into measurements, events and alarms."));
-  const subscriptionList = await listOf(subscriptions, [
-    { title: "Subscription", cell: ({ id, subscription }) =>
-      h("a", { href: path`#/workbench?subscription=${id}` }, subscription) },
+  const selectorList = await listOf(selectors, [
+    { title: "Name", cell: (selector) => {
+      const { name, noun, workbench } = describeSelector(selector);
+      return [h("a", { href: workbench }, name), " ", badge(noun)];
+    } },
     { title: "Devices", cell: devicesOf },
     { title: "Plugins", cell: (row) => stepsOf(row).map(({ use }) => use.plugin).join(" → ") || "None" },
-  ], emptyState("filter", "No subscriptions yet", "A subscription selects the messages that your code then works on.",
-    linkButton("New subscription", "#/subscriptions/new", { icon: "plus" })));
+  ], emptyState("output", "No outputs yet", "An output selects the messages that your code then works on.",
+    linkButton("New output", "#/outputs/new", { icon: "plus" })));
   return [
     pageHeader("Workbench",
       { description: "Write or configure a plugin, and see what it makes of real messages while you type." }),
@@ -47,7 +49,7 @@ export async function chooser(signal) {
         ["Or pick a topic in the ", h("a", { href: "#/explorer" }, "MQTT explorer"), "."])))),
     h("div", { class: "columns" },
       hasRole("TIDEGATE_INPUT_ADMIN") && card({ title: "Change a decoder" }, inputList),
-      hasRole("NOTIFICATION_2_ADMIN") && card({ title: "Filter, transform or aggregate" }, subscriptionList)),
+      hasRole("NOTIFICATION_2_ADMIN") && card({ title: "Filter, transform or aggregate" }, selectorList)),
   ];
 }
 

@@ -100,10 +100,8 @@ export function createCodeCard({ target, draft, plugins, signal, extraField, new
   /** @type {ReturnType<typeof createEditor> | undefined} */
   let editor;
 
-  // `fragments-to-copy` takes its settings from the subscription's form.
   /** @type {[string, string][]} */
-  const options = choicesOf(plugins, [world])
-    .filter(({ name }) => name !== "fragments-to-copy" || name === draft.choice)
+  const options = choicesOf(plugins, [world], draft.choice)
     .map(({ name, builtIn }) => [name, builtIn ? `${name} (built in)` : name]);
   if (canWrite) options.push([`+${world}`, `Write a JavaScript ${world}`]);
   if (canWrite && world === "decoder") options.push(["+codec", "Paste a LoRaWAN codec"]);

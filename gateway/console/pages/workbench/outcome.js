@@ -6,6 +6,7 @@ import { STANDARD_FIELDS, isSameJson } from "../../lib/json.js";
 import { payloadExcerpt } from "../../lib/payload.js";
 import { findNumbers } from "../../lib/plugins.js";
 import { badge, codeBlock, disclosure, notice } from "../../lib/ui.js";
+import { valueName, valueText } from "../../lib/values.js";
 
 /** @import { Child } from "../../lib/dom.js" */
 
@@ -31,7 +32,7 @@ function flatten(value, name = "") {
   const { value: reading, unit, ...rest } = value;
   const isSeries = name !== "" && (typeof reading === "number" || reading?.rawJSON) && typeof (unit ?? "") === "string";
   const inner = Object.entries(isSeries ? rest : value).flatMap(([key, field]) =>
-    flatten(field, name ? `${name}.${key}` : key));
+    flatten(field, name ? valueName(name, key) : key));
   return isSeries ? [[name, `${JSON.stringify(reading)} ${unit ?? ""}`.trim()], ...inner] : inner;
 }
 
@@ -59,6 +60,15 @@ function objectView({ api = "measurements", externalId, deviceName, source, body
       h("strong", null, String(device)),
       h("span", { class: "muted" }, api.replace(/s$/, ""), typeof body.type === "string" && ` · ${body.type}`)),
     valueList(own.flatMap(([key, value]) => flatten(value, key))));
+}
+
+/** @param {{externalId: string, name: string, value: boolean | string}[]} values */
+function textValuesView(values) {
+  const devices = [...new Set(values.map(({ externalId }) => externalId))];
+  return devices.slice(0, MAX_OBJECTS).map((device) => h("div", null,
+    h("div", { class: "workbench-object" },
+      icon("device"), h("strong", null, device), h("span", { class: "muted" }, "on/off and text")),
+    valueList(values.filter((one) => one.externalId === device).map(({ name, value }) => [name, valueText(value)]))));
 }
 
 /** @param {import("./trials.js").Sample} sample */
@@ -107,13 +117,13 @@ export function faultText({ reason }) {
  * @param {any} [message]
  * @returns {[string, import("../../lib/ui.js").Tone]}
  */
-export function verdictOf({ verdict, objects, messages, body }, message) {
+export function verdictOf({ verdict, objects, values, messages, body }, message) {
   if (verdict === "fault") return ["Fails", "bad"];
   if (verdict === "pass") return ["Passed", "good"];
   if (verdict === "drop") return ["Dropped", "neutral"];
   if (verdict === "shaped") return isSameJson(body, message.body) ? ["Unchanged", "neutral"] : ["Changed", "good"];
   if (objects?.some(lacksSeries)) return ["Series missing", "warning"];
-  if (objects) return objects.length > 0 ? ["Decoded", "good"] : ["No data", "neutral"];
+  if (objects) return objects.length > 0 || values ? ["Decoded", "good"] : ["No data", "neutral"];
   return messages.length > 0 ? ["Emitted", "good"] : ["Nothing emitted", "neutral"];
 }
 
@@ -136,8 +146,8 @@ export function unmatchedSettings(results) {
  * @param {any} b
  */
 export function hasSameEffect(a, b) {
-  const effect = (/** @type {any} */ { verdict, objects, messages, body, text, base64 }) =>
-    verdict === "fault" || [verdict, objects, messages, body, text, base64];
+  const effect = (/** @type {any} */ { verdict, objects, values, messages, body, text, base64 }) =>
+    verdict === "fault" || [verdict, objects, values, messages, body, text, base64];
   return isSameJson(effect(a), effect(b));
 }
 
@@ -156,9 +166,10 @@ export function resultView(result, message, note) {
     h("div", { class: "row" }, badge(...verdictOf(result, message)), note),
     fault && h("p", { class: "fault" }, faultText(fault)),
     result.objects?.some(lacksSeries) && notice("warning", "Charts and averages only use values in the form ",
-      h("code", null, "fragment: {series: {value: 21.5}}"), "."),
+      h("code", null, "group: {name: {value: 21.5}}"), "."),
     objects.slice(0, MAX_OBJECTS).map(objectView),
     objects.length > MAX_OBJECTS && h("small", { class: "muted" }, `and ${objects.length - MAX_OBJECTS} more`),
+    textValuesView(result.values ?? []),
     notices.map(({ text }) => notice("info", text)),
     isTransformed && (body?.constructor === Object ? changesView(message.body, body) : objectView(result)),
     log.length > 0 && h("pre", { class: "workbench-log" }, log.map(({ text }) => h("span", null, text))),

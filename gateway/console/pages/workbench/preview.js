@@ -1,7 +1,7 @@
 // The card that shows the samples, each beside what the draft makes of it.
 
 import { ApiError } from "../../lib/api.js";
-import { APIS } from "../../lib/devices.js";
+import { DATA_KINDS } from "../../lib/devices.js";
 import { fill, h } from "../../lib/dom.js";
 import { checkbox, field, formDialog, input, select, textArea } from "../../lib/form.js";
 import { count, dateTime } from "../../lib/format.js";
@@ -235,7 +235,7 @@ function askForMessage(filter, add) {
   };
   formDialog("Paste a message", { submitText: "Add", submit },
     filter === null
-      ? field("API", select("api", APIS))
+      ? field("API", select("api", Object.entries(DATA_KINDS)))
       : field("Topic", input("topic", filter.replace(/[+#]/g, "device1"), { required: true })),
     field(filter === null ? "Body as JSON" : "Payload", textArea("text", "", { rows: 7, maxlength: 65_536 })),
     filter !== null && checkbox("isHex", "The text is hexadecimal bytes"));

@@ -54,21 +54,21 @@ export async function inputSamples(input, filter, signal) {
 }
 
 /**
- * The newest stored objects that a subscription selects, as they leave its earlier steps.
- * @param {any} subscription
+ * The newest stored objects that a subscription or an output selects, as they leave its earlier steps.
+ * @param {any} selector
  * @param {PluginUse[]} earlierSteps
  * @param {AbortSignal} signal
  * @returns {Promise<Sample[]>}
  */
-export async function subscriptionSamples(subscription, earlierSteps, signal) {
+export async function selectorSamples(selector, earlierSteps, signal) {
   if (!hasRole("TIDEGATE_PLUGIN_ADMIN")) return [];
   // Only the gateway knows which objects a subscription selects, and a trial is the request that returns them.
   // Its script looks up the names of their devices.
   const script = "(message) => ({ name: message.sourceName })";
-  const json = { script, world: "transform", subscription: subscription.id, last: STORED_OBJECTS, withBodies: true };
+  const json = { script, world: "transform", subscription: selector.id, last: STORED_OBJECTS, withBodies: true };
   /** @type {{results: any[]}} */
   const { results } = await requestExactly("POST", "/tidegate/v1/script-trials", { json, signal });
-  const types = selectedTypes(subscription.subscriptionFilter?.typeFilter);
+  const types = selectedTypes((selector.subscriptionFilter ?? selector).typeFilter);
   /** @type {Sample[]} */
   let samples = results
     .filter(({ message }) => !types || types.includes(message.type))

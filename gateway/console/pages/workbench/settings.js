@@ -16,7 +16,7 @@ const FORMS = {
   json: [
     ["family", "Family", "text", "tasmota, shelly, zigbee2mqtt, esphome or victron. Blank for other payloads."],
     DEVICE,
-    ["root", "Part of the payload", "text", "A JSON pointer, such as /params. Blank reads every number."],
+    ["root", "Part of the payload", "text", "A JSON pointer, such as /params. Blank reads every value."],
     ["time", "Time", "text", "Such as /Time. Blank uses the time of arrival."],
     ["timeZone", "Time zone", "text", "For times without one, such as Europe/Berlin."],
     ["timeFormat", "Time format", "text", "For ambiguous dates, such as %d/%m/%Y %H:%M:%S."],

@@ -13,7 +13,7 @@ export function onMessage(msg, context) {
     payload: {
       type: "telemetry",
       // Charts and averages need both levels:
-      // fragment: { series: { value, unit } }
+      // group: { name: { value, unit } }
       FRAGMENT: {
         SERIES: { value: VALUE },
       },

@@ -3,7 +3,7 @@
 import { path, request } from "../../lib/api.js";
 import { fill, h, isolate } from "../../lib/dom.js";
 import { count } from "../../lib/format.js";
-import { heldMessageButtons } from "../../lib/inputs.js";
+import { heldMessageButtons } from "../../lib/held-messages.js";
 import { isSameJson } from "../../lib/json.js";
 import { every } from "../../lib/live.js";
 import { hasRole } from "../../lib/session.js";
@@ -72,7 +72,7 @@ export async function createStatus({ url, input, loadStatus }, signal, onHeldCha
         input ? "Discard damaged ones, or deploy a decoder that reads them." : "Deploy a fix to release them in order.",
         input?.onFault === "hold" && ' So that later messages continue, deploy with "Set the message aside".',
         lastFault && h("div", { class: "mono" }, isolate(faultText(lastFault))),
-      ], input && heldMessageButtons(input.name, refresh)),
+      ], url && heldMessageButtons(url, refresh)),
       hasReleased && notice("good", "No messages are held any more."),
       isWaiting &&
         notice("info", "Waiting for the first message. An input starts with the next message that is sent to it."),

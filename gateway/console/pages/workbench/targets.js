@@ -1,16 +1,17 @@
-// What the workbench can work on: a new or existing input, a step of a subscription, or a plugin on its own.
+// What the workbench can work on: an input, a step of an output or a subscription, or a plugin on its own.
 
 import { ApiError, get, path, requestExactly } from "../../lib/api.js";
 import { h, isolate } from "../../lib/dom.js";
 import { readsOwnBroker } from "../../lib/inputs.js";
 import { isSameJson } from "../../lib/json.js";
 import { matchesFilter } from "../../lib/mqtt.js";
+import { updateSelector } from "../../lib/plugin-list.js";
 import { stepsOf } from "../../lib/plugins.js";
-import { INPUTS, SUBSCRIPTIONS, checkIsNew, getAll } from "../../lib/resources.js";
+import { INPUTS, checkIsNew, describeSelector, getAll, getSelectors } from "../../lib/resources.js";
 import { notice, tabs } from "../../lib/ui.js";
 import { faultText } from "./outcome.js";
 import { propose, toName, unusedName } from "./proposal.js";
-import { brokerSamples, inputSamples, subscriptionSamples } from "./samples.js";
+import { brokerSamples, inputSamples, selectorSamples } from "./samples.js";
 
 /** @import { Child } from "../../lib/dom.js" */
 /** @import { PluginUse } from "../../lib/plugins.js" */
@@ -127,23 +128,24 @@ export async function inputTarget(name, signal) {
 }
 
 /**
- * @param {string} id
+ * @param {{id: string, ownsQueue?: boolean}} key
  * @param {string | undefined} step A position such as `filters[0]`, or the world of a step to add.
  * @param {any[]} plugins
  * @param {AbortSignal} signal
  * @returns {Promise<Target>}
  */
-export async function subscriptionTarget(id, step, plugins, signal) {
-  const load = () => requestExactly("GET", path`/notification2/subscriptions/${id}`, { signal });
-  const [subscription, url] = [await load(), path`/tidegate/v1/subscriptions/${id}`];
-  const steps = stepsOf(subscription);
+export async function selectorTarget(key, step, plugins, signal) {
+  const load = () => requestExactly("GET", describeSelector(key).source, { signal });
+  const selector = await load();
+  const { noun, name: title, address: pageAddress, workbench, source, url } = describeSelector(selector);
+  const steps = stepsOf(selector);
   const worlds = ["filter", "transform", "processor"];
   const current = worlds.includes(step ?? "") ? undefined : steps.find(({ place }) => place === step) ?? steps.at(0);
   const world = current
     ? plugins.find(({ name }) => name === current.use.plugin)?.world ?? "transform"
     : worlds.find((name) => name === step) ?? "filter";
   const listName = world === "filter" ? "filters" : "transforms";
-  const addressOf = (/** @type {string} */ name) => path`#/workbench?subscription=${id}&step=${name}`;
+  const addressOf = (/** @type {string} */ name) => workbench + path`&step=${name}`;
   const address = addressOf(current?.place ?? world);
   const earlier = current ? steps.slice(0, steps.indexOf(current))
     : steps.filter(({ place }) => world !== "filter" || place.startsWith("filters"));
@@ -153,26 +155,25 @@ export async function subscriptionTarget(id, step, plugins, signal) {
 
   async function loadUnchanged() {
     const json = await load();
-    const use = current && json.tidegate?.[listName]?.[current.index];
+    const use = current && (json.tidegate ?? json)[listName]?.[current.index];
     if (!isSameJson(use, current?.use)) throw changedElsewhere("this step");
     return json;
   }
 
   return {
     address,
-    title: subscription.subscription,
-    description: ["The messages of ", h("a", { href: path`#/subscriptions/${id}` }, "this subscription"),
-      " pass these steps in order."],
+    title,
+    description: ["The messages of ", h("a", { href: pageAddress }, `this ${noun}`), " pass these steps in order."],
     intro: tabs(links, address),
     world,
     role: "NOTIFICATION_2_ADMIN",
     fields: {},
-    scriptName: toName(`${subscription.subscription}-${world}`),
+    scriptName: toName(`${title}-${world}`),
     initial: current?.use,
     deployed: current?.use,
     url,
     place: current?.place,
-    loadSamples: () => subscriptionSamples(subscription, earlier.map(({ use }) => use), signal),
+    loadSamples: () => selectorSamples(selector, earlier.map(({ use }) => use), signal),
     async loadStatus() {
       /** @type {{heldMessages: number, plugins: any[]}} */
       const { heldMessages, plugins } = await get(`${url}/usage`, {}, signal);
@@ -183,10 +184,11 @@ export async function subscriptionTarget(id, step, plugins, signal) {
     check: loadUnchanged,
     async apply(use) {
       const json = await loadUnchanged();
-      const uses = ((json.tidegate ??= {})[listName] ??= []);
+      const uses = (json.tidegate ?? json)[listName] ?? [];
       const index = current?.index ?? uses.length;
       uses.splice(index, 1, ...(use ? [use] : []));
-      await requestExactly("PUT", url, { json });
+      if (key.ownsQueue) await updateSelector(source, { [listName]: uses });
+      else await updateSelector(url, { ...json, tidegate: { ...json.tidegate, [listName]: uses } });
       return { address: addressOf(use ? `${listName}[${index}]` : world) };
     },
   };
@@ -199,24 +201,26 @@ export async function subscriptionTarget(id, step, plugins, signal) {
  * @returns {Promise<Target>}
  */
 export async function pluginTarget(name, signal) {
-  const [plugin, allInputs, subscriptions] = await Promise.all([
-    get(path`/tidegate/v1/plugins/${name}`, {}, signal), getAll(INPUTS, signal), getAll(SUBSCRIPTIONS, signal)]);
+  const [plugin, allInputs, selectors] = await Promise.all([
+    get(path`/tidegate/v1/plugins/${name}`, {}, signal), getAll(INPUTS, signal), getSelectors(signal)]);
   const inputs = allInputs.filter(({ decoder }) => decoder.plugin === name);
-  const steps = subscriptions.flatMap((subscription) =>
-    stepsOf(subscription).filter(({ use }) => use.plugin === name).map(({ place }) => ({ subscription, place })));
+  const steps = selectors.flatMap((selector) =>
+    stepsOf(selector).filter(({ use }) => use.plugin === name).map(({ place }) => ({ selector, place })));
   const user = await (inputs[0] ? inputTarget(inputs[0].name, signal)
-    : steps[0] && subscriptionTarget(steps[0].subscription.id, steps[0].place, [plugin], signal));
+    : steps[0] && selectorTarget(steps[0].selector, steps[0].place, [plugin], signal));
   const links = [
     ...inputs.map((input) => inputLink(input.name)),
-    ...steps.map(({ subscription, place }) =>
-      h("a", { href: path`#/workbench?subscription=${subscription.id}&step=${place}` }, subscription.subscription)),
+    ...steps.map(({ selector, place }) => {
+      const { name, workbench } = describeSelector(selector);
+      return h("a", { href: workbench + path`&step=${place}` }, name);
+    }),
   ].slice(0, 10);
   return {
     address: path`#/workbench?plugin=${name}`,
     title: name,
     description: links.length > 0
       ? ["Saving does not change what runs. Deploy a version in: ", ...links.flatMap((a) => [", ", a]).slice(1)]
-      : `To use it, choose it in the workbench of ${plugin.world === "decoder" ? "an input" : "a subscription"}.`,
+      : `To use it, choose it in the workbench of ${plugin.world === "decoder" ? "an input" : "an output"}.`,
     world: plugin.world,
     role: "TIDEGATE_PLUGIN_ADMIN",
     fields: plugin.world === "decoder" ? { filter: user?.fields.filter ?? "#" } : {},

@@ -1,11 +1,12 @@
-// Edits the filters or the transforms of a subscription.
+// Edits the filters or the transforms of a subscription or an output.
 
-import { fill, h } from "../../lib/dom.js";
-import { field, input, select, textArea } from "../../lib/form.js";
-import { capitalize } from "../../lib/format.js";
-import { parseJsonField } from "../../lib/json.js";
-import { BUILT_IN_DESCRIPTIONS, choicesOf, exampleSettings } from "../../lib/plugins.js";
-import { button } from "../../lib/ui.js";
+import { ApiError, request } from "./api.js";
+import { fill, h } from "./dom.js";
+import { field, input, select, textArea } from "./form.js";
+import { capitalize } from "./format.js";
+import { parseJsonField } from "./json.js";
+import { BUILT_IN_DESCRIPTIONS, choicesOf, exampleSettings } from "./plugins.js";
+import { button, confirmAction } from "./ui.js";
 
 /** @typedef {{plugin: string, version?: number, settings: string}} PluginRow */
 
@@ -14,7 +15,7 @@ const MAX_PLUGINS = 8;
 /**
  * The rows are stored as JSON in one hidden control, so that the form's draft includes them.
  * @param {"filter" | "transform"} kind
- * @param {any[]} uses The subscription's current plugins of this kind.
+ * @param {any[]} uses The current plugins of this kind.
  * @param {any[]} plugins All plugins of the gateway.
  */
 export function pluginList(kind, uses, plugins) {
@@ -23,7 +24,7 @@ export function pluginList(kind, uses, plugins) {
   /** @type {PluginRow[]} */
   let rows = uses.map((use) => ({ ...use, settings: JSON.stringify(use.settings) ?? "" }));
   const stored = input(`${kind}s`, JSON.stringify(rows), { hidden: true });
-  const list = h("ol", { class: "plain stack subscriptions-plugins" });
+  const list = h("ol", { class: "plain stack plugin-list" });
   const addButton = (/** @type {string} */ text, /** @type {string} */ plugin) => button(text, () => {
     change(() => rows.push(newRow(plugin)));
     list.lastElementChild?.querySelector("select")?.focus();
@@ -103,4 +104,22 @@ export function pluginList(kind, uses, plugins) {
       settings.trim() === "" ? use
         : { ...use, settings: parseJsonField(`"Settings of ${kind} ${index + 1}"`, settings) }),
   };
+}
+
+/**
+ * Saves a subscription or an output. Asks first if that would delete the state of a processor.
+ * @param {string} target
+ * @param {object} json
+ */
+export async function updateSelector(target, json) {
+  try {
+    await request("PUT", target, { json });
+  } catch (error) {
+    if (!(error instanceof ApiError && error.status === 409 && error.message.includes("discardState"))) throw error;
+    const consequence = "You have removed a processor that still has state, such as open windows. That state is lost.";
+    if (!(await confirmAction("Delete the processor's state?", consequence, "Delete the state"))) {
+      throw new Error("Nothing was saved. Add the processor again to keep its state.", { cause: error });
+    }
+    await request("PUT", target, { json, query: { discardState: true } });
+  }
 }

@@ -1,8 +1,8 @@
 // Updates elements in place, so that the focus, a text selection and a click in progress survive each update.
 
-import { fill, h } from "../../lib/dom.js";
+import { fill, h } from "./dom.js";
 
-/** @import { Child } from "../../lib/dom.js" */
+/** @import { Child } from "./dom.js" */
 
 /**
  * Elements with different links or keys stand for different things.

@@ -1,0 +1,117 @@
+// Shows a queue on the page of its output or subscription: its quota, its messages, and the plugins that feed it.
+
+import { get } from "./api.js";
+import { fill, h, isolate } from "./dom.js";
+import { bytes, count, number, sentenceCase } from "./format.js";
+import { heldCard } from "./held-messages.js";
+import { ownFieldsText } from "./json.js";
+import { follow, keepLoaded } from "./live.js";
+import { payloadExcerpt } from "./payload.js";
+import { faultCount, pluginLink } from "./plugins.js";
+import { NEARLY_FULL, describeSelector, topicPath } from "./resources.js";
+import { pageOf, pagedTable } from "./table.js";
+import { badge, button, card, codeBlock, disclosure, errorNotice, infoDialog, linkButton, meter } from "./ui.js";
+
+const MAX_MESSAGES = 50;
+
+/** @param {any} topic */
+export function usedShare({ persistence, figures, policy }) {
+  return persistence === "persistent" ? Math.min(figures.bytes / policy.quotaBytes, 1) : 0;
+}
+
+/** @param {any} topic */
+export function quotaUse(topic) {
+  if (topic.persistence !== "persistent") return `${bytes(topic.figures.bytes)} in memory`;
+  return [meter(usedShare(topic), usedShare(topic) < NEARLY_FULL ? "info" : "bad"),
+    `${bytes(topic.figures.bytes)} of ${bytes(topic.policy.quotaBytes)}`];
+}
+
+/** @param {any} message */
+function messageElement({ path, action, body, truncated }) {
+  const preview = payloadExcerpt({ payload: typeof body === "string" ? body : ownFieldsText(body) });
+  return disclosure([
+    h("strong", null, path.split("/").slice(2).join(" ")), action !== "CREATE" && badge(sentenceCase(action)),
+    truncated && badge("Truncated"), h("code", { class: "muted" }, preview),
+  ], () => codeBlock(body));
+}
+
+/**
+ * @param {any} topic
+ * @param {any} consumer
+ * @param {AbortSignal} signal
+ */
+export async function showWaitingMessages(topic, { name }, signal) {
+  const query = { subscriber: name, limit: MAX_MESSAGES };
+  const { messages } = await get(`/tidegate/v1${topicPath(topic)}/messages`, query, signal);
+  infoDialog("Waiting messages",
+    h("p", { class: "muted" }, `The next ${count(messages.length, "message")} for `, isolate(name), ", oldest first."),
+    h("div", { class: "queue-messages" }, messages.map(messageElement)));
+}
+
+/**
+ * @param {{name: string, persistence: string}} topic
+ * @param {AbortSignal} signal
+ */
+export function watchCard({ name, persistence }, signal) {
+  const list = h("div", { class: "queue-messages" });
+  const status = h("div", { class: "muted" }, "See new messages as they arrive. They are still delivered.");
+  const controls = h("div");
+
+  function showStart() {
+    fill(controls, button(list.hasChildNodes() ? "Resume" : "Watch", start, { icon: "play", small: true }));
+  }
+
+  function start() {
+    const watching = new AbortController();
+    let skipped = 0;
+    const pause = () => {
+      watching.abort();
+      fill(status, "Paused. Messages that arrive now are not shown.");
+      showStart();
+    };
+    fill(controls, button("Pause", pause, { icon: "pause", small: true }));
+    follow({ topic: name, persistence }, AbortSignal.any([signal, watching.signal]), (line) => {
+      if (line.type === "message") {
+        list.prepend(messageElement(line));
+        list.children[MAX_MESSAGES]?.remove();
+      } else if (line.type === "ready" || line.type === "skipped") {
+        skipped += line.count ?? 0;
+        fill(status, badge("Live", "good"), ` Shows the newest ${MAX_MESSAGES} messages. `,
+          skipped > 0 && [badge("Sampled", "warning"), ` Too many to show: ${number(skipped)} were skipped.`]);
+      }
+    }, (error) => fill(status, errorNotice(error)));
+  }
+
+  showStart();
+  return card({ title: "Live messages", actions: controls }, status, list);
+}
+
+/**
+ * The cards for the plugins of a subscription or an output, and for the messages that they hold.
+ * @param {any} selector
+ * @param {AbortSignal} signal
+ */
+export async function pluginCards(selector, signal) {
+  const { url, workbench } = describeSelector(selector);
+  /** @type {ReturnType<typeof heldCard>} */
+  const held = heldCard(url, signal, () => plugins.refresh());
+  const plugins = pagedTable({
+    columns: [
+      { title: "Plugin", cell: (use) => [pluginLink(use), use.place && [" ", badge("Canary", "info")]] },
+      { title: "Kind", cell: ({ world }) => world },
+      { title: "Last fault", cell: ({ lastFault }) => lastFault?.reason },
+      { title: "Messages", kind: "number", cell: ({ messages }) => number(messages) },
+      { title: "Dropped", kind: "number", cell: ({ dropped }) => number(dropped) },
+      { title: "Faults", kind: "number", cell: (use) => number(faultCount(use)) },
+    ],
+    load: async (page) => {
+      const usage = await get(`${url}/usage`, {}, signal);
+      await held.update(usage.heldMessages, usage.plugins.map(faultCount).join());
+      return pageOf(usage.plugins.concat(usage.canary ?? []), page);
+    },
+    empty: () => h("p", { class: "muted" }, "None. Every selected message is forwarded as it is."),
+  });
+  await keepLoaded(plugins, signal);
+  const actions = linkButton("Open in the workbench", workbench, { icon: "code", small: true });
+  return { held: held.element, usage: card({ title: "Filters and transforms", actions }, plugins.element) };
+}

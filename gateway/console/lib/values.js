@@ -1,0 +1,143 @@
+// Names, orders, formats and follows the current values of devices.
+
+import { h } from "./dom.js";
+import { dateTime, number, shorten, withExponent } from "./format.js";
+import { follow } from "./live.js";
+import { hasRole } from "./session.js";
+
+/** @typedef {{name: string, label: string, value: number | boolean | string, unit?: string, time: string}} Value */
+
+const MAX_SUMMARY_VALUES = 4;
+const MAX_SUMMARY_CHARS = 30;
+const REDRAW_MS = 250;
+/** What devices are usually installed for, in the order in which they are shown. */
+const MAIN = [/temperature/i, /humidity|moisture/i, /(^|\.)(state|action|contact|occupancy|a?power\d*)$/i];
+/** Values about the device itself, which come last. Battery devices report the battery's `voltage`. */
+const DIAGNOSTIC = /battery|link_?quality|rssi|snr$|signal|wifi|uptime|heap|^update|^voltage$|device_temp/i;
+const { compare } = new Intl.Collator("en", { numeric: true });
+
+/**
+ * Rounds to this many digits or decimals, whichever is more precise.
+ * @param {number} digits
+ */
+export function valueFormat(digits, decimals = 0) {
+  const options =
+    { maximumSignificantDigits: digits, maximumFractionDigits: decimals, roundingPriority: "morePrecision" };
+  const { format } = new Intl.NumberFormat("en", /** @type {Intl.NumberFormatOptions} */ (options));
+  return (/** @type {number} */ value) => withExponent(value, Math.min(digits, 5)) ?? format(value);
+}
+
+const formatNumber = valueFormat(7);
+
+/** @param {Value["value"]} value */
+export function valueText(value) {
+  if (typeof value === "boolean") return value ? "On" : "Off";
+  return typeof value === "number" ? formatNumber(value) : value || "(empty)";
+}
+
+/**
+ * @param {string} fragment
+ * @param {string} series
+ */
+export function valueName(fragment, series) {
+  return fragment === series ? series : `${fragment}.${series}`;
+}
+
+/** @param {Value} value */
+function rankOf({ name }) {
+  if (DIAGNOSTIC.test(name)) return MAIN.length + 1;
+  const index = MAIN.findIndex((pattern) => pattern.test(name));
+  return index < 0 ? MAIN.length : index;
+}
+
+/**
+ * The values of a device, the main ones first. `online` is shown as its status instead.
+ * @param {any} device
+ * @returns {Value[]}
+ */
+export function orderedValues({ values = {}, ambiguousValues = [] }) {
+  const ambiguous = ambiguousValues.map((/** @type {any} */ one) => [valueName(one.fragment, one.series), one]);
+  return [...Object.entries(values), ...ambiguous]
+    .filter(([name, { value }]) => name !== "online" || typeof value !== "boolean")
+    .map(([name, value]) => ({ ...value, name, label: name.replace(/^c8y_/, "") }))
+    .sort((a, b) => rankOf(a) - rankOf(b) || compare(a.label, b.label));
+}
+
+/**
+ * The first values of a device, for a list.
+ * @param {any} device
+ */
+export function valueSummary(device) {
+  const values = orderedValues(device);
+  const rest = values.length - MAX_SUMMARY_VALUES;
+  return h("div", { class: "values" },
+    values.slice(0, MAX_SUMMARY_VALUES).map(({ label, value, unit = "", time }) => h("span", { title: dateTime(time) },
+      h("span", { class: "muted" }, shorten(label, MAX_SUMMARY_CHARS)), " ",
+      h("strong", null, shorten(`${valueText(value)} ${unit}`.trim(), MAX_SUMMARY_CHARS)))),
+    rest > 0 && h("span", { class: "muted" }, `+${number(rest)} more`));
+}
+
+/**
+ * Adds a report to a device. Readings can arrive out of order, and the later one is current.
+ * @param {any} device
+ * @param {Record<string, Value>} values
+ */
+function merge(device, values) {
+  for (const [name, reported] of Object.entries(values)) {
+    if (reported.time < device.values?.[name]?.time) continue;
+    device.values = { ...device.values, [name]: reported };
+    if (reported.time > (device.lastSeen ?? "")) device.lastSeen = reported.time;
+  }
+}
+
+/**
+ * Keeps the values of some devices current. The page must also reload them now and then, because the stream skips
+ * reports under load, and does not show deletions.
+ * @param {Record<string, string>} query Restricts the stream.
+ * @param {AbortSignal} signal
+ * @param {(devices: any[]) => unknown} redraw
+ * @param {() => Promise<unknown>} reload Catches up after a new connection.
+ * @returns {(loading: Promise<any[]>) => Promise<any[]>} Replaces the devices that are followed.
+ */
+export function followValues(query, signal, redraw, reload) {
+  /** @type {any[]} */
+  let devices = [];
+  /** @type {any[] | null} The reports since the running request began, which its response may lack. */
+  let missed = null;
+  let timer = 0;
+
+  /** @param {any} report */
+  function apply({ objectId, values }) {
+    const device = devices.find((one) => one.objectId === objectId);
+    if (!device) return;
+    merge(device, values);
+    timer ||= setTimeout(() => {
+      timer = 0;
+      redraw(devices);
+    }, REDRAW_MS);
+  }
+
+  if (hasRole("MEASUREMENT_READ")) {
+    // If the stream is refused or this reload fails, the page's next reload takes over.
+    follow({ values: true, ...query }, signal, (line) => {
+      if (line.type === "ready") reload().catch(() => {});
+      if (line.type !== "values") return;
+      missed?.push(line);
+      apply(line);
+    }, () => {});
+  }
+  return async (loading) => {
+    /** @type {any[]} */
+    const reports = [];
+    missed = reports;
+    try {
+      const loaded = await loading;
+      if (missed !== reports) return loaded;
+      devices = loaded;
+      reports.forEach(apply);
+      return loaded;
+    } finally {
+      if (missed === reports) missed = null;
+    }
+  };
+}

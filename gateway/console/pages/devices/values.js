@@ -1,0 +1,100 @@
+// The current values of a device as tiles, and their history. Both show one page of the values.
+
+import { get, path } from "../../lib/api.js";
+import { h } from "../../lib/dom.js";
+import { searchBox } from "../../lib/form.js";
+import { count, dateTime, number, shorten } from "../../lib/format.js";
+import { patch } from "../../lib/patch.js";
+import { DEVICES } from "../../lib/resources.js";
+import { pageFrom, pageQuery, pagedTable } from "../../lib/table.js";
+import { button, card, emptyState, infoDialog, showError, stat, timeAgo } from "../../lib/ui.js";
+import { orderedValues, valueText } from "../../lib/values.js";
+import { historyCard } from "./history.js";
+
+const VALUES_PER_PAGE = 12;
+const MAX_TEXT_CHARS = 40;
+
+/**
+ * On/off and text values have a list of changes instead of a chart.
+ * @param {string} id
+ * @param {string} name
+ */
+async function showChanges(id, name) {
+  const list = pagedTable({
+    columns: [
+      { title: "Time", cell: ({ time }) => dateTime(time) },
+      { title: "Value", cell: ({ value }) => valueText(value) },
+    ],
+    load: async (page) =>
+      pageFrom(await get(DEVICES + path`/id:${id}/changes`, { value: name, ...pageQuery(page) }), "changes"),
+    empty: () => "No changes are stored.",
+  });
+  await list.refresh();
+  infoDialog(`History of ${name}`, list.element);
+}
+
+/**
+ * @param {string} id
+ * @param {import("../../lib/values.js").Value} value
+ */
+function tile(id, { name, label, value, unit, time }) {
+  const changes = typeof value !== "number" &&
+    button("History", () => showChanges(id, name), { small: true, kind: "quiet", label: `History of ${name}` });
+  const element = stat(label, [shorten(valueText(value), MAX_TEXT_CHARS), " ", h("small", null, unit)],
+    { detail: [timeAgo(time), changes] });
+  element.dataset.key = name;
+  return element;
+}
+
+/**
+ * @param {import("../../lib/page.js").Page} page
+ * @param {string} id
+ */
+export function valueCards(page, id) {
+  const history = historyCard(page, id);
+  /** @type {import("../../lib/values.js").Value[]} */
+  let all = [];
+  let [filter, offset] = ["", 0];
+  const tiles = h("div");
+  const pager = h("div", { class: "row devices-total" });
+  const search = searchBox("Filter values", (text) => {
+    [filter, offset] = [text.toLowerCase(), 0];
+    show();
+  });
+  const toolbar = h("div", { class: "row" }, search, pager);
+
+  function show() {
+    const matching = all.filter(({ name }) => name.toLowerCase().includes(filter));
+    const shown = matching.slice(offset, offset + VALUES_PER_PAGE);
+    const numbers = shown.filter(({ value }) => typeof value === "number");
+    const step = (/** @type {string} */ text, /** @type {number} */ by) => {
+      const go = () => {
+        offset += by;
+        show();
+      };
+      return Object.assign(button(text, go, { small: true }), { disabled: !matching[offset + by] });
+    };
+    toolbar.hidden = all.length <= VALUES_PER_PAGE;
+    history.element.hidden = numbers.length === 0;
+    const total = count(matching.length, "value");
+    patch(pager, shown.length > 0 && [
+      h("span", { class: "muted" }, `${number(offset + 1)}–${number(offset + shown.length)} of ${total}`),
+      step("Previous", -VALUES_PER_PAGE), step("Next", VALUES_PER_PAGE),
+    ]);
+    const elements = shown.map((value) => tile(id, value));
+    patch(tiles, shown.length > 0 ? h("div", { class: "stats devices-tiles" }, elements) : card({}, filter
+      ? emptyState("search", "No value matches")
+      : emptyState("overview", "No values yet", "Values and charts appear as soon as the device sends some.")));
+    history.update(numbers).catch(showError);
+  }
+
+  return {
+    elements: [toolbar, tiles, history.element],
+    /** @param {any} device */
+    update(device) {
+      all = orderedValues(device);
+      if (offset >= all.length) offset = 0;
+      show();
+    },
+  };
+}

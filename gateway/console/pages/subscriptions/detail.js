@@ -1,0 +1,254 @@
+// The page of a subscription and its queue. It shows either alone if the other is missing or the roles hide it.
+
+import { get, path, request } from "../../lib/api.js";
+import { ON_FULL, consumerState, stateBadge, withOutputs } from "../../lib/consumers.js";
+import { deleteButton } from "../../lib/delete-button.js";
+import { devicesOf } from "../../lib/devices.js";
+import { fill, h } from "../../lib/dom.js";
+import { field, formDialog, input, select } from "../../lib/form.js";
+import { HOUR_SECONDS, MIB, bytes, count, duration, number, rate } from "../../lib/format.js";
+import { link } from "../../lib/links.js";
+import { keepLoaded } from "../../lib/live.js";
+import { navigate } from "../../lib/page.js";
+import { ON_FAULT, stepsOf } from "../../lib/plugins.js";
+import { pluginCards, quotaUse, showWaitingMessages, usedShare, watchCard } from "../../lib/queues.js";
+import {
+  NEARLY_FULL, SUBSCRIPTIONS, canManageDelivery, getAll, getOutputsOf, getTopicOf, newOutputAddress, topicPath,
+} from "../../lib/resources.js";
+import { currentLogin, hasRole } from "../../lib/session.js";
+import { pageOf, pagedTable } from "../../lib/table.js";
+import {
+  badge, button, card, emptyState, facts, linkButton, notice, pageHeader, stat, timeAgo, toast,
+} from "../../lib/ui.js";
+
+/** @import { Page } from "../../lib/page.js" */
+
+/** @type {import("../../lib/table.js").Column<any>[]} */
+const CONSUMER_COLUMNS = [
+  {
+    title: "Consumer",
+    cell: ({ name, output }) =>
+      (output ? h("a", { href: path`#/outputs/${output.id}` }, name) : h("strong", null, name)),
+  },
+  { title: "State", cell: (consumer) => stateBadge(consumerState(consumer)) },
+  { title: "Waiting", kind: "number", cell: ({ messages }) => number(messages) },
+  { title: "Oldest", kind: "number", cell: ({ oldestAgeSeconds }) => duration(oldestAgeSeconds) },
+  { title: "Last delivery", kind: "number", cell: ({ lastAcknowledged }) => timeAgo(lastAcknowledged) },
+];
+
+/** @param {any} item A topic or a subscription. */
+function noConsumers(item) {
+  const text = "A queue keeps messages only while it has a consumer: an output, or a WebSocket or MQTT client.";
+  const add = canManageDelivery() && linkButton("Add an output", newOutputAddress(item), { kind: "primary" });
+  return emptyState("output", "No consumers", text, add);
+}
+
+/** @param {any} subscription */
+function dataOf({ context, subscriptionFilter }) {
+  const everything = context === "mo" ? "everything" : "everything but measurements";
+  return (subscriptionFilter?.apis ?? ["*"]).join(", ").replace("*", everything);
+}
+
+/** @param {any} subscription */
+export function describeSelection(subscription) {
+  const plugins = stepsOf(subscription).map(({ use }) => use.plugin);
+  const steps = [subscription.subscriptionFilter?.typeFilter, ...plugins].filter(Boolean);
+  return [devicesOf(subscription), h("small", { class: "detail" }, [dataOf(subscription), ...steps].join(" → "))];
+}
+
+/**
+ * @param {any} topic
+ * @param {string} [shownId] The subscription whose held messages the page lists.
+ */
+function problems(topic, shownId) {
+  const whenFull = topic.policy.onFull === "reject" ? "it refuses new messages" : "consumers lose messages";
+  return [
+    usedShare(topic) >= NEARLY_FULL && notice("bad",
+      `The quota is nearly used up. When the queue is full, ${whenFull}. `,
+      "Start or remove the consumer that is furthest behind, or raise the quota."),
+    topic.subscriptions === 0 && !topic.output && !topic.name.includes(":") &&
+      notice("warning", "No subscription feeds this queue, so it gets no new messages."),
+    topic.held.map((/** @type {any} */ { subscription, messages, oldestAgeSeconds }) =>
+      subscription !== shownId && notice("warning",
+        `Held for up to ${duration(oldestAgeSeconds)}: ${count(messages, "message")} that the plugins of `,
+        topic.output ?? link(path`#/subscriptions/${subscription}`, null, `subscription ${subscription}`),
+        " have failed on or not yet processed. No consumer gets them until then.")),
+  ];
+}
+
+/** @param {any} topic */
+function statistics(topic) {
+  const { figures } = topic;
+  const expiry = figures.expiresInSeconds;
+  return h("div", { class: "stats" },
+    stat("Backlog", number(figures.messages), { detail: quotaUse(topic) }),
+    stat("Oldest message", duration(figures.oldestAgeSeconds), {
+      detail: expiry !== undefined && `Expires in ${duration(expiry)}`,
+    }),
+    stat("Incoming", rate(figures.rateIn)),
+    stat("Delivered", rate(figures.rateOut)));
+}
+
+/**
+ * @param {any} topic
+ * @param {Page} page
+ */
+async function editSettings(topic, page) {
+  const target = `/tidegate/v1${topicPath(topic)}`;
+  const read = async () => (await get(target, {}, page.signal)).settings;
+  const settings = await read();
+  const amount = (/** @type {string} */ name, /** @type {number} */ unit) =>
+    input(name, settings[name] && settings[name] / unit,
+      { type: "number", min: 0, step: "any", placeholder: "Default" });
+  const scaled = (/** @type {string} */ text, /** @type {number} */ unit) =>
+    text === "" ? null : Math.round(Number(text) * unit);
+  formDialog("Queue settings", {
+    submitText: "Save",
+    draftName: `topic:${topic.name}`,
+    original: { opened: settings, read },
+    async submit({ quotaBytes, ttlSeconds, onFull, gapMessages }, close) {
+      const json = {
+        quotaBytes: scaled(quotaBytes, MIB),
+        ttlSeconds: scaled(ttlSeconds, HOUR_SECONDS),
+        onFull: onFull || null,
+        gapMessages: JSON.parse(gapMessages || "null"),
+      };
+      await request("PUT", target, { json });
+      close();
+      toast("Saved the settings.");
+      await page.reload();
+    },
+  },
+  h("div", { class: "fields" },
+    field("Quota in MiB", amount("quotaBytes", MIB), "Size it for the longest outage."),
+    field("Time to live in hours", amount("ttlSeconds", HOUR_SECONDS),
+      "Older messages are deleted, even if they still wait.")),
+  field("When full", select("onFull", [["", "Default"], ...Object.entries(ON_FULL)], settings.onFull)),
+  field("Gap messages",
+    select("gapMessages", [["", "Default"], ["true", "On"], ["false", "Off"]], `${settings.gapMessages}`),
+    "A gap message tells a consumer how many messages it has lost."));
+}
+
+/**
+ * @param {any} topic
+ * @param {Page} page
+ */
+function settingsCard(topic, page) {
+  const { policy } = topic;
+  const actions = hasRole("TIDEGATE_OPERATOR") && !topic.output &&
+    button("Edit settings", () => editSettings(topic, page), { small: true });
+  return card({ title: "Queue", actions }, facts([
+    ["Quota", bytes(policy.quotaBytes)],
+    ["Time to live", duration(policy.ttlSeconds)],
+    ["When full", ON_FULL[policy.onFull]],
+    ["Gap messages", policy.gapMessages ? "On: consumers learn how many messages they have lost"
+      : "Off, unless a subscription turns them on"],
+  ]));
+}
+
+/** @param {any} subscription */
+function subscriptionActions({ id, subscription: name }) {
+  return [
+    linkButton("Trace a message", path`#/trace?subscription=${id}`, { icon: "trace" }),
+    linkButton("Edit", path`#/subscriptions/${id}/edit`),
+    deleteButton({
+      what: `the subscription ${name}`,
+      consequence: "It stops forwarding, and its held messages are deleted. The queue's consumers and outputs " +
+        "stay, and still get the messages that wait for them.",
+      target: SUBSCRIPTIONS + path`/${id}`,
+      onDeleted: () => navigate("#/subscriptions"),
+    }),
+  ];
+}
+
+/** @param {any} subscription */
+function selectionCard(subscription) {
+  return card({ title: "Selection" }, facts([
+    ["Devices", devicesOf(subscription)],
+    ["Data", dataOf(subscription)],
+    ["Types", subscription.subscriptionFilter?.typeFilter],
+    ["Fragments", subscription.fragmentsToCopy?.join(", ")],
+    ["If a plugin fails", ON_FAULT[subscription.tidegate?.onFault ?? "hold"]],
+  ]));
+}
+
+/** @param {any[]} subscriptions */
+async function siblingsCard(subscriptions) {
+  const list = pagedTable({
+    columns: [
+      { title: "ID", cell: ({ id }) => h("a", { href: path`#/subscriptions/${id}` }, `Subscription ${id}`) },
+      { title: "Selection", cell: describeSelection },
+    ],
+    load: (page) => pageOf(subscriptions, page),
+    empty: () => null,
+  });
+  await list.refresh();
+  return card({ title: "Other subscriptions that feed this queue" }, list.element);
+}
+
+/**
+ * @param {Page} page
+ * @param {{persistence: string, name: string}} key
+ * @param {any} [chosen] The subscription to show, if not the queue's first.
+ */
+export async function renderDetail(page, key, chosen) {
+  const { root, signal } = page;
+  const owner = !chosen && (await getOutputsOf(key, signal)).find(({ ownsQueue }) => ownsQueue);
+  if (owner) return location.replace(path`#/outputs/${owner.id}`);
+  const namesakes = await getAll(SUBSCRIPTIONS, signal, { subscription: key.name });
+  const feeding = namesakes.filter((item) => topicPath(item) === topicPath(key));
+  const subscription = chosen ?? feeding[0];
+  const siblings = feeding.filter(({ id }) => id !== subscription.id);
+  const canReadMessages = hasRole("NOTIFICATION_2_ADMIN", "TIDEGATE_NOTIFICATION_READ");
+  const canRemove = hasRole("NOTIFICATION_2_ADMIN", "TENANT_MANAGEMENT_ADMIN");
+  const summary = h("div", { class: "stack" });
+  /** @type {any} */
+  let topic;
+  const actions = (/** @type {any} */ consumer) => [
+    canReadMessages && consumer.messages > 0 && button("Show messages", () =>
+      showWaitingMessages(key, consumer, signal), { small: true, label: `Show messages for ${consumer.name}` }),
+    // An output is deleted on its own page, which says what else is lost.
+    canRemove && !consumer.push && deleteButton({
+      verb: ["Remove", "Removed"],
+      what: `the consumer ${consumer.name}`,
+      consequence: `It loses its backlog of ${count(consumer.messages, "message")}. ` +
+        "A client that later connects under this name gets only new messages.",
+      target: path`/service/messaging-management/tenants/${currentLogin()?.tenant ?? ""}/namespaces/relnotif` +
+        path`/topics/${key.name}/types/${key.persistence}/subscribers/${consumer.name}`,
+      onDeleted: consumers.refresh,
+      inRow: true,
+    }),
+  ];
+  /** @type {ReturnType<typeof pagedTable>} */
+  const consumers = pagedTable({
+    columns: [
+      ...CONSUMER_COLUMNS,
+      (canReadMessages || canRemove) && { title: "Actions", kind: "actions", cell: actions },
+    ],
+    load: async (pageNumber) => {
+      const [latest, outputs] = await Promise.all([getTopicOf(key, signal), getOutputsOf(key, signal)]);
+      topic = latest;
+      if (topic) fill(summary, ...problems(topic, subscription?.id), statistics(topic));
+      return pageOf(withOutputs(topic, outputs), pageNumber);
+    },
+    empty: () => (topic ? noConsumers(key) : h("p", { class: "muted" }, "No outputs.")),
+  });
+  await keepLoaded(consumers, signal);
+  const plugins = subscription && await pluginCards(subscription, signal);
+
+  const add = canManageDelivery() && linkButton("New output", newOutputAddress(key), { icon: "plus", small: true });
+  fill(root,
+    pageHeader(key.name, {
+      parent: canManageDelivery() ? ["Subscriptions", "#/subscriptions"] : ["Queues", "#/topics"],
+      status: key.persistence !== "persistent" && badge("In memory"),
+      actions: subscription && subscriptionActions(subscription),
+    }),
+    topic && summary,
+    plugins?.held,
+    h("div", { class: "columns" },
+      subscription && selectionCard(subscription), topic?.persistence === "persistent" && settingsCard(topic, page)),
+    plugins?.usage,
+    siblings.length > 0 && await siblingsCard(siblings),
+    card({ title: "Consumers and outputs", actions: add }, consumers.element),
+    canReadMessages && watchCard(key, signal));
+}

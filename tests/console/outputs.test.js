@@ -1,0 +1,141 @@
+// An output with its own queue, and held messages. `delivery.test.js` covers the destinations and dead letters.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import {
+  ALLOW_LOOPBACK, AWKWARD_TEXT, actionsOn, checkPage, eventually, openConsole, startEndpoint, startGateway, visit,
+} from "./harness.js";
+
+const SCRIPT = '(m) => { if (m.body.t.t.value < 0) throw new Error("below zero"); return true; }';
+
+test("an output with its own queue", async (t) => {
+  const [gateway, endpoint] = await Promise.all([startGateway(t, ALLOW_LOOPBACK), startEndpoint(t)]);
+  const addDevice = (externalId) => gateway.api("POST", "/inventory/managedObjects",
+    { name: externalId, c8y_IsDevice: {}, externalIds: [{ type: "c8y_Serial", externalId }] });
+  const [inside, outside] = await Promise.all([addDevice("inside"), addDevice("outside")]);
+  const measure = ({ id }, value) => gateway.api("POST", "/measurement/measurements",
+    { source: { id }, t: { t: { value } }, type: AWKWARD_TEXT, time: new Date() });
+  const page = await openConsole(t, gateway, { address: "#/outputs/new?kind=http" });
+  const { click, confirm, follow, label, see, seePage, seeToast } = actionsOn(page);
+  const unfold = (hasText) => page.locator("main summary", { hasText }).click();
+  const read = () => gateway.api("GET", `/tidegate/v1/consumers/${id}`);
+  let id;
+
+  async function expectDelivery(...values) {
+    await eventually(`${values} arrive`, () => endpoint.bodies.length >= values.length);
+    assert.deepEqual(endpoint.bodies.splice(0).map((body) => JSON.parse(body).t.t.value), values);
+  }
+
+  async function discardHeldMessages(address) {
+    for (const value of [-1, 5]) await measure(inside, value);
+    await visit(page, address);
+    const held = page.locator(".card", { hasText: "Held messages" });
+    await see("below zero", held);
+    await see("Waits behind an earlier message", held);
+    await checkPage(page, `${address.split("/")[1]}-held`);
+    await click("Retry all");
+    await seeToast("0 messages went through; 2 left.");
+    await click("Discard failing");
+    await confirm("Discard");
+    await held.waitFor({ state: "hidden" });
+    await expectDelivery(5);
+  }
+
+  await t.test("is created in one form", async () => {
+    await label("Name").fill("hook");
+    await label("Address").fill(endpoint.url);
+    await label("Device").fill("inside");
+    await unfold("Filters and transforms");
+    await click("Add a filter");
+    await label("Settings of filter 1").fill('{"value": "/t/t/value", "above": 20}');
+    await unfold("Queue");
+    await label("Quota in MiB").fill("2");
+    await label("Time to live in hours").fill("0.5");
+    await label("Measurements").uncheck();
+    await click("Create output");
+    await see("Choose at least one kind of data.");
+    await checkPage(page, "own-queue-form");
+    await page.reload();
+    await label("Measurements").check();
+    await click("Create output");
+    await seePage("hook");
+    id = page.url().split("/").pop();
+    const { ownsQueue, quotaBytes, ttlSeconds } = await read();
+    assert.deepEqual([ownsQueue, quotaBytes, ttlSeconds], [true, 2 << 20, 1800]);
+    for (const [device, value] of [[outside, 30], [inside, 10], [inside, 25]]) await measure(device, value);
+    await expectDelivery(25);
+  });
+
+  await t.test("is traced", async () => {
+    await follow("Trace a message");
+    await page.getByRole("button", { name: '"value":30' }).click();
+    await see("The output “hook” does not select it");
+    await follow("Trace through all of them");
+    await see("Why did a message not arrive?");
+    await label("From").selectOption("Stored measurements");
+    await page.getByRole("button", { name: '"value":25' }).click();
+    await see("The output “hook” gets it");
+  });
+
+  await t.test("shows its queue, and keeps the waiting messages through an edit", async () => {
+    await visit(page, "#/topics/persistent/output.hook");
+    await seePage("hook");
+    await click("Pause");
+    await see("The output is paused.");
+    await measure(inside, 26);
+    await click("Show waiting messages");
+    await see('"value":26', page.getByRole("dialog"));
+    await confirm("Close");
+    await follow("Edit");
+    await label("Device").fill("");
+    await click("Remove filter 1");
+    await click("Save");
+    await seePage("hook");
+    assert.equal((await read()).quotaBytes, 2 << 20);
+    await click("Resume");
+    await expectDelivery(26);
+    await click("Watch");
+    await see("Shows the newest");
+    await measure(outside, 3);
+    await see('"value":3}');
+    await expectDelivery(3);
+  });
+
+  await t.test("gets a script in the workbench, and lists the messages that it holds", async () => {
+    await follow("Open in the workbench");
+    await page.getByRole("textbox", { name: "Script", exact: true }).fill(SCRIPT);
+    await see("Passed: 5");
+    await click("Deploy");
+    await see("Deployed hook-filter v1.");
+    await visit(page, "#/plugins/hook-filter");
+    await page.locator(`a[href="#/outputs/${id}"]`).waitFor();
+    await discardHeldMessages(`#/outputs/${id}`);
+  });
+
+  await t.test("is linked from the overview when it fails, and deleted with its queue", async () => {
+    endpoint.status = 503;
+    await measure(inside, 1);
+    await visit(page, "#/");
+    await follow(/^Open the output$/);
+    await click("Delete");
+    await confirm("Delete");
+    await see("No outputs yet");
+    assert.deepEqual((await gateway.api("GET", "/tidegate/v1/topics")).topics, []);
+    Object.assign(endpoint, { status: 200, bodies: [] });
+  });
+
+  await t.test("a subscription's held messages work the same way", async () => {
+    const subscription = await gateway.api("POST", "/notification2/subscriptions", {
+      context: "tenant",
+      subscription: "strict",
+      subscriptionFilter: { apis: ["measurements"] },
+      tidegate: { filters: [{ plugin: "hook-filter", version: 1 }] },
+    });
+    await gateway.api("POST", "/tidegate/v1/consumers",
+      { subscription: "strict", subscriber: "sink", push: { uri: endpoint.url } });
+    await page.reload();
+    await seePage("Outputs");
+    await discardHeldMessages(`#/subscriptions/${subscription.id}`);
+  });
+});
