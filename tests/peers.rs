@@ -149,12 +149,12 @@ async fn commands_printed_at_first_start_work() {
 #[ignore = "needs programs that .ci/run installs"]
 async fn readme_tutorial_works() {
     let gateway = Gateway::builder().without_password().start().await;
-    // The README expects the binary where `cargo run --release` builds it.
+    // The page expects the binary where `cargo run --release` builds it.
     fs::create_dir_all(gateway.path("target/release")).unwrap();
     symlink(crate::harness::binary(), gateway.path("target/release/tidegate")).unwrap();
     let printed = gateway.stdout();
     let export = printed.lines().find(|line| line.trim_start().starts_with("export TIDEGATE_URL")).unwrap();
-    let readme = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/README.md"));
+    let readme = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/compatibility/cumulocity/first-steps.md"));
     let section = readme.split("\n## The first message\n").nth(1).unwrap().split("\n## Limits\n").next().unwrap();
     let blocks: Vec<_> = section.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
     assert_eq!(blocks.len(), 5);

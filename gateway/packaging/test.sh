@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Packages a tidegate binary, then installs, upgrades and removes the package in a throwaway Debian system. It uses the
-# commands from docs/guide/installation.md.
+# commands from docs/compatibility/cumulocity/first-steps.md.
 #
 #   gateway/packaging/test.sh BINARY
 #
@@ -45,10 +45,10 @@ inside() {
   echo "127.0.0.1 localhost $(uname --nodename)" >"$root/etc/hosts"
   cp "$package" "$root/"
 
-  step "install and receive a notification, with the commands from docs/guide/installation.md"
+  step "install and receive a notification, with the commands from docs/compatibility/cumulocity/first-steps.md"
   # shellcheck disable=SC2016 # The backticks are Markdown code fences.
-  mapfile -t lines < <(sed -n '/^```sh$/,/^```$/{/^```$/q;/^```/!p}' docs/guide/installation.md)
-  [[ ${#lines[@]} -eq 6 && ${lines[0]} == 'sudo apt install '* ]] || fail "expected six commands in docs/guide/installation.md, starting with apt install: ${lines[*]}"
+  mapfile -t lines < <(sed -n '/^```sh$/,/^```$/{/^```$/q;/^```/!p}' docs/compatibility/cumulocity/first-steps.md)
+  [[ ${#lines[@]} -eq 6 && ${lines[0]} == 'sudo apt install '* ]] || fail "expected six commands in docs/compatibility/cumulocity/first-steps.md, starting with apt install: ${lines[*]}"
   debian bash -c "${lines[0]}"
   while IFS=: read -r page link; do
     [[ -e ${page%/*}/$link ]] || fail "${page#"$root"} links to $link, which is not in the package"

@@ -7,7 +7,7 @@ use crate::harness::{USER, tenant_subscription};
 /// The rows of the table of recipes in the manual: the devices, the topic filter and the settings.
 fn recipes() -> Vec<(&'static str, &'static str, Value)> {
     let (_, section) =
-        include_str!("../../docs/reference/decoders.md").split_once("### Settings for common devices").unwrap();
+        include_str!("../../docs/guide/inputs.md").split_once("### Settings for common devices").unwrap();
     let rows = section.lines().skip_while(|line| !line.starts_with("|---")).skip(1);
     let parse = |row: &'static str| {
         let cells: Vec<_> = row.split('|').map(|cell| cell.trim().trim_matches('`')).collect();

@@ -1,5 +1,7 @@
 //! An output with `"format":"influx"` writes to a real InfluxDB 1, which is then queried.
 
+mod guide;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::{SocketAddr, TcpListener};

@@ -40,7 +40,7 @@ fn mosquitto_clients(gateway: &Gateway) -> String {
 #[ignore = "needs programs that .ci/run installs"]
 async fn first_broker_example_works() {
     let gateway = Gateway::start().await;
-    let page = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/broker.md"));
+    let page = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/guide/broker.md"));
     let commands = page.split("```sh\n").nth(1).unwrap().split("```").next().unwrap();
     assert_eq!(run_in_shell(&gateway, &mosquitto_clients(&gateway), commands), "hall/temp 21.5\n");
 }

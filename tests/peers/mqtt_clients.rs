@@ -149,9 +149,8 @@ fn openssl_commands(page: &str) -> Vec<String> {
 #[ignore = "needs programs that .ci/run installs"]
 async fn documented_certificates_work_with_rustls() {
     let directory = tempfile::tempdir().unwrap();
-    let pages = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/docs")).unwrap();
-    let pages = pages.map(|page| page.unwrap().file_name().into_string().unwrap()).filter(|page| page.ends_with(".md"));
-    let commands: Vec<_> = pages.flat_map(|page| openssl_commands(&page)).collect();
+    let pages = ["reference/access.md", "compatibility/cumulocity/mqtt.md"];
+    let commands: Vec<_> = pages.into_iter().flat_map(openssl_commands).collect();
     // A substitute for `tedge cert create-csr`.
     let request = "openssl req -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout edge1-key.pem \
                    -subj /CN=edge1 -out edge1.csr";

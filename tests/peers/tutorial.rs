@@ -1,4 +1,4 @@
-//! Runs `docs/guide/tutorial.md`, and compares what it prints with what the page shows.
+//! Runs `docs/compatibility/cumulocity/uplink-tutorial.md`, and compares what it prints with what the page shows.
 
 use std::fs;
 use std::net::TcpListener;
@@ -8,7 +8,8 @@ use std::process::Command;
 
 use crate::harness::{ChildProcess, binary, loopback, restore_plugin_cache};
 
-const PAGE: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/guide/tutorial.md"));
+const PAGE: &str =
+    include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/compatibility/cumulocity/uplink-tutorial.md"));
 /// The reader runs this command once the averages are waiting and a delivery has failed.
 const SHOW_OUTPUT: &str = "tidegate output show uplink";
 
