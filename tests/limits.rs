@@ -1,5 +1,5 @@
-//! Limits in `docs/reference/configuration.md` that do not belong to a single API. The other limits are tested with the feature
-//! that they limit.
+//! Limits in `docs/reference/configuration.md` that do not belong to a single API. The other limits are tested with the
+//! feature that they limit.
 
 use std::time::{Duration, Instant};
 

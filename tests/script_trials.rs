@@ -1,4 +1,5 @@
-//! Trying scripts that have not been uploaded (`docs/reference/rolling-out-plugins.md`, "Try a script without uploading it").
+//! Trying scripts that have not been uploaded (`docs/reference/rolling-out-plugins.md`, "Try a script without uploading
+//! it").
 
 use serde_json::{Value, json};
 

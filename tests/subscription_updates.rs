@@ -1,4 +1,5 @@
-//! Updating a subscription in place, and `tidegate.inventoryUpdates` (`docs/compatibility/cumulocity/subscriptions.md`).
+//! Updating a subscription in place, and `tidegate.inventoryUpdates`
+//! (`docs/compatibility/cumulocity/subscriptions.md`).
 
 use std::cell::Cell;
 use std::collections::BTreeSet;

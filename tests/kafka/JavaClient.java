@@ -12,7 +12,8 @@ import org.apache.kafka.common.serialization.ByteArraySerializer;
 import org.apache.kafka.common.utils.Utils;
 
 /**
- * Reads and writes enveloped records with Kafka's own client. `Envelopes` must be generated from docs/compatibility/dsh/envelopes.proto.
+ * Reads and writes enveloped records with Kafka's own client. `Envelopes` must be generated from
+ * docs/compatibility/dsh/envelopes.proto.
  *
  * <p>The first argument is the broker's address. Each further argument is a command:
  *

@@ -1,7 +1,8 @@
 """A Kafka client and administrator, built on confluent-kafka. It answers each JSON line on stdin with one on stdout.
 
 The argument is the broker's address. A request has the name of a function in "call", and its arguments in the other
-fields. Raw bytes are written as Latin-1 text. `envelopes_pb2` must be generated from docs/compatibility/dsh/envelopes.proto.
+fields. Raw bytes are written as Latin-1 text. `envelopes_pb2` must be generated from
+docs/compatibility/dsh/envelopes.proto.
 """
 
 import json

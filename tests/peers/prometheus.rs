@@ -40,7 +40,8 @@ async fn run_query(url: &str, query: &str) -> Vec<Value> {
     response["data"]["result"].as_array().cloned().unwrap_or_default()
 }
 
-/// Runs the commands in docs/reference/metrics.md that write the Prometheus configuration, redirected to the test's directory.
+/// Runs the commands in docs/reference/metrics.md that write the Prometheus configuration, redirected to the test's
+/// directory.
 fn configure(gateway: &Gateway) {
     let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/metrics.md")).unwrap();
     let commands =

@@ -1,4 +1,5 @@
-//! Outputs to stand-ins for AWS IoT Core and Azure IoT Hub, with the options of the recipes in `docs/reference/clouds.md`.
+//! Outputs to stand-ins for AWS IoT Core and Azure IoT Hub, with the options of the recipes in
+//! `docs/reference/clouds.md`.
 
 use std::fs;
 

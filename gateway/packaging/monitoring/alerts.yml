@@ -48,7 +48,8 @@ groups:
         annotations:
           summary: Tidegate on {{ $labels.instance }} is refusing MQTT publications ({{ $labels.reason }}). The clients may not notice.
           description: >-
-            `tidegate status` shows the client, topic and payload of the latest one, and why it was refused. docs/compatibility/cumulocity/mqtt.md explains the reasons.
+            `tidegate status` shows the client, topic and payload of the latest one, and why it was refused.
+            docs/reference/mqtt-clients.md explains the reasons.
 
       - alert: TidegateTopicNearlyFull
         expr: tidegate_topic_bytes / tidegate_topic_quota_bytes > 0.8 and tidegate_topic_refuses_when_full == 1
@@ -328,7 +329,8 @@ groups:
         annotations:
           summary: Tidegate on {{ $labels.instance }} is dropping records from or to Kafka ({{ $labels.reason }}).
           description: >-
-            `tidegate status` shows the stream and the cause. docs/compatibility/dsh/kafka.md says how Kafka clients must write records.
+            `tidegate status` shows the stream and the cause.
+            docs/compatibility/dsh/kafka.md says how Kafka clients must write records.
 
       - alert: TidegateDiskNearlyFull
         expr: tidegate_disk_available_bytes < tidegate_database_limit_bytes - tidegate_database_bytes and tidegate_store_deletes_oldest == 0

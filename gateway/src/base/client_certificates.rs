@@ -118,7 +118,8 @@ pub fn rejection_reason(error: &io::Error) -> Option<String> {
             "it was not issued by a CA in mqtt.client_ca".to_owned()
         }
         _ if matches!(webpki_error(error), Some(webpki::Error::UnsupportedCertVersion)) => {
-            "it is an X.509 version 1 certificate; add an extension to it, as shown in docs/compatibility/cumulocity/mqtt.md".to_owned()
+            "it is an X.509 version 1 certificate; add an extension to it, as shown in \
+             docs/compatibility/cumulocity/mqtt.md".to_owned()
         }
         _ if is_ca_used_as_end_entity(error) => {
             "it is marked as a CA, as self-signed certificates often are, and is not listed in mqtt.client_ca"

@@ -29,7 +29,7 @@ impl Config {
     }
 
     /// All values by dotted key.
-    fn values(&self) -> BTreeMap<String, Value> {
+    pub(super) fn values(&self) -> BTreeMap<String, Value> {
         let sections = serde_json::to_value(self).unwrap_or_default();
         let mut values = BTreeMap::new();
         for (section, keys) in sections.as_object().into_iter().flatten() {

@@ -8,40 +8,51 @@ use super::Secret;
 
 /// The `kafka` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct KafkaConfig {
-    /// Comma-separated brokers, each as `host` or `host:port`. Without them, streams are local.
+    /// The brokers to contact first, without a prefix such as `PLAINTEXT://`. The default port is 9092. Put an IPv6
+    /// address in brackets. A gateway that was built without `--features kafka` refuses to start with this key.
     pub bootstrap_servers: Option<String>,
-    /// Whether to connect over TLS.
+    /// Connects over TLS, and verifies the brokers' certificates and host names.
     pub tls: bool,
-    /// PEM file with the CA certificates to trust instead of the system's.
+    /// PEM file with CA certificates to trust instead of the system's. Requires `kafka.tls`.
     pub ca: Option<PathBuf>,
-    /// PEM file with the certificate that the gateway presents to the brokers.
+    /// PEM file with the certificate that the gateway presents to the brokers. Requires `kafka.tls` and
+    /// `kafka.client_key`.
     pub client_cert: Option<PathBuf>,
-    /// PEM file with the private key for `client_cert`.
+    /// PEM file with the private key for `kafka.client_cert`.
     pub client_key: Option<PathBuf>,
-    /// How the gateway logs in with `username` and `password`.
+    /// How the gateway logs in. All but `none` require `kafka.username` and `kafka.password`. Without `kafka.tls`,
+    /// `plain` exposes the password to the network.
     pub sasl_mechanism: SaslMechanism,
-    /// The SASL user name.
+    /// The SASL user name. Requires `kafka.sasl_mechanism`.
     pub username: Option<String>,
-    /// The SASL password.
+    /// The SASL password. Requires `kafka.sasl_mechanism`. The gateway never prints it. If it is in the configuration
+    /// file, make that file unreadable for other users.
     pub password: Option<Secret>,
-    /// File with further librdkafka properties, which override these settings.
+    /// File with further [librdkafka properties](../compatibility/dsh/kafka.md#tls-and-authentication), one
+    /// `name=value` per line. They override the keys above.
     pub properties_file: Option<PathBuf>,
-    /// When a publication is acknowledged.
+    /// When a publication is acknowledged: once it is on the local disk, or
+    /// [once all in-sync replicas have it](../compatibility/dsh/kafka.md#when-kafka-is-unreachable).
     pub acknowledge: KafkaAcknowledgement,
-    /// Maximum size of each stream's spool. At the limit, publications wait for free space.
+    /// Maximum size of each stream's spool, which holds records until Kafka has them. At the limit, publications wait
+    /// for free space. The spools count towards `store.max_bytes`.
     pub spool_bytes: usize,
-    /// How long a publication waits for space in the spool, or for the cluster's acknowledgement (503 if exceeded).
+    /// How long a publication waits for space in the spool, or for the cluster's acknowledgement. After that, an HTTP
+    /// request gets 503, and an MQTT client is disconnected.
     pub timeout_seconds: u64,
-    /// The interval at which topics and their offsets are listed.
+    /// The interval at which the gateway lists the Kafka topics and their offsets, to find new topics and to measure
+    /// the lag.
     pub discovery_seconds: u64,
-    /// The replication factor of topics that the gateway creates. 0 uses the cluster's default.
+    /// The replication factor of Kafka topics that the gateway creates. 0 uses the cluster's default.
     pub replication_factor: u16,
 }
 
 /// How the gateway logs in to Kafka.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub enum SaslMechanism {
     /// Without SASL.
     #[serde(rename = "none")]
@@ -59,6 +70,7 @@ pub enum SaslMechanism {
 
 /// When a publication to a stream is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum KafkaAcknowledgement {
     /// Once it is on the local disk.

@@ -7,6 +7,7 @@ use super::defaults::{KIB, MIB};
 
 /// The class of device that the defaults are chosen for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Profile {
     /// Devices with 1 GB of memory or more.

@@ -8,6 +8,7 @@ pub(super) const REDACTED: &str = "[redacted]";
 
 /// A password. `Debug` and `Serialize` write a placeholder instead of it.
 #[derive(Clone, PartialEq, Eq, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(transparent)]
 pub struct Secret(String);
 

@@ -1,4 +1,5 @@
-//! Every setting, with its unit and what happens when a limit is reached.
+//! Every setting. The doc comments of the fields are written for operators: they become
+//! `docs/reference/configuration.md`, and their links are relative to that page.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -11,31 +12,39 @@ use super::{KafkaConfig, Profile};
 
 /// The complete configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// The HTTP listeners.
+    /// The HTTP listeners. See also [TLS](access.md#tls) and [Reverse proxies](#reverse-proxies).
     pub http: HttpConfig,
-    /// The MQTT listeners.
+    /// These keys configure the [MQTT listeners](mqtt-clients.md) and the [broker](broker.md). MQTT over WebSocket uses
+    /// the `http` listeners. See [Limits](broker.md#limits) for what happens when a client reaches a limit.
     pub mqtt: MqttConfig,
     /// Limits on what clients send and create.
     pub limits: LimitsConfig,
-    /// Messages that are queued for consumers.
+    /// The queues of outputs and consumers, which the API calls topics. You can override the quota and the time to live
+    /// [per topic or per tenant](queues.md#settings).
     pub backlog: BacklogConfig,
-    /// Consumer connections.
+    /// These keys apply to [WebSocket consumers](../compatibility/cumulocity/consuming.md).
     pub consumer: ConsumerConfig,
-    /// Delivery to push endpoints.
+    /// These keys apply to [outputs](outputs.md). The networks, CAs, timeout and retry interval also apply to inputs
+    /// that read [another broker](inputs.md#other-brokers).
     pub push: PushConfig,
-    /// The plugin sandbox.
+    /// A *component* is a plugin's WebAssembly file, and an *instance* is a running copy of a plugin with its settings.
+    /// A *call* passes a batch of messages to an instance. A call that exceeds a limit is a
+    /// [plugin failure](plugins.md#when-a-plugin-fails) for the message being processed.
     pub plugins: PluginsConfig,
-    /// Streams and the Messaging API.
+    /// These keys apply to [streams](../compatibility/dsh/streams.md) and the
+    /// [DSH Messaging API](../compatibility/dsh/messaging-api.md).
     pub dsh: DshConfig,
-    /// The Kafka cluster that backs the streams.
+    /// These keys [back the streams with a Kafka cluster](../compatibility/dsh/kafka.md). Without
+    /// `kafka.bootstrap_servers`, the others have no effect. They do not apply to outputs.
     pub kafka: KafkaConfig,
-    /// NGSI-LD.
+    /// These keys apply to the [NGSI-LD API](../compatibility/ngsi-ld.md).
     pub ngsi: NgsiConfig,
     /// How long objects are kept.
     pub retention: RetentionConfig,
-    /// The database.
+    /// See [Storage](storage.md) for the database and its files.
     pub store: StoreConfig,
     /// The web console.
     pub console: ConsoleConfig,
@@ -47,60 +56,75 @@ pub struct Config {
 
 /// The `http` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct HttpConfig {
-    /// Address of the plain HTTP listener.
+    /// Listen address for plain HTTP. Port 0 picks a free port.
     pub addr: ListenAddr,
-    /// Address of the HTTPS listener.
+    /// Listen address for HTTPS and secure WebSockets. Requires `http.tls_cert` and `http.tls_key`.
     pub https_addr: ListenAddr,
-    /// PEM file with the certificate chain of the TLS listeners.
+    /// PEM file with the gateway's certificate, followed by its intermediate certificates. Reloaded on SIGHUP. If
+    /// reloading fails, the gateway keeps the old certificate and logs the reason.
     pub tls_cert: Option<PathBuf>,
-    /// PEM file with the private key for `tls_cert`.
+    /// PEM file with the certificate's private key, unencrypted. Reloaded on SIGHUP.
     pub tls_key: Option<PathBuf>,
-    /// Whether to allow plain HTTP on non-loopback addresses, where others can read passwords.
+    /// Allows `http.addr` to be a non-loopback address. Plain HTTP exposes passwords and tokens to the network, so by
+    /// default the gateway refuses to start with such an address. With `true`, it starts and logs a warning.
     pub allow_plain: bool,
-    /// The URL at which clients reach the gateway, such as `https://gateway.example:8443/edge1`. It is used in `self`
-    /// links, which otherwise use the request's `Host` header.
+    /// The URL at which clients reach the gateway, for example through a reverse proxy. It is used in `self` links, and
+    /// web pages from its origin, such as the console, may send write requests. If unset, the gateway uses the `Host`
+    /// header of each request.
     pub public_url: Option<String>,
-    /// Comma-separated origins whose pages may use the API from a browser.
+    /// Origins whose web pages may call the API from a browser (CORS). If unset, the gateway sends no CORS headers, and
+    /// cross-origin requests that would change data get 403.
     pub cors_origins: Option<String>,
 }
 
 /// The `mqtt` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct MqttConfig {
-    /// Address of the plain MQTT listener. Defaults to 127.0.0.1:1883, if that port is free.
+    /// Listen address for plain MQTT. If unset, the gateway uses `127.0.0.1:1883`, or starts without this listener if
+    /// that port is taken.
     pub addr: Option<ListenAddr>,
-    /// Address of the listener for MQTT over TLS, which uses the HTTPS certificate.
+    /// Listen address for MQTT over TLS. Requires `http.tls_cert` and `http.tls_key`.
     pub mqtts_addr: Option<ListenAddr>,
-    /// Whether to allow plain MQTT on non-loopback addresses, where others can read passwords.
+    /// Allows `mqtt.addr` to be a non-loopback address, as `http.allow_plain` does for HTTP.
     pub allow_plain: bool,
-    /// PEM file with the CAs whose client certificates authenticate devices over TLS.
+    /// PEM file with CA certificates for
+    /// [client certificate login](../compatibility/cumulocity/mqtt.md#log-in-with-a-certificate) on `mqtt.mqtts_addr`.
+    /// Devices with a certificate from these CAs need no password. The file can also contain self-signed device
+    /// certificates. Reloaded on SIGHUP.
     pub client_ca: Option<PathBuf>,
-    /// The tenant of devices that log in with a client certificate.
+    /// The tenant of devices that log in with a certificate.
     pub client_tenant: String,
-    /// The user, as `USER` or `TENANT/USER`, that clients without credentials are treated as.
+    /// [Clients that send no credentials](broker.md#clients-without-a-login) are treated as this user. Everyone who can
+    /// reach a listener then has the user's permissions. If unset, such clients are refused.
     pub anonymous_user: Option<String>,
-    /// Maximum size of a payload on an ordinary topic.
+    /// Maximum size of a payload on an ordinary topic, or for an input.
     pub payload_bytes: usize,
-    /// Memory for the sessions, filters, queues and unfinished packets of all clients together.
+    /// Memory for the sessions, filters and queues (three quarters) and the unfinished packets (one quarter) of all
+    /// clients together. At the [limit](broker.md#limits-that-all-clients-share), the user that takes the most is
+    /// refused or loses data.
     pub memory_bytes: usize,
-    /// Memory for the retained messages of a tenant.
+    /// Memory for the retained messages of each tenant. At the [limit](broker.md#limits-that-all-clients-share), only
+    /// users with less than an equal share can add topics.
     pub retained_bytes: usize,
-    /// Maximum persistent sessions per tenant.
+    /// Maximum persistent sessions per tenant, whether connected or not.
     pub sessions_per_tenant: usize,
     /// Maximum subscriptions per client.
     pub subscriptions_per_client: usize,
-    /// Maximum size of a session's queue.
+    /// Maximum size of a session's queue, and of the messages that wait for a
+    /// [dashboard](../compatibility/cumulocity/dashboards.md#limits). At the limit, the oldest messages are dropped.
     pub queue_bytes: usize,
-    /// Maximum time that a message waits in a queue.
+    /// A message is dropped after it has waited this long in a queue.
     pub queue_seconds: u32,
-    /// Maximum time that an offline session is kept.
+    /// A persistent session is deleted after it has been offline this long. MQTT 5 clients can ask for a shorter time.
     pub session_seconds: u32,
-    /// Maximum unacknowledged messages to a client.
+    /// Maximum unacknowledged messages to a client on ordinary topics. Further messages wait in its queue.
     pub in_flight: u16,
-    /// Maximum keep-alive interval of MQTT 5 clients, or 0 for no limit.
+    /// Maximum keep-alive interval of MQTT 5 clients. 0 means no limit.
     pub keep_alive_seconds: u16,
 }
 
@@ -121,6 +145,7 @@ impl MqttConfig {
 
 /// The address of a listener, written as an IP address and a port, or `off`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(try_from = "String", into = "String")]
 pub enum ListenAddr {
     /// The listener is disabled.
@@ -187,181 +212,232 @@ impl HttpConfig {
 
 /// The `limits` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct LimitsConfig {
-    /// Selects the defaults of all other keys, in every section.
+    /// `small` selects the [low-memory defaults](#low-memory-profile).
     pub profile: Profile,
-    /// Maximum size of a request body; a larger one gets 413.
+    /// Maximum size of a request body. A larger one gets 413.
     pub body_bytes: usize,
-    /// Maximum size of the body of a bulk request; a larger one gets 413.
+    /// Maximum body size of a bulk request, or of a request to try a plugin. A larger one gets 413. All in-flight
+    /// bodies above 64 KiB share a memory budget of twice this size. When it is used up, further requests wait for up
+    /// to a third of `limits.request_seconds`, and then get 503 with `Retry-After`.
     pub bulk_bytes: usize,
-    /// Maximum size of a file or an event attachment; a larger one gets 413.
+    /// Maximum size of an uploaded [file](../compatibility/cumulocity/binaries.md), independent of the other body
+    /// limits. A larger one gets 413.
     pub binary_bytes: usize,
-    /// Maximum size of a notification, including its header lines. A request that would exceed it gets 413 and stores
-    /// nothing.
+    /// Maximum size of a notification, including its header lines. A request that would produce a larger one gets 413,
+    /// and nothing is stored. If a transform makes the notification too large, that is a
+    /// [plugin failure](plugins.md#when-a-plugin-fails) instead. Many WebSocket clients accept at most 1 MiB.
     pub frame_bytes: usize,
-    /// Maximum number of messages that one request appends across all topics. A request that would exceed it gets 413
-    /// and stores nothing.
+    /// Maximum number of messages that one request can queue across all topics. A request that exceeds it gets 413, and
+    /// nothing is stored.
     pub fan_out_messages: usize,
-    /// Maximum total size of the bodies that one request appends, before transforms. A request that would exceed it
-    /// gets 413 and stores nothing.
+    /// Maximum total size of the messages that one request can queue, before transforms. A request that exceeds it gets
+    /// 413, and nothing is stored. A request that changes alarms counts the size of each alarm, and of each device
+    /// whose alarm counts change, even if there are no subscriptions.
     pub fan_out_bytes: usize,
-    /// Maximum nesting depth of a JSON body; a deeper one gets 422.
+    /// Maximum nesting depth of JSON. Deeper JSON gets 422.
     pub json_depth: usize,
-    /// Maximum number of values in a body that is read as a whole document (413 if exceeded), and in all such bodies.
+    /// Maximum number of JSON values in a site, an NGSI-LD request, or the definition of a subscription, input or
+    /// output. An object counts as 8 values, and an NGSI-LD attribute as about 11. A value takes about 80 bytes of
+    /// memory. A larger body gets 413. All such requests with more than 256 values also share this limit, and wait for
+    /// it as they do for `limits.bulk_bytes`.
     pub json_nodes: usize,
-    /// Maximum number of objects in a bulk request, or in a hierarchy that one request deletes (422 if exceeded).
+    /// Maximum number of objects, child references or stream records in one request. It also limits how many objects
+    /// one request can delete from a hierarchy. Exceeding it returns 422.
     pub bulk_count: usize,
-    /// Maximum logged-in connections per listener. An eighth more may be open while they log in.
+    /// Maximum logged-in connections per listener, including consumers. An eighth more may be open while they log in,
+    /// and further connections wait. At the [limit](mqtt-clients.md#connection-limits), the user or address with the
+    /// most connections loses one.
     pub connections: usize,
-    /// Maximum managed objects per tenant (422 if exceeded).
+    /// Maximum managed objects per tenant. Exceeding it returns 422. The last tenth is [reserved](inputs.md#devices)
+    /// for administrators and for users that have created few. The gateway keeps the ids, names and links of all
+    /// objects in memory.
     pub objects_per_tenant: usize,
-    /// Maximum links between managed objects per tenant (422 if exceeded).
+    /// Maximum links between managed objects per tenant. Exceeding it returns 422.
     pub links_per_tenant: usize,
-    /// Maximum children per managed object, of all kinds together (422 if exceeded).
+    /// Maximum children per managed object, counting child devices, assets and additions together. Exceeding it returns
+    /// 422.
     pub children_per_object: usize,
-    /// Maximum ancestors per managed object. Adding a child that would exceed it gets 422. If a subscription includes
-    /// children, data from an object above the limit also gets 422.
+    /// Maximum ancestors per managed object. A link that would exceed it gets 422. If a subscription includes children,
+    /// an event or alarm of an object with more ancestors also gets 422.
     pub ancestors: usize,
-    /// Maximum external ids per managed object (422 if exceeded).
+    /// Maximum external ids per managed object. Exceeding it returns 422.
     pub external_ids_per_object: usize,
-    /// Maximum number of tenants (422 if exceeded). Removed tenants count, because their names are never reused.
+    /// Maximum number of tenants. Exceeding it returns 422. Removed tenants count, because their names stay reserved.
     pub tenants: usize,
-    /// Maximum users per tenant (422 if exceeded).
+    /// Maximum users per tenant. Exceeding it returns 422.
     pub users_per_tenant: usize,
-    /// Maximum subscriptions per tenant (422 if exceeded).
+    /// Maximum subscriptions per tenant. Exceeding it returns 422.
     pub subscriptions_per_tenant: usize,
-    /// Maximum inputs per tenant (422 if exceeded).
+    /// Maximum [inputs](inputs.md) per tenant. Exceeding it returns 422.
     pub inputs_per_tenant: usize,
-    /// Maximum waiting and held messages of all inputs together.
+    /// Maximum waiting and held messages of [all inputs together](inputs.md#the-limit-on-all-inputs).
     pub input_messages: u64,
-    /// Maximum topics per tenant. A consumer whose first connection would create another gets 503.
+    /// Maximum topics per tenant. A consumer that would create another topic gets 503. Storing settings for more topics
+    /// returns 422.
     pub topics_per_tenant: usize,
-    /// Maximum consumers per topic, connected or not. A further consumer gets 503 when it connects.
+    /// Maximum consumers per topic. A new consumer beyond that gets 503.
     pub consumers_per_topic: usize,
-    /// Maximum clients that share one consumer (503 if exceeded).
+    /// Maximum clients per shared consumer. A further client gets 503.
     pub clients_per_consumer: usize,
-    /// Maximum push consumers across all tenants (422 if exceeded).
+    /// Maximum outputs across all tenants. Exceeding it returns 422.
     pub push_consumers: usize,
-    /// Maximum queued requests per tenant. Further requests wait until the queue has capacity.
+    /// Maximum requests per tenant in the processing queue. Further requests wait (backpressure).
     pub admission: usize,
-    /// Timeout for receiving the request headers (the connection is closed), and separately for the body (408).
+    /// Timeout for receiving a request's headers, and again for its body. A header timeout closes the connection, and a
+    /// body timeout returns 408. It is also the longest pause within an MQTT packet above 8 KiB. If the gateway rejects
+    /// a request before its body has arrived, the client has 5 seconds to send the rest. Idle connections are closed
+    /// after 10 minutes, or after this timeout if `limits.connections` is reached.
     pub request_seconds: u64,
-    /// Memory budget for responses larger than 64 KiB that clients have not read yet. A response that does not fit is
-    /// replaced by 503. A second budget of this size covers unread messages and other connection buffers.
+    /// Memory for responses above 64 KiB that clients have not read yet. When it is used up, read requests get 503 with
+    /// `Retry-After`, and requests that changed data get their status code without a body. A second budget of this size
+    /// covers [unread messages and other connection buffers](mqtt-clients.md#connection-limits), and can be exceeded by
+    /// as much again.
     pub unsent_bytes: usize,
-    /// Minimum rate at which a client must read a response. A client that is slower over `request_seconds` is
-    /// disconnected.
+    /// Minimum rate at which a client must read a response. A client that stays below it for `limits.request_seconds`
+    /// is disconnected. Responses that fit in the connection's buffers (at least 128 KiB) are never cut off.
     pub answer_bytes_per_second: u64,
 }
 
 /// The `backlog` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct BacklogConfig {
-    /// Maximum stored bytes per topic. A request that would exceed it gets 500 and appends nothing.
+    /// Maximum size of a topic's backlog. The [topic's policy](queues.md#when-a-topic-is-full) determines what happens
+    /// at the limit. By default, requests get 500.
     pub quota_bytes: u64,
-    /// Seconds after which a message is deleted, acknowledged or not.
+    /// Time to live of a message. A few seconds after it expires, the message is deleted, whether acknowledged or not.
+    /// Until then it can still be delivered.
     pub ttl_seconds: u64,
-    /// Bytes of message bodies cached in memory for live consumers. Older messages are read from the store.
+    /// Memory for caching the newest waiting messages of all topics. Older messages are read from disk.
     pub tail_bytes: usize,
-    /// Maximum size of a non-persistent topic. Above it, the oldest messages are dropped even if they were not
-    /// delivered.
+    /// Maximum size of a non-persistent topic. At the limit, the oldest message is dropped.
     pub volatile_bytes: u64,
 }
 
 /// The `consumer` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ConsumerConfig {
-    /// Maximum unacknowledged messages per connection. Delivery pauses at this limit.
+    /// Maximum unacknowledged messages in flight per connection. At the limit, delivery pauses until the client
+    /// acknowledges some.
     pub window: usize,
-    /// A connection is closed after this long without a text frame in either direction, a ping or a pong.
+    /// Idle timeout. The gateway closes a connection after this long without a message in either direction or a
+    /// [ping or pong](../compatibility/cumulocity/consuming.md#pings) from the client. It also disconnects a
+    /// [dashboard](../compatibility/cumulocity/dashboards.md#limits) that has stopped reading for this long.
     pub idle_seconds: u64,
-    /// A connection is closed, and its slot freed, after this long without a TCP response from the peer.
+    /// Timeout for an unresponsive peer. The gateway then closes the connection, so that the consumer can reconnect.
     pub dead_seconds: u64,
 }
 
 /// The `push` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct PushConfig {
-    /// Comma-separated private networks and addresses to which pushes are allowed, including over plain HTTP.
+    /// Networks in which endpoints are allowed, even over plain HTTP or plain MQTT, such as
+    /// `10.1.0.0/16,fd00::/8,127.0.0.1`. All other endpoints must be on the public internet.
     pub allowed_networks: Option<String>,
-    /// Whether to allow plain HTTP to the public internet, where others can read the messages.
+    /// Allows plain HTTP and plain MQTT to the public internet. This exposes messages and credentials to the network.
     pub allow_plain: bool,
-    /// PEM file with the CA certificates to trust instead of the system's.
+    /// PEM file with CA certificates to trust instead of the system's.
     pub ca: Option<PathBuf>,
-    /// Maximum concurrent requests per scheme, host and port. Further requests are queued.
+    /// Maximum concurrent HTTP requests to one scheme, host and port, across all consumers. Further requests wait.
     pub connections_per_endpoint: usize,
-    /// A request fails if the endpoint has not responded within this time.
+    /// Timeout for an HTTP request, including the time to connect. If an MQTT broker acknowledges nothing for this
+    /// long, all messages in flight to it count as failed. A large message gets
+    /// [more time](outputs.md#when-an-endpoint-fails).
     pub timeout_seconds: u64,
-    /// Maximum backoff between attempts, unless the endpoint asks for a longer one.
+    /// Maximum backoff between attempts, unless the endpoint asks for a longer delay.
     pub retry_seconds: u64,
-    /// Maximum number of dead letters per push consumer.
+    /// Maximum number of [dead letters](outputs.md#dead-letters) per output.
     pub dead_letters: usize,
-    /// Maximum total size of one push consumer's dead letters.
+    /// Maximum total size of one output's dead letters.
     pub dead_letter_bytes: u64,
 }
 
 /// The `plugins` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct PluginsConfig {
-    /// The WebAssembly backend.
+    /// How plugins run. `cranelift` compiles them to machine code, and the gateway refuses to start where that is not
+    /// supported. `pulley` [interprets](#interpreted-plugins) them. `auto` compiles where possible and interprets
+    /// elsewhere.
     pub engine: PluginEngine,
-    /// Directory with components that replace the built-in plugins embedded in the binary.
+    /// A file `NAME.wasm` in this directory replaces the [built-in plugin](plugins.md#built-in-plugins) of that name,
+    /// including `type-filter` and `fragments-to-copy`.
     pub builtin_dir: Option<PathBuf>,
-    /// Directory with precompiled code.
+    /// Directory with [precompiled plugins](#compile-plugins-elsewhere), which the gateway then does not need to
+    /// compile. It must be writable only by root or the gateway's user.
     pub compiled_dir: Option<PathBuf>,
-    /// Maximum linear memory per instance; requesting more is a fault.
+    /// Maximum memory of one instance. Requesting more is a failure.
     pub memory_bytes: usize,
-    /// Like `memory_bytes`, for an instance that runs a script.
+    /// Maximum memory of one instance of a JavaScript plugin. The JavaScript engine itself needs about 1.5 MB.
     pub script_memory_bytes: usize,
-    /// Maximum stack size of a call; exceeding it is a fault.
+    /// Maximum stack size of one call. Exceeding it is a failure.
     pub stack_bytes: usize,
-    /// Maximum CPU time of a call; exceeding it is a fault.
+    /// Maximum CPU time of one call. Exceeding it is a failure.
     pub call_ms: u64,
-    /// Maximum CPU time to start and configure an instance; never less than `call_ms`.
+    /// Maximum CPU time to start and configure an instance. If `plugins.call_ms` is higher, that limit applies instead.
+    /// If the limit is exceeded, a new plugin or subscription is refused. For an existing subscription, the plugin is
+    /// unavailable until the gateway restarts.
     pub configure_ms: u64,
-    /// Maximum size of one body that a transform returns; exceeding it is a fault for that message.
+    /// Maximum size of one message that a transform returns. Exceeding it is a failure.
     pub output_bytes: usize,
-    /// Maximum bytes that the gateway copies out of a plugin per call; exceeding it is a fault.
+    /// Maximum total size of the results of one call. Exceeding it is a failure.
     pub copy_bytes: usize,
-    /// Maximum stateful instances across all subscriptions; a subscription that would exceed it is refused. Also limits
-    /// the number of cached stateless instances.
+    /// Maximum number of [stateful](plugins.md#state) instances, across all subscriptions and tenants. A subscription
+    /// that would exceed it is refused. The gateway also caches up to this many stateless instances. If more are
+    /// needed, some are recreated for each message, which costs CPU time. An instance uses about 0.1 MB, or 0.3 MB for
+    /// JavaScript.
     pub instances: usize,
-    /// An instance is dropped after being unused for this long.
+    /// An unused stateless instance is removed after this time. A stateful instance lives as long as its subscription.
     pub idle_seconds: u64,
-    /// Maximum size of a component; a larger one is refused.
+    /// Maximum size of a component, whether uploaded or in `plugins.builtin_dir`. A larger one is refused. Python
+    /// components need about 20 MB.
     pub max_bytes: u64,
-    /// Maximum core instances per component. A component with more fails when it is configured.
+    /// Maximum number of WebAssembly core modules (the parts that a component consists of) that one component can
+    /// instantiate. Unrelated to `plugins.instances`. A component that needs more fails when it is configured. Python
+    /// components need up to 100.
     pub max_instances: usize,
-    /// Maximum CPU time to compile a component; if it takes longer, the component is refused.
+    /// Maximum CPU time to compile one component. A component that needs more is refused.
     pub compile_seconds: u64,
-    /// Maximum memory of the compiler; if it needs more, the component is refused.
+    /// Maximum memory to compile one component. A component that needs more is refused.
     pub compile_bytes: u64,
-    /// Minimum number of messages that a canary must process before it is rolled back automatically.
+    /// Minimum number of messages that a [canary](rolling-out-plugins.md#canaries) must process before the gateway can
+    /// roll it back automatically.
     pub canary_messages: u64,
-    /// A canary is rolled back if it fails on more than this percentage of messages.
+    /// A canary is [rolled back](rolling-out-plugins.md#automatic-rollback) if its failure rate exceeds this value and
+    /// it fails more often than the current version.
     pub canary_fault_percent: u64,
-    /// Maximum plugin versions that a tenant may upload.
+    /// Maximum plugin versions per tenant. Further uploads get 422 until you delete some.
     pub versions_per_tenant: u64,
-    /// Maximum total size of a tenant's plugin versions; an upload that would exceed it is refused.
+    /// Maximum total size of a tenant's plugins. An upload that would exceed it gets 422. Plugins are stored in the
+    /// database and count towards `store.max_bytes`.
     pub tenant_bytes: u64,
-    /// Maximum backoff between retries of messages that a plugin failed on.
+    /// Maximum backoff between retries of [held messages](plugins.md#held-messages).
     pub retry_seconds: u64,
-    /// A plugin is quarantined after this many failed calls, or consecutive refusals, within `quarantine_seconds`.
+    /// After this many failed calls, or this many consecutive messages with an error, within
+    /// `plugins.quarantine_seconds`, a plugin version is [quarantined](plugins.md#quarantine) unless it works for some
+    /// source.
     pub quarantine_faults: u32,
-    /// The window in which `quarantine_faults` are counted.
+    /// Time window for `plugins.quarantine_faults`, and how long a plugin is then not called for the sources on which
+    /// it crashed.
     pub quarantine_seconds: u64,
-    /// Maximum objects or messages that a decoder or processor makes of one message.
+    /// Maximum objects or messages that a decoder or processor makes of one message. Exceeding it is a fault of the
+    /// message.
     pub results_per_message: usize,
-    /// Maximum state of a decoder or processor for one source.
+    /// Maximum state of a decoder or processor for one source. Exceeding it is a fault of the message.
     pub state_bytes: usize,
-    /// Maximum sources with state or a timer, per input or subscription.
+    /// Maximum sources with state or a timer, per input or subscription. Exceeding it is a fault of the message.
     pub state_sources: usize,
-    /// Maximum state of all sources together, per input or subscription. It is kept in memory.
+    /// Maximum state of all sources together, per input or subscription. It is kept in memory. Exceeding it is a fault
+    /// of the message.
     pub state_total_bytes: usize,
     /// Maximum timers that run per second and subscription. Further timers run late.
     pub wakeups_per_second: u32,
@@ -369,6 +445,7 @@ pub struct PluginsConfig {
 
 /// The WebAssembly backend.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum PluginEngine {
     /// Native code where Cranelift supports the CPU, otherwise the interpreter.
@@ -394,22 +471,27 @@ impl PluginEngine {
 
 /// The `retention` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct RetentionConfig {
-    /// Days to keep a measurement, counted from its timestamp.
+    /// Measurements whose `time` is older than this are deleted, and so is the history of on/off and text values. No
+    /// notifications are sent.
     pub measurements_days: u64,
-    /// Days to keep an event, counted from its timestamp.
+    /// Retention time for events, applied as for measurements.
     pub events_days: u64,
-    /// Days to keep a cleared alarm, counted from its timestamp. Open alarms are never deleted.
+    /// Retention time for alarms with the status CLEARED. Open alarms are kept.
     pub alarms_days: u64,
-    /// Days to keep an operation, counted from its creation.
+    /// Retention time for operations, counted from their creation time.
     pub operations_days: u64,
-    /// Whether measurements and events are deleted early when the store is nearly full.
+    /// What to do when the store fills up. `refuse` returns 507. `delete-oldest`
+    /// [deletes the oldest measurements and events](storage.md#delete-the-oldest-data-when-the-store-is-full) once the
+    /// store, without queued messages, is above 90 % of its capacity.
     pub when_full: FullStorePolicy,
 }
 
 /// What happens to stored history when the store is nearly full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum FullStorePolicy {
     /// History is kept, and a full store refuses new data.
@@ -420,44 +502,58 @@ pub enum FullStorePolicy {
 
 /// The `dsh` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct DshConfig {
-    /// Maximum number of streams (422 if exceeded).
+    /// Maximum number of streams. Exceeding it returns 422.
     pub streams: usize,
-    /// Maximum number of API clients (422 if exceeded).
+    /// Maximum number of API clients. Exceeding it returns 422.
     pub api_clients: usize,
-    /// Publish rate limit per external client. Over HTTP, a message above the limit gets 429.
+    /// Publish rate limit for each Messaging API client, over MQTT and HTTP combined. Above it, HTTP requests get 429
+    /// and MQTT publications are delayed.
     pub messages_per_second: u32,
-    /// The port at which clients reach `mqtt.mqtts_addr`. 0 uses the listener's port.
+    /// The port for MQTT over TLS that is advertised in tokens. Set it if clients reach `mqtt.mqtts_addr` through a
+    /// different port. With 0, tokens contain the port of `mqtt.mqtts_addr`.
     pub mqtts_port: u16,
-    /// An MQTT client is disconnected if it does not read any pending data for this long.
+    /// A Messaging API client that stops reading from its MQTT connection for this long is disconnected, and loses the
+    /// messages queued for it.
     pub stalled_seconds: u64,
-    /// Maximum size of a record, including its envelopes; a larger one gets 413.
+    /// Maximum size of a record, including its [envelopes](../compatibility/dsh/streams.md#write-records). A larger one
+    /// gets 413.
     pub record_bytes: usize,
-    /// Memory budget per stream for latest values. A new value that would exceed it gets 507.
+    /// Memory for the latest values of each stream. At the limit, a value for a new topic is refused: an HTTP request
+    /// gets 507, and an MQTT client is disconnected. Existing values can always be cleared. They can be replaced as
+    /// long as the total stays within twice the limit. Values that are waiting to be committed use up to 32 MiB more.
     pub latest_bytes: usize,
 }
 
 /// The `ngsi` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct NgsiConfig {
-    /// How clients of the API authenticate.
+    /// `basic` requires a gateway user. `none` turns authentication off, as clients of other brokers expect. See
+    /// [Tenants and access](../compatibility/ngsi-ld.md#tenants-and-access) for its restrictions.
     pub auth: NgsiAuth,
-    /// Whether to allow unauthenticated access on non-loopback addresses.
+    /// Allows `ngsi.auth = "none"` on non-loopback addresses. Anyone on the network can then read and change entities.
     pub allow_open: bool,
-    /// Maximum number of tenants that exist only through the `NGSILD-Tenant` header (422 if exceeded).
+    /// With `ngsi.auth = "none"`, a tenant is created the first time that an `NGSILD-Tenant` header names it. This is
+    /// the maximum number of such tenants. Exceeding it returns 422.
     pub tenants: usize,
-    /// Directory with JSON-LD contexts. Its `index.json` maps URLs to files.
+    /// Directory with local [JSON-LD contexts](../compatibility/ngsi-ld.md#contexts) to use instead of those on the
+    /// internet.
     pub contexts: Option<PathBuf>,
-    /// Whether to download contexts that are not available locally.
+    /// Downloads and stores contexts that are not available locally. `push.allowed_networks` and `push.allow_plain`
+    /// determine which servers are allowed.
     pub fetch_contexts: bool,
-    /// Whether to mirror each managed object, with the data that it reports, as an entity.
+    /// Creates [an entity for each managed object](../compatibility/ngsi-ld.md#devices-as-entities), with the data that
+    /// the device reports.
     pub mirror: bool,
 }
 
 /// How clients of the NGSI-LD API authenticate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum NgsiAuth {
     /// Basic authentication as a user of the gateway.
@@ -468,31 +564,44 @@ pub enum NgsiAuth {
 
 /// The `store` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct StoreConfig {
-    /// Maximum size of the database. A request that would exceed it gets 507.
+    /// Maximum size of the database. A request that would exceed it gets 507. Deleting, acknowledging and unsubscribing
+    /// still work.
     pub max_bytes: u64,
-    /// Disk space to keep free. A request that would grow the database into it gets 507.
+    /// Disk space that the gateway keeps for deleting, acknowledging and replacing retained messages. It allocates half
+    /// of it, up to 4 MiB, and leaves the rest free. A request that would use it gets 507. If you set it below 16 MiB,
+    /// deleting and acknowledging may fail on a full disk.
     pub reserve_bytes: u64,
-    /// Maximum size of the write-ahead log. Above it, reads that prevent the log from being reused are aborted with
-    /// 503.
+    /// Maximum size of the write-ahead log. Above this size, running list requests and backups are cancelled with 503,
+    /// and the log is emptied. With the default limits, one transaction can exceed the size by up to 64 MiB. While
+    /// another program reads the database, the log cannot be emptied, and can grow until only `store.reserve_bytes` of
+    /// disk space is left. A later write empties it after that program has finished.
     pub wal_bytes: u64,
-    /// Timeout for reading a list; a slower read is aborted with 503.
+    /// Timeout for reading a list. A slower request is cancelled with 503. An
+    /// [NGSI-LD scan](../compatibility/ngsi-ld-queries.md#limits) may take six times as long.
     pub read_seconds: u64,
-    /// Page cache size. The write connection uses at most 2 MiB; each read connection uses half of this value.
+    /// Size of the database page cache. The write connection gets this size or 2 MiB, whichever is smaller. Each of up
+    /// to 8 read connections gets half of this size.
     pub cache_bytes: u64,
-    /// When a commit is flushed to the disk.
+    /// When data is flushed to disk. `commit` flushes before the gateway confirms a request. `second` flushes once per
+    /// second, so [a power cut can lose the last second](storage.md#what-a-crash-can-lose).
     pub durability: Durability,
-    /// How long a commit may be delayed so that other requests can share it (group commit).
+    /// Maximum time to delay a database commit so that concurrent requests share one flush (group commit). This
+    /// [reduces flash wear](storage.md#flash-wear).
     pub max_commit_delay_ms: u64,
-    /// Whether to back up the database before a newer version migrates it.
+    /// [Copies the database](storage.md#back-up-before-an-upgrade) within the data directory before a newer version
+    /// migrates it.
     pub backup_before_upgrade: bool,
-    /// Whether to recover a damaged database at startup instead of refusing to start.
+    /// [Recovers a damaged database](storage.md#recover-a-damaged-database) at startup instead of refusing to start. A
+    /// running gateway that finds damage exits, so that its service manager restarts it.
     pub recover_at_start: bool,
 }
 
 /// When commits are flushed to the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Durability {
     /// Before the producer gets its response.
@@ -503,36 +612,46 @@ pub enum Durability {
 
 /// The `console` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ConsoleConfig {
-    /// Whether the console's files are served, and the broker keeps recent messages. The API is always available.
+    /// Serves the [web console](../guide/console.md) at `/console/`, and redirects browsers there from `/`. With
+    /// `false`, these paths return 404, and the broker keeps no
+    /// [recent messages](broker.md#look-at-topics-and-last-messages). The API that the console uses stays available.
     pub enabled: bool,
 }
 
 /// The `metrics` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct MetricsConfig {
-    /// Whether `/metrics` is accessible without a login.
+    /// Serves `/metrics` without authentication. Otherwise it requires `ROLE_TIDEGATE_METRICS_READ` or
+    /// `ROLE_TIDEGATE_OPERATOR`. The metrics contain the names of tenants, topics and consumers.
     pub public: bool,
-    /// Maximum number of topics that get their own series.
+    /// Maximum number of topics with per-topic metrics. Those with the largest backlogs are chosen, and
+    /// `tidegate_topics_left_out` counts the rest. The same limit applies to inputs, where those with problems come
+    /// first.
     pub topics: usize,
-    /// Maximum number of consumers, across all topics, that get their own series.
+    /// Maximum number of consumers with per-consumer metrics, across all topics. Those with the largest backlogs are
+    /// chosen, and `tidegate_consumers_left_out` counts the rest.
     pub consumers: usize,
 }
 
 /// The `log` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct LogConfig {
-    /// What is logged, in the syntax of `RUST_LOG`: a level, or levels per module.
+    /// The log level, or a level for each module.
     pub filter: String,
-    /// The format of log lines.
+    /// The log format: plain text, or one JSON object per line.
     pub format: LogFormat,
 }
 
 /// The format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
     /// Human-readable text.

@@ -15,7 +15,7 @@ use super::refused_publications::RefusalReason;
 const IGNORED_ACK_REASONS: [&str; 3] = ["unknown", "garbage", "binary"];
 /// The reason for dropping a stored message that cannot be read.
 pub(crate) const CORRUPT_REASON: &str = "corrupt";
-const DROP_REASONS: [&str; 11] = [
+const DROP_REASONS: [&str; 12] = [
     "expired",
     "evicted",
     "parked",
@@ -23,6 +23,7 @@ const DROP_REASONS: [&str; 11] = [
     "lag",
     "plugin_fault",
     "subscription_deleted",
+    "discarded",
     CORRUPT_REASON,
     "slow_client",
     "stalled_client",

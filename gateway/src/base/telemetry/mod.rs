@@ -3,15 +3,18 @@
 //! [`MetricsExporter::render`] combines two kinds of metrics in the Prometheus text format: events, which are counted
 //! where they happen, and current state (backlogs, sizes), which is read at each scrape.
 //!
-//! `docs/reference/metrics.md` has the only table of all metrics. Its descriptions become the help texts of the output.
-//!
 //! With this split, the message path needs no label lookups, and a deleted topic leaves no stale series. Each MQTT or
 //! WebSocket connection runs in a tracing span that names its client, so its log calls need not repeat the name.
+//!
+//! Every metric needs an entry in `catalog.rs`.
 
+mod catalog;
 mod counters;
 mod log_escaping;
 mod log_throttle;
 mod process;
+#[cfg(test)]
+mod reference_page;
 mod refused_publications;
 
 use std::time::Duration;
@@ -33,11 +36,10 @@ pub(crate) use refused_publications::{
     EXAMPLE_BYTES, RefusalReason, RefusalSummary, RefusedPublication, refusal_summaries,
 };
 
+use self::catalog::{MetricKind, all_metrics};
 pub(crate) use self::log_escaping::escape as escape_controls;
 use self::log_escaping::{EscapedFields, EscapedJson};
 use super::config::{LogConfig, LogFormat};
-
-const REFERENCE: &str = include_str!("../../../../docs/reference/metrics.md");
 
 /// Bucket bounds in seconds, from a commit that does not wait for the disk to one with a noticeable delay.
 const COMMIT_SECONDS_BUCKETS: &[f64] = &[0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0];
@@ -120,24 +122,15 @@ pub(crate) fn escape_label(name: &str) -> String {
     name.replace('\\', r"\\")
 }
 
-/// Registers each metric's help text from the reference.
+/// Registers each metric's help text.
 fn describe_metrics() {
-    for [name, kind, _, _, text, _] in documented_metrics() {
-        match kind {
-            "counter" => metrics::describe_counter!(name, text),
-            "histogram" => metrics::describe_histogram!(name, text),
-            _ => metrics::describe_gauge!(name, text),
+    for metric in all_metrics() {
+        match metric.kind {
+            MetricKind::Counter => metrics::describe_counter!(metric.name, metric.help),
+            MetricKind::Gauge => metrics::describe_gauge!(metric.name, metric.help),
+            MetricKind::Histogram => metrics::describe_histogram!(metric.name, metric.help),
         }
     }
-}
-
-/// The rows of the reference: name, type, labels, unit, meaning and alert of each metric.
-fn documented_metrics() -> impl Iterator<Item = [&'static str; 6]> {
-    REFERENCE.lines().filter_map(|line| {
-        let cells: Vec<_> = line.strip_prefix("| `")?.strip_suffix(" |")?.split(" | ").collect();
-        let [name, kind, labels, unit, text, alert] = cells[..] else { return None };
-        Some([name.strip_suffix('`')?, kind, labels, unit, text, alert])
-    })
 }
 
 #[cfg(test)]
@@ -174,6 +167,10 @@ mod tests {
                 collect_metric_names(&path, names);
                 continue;
             }
+            // Otherwise an entry that no code uses would go unnoticed.
+            if path.ends_with("telemetry/catalog.rs") {
+                continue;
+            }
             let code = std::fs::read_to_string(&path).unwrap();
             let is_name = |text: &&str| {
                 let suffix = text.strip_prefix("tidegate_").or_else(|| text.strip_prefix("process_"));
@@ -187,12 +184,12 @@ mod tests {
 
     // An end-to-end test checks the metrics that usually appear. This test also covers the rare ones.
     #[test]
-    fn docs_list_every_metric_in_the_code() {
+    fn catalog_lists_every_metric_in_the_code() {
         let mut names = BTreeSet::new();
         collect_metric_names(&Path::new(env!("CARGO_MANIFEST_DIR")).join("gateway/src"), &mut names);
         // A tag in InfluxDB, which has the same prefix as the metrics.
         names.remove("tidegate_part");
-        let documented: BTreeSet<_> = documented_metrics().map(|[name, ..]| name.to_owned()).collect();
+        let documented: BTreeSet<_> = all_metrics().map(|metric| metric.name.to_owned()).collect();
         assert_eq!(names, documented);
     }
 }

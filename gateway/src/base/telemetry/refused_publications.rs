@@ -28,7 +28,7 @@ type Summaries = HashMap<(Option<Tenant>, RefusalReason), RefusalSummary>;
 
 static SUMMARIES: LazyLock<Mutex<Summaries>> = LazyLock::new(Mutex::default);
 
-/// The values of the metric's `reason` label. `docs/compatibility/cumulocity/mqtt.md` explains each.
+/// The values of the metric's `reason` label. `docs/reference/mqtt-clients.md` explains each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum RefusalReason {
     InvalidRow,

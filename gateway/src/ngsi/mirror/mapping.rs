@@ -1,4 +1,5 @@
-//! Maps device messages to updates of the entity of their source. `docs/compatibility/ngsi-ld.md` documents the mapping.
+//! Maps device messages to updates of the entity of their source. `docs/compatibility/ngsi-ld.md` documents the
+//! mapping.
 
 use std::sync::LazyLock;
 

@@ -1,5 +1,8 @@
 //! Generates shell completions and manual pages from the clap definition.
 
+#[cfg(test)]
+mod reference_page;
+
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::Path;
