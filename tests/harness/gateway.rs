@@ -64,6 +64,8 @@ impl GatewayBuilder {
 
     pub(crate) async fn start(self) -> Gateway {
         static SCRIPT_RUNNER: tokio::sync::OnceCell<()> = tokio::sync::OnceCell::const_new();
+        // This comes first, because the test that compiles must not wait for tests that wait for it.
+        super::wait_for_cpu();
         SCRIPT_RUNNER.get_or_init(compile_script_runner).await;
         self.start_now().await
     }
@@ -487,6 +489,7 @@ impl ChildProcess {
 
     /// Starts any command in `directory`, and redirects its output to `<name>.out` and `<name>.err` there.
     pub(crate) fn spawn_command(mut command: Command, env: &[(String, String)], directory: &Path, name: &str) -> Self {
+        super::wait_for_cpu();
         let (stdout, stderr) = (directory.join(format!("{name}.out")), directory.join(format!("{name}.err")));
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("TIDEGATE_")) {
             command.env_remove(name);

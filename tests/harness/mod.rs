@@ -16,6 +16,7 @@ mod plugin_cache;
 mod raw_http;
 mod request;
 mod rng;
+mod scheduling;
 mod server;
 mod tls;
 #[cfg(target_os = "linux")]
@@ -43,6 +44,7 @@ pub(crate) use plugin_cache::restore as restore_plugin_cache;
 pub(crate) use raw_http::{ADMIN_AUTH_HEADER, open_upgrade, raw_request, raw_request_over, upgrade_status};
 pub(crate) use request::{TestRequest, TestResponse};
 pub(crate) use rng::SeededRng;
+pub(crate) use scheduling::wait_for_cpu;
 pub(crate) use tls::{ClientIdentity, TestCa};
 #[cfg(target_os = "linux")]
 pub(crate) use vanishing_consumer::VanishingConsumer;
@@ -51,8 +53,9 @@ pub(crate) use vanishing_consumer::VanishingConsumer;
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The binary under test. `TEST_BINARY` selects another one, such as a release build, or an older version on which a
-/// regression test must fail.
+/// regression test must fail. A test's first call waits for a free CPU.
 pub(crate) fn binary() -> &'static str {
+    wait_for_cpu();
     static PATH: LazyLock<String> =
         LazyLock::new(|| std::env::var("TEST_BINARY").unwrap_or_else(|_| env!("CARGO_BIN_EXE_tidegate").to_owned()));
     &PATH

@@ -53,6 +53,8 @@ pub(super) struct Broker {
 /// Blocks until the broker is ready.
 pub(super) fn broker() -> &'static Broker {
     static BROKER: LazyLock<Broker> = LazyLock::new(Broker::start);
+    // This comes first, because the test that starts the broker must not wait for tests that wait for it.
+    crate::harness::wait_for_cpu();
     &BROKER
 }
 

@@ -1,0 +1,61 @@
+//! Starts further tests while CPUs are idle.
+//!
+//! Many tests mostly wait for a timer in the gateway, so one test per CPU leaves the machine half idle. A higher fixed
+//! number would slow the tests that compute, until they time out on a slow machine. `.cargo/config.toml` therefore
+//! gives the test runner spare threads, and each test waits here before it starts its first process.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+use std::{fs, thread};
+
+use parking_lot::FairMutex;
+
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
+/// A CPU must be idle in this many consecutive samples. A shorter gap is usually a flush or a polling interval.
+const IDLE_SAMPLES: usize = 3;
+
+static RUNNING_TESTS: AtomicUsize = AtomicUsize::new(0);
+
+thread_local! {
+    /// Each test has its own thread, so the permit is dropped when the test ends.
+    static PERMIT: TestPermit = TestPermit::acquire();
+}
+
+/// Blocks until the calling test may run. Later calls by the same test return at once.
+pub(crate) fn wait_for_cpu() {
+    // The runner names a thread after its test. Any other thread belongs to a test that is already running.
+    if thread::current().name().is_some_and(|name| name.contains("::")) {
+        PERMIT.with(|_| ());
+    }
+}
+
+struct TestPermit;
+
+impl TestPermit {
+    fn acquire() -> Self {
+        static QUEUE: FairMutex<()> = FairMutex::new(());
+        let _first_in_queue = QUEUE.lock();
+        let cpus = thread::available_parallelism().map_or(1, usize::from);
+        let mut idle_samples = 0;
+        while RUNNING_TESTS.load(Ordering::Relaxed) >= cpus && idle_samples < IDLE_SAMPLES {
+            thread::sleep(SAMPLE_INTERVAL);
+            let has_idle_cpu = other_runnable_threads().is_some_and(|threads| threads < cpus);
+            idle_samples = if has_idle_cpu { idle_samples + 1 } else { 0 };
+        }
+        RUNNING_TESTS.fetch_add(1, Ordering::Relaxed);
+        Self
+    }
+}
+
+impl Drop for TestPermit {
+    fn drop(&mut self) {
+        RUNNING_TESTS.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// The threads of all processes that use a CPU or wait for one, apart from the caller. `None` except on Linux.
+fn other_runnable_threads() -> Option<usize> {
+    let load = fs::read_to_string("/proc/loadavg").ok()?;
+    let (runnable, _total) = load.split(' ').nth(3)?.split_once('/')?;
+    runnable.parse::<usize>().ok()?.checked_sub(1)
+}
