@@ -15,3 +15,7 @@ def before_call(context, case, kwargs):
             case.body = {name: value for name, value in body.items() if name != "password"}
     if case.operation.path.endswith("/records") and case.query:
         case.query = {name: value for name, value in case.query.items() if name != "follow"}
+    # An output with its own queue would send the test's measurements to a generated host name.
+    if case.operation.path == "/tidegate/v1/consumers" and isinstance(body, dict):
+        if body.get("paused") is None or body.get("paused") is False:
+            case.body = {**body, "paused": True}

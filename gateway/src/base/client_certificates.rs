@@ -119,7 +119,8 @@ pub fn rejection_reason(error: &io::Error) -> Option<String> {
         }
         _ if matches!(webpki_error(error), Some(webpki::Error::UnsupportedCertVersion)) => {
             "it is an X.509 version 1 certificate; add an extension to it, as shown in \
-             docs/compatibility/cumulocity/mqtt.md".to_owned()
+             docs/compatibility/cumulocity/mqtt.md"
+                .to_owned()
         }
         _ if is_ca_used_as_end_entity(error) => {
             "it is marked as a CA, as self-signed certificates often are, and is not listed in mqtt.client_ca"

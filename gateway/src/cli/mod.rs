@@ -87,6 +87,8 @@ enum Command {
     Apply(ApplyArgs),
     /// Write the gateway's inputs, subscriptions, outputs and plugins as a site file
     Export(ExportArgs),
+    /// Print the JSON Schema of the site file, for completion in editors
+    Schema,
     /// Manage Messaging API clients and their permissions
     ApiClient(ApiClientArgs),
     /// Copy streams and Messaging API clients to another gateway
@@ -148,6 +150,7 @@ pub fn main() -> ExitCode {
         Some(Command::Output(args)) => run(output_commands::run(args)),
         Some(Command::Apply(args)) => run(site::apply::run(args)),
         Some(Command::Export(args)) => run(site::export::run(args)),
+        Some(Command::Schema) => output::print_text(&format!("{:#}\n", crate::admin::site::schema::schema())),
         Some(Command::ApiClient(args)) => run(api_client_commands::run(args)),
         Some(Command::Messaging(args)) => run(messaging::run(args)),
         Some(Command::Context(args)) => run(context_commands::run(args)),

@@ -53,7 +53,7 @@ impl ItemKind {
     }
 
     /// Whether several items can have the same name, and are then written as an array.
-    fn allows_arrays(self) -> bool {
+    pub(super) fn allows_arrays(self) -> bool {
         matches!(self, Self::Output | Self::Subscription)
     }
 }

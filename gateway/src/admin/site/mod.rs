@@ -22,6 +22,9 @@ mod outputs;
 mod plan;
 mod plugin_refs;
 mod plugins;
+#[cfg(test)]
+mod reference_page;
+pub(crate) mod schema;
 mod secrets;
 mod streams;
 mod subscription_source;

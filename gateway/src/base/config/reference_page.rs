@@ -14,8 +14,16 @@ const PAGE: &str = "docs/reference/configuration.md";
 /// Each key that the small profile lowers, with the memory that this saves and the trade-off.
 const SMALL_PROFILE_EFFECTS: &[(&str, &str, &str)] = &[
     ("limits.bulk_bytes", "160 MB → 61 MB, with 8 concurrent requests of the maximum size", "Smaller bulk requests."),
-    ("limits.json_nodes", "120 MB → 16 MB, by calculation, for the documents of all requests", "Smaller sites and NGSI-LD batches."),
-    ("limits.connections", "70 MB → 9 MB (17 KB each, and up to 140 KB while a request body arrives)", "Fewer concurrent clients."),
+    (
+        "limits.json_nodes",
+        "120 MB → 16 MB, by calculation, for the documents of all requests",
+        "Smaller sites and NGSI-LD batches.",
+    ),
+    (
+        "limits.connections",
+        "70 MB → 9 MB (17 KB each, and up to 140 KB while a request body arrives)",
+        "Fewer concurrent clients.",
+    ),
     ("limits.objects_per_tenant", "64 MB → 6 MB (0.6 KB each)", "Fewer devices and other managed objects."),
     ("limits.links_per_tenant", "530 MB → 11 MB (0.5 KB each)", "Fewer links between managed objects."),
     ("limits.subscriptions_per_tenant", "13 MB → 3 MB (1.3 KB each)", "Fewer subscriptions."),
@@ -26,11 +34,23 @@ const SMALL_PROFILE_EFFECTS: &[(&str, &str, &str)] = &[
     ("mqtt.sessions_per_tenant", "A tenth, depending on the subscriptions", "Fewer persistent sessions."),
     ("mqtt.queue_bytes", "17 MB → 1 MB per session", "Offline and slow clients lose messages sooner."),
     ("backlog.tail_bytes", "17 MB → 1 MB", "Lagging consumers read from disk sooner, which is slower."),
-    ("plugins.instances", "100 MB → 10 MB (0.1 MB each, 0.3 MB for JavaScript)", "Fewer stateful plugins. Slower if subscriptions use many different plugin settings."),
+    (
+        "plugins.instances",
+        "100 MB → 10 MB (0.1 MB each, 0.3 MB for JavaScript)",
+        "Fewer stateful plugins. Slower if subscriptions use many different plugin settings.",
+    ),
     ("plugins.script_memory_bytes", "34 MB → 8 MB per script", "JavaScript plugins can keep less data."),
-    ("plugins.compile_bytes", "1 GB → 200 MB while a plugin is compiled", "Large plugins must be [compiled elsewhere](#compile-plugins-elsewhere)."),
+    (
+        "plugins.compile_bytes",
+        "1 GB → 200 MB while a plugin is compiled",
+        "Large plugins must be [compiled elsewhere](#compile-plugins-elsewhere).",
+    ),
     ("dsh.latest_bytes", "34 MB → 4 MB per stream", "Fewer latest values per stream."),
-    ("kafka.spool_bytes", "67 MB → 17 MB of disk space per stream", "Publications are refused sooner while Kafka is unreachable."),
+    (
+        "kafka.spool_bytes",
+        "67 MB → 17 MB of disk space per stream",
+        "Publications are refused sooner while Kafka is unreachable.",
+    ),
     ("store.cache_bytes", "35 MB → 3 MB over all database connections", "Slower list and chart queries."),
 ];
 

@@ -19,6 +19,8 @@
 
 mod check;
 #[cfg(test)]
+pub(crate) mod markdown;
+#[cfg(test)]
 mod tests;
 
 use std::any::TypeId;
@@ -27,7 +29,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use schemars::generate::SchemaSettings;
-use schemars::transform::RecursiveTransform;
+use schemars::transform::{RecursiveTransform, Transform as _};
 use schemars::{JsonSchema, Schema};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
@@ -45,10 +47,12 @@ pub(crate) fn parse<T: DeserializeOwned + JsonSchema + 'static>(text: &str) -> R
 
 /// The schema of `T`, without references. Optional fields do not list null as a type, because TOML has no null.
 pub(crate) fn schema<T: JsonSchema>() -> Value {
-    let mut settings = SchemaSettings::draft2020_12().with_transform(RecursiveTransform(simplify));
+    let mut settings = SchemaSettings::draft2020_12();
     settings.inline_subschemas = true;
     settings.meta_schema = None;
-    settings.into_generator().into_root_schema_for::<T>().to_value()
+    let mut schema = settings.into_generator().into_root_schema_for::<T>().to_value();
+    transform(&mut schema, simplify);
+    schema
 }
 
 /// The names of the fields in the schema of a struct, sorted.
@@ -56,8 +60,23 @@ pub(crate) fn field_names(schema: &Value) -> Vec<&str> {
     schema["properties"].as_object().into_iter().flat_map(Map::keys).map(String::as_str).collect()
 }
 
-fn simplify(schema: &mut Schema) {
-    let Some(keywords) = schema.as_object_mut() else { return };
+/// Calls `change` with the keywords of `schema`, and then with those of each schema in it.
+pub(crate) fn transform(schema: &mut Value, mut change: impl FnMut(&mut Map<String, Value>)) {
+    let Ok(schema) = <&mut Schema>::try_from(schema) else { return };
+    let change_object = |schema: &mut Schema| {
+        if let Some(keywords) = schema.as_object_mut() {
+            change(keywords);
+        }
+    };
+    RecursiveTransform(change_object).transform(schema);
+}
+
+/// Removes the keywords for error messages, which only [`parse`] understands.
+pub(crate) fn remove_messages(keywords: &mut Map<String, Value>) {
+    keywords.retain(|keyword, _| !keyword.starts_with("x-"));
+}
+
+fn simplify(keywords: &mut Map<String, Value>) {
     remove_null(keywords);
     if keywords.get("type").is_some_and(|name| name == "integer") {
         // The format is the name of a Rust type. schemars adds the maximum only for types of up to 16 bits.
@@ -73,7 +92,7 @@ fn simplify(schema: &mut Schema) {
 }
 
 /// Turns the schema of an `Option<T>` into that of `T`.
-fn remove_null(keywords: &mut Map<String, Value>) {
+pub(crate) fn remove_null(keywords: &mut Map<String, Value>) {
     if let Some(Value::Array(alternatives)) = keywords.get_mut("anyOf") {
         alternatives.retain(|alternative| alternative["type"] != "null");
         if let [Value::Object(only)] = alternatives.as_mut_slice() {

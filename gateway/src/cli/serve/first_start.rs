@@ -94,9 +94,12 @@ fn quickstart_text(url: &str, password: &str, binary: &str) -> String {
     format!(
         r#"
 This is the first start. User {DEFAULT_TENANT}/{DEFAULT_ADMIN_NAME} has the password {password} (it is not shown again).
-To send and receive a first message, paste this into a second terminal, in the same directory:
+To use the command line, paste this into a second terminal:
 
   export TIDEGATE_URL={url} TIDEGATE_USER={DEFAULT_TENANT}/{DEFAULT_ADMIN_NAME} TIDEGATE_PASSWORD={password}{ca_hint}
+
+The README's "first five minutes" continue from here. If you use Cumulocity's APIs, try this in the same directory:
+
   {binary} listen --subscription pumps --subscriber me --subscribe --apis measurements --count 0
   {binary} device send pump1 200,c8y_Temperature,T,21.5,C
   {binary} listen --subscription pumps --subscriber me --count 1 --unsubscribe

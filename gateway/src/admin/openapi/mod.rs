@@ -1,7 +1,10 @@
 //! `/openapi.json`: the OpenAPI 3.1 description of the HTTP API.
 //!
-//! The document is written by hand. Handlers stream their input and respond with stored text, so there are no types to
-//! generate it from.
+//! The schemas of inputs and outputs are generated from their structs. The rest of the document is written by hand,
+//! because the other handlers stream their input and respond with stored text, and have no types to generate it from.
+
+#[cfg(test)]
+mod generated_schemas;
 
 use std::convert::Infallible;
 use std::iter;
@@ -16,7 +19,13 @@ use crate::http::caller::BaseUrl;
 use crate::http::response_budget::CHUNK_BYTES;
 
 /// The whole document except `servers`, which depends on the request.
-const DOCUMENT: &str = include_str!("../../../docs/openapi.json");
+const DOCUMENT: &str = include_str!("../../../../docs/openapi.json");
+
+/// The document's schemas, by name.
+pub(super) fn schemas() -> serde_json::Value {
+    let mut document: serde_json::Value = serde_json::from_str(DOCUMENT).expect("invariant: the document is JSON");
+    document["components"]["schemas"].take()
+}
 
 /// GET, without authentication. Streams from static memory, so that anonymous clients cannot use up the budget for
 /// unsent responses.

@@ -1,0 +1,38 @@
+//! Generates `docs/reference/fields.md`.
+
+use serde_json::Value;
+
+use super::schema::output_queue_schema;
+use crate::base::generated_docs::check_section;
+use crate::base::spec::markdown::{rows, table};
+use crate::{input, output};
+
+const PAGE: &str = "docs/reference/fields.md";
+
+fn describe(schema: &Value, rows: &[String]) -> String {
+    format!("{}\n\n{}", schema["description"].as_str().unwrap_or_default(), table(rows))
+}
+
+#[test]
+fn reference_of_inputs_is_up_to_date() {
+    let schema = input::schema();
+    check_section(PAGE, "inputs", &describe(&schema, &rows(&schema, "")));
+}
+
+#[test]
+fn reference_of_outputs_is_up_to_date() {
+    let queue = output_queue_schema();
+    let mut text = format!("### Data and queue\n\n{}", describe(&queue, &rows(&queue, "")));
+
+    let kinds = output::kinds::schemas();
+    let mut shared_rows = rows(&kinds[0], "");
+    shared_rows.retain(|row| kinds.iter().all(|kind| rows(kind, "").contains(row)));
+    text += &format!("\n### All kinds\n\n{}", table(&shared_rows));
+
+    for kind in &kinds {
+        let mut own_rows = rows(kind, "");
+        own_rows.retain(|row| !shared_rows.contains(row));
+        text += &format!("\n### {}\n\n{}", kind["title"].as_str().unwrap_or_default(), describe(kind, &own_rows));
+    }
+    check_section(PAGE, "outputs", &text);
+}
