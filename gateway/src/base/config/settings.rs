@@ -99,8 +99,8 @@ pub struct MqttConfig {
     pub client_ca: Option<PathBuf>,
     /// The tenant of devices that log in with a certificate.
     pub client_tenant: String,
-    /// [Clients that send no credentials](broker.md#clients-without-a-login) are treated as this user. Everyone who can
-    /// reach a listener then has the user's permissions. If unset, such clients are refused.
+    /// [Clients that send no credentials](../guide/broker.md#clients-without-a-login) are treated as this user.
+    /// Everyone who can reach a listener then has the user's permissions. If unset, such clients are refused.
     pub anonymous_user: Option<String>,
     /// Maximum size of a payload on an ordinary topic, or for an input.
     pub payload_bytes: usize,
@@ -306,7 +306,7 @@ pub struct LimitsConfig {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct BacklogConfig {
-    /// Maximum size of a topic's backlog. The [topic's policy](queues.md#when-a-topic-is-full) determines what happens
+    /// Maximum size of a topic's backlog. The [topic's policy](queues.md#when-a-queue-is-full) determines what happens
     /// at the limit. By default, requests get 500.
     pub quota_bytes: u64,
     /// Time to live of a message. A few seconds after it expires, the message is deleted, whether acknowledged or not.
