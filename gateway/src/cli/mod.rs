@@ -150,7 +150,7 @@ pub fn main() -> ExitCode {
         Some(Command::Output(args)) => run(output_commands::run(args)),
         Some(Command::Apply(args)) => run(site::apply::run(args)),
         Some(Command::Export(args)) => run(site::export::run(args)),
-        Some(Command::Schema) => output::print_text(&format!("{:#}\n", crate::admin::site::schema::schema())),
+        Some(Command::Schema) => output::print_text(&format!("{:#}", crate::admin::site::schema::schema())),
         Some(Command::ApiClient(args)) => run(api_client_commands::run(args)),
         Some(Command::Messaging(args)) => run(messaging::run(args)),
         Some(Command::Context(args)) => run(context_commands::run(args)),
