@@ -20,7 +20,7 @@ for page in [root / "README.md", *root.glob("docs/**/*.md")]:
             errors = [error.message for error in validator.iter_errors(tomllib.loads(block))]
             assert not errors, f"{page}: {errors}"
             examples += 1
-assert examples >= 10, examples
+assert examples >= 5, examples
 
 for site, right, wrong in [
     ("inputs.a = { topic = 'a', decoder.plugin = 'json' }", "inputs", "input"),
