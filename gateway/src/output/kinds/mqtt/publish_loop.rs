@@ -245,6 +245,9 @@ impl BrokerPublisher {
         let failure = loop {
             while !is_renewing && let Some(request) = queue.waiting.pop_front() {
                 let publication = match request {
+                    // The consumer has ended this attempt, usually because an earlier message failed while this one was
+                    // being queued. Sending it would overtake that message.
+                    BrokerRequest::Publish(publication) if publication.reply.is_closed() => continue,
                     BrokerRequest::Publish(publication) => publication,
                     BrokerRequest::KeepOpen(reply) => {
                         keep_open_replies.retain(|reply| !reply.is_closed());
