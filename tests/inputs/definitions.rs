@@ -112,7 +112,7 @@ async fn requests_cannot_set_what_only_the_gateway_stores() {
     let gateway = Gateway::with_config(ALLOW_LOOPBACK).await;
     let (_broker, url) = silent_broker();
     for (fields, path) in [
-        (json!({"webhook": {"secretSha256": "x"}}), "webhook.secretSha256"),
+        (json!({"webhook": {"secret_sha256": "x"}}), "webhook.secret_sha256"),
         (json!({"broker": {"url": url, "filters": ["#"]}}), "broker.filters"),
         (json!({"canary": {}}), "canary"),
         (json!({"source": "topic"}), "source"),

@@ -61,7 +61,7 @@ struct FlatRow {
 #[serde(rename_all = "lowercase")]
 enum FlatSource {
     Topic,
-    Webhook(RawFields),
+    Webhook(Value),
     Broker(RawFields),
     Stream(String),
 }
@@ -70,7 +70,7 @@ fn convert_flat_row(body: &str) -> Result<StoredInput> {
     let FlatRow { source, canary, rolled_back } = serde_json::from_str(body)?;
     let (kind, source) = match source {
         FlatSource::Topic => ("mqtt", Value::Null),
-        FlatSource::Webhook(fields) => ("webhook", serde_json::from_str(&rename_fields(fields)?)?),
+        FlatSource::Webhook(fields) => ("webhook", fields),
         FlatSource::Broker(fields) => ("broker", serde_json::from_str(&rename_fields(fields)?)?),
         FlatSource::Stream(name) => ("stream", json!(name)),
     };
@@ -91,7 +91,6 @@ fn rename_fields(fields: RawFields) -> Result<String> {
             "create_devices" => ("createDevices", value),
             "max_devices" => ("maxDevices", value),
             "quota_bytes" => ("quotaBytes", value),
-            "secret_sha256" => ("secretSha256", value),
             "client_id" => ("clientId", value),
             "generated_client_id" => ("generatedClientId", value),
             unchanged => (unchanged, value),

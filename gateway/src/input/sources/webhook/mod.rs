@@ -33,7 +33,7 @@ struct WebhookSource {
     #[schemars(length(min = 16, max = 256), extend("writeOnly" = true, "x-error" = INVALID_SECRET))]
     secret: Option<String>,
     /// In Base64. It replaces `secret` before the source is stored.
-    #[serde(default)]
+    #[serde(default, rename = "secret_sha256")]
     #[schemars(skip)]
     secret_sha256: String,
 }
