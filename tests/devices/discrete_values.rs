@@ -209,7 +209,7 @@ async fn senml_scripts_and_codecs_give_values() {
     publish(&mut site.client, "leak/up", uplink.to_string()).await;
     wait_for_status(&site.gateway, "leak", &json!({"decoded": 1})).await;
     assert_eq!(site.values("0102030405060708").await, json!({"leak": true, "mode": "eco"}));
-    let (_, explained, errors) = site.gateway.run(&["input", "explain", "leak"], "");
+    let (_, explained, errors) = site.gateway.run(&["explain", "--input", "leak"], "");
     assert!(explained.contains("value 0102030405060708/leak: true"), "{explained}{errors}");
 }
 
