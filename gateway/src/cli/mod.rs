@@ -81,11 +81,11 @@ enum Command {
     Mqtt(MqttArgs),
     /// Manage inputs, which decode the payloads of devices, and show their raw messages
     Input(InputArgs),
-    /// Manage outputs, which send a topic's messages to an endpoint, and their dead letters
+    /// Manage outputs, which send data to a destination, and their dead letters
     Output(OutputArgs),
     /// Create or update everything that a site file describes
     Apply(ApplyArgs),
-    /// Write the gateway's inputs, subscriptions, outputs and plugins as a site file
+    /// Write the gateway's inputs, outputs, plugins and other items as a site file
     Export(ExportArgs),
     /// Print the JSON Schema of the site file, for completion in editors
     Schema,

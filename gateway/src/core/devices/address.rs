@@ -50,8 +50,8 @@ pub(crate) async fn address_of(app: &App, tenant: &Tenant, id: u64) -> sqlx::Res
 }
 
 pub(crate) fn no_such_device() -> ApiError {
-    let message = "There is no such device. Use its external id, or its number as in id:42. `tidegate device list` \
-                   shows both.";
+    let message = "There is no such device. Use the id in the first column of `tidegate device list --values`, which \
+                   renaming does not change, or the device's number as in id:42.";
     ApiError::not_found("device", message)
 }
 
