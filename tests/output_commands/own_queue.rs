@@ -5,7 +5,9 @@ use std::fs;
 use serde_json::{Value, json};
 
 use super::{CONFIG, expect, json_of};
-use crate::harness::{Gateway, MockEndpoint, PASSWORD, event, measurement, tenant_subscription, value_of};
+use crate::harness::{
+    Gateway, MockEndpoint, MockReply, PASSWORD, event, eventually, measurement, tenant_subscription, value_of,
+};
 
 pub(super) const OUTPUTS: &str = "/tidegate/v1/consumers";
 const QUEUE: &str = "/tidegate/v1/topics/persistent/output.hook";
@@ -310,4 +312,27 @@ async fn commands_need_only_a_uri_and_a_format() {
     assert_eq!(uplink["apis"], json!(["measurements", "events", "alarms", "managedobjects"]));
     gateway.put(&format!("/inventory/managedObjects/{device}"), &json!({"name": "renamed"})).await.expect(200);
     expect_plain(&gateway, "output show cloud", 0, &["waitingMessages: 1"]);
+}
+
+#[tokio::test]
+async fn overflow_is_reported_and_is_no_recovery_of_the_endpoint() {
+    let (gateway, mut endpoint) = start("").await;
+    endpoint.set_default(MockReply::Status(503));
+    let device = gateway.device("pump").await;
+    let id = create(&gateway, &request(&endpoint, &json!({"quotaBytes": 1000}))).await;
+    gateway.measure(&device, "t", 1).await;
+    endpoint.next().await;
+    for value in 2..=12 {
+        gateway.measure(&device, "t", value).await;
+    }
+    let path = format!("{OUTPUTS}/{id}");
+    eventually("a gap message is skipped", async || (get(&gateway, &path).await["skipped"] != 0).then_some(())).await;
+    endpoint.drain();
+    endpoint.next().await;
+    assert!(!gateway.stderr().contains("recovered"), "{}", gateway.stderr());
+
+    let kept = get(&gateway, &format!("{QUEUE}/messages")).await["messages"].as_array().unwrap().len();
+    let drops = format!("output hook: messages dropped since startup: {} because the queue was full", 12 - kept);
+    expect_plain(&gateway, "status", 1, &[&drops, "failing"]);
+    expect_plain(&gateway, "output update hook --set quotaBytes=5000", 1, &["use its own option"]);
 }

@@ -305,6 +305,7 @@ mod tests {
             delivered: 0,
             rate_in: 0.0,
             rate_out: 0.0,
+            drops: Default::default(),
             consumers: consumers.iter().map(consumer).collect(),
         }
     }

@@ -15,8 +15,8 @@ const MAX_PATH_SEGMENTS: usize = 16;
 // Not a doc comment, which clap would show as the description of the command.
 #[derive(Args, Debug)]
 pub(super) struct FieldAssignments {
-    /// Set any field, with dots for a nested one. VALUE is JSON or plain text; @FILE reads text from a file, and null
-    /// removes the field. Can be repeated
+    /// Set a field that has no option, with dots for a nested one. VALUE is JSON or else text, so write the text 42 as
+    /// '"42"'. @FILE reads text from a file, and null removes the field. Can be repeated
     #[arg(long = "set", value_name = "FIELD=VALUE")]
     assignments: Vec<String>,
 }

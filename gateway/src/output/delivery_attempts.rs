@@ -417,7 +417,10 @@ impl PushSender<'_> {
         let mut messages = stored.iter();
         while let Some(outcomes) = unless_replaced(options, outcomes.next()).await.flatten() {
             outcomes.iter().flatten().for_each(count_request);
-            let (mut done, mut result) = (Vec::new(), Ok(()));
+            let mut done = Vec::new();
+            let mut result = Ok(());
+            // A skipped message, such as a gap message, says nothing about the endpoint.
+            let mut has_response = false;
             for (outcome, message) in outcomes.into_iter().zip(&mut messages) {
                 if let Some(outcome) = outcome {
                     self.notifier.record_attempt(&outcome);
@@ -426,13 +429,14 @@ impl PushSender<'_> {
                     }
                     let is_named = outcome.as_ref().is_err_and(|failure| failure.kind == PushFailureKind::Refused);
                     result = self.settle(options, message, if is_named { 1 } else { stored.len() }, outcome).await;
+                    has_response |= result.is_ok();
                 }
                 if result.is_err() {
                     break;
                 }
                 done.push(message.0);
             }
-            if !done.is_empty() {
+            if has_response {
                 self.record_success(options);
             }
             self.acknowledge(done).await;

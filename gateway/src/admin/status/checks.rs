@@ -14,7 +14,7 @@ use super::identity_checks::check_identities;
 use super::input_checks::check_inputs;
 use super::kafka_checks::check_kafka;
 use super::mqtt_checks::{check_anonymous_user, check_broker};
-use super::output_checks::{ENDPOINT_STATES, check_output, summarize_outputs};
+use super::output_checks::{ENDPOINT_STATES, check_output, describe_queue_drops, summarize_outputs};
 use super::storage_checks::check_storage;
 use crate::access::limits::offenders;
 use crate::access::{Principal, Role};
@@ -351,6 +351,9 @@ fn check_topics<'a>(
             };
             problems.push((Reverse(percent), "filling", description));
         }
+        if let Some(drops) = describe_queue_drops(topic) {
+            problems.push((Reverse(100), "dropped", format!("{}: {drops}", names.topic(&topic.key))));
+        }
         let held: u64 = topic.held.values().map(|held| held.messages).sum();
         if held > 0 {
             let mut description =
@@ -631,6 +634,7 @@ mod tests {
             delivered: 0,
             rate_in: 0.0,
             rate_out: 0.0,
+            drops: Default::default(),
             consumers,
         }
     }

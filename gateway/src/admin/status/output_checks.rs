@@ -1,7 +1,9 @@
-//! The `endpoints` lines of the status that are specific to outputs: dead letters, loops, pauses and failing operations.
+//! The lines of the status that are specific to outputs: drops, dead letters, loops, pauses and failing operations.
 
-use super::{StatusProblems, format_bytes, pluralize};
+use super::{REFUSAL_WARNING_PERIOD, StatusProblems, format_bytes, pluralize};
 use crate::admin::endpoint_health::OutputHealth;
+use crate::base::timestamps::format_duration;
+use crate::engine::backlog::TopicStatistics;
 use crate::output::loop_detection::FeedbackLoop;
 
 /// The states of the `endpoints` lines, most severe first.
@@ -41,6 +43,21 @@ pub(super) fn check_output(output: &OutputHealth, sees_errors: bool) -> StatusPr
         problems.push(("paused", text));
     }
     problems
+}
+
+/// Describes what an output's own queue has dropped, if it has done so recently.
+pub(super) fn describe_queue_drops(queue: &TopicStatistics) -> Option<String> {
+    let age = queue.drops.last_drop?.elapsed();
+    if queue.key.owning_output().is_none() || age >= REFUSAL_WARNING_PERIOD {
+        return None;
+    }
+    Some(format!(
+        "messages dropped since startup: {} because the queue was full and {} expired, most recently {} ago; repair \
+         or resume the output, or raise its quotaBytes or ttlSeconds",
+        queue.drops.overflowed,
+        queue.drops.expired,
+        format_duration(age.as_secs())
+    ))
 }
 
 fn describe_loop(FeedbackLoop { inputs, skipped }: &FeedbackLoop, sees_filter: bool) -> String {

@@ -35,12 +35,16 @@ pub(super) async fn run(client: &GatewayClient, args: &WatchArgs) -> anyhow::Res
         query.append_pair("device", device);
     }
     let path = format!("/tidegate/v1/live?{}", query.finish());
-    let mut printer = ValuePrinter { args, partial_line: Vec::new(), printed: 0, outcome: None };
+    let mut printer = ValuePrinter { args, partial_line: Vec::new(), is_ready: false, printed: 0, outcome: None };
     let downloaded = client.download(Method::GET, &path, Bytes::new(), &mut printer).await;
     if let Some(outcome) = printer.outcome {
         return outcome;
     }
-    downloaded?;
+    if printer.is_ready {
+        downloaded.context("the connection to the gateway broke; check that it is running")?;
+    } else {
+        downloaded?;
+    }
     bail!("the gateway ended the stream: it is stopping, the device was deleted, or your access has changed")
 }
 
@@ -48,6 +52,8 @@ pub(super) async fn run(client: &GatewayClient, args: &WatchArgs) -> anyhow::Res
 struct ValuePrinter<'a> {
     args: &'a WatchArgs,
     partial_line: Vec<u8>,
+    /// Whether the gateway has accepted the request.
+    is_ready: bool,
     printed: u64,
     /// The result of the command, once the printer has ended the download.
     outcome: Option<anyhow::Result<()>>,
@@ -57,7 +63,10 @@ impl ValuePrinter<'_> {
     fn handle_line(&mut self, line: &[u8]) -> anyhow::Result<ControlFlow<()>> {
         let line: Value = serde_json::from_slice(line).context("the response is not JSON: check TIDEGATE_URL")?;
         match text(&line["type"]) {
-            "ready" => eprint("waiting for values; press Ctrl-C to stop"),
+            "ready" => {
+                self.is_ready = true;
+                eprint("waiting for values; press Ctrl-C to stop");
+            }
             "skipped" => eprint(&format!("skipped {} messages that arrived too fast to show", line["count"])),
             "values" => {
                 let rows = if self.args.json { vec![line.to_string()] } else { describe(&line) };

@@ -35,6 +35,8 @@ fn state(output: &Value) -> &'static str {
         "paused"
     } else if output["failingSince"].is_string() || output["operationsError"].is_string() {
         "failing"
+    } else if output["heldMessages"].as_u64() > Some(0) {
+        "held"
     } else {
         "ok"
     }

@@ -7,6 +7,7 @@ use clap::Args;
 use clap::builder::PossibleValuesParser;
 use serde_json::{Map, Value, json};
 
+use crate::admin::output_queues::spec::OutputQueueSpec;
 use crate::base::json::{self, InvalidInput};
 use crate::base::text_encoding::BYTE_ORDER_MARK;
 use crate::cli::field_assignments::{FieldAssignments, merge, set_field};
@@ -161,7 +162,12 @@ impl OutputOptions {
         for (name, file) in &self.header_file {
             merge(push, json!({"headers": {name: read_secret_file(Path::new(file))?}}));
         }
-        self.assignments.apply(push)
+        self.assignments.apply(push)?;
+        let mut other_fields = OutputQueueSpec::field_names().into_iter().chain(["paused"]);
+        if let Some(name) = other_fields.find(|name| push.get(name).is_some()) {
+            anyhow::bail!("{name} is not a field of the destination; use its own option or command, see --help");
+        }
+        Ok(())
     }
 }
 

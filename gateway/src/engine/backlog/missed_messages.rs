@@ -1,6 +1,7 @@
 //! Messages that were deleted before a consumer acknowledged them, and the reason.
 
 use std::str::FromStr;
+use std::time::Instant;
 
 use crate::base::telemetry::messages_dropped;
 
@@ -65,9 +66,28 @@ impl MissedMessages {
     }
 }
 
-/// Adds missed messages to the metric.
-pub(super) fn count_dropped(reason: MissReason, messages: u64) {
-    if messages > 0 {
+/// The messages that a topic's consumers have missed since the process started.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct DropStatistics {
+    /// Those that outlived their time to live.
+    pub expired: u64,
+    /// Those for which the topic had no space.
+    pub overflowed: u64,
+    /// When the last one was dropped.
+    pub last_drop: Option<Instant>,
+}
+
+impl DropStatistics {
+    /// Also adds the messages to the metric.
+    pub(super) fn record(&mut self, reason: MissReason, messages: u64) {
+        if messages == 0 {
+            return;
+        }
         messages_dropped(reason.as_str()).increment(messages);
+        match reason {
+            MissReason::Expired => self.expired += messages,
+            MissReason::Evicted | MissReason::Parked | MissReason::Full => self.overflowed += messages,
+        }
+        self.last_drop = Some(Instant::now());
     }
 }

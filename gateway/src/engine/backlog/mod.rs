@@ -58,6 +58,7 @@ pub use consumer_connection::{AttachRequest, ConsumerConnection};
 pub use gap_messages::message_id;
 pub use held_messages::{HeldMetadata, HeldStatistics, HoldingSubscription};
 pub use ledger::{BacklogLimits, Ledger};
+pub use missed_messages::DropStatistics;
 pub use quota_enforcement::StageError;
 pub use quota_errors::{FullTopicCause, FullTopics, MissedTopics, QuotaExceeded};
 pub use staged_batch::StagedBatch;

@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use super::consumer_state::ConsumerState;
 use super::held_messages::{HeldStatistics, HeldTotals};
+use super::missed_messages::DropStatistics;
 use super::topic::Topic;
 use super::topic_log::{NON_PERSISTENT_ID_BITS, TopicLog};
 use super::topic_registry::TopicRegistry;
@@ -43,6 +44,8 @@ pub struct TopicStatistics {
     pub rate_in: f64,
     /// Deliveries per second, over about the last minute.
     pub rate_out: f64,
+    /// The messages that its consumers have missed.
+    pub drops: DropStatistics,
     /// Sorted by name.
     pub consumers: Vec<ConsumerStatistics>,
 }
@@ -166,6 +169,7 @@ impl TopicRegistry {
             delivered: log.delivered.total,
             rate_in: log.appended.rate(now),
             rate_out: log.delivered.rate(now),
+            drops: log.drops,
             consumers,
         }
     }

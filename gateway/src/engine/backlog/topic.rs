@@ -9,8 +9,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::held_messages::HeldQueues;
-use super::missed_messages;
-use super::missed_messages::MissReason;
+use super::missed_messages::{DropStatistics, MissReason};
 use super::topic_log::{TopicEntry, TopicLog, body_len, count_lost};
 use super::topic_settings::TopicPolicy;
 use crate::base::fast_hash::FastHashMap;
@@ -42,6 +41,7 @@ impl Topic {
             appended: RateMeter::new(now),
             delivered: RateMeter::new(now),
             consumers: FastHashMap::default(),
+            drops: DropStatistics::default(),
             parked_count: 0,
             departed: BTreeMap::new(),
         };
@@ -89,8 +89,7 @@ impl Topic {
         while log.entries.front().is_some_and(|entry| entry.id < below) {
             expired += log.pop_non_persistent();
         }
-        drop(log);
-        missed_messages::count_dropped(MissReason::Expired, expired);
+        log.drops.record(MissReason::Expired, expired);
     }
 
     /// Removes all messages below `below` from memory, including held ones and those in flight.

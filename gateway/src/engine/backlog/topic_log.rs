@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::consumer_state::{ConsumerState, Consumers};
 use super::held_messages::{HeldEntry, HeldQueues};
-use super::missed_messages::{MissReason, MissedMessages};
+use super::missed_messages::{DropStatistics, MissReason, MissedMessages};
 use super::topic_settings::TopicPolicy;
 use crate::base::telemetry::messages_dropped;
 use crate::engine::backlog::rate_meter::RateMeter;
@@ -45,6 +45,7 @@ pub(super) struct TopicLog {
     pub(super) appended_bytes: u64,
     pub(super) appended: RateMeter,
     pub(super) delivered: RateMeter,
+    pub(super) drops: DropStatistics,
     pub(super) consumers: Consumers,
     /// Number of parked consumers.
     pub(super) parked_count: usize,

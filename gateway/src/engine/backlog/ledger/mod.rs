@@ -20,10 +20,7 @@ use super::topic::Topic;
 use super::topic_log::{NON_PERSISTENT_ID_BITS, TopicEntry, body_len};
 use super::topic_registry::TopicRegistry;
 use super::topic_settings::{SettingsScope, TopicSettings};
-use super::{
-    BodyCache, HeldMetadata, HeldRelease, QuotaExceeded, TopicMessage, missed_messages, quota_enforcement,
-    topic_settings,
-};
+use super::{BodyCache, HeldMetadata, HeldRelease, QuotaExceeded, TopicMessage, quota_enforcement, topic_settings};
 use crate::engine::backlog::staged_batch::{ReclaimPlan, TopicUpdate};
 use crate::engine::consumer::Slot;
 use crate::store::{MessageRow, Statement, StoreError, Transaction, Value, WriteConnection, WriteEffect};
@@ -274,24 +271,21 @@ impl Ledger {
             self.topics.backlog_clock().1.record_checkpoint(checkpoint);
         }
         for consumer_update in staged.consumer_updates.into_values() {
-            consumer_update
-                .missed
-                .iter()
-                .for_each(|missed| missed_messages::count_dropped(missed.reason, missed.messages));
             let topic = consumer_update.topic.clone();
+            for missed in &consumer_update.missed {
+                topic.log().drops.record(missed.reason, missed.messages);
+            }
             let below = staged.topic_updates.get(&topic.id).map_or(0, TopicUpdate::deleted_below);
             self.garbage.extend(consumer_update.apply(&mut topic.log(), below));
         }
         for update in staged.topic_updates.into_values() {
             self.shared_quota.record_append(update.bytes);
             update.topic.delete_below(update.deleted_below());
-            missed_messages::count_dropped(
-                MissReason::Parked,
-                update.messages * update.topic.log().parked_count as u64,
-            );
-            if update.skipped > 0 {
-                missed_messages::count_dropped(MissReason::Full, update.skipped * update.topic.consumer_count() as u64);
-            }
+            let consumers = update.topic.consumer_count() as u64;
+            let mut log = update.topic.log();
+            let parked = log.parked_count as u64;
+            log.drops.record(MissReason::Parked, update.messages * parked);
+            log.drops.record(MissReason::Full, update.skipped * consumers);
         }
         if let Some((topic, released)) = staged.released {
             topic.log().remove_held(released);
