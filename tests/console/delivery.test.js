@@ -172,6 +172,7 @@ test("subscriptions, outputs and queues", async (t) => {
     await page.getByRole("button", { name: "View" }).nth(2).click();
     await page.getByRole("dialog").getByText('"value": 33').waitFor();
     await confirm("Close");
+    await row('{"T":{"T":{"value":32}}}').waitFor();
     await checkPage(page, "output");
     endpoint.status = 200;
     await page.getByRole("button", { name: /^Retry the message/ }).first().click();

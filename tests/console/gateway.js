@@ -9,6 +9,7 @@ import { createRequire } from "node:module";
 import os from "node:os";
 import path from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
+import { gunzipSync } from "node:zlib";
 
 export const PASSWORD = "correct horse battery";
 export const TIMEOUT_MS = Number(process.env.CONSOLE_TIMEOUT_MS ?? 60_000);
@@ -129,7 +130,9 @@ export async function startEndpoint(t) {
   const endpoint = { bodies: [], status: 200, answer: "" };
   const server = http.createServer(async (request, response) => {
     const chunks = await request.toArray().catch(() => []);
-    endpoint.bodies.push(Buffer.concat(chunks).toString());
+    const body = Buffer.concat(chunks);
+    const isCompressed = request.headers["content-encoding"] === "gzip" && body.length > 0;
+    endpoint.bodies.push((isCompressed ? gunzipSync(body) : body).toString());
     response.writeHead(endpoint.status).end(endpoint.answer);
   });
   await once(server.listen(0, "127.0.0.1"), "listening");

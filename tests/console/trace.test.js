@@ -43,6 +43,7 @@ test("a trace shows where a message stops", async (t) => {
     await gateway.api("PUT", "/tidegate/v1/inputs/plugs", { topic: "tele/+/SENSOR", decoder });
     await gateway.api("PUT", "/tidegate/v1/inputs/other", { topic: "tele/+", decoder });
     assert.deepEqual(await trace("{broken"), ["The decoder “json” fails"]);
+    assert.deepEqual(await trace('{"mode":"eco"}'), ["It has only on/off or text values"]);
     await subscribe("alarms", ["alarms"]);
     assert.deepEqual(await trace('{"ENERGY":{"Power":40}}'), ["No output selects it"]);
     subscription = await subscribe("cloud", ["measurements"], {

@@ -14,8 +14,8 @@ import {
 test("proposed filters select all devices of a kind", () => {
   for (const [topic, payload, filter, plugin = "json"] of [
     ["tele/plug1/SENSOR", "{}", "tele/+/SENSOR"],
-    ["zigbee2mqtt/window", "{}", "zigbee2mqtt/+"],
-    ["zigbee2mqtt/kitchen/window", "{}", "zigbee2mqtt/kitchen/+"],
+    ["zigbee2mqtt/window", "{}", "zigbee2mqtt/#"],
+    ["zigbee2mqtt/kitchen/window", "{}", "zigbee2mqtt/#"],
     ["zigbee2mqtt/lamp/set", "{}", "zigbee2mqtt/#"],
     ["tele/plug/LWT", "Online", "tele/+/+"],
     ["shellies/plug-7/relay/0/command", "on", "shellies/#"],
@@ -92,6 +92,9 @@ test("the workbench", async (t) => {
     assert.equal(link, `#/devices/${managedObject.id}`);
 
     await visit(page, "#/workbench?topic=tele/plug1/SENSOR");
+    await click("Deploy");
+    await see("The input tasmota already reads such topics.", dialog);
+    await confirm("Cancel");
     await see("already reads this topic");
     await page.getByLabel("Name of the input").fill("tasmota");
     await click("Deploy");
@@ -296,6 +299,7 @@ test("the workbench", async (t) => {
     await device.publishAsync("cellar/b", JSON.stringify({ t: 2, mode: AWKWARD_TEXT }), { qos: 1 });
     await visit(page, "#/workbench?topic=cellar/a");
     await see("`mode` is left out", results);
+    await see(AWKWARD_TEXT, results.locator(".workbench-values"));
     await label("Time").fill("/clock");
     await see("no payload has had `/clock`", results);
     await checkPage(page, "workbench-notices");

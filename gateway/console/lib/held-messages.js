@@ -3,7 +3,8 @@
 import { get, path, request } from "./api.js";
 import { fill, h } from "./dom.js";
 import { count, dateTime, number, shorten } from "./format.js";
-import { payloadButton, payloadPreview } from "./payload.js";
+import { ownFieldsText, parseExactly } from "./json.js";
+import { payloadButton, payloadPreview, viewsOf } from "./payload.js";
 import { pageFrom, pageOf, pageQuery, pagedTable } from "./table.js";
 import { button, card, confirmAction, timeAgo, toast } from "./ui.js";
 
@@ -17,6 +18,12 @@ const MAX_FAILURES = 10;
 /** @param {any} message A raw message has a payload, and a decoded one has a body. */
 function payloadOf({ payload, payloadBase64, body, bodyBase64 }) {
   return { payload: payload ?? body, payloadBase64: payloadBase64 ?? bodyBase64 };
+}
+
+/** @param {any} message */
+function preview(message) {
+  const isJson = viewsOf({ payload: message.body })[0] === "JSON";
+  return payloadPreview(isJson ? { payload: ownFieldsText(parseExactly(message.body)) } : payloadOf(message));
 }
 
 /** @param {any} message */
@@ -43,7 +50,7 @@ export function messageButton(message) {
 function messageColumns(showsReasons, actions) {
   return [
     { title: "Message", cell: ({ topic, source, notification }) => h("code", null, topic ?? source ?? notification) },
-    { title: "Payload", cell: (message) => payloadPreview(payloadOf(message)) },
+    { title: "Payload", cell: preview },
     showsReasons && { title: "Reason", cell: ({ error }) => h("span", { class: error ? "fault" : "muted" },
       error ? shorten(error, MAX_REASON_CHARS) : "Waits behind an earlier message") },
     { title: "Time", cell: ({ time }) => timeAgo(time) },

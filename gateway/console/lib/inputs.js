@@ -122,7 +122,7 @@ export function limitFields({ onFault, onFull, quotaBytes, sourceKey, createDevi
   return [
     fields(
       field("On a fault", select("onFault", Object.entries(INPUT_ON_FAULT), onFault),
-        "A message that is set aside is kept, and later ones continue. A held one stops its source."),
+        "Unless it is dropped, the message is listed as held. Later ones continue, unless you hold its source too."),
       field("Source key", input("sourceKey", sourceKey, { placeholder: "{topic}" }),
         "Tells senders apart: {clientId}, {1}, or a JSON pointer such as {/device/id}.")),
     fields(

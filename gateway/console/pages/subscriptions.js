@@ -84,7 +84,7 @@ async function renderList({ root, query, signal }) {
     replaceQuery({ name });
     return list.refresh(1);
   }, name);
-  const description = "A subscription selects device data. Its queue keeps each message until all consumers have it.";
+  const description = "A subscription selects device data, and queues it for its consumers.";
   const actions = canManageDelivery() && [siteFileButton(signal), create()];
   fill(root, pageHeader(canManageDelivery() ? "Subscriptions" : "Queues", { description, actions }),
     card({ class: "subscriptions-list" }, search, list.element));

@@ -112,7 +112,7 @@ async function ownQueueEditor(current, signal) {
         Object.entries(DATA_KINDS).map(([api, label]) => checkbox(`api:${api}`, label, current.apis.includes(api)))),
       grid(parts.selection),
       steps,
-      folded("Queue", h("p", { class: "muted" }, "Messages wait on disk. Size it for the longest outage."),
+      folded("Queue", h("p", { class: "muted" }, "Messages wait on disk. Allow for the longest outage."),
         grid(parts.queue))),
     /** @param {Record<string, string>} values */
     update(values) {

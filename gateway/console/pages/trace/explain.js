@@ -93,9 +93,6 @@ export class Trace {
   async #followDecoded({ steps, devices, message: { time } }) {
     /** @type {any[]} */
     const objects = steps.at(-1).objects;
-    if (objects.length === 0) {
-      this.#add("Outputs", stop("It has only on/off or text values", "Outputs do not get these.", false, "info"));
-    }
     for (const [index, { api, externalId, externalIdType, body }] of objects.entries()) {
       const id = devices.find((/** @type {any} */ device) =>
         device.externalId === externalId && device.externalIdType === externalIdType)?.id ?? NEW_DEVICE_ID;

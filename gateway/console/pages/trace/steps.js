@@ -110,6 +110,9 @@ export function inputSteps(name, { filter, outcome, reason, waits, devices, step
     if (!calls.at(-1)?.fault) steps.push(stop("The device cannot be created", h("p", null, reason)));
     return stopAtLast(steps, advice, fix, "bad");
   }
+  if (calls.at(-1).values && calls.at(-1).objects.length === 0) {
+    return [...steps, stop("It has only on/off or text values", "Outputs do not get these.", false, "info")];
+  }
   if (devices.length === 0) return stopAtLast(steps, "There is nothing to store or forward.", fix, "warning");
   if (waits) {
     const text = "An earlier message of the same source is held. Fix or discard it, and this one follows.";

@@ -49,7 +49,7 @@ export async function showBench(page, target, plugins) {
   lastDeployment = undefined;
 
   const [state, actions, versions] = ["row", "row", "workbench-optional"].map((name) => h("div", { class: name }));
-  const failure = h("div", { class: "workbench-optional" });
+  const feedback = h("div", { class: "workbench-optional" });
   const preview = createPreview({
     target, draft, signal, onEdit, onProblems: (problems) => codeCard.showProblems(problems),
     remedies: (message, fault) => codeCard.remedies(message, fault),
@@ -58,7 +58,7 @@ export async function showBench(page, target, plugins) {
   const otherFields = [
     inputField("filter", "Topic filter"),
     inputField("onFault", "On a fault", Object.entries(INPUT_ON_FAULT),
-      "A message that is set aside is kept, and later ones continue. A held one stops its source."),
+      "Unless it is dropped, the message is listed as held. Later ones continue, unless you hold its source too."),
   ];
   const codeCard = createCodeCard({
     target, draft, plugins, signal, onEdit, extraField: !nameField && otherFields, newestMessage: preview.newestMessage,
@@ -108,7 +108,7 @@ export async function showBench(page, target, plugins) {
   let wasUnreachable = false;
   every(PROBE_MS, signal, async () => {
     if (wasUnreachable) await send("GET", "/health/live");
-    if (wasUnreachable) fill(failure, notice("info", "The gateway is back. Try your last action again."));
+    if (wasUnreachable) fill(feedback, notice("info", "The gateway is back. Try your last action again."));
     wasUnreachable = false;
   });
 
@@ -117,12 +117,12 @@ export async function showBench(page, target, plugins) {
    * @param {() => Promise<unknown>} action
    */
   function attempt(action) {
-    fill(failure);
+    fill(feedback);
     wasUnreachable = false;
     return action().catch((error) => {
       wasUnreachable = error.status === 0;
-      fill(failure, errorNotice(error));
-      failure.scrollIntoView({ block: "center" });
+      fill(feedback, errorNotice(error));
+      feedback.scrollIntoView({ block: "center" });
     });
   }
 
@@ -177,15 +177,18 @@ export async function showBench(page, target, plugins) {
   }
 
   async function deploy() {
+    fill(feedback, notice("info", "Deploying… A plugin is compiled at its first use, which can take a while."));
     await check();
     await preview.run();
     const faults = preview.newFaults();
     const warning = faults > 0 && `The draft fails on ${count(faults, "message")} in the results.`;
     const drops = target.input && target.input.onFault !== "drop" && draft.fields.onFault === "drop" &&
       "Held messages that still fail are deleted.";
-    if (await confirmIfNeeded("Deploy", [warning, drops, ...lossesFor(currentCode().plugin)])) {
+    const overlap = await target.warn?.(draft.fields);
+    if (await confirmIfNeeded("Deploy", [overlap, warning, drops, ...lossesFor(currentCode().plugin)])) {
       await activate(await upload(), draft.fields, false);
     }
+    fill(feedback);
   }
 
   /**
@@ -310,7 +313,7 @@ export async function showBench(page, target, plugins) {
     target.intro,
     !hasRole(target.role) &&
       notice("info", `You can look, but ${target.apply ? "deploying" : "saving"} needs the role ROLE_${target.role}.`),
-    failure,
+    feedback,
     deployment && deployed && noticeWithActions("good", `Deployed ${describeUse(deployed)}.`,
       previous && button("Roll back", () => rollBack(previous, deployment.fields), { small: true })),
     webhook && card({ title: "Send messages to this URL" },

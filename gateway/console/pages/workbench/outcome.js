@@ -41,7 +41,7 @@ function valueList(entries) {
   const more = entries.length - MAX_VALUES;
   return [
     entries.length > 0 && h("dl", { class: "workbench-values" }, entries.slice(0, MAX_VALUES).map(([name, value]) =>
-      h("div", null, h("dt", null, name),
+      h("div", null, h("dt", null, name.split(/(?<=[._])/).map((part) => [part, h("wbr")])),
         h("dd", null, typeof value === "string" ? value.slice(0, MAX_CHARS) : value)))),
     more > 0 && h("small", { class: "muted" }, `and ${more} more`),
   ];

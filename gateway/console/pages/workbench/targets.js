@@ -37,6 +37,7 @@ import { brokerSamples, inputSamples, selectorSamples } from "./samples.js";
  * @property {(fields: InputFields) => Promise<Sample[]>} loadSamples
  * @property {() => Promise<{heldMessages: number, lastFault?: any, decoded?: number}>} [loadStatus]
  * @property {(fields: InputFields) => Promise<unknown>} [check] Fails if `apply` must not be tried.
+ * @property {(fields: InputFields) => Promise<string | undefined>} [warn] What the user must confirm before `apply`.
  * @property {(use: PluginUse | null, fields: InputFields) => Promise<{address?: string, webhook?: any}>} [apply] Makes
  *   the target use a plugin. `null` removes a step of a subscription.
  */
@@ -78,6 +79,11 @@ export async function newInputTarget(topic, signal) {
     async check({ name = "" }) {
       if (!/^[\w-]{1,64}$/.test(name)) throw new Error("The input's name needs 1 to 64 letters, digits, - and _.");
       await checkIsNew(INPUTS, "input", name);
+    },
+    async warn({ filter = "" }) {
+      const overlaps = (/** @type {string} */ other) => matchesFilter(other, filter) || matchesFilter(filter, other);
+      const twin = (await getAll(INPUTS)).find((input) => topic && readsOwnBroker(input) && overlaps(input.topic));
+      return twin && `The input ${twin.name} already reads such topics. Their data would be stored twice.`;
     },
     async apply(decoder, { name = "", filter, onFault }) {
       const json = { topic: filter, decoder, onFault, webhook: topic ? undefined : {} };
