@@ -26,7 +26,7 @@ use crate::http::json_response::ok;
 use crate::http::request::{PathParams, parameter, query};
 use crate::plugin::SourceDirectory as _;
 
-/// A list ends once its messages have this size.
+/// The list is truncated once its messages reach this total size.
 const MAX_LISTED_BYTES: usize = 4 << 20;
 
 /// GET: lists the oldest held messages.

@@ -1,4 +1,4 @@
-//! Shortens text of unknown length for messages, logs and the status.
+//! Formats text for messages, logs and the status.
 
 use std::borrow::Cow;
 
@@ -10,6 +10,14 @@ pub(crate) fn shorten(text: &str, max_chars: usize) -> Cow<'_, str> {
     match text.char_indices().nth(max_chars) {
         Some((end, _)) => Cow::Owned(format!("{}…", &text[..end])),
         None => Cow::Borrowed(text),
+    }
+}
+
+/// Lists the alternatives for an error message, as in `a, b or c`.
+pub(crate) fn join_with_or<'a>(names: impl Iterator<Item = &'a str>) -> String {
+    match names.collect::<Vec<_>>().as_slice() {
+        [others @ .., last] if !others.is_empty() => format!("{} or {last}", others.join(", ")),
+        only => only.concat(),
     }
 }
 

@@ -102,7 +102,7 @@ pub(crate) async fn store_objects<'a>(
         change.statements.extend(statements);
     }
     let first_id = app.ids.allocate(objects.len() as u64, &app.writer).await?;
-    let reporting = reports.iter().filter(|(_, report)| !report.is_last_will()).map(|(device, _)| *device);
+    let reporting = reports.iter().filter(|(_, report)| !report.is_offline_report()).map(|(device, _)| *device);
     app.availability.record_activity(objects.iter().map(|(device, _)| *device).chain(reporting), &app.clock);
     let mut transaction = AlarmTransaction::new(app, caller, tenant, mode.clone());
     transaction.request.change = Change { only_appends, ..change };

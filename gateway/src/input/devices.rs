@@ -159,7 +159,7 @@ impl<'a> DevicePlan<'a> {
             return Ok(Some((PlannedDevice::Existing(device), report)));
         }
         let id = ExternalId::new(kind, &reported.external_id).map_err(|error| error.to_string())?;
-        if report.is_last_will() && !self.new.contains_key(&id) {
+        if report.is_offline_report() && !self.new.contains_key(&id) {
             return Ok(None);
         }
         Ok(Some((self.add_one(id, message)?, report)))

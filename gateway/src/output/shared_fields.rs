@@ -94,11 +94,3 @@ pub(super) fn check_bytes(field: &str, text: &str, max_bytes: usize) -> Result<(
     }
     Ok(())
 }
-
-/// Lists the alternatives for an error message, as in `a, b or c`.
-pub(super) fn join_with_or<'a>(names: impl Iterator<Item = &'a str>) -> String {
-    match names.collect::<Vec<_>>().as_slice() {
-        [others @ .., last] if !others.is_empty() => format!("{} or {last}", others.join(", ")),
-        only => only.concat(),
-    }
-}

@@ -1,7 +1,7 @@
 //! The host side of the interface `values`, through which decoders report on/off and text values.
 //!
 //! It is an import, because a further field in the result of `decode` would break existing components. A value beyond a
-//! limit gives a notice and not a fault, so that it does not cost the message its measurements.
+//! limit gives a notice and not a fault, so that the message's measurements are still stored.
 
 use wasmtime::Result;
 

@@ -15,7 +15,7 @@ use crate::base::reading::NamedDiscreteValues;
 
 /// The limit on a watcher's queue. The newest entry may exceed it.
 const MAX_QUEUED_BYTES: usize = 256 << 10;
-/// What an entry counts besides its values, which limits a queue to about 1,000 entries.
+/// The fixed overhead counted for each entry, which limits a queue to about 1,000 entries.
 const ENTRY_BYTES: usize = 256;
 
 /// The values that a device has reported for one time.

@@ -47,13 +47,13 @@ pub(crate) async fn create(
             return Err(ApiError::new(StatusCode::CONFLICT, "output/Duplicate", message));
         }
         // A failed write may have interrupted the deletion of an earlier output of this name.
-        remove_selection(app, &topic).await?;
+        remove_subscription(app, &topic).await?;
         check_counts(app, tenant)?;
     }
     let id = app.ids.allocate(1, &app.writer).await?;
     let create_parts = async {
         if let Some(queue) = &own_queue {
-            store_selection(app, id, &topic, &queue.spec, OrphanedState::Refuse).await?;
+            store_subscription(app, id, &topic, &queue.spec, OrphanedState::Refuse).await?;
             store_settings(app, &topic, |_| Ok(queue.settings)).await?;
             fault_points::point("output-queue-created");
         }
@@ -72,7 +72,7 @@ pub(crate) async fn create(
 }
 
 /// The steps that can refuse the request come first, so that only a crash or a failed write leaves it partly applied.
-/// Unchanged parts are not written, because a full store accepts only the repair of the target.
+/// Unchanged parts are not written, so that the target can still be corrected while the store is full.
 pub(crate) async fn update(
     app: &AdminState,
     output: &Arc<PushConsumer>,
@@ -86,7 +86,7 @@ pub(crate) async fn update(
         }
         let active = OutputQueueSpec::of(app, output).unwrap_or_default();
         if active.to_subscription(*id, topic) != spec.to_subscription(*id, topic) {
-            store_selection(app, *id, topic, &spec, orphaned_state).await?;
+            store_subscription(app, *id, topic, &spec, orphaned_state).await?;
         }
         if settings != app.topics.topic_settings(topic) {
             store_settings(app, topic, |_| Ok(settings)).await?;
@@ -96,12 +96,12 @@ pub(crate) async fn update(
     Ok(app.push_manager.update(output, target, paused).await?)
 }
 
-/// Removes any consumer, and the queue if the consumer owns it. Returns whether the consumer existed.
+/// Removes a consumer of any kind, and the queue if the consumer owns it. Returns whether the consumer existed.
 pub(crate) async fn delete(app: &AdminState, topic: &Arc<TopicKey>, consumer: &str) -> Result<bool, ApiError> {
     let existed = app.writer.unsubscribe(topic.clone(), consumer).await?;
     if topic.owning_output() == Some(consumer) {
         fault_points::point("output-unsubscribed");
-        remove_selection(app, topic).await?;
+        remove_subscription(app, topic).await?;
     }
     Ok(existed)
 }
@@ -130,7 +130,7 @@ async fn remove_unfinished(app: &AdminState, topic: &Arc<TopicKey>) {
 }
 
 /// Removes a queue's subscription and settings.
-async fn remove_selection(app: &AdminState, queue: &Arc<TopicKey>) -> Result<(), ApiError> {
+async fn remove_subscription(app: &AdminState, queue: &Arc<TopicKey>) -> Result<(), ApiError> {
     subscription_changes::delete(app, &queue.tenant, |subscription| *subscription.subscription == *queue.name).await?;
     if app.topics.topic_settings(queue) != TopicSettings::default() {
         store_settings(app, queue, |_| Ok(TopicSettings::default())).await?;
@@ -139,7 +139,7 @@ async fn remove_selection(app: &AdminState, queue: &Arc<TopicKey>) -> Result<(),
 }
 
 /// Creates or updates the subscription that feeds a queue.
-async fn store_selection(
+async fn store_subscription(
     app: &AdminState,
     id: u64,
     queue: &TopicKey,
@@ -153,7 +153,7 @@ async fn store_selection(
     } else {
         subscription_changes::create(app, tenant, subscription, extension).await.map(drop)
     };
-    // An output has these fields at its top level.
+    // Rewrite the paths in the error: a subscription nests these fields, but an output has them at its top level.
     if let Err(SubscriptionError::Invalid(invalid)) = &mut stored {
         invalid.field = invalid.field.trim_start_matches("tidegate.").to_owned();
         invalid.reason = invalid.reason.replace("subscriptionFilter.", "");

@@ -34,7 +34,7 @@ pub(crate) fn queue_settings(
     let stored = app.topics.topic_settings(queue);
     let defaults = site_defaults(app, &queue.tenant, true);
     let default_quota = defaults.quota_bytes.filter(|bytes| is_operator || *bytes <= active.quota_bytes);
-    // A value that is sent back as it was read keeps following the configuration.
+    // If a client sends back the effective value, do not pin it, so that later changes of the default still apply.
     let keeps_quota = spec.quota_bytes == Some(active.quota_bytes);
     let keeps_ttl = spec.ttl_seconds == Some(active.ttl_seconds);
     Ok(TopicSettings {
@@ -44,7 +44,7 @@ pub(crate) fn queue_settings(
     })
 }
 
-/// Each part of an output checks its limit too, but explains it in terms that the output's user does not know.
+/// Checks the tenant's limits on topics and subscriptions early, so that the error message refers to outputs.
 pub(super) fn check_counts(app: &AdminState, tenant: &Tenant) -> Result<(), ApiError> {
     let limits = &app.config.limits;
     let topics = app.topics.keys(tenant).len().max(app.topics.keys_with_settings(tenant).len());

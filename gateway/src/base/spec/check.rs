@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use crate::base::json::{self, InvalidInput, JsonField, JsonFields, JsonLimits};
+use crate::base::text::join_with_or;
 
 /// Returns `raw` without the fields of structs that are null, so that serde applies their defaults.
 pub(super) fn check(raw: &str, schema: &Value) -> Result<String, InvalidInput> {
@@ -72,10 +73,7 @@ fn check_enum(raw: &str, allowed: &[&Value]) -> Result<(), String> {
         return Ok(());
     }
     let names: Vec<_> = allowed.iter().map(|value| value.to_string().replace('"', "'")).collect();
-    Err(match names.as_slice() {
-        [others @ .., last] if !others.is_empty() => format!("must be {} or {last}", others.join(", ")),
-        only => format!("must be {}", only.concat()),
-    })
+    Err(format!("must be {}", join_with_or(names.iter().map(String::as_str))))
 }
 
 fn check_range(number: Option<f64>, schema: &Value, kind: &str) -> Result<(), String> {

@@ -61,9 +61,9 @@ pub(crate) async fn load(app: &App, caller: &Caller, entries: Vec<DeviceEntry>) 
         let mut last_seen_ms = availability.map(|state| state.last_message_ms);
         if last_seen_ms.is_none() {
             // It is not the device that says that it is offline.
-            let is_last_will =
+            let is_offline_report =
                 |value: &CurrentValue| reported_online == Some(false) && value.name().is_displayed_as(ONLINE);
-            let sent = values.iter().flat_map(|found| &found.values).filter(|value| !is_last_will(value));
+            let sent = values.iter().flat_map(|found| &found.values).filter(|value| !is_offline_report(value));
             last_seen_ms = sent.map(|value| value.time_ms).max();
             if may_read(&entry, Role::EventRead) {
                 last_seen_ms = last_seen_ms.max(newest_event_time(app, entry.id).await?);

@@ -33,7 +33,7 @@ pub(crate) struct DiscreteReport {
 
 impl DiscreteReport {
     /// Whether it says only that the device is offline. Such a message comes from a broker or a bridge.
-    pub(crate) fn is_last_will(&self) -> bool {
+    pub(crate) fn is_offline_report(&self) -> bool {
         matches!(&*self.values, [(name, DiscreteValue::OnOff(false))] if name == ONLINE)
     }
 }
@@ -101,7 +101,7 @@ impl DiscreteCache {
         Ok(states)
     }
 
-    /// Notes a measurement, because a text that returns after a number of the same name is a change.
+    /// Records when a number supersedes a text of the same name. The next text is then a change, even if it repeats.
     pub(crate) fn note_measurement(&self, device: u64, time_ms: i64, fields: &[u8]) {
         if let Some(cached) = self.0.lock().by_device.peek_mut(&device)
             && let Ok(fields) = str::from_utf8(fields)

@@ -2,7 +2,7 @@
 //!
 //! A text that is new in every message, such as a clock or an uptime, would double what a message writes. The built-in
 //! decoders skip those that they recognize. Any other is detected here as *volatile*, and written once an hour. This
-//! does not apply to a message without other results, whose text is all that the device has to say, as with a barcode.
+//! does not apply to a message without other results, such as a barcode scan, because the text is its only data.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::BuildHasher as _;
@@ -11,7 +11,7 @@ use crate::base::reading::{DiscreteValue, for_each_value};
 use crate::base::timestamps::DAY_MS;
 
 pub(crate) const MAX_VALUES_PER_DEVICE: usize = 100;
-/// At that limit, a new value replaces one that has not been reported for this long.
+/// At `MAX_VALUES_PER_DEVICE`, a new value replaces one that has not been reported for this long.
 const ABANDONED_AFTER_MS: i64 = 7 * DAY_MS;
 /// A text is volatile once it has changed this many times in a row, and never to the same text.
 const VOLATILE_AFTER_CHANGES: usize = 32;
@@ -180,7 +180,7 @@ impl DiscreteState {
 
     /// Notes the numbers in a measurement's `fields` that have the name of a discrete value.
     pub(super) fn note_numbers(&mut self, time_ms: i64, fields: &str) {
-        // Few measurements have one, so a search for the series spares the others from being parsed.
+        // Such numbers are rare, so search for the series name first to avoid parsing most measurements.
         let may_contain = |state: &ValueState| fields.contains(state.name.rsplit('.').next().unwrap_or_default());
         if !self.values.iter().any(may_contain) {
             return;

@@ -1,7 +1,7 @@
 //! Selects a device by its address, whichever object has that address when a message arrives.
 //!
 //! A subscription with a `source` is deleted with that object. An output must instead continue when its device is
-//! deleted and an input creates it again, and must be possible before the device has sent anything.
+//! deleted and an input creates it again, and users can create it before the device has sent anything.
 
 use serde::{Deserialize, Serialize};
 
@@ -32,7 +32,7 @@ impl DeviceSelector {
         }
     }
 
-    /// Looks up an address whose type is given, a number or a serial number.
+    /// Resolves the address as an external id of `id_type` or, without a type, as `id:42` or a serial number.
     pub(crate) fn find(&self, inventory: &InventoryIndex, tenant: &Tenant) -> Option<u64> {
         let number = self.address.strip_prefix("id:").and_then(parse_id).filter(|_| self.id_type.is_none());
         let id_type = self.id_type.as_deref().unwrap_or(SERIAL_TYPE);

@@ -200,7 +200,7 @@ pub(crate) enum SpecOrigin {
     Site,
 }
 
-/// The circumstances in which a source is defined.
+/// The context of a request that creates or replaces a source.
 pub(crate) struct SourceRequest<'a> {
     pub(crate) origin: SpecOrigin,
     /// The input's `topic`.

@@ -21,11 +21,11 @@ use self::influx::points::InfluxPoints;
 use super::http_client::EndpointClient;
 use super::kinds::http::batch::BatchEncoding;
 use super::kinds::http::uri::parse_uri;
-use super::shared_fields::join_with_or;
 use super::transport::{BatchTransport, OutgoingMessage};
 use crate::base::json::{self, InvalidInput, JsonFields};
 use crate::base::message::Tenant;
 use crate::base::spec;
+use crate::base::text::join_with_or;
 
 static FORMATS: LazyLock<Vec<RegisteredFormat>> = LazyLock::new(|| {
     vec![

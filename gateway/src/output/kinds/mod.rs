@@ -22,11 +22,12 @@ use super::endpoint::PushEndpoint;
 use super::formats::{self, Format};
 use super::placeholders::Template;
 use super::services::{OutputServices, TransportContext};
-use super::shared_fields::{MAX_URI_BYTES, SharedFields, check_bytes, join_with_or};
+use super::shared_fields::{MAX_URI_BYTES, SharedFields, check_bytes};
 use super::transport::{OutgoingMessage, Transport};
 use crate::base::json::{self, InvalidInput, JsonFields};
 use crate::base::message::Tenant;
 use crate::base::spec;
+use crate::base::text::join_with_or;
 
 static KINDS: LazyLock<Vec<OutputKind>> = LazyLock::new(|| {
     vec![
