@@ -5,7 +5,7 @@ CREATE TABLE discrete_value(
   time   INTEGER NOT NULL, -- ms, of the last change
   json   TEXT NOT NULL,    -- true, false or a string
   PRIMARY KEY(source, name)
-) STRICT, WITHOUT ROWID;
+) STRICT;
 CREATE TRIGGER gone_discrete_values AFTER DELETE ON gone BEGIN
   DELETE FROM discrete_value WHERE source = old.source;
 END;

@@ -43,7 +43,8 @@ pub(super) fn write(tenant: &Tenant, id: u64, update: ValueUpdate<'_>, kind: Upd
     let mut values =
         vec![source.clone(), Value::Text(update.name.to_owned()), Value::Int(update.time_ms), Value::Text(json)];
     if kind != UpdateKind::BackDated {
-        let sql = "INSERT OR REPLACE INTO discrete_value(source, name, time, json) VALUES (?, ?, ?, ?)";
+        let sql = "INSERT INTO discrete_value(source, name, time, json) VALUES (?, ?, ?, ?)
+                   ON CONFLICT DO UPDATE SET time = excluded.time, json = excluded.json";
         out.push(Statement { sql, values: values.clone() });
     }
     if let UpdateKind::Replacement(name) = kind {
