@@ -1,6 +1,6 @@
 //! Starts further tests while CPUs are idle.
 //!
-//! Many tests mostly wait for a timer in the gateway, so one test per CPU leaves the machine half idle. A higher fixed
+//! Many tests mostly wait for a timer in the gateway, so one test per CPU leaves the CPUs partly idle. A higher fixed
 //! number would slow the tests that compute, until they time out on a slow machine. `.cargo/config.toml` therefore
 //! gives the test runner spare threads, and each test waits here before it starts its first process.
 
