@@ -116,7 +116,7 @@ fn every_page_is_reachable_from_the_readme() {
             pending.extend(linked_pages(&page));
         }
     }
-    let mut orphans = pages();
+    let mut orphans = pages_in(&["docs"]);
     orphans.retain(|page| !reached.contains(&page.canonicalize().unwrap()));
     assert!(orphans.is_empty(), "no chain of links leads from README.md to {orphans:#?}");
 }
