@@ -11,8 +11,9 @@ use std::{fs, thread};
 use parking_lot::FairMutex;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
-/// A CPU must be idle in this many consecutive samples. A shorter gap is usually a flush or a polling interval.
-const IDLE_SAMPLES: usize = 3;
+/// A CPU must be idle in this many of the last 16 samples. They need not be consecutive, because most idle time comes
+/// in short gaps, such as flushes and polling intervals.
+const IDLE_SAMPLES: u32 = 3;
 
 static RUNNING_TESTS: AtomicUsize = AtomicUsize::new(0);
 
@@ -36,11 +37,12 @@ impl TestPermit {
         static QUEUE: FairMutex<()> = FairMutex::new(());
         let _first_in_queue = QUEUE.lock();
         let cpus = thread::available_parallelism().map_or(1, usize::from);
-        let mut idle_samples = 0;
-        while RUNNING_TESTS.load(Ordering::Relaxed) >= cpus && idle_samples < IDLE_SAMPLES {
+        // One bit per sample.
+        let mut idle_samples = 0_u16;
+        while RUNNING_TESTS.load(Ordering::Relaxed) >= cpus && idle_samples.count_ones() < IDLE_SAMPLES {
             thread::sleep(SAMPLE_INTERVAL);
             let has_idle_cpu = other_runnable_threads().is_some_and(|threads| threads < cpus);
-            idle_samples = if has_idle_cpu { idle_samples + 1 } else { 0 };
+            idle_samples = (idle_samples << 1) | u16::from(has_idle_cpu);
         }
         RUNNING_TESTS.fetch_add(1, Ordering::Relaxed);
         Self
