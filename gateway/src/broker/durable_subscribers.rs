@@ -1,10 +1,12 @@
-//! Subscribers inside the gateway, which store each message in the broker's commit.
+//! Subscribers inside the gateway, which make each message durable before its publisher is acknowledged.
 //!
-//! Inputs are such subscribers. Their rows are committed together with the packet id of a QoS 2 publication, and
-//! decoded later, so a slow decoder delays neither the publisher nor other subscribers.
+//! Inputs are such subscribers. A message is usually *offered*: the input commits it on its own, together with its
+//! results if it can. It is *staged* in the broker's commit if it must be atomic with the broker's rows, and while the
+//! store fails. One client's messages reach a subscriber in order, whichever way each takes.
 
 use std::sync::Arc;
 
+use crate::engine::writer::WriteError;
 use crate::mqtt::message::ApplicationMessage;
 use crate::store::Statement;
 
@@ -16,10 +18,27 @@ pub struct Publisher {
     pub client_id: Arc<str>,
 }
 
+/// What a subscriber takes on with an offered message.
+pub struct Handover {
+    /// Must be committed together with the message. They store the packet id of a QoS 2 publication.
+    pub statements: Vec<Statement>,
+    /// Whether the publisher waits for an acknowledgement.
+    pub is_awaited: bool,
+    /// Reports whether the message is durable. It takes the broker's lock, so it must not be called inside
+    /// [`DurableSubscriber::offer`], or under a lock of the subscriber.
+    pub on_done: Box<dyn FnOnce(Result<(), WriteError>) + Send>,
+}
+
 /// Receives the messages that match a filter, at any QoS, before they are acknowledged.
 pub trait DurableSubscriber: Send + Sync {
     /// Returns the reason why a message must be refused, if it must. Called under the broker's lock.
     fn refusal(&self, message: &ApplicationMessage, publisher: &Publisher) -> Option<String>;
+
+    /// Takes over a message, and calls [`Handover::on_done`] exactly once. Called under the broker's lock.
+    fn offer(&self, _message: &ApplicationMessage, _publisher: &Publisher, _handover: Handover) {}
+
+    /// Asks to commit the offered messages now, because somebody waits for them. Called under the broker's lock.
+    fn expedite(&self) {}
 
     /// Adds the statements that store a message. Returns the ticket for [`DurableSubscriber::finish`].
     fn stage(&self, message: &ApplicationMessage, publisher: &Publisher, statements: &mut Vec<Statement>) -> u64;

@@ -48,7 +48,7 @@ mod subscriptions;
 pub use self::administration::{BrokerUsage, ConnectionSummary, RetainedSummary, SessionSummary, TenantStatistics};
 pub use self::client::BrokerSession;
 pub use self::drops::{DropReason, DropSummary};
-pub use self::durable_subscribers::{DurableSubscriber, Publisher};
+pub use self::durable_subscribers::{DurableSubscriber, Handover, Publisher};
 pub use self::last_messages::{LastMessage, RecentCursor, TopicNode};
 pub use self::limit_statistics::{LimitSummary, SharedLimit};
 pub use self::permissions::TopicPermissions;
