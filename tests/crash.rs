@@ -12,6 +12,7 @@
 
 #[cfg(debug_assertions)]
 mod fault_points;
+pub(crate) mod switches;
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::{Duration, Instant};

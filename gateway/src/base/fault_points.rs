@@ -3,19 +3,44 @@
 /// Marks a fault point. `TIDEGATE_FAULT=kill-at:<name>` kills the process here with SIGKILL; `kill-at:<name>:<n>` does
 /// so on the n-th pass. Similarly, `panic-at` panics the task, `stop-at` raises SIGTERM, and `slow-at` adds a delay on
 /// every pass.
+///
+/// With `TIDEGATE_FAULT_SWITCHES=DIRECTORY`, the thread first waits here for as long as the file `hold-<name>` exists
+/// in that directory. It writes to the file to show that it has arrived.
 #[inline]
 pub(crate) fn point(name: &str) {
     #[cfg(debug_assertions)]
-    injected::fail_at(name);
+    {
+        while injected::arrive_at_hold(name) {
+            std::thread::sleep(injected::HOLD_POLL_INTERVAL);
+        }
+        injected::fail_at(name);
+    }
+    #[cfg(not(debug_assertions))]
+    let _ = name;
+}
+
+/// Like [`point`], but a hold suspends only the calling future.
+#[cfg_attr(not(debug_assertions), allow(clippy::unused_async, reason = "only debug builds wait"))]
+pub(crate) async fn async_point(name: &str) {
+    #[cfg(debug_assertions)]
+    {
+        while injected::arrive_at_hold(name) {
+            tokio::time::sleep(injected::HOLD_POLL_INTERVAL).await;
+        }
+        injected::fail_at(name);
+    }
     #[cfg(not(debug_assertions))]
     let _ = name;
 }
 
 #[cfg(debug_assertions)]
-pub(crate) use injected::{answer_before_commit, clock_offset_ms};
+pub(crate) use injected::{answer_before_commit, clock_offset_ms, commits_fail};
 
 #[cfg(debug_assertions)]
 mod injected {
+    use std::fs::OpenOptions;
+    use std::io::Write as _;
+    use std::path::PathBuf;
     use std::sync::LazyLock;
     use std::sync::atomic::{AtomicU64, Ordering};
     use std::time::{Duration, Instant};
@@ -25,6 +50,23 @@ mod injected {
 
     /// The injected delay. It is long enough for several requests to complete.
     const SLOW_DELAY: Duration = Duration::from_millis(100);
+    pub(super) const HOLD_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+    /// The directory whose files switch faults on and off while the gateway runs.
+    static SWITCHES: LazyLock<Option<PathBuf>> =
+        LazyLock::new(|| std::env::var_os("TIDEGATE_FAULT_SWITCHES").map(PathBuf::from));
+
+    /// Marks the hold on this point as reached. Returns false if there is none.
+    pub(super) fn arrive_at_hold(name: &str) -> bool {
+        let Some(directory) = &*SWITCHES else { return false };
+        let hold = OpenOptions::new().write(true).open(directory.join(format!("hold-{name}")));
+        hold.and_then(|mut file| file.write_all(b"reached")).is_ok()
+    }
+
+    /// Whether the file `fail-commits` exists in the directory `TIDEGATE_FAULT_SWITCHES`.
+    pub(crate) fn commits_fail() -> bool {
+        SWITCHES.as_ref().is_some_and(|directory| directory.join("fail-commits").exists())
+    }
 
     pub(super) fn fail_at(name: &str) {
         struct FaultSpec {
