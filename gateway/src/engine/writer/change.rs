@@ -1,5 +1,7 @@
 //! The changes that callers submit to the writer, and the writer's errors.
 
+use tokio::time::Instant;
+
 use crate::engine::backlog::{QuotaExceeded, TopicMessage};
 use crate::engine::consumer::JoinError;
 use crate::store::{ObjectRow, Statement, StoreError, WriteEffect};
@@ -17,6 +19,10 @@ pub struct Change {
     /// Set if the statements only append to a log. No caller then holds a lock while it waits for the commit, so the
     /// commit may be delayed.
     pub only_appends: bool,
+    /// Set if no sender waits for the change, usually to [`super::Writer::deferred_commit_at`]. The writer may then hold
+    /// it until this time, unless a connected consumer, an output or a watcher gets its data, or another change starts a
+    /// commit. The caller must not hold a lock that other requests need while it waits for the reply.
+    pub defer_until: Option<Instant>,
     /// New measurements.
     pub measurements: Vec<ObjectRow>,
     /// New events.

@@ -31,6 +31,7 @@
 
 mod change;
 mod commit_loop;
+mod commit_timing;
 mod delayed_acks;
 mod health;
 #[cfg(test)]
@@ -52,6 +53,8 @@ use health::WriterHealth;
 
 pub use self::change::{AttachError, BackgroundJobError, Change, WriteError};
 use self::commit_loop::{CommitLoop, MaintenanceState};
+pub use self::commit_timing::DEFERRED_LEAD_TIME;
+use self::commit_timing::DeferredSchedule;
 use self::delayed_acks::DelayedAcks;
 use super::backlog::{
     AttachRequest, ConsumerConnection, FullTopics, HeldRelease, Ledger, SettingsScope, Topic, TopicKey, TopicSettings,
@@ -74,6 +77,7 @@ pub struct Writer {
     health: WriterHealth,
     full_topics: FullTopics,
     growth: Arc<Notify>,
+    schedule: DeferredSchedule,
 }
 
 /// Receives the outcome of a change after its commit.
@@ -141,12 +145,27 @@ impl Writer {
         };
         let runtime = Handle::current();
         let task = tokio::task::spawn_blocking(move || runtime.block_on(supervised("writer", commit_loop.run())));
-        (Self { commands, health, full_topics, growth }, task)
+        let schedule = DeferredSchedule { origin: Instant::now() };
+        (Self { commands, health, full_topics, growth, schedule }, task)
     }
 
     /// Whether the writer can commit, based on its latest attempts.
     pub fn health(&self) -> Result<(), WriterHealthError> {
         self.health.check(Instant::now())
+    }
+
+    /// Whether a commit that adds data is expected to succeed. False from a failed commit until a successful one, and
+    /// while the store is nearly full. Cheap enough to call for every message.
+    #[must_use]
+    pub fn accepts_growth(&self) -> bool {
+        self.health().is_ok()
+    }
+
+    /// The next time at which the changes that nobody waits for are committed together, at most a second from now. See
+    /// [`Change::defer_until`] and [`DEFERRED_LEAD_TIME`].
+    #[must_use]
+    pub fn deferred_commit_at(&self) -> Instant {
+        self.schedule.next_after(Instant::now())
     }
 
     /// Resolves once a commit has added data, or failed for lack of space, since the last call. Supports only one
