@@ -384,6 +384,10 @@ impl Session for BrokerSession {
         awaits_commit || self.must_yield()
     }
 
+    fn expedite(&mut self) {
+        self.reserved.expedite();
+    }
+
     fn max_payload_bytes(&self) -> usize {
         self.max_payload_bytes.max(self.reserved.max_payload_bytes())
     }

@@ -1,27 +1,32 @@
 //! The processing mode of a request.
 
+use tokio::time::Instant;
+
 use crate::base::json::InvalidInput;
 use crate::engine::backlog::MissedTopics;
 use crate::engine::pipeline::PipelineRequest;
+use crate::engine::writer::Change;
 
-/// How a request is processed: its mode, and how it handles full topics.
+/// How a request is processed: its mode, how it handles full topics, and whether its sender waits.
 #[derive(Clone, Debug)]
 pub struct ProcessingOptions {
     pub(crate) mode: ProcessingMode,
     /// Set for MQTT publications. They are acknowledged even if a topic is full, so the other topics must still get
     /// their messages.
     pub(crate) missed_topics: Option<MissedTopics>,
+    /// See [`Change::defer_until`].
+    pub(crate) defer_until: Option<Instant>,
 }
 
 impl ProcessingOptions {
     /// The options of an HTTP request without the header.
     pub(crate) fn persistent() -> Self {
-        Self { mode: ProcessingMode::Persistent, missed_topics: None }
+        Self { mode: ProcessingMode::Persistent, missed_topics: None, defer_until: None }
     }
 
     /// The options for objects whose sender has already been acknowledged.
     pub(crate) fn skipping_full_topics() -> Self {
-        Self { mode: ProcessingMode::Persistent, missed_topics: Some(MissedTopics::default()) }
+        Self { missed_topics: Some(MissedTopics::default()), ..Self::persistent() }
     }
 
     /// Whether the object is kept in the operational store.
@@ -34,12 +39,14 @@ impl ProcessingOptions {
         Self {
             mode: self.mode,
             missed_topics: self.missed_topics.as_ref().map(|missed_topics| missed_topics.for_request(index)),
+            defer_until: self.defer_until,
         }
     }
 
     /// Creates an empty pipeline request.
     pub(crate) fn into_request(self) -> PipelineRequest {
-        PipelineRequest { missed: self.missed_topics, ..PipelineRequest::default() }
+        let change = Change { defer_until: self.defer_until, ..Change::default() };
+        PipelineRequest { change, missed: self.missed_topics, ..PipelineRequest::default() }
     }
 }
 

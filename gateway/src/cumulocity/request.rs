@@ -71,5 +71,5 @@ pub(crate) fn parse_processing_options(
 ) -> Result<ProcessingOptions, ApiError> {
     static HEADER: HeaderName = HeaderName::from_static("x-cumulocity-processing-mode");
     let mode = ProcessingMode::from_header(headers.get(&HEADER).map(HeaderValue::as_bytes))?;
-    Ok(ProcessingOptions { mode, missed_topics: extensions.get().cloned() })
+    Ok(ProcessingOptions { mode, missed_topics: extensions.get().cloned(), defer_until: None })
 }

@@ -215,7 +215,11 @@ pub trait Session: Send {
         false
     }
 
-    /// Whether the connection must pause handling packets until the session has made progress.
+    /// Reports that the client now waits for its pending QoS 0 publications, so their commit must not be deferred: an
+    /// acknowledgement is queued behind them, they cause backpressure, or the connection is closing.
+    fn expedite(&mut self) {}
+
+    /// Whether the connection must pause handling packets, except PUBACKs, until the session has made progress.
     fn is_busy(&self) -> bool {
         false
     }

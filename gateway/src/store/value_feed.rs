@@ -68,12 +68,18 @@ impl ValueFeed {
         ValueWatcher { feed: self.clone(), queue }
     }
 
+    /// Whether a watcher gets the values of this source.
+    #[must_use]
+    pub fn is_watched(&self, tenant: &Tenant, source: u64) -> bool {
+        self.0.read().iter().any(|queue| queue.matches(tenant, source))
+    }
+
     /// Passes entries to their watchers. The iterator runs once for each watcher.
     pub fn offer<'a>(&self, entries: &(impl Iterator<Item = (&'a Tenant, FeedEntry)> + Clone)) {
         for queue in self.0.read().iter() {
             let mut pending = queue.pending.lock();
             for (tenant, entry) in entries.clone() {
-                if *tenant == queue.tenant && queue.source.is_none_or(|source| source == entry.source) {
+                if queue.matches(tenant, entry.source) {
                     pending.push(entry);
                 }
             }
@@ -85,6 +91,12 @@ impl ValueFeed {
             let values = FeedValues::Measurement(row.body.clone());
             (&row.tenant, FeedEntry { source: row.source, time_ms: row.time_ms, values })
         }));
+    }
+}
+
+impl FeedQueue {
+    fn matches(&self, tenant: &Tenant, source: u64) -> bool {
+        *tenant == self.tenant && self.source.is_none_or(|watched| watched == source)
     }
 }
 

@@ -173,7 +173,7 @@ impl WriteConnection {
             return Err(error);
         }
         let grows = transaction.effect == WriteEffect::Grows;
-        if grows && self.checkpoints_keep_failing() && self.wal_length() > self.max_wal_bytes {
+        if grows && self.is_wal_full() {
             return Err(StoreError::Unwritable("the write-ahead log has reached store.wal_bytes".into()));
         }
         if grows && !self.has_space_for(transaction)? {
@@ -181,6 +181,10 @@ impl WriteConnection {
             return Err(StoreError::Full);
         }
         fault_points::point("before-commit");
+        #[cfg(debug_assertions)]
+        if fault_points::commits_fail() {
+            return Err(StoreError::Unwritable("failure injected by TIDEGATE_FAULT_SWITCHES".into()));
+        }
         if grows {
             self.try_commit(transaction).await?;
         } else {
@@ -488,6 +492,18 @@ impl WriteConnection {
 
     async fn limit_pages(&mut self, pages: u64) -> Result<(), StoreError> {
         self.execute(format!("PRAGMA max_page_count = {pages}")).await
+    }
+
+    /// Whether all limits leave space for a commit of ordinary size.
+    pub fn has_headroom(&mut self) -> bool {
+        let small = Transaction::default();
+        !self.is_wal_full()
+            && self.measure_fill().is_ok_and(|fill| fill.used_bytes + small.max_disk_bytes() <= fill.max_bytes)
+            && self.has_space_for(&small).unwrap_or(false)
+    }
+
+    fn is_wal_full(&self) -> bool {
+        self.checkpoints_keep_failing() && self.wal_length() > self.max_wal_bytes
     }
 
     /// Whether the disk has space for the transaction on top of the reserve for deletions.

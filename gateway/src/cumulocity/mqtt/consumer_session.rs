@@ -249,6 +249,12 @@ impl Session for ClientSession {
         Err(not_authorized(explanation))
     }
 
+    fn expedite(&mut self) {
+        if let ClientRole::User(_, Some(device)) = &mut self.role {
+            device.expedite();
+        }
+    }
+
     fn close(&mut self, disconnection: Disconnection) -> Option<IncomingPublication> {
         let is_device = matches!(self.role, ClientRole::User(_, Some(_)));
         let will = disconnection.will.filter(|_| is_device && !disconnection.is_stopping)?;

@@ -21,7 +21,7 @@ pub(super) const DEFAULT_DEVICE_TYPE: &str = "c8y_MQTTDevice";
 /// A connected device, which may not have a managed object yet.
 pub(super) struct DeviceIdentity {
     pub(super) app: Arc<App>,
-    tenant: Tenant,
+    pub(super) tenant: Tenant,
     pub(super) rest_client: RestClient,
     pub(super) serial: String,
     /// The cached id of its managed object.

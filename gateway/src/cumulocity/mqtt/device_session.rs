@@ -48,6 +48,10 @@ impl DeviceSession {
         self.publications.push(publication);
     }
 
+    pub(super) fn expedite(&mut self) {
+        self.publications.expedite();
+    }
+
     /// Subscribes the device to a topic. Returns `false` if devices have no such topic.
     pub(super) async fn subscribe(&mut self, filter: &str, options: SubscriptionOptions) -> bool {
         self.unsubscribe(filter);

@@ -1,5 +1,8 @@
 //! Processes a device's publications in order. Queued publications are batched where they can share one request, and
 //! therefore one commit.
+//!
+//! A device does not wait for its QoS 0 measurements, so their commit is deferred. Results are reported in order, so
+//! that commit is expedited as soon as anything else is queued behind it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::{pending, ready};
@@ -11,6 +14,7 @@ use futures_util::future::{BoxFuture, OptionFuture};
 use hyper::{Method, StatusCode};
 use serde_json::json;
 use tokio::select;
+use tokio::sync::Notify;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument as _;
 
@@ -19,7 +23,7 @@ use super::json_topics::{self, CachedSource};
 use super::limits::MAX_PAYLOAD_BYTES;
 use super::object_batch::ObjectBatch;
 use super::rest_client::{RefusalExample, RequestFailure, UNKNOWN_TOPIC};
-use super::smartrest::{RowPublisher, RowResults, write_row};
+use super::smartrest::{RowPublisher, RowResults, has_only_measurements, write_row};
 use super::topic_names::{JsonTopic, PERSISTENT, RowTopic, topic_hint};
 use crate::base::telemetry::{EXAMPLE_BYTES, RefusalReason};
 use crate::base::text_encoding::decode;
@@ -31,8 +35,9 @@ const MAX_BATCH_PUBLICATIONS: usize = 256;
 /// Batches of new objects are small, because one is parsed while others are being stored, and each is acknowledged as a
 /// whole.
 const MAX_BATCH_OBJECTS: usize = 32;
-/// Maximum number of batches that are waiting for their commit.
-const MAX_BATCHES_IN_FLIGHT: usize = 16;
+/// Limits on the batches that are waiting for their commit. A deferred batch often has only one publication.
+const MAX_AWAITED_BATCHES: usize = 16;
+const MAX_DEFERRED_BATCHES: usize = 128;
 
 /// The prefix of topics on which devices ask for custom SmartREST templates.
 const CUSTOM_TEMPLATE_PREFIX: &str = "s/ut/";
@@ -98,7 +103,22 @@ impl<'a> From<&'a IncomingPublication> for FailedPublication<'a> {
 }
 
 /// The second phase of a batch, which waits until the batch is stored.
-struct PendingCommit(BoxFuture<'static, BatchResult>);
+struct PendingCommit {
+    result: BoxFuture<'static, BatchResult>,
+    is_deferred: bool,
+}
+
+impl PendingCommit {
+    fn finished(result: BatchResult) -> Self {
+        Self { result: ready(result).boxed(), is_deferred: false }
+    }
+}
+
+/// A running [`PendingCommit`].
+struct InFlightBatch {
+    task: AbortOnDropHandle<BatchResult>,
+    is_deferred: bool,
+}
 
 /// Batches run in their own tasks, because the session may meanwhile need a lock that one of them holds.
 pub(super) struct PublicationQueue {
@@ -108,7 +128,11 @@ pub(super) struct PublicationQueue {
     /// The batch that is being parsed and queued in the engine, which fixes its order.
     starting: Option<AbortOnDropHandle<PendingCommit>>,
     /// The batches that are waiting for their commit, oldest first.
-    in_flight: VecDeque<AbortOnDropHandle<BatchResult>>,
+    in_flight: VecDeque<InFlightBatch>,
+    /// Whether a batch has been deferred since the commit was last expedited.
+    has_deferred: bool,
+    /// Whether the device waits for the publications that it has sent so far.
+    is_awaited: bool,
     completed: BatchResult,
     /// For each publication that has not been reported as complete, whether it has QoS 0.
     unfinished_is_qos0: VecDeque<bool>,
@@ -118,9 +142,23 @@ pub(super) struct PublicationQueue {
 
 impl PublicationQueue {
     pub(super) fn objects(app: Arc<App>, device: Arc<DeviceIdentity>) -> Self {
-        let (queued, in_flight) = (VecDeque::new(), VecDeque::new());
-        let (completed, unfinished_is_qos0) = (BatchResult::default(), VecDeque::new());
-        Self { app, device, queued, starting: None, in_flight, completed, unfinished_is_qos0, has_failed: false }
+        Self {
+            app,
+            device,
+            queued: VecDeque::new(),
+            starting: None,
+            in_flight: VecDeque::new(),
+            has_deferred: false,
+            is_awaited: false,
+            completed: BatchResult::default(),
+            unfinished_is_qos0: VecDeque::new(),
+            has_failed: false,
+        }
+    }
+
+    /// See [`crate::mqtt::session::Session::expedite`].
+    pub(super) fn expedite(&mut self) {
+        self.is_awaited = !self.unfinished_is_qos0.is_empty();
     }
 
     pub(super) fn push(&mut self, mut publication: IncomingPublication) {
@@ -135,19 +173,19 @@ impl PublicationQueue {
     /// Processes publications until at least one is complete. Cancel-safe.
     pub(super) async fn ready(&mut self) {
         while self.completed.publication_count == 0 && !self.has_failed {
-            if self.starting.is_none()
-                && let Some(first) = self.queued.pop_front_if(|next| may_start(next, self.in_flight.len()))
-            {
-                self.starting = Some(AbortOnDropHandle::new(tokio::spawn(self.start_batch(first).in_current_span())));
+            if self.starting.is_none() {
+                self.starting = self.next_batch().map(spawn);
             }
+            let has_in_flight = !self.in_flight.is_empty();
+            let oldest = self.in_flight.front_mut().map(|batch| &mut batch.task);
             let outcome = select! {
                 started = OptionFuture::from(self.starting.as_mut()), if self.starting.is_some() => {
                     self.starting = None;
-                    started.expect("invariant: the branch is only enabled if there is a task").map(|commit| {
-                        self.in_flight.push_back(AbortOnDropHandle::new(tokio::spawn(commit.0.in_current_span())));
-                    })
+                    started
+                        .expect("invariant: the branch is only enabled if there is a task")
+                        .map(|commit| self.add_in_flight(commit))
                 }
-                completed = OptionFuture::from(self.in_flight.front_mut()), if !self.in_flight.is_empty() => {
+                completed = OptionFuture::from(oldest), if has_in_flight => {
                     self.in_flight.pop_front();
                     completed
                         .expect("invariant: the branch is only enabled if there is a task")
@@ -169,6 +207,35 @@ impl PublicationQueue {
         std::mem::take(&mut self.completed)
     }
 
+    /// Returns the first phase of the next batch. An empty batch expedites the deferred ones, which then are all in the
+    /// engine's queue.
+    fn next_batch(&mut self) -> Option<BoxFuture<'static, PendingCommit>> {
+        if let Some(first) = self.queued.pop_front_if(|next| may_start(next, &self.in_flight)) {
+            return Some(self.start_batch(first));
+        }
+        let is_blocked = !self.queued.is_empty();
+        let must_expedite = is_blocked || std::mem::take(&mut self.is_awaited);
+        if !must_expedite || !self.has_deferred {
+            return None;
+        }
+        self.has_deferred = false;
+        let device = self.device.clone();
+        Some(Box::pin(async move {
+            device.app.pipeline.expedite(&device.tenant).await;
+            PendingCommit::finished(BatchResult::default())
+        }))
+    }
+
+    fn add_in_flight(&mut self, PendingCommit { result, is_deferred }: PendingCommit) {
+        if is_deferred {
+            self.has_deferred = true;
+        } else if self.has_deferred {
+            // Its replies would wait behind the deferred batches.
+            self.is_awaited = true;
+        }
+        self.in_flight.push_back(InFlightBatch { task: spawn(result), is_deferred });
+    }
+
     /// Starts a batch with the oldest publication and those that can be batched with it.
     fn start_batch(&mut self, first: IncomingPublication) -> BoxFuture<'static, PendingCommit> {
         let (app, device) = (self.app.clone(), self.device.clone());
@@ -184,25 +251,11 @@ impl PublicationQueue {
             batch.push(next);
         }
         async move {
-            let completed = match (json_topic, row_topic) {
-                (Some(json_topic), _) => return process_json_batch(app, device, json_topic, batch).await,
-                (None, Some(topic)) => {
-                    let name = std::mem::take(&mut batch[0].topic);
-                    let payloads: Vec<_> = batch.into_iter().map(|publication| publication.payload).collect();
-                    let RowResults { replies, refusals, resend_device } =
-                        topic.execute(RowPublisher { client: &device, topic: &name }, &payloads).await;
-                    let replies =
-                        replies.into_iter().map(|reply| DeviceReply { topic: reply.topic, payload: reply.text.into() });
-                    BatchResult {
-                        publication_count: payloads.len(),
-                        replies: replies.collect(),
-                        refusals,
-                        resend_device,
-                    }
-                }
-                (None, None) => process_other_topic(device, batch.remove(0)).await,
-            };
-            PendingCommit(ready(completed).boxed())
+            match (json_topic, row_topic) {
+                (Some(json_topic), _) => process_json_batch(app, device, json_topic, batch).await,
+                (None, Some(row_topic)) => process_row_batch(device, row_topic, batch).await,
+                (None, None) => PendingCommit::finished(process_other_topic(device, batch.remove(0)).await),
+            }
         }
         .boxed()
     }
@@ -228,16 +281,52 @@ impl Drop for PublicationQueue {
     }
 }
 
+fn spawn<T: Send + 'static>(phase: BoxFuture<'static, T>) -> AbortOnDropHandle<T> {
+    AbortOnDropHandle::new(tokio::spawn(phase.in_current_span()))
+}
+
 fn payload_of(publication: &IncomingPublication) -> &[u8] {
     publication.payload.as_deref().unwrap_or_default()
 }
 
-/// Whether a publication can start while earlier batches are in flight. Only new objects can, because the engine
-/// preserves their order.
-fn may_start(next: &IncomingPublication, in_flight: usize) -> bool {
-    in_flight == 0
-        || in_flight < MAX_BATCHES_IN_FLIGHT
-            && JsonTopic::parse(&next.topic).is_some_and(|json_topic| json_topic.is_direct_create())
+fn is_all_qos0(batch: &[IncomingPublication]) -> bool {
+    batch.iter().all(|publication| publication.qos == 0)
+}
+
+/// Whether a publication can start while earlier batches are in flight. New objects can, because the engine preserves
+/// their order. Deferred batches block nothing, because no publication reads measurements.
+fn may_start(next: &IncomingPublication, in_flight: &VecDeque<InFlightBatch>) -> bool {
+    let awaited = in_flight.iter().filter(|batch| !batch.is_deferred).count();
+    if awaited >= MAX_AWAITED_BATCHES || in_flight.len() - awaited >= MAX_DEFERRED_BATCHES {
+        return false;
+    }
+    awaited == 0 || JsonTopic::parse(&next.topic).is_some_and(|json_topic| json_topic.is_direct_create())
+}
+
+/// Processes publications to one SmartREST topic. Rows can depend on earlier ones, so the first phase includes their
+/// commits, unless the batch is deferred.
+async fn process_row_batch(
+    device: Arc<DeviceIdentity>,
+    row_topic: RowTopic,
+    mut batch: Vec<IncomingPublication>,
+) -> PendingCommit {
+    let can_defer = is_all_qos0(&batch) && batch.iter().map(payload_of).all(has_only_measurements);
+    let deferred = Arc::new(Notify::new());
+    let on_deferred = can_defer.then(|| deferred.clone());
+    let topic = std::mem::take(&mut batch[0].topic);
+    let payloads: Vec<_> = batch.into_iter().map(|publication| publication.payload).collect();
+    let mut execution = async move {
+        let publisher = RowPublisher { client: &device, topic: &topic, on_deferred: on_deferred.as_deref() };
+        let RowResults { replies, refusals, resend_device } = row_topic.execute(publisher, &payloads).await;
+        let replies = replies.into_iter().map(|reply| DeviceReply { topic: reply.topic, payload: reply.text.into() });
+        BatchResult { publication_count: payloads.len(), replies: replies.collect(), refusals, resend_device }
+    }
+    .boxed();
+    select! {
+        biased;
+        result = &mut execution => PendingCommit::finished(result),
+        () = deferred.notified() => PendingCommit { result: execution, is_deferred: true },
+    }
 }
 
 /// Processes publications to one JSON topic. One failure does not affect the others.
@@ -258,7 +347,7 @@ async fn process_json_batch(
             result.refuse(&device, index, publication.into(), &failure).await;
         }
     }
-    PendingCommit(ready(result).boxed())
+    PendingCommit::finished(result)
 }
 
 /// Processes one publication. A full topic is also reported as a failure.
@@ -285,6 +374,7 @@ async fn ingest_batch(
     batch: Vec<IncomingPublication>,
 ) -> PendingCommit {
     let mut result = BatchResult::new(batch.len());
+    let can_defer = is_all_qos0(&batch) && matches!(objects, ObjectBatch::Measurements(_));
     // The publications whose objects are in `objects`, with their indexes in the batch.
     let mut valid = Vec::with_capacity(batch.len());
     let mut cached = CachedSource::default();
@@ -304,7 +394,8 @@ async fn ingest_batch(
     {
         result.refuse(&device, *index, first.into(), &missed).await;
     }
-    let stored = device.rest_client.queue_each(json_topic.mode, objects).await;
+    let is_deferred = can_defer && result.replies.is_empty() && !cached.is_stale(&device);
+    let stored = device.rest_client.queue_each(json_topic.mode, objects, is_deferred).await;
     if cached.is_stale(&device) {
         // The device was deleted while it was sending. Retrying the failed publications creates the device again. Wait
         // for them here, so that later publications cannot overtake them.
@@ -316,7 +407,7 @@ async fn ingest_batch(
                 result.refuse(&device, *index, publication.into(), &failure).await;
             }
         }
-        return PendingCommit(ready(result).boxed());
+        return PendingCommit::finished(result);
     }
     // Keep only prefixes, so that the next payloads can reuse this memory while it is in the CPU cache.
     let topic = valid.first_mut().map(|(_, first)| std::mem::take(&mut first.topic)).unwrap_or_default();
@@ -333,7 +424,7 @@ async fn ingest_batch(
         }
         result
     };
-    PendingCommit(commit.boxed())
+    PendingCommit { result: commit.boxed(), is_deferred }
 }
 
 /// The start of a payload, long enough for the example in a refusal. Needs no allocation.

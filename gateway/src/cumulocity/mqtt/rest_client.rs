@@ -151,7 +151,7 @@ impl From<ApiError> for RequestFailure {
 fn processing_options(mode: &str, missed_topics: &MissedTopics) -> ProcessingOptions {
     let mode =
         ProcessingMode::from_header(Some(mode.as_bytes())).expect("invariant: topics only name valid processing modes");
-    ProcessingOptions { mode, missed_topics: Some(missed_topics.clone()) }
+    ProcessingOptions { mode, missed_topics: Some(missed_topics.clone()), defer_until: None }
 }
 
 /// Counts a request whose messages were missed by full topics, and triggers the alarms for those topics.
@@ -219,16 +219,19 @@ impl RestClient {
 
     /// Ingests objects independently, as separate requests would. Their order is fixed when this function returns, and
     /// the returned future resolves once they are stored. If a full topic missed an object's message, the object is
-    /// still stored, but its result is that failure.
+    /// still stored, but its result is that failure. `is_deferred` means that the device does not wait for the commit.
     pub(super) async fn queue_each(
         &self,
         mode: &str,
         batch: ObjectBatch,
+        is_deferred: bool,
     ) -> impl Future<Output = Vec<Result<(), RequestFailure>>> + Send + use<> {
         let caller = self.caller().await;
         // Several batches are in flight at a time, so each has its own list.
         let (app, missed_topics) = (self.app.clone(), MissedTopics::default());
-        let stored = batch.queue_each(&self.app, &caller, processing_options(mode, &missed_topics)).await;
+        let defer_until = is_deferred.then(|| app.writer.deferred_commit_at());
+        let options = ProcessingOptions { defer_until, ..processing_options(mode, &missed_topics) };
+        let stored = batch.queue_each(&self.app, &caller, options).await;
         async move {
             let mut outcomes: Vec<_> =
                 stored.await.into_iter().map(|stored| stored.map_err(RequestFailure::from)).collect();

@@ -167,6 +167,12 @@ impl Topic {
         log.consumers.len() - log.parked_count
     }
 
+    /// Whether a client or an output is attached to one of the consumers.
+    #[must_use]
+    pub fn has_connected_consumers(&self) -> bool {
+        self.log().consumers.values().any(|consumer| consumer.connected.is_some())
+    }
+
     /// Total size of the messages in the backlog.
     #[must_use]
     pub fn bytes(&self) -> u64 {

@@ -87,6 +87,12 @@ impl TopicRegistry {
         if topic.is_some() || !key.non_persistent { topic } else { self.idle().get(key) }
     }
 
+    /// Whether a connected consumer, an output or a watcher waits for the topic's new messages.
+    #[must_use]
+    pub fn has_live_readers(&self, key: &TopicKey) -> bool {
+        self.get(key).is_some_and(|topic| topic.has_connected_consumers()) || self.watchers().is_watched(key)
+    }
+
     /// Whether the topic exists, which means that it has a consumer.
     #[must_use]
     pub fn contains(&self, key: &TopicKey) -> bool {

@@ -230,6 +230,13 @@ impl Pipeline {
         PendingReplies(outcomes)
     }
 
+    /// Starts the commit of the deferred requests that the tenant has queued so far, without waiting for it.
+    pub async fn expedite(&self, tenant: &Tenant) {
+        let request = PipelineRequest { change: Change::expediting(), ..PipelineRequest::default() };
+        let (reply, _) = oneshot::channel();
+        self.queue(tenant).push(QueuedRequest { request, reply }).await;
+    }
+
     /// Number of queued requests of each tenant.
     #[must_use]
     pub fn queue_lengths(&self) -> Vec<(Tenant, usize)> {

@@ -19,9 +19,9 @@ pub struct Change {
     /// Set if the statements only append to a log. No caller then holds a lock while it waits for the commit, so the
     /// commit may be delayed.
     pub only_appends: bool,
-    /// Set if no sender waits for the change, usually to [`super::Writer::deferred_commit_at`]. The writer may then hold
-    /// it until this time, unless a connected consumer, an output or a watcher gets its data, or another change starts a
-    /// commit. The caller must not hold a lock that other requests need while it waits for the reply.
+    /// Set if no sender waits for the change, usually to [`super::Writer::deferred_commit_at`]. The writer may then
+    /// hold it until this time, unless a connected consumer, an output or a watcher gets its data, or another change
+    /// starts a commit. While it waits for the reply, the caller must not hold a lock that other requests need.
     pub defer_until: Option<Instant>,
     /// New measurements.
     pub measurements: Vec<ObjectRow>,
@@ -159,6 +159,12 @@ impl Change {
         Self { effect: WriteEffect::Frees, statements, ..Self::default() }
     }
 
+    /// Creates a change that writes nothing, and ends the wait of the deferred changes that were queued before it.
+    #[must_use]
+    pub fn expediting() -> Self {
+        Self { defer_until: Some(Instant::now()), ..Self::default() }
+    }
+
     /// Whether this updates an object, so that the object's next update waits for this commit.
     pub(super) fn updates_in_place(&self) -> bool {
         !self.statements.is_empty() && !self.only_appends
@@ -166,11 +172,20 @@ impl Change {
 
     /// Whether this writes anything besides messages.
     pub(super) fn has_rows(&self) -> bool {
-        !self.statements.is_empty() || !self.measurements.is_empty() || !self.events.is_empty()
+        !self.statements.is_empty() || self.has_objects()
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        !self.has_rows() && self.messages.is_empty()
+    pub(super) fn has_objects(&self) -> bool {
+        !self.measurements.is_empty() || !self.events.is_empty()
+    }
+
+    pub(super) fn is_awaited_deletion(&self) -> bool {
+        self.effect == WriteEffect::Frees && self.updates_in_place() && self.defer_until.is_none()
+    }
+
+    /// Whether this writes nothing, and its sender waits until everything before it is on disk.
+    pub(super) fn is_barrier(&self) -> bool {
+        !self.has_rows() && self.messages.is_empty() && self.defer_until.is_none()
     }
 
     pub(super) fn bytes(&self) -> usize {

@@ -1,6 +1,7 @@
 //! The writer's health: whether it makes progress, and whether the disk accepts its writes.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -27,7 +28,11 @@ pub enum WriterHealthError {
 
 /// Updated by the writer, and read by health checks.
 #[derive(Clone, Default)]
-pub(super) struct WriterHealth(Arc<Mutex<HealthState>>);
+pub(super) struct WriterHealth {
+    state: Arc<Mutex<HealthState>>,
+    /// Outside the lock, because it is read for every message.
+    accepts_growth: Arc<AtomicBool>,
+}
 
 #[derive(Default)]
 struct HealthState {
@@ -39,7 +44,16 @@ struct HealthState {
 
 impl WriterHealth {
     fn state(&self) -> MutexGuard<'_, HealthState> {
-        self.0.lock()
+        self.state.lock()
+    }
+
+    /// See [`super::Writer::accepts_growth`].
+    pub(super) fn accepts_growth(&self) -> bool {
+        self.accepts_growth.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_accepts_growth(&self, accepts: bool) {
+        self.accepts_growth.store(accepts, Ordering::Relaxed);
     }
 
     pub(super) fn mark_busy(&self, now: Instant) {

@@ -4,12 +4,14 @@
 //! commands ─▶ collect ─▶ stage in the Ledger ─▶ commit ─▶ update memory, wake consumers ─▶ reply
 //! ```
 //!
-//! A batch consists of the commands that were queued during the previous commit. Producers wait for no timer unless
-//! `store.max_commit_delay_ms` is set. A full queue applies backpressure.
+//! A batch consists of the commands that were queued during the previous commit. It is committed at once if somebody
+//! waits for it, unless `store.max_commit_delay_ms` is set. Changes that nobody waits for are *deferred*: they share
+//! one commit a second (`commit_timing.rs`). A full queue applies backpressure.
 //!
 //! # Invariants
 //!
 //! - Changes are committed in queue order. Memory is updated, and replies are sent, only after the commit.
+//! - A deferred change never makes a later one wait for a timer: both are committed at the earlier deadline.
 //! - A [`Change`] is never split across transactions. If a full topic rejects its messages, none of them is appended,
 //!   but its other rows are still stored.
 //! - If a batch fails, its commands are retried one at a time, so that only the faulty one gets the error. An error
@@ -32,6 +34,8 @@
 mod change;
 mod commit_loop;
 mod commit_timing;
+#[cfg(test)]
+mod deferral_tests;
 mod delayed_acks;
 mod health;
 #[cfg(test)]
@@ -118,13 +122,14 @@ impl Writer {
     /// Starts the writer on its own thread, because commits block. After [`Writer::stop`] it closes the database and
     /// exits.
     pub fn spawn(
-        write_connection: WriteConnection,
+        mut write_connection: WriteConnection,
         ledger: Ledger,
         clock: Clock,
         limits: ConsumerLimits,
     ) -> (Self, tokio::task::JoinHandle<Result<(), StoreError>>) {
         let (commands, queue) = mpsc::channel(QUEUE_CAPACITY);
         let (health, full_topics) = (WriterHealth::default(), FullTopics::default());
+        health.set_accepts_growth(write_connection.has_headroom());
         let growth = Arc::new(Notify::new());
         let commit_loop = CommitLoop {
             growth: growth.clone(),
@@ -158,7 +163,7 @@ impl Writer {
     /// while the store is nearly full. Cheap enough to call for every message.
     #[must_use]
     pub fn accepts_growth(&self) -> bool {
-        self.health().is_ok()
+        self.health.accepts_growth()
     }
 
     /// The next time at which the changes that nobody waits for are committed together, at most a second from now. See

@@ -27,7 +27,7 @@ pub(super) const QUOTA: u64 = 1000;
 pub(super) const TTL: u64 = 100;
 
 impl TestWriter {
-    async fn open(dir: &Path) -> Self {
+    pub(super) async fn open(dir: &Path) -> Self {
         Self::open_at(dir, Clock::system()).await
     }
 
@@ -64,7 +64,7 @@ impl TestWriter {
         self.writer.attach(AttachRequest { topic, consumer, kind: ConsumerKind::Exclusive, member: "".into() }).await
     }
 
-    async fn count(&self, sql: &'static str) -> i64 {
+    pub(super) async fn count(&self, sql: &'static str) -> i64 {
         sqlx::query_scalar(sql).fetch_one(&self.readers).await.unwrap()
     }
 }
@@ -85,7 +85,7 @@ pub(super) fn change_with(messages: Vec<TopicMessage>) -> Change {
     Change { messages, ..Change::default() }
 }
 
-fn insert_user(name: &str) -> Change {
+pub(super) fn insert_user(name: &str) -> Change {
     let text = |text: &str| Value::Text(text.to_owned());
     let statement = Statement {
         sql: "INSERT INTO user(tenant, name, hash, roles) VALUES (?, ?, ?, ?)",

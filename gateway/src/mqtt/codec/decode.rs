@@ -90,6 +90,11 @@ impl PacketDecoder {
         if self.bytes_to_skip > 0 { 0 } else { packet_len(buffer).min(self.max_packet_bytes()) }
     }
 
+    /// Whether the next packet is a PUBACK, or has not begun to arrive.
+    pub(crate) fn next_may_be_puback(&self, buffer: &[u8]) -> bool {
+        self.bytes_to_skip == 0 && buffer.first().is_none_or(|first| *first == AckType::PubAck as u8)
+    }
+
     /// The maximum packet size in the CONNACK of an MQTT 5 client.
     pub(crate) fn max_packet_bytes(&self) -> usize {
         self.max_payload_bytes + MAX_PUBLISH_HEADER_BYTES

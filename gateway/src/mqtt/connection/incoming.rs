@@ -36,8 +36,12 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
     }
 
     async fn handle_buffered_packets(&mut self, acks: &mut AckBatch) -> Result<(), ConnectionEnd> {
+        // The limit applies between reads, so that the publications of one read stay in one batch.
+        let was_full = self.is_pending_full();
         loop {
-            self.is_paused = self.session.is_busy() || !self.incoming.can_decode(self.pending_memory_bytes());
+            // A PUBACK only frees resources, and a pending publication may be waiting for it.
+            self.is_paused = !self.decoder.next_may_be_puback(&self.incoming.buffer)
+                && (was_full || self.session.is_busy() || !self.incoming.can_decode(self.pending_memory_bytes()));
             if self.is_paused {
                 return Ok(());
             }
@@ -105,7 +109,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
         };
         // Bridges publish their state under `$SYS/`, and would reconnect forever without an acknowledgement.
         if publication.topic.starts_with(SYS_PREFIX) {
-            self.pending.push_back(PendingPublication { ack, bytes: 0, is_ignored: true });
+            self.push_pending(PendingPublication { ack, bytes: 0, is_ignored: true });
             if self.pending.len() == 1 {
                 self.complete_oldest(ReasonCode::NoMatchingSubscribers, "");
             }
@@ -113,9 +117,18 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
         }
         let bytes = publication_bytes(&publication);
         self.session.publish(publication)?;
-        self.pending.push_back(PendingPublication { ack, bytes, is_ignored: false });
-        self.pending_bytes += bytes;
+        self.push_pending(PendingPublication { ack, bytes, is_ignored: false });
         Ok(())
+    }
+
+    fn push_pending(&mut self, publication: PendingPublication) {
+        if publication.ack.is_some() {
+            self.expedite();
+        } else {
+            self.may_have_deferred = true;
+        }
+        self.pending_bytes += publication.bytes;
+        self.pending.push_back(publication);
     }
 
     /// Handles a PUBREL.
@@ -124,7 +137,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
             self.put_ack(AckType::PubComp, packet_id, ReasonCode::PacketIdNotFound);
         } else if self.session.release(packet_id) {
             let ack = Some((AckType::PubComp, packet_id));
-            self.pending.push_back(PendingPublication { ack, bytes: 0, is_ignored: false });
+            self.push_pending(PendingPublication { ack, bytes: 0, is_ignored: false });
         } else {
             self.put_ack(AckType::PubComp, packet_id, ReasonCode::Success);
         }

@@ -1,8 +1,11 @@
 //! The per-connection loop: reads packets, drives the session, and writes responses in order, with backpressure.
 //!
-//! Publications are acknowledged in order, once their effect is on disk. They are completed even if the client has
-//! disconnected. A client that both publishes and consumes can deadlock under backpressure. The gateway disconnects it,
-//! because reading further would need unbounded memory.
+//! Publications are acknowledged in order, once the session has completed them. They are completed even if the client
+//! has disconnected.
+//!
+//! Under backpressure, the connection still delivers messages, and reads PUBACKs up to the next packet of another type.
+//! A client whose PUBACKs are stuck behind its own publications can deadlock. The gateway disconnects it, because
+//! reading further would need unbounded memory.
 
 mod handshake;
 mod incoming;
@@ -134,7 +137,9 @@ struct Connection<S> {
     pending: VecDeque<PendingPublication>,
     /// The size of the pending publications.
     pending_bytes: usize,
-    /// Whether packet handling is paused, because the session is busy or memory is short.
+    /// Whether the session has received a QoS 0 publication since the last [`Session::expedite`].
+    may_have_deferred: bool,
+    /// Whether packet handling is paused, because the session is busy, too much is pending or memory is short.
     is_paused: bool,
     /// Bytes of responses to the client's packets that have not been written to the socket yet.
     response_bytes: usize,
@@ -182,6 +187,7 @@ where
         has_session_expiry: accepted.has_session_expiry,
         pending: VecDeque::new(),
         pending_bytes: 0,
+        may_have_deferred: false,
         is_paused: false,
         response_bytes: 0,
         awaiting_pubrel: accepted.awaiting_pubrel.into_iter().collect(),
@@ -292,16 +298,27 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
     /// Prepares the read buffer, and returns whether to read more from the client. `false` applies backpressure.
     fn prepare_read(&mut self) -> bool {
         let accepts_packets = !self.is_paused
-            && self.pending.len() < RECEIVE_MAXIMUM.into()
-            && self.pending_bytes < MAX_PENDING_BYTES
+            && (!self.is_pending_full() || self.decoder.next_may_be_puback(&self.incoming.buffer))
             && self.response_bytes < MAX_RESPONSE_BYTES;
         let packet_bytes = if accepts_packets { self.decoder.needed_bytes(&self.incoming.buffer) } else { 0 };
         let has_memory = self.incoming.prepare(packet_bytes, self.pending_memory_bytes());
         let can_read = accepts_packets && has_memory;
         if !can_read {
             self.incoming.restart_packet_timeout();
+            self.expedite();
         }
         can_read
+    }
+
+    fn is_pending_full(&self) -> bool {
+        self.pending.len() >= RECEIVE_MAXIMUM.into() || self.pending_bytes >= MAX_PENDING_BYTES
+    }
+
+    /// Call this when the client starts to wait for the pending publications.
+    fn expedite(&mut self) {
+        if std::mem::take(&mut self.may_have_deferred) && !self.pending.is_empty() {
+            self.session.expedite();
+        }
     }
 
     fn pending_memory_bytes(&self) -> usize {
@@ -364,6 +381,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
             will.payload.take_if(|payload| payload.len() > self.session.max_payload_bytes());
             let _ = self.publish(will);
         }
+        self.expedite();
         if self.session.is_throttled() {
             let has_unread = matches!(end, ConnectionEnd::TakenOver { has_unread: true });
             return self.drain(DrainContext { lease, stopping: server.stopping().clone(), has_unread }).await;

@@ -6,6 +6,7 @@ use std::future::Future;
 
 use hyper::{Method, StatusCode};
 use serde_json::Value;
+use tokio::sync::Notify;
 
 use super::csv::{self, CsvRow, write_row};
 use super::excerpt::excerpt;
@@ -39,6 +40,9 @@ const MAX_REPLY_BYTES: usize = 1 << 20;
 pub(in crate::cumulocity::mqtt) struct RowPublisher<'a> {
     pub(in crate::cumulocity::mqtt) client: &'a DeviceIdentity,
     pub(in crate::cumulocity::mqtt) topic: &'a str,
+    /// Set if all rows are measurements that the client does not wait for. Their commit is then deferred, and this is
+    /// notified once they are queued in the engine.
+    pub(in crate::cumulocity::mqtt) on_deferred: Option<&'a Notify>,
 }
 
 impl<'a> RowPublisher<'a> {
@@ -164,7 +168,11 @@ impl RowBackend for RowPublisher<'_> {
             Ok(batch.parse_and_push(&JsonFields::parse(text.as_bytes(), &rest_client.parse_limits())?)?)
         };
         let mut outcomes: Vec<Result<(), RequestFailure>> = objects.iter().map(parse).collect();
-        let stored = rest_client.queue_each(mode, batch).await.await;
+        let stored = rest_client.queue_each(mode, batch, self.on_deferred.is_some()).await;
+        if let Some(on_deferred) = self.on_deferred {
+            on_deferred.notify_one();
+        }
+        let stored = stored.await;
         for (outcome, stored) in outcomes.iter_mut().filter(|outcome| outcome.is_ok()).zip(stored) {
             *outcome = stored;
         }

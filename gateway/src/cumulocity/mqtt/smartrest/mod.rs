@@ -30,3 +30,4 @@ pub(in crate::cumulocity::mqtt) use self::executor::{
     error_reply, execute,
 };
 pub(in crate::cumulocity::mqtt) use self::outgoing_operations::operation_row;
+pub(in crate::cumulocity::mqtt) use self::template_table::has_only_measurements;

@@ -1,6 +1,6 @@
 //! The templates that devices publish.
 
-use super::csv::write_row;
+use super::csv::{self, write_row};
 use super::json_builder::JsonBuilder;
 use super::operation_status_templates::ReportedStatus;
 use super::parameters::RowParameters;
@@ -103,6 +103,11 @@ const TEMPLATES: &[(u16, TemplateHandler)] = &[
 /// The reply to template 100 for an existing device. Many devices send that row at every start, so it is not counted as
 /// refused.
 pub(super) const DEVICE_EXISTS: &str = "Device already existing";
+
+/// Whether all rows have a measurement template. Those are the templates from 200 to 299.
+pub(in crate::cumulocity::mqtt) fn has_only_measurements(payload: &[u8]) -> bool {
+    csv::rows(payload).all(|row| row.fields.first().is_some_and(|template| matches!(template.parse(), Ok(200..300u16))))
+}
 
 /// Translates a row into its task.
 pub(super) fn build_task(template: &str, row: &mut RowParameters<'_>) -> Result<RowTask, String> {

@@ -1,13 +1,12 @@
 //! Group commit: writes queued records to the database, then forwards them to subscribers.
 
-use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use tokio::select;
 use tokio::sync::oneshot;
-use tokio::time::sleep;
+use tokio::time::{Instant, timeout_at};
 
 use super::replication::Replication;
 use super::{QueuedRecord, RecordSource, SharedLogState};
@@ -15,7 +14,7 @@ use crate::base::fault_points;
 use crate::base::telemetry::counters;
 use crate::base::telemetry::{RefusalReason, RefusedPublication};
 use crate::dsh::log::record::LogMark;
-use crate::engine::writer::{Change, WriteError};
+use crate::engine::writer::{Change, DEFERRED_LEAD_TIME, WriteError};
 use crate::store::{Statement, Value};
 
 /// Soft limit on the records in one commit. A batch from `append_all` is never split.
@@ -28,30 +27,34 @@ struct Commit {
     records: Vec<QueuedRecord>,
     /// How much each stream's spool grows.
     spool_growth: Vec<(Arc<Replication>, usize)>,
+    is_deferred: bool,
 }
 
 /// A commit and the channel that reports its outcome.
 type InFlightCommit = (Commit, oneshot::Receiver<Result<(), WriteError>>);
 
-/// How long to delay records that no caller is waiting for, so that they share a commit.
+/// How long to delay records that no caller is waiting for, so that they share a commit. They wait longer, for the
+/// deferred commit, while nothing follows their log.
 const LINGER: Duration = Duration::from_millis(50);
 
 /// Commits queued records for as long as the gateway runs.
 pub(super) async fn run(shared: Arc<SharedLogState>) {
     let mut in_flight: Option<InFlightCommit> = None;
     loop {
+        let mut defer_until = None;
         let finished = match in_flight.take() {
-            Some((commit, outcome)) => Some((commit, outcome.await.unwrap_or(Err(WriteError::Stopping)))),
+            Some(commit) => Some(shared.wait_for_outcome(commit).await),
             None => {
-                shared.wait_until_due().await;
+                defer_until = shared.wait_until_due().await;
                 None
             }
         };
         // Start the next commit before forwarding these records, so that writing and fan-out overlap.
         if finished.is_none() || shared.is_commit_requested() {
-            let batch = shared.take_batch();
+            let (batch, was_requested) = shared.take_batch();
+            let defer_until = defer_until.filter(|_| !was_requested);
             if !batch.is_empty() {
-                in_flight = Some(shared.start_commit(batch).await);
+                in_flight = Some(shared.start_commit(batch, defer_until).await);
             }
         }
         match finished {
@@ -100,22 +103,56 @@ impl SharedLogState {
         self.commit_signal.is_requested.load(Ordering::Acquire)
     }
 
-    /// Waits until records are queued and either a commit is requested or [`LINGER`] has passed.
-    async fn wait_until_due(&self) {
+    async fn wait_for_request(&self) {
+        while !self.is_commit_requested() {
+            self.commit_signal.wakeup.notified().await;
+        }
+    }
+
+    /// Waits until queued records must go to the writer. Returns [`Change::defer_until`] for their commit.
+    async fn wait_until_due(&self) -> Option<Instant> {
         while self.queue().records.is_empty() {
             self.commit_signal.wakeup.notified().await;
         }
-        let mut deadline = pin!(sleep(LINGER));
-        while !self.is_commit_requested() {
-            select! {
-                () = &mut deadline => return,
-                () = self.commit_signal.wakeup.notified() => {}
+        let commit_at = self.writer.deferred_commit_at();
+        let submit_at = commit_at - DEFERRED_LEAD_TIME;
+        loop {
+            let check_at = submit_at.min(Instant::now() + LINGER);
+            let is_requested = timeout_at(check_at, self.wait_for_request()).await.is_ok();
+            if is_requested || !self.can_defer() {
+                return None;
+            }
+            if check_at == submit_at {
+                return Some(commit_at);
             }
         }
     }
 
-    /// Removes the oldest queued records, up to the limits of one commit.
-    fn take_batch(&self) -> Vec<QueuedRecord> {
+    /// Whether the queued records are small, and neither Kafka nor a reader follows their logs.
+    fn can_defer(&self) -> bool {
+        let records = &self.queue().records;
+        let bytes: usize = records.iter().map(|record| record.envelopes.bytes()).sum();
+        let is_followed =
+            |QueuedRecord { log, .. }: &QueuedRecord| log.replication.is_some() || !log.newest.is_closed();
+        bytes < MAX_COMMIT_BYTES && !records.iter().any(is_followed)
+    }
+
+    /// Waits for a commit. A deferred one is expedited if a caller waits for the records behind it.
+    async fn wait_for_outcome(&self, (commit, mut reply): InFlightCommit) -> (Commit, Result<(), WriteError>) {
+        let outcome = select! {
+            biased;
+            outcome = &mut reply => outcome,
+            () = self.wait_for_request(), if commit.is_deferred => {
+                // The reply has the outcome that matters.
+                let _ = self.writer.commit(Change::expediting()).await;
+                reply.await
+            }
+        };
+        (commit, outcome.unwrap_or(Err(WriteError::Stopping)))
+    }
+
+    /// Removes the oldest queued records, up to the limits of one commit. Also returns whether a commit was requested.
+    fn take_batch(&self) -> (Vec<QueuedRecord>, bool) {
         let mut queue = self.queue();
         let mut bytes = 0;
         let fitting = queue.records.iter().take(MAX_COMMIT_RECORDS).take_while(|record| {
@@ -126,11 +163,11 @@ impl SharedLogState {
         let mut count = fitting.count();
         count += queue.records[count..].iter().take_while(|record| record.joins_previous).count();
         // If records remain, keep the request set, since it may have been for one of them.
-        self.commit_signal.is_requested.store(count < queue.records.len(), Ordering::Release);
-        queue.records.drain(..count).collect()
+        let was_requested = self.commit_signal.is_requested.swap(count < queue.records.len(), Ordering::AcqRel);
+        (queue.records.drain(..count).collect(), was_requested)
     }
 
-    async fn start_commit(&self, mut records: Vec<QueuedRecord>) -> InFlightCommit {
+    async fn start_commit(&self, mut records: Vec<QueuedRecord>, defer_until: Option<Instant>) -> InFlightCommit {
         let mut statements = Vec::new();
         let mut new_partitions = Vec::new();
         for QueuedRecord { log, partition, .. } in &records {
@@ -157,12 +194,13 @@ impl SharedLogState {
         statements.extend(insert_statements(&records));
         statements.extend(records.iter_mut().filter_map(|record| record.statement.take().map(|statement| *statement)));
         let (reply, outcome) = oneshot::channel();
-        self.writer.submit(vec![(Change { statements, only_appends: true, ..Change::default() }, reply)], None).await;
-        (Commit { records, spool_growth }, outcome)
+        let change = Change { statements, only_appends: true, defer_until, ..Change::default() };
+        self.writer.submit(vec![(change, reply)], None).await;
+        (Commit { records, spool_growth, is_deferred: defer_until.is_some() }, outcome)
     }
 
     /// Handles a successful commit: forwards the publications and resolves the receipts.
-    fn finish_commit(&self, Commit { records, spool_growth }: Commit) {
+    fn finish_commit(&self, Commit { records, spool_growth, .. }: Commit) {
         fault_points::point("records-written");
         counters().records_stored.increment(records.len() as u64);
         let mut pending_checkpoint = self.pending_checkpoint();
