@@ -6,7 +6,8 @@
 use std::future::ready;
 use std::sync::Arc;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::time::{Instant, sleep_until};
 
 use super::release_held::{PendingReleases, ReleaseRequest};
 use super::route_change::QueuedRouteChange;
@@ -14,7 +15,7 @@ use super::topic_messages::NewlyHeld;
 use super::{MAX_BATCH_BYTES, MAX_BATCH_MESSAGES, PipelineState, QueuedRequest};
 use crate::base::fault_points;
 use crate::base::message::Tenant;
-use tokio::time::{Instant, sleep_until};
+use crate::engine::writer::{Change, CommitReply, WriteError};
 
 /// With this many requests queued, a batch starts without waiting for the previous commit.
 const EARLY_BATCH_REQUESTS: usize = 32;
@@ -100,6 +101,7 @@ impl PipelineState {
             let permit = if remaining.len() == 0 { permit.take() } else { None };
             let mut newly_held = NewlyHeld::default();
             let changes = self.build_changes(part, routed, &mut newly_held);
+            let changes = add_late_rows(changes).await;
             self.writer.submit(changes, permit).await;
             if !newly_held.0.is_empty() {
                 // Wait for the commit, so that later messages of these sources see the held ones.
@@ -108,6 +110,33 @@ impl PipelineState {
             self.release_now(for_processors).await;
         }
     }
+}
+
+/// Asks the producers for their [`Change::late_rows`], and leaves out the changes that they withdraw.
+async fn add_late_rows(changes: Vec<(Change, CommitReply)>) -> Vec<(Change, CommitReply)> {
+    if changes.iter().all(|(change, _)| change.late_rows.is_none()) {
+        return changes;
+    }
+    let mut completed = Vec::with_capacity(changes.len());
+    for (mut change, reply) in changes {
+        if let Some(producer) = change.late_rows.take() {
+            let (rows_sender, rows) = oneshot::channel();
+            // If the producer is gone, this drops the sender, which fails the request.
+            let _ = producer.send(rows_sender);
+            match rows.await.unwrap_or(Err(WriteError::Stopping)) {
+                Ok(rows) => {
+                    change.statements.extend(rows.statements);
+                    change.effect = change.effect.max(rows.effect);
+                }
+                Err(error) => {
+                    let _ = reply.send(Err(error));
+                    continue;
+                }
+            }
+        }
+        completed.push((change, reply));
+    }
+    completed
 }
 
 impl QueuedRequest {

@@ -230,6 +230,16 @@ impl Pipeline {
         PendingReplies(outcomes)
     }
 
+    /// Whether a connected consumer, an output or a watcher would get the message, unless a filter drops it. Also true
+    /// if that cannot be determined.
+    #[must_use]
+    pub fn has_waiting_receiver(&self, message: &Message) -> bool {
+        let PipelineState { selector, routes, topics, .. } = &*self.0;
+        let Ok(selected) = selector(message, &|_, _| false) else { return true };
+        let selected = routes.get_many(&message.tenant, selected).into_iter().map(|(route, _)| route);
+        selected.chain(routes.catch_all()).any(|route| topics.has_live_readers(&route.topic))
+    }
+
     /// Starts the commit of the deferred requests that the tenant has queued so far, without waiting for it.
     pub async fn expedite(&self, tenant: &Tenant) {
         let request = PipelineRequest { change: Change::expediting(), ..PipelineRequest::default() };

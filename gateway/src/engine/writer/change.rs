@@ -1,5 +1,6 @@
 //! The changes that callers submit to the writer, and the writer's errors.
 
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::engine::backlog::{QuotaExceeded, TopicMessage};
@@ -19,6 +20,8 @@ pub struct Change {
     /// Set if the statements only append to a log. No caller then holds a lock while it waits for the commit, so the
     /// commit may be delayed.
     pub only_appends: bool,
+    /// Skips `store.max_commit_delay_ms`, because the caller has more work that waits for this commit.
+    pub is_urgent: bool,
     /// Set if no sender waits for the change, usually to [`super::Writer::deferred_commit_at`]. The writer may then
     /// hold it until this time, unless a connected consumer, an output or a watcher gets its data, or another change
     /// starts a commit. While it waits for the reply, the caller must not hold a lock that other requests need.
@@ -31,6 +34,17 @@ pub struct Change {
     pub messages: Vec<TopicMessage>,
     /// Skip full topics instead of rejecting all messages.
     pub skip_full: bool,
+    /// If set, the pipeline asks for further rows once its plugins have run. Until then the producer can still store
+    /// its data in another way. An error in the reply fails the request. The tenant's queue waits for the reply.
+    pub late_rows: Option<oneshot::Sender<oneshot::Sender<Result<LateRows, WriteError>>>>,
+}
+
+/// See [`Change::late_rows`].
+pub struct LateRows {
+    /// Executed after the change's own statements.
+    pub statements: Vec<Statement>,
+    /// Their effect on the size of the store.
+    pub effect: WriteEffect,
 }
 
 /// Why a write failed. Nothing was written, unless the variant says otherwise.
@@ -185,7 +199,7 @@ impl Change {
 
     /// Whether this writes nothing, and its sender waits until everything before it is on disk.
     pub(super) fn is_barrier(&self) -> bool {
-        !self.has_rows() && self.messages.is_empty() && self.defer_until.is_none()
+        !self.has_rows() && self.messages.is_empty() && !self.only_appends && self.defer_until.is_none()
     }
 
     pub(super) fn bytes(&self) -> usize {

@@ -23,14 +23,20 @@ const MAX_WAITING_BYTES: usize = 64 << 10;
 /// The times of deferred commits. They are evenly spaced, so all components agree on them without coordination.
 #[derive(Clone, Copy)]
 pub(super) struct DeferredSchedule {
-    pub(super) origin: Instant,
+    origin: Instant,
+    interval: Duration,
 }
 
 impl DeferredSchedule {
+    /// `max_delay` is `store.max_commit_delay_ms`, which can ask for even fewer commits.
+    pub(super) fn new(origin: Instant, max_delay: Duration) -> Self {
+        Self { origin, interval: DEFERRED_INTERVAL.max(max_delay) }
+    }
+
     pub(super) fn next_after(self, now: Instant) -> Instant {
         let elapsed = now.saturating_duration_since(self.origin);
-        let since_previous = elapsed.as_nanos() % DEFERRED_INTERVAL.as_nanos();
-        now + DEFERRED_INTERVAL.saturating_sub(Duration::from_nanos(since_previous as u64))
+        let since_previous = elapsed.as_nanos() % self.interval.as_nanos();
+        now + self.interval.saturating_sub(Duration::from_nanos(since_previous as u64))
     }
 }
 
@@ -55,12 +61,12 @@ impl BatchTiming {
         if self.deadline.is_some_and(|deadline| deadline <= now) {
             return;
         }
+        let awaited_deadline = if change.is_urgent || change.updates_in_place() { now } else { now + self.max_delay };
         let deadline = match change.defer_until {
             _ if self.changes >= MAX_WAITING_CHANGES || self.bytes >= MAX_WAITING_BYTES => now,
-            // A commit delay above the interval asks for even fewer commits.
-            Some(until) if !has_live_reader() => until + self.max_delay.saturating_sub(DEFERRED_INTERVAL),
-            _ if change.updates_in_place() => now,
-            _ => now + self.max_delay,
+            Some(until) if has_live_reader() => until.min(awaited_deadline),
+            Some(until) => until,
+            None => awaited_deadline,
         };
         self.deadline = Some(self.deadline.map_or(deadline, |earlier| earlier.min(deadline)));
     }
@@ -102,7 +108,7 @@ mod tests {
             ("nobody", 0, deferred, true, false, Some(700)),
             ("nobody, for an update", 0, deferred, false, false, Some(700)),
             ("nobody, with a delay", 1000, deferred, true, false, Some(700)),
-            ("nobody, with a long delay", 5000, deferred, true, false, Some(4700)),
+            ("a reader, with a long delay", 5000, deferred, true, true, Some(700)),
             ("nobody, but overdue", 0, Some(now), true, false, None),
             ("a reader", 0, deferred, true, true, None),
             ("a reader, with a delay", 200, deferred, true, true, Some(200)),
@@ -125,11 +131,17 @@ mod tests {
         }
     }
 
+    #[test]
+    fn long_commit_delay_stretches_the_schedule() {
+        let origin = Instant::now();
+        assert_eq!(DeferredSchedule::new(origin, ms(5000)).next_after(origin + ms(6000)), origin + ms(10_000));
+    }
+
     proptest! {
         #[test]
         fn all_times_of_one_second_share_a_commit(second in 0..100_000_000u64, nanos in 0..1_000_000_000u32) {
             let origin = Instant::now();
-            let next = DeferredSchedule { origin }.next_after(origin + Duration::new(second, nanos));
+            let next = DeferredSchedule::new(origin, Duration::ZERO).next_after(origin + Duration::new(second, nanos));
             prop_assert_eq!(next, origin + Duration::from_secs(second + 1));
         }
 

@@ -55,7 +55,7 @@ pub use health::WriterHealthError;
 
 use health::WriterHealth;
 
-pub use self::change::{AttachError, BackgroundJobError, Change, WriteError};
+pub use self::change::{AttachError, BackgroundJobError, Change, LateRows, WriteError};
 use self::commit_loop::{CommitLoop, MaintenanceState};
 pub use self::commit_timing::DEFERRED_LEAD_TIME;
 use self::commit_timing::DeferredSchedule;
@@ -131,6 +131,7 @@ impl Writer {
         let (health, full_topics) = (WriterHealth::default(), FullTopics::default());
         health.set_accepts_growth(write_connection.has_headroom());
         let growth = Arc::new(Notify::new());
+        let schedule = DeferredSchedule::new(Instant::now(), write_connection.max_commit_delay());
         let commit_loop = CommitLoop {
             growth: growth.clone(),
             max_delay: write_connection.max_commit_delay(),
@@ -150,7 +151,6 @@ impl Writer {
         };
         let runtime = Handle::current();
         let task = tokio::task::spawn_blocking(move || runtime.block_on(supervised("writer", commit_loop.run())));
-        let schedule = DeferredSchedule { origin: Instant::now() };
         (Self { commands, health, full_topics, growth, schedule }, task)
     }
 
@@ -166,8 +166,8 @@ impl Writer {
         self.health.accepts_growth()
     }
 
-    /// The next time at which the changes that nobody waits for are committed together, at most a second from now. See
-    /// [`Change::defer_until`] and [`DEFERRED_LEAD_TIME`].
+    /// The next time at which the changes that nobody waits for are committed together. It is at most a second away,
+    /// unless `store.max_commit_delay_ms` is longer. See [`Change::defer_until`] and [`DEFERRED_LEAD_TIME`].
     #[must_use]
     pub fn deferred_commit_at(&self) -> Instant {
         self.schedule.next_after(Instant::now())
