@@ -13,10 +13,12 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::json::{self, InvalidInput};
+use crate::base::json::{self, InvalidInput, JsonField, JsonFieldReader};
 
 /// The fields that the `window` processor adds to a series.
 const AGGREGATES: [&str; 3] = ["min", "max", "count"];
+/// The reference to the device, which is not a fragment.
+const SOURCE_FIELD: &str = "source";
 
 /// One value of a device at one time.
 #[derive(Clone, Debug, PartialEq)]
@@ -100,15 +102,12 @@ pub struct NamedValue<'a> {
 }
 
 impl<'a> NamedValue<'a> {
-    /// Returns `None` unless `raw` is an object whose `value` is a number. The last of a repeated field wins.
-    fn parse(name: ValueName<'a>, raw: &'a str) -> Option<Self> {
-        if !raw.starts_with('{') {
-            return None;
-        }
+    /// Returns `None` unless the field `value` is a number. The last of a repeated field wins.
+    fn parse<'b: 'a>(name: ValueName<'a>, fields: &mut JsonFieldReader<'b>) -> Option<Self> {
         let mut text = None;
         let mut unit = Cow::default();
         let mut aggregates = [None; AGGREGATES.len()];
-        let result = json::for_each_field(raw, |field, raw| {
+        let result = fields.read_all(|JsonField { name: field, raw }| {
             if field == "value" {
                 text = Some(raw);
             } else if field == "unit" {
@@ -116,9 +115,8 @@ impl<'a> NamedValue<'a> {
             } else if let Some(index) = AGGREGATES.iter().position(|name| field == *name) {
                 aggregates[index] = Some(raw);
             }
-            Ok(())
         });
-        result.ok()?;
+        let raw = result.ok()?;
         let text = text?;
         let number = json::number(text, "").ok()?;
         Some(Self { name, number, text, unit, raw, aggregates })
@@ -144,7 +142,7 @@ impl<'a> MeasurementFragment<'a> {
     /// Returns `None` for a field that is not an object, and for the reference to the device.
     #[must_use]
     pub fn from_field(name: &'a str, raw: &'a str) -> Option<Self> {
-        (name != "source" && raw.starts_with('{')).then_some(Self { name, raw })
+        (name != SOURCE_FIELD && raw.starts_with('{')).then_some(Self { name, raw })
     }
 
     /// Calls `visit` with every value of the fragment, in the sender's order.
@@ -155,9 +153,9 @@ impl<'a> MeasurementFragment<'a> {
         self,
         mut visit: impl FnMut(NamedValue<'_>) -> Result<(), InvalidInput>,
     ) -> Result<(), InvalidInput> {
-        json::for_each_field(self.raw, |series, raw| {
+        json::for_each_object(self.raw, |series, fields| {
             let name = ValueName { fragment: self.name, series: &series };
-            NamedValue::parse(name, raw).map_or(Ok(()), &mut visit)
+            NamedValue::parse(name, fields).map_or(Ok(()), &mut visit)
         })
     }
 }
@@ -170,9 +168,14 @@ pub fn for_each_value(
     body: &str,
     mut visit: impl FnMut(NamedValue<'_>) -> Result<(), InvalidInput>,
 ) -> Result<(), InvalidInput> {
-    json::for_each_field(body, |name, raw| match MeasurementFragment::from_field(&name, raw) {
-        Some(fragment) => fragment.for_each_value(&mut visit),
-        None => Ok(()),
+    json::for_each_object(body, |fragment, reader| {
+        if fragment == SOURCE_FIELD {
+            return Ok(());
+        }
+        reader.for_each_object(|series, fields| {
+            let name = ValueName { fragment: &fragment, series: &series };
+            NamedValue::parse(name, fields).map_or(Ok(()), &mut visit)
+        })
     })
 }
 
@@ -221,6 +224,13 @@ mod tests {
             format!("{device}/{}={} {time_ms}", value.name, value.text)
         });
         assert_eq!(found, ["7/power=1.50 1500", "7/power.L1=2E0 1500"]);
+    }
+
+    #[test]
+    fn a_value_has_the_text_of_its_series() {
+        let body = r#"{"a": { "T" : { "value":1, "x":{"y":"}"} } ,"U":{"value":2}}}"#;
+        let found = describe(body, |reading| reading.value.raw.to_owned());
+        assert_eq!(found, [r#"{ "value":1, "x":{"y":"}"} }"#, r#"{"value":2}"#]);
     }
 
     #[test]

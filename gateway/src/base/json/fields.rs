@@ -167,25 +167,47 @@ pub fn for_each_field<'a>(
 /// If `visit` fails or the text is not an object.
 pub fn for_each_object<'a>(
     object: &'a str,
-    mut visit: impl FnMut(Cow<'a, str>, &mut JsonFieldReader<'a>) -> Result<(), InvalidInput>,
+    visit: impl FnMut(Cow<'a, str>, &mut JsonFieldReader<'a>) -> Result<(), InvalidInput>,
 ) -> Result<(), InvalidInput> {
-    let mut reader = JsonFieldReader(JsonCursor::open(object, b'{')?);
-    while let Some(name) = reader.next_name()? {
-        if reader.0.skip(b'{') {
-            visit(name, &mut reader)?;
-            while reader.next_field()?.is_some() {}
-            reader.0.skip(b'}');
-        } else {
-            reader.0.read_value();
-        }
-    }
-    Ok(())
+    JsonFieldReader(JsonCursor::open(object, b'{')?).for_each_object(visit)
 }
 
 /// Reads the fields of an object one at a time.
 pub struct JsonFieldReader<'a>(JsonCursor<'a>);
 
 impl<'a> JsonFieldReader<'a> {
+    /// Like [`for_each_object`], for the remaining fields.
+    ///
+    /// # Errors
+    /// If `visit` fails.
+    pub fn for_each_object(
+        &mut self,
+        mut visit: impl FnMut(Cow<'a, str>, &mut Self) -> Result<(), InvalidInput>,
+    ) -> Result<(), InvalidInput> {
+        while let Some(name) = self.next_name()? {
+            if self.0.skip(b'{') {
+                visit(name, self)?;
+                while self.next_field()?.is_some() {}
+                self.0.skip(b'}');
+            } else {
+                self.0.read_value();
+            }
+        }
+        Ok(())
+    }
+
+    /// Calls `visit` with every field, and returns the object with its braces. No field must have been read yet.
+    ///
+    /// # Errors
+    /// If a field's name cannot be decoded.
+    pub fn read_all(&mut self, mut visit: impl FnMut(JsonField<'a>)) -> Result<&'a str, InvalidInput> {
+        let opening_brace = self.0.offset - 1;
+        while let Some(field) = self.next_field()? {
+            visit(field);
+        }
+        Ok(self.0.text.get(opening_brace..=self.0.offset).unwrap_or_default())
+    }
+
     /// Returns the next field, or `None` at the end of the object.
     ///
     /// # Errors

@@ -24,7 +24,7 @@ use std::borrow::Cow;
 use memchr::memchr;
 
 pub(crate) use self::compare::compare_numbers;
-pub use self::fields::{JsonField, JsonFields, for_each_element, for_each_field, for_each_object};
+pub use self::fields::{JsonField, JsonFieldReader, JsonFields, for_each_element, for_each_field, for_each_object};
 pub use self::numbers::{NumberToken, find_numbers};
 pub(crate) use self::syntax_errors::explain_syntax_error;
 pub use self::trees::{TreeBudget, TreeError};
