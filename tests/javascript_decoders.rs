@@ -1,5 +1,7 @@
 //! What the script runner offers to JavaScript decoders, LoRaWAN codecs and JavaScript processors.
 
+mod parallel;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
@@ -124,6 +126,7 @@ async fn decoders_get_the_message_and_the_context_of_data_preparation() {
             json!("ä\u{fffd}A\u{fffd}"),
         ),
         ("new TextDecoder().decode(new Uint8Array(200000).fill(65)).length", json!(200_000)),
+        ("(msg.payload[0] = 69, new TextDecoder().decode(msg.payload).slice(0, 5))", json!("Event")),
         ("[Base64.encode(new Uint8Array([251, 255])), [...Base64.decode('-_8')]]", json!(["+/8=", [251, 255]])),
         ("Base64.decodeStr(Base64.encodeStr('°C'))", json!("°C")),
     ] {

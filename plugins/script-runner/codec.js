@@ -59,18 +59,18 @@ export function loadCodec(script, hint) {
         mapping = new SeriesMapping(settings);
       });
       mapping.declareExpectations();
-      return { sourceKey: mapping.device?.hasUser ? `{user} ${SOURCE_KEY}` : SOURCE_KEY };
+      return mapping.device?.hasUser ? `{user} ${SOURCE_KEY}` : SOURCE_KEY;
     },
 
-    decode(message) {
-      const uplink = parseUplink(message.payload, message.time, extraPorts);
-      if (uplink === undefined) return { objects: [], state: NO_STATE };
+    decode({ payload, topic, wildcards, clientID: clientId }, arrival) {
+      const uplink = parseUplink(payload, arrival, extraPorts);
+      if (uplink === undefined) return [[], NO_STATE, null];
       // The network server may pass on the time of a radio gateway whose clock is not set.
-      uplink.time = mapping.times.choose(uplink.time, new EngineDate(uplink.time), message.time);
+      uplink.time = mapping.times.choose(uplink.time, new EngineDate(uplink.time), arrival);
       setClock(uplink.time);
       // Each call gets its own copy of the variables, because codecs may change them.
       const data = withCodec((functions) => call(entry, functions[entry], uplink, JSON.parse(variables)));
-      return { objects: mapping.toObjects(data, uplink, message), state: NO_STATE };
+      return [mapping.toObjects(data, uplink, { topic, wildcards, clientId }), NO_STATE, null];
     },
   };
 }

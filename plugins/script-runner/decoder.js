@@ -1,8 +1,9 @@
-// The `decoding` export, and decoders that export `onMessage` as in Cumulocity's Data Preparation.
+// The `script-decoding` export, and decoders that export `onMessage` as in Cumulocity's Data Preparation.
 
-import { Context } from "./context.js";
+import { Context, NO_STATE } from "./context.js";
 import { loadCodec } from "./codec.js";
 import { reportDiscrete } from "./discrete.js";
+import { rememberText } from "./encoding.js";
 import { currentUser, report } from "./notices.js";
 import { chooseTime } from "./plausibility.js";
 import { asList, faultText, isObject, quote, refusePromise, toJson } from "./results.js";
@@ -10,20 +11,12 @@ import { EngineDate, setClock } from "./runner.js";
 import { loadModule, parseSettings, stripExports } from "./script.js";
 
 /**
- * @typedef {object} RawMessage
- * @property {string} transport
- * @property {string} topic
- * @property {string[]} wildcards
- * @property {string} clientId
- * @property {Uint8Array} payload
- * @property {number} time
- * @property {{name: string, value: string}[]} properties
- *
- * @typedef {{api: string, externalId: string, externalIdType: string | undefined, body: string}} DecodedObject
+ * @typedef {[api: string, externalId: string, externalIdType: string | undefined, body: string]} DecodedObject
+ * @typedef {[objects: DecodedObject[], state: Uint8Array | null, fault: string | null]} Decoded
  *
  * @typedef {object} Decoder
- * @property {(settings: string) => {sourceKey: string | undefined}} configure
- * @property {(message: RawMessage, state: Uint8Array) => {objects: DecodedObject[], state: Uint8Array}} decode
+ * @property {(settings: string) => string | undefined} configure Returns the source key.
+ * @property {(message: ScriptMessage, arrival: number, state: Uint8Array) => Decoded} decode
  */
 
 const HINT =
@@ -39,14 +32,22 @@ const APIS = new Map([
 
 /** The argument `msg`. */
 class ScriptMessage {
-  /** @param {RawMessage} message */
-  constructor({ transport, topic, wildcards, clientId, payload, time, properties }) {
+  /**
+   * @param {string} transport
+   * @param {string} topic
+   * @param {string[]} wildcards
+   * @param {string} clientId
+   * @param {Uint8Array} payload
+   * @param {number} time
+   * @param {[string, string][] | null} properties
+   */
+  constructor(transport, topic, wildcards, clientId, payload, time, properties) {
     this.payload = payload;
     this.topic = topic;
     this.wildcards = wildcards;
     this.clientID = clientId;
     this.transportID = transport;
-    this.transportFields = properties.length === 0 ? {} : Object.fromEntries(properties.map((p) => [p.name, p.value]));
+    this.transportFields = properties ? Object.fromEntries(properties) : {};
     this.time = new EngineDate(time);
   }
 
@@ -102,16 +103,30 @@ export function loadDecoder(script) {
   decoder = isCodec ? loadCodec(script, HINT) : loadFunction(script);
 }
 
-/** @type {Decoder} */
-export const decoding = {
+export const scriptDecoding = {
+  /** @param {string} settings */
   configure: (settings) => decoder.configure(settings),
 
-  decode(message, state) {
-    setClock(message.time);
+  /**
+   * @param {string} transport
+   * @param {string} topic
+   * @param {string[]} wildcards
+   * @param {string} clientId
+   * @param {Uint8Array} payload
+   * @param {string | null} text
+   * @param {number} time
+   * @param {[string, string][] | null} properties
+   * @param {Uint8Array | null} state
+   * @returns {Decoded}
+   */
+  decode(transport, topic, wildcards, clientId, payload, text, time, properties, state) {
+    setClock(time);
     try {
-      return decoder.decode(message, state);
+      if (text) rememberText(payload, text);
+      const message = new ScriptMessage(transport, topic, wildcards, clientId, payload, time, properties);
+      return decoder.decode(message, time, state ?? NO_STATE);
     } catch (error) {
-      throw faultText(error);
+      return [[], null, faultText(error)];
     }
   },
 };
@@ -128,15 +143,16 @@ function loadFunction(script) {
   return {
     configure(text) {
       settings = parseSettings(text, configure);
-      return { sourceKey: sourceKey?.toWellFormed() };
+      return sourceKey?.toWellFormed();
     },
 
-    decode(message, state) {
+    decode(message, arrival, state) {
       const context = new DecoderContext(settings, state);
-      const results = asList(onMessage(new ScriptMessage(message), context));
+      const results = asList(onMessage(message, context));
       const objects = [];
-      for (let i = 0; i < results.length; i++) objects.push(toObject(results[i], i, message.time, trustTime === true));
-      return { objects, state: Context.save(context) };
+      for (let i = 0; i < results.length; i++) objects[i] = toObject(results[i], i, arrival, trustTime === true);
+      const saved = Context.save(context);
+      return [objects, saved === state ? null : saved, null];
     },
   };
 }
@@ -167,13 +183,10 @@ function toObject(result, index, arrival, trustsTime) {
   if (typeof type !== "string" || type === "") {
     throw invalid(index, ".externalSource[0].type", "a non-empty string", type);
   }
+  const isTimeKept = trustsTime || api === "managedobjects";
+  const body = toJson(isTimeKept ? payload : withPlausibleTime(payload, arrival), "payload");
   // A lone surrogate has no UTF-8 form, and would trap the instance.
-  return {
-    api,
-    externalId: externalId.toWellFormed(),
-    externalIdType: type.toWellFormed(),
-    body: toJson(trustsTime || api === "managedobjects" ? payload : withPlausibleTime(payload, arrival), "payload"),
-  };
+  return [api, externalId.toWellFormed(), type.toWellFormed(), body];
 }
 
 /**

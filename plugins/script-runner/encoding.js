@@ -26,12 +26,28 @@ export function encodeLatin1(text) {
   return Uint8Array.fromBase64(btoa(text));
 }
 
+/** The last bytes that the gateway has converted to text. They are kept as Base64, which a script cannot change. */
+let knownBase64 = "";
+let knownText = "";
+
+/**
+ * Spares `decodeUtf8` the conversion of these bytes.
+ * @param {Uint8Array} bytes
+ * @param {string} text
+ */
+export function rememberText(bytes, text) {
+  knownBase64 = bytes.toBase64();
+  knownText = text;
+}
+
 /**
  * @param {Uint8Array} bytes
  * @param {boolean} [fatal] Whether invalid bytes are an error instead of becoming U+FFFD.
  */
 export function decodeUtf8(bytes, fatal) {
-  const latin1 = atob(bytes.toBase64());
+  const base64 = bytes.toBase64();
+  if (base64 === knownBase64) return knownText;
+  const latin1 = atob(base64);
   if (!NON_ASCII.test(latin1)) return latin1;
   try {
     return decodeURIComponent(escape(latin1));

@@ -3,7 +3,7 @@
 import { loadDecoder } from "./decoder.js";
 import { loadProcessor } from "./processor.js";
 
-export { decoding } from "./decoder.js";
+export { scriptDecoding } from "./decoder.js";
 export { processing } from "./processor.js";
 export { scripting } from "./runner.js";
 

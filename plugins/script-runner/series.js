@@ -74,7 +74,7 @@ export class SeriesMapping {
    * Returns one measurement, or one for each element of an array of objects. Omits those without series.
    * @param {unknown} data
    * @param {import("./uplink.js").Uplink} uplink
-   * @param {import("./decoder.js").RawMessage} message
+   * @param {import("./template.js").MessageOrigin} message
    * @returns {import("./decoder.js").DecodedObject[]}
    */
   toObjects(data, uplink, message) {
@@ -95,7 +95,7 @@ export class SeriesMapping {
    * @param {unknown} part
    * @param {unknown[]} scopes
    * @param {import("./uplink.js").Uplink} uplink
-   * @param {import("./decoder.js").RawMessage} message
+   * @param {import("./template.js").MessageOrigin} message
    */
   #convert(part, scopes, uplink, message) {
     // A bare number is named after the topic.
@@ -126,12 +126,12 @@ export class SeriesMapping {
     const time = new EngineDate(instant).toISOString();
     const externalIdType = this.idType;
     if (discrete.length > 0) reportDiscrete(externalId, externalIdType, Math.trunc(instant), discrete);
-    const objects = events.map((event) =>
-      ({ api: "events", externalId, externalIdType, body: JSON.stringify({ ...event, time }) }));
+    /** @type {import("./decoder.js").DecodedObject[]} */
+    const objects = events.map((event) => ["events", externalId, externalIdType, JSON.stringify({ ...event, time })]);
     if (measurement.size > 0) {
       const type = this.type?.render(placeholders) ?? "telemetry";
       if (scopes.length > 1) this.#checkIsDistinct([externalId, type, written], measurement.firstName);
-      objects.push({ api: "measurements", externalId, externalIdType, body: measurement.toJson(type, time) });
+      objects.push(["measurements", externalId, externalIdType, measurement.toJson(type, time)]);
     }
     return objects;
   }

@@ -9,10 +9,12 @@ import { PayloadError } from "./results.js";
 const MAX_BYTES = 256;
 const PLACEHOLDER = /\{([^}]*)\}/g;
 
+/** @typedef {{topic: string, wildcards: string[], clientId: string}} MessageOrigin */
+
 /**
  * @typedef {object} Placeholders
  * @property {unknown[]} scopes Where pointers are looked up.
- * @property {import("./decoder.js").RawMessage} message
+ * @property {MessageOrigin} message
  * @property {string} devEui
  */
 

@@ -21,7 +21,7 @@ use super::measurements::measurement;
 use super::measurements::measurement::Measurement;
 use super::processing_mode::ProcessingOptions;
 use crate::base::config::Config;
-use crate::base::json::{InvalidInput, JsonFields};
+use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
 use crate::base::message::Action;
 use crate::base::timestamps;
 use crate::engine::writer::Change;
@@ -31,6 +31,19 @@ use crate::store::{FeedEntry, FeedValues, WriteEffect};
 
 /// Satisfies the parsers until the device is known.
 const PLACEHOLDER_SOURCE: &str = r#"{"id":"1"}"#;
+
+/// The limits on the body of an object.
+#[derive(Clone, Copy)]
+pub(crate) struct ObjectLimits {
+    json: JsonLimits,
+    max_bytes: usize,
+}
+
+impl From<&Config> for ObjectLimits {
+    fn from(config: &Config) -> Self {
+        Self { json: json_limits(config), max_bytes: config.limits.body_bytes }
+    }
+}
 
 /// A valid object whose device is not set yet.
 pub(crate) enum ParsedObject {
@@ -43,8 +56,8 @@ pub(crate) enum ParsedObject {
 
 impl ParsedObject {
     /// Validates a body as its REST API does, except that `source` is ignored and `time` defaults to `time_ms`.
-    pub(crate) fn parse(api: &str, body: &str, time_ms: i64, config: &Config) -> Result<Self, InvalidInput> {
-        let (limits, max_bytes) = (json_limits(config), config.limits.body_bytes);
+    pub(crate) fn parse(api: &str, body: &str, time_ms: i64, limits: ObjectLimits) -> Result<Self, InvalidInput> {
+        let ObjectLimits { json: limits, max_bytes } = limits;
         if body.len() > max_bytes {
             return Err(InvalidInput::new("", format!("it has more than {max_bytes} bytes (limits.body_bytes)")));
         }
@@ -85,11 +98,10 @@ pub(crate) async fn store_objects<'a>(
     now_ms: i64,
 ) -> Result<UnwrittenValues<'a>, ApiError> {
     let (tenant, mode) = (&caller.principal.tenant, ProcessingOptions::skipping_full_topics());
-    for (device, object) in &objects {
-        if let ParsedObject::Measurement(new) = object {
-            app.current_values.discrete.note_measurement(*device, new.time_ms, &new.body);
-        }
-    }
+    app.current_values.discrete.note_measurements(objects.iter().filter_map(|(device, object)| match object {
+        ParsedObject::Measurement(new) => Some((*device, new)),
+        _ => None,
+    }));
     let mut discrete = app.current_values.discrete.begin(reports, now_ms);
     let mut changed: BTreeSet<u64> =
         objects.iter().filter(|(_, object)| object.changes_device()).map(|(id, _)| *id).collect();
@@ -106,6 +118,7 @@ pub(crate) async fn store_objects<'a>(
     app.availability.record_activity(objects.iter().map(|(device, _)| *device).chain(reporting), &app.clock);
     let mut transaction = AlarmTransaction::new(app, caller, tenant, mode.clone());
     transaction.request.change = Change { only_appends, ..change };
+    transaction.request.messages.reserve(objects.len());
     let mut updated = BTreeMap::new();
     for (id, (source, object)) in (first_id..).zip(objects) {
         let request = &mut transaction.request;

@@ -71,15 +71,37 @@ pub async fn call_stateful(
     results
 }
 
+/// An outcome, and the result of parsing it.
+pub type ParsedOutcome<T> = (Arc<StatefulOutcome>, Result<T, PluginFault>);
+
+/// Like [`call_stateful`], but also parses each outcome. `parse` gets the input's `now_ms`. Without a canary, it runs on
+/// the plugin's threads.
+pub async fn call_and_parse<T: Send + 'static>(
+    plugins: &Plugins,
+    current: &PluginInstance,
+    canary: Option<&ActiveCanary>,
+    inputs: Vec<StatefulInput>,
+    parse: impl Fn(&StatefulOutcome, i64) -> Result<T, PluginFault> + Copy + Send + 'static,
+) -> Vec<Result<ParsedOutcome<T>, PluginFault>> {
+    if canary.is_none() {
+        let results = plugins.call_stateful(current, inputs, move |input, outcome| parse(outcome, input.now_ms)).await;
+        return results.per_message;
+    }
+    let times: Vec<i64> = inputs.iter().map(|input| input.now_ms).collect();
+    let results = call_stateful(plugins, current, canary, inputs, move |outcome| parse(outcome, 0).map(drop)).await;
+    let with_parsed = |outcome: Arc<StatefulOutcome>, now_ms| {
+        let parsed = parse(&outcome, now_ms);
+        (outcome, parsed)
+    };
+    results.into_iter().zip(times).map(|(result, now_ms)| Ok(with_parsed(result?, now_ms))).collect()
+}
+
 async fn call(
     plugins: &Plugins,
     instance: &PluginInstance,
     inputs: Vec<StatefulInput>,
 ) -> impl Iterator<Item = TimedResult<Arc<StatefulOutcome>>> + use<> {
-    let BatchResults { per_message, cpu_time } = plugins.call_stateful(instance, inputs).await;
+    let BatchResults { per_message, cpu_time } = plugins.call_stateful(instance, inputs, |_, _| ()).await;
     let time = cpu_time / u32::try_from(per_message.len().max(1)).unwrap_or(u32::MAX);
-    for result in per_message.iter().filter(|result| !matches!(result, Err(PluginFault::Stopped))) {
-        instance.record_result(result, time);
-    }
-    per_message.into_iter().map(move |result| (result, time))
+    per_message.into_iter().map(move |result| (result.map(|(outcome, ())| outcome), time))
 }

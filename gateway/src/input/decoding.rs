@@ -1,4 +1,7 @@
 //! Decodes a batch, and decides for each message whether it is stored, held or dropped. Nothing is committed here.
+//!
+//! The plugin's threads decode and validate the messages in parallel. The decisions then follow in the batch's order,
+//! because sources share the limits on devices and state.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -8,7 +11,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::batch::{Batch, BatchKind, BatchMessage, Disposition};
-use super::devices::{DevicePlan, PlannedDevice, parse_objects};
+use super::devices::{DevicePlan, ParsedObjects, PlannedDevice, parse_objects};
 use super::fair_share::Origin;
 use super::late_results::LateMessage;
 use super::spec::{ActiveInput, InputOnFault};
@@ -17,9 +20,9 @@ use crate::base::message::SourceId;
 use crate::base::raw_message::RawMessage;
 use crate::core::App;
 use crate::core::discrete::cache::DiscreteReport;
-use crate::core::mixed_batch::ParsedObject;
+use crate::core::mixed_batch::{ObjectLimits, ParsedObject};
 use crate::engine::plugin_state::{SourceState, StateChanges, StateLimits, StateTable, StateUsage};
-use crate::engine::stateful_calls::call_stateful;
+use crate::engine::stateful_calls::call_and_parse;
 use crate::plugin::{MAX_DECODING_TIME, PluginFault, PluginInstance, StatefulEvent, StatefulInput, StatefulOutcome};
 
 /// Roughly what a trap costs, including the new instance.
@@ -63,26 +66,27 @@ impl BatchDecoder<'_> {
     /// Decodes for about [`MAX_DECODING_TIME`] at most.
     pub(super) async fn decode<'p>(&self, devices: DevicePlan<'p>) -> DecodedBatch<'p> {
         let started = Instant::now();
+        let size = self.batch.messages.len();
         let mut decoded = DecodedBatch {
-            dispositions: Vec::new(),
-            objects: Vec::new(),
+            dispositions: Vec::with_capacity(size),
+            objects: Vec::with_capacity(size),
             reports: Vec::new(),
             missing_device: None,
             devices,
             states: StateChanges::default(),
             state_shares: StateShares::default(),
-            outcomes: Vec::new(),
+            outcomes: Vec::with_capacity(size),
             late_messages: Vec::new(),
             crashes: Vec::new(),
             crash_time: Duration::ZERO,
             blocked: HashSet::new(),
         };
-        let mut round_size = self.batch.messages.len();
+        let mut round_size = size;
         loop {
             let done = decoded.dispositions.len();
             let rest = &self.batch.messages[done..];
             let can_continue = self.decode_round(&rest[..round_size.min(rest.len())], &mut decoded).await;
-            let is_complete = decoded.dispositions.len() == self.batch.messages.len();
+            let is_complete = decoded.dispositions.len() == size;
             if is_complete || !can_continue || started.elapsed() >= MAX_DECODING_TIME {
                 break;
             }
@@ -100,9 +104,10 @@ impl BatchDecoder<'_> {
         let is_called: Vec<_> = inputs.iter().map(Option::is_some).collect();
         let inputs = inputs.into_iter().flatten().collect();
         let ActiveInput { decoder, canary, .. } = self.active;
-        let validate = |outcome: &StatefulOutcome| parse_objects(outcome, 0, &self.app.config).map(drop);
+        let limits = ObjectLimits::from(&self.app.config);
+        let parse = move |outcome: &StatefulOutcome, time_ms| parse_objects(outcome, time_ms, limits);
         let mut results =
-            call_stateful(&self.app.plugins, decoder, canary.as_deref(), inputs, validate).await.into_iter();
+            call_and_parse(&self.app.plugins, decoder, canary.as_deref(), inputs, parse).await.into_iter();
 
         let mut outdated = HashSet::new();
         for (claimed, is_called) in messages.iter().zip(is_called) {
@@ -114,10 +119,10 @@ impl BatchDecoder<'_> {
                 (_, Some(Err(PluginFault::Stopped | PluginFault::Loading))) => return false,
                 _ if outdated.contains(&claimed.source) => return true,
                 (_, Some(Err(fault))) => self.on_plugin_fault(claimed, &fault, decoded),
-                (Some(message), Some(Ok(outcome))) => {
+                (Some(message), Some(Ok((outcome, objects)))) => {
                     let added = match self.refusal {
                         Some(reason) => Err(reason.to_owned()),
-                        None => decoded.add(self, claimed, message, &outcome),
+                        None => decoded.add(self, claimed, message, &outcome, objects),
                     };
                     let is_state_kept = added.is_ok() && !claimed.is_overtaken();
                     if !is_state_kept && outcome.state != self.state_of(claimed, decoded) {
@@ -212,9 +217,9 @@ impl DecodedBatch<'_> {
         claimed: &BatchMessage,
         message: &Arc<RawMessage>,
         outcome: &Arc<StatefulOutcome>,
+        objects: Result<ParsedObjects, PluginFault>,
     ) -> Result<(), String> {
-        let (config, instance) = (&decoder.app.config, &decoder.active.decoder);
-        let objects = parse_objects(outcome, message.time_ms, config).map_err(|fault| reject(instance, &fault))?;
+        let objects = objects.map_err(|fault| reject(&decoder.active.decoder, &fault))?;
         let devices_before = self.devices.new_count();
         let objects = self.devices.add(objects, message)?;
         // The state of an overtaken message is older than the source's.

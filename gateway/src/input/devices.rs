@@ -19,7 +19,7 @@ use crate::core::devices::managed_object::NewManagedObject;
 use crate::core::devices::object_shares::{ObjectShares, is_within_share, reserve_of};
 use crate::core::discrete::cache::DiscreteReport;
 use crate::core::error::ApiError;
-use crate::core::mixed_batch::ParsedObject;
+use crate::core::mixed_batch::{ObjectLimits, ParsedObject};
 use crate::core::processing_mode::ProcessingOptions;
 use crate::http::caller::Caller;
 use crate::http::request::json_limits;
@@ -35,26 +35,29 @@ const MAX_DEVICES_OF_SMALL_CLIENT: usize = 4;
 /// With more clients than this, all their counts are forgotten.
 const MAX_COUNTED_CLIENTS: usize = 20_000;
 
+/// The valid objects of one message, each with its device.
+pub(crate) type ParsedObjects = Vec<(ExternalId, ParsedObject)>;
+
 /// Validates all objects of a message that arrived at `time_ms`.
 pub(crate) fn parse_objects(
     outcome: &StatefulOutcome,
     time_ms: i64,
-    config: &Config,
-) -> Result<Vec<(ExternalId, ParsedObject)>, PluginFault> {
+    limits: impl Into<ObjectLimits>,
+) -> Result<ParsedObjects, PluginFault> {
+    let limits = limits.into();
     let parse = |DecodedObject { api, external_id, external_id_type, body }: &DecodedObject| {
         let device = ExternalId::new(external_id_type.as_deref().unwrap_or(SERIAL_TYPE), external_id)?;
-        Ok((device, ParsedObject::parse(api, body, time_ms, config)?))
+        Ok((device, ParsedObject::parse(api, body, time_ms, limits)?))
     };
     let refused = |index: usize, error: InvalidInput| {
         let (number, count) = (index + 1, outcome.objects.len());
         PluginFault::Output(format!("an object that the API refuses (number {number} of {count}): {error}").into())
     };
-    outcome
-        .objects
-        .iter()
-        .enumerate()
-        .map(|(index, object)| parse(object).map_err(|error| refused(index, error)))
-        .collect()
+    let mut parsed = Vec::with_capacity(outcome.objects.len());
+    for (index, object) in outcome.objects.iter().enumerate() {
+        parsed.push(parse(object).map_err(|error| refused(index, error))?);
+    }
+    Ok(parsed)
 }
 
 /// The managed object for a device of which only the external id is known. `caller` becomes its owner.
@@ -121,6 +124,8 @@ pub(crate) struct DevicePlan<'a> {
     new: HashMap<ExternalId, usize>,
     /// By that index.
     creators: Vec<DeviceCreator>,
+    /// The existing device of the last object. The other results of its message usually have the same one.
+    last_found: Option<(ExternalId, u64)>,
 }
 
 impl<'a> DevicePlan<'a> {
@@ -130,13 +135,13 @@ impl<'a> DevicePlan<'a> {
         spec: &'a InputSpec,
         created_before: &'a CreatedDevices,
     ) -> Self {
-        Self { app, tenant, spec, created_before, new: HashMap::new(), creators: Vec::new() }
+        Self { app, tenant, spec, created_before, new: HashMap::new(), creators: Vec::new(), last_found: None }
     }
 
     /// Adds the devices of one message's objects, or none of them if the input may not create one.
     pub(crate) fn add(
         &mut self,
-        objects: Vec<(ExternalId, ParsedObject)>,
+        objects: ParsedObjects,
         message: &RawMessage,
     ) -> Result<Vec<(PlannedDevice, ParsedObject)>, String> {
         let count_before = self.new.len();
@@ -155,7 +160,7 @@ impl<'a> DevicePlan<'a> {
     ) -> Result<Option<(PlannedDevice, DiscreteReport)>, String> {
         let report = DiscreteReport { time_ms: reported.time_ms, values: reported.values.clone(), has_objects };
         let kind = reported.external_id_type.as_deref().unwrap_or(SERIAL_TYPE);
-        if let Some(device) = self.app.inventory.find_external_id(self.tenant, kind, &reported.external_id) {
+        if let Some(device) = self.find_existing(kind, &reported.external_id) {
             return Ok(Some((PlannedDevice::Existing(device), report)));
         }
         let id = ExternalId::new(kind, &reported.external_id).map_err(|error| error.to_string())?;
@@ -177,8 +182,16 @@ impl<'a> DevicePlan<'a> {
         }
     }
 
+    fn find_existing(&self, kind: &str, value: &str) -> Option<u64> {
+        match &self.last_found {
+            Some((id, device)) if *id.value == *value && *id.kind == *kind => Some(*device),
+            _ => self.app.inventory.find_external_id(self.tenant, kind, value),
+        }
+    }
+
     fn add_one(&mut self, id: ExternalId, message: &RawMessage) -> Result<PlannedDevice, String> {
-        if let Some(device) = self.app.inventory.find_external_id(self.tenant, &id.kind, &id.value) {
+        if let Some(device) = self.find_existing(&id.kind, &id.value) {
+            self.last_found = Some((id, device));
             return Ok(PlannedDevice::Existing(device));
         }
         if let Some(index) = self.new.get(&id) {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::instance_cache::StatefulPermit;
-use super::outcome::{PluginFault, Verdict};
+use super::outcome::{BatchResults, PluginFault, Verdict};
 use super::source_key::SourceKey;
 use super::usage_and_failures::TenantUsage;
 use super::{Plugin, PluginUsage};
@@ -88,6 +88,17 @@ impl PluginInstance {
             self.0.subscription_usage.record_fault(fault, 1);
         }
         self.0.subscription_usage.record_cpu_time(cpu_time);
+    }
+
+    /// Records the evaluated results of a decoder or processor for this handle's input or subscription.
+    pub(super) fn record_batch<T>(&self, results: &BatchResults<T>) {
+        let usage = &self.0.subscription_usage;
+        let evaluated = || results.per_message.iter().filter(|result| !matches!(result, Err(PluginFault::Stopped)));
+        usage.record_messages(evaluated().count(), 0);
+        for fault in evaluated().filter_map(|result| result.as_ref().err()) {
+            usage.record_fault(fault, 1);
+        }
+        usage.record_cpu_time(results.cpu_time);
     }
 
     /// Records that the gateway rejected a result after the call.

@@ -124,6 +124,11 @@ impl FailureTracker {
         is_broken
     }
 
+    /// Whether a call has failed in the current period.
+    pub(super) fn has_crashed_recently(&self, limits: &PluginLimits, now: Instant) -> bool {
+        self.crashes.count > 0 && !self.crashes.has_expired(limits, now)
+    }
+
     /// Starts or ends the restriction as needed, and returns whether there is one.
     pub(super) fn is_restricted(&mut self, is_quarantined: bool, limits: &PluginLimits, now: Instant) -> bool {
         match &self.restriction {

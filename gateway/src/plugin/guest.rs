@@ -8,8 +8,6 @@ use bytes::Bytes;
 use serde_json::value::RawValue;
 use wasmtime::{Store, Trap, UpdateDeadline};
 
-use super::bindings::decoder::Decoder;
-use super::bindings::decoder::exports::tidegate::plugin::decoding;
 use super::bindings::filter::Filter;
 use super::bindings::filter::exports::tidegate::plugin::filtering;
 use super::bindings::filter::tidegate::plugin::types::{Body, BodyForm, Meta, MetaFields, State, ValueParam};
@@ -23,6 +21,7 @@ use super::bindings::transform::Transform;
 use super::bindings::transform::exports::tidegate::plugin::transforming;
 use super::bindings::transform::exports::tidegate::plugin::transforming::NewBody;
 use super::cpu_time::{CpuBudget, CpuStopwatch};
+use super::decoder_call::DecoderExports;
 use super::host_functions::{CallBatch, CallInput, HostState, LogLine, SharedDirectory, truncate};
 use super::json_pointer::{PointerSet, PointerValue};
 use super::source_key::SourceKey;
@@ -63,7 +62,7 @@ pub(super) enum Guest {
     Transform(Transform, transforming::Interest),
     Metadata(Metadata, describing::Interest),
     /// A component or a script, with its source key.
-    Decoder(Decoder, Arc<SourceKey>),
+    Decoder(DecoderExports, Arc<SourceKey>),
     Processor {
         processor: Processor,
         is_script: bool,
@@ -241,8 +240,8 @@ impl Guest {
         Self::Filter(filter, interest, pointers)
     }
 
-    pub(super) fn decoder(decoder: Decoder, interest: decoding::Interest) -> Result<Self, String> {
-        let key = interest.source_key.map(|template| SourceKey::parse(&template)).transpose();
+    pub(super) fn decoder(decoder: DecoderExports, source_key: Option<String>) -> Result<Self, String> {
+        let key = source_key.map(|template| SourceKey::parse(&template)).transpose();
         let key = key.map_err(|reason| format!("the decoder's source key {reason}"))?;
         Ok(Self::Decoder(decoder, Arc::new(key.unwrap_or_default())))
     }

@@ -102,6 +102,11 @@ impl Default for PluginLimits {
 }
 
 impl PluginLimits {
+    /// The limit on the memory of one instance, in bytes.
+    pub(super) fn memory_limit(&self, is_script: bool) -> usize {
+        if is_script { self.script_memory_bytes } else { self.memory_bytes }
+    }
+
     pub(super) fn call_timeout(&self) -> Duration {
         Duration::from_millis(self.call_ms)
     }

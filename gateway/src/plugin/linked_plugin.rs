@@ -18,6 +18,7 @@ use super::bindings::processor::{Processor, ProcessorPre};
 use super::bindings::script::{ScriptRunner, ScriptRunnerPre};
 use super::bindings::transform::{Transform, TransformPre};
 use super::compiler::compilation_counter;
+use super::decoder_call::DecoderExports;
 use super::guest::Guest;
 use super::host_functions::HostState;
 use super::usage_and_failures::{PluginUsage, TenantUsage};
@@ -309,12 +310,13 @@ impl LoadedPlugin {
                 let interest = metadata.tidegate_plugin_describing().call_configure(store, settings)?;
                 interest.map(|interest| Guest::Metadata(metadata, interest))
             }
-            PluginCode::Decoder(pre) => configure_decoder(pre.instantiate(&mut *store)?, store, Some(settings))?,
+            PluginCode::Decoder(pre) => {
+                configure_decoder(DecoderExports::Component(pre.instantiate(&mut *store)?), store, Some(settings))?
+            }
             PluginCode::Processor(pre) => {
                 configure_processor(pre.instantiate(&mut *store)?, store, Some(settings), false)?
             }
             PluginCode::Script(pre, world, text) if world.has_stored_state() => {
-                // The runner exports the same interfaces as a component of these worlds.
                 let instance = pre.instance_pre().instantiate(&mut *store)?;
                 let runner = ScriptRunner::new(&mut *store, &instance)?;
                 let (loading, is_decoder) = (runner.tidegate_script_runner_script_loading(), *world == World::Decoder);
@@ -326,7 +328,8 @@ impl LoadedPlugin {
                 let settings = Some(settings).filter(|settings| !settings.is_empty());
                 match loaded? {
                     Err(error) => Err(error),
-                    Ok(()) if is_decoder => configure_decoder(Decoder::new(&mut *store, &instance)?, store, settings)?,
+                    Ok(()) if is_decoder => configure_decoder(DecoderExports::Script(runner), store, settings)?,
+                    // The runner exports the same interface as a component of this world.
                     Ok(()) => configure_processor(Processor::new(&mut *store, &instance)?, store, settings, true)?,
                 }
             }
@@ -357,13 +360,13 @@ impl LoadedPlugin {
 
 /// `settings` is `None` for a script that should only be compiled.
 fn configure_decoder(
-    decoder: Decoder,
+    decoder: DecoderExports,
     store: &mut Store<HostState>,
     settings: Option<&str>,
 ) -> wasmtime::Result<Result<Guest, String>> {
     let Some(settings) = settings else { return Ok(Ok(Guest::Decoder(decoder, Arc::default()))) };
-    let interest = decoder.tidegate_plugin_decoding().call_configure(store, settings)?;
-    Ok(interest.and_then(|interest| Guest::decoder(decoder, interest)))
+    let source_key = decoder.configure(store, settings)?;
+    Ok(source_key.and_then(|source_key| Guest::decoder(decoder, source_key)))
 }
 
 /// See [`configure_decoder`].

@@ -66,7 +66,7 @@ pub(super) struct PluginsInner {
 
 impl Plugins {
     /// Loads the plugins of [`BuiltInPlugin`], compiling those that are not in `cache_dir`, and starts the worker
-    /// threads: one for each core but one, one for slow instances, and one for trials. A file `<name>.wasm` in
+    /// threads: one for each core, one for slow instances, and one for trials. A file `<name>.wasm` in
     /// `replacement_dir` replaces the built-in component of that name, and runs in the same sandbox.
     ///
     /// # Errors
@@ -383,16 +383,25 @@ impl Plugins {
         self.0.pool.run::<TransformCall>(batches).await
     }
 
-    /// Calls a decoder or processor for each input, in order. Each input gets the state that the previous successful
-    /// one of its source returned. If the results grow too large, or a decoder takes long, the rest are
+    /// Calls a decoder or processor for each input, in order per source. Each input gets the state that the previous
+    /// successful one of its source returned. If the results grow too large, or a decoder takes long, the rest are
     /// [`PluginFault::Stopped`].
-    pub async fn call_stateful(
+    ///
+    /// Each outcome comes with what `parse` returns for it. That runs on the plugin's threads, and so in parallel too.
+    pub async fn call_stateful<T: Send + 'static>(
         &self,
         instance: &PluginInstance,
         inputs: Vec<StatefulInput>,
-    ) -> BatchResults<Arc<StatefulOutcome>> {
-        let batch = (instance.clone(), ChainedInput::chain(inputs));
-        self.0.pool.run::<StatefulCall>(vec![batch]).await.pop().unwrap_or_default()
+        parse: impl Fn(&StatefulInput, &StatefulOutcome) -> T + Copy + Send + 'static,
+    ) -> BatchResults<(Arc<StatefulOutcome>, T)> {
+        let finish = move |chained: &ChainedInput, outcome: Arc<StatefulOutcome>| {
+            let parsed = parse(&chained.input, &outcome);
+            (outcome, parsed)
+        };
+        let results =
+            self.0.pool.run_in_parallel::<StatefulCall, _>(instance, ChainedInput::chain(inputs), finish).await;
+        instance.record_batch(&results);
+        results
     }
 
     /// Sets where plugins look up devices. Only the first call has an effect.

@@ -17,9 +17,8 @@ pub(super) struct MemoryLimiter {
 
 impl MemoryLimiter {
     pub(super) fn new(limits: &PluginLimits, is_script: bool) -> Self {
-        let PluginLimits { memory_bytes, script_memory_bytes, core_instances, .. } = *limits;
-        let memory_bytes = if is_script { script_memory_bytes } else { memory_bytes };
-        Self { memory_bytes, memory_left: memory_bytes, max_instances: core_instances, is_exceeded: false }
+        let memory_bytes = limits.memory_limit(is_script);
+        Self { memory_bytes, memory_left: memory_bytes, max_instances: limits.core_instances, is_exceeded: false }
     }
 
     /// The total size of the instance's memories.

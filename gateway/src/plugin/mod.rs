@@ -1,8 +1,8 @@
 //! Sandboxed WebAssembly plugins, which decode, filter, transform and aggregate messages.
 //!
 //! Each [`PluginInstance`] is assigned to one worker thread, where a live WebAssembly instance is created on demand. A
-//! failed call discards the live instance, and only the messages that cause the failure get a [`PluginFault`]. No other
-//! module uses wasmtime.
+//! busy decoder also gets live instances on idle threads. A failed call discards the live instance, and only the
+//! messages that cause the failure get a [`PluginFault`]. No other module uses wasmtime.
 //!
 //! Each call has limits on time, memory, stack and output, and can use only the interfaces in `wit/`. A plugin has no
 //! clock, only the message's time, so it gives the same result live, on a retry and in a trial. Only processors get the
@@ -12,6 +12,7 @@
 //! needs neither a compiler nor a second sandbox. `plugins/README.md` explains how that component is built.
 
 mod admission;
+mod batch_split;
 mod bindings;
 mod built_in_loader;
 mod caller;
@@ -20,6 +21,7 @@ pub mod compile_target;
 pub mod compiler;
 mod configured_plugin;
 mod cpu_time;
+mod decoder_call;
 mod exact_numbers;
 mod failure_tracker;
 mod fair_lock;

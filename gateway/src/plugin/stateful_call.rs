@@ -1,8 +1,8 @@
 //! Calls decoders and processors, whose state belongs to the host.
 //!
-//! The guest gets one message per call. A batch still reaches the worker thread as a whole, where each message starts
-//! from the state that the previous message of its source left. With several messages per call, each guest would have
-//! to pass that state from message to message itself.
+//! The guest gets one message per call. The messages of a source still reach a worker thread together, where each
+//! starts from the state that the previous one left. With several messages per call, each guest would have to
+//! pass that state from message to message itself.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,13 +12,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use wasmtime::Store;
 
-use super::bindings::decoder::Decoder;
-use super::bindings::decoder::exports::tidegate::plugin::decoding;
 use super::bindings::processor::Processor;
 use super::bindings::processor::exports::tidegate::plugin::processing;
 use super::guest::{self, Guest, LiveInstance, OutputLimits, PluginCall, fault_from_error, refusal_fault};
 use super::host_functions::{CallBatch, CallInput, HostState};
-use super::{DecodedObject, PluginFault, ReportedValues, StatefulOutcome, exact_numbers};
+use super::{PluginFault, ReportedValues, StatefulOutcome, exact_numbers};
 use crate::base::json::is_too_long;
 use crate::base::message::{Action, ApiName, Message, SourceId};
 use crate::base::raw_message::RawMessage;
@@ -53,13 +51,13 @@ pub struct StatefulInput {
 
 /// An input with the current state, which all inputs of its source in the batch share.
 pub(super) struct ChainedInput {
-    input: StatefulInput,
+    pub(super) input: StatefulInput,
     state: Arc<Mutex<Bytes>>,
 }
 
 impl ChainedInput {
     pub(super) fn chain(inputs: Vec<StatefulInput>) -> Vec<Arc<Self>> {
-        let mut states = HashMap::new();
+        let mut states = HashMap::with_capacity(inputs.len());
         let chain = |input: StatefulInput| {
             let state = states.entry(input.source.clone()).or_insert_with(|| Arc::new(Mutex::new(input.state.clone())));
             Arc::new(Self { state: Arc::clone(state), input })
@@ -129,11 +127,12 @@ impl PluginCall for StatefulCall {
     }
 }
 
-fn call_guest(live: &mut LiveInstance, input: &StatefulInput, state: &[u8]) -> CallResult {
+fn call_guest(live: &mut LiveInstance, input: &StatefulInput, state: &Bytes) -> CallResult {
     let LiveInstance { guest, store, output_limits, .. } = live;
     match (&*guest, &input.event) {
         (Guest::Decoder(decoder, _), StatefulEvent::Raw(message, filter)) => {
-            decode(decoder, store, message, filter, state)
+            let decoded = decoder.decode(store, message, filter, state);
+            Ok(decoded.map_err(|error| fault_from_error(store, &error))?.map_err(|text| refusal_fault(&text)))
         }
         (Guest::Processor { processor, is_script }, StatefulEvent::Message(_) | StatefulEvent::Wake) => {
             Ok(process(processor, store, input, state)?.and_then(|processed| {
@@ -149,39 +148,6 @@ fn call_guest(live: &mut LiveInstance, input: &StatefulInput, state: &[u8]) -> C
         }
         _ => Err(PluginFault::Refused("it is for another kind of message".into())),
     }
-}
-
-fn decode(
-    decoder: &Decoder,
-    store: &mut Store<HostState>,
-    message: &Arc<RawMessage>,
-    filter: &str,
-    state: &[u8],
-) -> CallResult {
-    store.data_mut().raw_message = Some(message.clone());
-    let RawMessage { topic, client_id, payload, time_ms, properties, transport, .. } = &**message;
-    let properties: Vec<_> =
-        properties.iter().map(|property| decoding::Property { name: &property.name, value: &property.value }).collect();
-    let (wildcards, properties) = (&message.wildcards(filter), &properties);
-    let message = decoding::RawMessage { transport, topic, wildcards, client_id, payload, time: *time_ms, properties };
-    let decoded = decoder.tidegate_plugin_decoding().call_decode(&mut *store, message, state);
-    store.data_mut().raw_message = None;
-    let notices = store.data_mut().notices.take();
-    let values = store.data_mut().take_values();
-    let decoded = decoded.map_err(|error| fault_from_error(store, &error))?;
-    let to_object = |decoding::DecodedObject { api, external_id, external_id_type, body }| DecodedObject {
-        api,
-        external_id,
-        external_id_type,
-        body,
-    };
-    Ok(decoded.map_err(|text| refusal_fault(&text)).map(|decoded| StatefulOutcome {
-        objects: decoded.objects.into_iter().map(to_object).collect(),
-        state: decoded.state.into(),
-        notices,
-        values,
-        ..StatefulOutcome::default()
-    }))
 }
 
 fn process(

@@ -110,6 +110,11 @@ impl TenantUsage {
         self.memory_bytes.fetch_max(memory_bytes as u64, Relaxed);
     }
 
+    /// The linear memory of the largest instance, or 0 before the first call.
+    pub(super) fn memory_bytes(&self) -> usize {
+        usize::try_from(self.memory_bytes.load(Relaxed)).unwrap_or(usize::MAX)
+    }
+
     /// Permanently marks an instance as having hit the time or memory limit.
     pub(super) fn record_limit_exceeded(&self, instance_hash: u64) {
         let mut hashes = self.exceeded_limits.lock();

@@ -3,19 +3,23 @@
 //! Tenants without plugins never wait for these threads. A tenant occupies a thread for about the time limit of one
 //! call, and then the rest of its work is queued again. New settings and samples run on a low-priority thread,
 //! round-robin between tenants, so a `configure` call that hangs blocks no live message.
+//!
+//! Instances are assigned to one thread fewer than there are cores. A decoder's large batch is split between its own
+//! thread and the idle ones, which include an extra thread for the last core. So it never waits for a second queue.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use wasmtime::Engine;
 
 use super::admission::{Admission, admit};
+use super::batch_split::BatchSplit;
 use super::caller::{Messages, PluginCaller, TrialCall};
 use super::fair_lock::TenantFairLock;
 use super::guest::{InstanceProperties, LiveInstance, PluginCall};
@@ -23,7 +27,7 @@ use super::host_functions::{CallBatch, SharedDirectory};
 use super::instance_cache::{InstanceCache, StatefulLimit, state_lost_counter};
 use super::quarantine::Quarantine;
 use super::wasm_engine::EpochTicker;
-use super::worker_thread::{MAX_BUFFERED_BYTES, PendingBatch, Worker, WorkerCommand, WorkerQueue, buffered_bytes};
+use super::worker_thread::{MAX_BUFFERED_BYTES, PendingBatch, Worker, WorkerCommand, WorkerQueue};
 use super::{BatchResults, PluginError, PluginFault, PluginInstance, PluginLimits, World};
 use crate::base::supervisor::supervised_thread;
 use crate::base::telemetry::register_at_zero;
@@ -34,11 +38,13 @@ const HOST_STACK_BYTES: usize = 2 << 20;
 const MAX_QUEUE_LENGTH: usize = 4096;
 /// A decoder's batch is not continued after this CPU time, so that its input can turn to other sources.
 pub(crate) const MAX_DECODING_TIME: Duration = Duration::from_millis(200);
+/// A smaller part of a batch is not worth waking another thread, or creating an instance there.
+const MIN_MESSAGES_PER_PART: usize = 16;
 
 /// Whether the rest of a batch should be left to a later request.
-fn is_batch_full<C: PluginCall>(instance: &PluginInstance, results: &BatchResults<C::Output>) -> bool {
-    let is_slow_decoder = instance.plugin().world() == World::Decoder && results.cpu_time >= MAX_DECODING_TIME;
-    is_slow_decoder || buffered_bytes::<C>(&results.per_message) >= MAX_BUFFERED_BYTES
+fn is_batch_full<C: PluginCall>(pending: &PendingBatch<C>, cpu_time: Duration) -> bool {
+    let is_slow_decoder = pending.instance.plugin().world() == World::Decoder && cpu_time >= MAX_DECODING_TIME;
+    is_slow_decoder || pending.remaining_bytes == 0
 }
 
 /// The worker threads.
@@ -47,6 +53,8 @@ pub(super) struct WorkerPool {
     /// One queue per worker. The last worker is the isolation worker. It runs instances that have hit the time or
     /// memory limit, or are slow to configure, so that they cannot delay the others.
     queues: Vec<WorkerQueue>,
+    /// Instances are assigned to this many of the first workers.
+    assignable_workers: usize,
     /// The queue of the trial thread, which validates settings and runs samples. A guest that hangs there does not
     /// delay live messages.
     trial_queue: WorkerQueue,
@@ -70,9 +78,10 @@ impl WorkerPool {
         });
         register_at_zero(state_lost_counter, &["trap", "eviction"]);
         let mut threads = Vec::new();
-        let worker_count = thread::available_parallelism().map_or(1, |cores| (cores.get() - 1).max(1));
+        let cores = thread::available_parallelism().map_or(1, NonZeroUsize::get);
+        let assignable_workers = (cores - 1).max(1);
         let mut spawn_worker = |name, work: fn(Worker, &Receiver<WorkerCommand>)| {
-            let capacity = NonZeroUsize::new(limits.instances / worker_count).unwrap_or(NonZeroUsize::MIN);
+            let capacity = NonZeroUsize::new(limits.instances / assignable_workers).unwrap_or(NonZeroUsize::MIN);
             let cache = InstanceCache::new(capacity, limits.idle_timeout(), Arc::clone(&caller.stateful_limit));
             let worker = Worker { caller: Arc::clone(&caller), cache };
             let queue_length = limits.queue_length.clamp(1, MAX_QUEUE_LENGTH);
@@ -83,12 +92,19 @@ impl WorkerPool {
                     .stack_size(HOST_STACK_BYTES + limits.stack_bytes)
                     .spawn(move || supervised_thread("plugin thread", || work(worker, &inbox)))?,
             );
-            Ok(WorkerQueue { permits: Arc::new(Semaphore::new(queue_length)), commands })
+            Ok(WorkerQueue { capacity: queue_length, permits: Arc::new(Semaphore::new(queue_length)), commands })
         };
-        let queues = (0..=worker_count).map(|number| spawn_worker(format!("tidegate-wasm-{number}"), Worker::run));
+        let queues = (0..=cores).map(|number| spawn_worker(format!("tidegate-wasm-{number}"), Worker::run));
         let queues = queues.collect::<Result<_, _>>().map_err(start_error)?;
         let trial_queue = spawn_worker("tidegate-trials".into(), Worker::run_at_low_priority).map_err(start_error)?;
-        Ok(Self { caller, queues, trial_queue, trial_lock: TenantFairLock::new(), threads: Mutex::new(threads) })
+        Ok(Self {
+            caller,
+            queues,
+            assignable_workers,
+            trial_queue,
+            trial_lock: TenantFairLock::new(),
+            threads: Mutex::new(threads),
+        })
     }
 
     /// Configures a throwaway instance on the trial thread. The worker that gets the messages creates its own.
@@ -128,32 +144,96 @@ impl WorkerPool {
         reply.await?.await.map_err(|_| PluginFault::Stopped)
     }
 
-    /// Runs the batches, with one job per worker and round, until every message has a result.
+    /// Runs each batch on the worker of its instance.
     pub(super) async fn run<C: PluginCall>(
         &self,
         batches: Vec<(PluginInstance, Messages<C>)>,
     ) -> Vec<BatchResults<C::Output>> {
+        self.run_on::<C, _>(&[], batches, |_, output| output).await
+    }
+
+    /// Runs one batch, on several workers if it is a decoder's. They also pass each result through `finish`.
+    pub(super) async fn run_in_parallel<C: PluginCall, T: Send + 'static>(
+        &self,
+        instance: &PluginInstance,
+        messages: Messages<C>,
+        finish: impl Fn(&C::Input, C::Output) -> T + Copy + Send + 'static,
+    ) -> BatchResults<T> {
+        let workers = self.workers_for(instance, messages.len());
+        if workers.len() == 1 {
+            let batches = vec![(instance.clone(), messages)];
+            return self.run_on::<C, T>(&workers, batches, finish).await.pop().unwrap_or_default();
+        }
+        let (split, parts) = BatchSplit::new(messages, workers.len());
+        let batches = parts.into_iter().map(|part| (instance.clone(), part)).collect();
+        split.merge(self.run_on::<C, T>(&workers, batches, finish).await)
+    }
+
+    /// The instance's own worker, and the idle ones that may share a batch of this size.
+    fn workers_for(&self, instance: &PluginInstance, messages: usize) -> Vec<usize> {
+        let own = self.worker_index(instance, None);
+        let mut workers = vec![own];
+        let parts = messages / MIN_MESSAGES_PER_PART;
+        if parts > 1 && own != self.isolation_worker() {
+            // Start with the extra worker, where no other plugin is delayed.
+            let others = (0..self.isolation_worker()).rev().filter(|worker| *worker != own);
+            workers.extend(others.filter(|worker| self.queues[*worker].is_idle()));
+            workers.truncate(parts.min(self.max_copies(instance)));
+        }
+        workers
+    }
+
+    /// On how many workers an instance may run at once.
+    fn max_copies(&self, instance: &PluginInstance) -> usize {
+        let limits = &self.caller.limits;
+        let plugin = instance.plugin();
+        let usage = &instance.0.usage;
+        // An input budgets the time of crashes for one thread.
+        if plugin.world() != World::Decoder || usage.failures().has_crashed_recently(limits, Instant::now()) {
+            return 1;
+        }
+        // Together, the copies should need no more memory than one instance may have.
+        let by_memory = limits.memory_limit(plugin.0.is_script()).checked_div(usage.memory_bytes()).unwrap_or(1);
+        let by_count = limits.instances.saturating_sub(self.live_instances());
+        by_memory.min(by_count).max(1)
+    }
+
+    /// Runs the batches, with one job per worker and round, until every message has a result. If they are the parts of
+    /// one batch, `workers` has the worker of each. Otherwise it is empty.
+    async fn run_on<C: PluginCall, T: Send + 'static>(
+        &self,
+        workers: &[usize],
+        batches: Vec<(PluginInstance, Messages<C>)>,
+        finish: impl Fn(&C::Input, C::Output) -> T + Copy + Send + 'static,
+    ) -> Vec<BatchResults<T>> {
         let sizes: Vec<usize> = batches.iter().map(|(_, messages)| messages.len()).collect();
-        let mut batch_results: Vec<BatchResults<C::Output>> = sizes.iter().map(|_| BatchResults::default()).collect();
-        let batches = batches.into_iter().map(|(instance, messages)| (instance, CallBatch::from_messages(messages)));
-        let mut pending: Vec<PendingBatch<C>> = batches
-            .enumerate()
-            .filter_map(|(index, (instance, batch))| Some(PendingBatch { index, instance, batch: batch? }))
-            .collect();
+        let mut batch_results: Vec<BatchResults<T>> = sizes.iter().map(|_| BatchResults::default()).collect();
+        let remaining_bytes = MAX_BUFFERED_BYTES / workers.len().max(1);
+        let mut pending: Vec<PendingBatch<C>> = Vec::with_capacity(batches.len());
+        for (index, (instance, messages)) in batches.into_iter().enumerate() {
+            if let Some(batch) = CallBatch::from_messages(messages) {
+                let worker = workers.get(index).copied();
+                pending.push(PendingBatch { index, instance, batch, worker, remaining_bytes });
+            }
+        }
         while !pending.is_empty() {
             let mut replies = Vec::with_capacity(self.queues.len());
             for (queue, assigned) in self.queues.iter().zip(self.assign_to_workers(pending, &mut batch_results)) {
                 if !assigned.is_empty() {
-                    replies.push(queue.submit(move |worker| worker.run_batches::<C>(assigned)).await);
+                    replies.push(queue.submit(move |worker| worker.run_batches(assigned, finish)).await);
                 }
             }
             pending = Vec::new();
             for reply in replies.into_iter().flatten() {
-                for (PendingBatch { index, instance, batch }, partial) in reply.await.unwrap_or_default() {
-                    let rest = batch.skip(partial.per_message.len());
-                    batch_results[index].append(partial);
-                    let rest = rest.filter(|_| !is_batch_full::<C>(&instance, &batch_results[index]));
-                    pending.extend(rest.map(|batch| PendingBatch { index, instance, batch }));
+                for (done, partial) in reply.await.unwrap_or_default() {
+                    let rest = done.batch.skip(partial.per_message.len());
+                    let results = &mut batch_results[done.index];
+                    results.append(partial);
+                    if let Some(batch) = rest
+                        && !is_batch_full(&done, results.cpu_time)
+                    {
+                        pending.push(PendingBatch { batch, ..done });
+                    }
                 }
             }
         }
@@ -164,10 +244,10 @@ impl WorkerPool {
     }
 
     /// Groups the batches by worker. A batch fails immediately if its plugin must not be called for any of it.
-    fn assign_to_workers<C: PluginCall>(
+    fn assign_to_workers<C: PluginCall, T>(
         &self,
         pending: Vec<PendingBatch<C>>,
-        batch_results: &mut [BatchResults<C::Output>],
+        batch_results: &mut [BatchResults<T>],
     ) -> Vec<Vec<PendingBatch<C>>> {
         let mut by_worker: Vec<Vec<PendingBatch<C>>> = self.queues.iter().map(|_| Vec::new()).collect();
         for pending in pending {
@@ -176,7 +256,7 @@ impl WorkerPool {
             {
                 Admission::Fail(count, fault) if count == messages => fault,
                 _ => {
-                    by_worker[self.worker_index(&pending.instance)].push(pending);
+                    by_worker[self.worker_index(&pending.instance, pending.worker)].push(pending);
                     continue;
                 }
             };
@@ -186,13 +266,16 @@ impl WorkerPool {
         by_worker
     }
 
-    fn worker_index(&self, instance: &PluginInstance) -> usize {
-        let last = self.queues.len() - 1;
+    fn isolation_worker(&self) -> usize {
+        self.queues.len() - 1
+    }
+
+    fn worker_index(&self, instance: &PluginInstance, chosen: Option<usize>) -> usize {
         if instance.0.is_slow_to_configure || instance.has_exceeded_limits() {
-            return last;
+            return self.isolation_worker();
         }
         // Use the upper half of the hash, since the worker's hash map uses the lower half.
-        (instance.0.hash >> 32) as usize % last
+        chosen.unwrap_or((instance.0.hash >> 32) as usize % self.assignable_workers)
     }
 
     /// The fault of an instance that is quarantined or not loaded.

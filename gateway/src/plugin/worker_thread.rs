@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender};
 use std::time::Instant;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{Semaphore, oneshot};
 
 use super::caller::{CallLimits, CallResults, PluginCaller};
 use super::compiler::lower_priority;
@@ -24,28 +24,37 @@ pub(super) struct PendingBatch<C: PluginCall> {
     pub(super) index: usize,
     pub(super) instance: PluginInstance,
     pub(super) batch: CallBatch<C::Input>,
+    /// The worker for this part of a split batch.
+    pub(super) worker: Option<usize>,
+    /// What is left of its share of [`MAX_BUFFERED_BYTES`].
+    pub(super) remaining_bytes: usize,
 }
 
-pub(super) fn buffered_bytes<C: PluginCall>(results: &CallResults<C>) -> usize {
+fn buffered_bytes<C: PluginCall>(results: &CallResults<C>) -> usize {
     results.iter().flatten().map(C::buffered_bytes).sum()
 }
 
 type Job = Box<dyn FnOnce(&mut Worker) + Send>;
 
 pub(super) enum WorkerCommand {
-    /// The permit reserves the job's slot in the queue.
-    Run(Job, OwnedSemaphorePermit),
+    Run(Job),
     /// Wakes the thread so that it sees that the pool is stopped.
     Stop,
 }
 
 /// The queue of one worker. The channel has capacity for all permits plus the stop command, so sending never blocks.
 pub(super) struct WorkerQueue {
+    pub(super) capacity: usize,
     pub(super) permits: Arc<Semaphore>,
     pub(super) commands: SyncSender<WorkerCommand>,
 }
 
 impl WorkerQueue {
+    /// Whether no job is queued or running.
+    pub(super) fn is_idle(&self) -> bool {
+        self.permits.available_permits() == self.capacity
+    }
+
     /// Waits for a slot in the queue and submits a job. If the job is dropped, the reply channel closes.
     pub(super) async fn submit<T: Send + 'static>(
         &self,
@@ -55,10 +64,13 @@ impl WorkerQueue {
         let (reply, receiver) = oneshot::channel();
         let job = Box::new(move |worker: &mut Worker| {
             if !reply.is_closed() {
-                let _ = reply.send(work(worker));
+                let result = work(worker);
+                // The caller must find the worker idle when it submits its next batch.
+                drop(permit);
+                let _ = reply.send(result);
             }
         });
-        self.commands.try_send(WorkerCommand::Run(job, permit)).map_err(|_| PluginFault::Stopped)?;
+        self.commands.try_send(WorkerCommand::Run(job)).map_err(|_| PluginFault::Stopped)?;
         Ok(receiver)
     }
 }
@@ -85,7 +97,7 @@ impl Worker {
             };
             match command {
                 _ if self.caller.stopped.load(Relaxed) => return,
-                Ok(WorkerCommand::Run(job, _permit)) => self.run_job(job),
+                Ok(WorkerCommand::Run(job)) => self.run_job(job),
                 Ok(WorkerCommand::Stop) | Err(RecvTimeoutError::Disconnected) => return,
                 Err(RecvTimeoutError::Timeout) => {}
             }
@@ -103,21 +115,20 @@ impl Worker {
     }
 
     /// Processes batches for about as long as one call may take. The rest is queued again, behind other work for this
-    /// thread.
-    pub(super) fn run_batches<C: PluginCall>(
+    /// thread. Each successful result is passed through `finish`, with its message.
+    pub(super) fn run_batches<C: PluginCall, T>(
         &mut self,
         batches: Vec<PendingBatch<C>>,
-    ) -> Vec<(PendingBatch<C>, BatchResults<C::Output>)> {
+        finish: impl Fn(&C::Input, C::Output) -> T,
+    ) -> Vec<(PendingBatch<C>, BatchResults<T>)> {
         let deadline = Instant::now() + self.caller.limits.call_timeout();
         let mut batch_results = Vec::with_capacity(batches.len());
-        for pending in batches {
+        for mut pending in batches {
             let has_time = batch_results.is_empty() || Instant::now() < deadline;
-            let results = if has_time {
-                self.run_batch::<C>(&pending.instance, &pending.batch, deadline)
-            } else {
-                BatchResults::default()
-            };
-            batch_results.push((pending, results));
+            let results = if has_time { self.run_batch::<C>(&mut pending, deadline) } else { BatchResults::default() };
+            let pairs = pending.batch.messages().iter().zip(results.per_message);
+            let per_message = pairs.map(|(message, result)| Ok(finish(message, result?))).collect();
+            batch_results.push((pending, BatchResults { per_message, cpu_time: results.cpu_time }));
         }
         batch_results
     }
@@ -126,10 +137,10 @@ impl Worker {
     /// worker.
     fn run_batch<C: PluginCall>(
         &mut self,
-        instance: &PluginInstance,
-        batch: &CallBatch<C::Input>,
+        pending: &mut PendingBatch<C>,
         deadline: Instant,
     ) -> BatchResults<C::Output> {
+        let PendingBatch { instance, batch, remaining_bytes, .. } = pending;
         let stopwatch = CpuStopwatch::start_cached();
         let mut call_stopwatch = stopwatch;
         let was_isolated = instance.has_exceeded_limits();
@@ -141,19 +152,21 @@ impl Worker {
         let mut per_message = Vec::new();
         while let Some(rest) = batch.skip(per_message.len()) {
             if !per_message.is_empty() {
-                let is_full = buffered_bytes::<C>(&per_message) >= MAX_BUFFERED_BYTES;
+                let is_full = *remaining_bytes == 0;
                 if is_full || Instant::now() >= deadline || instance.has_exceeded_limits() != was_isolated {
                     break;
                 }
                 call_stopwatch = CpuStopwatch::start_cached();
             }
-            per_message.append(&mut self.caller.call_with_retry::<C>(
+            let mut results = self.caller.call_with_retry::<C>(
                 instance,
                 &mut live,
                 &call_limits.take_for_one_call(&rest),
                 call_stopwatch,
                 deadline,
-            ));
+            );
+            *remaining_bytes = remaining_bytes.saturating_sub(buffered_bytes::<C>(&results));
+            per_message.append(&mut results);
         }
         if let Some(live) = live {
             self.cache.put(instance, live);

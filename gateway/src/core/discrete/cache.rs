@@ -16,6 +16,7 @@ use super::device_state::{DiscreteState, DiscreteStates, UpdateKind, ValueUpdate
 use super::{ONLINE, rows};
 use crate::base::message::Tenant;
 use crate::base::reading::{DiscreteValue, NamedDiscreteValues};
+use crate::core::device_data::object::NewObject;
 use crate::core::error::ApiError;
 use crate::http::shared_state::SharedState;
 use crate::store::Statement;
@@ -102,11 +103,12 @@ impl DiscreteCache {
     }
 
     /// Records when a number supersedes a text of the same name. The next text is then a change, even if it repeats.
-    pub(crate) fn note_measurement(&self, device: u64, time_ms: i64, fields: &[u8]) {
-        if let Some(cached) = self.0.lock().by_device.peek_mut(&device)
-            && let Ok(fields) = str::from_utf8(fields)
-        {
-            cached.state.note_numbers(time_ms, fields);
+    pub(crate) fn note_measurements<'a>(&self, measurements: impl Iterator<Item = (u64, &'a NewObject)>) {
+        let mut states = self.0.lock();
+        for (device, measurement) in measurements {
+            if let Some(cached) = states.by_device.peek_mut(&device) {
+                cached.state.note_numbers(measurement);
+            }
         }
     }
 

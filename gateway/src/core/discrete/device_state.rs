@@ -9,6 +9,7 @@ use std::hash::BuildHasher as _;
 
 use crate::base::reading::{DiscreteValue, for_each_value};
 use crate::base::timestamps::DAY_MS;
+use crate::core::device_data::object::NewObject;
 
 pub(crate) const MAX_VALUES_PER_DEVICE: usize = 100;
 /// At `MAX_VALUES_PER_DEVICE`, a new value replaces one that has not been reported for this long.
@@ -124,6 +125,8 @@ fn hash(value: &DiscreteValue) -> u32 {
 #[derive(Clone, Default)]
 pub(crate) struct DiscreteState {
     pub(crate) values: Vec<ValueState>,
+    /// The [`NewObject::series_hash`] of the last measurement in which no number had the name of one of `values`.
+    unrelated_series: Option<u64>,
 }
 
 /// States by the id of their device.
@@ -165,6 +168,7 @@ impl DiscreteState {
         }
         let Some(state) = self.get_mut(update.name) else {
             self.values.push(ValueState::written(update.name.to_owned(), update.value.clone(), update.time_ms));
+            self.unrelated_series = None;
             return;
         };
         if state.is_newer_than(update, now_ms) {
@@ -178,19 +182,46 @@ impl DiscreteState {
         }
     }
 
-    /// Notes the numbers in a measurement's `fields` that have the name of a discrete value.
-    pub(super) fn note_numbers(&mut self, time_ms: i64, fields: &str) {
-        // Such numbers are rare, so search for the series name first to avoid parsing most measurements.
+    /// Notes the numbers in a measurement that have the name of a discrete value.
+    pub(super) fn note_numbers(&mut self, measurement: &NewObject) {
+        // Such numbers are rare, and most devices always send the same series.
+        if self.unrelated_series == Some(measurement.series_hash) {
+            return;
+        }
+        self.unrelated_series = Some(measurement.series_hash);
+        let Ok(fields) = str::from_utf8(&measurement.body) else { return };
+        // Searching for the series name is faster than parsing.
         let may_contain = |state: &ValueState| fields.contains(state.name.rsplit('.').next().unwrap_or_default());
         if !self.values.iter().any(may_contain) {
             return;
         }
         let noted = for_each_value(&format!("{{{fields}}}"), |number| {
             if let Some(state) = self.values.iter_mut().find(|state| number.name.is_displayed_as(&state.name)) {
-                state.number_ms = time_ms;
+                state.number_ms = measurement.time_ms;
+                self.unrelated_series = None;
             }
             Ok(())
         });
         noted.expect("invariant: the measurement has been validated");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repeated_series_supersede_a_text_that_appeared_after_them() {
+        let stop = DiscreteValue::Text("STOP".to_owned());
+        let mut state = DiscreteState::default();
+        for time_ms in [10, 20, 30] {
+            let body = r#""state":{"state":{"value":1}}"#.into();
+            state.note_numbers(&NewObject { time_ms, body, series_hash: 7, ..NewObject::default() });
+            let update =
+                ValueUpdate { device: 1, name: "state", value: &stop, time_ms: time_ms + 1, has_objects: true };
+            assert_eq!(state.classify(update, 100), UpdateKind::Change, "at {time_ms}");
+            state.apply(update, &UpdateKind::Change, 100);
+            assert_eq!(state.classify(update, 100), UpdateKind::Repeat, "at {time_ms}");
+        }
     }
 }

@@ -3,6 +3,7 @@
 mod built_in;
 mod limits;
 mod named_plugins;
+mod parallel_decoding;
 mod scripts;
 mod state;
 mod uploads;
