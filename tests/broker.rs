@@ -2,6 +2,8 @@
 
 mod durability;
 mod limits;
+#[cfg(debug_assertions)]
+mod live_delivery;
 mod malformed_packets;
 mod memory;
 mod mqtt5;

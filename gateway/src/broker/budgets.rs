@@ -5,7 +5,7 @@
 //! | use | share | accounting |
 //! |---|---|---|
 //! | Sessions, with their filters, wills, spans and handshakes | up to 5/8 | Each session is charged when it changes. |
-//! | Publications that wait for their commit | 1/8 | Exact. Above it, publishers are paused. |
+//! | Publications that wait for PUBACKs, an input or their commit | 1/8 | Exact. Above it, publishers are paused. |
 //! | Messages in queues | the rest | An upper bound grows with each message. At the limit, the queues are measured. |
 //!
 //! Messages are not charged to sessions as they arrive, because one message is shared by all its receivers, and because

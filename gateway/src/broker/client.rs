@@ -12,10 +12,12 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use tokio::time::Instant;
 
 use super::drops::DropReason;
 use super::pending_writes::QueuedWrite;
 use super::queue::{ENTRY_MEMORY_BYTES, message_memory_bytes};
+use super::receipt::Receipt;
 use super::replays::ReplayDetector;
 use super::reserved_topics::is_reserved;
 use super::service::Broker;
@@ -50,10 +52,20 @@ enum PendingCompletion {
     /// The session for reserved topics will report it.
     Reserved,
     Done(SessionEvent),
-    /// It is in the write queue.
-    Writing {
+    /// It waits for a commit, an input or PUBACKs.
+    Open {
+        receipt: Arc<Receipt>,
         has_receiver: bool,
     },
+}
+
+impl PendingCompletion {
+    fn receipt_result(&self) -> Option<Result<(), &WriteError>> {
+        match self {
+            Self::Open { receipt, .. } => receipt.result(),
+            Self::Reserved | Self::Done(_) => None,
+        }
+    }
 }
 
 /// The broker's side of one connection.
@@ -74,12 +86,11 @@ pub struct BrokerSession {
     reserved_completions: VecDeque<SessionEvent>,
     /// Oldest first.
     pending: VecDeque<PendingCompletion>,
-    /// The number of writes that were queued, and of those that were reported to the connection.
-    queued_writes: usize,
-    reported_writes: usize,
+    /// Its live messages that may still be waiting for PUBACKs, oldest first.
+    waiting_ids: VecDeque<i64>,
     in_flight: usize,
-    /// Whether the write queue was above its limit after this client's last publication.
-    is_write_queue_full: bool,
+    /// Whether one of the pending publications took the memory for publications above its limit.
+    is_write_memory_full: bool,
     /// The subscriptions that its publications have matched since it last yielded.
     match_count: usize,
     /// The filters that the current SUBSCRIBE has changed, with their previous options.
@@ -129,10 +140,9 @@ impl BrokerSession {
             uses_reserved: false,
             reserved_completions: VecDeque::new(),
             pending: VecDeque::new(),
-            queued_writes: 0,
-            reported_writes: 0,
+            waiting_ids: VecDeque::new(),
             in_flight: 0,
-            is_write_queue_full: false,
+            is_write_memory_full: false,
             match_count: 0,
             unconfirmed: Vec::new(),
         };
@@ -222,14 +232,11 @@ impl BrokerSession {
         routed.qos_2_id = packet_id.filter(|_| qos == 2 && self.is_persistent).map(|packet_id| (self.id, packet_id));
         self.match_count += routed.match_count;
         let has_receiver = !routed.receivers.is_empty() || !routed.durable_subscribers.is_empty();
-        if !routed.needs_commit() && self.signals.completed_writes.load(Ordering::Acquire) == self.queued_writes {
-            state.deliver(routed, None);
+        let Some(receipt) = state.dispatch(&self.signals, &mut self.waiting_ids, routed, Instant::now) else {
             return Ok(PendingCompletion::Done(success(has_receiver)));
-        }
-        state.writes.push(QueuedWrite::Publication(self.signals.clone(), routed));
-        self.queued_writes += 1;
-        self.is_write_queue_full = state.writes.message_bytes > state.memory.write_limit();
-        Ok(PendingCompletion::Writing { has_receiver })
+        };
+        self.is_write_memory_full = state.is_write_memory_full();
+        Ok(PendingCompletion::Open { receipt, has_receiver })
     }
 
     fn must_yield(&self) -> bool {
@@ -247,32 +254,23 @@ impl BrokerSession {
             None => false,
             Some(PendingCompletion::Reserved) => !self.reserved_completions.is_empty(),
             Some(PendingCompletion::Done(_)) => true,
-            Some(PendingCompletion::Writing { .. }) => self.signals.write_error.get().is_some() || self.has_written(),
+            Some(open) => open.receipt_result().is_some(),
         }
-    }
-
-    fn has_written(&self) -> bool {
-        self.signals.completed_writes.load(Ordering::Acquire) > self.reported_writes
     }
 
     /// Reports completions in the order of the publications, up to the first failure.
     fn take_completions(&mut self, events: &mut Vec<SessionEvent>) -> Result<(), Reason> {
         while self.has_completion() {
-            if let (Some(PendingCompletion::Writing { .. }), Some(error)) =
-                (self.pending.front(), self.signals.write_error.get())
-                && !self.has_written()
-            {
+            if let Some(Err(error)) = self.pending.front().and_then(PendingCompletion::receipt_result) {
                 return Err(write_failure(error));
             }
             events.extend(match self.pending.pop_front() {
                 Some(PendingCompletion::Done(event)) => Some(event),
-                Some(PendingCompletion::Writing { has_receiver }) => {
-                    self.reported_writes += 1;
-                    Some(success(has_receiver))
-                }
+                Some(PendingCompletion::Open { has_receiver, .. }) => Some(success(has_receiver)),
                 Some(PendingCompletion::Reserved) | None => self.reserved_completions.pop_front(),
             });
         }
+        self.is_write_memory_full &= !self.pending.is_empty();
         Ok(())
     }
 
@@ -380,8 +378,7 @@ impl Session for BrokerSession {
     }
 
     fn is_busy(&self) -> bool {
-        let awaits_commit = self.is_write_queue_full && self.reported_writes < self.queued_writes;
-        awaits_commit || self.must_yield()
+        self.is_write_memory_full || self.must_yield()
     }
 
     fn expedite(&mut self) {
@@ -408,12 +405,11 @@ impl Session for BrokerSession {
         let is_stored =
             state.sessions.get(&self.id).is_some_and(|session| session.awaiting_pubrel.contains(&packet_id));
         // A client that does not wait for the PUBREC can release an id whose commit is still running.
-        let may_be_stored =
-            self.is_persistent && self.signals.completed_writes.load(Ordering::Acquire) < self.queued_writes;
+        let may_be_stored = self.is_persistent && self.signals.held_deliveries.load(Ordering::Relaxed) > 0;
         if is_stored || may_be_stored {
-            state.writes.push(QueuedWrite::Release(self.signals.clone(), self.id, packet_id));
-            self.queued_writes += 1;
-            self.pending.push_back(PendingCompletion::Writing { has_receiver: true });
+            let receipt = Receipt::new(&self.signals);
+            state.writes.push(QueuedWrite::Release(receipt.clone(), self.id, packet_id));
+            self.pending.push_back(PendingCompletion::Open { receipt, has_receiver: true });
         }
         is_stored || may_be_stored
     }
@@ -499,7 +495,7 @@ impl Session for BrokerSession {
 
     fn acknowledge_packets(&mut self, acks: &[PacketAck]) -> Result<Vec<u16>, Reason> {
         let unknown;
-        (unknown, self.in_flight) = self.broker.state.lock().acknowledge(self.id, acks)?;
+        (unknown, self.in_flight) = self.broker.state.lock().acknowledge(self.id, acks, Instant::now())?;
         Ok(unknown)
     }
 
@@ -524,16 +520,14 @@ impl Session for BrokerSession {
         if self.has_completion() || self.must_yield() {
             return async {}.boxed();
         }
-        let awaits_write = matches!(self.pending.front(), Some(PendingCompletion::Writing { .. }));
-        let Self { broker, id, signals, is_closed, reported_writes, reserved, uses_reserved, .. } = self;
+        let Self { broker, id, signals, is_closed, pending, reserved, uses_reserved, .. } = self;
         let mut reserved = uses_reserved.then(|| reserved.ready(send_quota));
         poll_fn(move |context| {
             signals.waker.register(context.waker());
-            let has_result = signals.completed_writes.load(Ordering::Acquire) > *reported_writes
-                || signals.write_error.get().is_some();
+            let has_result = pending.front().and_then(PendingCompletion::receipt_result).is_some();
             // The reserved session makes progress only while it is polled, so it comes first.
             let is_ready = reserved.as_mut().is_some_and(|ready| ready.poll_unpin(context).is_ready())
-                || (awaits_write && has_result)
+                || has_result
                 || (!*is_closed
                     && (signals.end.get().is_some() || broker.state.lock().can_send(*id, send_quota.deliveries)));
             if is_ready { Poll::Ready(()) } else { Poll::Pending }

@@ -4,6 +4,7 @@
 //! never sees a row that is being inserted or deleted, and each row's disk space is subtracted once.
 
 use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
@@ -75,22 +76,49 @@ impl CommitTask {
                 state.expire(now_ms);
             }
             state.enforce_session_memory(now_ms);
+            state.store_overdue(Instant::now());
             Commit::collect(&mut state)?
         };
-        let outcome = commit.write(&self.writer).await;
+        let is_deferred = commit.is_deferred();
+        let outcome = tokio::select! {
+            biased;
+            outcome = commit.write(&self.writer) => outcome,
+            never = self.end_deferral_on_demand(), if is_deferred => match never {},
+        };
         commit.finish(&mut self.state.lock(), &outcome);
         // A commit without statements never waits.
         tokio::task::consume_budget().await;
         Some(outcome.has_deleted())
     }
 
-    /// When sessions or messages expire next, or the dirty state is due.
+    /// Makes the writer start a deferred commit as soon as somebody waits for the next one.
+    async fn end_deferral_on_demand(&self) -> Infallible {
+        let wakeup = self.state.lock().writes.wakeup.clone();
+        loop {
+            let check_at = {
+                let mut state = self.state.lock();
+                state.store_overdue(Instant::now());
+                if !state.writes.queue.is_empty() {
+                    break;
+                }
+                state.writes.ack_waits.next_check_at()
+            };
+            let _ = timeout_at(check_at.unwrap_or(Instant::now() + CHECK_INTERVAL), wakeup.notified()).await;
+        }
+        self.writer.wait_until_written().await;
+        std::future::pending().await
+    }
+
+    /// When sessions or messages expire next, PUBACKs may be overdue, or the dirty state is due.
     fn next_timer(&self) -> Instant {
         let now_ms = self.clock.now_ms();
         let state = self.state.lock();
         let until_expiry_ms = state.next_expiry_ms.saturating_sub(now_ms).clamp(0, u32::MAX.into());
         let next_expiry = Instant::now() + Duration::from_millis(until_expiry_ms.unsigned_abs());
-        state.writes.due_at.map_or(next_expiry, |due_at| due_at.min(next_expiry))
+        [state.writes.due_at, state.writes.ack_waits.next_check_at()]
+            .into_iter()
+            .flatten()
+            .fold(next_expiry, Instant::min)
     }
 
     /// Does the work that is due on the stored messages. Returns when to call it again, if there is more.

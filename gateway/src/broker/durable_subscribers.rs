@@ -1,8 +1,9 @@
 //! Subscribers inside the gateway, which make each message durable before its publisher is acknowledged.
 //!
 //! Inputs are such subscribers. A message is usually *offered*: the input commits it on its own, together with its
-//! results if it can. It is *staged* in the broker's commit if it must be atomic with the broker's rows, and while the
-//! store fails. One client's messages reach a subscriber in order, whichever way each takes.
+//! results if it can. It is *staged* in the broker's commit if that has rows which one input cannot take along
+//! (`commit/planning.rs`), and while the store fails. One client's messages reach a subscriber in order: the broker changes
+//! between the two ways only when the earlier messages are done.
 
 use std::sync::Arc;
 
@@ -20,9 +21,9 @@ pub struct Publisher {
 
 /// What a subscriber takes on with an offered message.
 pub struct Handover {
-    /// Must be committed together with the message. They store the packet id of a QoS 2 publication.
+    /// Must be committed together with the message: its QoS 2 packet id, retained row, and row for sessions.
     pub statements: Vec<Statement>,
-    /// Whether the publisher waits for an acknowledgement.
+    /// Whether the publisher waits, for an acknowledgement or under backpressure.
     pub is_awaited: bool,
     /// Reports whether the message is durable. It takes the broker's lock, so it must not be called inside
     /// [`DurableSubscriber::offer`], or under a lock of the subscriber.

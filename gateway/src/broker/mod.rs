@@ -1,8 +1,9 @@
 //! The MQTT broker: ordinary topics, retained messages and persistent sessions.
 //!
 //! ```text
-//! PUBLISH ─▶ route ─▶ write queue ─▶ group commit ─▶ session queues ─▶ subscribers
-//!              └──── nothing to store ──────────────────▲
+//!                   ┌─ live ─▶ session queues ─▶ all persistent receivers acknowledge ─▶ PUBACK
+//! PUBLISH ─▶ route ─┤               └─▶ retained, offline or slow: group commit ───────▶ PUBACK
+//!                   └─ held ─▶ group commit ─▶ session queues, and PUBACK or PUBREC
 //! ```
 //!
 //! # Invariants
@@ -10,15 +11,22 @@
 //! - One lock guards all state (`state/`). It is never held during I/O.
 //! - A message's receivers are chosen when it is published. The retained message changes under the same lock, so a new
 //!   subscriber gets either the retained message or the live one.
-//! - A message that must be stored reaches no queue, and is not acknowledged, before its commit. Later messages of the
-//!   same client wait behind it. If the commit fails, they are all discarded and the connection closes.
-//! - Stored messages enter each queue in the order of their ids, so one id records how far a session has got.
+//! - A message is *live*, and enters its queues at once, unless it must be stored and either has QoS 2 or meets a failing
+//!   store. It is then *held* until its commit, and its client's later messages wait behind it (`state/dispatch.rs`).
+//! - A publication is acknowledged once each persistent receiver has acknowledged it or has it on disk (`ack_waits.rs`),
+//!   and its retained row and its inputs are committed (`receipt.rs`). If a commit fails, the connection closes, and the
+//!   client's queued messages are discarded.
+//! - A client's messages get their rows, and reach each input, in order. A crash never repeats an old message of a topic
+//!   without the acknowledged ones after it (`resendable_rows.rs`).
+//! - Messages enter each queue in the order of their ids, so one id records how far a session has got. A live message
+//!   has its id before its row, and may never get a row (`queue/tail.rs`).
 //! - A persistent session is committed before it sends a QoS 2 PUBLISH or a PUBREL. The packet id of a QoS 2
 //!   publication is committed with its message, and its removal before the PUBCOMP.
 //! - Memory does not grow with the number of stored messages (`queue/waiting.rs`, `released_rows.rs`).
 //!
 //! `stored/mod.rs` describes the tables, and `budgets.rs` the limits on all sessions together.
 
+mod ack_waits;
 mod administration;
 mod budgets;
 mod client;
@@ -29,13 +37,16 @@ mod durable_subscribers;
 mod filter_tree;
 mod last_messages;
 mod limit_statistics;
+mod open_offers;
 mod pending_writes;
 mod permissions;
 mod queue;
 mod ranking;
+mod receipt;
 mod recent;
 mod released_rows;
 mod replays;
+mod resendable_rows;
 mod reserved_space;
 mod reserved_topics;
 mod retained;

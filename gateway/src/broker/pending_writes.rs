@@ -2,28 +2,39 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::Ordering;
 
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
+use super::ack_waits::{AckOutcome, AckWaits};
 use super::durable_subscribers::{DurableSubscriber, Publisher};
+use super::queue::PENDING_ENTRY_BYTES;
+use super::receipt::Receipt;
 use super::released_rows::SharedReleasedRows;
 use super::reserved_space::ReservedSpace;
 use super::session_state::{ClientSignals, SessionState};
 use super::subscriptions::{Receiver, SessionId};
 use crate::base::message::Tenant;
-use crate::engine::writer::{CommitReply, WriteError};
+use crate::base::telemetry::{RefusalReason, RefusedPublication};
+use crate::engine::writer::{CommitReply, DEFERRED_LEAD_TIME, WriteError, Writer};
 use crate::mqtt::message::ApplicationMessage;
 
-/// How long changes that nobody waits for are collected. It leaves time to commit them within a second.
-const WRITE_DELAY: Duration = Duration::from_millis(800);
+pub(super) const LOST_FOR_INPUT: &str = "the message could not be stored for an input";
+
+/// Counts a QoS 0 message that was accepted, but did not reach all its receivers.
+pub(super) fn record_loss(tenant: &Tenant, client: &str, message: &ApplicationMessage, explanation: &str) {
+    let (topic, payload) = (&*message.topic, &*message.payload);
+    let reason = RefusalReason::Interrupted;
+    RefusedPublication { reason, tenant: Some(tenant), client, topic, payload, explanation }.record(1);
+}
 
 /// A message and its receivers.
 pub(super) struct RoutedMessage {
     pub(super) tenant: Tenant,
     pub(super) message: Arc<ApplicationMessage>,
     pub(super) receivers: Vec<Receiver>,
+    /// The inputs that do not have it yet.
     pub(super) durable_subscribers: Vec<Arc<dyn DurableSubscriber>>,
     pub(super) publisher: Publisher,
     /// The publisher's session and packet id, if they must be stored for QoS 2.
@@ -32,6 +43,10 @@ pub(super) struct RoutedMessage {
     pub(super) match_count: usize,
     /// Whether it is a will, or a retained message on the topic of its publisher's will.
     pub(super) is_status: bool,
+    /// Whether it has entered its receivers' queues ahead of any commit.
+    pub(super) is_live: bool,
+    /// Its id, if it is live and has persistent receivers.
+    pub(super) live_id: Option<i64>,
 }
 
 impl RoutedMessage {
@@ -44,12 +59,26 @@ impl RoutedMessage {
             + self.match_count * size_of::<u32>()
     }
 
+    /// Like [`RoutedMessage::memory_bytes`], with the entries that a live message has in its receivers' queues.
+    fn charged_bytes(&self) -> usize {
+        let entry_bytes = self.receivers.capacity() * PENDING_ENTRY_BYTES + self.match_count * size_of::<u32>();
+        self.memory_bytes() + entry_bytes
+    }
+
+    pub(super) fn durable_receivers(&self) -> impl Iterator<Item = &Receiver> {
+        self.receivers.iter().filter(|receiver| receiver.is_durable)
+    }
+
     pub(super) fn has_durable_receiver(&self) -> bool {
-        self.receivers.iter().any(|receiver| receiver.is_durable)
+        self.durable_receivers().next().is_some()
     }
 
     pub(super) fn is_durably_retained(&self) -> bool {
         self.message.retain && self.message.qos > 0
+    }
+
+    pub(super) fn retained_key(&self) -> Option<(Tenant, String)> {
+        self.is_durably_retained().then(|| (self.tenant.clone(), self.message.topic.clone()))
     }
 
     /// Whether it can only be acknowledged if the store accepts more data.
@@ -60,7 +89,7 @@ impl RoutedMessage {
             || (self.is_durably_retained() && !self.message.payload.is_empty())
     }
 
-    /// Whether the message must wait for a commit.
+    /// Whether the message needs a commit, unless PUBACKs make that unnecessary.
     pub(super) fn needs_commit(&self) -> bool {
         self.qos_2_id.is_some()
             || self.is_durably_retained()
@@ -69,14 +98,21 @@ impl RoutedMessage {
     }
 }
 
+/// A client's publication.
+pub(super) struct Publication {
+    pub(super) client: Arc<ClientSignals>,
+    /// `None` if it is in [`PendingWrites::ack_waits`].
+    pub(super) receipt: Option<Arc<Receipt>>,
+    pub(super) routed: RoutedMessage,
+}
+
 /// A write that someone waits for. Writes complete in the order of the queue.
 pub(super) enum QueuedWrite {
-    /// A client's publication.
-    Publication(Arc<ClientSignals>, RoutedMessage),
+    Publication(Publication),
     /// A will. It has no publisher to resend it, so it is delivered even if it cannot be stored.
     Will(RoutedMessage),
     /// Forgets a QoS 2 packet id.
-    Release(Arc<ClientSignals>, SessionId, u16),
+    Release(Arc<Receipt>, SessionId, u16),
     /// Removes the stored will of a connection that has ended. It is queued, so that no later write is acknowledged
     /// while a crash could still publish that will.
     ForgetWill(SessionId),
@@ -89,7 +125,14 @@ pub(super) enum QueuedWrite {
 impl QueuedWrite {
     pub(super) fn routed(&self) -> Option<&RoutedMessage> {
         match self {
-            Self::Publication(_, routed) | Self::Will(routed) => Some(routed),
+            Self::Publication(Publication { routed, .. }) | Self::Will(routed) => Some(routed),
+            Self::Release(..) | Self::ForgetWill(_) | Self::ForgetClientState(_) | Self::Flush(..) => None,
+        }
+    }
+
+    pub(super) fn routed_mut(&mut self) -> Option<&mut RoutedMessage> {
+        match self {
+            Self::Publication(Publication { routed, .. }) | Self::Will(routed) => Some(routed),
             Self::Release(..) | Self::ForgetWill(_) | Self::ForgetClientState(_) | Self::Flush(..) => None,
         }
     }
@@ -106,13 +149,22 @@ pub(super) struct DirtyState {
     pub(super) retained: BTreeSet<(Tenant, String)>,
 }
 
-#[derive(Default)]
 pub(super) struct PendingWrites {
+    writer: Writer,
+    pub(super) ack_waits: AckWaits<Publication, Arc<Receipt>>,
     pub(super) queue: VecDeque<QueuedWrite>,
-    /// The memory of the messages that are queued or being committed.
+    /// The memory of the messages that wait for PUBACKs, are queued, or are being committed.
     pub(super) message_bytes: usize,
+    /// How many of them are not live.
+    pub(super) held_count: usize,
+    /// How many of those are retained, by topic.
+    held_retained: BTreeMap<(Tenant, String), usize>,
+    /// The size of the smallest message that could not be stored, until one of at least that size has been.
+    refused_bytes: Option<usize>,
     /// The number of wills that are queued or being committed.
     pub(super) will_count: usize,
+    /// The same for [`QueuedWrite::ForgetWill`].
+    pub(super) will_removal_count: usize,
     pub(super) dirty: DirtyState,
     pub(super) released: SharedReleasedRows,
     pub(super) reserved_space: ReservedSpace,
@@ -123,12 +175,103 @@ pub(super) struct PendingWrites {
 }
 
 impl PendingWrites {
+    pub(super) fn new(writer: Writer) -> Self {
+        Self {
+            writer,
+            ack_waits: AckWaits::default(),
+            queue: VecDeque::new(),
+            message_bytes: 0,
+            held_count: 0,
+            held_retained: BTreeMap::new(),
+            refused_bytes: None,
+            will_count: 0,
+            will_removal_count: 0,
+            dirty: DirtyState::default(),
+            released: SharedReleasedRows::default(),
+            reserved_space: ReservedSpace::default(),
+            due_at: None,
+            wakeup: Arc::default(),
+        }
+    }
+
+    /// Whether the store is likely to accept a message. A nearly full store can accept small writes, and still refuse
+    /// each retry of a large one.
+    pub(super) fn expects_to_store(&self, message: &ApplicationMessage) -> bool {
+        self.writer.accepts_growth() && self.refused_bytes.is_none_or(|refused| message.bytes() < refused)
+    }
+
+    /// Whether a message replaces a retained one that is held. If it went first, subscribers would keep the older one.
+    pub(super) fn replaces_held(&self, routed: &RoutedMessage) -> bool {
+        !self.held_retained.is_empty() && routed.retained_key().is_some_and(|key| self.held_retained.contains_key(&key))
+    }
+
+    pub(super) fn record_attempt(&mut self, message: &ApplicationMessage, is_stored: bool) {
+        let bytes = message.bytes();
+        if is_stored {
+            self.refused_bytes.take_if(|refused| bytes >= *refused);
+        } else {
+            self.refused_bytes = Some(self.refused_bytes.map_or(bytes, |refused| refused.min(bytes)));
+        }
+    }
+
+    /// Counts a message's memory, and what it makes its client's later messages wait for.
+    pub(super) fn admit(&mut self, client: Option<&ClientSignals>, routed: &RoutedMessage) {
+        self.count_message(client, routed, |total, amount| total + amount);
+    }
+
+    /// Undoes [`PendingWrites::admit`].
+    pub(super) fn discharge(&mut self, client: Option<&ClientSignals>, routed: &RoutedMessage) {
+        self.count_message(client, routed, |total, amount| total - amount);
+    }
+
+    fn count_message(
+        &mut self,
+        client: Option<&ClientSignals>,
+        routed: &RoutedMessage,
+        apply: impl Fn(usize, usize) -> usize,
+    ) {
+        self.message_bytes = apply(self.message_bytes, routed.charged_bytes());
+        self.held_count = apply(self.held_count, usize::from(!routed.is_live));
+        if !routed.is_live
+            && let Some(key) = routed.retained_key()
+        {
+            let count = apply(self.held_retained.remove(&key).unwrap_or(0), 1);
+            if count > 0 {
+                self.held_retained.insert(key, count);
+            }
+        }
+        let Some(client) = client else { return };
+        let has_inputs = !routed.durable_subscribers.is_empty();
+        for (count, is_held) in [(&client.held_deliveries, !routed.is_live), (&client.held_handovers, has_inputs)] {
+            if is_held {
+                count.store(apply(count.load(Ordering::Relaxed), 1), Ordering::Relaxed);
+            }
+        }
+    }
+
+    /// Counts a receiver's PUBACK for a message without a row. Returns whether it was in time.
+    pub(super) fn acknowledge_pending(&mut self, id: i64, needs_commit: bool, now: Instant) -> bool {
+        let (outcome, is_in_time) = self.ack_waits.acknowledge(id, needs_commit, now);
+        match outcome {
+            AckOutcome::Waiting => {}
+            AckOutcome::NeedsCommit(publication) => self.push(QueuedWrite::Publication(publication)),
+            AckOutcome::Confirmed(unstored, receipt) => {
+                if let Some(publication) = unstored {
+                    self.discharge(Some(&publication.client), &publication.routed);
+                }
+                receipt.complete_part(Ok(()));
+            }
+        }
+        is_in_time
+    }
+
+    /// Queues a write. Its message, if it has one, must have been admitted.
     pub(super) fn push(&mut self, write: QueuedWrite) {
         if self.queue.is_empty() {
             self.wakeup.notify_one();
         }
         self.will_count += usize::from(matches!(write, QueuedWrite::Will(_)));
-        self.message_bytes += write.routed().map_or(0, RoutedMessage::memory_bytes);
+        self.will_removal_count += usize::from(matches!(write, QueuedWrite::ForgetWill(_)));
         self.queue.push_back(write);
     }
 
@@ -139,10 +282,10 @@ impl PendingWrites {
         async { outcome.await.unwrap_or(Err(WriteError::Stopping)) }
     }
 
-    /// Makes sure that the dirty state is written soon.
+    /// Makes sure that the dirty state is written with the writer's next deferred commit.
     pub(super) fn schedule(&mut self) {
         if self.due_at.is_none() {
-            self.due_at = Some(Instant::now() + WRITE_DELAY);
+            self.due_at = Some(self.writer.deferred_commit_at() - DEFERRED_LEAD_TIME);
             self.wakeup.notify_one();
         }
     }

@@ -42,10 +42,10 @@ impl RetainedMessage {
         self.awaits_inputs.load(Ordering::Relaxed)
     }
 
-    /// Records that the inputs have stored a message with this payload.
-    pub(super) fn confirm_inputs(&self, payload: &[u8]) {
+    /// Records whether the inputs still need a message with this payload.
+    pub(super) fn set_awaits_inputs(&self, payload: &[u8], awaits_inputs: bool) {
         if self.message.payload == payload {
-            self.awaits_inputs.store(false, Ordering::Relaxed);
+            self.awaits_inputs.store(awaits_inputs, Ordering::Relaxed);
         }
     }
 

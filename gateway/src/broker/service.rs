@@ -40,10 +40,11 @@ impl Broker {
         let config = &shared.config;
         let recent_limits = config.console.enabled.then(|| RecentLimits::for_profile(config.limits.profile));
         let disk = DiskBudget::new(config.store.max_bytes, config.retention.when_full);
-        let mut state = BrokerState::new(config.mqtt.clone(), disk, recent_limits, shared.auth.clone());
+        let mut state = BrokerState::new(config.mqtt.clone(), disk, recent_limits, shared.auth.clone(), writer.clone());
         load(&store, &mut state, clock.now_ms()).await?;
         state.writes.schedule();
         let state = Arc::new(Mutex::new(state));
+        state.lock().this = Arc::downgrade(&state);
         let task = CommitTask::new(state.clone(), store.clone(), writer.clone(), clock.clone());
         tokio::spawn(supervised("MQTT broker", shared.stopping.clone().run_until_cancelled_owned(task.run())));
         Ok(Arc::new(Self { state, store, writer, clock }))

@@ -6,10 +6,12 @@ use std::sync::{Arc, OnceLock};
 
 use futures_util::task::AtomicWaker;
 
+use super::ack_waits::AckPace;
 use super::drops::{DropReason, DropStatistics};
 use super::permissions::TopicAccess;
 use super::queue::{SendWindow, SessionQueue};
 use super::replays::ReplayDetector;
+use super::resendable_rows::ResendableRows;
 use super::retained::RetainedMessages;
 use super::subscriptions::{Availability, FilterKind};
 use crate::access::{ClientConnection, SessionLogin};
@@ -27,13 +29,17 @@ const PACKET_ID_BYTES: usize = 8;
 /// A message to publish if the connection is lost, and its delay in seconds.
 pub(super) type Will = (u32, Box<ApplicationMessage>);
 
-/// How the broker notifies a connection's task.
+/// How the broker notifies a connection's task, and keeps the client's messages in order.
 #[derive(Default)]
 pub(super) struct ClientSignals {
     pub(super) waker: AtomicWaker,
-    /// The number of the client's queued writes that have succeeded.
-    pub(super) completed_writes: AtomicUsize,
-    /// Set when a write has failed. No later one succeeds.
+    /// How many of the client's messages in the write queue have yet to reach their sessions, and their inputs. Both
+    /// change only under the broker's lock.
+    pub(super) held_deliveries: AtomicUsize,
+    pub(super) held_handovers: AtomicUsize,
+    /// The memory of its messages that inputs have yet to commit.
+    pub(super) offered_bytes: AtomicUsize,
+    /// Set when a write has failed. No later one is acknowledged.
     pub(super) write_error: OnceLock<WriteError>,
     /// Set when the connection must close.
     pub(super) end: OnceLock<Reason>,
@@ -91,6 +97,8 @@ pub(super) struct SessionState {
     /// session, so they are looked up again after a restart.
     pub(super) awaiting_retained: BTreeSet<Box<str>>,
     pub(super) queue: SessionQueue,
+    pub(super) ack_pace: AckPace,
+    pub(super) resendable_rows: ResendableRows,
     /// The committed packet ids of the client's QoS 2 publications that await their PUBREL.
     pub(super) awaiting_pubrel: BTreeSet<u16>,
     /// The id of the newest row of `mqtt_message` that may name the session, or 0.
@@ -126,6 +134,8 @@ impl SessionState {
             retained_scans: VecDeque::new(),
             awaiting_retained: BTreeSet::new(),
             queue,
+            ack_pace: AckPace::default(),
+            resendable_rows: ResendableRows::default(),
             awaiting_pubrel: BTreeSet::new(),
             last_row_id: 0,
             has_row: false,
@@ -163,6 +173,14 @@ impl SessionState {
 
     pub(super) fn connected_will(&self) -> Option<&Will> {
         self.connection.as_ref()?.will.as_ref()
+    }
+
+    /// Notes that the row `id` may name the session, and returns the gap to its previous row. If that one is never
+    /// written, a reader searches on from its id.
+    pub(super) fn link_row(&mut self, id: i64) -> u32 {
+        let previous_id = self.last_row_id;
+        self.last_row_id = previous_id.max(id);
+        if (1..id).contains(&previous_id) { u32::try_from(id - previous_id - 1).unwrap_or(u32::MAX) } else { 0 }
     }
 
     /// Lets the connection, if there is one, look at the queue again.

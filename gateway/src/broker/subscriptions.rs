@@ -69,7 +69,7 @@ pub(super) struct Receiver {
     pub(super) options: DeliveryOptions,
     /// Whether the session needs the message on disk.
     pub(super) is_durable: bool,
-    /// How many ids lie between the message's row and the session's previous one. The commit sets it.
+    /// How many ids lie between the message's row and the session's previous one. It is set with the id.
     pub(super) gap: u32,
 }
 

@@ -1,19 +1,17 @@
 //! Applies the outcome of a commit: delivers its messages, reports to their publishers, and schedules retries.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::{Commit, CommitOutcome, PlannedWrite};
-use crate::base::telemetry::{RefusalReason, RefusedPublication};
-use crate::broker::pending_writes::{QueuedWrite, RoutedMessage};
+use crate::broker::pending_writes::{LOST_FOR_INPUT, Publication, QueuedWrite, RoutedMessage, record_loss};
+use crate::broker::queue::RowOutcome;
 use crate::broker::released_rows::{RowSummary, StoredMessage};
-use crate::broker::session_state::ClientSignals;
 use crate::broker::state::BrokerState;
 use crate::broker::subscriptions::SessionId;
-use crate::engine::writer::WriteError;
+use crate::engine::writer::{DEFERRED_LEAD_TIME, WriteError};
 
 /// When the dirty state is written again after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -24,8 +22,15 @@ impl Commit {
         for planned in std::mem::take(&mut self.writes) {
             complete(state, planned, outcome, &self.growing_sessions);
         }
+        if let Some(held_ids) = state.held_ids.take() {
+            state.last_message_id = *held_ids.end();
+        }
         state.writes.reserved_space = self.reserved_space;
         self.record_successes(state, outcome);
+        // What changed while this commit was deferred goes into the next deferred commit, not into one of its own.
+        if state.writes.due_at.take_if(|due_at| Some(*due_at + DEFERRED_LEAD_TIME) == self.defer_until).is_some() {
+            state.writes.schedule();
+        }
         self.retry_failures(state, outcome);
         if !state.writes.released.lock().unneeded.is_empty() {
             state.writes.schedule();
@@ -42,6 +47,13 @@ impl Commit {
         if outcome.adding.is_ok() {
             for id in &self.growing_sessions {
                 state.sessions.entry(*id).and_modify(|session| session.has_row = true);
+            }
+        }
+        for (id, first_needed_id) in &self.progress {
+            if outcome.result(self.growing_sessions.contains(id)).is_ok()
+                && let Some(session) = state.sessions.get_mut(id)
+            {
+                session.resendable_rows.remove_before(*first_needed_id);
             }
         }
         if outcome.freeing.is_ok() {
@@ -89,98 +101,120 @@ fn complete(
     outcome: &CommitOutcome,
     growing_sessions: &BTreeSet<SessionId>,
 ) {
-    let adding = if planned.is_in_reserve { Ok(()) } else { outcome.adding.clone() };
+    let attempt = planned.offer_result.as_ref().unwrap_or(&outcome.adding);
+    let adding = if planned.is_in_reserve { Ok(()) } else { attempt.clone() };
     let row = planned.row.filter(|_| adding.is_ok());
-    if let Some(routed) = planned.write.routed() {
-        state.writes.message_bytes -= routed.memory_bytes();
-        if adding.is_ok() && !planned.is_discarded && routed.message.retain {
-            confirm_retained(state, routed, planned.is_in_reserve);
+    if let Some(routed) = planned.message() {
+        if routed.adds_data() || (attempt.is_ok() && !routed.durable_subscribers.is_empty()) {
+            state.writes.record_attempt(&routed.message, attempt.is_ok());
+        }
+        if routed.message.retain {
+            update_retained(state, &planned, routed, adding.is_ok());
         }
     }
     match planned.write {
-        QueuedWrite::Publication(client, routed) => {
-            if !routed.adds_data() && !routed.durable_subscribers.is_empty() && adding.is_err() {
-                // Closing the connection would not bring a QoS 0 message back, and the other subscribers can have it.
-                record_loss(&routed, "the message could not be stored for an input");
-            }
-            let result = match routed.adds_data() {
-                true => adding,
-                false if routed.is_durably_retained() => outcome.freeing.clone(),
-                false => Ok(()),
-            };
-            // A stored message is delivered in any case, as it would be after a restart.
-            if notify(&client, result) || row.is_some() {
-                if let Some((id, packet_id)) = routed.qos_2_id
-                    && let Some(session) = state.sessions.get_mut(&id)
-                {
-                    session.awaiting_pubrel.insert(packet_id);
-                    state.memory.charge(session);
-                }
-                deliver(state, routed, row);
-            } else if routed.message.qos == 0 {
-                // The client resends QoS 1 and 2 publications, so only QoS 0 is lost.
-                record_loss(&routed, "an earlier publication could not be stored");
-            }
+        QueuedWrite::Publication(publication) => {
+            let result = publication_result(&publication, planned.is_discarded, adding, outcome);
+            complete_publication(state, publication, row, result);
         }
         QueuedWrite::Will(routed) => {
             state.writes.will_count -= 1;
-            deliver(state, routed, row);
+            state.writes.discharge(None, &routed);
+            deliver(state, &routed, row);
         }
-        QueuedWrite::Release(client, id, packet_id) => {
+        QueuedWrite::Release(receipt, id, packet_id) => {
             if outcome.freeing.is_ok()
                 && let Some(session) = state.sessions.get_mut(&id)
             {
                 session.awaiting_pubrel.remove(&packet_id);
                 state.memory.charge(session);
             }
-            notify(&client, outcome.freeing.clone());
+            receipt.complete_part(outcome.freeing.clone());
         }
-        QueuedWrite::ForgetWill(_) | QueuedWrite::ForgetClientState(_) => {}
+        QueuedWrite::ForgetWill(_) => state.writes.will_removal_count -= 1,
+        QueuedWrite::ForgetClientState(_) => {}
         QueuedWrite::Flush(id, reply) => {
             let _ = reply.send(outcome.result(id.is_none_or(|id| growing_sessions.contains(&id))));
         }
     }
 }
 
-/// Updates a topic's retained message after one of its publications has been committed.
-fn confirm_retained(state: &mut BrokerState, routed: &RoutedMessage, is_in_reserve: bool) {
+/// Decides whether a publication has succeeded, and counts a lost QoS 0 message. Clients resend the others.
+fn publication_result(
+    Publication { client, routed, .. }: &Publication,
+    is_discarded: bool,
+    adding: Result<(), WriteError>,
+    outcome: &CommitOutcome,
+) -> Result<(), WriteError> {
+    // A stored message is delivered even if an earlier one has failed, as it would be after a restart.
+    if routed.adds_data() && !is_discarded {
+        return adding;
+    }
+    let count_loss =
+        |explanation| record_loss(&routed.tenant, &routed.publisher.client_id, &routed.message, explanation);
+    if let Some(error) = client.write_error.get() {
+        if routed.message.qos == 0 {
+            count_loss("an earlier publication could not be stored");
+        }
+        return Err(error.clone());
+    }
+    if !routed.durable_subscribers.is_empty() && adding.is_err() {
+        // Closing the connection would not bring a QoS 0 message back, and the other subscribers can have it.
+        count_loss(LOST_FOR_INPUT);
+    }
+    // What remains is the deletion of a retained message, or the progress of the receivers in place of a row.
+    if routed.is_durably_retained() || routed.live_id.is_some() { outcome.freeing.clone() } else { Ok(()) }
+}
+
+fn complete_publication(
+    state: &mut BrokerState,
+    publication: Publication,
+    row: Option<RowSummary>,
+    result: Result<(), WriteError>,
+) {
+    let Publication { client, receipt, routed } = publication;
+    state.writes.discharge(Some(&client), &routed);
+    if result.is_ok() {
+        if let Some((id, packet_id)) = routed.qos_2_id
+            && let Some(session) = state.sessions.get_mut(&id)
+        {
+            session.awaiting_pubrel.insert(packet_id);
+            state.memory.charge(session);
+        }
+        deliver(state, &routed, row);
+    } else {
+        state.deliver_committed(&routed, RowOutcome::Withdrawn);
+    }
+    // If all receivers have acknowledged the message meanwhile, the result no longer concerns its publisher.
+    if let Some(receipt) = receipt.or_else(|| state.writes.ack_waits.take_receipt(routed.live_id?)) {
+        receipt.complete_part(result);
+    }
+}
+
+/// Updates a topic's retained message after the commit of one of its publications.
+fn update_retained(state: &mut BrokerState, planned: &PlannedWrite, routed: &RoutedMessage, is_stored: bool) {
     let topic = &routed.message.topic;
-    if is_in_reserve {
-        // The reserve has this publication, which may not be the topic's latest.
+    let was_row_offered = planned.offer_result.is_some() && routed.is_durably_retained();
+    // The reserve has this publication, which may not be the topic's latest.
+    if planned.is_in_reserve || (was_row_offered && !is_stored) {
         state.writes.mark_retained(&routed.tenant, topic.clone());
     }
-    if (is_in_reserve || !routed.durable_subscribers.is_empty())
+    if is_stored
+        && (planned.is_in_reserve || !routed.durable_subscribers.is_empty())
         && let Some(retained) = state.retained_message(&routed.tenant, topic)
     {
-        retained.confirm_inputs(&routed.message.payload);
-        if is_in_reserve {
+        retained.set_awaits_inputs(&routed.message.payload, false);
+        if planned.is_in_reserve || was_row_offered {
             retained.mark_stored();
         }
     }
 }
 
-fn record_loss(routed: &RoutedMessage, explanation: &str) {
-    let (topic, payload, tenant) = (&*routed.message.topic, &*routed.message.payload, Some(&routed.tenant));
-    let (reason, client) = (RefusalReason::Interrupted, &*routed.publisher.client_id);
-    RefusedPublication { reason, tenant, client, topic, payload, explanation }.record(1);
-}
-
-/// Reports a write's result to its client. Returns `false` if this or an earlier write failed.
-fn notify(client: &ClientSignals, result: Result<(), WriteError>) -> bool {
-    if let Err(error) = result {
-        let _ = client.write_error.set(error);
-    }
-    let is_success = client.write_error.get().is_none();
-    client.completed_writes.fetch_add(is_success.into(), Ordering::Release);
-    client.waker.wake();
-    is_success
-}
-
-fn deliver(state: &mut BrokerState, routed: RoutedMessage, row: Option<RowSummary>) {
+fn deliver(state: &mut BrokerState, routed: &RoutedMessage, row: Option<RowSummary>) {
     let stored = row.map(|row| {
         state.counters.stored.increment(1);
         state.disk.add(row.disk_bytes.into());
         StoredMessage::new(row, state.writes.released.clone())
     });
-    state.deliver(routed, stored.as_ref());
+    state.deliver_committed(routed, stored.as_ref().map_or(RowOutcome::InMemoryOnly, RowOutcome::Stored));
 }

@@ -1,16 +1,18 @@
-//! One group commit of the broker: collects the pending writes here, writes them (`writing.rs`), and applies their
-//! outcome to the state (`completion.rs`).
+//! One group commit of the broker: collects the pending writes here and in `planning.rs`, writes them (`writing.rs`),
+//! and applies their outcome to the state (`completion.rs`).
 //!
 //! The broker does not use the stream log, which deletes only its oldest records: one offline session would keep the
 //! messages of all others on disk.
 
 mod completion;
+mod planning;
 mod writing;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::time::Instant;
 
+use super::open_offers::OfferBarrier;
 use super::pending_writes::{DirtyState, QueuedWrite, RoutedMessage};
 use super::released_rows::{RowSize, RowSummary};
 use super::reserved_space::ReservedSpace;
@@ -19,7 +21,7 @@ use super::state::BrokerState;
 use super::stored::statements;
 use super::subscriptions::SessionId;
 use crate::base::message::Tenant;
-use crate::engine::writer::WriteError;
+use crate::engine::writer::{DEFERRED_LEAD_TIME, WriteError};
 use crate::store::Statement;
 
 /// Limits on the queued writes in one commit. The size limit applies again to retained messages that nobody waits for.
@@ -33,6 +35,12 @@ const MAX_BATCH_BYTES: usize = 64 << 10;
 #[derive(Default)]
 pub(super) struct Commit {
     writes: Vec<PlannedWrite>,
+    /// Whether an input commits the messages. Otherwise they are part of `adding`.
+    is_offered: bool,
+    /// The offers that must be done before this commit starts.
+    earlier_offers: Option<OfferBarrier>,
+    /// Set if nobody waits for the commit.
+    defer_until: Option<Instant>,
     adding: Vec<Statement>,
     freeing: Vec<Statement>,
     retained_batches: Vec<RetainedBatch>,
@@ -42,6 +50,8 @@ pub(super) struct Commit {
     /// The dirty state that the statements write, in case it has to be written again.
     dirty: DirtyState,
     deleted_messages: Vec<RowSize>,
+    /// The sessions whose progress is written, each with the first id that it still needs.
+    progress: BTreeMap<SessionId, i64>,
     /// The sessions with statements in `adding`.
     growing_sessions: BTreeSet<SessionId>,
     /// Only the commit task changes this, so the commit works on a copy.
@@ -60,6 +70,9 @@ struct PlannedWrite {
     reserve_bytes: Option<usize>,
     /// Whether it was written to the reserve after the store had refused it.
     is_in_reserve: bool,
+    /// If its message is offered: what the input commits with it, and the result.
+    offer_statements: Vec<Statement>,
+    offer_result: Option<Result<(), WriteError>>,
 }
 
 impl PlannedWrite {
@@ -120,54 +133,42 @@ impl Commit {
             flushes_all |= matches!(write, QueuedWrite::Flush(None, _));
             commit.add_write(state, write);
         }
+        commit.plan_messages(state);
+        if commit.writes.is_empty() {
+            commit.defer_until = state.writes.due_at.map(|due_at| due_at + DEFERRED_LEAD_TIME);
+        }
         if is_due || flushes_all {
             commit.add_all_dirty(state, if flushes_all { usize::MAX } else { MAX_BYTES });
         }
         Some(commit)
     }
 
-    fn add_write(&mut self, state: &mut BrokerState, mut write: QueuedWrite) {
-        let is_discarded = matches!(&write, QueuedWrite::Publication(client, _) if client.write_error.get().is_some());
-        let mut row_id = None;
-        let mut reserve_bytes = None;
-        match &mut write {
-            QueuedWrite::Publication(..) if is_discarded => {}
-            QueuedWrite::Publication(_, routed) | QueuedWrite::Will(routed) => {
-                row_id = assign_row(state, routed);
-                reserve_bytes = needed_reserve(state, routed);
-                self.add_message_state(state, routed);
-            }
+    pub(super) fn is_deferred(&self) -> bool {
+        self.defer_until.is_some()
+    }
+
+    fn add_write(&mut self, state: &mut BrokerState, write: QueuedWrite) {
+        let mut is_discarded = false;
+        match &write {
+            QueuedWrite::Publication(publication) => is_discarded = publication.client.write_error.get().is_some(),
             QueuedWrite::Release(_, id, packet_id) => self.freeing.push(statements::delete_qos_2_id(*id, *packet_id)),
             QueuedWrite::ForgetWill(id) | QueuedWrite::Flush(Some(id), _) => {
                 self.add_session(state, *id);
                 self.add_deleted_sessions(state);
             }
             QueuedWrite::ForgetClientState(id) => self.freeing.extend(statements::delete_client_state(*id)),
-            QueuedWrite::Flush(None, _) => {}
+            QueuedWrite::Will(_) | QueuedWrite::Flush(None, _) => {}
         }
-        self.writes.push(PlannedWrite { write, is_discarded, row_id, row: None, reserve_bytes, is_in_reserve: false });
-    }
-
-    /// Adds the retained message and the QoS 2 packet id, which must be durable together with the message.
-    fn add_message_state(&mut self, state: &mut BrokerState, routed: &RoutedMessage) {
-        if routed.is_durably_retained()
-            && let Some(key) = state.writes.dirty.retained.take(&(routed.tenant.clone(), routed.message.topic.clone()))
-        {
-            let (tenant, topic) = &key;
-            match state.retained_message(tenant, topic) {
-                Some(retained) => self.adding.push(statements::put_retained(tenant, retained, Some(&routed.message))),
-                None => self.freeing.push(statements::delete_retained(tenant, topic)),
-            }
-            self.dirty.retained.insert(key);
-        }
-        if let Some((id, packet_id)) = routed.qos_2_id
-            && let Some(session) = state.sessions.get(&id)
-        {
-            self.adding.push(statements::put_qos_2_id(id, packet_id));
-            if !session.has_row {
-                self.add_session(state, id);
-            }
-        }
+        self.writes.push(PlannedWrite {
+            write,
+            is_discarded,
+            row_id: None,
+            row: None,
+            reserve_bytes: None,
+            is_in_reserve: false,
+            offer_statements: Vec::new(),
+            offer_result: None,
+        });
     }
 
     fn add_session(&mut self, state: &mut BrokerState, id: SessionId) {
@@ -179,6 +180,7 @@ impl Commit {
             self.will_sessions.push(id);
             return;
         }
+        self.progress.insert(id, session.queue.first_needed_id());
         let adding_before = self.adding.len();
         let statements = if session.has_row { &mut self.freeing } else { &mut self.adding };
         statements.push(statements::put_session(id, session));
@@ -236,33 +238,4 @@ impl Commit {
         }
         state.writes.due_at = (!state.writes.dirty.retained.is_empty()).then(Instant::now);
     }
-}
-
-/// Gives a message the next id if it needs a row, and links it to the previous row of each receiver. If the commit
-/// fails, the links of later rows lead to a missing id, from which a reader searches on.
-fn assign_row(state: &mut BrokerState, routed: &mut RoutedMessage) -> Option<i64> {
-    if !routed.has_durable_receiver() {
-        return None;
-    }
-    state.last_message_id += 1;
-    let id = state.last_message_id;
-    for receiver in routed.receivers.iter_mut().filter(|receiver| receiver.is_durable) {
-        let Some(session) = state.sessions.get_mut(&receiver.session) else { continue };
-        let previous_id = std::mem::replace(&mut session.last_row_id, id);
-        if previous_id > 0 {
-            receiver.gap = u32::try_from(id - previous_id - 1).unwrap_or(u32::MAX);
-        }
-    }
-    Some(id)
-}
-
-/// See [`PlannedWrite::reserve_bytes`]. Besides the retained message, it covers the copies for sessions and inputs.
-fn needed_reserve(state: &BrokerState, routed: &RoutedMessage) -> Option<usize> {
-    let is_session_stored = |(id, _): (SessionId, u16)| state.sessions.get(&id).is_some_and(|session| session.has_row);
-    if !routed.is_durably_retained() || !routed.qos_2_id.is_none_or(is_session_stored) {
-        return None;
-    }
-    let growth = state.retained_message(&routed.tenant, &routed.message.topic)?.growth_on_disk(&routed.message)?;
-    let copies = routed.durable_subscribers.len() + usize::from(routed.has_durable_receiver());
-    Some(growth + copies * routed.memory_bytes())
 }

@@ -2,21 +2,27 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::{Commit, CommitOutcome, PlannedWrite};
 use crate::base::fault_points;
-use crate::broker::durable_subscribers::DurableSubscriber;
+use crate::broker::durable_subscribers::{DurableSubscriber, Handover};
 use crate::broker::pending_writes::QueuedWrite;
 use crate::broker::stored::statements;
 use crate::engine::writer::{Change, CommitReply, WriteError, Writer};
 use crate::store::{Statement, WriteEffect};
 
+/// How long the broker's other changes wait to share the commit of the input that has its messages.
+const OFFER_SHARING_TIME: Duration = Duration::from_millis(5);
+
 /// Changes that are submitted together.
 struct Submission {
     changes: Vec<(Change, CommitReply)>,
     may_be_delayed: bool,
+    defer_until: Option<Instant>,
 }
 
 impl Submission {
@@ -29,7 +35,13 @@ impl Submission {
         let (reply, result) = oneshot::channel();
         let is_empty = statements.is_empty();
         if !is_empty {
-            let change = Change { effect, statements, only_appends: self.may_be_delayed, ..Change::default() };
+            let change = Change {
+                effect,
+                statements,
+                only_appends: self.may_be_delayed,
+                defer_until: self.defer_until,
+                ..Change::default()
+            };
             self.changes.push((change, reply));
         }
         async move { if is_empty { None } else { Some(result.await.unwrap_or(Err(WriteError::Stopping))) } }
@@ -73,16 +85,47 @@ fn stage_messages<'a>(
     InputTickets(tickets)
 }
 
+/// Offers the messages of `writes` to their input, each with the broker's rows for it, and waits for the results.
+async fn offer_messages(writes: &mut [PlannedWrite], may_be_delayed: bool) {
+    let mut offers = Vec::new();
+    for planned in writes {
+        let Some(routed) = planned.write.routed().filter(|_| !planned.is_discarded) else { continue };
+        let Some(input) = routed.durable_subscribers.first() else { continue };
+        let mut statements = std::mem::take(&mut planned.offer_statements);
+        if let Some(id) = planned.row_id {
+            let (row, summary) = statements::message_row(id, routed);
+            statements.extend(statements::insert_messages(vec![row]));
+            planned.row = Some(summary);
+        }
+        let (reply, result) = oneshot::channel();
+        let on_done = Box::new(move |result| {
+            let _ = reply.send(result);
+        });
+        input.offer(&routed.message, &routed.publisher, Handover { statements, is_awaited: true, on_done });
+        if !may_be_delayed {
+            input.expedite();
+        }
+        offers.push((planned, result));
+    }
+    for (planned, result) in offers {
+        planned.offer_result = Some(result.await.unwrap_or(Err(WriteError::Stopping)));
+    }
+}
+
 impl Commit {
     /// Writes everything to the disk.
     pub(in crate::broker) async fn write(&mut self, writer: &Writer) -> CommitOutcome {
-        let tickets = stage_messages(self.writes.iter_mut(), &mut self.adding);
+        if let Some(earlier_offers) = self.earlier_offers.take() {
+            earlier_offers.wait().await;
+        }
+        let tickets = stage_messages(self.writes.iter_mut().filter(|_| !self.is_offered), &mut self.adding);
         self.deleted_messages.sort_unstable();
         self.deleted_messages.dedup_by_key(|(id, _)| *id);
         self.freeing.extend(statements::delete_messages(&self.deleted_messages));
         // A handshake waits for a flush, so `store.max_commit_delay_ms` must not delay it.
         let may_be_delayed = !self.writes.iter().any(|planned| matches!(planned.write, QueuedWrite::Flush(..)));
-        let mut submission = Submission { changes: Vec::new(), may_be_delayed };
+        let defer_until = if self.is_offered { Some(Instant::now() + OFFER_SHARING_TIME) } else { self.defer_until };
+        let mut submission = Submission { changes: Vec::new(), may_be_delayed, defer_until };
         let adding = submission.add(WriteEffect::Grows, std::mem::take(&mut self.adding));
         let freeing = submission.add(WriteEffect::Frees, std::mem::take(&mut self.freeing));
         let will_rows = submission.add(WriteEffect::Grows, std::mem::take(&mut self.will_rows));
@@ -91,13 +134,18 @@ impl Commit {
             let effect = if batch.uses_reserve { WriteEffect::Bookkeeping } else { WriteEffect::Grows };
             batches.push((batch.topics, effect, submission.add(effect, batch.statements)));
         }
-        let has_changes = !submission.changes.is_empty();
+        let has_changes = self.is_offered || !submission.changes.is_empty();
         if has_changes {
             fault_points::point("mqtt-staged");
         }
         submission.submit(writer).await;
+        if self.is_offered {
+            offer_messages(&mut self.writes, may_be_delayed).await;
+        }
         let adding = adding.await;
-        let mut growth_results: Vec<_> = adding.iter().cloned().collect();
+        let offer_results = self.writes.iter().filter_map(|planned| planned.offer_result.as_ref());
+        let mut growth_results: Vec<_> = adding.iter().chain(offer_results).cloned().collect();
+        let needs_reserve = growth_results.contains(&Err(WriteError::StoreFull));
         let mut outcome = CommitOutcome {
             adding: adding.unwrap_or(Ok(())),
             freeing: freeing.await.unwrap_or(Ok(())),
@@ -119,7 +167,7 @@ impl Commit {
         } else if growth_results.contains(&Ok(())) {
             self.reserved_space.set_store_full(false);
         }
-        if outcome.adding == Err(WriteError::StoreFull) {
+        if needs_reserve {
             self.write_to_reserve(writer).await;
         }
         if has_changes {
@@ -134,9 +182,9 @@ impl Commit {
         let mut statements = Vec::new();
         // No write of a client may succeed after one has failed. The address of its signals identifies a client.
         let mut failed_clients = HashSet::new();
-        for planned in &mut self.writes {
+        for planned in self.writes.iter_mut().filter(|planned| planned.offer_result != Some(Ok(()))) {
             let client = match &planned.write {
-                QueuedWrite::Publication(client, _) => Some(Arc::as_ptr(client).addr()),
+                QueuedWrite::Publication(publication) => Some(Arc::as_ptr(&publication.client).addr()),
                 _ => None,
             };
             // Deletions have been written already. They are repeated, so that they follow the rows that they delete.
@@ -162,7 +210,7 @@ impl Commit {
             }
         }
         let tickets = stage_messages(self.writes.iter_mut().filter(|planned| planned.is_in_reserve), &mut statements);
-        let mut submission = Submission { changes: Vec::new(), may_be_delayed: false };
+        let mut submission = Submission { changes: Vec::new(), may_be_delayed: false, defer_until: None };
         let result = submission.add(WriteEffect::Bookkeeping, statements);
         submission.submit(writer).await;
         let is_stored = result.await == Some(Ok(()));

@@ -1,13 +1,16 @@
 //! The messages of one session: those that wait, and those in flight. This module does no I/O.
 
+mod tail;
 mod usage;
 mod waiting;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use self::tail::QueueTail;
+pub(super) use self::tail::{PENDING_ENTRY_BYTES, RowOutcome};
 pub(super) use self::usage::{ENTRY_MEMORY_BYTES, message_memory_bytes};
-use self::waiting::{QueuedMessage, WaitingEntry};
+use self::waiting::{QueuedMessage, SPANS_PER_LIMIT, WaitingEntry};
 pub(super) use self::waiting::{Span, SpanRow, WaitingMessages};
 use super::released_rows::{RowSummary, StoredMessage};
 use crate::base::fast_hash::FastHashMap;
@@ -28,9 +31,32 @@ struct InFlightMessage {
     qos: u8,
     /// `None` once it will not be sent again: after the PUBREC, or in a session that ends with its connection.
     message: Option<QueuedMessage>,
+    /// The id of a message that may still get a row; see `tail.rs`.
+    pending_id: Option<i64>,
     step: HandshakeStep,
     /// Whether the PUBLISH was sent on this connection, and so counts towards the client's receive maximum.
     uses_quota: bool,
+}
+
+impl InFlightMessage {
+    fn message_id(&self) -> Option<i64> {
+        self.pending_id.or_else(|| self.message.as_ref()?.row_id())
+    }
+
+    /// Whether a restart would continue its handshake.
+    fn outlasts_restart(&self) -> bool {
+        self.qos == 2 || self.message.as_ref().is_some_and(|message| message.stored.is_some())
+    }
+}
+
+/// What an acknowledgement did.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum AckEffect {
+    /// It matches no message in flight.
+    Unknown,
+    Applied,
+    /// It ended the handshake of a pending message, which has this id.
+    ConfirmedPending(i64, Arc<ApplicationMessage>),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -68,10 +94,13 @@ pub(super) struct SessionQueue {
     /// Retained messages for new subscriptions. They go first, because a live message may supersede them.
     retained: VecDeque<QueuedMessage>,
     waiting: WaitingMessages,
+    tail: QueueTail,
     /// In the order of sending, and so of packet ids, which wrap around.
     in_flight: VecDeque<InFlightMessage>,
     last_packet_id: u16,
-    /// Whether [`SessionQueue::progress`] may have changed.
+    /// Whether the client may have messages from before a crash, whose packet ids were never stored.
+    has_lost_packet_ids: bool,
+    /// Whether [`SessionQueue::progress`] may have changed in a way that matters after a restart.
     has_progressed: bool,
 }
 
@@ -83,12 +112,42 @@ impl SessionQueue {
             packet_id: record.packet_id as u16,
             qos: record.qos as u8,
             message: None,
+            pending_id: None,
             step: HandshakeStep::ResendPublish,
             uses_quota: false,
         };
         let in_flight: VecDeque<_> = in_flight.iter().map(entry).collect();
         let last_packet_id = in_flight.back().map_or(0, |last| last.packet_id);
-        Self { retained: VecDeque::new(), waiting, in_flight, last_packet_id, has_progressed: false }
+        Self {
+            retained: VecDeque::new(),
+            waiting,
+            tail: QueueTail::default(),
+            in_flight,
+            last_packet_id,
+            has_lost_packet_ids: false,
+            has_progressed: false,
+        }
+    }
+
+    pub(super) fn last_packet_id(&self) -> u16 {
+        self.last_packet_id
+    }
+
+    /// Continues after the stored packet id, which is 0 if it is unknown.
+    ///
+    /// After a crash, the ids that follow it may have been used, and a client can still acknowledge those. Half of the free
+    /// ids are then skipped, so that such a PUBACK is unlikely to match a new message.
+    pub(super) fn restore_packet_id(&mut self, last_packet_id: u32, has_crashed: bool) {
+        if (1..=MAX_SESSION_PACKET_ID.into()).contains(&last_packet_id) {
+            self.last_packet_id = last_packet_id as u16;
+        }
+        self.has_lost_packet_ids = has_crashed;
+        if has_crashed {
+            let next = self.next_packet_id();
+            let distance = |oldest: &InFlightMessage| oldest.packet_id.wrapping_sub(next) % MAX_SESSION_PACKET_ID;
+            let free_ids = self.in_flight.front().map_or(MAX_SESSION_PACKET_ID, distance);
+            self.last_packet_id = (next - 1 + free_ids / 2) % MAX_SESSION_PACKET_ID;
+        }
     }
 
     /// Restores a stored message, unless the session has finished with it. Call it in the order of the ids. Returns
@@ -115,12 +174,17 @@ impl SessionQueue {
         id > self.waiting.sent_through() || in_flight_ids.find(|in_flight_id| *in_flight_id >= id) == Some(id)
     }
 
+    /// The session has finished with all messages before this id.
+    pub(super) fn first_needed_id(&self) -> i64 {
+        self.in_flight.iter().find_map(InFlightMessage::message_id).unwrap_or(self.waiting.sent_through() + 1)
+    }
+
     /// The highest id that has left the waiting messages, and the messages in flight.
     pub(super) fn progress(&self) -> (i64, Vec<InFlightRecord>) {
         let record = |entry: &InFlightMessage| InFlightRecord {
             packet_id: entry.packet_id.into(),
             qos: entry.qos.into(),
-            message_id: entry.message.as_ref().and_then(QueuedMessage::row_id).unwrap_or(0),
+            message_id: entry.message_id().unwrap_or(0),
         };
         (self.waiting.sent_through(), self.in_flight.iter().map(record).collect())
     }
@@ -131,11 +195,11 @@ impl SessionQueue {
     }
 
     pub(super) fn waiting_count(&self) -> usize {
-        self.waiting.count()
+        self.waiting.count() + self.tail.entries().len()
     }
 
     pub(super) fn waiting_bytes(&self) -> usize {
-        self.waiting.bytes()
+        self.waiting.bytes() + self.tail.entries().iter().map(|entry| entry.message.size()).sum::<usize>()
     }
 
     pub(super) fn in_flight_count(&self) -> usize {
@@ -153,8 +217,8 @@ impl SessionQueue {
 
     /// Whether a restart would lose a message that the client has yet to acknowledge.
     pub(super) fn has_unstored_to_confirm(&self) -> bool {
-        let mut in_flight = self.in_flight.iter().filter_map(|entry| entry.message.as_ref());
-        self.has_retained() || in_flight.any(|message| message.stored.is_none())
+        self.has_retained()
+            || self.in_flight.iter().any(|entry| entry.message.is_some() && entry.message_id().is_none())
     }
 
     pub(super) fn push_retained(&mut self, message: Arc<ApplicationMessage>, options: DeliveryOptions) {
@@ -170,22 +234,79 @@ impl SessionQueue {
         options: DeliveryOptions,
         is_connected: bool,
     ) {
-        match stored {
-            Some(stored) if !is_connected || self.waiting.has_long_backlog() => {
-                self.waiting.push_on_disk(stored, &options);
-            }
-            _ => {
-                let queued = QueuedMessage { cached: Some(message.clone()), stored: stored.cloned(), options };
-                self.waiting.push_message(queued);
-            }
+        let queued = QueuedMessage { cached: Some(message.clone()), stored: stored.cloned(), options };
+        if self.tail.entries().is_empty() {
+            self.push_waiting(queued, is_connected);
+        } else {
+            self.tail.push(None, queued);
         }
+    }
+
+    fn push_waiting(&mut self, queued: QueuedMessage, is_connected: bool) {
+        match &queued.stored {
+            Some(stored) if !is_connected || self.waiting.has_long_backlog() => {
+                self.waiting.push_on_disk(stored, &queued.options);
+            }
+            _ => self.waiting.push_message(queued),
+        }
+    }
+
+    /// Appends a QoS 1 message that has no row yet. It is pending until its PUBACK or [`SessionQueue::resolve`].
+    pub(super) fn push_pending(&mut self, id: i64, message: &Arc<ApplicationMessage>, options: DeliveryOptions) {
+        self.tail.push(Some(id), QueuedMessage { cached: Some(message.clone()), stored: None, options });
+    }
+
+    fn pending_in_flight(&self, id: i64) -> Option<usize> {
+        let index = self.in_flight.iter().position(|entry| entry.pending_id >= Some(id))?;
+        (self.in_flight[index].pending_id == Some(id)).then_some(index)
+    }
+
+    pub(super) fn has_pending(&self, id: i64) -> bool {
+        self.tail.position(id).is_some() || self.pending_in_flight(id).is_some()
+    }
+
+    /// Applies the end of a pending message's commit. The session may have finished with the message meanwhile.
+    pub(super) fn resolve(&mut self, id: i64, outcome: RowOutcome<'_>, is_connected: bool) {
+        if let Some(index) = self.tail.position(id) {
+            // A connected client may get the publisher's next messages, and must not miss this one before them.
+            let outcome = match outcome {
+                RowOutcome::Withdrawn if is_connected => RowOutcome::InMemoryOnly,
+                other => other,
+            };
+            self.tail.resolve(index, outcome);
+            return self.settle_tail(is_connected);
+        }
+        // Without the progress, a restart would take the new row for one that was never sent.
+        self.has_progressed |= matches!(outcome, RowOutcome::Stored(_));
+        let Some(index) = self.pending_in_flight(id) else { return };
+        let entry = &mut self.in_flight[index];
+        entry.pending_id = None;
+        if let (Some(message), RowOutcome::Stored(stored)) = (&mut entry.message, outcome) {
+            message.stored = Some(stored.clone());
+            message.uncache();
+        }
+    }
+
+    /// Moves the messages before the first pending one out of the tail.
+    fn settle_tail(&mut self, is_connected: bool) {
+        while let Some(queued) = self.tail.pop_settled() {
+            self.push_waiting(queued, is_connected);
+        }
+        self.tail.shrink();
     }
 
     /// Drops the oldest messages until the queue fits `mqtt.queue_bytes` or has only one. Returns their number.
     pub(super) fn drop_excess(&mut self) -> usize {
         let dropped = self.waiting.drop_excess();
         self.has_progressed |= dropped > 0;
-        dropped
+        let max_bytes = self.waiting.max_bytes();
+        let newest_bytes = self.tail.entries().back().map_or(0, |newest| newest.message.size());
+        if self.tail.volatile_bytes() <= max_bytes.max(newest_bytes) {
+            return dropped;
+        }
+        // This visits the whole tail, so it drops a little more than necessary.
+        let kept_bytes = (max_bytes - max_bytes / SPANS_PER_LIMIT).max(newest_bytes);
+        dropped + self.tail.drop_volatile(kept_bytes, |_| true)
     }
 
     /// Drops the messages that were published before `cutoff_ms`. Returns their number.
@@ -200,6 +321,7 @@ impl SessionQueue {
         self.retained.retain(|message| message.options.qos > 0);
         self.retained.shrink_to_fit();
         self.waiting.compact(|message| message.options.qos > 0);
+        self.tail.drop_volatile(0, |message| message.options.qos == 0);
         for entry in &mut self.in_flight {
             (entry.step, entry.uses_quota) = (HandshakeStep::ResendPublish, false);
             if let Some(message) = &mut entry.message {
@@ -280,23 +402,32 @@ impl SessionQueue {
         let has_capacity = window.quota > 0 && self.in_flight.len() < window.max_in_flight && is_id_free;
         let is_qos_0 = match (self.retained.front(), self.waiting.entries().front()) {
             (Some(next), _) => next.options.qos == 0,
-            (None, Some(next)) if !window.awaits_retained => {
-                next.as_message().is_some_and(|next| next.options.qos == 0)
-            }
-            (None, _) => return false,
+            _ if window.awaits_retained => return false,
+            (None, Some(next)) => next.as_message().is_some_and(|next| next.options.qos == 0),
+            (None, None) => match self.tail.entries().front() {
+                Some(next) => next.message.options.qos == 0,
+                None => return false,
+            },
         };
         is_qos_0 || has_capacity
     }
 
-    /// Removes the next new message, unless it must first be read from the disk.
-    fn pop_cached(&mut self) -> Option<(Arc<ApplicationMessage>, QueuedMessage)> {
+    /// Removes the next new message, unless it must first be read from the disk. Also returns its id if it is pending.
+    fn pop_cached(&mut self) -> Option<(Arc<ApplicationMessage>, QueuedMessage, Option<i64>)> {
         if let Some(queued) = self.retained.pop_front() {
-            return Some((queued.cached.clone()?, queued));
+            return Some((queued.cached.clone()?, queued, None));
+        }
+        if self.waiting.entries().is_empty() {
+            let entry = self.tail.pop()?;
+            let pending_id = entry.pending_id();
+            if let Some(id) = pending_id.or(entry.message.row_id()) {
+                self.waiting.skip_through(id);
+            }
+            return Some((entry.message.cached.clone()?, entry.message, pending_id));
         }
         let message = self.waiting.entries().front()?.as_message()?.cached.clone()?;
         let WaitingEntry::Message(queued) = self.waiting.pop()? else { return None };
-        self.has_progressed |= queued.stored.is_some();
-        Some((message, queued))
+        Some((message, queued, None))
     }
 
     fn has_step(&self, step: HandshakeStep) -> bool {
@@ -342,7 +473,8 @@ impl SessionQueue {
             }
         }
         while !is_blocked && bytes < MAX_SEND_BYTES && self.can_send_new(window) {
-            let Some((message, mut queued)) = self.pop_cached() else { break };
+            let Some((message, mut queued, pending_id)) = self.pop_cached() else { break };
+            self.has_progressed |= queued.stored.is_some();
             bytes += queued.size();
             if !admit(&message) {
                 continue;
@@ -352,10 +484,20 @@ impl SessionQueue {
             if qos > 0 {
                 queued.uncache();
                 let (message, step) = (may_resend.then_some(queued), HandshakeStep::AwaitPublishAck);
-                self.in_flight.push_back(InFlightMessage { packet_id, qos, message, step, uses_quota: true });
-                (window.quota, self.last_packet_id, self.has_progressed) = (window.quota - 1, packet_id, true);
+                self.in_flight.push_back(InFlightMessage {
+                    packet_id,
+                    qos,
+                    message,
+                    pending_id,
+                    step,
+                    uses_quota: true,
+                });
+                window.quota -= 1;
+                self.last_packet_id = packet_id;
+                self.has_progressed |= qos == 2;
             }
         }
+        self.settle_tail(true);
         // A burst must not leave each idle session with large buffers.
         self.waiting.shrink();
         if self.retained.is_empty() {
@@ -363,31 +505,41 @@ impl SessionQueue {
         }
     }
 
-    /// Applies a PUBACK, PUBREC or PUBCOMP. Returns `false` if no message in flight has its packet id.
-    pub(super) fn acknowledge(&mut self, PacketAck { kind, packet_id, is_error }: PacketAck) -> Result<bool, Reason> {
+    /// Applies a PUBACK, PUBREC or PUBCOMP.
+    pub(super) fn acknowledge(
+        &mut self,
+        PacketAck { kind, packet_id, is_error }: PacketAck,
+    ) -> Result<AckEffect, Reason> {
         let Some(index) = self.in_flight.iter().position(|entry| entry.packet_id == packet_id) else {
-            return Ok(false);
+            return Ok(AckEffect::Unknown);
         };
         let entry = &mut self.in_flight[index];
+        let mut effect = AckEffect::Applied;
+        self.has_progressed |= entry.outlasts_restart();
         let is_released = matches!(entry.step, HandshakeStep::SendRelease | HandshakeStep::AwaitComplete);
         match (kind, entry.qos) {
             (AckType::PubRec, 2) if !is_error => (entry.message, entry.step) = (None, HandshakeStep::SendRelease),
             (AckType::PubAck, 1) | (AckType::PubRec, 2) => {
+                if let Some(id) = entry.pending_id
+                    && let Some(message) = entry.message.take().and_then(|queued| queued.cached)
+                {
+                    effect = AckEffect::ConfirmedPending(id, message);
+                }
                 self.in_flight.remove(index);
             }
             (AckType::PubComp, 2) if is_released => {
                 self.in_flight.remove(index);
             }
+            (AckType::PubAck, 2) if self.has_lost_packet_ids => return Ok(AckEffect::Unknown),
             (_, qos) => {
                 let text = format_args!("unexpected {kind:?} packet for the QoS {qos} message {packet_id}");
                 return Err(Reason::protocol_error(text));
             }
         }
-        if self.in_flight.is_empty() && self.waiting.count() == 0 {
+        if self.in_flight.is_empty() && self.waiting_count() == 0 {
             self.in_flight.shrink_to(IDLE_IN_FLIGHT_CAPACITY);
         }
-        self.has_progressed = true;
-        Ok(true)
+        Ok(effect)
     }
 }
 

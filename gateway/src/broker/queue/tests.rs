@@ -19,6 +19,9 @@ struct Model {
     /// The QoS of each published message.
     published: Vec<u8>,
     received: Vec<i64>,
+    /// The live messages whose commit has not ended, and those that their publisher must send again.
+    pending: Vec<i64>,
+    unconfirmed: BTreeSet<i64>,
     awaiting_release: BTreeSet<u16>,
     /// Acknowledgements that have not reached the broker yet.
     acks: VecDeque<PacketAck>,
@@ -50,6 +53,8 @@ impl Default for Model {
             progress: (0, Vec::new()),
             published: Vec::new(),
             received: Vec::new(),
+            pending: Vec::new(),
+            unconfirmed: BTreeSet::new(),
             awaiting_release: BTreeSet::new(),
             acks: VecDeque::new(),
         }
@@ -67,6 +72,28 @@ impl Model {
         self.rows.insert(id, qos);
         let stored = StoredMessage::new(row(id), self.released.clone());
         self.queue.push(&contents(id), Some(&stored), options(qos), is_connected);
+    }
+
+    fn publish_live(&mut self) {
+        self.published.push(1);
+        let id = self.published.len() as i64;
+        self.pending.push(id);
+        self.queue.push_pending(id, &contents(id), options(1));
+    }
+
+    /// Ends the commit of a live message. Those of different publishers end in any order.
+    fn commit(&mut self, is_oldest: bool, is_stored: bool) {
+        let Some(newest) = self.pending.len().checked_sub(1) else { return };
+        let id = self.pending.remove(if is_oldest { 0 } else { newest });
+        assert!(self.queue.has_pending(id) || self.received.contains(&id));
+        if is_stored {
+            self.rows.insert(id, 1);
+            let stored = StoredMessage::new(row(id), self.released.clone());
+            self.queue.resolve(id, RowOutcome::Stored(&stored), id % 2 == 0);
+        } else {
+            self.unconfirmed.insert(id);
+            self.queue.resolve(id, RowOutcome::Withdrawn, id % 2 == 0);
+        }
     }
 
     /// Deletes the released rows, as the commit task does.
@@ -122,7 +149,7 @@ impl Model {
 
     fn acknowledge_one(&mut self) {
         if let Some(ack) = self.acks.pop_front() {
-            assert_eq!(self.queue.acknowledge(ack), Ok(true));
+            assert_ne!(self.queue.acknowledge(ack).unwrap(), AckEffect::Unknown);
         }
     }
 
@@ -132,8 +159,10 @@ impl Model {
     }
 
     fn crash(&mut self) {
+        self.unconfirmed.extend(self.pending.drain(..));
         self.released = Arc::default();
         self.queue = new_queue(&self.released, &self.progress);
+        self.queue.restore_packet_id(0, true);
         self.rows.retain(|id, qos| self.queue.restore_row(&self.progress.1, &row(*id), options(*qos)));
         self.reconnect();
     }
@@ -144,7 +173,7 @@ proptest! {
 
     #[test]
     fn qos_2_arrives_once_and_qos_1_at_least_once(
-        steps in prop::collection::vec(0..17u8, 0..150),
+        steps in prop::collection::vec(0..23u8, 0..150),
         receive_maximum in 1..8usize,
     ) {
         let mut model = Model::default();
@@ -158,6 +187,9 @@ proptest! {
                 11 => model.reconnect(),
                 12..=14 => model.publish_while(1 + step % 2, false),
                 15 => assert_eq!(model.queue.waiting.compact(|_| true), 0),
+                16..=18 => model.publish_live(),
+                19 | 20 => model.commit(step == 19, true),
+                21 => model.commit(true, false),
                 _ => model.crash(),
             }
         }
@@ -173,7 +205,8 @@ proptest! {
                 first_arrivals.push(*id);
             }
         }
-        prop_assert_eq!(first_arrivals, (1..=model.published.len() as i64).collect::<Vec<_>>());
+        let is_expected = |id: &i64| !model.unconfirmed.contains(id) || model.received.contains(id);
+        prop_assert_eq!(first_arrivals, (1..=model.published.len() as i64).filter(is_expected).collect::<Vec<_>>());
         model.delete_unreferenced();
         prop_assert!(model.rows.is_empty() && model.awaiting_release.is_empty() && model.queue.waiting_bytes() == 0);
     }
@@ -191,7 +224,7 @@ fn packet_id_is_not_reused_while_in_flight() {
         model.acknowledge_one();
     }
     assert_eq!(model.queue.waiting_count(), 1, "the last message waits for the id of the first");
-    assert_eq!(model.queue.acknowledge(oldest), Ok(true));
+    assert_eq!(model.queue.acknowledge(oldest), Ok(AckEffect::Applied));
     model.send(10);
     assert_eq!(model.acks[0].packet_id, oldest.packet_id);
 }
@@ -231,4 +264,26 @@ fn a_long_offline_queue_has_few_entries_and_drops_little_more_than_its_excess() 
     assert_eq!(dropped + model.queue.waiting_count(), 50_000);
     assert_eq!(model.queue.disk_share(), 100 * model.queue.waiting_count());
     assert!(!model.queue.needs_row(dropped as i64) && model.queue.needs_row(dropped as i64 + 1));
+}
+
+#[test]
+fn a_live_message_changes_the_stored_progress_only_if_it_gets_a_row() {
+    let mut model = Model::default();
+    model.publish_live();
+    model.send(10);
+    model.acknowledge_one();
+    assert!(!model.queue.take_has_progressed());
+    model.commit(true, true);
+    assert!(model.queue.take_has_progressed());
+}
+
+#[test]
+fn a_puback_from_before_a_crash_is_ignored_if_a_qos_2_message_has_its_id() {
+    let mut model = Model::default();
+    model.crash();
+    model.publish(2);
+    model.send(10);
+    let stale = PacketAck { kind: AckType::PubAck, ..model.acks[0] };
+    assert_eq!(model.queue.acknowledge(stale), Ok(AckEffect::Unknown));
+    assert_eq!(model.queue.in_flight_count(), 1);
 }

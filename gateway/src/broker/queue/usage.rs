@@ -44,9 +44,14 @@ impl SessionQueue {
     /// The memory of the messages. This visits every entry.
     pub(in crate::broker) fn message_memory(&self, is_connected: bool, is_retained: IsRetained<'_>) -> usize {
         let waiting = self.waiting.entries();
-        let entry_bytes = if is_connected { waiting.len() * ENTRY_MEMORY_BYTES } else { 0 };
-        let in_flight = self.in_flight.iter().filter_map(|entry| entry.message.as_ref());
-        let messages = waiting.iter().filter_map(WaitingEntry::as_message).chain(&self.retained).chain(in_flight);
+        // Pending messages have their own budget.
+        let tail = self.tail.entries().iter().filter(|entry| entry.pending_id().is_none()).map(|entry| &entry.message);
+        let in_flight = self.in_flight.iter().filter(|entry| entry.pending_id.is_none());
+        let in_flight = in_flight.filter_map(|entry| entry.message.as_ref());
+        let entry_count = tail.clone().count() + if is_connected { waiting.len() } else { 0 };
+        let entry_bytes = entry_count * ENTRY_MEMORY_BYTES;
+        let messages =
+            waiting.iter().filter_map(WaitingEntry::as_message).chain(tail).chain(&self.retained).chain(in_flight);
         entry_bytes + messages.map(|message| held_bytes(message, is_retained)).sum::<usize>()
     }
 
@@ -65,10 +70,13 @@ impl SessionQueue {
                 has_freed_enough
             });
         }
+        if self.tail.volatile_bytes() > 0 {
+            return self.tail.drop_volatile(self.tail.volatile_bytes().saturating_sub(wanted_bytes), |_| true);
+        }
         let retained_before = self.retained.len();
         self.retained.retain(|message| message.cached.as_ref().is_some_and(is_retained));
         let mut dropped = retained_before - self.retained.len();
-        for entry in &mut self.in_flight {
+        for entry in self.in_flight.iter_mut().filter(|entry| entry.pending_id.is_none()) {
             if let Some(message) = &mut entry.message {
                 message.uncache();
             }

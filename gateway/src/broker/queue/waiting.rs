@@ -17,7 +17,7 @@ const MAX_CACHED_BYTES: usize = 1 << 20;
 const MAX_SPAN_MESSAGES: u32 = 1_024;
 /// A span with several messages is at most this fraction of `mqtt.queue_bytes`, and of the present queue. That limits
 /// how much more than necessary is dropped.
-const SPANS_PER_LIMIT: usize = 32;
+pub(super) const SPANS_PER_LIMIT: usize = 32;
 const SPANS_PER_QUEUE: usize = 4;
 
 /// A message in a queue. It is in memory, on disk, or both.
@@ -126,7 +126,7 @@ pub(in crate::broker) struct WaitingMessages {
     entries: VecDeque<WaitingEntry>,
     count: usize,
     bytes: usize,
-    /// The highest id of a stored message that has left the queue.
+    /// The highest id of a stored or pending message that has left the queue.
     sent_through: i64,
 }
 
@@ -150,6 +150,15 @@ impl WaitingMessages {
 
     pub(super) fn sent_through(&self) -> i64 {
         self.sent_through
+    }
+
+    /// Records that a message was sent from the tail, while none was waiting here.
+    pub(super) fn skip_through(&mut self, id: i64) {
+        self.sent_through = id;
+    }
+
+    pub(super) fn max_bytes(&self) -> usize {
+        self.max_bytes
     }
 
     pub(super) fn entries(&self) -> &VecDeque<WaitingEntry> {

@@ -2,16 +2,18 @@
 
 use std::sync::{Arc, LazyLock};
 
+use tokio::time::Instant;
+
 use super::{BrokerState, session_removed};
 use crate::base::message::Tenant;
 use crate::base::telemetry::{LogThrottle, RefusalReason, RefusedPublication};
 use crate::broker::drops::DropReason;
 use crate::broker::durable_subscribers::Publisher;
-use crate::broker::pending_writes::{QueuedWrite, RoutedMessage};
-use crate::broker::queue::{ENTRY_MEMORY_BYTES, message_memory_bytes};
+use crate::broker::pending_writes::RoutedMessage;
+use crate::broker::queue::{AckEffect, ENTRY_MEMORY_BYTES, RowOutcome, SessionQueue, message_memory_bytes};
 use crate::broker::released_rows::StoredMessage;
 use crate::broker::retained::{RetainedGrowth, RetainedMessage, RetainedOrigin};
-use crate::broker::subscriptions::SessionId;
+use crate::broker::subscriptions::{Receiver, SessionId};
 use crate::mqtt::codec::{AckType, PacketAck, Reason, ReasonCode};
 use crate::mqtt::message::ApplicationMessage;
 use crate::mqtt::session::SessionEvent;
@@ -51,6 +53,8 @@ impl BrokerState {
             publisher: Publisher { user: session.user.clone(), client_id: session.client_id.clone() },
             qos_2_id: None,
             match_count: 0,
+            is_live: false,
+            live_id: None,
             is_status: message.retain && session.connected_will().is_some_and(|(_, will)| will.topic == message.topic),
             message: Arc::new(message),
         };
@@ -137,12 +141,11 @@ impl BrokerState {
         self.refuse(publisher, message, RefusalReason::TooLarge, Reason::new(ReasonCode::QuotaExceeded, text))
     }
 
-    /// The will is queued even if it needs no commit, so that it follows the client's other publications.
     pub(super) fn publish_will(&mut self, publisher: SessionId, will: ApplicationMessage, now_ms: i64) {
         // Subscribers must learn that the client is gone, even if there is no space to retain that.
         let retain = will.retain && self.fits_retained_limits(publisher, &will);
         if let Ok(routed) = self.route_publication(publisher, ApplicationMessage { time_ms: now_ms, retain, ..will }) {
-            self.writes.push(QueuedWrite::Will(RoutedMessage { is_status: true, ..routed }));
+            self.dispatch_will(RoutedMessage { is_status: true, ..routed });
         }
     }
 
@@ -153,32 +156,82 @@ impl BrokerState {
         growth.is_none_or(|growth| self.retained_refusal(publisher, growth).is_none())
     }
 
-    /// Adds a message to the queues of its receivers. `stored` is its row, if it has one.
-    pub(in crate::broker) fn deliver(&mut self, routed: RoutedMessage, stored: Option<&Arc<StoredMessage>>) {
-        let RoutedMessage { message, receivers, match_count, .. } = routed;
-        let entry_bytes = receivers.len() * ENTRY_MEMORY_BYTES + match_count * size_of::<u32>();
-        for receiver in receivers {
-            // During the commit, the session may have ended or gone offline.
-            let Some(session) = self.sessions.get_mut(&receiver.session) else { continue };
-            let is_connected = session.connection.is_some();
-            if !is_connected && receiver.options.qos == 0 {
+    /// Adds a message to the queues of its receivers ahead of any commit. It is pending for the persistent ones.
+    pub(super) fn deliver_live(&mut self, routed: &mut RoutedMessage) {
+        routed.is_live = true;
+        let id = self.last_message_id + 1;
+        let mut entry_bytes = 0;
+        for receiver in &mut routed.receivers {
+            if !receiver.is_durable {
+                entry_bytes += self.enqueue(&routed.message, receiver, None);
                 continue;
             }
-            session.queue.push(&message, stored.filter(|_| receiver.is_durable), receiver.options, is_connected);
-            let dropped = session.queue.drop_excess();
-            session.count_drops(&mut self.drops, DropReason::QueueFull, dropped);
-            self.writes.mark_progress(receiver.session, session);
-            if is_connected {
+            routed.live_id = Some(id);
+            self.last_message_id = id;
+            let Some(session) = self.sessions.get_mut(&receiver.session) else { continue };
+            receiver.gap = session.link_row(id);
+            session.queue.push_pending(id, &routed.message, receiver.options.clone());
+            // Behind another message, it changes nothing for the connection.
+            if session.queue.waiting_count() == 1 {
                 session.wake();
-            } else {
-                self.memory.charge(session);
             }
         }
-        let is_in_memory = Arc::strong_count(&message) > 1 && entry_bytes > 0;
-        let bytes = if is_in_memory { entry_bytes + message_memory_bytes(&message) } else { 0 };
-        // Measuring the queues divides a message's size by its reference count, which must not include this one.
-        drop(message);
-        self.add_message_memory(bytes);
+        self.charge_entries(&routed.message, entry_bytes);
+    }
+
+    /// Applies the end of a message's commit to its receivers' queues. A held message enters them only now.
+    pub(in crate::broker) fn deliver_committed(&mut self, routed: &RoutedMessage, outcome: RowOutcome<'_>) {
+        let mut entry_bytes = 0;
+        for receiver in &routed.receivers {
+            entry_bytes += match (routed.live_id, outcome) {
+                (Some(id), _) => {
+                    self.change_queue(receiver, |queue, is_connected| queue.resolve(id, outcome, is_connected))
+                }
+                _ if routed.is_live => 0,
+                (None, RowOutcome::Withdrawn) => 0,
+                (None, RowOutcome::Stored(stored)) if receiver.is_durable => {
+                    self.enqueue(&routed.message, receiver, Some(stored))
+                }
+                (None, _) => self.enqueue(&routed.message, receiver, None),
+            };
+        }
+        self.charge_entries(&routed.message, entry_bytes);
+    }
+
+    fn enqueue(
+        &mut self,
+        message: &Arc<ApplicationMessage>,
+        receiver: &Receiver,
+        stored: Option<&Arc<StoredMessage>>,
+    ) -> usize {
+        self.change_queue(receiver, |queue, is_connected| {
+            // During a commit, the session may have gone offline.
+            if is_connected || receiver.options.qos > 0 {
+                queue.push(message, stored, receiver.options.clone(), is_connected);
+            }
+        })
+    }
+
+    /// Lets `change` add a receiver's entry to the waiting messages, and enforces their limit. Returns its memory.
+    fn change_queue(&mut self, receiver: &Receiver, change: impl FnOnce(&mut SessionQueue, bool)) -> usize {
+        let Some(session) = self.sessions.get_mut(&receiver.session) else { return 0 };
+        let is_connected = session.connection.is_some();
+        change(&mut session.queue, is_connected);
+        let dropped = session.queue.drop_excess();
+        session.count_drops(&mut self.drops, DropReason::QueueFull, dropped);
+        self.writes.mark_progress(receiver.session, session);
+        if !is_connected {
+            self.memory.charge(session);
+        } else if session.queue.waiting_count() > 0 {
+            session.wake();
+        }
+        ENTRY_MEMORY_BYTES + size_of_val(&*receiver.options.subscription_ids)
+    }
+
+    fn charge_entries(&mut self, message: &Arc<ApplicationMessage>, entry_bytes: usize) {
+        if entry_bytes > 0 && Arc::strong_count(message) > 1 {
+            self.add_message_memory(entry_bytes + message_memory_bytes(message));
+        }
     }
 
     fn max_in_flight(&self) -> usize {
@@ -241,13 +294,20 @@ impl BrokerState {
         &mut self,
         id: SessionId,
         acks: &[PacketAck],
+        now: Instant,
     ) -> Result<(Vec<u16>, usize), Reason> {
         let Some(session) = self.sessions.get_mut(&id) else { return Ok((Vec::new(), 0)) };
         let mut unknown = Vec::new();
         let applied = acks.iter().try_for_each(|ack| {
-            let is_known = session.queue.acknowledge(*ack)?;
-            if !is_known && ack.kind == AckType::PubRec && !ack.is_error {
-                unknown.push(ack.packet_id);
+            match session.queue.acknowledge(*ack)? {
+                AckEffect::Unknown if ack.kind == AckType::PubRec && !ack.is_error => unknown.push(ack.packet_id),
+                AckEffect::Unknown => {}
+                AckEffect::Applied => session.ack_pace.record_ack(false),
+                AckEffect::ConfirmedPending(message_id, message) => {
+                    let needs_commit = session.resendable_rows.may_precede(message_id, &message.topic);
+                    let is_in_time = self.writes.acknowledge_pending(message_id, needs_commit, now);
+                    session.ack_pace.record_ack(is_in_time);
+                }
             }
             Ok(())
         });

@@ -1,17 +1,22 @@
 //! The broker's state in memory, and the rules that change it. It does no I/O, and callers pass in the time.
 
+mod dispatch;
 mod lifecycle;
 mod limits;
 mod messages;
+mod offers;
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
+use std::ops::RangeInclusive;
+use std::sync::{Arc, Weak};
 
 use metrics::{Counter, counter};
+use parking_lot::Mutex;
 
 use super::budgets::{DiskBudget, MemoryBudget};
 use super::drops::DropStatistics;
 use super::limit_statistics::LimitStatistics;
+use super::open_offers::OpenOffers;
 use super::pending_writes::PendingWrites;
 use super::permissions::{TopicAccess, TopicPermissions};
 use super::queue::{InFlightRecord, SessionQueue, WaitingMessages};
@@ -25,6 +30,7 @@ use crate::base::config::MqttConfig;
 use crate::base::fast_hash::FastHashMap;
 use crate::base::message::Tenant;
 use crate::broker::durable_subscribers::DurableSubscriber;
+use crate::engine::writer::Writer;
 use crate::mqtt::codec::{Reason, ReasonCode};
 use crate::mqtt::topics::TopicTree;
 
@@ -51,6 +57,8 @@ pub(super) struct BrokerCounters {
 }
 
 pub(super) struct BrokerState {
+    /// Lets inputs report a failed offer.
+    pub(super) this: Weak<Mutex<Self>>,
     pub(super) config: MqttConfig,
     /// `None` if recent messages are not kept.
     recent_limits: Option<RecentLimits>,
@@ -59,11 +67,14 @@ pub(super) struct BrokerState {
     pub(super) sessions: FastHashMap<SessionId, Box<SessionState>>,
     /// An id is not reused while a stored message may name it as a receiver.
     pub(super) last_session_id: i64,
-    /// The highest id that a row of `mqtt_message` has had.
+    /// The highest id that may have entered a queue.
     pub(super) last_message_id: i64,
+    /// The ids of the held messages in the running commit. They lie well above `last_message_id`.
+    pub(super) held_ids: Option<RangeInclusive<i64>>,
     /// When [`BrokerState::expire`] must run next. The first run is started by the gateway.
     pub(super) next_expiry_ms: i64,
     pub(super) writes: PendingWrites,
+    offers: OpenOffers,
     pub(super) memory: MemoryBudget,
     pub(super) disk: DiskBudget,
     /// The session that was last refused memory, and until when that answer is repeated.
@@ -79,8 +90,10 @@ impl BrokerState {
         disk: DiskBudget,
         recent_limits: Option<RecentLimits>,
         auth: Authenticator,
+        writer: Writer,
     ) -> Self {
         Self {
+            this: Weak::new(),
             memory: MemoryBudget::new(&config),
             disk,
             last_refusal: None,
@@ -91,8 +104,10 @@ impl BrokerState {
             sessions: FastHashMap::default(),
             last_session_id: 0,
             last_message_id: 0,
+            held_ids: None,
             next_expiry_ms: i64::MAX,
-            writes: PendingWrites::default(),
+            writes: PendingWrites::new(writer),
+            offers: OpenOffers::default(),
             drops: DropStatistics::new(),
             limits: LimitStatistics::new(),
             counters: BrokerCounters {

@@ -109,6 +109,9 @@ pub(super) struct InFlightList {
     /// The delay of the will of a connected client, for which `will_due` is NULL.
     #[prost(uint32, tag = "3")]
     pub(super) will_delay_seconds: u32,
+    /// The packet id of the last message that was sent. 0 if that is unknown.
+    #[prost(uint32, tag = "4")]
+    pub(super) last_packet_id: u32,
 }
 
 /// Encodes `mqtt_subscription.options`.

@@ -103,6 +103,7 @@ fn parse_session(
     // The time of a crash is unknown, so the expiry interval and the delay of the will start now.
     let disconnected_ms: Option<i64> = row.try_get("disconnected")?;
     session.since_ms = disconnected_ms.map_or(now_ms, |disconnected_ms| disconnected_ms.min(now_ms));
+    session.queue.restore_packet_id(in_flight.last_packet_id, disconnected_ms.is_none());
     let will_due_ms: Option<i64> = row.try_get("will_due")?;
     let will_due_ms = will_due_ms.unwrap_or(now_ms + i64::from(in_flight.will_delay_seconds) * 1_000);
     let will = row.try_get::<Option<&[u8]>, _>("will")?.and_then(|will| decode(will, "mqtt_session.will"));
@@ -197,6 +198,7 @@ async fn load_messages(
             state.last_session_id = state.last_session_id.max(receiver.session);
             if let Some((session, in_flight)) = sessions.get_mut(&receiver.session) {
                 session.last_row_id = summary.id;
+                session.resendable_rows.insert(summary.id, None);
                 is_needed |= session.queue.restore_row(in_flight, &summary, receiver.into_options());
             }
         }

@@ -16,6 +16,8 @@
 //! There is no index by session, which would add a write for each receiver. Instead, each receiver in a row has the
 //! distance to that session's previous row. Following these links backwards skips the messages of other sessions.
 //!
+//! Ids have holes, and progress can refer to an id without a row, because most live messages are never written.
+//!
 //! Progress and deletions can be written in either order, and startup deletes rows that nothing refers to.
 
 mod encoding;

@@ -84,11 +84,26 @@ impl<'a> RowHeader<'a> {
     }
 }
 
-/// Finds a session's rows in a span, in the order of their ids. It starts at the end, and follows their gaps.
+/// Finds a session's rows in a span, in the order of their ids.
 pub(in crate::broker) async fn read_span(
     store: &SqlitePool,
     session: SessionId,
     span: Span,
+) -> Result<Vec<SpanRow>, StoreError> {
+    let linked = find_rows(store, session, span, true).await?;
+    if linked.len() == span.count as usize {
+        return Ok(linked);
+    }
+    // The gap of a held message also skips the live messages that were published during its commit.
+    find_rows(store, session, span, false).await
+}
+
+/// Searches a span backwards from its end.
+async fn find_rows(
+    store: &SqlitePool,
+    session: SessionId,
+    span: Span,
+    follows_gaps: bool,
 ) -> Result<Vec<SpanRow>, StoreError> {
     const SQL: &str = "SELECT id, time, receivers, length(message) FROM mqtt_message WHERE id BETWEEN ? AND ? ORDER BY id DESC LIMIT ?";
     let prefix = ReceiverRecord::prefix_of(session.0);
@@ -98,6 +113,7 @@ pub(in crate::broker) async fn read_span(
     let mut limit = QUERY_COST_ROWS;
     while next_id >= span.first_id && found.len() < span.count as usize {
         let mut rows = sqlx::query(SQL).bind(span.first_id).bind(next_id).bind(limit).fetch(store);
+        let found_before = found.len();
         let mut lowest_read = None;
         while let Some(row) = rows.try_next().await? {
             let header = RowHeader::parse(&row)?;
@@ -107,13 +123,17 @@ pub(in crate::broker) async fn read_span(
             }
             next_id = header.id - 1;
             if let Some((summary, record)) = header.find_receiver(&prefix) {
-                next_id -= i64::from(record.gap);
+                if follows_gaps {
+                    next_id -= i64::from(record.gap);
+                }
                 found.push((summary, record.into_options()));
             }
         }
         let Some(lowest_read) = lowest_read else { break };
-        let is_sparse = lowest_read - next_id > i64::from(QUERY_COST_ROWS);
-        limit = if is_sparse { 1 } else { (4 * limit).min(MAX_SPAN_QUERY_ROWS) };
+        // A large gap may be only unused ids. Reading at least two rows shows whether others lie in between.
+        let has_other_rows = found.len() - found_before < limit as usize;
+        let is_sparse = has_other_rows && lowest_read - next_id > i64::from(QUERY_COST_ROWS);
+        limit = if is_sparse { 2 } else { (4 * limit).min(MAX_SPAN_QUERY_ROWS) };
     }
     found.reverse();
     Ok(found)

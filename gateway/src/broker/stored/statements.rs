@@ -29,6 +29,7 @@ fn text(text: &str) -> Value {
 pub(in crate::broker) fn put_session(id: SessionId, session: &SessionState) -> Statement {
     // The row of a clean session only holds its will.
     let (sent_through, messages) = if session.must_be_stored() { session.queue.progress() } else { (0, Vec::new()) };
+    let last_packet_id = session.queue.last_packet_id().into();
     let awaiting_retained = session.awaiting_retained.iter().map(ToString::to_string).collect();
     let (will_due, will_delay_seconds, will) = match (&session.will, session.connected_will()) {
         (Some((due_ms, will)), _) => (Value::Int(*due_ms), 0, blob(&**will)),
@@ -48,7 +49,7 @@ pub(in crate::broker) fn put_session(id: SessionId, session: &SessionState) -> S
             will_due,
             will,
             Value::Int(sent_through),
-            blob(&InFlightList { messages, awaiting_retained, will_delay_seconds }),
+            blob(&InFlightList { messages, awaiting_retained, will_delay_seconds, last_packet_id }),
         ],
     }
 }
@@ -166,7 +167,7 @@ pub(in crate::broker) fn message_row(id: i64, routed: &RoutedMessage) -> (Messag
         gap: *gap,
     };
     let message = &*routed.message;
-    let receivers = routed.receivers.iter().filter(|receiver| receiver.is_durable).map(record).collect();
+    let receivers = routed.durable_receivers().map(record).collect();
     let list = ReceiverList { receivers, message_bytes: message.bytes() as u64 };
     let (list_blob, message_blob) = (list.encode_to_vec(), message.encode_to_vec());
     let summary = RowSummary {
