@@ -15,6 +15,7 @@ mod odd_payloads;
 mod other_brokers;
 mod routing;
 mod set_aside;
+mod single_commit;
 mod slow_commits;
 mod sources;
 

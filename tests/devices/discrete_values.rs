@@ -3,6 +3,7 @@
 use sqlx::Executor as _;
 
 use super::*;
+use crate::crash::switches::FaultSwitches;
 use crate::harness::{Mqtt5Client, event, publication, tenant_subscription};
 use crate::inputs::{assert_notice, find_device, input, input_status, upload_script, wait_for_status, with_fields};
 use crate::recover::recover;
@@ -88,12 +89,20 @@ async fn only_changes_are_written_and_they_survive_a_crash_unseen_by_consumers()
 #[tokio::test]
 async fn crash_around_the_commit_stores_each_change_once() {
     for point in ["input-decoded", "input-committed"] {
-        let gateway = Gateway::builder().env("TIDEGATE_FAULT", &format!("kill-at:{point}:2")).start().await;
+        let faults = FaultSwitches::new();
+        let gateway = faults.gateway().start().await;
         let mut site = Site::new(gateway, &json_input("z/+")).await;
         site.send("z/door", [json!({"door": "shut"})]).await;
         let payload = json!([{"door": "ajar"}, {"door": "wide", "angle": 90}]).to_string();
+        faults.hold(point);
         site.client.start_publishing(publication("z/door", 1, payload)).await;
-        site.gateway.wait_for_failure().await;
+        faults.reached(point).await;
+        if point == "input-decoded" {
+            // The message is not durable until its raw row is written.
+            wait_for_status(&site.gateway, "test", &json!({"received": 2})).await;
+        }
+        site.gateway.kill9();
+        faults.release(point);
         site.gateway.start_process().await;
         wait_for_status(&site.gateway, "test", &json!({"waitingMessages": 0})).await;
         assert_eq!(site.values("door").await, json!({"door": "wide", "angle": 90}), "{point}");

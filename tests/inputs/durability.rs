@@ -7,7 +7,7 @@ use super::*;
 use crate::harness::{publication, tenant_subscription};
 
 /// Makes a measurement and an event of a number. The measurement's `count` numbers the messages of its source.
-const COUNTER: &str = "
+pub(crate) const COUNTER: &str = "
 export function onMessage(msg, context) {
   const text = new TextDecoder().decode(msg.payload);
   context.state.count = (context.state.count ?? 0) + 1;

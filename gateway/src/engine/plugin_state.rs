@@ -86,7 +86,7 @@ impl AddAssign for StateUsage {
 }
 
 /// Changes that are not committed yet.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct StateChanges {
     states: HashMap<StateKey, SourceState>,
     added_sources: isize,
@@ -125,7 +125,7 @@ struct StateRecord {
     wake_ms: Option<i64>,
 }
 
-/// The committed states of one input or subscription. Only one set of changes may be in progress at a time.
+/// The states of one input or subscription. Only one set of changes may be staged, and one be committed, at a time.
 pub struct StateTable {
     owner: u64,
     /// Each state with the number of the segment that has its current record.
@@ -134,6 +134,9 @@ pub struct StateTable {
     segments: VecDeque<Segment>,
     current_bytes: usize,
     log_bytes: usize,
+    /// Staging builds on these changes: those that are being committed, and those that wait for the next commit.
+    committing: StateChanges,
+    uncommitted: StateChanges,
 }
 
 impl StateTable {
@@ -141,7 +144,16 @@ impl StateTable {
     #[must_use]
     pub fn new(owner: u64) -> Self {
         let (states, timers, segments) = (HashMap::new(), BTreeSet::new(), VecDeque::new());
-        Self { owner, states, timers, segments, current_bytes: 0, log_bytes: 0 }
+        Self {
+            owner,
+            states,
+            timers,
+            segments,
+            current_bytes: 0,
+            log_bytes: 0,
+            committing: StateChanges::default(),
+            uncommitted: StateChanges::default(),
+        }
     }
 
     /// Reads the stored states.
@@ -175,7 +187,7 @@ impl StateTable {
         self.segments.push_back(segment);
     }
 
-    /// The state of a source, which is empty if it has none.
+    /// The committed state of a source, which is empty if it has none.
     #[must_use]
     pub fn get(&self, key: &StateKey) -> Bytes {
         self.states.get(key).map(|(state, _)| state.bytes.clone()).unwrap_or_default()
@@ -184,16 +196,24 @@ impl StateTable {
     /// Like [`StateTable::get`], as if `changes` were committed.
     #[must_use]
     pub fn get_staged(&self, changes: &StateChanges, key: &StateKey) -> Bytes {
-        changes.states.get(key).map_or_else(|| self.get(key), |state| state.bytes.clone())
+        self.find_staged(changes, key).map(|state| state.bytes.clone()).unwrap_or_default()
+    }
+
+    fn find_staged<'a>(&'a self, changes: &'a StateChanges, key: &StateKey) -> Option<&'a SourceState> {
+        let changed =
+            [changes, &self.uncommitted, &self.committing].into_iter().find_map(|layer| layer.states.get(key));
+        changed.or_else(|| self.states.get(key).map(|(state, _)| state))
     }
 
     /// What the table would use if `changes` were committed.
     #[must_use]
     pub fn staged_usage(&self, changes: &StateChanges) -> StateUsage {
-        StateUsage {
-            sources: self.states.len().cast_signed() + changes.added_sources,
-            bytes: self.current_bytes.cast_signed() + changes.added_bytes,
+        let mut usage =
+            StateUsage { sources: self.states.len().cast_signed(), bytes: self.current_bytes.cast_signed() };
+        for layer in [changes, &self.uncommitted, &self.committing] {
+            usage += StateUsage { sources: layer.added_sources, bytes: layer.added_bytes };
         }
+        usage
     }
 
     /// The number of sources with a state or a timer.
@@ -231,25 +251,28 @@ impl StateTable {
         state: SourceState,
         limits: Option<StateLimits>,
     ) -> Result<(), PluginFault> {
-        let before = changes.states.get(&key).or_else(|| self.states.get(&key).map(|(state, _)| state));
+        let before = self.find_staged(changes, &key);
         if before.map_or(state.is_empty(), |before| *before == state) {
             return Ok(());
         }
         let (before, after) = (before.map_or((0, 0), |before| before.usage(&key)), state.usage(&key));
-        let (sources, bytes) = (changes.added_sources + after.0 - before.0, changes.added_bytes + after.1 - before.1);
+        let growth = StateUsage { sources: after.0 - before.0, bytes: after.1 - before.1 };
+        let mut usage = self.staged_usage(changes);
+        usage += growth;
         if let Some(limits) = limits {
             let fault = |text: String| Err(PluginFault::Output(text.into()));
-            if after.0 > before.0 && self.states.len().saturating_add_signed(sources) > limits.sources {
+            if growth.sources > 0 && usage.sources.cast_unsigned() > limits.sources {
                 return fault(format!("state for more than {} sources (plugins.state_sources)", limits.sources));
             }
-            if after.1 > before.1 && self.current_bytes.saturating_add_signed(bytes) > limits.bytes {
+            if growth.bytes > 0 && usage.bytes.cast_unsigned() > limits.bytes {
                 return fault(format!(
                     "more than {} bytes of state in total (plugins.state_total_bytes)",
                     limits.bytes
                 ));
             }
         }
-        (changes.added_sources, changes.added_bytes) = (sources, bytes);
+        changes.added_sources += growth.sources;
+        changes.added_bytes += growth.bytes;
         changes.states.insert(key, state);
         Ok(())
     }
@@ -264,6 +287,26 @@ impl StateTable {
         for (key, state) in deletions.chain(insertions) {
             self.stage(changes, key, state, None).expect("invariant: no limits apply");
         }
+    }
+
+    /// Keeps staged changes for a later commit. Further changes are staged on top of them.
+    pub fn add_uncommitted(&mut self, changes: StateChanges) {
+        self.uncommitted.states.extend(changes.states);
+        self.uncommitted.added_sources += changes.added_sources;
+        self.uncommitted.added_bytes += changes.added_bytes;
+    }
+
+    /// Like [`StateTable::prepare`] for the kept changes. If the commit fails, call
+    /// [`StateTable::discard_uncommitted`].
+    pub fn prepare_uncommitted(&mut self, statements: &mut Vec<Statement>) -> PreparedStates {
+        self.committing = std::mem::take(&mut self.uncommitted);
+        self.prepare(self.committing.clone(), statements)
+    }
+
+    /// Returns to the committed states.
+    pub fn discard_uncommitted(&mut self) {
+        self.committing = StateChanges::default();
+        self.uncommitted = StateChanges::default();
     }
 
     /// Adds the statements that store `changes`. Pass the result to [`StateTable::apply`] once they are committed.
@@ -324,6 +367,7 @@ impl StateTable {
 
     /// Updates the table after the commit.
     pub fn apply(&mut self, PreparedStates { mut states, deleted_segments, new_segments }: PreparedStates) {
+        self.committing = StateChanges::default();
         self.log_bytes -= self.segments.drain(..deleted_segments).map(|segment| segment.bytes).sum::<usize>();
         for segment in new_segments {
             for key in &segment.keys {

@@ -1,14 +1,16 @@
 //! The messages that an input decodes and commits together, and what their results change in its queue.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::HashSet;
 use std::sync::{Arc, LazyLock};
 
 use prost::Message as _;
 
+use super::budget::InputBudget;
 use super::fair_share::Origin;
 use super::held::{HeldEntry, HoldCause, failed_mark, overtaken_mark};
-use super::queue_state::QueueState;
+use super::queue_state::{QueueState, Storage};
 use super::rows::{DELETE_HELD, DELETE_WAITING, InputRows};
+use super::samples::{Sample, Samples};
 use super::statistics::InputFault;
 use crate::base::fast_hash::FastHashMap;
 use crate::base::message::SourceId;
@@ -40,6 +42,7 @@ pub(super) enum Disposition {
 }
 
 /// A message that the worker has claimed.
+#[derive(Clone)]
 pub(super) struct BatchMessage {
     pub(super) seq: u64,
     pub(super) origin: Origin,
@@ -76,19 +79,24 @@ impl BatchMessage {
 }
 
 /// The messages to decode. Those of one source are in order.
+#[derive(Clone)]
 pub(super) struct Batch {
     pub(super) kind: BatchKind,
     pub(super) messages: Vec<BatchMessage>,
     /// Whether further messages may be waiting for the commit of this batch.
     pub(super) is_cut_short: bool,
+    /// Whether one of the messages had a row when it was claimed.
+    pub(super) has_stored_messages: bool,
 }
 
-/// What the first messages of a batch change in the queue.
+/// What a batch changes in the queue.
 pub(super) struct BatchProgress<'a> {
     kind: BatchKind,
     results: Vec<(&'a BatchMessage, &'a Disposition)>,
-    /// The new samples, if the position moves. The last one is the position.
-    samples: Option<VecDeque<(u64, u32)>>,
+    /// The new samples, if the oldest waiting messages are done.
+    samples: Option<Samples>,
+    /// Whether one of those messages has a row, which would otherwise be decoded again after a restart.
+    must_move_position: bool,
     /// New messages that are done while an earlier one still waits. Their rows are deleted.
     ahead: Vec<u64>,
     /// Held messages that a later one of their source overtakes.
@@ -98,7 +106,14 @@ pub(super) struct BatchProgress<'a> {
 impl<'a> BatchProgress<'a> {
     pub(super) fn new(batch: &'a Batch, dispositions: &'a [Disposition], state: &QueueState) -> Self {
         let results = batch.messages.iter().zip(dispositions).collect();
-        let mut progress = Self { kind: batch.kind, results, samples: None, ahead: Vec::new(), overtaken: Vec::new() };
+        let mut progress = Self {
+            kind: batch.kind,
+            results,
+            samples: None,
+            must_move_position: false,
+            ahead: Vec::new(),
+            overtaken: Vec::new(),
+        };
         if batch.kind == BatchKind::New {
             progress.advance_position(state);
         }
@@ -109,14 +124,27 @@ impl<'a> BatchProgress<'a> {
     }
 
     fn advance_position(&mut self, state: &QueueState) {
-        let mut done: Vec<_> = self.results.iter().map(|(message, _)| (message.seq, message.bytes)).collect();
+        let mut done: Vec<_> = self.results.iter().map(|(message, _)| message.seq).collect();
         done.sort_unstable();
-        let oldest =
-            done.iter().zip(state.waiting().keys()).take_while(|((done, _), waiting)| done == *waiting).count();
-        self.ahead = done[oldest..].iter().map(|(seq, _)| *seq).collect();
-        if oldest > 0 {
-            self.samples = Some(state.samples_after(done[..oldest].iter().copied()));
+        let in_order = state.waiting().iter().zip(&done).take_while(|((waiting, _), done)| waiting == done);
+        let oldest: Vec<_> = in_order.map(|(waiting, _)| waiting).collect();
+        self.ahead = done.split_off(oldest.len());
+        self.must_move_position = oldest.iter().any(|(_, entry)| entry.storage == Storage::Stored);
+        if !oldest.is_empty() {
+            self.samples = Some(state.samples.with(oldest.into_iter().map(|(&seq, entry)| {
+                let message = entry.message.clone().filter(|_| entry.storage == Storage::Memory);
+                Sample { seq, bytes: entry.bytes, message }
+            })));
         }
+    }
+
+    /// The statements that save the samples and move the position, unless that can wait.
+    pub(super) fn save_samples(&mut self, rows: InputRows, budget: &InputBudget, monotonic_ms: i64) -> Vec<Statement> {
+        let Some(samples) = &mut self.samples else { return Vec::new() };
+        let must_save = self.must_move_position
+            || samples.is_save_due(monotonic_ms)
+            || !budget.can_cache_samples(samples.memory_bytes());
+        if must_save { samples.save(rows, monotonic_ms) } else { Vec::new() }
     }
 
     fn find_overtaken(&mut self, state: &QueueState) {
@@ -146,15 +174,9 @@ impl<'a> BatchProgress<'a> {
         }
     }
 
-    /// The statements that move the position, and add, update or delete held messages.
+    /// The statements that delete messages ahead of the position, and add, update or delete held messages.
     pub(super) fn statements(&self, rows: InputRows, now_ms: i64) -> Vec<Statement> {
         let mut statements = Vec::new();
-        if let Some(((first, _), (last, _))) =
-            self.samples.as_ref().and_then(|samples| samples.front().zip(samples.back()))
-        {
-            statements.push(rows.statement("UPDATE input SET position = ?2 WHERE id = ?1", [*last]));
-            statements.push(rows.statement("DELETE FROM input_message WHERE input = ? AND seq < ?", [*first]));
-        }
         statements.extend(rows.list_statement(DELETE_WAITING, &self.ahead));
         let mut released = Vec::new();
         let mark = |reason: &str| {

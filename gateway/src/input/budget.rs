@@ -8,7 +8,7 @@ use crate::base::config::Config;
 
 /// What a small message takes on disk at most, once it is held with its source and error.
 const MIN_STORED_BYTES: u64 = 512;
-/// The limit on the messages that all inputs together keep in memory until they are decoded.
+/// The limit on the messages that all inputs together keep in memory although they could be on disk.
 const MAX_CACHED_BYTES: u64 = 8 << 20;
 
 /// What one input uses, or all of them.
@@ -79,6 +79,17 @@ impl InputBudget {
 
     pub(super) fn can_cache(&self, bytes: u64) -> bool {
         self.state.lock().usage.cached_bytes + bytes <= MAX_CACHED_BYTES
+    }
+
+    /// Whether samples of this size may stay in memory. They leave half of the cache to waiting messages.
+    pub(super) fn can_cache_samples(&self, bytes: u64) -> bool {
+        self.can_cache(bytes + MAX_CACHED_BYTES / 2)
+    }
+
+    /// How much more all inputs together can store.
+    pub(super) fn free(&self) -> Amount {
+        let state = self.state.lock();
+        self.limit.plus(state.inherited).minus(state.usage.stored)
     }
 
     /// The highest quota for an input that rejects messages and has stored `own`. Such an input cannot be made to

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use super::budget::InputBudget;
 use super::fair_share::{Amount, choose_victims};
 use super::queue::InputQueue;
-use super::queue_state::QueueState;
+use super::queue_state::{QueueState, Storage};
 use super::rows::{DELETE_HELD, DELETE_WAITING};
 use crate::engine::writer::Writer;
 use crate::store::Statement;
@@ -129,8 +129,9 @@ impl Eviction {
             self.held.push(seq);
             return true;
         }
-        let is_committed = state.waiting().get(&seq).is_some_and(|entry| entry.committed_ms.is_some());
-        if is_committed
+        let is_stored = state.waiting().get(&seq).is_some_and(|entry| entry.storage == Storage::Stored);
+        if is_stored
+            && seq > state.decoded_to
             && seq < state.last_seq
             && let Some(entry) = state.remove_waiting(seq)
         {

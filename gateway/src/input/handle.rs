@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::RwLock;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
@@ -57,6 +57,19 @@ impl Input {
         self.queue.wakeup.notify_one();
     }
 
+    /// Locks the worker, and commits what it has decoded.
+    pub(super) async fn lock_idle_worker(&self) -> MutexGuard<'_, InputWorker> {
+        let mut worker = self.worker.lock().await;
+        worker.flush().await;
+        worker
+    }
+
+    /// Call this at shutdown, once the worker's task has ended.
+    pub(super) async fn save_samples(&self) {
+        let _worker = self.lock_idle_worker().await;
+        self.queue.save_samples().await;
+    }
+
     /// The oldest held messages.
     pub(crate) async fn held(&self, limit: u32) -> Result<Vec<HeldMessage>, StoreError> {
         held::read_oldest(&self.context.app.store, self.queue.id, limit).await
@@ -87,13 +100,13 @@ impl Input {
 
     /// Deletes all held messages, and returns their number.
     pub(crate) async fn discard_all(&self) -> Result<u64, ApiError> {
-        Ok(self.worker.lock().await.discard_all().await?)
+        Ok(self.lock_idle_worker().await.discard_all().await?)
     }
 
     /// Replaces the placeholders of a stored input with its plugins, which may have to be compiled. Messages wait in
     /// the meantime.
     pub(super) async fn load_plugins(&self) {
-        let _worker = self.worker.lock().await;
+        let _worker = self.lock_idle_worker().await;
         let InputQueue { id, tenant, name, .. } = &*self.queue;
         let loader = SubscriptionPluginLoader { registry: &self.context.app.registry, tenant, mode: LoadMode::Lenient };
         match ActiveInput::load(loader, *id, self.active().spec.clone()).await {
@@ -112,7 +125,7 @@ impl Input {
             backoff.grow();
             if self.active().decoder.is_unavailable() {
                 self.load_plugins().await;
-                self.worker.lock().await.on_changed(false);
+                self.lock_idle_worker().await.on_changed(false);
                 self.queue.wakeup.notify_one();
             }
         }

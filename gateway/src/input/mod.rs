@@ -1,39 +1,48 @@
-//! Inputs: store raw messages from devices, and decode them into measurements, events, alarms and device updates.
+//! Inputs: take raw messages from devices, and decode them into measurements, events, alarms and device updates.
 //!
 //! ```text
-//! broker, webhook, other broker, stream ─▶ queue (one commit) ─▶ worker: decode, validate ─▶ pipeline (one commit)
+//! broker, webhook,     ─▶ queue ─▶ worker: decode, validate ─▶ pipeline ─▶ commit ─▶ acknowledgement
+//! other broker, stream      └─ if the results are late: fallback ─▶ commit of the raw message ─▶ acknowledgement
 //! ```
 //!
 //! # Invariants
 //!
-//! - A raw message is committed before it is acknowledged, and before it is decoded.
-//! - Each input has one worker, which has one batch in progress. The batch's objects, state changes, held messages and
-//!   the input's position are one commit, and memory changes only after it. So decoding a batch again is harmless.
+//! - A message is acknowledged after the commit of its results or of its raw row, whichever is first. That commit also
+//!   has the sender's statements, such as a QoS 2 packet id. Only one of the two runs at a time (`handovers.rs`).
+//! - Messages with and without a raw row wait in the same queue, so neither kind overtakes the other.
+//! - Each input has one worker, which decodes a batch while the previous one is committed (`uncommitted.rs`). A batch's
+//!   objects, state changes, held messages and progress are one commit. So decoding a batch again is harmless.
 //! - Unknown devices are created in an earlier commit. After a crash they are found by their external ids.
 //! - The messages of a source are decoded in order. Only one that has failed can be overtaken, and only with `onFault`
 //!   `set-aside`. Different sources are reordered only while the input is behind, or its decoder crashes.
 //! - Every message up to the position is done. A later one that is done has no row in `input_message`.
-//! - An input's definition changes only between two batches.
+//! - An input's definition changes only while no batch is open or committing.
 //!
 //! `migrations/0028_inputs.sql` describes the tables.
 
 mod batch;
 mod budget;
+mod commit;
 mod context;
 mod decoding;
 mod devices;
 mod eviction;
 mod fair_share;
+mod fallback;
 mod handle;
+mod handovers;
 mod held;
 mod late_results;
 mod loop_detection;
 mod notices;
+mod ownership;
 mod queue;
 mod queue_state;
 mod registry;
+mod results;
 mod retries;
 mod rows;
+mod samples;
 mod scheduler;
 mod schema_fields;
 mod shared_series;
@@ -43,6 +52,7 @@ mod spec_json;
 mod spec_row;
 mod state_shares;
 mod statistics;
+mod uncommitted;
 mod worker;
 
 pub(crate) use self::context::InputContext;

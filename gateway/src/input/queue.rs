@@ -1,40 +1,39 @@
-//! An input's stored messages. Sources append to the queue, the worker claims from it, and eviction removes from it.
+//! An input's messages. Sources append to the queue, the worker claims from it, and eviction removes from it.
 //!
 //! The engine's backlog is not used, because it stores notification frames, commits cursors apart from other changes,
 //! and holds messages only for subscriptions.
 
-use std::collections::HashMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
 use parking_lot::{Mutex, RwLock};
 use prost::Message as _;
 use sqlx::SqlitePool;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::batch::{Batch, BatchKind, BatchMessage};
 use super::budget::{InputBudget, InputUsage, excess_over};
 use super::fair_share::{Amount, MessageSummary, Origin, describe_sender, source_hash};
 use super::held::{HeldEntry, HeldIndex, failure_time};
 use super::notices::InputNotices;
-use super::queue_state::{MAX_SAMPLES, QueueState, WaitingEntry, summarize};
+use super::queue_state::{FallbackTimer, QueueState, Storage, WaitingEntry, summarize};
 use super::rows::{InputRows, MAX_BATCH_BYTES, quota_size};
+use super::samples::{MAX_SAMPLES, Sample};
 use super::spec::{ActiveInput, InputOnFault};
 use super::statistics::InputStatistics;
 use crate::base::clock::Clock;
 use crate::base::message::{SourceId, Tenant};
 use crate::base::raw_message::{RawMessage, RawProperty};
-use crate::broker::{DurableSubscriber, Publisher};
-use crate::engine::writer::{Change, WriteError, Writer};
+use crate::broker::{DurableSubscriber, Handover, Publisher};
+use crate::engine::writer::{WriteError, Writer};
 use crate::http::shared_state::SharedState;
 use crate::mqtt::codec::readable_properties;
 use crate::mqtt::message::ApplicationMessage;
 use crate::plugin::SourceKey;
-use crate::store::{Statement, StoreError, Value};
+use crate::store::{Statement, StoreError};
 
-/// The worker reads messages beyond this size from the disk.
-const MAX_CACHED_BYTES: u64 = 1 << 20;
 /// An append of this many messages skips `store.max_commit_delay_ms`. A stream or another broker sends the next ones
 /// only after the commit, so the delay would limit their rate.
 const URGENT_APPEND_MESSAGES: usize = 10;
@@ -74,12 +73,19 @@ pub(crate) struct InputQueue {
     pub(crate) notices: InputNotices,
     /// Wakes the worker.
     pub(super) wakeup: Notify,
+    /// Gives the queue to the fallback's task, which keeps it alive until all handovers have their replies.
+    fallback: mpsc::Sender<Arc<Self>>,
+    this: Weak<Self>,
+    /// Wakes that task.
+    pub(super) fallback_wakeup: Notify,
+    /// Wakes the commit of a batch that waits for the fallback.
+    pub(super) raw_write_ended: Notify,
     /// Change it only through [`InputQueue::update`].
     state: Mutex<QueueState>,
     /// The source key, and the filter that it refers to.
     source_key: RwLock<(Arc<SourceKey>, Arc<str>)>,
     behind_after: Duration,
-    budget: Arc<InputBudget>,
+    pub(super) budget: Arc<InputBudget>,
     store: SqlitePool,
     writer: Writer,
     pub(super) clock: Clock,
@@ -96,30 +102,41 @@ impl InputQueue {
         budget: &Arc<InputBudget>,
         (id, tenant, name): (u64, Tenant, Arc<str>),
         position: u64,
+        fallback: mpsc::Sender<Arc<Self>>,
     ) -> Result<Arc<Self>, StoreError> {
         let mut state = QueueState::new(HeldIndex::load(&shared.store, id).await?, position);
         let query = sqlx::query_as("SELECT seq, length(message) FROM input_message WHERE input = ? ORDER BY seq");
         let mut rows = query.bind(id.cast_signed()).fetch(&shared.store);
-        let committed_ms = Some(shared.clock.monotonic_ms());
+        let since_ms = shared.clock.monotonic_ms();
         while let Some(row) = rows.try_next().await? {
             let (seq, length): (u64, u32) = row;
             let bytes = quota_size(length as usize);
             if seq <= position {
-                state.samples.push_back((seq, bytes));
+                state.samples = state.samples.with(std::iter::once(Sample { seq, bytes, message: None }));
             } else {
                 state.insert_waiting(
                     seq,
-                    WaitingEntry { origin: Origin::default(), bytes, committed_ms, message: None },
+                    WaitingEntry {
+                        origin: Origin::default(),
+                        bytes,
+                        storage: Storage::Stored,
+                        since_ms,
+                        message: None,
+                    },
                 );
             }
         }
         budget.update(InputUsage::default(), state.usage());
-        Ok(Arc::new(Self {
+        Ok(Arc::new_cyclic(|this| Self {
             id,
             tenant,
             name,
             notices: InputNotices::default(),
             wakeup: Notify::new(),
+            fallback,
+            this: this.clone(),
+            fallback_wakeup: Notify::new(),
+            raw_write_ended: Notify::new(),
             state: Mutex::new(state),
             source_key: RwLock::new((Arc::default(), "#".into())),
             behind_after: BEHIND_AFTER + 2 * Duration::from_millis(shared.config.store.max_commit_delay_ms),
@@ -145,26 +162,36 @@ impl InputQueue {
         if self.inspect(|state| state.waiting().is_empty()) {
             return Ok(());
         }
+        let unstored: Vec<_> = self.inspect(|state| {
+            let unstored = state.waiting().iter().filter(|(_, entry)| entry.storage != Storage::Stored);
+            unstored.filter_map(|(seq, entry)| Some((*seq, entry.message.clone()?))).collect()
+        });
+        for (seq, message) in unstored {
+            self.identify_sender(seq, &message);
+        }
         let query = sqlx::query_as("SELECT seq, message FROM input_message WHERE input = ?");
         let mut rows = query.bind(self.id.cast_signed()).fetch(&self.store);
         while let Some(row) = rows.try_next().await? {
             let (seq, encoded): (u64, Vec<u8>) = row;
-            let message = RawMessage::decode(&*encoded).unwrap_or_default();
-            let origin = Origin::new(&message, &self.source_of(&message));
-            self.update(|state| {
-                if let Some(entry) = state.remove_waiting(seq) {
-                    state.insert_waiting(seq, WaitingEntry { origin, ..entry });
-                }
-            });
+            self.identify_sender(seq, &RawMessage::decode(&*encoded).unwrap_or_default());
         }
         Ok(())
+    }
+
+    fn identify_sender(&self, seq: u64, message: &RawMessage) {
+        let origin = Origin::new(message, &self.source_of(message));
+        self.update(|state| {
+            if let Some(entry) = state.remove_waiting(seq) {
+                state.insert_waiting(seq, WaitingEntry { origin, ..entry });
+            }
+        });
     }
 
     pub(super) fn inspect<T>(&self, read: impl FnOnce(&QueueState) -> T) -> T {
         read(&self.state.lock())
     }
 
-    /// Changes the state, and starts an eviction if the input then has too much.
+    /// Changes the state, and wakes the eviction or the fallback if they are then needed.
     pub(super) fn update<T>(&self, change: impl FnOnce(&mut QueueState) -> T) -> T {
         let mut state = self.state.lock();
         let before = state.usage();
@@ -173,7 +200,31 @@ impl InputQueue {
         if !excess_of(&state).is_zero() {
             self.budget.overflow.notify_one();
         }
+        self.schedule_fallback(&mut state);
         result
+    }
+
+    /// Wakes the fallback's task if it would otherwise be late, or keep an idle queue alive.
+    fn schedule_fallback(&self, state: &mut QueueState) {
+        let is_idle = state.handovers.is_idle();
+        match state.fallback_timer {
+            FallbackTimer::Inactive if !is_idle => {
+                let this = self.this.upgrade().expect("invariant: the caller has the queue");
+                // An inactive task has emptied its channel.
+                let _ = self.fallback.try_send(this);
+            }
+            FallbackTimer::Unset if is_idle || state.fallback_due_ms().is_some() => self.fallback_wakeup.notify_one(),
+            FallbackTimer::At(time_ms) if state.fallback_due_ms().is_some_and(|due_ms| due_ms < time_ms) => {
+                self.fallback_wakeup.notify_one();
+            }
+            _ => return,
+        }
+        state.fallback_timer = FallbackTimer::At(i64::MIN);
+    }
+
+    /// Call this when the worker ends. Pending and further messages are then stored raw at once.
+    pub(super) fn close(&self) {
+        self.update(|state| state.handovers.close());
     }
 
     fn source_of(&self, message: &RawMessage) -> SourceId {
@@ -181,43 +232,44 @@ impl InputQueue {
         key.source_of(message, filter)
     }
 
-    /// Stores messages in one commit with `statements`. The future must not be dropped before it completes, or the
-    /// worker would wait for the messages forever.
+    /// Makes messages durable in one commit with `statements`. Dropping the future does not cancel that.
     pub(crate) async fn append(
         &self,
         messages: Vec<RawMessage>,
-        mut statements: Vec<Statement>,
+        statements: Vec<Statement>,
     ) -> Result<(), AppendError> {
-        if let Some(reason) =
-            messages.first().and_then(|first| self.quota_refusal(first.encoded_len(), || first.clone()))
-        {
+        let Some(first) = messages.first() else { return Ok(self.writer.commit_rows(statements).await?) };
+        if let Some(reason) = self.quota_refusal(first.encoded_len(), || first.clone()) {
             return Err(AppendError::Full(reason));
         }
-        let only_appends = messages.len() < URGENT_APPEND_MESSAGES;
-        let seqs: Vec<u64> = messages.into_iter().map(|message| self.stage_raw(message, &mut statements)).collect();
-        let committed = self.writer.commit(Change { only_appends, ..Change::writing_rows(statements) }).await;
-        seqs.into_iter().for_each(|seq| self.finish(seq, committed.is_ok()));
-        Ok(committed?)
+        let is_urgent = messages.len() >= URGENT_APPEND_MESSAGES;
+        let entries: Vec<_> = messages.into_iter().map(|message| self.entry(message.into(), Storage::Memory)).collect();
+        let (reply, result) = oneshot::channel();
+        let on_done = Box::new(move |result| {
+            let _ = reply.send(result);
+        });
+        self.update(|state| {
+            state.take_over(entries, Handover { statements, is_awaited: true, on_done });
+            if is_urgent {
+                state.handovers.expedite();
+            }
+        });
+        self.wakeup.notify_one();
+        Ok(result.await.unwrap_or(Err(WriteError::Stopping))?)
     }
 
-    fn stage_raw(&self, message: RawMessage, statements: &mut Vec<Statement>) -> u64 {
-        let encoded = message.encode_to_vec();
-        let bytes = quota_size(encoded.len());
+    fn entry(&self, message: Arc<RawMessage>, storage: Storage) -> WaitingEntry {
+        let bytes = quota_size(message.encoded_len());
         let origin = Origin::new(&message, &self.source_of(&message));
-        let can_cache = self.budget.can_cache(bytes.into());
-        let seq = self.update(|state| {
-            let is_cached = can_cache && state.usage().cached_bytes + u64::from(bytes) <= MAX_CACHED_BYTES;
-            let message = is_cached.then(|| Arc::new(message));
-            let seq = state.last_seq + 1;
-            state.insert_waiting(seq, WaitingEntry { origin, bytes, committed_ms: None, message });
-            seq
-        });
-        statements.push(Statement {
-            // The input may have been deleted in the meantime.
-            sql: "INSERT INTO input_message(input, seq, message) SELECT ?1, ?2, ?3 FROM input WHERE id = ?1",
-            values: vec![Value::Int(self.id.cast_signed()), Value::Int(seq.cast_signed()), Value::Blob(encoded.into())],
-        });
-        seq
+        WaitingEntry { origin, bytes, storage, since_ms: self.clock.monotonic_ms(), message: Some(message) }
+    }
+
+    /// Call this once the raw rows of these messages are committed.
+    pub(super) fn mark_stored(&self, seqs: impl IntoIterator<Item = u64>) {
+        let now_ms = self.clock.monotonic_ms();
+        // The budget already includes the messages.
+        let can_cache = self.budget.can_cache(0);
+        self.update(|state| seqs.into_iter().for_each(|seq| state.mark_stored(seq, now_ms, can_cache)));
     }
 
     /// Returns why a message must be refused, if it must. `message` is only called if the input is full.
@@ -256,13 +308,18 @@ impl InputQueue {
     }
 
     fn longest_wait_in(&self, state: &QueueState) -> Duration {
-        let oldest_ms = state.waiting().values().next().and_then(|entry| entry.committed_ms);
+        let oldest_ms = state
+            .waiting()
+            .values()
+            .next()
+            .filter(|entry| entry.storage == Storage::Stored)
+            .map(|entry| entry.since_ms);
         Duration::from_millis(oldest_ms.map_or(0, |oldest_ms| self.clock.monotonic_ms().abs_diff(oldest_ms)))
     }
 
     /// The messages that can be claimed, oldest first.
     pub(super) fn summarize_waiting(&self) -> Vec<MessageSummary> {
-        self.inspect(|state| state.committed().map(summarize).collect())
+        self.inspect(|state| state.claimable().map(summarize).collect())
     }
 
     /// Returns the `listed` waiting messages, or else the oldest. They are not evicted until the claim is released.
@@ -272,9 +329,13 @@ impl InputQueue {
         max_messages: usize,
     ) -> Result<Batch, StoreError> {
         let mut batch = self.update(|state| {
-            let seqs = listed.unwrap_or_else(|| state.committed().take(max_messages).map(|(seq, _)| *seq).collect());
-            let mut batch =
-                Batch { kind: BatchKind::New, messages: Vec::new(), is_cut_short: seqs.len() == max_messages };
+            let seqs = listed.unwrap_or_else(|| state.claimable().take(max_messages).map(|(seq, _)| *seq).collect());
+            let mut batch = Batch {
+                kind: BatchKind::New,
+                messages: Vec::with_capacity(seqs.len()),
+                is_cut_short: seqs.len() == max_messages,
+                has_stored_messages: false,
+            };
             let mut bytes = 0;
             for (&seq, entry) in seqs.iter().filter_map(|seq| state.waiting().get_key_value(seq)) {
                 bytes += u64::from(entry.bytes);
@@ -282,6 +343,7 @@ impl InputQueue {
                     batch.is_cut_short = true;
                     break;
                 }
+                batch.has_stored_messages |= entry.storage == Storage::Stored;
                 batch.messages.push(BatchMessage::new(seq, entry.origin, entry.bytes, entry.message.clone()));
             }
             state.claimed = batch.messages.iter().map(|claimed| claimed.seq).collect();
@@ -321,7 +383,7 @@ impl InputQueue {
             selection
         });
         let mut stored = self.read(SELECT_HELD, selection.messages.iter().map(|(seq, _)| *seq).collect()).await?;
-        let mut batch = Batch { kind, messages: Vec::new(), is_cut_short: true };
+        let mut batch = Batch { kind, messages: Vec::new(), is_cut_short: true, has_stored_messages: true };
         for (seq, entry) in selection.messages {
             let mut claimed = BatchMessage::new(seq, entry.origin, entry.bytes, None);
             claimed.held = Some(entry);
@@ -376,19 +438,43 @@ impl InputQueue {
 
     /// The newest messages, oldest first, whether or not they have been decoded.
     pub(crate) async fn samples(&self) -> Result<Vec<RawMessage>, StoreError> {
-        let oldest = self.inspect(|state| {
-            let waiting = state.waiting().iter().map(|(seq, entry)| (*seq, entry.bytes));
-            state.samples_after(waiting).front().map_or(0, |(seq, _)| *seq)
+        let newest = self.inspect(|state| {
+            let waiting = state.waiting().iter();
+            state.samples.with(waiting.map(|(&seq, entry)| Sample {
+                seq,
+                bytes: entry.bytes,
+                message: entry.message.clone(),
+            }))
         });
-        let sql = "SELECT message FROM input_message WHERE input = ? AND seq >= ? ORDER BY seq DESC LIMIT ?";
-        let query =
-            sqlx::query_scalar(sql).bind(self.id.cast_signed()).bind(oldest.cast_signed()).bind(MAX_SAMPLES as i64);
-        let rows: Vec<Vec<u8>> = query.fetch_all(&self.store).await?;
-        let samples: Vec<_> = rows.iter().rev().filter_map(|encoded| RawMessage::decode(&**encoded).ok()).collect();
-        if samples.len() < rows.len() {
-            self.notices.report("damaged sample", DAMAGED_SAMPLE, self.clock.now_ms());
+        let mut samples: BTreeMap<u64, RawMessage> =
+            newest.iter().filter_map(|sample| Some((sample.seq, sample.message.as_deref()?.clone()))).collect();
+        // A busy input may replace the rows in the meantime, so read the newest ones instead of those in the list.
+        let oldest = newest.iter().next().map_or(0, |sample| sample.seq);
+        let sql = "SELECT seq, message FROM input_message WHERE input = ? AND seq >= ? ORDER BY seq DESC LIMIT ?";
+        let query = sqlx::query_as(sql).bind(self.id.cast_signed()).bind(oldest.cast_signed()).bind(MAX_SAMPLES as i64);
+        let rows: Vec<(u64, Vec<u8>)> = query.fetch_all(&self.store).await?;
+        for (seq, encoded) in rows {
+            if let Ok(message) = RawMessage::decode(&*encoded) {
+                samples.insert(seq, message);
+            } else {
+                self.notices.report("damaged sample", DAMAGED_SAMPLE, self.clock.now_ms());
+            }
         }
-        Ok(samples)
+        let surplus = samples.len().saturating_sub(MAX_SAMPLES);
+        Ok(samples.into_values().skip(surplus).collect())
+    }
+
+    /// Saves the samples that are only in memory. No batch of new messages may be committing.
+    pub(super) async fn save_samples(&self) {
+        let mut samples = self.inspect(|state| state.samples.clone());
+        if samples.memory_bytes() == 0 {
+            return;
+        }
+        let statements = samples.save(self.rows(), self.clock.monotonic_ms());
+        // After a failure, which the writer logs, the older samples remain.
+        if self.writer.commit_rows(statements).await.is_ok() {
+            self.update(|state| state.samples = samples);
+        }
     }
 
     pub(crate) fn statistics(&self) -> InputStatistics {
@@ -440,20 +526,42 @@ impl DurableSubscriber for InputQueue {
         self.quota_refusal(message.bytes(), || self.to_raw(message, publisher))
     }
 
+    fn offer(&self, message: &ApplicationMessage, publisher: &Publisher, handover: Handover) {
+        let entry = self.entry(self.to_raw(message, publisher).into(), Storage::Memory);
+        let is_awaited = handover.is_awaited;
+        self.update(|state| {
+            state.take_over([entry], handover);
+            // Deferring a commit must not cause refusals or evictions.
+            if !is_awaited && state.is_filling_up(self.budget.free()) {
+                state.handovers.expedite();
+            }
+        });
+        self.wakeup.notify_one();
+    }
+
+    fn expedite(&self) {
+        self.update(|state| state.handovers.expedite());
+        self.wakeup.notify_one();
+    }
+
     fn stage(&self, message: &ApplicationMessage, publisher: &Publisher, statements: &mut Vec<Statement>) -> u64 {
-        self.stage_raw(self.to_raw(message, publisher), statements)
+        let message = Arc::new(self.to_raw(message, publisher));
+        let entry = self.entry(message.clone(), Storage::Writing);
+        let seq = self.update(|state| {
+            let seq = state.last_seq + 1;
+            state.insert_waiting(seq, entry);
+            seq
+        });
+        statements.push(self.rows().insert_statement(seq, &message));
+        seq
     }
 
     fn finish(&self, seq: u64, is_stored: bool) {
-        let now_ms = self.clock.monotonic_ms();
-        self.update(|state| {
-            if is_stored {
-                state.mark_committed(seq, now_ms);
-                state.statistics.received += 1;
-            } else {
-                state.remove_waiting(seq);
-            }
-        });
+        if is_stored {
+            self.mark_stored([seq]);
+        } else {
+            self.update(|state| state.remove_waiting(seq));
+        }
         self.wakeup.notify_one();
     }
 }

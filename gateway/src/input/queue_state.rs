@@ -1,25 +1,50 @@
 //! What is in memory of an input's waiting and held messages, and what they count towards its quota.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::budget::InputUsage;
 use super::fair_share::{Amount, MessageSummary, Origin, ShareTable};
+use super::handovers::Handovers;
 use super::held::{HeldEntry, HeldIndex};
+use super::samples::Samples;
 use super::statistics::InputStatistics;
 use crate::base::raw_message::RawMessage;
+use crate::engine::writer::WriteError;
 
-pub(super) const MAX_SAMPLES: usize = 20;
-/// The newest sample is kept whatever its size.
-const MAX_SAMPLE_BYTES: u64 = 256 << 10;
+/// The worker reads stored messages beyond this size from the disk.
+const MAX_CACHED_BYTES: u64 = 1 << 20;
 
-/// A message that waits to be decoded.
+/// Whether a waiting message has a row in `input_message`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Storage {
+    /// It has none, and belongs to one of the [`Handovers`].
+    Memory,
+    /// The fallback or the broker is committing the row. The worker takes messages only up to the first such one.
+    Writing,
+    Stored,
+}
+
+/// When the fallback's task looks at the queue again.
+#[derive(Clone, Copy, Default)]
+pub(super) enum FallbackTimer {
+    /// Once it is given the queue.
+    #[default]
+    Inactive,
+    /// Once it is woken.
+    Unset,
+    /// At this monotonic time, or once it is woken.
+    At(i64),
+}
+
+/// A message that waits to be decoded, or for the commit of its results.
 pub(super) struct WaitingEntry {
     pub(super) origin: Origin,
     /// What it counts towards the quota.
     pub(super) bytes: u32,
-    /// The monotonic time of its commit. The worker takes messages only up to the first that has none.
-    pub(super) committed_ms: Option<i64>,
+    pub(super) storage: Storage,
+    /// The monotonic time of its arrival or, once it is stored, of that commit.
+    pub(super) since_ms: i64,
     /// `None` if it has to be read.
     pub(super) message: Option<Arc<RawMessage>>,
 }
@@ -35,8 +60,15 @@ pub(super) struct QueueState {
     shares: Option<ShareTable>,
     /// The waiting or held messages that the worker is decoding, sorted. They are not evicted.
     pub(super) claimed: Vec<u64>,
-    /// The `seq` and size of the decoded messages that are kept.
-    pub(super) samples: VecDeque<(u64, u32)>,
+    /// The waiting messages up to this one are decoded, and wait for their commit. They are not evicted either.
+    pub(super) decoded_to: u64,
+    /// See [`super::handovers::WorkerLag`].
+    pub(super) in_pipeline_since_ms: Option<i64>,
+    pub(super) handovers: Handovers,
+    pub(super) fallback_timer: FallbackTimer,
+    /// Why the fallback last failed.
+    pub(super) last_write_error: Option<WriteError>,
+    pub(super) samples: Samples,
     pub(super) last_seq: u64,
     pub(super) quota_bytes: u64,
     /// Whether `onFault` is `set-aside`.
@@ -63,8 +95,8 @@ impl QueueState {
     }
 
     /// The waiting messages that the worker may take, oldest first.
-    pub(super) fn committed(&self) -> impl Iterator<Item = (&u64, &WaitingEntry)> {
-        self.waiting.iter().take_while(|(_, entry)| entry.committed_ms.is_some())
+    pub(super) fn claimable(&self) -> impl Iterator<Item = (&u64, &WaitingEntry)> {
+        self.waiting.range(self.decoded_to + 1..).take_while(|(_, entry)| entry.storage != Storage::Writing)
     }
 
     /// `None` unless `onFull` is `reject`.
@@ -84,7 +116,13 @@ impl QueueState {
         let messages = (self.waiting.len() + self.held.len()) as u64;
         let stored = Amount { messages, bytes: self.waiting_bytes + self.held.bytes() };
         let protected = if self.shares.is_some() { stored } else { Amount::default() };
-        InputUsage { stored, protected, cached_bytes: self.cached_bytes }
+        InputUsage { stored, protected, cached_bytes: self.cached_bytes + self.samples.memory_bytes() }
+    }
+
+    /// Whether as many waiting messages again would exceed the quota, or what is `free` for all inputs together.
+    pub(super) fn is_filling_up(&self, free: Amount) -> bool {
+        let free_bytes = free.bytes.min(self.quota_bytes.saturating_sub(self.usage().stored.bytes));
+        self.waiting_bytes > free_bytes || self.waiting.len() as u64 > free.messages
     }
 
     /// The held messages and then the waiting ones, each oldest first.
@@ -118,10 +156,23 @@ impl QueueState {
         Some(entry)
     }
 
-    pub(super) fn mark_committed(&mut self, seq: u64, now_ms: i64) {
-        if let Some(entry) = self.waiting.get_mut(&seq) {
-            entry.committed_ms = Some(now_ms);
+    /// Returns the message, which must be only in memory.
+    pub(super) fn mark_writing(&mut self, seq: u64) -> Arc<RawMessage> {
+        let entry = self.waiting.get_mut(&seq).expect("invariant: only stored messages are evicted");
+        entry.storage = Storage::Writing;
+        entry.message.clone().expect("invariant: only stored messages leave the memory")
+    }
+
+    pub(super) fn mark_stored(&mut self, seq: u64, now_ms: i64, can_cache: bool) {
+        let Some(entry) = self.waiting.get_mut(&seq) else { return };
+        entry.storage = Storage::Stored;
+        entry.since_ms = now_ms;
+        if !can_cache || self.cached_bytes > MAX_CACHED_BYTES {
+            entry.message = None;
+            self.cached_bytes -= u64::from(entry.bytes);
         }
+        self.statistics.received += 1;
+        self.statistics.queued += 1;
     }
 
     pub(super) fn insert_held(&mut self, seq: u64, entry: HeldEntry) {
@@ -145,20 +196,6 @@ impl QueueState {
 
     pub(super) fn mark_overtaken(&mut self, seq: u64) {
         self.held.mark_overtaken(seq);
-    }
-
-    /// The samples that remain once these messages, oldest first, are added.
-    pub(super) fn samples_after(&self, added: impl DoubleEndedIterator<Item = (u64, u32)>) -> VecDeque<(u64, u32)> {
-        let mut kept = VecDeque::new();
-        let mut total = 0;
-        for (seq, bytes) in self.samples.iter().copied().chain(added).rev().take(MAX_SAMPLES) {
-            total += u64::from(bytes);
-            if total > MAX_SAMPLE_BYTES && !kept.is_empty() {
-                break;
-            }
-            kept.push_front((seq, bytes));
-        }
-        kept
     }
 }
 

@@ -3,14 +3,17 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use hyper::StatusCode;
 use parking_lot::{Mutex, RwLock};
+use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::budget::InputBudget;
 use super::context::InputContext;
 use super::eviction::InputEvictor;
+use super::fallback;
 use super::handle::Input;
 use super::queue::InputQueue;
 use super::sources::ReaderContext;
@@ -66,8 +69,7 @@ impl Inputs {
             let spec = InputSpec::from_row(&body)
                 .map_err(|error| StoreError::Damaged(format!("the input '{name}' is unreadable: {error}")))?;
             let active = ActiveInput::load(inputs.loader(&tenant, LoadMode::Placeholder), id, spec).await?;
-            let queue = InputQueue::load(app, &inputs.budget, (id, tenant, name.into()), position).await?;
-            inputs.evictor.register(&queue);
+            let queue = inputs.load_queue((id, tenant, name.into()), position).await?;
             inputs.activate(inputs.build(queue, active, created_devices).await?, true);
         }
         inputs.budget.keep_stored_messages();
@@ -78,11 +80,12 @@ impl Inputs {
         Ok(inputs)
     }
 
-    /// Stops decoding. A batch that is cut off is decoded again at the next start, unless it was committed.
+    /// Stops decoding. Messages that are not decoded yet are stored raw, and decoded at the next start.
     pub(crate) async fn stop(&self) {
         self.context.stopping.cancel();
         self.context.tasks.close();
         self.context.tasks.wait().await;
+        join_all(self.list(None).iter().map(|input| input.save_samples())).await;
     }
 
     pub(crate) fn get(&self, tenant: &Tenant, name: &str) -> Option<Arc<Input>> {
@@ -130,8 +133,7 @@ impl Inputs {
             self.replace(&input, None, active, source_position).await?;
             return Ok((input, false));
         }
-        let queue = InputQueue::load(app, &self.budget, (id, tenant.clone(), name.into()), 0).await?;
-        self.evictor.register(&queue);
+        let queue = self.load_queue((id, tenant.clone(), name.into()), 0).await?;
         let input = self.build(queue, active, 0).await?;
         let _subscription_guard = app.subscription_lock.lock().await;
         self.check_can_store(tenant, &input.active()).await?;
@@ -167,7 +169,7 @@ impl Inputs {
         after: ActiveInput,
         source_position: Option<String>,
     ) -> Result<Arc<ActiveInput>, ApiError> {
-        let mut worker = input.worker.lock().await;
+        let mut worker = input.lock_idle_worker().await;
         let (queue, before, after) = (&input.queue, input.active(), Arc::new(after));
         if input.deleted.is_cancelled() || expected.is_some_and(|expected| !Arc::ptr_eq(expected, &before)) {
             return Err(conflict());
@@ -210,7 +212,7 @@ impl Inputs {
     pub(crate) async fn delete(&self, tenant: &Tenant, name: &str) -> Result<bool, ApiError> {
         let _change_guard = self.change_locks.lock((tenant.clone(), name.into())).await;
         let Some(input) = self.get(tenant, name) else { return Ok(false) };
-        let _worker = input.worker.lock().await;
+        let _worker = input.lock_idle_worker().await;
         let statement = input.queue.rows().statement("DELETE FROM input WHERE id = ?", []);
         self.context.app.writer.delete_rows(vec![statement]).await?;
         self.by_tenant.write().get_mut(tenant).map(|inputs| inputs.remove(name));
@@ -238,6 +240,19 @@ impl Inputs {
         Ok(self.loader(tenant, LoadMode::Strict).ensure_not_deleted(plugins).await?)
     }
 
+    async fn load_queue(
+        &self,
+        identity: (u64, Tenant, Arc<str>),
+        position: u64,
+    ) -> Result<Arc<InputQueue>, StoreError> {
+        let app = &self.context.app;
+        let (activate_fallback, activations) = mpsc::channel(1);
+        let queue = InputQueue::load(app, &self.budget, identity, position, activate_fallback).await?;
+        tokio::spawn(supervised("input fallback", fallback::run(activations, app.writer.clone())));
+        self.evictor.register(&queue);
+        Ok(queue)
+    }
+
     async fn build(
         &self,
         queue: Arc<InputQueue>,
@@ -259,13 +274,17 @@ impl Inputs {
         self.by_tenant.write().entry(tenant.clone()).or_default().insert(name.clone(), input.clone());
         self.update_subscription(&input.queue, None, input.active().spec.local_filter());
         self.start_source(&input);
+        let queue = input.queue.clone();
         let work = self.context.stopping.clone().run_until_cancelled_owned(async move {
             if must_load_plugins {
                 input.load_plugins().await;
             }
             tokio::join!(input.run(), input.reload_unavailable_decoder());
         });
-        self.context.tasks.spawn(supervised("input", work));
+        self.context.tasks.spawn(supervised("input", async move {
+            work.await;
+            queue.close();
+        }));
     }
 
     fn deactivate(&self, input: &Input) {

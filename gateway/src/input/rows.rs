@@ -1,5 +1,8 @@
 //! The size of an input's stored messages, and the statements that change their rows.
 
+use prost::Message as _;
+
+use crate::base::raw_message::RawMessage;
 use crate::store::{Statement, Value};
 
 /// The quota overhead per message, which bounds the number of small messages.
@@ -26,6 +29,13 @@ impl InputRows {
     pub(super) fn statement<const N: usize>(self, sql: &'static str, numbers: [u64; N]) -> Statement {
         let values = [self.0].into_iter().chain(numbers).map(|number| Value::Int(number.cast_signed()));
         Statement { sql, values: values.collect() }
+    }
+
+    /// Stores a waiting message or a sample, unless the input has been deleted in the meantime.
+    pub(super) fn insert_statement(self, seq: u64, message: &RawMessage) -> Statement {
+        let sql = "INSERT INTO input_message(input, seq, message) SELECT ?1, ?2, ?3 FROM input WHERE id = ?1";
+        let encoded = Value::Blob(message.encode_to_vec().into());
+        Statement { sql, values: vec![Value::Int(self.0.cast_signed()), Value::Int(seq.cast_signed()), encoded] }
     }
 
     /// Stores how far a stream has been read, or the state of the session at another broker.

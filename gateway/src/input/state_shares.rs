@@ -30,20 +30,31 @@ impl StateShares {
         }
     }
 
-    /// Adds the totals of a batch that has been committed.
-    pub(super) fn merge(&mut self, batch: Self) {
+    /// Adds the totals of a batch that has been decoded.
+    pub(super) fn merge(&mut self, batch: &Self) {
         if self.by_client.len() >= MAX_COUNTED_CLIENTS {
             self.by_client.clear();
         }
-        for (totals, added) in [(&mut self.by_user, batch.by_user), (&mut self.by_client, batch.by_client)] {
+        for (totals, added) in [(&mut self.by_user, &batch.by_user), (&mut self.by_client, &batch.by_client)] {
             for (sender, growth) in added {
-                *totals.entry(sender).or_default() += growth;
+                *totals.entry(*sender).or_default() += *growth;
+            }
+        }
+    }
+
+    /// Undoes [`StateShares::merge`] for a batch that was not committed.
+    pub(super) fn subtract(&mut self, batch: &Self) {
+        for (totals, added) in [(&mut self.by_user, &batch.by_user), (&mut self.by_client, &batch.by_client)] {
+            for (sender, growth) in added {
+                if let Some(total) = totals.get_mut(sender) {
+                    *total += StateUsage { sources: -growth.sources, bytes: -growth.bytes };
+                }
             }
         }
     }
 
     /// The setting of which the sender has used its share, if `growth` would add to it. `batch` has the totals that
-    /// are not committed yet.
+    /// are not merged yet.
     pub(super) fn exhausted_setting(
         &self,
         batch: &Self,

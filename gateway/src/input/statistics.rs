@@ -8,8 +8,10 @@ use crate::base::raw_message::RawMessage;
 /// A snapshot of an input. The counters start at 0 with the gateway.
 #[derive(Clone, Default)]
 pub(crate) struct InputStatistics {
-    /// Messages that were stored.
+    /// Messages that were stored, raw or as their results.
     pub(crate) received: u64,
+    /// Those of them that were stored raw.
+    pub(crate) queued: u64,
     /// Messages whose objects were stored.
     pub(crate) decoded: u64,
     pub(crate) objects: u64,

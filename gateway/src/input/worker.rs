@@ -3,31 +3,34 @@
 //! A batch is limited by decoding time, never by commit time. Retries alternate with new messages, batch by batch, so
 //! neither can stall the other. A batch that the engine refuses is halved and submitted again, so filters with state in
 //! memory can see a message twice.
+//!
+//! New messages in order of arrival are decoded while the previous batch is committed. Held and reordered messages, and
+//! those after a failure, are decoded and committed one batch at a time.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::batch::{Batch, BatchKind, BatchProgress, Disposition};
+use super::batch::{Batch, BatchKind, Disposition};
+use super::commit::BatchCommitter;
 use super::context::InputContext;
 use super::decoding::{BatchDecoder, DecodedBatch};
 use super::devices::{CreatedDevices, DevicePlan, PlannedDevice};
 use super::late_results::DeviceUpdateTimes;
 use super::loop_detection;
 use super::queue::InputQueue;
+use super::results::DecodedResults;
 use super::retries::{ReleasePass, RetrySchedule};
 use super::rows::DELETE_HELD;
 use super::scheduler::{Scheduler, Selection};
 use super::spec::ActiveInput;
-use super::state_shares::StateShares;
-use crate::base::fault_points;
+use super::uncommitted::UncommittedBatches;
 use crate::core::error::ApiError;
-use crate::core::mixed_batch::store_objects;
 use crate::engine::plugin_state::StateTable;
-use crate::engine::writer::{Change, WriteError};
+use crate::engine::writer::WriteError;
 use crate::http::caller::Caller;
-use crate::store::{StoreError, WriteEffect};
+use crate::store::StoreError;
 
 /// The limit on a batch. Decoding ends it earlier if it takes long, but a slow commit is no reason for a small batch.
 const MAX_BATCH_MESSAGES: usize = 1_024;
@@ -44,9 +47,10 @@ const RETRY_PAUSE_FACTOR: u32 = 4;
 pub(super) struct InputWorker {
     context: Arc<InputContext>,
     queue: Arc<InputQueue>,
-    caller: Caller,
-    states: StateTable,
-    state_shares: StateShares,
+    committer: Arc<BatchCommitter>,
+    uncommitted: UncommittedBatches,
+    /// Whether the last batch of new messages has failed. The next one then runs alone, to find and report the cause.
+    has_failed: bool,
     created_devices: CreatedDevices,
     /// Below [`MAX_BATCH_MESSAGES`] only after the gateway has refused a batch.
     batch_messages: usize,
@@ -65,10 +69,14 @@ impl InputWorker {
         created_devices: u64,
     ) -> Result<Self, StoreError> {
         let config = &context.app.config;
-        let worker = Self {
-            caller: Caller::internal(&queue.tenant, &context.base_url),
-            states: StateTable::load(&context.app.store, queue.id).await?,
-            state_shares: StateShares::default(),
+        let caller = Caller::internal(&queue.tenant, &context.base_url);
+        let committer = Arc::new(BatchCommitter { context: context.clone(), queue: queue.clone(), caller });
+        let states = StateTable::load(&context.app.store, queue.id).await?;
+        queue.update_statistics(|statistics| statistics.created_devices = created_devices);
+        Ok(Self {
+            uncommitted: UncommittedBatches::new(committer.clone(), states),
+            committer,
+            has_failed: false,
             created_devices: CreatedDevices::new(created_devices),
             batch_messages: MAX_BATCH_MESSAGES,
             scheduler: Scheduler::new(Duration::from_millis(config.store.max_commit_delay_ms)),
@@ -77,22 +85,31 @@ impl InputWorker {
             must_identify_senders: true,
             context,
             queue,
-        };
-        worker.publish_sizes();
-        Ok(worker)
+        })
     }
 
     /// Call this after the definition has changed. Held messages are retried before any new one.
     pub(super) fn on_changed(&mut self, is_state_deleted: bool) {
         if is_state_deleted {
-            self.states = StateTable::new(self.queue.id);
-            self.state_shares = StateShares::default();
+            self.uncommitted = UncommittedBatches::new(self.committer.clone(), StateTable::new(self.queue.id));
         }
         self.retries.on_input_changed(Instant::now());
         self.retry_pass = None;
         self.scheduler.forget_crashes();
         self.must_identify_senders = true;
-        self.publish_sizes();
+    }
+
+    /// Commits what has been decoded. If that fails, the messages are decoded again later.
+    pub(super) async fn flush(&mut self) {
+        self.has_failed |= self.uncommitted.flush().await.is_err();
+    }
+
+    /// See [`UncommittedBatches::advance`].
+    fn advance_commits(&mut self) -> Option<Instant> {
+        self.uncommitted.advance().unwrap_or_else(|_| {
+            self.has_failed = true;
+            Some(Instant::now())
+        })
     }
 
     /// Does the next piece of work. Returns the time of the next, or `None` if there is none until a message arrives.
@@ -102,28 +119,63 @@ impl InputWorker {
             self.must_identify_senders = false;
         }
         self.retry_held(active).await?;
-        let next_batch_at = self.decode_waiting(active).await?;
+        let next_batch_at = self.decode_waiting(active).await;
+        if next_batch_at.is_err() {
+            // The worker pauses after an error, and senders must not wait for that.
+            self.flush().await;
+        }
+        let next_batch_at = next_batch_at?;
+        let next_commit_at = self.advance_commits();
         let next_retry_at = match &self.retry_pass {
             Some((_, continues_at)) => Some(*continues_at),
             None => self.queue.inspect(|state| self.retries.next_pass_at(state, Instant::now())),
         };
-        Ok(next_batch_at.into_iter().chain(next_retry_at).min())
+        Ok([next_batch_at, next_commit_at, next_retry_at].into_iter().flatten().min())
     }
 
     /// Decodes one batch of waiting messages. Returns the time at which to look for the next.
     async fn decode_waiting(&mut self, active: &ActiveInput) -> Result<Option<Instant>, ApiError> {
+        // A batch that has waited for the previous commit goes first, so that its commit overlaps with the decoding.
+        // A deferred one stays open, because the message that makes it urgent should share its commit.
+        if self.uncommitted.is_committing() {
+            self.advance_commits();
+        }
         let listed = match self.scheduler.select(&self.queue, self.batch_messages) {
-            Selection::Oldest => None,
+            Selection::Oldest if self.has_failed || self.batch_messages < MAX_BATCH_MESSAGES => None,
+            Selection::Oldest => return self.decode_ahead(active).await,
             Selection::Listed(seqs) => Some(seqs),
             Selection::WaitUntil(time) => return Ok(Some(time)),
         };
+        if !self.uncommitted.is_empty() {
+            self.flush().await;
+            // The list lacks the messages of a discarded batch, and must not overtake them.
+            if self.queue.inspect(|state| state.decoded_to == 0) {
+                return Ok(Some(Instant::now()));
+            }
+        }
         let was_listed = listed.as_ref().is_some_and(|seqs| !seqs.is_empty());
         let mut batch = self.queue.claim_waiting(listed, self.batch_messages).await?;
         if batch.messages.is_empty() {
             // The listed messages may just have been evicted.
             return Ok(was_listed.then(Instant::now));
         }
-        self.process(active, &mut batch, None).await?;
+        let processed = self.process(active, &mut batch, None).await;
+        self.has_failed = processed.is_err();
+        processed.map(|_| Some(Instant::now()))
+    }
+
+    /// Decodes the oldest messages into the open batch, without waiting for a commit.
+    async fn decode_ahead(&mut self, active: &ActiveInput) -> Result<Option<Instant>, ApiError> {
+        let mut batch = self.queue.claim_waiting(None, self.uncommitted.capacity(MAX_BATCH_MESSAGES)).await?;
+        if batch.messages.is_empty() {
+            return Ok(None);
+        }
+        self.uncommitted.mark_blocked(&mut batch);
+        match self.decode(active, batch, None, None).await {
+            Ok(last_seq) => self.queue.update(|state| state.decoded_to = last_seq),
+            Err(_) => self.has_failed = true,
+        }
+        self.queue.release_claim();
         Ok(Some(Instant::now()))
     }
 
@@ -162,6 +214,7 @@ impl InputWorker {
         active: &ActiveInput,
         pass: &mut ReleasePass,
     ) -> Result<bool, ApiError> {
+        self.flush().await;
         let scope = pass.scope;
         let max_messages = pass.batch_messages.min(self.batch_messages);
         let claim =
@@ -216,7 +269,12 @@ impl InputWorker {
         let mut refusal = None;
         let mut conflicts = 0;
         let result = loop {
-            match self.decode_and_commit(active, batch, refusal.as_deref(), update_times.as_deref_mut()).await {
+            let committed =
+                match self.decode(active, batch.clone(), refusal.as_deref(), update_times.as_deref_mut()).await {
+                    Ok(_) => self.uncommitted.commit_open().await,
+                    Err(error) => Err(error),
+                };
+            match committed {
                 Err(error) if error.is_conflict() && conflicts < MAX_CONFLICTS => conflicts += 1,
                 Err(error) if error.is_temporary() || error.is_conflict() || refusal.is_some() => break Err(error),
                 Err(error) if batch.messages.len() == 1 => {
@@ -235,16 +293,19 @@ impl InputWorker {
         result
     }
 
-    async fn decode_and_commit(
+    /// Adds the results of at least the first message to the open batch, and creates their devices. Returns the last
+    /// message that it has added.
+    async fn decode(
         &mut self,
         active: &ActiveInput,
-        batch: &Batch,
+        mut batch: Batch,
         refusal: Option<&str>,
         mut update_times: Option<&mut DeviceUpdateTimes>,
-    ) -> Result<Vec<Disposition>, ApiError> {
+    ) -> Result<u64, ApiError> {
         let (app, queue) = (&self.context.app, &self.queue);
-        let decoder =
-            BatchDecoder { app, active, states: &self.states, state_shares: &self.state_shares, batch, refusal };
+        let inventory_revision = app.inventory.revision();
+        let UncommittedBatches { states, state_shares, .. } = &self.uncommitted;
+        let decoder = BatchDecoder { app, active, states, state_shares, batch: &batch, refusal };
         let decoded = decoder.decode(DevicePlan::new(app, &queue.tenant, &active.spec, &self.created_devices)).await;
         let DecodedBatch {
             dispositions,
@@ -260,9 +321,9 @@ impl InputWorker {
             crash_time,
             ..
         } = decoded;
-        if dispositions.is_empty() {
-            return Err(WriteError::Stopping.into());
-        }
+        batch.is_cut_short |= dispositions.len() < batch.messages.len();
+        batch.messages.truncate(dispositions.len());
+        let last_seq = batch.messages.last().ok_or(WriteError::Stopping)?.seq;
         if batch.kind == BatchKind::New {
             self.scheduler.record_crashes(&crashes, crash_time, Instant::now());
             let results = batch.messages.iter().zip(&dispositions);
@@ -274,9 +335,11 @@ impl InputWorker {
         let mut first_device = 0;
         if new_devices > 0 {
             let sql = "UPDATE input SET created_devices = created_devices + ?2 WHERE id = ?1";
-            let (first, creators) = devices.create(&self.caller, queue.rows().statement(sql, [new_devices])).await?;
+            let (first, creators) =
+                devices.create(&self.committer.caller, queue.rows().statement(sql, [new_devices])).await?;
             first_device = first;
             self.created_devices.add(&creators);
+            queue.update_statistics(|statistics| statistics.created_devices = self.created_devices.total());
             if let Some(update_times) = &mut update_times {
                 update_times.add_new_devices(first..first + new_devices);
             }
@@ -292,39 +355,9 @@ impl InputWorker {
             update_times.remove_superseded(app, &queue.tenant, &mut objects, &late_messages).await?;
         }
 
-        let progress = queue.inspect(|state| BatchProgress::new(batch, &dispositions, state));
-        let now_ms = app.clock.now_ms();
-        queue.notices.check_retention(&objects, &app.config.retention, now_ms);
-        let mut statements = progress.statements(queue.rows(), now_ms);
-        let states = self.states.prepare(states, &mut statements);
-        let object_count = objects.len() as u64;
-        // A retry that changes nothing must not write.
-        if !statements.is_empty() {
-            // Without objects, messages only move or disappear, which must also work in a full store.
-            let effect = if objects.is_empty() { WriteEffect::Bookkeeping } else { WriteEffect::Grows };
-            // With more messages waiting, `store.max_commit_delay_ms` would limit the rate to one batch per delay.
-            let only_appends = !batch.is_cut_short && dispositions.len() == batch.messages.len();
-            let change = Change { statements, effect, only_appends, ..Change::default() };
-            fault_points::point("input-decoded");
-            let unwritten = store_objects(app, &self.caller, objects, &reports, change, now_ms).await?;
-            fault_points::point("input-committed");
-            queue.notices.record_unwritten(&unwritten, missing_device.as_deref(), now_ms);
-        }
-        queue.notices.record_decoded(&outcomes, now_ms);
-        self.states.apply(states);
-        self.state_shares.merge(state_shares);
-        self.publish_sizes();
-        queue.update(|state| {
-            state.statistics.objects += object_count;
-            progress.apply(state, now_ms);
-        });
-        Ok(dispositions)
-    }
-
-    fn publish_sizes(&self) {
-        self.queue.update_statistics(|statistics| {
-            statistics.sources_with_state = self.states.source_count();
-            statistics.created_devices = self.created_devices.total();
-        });
+        let results =
+            DecodedResults { batch, dispositions, objects, reports, missing_device, outcomes, inventory_revision };
+        self.uncommitted.add(results, states, &state_shares);
+        Ok(last_seq)
     }
 }

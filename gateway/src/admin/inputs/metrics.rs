@@ -29,6 +29,7 @@ fn is_failing(statistics: &InputStatistics) -> bool {
 fn observe_input(input: &Input, statistics: &InputStatistics) {
     let labels = [("tenant", escape_label(input.queue.tenant.as_str())), ("input", escape_label(&input.queue.name))];
     counter!("tidegate_input_messages_received_total", &labels).absolute(statistics.received);
+    counter!("tidegate_input_messages_queued_total", &labels).absolute(statistics.queued);
     counter!("tidegate_input_messages_decoded_total", &labels).absolute(statistics.decoded);
     counter!("tidegate_input_messages_refused_total", &labels).absolute(statistics.refused);
     counter!("tidegate_input_objects_total", &labels).absolute(statistics.objects);

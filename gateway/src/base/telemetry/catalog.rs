@@ -406,8 +406,13 @@ const INPUTS: &[Metric] = &[
     },
     metric! {
         Counter "tidegate_input_messages_received_total", labels: [tenant, input], unit: "messages",
-        help: "Raw messages that the input has stored.",
+        help: "Messages that the input has stored, raw or as their results.",
         alert: "No increase for longer than the devices are expected to be silent.",
+    },
+    metric! {
+        Counter "tidegate_input_messages_queued_total", labels: [tenant, input], unit: "messages",
+        help: "Received messages that were written to disk raw, usually because the decoder or a filter was slow. \
+            Their results take a second commit.",
     },
     metric! {
         Counter "tidegate_input_messages_decoded_total", labels: [tenant, input], unit: "messages",

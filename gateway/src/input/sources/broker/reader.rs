@@ -173,7 +173,7 @@ impl BrokerReader {
             let appended = tokio::select! {
                 appended = &mut append => appended,
                 failure = connection.keep_alive() => {
-                    // An append must run to completion.
+                    // Otherwise each new connection could add another pending append.
                     let _ = append.await;
                     return Err(failure);
                 }

@@ -1,0 +1,100 @@
+//! The steps by which a waiting message passes between the worker and the fallback. Each runs under the queue's lock.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use super::handovers::{PendingHandover, Urgency, WorkerLag};
+use super::queue_state::{QueueState, Storage, WaitingEntry};
+use crate::base::raw_message::RawMessage;
+use crate::broker::Handover;
+use crate::engine::writer::WriteError;
+
+#[cfg(test)]
+mod tests;
+
+/// Whether the results of some waiting messages can be committed.
+pub(super) enum Readiness {
+    /// Yes, together with this many handovers.
+    Ready(usize),
+    /// Only once the fallback has written their raw rows.
+    AfterFallback,
+    /// No, because a sender has been given this error.
+    Failed(WriteError),
+}
+
+/// What the fallback writes in one commit.
+pub(super) struct RawWrite {
+    pub(super) handovers: Vec<PendingHandover>,
+    pub(super) messages: Vec<(u64, Arc<RawMessage>)>,
+    pub(super) is_urgent: bool,
+}
+
+impl QueueState {
+    /// Adds messages that are only in memory. There must be at least one.
+    pub(super) fn take_over(&mut self, entries: impl IntoIterator<Item = WaitingEntry>, handover: Handover) {
+        let first = self.last_seq + 1;
+        let mut pending = PendingHandover { seqs: first..first, bytes: 0, client: 0, arrived_ms: 0, handover };
+        for entry in entries {
+            pending.bytes += u64::from(entry.bytes);
+            pending.client = entry.origin.client;
+            pending.arrived_ms = entry.since_ms;
+            self.insert_waiting(pending.seqs.end, entry);
+            pending.seqs.end += 1;
+        }
+        self.handovers.push(pending);
+    }
+
+    /// See [`super::handovers::Handovers::fallback_due_ms`].
+    pub(super) fn fallback_due_ms(&self) -> Option<i64> {
+        let undecoded_since_ms = self.waiting().range(self.decoded_to + 1..).next().map(|(_, entry)| entry.since_ms);
+        let in_pipeline_since_ms = self.in_pipeline_since_ms;
+        self.handovers.fallback_due_ms(WorkerLag { undecoded_since_ms, in_pipeline_since_ms })
+    }
+
+    /// Checks sorted messages, and requests the fallback if they need it.
+    pub(super) fn prepare_results(&mut self, seqs: &[u64]) -> Readiness {
+        let mut in_memory = Vec::with_capacity(seqs.len());
+        for seq in seqs {
+            match self.waiting().get(seq).map(|entry| entry.storage) {
+                Some(Storage::Memory) => in_memory.push(*seq),
+                Some(Storage::Writing) => return Readiness::AfterFallback,
+                Some(Storage::Stored) => {}
+                None => return Readiness::Failed(self.last_write_error.clone().unwrap_or(WriteError::Failed)),
+            }
+        }
+        if let Some(count) = self.handovers.count_covered(&in_memory) {
+            return Readiness::Ready(count);
+        }
+        self.handovers.request_fallback();
+        Readiness::AfterFallback
+    }
+
+    /// Gives all pending messages to the fallback, if that is due.
+    pub(super) fn start_raw_write(&mut self, now_ms: i64) -> Option<RawWrite> {
+        if self.fallback_due_ms()? > now_ms {
+            return None;
+        }
+        // The tenant's pipeline may have to wait for this write, so only a sender's own wait may be extended.
+        let is_urgent = self.handovers.urgency() != Urgency::Awaited || self.in_pipeline_since_ms.is_some();
+        let handovers = self.handovers.take_for_fallback();
+        let seqs = handovers.iter().flat_map(|pending| pending.seqs.clone());
+        let messages = seqs.map(|seq| (seq, self.mark_writing(seq))).collect();
+        Some(RawWrite { handovers, messages, is_urgent })
+    }
+
+    /// Removes the messages of a failed [`RawWrite`], and the later ones of their clients, which would otherwise be
+    /// stored before the resent ones. Returns the handovers of those later messages.
+    pub(super) fn fail_raw_write(
+        &mut self,
+        seqs: impl Iterator<Item = u64>,
+        clients: &HashSet<u64>,
+        error: WriteError,
+    ) -> Vec<PendingHandover> {
+        let later = self.handovers.remove_clients(|client| clients.contains(&client));
+        for seq in seqs.chain(later.iter().flat_map(|pending| pending.seqs.clone())) {
+            self.remove_waiting(seq);
+        }
+        self.last_write_error = Some(error);
+        later
+    }
+}
