@@ -4,6 +4,7 @@
 //! nothing. This module deals with SQL, files and disk space, but not with the meaning of the rows.
 
 mod backup;
+mod bulk_insert;
 mod checkpoint;
 mod disk_space;
 mod installation;

@@ -6,12 +6,17 @@ use bytes::Bytes;
 use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, ToSql, params_from_iter};
 
+use super::bulk_insert::BulkInsert;
 use super::{PAGE_BYTES, measurement_index, measurement_series};
 
 /// Allowance for the scattered pages of indexes and other tables that a transaction changes.
 const INDEX_OVERHEAD_BYTES: u64 = 256 << 10;
 /// The same allowance for a transaction that moves rows between tables.
 const MOVE_OVERHEAD_BYTES: u64 = 8 << 20;
+
+static INSERT_MEASUREMENTS: BulkInsert<6> =
+    BulkInsert::new("measurement", ["id", "tenant", "source", "type", "time", "body"]);
+static INSERT_MESSAGES: BulkInsert<6> = BulkInsert::new("msg", ["id", "topic", "slot", "ts", "body", "held"]);
 
 /// A value bound to a [`Statement`].
 #[derive(Clone, Debug)]
@@ -175,7 +180,6 @@ impl Transaction {
     /// `new_series` lists the measurements whose series may be new for their source. With `must_index`, all unindexed
     /// measurements are indexed.
     pub(super) fn run(&self, connection: &Connection, new_series: &[u64], must_index: bool) -> rusqlite::Result<()> {
-        let now_ms = self.now_ms;
         connection.prepare_cached("BEGIN IMMEDIATE")?.execute([])?;
         // Delete first, so that a full store has space for the inserts.
         let mut delete = connection.prepare_cached("DELETE FROM msg WHERE id BETWEEN ? AND ?")?;
@@ -188,13 +192,16 @@ impl Transaction {
                 prepared.execute(params_from_iter(values))?;
             }
         }
-        let mut insert = connection.prepare_cached(
-            "INSERT INTO measurement(id, tenant, source, type, time, body) VALUES (?, ?, ?, ?, ?, ?)",
-        )?;
-        for ObjectRow { id, tenant, source, kind, time_ms, body, .. } in sorted_by_id(&self.measurements) {
-            let (id, source) = (id.cast_signed(), source.cast_signed());
-            insert.execute((id, tenant.as_str(), source, kind, time_ms, &**body))?;
-        }
+        INSERT_MEASUREMENTS.run(connection, &sorted_by_id(&self.measurements), |row| {
+            [
+                ValueRef::Integer(row.id.cast_signed()),
+                ValueRef::from(row.tenant.as_str()),
+                ValueRef::Integer(row.source.cast_signed()),
+                ValueRef::from(&*row.kind),
+                ValueRef::Integer(row.time_ms),
+                ValueRef::Blob(&row.body),
+            ]
+        })?;
         if must_index {
             for sql in measurement_index::INDEX_NEW {
                 connection.prepare_cached(sql)?.execute([])?;
@@ -209,11 +216,16 @@ impl Transaction {
             let (id, source) = (id.cast_signed(), source.cast_signed());
             insert.execute((id, tenant.as_str(), source, kind, time_ms, &**body, created_ms))?;
         }
-        let mut insert =
-            connection.prepare_cached("INSERT INTO msg(id, topic, slot, ts, body, held) VALUES (?, ?, ?, ?, ?, ?)")?;
-        for MessageRow { id, topic, slot, body, held } in &self.messages {
-            insert.execute((id.cast_signed(), topic, slot, now_ms, &**body, held))?;
-        }
+        INSERT_MESSAGES.run(connection, &self.messages, |row| {
+            [
+                ValueRef::Integer(row.id.cast_signed()),
+                ValueRef::Integer(row.topic),
+                ValueRef::Integer(row.slot.into()),
+                ValueRef::Integer(self.now_ms),
+                ValueRef::Blob(&row.body),
+                row.held.as_deref().map_or(ValueRef::Null, ValueRef::from),
+            ]
+        })?;
         let mut update = connection
             .prepare_cached("UPDATE cursor SET hi = ?, holes = ?, settled = coalesce(?, settled) WHERE consumer = ?")?;
         for CursorRow { consumer, hi, holes, acknowledged_ms } in &self.cursors {

@@ -105,11 +105,9 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
 
     /// Writes the waiting messages, as far as the client's receive maximum allows.
     pub(super) fn send_waiting(&mut self) -> Result<(), ConnectionEnd> {
-        loop {
+        while !self.waiting.is_empty() {
             let has_quota = self.send_quota().messages > 0;
-            let Some(message) = self.waiting.pop_front_if(|message| has_quota || !message.needs_ack) else {
-                return Ok(());
-            };
+            let Some(message) = self.waiting.pop_front_if(|message| has_quota || !message.needs_ack) else { break };
             self.waiting_bytes -= message.payload.len();
             if message.needs_ack {
                 self.quota_sharing.record_message();
@@ -135,6 +133,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
                 self.unsent.push(message.tag);
             }
         }
+        Ok(())
     }
 
     fn send_delivery(&mut self, delivery: &MessageDelivery) -> Result<(), Reason> {

@@ -118,13 +118,17 @@ impl Ledger {
         messages: &[TopicMessage],
         skip_full: bool,
     ) -> Result<(), StageError> {
-        // Fast path without allocations: most requests have a single message that fits.
-        if let [TopicMessage { topic, slot, body, held, .. }] = messages
-            && !topic.non_persistent
-            && let Some(topic) = self.topics.get(topic)
-            && quota_enforcement::fits_quota(&topic.log(), staged.topic_updates.get(&topic.id), body.len() as u64)
+        // Fast path without allocations: the messages of most requests go to one topic, and fit.
+        if let [first, rest @ ..] = messages
+            && !first.topic.non_persistent
+            && rest.iter().all(|message| message.topic == first.topic)
+            && let Some(topic) = self.topics.get(&first.topic)
+            && let bytes = messages.iter().map(|message| message.body.len() as u64).sum()
+            && quota_enforcement::fits_quota(&topic.log(), staged.topic_updates.get(&topic.id), bytes)
         {
-            self.stage_message(staged, topic, *slot, body.clone(), held.as_ref());
+            for TopicMessage { slot, body, held, .. } in messages {
+                self.stage_message(staged, topic.clone(), *slot, body.clone(), held.as_ref());
+            }
             return Ok(());
         }
         let targets =
