@@ -1,6 +1,8 @@
 //! Settings for small machines: the profile with lower limits, delayed group commit, and returning memory to the
 //! system.
 
+mod deferred_commits;
+
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
