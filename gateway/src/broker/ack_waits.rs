@@ -94,8 +94,8 @@ impl<M, R> AckWaits<M, R> {
         self.waits.insert(id, AckWait { missing_acks, needs_commit: false, deadline, message, receipt });
     }
 
-    /// Counts one receiver's PUBACK, and also returns whether it was in time. With `needs_commit`, the PUBACKs alone will
-    /// not complete the receipt.
+    /// Counts one receiver's PUBACK, and also returns whether it was in time. With `needs_commit`, the PUBACKs alone
+    /// will not complete the receipt.
     pub(super) fn acknowledge(&mut self, id: i64, needs_commit: bool, now: Instant) -> (AckOutcome<M, R>, bool) {
         let Entry::Occupied(mut entry) = self.waits.entry(id) else { return (AckOutcome::Waiting, false) };
         let wait = entry.get_mut();

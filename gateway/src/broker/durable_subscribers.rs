@@ -2,8 +2,8 @@
 //!
 //! Inputs are such subscribers. A message is usually *offered*: the input commits it on its own, together with its
 //! results if it can. It is *staged* in the broker's commit if that has rows which one input cannot take along
-//! (`commit/planning.rs`), and while the store fails. One client's messages reach a subscriber in order: the broker changes
-//! between the two ways only when the earlier messages are done.
+//! (`commit/planning.rs`), and while the store fails. One client's messages reach a subscriber in order: the broker
+//! changes between the two ways only when the earlier messages are done.
 
 use std::sync::Arc;
 
@@ -35,11 +35,11 @@ pub trait DurableSubscriber: Send + Sync {
     /// Returns the reason why a message must be refused, if it must. Called under the broker's lock.
     fn refusal(&self, message: &ApplicationMessage, publisher: &Publisher) -> Option<String>;
 
-    /// Takes over a message, and calls [`Handover::on_done`] exactly once. Called under the broker's lock.
-    fn offer(&self, _message: &ApplicationMessage, _publisher: &Publisher, _handover: Handover) {}
+    /// Takes over a message, and calls [`Handover::on_done`] exactly once. May be called under the broker's lock.
+    fn offer(&self, message: &ApplicationMessage, publisher: &Publisher, handover: Handover);
 
-    /// Asks to commit the offered messages now, because somebody waits for them. Called under the broker's lock.
-    fn expedite(&self) {}
+    /// Asks to commit the offered messages now, because somebody waits for them. May be called under the broker's lock.
+    fn expedite(&self);
 
     /// Adds the statements that store a message. Returns the ticket for [`DurableSubscriber::finish`].
     fn stage(&self, message: &ApplicationMessage, publisher: &Publisher, statements: &mut Vec<Statement>) -> u64;

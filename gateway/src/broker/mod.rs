@@ -11,13 +11,14 @@
 //! - One lock guards all state (`state/`). It is never held during I/O.
 //! - A message's receivers are chosen when it is published. The retained message changes under the same lock, so a new
 //!   subscriber gets either the retained message or the live one.
-//! - A message is *live*, and enters its queues at once, unless it must be stored and either has QoS 2 or meets a failing
-//!   store. It is then *held* until its commit, and its client's later messages wait behind it (`state/dispatch.rs`).
-//! - A publication is acknowledged once each persistent receiver has acknowledged it or has it on disk (`ack_waits.rs`),
-//!   and its retained row and its inputs are committed (`receipt.rs`). If a commit fails, the connection closes, and the
-//!   client's queued messages are discarded.
-//! - A client's messages get their rows, and reach each input, in order. A crash never repeats an old message of a topic
-//!   without the acknowledged ones after it (`resendable_rows.rs`).
+//! - A message is *live*, and enters its queues at once, unless it must be stored and either has QoS 2 or meets a
+//!   failing store. It is then *held* until its commit, and its client's later messages wait behind it
+//!   (`state/dispatch.rs`).
+//! - A publication is acknowledged once each persistent receiver has acknowledged it or has it on disk
+//!   (`ack_waits.rs`), and its retained row and its inputs are committed (`receipt.rs`). If a commit fails, the
+//!   connection closes, and the client's queued messages are discarded.
+//! - A client's messages get their rows, and reach each input, in order. A crash never repeats an old message of a
+//!   topic without the acknowledged ones after it (`resendable_rows.rs`).
 //! - Messages enter each queue in the order of their ids, so one id records how far a session has got. A live message
 //!   has its id before its row, and may never get a row (`queue/tail.rs`).
 //! - A persistent session is committed before it sends a QoS 2 PUBLISH or a PUBREL. The packet id of a QoS 2

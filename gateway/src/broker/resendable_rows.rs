@@ -1,7 +1,8 @@
 //! Summarizes the rows that a session would get again after a crash, because its stored progress has not passed them.
 //!
 //! If a stored "on" were repeated, but the "off" after it had never been written, the subscriber would keep the wrong
-//! state. So a message that follows such a row on its topic needs a commit: of its own row, or of the session's progress.
+//! state. So a message that follows such a row on its topic needs a commit: of its own row, or of the session's
+//! progress.
 
 use std::hash::BuildHasher as _;
 

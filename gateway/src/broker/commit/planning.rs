@@ -10,8 +10,8 @@ use crate::broker::state::BrokerState;
 use crate::broker::stored::statements;
 use crate::broker::subscriptions::SessionId;
 
-/// The ids that are left free below those of a commit's held messages. Live messages use them during the commit, because
-/// they enter the queues first. If they run out, further messages are held.
+/// The ids that are left free below those of a commit's held messages. Live messages use them during the commit,
+/// because they enter the queues first. If they run out, further messages are held.
 const LIVE_IDS_PER_COMMIT: i64 = 1 << 16;
 
 impl Commit {

@@ -135,8 +135,8 @@ impl SessionQueue {
 
     /// Continues after the stored packet id, which is 0 if it is unknown.
     ///
-    /// After a crash, the ids that follow it may have been used, and a client can still acknowledge those. Half of the free
-    /// ids are then skipped, so that such a PUBACK is unlikely to match a new message.
+    /// After a crash, the ids that follow it may have been used, and a client can still acknowledge those. Half of the
+    /// free ids are then skipped, so that such a PUBACK is unlikely to match a new message.
     pub(super) fn restore_packet_id(&mut self, last_packet_id: u32, has_crashed: bool) {
         if (1..=MAX_SESSION_PACKET_ID.into()).contains(&last_packet_id) {
             self.last_packet_id = last_packet_id as u16;
