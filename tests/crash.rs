@@ -12,6 +12,10 @@
 
 #[cfg(debug_assertions)]
 mod fault_points;
+#[cfg(debug_assertions)]
+mod live_delivery;
+#[cfg(debug_assertions)]
+mod readings;
 pub(crate) mod switches;
 
 use std::collections::{BTreeSet, HashMap, HashSet};

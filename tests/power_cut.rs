@@ -11,6 +11,7 @@ mod cuts;
 mod disk;
 mod history;
 mod machine;
+mod paths;
 mod promises;
 mod recorder;
 mod scenarios;
@@ -26,7 +27,7 @@ use std::{env, fs, thread};
 
 use self::cuts::Cut;
 use self::disk::{Disk, Image};
-use self::history::{Event, History, Phase};
+use self::history::{Event, History, PathCounts, Phase};
 use self::machine::{Machine, write_image};
 use self::promises::PROMISES;
 use self::scenarios::{CONTROL, SCENARIOS, Scenario};
@@ -37,7 +38,11 @@ const SEED: &str = "POWER_CUT_SEED";
 const DEFAULT_CUTS: usize = 100;
 /// A longer run records each scenario several times, since threads interleave differently each time.
 const MAX_CUTS_PER_RECORDING: usize = 25;
-const WORKERS: usize = 2;
+const DEFAULT_WORKERS: usize = 2;
+
+fn number_from_env(name: &str, default: usize) -> usize {
+    env::var(name).map_or(default, |number| number.parse().expect(name))
+}
 
 /// One recording of a scenario, and the cuts in it.
 struct Job {
@@ -48,7 +53,7 @@ struct Job {
 
 /// Spreads the cuts evenly over the selected scenarios.
 fn plan(mut rng: SeededRng) -> Vec<Job> {
-    let total = env::var("POWER_CUT_COUNT").map_or(DEFAULT_CUTS, |count| count.parse().expect("POWER_CUT_COUNT"));
+    let total = number_from_env("POWER_CUT_COUNT", DEFAULT_CUTS);
     let prefix = env::var("POWER_CUT_SCENARIO").unwrap_or_default();
     let selected: Vec<_> = SCENARIOS.iter().filter(|scenario| scenario.name.starts_with(&prefix)).collect();
     assert!(!selected.is_empty(), "POWER_CUT_SCENARIO matches none of {:?}", SCENARIOS.each_ref().map(|it| it.name));
@@ -89,6 +94,7 @@ struct Summary {
     scenarios: BTreeMap<&'static str, Totals>,
     /// Excludes the control scenario.
     total: Totals,
+    paths: BTreeMap<String, PathCounts>,
 }
 
 impl Summary {
@@ -102,6 +108,9 @@ impl Summary {
             report(&format!(
                 "| {name} | {images} | {in_start} | {in_checkpoint} | {checked} | {lost} | {failed_images} |"
             ));
+        }
+        for (kind, PathCounts { fast, queued }) in &self.paths {
+            report(&format!("fast-paths, {kind}: {fast} bypassed the queue on disk, {queued} fell back to it"));
         }
     }
 }
@@ -131,6 +140,9 @@ async fn run_job(machine: &Machine, job: Job, summary: &Mutex<Summary>) {
     let (started, is_control) = (Instant::now(), scenario.name == CONTROL.name);
     let history = scenario.record(machine, &mut rng).await;
     let recording_seconds = started.elapsed().as_secs_f32();
+    for (kind, counts) in &history.paths {
+        summary.lock().unwrap().paths.entry(kind.clone()).or_default().add(*counts);
+    }
     let (mut disk, mut position) = (Disk::new(&Image::new()), history.first_cut);
     advance(&mut disk, &history.events[..position], false);
     let mut failed = 0;
@@ -210,7 +222,7 @@ fn nothing_confirmed_is_lost() {
         }
     };
     thread::scope(|scope| {
-        for _ in 0..WORKERS {
+        for _ in 0..number_from_env("POWER_CUT_WORKERS", DEFAULT_WORKERS) {
             scope.spawn(|| block_on(work()));
         }
     });

@@ -36,14 +36,25 @@ pub(crate) enum Step {
 
 pub(crate) struct Qos2Publisher<'a> {
     pub(crate) client: Mqtt5Client,
+    topic: &'a str,
     record: &'a dyn Fn(Step),
 }
 
 impl<'a> Qos2Publisher<'a> {
     /// Completes the handshake that `steps` leave open, if any.
     pub(crate) async fn resume(client: Mqtt5Client, steps: &[Step], record: &'a dyn Fn(Step)) -> Result<Self> {
+        Self::resume_on(TOPIC, client, steps, record).await
+    }
+
+    /// Like [`Self::resume`], for another topic than [`TOPIC`].
+    pub(crate) async fn resume_on(
+        topic: &'a str,
+        client: Mqtt5Client,
+        steps: &[Step],
+        record: &'a dyn Fn(Step),
+    ) -> Result<Self> {
         ensure!(client.session_present, "the publisher's session is lost");
-        let mut publisher = Self { client, record };
+        let mut publisher = Self { client, topic, record };
         match steps.iter().rfind(|step| !matches!(step, Step::Delivered { .. } | Step::Released { .. })) {
             Some(Step::Publishing(number)) => publisher.send(*number, true).await?,
             Some(Step::Accepted(number)) => publisher.release(*number, true).await?,
@@ -58,7 +69,7 @@ impl<'a> Qos2Publisher<'a> {
     }
 
     async fn send(&mut self, number: u64, dup: bool) -> Result<()> {
-        let message = MqttPublish { packet_id: Some(PACKET_ID), dup, ..publication(TOPIC, 2, number.to_string()) };
+        let message = MqttPublish { packet_id: Some(PACKET_ID), dup, ..publication(self.topic, 2, number.to_string()) };
         self.client.send(&message).await;
         match self.client.next().await {
             Some(MqttPacket::PubRec5(ack)) if ack.packet_id == PACKET_ID && ack.reason_code == 0 => {}

@@ -9,7 +9,8 @@ use futures_util::FutureExt as _;
 use serde_json::Value;
 
 use crate::harness::{
-    Consumer, Gateway, Mqtt5Client, Mqtt5Login, MqttClient, TestRequest, TestResponse, USER, eventually, with_timeout,
+    Consumer, Gateway, Mqtt5Client, Mqtt5Login, MqttClient, TestRequest, TestResponse, USER, eventually, publication,
+    with_timeout,
 };
 
 /// The expiry interval of persistent MQTT sessions.
@@ -41,6 +42,27 @@ pub(super) async fn publish(mqtt: &mut MqttClient, topic: &str, payload: String)
     }
 }
 
+/// Like [`publish`], for MQTT 5. The message must have a subscriber.
+pub(super) async fn publish_number(mqtt: &mut Mqtt5Client, topic: &str, number: u64) -> Result<()> {
+    mqtt.start_publishing(publication(topic, 1, number.to_string())).await;
+    match mqtt.response().await {
+        Some(MqttPacket::PubAck5(ack)) if ack.reason_code == 0 => Ok(()),
+        other => bail!("expected a successful PUBACK for {topic}, got {other:?}"),
+    }
+}
+
+/// The numbers that a resumed session receives before `end`.
+pub(super) async fn receive_until(mqtt: &mut Mqtt5Client, end: u64) -> Result<Vec<u64>> {
+    ensure!(mqtt.session_present, "a session is lost");
+    let mut numbers = Vec::new();
+    loop {
+        match number_in(&mqtt.receive().await)? {
+            number if number == end => return Ok(numbers),
+            number => numbers.push(number),
+        }
+    }
+}
+
 /// The number that is the payload of a message.
 pub(super) fn number_in(message: &MqttPublish) -> Result<u64> {
     str::from_utf8(&message.payload)?.parse().with_context(|| format!("no number in {message:?}"))
@@ -53,8 +75,8 @@ pub(super) fn string_field(object: &Value, field: &str) -> Result<String> {
 
 impl Client<'_> {
     /// Returns the response body, or null if it is empty.
-    async fn send(&self, call: TestRequest, path: &str) -> Result<Value> {
-        let response = send_ok(call.user(USER, &self.password)).await.with_context(|| path.to_owned())?;
+    pub(super) async fn send(&self, call: TestRequest, description: &str) -> Result<Value> {
+        let response = send_ok(call.user(USER, &self.password)).await.with_context(|| description.to_owned())?;
         Ok(if response.body.is_empty() { Value::Null } else { response.json() })
     }
 

@@ -1,5 +1,7 @@
 //! The result of a recording: disk operations and confirmations in one order.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -10,6 +12,23 @@ pub(super) struct History {
     pub(super) events: Vec<Event>,
     /// The events before this position only set the scenario up.
     pub(super) first_cut: usize,
+    /// By kind of message. Empty unless the scenario measures it.
+    pub(super) paths: BTreeMap<String, PathCounts>,
+}
+
+/// How many confirmed messages took each path.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct PathCounts {
+    /// Never written to a queue on disk.
+    pub(super) fast: usize,
+    pub(super) queued: usize,
+}
+
+impl PathCounts {
+    pub(super) fn add(&mut self, other: Self) {
+        self.fast += other.fast;
+        self.queued += other.queued;
+    }
 }
 
 #[derive(Serialize, Deserialize)]

@@ -10,8 +10,10 @@ use anyhow::{Result, bail};
 use serde_json::json;
 
 use super::disk::Image;
+use super::promises::decoding::DECODER;
 use super::scenarios::Scenario;
 use crate::harness::{ChildProcess, Gateway, eventually, measurement_subscription};
+use crate::inputs::upload_script;
 use crate::upgrades::write_old_database;
 
 /// The data directory on the disk. It has two levels, so that a gateway that creates it must flush two parents.
@@ -39,6 +41,7 @@ impl Machine {
         gateway.subscribe(&subscription).await;
         let input = json!({"topic": "unused", "decoder": {"plugin": "json"}});
         gateway.put("/tidegate/v1/inputs/unused", &input).await.expect(201);
+        upload_script(&gateway, "unused", DECODER).await.expect(201);
         gateway.stop().await;
         Self { installed: Self::on_disk(&gateway), gateway }
     }
@@ -93,8 +96,9 @@ impl Machine {
         }
         // The workloads use fixed dates, which retention must never expire.
         let retention = ["measurements", "events", "alarms", "operations"].map(|kind| format!("{kind}_days = 36500\n"));
-        let config =
-            format!("{}\n[retention]\n{}[dsh]\nmessages_per_second = 1000", scenario.config, retention.concat());
+        // A slow decoder must not be a fault.
+        let limits = "[dsh]\nmessages_per_second = 1000\n[plugins]\ncall_ms = 60000";
+        let config = format!("{}\n[retention]\n{}{limits}", scenario.config, retention.concat());
         fs::write(self.path("config.toml"), config).unwrap();
         let mut arguments = self.gateway.serve_arguments();
         let data = arguments.iter().position(|argument| argument == "--data").unwrap() + 1;

@@ -5,9 +5,11 @@
 //! - `check` runs after a cut that came later than `prepare`. It looks for each confirmation before the cut, and
 //!   returns an error for any other violation, such as a reused id.
 
+pub(super) mod decoding;
 mod entities;
 mod exactly_once;
 mod inputs;
+pub(super) mod live;
 pub(super) mod messages;
 mod mqtt;
 mod rest;
@@ -43,7 +45,7 @@ macro_rules! promise {
     };
 }
 
-/// Every scenario runs and checks all of these.
+/// A scenario runs and checks all of these, unless it names its own.
 pub(super) const PROMISES: &[Promise] = &[
     promise!(rest),
     promise!(mqtt),
@@ -55,9 +57,13 @@ pub(super) const PROMISES: &[Promise] = &[
     promise!(sessions),
     promise!(exactly_once),
     promise!(inputs),
+    LIVE,
+    DECODING,
 ];
 
 pub(super) const MESSAGES: Promise = promise!(messages);
+pub(super) const LIVE: Promise = promise!(live);
+pub(super) const DECODING: Promise = promise!(decoding);
 
 /// It has no workload, because an earlier release has confirmed its data.
 pub(super) const UPGRADE: Promise = Promise {
@@ -69,3 +75,8 @@ pub(super) const UPGRADE: Promise = Promise {
 
 /// Higher than the number of any round. A check uses it for what it creates after the cut.
 const AFTER_CUT: u64 = 1_000_000;
+
+/// The payloads of a round, for workloads that send two messages in each.
+pub(super) fn numbers_of(round: u64) -> [u64; 2] {
+    [2 * round, 2 * round + 1]
+}

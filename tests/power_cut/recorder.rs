@@ -24,7 +24,7 @@ use super::client::{Client, catch_panic};
 use super::disk::{Disk, Image, Operation};
 use super::history::{Event, History, Phase};
 use super::machine::{DATA, Machine, find_password, read_image, write_image};
-use super::promises::{PROMISES, Promise};
+use super::promises::Promise;
 use super::scenarios::Scenario;
 use super::strace::{self, Flushes, is_shared_memory};
 use crate::harness::{ChildProcess, PASSWORD, binary};
@@ -141,7 +141,7 @@ impl<'a> Recorder<'a> {
         self.process.as_ref().expect("a gateway runs")
     }
 
-    fn client(&self) -> Client<'a> {
+    pub(super) fn client(&self) -> Client<'a> {
         Client { gateway: &self.machine.gateway, password: self.password.clone() }
     }
 
@@ -194,7 +194,7 @@ impl<'a> Recorder<'a> {
 
     /// Lets each promise create what its workload needs.
     pub(super) async fn prepare(&mut self) {
-        for promise in PROMISES {
+        for promise in self.scenario.promises {
             let setup = (promise.prepare)(&self.client()).await.context(promise.name).unwrap();
             self.process().observe(Event::Prepared { promise: promise.name.to_owned(), setup: setup.clone() });
             self.setups.insert(promise.name, setup);
@@ -204,6 +204,10 @@ impl<'a> Recorder<'a> {
     pub(super) fn workload(&self, promise: &Promise, rounds: Range<u64>) -> Workload<'_> {
         let setup = &self.setups[promise.name];
         Workload { client: self.client(), setup, rounds, promise: promise.name, recorder: self }
+    }
+
+    pub(super) fn next_round(&self) -> u64 {
+        self.next_round
     }
 
     /// Runs the workloads of these promises concurrently, each until it is done or gets an error.
@@ -217,7 +221,7 @@ impl<'a> Recorder<'a> {
     }
 
     pub(super) async fn load(&mut self, rounds: u64) {
-        self.try_load(PROMISES, rounds).await.unwrap();
+        self.try_load(self.scenario.promises, rounds).await.unwrap();
     }
 
     /// Stops the gateway cleanly.
@@ -268,7 +272,7 @@ impl<'a> Recorder<'a> {
     pub(super) fn finish(self) -> History {
         let mut phases = self.events.iter().enumerate().filter(|(_, event)| matches!(event, Event::Began(_)));
         let (first_cut, _) = phases.nth(self.setup_phases).unwrap();
-        History { events: self.events, first_cut }
+        History { events: self.events, first_cut, paths: BTreeMap::new() }
     }
 }
 

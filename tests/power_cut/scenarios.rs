@@ -1,5 +1,6 @@
 //! The scenarios that the gateway runs before the power fails.
 
+use std::collections::BTreeMap;
 use std::os::unix::process::ExitStatusExt as _;
 use std::time::Duration;
 
@@ -8,7 +9,8 @@ use serde_json::json;
 use super::history::Phase::{Checkpoint, Load, Redelivery, Start, Stop};
 use super::history::{History, Phase};
 use super::machine::{DATA, Machine, directories};
-use super::promises::{MESSAGES, PROMISES, UPGRADE, messages};
+use super::paths;
+use super::promises::{DECODING, LIVE, MESSAGES, PROMISES, Promise, UPGRADE, live, messages};
 use super::recorder::Recorder;
 use super::strace::Flushes;
 use crate::harness::SeededRng;
@@ -16,6 +18,7 @@ use crate::harness::SeededRng;
 pub(super) struct Scenario {
     pub(super) name: &'static str,
     script: Script,
+    pub(super) promises: &'static [Promise],
     /// The phases that random cuts fall into, in rotation.
     pub(super) cut_in: &'static [Phase],
     /// The configuration for the recording and for the start after the cut.
@@ -41,11 +44,16 @@ enum Script {
     FailedFlush,
     /// The gateway is killed between writing a commit and flushing it, and is restarted.
     Killed,
+    /// One workload at a time on a slow disk, so that no commit of another workload hides a missing one.
+    FastPaths,
+    /// Like [`Script::FailedFlush`], when a subscriber has received a message that is not yet stored.
+    FailedAfterDelivery,
 }
 
 const STEADY: Scenario = Scenario {
     name: "steady",
     script: Script::Steady(40),
+    promises: PROMISES,
     cut_in: &[Checkpoint, Load, Checkpoint, Stop, Load],
     config: "",
     login_file: false,
@@ -55,7 +63,7 @@ const STEADY: Scenario = Scenario {
 const STARTING: Scenario = Scenario { cut_in: &[Start, Start, Start, Load], ..STEADY };
 const RESTARTING: Scenario = Scenario { cut_in: &[Start, Load], ..STEADY };
 
-pub(super) static SCENARIOS: [Scenario; 10] = [
+pub(super) static SCENARIOS: [Scenario; 12] = [
     STEADY,
     Scenario { name: "garbled-block", garble: true, cut_in: &[Load, Load, Checkpoint], ..STEADY },
     Scenario {
@@ -84,6 +92,8 @@ pub(super) static SCENARIOS: [Scenario; 10] = [
     Scenario { name: "upgrade-0020", script: Script::Upgrade(20), ..STARTING },
     Scenario { name: "failed-flush", script: Script::FailedFlush, ..RESTARTING },
     Scenario { name: "killed", script: Script::Killed, ..RESTARTING },
+    Scenario { name: "fast-paths", script: Script::FastPaths, promises: &[LIVE, DECODING], cut_in: &[Load], ..STEADY },
+    Scenario { name: "failed-after-delivery", script: Script::FailedAfterDelivery, promises: &[LIVE], ..RESTARTING },
 ];
 
 /// The model ignores the flushes of this scenario, so every promise must find a loss.
@@ -105,7 +115,8 @@ impl Scenario {
         if let Script::Upgrade(format) = self.script {
             recorder.assume(&UPGRADE, json!({"format": format, "copy": self.config.contains("backup_before_upgrade")}));
         }
-        recorder.start(Flushes::Slow).await;
+        recorder.start(if matches!(self.script, Script::FastPaths) { Flushes::SdCard } else { Flushes::Slow }).await;
+        let mut paths = BTreeMap::new();
         match self.script {
             Script::FirstStart(_) | Script::Upgrade(_) => {
                 // If this start has created the data directory, it still lacks the plugins that the workloads use.
@@ -135,20 +146,27 @@ impl Scenario {
                     recorder.load(2).await;
                 }
             }
-            Script::FailedFlush | Script::Killed => {
+            Script::FastPaths => {
+                recorder.prepare().await;
+                recorder.end_setup();
+                paths = paths::take_all(&mut recorder).await;
+            }
+            Script::FailedFlush | Script::Killed | Script::FailedAfterDelivery => {
                 recorder.prepare().await;
                 recorder.stop().await;
                 self.crash(&mut recorder, rng).await;
                 recorder.end_setup();
                 recorder.start(Flushes::Slow).await;
-                recorder.begin(Redelivery);
-                messages::receive_backlog(&recorder.workload(&MESSAGES, 0..0)).await.unwrap();
+                if self.promises.iter().any(|promise| promise.name == MESSAGES.name) {
+                    recorder.begin(Redelivery);
+                    messages::receive_backlog(&recorder.workload(&MESSAGES, 0..0)).await.unwrap();
+                }
                 recorder.begin(Load);
                 recorder.load(FEW_ROUNDS).await;
             }
         }
         recorder.stop().await;
-        recorder.finish()
+        History { paths, ..recorder.finish() }
     }
 
     /// Runs a gateway under load until a flush ends it.
@@ -157,9 +175,14 @@ impl Scenario {
         let flush = 25 + rng.below(15);
         let is_killed = matches!(self.script, Script::Killed);
         recorder.start(if is_killed { Flushes::KillAt(flush) } else { Flushes::FailAt(flush) }).await;
-        // With only that workload, the unflushed commit has a message, which the next process then delivers.
-        let loaded = recorder.try_load(if is_killed { &[MESSAGES] } else { PROMISES }, 1000).await;
-        assert!(loaded.is_err(), "the gateway survived flush {flush}");
+        if matches!(self.script, Script::FailedAfterDelivery) {
+            let until_failure = Promise { run: |load| Box::pin(live::run_until_a_commit_fails(load)), ..LIVE };
+            recorder.try_load(&[until_failure], flush).await.unwrap();
+        } else {
+            // With only that workload, the unflushed commit has a message, which the next process then delivers.
+            let loaded = recorder.try_load(if is_killed { &[MESSAGES] } else { PROMISES }, 1000).await;
+            assert!(loaded.is_err(), "the gateway survived flush {flush}");
+        }
         let status = recorder.wait_for_exit().await;
         let expected = if is_killed { status.signal() == Some(libc::SIGKILL) } else { status.code() == Some(1) };
         assert!(expected, "the gateway ended with {status}");

@@ -26,7 +26,9 @@ const UNTRACEABLE: [&str; 4] = ["sync", "syncfs", "io_setup", "io_uring_setup"];
 pub(super) enum Flushes {
     /// Each takes a few milliseconds, so that a confirmation that overtakes its flush reaches the client first.
     Slow,
-    /// The flush with this number fails with EIO.
+    /// Each takes 30 ms, as on an SD card.
+    SdCard,
+    /// The flush with this number hangs for a second, and then fails with EIO.
     FailAt(u64),
     /// The program gets SIGKILL when it starts the flush with this number.
     KillAt(u64),
@@ -39,7 +41,8 @@ pub(super) fn command(program: &str, trace: &Path, flushes: Flushes) -> Command 
     strace.args(["-f", "-qq", "-y", "-xx", "-s", "16777216", "-e", "signal=none", "-o"]).arg(trace);
     let injection = match flushes {
         Flushes::Slow => "delay_enter=3000".to_owned(),
-        Flushes::FailAt(number) => format!("error=EIO:when={number}"),
+        Flushes::SdCard => "delay_enter=30000".to_owned(),
+        Flushes::FailAt(number) => format!("error=EIO:delay_enter=1000000:when={number}"),
         Flushes::KillAt(number) => format!("signal=KILL:when={number}"),
     };
     // The filter makes tracing faster, but strace cannot inject signals with it.

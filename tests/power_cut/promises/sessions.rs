@@ -6,8 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::AFTER_CUT;
-use crate::harness::Mqtt5Client;
-use crate::power_cut::client::{Client, SESSION_SECONDS, number_in};
+use crate::power_cut::client::{Client, SESSION_SECONDS, receive_until};
 use crate::power_cut::recorder::Workload;
 use crate::power_cut::verify::Check;
 
@@ -52,18 +51,6 @@ pub(super) async fn run(load: &Workload<'_>) -> Result<()> {
     Ok(())
 }
 
-/// The numbers that a client receives before [`AFTER_CUT`].
-async fn receive_all(mqtt: &mut Mqtt5Client) -> Result<Vec<u64>> {
-    ensure!(mqtt.session_present, "a session is lost");
-    let mut numbers = Vec::new();
-    loop {
-        match number_in(&mqtt.receive().await)? {
-            AFTER_CUT => return Ok(numbers),
-            number => numbers.push(number),
-        }
-    }
-}
-
 pub(super) async fn check(check: &mut Check<'_>) -> Result<()> {
     let confirmations = check.confirmations::<Fact>();
     let mut changing = check.client.mqtt5(CHANGING, SESSION_SECONDS).await?;
@@ -73,9 +60,9 @@ pub(super) async fn check(check: &mut Check<'_>) -> Result<()> {
         }
     }
     changing.publish(&topic(AFTER_CUT), 0, AFTER_CUT.to_string()).await;
-    let subscribed = receive_all(&mut changing).await?;
+    let subscribed = receive_until(&mut changing, AFTER_CUT).await?;
     ensure!(changing.publish(QUEUE, 1, AFTER_CUT.to_string()).await == 0, "the offline session is lost");
-    let queued = receive_all(&mut check.client.mqtt5(OFFLINE, SESSION_SECONDS).await?).await?;
+    let queued = receive_until(&mut check.client.mqtt5(OFFLINE, SESSION_SECONDS).await?, AFTER_CUT).await?;
     for confirmation in &confirmations {
         let survived = match confirmation.fact {
             Fact::Queued(round) => queued.contains(&round),
