@@ -12,6 +12,9 @@ use crate::family::{Family, Layout};
 use crate::message::MessageState;
 use crate::values::{LeftOut, boolean, last_word};
 
+/// Few names are longer, so their buffers rarely grow.
+const USUAL_NAME_BYTES: usize = 48;
+
 /// The type and the text of an event.
 pub(crate) type Event<'a> = (String, Cow<'a, str>);
 
@@ -40,8 +43,8 @@ impl<'a, 'b> Collector<'a, 'b> {
         Self {
             state,
             skipped,
-            fragment: String::new(),
-            series: String::new(),
+            fragment: String::with_capacity(USUAL_NAME_BYTES),
+            series: String::with_capacity(USUAL_NAME_BYTES),
             is_suspect: false,
             collected: Collected::default(),
         }
@@ -206,20 +209,22 @@ impl<'a, 'b> Collector<'a, 'b> {
         if family.is_none() {
             self.state.check_plain_payload(value, reason)?;
         }
-        if !reason.is_reading(key) {
+        let word = last_word(key);
+        if !reason.is_reading(word) {
             return Ok(());
         }
         if matches!(reason, LeftOut::OnOff | LeftOut::Text) {
             let text = value.text();
             let text = text.trim_ascii();
-            self.add_discrete(boolean(text).map_or_else(|| DiscreteValue::text(text), DiscreteValue::OnOff));
+            let is_on = if reason == LeftOut::OnOff { boolean(text) } else { None };
+            self.add_discrete(is_on.map_or_else(|| DiscreteValue::text(text), DiscreteValue::OnOff));
         }
         let is_expected = match (family, reason) {
             // ESPHome's way of saying that a sensor has no value.
             (Some(Family::EspHome), LeftOut::NotFinite) => true,
             (Some(Family::EspHome), _) => false,
             // The other families report their configuration as text.
-            (Some(_), LeftOut::Text) => last_word(key) != "state",
+            (Some(_), LeftOut::Text) => word != "state",
             _ => self.is_suspect,
         };
         if !is_expected {

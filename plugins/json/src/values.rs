@@ -94,12 +94,12 @@ impl LeftOut {
         [&excerpt(text), " ", explanation, ", or add the name to `exclude`"].concat()
     }
 
-    /// Whether a value whose name ends in `key` is a reading, and not a time or a description of the device.
-    pub(crate) fn is_reading(self, key: &str) -> bool {
+    /// Whether a value whose name ends in `word` is a reading, and not a time or a description of the device.
+    pub(crate) fn is_reading(self, word: &str) -> bool {
         match self {
             Self::NoValue => false,
-            Self::Text => !is_identifier(key) && !is_one_of(last_word(key), DESCRIPTIONS),
-            _ => !is_identifier(key),
+            Self::Text => !is_one_of(word, IDENTIFIERS) && !is_one_of(word, DESCRIPTIONS),
+            _ => !is_one_of(word, IDENTIFIERS),
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use crate::text::fold;
+use crate::text::{fold, unescaped_len};
 
 /// The maximum nesting of objects and arrays.
 pub const MAX_DEPTH: usize = 32;
@@ -143,19 +143,20 @@ impl<'a> Value<'a> {
 
     /// Returns the value's JSON text.
     #[must_use]
+    #[inline]
     pub fn raw(self) -> &'a str {
         &self.document.text[self.node().start..self.node().end]
     }
 
     /// Returns the content of a string, or the JSON text of any other value.
     #[must_use]
+    #[inline]
     pub fn text(self) -> Cow<'a, str> {
         let raw = self.raw();
         if self.kind() != Kind::String {
             return Cow::Borrowed(raw);
         }
-        // A string with half a surrogate pair or an invalid escape cannot be unescaped, so it stays as it was written.
-        let unescaped = self.node().has_escapes.then(|| serde_json::from_str(raw).ok()).flatten();
+        let unescaped = if self.node().has_escapes { unescape(raw) } else { None };
         unescaped.map_or(Cow::Borrowed(&raw[1..raw.len() - 1]), Cow::Owned)
     }
 
@@ -206,6 +207,12 @@ impl<'a> Value<'a> {
         }
         Some(similar).filter(|similar| !similar.is_empty() && *similar != pointer.text)
     }
+}
+
+/// A string with half a surrogate pair or an invalid escape cannot be unescaped, so it stays as it was written.
+#[cold]
+fn unescape(literal: &str) -> Option<String> {
+    serde_json::from_str(literal).ok()
 }
 
 /// A JSON pointer (RFC 6901).
@@ -279,7 +286,12 @@ impl Parser<'_> {
     }
 
     /// Returns the byte after the whitespace.
+    #[inline]
     fn skip_whitespace(&mut self) -> Option<u8> {
+        // Most payloads have none, and each iteration of a loop checks the call's deadline.
+        if let Some(byte) = self.peek().filter(|byte| *byte > b' ') {
+            return Some(byte);
+        }
         self.skip_while(|byte| matches!(byte, b' ' | b'\t' | b'\n' | b'\r'));
         self.peek()
     }
@@ -375,7 +387,7 @@ impl Parser<'_> {
         self.offset += 1;
         let mut has_escapes = false;
         loop {
-            self.skip_while(|byte| byte >= b' ' && byte != b'"' && byte != b'\\');
+            self.offset += unescaped_len(&self.bytes[self.offset..]);
             if self.eat(b'"') {
                 return Ok(has_escapes);
             }

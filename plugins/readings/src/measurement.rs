@@ -48,8 +48,17 @@ pub fn selector<'a>(fragment: &'a str, series: &str) -> Cow<'a, str> {
 }
 
 fn is_allowed_ascii(byte: u8) -> bool {
-    byte.is_ascii_graphic()
-        && !matches!(byte, b'.' | b',' | b'*' | b'[' | b']' | b'(' | b')' | b'@' | b'$' | b'"' | b'\\')
+    static ALLOWED: [bool; 256] = {
+        let mut allowed = [false; 256];
+        let mut byte = b'!';
+        while byte <= b'~' {
+            allowed[byte as usize] =
+                !matches!(byte, b'.' | b',' | b'*' | b'[' | b']' | b'(' | b')' | b'@' | b'$' | b'"' | b'\\');
+            byte += 1;
+        }
+        allowed
+    };
+    ALLOWED[usize::from(byte)]
 }
 
 /// Counts what one message has produced.
@@ -195,9 +204,12 @@ impl Measurement {
 
     fn search(&self, fragment: &Range<usize>, name: &Range<usize>) -> Result<usize, usize> {
         let bytes = |range: &Range<usize>| &self.text.as_bytes()[range.clone()];
-        self.order.binary_search_by_key(&(bytes(fragment), bytes(name)), |index| {
+        let fragment = bytes(fragment);
+        let name = bytes(name);
+        self.order.binary_search_by(|index| {
             let series = &self.series[usize::from(*index)];
-            (bytes(&series.fragment), bytes(&series.name))
+            // Comparing slices would call `memcmp`, although most names differ in their first byte.
+            bytes(&series.fragment).iter().cmp(fragment).then_with(|| bytes(&series.name).iter().cmp(name))
         })
     }
 

@@ -49,9 +49,26 @@ pub fn excerpt(text: &str) -> String {
     format!("`{}{more}`", start.replace(char::is_control, " "))
 }
 
+/// Returns the number of bytes before the first quote, backslash or control character. It tests eight bytes at once.
+#[inline]
+pub(crate) fn unescaped_len(bytes: &[u8]) -> usize {
+    let repeated = |byte| u64::from_le_bytes([byte; 8]);
+    // Sets the high bit of the first byte below `limit`, and of none before it.
+    let below = |word: u64, limit| word.wrapping_sub(repeated(limit)) & !word & repeated(0x80);
+    let (words, rest) = bytes.as_chunks();
+    for (index, word) in words.iter().enumerate() {
+        let word = u64::from_le_bytes(*word);
+        let found = below(word, b' ') | below(word ^ repeated(b'"'), 1) | below(word ^ repeated(b'\\'), 1);
+        if found != 0 {
+            return 8 * index + found.trailing_zeros() as usize / 8;
+        }
+    }
+    8 * words.len() + rest.iter().take_while(|byte| !matches!(byte, ..b' ' | b'"' | b'\\')).count()
+}
+
 /// Appends `text` as a JSON string.
 pub fn push_string(text: &str, out: &mut String) {
-    if text.bytes().any(|byte| byte < b' ' || byte == b'"' || byte == b'\\') {
+    if unescaped_len(text.as_bytes()) < text.len() {
         out.push_str(&serde_json::to_string(text).expect("invariant: a string can be serialized"));
     } else {
         out.extend(["\"", text, "\""]);
@@ -64,4 +81,21 @@ pub fn push_number(number: f64, out: &mut String) {
     let is_short = number == 0.0 || (1e-6..1e16).contains(&number.abs());
     let written = if is_short { write!(out, "{number}") } else { write!(out, "{number:e}") };
     written.expect("invariant: writing to memory succeeds");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_byte_is_classified_at_every_position() {
+        for byte in 0..=u8::MAX {
+            for position in 0..19 {
+                let mut bytes = [b' '; 19];
+                bytes[position] = byte;
+                let is_escaped = byte < b' ' || byte == b'"' || byte == b'\\';
+                assert_eq!(unescaped_len(&bytes), if is_escaped { position } else { bytes.len() }, "{bytes:?}");
+            }
+        }
+    }
 }
