@@ -67,7 +67,7 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
         let name = format!("{} {mode}, {in_flight} in flight", format!("{protocol:?}").to_uppercase());
         log_progress(&format!("builds: {name}"));
         let mut rates = vec![Vec::new(); builds.len()];
-        for round in 0..plan.target_rounds {
+        for round in 0..plan.build_rounds {
             // Rotate the order, so that no build always runs first.
             for index in (0..builds.len()).map(|index| (round + index) % builds.len()) {
                 rates[index].push(builds[index].rate(protocol, mode, in_flight)?);

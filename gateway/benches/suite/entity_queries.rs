@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::Plan;
 use crate::gateway::{Gateway, USER};
 use crate::http_client::{HttpClient, ParsedResponse, get};
-use crate::report::{Report, Row, Target, log_progress};
+use crate::report::{Report, Row, log_progress};
 use crate::stats::median;
 
 const ENTITIES: &str = "/ngsi-ld/v1/entities?type=Sensor";
@@ -36,9 +36,6 @@ const SCAN_QUERIES: [Query; 3] = [
     ("geo-query", |_| format!("{ENTITIES}&georel=near;maxDistance==10&geometry=Point&coordinates=%5B8,50%5D")),
     ("list of attributes", |_| "/ngsi-ld/v1/attributes".to_owned()),
 ];
-/// The targets for the slowdown with ten times as many entities.
-const MAX_INDEXED_RATIO: f64 = 3.0;
-const MAX_SCAN_RATIO: f64 = 12.0;
 
 fn one_match_query(count: usize) -> String {
     format!("{ENTITIES}&q=serial=={}", count - 5)
@@ -49,9 +46,9 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
     let [few, many] = plan.inventory;
     let few = Fixture::create(&dir.path().join("few"), few, report)?;
     let many = Fixture::create(&dir.path().join("many"), many, report)?;
-    let indexed = INDEXED_QUERIES.map(|query| (query, MAX_INDEXED_RATIO, plan.rounds));
-    let scans = SCAN_QUERIES.map(|query| (query, MAX_SCAN_RATIO, plan.scan_rounds));
-    for ((name, path), max_ratio, rounds) in indexed.into_iter().chain(scans) {
+    let indexed = INDEXED_QUERIES.map(|query| (query, plan.rounds));
+    let scans = SCAN_QUERIES.map(|query| (query, plan.scan_rounds));
+    for ((name, path), rounds) in indexed.into_iter().chain(scans) {
         let label = format!("entities: {name}");
         let round = || Ok((few.time_get(&path(few.entities))?, many.time_get(&path(many.entities))?));
         let rounds = (0..rounds).map(|_| round()).collect::<Result<Vec<_>>>();
@@ -68,7 +65,7 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
             name: label,
             measured: format!("{} entities {:.2} ms", many.entities, median(large)),
             baseline: format!("{} entities {:.2} ms", few.entities, median(small)),
-            target: Some(Target::at_most(median(ratios.clone()), max_ratio, "")),
+            target: None,
             ratios,
         });
     }

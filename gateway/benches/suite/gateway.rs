@@ -17,10 +17,10 @@ pub(crate) const USER: &str = "edge/admin";
 pub(crate) const PASSWORD: &str = "a password of the benchmark";
 
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The binary to measure, unless several are compared.
-pub(crate) static DEFAULT_BINARY: LazyLock<GatewayBinary> = LazyLock::new(GatewayBinary::default_binary);
+static DEFAULT_BINARY: LazyLock<GatewayBinary> = LazyLock::new(GatewayBinary::default_binary);
 
 /// The cargo profile that the binary was built with.
 pub(crate) fn profile() -> &'static str {
@@ -39,7 +39,7 @@ pub(crate) struct GatewayBinary {
 }
 
 impl GatewayBinary {
-    fn default_binary() -> Self {
+    pub(crate) fn default_binary() -> Self {
         Self { name: String::new(), command_line: vec![crate::binary().to_owned()], plugins: OnceLock::new() }
     }
 
@@ -47,17 +47,19 @@ impl GatewayBinary {
     /// /usr/arm-linux-gnueabihf PATH`.
     pub(crate) fn all() -> Result<Vec<Self>> {
         let Ok(list) = std::env::var("BENCH_BINARIES") else { return Ok(vec![Self::default_binary()]) };
-        let program = |entry: &str| {
-            let (name, command_line) = entry.split_once('=')?;
-            let command_line: Vec<PathBuf> = command_line.split_whitespace().map(PathBuf::from).collect();
-            (!command_line.is_empty()).then(|| Self {
-                name: name.trim().to_owned(),
-                command_line,
-                plugins: OnceLock::new(),
-            })
-        };
-        let programs: Option<Vec<Self>> = list.split(',').map(program).collect();
+        let programs: Option<Vec<Self>> = list.split(',').map(Self::parse).collect();
         programs.with_context(|| format!("BENCH_BINARIES must be NAME=PATH,NAME=PATH, not {list:?}"))
+    }
+
+    /// Parses `NAME=PATH`.
+    pub(crate) fn parse(entry: &str) -> Option<Self> {
+        let (name, command_line) = entry.split_once('=')?;
+        let command_line: Vec<PathBuf> = command_line.split_whitespace().map(PathBuf::from).collect();
+        (!command_line.is_empty()).then(|| Self {
+            name: name.trim().to_owned(),
+            command_line,
+            plugins: OnceLock::new(),
+        })
     }
 
     pub(crate) fn file(&self) -> &Path {
@@ -73,17 +75,26 @@ impl GatewayBinary {
     pub(crate) fn compile_plugins(&self) -> Result<(&str, &str)> {
         let dir = match self.plugins.get().cloned().or_else(|| self.precompiled_dir()) {
             Some(dir) => dir,
-            None => {
-                let dir = self.file().with_file_name("compiled-for-benchmarks");
-                let mut command = Command::new(&self.command_line[0]);
-                command.args(&self.command_line[1..]).args(["plugin", "compile", "--built-in", "--out"]).arg(&dir);
-                let output = command.output()?;
-                ensure!(output.status.success(), "plugins do not compile: {}", String::from_utf8_lossy(&output.stderr));
-                dir
-            }
+            None => self.compile_plugins_if_changed()?,
         };
         let dir = self.plugins.get_or_init(|| dir).to_str().context("the path of the binary is not UTF-8")?;
         Ok(("TIDEGATE_PLUGINS__COMPILED_DIR", dir))
+    }
+
+    /// Returns the directory with this binary's compiled plugins. They are reused until the binary is modified.
+    fn compile_plugins_if_changed(&self) -> Result<PathBuf> {
+        let dir = self.file().with_added_extension("plugins");
+        let stamp_file = dir.join("binary-modified");
+        let stamp = format!("{:?}", self.file().metadata()?.modified()?);
+        if std::fs::read_to_string(&stamp_file).is_ok_and(|stored| stored == stamp) {
+            return Ok(dir);
+        }
+        let mut command = Command::new(&self.command_line[0]);
+        command.args(&self.command_line[1..]).args(["plugin", "compile", "--built-in", "--out"]).arg(&dir);
+        let output = command.output()?;
+        ensure!(output.status.success(), "plugins do not compile: {}", String::from_utf8_lossy(&output.stderr));
+        std::fs::write(stamp_file, stamp)?;
+        Ok(dir)
     }
 
     /// Under an emulator, only binary size, startup and message figures are meaningful.
@@ -155,11 +166,6 @@ impl Gateway {
     /// The last lines of the gateway's log.
     pub(crate) fn log_tail(&self) -> String {
         tail(&self.log)
-    }
-
-    /// Stops the gateway cleanly, and returns the bytes that it wrote to disk.
-    pub(crate) fn stop_and_count_written_bytes(self) -> Result<u64> {
-        self.process.terminate_and_count_written_bytes(STOP_TIMEOUT).context("the gateway did not stop cleanly")
     }
 
     /// Stops the gateway cleanly.

@@ -3,7 +3,7 @@
 //! Each measurement alternates with its baseline in interleaved rounds. The table shows each target and whether it was
 //! met.
 //!
-//! - `-- PART...` runs only the named [`PARTS`]. `wear`, `builds` and `soak` run only when they are named.
+//! - `-- PART...` runs only the named [`PARTS`]. `builds` and `soak` run only when they are named.
 //! - `-- --quick` uses short rounds and less data, and takes only a few minutes.
 //! - `-- --publish` uses the rounds that `docs/benchmarks.md` states, and prints the rows as JSON. The `compare` crate
 //!   runs the suite in this way to write that page.
@@ -15,12 +15,9 @@
 mod broker;
 mod builds;
 mod chart;
-mod console;
 mod device_list;
 mod entity_notifications;
 mod entity_queries;
-mod filters;
-mod flash_wear;
 mod footprint;
 mod gateway;
 mod http_client;
@@ -32,13 +29,10 @@ mod measurement_lists;
 mod mqtt_consumer;
 mod mqtt_devices;
 mod mqtt_sink;
-mod noop_server;
 mod plugins;
-mod posts;
 mod process;
 mod report;
 mod requests;
-mod scale;
 mod scenario;
 mod soak;
 mod startup_and_memory;
@@ -68,26 +62,16 @@ struct Plan {
     devices: usize,
     /// Rows that each device sends over MQTT, one per second.
     rows: usize,
-    in_flight: &'static [usize],
     rounds: usize,
-    /// Rounds for the POST results that have a target. The median of three rounds varies by more than their margin to
-    /// the target.
-    target_rounds: usize,
+    /// Rounds for comparing builds. The median of three rounds varies by more than builds differ.
+    build_rounds: usize,
     /// Rounds for the NGSI-LD queries that read every entity, which take seconds each.
     scan_rounds: usize,
     round_duration: Duration,
     starts: usize,
-    /// How long disk writes are counted.
-    wear_duration: Duration,
     backlog: u64,
-    /// Numbers of non-matching subscriptions.
-    subscriptions: [usize; 2],
-    /// Consumers that are connected at the same time.
-    connected_consumers: usize,
     /// MQTT clients whose memory is measured.
     idle_clients: usize,
-    /// Non-matching subscriptions to ordinary MQTT topics.
-    broker_subscriptions: usize,
     /// The number of devices, or entities, in the two gateways whose lists are compared.
     inventory: [usize; 2],
     /// The number of measurements in the two gateways whose lists are compared.
@@ -101,13 +85,10 @@ struct Plan {
 /// The name of a part on the command line, and the function that measures it.
 type Part = (&'static str, fn(&Plan, &mut Report) -> Result<()>);
 
-const PARTS: [Part; 18] = [
-    ("posts", posts::measure),
+const PARTS: [Part; 13] = [
     ("plugins", plugins::measure),
-    ("filters", filters::measure),
     ("box", startup_and_memory::measure),
     ("footprint", footprint::measure),
-    ("scale", scale::measure),
     ("lists", measure_lists),
     ("values", device_list::measure),
     ("devices", mqtt_devices::measure),
@@ -115,14 +96,12 @@ const PARTS: [Part; 18] = [
     ("entities", entity_notifications::measure),
     ("queries", entity_queries::measure),
     ("streams", streams::measure),
-    ("console", console::measure),
     ("kafka", kafka::measure),
-    ("wear", flash_wear::measure),
     ("builds", builds::measure),
     ("soak", soak::measure),
 ];
 /// Parts that run only when they are named.
-const OPT_IN_PARTS: [&str; 3] = ["wear", "builds", "soak"];
+const OPT_IN_PARTS: [&str; 2] = ["builds", "soak"];
 
 fn measure_lists(plan: &Plan, report: &mut Report) -> Result<()> {
     inventory_lists::measure(plan, report)?;
@@ -156,18 +135,13 @@ impl Plan {
             prints_json: publish,
             devices: 1_000,
             rows: if quick { 5 } else { 60 },
-            in_flight: &[1, 16, 64, 256],
             rounds: 3,
-            target_rounds: if quick { 3 } else { 21 },
+            build_rounds: if quick { 3 } else { 21 },
             scan_rounds: 3,
             round_duration: Duration::from_millis(if quick { 500 } else { 3_000 }),
             starts: if quick { 3 } else { 9 },
-            wear_duration: Duration::from_secs(if quick { 20 } else { 120 }),
             backlog: env_number("BENCH_BACKLOG")?.unwrap_or(if quick { 100_000 } else { 1_000_000 }),
-            subscriptions: if quick { [100, 1_000] } else { [1_000, 10_000] },
-            connected_consumers: if quick { 100 } else { 1_000 },
             idle_clients: if quick { 1_000 } else { 10_000 },
-            broker_subscriptions: if quick { 10_000 } else { 100_000 },
             measurements: if quick { [10_000, 100_000] } else { [100_000, 1_000_000] },
             inventory: if quick { [1_000, 10_000] } else { [10_000, 100_000] },
             latest_values: if quick { [1_000, 10_000] } else { [10_000, 100_000] },
@@ -178,14 +152,7 @@ impl Plan {
 
     /// Keeps the data sizes, but uses fewer and shorter rounds. `docs/benchmarks.md` states these numbers.
     fn shortened_for_publishing(self) -> Self {
-        Self {
-            in_flight: &[1, 64, 256],
-            target_rounds: 11,
-            scan_rounds: 1,
-            round_duration: Duration::from_secs(1),
-            starts: 5,
-            ..self
-        }
+        Self { scan_rounds: 1, round_duration: Duration::from_secs(1), starts: 5, ..self }
     }
 }
 
@@ -204,11 +171,7 @@ fn binary() -> &'static Path {
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
-    let outcome = match args.split_first() {
-        Some((first, headers)) if first == noop_server::ARGUMENT => noop_server::serve(headers),
-        _ => bench(&args),
-    };
-    match outcome {
+    match bench(&args) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             log_progress(&format!("failed: {error:#}"));

@@ -12,7 +12,7 @@ use crate::gateway::{PASSWORD, USER};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const CONNACK: [u8; 4] = [0x20, 2, 0, 0];
-const SUBACK: [u8; 5] = [0x90, 3, 0, 1, 1];
+pub(crate) const SUBACK: [u8; 5] = [0x90, 3, 0, 1, 1];
 const PUBLISH: u8 = 0x30;
 pub(crate) const PUBACK: [u8; 2] = [0x40, 2];
 

@@ -68,19 +68,7 @@ impl ChildGuard {
         Ok(line.parse()?)
     }
 
-    /// Sends SIGTERM, waits for the exit, and returns [`ChildGuard::written_bytes`].
-    pub(crate) fn terminate_and_count_written_bytes(self, timeout: Duration) -> Result<u64> {
-        self.send_sigterm()?;
-        let (status, deadline) = (format!("/proc/{}/stat", self.0.id()), Instant::now() + timeout);
-        // The process stays a zombie until it is reaped, and its statistics can still be read.
-        while !std::fs::read_to_string(&status)?.contains(") Z ") {
-            ensure!(Instant::now() < deadline, "still running {timeout:?} after SIGTERM");
-            std::thread::sleep(Duration::from_millis(5));
-        }
-        self.written_bytes()
-    }
-
-    fn send_sigterm(&self) -> Result<()> {
+    pub(crate) fn send_sigterm(&self) -> Result<()> {
         // Use the shell's `kill`, because the standard library cannot send SIGTERM.
         let status = Command::new("sh").args(["-c", "kill -TERM \"$0\"", &self.0.id().to_string()]).status()?;
         ensure!(status.success(), "the process exited before it was sent SIGTERM");

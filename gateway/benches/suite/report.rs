@@ -1,6 +1,6 @@
 //! Prints a description of the machine and the table of results, with each target and whether it was met.
 
-use std::fmt::Write as _;
+use std::fmt::{self, Write as _};
 use std::io::{self, Write as _};
 use std::process::Command;
 
@@ -35,27 +35,28 @@ impl Target {
     }
 }
 
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.text, if self.met { "met" } else { "not met" })
+    }
+}
+
 /// The rows measured so far.
 pub(crate) struct Report {
     rows: Vec<Row>,
     prints_json: bool,
 }
 
-/// The text of a row: name, result, baseline, ratio, target and status.
-pub(crate) type Cells = [String; 6];
+pub(crate) const COLUMNS: [&str; 5] = ["benchmark", "result", "baseline", "ratio", "target"];
 
-/// The status of a row that does not meet its target.
-pub(crate) const NOT_MET: &str = "not met";
+/// The text of a row in each of [`COLUMNS`].
+pub(crate) type Cells = [String; 5];
 
 impl Report {
     /// With `prints_json`, each row is printed at once as a JSON array of its [`Cells`], so that a later crash does not
     /// lose it.
     pub(crate) fn new(prints_json: bool) -> Self {
         Self { rows: Vec::new(), prints_json }
-    }
-
-    pub(crate) fn cells(&self) -> impl Iterator<Item = Cells> {
-        self.rows.iter().map(Row::cells)
     }
 
     pub(crate) fn add(&mut self, row: Row) {
@@ -71,11 +72,10 @@ impl Report {
         if self.prints_json {
             return Ok(());
         }
-        let mut lines =
-            vec![["benchmark", "result", "baseline", "ratio (min..max)", "target", "status"].map(String::from)];
-        lines.extend(self.cells());
+        let mut lines = vec![COLUMNS.map(String::from)];
+        lines.extend(self.rows.iter().map(Row::cells));
         let widths =
-            [0, 1, 2, 3, 4, 5].map(|column| lines.iter().map(|line| line[column].chars().count()).max().unwrap_or(0));
+            [0, 1, 2, 3, 4].map(|column| lines.iter().map(|line| line[column].chars().count()).max().unwrap_or(0));
         let mut text = describe_machine() + "\n";
         for line in &lines {
             for (cell, width) in line.iter().zip(widths) {
@@ -92,18 +92,8 @@ impl Report {
 
 impl Row {
     fn cells(&self) -> Cells {
-        let (target, verdict) = match &self.target {
-            Some(target) => (target.text.clone(), if target.met { "met" } else { NOT_MET }),
-            None => (String::new(), ""),
-        };
-        [
-            self.name.clone(),
-            self.measured.clone(),
-            self.baseline.clone(),
-            format_ratios(&self.ratios),
-            target,
-            verdict.into(),
-        ]
+        let target = self.target.as_ref().map(Target::to_string).unwrap_or_default();
+        [self.name.clone(), self.measured.clone(), self.baseline.clone(), format_ratios(&self.ratios), target]
     }
 }
 
@@ -131,13 +121,13 @@ pub(crate) fn describe_machine() -> String {
     let status = git(&["--no-optional-locks", "status", "--porcelain", ":/", ":/!docs/benchmarks.md"]);
     let changes = if status.is_empty() { "" } else { " with changes" };
     format!(
-        "machine  {cores} cores, {}, Linux {}, load {}\ncommit   {}{changes}, profile {}\ndate     {:.0}\n",
+        "Measured on {} at commit {}{changes}, profile {}.\nMachine: {cores} cores, {}, Linux {}, load {}.\n",
+        jiff::Timestamp::now().strftime("%Y-%m-%d"),
+        if commit.is_empty() { "unknown" } else { &commit },
+        gateway::profile(),
         model.trim_start_matches([' ', '\t', ':']),
         read("/proc/sys/kernel/osrelease").trim(),
         read("/proc/loadavg").split(' ').next().unwrap_or_default(),
-        if commit.is_empty() { "unknown" } else { &commit },
-        gateway::profile(),
-        jiff::Timestamp::now(),
     )
 }
 
@@ -146,6 +136,6 @@ fn read(path: &str) -> String {
 }
 
 fn git(args: &[&str]) -> String {
-    let output = Command::new("git").args(args).current_dir(env!("CARGO_MANIFEST_DIR")).output();
+    let output = Command::new("git").args(args).output();
     output.map_or_else(|_| String::new(), |output| String::from_utf8_lossy(&output.stdout).trim().into())
 }

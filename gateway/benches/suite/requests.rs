@@ -43,12 +43,6 @@ impl RequestTemplate {
         Self::collection(sources.iter().map(|source| short_body(source, TYPES[0], &time)), mode)
     }
 
-    /// Like [`RequestTemplate::bulk`], but each measurement has a sequence number.
-    pub(crate) fn numbered(sources: &[String], mode: &str) -> Self {
-        let time = now();
-        Self::collection(sources.iter().map(|source| body(source, TYPES[0], &time)), mode)
-    }
-
     /// A single request that holds all of `bodies`.
     pub(crate) fn collection(bodies: impl Iterator<Item = String>, mode: &str) -> Self {
         let body = format!(r#"{{"measurements":[{}]}}"#, bodies.collect::<Vec<_>>().join(","));

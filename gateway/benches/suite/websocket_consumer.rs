@@ -117,11 +117,6 @@ impl ConsumerSocket {
         Ok(())
     }
 
-    /// Makes [`ConsumerSocket::read_and_ack`] return at once if nothing has arrived.
-    pub(crate) fn set_nonblocking(&self) -> Result<()> {
-        Ok(self.stream.set_nonblocking(true)?)
-    }
-
     /// Reads the available notifications, waiting at most [`READ_TIMEOUT`], and acknowledges them in one write.
     pub(crate) fn read_and_ack(&mut self, mut on_notification: impl FnMut(&[u8], Instant)) -> Result<()> {
         self.fill()?;

@@ -1,78 +1,56 @@
 //! Compares two gateway binaries on ordinary topics and on inputs, to show what a change costs or gains.
 
-use std::sync::Arc;
-use std::time::Duration;
+use anyhow::Result;
 
-use anyhow::{Result, bail};
-use tokio::runtime::Runtime;
-
-use crate::executables::{self, data_dir};
 use crate::gateway::GatewayBinary;
-use crate::report::{Report, Row, log_progress};
-use crate::requests::SendTimes;
-use crate::stats::median;
-use crate::system::{RoundResult, Setup, run_round};
-use crate::{inputs, mqtt_brokers};
+use crate::inputs::clients::ReadingLoad;
+use crate::inputs::tidegate::{self, Decoder};
+use crate::mqtt_brokers::Broker;
+use crate::rounds::{Comparison, Rounds, SystemResult, results_row};
+use crate::slow_disk::Disk;
+use crate::system::System;
+use crate::table::TableRow;
+use crate::testbed::{BenchmarkRun, Testbed};
+use crate::topics;
 
-/// `docs/benchmarks.md` states the number and the duration of the rounds.
-const ROUNDS: usize = 15;
-const ROUND_DURATION: Duration = Duration::from_secs(1);
-const QUICK_ROUND_DURATION: Duration = Duration::from_millis(300);
+/// `docs/benchmarks.md` states these numbers.
+const ROUNDS: [(Disk, Rounds); 2] = [(Disk::Fast, Rounds::new(15, 1_000)), (Disk::Slow, Rounds::new(3, 1_000))];
 
-/// The two binaries, and how long to measure them.
-pub(crate) struct BuildComparison<'a> {
-    pub(crate) before: &'a GatewayBinary,
-    pub(crate) after: &'a GatewayBinary,
-    pub(crate) rounds: usize,
-    pub(crate) round_duration: Duration,
-}
-
-pub(crate) fn measure(quick: bool, report: &mut Report) -> Result<()> {
-    let [before, after] = &GatewayBinary::all()?[..] else {
-        bail!("name two binaries, as in BENCH_BINARIES=before=PATH,after=PATH");
-    };
-    executables::set_gateway(std::path::absolute(after.file())?);
-    let (rounds, round_duration) = if quick { (1, QUICK_ROUND_DURATION) } else { (ROUNDS, ROUND_DURATION) };
-    let comparison = BuildComparison { before, after, rounds, round_duration };
-    for consumers in [1, 4, 16] {
-        report.add(compare_topics(&comparison, consumers)?);
+/// The run must have an earlier binary.
+pub(crate) fn measure(run: &BenchmarkRun) -> Result<Vec<TableRow>> {
+    let mut rows = Vec::new();
+    for sessions in topics::SESSIONS {
+        rows.extend(compare(run, &format!("ordinary topic, {sessions} connected"), |testbed, binary| {
+            topics::connect(testbed, Broker::tidegate(testbed, binary)?, sessions)
+        })?);
     }
-    inputs::compare_builds(&comparison, report)
-}
-
-fn compare_topics(comparison: &BuildComparison<'_>, consumers: usize) -> Result<Row> {
-    let name = format!("rate on an ordinary topic, consumers: {consumers}");
-    log_progress(&format!("builds: {name}"));
-    let dir = data_dir()?;
-    let runtime = Runtime::new()?;
-    let sent = Arc::new(SendTimes::new());
-    let start = |binary: &GatewayBinary, folder: &str| {
-        let setup = Setup { dir: &dir.path().join(folder), consumers, sent: &sent, runtime: runtime.handle() };
-        mqtt_brokers::start_tidegate(binary, &setup)
-    };
-    let systems = [start(comparison.after, "after")?, start(comparison.before, "before")?];
-    let mut results = [Vec::new(), Vec::new()];
-    for round in 0..=comparison.rounds {
-        for index in [round % 2, (round + 1) % 2] {
-            let result = run_round(&systems[index], &sent, comparison.round_duration)?;
-            // The first round is a warm-up.
-            if round > 0 {
-                results[index].push(result);
-            }
-        }
+    for decoder in [Decoder::Json, Decoder::Zigbee2Mqtt, Decoder::JavaScript] {
+        rows.extend(compare(run, &format!("input with {}", decoder.name()), |testbed, binary| {
+            tidegate::start(testbed, binary, decoder, ReadingLoad::SATURATING)
+        })?);
     }
-    let [after, before] = &results;
-    Ok(Row {
-        name,
-        measured: format!("{}: {}", comparison.after.name, describe(after)),
-        baseline: format!("{}: {}", comparison.before.name, describe(before)),
-        ratios: after.iter().zip(before).map(|(after, before)| after.rate / before.rate).collect(),
-        target: None,
-    })
+    Ok(rows)
 }
 
-fn describe(rounds: &[RoundResult]) -> String {
-    let rate = median(rounds.iter().map(|round| round.rate));
-    let cpu = median(rounds.iter().map(|round| round.server_cpu));
-    format!("{rate:.0}/s, {cpu:.1} µs CPU")
+fn compare<S: System + 'static>(
+    run: &BenchmarkRun,
+    load: &str,
+    start: impl Fn(&Testbed<'_>, &GatewayBinary) -> Result<S>,
+) -> Result<Vec<TableRow>> {
+    let testbed = Testbed::new(run)?;
+    let mut comparison = Comparison::new(&testbed, load);
+    for binary in run.binaries() {
+        comparison.add(&binary.name, start(&testbed, binary)?);
+    }
+    let describe = |result: &SystemResult| {
+        format!("{}, {:.0} B written", result.describe_rate(), result.median(|round| round.written_bytes))
+    };
+    let mut rows = Vec::new();
+    for (disk, rounds) in ROUNDS {
+        let results = comparison.measure(disk, rounds)?;
+        let mut row = results_row(load, disk, &results, describe);
+        row.add_ratios(results[0].ratios(&results[1], |round| round.rate));
+        rows.push(row);
+    }
+    Ok(rows)
 }

@@ -16,7 +16,8 @@ use crate::inbox::Inbox;
 use crate::peer::NATS;
 use crate::process::ChildGuard;
 use crate::requests::{RequestTemplate, SendTimes};
-use crate::system::{self, Setup, System};
+use crate::system::{self, System};
+use crate::testbed::Testbed;
 
 const STREAM: &str = "measurements";
 
@@ -39,12 +40,14 @@ pub(crate) struct JetStream {
 }
 
 impl JetStream {
-    pub(crate) fn start(&Setup { dir, consumers, sent, runtime }: &Setup<'_>, flush: FlushPolicy) -> Result<Self> {
+    pub(crate) fn start(testbed: &Testbed<'_>, consumers: usize, flush: FlushPolicy) -> Result<Self> {
+        let dir = testbed.new_path();
+        let runtime = testbed.runtime.handle();
         let sync_setting = match flush {
             FlushPolicy::Default => "",
             FlushPolicy::Always => "sync_interval: always\n",
         };
-        let (server, address) = NATS.start(dir, |address| {
+        let (server, address) = NATS.start(testbed, &dir, |address| {
             format!("listen: \"{address}\"\njetstream {{\nstore_dir: \"{}\"\n{sync_setting}}}\n", dir.display())
         })?;
         let url = format!("nats://{address}");
@@ -54,7 +57,7 @@ impl JetStream {
             let config = stream::Config { name: STREAM.into(), storage: StorageType::File, ..Default::default() };
             publisher.create_stream(config).await?;
             for (number, inbox) in inboxes.iter().enumerate() {
-                consume(&url, number, inbox.clone(), sent.clone()).await?;
+                consume(&url, number, inbox.clone(), testbed.sent.clone()).await?;
             }
             anyhow::Ok(publisher)
         })?;
@@ -87,8 +90,8 @@ async fn consume(url: &str, number: usize, inbox: Inbox, sent: Arc<SendTimes>) -
 }
 
 impl System for JetStream {
-    fn server(&self) -> &ChildGuard {
-        &self.server
+    fn processes(&self) -> &[ChildGuard] {
+        std::slice::from_ref(&self.server)
     }
 
     fn inboxes(&self) -> Vec<&Inbox> {

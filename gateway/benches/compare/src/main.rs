@@ -1,32 +1,30 @@
-//! Compares Tidegate with other brokers, runs the benchmark suite, and writes all results to `docs/benchmarks.md`:
-//! `cargo run --release --manifest-path gateway/benches/compare/Cargo.toml`. That page describes the method and how to
-//! install the peers.
-//!
-//! - `-- brokers`, `-- topics`, `-- inputs`, `-- outputs` or `-- fanout` runs one comparison and only prints its
-//!   results.
-//! - `-- inputs --write` and `-- outputs --write` also replace that section of the page.
-//! - `-- builds` compares the two binaries in `BENCH_BINARIES=before=PATH,after=PATH` on ordinary topics and inputs.
-//! - `-- profile json`, `-- profile javascript` or `-- profile window` puts load on one input, for a profiler.
-//! - `-- --quick` uses short rounds and less data, and only prints the results.
-//! - `BENCH_BINARY` names the gateway to measure. By default, `cargo build --release` builds it.
-//! - `BENCH_SUITE` names the suite's executable. By default, `cargo bench --bench suite --no-run` builds it.
+//! Measures the tables of `docs/benchmarks.md`, most of them side by side with other brokers. Run it in the
+//! repository's root: `cargo run --release --manifest-path gateway/benches/compare/Cargo.toml`. That page describes the
+//! method, the arguments and the environment variables, and how to install the peers.
 
 mod admin_requests;
 mod builds;
-mod comparison;
 mod executables;
-mod fanout;
+mod flash_wear;
 mod inputs;
 mod jetstream;
+mod latency;
+mod measurements;
 mod mqtt_brokers;
 mod mqtt_clients;
 mod outputs;
 mod page;
+mod parts;
 mod peer;
-mod publish;
+mod rounds;
+mod slow_disk;
+mod suite_sections;
 mod system;
+mod table;
+mod testbed;
 mod tidegate_http;
 mod tidegate_mqtt;
+mod topics;
 
 // Modules of the suite. This crate uses only some of their items.
 #[path = "../../suite/gateway.rs"]
@@ -58,79 +56,76 @@ mod stats;
 #[allow(dead_code, reason = "used by the suite")]
 mod websocket_consumer;
 
-use std::io::{self, Write as _};
 use std::process::ExitCode;
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 
-use comparison::{Comparison, SystemKind};
 use executables::binary;
-use report::{Report, describe_machine, log_progress};
-
-/// The errors of a run. They are collected so that one failure does not lose the other results.
-#[derive(Default)]
-struct Failures(Vec<String>);
-
-impl Failures {
-    /// Returns the value, or logs and records the error.
-    fn check<T>(&mut self, label: &str, result: Result<T>) -> Option<T> {
-        let record = |error| {
-            let text = format!("{label}: {error:#}");
-            log_progress(&format!("error: {text}"));
-            self.0.push(text);
-        };
-        result.map_err(record).ok()
-    }
-}
+use gateway::GatewayBinary;
+use inputs::clients::ReadingLoad;
+use inputs::tidegate::{self, Decoder};
+use mqtt_brokers::Broker;
+use report::log_progress;
+use testbed::{BenchmarkRun, Testbed};
 
 fn main() -> ExitCode {
-    let mut failures = Failures::default();
-    if let Err(error) = run(&mut failures) {
-        failures.0.push(format!("{error:#}"));
+    if let Err(error) = run_command() {
+        log_progress(&format!("failed: {error:#}"));
+        return ExitCode::FAILURE;
     }
-    failures.0.iter().for_each(|failure| log_progress(&format!("failed: {failure}")));
-    if failures.0.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    ExitCode::SUCCESS
 }
 
-fn run(failures: &mut Failures) -> Result<()> {
+fn run_command() -> Result<()> {
     let args: Vec<String> = std::env::args().skip(1).collect();
-    let (flags, parts): (Vec<&str>, Vec<&str>) = args.iter().map(String::as_str).partition(|arg| *arg == "--quick");
-    let quick = !flags.is_empty();
-    match parts[..] {
-        [] => publish::run(quick, failures),
-        ["brokers"] => print_comparison(&comparison::ALL_SYSTEMS, quick, failures),
-        ["topics"] => print_comparison(&comparison::TOPIC_SYSTEMS, quick, failures),
-        ["inputs"] => publish::run_section(publish::INPUTS, quick, false, failures),
-        ["inputs", "--write"] if !quick => publish::run_section(publish::INPUTS, quick, true, failures),
-        ["outputs"] => publish::run_section(publish::OUTPUTS, quick, false, failures),
-        ["outputs", "--write"] if !quick => publish::run_section(publish::OUTPUTS, quick, true, failures),
-        ["profile", load] => {
-            executables::build_gateway()?;
-            inputs::profile(load, quick)
+    let (flags, names): (Vec<&str>, Vec<&str>) =
+        args.iter().map(String::as_str).partition(|arg| ["--quick", "--write"].contains(arg));
+    let is_quick = flags.contains(&"--quick");
+    let writes_page = flags.contains(&"--write");
+    ensure!(!(is_quick && writes_page), "the results of --quick are too imprecise for --write");
+    match names[..] {
+        ["builds" | "profile", ..] if writes_page => bail!("the page has no section for {}", names[0]),
+        ["builds"] => compare_builds(is_quick),
+        ["profile", load] => profile(load, 1, is_quick),
+        ["profile", load @ ("topics" | "offline"), sessions] => {
+            profile(load, sessions.parse().context("invalid number of sessions")?, is_quick)
         }
-        ["fanout"] => {
-            peer::MOSQUITTO.version()?;
-            executables::build_gateway()?;
-            let mut report = Report::new(false);
-            failures.check("fanout", fanout::measure(quick, &mut report));
-            Ok(report.print()?)
+        _ => {
+            let parts = parts::select(&names)?;
+            let earlier = executables::earlier_gateway()?;
+            parts::prepare(&parts, writes_page)?;
+            let run = BenchmarkRun::prepare(executables::build_gateway()?, earlier, is_quick)?;
+            parts::measure(&run, &parts, writes_page)
         }
-        ["builds"] => {
-            let mut report = Report::new(false);
-            failures.check("builds", builds::measure(quick, &mut report));
-            Ok(report.print()?)
-        }
-        _ => bail!(
-            "usage: compare [--quick] [brokers | topics | inputs | outputs | fanout | builds | profile LOAD], or \
-             compare (inputs | outputs) --write"
-        ),
     }
 }
 
-fn print_comparison(kinds: &[SystemKind], quick: bool, failures: &mut Failures) -> Result<()> {
-    let systems = comparison::installed(kinds, failures);
-    executables::build_gateway()?;
-    let machine = describe_machine();
-    let comparison = Comparison::measure(&systems, quick, failures);
-    Ok(write!(io::stdout(), "{machine}\n{}\n{}", comparison.summary(), comparison.details())?)
+fn compare_builds(is_quick: bool) -> Result<()> {
+    const USAGE: &str = "name two binaries, as in BENCH_BINARIES=before=PATH,after=PATH";
+    let list = std::env::var("BENCH_BINARIES").context(USAGE)?;
+    let (before, after) = list.split_once(',').context(USAGE)?;
+    let before = GatewayBinary::parse(before).context(USAGE)?;
+    let after = GatewayBinary::parse(after).context(USAGE)?;
+    executables::set_gateway(std::path::absolute(after.file())?);
+    let run = BenchmarkRun::prepare(after, Some(before), is_quick)?;
+    parts::print_section(&run, "builds", &builds::measure(&run)?).map(drop)
+}
+
+fn profile(load: &str, sessions: usize, is_quick: bool) -> Result<()> {
+    let decoder = match load {
+        "json" => Some(Decoder::Json),
+        "javascript" => Some(Decoder::JavaScript),
+        "topics" | "offline" => None,
+        _ => bail!("the load must be json, javascript, topics or offline, not {load:?}"),
+    };
+    let run = BenchmarkRun::prepare(executables::build_gateway()?, None, is_quick)?;
+    let testbed = Testbed::new(&run)?;
+    if let Some(decoder) = decoder {
+        return rounds::profile(&testbed, tidegate::start(&testbed, &run.current, decoder, ReadingLoad::SATURATING)?);
+    }
+    let broker = Broker::tidegate(&testbed, &run.current)?;
+    if load == "offline" {
+        topics::add_offline_session(&testbed, &broker)?;
+    }
+    rounds::profile(&testbed, topics::connect(&testbed, broker, sessions)?)
 }

@@ -6,13 +6,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use bytes::Bytes;
-use rumqttc::{AsyncClient, Event, EventLoop, Incoming, MqttOptions, NetworkOptions, PublishOptions, QoS};
+use rumqttc::{AsyncClient, Event, EventLoop, Incoming, MqttOptions, NetworkOptions, Outgoing, PublishOptions, QoS};
 use tokio::runtime::Handle;
 
 use crate::inbox::Inbox;
+use crate::mqtt_brokers::Broker;
 use crate::process::ChildGuard;
 use crate::requests::{RequestTemplate, SendTimes};
-use crate::system::{self, IN_FLIGHT, Setup, System};
+use crate::system::{self, IN_FLIGHT, System};
+use crate::testbed::Testbed;
 
 pub(crate) struct Login {
     pub(crate) client_id: String,
@@ -22,7 +24,7 @@ pub(crate) struct Login {
 
 /// An MQTT server with its publisher and consumers.
 pub(crate) struct MqttSystem {
-    server: ChildGuard,
+    broker: Broker,
     runtime: Handle,
     publisher: AsyncClient,
     topic: &'static str,
@@ -33,35 +35,34 @@ pub(crate) struct MqttSystem {
 impl MqttSystem {
     /// Connects a publisher for `topic`, and consumers that subscribe to `filter`.
     pub(crate) fn connect(
-        server: ChildGuard,
-        address: SocketAddr,
-        (publisher, topic): (Login, &'static str),
-        (consumers, filter): (Vec<Login>, &str),
-        setup: &Setup<'_>,
+        testbed: &Testbed<'_>,
+        broker: Broker,
+        topic: &'static str,
+        consumers: Vec<Login>,
+        filter: &str,
     ) -> Result<Self> {
-        setup.runtime.block_on(async {
+        testbed.runtime.block_on(async {
             let mut inboxes = Vec::new();
             for login in consumers {
                 let inbox = Inbox::default();
-                let (received, sent) = (inbox.clone(), setup.sent.clone());
+                let (received, sent) = (inbox.clone(), testbed.sent.clone());
                 let record = move |payload: &[u8]| {
                     received.lock().record(payload, &sent, Instant::now());
                     Ok(())
                 };
-                consume(address, login, filter, inbox.clone(), record).await?;
+                consume(broker.address, login, filter, inbox.clone(), record).await?;
                 inboxes.push(inbox);
             }
-            let (publisher, mut events) = client(address, publisher);
-            tokio::spawn(async move { while events.poll().await.is_ok() {} });
-            let runtime = setup.runtime.clone();
-            Ok(Self { server, runtime, publisher, topic, payloads: system::payloads(), inboxes })
+            let publisher = connect_publisher(broker.address, broker.login("publisher")).await?;
+            let runtime = testbed.runtime.handle().clone();
+            Ok(Self { broker, runtime, publisher, topic, payloads: system::payloads(), inboxes })
         })
     }
 }
 
 impl System for MqttSystem {
-    fn server(&self) -> &ChildGuard {
-        &self.server
+    fn processes(&self) -> &[ChildGuard] {
+        &self.broker.processes
     }
 
     fn inboxes(&self) -> Vec<&Inbox> {
@@ -83,7 +84,7 @@ impl System for MqttSystem {
 }
 
 /// Creates a client with a persistent session. It connects when its event loop is polled.
-pub(crate) fn client(server: SocketAddr, login: Login) -> (AsyncClient, EventLoop) {
+fn client(server: SocketAddr, login: Login) -> (AsyncClient, EventLoop) {
     let mut options = MqttOptions::new(login.client_id, (server.ip().to_string(), server.port()));
     options.set_clean_session(false).set_inflight(IN_FLIGHT as u16);
     // Batch pending publications into one write, as the NATS client does. By default each is written separately.
@@ -99,6 +100,28 @@ pub(crate) fn client(server: SocketAddr, login: Login) -> (AsyncClient, EventLoo
     (client, events)
 }
 
+pub(crate) async fn connect_publisher(server: SocketAddr, login: Login) -> Result<AsyncClient> {
+    let (publisher, mut events) = client(server, login);
+    while !matches!(events.poll().await?, Event::Incoming(Incoming::ConnAck(_))) {}
+    tokio::spawn(async move { while events.poll().await.is_ok() {} });
+    Ok(publisher)
+}
+
+async fn subscribe(server: SocketAddr, login: Login, topic: &str) -> Result<(AsyncClient, EventLoop)> {
+    let (client, mut events) = client(server, login);
+    client.subscribe(topic, QoS::AtLeastOnce).await?;
+    while !matches!(events.poll().await?, Event::Incoming(Incoming::SubAck(_))) {}
+    Ok((client, events))
+}
+
+/// Subscribes and disconnects, so that the broker queues the topic's messages for the session.
+pub(crate) async fn leave_session(server: SocketAddr, login: Login, topic: &str) -> Result<()> {
+    let (client, mut events) = subscribe(server, login, topic).await?;
+    client.disconnect().await?;
+    while !matches!(events.poll().await?, Event::Outgoing(Outgoing::Disconnect)) {}
+    Ok(())
+}
+
 /// Subscribes, and spawns a task that passes each payload to `record` and acknowledges it. If the task fails, `inbox`
 /// gets the error.
 pub(crate) async fn consume(
@@ -108,9 +131,7 @@ pub(crate) async fn consume(
     inbox: Inbox,
     mut record: impl FnMut(&[u8]) -> Result<()> + Send + 'static,
 ) -> Result<()> {
-    let (client, mut events) = client(server, login);
-    client.subscribe(topic, QoS::AtLeastOnce).await?;
-    while !matches!(events.poll().await?, Event::Incoming(Incoming::SubAck(_))) {}
+    let (client, mut events) = subscribe(server, login, topic).await?;
     tokio::spawn(async move {
         // Dropping the client would end the event loop.
         let _client = client;

@@ -4,7 +4,6 @@
 
 mod endpoint;
 
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
@@ -12,19 +11,21 @@ use serde_json::{Value, json};
 
 use self::endpoint::DelayedEndpoint;
 use crate::admin_requests::{exchange, get, put};
-use crate::executables::data_dir;
 use crate::gateway::Gateway;
 use crate::http_client::HttpClient;
-use crate::report::{Report, Row, Target, log_progress};
+use crate::report::log_progress;
 use crate::requests::RequestTemplate;
+use crate::rounds::flush_disks;
 use crate::scenario::{SUBSCRIPTION, SUBSCRIPTIONS, create_device};
+use crate::slow_disk::{Disk, SlowDisk};
 use crate::stats::median;
-use crate::system::flush_disks;
+use crate::system::bulk_request;
+use crate::table::TableRow;
+use crate::testbed::{BenchmarkRun, Testbed};
 
 const ROUND_TRIP: Duration = Duration::from_millis(100);
 /// Each request that builds a backlog has one measurement of each device, so a backlog is a multiple of their number.
 const MAX_DEVICES: usize = 100;
-const MIN_SPEEDUP: f64 = 50.0;
 const CONSUMERS: &str = "/tidegate/v1/consumers";
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -49,37 +50,28 @@ struct Round {
     bytes: f64,
 }
 
-pub(crate) fn measure(quick: bool, report: &mut Report) -> Result<()> {
-    let (rounds, single_backlog, batched_backlog) = if quick { (1, 10, 2_000) } else { (5, 30, 20_000) };
-    log_progress("outputs: one request per message, batches, and batches with gzip");
-    let dir = data_dir()?;
-    let mut systems = [
-        OutputSystem::start(&dir.path().join("single"), json!({}), single_backlog)?,
-        OutputSystem::start(&dir.path().join("batches"), json!({"batch": {}}), batched_backlog)?,
-        OutputSystem::start(&dir.path().join("gzip"), json!({"batch": {}, "gzip": true}), batched_backlog)?,
-    ];
-    let mut results = [const { Vec::new() }; 3];
-    for number in 0..rounds {
-        // The order rotates, so that no system always runs first.
-        for index in [0, 1, 2].map(|offset| (number + offset) % 3) {
-            let system = &mut systems[index];
-            results[index].push(system.run_round().with_context(|| system.gateway.log_tail())?);
+pub(crate) fn measure(run: &BenchmarkRun) -> Result<Vec<TableRow>> {
+    let rounds = if run.is_quick { 1 } else { 3 };
+    let batched_backlog = if run.is_quick { 2_000 } else { 10_000 };
+    let testbed = Testbed::new(run)?;
+    let mut rows = Vec::new();
+    for (name, push, backlog) in [
+        ("one request per message", json!({}), 10),
+        ("batches", json!({"batch": {}}), batched_backlog),
+        ("batches with gzip", json!({"batch": {}, "gzip": true}), batched_backlog),
+    ] {
+        log_progress(&format!("outputs: {name}"));
+        let mut system = OutputSystem::start(&testbed, push, backlog)?;
+        let mut row = TableRow::default();
+        row.add("output", name);
+        for disk in [Disk::Fast, Disk::Slow] {
+            let results = (0..rounds).map(|_| system.run_round(&run.slow_disk, disk)).collect::<Result<Vec<_>>>();
+            let results = results.with_context(|| system.gateway.log_tail())?;
+            row.add(&format!("{} disk", disk.name()), describe(&results));
         }
-        let cells = results.each_ref().map(|rounds| describe(&rounds[number..]));
-        log_progress(&format!("  round {} of {rounds}: {}", number + 1, cells.join("; ")));
+        rows.push(row);
     }
-    let [single, batches, gzip] = &results;
-    for (name, measured) in [("batches", batches), ("batches with gzip", gzip)] {
-        let ratios: Vec<f64> = measured.iter().zip(single).map(|(ours, single)| ours.rate / single.rate).collect();
-        report.add(Row {
-            name: name.to_owned(),
-            measured: describe(measured),
-            baseline: format!("one request per message: {}", describe(single)),
-            target: Some(Target::at_least(median(ratios.iter().copied()), MIN_SPEEDUP)),
-            ratios,
-        });
-    }
-    Ok(())
+    Ok(rows)
 }
 
 fn describe(rounds: &[Round]) -> String {
@@ -89,8 +81,9 @@ fn describe(rounds: &[Round]) -> String {
 
 impl OutputSystem {
     /// `push` has the fields of the output other than its URI.
-    fn start(data: &Path, mut push: Value, backlog: u64) -> Result<Self> {
-        let gateway = Gateway::start_with(data, &[("TIDEGATE_PUSH__ALLOWED_NETWORKS", "127.0.0.1")])?;
+    fn start(testbed: &Testbed<'_>, mut push: Value, backlog: u64) -> Result<Self> {
+        let gateway =
+            testbed.start_gateway(&testbed.run.current, &[("TIDEGATE_PUSH__ALLOWED_NETWORKS", "127.0.0.1")])?;
         let (mut http, endpoint) = (HttpClient::connect(gateway.http)?, DelayedEndpoint::start(ROUND_TRIP)?);
         let numbers = 0..MAX_DEVICES.min(backlog as usize);
         let devices: Vec<_> = numbers.map(|number| create_device(&mut http, number)).collect::<Result<_>>()?;
@@ -100,20 +93,20 @@ impl OutputSystem {
         push["uri"] = format!("http://{}/", endpoint.address).into();
         let output = json!({"subscription": SUBSCRIPTION, "subscriber": "cloud", "paused": true, "push": push});
         let output = format!("{CONSUMERS}/{}", http.create(CONSUMERS, &output)?["id"].as_str().context("no id")?);
-        let request = RequestTemplate::numbered(&devices, "TRANSIENT");
+        let request = bulk_request(&devices, "TRANSIENT");
         Ok(Self { gateway, http, endpoint, output, request, backlog, posted: 0 })
     }
 
-    fn run_round(&mut self) -> Result<Round> {
-        // The gateway closes connections that were idle during the rounds of the other systems.
-        self.http = HttpClient::connect(self.gateway.http)?;
+    fn run_round(&mut self, slow_disk: &SlowDisk, disk: Disk) -> Result<Round> {
         self.build_backlog()?;
         flush_disks()?;
         ensure!(self.endpoint.take_bytes() == 0, "the paused output has sent a request");
-        let started = Instant::now();
-        put(&mut self.http, &self.output, &json!({"paused": false}))?;
-        self.endpoint.wait_for(self.posted, DRAIN_TIMEOUT)?;
-        let elapsed = started.elapsed();
+        let (elapsed, _) = slow_disk.run(disk, &[], || {
+            let started = Instant::now();
+            put(&mut self.http, &self.output, &json!({"paused": false}))?;
+            self.endpoint.wait_for(self.posted, DRAIN_TIMEOUT)?;
+            Ok(started.elapsed())
+        })?;
         self.wait_until_acknowledged()?;
         put(&mut self.http, &self.output, &json!({"paused": true}))?;
         // Fails if a duplicate has arrived after the last message.

@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 
 use crate::process::ChildGuard;
+use crate::slow_disk::ensure_preloaded;
+use crate::testbed::Testbed;
 
 /// The file in a server's directory that receives its output.
 pub(crate) const LOG_FILE: &str = "log";
@@ -17,7 +19,10 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A server that Tidegate is compared with.
 pub(crate) struct Peer {
+    name: &'static str,
     program: &'static str,
+    /// Whether it flushes through the C library, where the slow disk delays it. Go programs call the kernel directly.
+    uses_libc: bool,
     /// The option that precedes the path of the configuration file.
     config_option: Option<&'static str>,
     version: VersionSource,
@@ -32,37 +37,45 @@ enum VersionSource {
 }
 
 pub(crate) const NATS: Peer = Peer {
+    name: "NATS",
     program: "nats-server",
+    uses_libc: false,
     config_option: Some("-c"),
     version: VersionSource::Option("--version"),
     install_command: "GOBIN=~/.local/bin go install github.com/nats-io/nats-server/v2@v2.15.3",
 };
 
 pub(crate) const MOSQUITTO: Peer = Peer {
+    name: "Mosquitto",
     program: "mosquitto",
+    uses_libc: true,
     config_option: Some("-c"),
     version: VersionSource::Option("-h"),
     install_command: "apt-get install mosquitto",
 };
 
 pub(crate) const RUMQTTD: Peer = Peer {
+    name: "rumqttd",
     program: "rumqttd",
+    uses_libc: true,
     config_option: None,
     version: VersionSource::LockFile(include_str!("../../../../tests/peers/rumqttd/Cargo.lock")),
     install_command: "cargo install --locked --path tests/peers/rumqttd",
 };
 
 pub(crate) const NODE_RED: Peer = Peer {
+    name: "Node-RED",
     program: "node-red",
+    uses_libc: true,
     config_option: Some("--settings"),
     version: VersionSource::Option("--version"),
     install_command: "npm install --global node-red@4.1.18",
 };
 
 impl Peer {
-    /// The peer's version. If the peer is missing, the error says how to install it.
-    pub(crate) fn version(&self) -> Result<String> {
-        let Self { program, install_command, .. } = self;
+    /// The peer's name and version. If the peer is missing, the error says how to install it.
+    pub(crate) fn label(&self) -> Result<String> {
+        let Self { name, program, install_command, .. } = self;
         let path = std::env::var_os("PATH").unwrap_or_default();
         ensure!(
             std::env::split_paths(&path).any(|dir| dir.join(program).is_file()),
@@ -79,13 +92,15 @@ impl Peer {
                 .split_once(&format!("name = \"{program}\"\nversion = \""))
                 .and_then(|(_, rest)| Some(rest.split_once('"')?.0.to_owned())),
         };
-        version.with_context(|| format!("cannot determine the version of {program}"))
+        let version = version.with_context(|| format!("cannot determine the version of {program}"))?;
+        Ok(format!("{name} {version}"))
     }
 
     /// Starts the server in the new directory `dir`, and waits until it accepts connections. `config` returns the
     /// configuration file for a listen address.
     pub(crate) fn start(
         &self,
+        testbed: &Testbed<'_>,
         dir: &Path,
         config: impl FnOnce(SocketAddr) -> String,
     ) -> Result<(ChildGuard, SocketAddr)> {
@@ -96,6 +111,7 @@ impl Peer {
         let log = File::create(&log_path)?;
         let mut command = Command::new(self.program);
         command.args(self.config_option.map(OsStr::new)).arg(config_path);
+        command.envs(testbed.run.slow_disk.variables());
         let mut server = ChildGuard::spawn(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log))?;
         let deadline = Instant::now() + READY_TIMEOUT;
         while TcpStream::connect(address).is_err() {
@@ -106,6 +122,9 @@ impl Peer {
                 std::fs::read_to_string(&log_path).unwrap_or_default()
             );
             std::thread::sleep(Duration::from_millis(10));
+        }
+        if self.uses_libc {
+            ensure_preloaded(&server).context(self.name)?;
         }
         Ok((server, address))
     }

@@ -12,7 +12,8 @@ use crate::load::Load;
 use crate::process::ChildGuard;
 use crate::requests::{MAX_SEQUENCE_NUMBERS, RequestTemplate, SendTimes, TYPES, body, now};
 use crate::scenario::{SUBSCRIPTION, Scenario, create_token};
-use crate::system::{DEVICES, IN_FLIGHT, Setup, System};
+use crate::system::{DEVICES, IN_FLIGHT, System};
+use crate::testbed::Testbed;
 use crate::websocket_consumer::BackgroundConsumer;
 
 const MODE: &str = "TRANSIENT";
@@ -25,15 +26,15 @@ pub(crate) struct TidegateHttp {
 }
 
 impl TidegateHttp {
-    pub(crate) fn start(setup: &Setup<'_>, per_request: usize, type_filter: Option<&str>) -> Result<Self> {
-        let gateway = Gateway::start(setup.dir)?;
-        let Scenario { devices, .. } = Scenario::set_up(gateway.http, DEVICES, type_filter)?;
+    pub(crate) fn start(testbed: &Testbed<'_>, consumers: usize, per_request: usize) -> Result<Self> {
+        let gateway = testbed.start_gateway(&testbed.run.current, &[])?;
+        let Scenario { devices, .. } = Scenario::set_up(gateway.http, DEVICES, None)?;
         let mut client = HttpClient::connect(gateway.http)?;
         let connect = |number| {
             let token = create_token(&mut client, SUBSCRIPTION, &format!("consumer{number}"))?;
-            BackgroundConsumer::connect(gateway.http, &token, setup.sent.clone())
+            BackgroundConsumer::connect(gateway.http, &token, testbed.sent.clone())
         };
-        let consumers = (0..setup.consumers).map(connect).collect::<Result<_>>()?;
+        let consumers = (0..consumers).map(connect).collect::<Result<_>>()?;
         let time = now();
         let typed: Vec<(&String, &str)> = devices.iter().zip(TYPES.into_iter().cycle()).collect();
         let requests = typed.chunks_exact(per_request).map(|batch| match batch {
@@ -45,8 +46,8 @@ impl TidegateHttp {
 }
 
 impl System for TidegateHttp {
-    fn server(&self) -> &ChildGuard {
-        &self.gateway.process
+    fn processes(&self) -> &[ChildGuard] {
+        std::slice::from_ref(&self.gateway.process)
     }
 
     fn inboxes(&self) -> Vec<&Inbox> {

@@ -1,8 +1,7 @@
-//! The MQTT clients that publish readings and receive the results, with QoS 1.
+//! The MQTT clients that publish readings, and the subscriber that receives them or their measurements.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use rumqttc::{AsyncClient, PublishOptions, QoS};
@@ -11,90 +10,132 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::readings::Firmware;
+use super::readings::{Firmware, check_measurement, format_time, sequence_number, shuffled_plugs};
 use crate::inbox::Inbox;
 use crate::load::Schedule;
-use crate::mqtt_clients::{Login, client, consume};
+use crate::mqtt_brokers::Broker;
+use crate::mqtt_clients::{Login, connect_publisher, consume};
 use crate::process::ChildGuard;
-use crate::requests::SendTimes;
-use crate::system::{DRAIN_TIMEOUT, IN_FLIGHT};
+use crate::requests::{MAX_SEQUENCE_NUMBERS, SendTimes};
+use crate::system::{DEVICES, DRAIN_TIMEOUT, IN_FLIGHT, System};
+use crate::testbed::Testbed;
 
-const PUBLISHERS: usize = 8;
+const MAX_PUBLISHERS: usize = 8;
+/// The number of readings that are published but have not reached the subscriber. Mosquitto acknowledges readings much
+/// faster than Node-RED maps them, so without this limit its memory would mostly be a queue.
+pub(super) const MAX_UNDELIVERED: usize = 2_048;
 
-/// The processes of a running system, and how its clients log in.
-pub(super) struct Server {
-    pub(super) processes: Vec<ChildGuard>,
-    pub(super) address: SocketAddr,
-    /// The publishers' user name and password.
-    pub(super) credentials: Option<(String, String)>,
-    pub(super) subscriber: Login,
-    /// The topic on which the subscriber receives the results.
-    pub(super) output_topic: String,
-    /// The readings that it decodes.
-    pub(super) firmware: Firmware,
+/// Which readings are published, and how.
+#[derive(Clone, Copy)]
+pub(crate) struct ReadingLoad {
+    pub(crate) firmware: Firmware,
+    pub(crate) plugs: usize,
+    pub(crate) qos: QoS,
+    pub(crate) retain: bool,
+    pub(crate) in_flight: usize,
+    /// The rate limit. `None` publishes as fast as the broker acknowledges.
+    pub(crate) per_second: Option<f64>,
 }
 
-/// The readings of one round. It ends when either limit is reached.
-pub(super) struct Readings {
-    /// The plug of each reading. The sequence repeats.
-    pub(super) plugs: Arc<[usize]>,
-    /// The time in the payloads.
-    pub(super) time: Arc<str>,
-    pub(super) max_count: u64,
-    pub(super) max_duration: Duration,
-    /// If set, each reading consumes one permit.
-    pub(super) permits: Option<Arc<Semaphore>>,
+impl ReadingLoad {
+    pub(crate) const SATURATING: Self = Self {
+        firmware: Firmware::Tasmota,
+        plugs: DEVICES,
+        qos: QoS::AtLeastOnce,
+        retain: false,
+        in_flight: IN_FLIGHT,
+        per_second: None,
+    };
 }
 
-/// A server with its publishers and its subscriber.
-pub(super) struct Clients {
-    pub(super) processes: Vec<ChildGuard>,
-    pub(super) inbox: Inbox,
+/// A persistent session, and what it subscribes to.
+pub(crate) enum Subscriber {
+    Readings(Login),
+    Measurements { login: Login, topic: String },
+}
+
+/// A broker with its publishers and at most one subscriber.
+pub(crate) struct ReadingSystem {
+    broker: Broker,
+    inbox: Inbox,
     publishers: Vec<AsyncClient>,
-    firmware: Firmware,
-    sent: Arc<SendTimes>,
+    source: Arc<ReadingSource>,
     runtime: Handle,
 }
 
-impl Clients {
-    /// Connects the clients. The subscriber passes each payload to `record`, which adds it to the inbox.
-    pub(super) fn connect(
-        server: Server,
-        runtime: &Handle,
-        mut record: impl FnMut(&[u8], &Inbox, &SendTimes) -> Result<()> + Send + 'static,
+/// The state that the publishing tasks and the subscriber share.
+struct ReadingSource {
+    load: ReadingLoad,
+    /// The plug of each reading. The sequence repeats.
+    plugs: Vec<usize>,
+    /// One permit for each further reading that may be undelivered.
+    permits: Semaphore,
+}
+
+impl ReadingSystem {
+    pub(crate) fn connect(
+        testbed: &Testbed<'_>,
+        broker: Broker,
+        subscriber: Option<Subscriber>,
+        load: ReadingLoad,
     ) -> Result<Self> {
-        let Server { processes, address, credentials, subscriber, output_topic, firmware } = server;
-        let (inbox, sent) = (Inbox::default(), Arc::new(SendTimes::new()));
-        let record = {
-            let (inbox, sent) = (inbox.clone(), sent.clone());
-            // Tidegate puts header lines and a blank line before the JSON.
-            move |payload: &[u8]| {
-                let body = memchr::memmem::find(payload, b"\n\n").map_or(payload, |end| &payload[end + 2..]);
-                record(body, &inbox, &sent)
-            }
-        };
-        runtime.block_on(consume(address, subscriber, &output_topic, inbox.clone(), record))?;
-        let connect = |number| {
-            let login = Login { client_id: format!("publisher{number}"), credentials: credentials.clone() };
-            let (publisher, mut events) = client(address, login);
-            runtime.spawn(async move { while events.poll().await.is_ok() {} });
-            publisher
-        };
-        let publishers = (0..PUBLISHERS).map(connect).collect();
-        Ok(Self { processes, inbox, publishers, firmware, sent, runtime: runtime.clone() })
+        let permits = Semaphore::new(if subscriber.is_some() { MAX_UNDELIVERED } else { Semaphore::MAX_PERMITS });
+        let source = Arc::new(ReadingSource { load, plugs: shuffled_plugs(load.plugs), permits });
+        let runtime = testbed.runtime.handle().clone();
+        let mut publishers = Vec::new();
+        for number in 0..load.in_flight.min(MAX_PUBLISHERS) {
+            let login = broker.login(&format!("publisher{number}"));
+            publishers.push(runtime.block_on(connect_publisher(broker.address, login))?);
+        }
+        let system = Self { broker, inbox: Inbox::default(), publishers, source, runtime };
+        if let Some(subscriber) = subscriber {
+            system.subscribe(subscriber, testbed.sent.clone())?;
+        }
+        Ok(system)
     }
 
-    /// Publishes with [`IN_FLIGHT`] readings unacknowledged, and returns their number once all are acknowledged.
-    pub(super) fn publish(&self, readings: Readings) -> Result<u64> {
-        let max_wait = readings.max_duration + DRAIN_TIMEOUT;
-        let schedule = Arc::new(Schedule::new(self.sent.clone(), readings.max_count, None, readings.max_duration));
-        let readings = Arc::new(readings);
+    fn subscribe(&self, subscriber: Subscriber, sent: Arc<SendTimes>) -> Result<()> {
+        let firmware = self.source.load.firmware;
+        // Only the first measurement is parsed, because that takes CPU time from the servers.
+        let mut checks_next = matches!(subscriber, Subscriber::Measurements { .. });
+        let (login, filter) = match subscriber {
+            Subscriber::Readings(login) => (login, firmware.filter().to_owned()),
+            Subscriber::Measurements { login, topic } => (login, topic),
+        };
+        let inbox = self.inbox.clone();
+        let source = self.source.clone();
+        let record = move |payload: &[u8]| {
+            if checks_next {
+                checks_next = false;
+                // Tidegate puts header lines and a blank line before the JSON.
+                let body = memchr::memmem::find(payload, b"\n\n").map_or(payload, |end| &payload[end + 2..]);
+                check_measurement(body, firmware)?;
+            }
+            inbox.lock().record_number(sequence_number(payload), &sent, Instant::now());
+            source.permits.add_permits(1);
+            Ok(())
+        };
+        self.runtime.block_on(consume(self.broker.address, login, &filter, self.inbox.clone(), record))
+    }
+}
+
+impl System for ReadingSystem {
+    fn processes(&self) -> &[ChildGuard] {
+        &self.broker.processes
+    }
+
+    fn inboxes(&self) -> Vec<&Inbox> {
+        vec![&self.inbox]
+    }
+
+    fn publish(&self, sent: &Arc<SendTimes>, duration: Duration) -> Result<u64> {
+        let load = self.source.load;
+        let schedule = Arc::new(Schedule::new(sent.clone(), MAX_SEQUENCE_NUMBERS, load.per_second, duration));
         let mut tasks = JoinSet::new();
-        for publisher in self.publishers.iter().cycle().take(IN_FLIGHT) {
-            let publishing = publish_one_by_one(publisher.clone(), self.firmware, schedule.clone(), readings.clone());
-            tasks.spawn_on(publishing, &self.runtime);
+        for publisher in self.publishers.iter().cycle().take(load.in_flight) {
+            tasks.spawn_on(publish_one_by_one(publisher.clone(), schedule.clone(), self.source.clone()), &self.runtime);
         }
-        let counts = self.runtime.block_on(async { timeout(max_wait, tasks.join_all()).await });
+        let counts = self.runtime.block_on(async { timeout(duration + DRAIN_TIMEOUT, tasks.join_all()).await });
         // A subscriber that has failed returns no permits, and its error is the better explanation.
         self.inbox.wait(0, Duration::ZERO)?;
         counts.context("acknowledgements or results are missing")?.into_iter().sum()
@@ -103,23 +144,19 @@ impl Clients {
 
 async fn publish_one_by_one(
     publisher: AsyncClient,
-    firmware: Firmware,
     schedule: Arc<Schedule>,
-    readings: Arc<Readings>,
+    source: Arc<ReadingSource>,
 ) -> Result<u64> {
+    let ReadingLoad { firmware, qos, retain, .. } = source.load;
+    let time = format_time(jiff::Timestamp::now());
     let mut count = 0;
     loop {
-        let permit = match &readings.permits {
-            Some(permits) => Some(permits.acquire().await?),
-            None => None,
-        };
+        let permit = source.permits.acquire().await?;
         let Some(number) = schedule.next(1).await else { return Ok(count) };
-        if let Some(permit) = permit {
-            permit.forget();
-        }
-        let topic = firmware.topic(readings.plugs[number as usize % readings.plugs.len()]);
-        let options = PublishOptions::new(QoS::AtLeastOnce);
-        let published = publisher.publish_tracked(topic, firmware.payload(&readings.time, number), options).await?;
+        permit.forget();
+        let topic = firmware.topic(source.plugs[number as usize % source.plugs.len()]);
+        let options = PublishOptions::new(qos).retain(retain);
+        let published = publisher.publish_tracked(topic, firmware.payload(&time, number), options).await?;
         published.wait_completion_async().await?;
         count += 1;
     }

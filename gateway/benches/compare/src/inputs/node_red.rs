@@ -1,18 +1,16 @@
 //! Starts Mosquitto, and Node-RED with a flow that maps readings to measurements. Neither stores anything.
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
-use super::clients::Server;
-use super::decoding::MAX_UNDELIVERED;
-use super::readings::{FILTER, Firmware, MAPPING};
-use crate::mqtt_brokers::mosquitto_config;
-use crate::mqtt_clients::Login;
+use super::clients::{MAX_UNDELIVERED, ReadingLoad, ReadingSystem, Subscriber};
+use super::readings::{FILTER, MAPPING};
+use crate::mqtt_brokers::{Broker, mosquitto_config};
 use crate::peer::{LOG_FILE, MOSQUITTO, NODE_RED};
+use crate::testbed::Testbed;
 
 const OUTPUT_TOPIC: &str = "measurements";
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -23,13 +21,15 @@ payload.source = { id: msg.topic.split('/')[1] };
 return { payload };
 ";
 
-/// Starts both servers in new subdirectories of `dir`, and waits until the flow has subscribed.
-pub(super) fn start(dir: &Path) -> Result<Server> {
-    let (mosquitto_dir, node_red_dir) = (dir.join("mosquitto"), dir.join("node-red"));
+/// Starts both servers, waits until the flow has subscribed, and connects the clients.
+pub(crate) fn start(testbed: &Testbed<'_>, load: ReadingLoad) -> Result<ReadingSystem> {
+    let mosquitto_dir = testbed.new_path();
+    let node_red_dir = testbed.new_path();
     // With the default of 20 messages in flight, Node-RED would mostly wait for the next ones.
     let extra = format!("max_inflight_messages {MAX_UNDELIVERED}\nlog_type error\nlog_type subscribe\n");
-    let (mosquitto, address) = MOSQUITTO.start(&mosquitto_dir, |address| mosquitto_config(address) + &extra)?;
-    let flow_file = dir.join("flows.json");
+    let (mosquitto, address) =
+        MOSQUITTO.start(testbed, &mosquitto_dir, |address| mosquitto_config(address) + &extra)?;
+    let flow_file = testbed.new_path().with_extension("json");
     std::fs::write(&flow_file, flow(address).to_string())?;
     let settings = |http: SocketAddr| {
         let settings = json!({
@@ -45,7 +45,7 @@ pub(super) fn start(dir: &Path) -> Result<Server> {
         });
         format!("module.exports = {settings};")
     };
-    let (node_red, _) = NODE_RED.start(&node_red_dir, settings)?;
+    let (node_red, _) = NODE_RED.start(testbed, &node_red_dir, settings)?;
     let deadline = Instant::now() + SUBSCRIBE_TIMEOUT;
     while !std::fs::read_to_string(mosquitto_dir.join(LOG_FILE))?.contains(FILTER) {
         ensure!(
@@ -55,14 +55,10 @@ pub(super) fn start(dir: &Path) -> Result<Server> {
         );
         std::thread::sleep(Duration::from_millis(10));
     }
-    Ok(Server {
-        processes: vec![mosquitto, node_red],
-        address,
-        credentials: None,
-        subscriber: Login { client_id: "subscriber".to_owned(), credentials: None },
-        firmware: Firmware::Tasmota,
-        output_topic: OUTPUT_TOPIC.to_owned(),
-    })
+    let mut broker = Broker::from_peer((mosquitto, address));
+    broker.processes.push(node_red);
+    let subscriber = Subscriber::Measurements { login: broker.login("subscriber"), topic: OUTPUT_TOPIC.to_owned() };
+    ReadingSystem::connect(testbed, broker, Some(subscriber), load)
 }
 
 fn flow(broker: SocketAddr) -> Value {

@@ -11,7 +11,7 @@ pub(super) const FILTER: &str = "tele/+/SENSOR";
 
 /// The format of the plugs' topics and payloads.
 #[derive(Clone, Copy)]
-pub(super) enum Firmware {
+pub(crate) enum Firmware {
     Tasmota,
     Zigbee2Mqtt,
 }
@@ -100,10 +100,13 @@ pub(super) fn format_time(time: jiff::Timestamp) -> String {
     time.strftime("%Y-%m-%dT%H:%M:%S").to_string()
 }
 
-/// Finds the sequence number in a measurement. Parsing all of it would take CPU time from the servers.
-pub(super) fn sequence_number(measurement: &[u8]) -> Option<u64> {
-    const MARKER: &[u8] = br#""C1":{"value":"#;
-    let rest = &measurement[memmem::find(measurement, MARKER)? + MARKER.len()..];
+/// Finds the sequence number in a reading or its measurement. Parsing all of it would take CPU time from the servers.
+pub(super) fn sequence_number(payload: &[u8]) -> Option<u64> {
+    const MARKER: &[u8] = br#""C1":"#;
+    let rest = &payload[memmem::find(payload, MARKER)? + MARKER.len()..];
+    // In a measurement from Zigbee2MQTT, the fragment has the same name as its series.
+    let rest = rest.strip_prefix(br#"{"C1":"#).unwrap_or(rest);
+    let rest = rest.strip_prefix(br#"{"value":"#).unwrap_or(rest);
     let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
     std::str::from_utf8(&rest[..digits]).ok()?.parse().ok()
 }
@@ -121,10 +124,9 @@ pub(super) fn check_measurement(body: &[u8], firmware: Firmware) -> Result<()> {
     Ok(())
 }
 
-/// The plug of each of `count` readings, in random order. All plugs have the same share. A seed always gives the same
-/// order.
-pub(super) fn shuffled_plugs(plugs: usize, count: usize, seed: u64) -> Vec<usize> {
+/// The numbers of `count` plugs in a random order, which is the same in each run.
+pub(super) fn shuffled_plugs(count: usize) -> Vec<usize> {
     let mut numbers: Vec<usize> = (0..count).collect();
-    numbers.sort_by_cached_key(|number| BuildHasherDefault::<DefaultHasher>::new().hash_one((seed, *number)));
-    numbers.into_iter().map(|number| number % plugs).collect()
+    numbers.sort_by_cached_key(|number| BuildHasherDefault::<DefaultHasher>::new().hash_one(number));
+    numbers
 }
