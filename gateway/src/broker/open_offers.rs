@@ -1,4 +1,5 @@
-//! Accounts for the messages that inputs commit independently of the broker.
+//! Tracks the memory and the completion of *offers*: messages that the broker has passed to an input, which
+//! commits them itself. An offer is open until the input has finished with the message.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

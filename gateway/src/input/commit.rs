@@ -1,8 +1,9 @@
 //! Commits the results of a batch, and acknowledges those of its messages that have no raw row.
 //!
-//! The commit takes the messages from the fallback as late as possible: after the pipeline has run its filters and
-//! transforms, when only the disk is left to wait for. Its rows for the queue depend on which messages the fallback has
-//! stored by then, so they are added at that point. No plugin has to run again after a fallback.
+//! While the pipeline runs filters and transforms, `fallback.rs` can still store the batch's messages raw. The
+//! commit claims the messages only afterwards, when just the disk write remains. It also builds the statements that
+//! update the input's queue then, because they depend on which messages have a raw row. So no plugin has to run again
+//! after a fallback.
 
 use std::pin::pin;
 use std::sync::Arc;

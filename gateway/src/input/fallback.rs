@@ -17,7 +17,7 @@ use super::queue_state::FallbackTimer;
 use crate::base::fault_points;
 use crate::engine::writer::{Change, Writer};
 
-/// Serves the queue each time that it sends itself. Ends when the queue is dropped.
+/// Serves the queue each time it arrives on `activations`. Ends when the queue is dropped.
 pub(super) async fn run(mut activations: mpsc::Receiver<Arc<InputQueue>>, writer: Writer) {
     while let Some(queue) = activations.recv().await {
         serve(&queue, &writer).await;

@@ -1,4 +1,5 @@
-//! The messages that an input has taken over but not made durable yet, and which of two paths may do that.
+//! Tracks *handovers*: groups of messages that an input has accepted, but that are not on disk yet. Either the
+//! worker commits their decoded results, or `fallback.rs` commits them raw.
 //!
 //! ```text
 //!            ┌─ take_for_results ─▶ results are being committed ─▶ done, or pending again

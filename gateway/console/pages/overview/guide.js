@@ -64,7 +64,7 @@ function steps({ mqtt, inputs, topics, devices }) {
       title: "Decode it with an input",
       isDone: hasInput,
       content: [
-        h("p", null, "An input stores the raw messages of a topic, and turns them into devices and their values."),
+        h("p", null, "An input reads the raw messages of a topic, and turns them into devices and their values."),
         action("Create an input", "#/workbench"),
       ],
     },

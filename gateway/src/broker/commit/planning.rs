@@ -1,4 +1,4 @@
-//! Decides what a commit writes for its messages, and whether an input commits them.
+//! Plans the rows for a batch of publications, and decides whether the broker or an input commits those rows.
 
 use std::collections::HashSet;
 use std::sync::Arc;

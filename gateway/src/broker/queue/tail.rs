@@ -1,9 +1,11 @@
-//! The end of a session's queue, from its first *pending* message on: one that is delivered live, and may still get a
-//! row.
+//! The end of a session's queue, starting at its first pending message. A message is *pending* if it was queued
+//! without waiting for a commit, and may still be written to disk.
 //!
-//! The tail is sent after the waiting messages, and moves there as its commits end. So a span never covers an id whose
-//! row is uncertain, and a message that the store then refuses displaces no other. A pending message counts towards the
-//! memory for publications (`budgets.rs`), and no limit drops it.
+//! The tail is sent after the main queue (`waiting.rs`), and its messages move to that queue as their commits end. So
+//! the main queue's spans never cover a message that may not be stored, and no message is evicted for one whose commit
+//! then fails.
+//!
+//! A pending message counts towards the memory for publications (`budgets.rs`), and no limit drops it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

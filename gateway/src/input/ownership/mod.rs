@@ -1,4 +1,5 @@
-//! The steps by which a waiting message passes between the worker and the fallback. Each runs under the queue's lock.
+//! Decides whether the worker commits a waiting message's results, or `fallback.rs` first stores it raw. These
+//! functions run under the queue's lock.
 
 use std::collections::HashSet;
 use std::sync::Arc;
