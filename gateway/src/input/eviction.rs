@@ -20,6 +20,8 @@ use crate::engine::writer::Writer;
 use crate::store::Statement;
 
 const EVICTION_INTERVAL: Duration = Duration::from_millis(50);
+/// Once a flood is evicted, an idle sender can be the largest. For this long, it is not named in the flooder's place.
+const OFFENDER_PERIOD_MS: i64 = 10_000;
 /// The delay after the store has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -83,6 +85,8 @@ struct Eviction {
     waiting: Vec<u64>,
     held: Vec<u64>,
     offender: Option<String>,
+    /// The newest message of that sender.
+    offender_seq: u64,
     is_for_shared_limit: bool,
 }
 
@@ -92,26 +96,33 @@ impl Eviction {
         if excess.is_zero() {
             return None;
         }
-        let victims: Vec<u64> = {
-            let messages: Vec<_> = queue.inspect(|state| state.summaries().collect());
-            choose_victims(&messages, excess).into_iter().map(|index| messages[index].seq).collect()
+        let messages: Vec<_> = queue.inspect(|state| state.summaries().collect());
+        let victims = choose_victims(&messages, excess);
+        let mut eviction = Self {
+            queue: queue.clone(),
+            waiting: Vec::new(),
+            held: Vec::new(),
+            offender: None,
+            offender_seq: 0,
+            is_for_shared_limit,
         };
-        let mut eviction =
-            Self { queue: queue.clone(), waiting: Vec::new(), held: Vec::new(), offender: None, is_for_shared_limit };
         let first = queue.update(|state| {
             // `onFull` may have become `reject` in the meantime.
             if state.shares().is_some() {
                 return None;
             }
             let mut first = None;
-            for seq in victims {
-                if eviction.remove(state, seq) {
-                    first.get_or_insert(seq);
+            for index in victims {
+                if eviction.remove(state, messages[index].seq) {
+                    first.get_or_insert(index);
                 }
             }
             first
         })?;
-        eviction.offender = queue.describe_sender_of(first, eviction.held.first() == Some(&first)).await;
+        let first = messages[first];
+        let of_offender = messages.into_iter().filter(|message| message.origin.client == first.origin.client);
+        eviction.offender_seq = of_offender.map(|message| message.seq).max().unwrap_or(first.seq);
+        eviction.offender = queue.describe_sender_of(first.seq, eviction.held.first() == Some(&first.seq)).await;
         Some(eviction)
     }
 
@@ -150,8 +161,9 @@ impl Eviction {
 
     /// Call this once the statements are committed.
     fn finish(self) {
-        let Self { queue, waiting, held, offender, is_for_shared_limit } = self;
+        let Self { queue, waiting, held, offender, offender_seq, is_for_shared_limit } = self;
         let now_ms = queue.clock.now_ms();
+        let monotonic_ms = queue.clock.monotonic_ms();
         queue.update(|state| {
             state.evicting_waiting = Amount::default();
             state.evicting_held = Amount::default();
@@ -159,8 +171,11 @@ impl Eviction {
             statistics.dropped_for_quota += (waiting.len() + held.len()) as u64;
             statistics.last_full_ms = Some(now_ms);
             statistics.is_shared_limit = is_for_shared_limit;
-            if offender.is_some() {
+            let is_name_old = monotonic_ms - state.offender_named_ms >= OFFENDER_PERIOD_MS;
+            if offender.is_some() && (offender_seq >= state.offender_seq || is_name_old) {
                 statistics.offender = offender;
+                state.offender_seq = offender_seq;
+                state.offender_named_ms = monotonic_ms;
             }
         });
         // The message that blocked a source may be gone.

@@ -76,6 +76,9 @@ pub(super) struct QueueState {
     /// Evicted messages whose deletion is not committed yet. The statistics still include them.
     pub(super) evicting_waiting: Amount,
     pub(super) evicting_held: Amount,
+    /// The newest message of the sender that an eviction has named in the statistics, and the monotonic time of that.
+    pub(super) offender_seq: u64,
+    pub(super) offender_named_ms: i64,
     /// Tells the worker that a source may no longer be blocked.
     pub(super) has_evicted_held: bool,
     pub(super) statistics: InputStatistics,
