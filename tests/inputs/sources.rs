@@ -69,10 +69,10 @@ async fn webhook_needs_its_secret_and_enforces_limits() {
 
     post_to_webhook(&gateway, "edge/hook/up/a", reading(1)).bearer(generated).await.expect(202);
     post_to_webhook(&gateway, &format!("edge/hook/up/a?event=up&secret={generated}"), reading(2)).await.expect(202);
+    let sample = samples(&gateway, "hook").await.pop().unwrap();
     gateway.kill9();
     gateway.start_process().await;
     assert_eq!(wait_for_values(&gateway, "a", 2).await, [1, 2]);
-    let sample = samples(&gateway, "hook").await.pop().unwrap();
     assert_eq!((&sample["topic"], &sample["clientId"]), (&json!("up/a"), &json!("hook")));
     assert_eq!(sample["properties"], json!({"contentType": "text/plain", "event": "up"}));
 
