@@ -239,12 +239,13 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
             let can_poll_session = self.outgoing.len() < MAX_UNSENT_BYTES
                 && self.unacknowledged.len() + self.waiting.len() < MAX_UNACKNOWLEDGED;
             let (mut write_timeout, send_quota) = (self.session.write_timeout(), self.send_quota());
+            let accepts_publications = can_read && !self.is_pending_full();
+            if !accepts_publications && !can_poll_session && self.outgoing.is_empty() {
+                // The pending publications cannot complete without the client's PUBACKs, and those would be stuck
+                // behind its next publication.
+                return Err(ConnectionEnd::TooManyUnacknowledged);
+            }
             if !can_read {
-                if !can_poll_session && self.outgoing.is_empty() {
-                    // Deadlock: the client's PUBACKs are queued behind publications that cannot complete until we read
-                    // those PUBACKs.
-                    return Err(ConnectionEnd::TooManyUnacknowledged);
-                }
                 // Under backpressure we do not see the client's pings. Instead, it must accept our writes within the
                 // keep-alive timeout.
                 last_read_at = Instant::now();
