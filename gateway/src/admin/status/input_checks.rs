@@ -76,7 +76,10 @@ fn check_input(name: &str, peer: &str, statistics: &InputStatistics, sees_errors
     if let Some(error) = &statistics.connection_error {
         problems.push(("failing", format!("cannot read its {peer}, and keeps trying{}", cause(error))));
     }
-    if let Some(wait) = statistics.behind_by {
+    // While the store fails, messages wait however fast the decoder is.
+    if statistics.store_error.is_none()
+        && let Some(wait) = statistics.behind_by
+    {
         let text = format!(
             "{} waiting, the oldest for {}: the decoder does not keep up; see `tidegate input samples {name}` for what \
              arrives",
@@ -165,6 +168,15 @@ mod tests {
         assert_eq!(input_state(&statistics, WARNING_MS), None);
         let with_waiting_message = InputStatistics { set_aside_messages: 1, ..statistics };
         assert_eq!(input_state(&with_waiting_message, WARNING_MS), Some("held"));
+    }
+
+    #[test]
+    fn decoder_is_not_blamed_for_a_failing_store() {
+        let mut statistics = InputStatistics { behind_by: Some(Duration::from_secs(90)), ..InputStatistics::default() };
+        assert_eq!(input_state(&statistics, 0), Some("behind"));
+        statistics.store_error = Some("the store is full".to_owned());
+        let problems = check_input("plugs", "broker", &statistics, false, 0);
+        assert_eq!(problems, [("failing", "cannot store decoded objects, and keeps trying".to_owned())]);
     }
 
     #[test]
