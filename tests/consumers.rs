@@ -275,7 +275,7 @@ async fn idle_connections_are_closed() {
     let (gateway, device) = start_with_topic("[consumer]\nidle_seconds = 3").await;
     let other = gateway.device("other").await;
     gateway.subscribe(&measurement_subscription("Busy", &other)).await;
-    let mut idle = gateway.consumer("Sub1", "subA").await;
+    let idle = gateway.consumer("Sub1", "subA").await;
     let mut pinging = gateway.consumer("Sub1", "subB").await;
     let mut sending = gateway.consumer("Sub1", "subC").await;
     let mut receiving = gateway.consumer("Busy", "subA").await;
@@ -300,7 +300,7 @@ async fn idle_connections_are_closed() {
     for client in [&mut pinging, &mut sending, &mut ponging, &mut browser] {
         assert_eq!(values(&[client.receive().await]), [1]);
     }
-    assert_eq!(idle.wait_for_close().await, Some(1001));
+    assert_eq!(idle.wait_for_close_without_pongs().await, 1001);
 }
 
 /// Sends 24 MB to the topic.

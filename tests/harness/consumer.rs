@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::{join_all, select_all};
 use futures_util::{SinkExt, StreamExt};
 use serde_json::Value;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_tungstenite::tungstenite::protocol::CloseFrame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
@@ -215,6 +215,23 @@ impl Consumer {
                     Some(Err(_)) | None => return None,
                 }
             }
+        })
+        .await
+    }
+
+    /// Returns the close code of a connection that has received only pings, without answering them. A late pong would
+    /// reset the connection before the close frame is read.
+    pub(crate) async fn wait_for_close_without_pongs(mut self) -> u16 {
+        const EMPTY_PING: u16 = 0x8900;
+        const CLOSE: u8 = 0x88;
+        let stream = self.socket.get_mut();
+        with_timeout("the gateway's close frame", async {
+            let mut header = EMPTY_PING;
+            while header == EMPTY_PING {
+                header = stream.read_u16().await.unwrap();
+            }
+            assert_eq!(header.to_be_bytes()[0], CLOSE);
+            stream.read_u16().await.unwrap()
         })
         .await
     }

@@ -12,7 +12,7 @@ use parking_lot::FairMutex;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
 /// A CPU must be idle in this many of the last 16 samples. They need not be consecutive, because most idle time comes
-/// in short gaps, such as flushes and polling intervals.
+/// in short gaps, such as polling intervals.
 const IDLE_SAMPLES: u32 = 3;
 
 static RUNNING_TESTS: AtomicUsize = AtomicUsize::new(0);
@@ -41,7 +41,7 @@ impl TestPermit {
         let mut idle_samples = 0_u16;
         while RUNNING_TESTS.load(Ordering::Relaxed) >= cpus && idle_samples.count_ones() < IDLE_SAMPLES {
             thread::sleep(SAMPLE_INTERVAL);
-            let has_idle_cpu = other_runnable_threads().is_some_and(|threads| threads < cpus);
+            let has_idle_cpu = other_busy_threads().is_some_and(|threads| threads < cpus);
             idle_samples = (idle_samples << 1) | u16::from(has_idle_cpu);
         }
         RUNNING_TESTS.fetch_add(1, Ordering::Relaxed);
@@ -55,9 +55,11 @@ impl Drop for TestPermit {
     }
 }
 
-/// The threads of all processes that use a CPU or wait for one, apart from the caller. `None` except on Linux.
-fn other_runnable_threads() -> Option<usize> {
-    let load = fs::read_to_string("/proc/loadavg").ok()?;
-    let (runnable, _total) = load.split(' ').nth(3)?.split_once('/')?;
-    runnable.parse::<usize>().ok()?.checked_sub(1)
+/// The threads of all processes that are runnable or wait for the disk, apart from the caller. `None` except on Linux.
+///
+/// A stalled disk also leaves the CPUs idle, but more tests would only make the running ones slower.
+fn other_busy_threads() -> Option<usize> {
+    let statistics = fs::read_to_string("/proc/stat").ok()?;
+    let count = |name: &str| statistics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<usize>().ok());
+    (count("procs_running")? + count("procs_blocked")?).checked_sub(1)
 }
