@@ -241,6 +241,16 @@ async fn deferred_messages_do_not_fill_a_small_quota() {
 }
 
 #[tokio::test]
+async fn a_deferred_reading_does_not_bring_back_a_device_that_is_deleted_after_it() {
+    let mut site = Site::start().await;
+    let device = find_device(&site.gateway, "a").await.unwrap();
+    site.send_until_decoded(0, "1").await;
+    site.gateway.delete(&format!("/inventory/managedObjects/{device}")).await.expect(204);
+    wait_for_status(&site.gateway, "in", &json!({"decoded": 2, "waitingMessages": 0})).await;
+    assert_eq!(find_device(&site.gateway, "a").await, None);
+}
+
+#[tokio::test]
 async fn results_for_a_device_that_was_deleted_meanwhile_create_it_again() {
     let mut site = Site::start().await;
     let device = find_device(&site.gateway, "a").await.unwrap();

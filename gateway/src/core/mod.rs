@@ -13,6 +13,7 @@ use tokio::sync::broadcast;
 use self::blob_store::BlobStore;
 use self::devices::availability::AvailabilityMonitor;
 use self::devices::connections::DeviceConnections;
+use self::devices::deferred_data::DeferredData;
 use self::devices::external_id::ExternalId;
 use self::devices::hierarchy::InventoryIndex;
 use self::error::ApiError;
@@ -60,6 +61,8 @@ pub struct App {
     pub device_connections: DeviceConnections,
     /// The current values of devices.
     pub current_values: CurrentValues,
+    /// Device data that waits in memory for a deferred commit.
+    pub(crate) deferred_data: DeferredData,
     /// Locks on objects that are being changed. A device's lock also protects its alarms.
     pub object_locks: KeyedLocks<u64>,
     /// Locks on external ids that are being bound or unbound. Take them after the object locks.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -12,10 +13,12 @@ use super::batch::BatchKind;
 use super::context::InputContext;
 use super::held::{self, HeldMessage};
 use super::queue::InputQueue;
+use super::queue_state::QueueState;
 use super::retries::{PassScope, ReleaseOutcome, ReleasePass};
 use super::spec::ActiveInput;
 use super::worker::InputWorker;
 use crate::base::backoff::ExponentialBackoff;
+use crate::core::devices::deferred_data::DeferredDataSource;
 use crate::core::error::ApiError;
 use crate::engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use crate::store::StoreError;
@@ -163,5 +166,15 @@ impl Input {
             Some(due) => drop(timeout_at(due, woken).await),
             None => drop(woken.await),
         }
+    }
+}
+
+impl DeferredDataSource for Input {
+    fn commit_deferred(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            if self.queue.inspect(QueueState::has_deferred_messages) {
+                drop(self.lock_idle_worker().await);
+            }
+        })
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::budget::InputUsage;
 use super::fair_share::{Amount, MessageSummary, Origin, ShareTable};
-use super::handovers::Handovers;
+use super::handovers::{Handovers, Urgency};
 use super::held::{HeldEntry, HeldIndex};
 use super::samples::Samples;
 use super::statistics::InputStatistics;
@@ -100,6 +100,13 @@ impl QueueState {
     /// The waiting messages that the worker may take, oldest first.
     pub(super) fn claimable(&self) -> impl Iterator<Item = (&u64, &WaitingEntry)> {
         self.waiting.range(self.decoded_to + 1..).take_while(|(_, entry)| entry.storage != Storage::Writing)
+    }
+
+    /// Whether there are messages only in memory that nobody waits for. If there are any, the newest is one of them.
+    pub(super) fn has_deferred_messages(&self) -> bool {
+        self.waiting.last_key_value().is_some_and(|(seq, entry)| {
+            entry.storage == Storage::Memory && self.handovers.urgency_of(*seq) == Urgency::Deferred
+        })
     }
 
     /// `None` unless `onFull` is `reject`.

@@ -270,6 +270,7 @@ impl Inputs {
     }
 
     fn activate(&self, input: Arc<Input>, must_load_plugins: bool) {
+        self.context.app.deferred_data.register(&input.queue.tenant, &input);
         let InputQueue { tenant, name, .. } = &*input.queue;
         self.by_tenant.write().entry(tenant.clone()).or_default().insert(name.clone(), input.clone());
         self.update_subscription(&input.queue, None, input.active().spec.local_filter());

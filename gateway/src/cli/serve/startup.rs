@@ -32,6 +32,7 @@ use crate::core::App;
 use crate::core::blob_store::BlobStore;
 use crate::core::devices::availability::AvailabilityMonitor;
 use crate::core::devices::connections::DeviceConnections;
+use crate::core::devices::deferred_data::DeferredData;
 use crate::core::devices::managed_object;
 use crate::core::measurements::current_values::CurrentValues;
 use crate::core::operations::storage::announcement_channel;
@@ -258,6 +259,7 @@ pub(super) async fn start_components(
         availability,
         device_connections: DeviceConnections::default(),
         current_values,
+        deferred_data: DeferredData::default(),
         object_locks: KeyedLocks::new(),
         external_id_locks: KeyedLocks::new(),
         binaries,

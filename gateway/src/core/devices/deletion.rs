@@ -42,6 +42,7 @@ pub(crate) async fn delete_with_descendants(
     options: CascadeOptions,
 ) -> Result<(), ApiError> {
     let tenant = &caller.principal.tenant;
+    app.deferred_data.commit(tenant).await;
     let mut locked = BTreeSet::from([id]);
     for _ in 0..MAX_DELETE_ATTEMPTS {
         let _lock = app.object_locks.lock_all(locked.clone()).await;

@@ -5,6 +5,7 @@ pub mod availability;
 pub(crate) mod binding;
 pub mod connections;
 pub(crate) mod creation;
+pub(crate) mod deferred_data;
 pub(crate) mod deletion;
 pub mod external_id;
 pub mod external_id_index;
