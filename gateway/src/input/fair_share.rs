@@ -145,7 +145,7 @@ pub(super) fn choose_victims(messages: &[MessageSummary], excess: Amount) -> Vec
     // A message that has failed counts double, because it is less likely to become a reading.
     let weight = |message: &MessageSummary| if message.has_failed { 2 * size(message) } else { size(message) };
     let mut shares = ShareTable::default();
-    let mut total = 0;
+    let mut total = 0_u64;
     let mut untried = 0;
     for message in messages {
         shares.add(&message.origin, weight(message));
@@ -154,7 +154,9 @@ pub(super) fn choose_victims(messages: &[MessageSummary], excess: Amount) -> Vec
             untried += size(message);
         }
     }
-    let spares_untried = untried <= total / SPARED_DIVISOR;
+    // Compare with what will remain. During a flood, a small part of the total can be the whole quota.
+    let kept = total.saturating_sub(if excess.messages > 0 { excess.messages } else { excess.bytes });
+    let spares_untried = untried <= kept / SPARED_DIVISOR;
     // What a source has left once its older messages are evicted, so that equal offenders lose equally.
     let mut remaining_by_source = FastHashMap::<u64, u64>::default();
     let mut ranked = Vec::with_capacity(messages.len());
@@ -164,6 +166,14 @@ pub(super) fn choose_victims(messages: &[MessageSummary], excess: Amount) -> Vec
         let [user, client, source] = shares.totals(&message.origin);
         let is_spared = spares_untried && !message.has_failed;
         ranked.push((is_spared, Reverse((user, size_class(client.max(source)), size_class(*remaining))), index));
+    }
+    ranked.sort_unstable();
+    // A user pays only while it is the largest. Otherwise one large eviction would take all its messages, including
+    // those of its quiet clients, before any of the next user's.
+    for (_, Reverse((user_total, _, _)), index) in &mut ranked {
+        let message = &messages[*index];
+        [*user_total, _, _] = shares.totals(&message.origin);
+        shares.subtract(&message.origin, weight(message));
     }
     ranked.sort_unstable();
 
@@ -218,6 +228,22 @@ mod tests {
         let of_source = |source| failed(Origin::example("bridge", "bridge", source), 100);
         let messages = ["a", "b", "b", "c", "b", "b"].map(of_source);
         assert_eq!(choose_victims(&messages, Amount { messages: 0, bytes: 200 }), [1, 2]);
+    }
+
+    #[test]
+    fn a_flood_that_is_evicted_at_once_spares_the_quiet_client_of_its_user() {
+        const QUOTA: u64 = 16_000;
+        let garbage = |user, client, number: usize| failed(Origin::example(user, client, &number.to_string()), 400);
+        for untried in 0..400 {
+            let mut messages = vec![failed(Origin::example("site", "quiet", "quiet"), 700)];
+            messages.extend((400..438).map(|number| garbage("other", "other", number)));
+            for number in (0..400).rev() {
+                messages.push(MessageSummary { has_failed: number >= untried, ..garbage("site", "flood", number) });
+            }
+            let total: u64 = messages.iter().map(|message| u64::from(message.bytes)).sum();
+            let victims = choose_victims(&messages, Amount { messages: 0, bytes: total - QUOTA });
+            assert!(!victims.contains(&0), "with {untried} messages that are not decoded yet");
+        }
     }
 
     #[test]
