@@ -19,6 +19,9 @@ use crate::engine::writer::WriteError;
 
 /// How long a sender waits for the decoder. It exceeds one flush of an SD card, which a new device needs.
 const MAX_DECODING_WAIT_MS: i64 = 50;
+/// How much longer a sender waits while the decoder is finishing earlier messages. Writing a burst raw would only take
+/// CPU time from a decoder that is about to reach it.
+pub(super) const MAX_QUEUEING_WAIT_MS: i64 = 100;
 /// How long a sender waits for filters and transforms. The pipeline may also wait for two flushes of other requests.
 const MAX_PIPELINE_WAIT_MS: i64 = 80;
 /// How long messages that nobody waits for stay in memory while the input is behind.
@@ -135,6 +138,13 @@ impl Handovers {
             return Some(late_ms.max(first.arrived_ms + MAX_UNAWAITED_WAIT_MS));
         }
         Some(late_ms)
+    }
+
+    /// The last message of the pending handover that has this one.
+    pub(super) fn last_seq_with(&self, seq: u64) -> Option<u64> {
+        let index = self.pending.partition_point(|pending| pending.seqs.end <= seq);
+        let pending = self.pending.get(index).filter(|pending| pending.seqs.contains(&seq))?;
+        Some(pending.seqs.end - 1)
     }
 
     /// The number of the oldest handovers that consist of exactly these sorted messages. `None` if committing the

@@ -62,6 +62,8 @@ pub(super) struct QueueState {
     pub(super) claimed: Vec<u64>,
     /// The waiting messages up to this one are decoded, and wait for their commit. They are not evicted either.
     pub(super) decoded_to: u64,
+    /// The monotonic time at which `decoded_to` last advanced.
+    pub(super) last_decoded_ms: i64,
     /// See [`super::handovers::WorkerLag`].
     pub(super) in_pipeline_since_ms: Option<i64>,
     pub(super) handovers: Handovers,

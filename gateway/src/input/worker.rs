@@ -7,7 +7,9 @@
 //! New messages in order of arrival are decoded while the previous batch is committed. Held and reordered messages, and
 //! those after a failure, are decoded and committed one batch at a time.
 
+use std::num::NonZeroUsize;
 use std::sync::Arc;
+use std::thread::available_parallelism;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -34,6 +36,9 @@ use crate::store::StoreError;
 
 /// The limit on a batch. Decoding ends it earlier if it takes long, but a slow commit is no reason for a small batch.
 const MAX_BATCH_MESSAGES: usize = 1_024;
+/// A burst is decoded in slices, so that its first messages are committed and acknowledged while the others are decoded.
+/// Otherwise all messages in flight move from stage to stage together, and the other stages are idle.
+const SLICE_MESSAGES_PER_CORE: usize = 48;
 /// How often a batch is decoded again because someone else has just created one of its devices.
 const MAX_CONFLICTS: u32 = 5;
 /// The limit on held messages that one commit deletes.
@@ -54,6 +59,7 @@ pub(super) struct InputWorker {
     created_devices: CreatedDevices,
     /// Below [`MAX_BATCH_MESSAGES`] only after the gateway has refused a batch.
     batch_messages: usize,
+    slice_messages: usize,
     scheduler: Scheduler,
     retries: RetrySchedule,
     /// The automatic retry in progress, and when it continues.
@@ -79,6 +85,7 @@ impl InputWorker {
             has_failed: false,
             created_devices: CreatedDevices::new(created_devices),
             batch_messages: MAX_BATCH_MESSAGES,
+            slice_messages: SLICE_MESSAGES_PER_CORE * available_parallelism().map_or(1, NonZeroUsize::get),
             scheduler: Scheduler::new(Duration::from_millis(config.store.max_commit_delay_ms)),
             retries: RetrySchedule::new(Duration::from_secs(config.plugins.retry_seconds)),
             retry_pass: None,
@@ -166,13 +173,18 @@ impl InputWorker {
 
     /// Decodes the oldest messages into the open batch, without waiting for a commit.
     async fn decode_ahead(&mut self, active: &ActiveInput) -> Result<Option<Instant>, ApiError> {
-        let mut batch = self.queue.claim_waiting(None, self.uncommitted.capacity(MAX_BATCH_MESSAGES)).await?;
+        let capacity = self.uncommitted.capacity(MAX_BATCH_MESSAGES);
+        let slice = self.queue.inspect(|state| state.next_slice(self.slice_messages, capacity));
+        let mut batch = self.queue.claim_waiting(Some(slice), capacity).await?;
         if batch.messages.is_empty() {
             return Ok(None);
         }
         self.uncommitted.mark_blocked(&mut batch);
         match self.decode(active, batch, None, None).await {
-            Ok(last_seq) => self.queue.update(|state| state.decoded_to = last_seq),
+            Ok(last_seq) => self.queue.update(|state| {
+                state.decoded_to = last_seq;
+                state.last_decoded_ms = self.queue.clock.monotonic_ms();
+            }),
             Err(_) => self.has_failed = true,
         }
         self.queue.release_claim();

@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use super::handovers::{PendingHandover, Urgency, WorkerLag};
+use super::handovers::{MAX_QUEUEING_WAIT_MS, PendingHandover, Urgency, WorkerLag};
 use super::queue_state::{QueueState, Storage, WaitingEntry};
 use crate::base::raw_message::RawMessage;
 use crate::broker::Handover;
@@ -47,9 +47,21 @@ impl QueueState {
 
     /// See [`super::handovers::Handovers::fallback_due_ms`].
     pub(super) fn fallback_due_ms(&self) -> Option<i64> {
-        let undecoded_since_ms = self.waiting().range(self.decoded_to + 1..).next().map(|(_, entry)| entry.since_ms);
+        let oldest_undecoded = self.waiting().range(self.decoded_to + 1..).next();
+        let undecoded_since_ms = oldest_undecoded.map(|(_, entry)| match entry.storage {
+            Storage::Memory => self.last_decoded_ms.clamp(entry.since_ms, entry.since_ms + MAX_QUEUEING_WAIT_MS),
+            Storage::Writing | Storage::Stored => entry.since_ms,
+        });
         let in_pipeline_since_ms = self.in_pipeline_since_ms;
         self.handovers.fallback_due_ms(WorkerLag { undecoded_since_ms, in_pipeline_since_ms })
+    }
+
+    /// The oldest messages that the worker may take. Those in memory are limited to `slice_messages`, plus the rest of
+    /// the last one's handover, because a split handover would need the fallback.
+    pub(super) fn next_slice(&self, slice_messages: usize, max_messages: usize) -> Vec<u64> {
+        let seqs = || self.claimable().take(max_messages).map(|(seq, _)| *seq);
+        let last = seqs().nth(slice_messages - 1).and_then(|seq| self.handovers.last_seq_with(seq));
+        seqs().take_while(|seq| last.is_none_or(|last| *seq <= last)).collect()
     }
 
     /// Checks sorted messages, and requests the fallback if they need it.

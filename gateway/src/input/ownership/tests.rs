@@ -202,3 +202,28 @@ fn deferred_messages_are_limited_in_number_and_size() {
         assert_eq!(model.state.handovers.urgency(), Urgency::Immediate);
     }
 }
+
+#[test]
+fn a_decoder_that_makes_progress_postpones_the_fallback_up_to_a_limit() {
+    let mut model = Model::default();
+    model.offer(0, 1, true);
+    for (last_decoded_ms, due_ms) in [(-10, 50), (30, 80), (140, 150)] {
+        model.state.last_decoded_ms = last_decoded_ms;
+        assert_eq!(model.state.fallback_due_ms(), Some(due_ms));
+    }
+}
+
+#[test]
+fn a_slice_splits_no_handover_and_does_not_limit_stored_messages() {
+    let mut model = Model::default();
+    for messages in [1, 3, 1] {
+        model.offer(0, messages, true);
+    }
+    assert_eq!(model.state.next_slice(1, 10), [1]);
+    assert_eq!(model.state.next_slice(2, 10), [1, 2, 3, 4]);
+    assert_eq!(model.state.next_slice(2, 3), [1, 2, 3], "the batch is full");
+    for step in [Step::Wait(50), Step::EndRawWrite(true)] {
+        model.run(&step);
+    }
+    assert_eq!(model.state.next_slice(1, 10), [1, 2, 3, 4, 5]);
+}
