@@ -198,6 +198,27 @@ async fn a_retained_message_does_not_overtake_the_one_that_it_replaces() {
 }
 
 #[tokio::test]
+async fn retained_messages_with_qos_0_neither_overtake_nor_are_overtaken() {
+    let (mut broker, faults) = start("").await;
+    let mut panel = broker.subscriber("panel", "+", 0).await;
+    let mut second = broker.client("second").await;
+    let mut third = broker.client("third").await;
+    faults.hold(DISK);
+    // While the commit of this message is stuck, the others gather in the next one.
+    send_retained(&mut broker.publisher, "door", 2, "open").await;
+    expect_no_ack(&mut broker.publisher).await;
+    send_retained(&mut broker.publisher, "relay", 2, "off").await;
+    expect_no_ack(&mut broker.publisher).await;
+    send_retained(&mut second, "relay", 0, "on").await;
+    send_retained(&mut second, "lamp", 0, "off").await;
+    expect_no_ack(&mut second).await;
+    send_retained(&mut third, "lamp", 1, "on").await;
+    expect_no_ack(&mut third).await;
+    faults.release(DISK);
+    expect_lines(&mut panel, &["door open", "relay off", "relay on", "lamp off", "lamp on"]).await;
+}
+
+#[tokio::test]
 async fn a_live_message_follows_the_backlog_and_survives_a_takeover() {
     let (mut broker, faults) = start("").await;
     broker.new_session("panel", "log", 1).await.disconnect().await;

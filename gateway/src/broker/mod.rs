@@ -13,7 +13,7 @@
 //!   subscriber gets either the retained message or the live one.
 //! - A message is *live*, and enters its queues at once, unless it must be stored and either has QoS 2 or meets a
 //!   failing store. It is then *held* until its commit, and its client's later messages wait behind it
-//!   (`state/dispatch.rs`).
+//!   (`state/dispatch.rs`). A retained message of any QoS also waits behind a held one that it replaces.
 //! - A publication is acknowledged once each persistent receiver has acknowledged it or has it on disk
 //!   (`ack_waits.rs`), and its retained row and its inputs are committed (`receipt.rs`). If a commit fails, the
 //!   connection closes, and the client's queued messages are discarded.

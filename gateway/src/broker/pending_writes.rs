@@ -78,7 +78,7 @@ impl RoutedMessage {
     }
 
     pub(super) fn retained_key(&self) -> Option<(Tenant, String)> {
-        self.is_durably_retained().then(|| (self.tenant.clone(), self.message.topic.clone()))
+        self.message.retain.then(|| (self.tenant.clone(), self.message.topic.clone()))
     }
 
     /// Whether it can only be acknowledged if the store accepts more data.

@@ -63,7 +63,9 @@ impl Commit {
     fn add_message_state(&mut self, state: &mut BrokerState, planned: &mut PlannedWrite) {
         let Some(routed) = planned.write.routed().filter(|_| !planned.is_discarded) else { return };
         let adding = if self.is_offered { &mut planned.offer_statements } else { &mut self.adding };
-        if let Some(key) = routed.retained_key() {
+        if routed.is_durably_retained()
+            && let Some(key) = routed.retained_key()
+        {
             let was_dirty = state.writes.dirty.retained.remove(&key);
             // Each offer can fail on its own, so it cannot rely on another to write the row.
             if was_dirty || self.is_offered {
