@@ -25,6 +25,7 @@ use super::session_state::{ClientSignals, SessionConnection};
 use super::state::session_removed;
 use super::stored::reading::{read_messages, read_span};
 use super::subscriptions::{FilterKind, SessionId};
+use super::wakeups::Wakeups;
 use crate::access::SessionLogin;
 use crate::engine::writer::WriteError;
 use crate::mqtt::codec::{
@@ -68,6 +69,20 @@ impl PendingCompletion {
     }
 }
 
+/// What the publications up to the next [`Session::end_batch`] share.
+struct PublicationBatch {
+    arrived_at: Instant,
+    /// The same in backlog time, which takes two locks and several clock readings.
+    arrived_ms: i64,
+    wakeups: Wakeups,
+}
+
+impl PublicationBatch {
+    fn new(broker: &Broker) -> Self {
+        Self { arrived_at: Instant::now(), arrived_ms: broker.now_ms(), wakeups: Wakeups::default() }
+    }
+}
+
 /// The broker's side of one connection.
 pub struct BrokerSession {
     broker: Arc<Broker>,
@@ -88,6 +103,7 @@ pub struct BrokerSession {
     pending: VecDeque<PendingCompletion>,
     /// Its live messages that may still be waiting for PUBACKs, oldest first.
     waiting_ids: VecDeque<i64>,
+    batch: Option<PublicationBatch>,
     in_flight: usize,
     /// Whether one of the pending publications took the memory for publications above its limit.
     is_write_memory_full: bool,
@@ -141,6 +157,7 @@ impl BrokerSession {
             reserved_completions: VecDeque::new(),
             pending: VecDeque::new(),
             waiting_ids: VecDeque::new(),
+            batch: None,
             in_flight: 0,
             is_write_memory_full: false,
             match_count: 0,
@@ -189,7 +206,7 @@ impl BrokerSession {
     }
 
     /// Converts a publication, or refuses it if its payload is too large.
-    fn to_message(&self, publication: IncomingPublication) -> Result<ApplicationMessage, Reason> {
+    fn to_message(&self, publication: IncomingPublication, time_ms: i64) -> Result<ApplicationMessage, Reason> {
         let IncomingPublication { topic, payload, qos, retained: retain, properties, .. } = publication;
         let payload = payload.filter(|payload| payload.len() <= self.max_payload_bytes);
         let is_oversized = payload.is_none();
@@ -198,16 +215,20 @@ impl BrokerSession {
             payload: payload.unwrap_or_default(),
             qos: qos.into(),
             retain,
-            time_ms: self.broker.now_ms(),
+            time_ms,
             expiry_seconds: properties.expiry_seconds,
             properties: properties.encoded,
         };
         if is_oversized { Err(self.broker.state.lock().refuse_oversized(self.id, &message)) } else { Ok(message) }
     }
 
-    fn publish_ordinary(&mut self, publication: IncomingPublication) -> Result<PendingCompletion, Reason> {
+    fn publish_ordinary(
+        &mut self,
+        publication: IncomingPublication,
+        batch: &mut PublicationBatch,
+    ) -> Result<PendingCompletion, Reason> {
         let (qos, packet_id) = (publication.qos, publication.packet_id);
-        let message = match self.to_message(publication) {
+        let message = match self.to_message(publication, batch.arrived_ms) {
             Ok(message) => message,
             Err(reason) => return Ok(PendingCompletion::Done(SessionEvent::Refused(reason))),
         };
@@ -232,7 +253,9 @@ impl BrokerSession {
         routed.qos_2_id = packet_id.filter(|_| qos == 2 && self.is_persistent).map(|packet_id| (self.id, packet_id));
         self.match_count += routed.match_count;
         let has_receiver = !routed.receivers.is_empty() || !routed.durable_subscribers.is_empty();
-        let Some(receipt) = state.dispatch(&self.signals, &mut self.waiting_ids, routed, Instant::now) else {
+        let receipt =
+            state.dispatch(&self.signals, &mut self.waiting_ids, routed, batch.arrived_at, &mut batch.wakeups);
+        let Some(receipt) = receipt else {
             return Ok(PendingCompletion::Done(success(has_receiver)));
         };
         self.is_write_memory_full = state.is_write_memory_full();
@@ -371,7 +394,7 @@ impl Session for BrokerSession {
         let fits = publication.payload.as_ref().is_some_and(|payload| payload.len() <= self.max_payload_bytes);
         if fits
             && !is_reserved(&publication.topic)
-            && let Ok(message) = self.to_message(publication.clone())
+            && let Ok(message) = self.to_message(publication.clone(), self.broker.now_ms())
         {
             self.broker.state.lock().store_will(self.id, (will.delay_seconds, Box::new(message)));
         }
@@ -394,10 +417,17 @@ impl Session for BrokerSession {
             self.uses_reserved = true;
             self.reserved.publish(publication).map(|()| PendingCompletion::Reserved)
         } else {
-            self.publish_ordinary(publication)
+            let mut batch = self.batch.take().unwrap_or_else(|| PublicationBatch::new(&self.broker));
+            let pending = self.publish_ordinary(publication, &mut batch);
+            self.batch = Some(batch);
+            pending
         };
         self.pending.push_back(pending?);
         Ok(())
+    }
+
+    fn end_batch(&mut self) {
+        self.batch = None;
     }
 
     fn release(&mut self, packet_id: u16) -> bool {
@@ -418,8 +448,9 @@ impl Session for BrokerSession {
         self.is_closed = true;
         self.revert_unconfirmed();
         let will = disconnection.will.take_if(|will| !is_reserved(&will.publication.topic));
-        let will = will.and_then(|will| Some((will.delay_seconds, Box::new(self.to_message(will.publication).ok()?))));
         let now_ms = self.broker.now_ms();
+        let will =
+            will.and_then(|will| Some((will.delay_seconds, Box::new(self.to_message(will.publication, now_ms).ok()?))));
         self.broker.state.lock().disconnect(self.id, will, disconnection.session_expiry_seconds, now_ms);
         self.reserved.close(disconnection)
     }

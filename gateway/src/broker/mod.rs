@@ -56,6 +56,7 @@ mod session_state;
 mod state;
 mod stored;
 mod subscriptions;
+mod wakeups;
 
 pub use self::administration::{BrokerUsage, ConnectionSummary, RetainedSummary, SessionSummary, TenantStatistics};
 pub use self::client::BrokerSession;

@@ -151,7 +151,8 @@ pub(super) struct DirtyState {
 
 pub(super) struct PendingWrites {
     writer: Writer,
-    pub(super) ack_waits: AckWaits<Publication, Arc<Receipt>>,
+    /// The messages are boxed, so that the table that each PUBACK searches stays small.
+    pub(super) ack_waits: AckWaits<Box<Publication>, Arc<Receipt>>,
     pub(super) queue: VecDeque<QueuedWrite>,
     /// The memory of the messages that wait for PUBACKs, are queued, or are being committed.
     pub(super) message_bytes: usize,
@@ -254,7 +255,7 @@ impl PendingWrites {
         let (outcome, is_in_time) = self.ack_waits.acknowledge(id, needs_commit, now);
         match outcome {
             AckOutcome::Waiting => {}
-            AckOutcome::NeedsCommit(publication) => self.push(QueuedWrite::Publication(publication)),
+            AckOutcome::NeedsCommit(publication) => self.push(QueuedWrite::Publication(*publication)),
             AckOutcome::Confirmed(unstored, receipt) => {
                 if let Some(publication) = unstored {
                     self.discharge(Some(&publication.client), &publication.routed);

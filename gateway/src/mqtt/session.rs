@@ -209,6 +209,9 @@ pub trait Session: Send {
     /// Fails if the publication is not allowed and the client must be disconnected.
     fn publish(&mut self, publication: IncomingPublication) -> Result<(), Reason>;
 
+    /// Called after the publications that arrived together, before the connection waits for anything.
+    fn end_batch(&mut self) {}
+
     /// Forgets a QoS 2 publication at its PUBREL. Returns `true` if that needs a commit, which is then queued and
     /// completed like a publication.
     fn release(&mut self, _packet_id: u16) -> bool {

@@ -472,6 +472,7 @@ impl SessionQueue {
                 _ => {}
             }
         }
+        events.reserve(self.waiting_count().min(window.quota).min(window.max_in_flight));
         while !is_blocked && bytes < MAX_SEND_BYTES && self.can_send_new(window) {
             let Some((message, mut queued, pending_id)) = self.pop_cached() else { break };
             self.has_progressed |= queued.stored.is_some();

@@ -10,6 +10,7 @@ use super::BrokerState;
 use crate::broker::pending_writes::{Publication, QueuedWrite, RoutedMessage};
 use crate::broker::receipt::Receipt;
 use crate::broker::session_state::ClientSignals;
+use crate::broker::wakeups::Wakeups;
 
 impl BrokerState {
     /// Delivers, offers and queues a publication as needed. Returns `None` if it is complete already.
@@ -20,11 +21,12 @@ impl BrokerState {
         client: &Arc<ClientSignals>,
         waiting_ids: &mut VecDeque<i64>,
         mut routed: RoutedMessage,
-        now: impl FnOnce() -> Instant,
+        now: Instant,
+        wakeups: &mut Wakeups,
     ) -> Option<Arc<Receipt>> {
         let is_next = client.held_deliveries.load(Ordering::Relaxed) == 0 && client.write_error.get().is_none();
         if is_next && !self.writes.replaces_held(&routed) && self.may_deliver_live(&routed) {
-            self.deliver_live(&mut routed);
+            self.deliver_live(&mut routed, wakeups);
             if !routed.needs_commit() {
                 return None;
             }
@@ -60,12 +62,12 @@ impl BrokerState {
                 if waits.next_check_at().is_none() {
                     self.writes.wakeup.notify_one();
                 }
-                waits.insert(id, missing_acks, Some(publication), receipt.clone(), now());
+                waits.insert(id, missing_acks, Some(Box::new(publication)), receipt.clone(), now);
                 while waiting_ids.pop_front_if(|earlier| !waits.has_message(*earlier)).is_some() {}
                 waiting_ids.push_back(id);
                 return Some(receipt);
             }
-            waits.insert(id, missing_acks, None, receipt.clone(), now());
+            waits.insert(id, missing_acks, None, receipt.clone(), now);
         } else {
             publication.receipt = Some(receipt.clone());
         }
@@ -73,7 +75,7 @@ impl BrokerState {
             // After a crash, a session must not find this message without the publisher's earlier ones.
             for id in waiting_ids.drain(..) {
                 if let Some(earlier) = self.writes.ack_waits.take_message(id) {
-                    self.writes.push(QueuedWrite::Publication(earlier));
+                    self.writes.push(QueuedWrite::Publication(*earlier));
                 }
             }
         }
@@ -84,7 +86,7 @@ impl BrokerState {
     /// A will is live only if no message is held, since one of those may be the last publication of its client.
     pub(super) fn dispatch_will(&mut self, mut routed: RoutedMessage) {
         if self.writes.held_count == 0 && self.may_deliver_live(&routed) {
-            self.deliver_live(&mut routed);
+            self.deliver_live(&mut routed, &mut Wakeups::default());
         }
         self.writes.admit(None, &routed);
         self.writes.push(QueuedWrite::Will(routed));
@@ -96,7 +98,7 @@ impl BrokerState {
         let Publication { client, receipt: Some(receipt), routed } = publication else { return };
         self.writes.discharge(Some(client), routed);
         if !routed.is_live && self.may_deliver_live(routed) {
-            self.deliver_live(routed);
+            self.deliver_live(routed, &mut Wakeups::default());
         }
         if is_next_for_inputs && self.may_offer(routed) && !routed.has_durable_receiver() {
             self.offer_to_inputs(client, receipt, routed);
@@ -114,7 +116,7 @@ impl BrokerState {
                     session.ack_pace.record_timeout();
                 }
             }
-            self.writes.push(QueuedWrite::Publication(publication));
+            self.writes.push(QueuedWrite::Publication(*publication));
         }
     }
 

@@ -14,6 +14,7 @@ use crate::broker::queue::{AckEffect, ENTRY_MEMORY_BYTES, RowOutcome, SessionQue
 use crate::broker::released_rows::StoredMessage;
 use crate::broker::retained::{RetainedGrowth, RetainedMessage, RetainedOrigin};
 use crate::broker::subscriptions::{Receiver, SessionId};
+use crate::broker::wakeups::Wakeups;
 use crate::mqtt::codec::{AckType, PacketAck, Reason, ReasonCode};
 use crate::mqtt::message::ApplicationMessage;
 use crate::mqtt::session::SessionEvent;
@@ -157,7 +158,7 @@ impl BrokerState {
     }
 
     /// Adds a message to the queues of its receivers ahead of any commit. It is pending for the persistent ones.
-    pub(super) fn deliver_live(&mut self, routed: &mut RoutedMessage) {
+    pub(super) fn deliver_live(&mut self, routed: &mut RoutedMessage, wakeups: &mut Wakeups) {
         routed.is_live = true;
         let id = self.last_message_id + 1;
         let mut entry_bytes = 0;
@@ -173,7 +174,7 @@ impl BrokerState {
             session.queue.push_pending(id, &routed.message, receiver.options.clone());
             // Behind another message, it changes nothing for the connection.
             if session.queue.waiting_count() == 1 {
-                session.wake();
+                wakeups.add(session);
             }
         }
         self.charge_entries(&routed.message, entry_bytes);

@@ -6,7 +6,7 @@ mod limits;
 mod messages;
 mod offers;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Weak};
 
@@ -63,7 +63,7 @@ pub(super) struct BrokerState {
     /// `None` if recent messages are not kept.
     recent_limits: Option<RecentLimits>,
     auth: Authenticator,
-    pub(super) tenants: HashMap<Tenant, TenantState>,
+    pub(super) tenants: FastHashMap<Tenant, TenantState>,
     pub(super) sessions: FastHashMap<SessionId, Box<SessionState>>,
     /// An id is not reused while a stored message may name it as a receiver.
     pub(super) last_session_id: i64,
@@ -100,7 +100,7 @@ impl BrokerState {
             config,
             recent_limits,
             auth,
-            tenants: HashMap::new(),
+            tenants: FastHashMap::default(),
             sessions: FastHashMap::default(),
             last_session_id: 0,
             last_message_id: 0,

@@ -100,6 +100,19 @@ impl PacketDecoder {
         self.max_payload_bytes + MAX_PUBLISH_HEADER_BYTES
     }
 
+    /// A shortcut for the most frequent packet: a valid PUBACK without a reason code. Anything else is left to
+    /// [`PacketDecoder::decode`].
+    #[inline]
+    pub(crate) fn decode_plain_puback(&self, buffer: &mut BytesMut) -> Option<PacketAck> {
+        let packet @ [first, length, high, low] = *buffer.first_chunk::<4>()?;
+        let packet_id = u16::from_be_bytes([high, low]);
+        if self.bytes_to_skip > 0 || first != AckType::PubAck as u8 || length != 2 || packet_id == 0 {
+            return None;
+        }
+        buffer.advance(packet.len());
+        Some(PacketAck { kind: AckType::PubAck, packet_id, is_error: false })
+    }
+
     /// Decodes the next complete packet in `buffer`. An oversized payload is skipped instead of closing the connection,
     /// because the client would resend it after every reconnect. An MQTT 5 client knows the maximum packet size, and
     /// must keep to it.

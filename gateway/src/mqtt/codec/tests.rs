@@ -849,3 +849,23 @@ fn mqtt_3_refusals_have_their_return_codes() {
         assert_eq!(written(|out| encoder.put_refusal(out, &Reason::new(code, "text"))), expected);
     }
 }
+
+#[test]
+fn the_shortcut_for_pubacks_leaves_all_other_bytes_to_the_decoder() {
+    let mut decoder = PacketDecoder::new(ProtocolVersion::V3_1, 16);
+    let puback = [0x40, 2, 1, 7];
+    let mut buffer = BytesMut::from(&puback.repeat(2)[..]);
+    let ack = decoder.decode_plain_puback(&mut buffer).map(ClientPacket::Ack);
+    assert_eq!(decoder.decode(&mut buffer), Ok(ack));
+    assert!(buffer.is_empty());
+    for other in [&puback[..3], &[0x40, 2, 0, 0], &[0x40, 3, 1, 7, 0x80], &[0x50, 2, 1, 7], &[0x42, 2, 1, 7]] {
+        assert_eq!(decoder.decode_plain_puback(&mut BytesMut::from(other)), None, "{other:?}");
+    }
+
+    // The rest of an oversized payload can look like a PUBACK.
+    buffer.extend_from_slice(&[0x30, 0xFF, 0xFF, 0x7F, 0, 1, b't']);
+    buffer.resize(decoder.max_packet_bytes(), 0);
+    assert!(matches!(decoder.decode(&mut buffer), Ok(Some(ClientPacket::Publish(_)))));
+    buffer.extend_from_slice(&puback);
+    assert_eq!(decoder.decode_plain_puback(&mut buffer), None);
+}

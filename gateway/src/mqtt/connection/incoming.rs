@@ -30,6 +30,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
     pub(super) async fn handle_packets(&mut self) -> Result<(), ConnectionEnd> {
         let (mut acks, buffered_before) = (AckBatch::default(), self.outgoing.buffer.len());
         let handled = self.handle_buffered_packets(&mut acks).await;
+        self.session.end_batch();
         let acknowledged = self.pass_acks(&mut acks).await;
         self.response_bytes += self.outgoing.buffer.len() - buffered_before;
         handled.and(acknowledged.map_err(Into::into))
@@ -39,6 +40,10 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
         // The limit applies between reads, so that the publications of one read stay in one batch.
         let was_full = self.is_pending_full();
         loop {
+            while let Some(ack) = self.decoder.decode_plain_puback(&mut self.incoming.buffer) {
+                self.incoming.finish_packet();
+                self.handle_ack(ack, acks);
+            }
             // A PUBACK only frees resources, and a pending publication may be waiting for it.
             self.is_paused = !self.decoder.next_may_be_puback(&self.incoming.buffer)
                 && (was_full || self.session.is_busy() || !self.incoming.can_decode(self.pending_memory_bytes()));
@@ -49,18 +54,14 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
             self.incoming.finish_packet();
             match packet {
                 ClientPacket::Publish(publication) => self.publish(publication)?,
-                ClientPacket::Ack(ack) => match ack.kind {
-                    AckType::PubRel => self.release(ack.packet_id),
-                    AckType::PubAck if ack.packet_id > MAX_SESSION_PACKET_ID => {
-                        acks.tags.extend(self.unacknowledged.release(ack.packet_id));
-                    }
-                    _ => acks.packets.push(ack),
-                },
+                ClientPacket::Ack(ack) => self.handle_ack(ack, acks),
                 // Boxed, so that these rare packets do not enlarge the future of every connection.
                 ClientPacket::Subscribe { packet_id, requests } => {
+                    self.session.end_batch();
                     Box::pin(self.subscribe(packet_id, requests)).await?;
                 }
                 ClientPacket::Unsubscribe { packet_id, filters } => {
+                    self.session.end_batch();
                     Box::pin(self.unsubscribe(packet_id, filters, acks)).await?;
                 }
                 ClientPacket::Ping => put_pingresp(&mut self.outgoing.buffer),
@@ -72,6 +73,16 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
                     return Err(ConnectionEnd::Disconnected { publishes_will, session_expiry_seconds });
                 }
             }
+        }
+    }
+
+    fn handle_ack(&mut self, ack: PacketAck, acks: &mut AckBatch) {
+        match ack.kind {
+            AckType::PubRel => self.release(ack.packet_id),
+            AckType::PubAck if ack.packet_id > MAX_SESSION_PACKET_ID => {
+                acks.tags.extend(self.unacknowledged.release(ack.packet_id));
+            }
+            _ => acks.packets.push(ack),
         }
     }
 

@@ -381,6 +381,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
         if let Some(mut will) = self.session.close(Disconnection { will, session_expiry_seconds, is_stopping }) {
             will.payload.take_if(|payload| payload.len() > self.session.max_payload_bytes());
             let _ = self.publish(will);
+            self.session.end_batch();
         }
         self.expedite();
         if self.session.is_throttled() {

@@ -19,6 +19,8 @@ const SMALL_PACKET_BYTES: usize = 8 << 10;
 const MIN_PROGRESS_BYTES: usize = 1 << 10;
 /// A grown buffer shrinks after this time without traffic.
 const IDLE_TIME: Duration = Duration::from_secs(1);
+/// Short reads do not shrink the buffer for this time after a long one. A busy client causes both in turn.
+const SHRINK_DELAY: Duration = Duration::from_millis(100);
 
 /// Call [`Self::prepare`] before each [`Self::fill`].
 pub(super) struct BufferedReader<S> {
@@ -29,6 +31,7 @@ pub(super) struct BufferedReader<S> {
     /// The size of the buffer's allocation. Its `capacity` omits the part that has been consumed.
     allocated_bytes: usize,
     chunk_bytes: usize,
+    may_shrink_at: Instant,
     /// The arguments of the last [`Self::prepare`].
     packet_bytes: usize,
     pending_bytes: usize,
@@ -53,6 +56,7 @@ impl<S: AsyncRead> BufferedReader<S> {
             buffer: BytesMut::new(),
             allocated_bytes: 0,
             chunk_bytes: MIN_CHUNK_BYTES,
+            may_shrink_at: Instant::now(),
             packet_bytes: 0,
             pending_bytes: 0,
             reservation: None,
@@ -199,8 +203,11 @@ impl<S: AsyncRead> BufferedReader<S> {
             Some(_) => {}
             None if bytes > space / 2 && bytes >= MIN_PROGRESS_BYTES => {
                 self.chunk_bytes = (2 * self.chunk_bytes).min(MAX_CHUNK_BYTES);
+                self.may_shrink_at = Instant::now() + SHRINK_DELAY;
             }
-            None if bytes < self.chunk_bytes / 4 => self.chunk_bytes = (self.chunk_bytes / 2).max(MIN_CHUNK_BYTES),
+            None if bytes < self.chunk_bytes / 4 && self.may_shrink_at <= Instant::now() => {
+                self.chunk_bytes = (self.chunk_bytes / 2).max(MIN_CHUNK_BYTES);
+            }
             None => {}
         }
     }

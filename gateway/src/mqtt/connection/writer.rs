@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::access::ClientConnection;
 use crate::access::limits::{BufferCharge, FREE_BUFFER_BYTES};
 
-/// The capacity that an empty write buffer keeps.
+/// The largest capacity that an empty write buffer keeps.
 const IDLE_WRITE_BUFFER_BYTES: usize = 4 << 10;
 /// A larger payload is not copied into the buffer, so that all its subscribers share one copy.
 pub(super) const MAX_COPIED_PAYLOAD_BYTES: usize = 16 << 10;
@@ -142,7 +142,10 @@ impl<S: AsyncWrite> BufferedWriter<S> {
         self.stalled_since = None;
         self.sent_bytes = 0;
         self.buffer.clear();
-        self.buffer.shrink_to(IDLE_WRITE_BUFFER_BYTES);
+        if self.buffer.capacity() > IDLE_WRITE_BUFFER_BYTES {
+            // Shrinking would copy the old contents, and so would growing again.
+            self.buffer = Vec::new();
+        }
         Ok(())
     }
 
