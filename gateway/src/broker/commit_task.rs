@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use sqlx::SqlitePool;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::commit::Commit;
 use super::state::BrokerState;
@@ -80,12 +80,17 @@ impl CommitTask {
             Commit::collect(&mut state)?
         };
         let is_deferred = commit.is_deferred();
+        let started_at = Instant::now();
         let outcome = tokio::select! {
             biased;
             outcome = commit.write(&self.writer) => outcome,
             never = self.end_deferral_on_demand(), if is_deferred => match never {},
         };
+        let gathering_time = commit.gathering_time(started_at.elapsed());
         commit.finish(&mut self.state.lock(), &outcome);
+        if let Some(gathering_time) = gathering_time {
+            sleep(gathering_time).await;
+        }
         // A commit without statements never waits.
         tokio::task::consume_budget().await;
         Some(outcome.has_deleted())

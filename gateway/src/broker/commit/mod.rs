@@ -9,6 +9,7 @@ mod planning;
 mod writing;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use tokio::time::Instant;
 
@@ -29,12 +30,18 @@ const MAX_WRITES: usize = 4_096;
 const MAX_BYTES: usize = 4 << 20;
 /// The size of a [`RetainedBatch`], unless it has only one message.
 const MAX_BATCH_BYTES: usize = 64 << 10;
+/// See [`Commit::gathering_time`]. The pause is short compared to the commit, in case nothing arrives.
+const GATHERING_TIME: Duration = Duration::from_millis(4);
+const SLOW_COMMIT_TIME: Duration = Duration::from_millis(20);
+const MIN_BURST_MESSAGES: usize = 16;
 
 /// A full store refuses statements that add data. The others are a separate change, so that subscribers can still empty
 /// their queues. All changes usually share a transaction.
 #[derive(Default)]
 pub(super) struct Commit {
     writes: Vec<PlannedWrite>,
+    /// Whether it took all writes that were queued.
+    has_emptied_queue: bool,
     /// Whether an input commits the messages. Otherwise they are part of `adding`.
     is_offered: bool,
     /// The offers that must be done before this commit starts.
@@ -133,6 +140,7 @@ impl Commit {
             flushes_all |= matches!(write, QueuedWrite::Flush(None, _));
             commit.add_write(state, write);
         }
+        commit.has_emptied_queue = state.writes.queue.is_empty();
         commit.plan_messages(state);
         if commit.writes.is_empty() {
             commit.defer_until = state.writes.due_at.map(|due_at| due_at + DEFERRED_LEAD_TIME);
@@ -145,6 +153,18 @@ impl Commit {
 
     pub(super) fn is_deferred(&self) -> bool {
         self.defer_until.is_some()
+    }
+
+    /// How long the next commit should wait after this one, which took `duration`.
+    ///
+    /// A publisher that has filled its window sends more as soon as it gets this commit's acknowledgements. Without a
+    /// pause, those messages would just miss the next commit, and each flush would cover only half of the window.
+    pub(super) fn gathering_time(&self, duration: Duration) -> Option<Duration> {
+        if duration < SLOW_COMMIT_TIME || !self.has_emptied_queue {
+            return None;
+        }
+        let acknowledged = self.writes.iter().filter_map(PlannedWrite::message).filter(|routed| routed.message.qos > 0);
+        (acknowledged.count() >= MIN_BURST_MESSAGES).then_some(GATHERING_TIME)
     }
 
     fn add_write(&mut self, state: &mut BrokerState, write: QueuedWrite) {
