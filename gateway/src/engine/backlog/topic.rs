@@ -192,6 +192,13 @@ impl Topic {
         log.quota_bytes().saturating_sub(log.bytes)
     }
 
+    /// Total size of those of the messages that the topic still has.
+    #[must_use]
+    pub fn bytes_of(&self, ids: &[u64]) -> usize {
+        let log = self.log();
+        ids.iter().filter_map(|id| log.position(*id)).map(|index| log.entries[index].len as usize).sum()
+    }
+
     /// The size at which the topic is full: its own quota, or its share of the store if that is less.
     #[must_use]
     pub fn quota_bytes(&self) -> u64 {

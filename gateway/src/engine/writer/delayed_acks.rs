@@ -11,11 +11,13 @@ use super::AckBatch;
 
 /// Without any commit to share, acknowledgements get their own after this time.
 const MAX_DELAY: Duration = Duration::from_secs(1);
-/// Acknowledgements join a commit once the oldest has waited this long.
-const JOIN_AFTER: Duration = Duration::from_millis(200);
-/// Acknowledgements also join a commit once this many are waiting. More acknowledged messages would no longer fit into
-/// one page.
-const JOIN_COUNT: usize = 4;
+/// Acknowledgements join a commit once the oldest has waited this long. With more than half of [`MAX_DELAY`], some
+/// steady rates would have no commit between the two times.
+const JOIN_AFTER: Duration = Duration::from_millis(500);
+/// Acknowledgements also join a commit once this many are waiting.
+const JOIN_COUNT: usize = 8;
+/// The size of the message bodies that fit into one database page, beside the other columns of [`JOIN_COUNT`] rows.
+const PAGE_BODY_BYTES: usize = 3800;
 /// This many acknowledgements get their own commit, as when a consumer catches up on a backlog.
 const BUSY_COUNT: usize = 256;
 /// The delay before the commit that [`BUSY_COUNT`] triggers.
@@ -48,7 +50,10 @@ impl DelayedAcks {
 
     /// Whether the acknowledgements should join a commit with `new_bytes` of messages.
     pub(super) fn should_join(&self, new_bytes: usize) -> bool {
-        self.count >= JOIN_COUNT || self.have_waited(JOIN_AFTER) || self.topic_needs_space(new_bytes)
+        self.count >= JOIN_COUNT
+            || self.have_waited(JOIN_AFTER)
+            || self.would_overflow_page(new_bytes)
+            || self.topic_needs_space(new_bytes)
     }
 
     /// Whether the acknowledgements must be committed before `new_bytes` of messages. They free their topic's quota
@@ -65,7 +70,47 @@ impl DelayedAcks {
         self.acks.first().is_some_and(|ack| ack.queued_at.elapsed() >= duration)
     }
 
+    /// Whether the new messages need a further page unless the acknowledged ones are deleted. Allocating and freeing
+    /// that page writes more than the cursor does.
+    fn would_overflow_page(&self, new_bytes: usize) -> bool {
+        let acknowledged_bytes: usize = self.acks.iter().map(|ack| ack.topic.bytes_of(&ack.ids)).sum();
+        acknowledged_bytes + new_bytes > PAGE_BODY_BYTES
+    }
+
     fn topic_needs_space(&self, new_bytes: usize) -> bool {
         self.acks.iter().any(|ack| ack.topic.free_bytes() < new_bytes as u64)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+    use crate::engine::writer::tests::{TestWriter, change_with, key, message};
+
+    #[tokio::test]
+    async fn acknowledgements_join_a_commit_by_count_or_before_a_page_overflows() {
+        let dir = tempfile::tempdir().unwrap();
+        let fixture = TestWriter::open(dir.path()).await;
+        for (name, bytes, joins_at) in [("small", 100, JOIN_COUNT), ("large", 800, 5)] {
+            let topic = key(name);
+            let connection = fixture.attach(&topic, "c").await.unwrap();
+            fixture.writer.commit(change_with(vec![message(&topic, bytes)])).await.unwrap();
+            let ids = connection.claim(1, usize::MAX);
+            let mut acks = DelayedAcks::default();
+            // The fixture's quota is less than a page, so one message stands for all.
+            for count in 1..=joins_at {
+                acks.push(AckBatch {
+                    topic: connection.topic().clone(),
+                    consumer: "c".into(),
+                    ids: ids.clone(),
+                    status_statement: None,
+                    queued_at: Instant::now() + Duration::from_secs(3_600),
+                });
+                assert_eq!(acks.should_join(100), count == joins_at, "{count} {name} messages");
+            }
+        }
+        fixture.close().await;
     }
 }
