@@ -102,6 +102,21 @@ async fn full_store_rejects_producers_but_allows_freeing_space() {
     );
 }
 
+#[tokio::test]
+async fn nearly_full_store_does_not_flood_the_log() {
+    let gateway = Gateway::with_config("[store]\nmax_bytes = 1048576").await;
+    let device = gateway.device("pump").await;
+    for _ in 0..8 {
+        fill_store(&gateway, &device, 0).await;
+        let list = gateway.get("/measurement/measurements?pageSize=1").await.expect(200).json();
+        let id = list["measurements"][0]["id"].as_str().unwrap();
+        gateway.delete(&format!("/measurement/measurements/{id}")).await.expect(204);
+    }
+    let log = gateway.stderr();
+    assert_eq!(log.matches("the store rejects writes").count(), 5, "{log}");
+    assert_eq!(log.matches("the store accepts writes again").count(), 5, "{log}");
+}
+
 // A cursor with many holes needs extra pages, for which a full store keeps a reserve.
 #[tokio::test]
 async fn full_store_accepts_acknowledgements_in_any_order() {

@@ -4,11 +4,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-const WINDOW: Duration = Duration::from_secs(1);
-
-/// Allows a fixed number of log lines per second, and counts the suppressed ones.
+/// Allows a fixed number of log lines per time window, and counts the suppressed ones.
 pub(crate) struct LogThrottle {
-    lines_per_second: u32,
+    max_lines: u32,
+    window: Duration,
     state: Mutex<ThrottleWindow>,
 }
 
@@ -20,18 +19,22 @@ struct ThrottleWindow {
 
 impl LogThrottle {
     pub(crate) fn new(lines_per_second: u32) -> Self {
+        Self::with_window(lines_per_second, Duration::from_secs(1))
+    }
+
+    pub(crate) fn with_window(max_lines: u32, window: Duration) -> Self {
         let state = ThrottleWindow { started_at: Instant::now(), passed_count: 0, suppressed_count: 0 };
-        Self { lines_per_second, state: Mutex::new(state) }
+        Self { max_lines, window, state: Mutex::new(state) }
     }
 
     /// Returns `None` if this line must be suppressed. Otherwise returns how many lines were suppressed since the last
     /// allowed one.
     pub(crate) fn try_pass(&self, now: Instant) -> Option<u64> {
         let mut state = self.state.lock();
-        if now.saturating_duration_since(state.started_at) >= WINDOW {
+        if now.saturating_duration_since(state.started_at) >= self.window {
             (state.started_at, state.passed_count) = (now, 0);
         }
-        if state.passed_count >= self.lines_per_second {
+        if state.passed_count >= self.max_lines {
             state.suppressed_count += 1;
             return None;
         }
@@ -50,7 +53,7 @@ mod tests {
         let start = Instant::now();
         let passed: Vec<_> = (0..5).map(|_| throttle.try_pass(start)).collect();
         assert_eq!(passed, [Some(0), Some(0), None, None, None]);
-        assert_eq!(throttle.try_pass(start + WINDOW * 2), Some(3));
-        assert_eq!(throttle.try_pass(start + WINDOW * 2), Some(0));
+        assert_eq!(throttle.try_pass(start + Duration::from_secs(2)), Some(3));
+        assert_eq!(throttle.try_pass(start + Duration::from_secs(2)), Some(0));
     }
 }

@@ -77,10 +77,13 @@ impl WriterHealth {
         self.state().store_error == Some(WriteError::Locked)
     }
 
-    /// Records a failed write, ignoring errors that a single command caused. Returns true if there was no error before.
+    /// Records a failed write, ignoring errors that a single command caused. Returns whether it was recorded.
     pub(super) fn record_failure(&self, error: WriteError) -> bool {
-        matches!(error, WriteError::StoreFull | WriteError::Unwritable | WriteError::Locked)
-            && self.state().store_error.replace(error).is_none()
+        let is_store_error = matches!(error, WriteError::StoreFull | WriteError::Unwritable | WriteError::Locked);
+        if is_store_error {
+            self.state().store_error = Some(error);
+        }
+        is_store_error
     }
 
     /// Records whether checkpoints keep failing. Returns true if they have just recovered.
@@ -119,10 +122,7 @@ mod tests {
         assert_eq!(health.check(start + STUCK_THRESHOLD * 9), Ok(()), "idle");
         assert!(!health.record_failure(WriteError::Failed));
         assert_eq!(health.check(start), Ok(()), "an error of a single command");
-        assert!(
-            health.record_failure(WriteError::StoreFull) && !health.record_failure(WriteError::Unwritable),
-            "reported once"
-        );
+        assert!(health.record_failure(WriteError::StoreFull) && health.record_failure(WriteError::Unwritable));
         assert_eq!(health.check(start), Err(WriterHealthError::RejectingWrites(WriteError::Unwritable)));
         assert!(health.record_success(false) && !health.record_success(true), "reported once");
         assert_eq!(health.check(start), Ok(()));

@@ -40,6 +40,7 @@ mod delayed_acks;
 mod health;
 #[cfg(test)]
 mod model_tests;
+mod outage_log;
 #[cfg(test)]
 mod tests;
 
@@ -60,6 +61,7 @@ use self::commit_loop::{CommitLoop, MaintenanceState};
 pub use self::commit_timing::DEFERRED_LEAD_TIME;
 use self::commit_timing::DeferredSchedule;
 use self::delayed_acks::DelayedAcks;
+use self::outage_log::OutageLog;
 use super::backlog::{
     AttachRequest, ConsumerConnection, FullTopics, HeldRelease, Ledger, SettingsScope, Topic, TopicKey, TopicSettings,
 };
@@ -148,6 +150,7 @@ impl Writer {
             ack_retry_at: Instant::now(),
             maintenance: MaintenanceState::new(),
             health: health.clone(),
+            outage_log: OutageLog::new(),
         };
         let runtime = Handle::current();
         let task = tokio::task::spawn_blocking(move || runtime.block_on(supervised("writer", commit_loop.run())));

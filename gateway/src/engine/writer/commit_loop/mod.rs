@@ -14,6 +14,7 @@ pub(super) use self::maintenance::MaintenanceState;
 use super::change::{AttachError, Change, WriteError};
 use super::delayed_acks::DelayedAcks;
 use super::health::WriterHealth;
+use super::outage_log::OutageLog;
 use super::{AckBatch, CommitReply, ConsumerLimits, WriterCommand};
 use crate::base::clock::Clock;
 use crate::base::fault_points;
@@ -46,6 +47,7 @@ pub(super) struct CommitLoop {
     pub(super) ack_retry_at: Instant,
     pub(super) maintenance: MaintenanceState,
     pub(super) health: WriterHealth,
+    pub(super) outage_log: OutageLog,
     /// See [`super::Writer::wait_for_growth`].
     pub(super) growth: Arc<Notify>,
 }
@@ -164,7 +166,7 @@ impl CommitLoop {
     /// Handles an item that was not written: a change gets an error reply, and an acknowledgement is scheduled for
     /// retry.
     pub(super) fn fail_item(&mut self, item: CommitItem, error: &StoreError) {
-        // These errors persist and are logged once by `record_failure`. Logging each one would flood the log.
+        // These errors persist and are logged by `record_failure`. Logging each one would flood the log.
         if !matches!(error, StoreError::Full | StoreError::Unwritable(_) | StoreError::Locked) {
             tracing::error!(%error, cause = ?error, "a commit failed");
         }
@@ -247,15 +249,20 @@ impl CommitLoop {
         }
     }
 
-    pub(super) fn record_failure(&self, error: &StoreError) {
+    pub(super) fn record_failure(&mut self, error: &StoreError) {
         self.health.set_accepts_growth(false);
-        if self.health.record_failure(to_write_error(error)) {
-            tracing::error!(%error, cause = ?error, "the store rejects writes until this error is resolved");
+        if self.health.record_failure(to_write_error(error))
+            && let Some(suppressed) = self.outage_log.record_rejection(Instant::now().into_std())
+        {
+            tracing::error!(
+                %error, cause = ?error, suppressed,
+                "the store rejects writes until this error is resolved"
+            );
         }
     }
 
-    pub(super) fn record_success(&self, proves_free_space: bool) {
-        if self.health.record_success(proves_free_space) {
+    pub(super) fn record_success(&mut self, proves_free_space: bool) {
+        if self.health.record_success(proves_free_space) && self.outage_log.record_recovery() {
             tracing::info!("the store accepts writes again");
         }
     }
