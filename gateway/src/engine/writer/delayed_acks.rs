@@ -29,12 +29,18 @@ pub(super) struct DelayedAcks {
     acks: Vec<AckBatch>,
     /// Total number of message ids in `acks`.
     count: usize,
+    /// When the writer received the acknowledgement that reached [`BUSY_COUNT`]. Time in its queue does not count:
+    /// after a slow flush, the next batch of messages must have a chance to arrive and share the commit.
+    busy_since: Option<Instant>,
 }
 
 impl DelayedAcks {
     pub(super) fn push(&mut self, ack: AckBatch) {
         self.count += ack.ids.len();
         self.acks.push(ack);
+        if self.count.max(self.acks.len()) >= BUSY_COUNT {
+            self.busy_since.get_or_insert_with(Instant::now);
+        }
     }
 
     pub(super) fn take(&mut self) -> Vec<AckBatch> {
@@ -44,8 +50,10 @@ impl DelayedAcks {
     /// When the acknowledgements need their own commit, or `None` if there are none. `commit_delay` is
     /// `store.max_commit_delay_ms`.
     pub(super) fn deadline(&self, commit_delay: Duration) -> Option<Instant> {
-        let delay = if self.is_busy() { BUSY_DELAY } else { MAX_DELAY };
-        Some(self.acks.first()?.queued_at + delay.max(commit_delay))
+        let queued_at = self.acks.first()?.queued_at;
+        let latest = queued_at + MAX_DELAY;
+        let due = self.busy_since.map_or(latest, |since| latest.min(since + BUSY_DELAY));
+        Some(due.max(queued_at + commit_delay))
     }
 
     /// Whether the acknowledgements should join a commit with `new_bytes` of messages.
@@ -60,10 +68,6 @@ impl DelayedAcks {
     /// only once they are committed, and the delay must not make a topic look full.
     pub(super) fn must_precede(&self, new_bytes: usize) -> bool {
         self.have_waited(BUSY_DELAY) && self.topic_needs_space(new_bytes)
-    }
-
-    fn is_busy(&self) -> bool {
-        self.count.max(self.acks.len()) >= BUSY_COUNT
     }
 
     fn have_waited(&self, duration: Duration) -> bool {
@@ -88,6 +92,25 @@ mod tests {
 
     use super::*;
     use crate::engine::writer::tests::{TestWriter, change_with, key, message};
+
+    #[tokio::test]
+    async fn busy_delay_excludes_the_time_in_the_queue() {
+        let dir = tempfile::tempdir().unwrap();
+        let fixture = TestWriter::open(dir.path()).await;
+        let connection = fixture.attach(&key("a"), "c").await.unwrap();
+        let received_at = Instant::now();
+        let mut acks = DelayedAcks::default();
+        acks.push(AckBatch {
+            topic: connection.topic().clone(),
+            consumer: "c".into(),
+            ids: vec![1; BUSY_COUNT],
+            status_statement: None,
+            queued_at: received_at - 3 * BUSY_DELAY,
+        });
+        let expected = received_at + BUSY_DELAY..=Instant::now() + BUSY_DELAY;
+        assert!(expected.contains(&acks.deadline(Duration::ZERO).unwrap()));
+        fixture.close().await;
+    }
 
     #[tokio::test]
     async fn acknowledgements_join_a_commit_by_count_or_before_a_page_overflows() {
