@@ -99,6 +99,28 @@ async fn a_reading_takes_one_commit_and_no_raw_row() {
 }
 
 #[tokio::test]
+async fn readings_that_wait_for_one_commit_keep_their_times_of_arrival() {
+    const RECEIVED: &str = "tidegate_mqtt_messages_received_total";
+    let site = Site::start().await;
+    let mut client = Mqtt5Login::new("exact").persistent(3_600).connect(site.gateway.listener_addr("mqtt")).await;
+    let mut latest_times = Vec::new();
+    site.faults.hold("before-commit");
+    for value in ["1", "2", "3"] {
+        let before = site.gateway.metric(RECEIVED).await;
+        client.start_publishing(publication("in/a", 2, value)).await;
+        eventually("the reading arrives", async || (site.gateway.metric(RECEIVED).await > before).then_some(())).await;
+        latest_times.push(jiff::Timestamp::now());
+        site.faults.reached("before-commit").await;
+    }
+    site.faults.release("before-commit");
+    site.assert_stored(3).await;
+    for (measurement, latest) in measurements_of(&site.gateway, "a").await[1..].iter().zip(latest_times) {
+        let time: jiff::Timestamp = measurement["time"].as_str().unwrap().parse().unwrap();
+        assert!(time <= latest, "{time} is after {latest}");
+    }
+}
+
+#[tokio::test]
 async fn samples_are_saved_at_first_and_at_shutdown() {
     let mut site = Site::start().await;
     publish(&mut site.client, "in/a", "1").await;

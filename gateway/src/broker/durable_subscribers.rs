@@ -17,6 +17,9 @@ pub struct Publisher {
     pub user: Arc<str>,
     /// The id that it chose.
     pub client_id: Arc<str>,
+    /// The wall time at which its message arrived, which can be several commits before a subscriber gets it. The clock
+    /// is read only if the message has a durable subscriber.
+    pub arrival_ms: i64,
 }
 
 /// What a subscriber takes on with an offered message.

@@ -40,7 +40,7 @@ impl Broker {
         let config = &shared.config;
         let recent_limits = config.console.enabled.then(|| RecentLimits::for_profile(config.limits.profile));
         let disk = DiskBudget::new(config.store.max_bytes, config.retention.when_full);
-        let mut state = BrokerState::new(config.mqtt.clone(), disk, recent_limits, shared.auth.clone(), writer.clone());
+        let mut state = BrokerState::new(shared, disk, recent_limits);
         load(&store, &mut state, clock.now_ms()).await?;
         state.writes.schedule();
         let state = Arc::new(Mutex::new(state));

@@ -496,13 +496,13 @@ impl InputQueue {
         update(&mut self.state.lock().statistics);
     }
 
-    fn to_raw(&self, message: &ApplicationMessage, publisher: &Publisher) -> RawMessage {
+    fn raw_message(message: &ApplicationMessage, publisher: &Publisher) -> RawMessage {
         let properties = readable_properties(&message.properties).into_iter();
         RawMessage {
             topic: message.topic.clone(),
             client_id: publisher.client_id.to_string(),
             payload: message.payload.clone(),
-            time_ms: self.clock.now_ms(),
+            time_ms: publisher.arrival_ms,
             properties: properties.map(|(name, value)| RawProperty { name, value }).collect(),
             transport: "mqtt".to_owned(),
             user: Some(publisher.user.to_string()),
@@ -523,11 +523,11 @@ impl Drop for InputQueue {
 
 impl DurableSubscriber for InputQueue {
     fn refusal(&self, message: &ApplicationMessage, publisher: &Publisher) -> Option<String> {
-        self.quota_refusal(message.bytes(), || self.to_raw(message, publisher))
+        self.quota_refusal(message.bytes(), || Self::raw_message(message, publisher))
     }
 
     fn offer(&self, message: &ApplicationMessage, publisher: &Publisher, handover: Handover) {
-        let entry = self.entry(self.to_raw(message, publisher).into(), Storage::Memory);
+        let entry = self.entry(Self::raw_message(message, publisher).into(), Storage::Memory);
         let is_awaited = handover.is_awaited;
         self.update(|state| {
             state.take_over([entry], handover);
@@ -545,7 +545,7 @@ impl DurableSubscriber for InputQueue {
     }
 
     fn stage(&self, message: &ApplicationMessage, publisher: &Publisher, statements: &mut Vec<Statement>) -> u64 {
-        let message = Arc::new(self.to_raw(message, publisher));
+        let message = Arc::new(Self::raw_message(message, publisher));
         let entry = self.entry(message.clone(), Storage::Writing);
         let seq = self.update(|state| {
             let seq = state.last_seq + 1;

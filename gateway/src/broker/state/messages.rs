@@ -51,7 +51,7 @@ impl BrokerState {
             tenant: session.tenant.clone(),
             receivers: Vec::new(),
             durable_subscribers: Vec::new(),
-            publisher: Publisher { user: session.user.clone(), client_id: session.client_id.clone() },
+            publisher: Publisher { user: session.user.clone(), client_id: session.client_id.clone(), arrival_ms: 0 },
             qos_2_id: None,
             match_count: 0,
             is_live: false,
@@ -86,6 +86,10 @@ impl BrokerState {
         let RoutedMessage { tenant, message, durable_subscribers, publisher, .. } = routed;
         let subscribers = &self.tenants.get(tenant).ok_or_else(session_removed)?.durable_subscribers;
         subscribers.for_each_match(&message.topic, &mut |found| durable_subscribers.extend_from_slice(found));
+        if durable_subscribers.is_empty() {
+            return Ok(());
+        }
+        publisher.arrival_ms = self.wall_clock.now_ms();
         let refusal = durable_subscribers.iter().find_map(|subscriber| subscriber.refusal(message, publisher));
         let Some(text) = refusal else { return Ok(()) };
         Err(self.refuse(id, message, RefusalReason::TopicFull, Reason::new(ReasonCode::QuotaExceeded, text)))

@@ -26,11 +26,12 @@ use super::retained::{RetainedMessage, RetainedMessages};
 use super::session_state::SessionState;
 use super::subscriptions::{SessionId, SubscriptionTree};
 use crate::access::{Authenticator, Role};
+use crate::base::clock::Clock;
 use crate::base::config::MqttConfig;
 use crate::base::fast_hash::FastHashMap;
 use crate::base::message::Tenant;
 use crate::broker::durable_subscribers::DurableSubscriber;
-use crate::engine::writer::Writer;
+use crate::http::shared_state::SharedState;
 use crate::mqtt::codec::{Reason, ReasonCode};
 use crate::mqtt::topics::TopicTree;
 
@@ -63,6 +64,7 @@ pub(super) struct BrokerState {
     /// `None` if recent messages are not kept.
     recent_limits: Option<RecentLimits>,
     auth: Authenticator,
+    wall_clock: Clock,
     pub(super) tenants: FastHashMap<Tenant, TenantState>,
     pub(super) sessions: FastHashMap<SessionId, Box<SessionState>>,
     /// An id is not reused while a stored message may name it as a receiver.
@@ -85,13 +87,8 @@ pub(super) struct BrokerState {
 }
 
 impl BrokerState {
-    pub(super) fn new(
-        config: MqttConfig,
-        disk: DiskBudget,
-        recent_limits: Option<RecentLimits>,
-        auth: Authenticator,
-        writer: Writer,
-    ) -> Self {
+    pub(super) fn new(shared: &SharedState, disk: DiskBudget, recent_limits: Option<RecentLimits>) -> Self {
+        let config = shared.config.mqtt.clone();
         Self {
             this: Weak::new(),
             memory: MemoryBudget::new(&config),
@@ -99,14 +96,15 @@ impl BrokerState {
             last_refusal: None,
             config,
             recent_limits,
-            auth,
+            auth: shared.auth.clone(),
+            wall_clock: shared.clock.clone(),
             tenants: FastHashMap::default(),
             sessions: FastHashMap::default(),
             last_session_id: 0,
             last_message_id: 0,
             held_ids: None,
             next_expiry_ms: i64::MAX,
-            writes: PendingWrites::new(writer),
+            writes: PendingWrites::new(shared.writer.clone()),
             offers: OpenOffers::default(),
             drops: DropStatistics::new(),
             limits: LimitStatistics::new(),
