@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
 use tokio::sync::{Mutex, MutexGuard};
+use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
@@ -153,7 +154,8 @@ impl Input {
                 self.queue.update_statistics(|statistics| statistics.store_error = error);
             }
             match stepped {
-                Ok(Some(due)) if due <= Instant::now() => tokio::task::yield_now().await,
+                // `yield_now` would leave the plugin threads idle until this thread has run all its other tasks.
+                Ok(Some(due)) if due <= Instant::now() => consume_budget().await,
                 Ok(due) => self.wait_for_work(due).await,
                 Err(_) => sleep(RETRY_DELAY).await,
             }
