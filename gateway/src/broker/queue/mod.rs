@@ -7,8 +7,8 @@ mod waiting;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use self::tail::QueueTail;
 pub(super) use self::tail::{PENDING_ENTRY_BYTES, RowOutcome};
+use self::tail::{QueueTail, position_if_consecutive};
 pub(super) use self::usage::{ENTRY_MEMORY_BYTES, message_memory_bytes};
 use self::waiting::{QueuedMessage, SPANS_PER_LIMIT, WaitingEntry};
 pub(super) use self::waiting::{Span, SpanRow, WaitingMessages};
@@ -257,6 +257,9 @@ impl SessionQueue {
     }
 
     fn pending_in_flight(&self, id: i64) -> Option<usize> {
+        if let Some(index) = position_if_consecutive(&self.in_flight, id, |entry| entry.pending_id) {
+            return Some(index);
+        }
         let index = self.in_flight.iter().position(|entry| entry.pending_id >= Some(id))?;
         (self.in_flight[index].pending_id == Some(id)).then_some(index)
     }
@@ -430,14 +433,16 @@ impl SessionQueue {
         Some((message, queued, None))
     }
 
-    fn has_step(&self, step: HandshakeStep) -> bool {
-        self.in_flight.iter().any(|entry| entry.step == step)
-    }
-
     /// Whether [`SessionQueue::send`] would make progress, after reading from the disk if necessary.
     pub(super) fn can_send(&self, window: SendWindow) -> bool {
-        self.has_step(HandshakeStep::SendRelease)
-            || if self.has_step(HandshakeStep::ResendPublish) { window.quota > 0 } else { self.can_send_new(window) }
+        let mut must_resend = false;
+        for entry in &self.in_flight {
+            if entry.step == HandshakeStep::SendRelease {
+                return true;
+            }
+            must_resend |= entry.step == HandshakeStep::ResendPublish;
+        }
+        if must_resend { window.quota > 0 } else { self.can_send_new(window) }
     }
 
     /// Appends the next packets to `events`. `admit` decides whether a message that was never sent is still wanted.

@@ -44,6 +44,19 @@ impl TailEntry {
     }
 }
 
+/// Finds a pending message without a search if the entries after it have consecutive ids, as they do in a burst. A
+/// commit looks up each message twice for each receiver, under the broker's lock.
+pub(super) fn position_if_consecutive<T>(
+    entries: &VecDeque<T>,
+    id: i64,
+    pending_id: impl Fn(&T) -> Option<i64>,
+) -> Option<usize> {
+    let last_id = pending_id(entries.back()?)?;
+    let distance = usize::try_from(last_id - id).ok()?;
+    let index = (entries.len() - 1).checked_sub(distance)?;
+    (pending_id(&entries[index]) == Some(id)).then_some(index)
+}
+
 #[derive(Default)]
 pub(super) struct QueueTail {
     entries: VecDeque<TailEntry>,
@@ -86,6 +99,12 @@ impl QueueTail {
 
     /// The index of a pending message.
     pub(super) fn position(&self, id: i64) -> Option<usize> {
+        if id < self.entries.front()?.id {
+            return None;
+        }
+        if let Some(index) = position_if_consecutive(&self.entries, id, TailEntry::pending_id) {
+            return Some(index);
+        }
         let index = self.entries.partition_point(|entry| entry.id < id);
         (self.entries.get(index)?.pending_id() == Some(id)).then_some(index)
     }
