@@ -72,7 +72,7 @@ impl PendingCompletion {
 /// What the publications up to the next [`Session::end_batch`] share.
 struct PublicationBatch {
     arrived_at: Instant,
-    /// The same in backlog time, which takes two locks and several clock readings.
+    /// `arrived_at` in backlog time. Reading that time takes two locks and several clock readings.
     arrived_ms: i64,
     wakeups: Wakeups,
 }

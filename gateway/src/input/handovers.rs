@@ -140,7 +140,7 @@ impl Handovers {
         Some(late_ms)
     }
 
-    /// The last message of the pending handover that has this one.
+    /// The last sequence number of the pending handover that contains `seq`.
     pub(super) fn last_seq_with(&self, seq: u64) -> Option<u64> {
         let index = self.pending.partition_point(|pending| pending.seqs.end <= seq);
         let pending = self.pending.get(index).filter(|pending| pending.seqs.contains(&seq))?;

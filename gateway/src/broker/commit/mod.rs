@@ -40,7 +40,7 @@ const MIN_BURST_MESSAGES: usize = 16;
 #[derive(Default)]
 pub(super) struct Commit {
     writes: Vec<PlannedWrite>,
-    /// Whether it took all writes that were queued.
+    /// Whether this commit took all queued writes.
     has_emptied_queue: bool,
     /// Whether an input commits the messages. Otherwise they are part of `adding`.
     is_offered: bool,
