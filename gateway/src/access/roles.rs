@@ -81,6 +81,8 @@ roles! {
     TidegateNotificationRead = "ROLE_TIDEGATE_NOTIFICATION_READ",
         "read the messages of subscriptions live, without a durable consumer.";
     TidegateInputAdmin = "ROLE_TIDEGATE_INPUT_ADMIN", "manage inputs, and read their raw messages.";
+    TidegateValueSet = "ROLE_TIDEGATE_VALUE_SET", "set the values of devices, and cancel such commands.";
+    TidegateRuleAdmin = "ROLE_TIDEGATE_RULE_ADMIN", "manage and try rules, and set the site's time zone and location.";
 }
 
 /// The error for an unknown role name.
