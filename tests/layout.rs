@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// See `gateway/ARCHITECTURE.md`.
-const FOLDERS: [&str; 16] = [
+const FOLDERS: [&str; 18] = [
     "base",
     "store",
     "access",
@@ -18,6 +18,8 @@ const FOLDERS: [&str; 16] = [
     "broker",
     "core",
     "input",
+    "command",
+    "rules",
     "cumulocity",
     "dsh",
     "ngsi",
@@ -27,7 +29,7 @@ const FOLDERS: [&str; 16] = [
 /// Each protocol family must work without the others.
 const PROTOCOL_FAMILIES: [&str; 3] = ["cumulocity", "dsh", "ngsi"];
 /// These folders must work without any protocol family. A family contributes a source or a destination through a trait.
-const PROTOCOL_NEUTRAL: [&str; 4] = ["output", "broker", "core", "input"];
+const PROTOCOL_NEUTRAL: [&str; 5] = ["output", "broker", "core", "input", "rules"];
 /// Keeps the top level small enough to read at a glance.
 const MAX_TOP_LEVEL_ENTRIES: usize = 18;
 

@@ -14,7 +14,8 @@
 //! - [`mqtt`]: the MQTT server, shared by all protocol families.
 //! - [`broker`]: the MQTT broker for ordinary topics.
 //! - [`core`](mod@crate::core): the application state, devices, their data, and subscriptions.
-//! - `input`: stores raw messages from devices, and decodes them.
+//! - `input`: stores raw messages from devices, decodes them, and carries commands back.
+//! - `rules`: acts on the values of devices and on schedules.
 //! - [`cumulocity`]: the Cumulocity protocol family: ingest APIs and Notifications 2.0.
 //! - [`dsh`]: the Data Services Hub protocol family: streams and the Messaging API.
 //! - [`ngsi`]: the NGSI-LD protocol family: entities, queries and subscriptions.
@@ -28,6 +29,7 @@ pub mod admin;
 pub mod base;
 pub mod broker;
 pub mod cli;
+mod command;
 pub mod core;
 pub mod cumulocity;
 pub mod dsh;
@@ -38,4 +40,5 @@ pub mod mqtt;
 pub mod ngsi;
 pub mod output;
 pub mod plugin;
+mod rules;
 pub mod store;

@@ -9,6 +9,7 @@ pub mod config;
 pub(crate) mod connection_errors;
 pub(crate) mod current_process;
 pub(crate) mod data_dir;
+pub(crate) mod duration;
 pub(crate) mod fast_hash;
 pub(crate) mod fault_points;
 #[cfg(test)]
@@ -29,6 +30,7 @@ pub(crate) mod supervisor;
 pub mod telemetry;
 pub(crate) mod text;
 pub mod text_encoding;
+pub(crate) mod time_zones;
 pub mod timestamps;
 pub mod tls;
 pub(crate) mod websocket_stream;

@@ -15,6 +15,7 @@ use super::input_checks::check_inputs;
 use super::kafka_checks::check_kafka;
 use super::mqtt_checks::{check_anonymous_user, check_broker};
 use super::output_checks::{ENDPOINT_STATES, check_output, describe_queue_drops, summarize_outputs};
+use super::rule_checks::check_rules;
 use super::storage_checks::check_storage;
 use crate::access::limits::offenders;
 use crate::access::{Principal, Role};
@@ -146,6 +147,7 @@ fn collect_status(
     let (summary, mut problems) = check_inputs(&inputs, principal, app.clock.now_ms());
     problems.extend(check_identities(app, &inputs, principal));
     lines.extend(section_lines("inputs", (summary, problems)));
+    lines.extend(section_lines("rules", check_rules(app, principal)));
     let (queues, topics): (Vec<_>, Vec<_>) = topic_stats.iter().partition(|topic| topic.key.owning_output().is_some());
     if !topics.is_empty() || queues.is_empty() {
         lines.extend(section_lines("topics", check_topics(topics, &names)));

@@ -10,6 +10,7 @@ mod input_checks;
 mod kafka_checks;
 mod mqtt_checks;
 mod output_checks;
+mod rule_checks;
 mod storage_checks;
 
 pub(crate) use self::checks::get;

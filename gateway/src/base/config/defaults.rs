@@ -7,7 +7,7 @@ use super::settings::{
     ListenAddr, LogConfig, LogFormat, MetricsConfig, MqttConfig, NgsiAuth, NgsiConfig, PluginEngine, PluginsConfig,
     PushConfig, RetentionConfig, StoreConfig,
 };
-use super::{KafkaAcknowledgement, KafkaConfig, Profile, SaslMechanism};
+use super::{CommandsConfig, KafkaAcknowledgement, KafkaConfig, Profile, RulesConfig, SaslMechanism};
 
 pub(super) const KIB: usize = 1_024;
 pub(super) const MIB: usize = 1_024 * KIB;
@@ -100,6 +100,18 @@ impl Default for BacklogConfig {
 impl Default for ConsumerConfig {
     fn default() -> Self {
         Self { window: 1_000, idle_seconds: 300, dead_seconds: 30 }
+    }
+}
+
+impl Default for RulesConfig {
+    fn default() -> Self {
+        Self { max_rules: 20_000, max_instances: 50_000, max_timers: 100_000, firings_per_minute: 600 }
+    }
+}
+
+impl Default for CommandsConfig {
+    fn default() -> Self {
+        Self { max_pending: 10_000, per_second: 1_000, timeout_seconds: 30 }
     }
 }
 

@@ -9,6 +9,7 @@ mod load;
 mod profile;
 #[cfg(test)]
 mod reference_page;
+mod rules;
 mod secret;
 mod settings;
 
@@ -16,6 +17,7 @@ pub(crate) use allowed_values::allowed_range;
 pub use kafka::{KafkaAcknowledgement, KafkaConfig, SaslMechanism};
 pub use load::ConfigError;
 pub use profile::Profile;
+pub use rules::{CommandsConfig, RulesConfig};
 pub use secret::Secret;
 pub use settings::*;
 

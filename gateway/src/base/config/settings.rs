@@ -8,7 +8,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{KafkaConfig, Profile};
+use super::{CommandsConfig, KafkaConfig, Profile, RulesConfig};
 
 /// The complete configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,6 +27,11 @@ pub struct Config {
     pub backlog: BacklogConfig,
     /// These keys apply to [WebSocket consumers](../compatibility/cumulocity/consuming.md).
     pub consumer: ConsumerConfig,
+    /// Limits on [rules](rules.md). The counts are for the whole gateway, and a tenant other than `edge` can use a
+    /// quarter of each.
+    pub rules: RulesConfig,
+    /// These keys apply to the commands that [set values](setting-values.md).
+    pub commands: CommandsConfig,
     /// These keys apply to [outputs](outputs.md). The networks, CAs, timeout and retry interval also apply to inputs
     /// that read [another broker](inputs.md#other-brokers).
     pub push: PushConfig,

@@ -198,6 +198,18 @@ pub(crate) fn canaries_rolled_back() -> Counter {
     counter!("tidegate_canaries_rolled_back_total")
 }
 
+pub(crate) fn rule_firings() -> Counter {
+    counter!("tidegate_rule_firings_total")
+}
+
+pub(crate) fn rule_faults(reason: &'static str) -> Counter {
+    counter!("tidegate_rule_faults_total", "reason" => reason)
+}
+
+pub(crate) fn commands_finished(result: &'static str) -> Counter {
+    counter!("tidegate_commands_finished_total", "result" => result)
+}
+
 pub(crate) fn tls_handshakes_failed() -> Counter {
     counter!("tidegate_tls_handshakes_failed_total")
 }

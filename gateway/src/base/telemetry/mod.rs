@@ -27,9 +27,9 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 
 pub(crate) use counters::{
     CORRUPT_REASON, ConnectionGuard, MESSAGES_DROPPED, REQUESTS_REFUSED, UnsentBytesGuard, acknowledgements_ignored,
-    canaries_rolled_back, commits_failed, connections_limited, counters, invalid_records, logins_refused,
-    messages_dropped, objects_evicted, objects_stored, push_requests, register_at_zero, requests_refused,
-    responses_lost, tls_handshakes_failed,
+    canaries_rolled_back, commands_finished, commits_failed, connections_limited, counters, invalid_records,
+    logins_refused, messages_dropped, objects_evicted, objects_stored, push_requests, register_at_zero,
+    requests_refused, responses_lost, rule_faults, rule_firings, tls_handshakes_failed,
 };
 pub(crate) use log_throttle::LogThrottle;
 pub(crate) use refused_publications::{

@@ -1,0 +1,27 @@
+//! The `rules` lines of the status.
+
+use super::{StatusProblems, pluralize, sees_all_tenants, tenant_suffix};
+use crate::access::{Principal, Role};
+use crate::admin::AdminState;
+use crate::base::text::shorten;
+
+/// Expressions and plugins choose their error texts, which can be longer than a screen.
+const MAX_REASON_CHARS: usize = 200;
+
+/// Returns the summary and the problems of the rules, as `viewer` may see them.
+pub(super) fn check_rules(app: &AdminState, viewer: &Principal) -> (String, StatusProblems) {
+    let mut problems = StatusProblems::new();
+    for (tenant, name, reason) in app.rules.problems() {
+        let is_own = tenant == viewer.tenant;
+        if !is_own && !sees_all_tenants(viewer) {
+            continue;
+        }
+        // A reason can quote values, which the metrics and statistics roles may not read.
+        let sees_reason = (is_own && viewer.allows(Role::TidegateRuleAdmin)) || viewer.allows(Role::TidegateOperator);
+        let reason = if sees_reason { shorten(&reason, MAX_REASON_CHARS) } else { "see `tidegate rule show`".into() };
+        problems.push(("failing", format!("{name}{}: {reason}", tenant_suffix(&tenant, viewer))));
+    }
+    let count = app.rules.count();
+    let summary = if count > 0 && sees_all_tenants(viewer) { pluralize(count, "rule") } else { String::new() };
+    (summary, problems)
+}
