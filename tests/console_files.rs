@@ -31,6 +31,16 @@ fn files() -> Vec<String> {
     files
 }
 
+/// A served module has the lines of its source, and lacks only indentation and comments at their start.
+fn assert_same_code(path: &str, served: &str, source: &str) {
+    assert_eq!(served.lines().count(), source.lines().count(), "{path}");
+    for (served, line) in served.lines().zip(source.lines()) {
+        let removed = line.strip_suffix(served).unwrap_or_else(|| panic!("{path} has {served} for {line}")).trim();
+        let is_comment = ["//", "/*", "*"].iter().any(|start| removed.starts_with(start));
+        assert!(removed.is_empty() || is_comment, "{path} lacks {removed}");
+    }
+}
+
 #[test]
 fn embedded_list_matches_the_folder() {
     let source = fs::read_to_string(folder().join("../src/admin/console/files.rs")).unwrap();
@@ -65,9 +75,14 @@ async fn all_files_are_served_with_their_type_within_the_size_budget() {
         ] {
             assert_eq!(response.header(name), Some(value), "{path}");
         }
-        let mut content = Vec::new();
-        GzDecoder::new(&*response.body).read_to_end(&mut content).unwrap();
-        assert!(content == fs::read(folder().join(&path)).unwrap(), "{path} differs from the embedded file");
+        let mut content = String::new();
+        GzDecoder::new(&*response.body).read_to_string(&mut content).unwrap();
+        let source = fs::read_to_string(folder().join(&path)).unwrap();
+        if content_type.contains("javascript") {
+            assert_same_code(&path, &content, &source);
+        } else {
+            assert!(content == source, "{path} differs from the embedded file");
+        }
         compressed_bytes += response.body.len();
     }
     assert!(compressed_bytes <= MAX_COMPRESSED_BYTES, "the console has {compressed_bytes} bytes compressed");

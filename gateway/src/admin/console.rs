@@ -2,9 +2,10 @@
 //!
 //! Redirects are relative, so that they also work behind a proxy that adds a path prefix.
 //!
-//! A file is compressed at its first request, so an unused console costs no memory or startup time.
+//! A file is minified and compressed at its first request, so an unused console costs no memory or startup time.
 
 mod files;
+mod minify;
 
 use std::convert::Infallible;
 use std::io::Write as _;
@@ -26,6 +27,7 @@ use hyper::{HeaderMap, Method, StatusCode, Uri};
 use siphasher::sip::SipHasher13;
 
 use self::files::FILES;
+use self::minify::minify;
 use super::routes::not_found;
 use super::{AdminState, AdminStateExtractor};
 use crate::http::request::{accepts, list_items};
@@ -45,6 +47,7 @@ const ALL_METHODS: MethodFilter = MethodFilter::GET
     .or(MethodFilter::OPTIONS)
     .or(MethodFilter::TRACE);
 
+const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
 
@@ -56,15 +59,19 @@ static PREPARED: LazyLock<Vec<OnceLock<PreparedFile>>> =
 struct PreparedFile {
     /// Sent as a weak tag, because both encodings share it.
     etag: String,
+    plain: Box<[u8]>,
     gzip: Box<[u8]>,
 }
 
 impl PreparedFile {
-    fn new(content: &[u8]) -> Self {
+    fn new(path: &str, source: &str) -> Self {
+        let text = if content_type(path) == JAVASCRIPT { minify(source) } else { source.to_owned() };
+        let content = text.as_bytes();
         let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
         let gzip = encoder.write_all(content).and_then(|()| encoder.finish());
         Self {
             etag: format!("\"{:016x}\"", SipHasher13::new().hash(content)),
+            plain: content.into(),
             gzip: gzip.expect("invariant: writing to a Vec does not fail").into(),
         }
     }
@@ -95,8 +102,8 @@ fn redirect(location: &'static str) -> Response {
 
 fn file(path: &str, headers: &HeaderMap) -> Option<Response> {
     let index = FILES.binary_search_by_key(&path, |(path, _)| path).ok()?;
-    let (_, content) = FILES[index];
-    let prepared = PREPARED[index].get_or_init(|| PreparedFile::new(content));
+    let (_, source) = FILES[index];
+    let prepared = PREPARED[index].get_or_init(|| PreparedFile::new(path, source));
     let common_headers = [
         (ETAG, &*format!("W/{}", prepared.etag)),
         // Browsers must revalidate, or they would mix the modules of two versions after an upgrade.
@@ -111,7 +118,7 @@ fn file(path: &str, headers: &HeaderMap) -> Option<Response> {
         return Some((StatusCode::NOT_MODIFIED, common_headers).into_response());
     }
     let encoding = accepts(headers, &ACCEPT_ENCODING, "gzip").then_some([(CONTENT_ENCODING, "gzip")]);
-    let bytes = if encoding.is_some() { &*prepared.gzip } else { content };
+    let bytes = if encoding.is_some() { &*prepared.gzip } else { &*prepared.plain };
     let content_headers = [(CONTENT_TYPE, content_type(path).to_owned()), (CONTENT_LENGTH, bytes.len().to_string())];
     // Streamed from static memory, so that anonymous clients cannot use up the budget for unsent responses.
     let chunks: Vec<_> = bytes.chunks(CHUNK_BYTES).map(Bytes::from_static).map(Ok::<_, Infallible>).collect();
@@ -121,10 +128,9 @@ fn file(path: &str, headers: &HeaderMap) -> Option<Response> {
 fn content_type(path: &str) -> &'static str {
     match path.rsplit('.').next() {
         Some("html") => "text/html; charset=utf-8",
-        Some("js") => "text/javascript; charset=utf-8",
+        Some("js") => JAVASCRIPT,
         Some("css") => "text/css; charset=utf-8",
         Some("svg") => "image/svg+xml",
-        Some("png") => "image/png",
         Some("json") => "application/json",
         _ => "application/octet-stream",
     }

@@ -3,8 +3,8 @@
 macro_rules! embedded {
     ($($path:literal,)*) => {
         /// The path and content of each file, sorted by path.
-        pub(super) static FILES: &[(&str, &[u8])] =
-            &[$(($path, include_bytes!(concat!("../../../console/", $path)))),*];
+        pub(super) static FILES: &[(&str, &str)] =
+            &[$(($path, include_str!(concat!("../../../console/", $path)))),*];
     };
 }
 
