@@ -14,6 +14,7 @@ pub(super) mod messages;
 mod mqtt;
 mod rest;
 mod retained;
+mod rules;
 mod sessions;
 mod streams;
 mod tokens;
@@ -59,11 +60,13 @@ pub(super) const PROMISES: &[Promise] = &[
     promise!(inputs),
     LIVE,
     DECODING,
+    RULES,
 ];
 
 pub(super) const MESSAGES: Promise = promise!(messages);
 pub(super) const LIVE: Promise = promise!(live);
 pub(super) const DECODING: Promise = promise!(decoding);
+pub(super) const RULES: Promise = promise!(rules);
 
 /// It has no workload, because an earlier release has confirmed its data.
 pub(super) const UPGRADE: Promise = Promise {

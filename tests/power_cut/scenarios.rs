@@ -10,7 +10,7 @@ use super::history::Phase::{Checkpoint, Load, Redelivery, Start, Stop};
 use super::history::{History, Phase};
 use super::machine::{DATA, Machine, directories};
 use super::paths;
-use super::promises::{DECODING, LIVE, MESSAGES, PROMISES, Promise, UPGRADE, live, messages};
+use super::promises::{DECODING, LIVE, MESSAGES, PROMISES, Promise, RULES, UPGRADE, live, messages};
 use super::recorder::Recorder;
 use super::strace::Flushes;
 use crate::harness::SeededRng;
@@ -63,7 +63,7 @@ const STEADY: Scenario = Scenario {
 const STARTING: Scenario = Scenario { cut_in: &[Start, Start, Start, Load], ..STEADY };
 const RESTARTING: Scenario = Scenario { cut_in: &[Start, Load], ..STEADY };
 
-pub(super) static SCENARIOS: [Scenario; 12] = [
+pub(super) static SCENARIOS: [Scenario; 13] = [
     STEADY,
     Scenario { name: "garbled-block", garble: true, cut_in: &[Load, Load, Checkpoint], ..STEADY },
     Scenario {
@@ -94,6 +94,7 @@ pub(super) static SCENARIOS: [Scenario; 12] = [
     Scenario { name: "killed", script: Script::Killed, ..RESTARTING },
     Scenario { name: "fast-paths", script: Script::FastPaths, promises: &[LIVE, DECODING], cut_in: &[Load], ..STEADY },
     Scenario { name: "failed-after-delivery", script: Script::FailedAfterDelivery, promises: &[LIVE], ..RESTARTING },
+    Scenario { name: "rules", promises: &[RULES], cut_in: &[Load], ..STEADY },
 ];
 
 /// The model ignores the flushes of this scenario, so every promise must find a loss.

@@ -71,11 +71,11 @@ pub(super) async fn run(load: &Workload<'_>) -> Result<()> {
             }
         }
     }
-    wait_until_decoded(&load.client).await
+    wait_until_decoded(&load.client, NAME).await
 }
 
-async fn wait_until_decoded(client: &Client<'_>) -> Result<()> {
-    eventually("the input's queue is empty", async || match client.get(&format!("{INPUTS}/{NAME}")).await {
+pub(super) async fn wait_until_decoded(client: &Client<'_>, input: &str) -> Result<()> {
+    eventually("the input's queue is empty", async || match client.get(&format!("{INPUTS}/{input}")).await {
         Ok(input) => (input["status"]["waitingMessages"] == 0).then_some(Ok(())),
         Err(error) => Some(Err(error)),
     })
@@ -101,7 +101,7 @@ pub(super) async fn check(check: &mut Check<'_>) -> Result<()> {
     let mut sensor = Qos2Publisher::resume_on(NAME, mqtt, &steps, &drop).await?;
     // The count of this reading shows the state that survived the cut.
     publish_number(&mut sensor.client, NAME, AFTER_CUT).await?;
-    wait_until_decoded(check.client).await?;
+    wait_until_decoded(check.client, NAME).await?;
     let (numbers, counts) = stored_readings(check.client).await?;
 
     for confirmation in &confirmations {

@@ -12,6 +12,14 @@ pub(crate) fn put(client: &mut HttpClient, path: &str, body: &Value) -> Result<(
     exchange(client, &request.replacen("POST", "PUT", 1)).map(drop).context(path.to_owned())
 }
 
+/// Posts JSON as the administrator, and returns the response.
+pub(crate) fn post(client: &mut HttpClient, path: &str, body: &Value) -> Result<Value> {
+    let headers = "Content-Type: application/json\r\nAccept: application/json\r\n";
+    let response =
+        exchange(client, &http_client::post(USER, path, headers, &body.to_string())).context(path.to_owned())?;
+    Ok(serde_json::from_str(&response)?)
+}
+
 /// Reads JSON as the administrator.
 pub(crate) fn get(client: &mut HttpClient, path: &str) -> Result<Value> {
     let body = exchange(client, &http_client::get(USER, path)).context(path.to_owned())?;

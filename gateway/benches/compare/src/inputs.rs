@@ -4,7 +4,7 @@
 
 pub(crate) mod clients;
 pub(crate) mod node_red;
-mod readings;
+pub(crate) mod readings;
 pub(crate) mod tidegate;
 
 use anyhow::{Context as _, Result};

@@ -18,10 +18,10 @@ use crate::testbed::{BenchmarkRun, Testbed};
 
 /// Long enough for five messages of [`PACED`].
 const ROUND_MILLISECONDS: u64 = 420;
-const ROUNDS: [(Disk, Rounds); 2] =
+pub(crate) const ROUNDS: [(Disk, Rounds); 2] =
     [(Disk::Fast, Rounds::new(3, ROUND_MILLISECONDS)), (Disk::Slow, Rounds::new(5, ROUND_MILLISECONDS))];
 const ONE_IN_FLIGHT: ReadingLoad = ReadingLoad { plugs: 1, in_flight: 1, ..ReadingLoad::SATURATING };
-const PACED: ReadingLoad = ReadingLoad { per_second: Some(10.0), ..ONE_IN_FLIGHT };
+pub(crate) const PACED: ReadingLoad = ReadingLoad { per_second: Some(10.0), ..ONE_IN_FLIGHT };
 
 // The targets on the slow disk. The ratios are to Mosquitto.
 const MAX_LIVE_FLUSHES: f64 = 0.1;
@@ -56,7 +56,8 @@ pub(crate) fn measure(run: &BenchmarkRun) -> Result<Vec<TableRow>> {
         for (disk, rounds) in ROUNDS {
             let results = comparison.measure(disk, rounds)?;
             rows.push(match load.per_second {
-                Some(_) => latency_row(run, name, route, disk, &results),
+                Some(_) if route == Route::Decoded => latency_row(run, name, disk, &results, MAX_DECODED_FLUSHES, None),
+                Some(_) => latency_row(run, name, disk, &results, MAX_LIVE_FLUSHES, Some(MAX_LIVE_LATENCY_RATIO)),
                 None => rate_row(name, disk, &results),
             });
         }
@@ -91,7 +92,15 @@ fn start_systems<'a>(testbed: &'a Testbed<'a>, name: &str, route: Route, load: R
     Ok(comparison)
 }
 
-fn latency_row(run: &BenchmarkRun, name: &str, route: Route, disk: Disk, results: &[SystemResult]) -> TableRow {
+/// The targets apply to the slow disk.
+pub(crate) fn latency_row(
+    run: &BenchmarkRun,
+    name: &str,
+    disk: Disk,
+    results: &[SystemResult],
+    max_flushes: f64,
+    max_ratio: Option<f64>,
+) -> TableRow {
     let latency = |result: &SystemResult| result.median(|round| round.latency);
     let flushes = |result: &SystemResult| latency(result) / run.slow_flush_ms;
     let mut row = results_row(name, disk, results, |result| match disk {
@@ -102,11 +111,9 @@ fn latency_row(run: &BenchmarkRun, name: &str, route: Route, disk: Disk, results
     let mosquitto = &results[results.len() - 1];
     let ratio = row.add_ratios(current.ratios(mosquitto, |round| round.latency));
     if disk == Disk::Slow {
-        if route == Route::Decoded {
-            row.add_target(Target::at_most(flushes(current), MAX_DECODED_FLUSHES, " flush times"));
-        } else {
-            row.add_target(Target::at_most(flushes(current), MAX_LIVE_FLUSHES, " flush times"));
-            row.add_target(Target::at_most(ratio, MAX_LIVE_LATENCY_RATIO, ""));
+        row.add_target(Target::at_most(flushes(current), max_flushes, " flush times"));
+        if let Some(max_ratio) = max_ratio {
+            row.add_target(Target::at_most(ratio, max_ratio, ""));
         }
     }
     row

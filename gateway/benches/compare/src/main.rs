@@ -17,6 +17,7 @@ mod page;
 mod parts;
 mod peer;
 mod rounds;
+mod rules;
 mod slow_disk;
 mod suite_sections;
 mod system;
@@ -115,13 +116,16 @@ fn profile(load: &str, sessions: usize, is_quick: bool) -> Result<()> {
     let decoder = match load {
         "json" => Some(Decoder::Json),
         "javascript" => Some(Decoder::JavaScript),
-        "topics" | "offline" => None,
-        _ => bail!("the load must be json, javascript, topics or offline, not {load:?}"),
+        "rules" | "topics" | "offline" => None,
+        _ => bail!("the load must be json, javascript, rules, topics or offline, not {load:?}"),
     };
     let run = BenchmarkRun::prepare(executables::build_gateway()?, None, is_quick)?;
     let testbed = Testbed::new(&run)?;
     if let Some(decoder) = decoder {
         return rounds::profile(&testbed, tidegate::start(&testbed, &run.current, decoder, ReadingLoad::SATURATING)?);
+    }
+    if load == "rules" {
+        return rounds::profile(&testbed, rules::start_gateway(&testbed, rules::SATURATING)?);
     }
     let broker = Broker::tidegate(&testbed, &run.current)?;
     if load == "offline" {

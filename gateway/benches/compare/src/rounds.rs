@@ -139,7 +139,7 @@ pub(crate) struct RoundResult {
     /// The median time from publication to reception, in milliseconds.
     pub(crate) latency: f64,
     /// The CPU time of all server processes per message, in microseconds.
-    server_cpu: f64,
+    pub(crate) server_cpu: f64,
     client_cpu: f64,
     /// The bytes that the servers write to disk per message.
     pub(crate) written_bytes: f64,

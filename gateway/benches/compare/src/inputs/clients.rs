@@ -23,7 +23,7 @@ use crate::testbed::Testbed;
 const MAX_PUBLISHERS: usize = 8;
 /// The number of readings that are published but have not reached the subscriber. Mosquitto acknowledges readings much
 /// faster than Node-RED maps them, so without this limit its memory would mostly be a queue.
-pub(super) const MAX_UNDELIVERED: usize = 2_048;
+pub(crate) const MAX_UNDELIVERED: usize = 2_048;
 
 /// Which readings are published, and how.
 #[derive(Clone, Copy)]
@@ -52,6 +52,7 @@ impl ReadingLoad {
 pub(crate) enum Subscriber {
     Readings(Login),
     Measurements { login: Login, topic: String },
+    Commands { login: Login, filter: &'static str },
 }
 
 /// A broker with its publishers and at most one subscriber.
@@ -101,6 +102,7 @@ impl ReadingSystem {
         let (login, filter) = match subscriber {
             Subscriber::Readings(login) => (login, firmware.filter().to_owned()),
             Subscriber::Measurements { login, topic } => (login, topic),
+            Subscriber::Commands { login, filter } => (login, filter.to_owned()),
         };
         let inbox = self.inbox.clone();
         let source = self.source.clone();

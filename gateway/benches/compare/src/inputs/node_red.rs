@@ -1,4 +1,4 @@
-//! Starts Mosquitto, and Node-RED with a flow that maps readings to measurements. Neither stores anything.
+//! Starts Mosquitto, and Node-RED with a flow that passes each reading through a function. Neither stores anything.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -18,11 +18,18 @@ const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(60);
 const FUNCTION_BODY: &str = "
 const payload = toMeasurement(msg.payload, new Date());
 payload.source = { id: msg.topic.split('/')[1] };
-return { payload };
+return { topic: 'measurements', payload };
 ";
 
-/// Starts both servers, waits until the flow has subscribed, and connects the clients.
+/// Starts a flow that maps readings to measurements, and connects the clients.
 pub(crate) fn start(testbed: &Testbed<'_>, load: ReadingLoad) -> Result<ReadingSystem> {
+    let broker = start_servers(testbed, &[MAPPING, FUNCTION_BODY].concat())?;
+    let subscriber = Subscriber::Measurements { login: broker.login("subscriber"), topic: OUTPUT_TOPIC.to_owned() };
+    ReadingSystem::connect(testbed, broker, Some(subscriber), load)
+}
+
+/// Starts both servers, and waits until the flow has subscribed. `function` returns the message to publish.
+pub(crate) fn start_servers(testbed: &Testbed<'_>, function: &str) -> Result<Broker> {
     let mosquitto_dir = testbed.new_path();
     let node_red_dir = testbed.new_path();
     // With the default of 20 messages in flight, Node-RED would mostly wait for the next ones.
@@ -30,7 +37,7 @@ pub(crate) fn start(testbed: &Testbed<'_>, load: ReadingLoad) -> Result<ReadingS
     let (mosquitto, address) =
         MOSQUITTO.start(testbed, &mosquitto_dir, |address| mosquitto_config(address) + &extra)?;
     let flow_file = testbed.new_path().with_extension("json");
-    std::fs::write(&flow_file, flow(address).to_string())?;
+    std::fs::write(&flow_file, flow(address, function).to_string())?;
     let settings = |http: SocketAddr| {
         let settings = json!({
             "uiHost": http.ip().to_string(),
@@ -57,11 +64,10 @@ pub(crate) fn start(testbed: &Testbed<'_>, load: ReadingLoad) -> Result<ReadingS
     }
     let mut broker = Broker::from_peer((mosquitto, address));
     broker.processes.push(node_red);
-    let subscriber = Subscriber::Measurements { login: broker.login("subscriber"), topic: OUTPUT_TOPIC.to_owned() };
-    ReadingSystem::connect(testbed, broker, Some(subscriber), load)
+    Ok(broker)
 }
 
-fn flow(broker: SocketAddr) -> Value {
+fn flow(broker: SocketAddr, function: &str) -> Value {
     json!([
         {"id": "tab", "type": "tab"},
         {
@@ -73,11 +79,11 @@ fn flow(broker: SocketAddr) -> Value {
             "datatype": "json", "wires": [["map"]],
         },
         {
-            "id": "map", "z": "tab", "type": "function", "func": format!("{MAPPING}{FUNCTION_BODY}"), "outputs": 1,
+            "id": "map", "z": "tab", "type": "function", "func": function, "outputs": 1,
             "wires": [["out"]],
         },
         {
-            "id": "out", "z": "tab", "type": "mqtt out", "broker": "broker", "topic": OUTPUT_TOPIC, "qos": "1",
+            "id": "out", "z": "tab", "type": "mqtt out", "broker": "broker", "topic": "", "qos": "1",
             "retain": "false", "wires": [],
         },
     ])

@@ -7,7 +7,7 @@ use memchr::memmem;
 use serde_json::Value;
 
 /// The filter that matches the topics of all plugs with Tasmota.
-pub(super) const FILTER: &str = "tele/+/SENSOR";
+pub(crate) const FILTER: &str = "tele/+/SENSOR";
 
 /// The format of the plugs' topics and payloads.
 #[derive(Clone, Copy)]
