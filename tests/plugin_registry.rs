@@ -184,7 +184,11 @@ async fn invalid_upload_is_rejected_with_a_reason() {
         ("", wasm.clone(), "name: must name the plugin"),
         ("type-filter", wasm.clone(), "is built in"),
         ("mine&world=transform", wasm.clone(), "world: is 'transform', but the component is for the world 'filter'"),
-        ("mine&world=x", wasm.clone(), "world: must be 'filter', 'transform', 'decoder', 'processor' or 'metadata'"),
+        (
+            "mine&world=x",
+            wasm.clone(),
+            "world: must be 'filter', 'transform', 'decoder', 'processor', 'rule' or 'metadata'",
+        ),
         (
             "mine&settings={",
             wasm.clone(),

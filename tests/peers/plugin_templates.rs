@@ -121,7 +121,7 @@ async fn rust_template_works() {
     assert_plugins_work(WASM, build("filter").await, build("transform").await).await;
     let gateway =
         Gateway::with_config("[push]\nallowed_networks = \"127.0.0.0/8\"\n[plugins]\ncompile_seconds = 600\n").await;
-    for world in ["metadata", "decoder", "processor"] {
+    for world in ["metadata", "decoder", "processor", "rule"] {
         let upload = gateway.call("POST", &format!("/tidegate/v1/plugins?name=my-{world}"));
         upload.body(WASM, build(world).await).send().await.unwrap().expect(201);
     }

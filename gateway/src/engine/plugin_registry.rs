@@ -444,7 +444,7 @@ impl PluginRegistry {
         rows.into_iter().map(PluginVersion::from_row).collect()
     }
 
-    /// Deletes versions of one plugin. The caller must ensure that no subscription uses them.
+    /// Deletes versions of one plugin. The caller must ensure that nothing uses them.
     ///
     /// # Errors
     /// Fails if the commit fails.
@@ -595,12 +595,13 @@ pub(crate) fn script_world(requested: Option<World>, script: &[u8]) -> Result<Wo
     match requested.or_else(|| infer_world(script)) {
         Some(World::Metadata) => Err(InvalidInput::new(
             "world",
-            "must be 'filter', 'transform', 'decoder' or 'processor': scripts cannot be metadata plugins",
+            "must be 'filter', 'transform', 'decoder', 'processor' or 'rule': scripts cannot be metadata plugins",
         )),
         Some(world) => Ok(world),
         None => {
-            let text = "must say whether the script is a 'filter', a 'transform', a 'decoder' or a 'processor', \
-                        unless the name of its function does, as in 'export default function filter(message, settings)'";
+            let text = "must say whether the script is a 'filter', a 'transform', a 'decoder', a 'processor' or a \
+                        'rule', unless the name of its function does, as in \
+                        'export default function filter(message, settings)'";
             Err(InvalidInput::new("world", text))
         }
     }
@@ -618,9 +619,8 @@ fn infer_world(script: &[u8]) -> Option<World> {
         true if words.contains("cumulocityType") => Some(World::Decoder),
         _ if words.contains("onInterval") => Some(World::Processor),
         true => None,
-        false => {
-            ["decodeUplink", "Decoder", "Decode"].iter().any(|name| words.contains(name)).then_some(World::Decoder)
-        }
+        false if ["decodeUplink", "Decoder", "Decode"].iter().any(|name| words.contains(name)) => Some(World::Decoder),
+        false => words.contains("decide").then_some(World::Rule),
     }
 }
 
@@ -654,6 +654,8 @@ mod tests {
             ("export default function (message) {}", None),
             ("export default (message) => filter(message)", None),
             ("function filter(message) {}", None),
+            ("export function decide(values) {}", Some(World::Rule)),
+            ("function decodeUplink(input) { return decide(input) }", Some(World::Decoder)),
         ] {
             assert_eq!(infer_world(text.as_bytes()), world, "{text}");
         }

@@ -104,8 +104,9 @@ pub(super) fn record_sources<C: PluginCall>(
     messages: &[Arc<C::Input>],
     results: &[Result<C::Output, PluginFault>],
 ) {
-    // A decoder's errors usually mean bad payloads, and cost no more than a success.
-    let counts_refusals = failure_policy(instance) == FailurePolicy::Subscription;
+    // A decoder's errors usually mean bad payloads, and cost no more than a success. A rule must act again as soon
+    // as its values are usable.
+    let counts_refusals = !matches!(instance.plugin().world(), World::Decoder | World::Rule);
     let mut has_succeeded = false;
     let mut quarantine_cause = None;
     let mut failures = instance.0.usage.failures();

@@ -1,5 +1,7 @@
 //! Generated bindings for the worlds in `wit/plugin.wit` and for the script runner. Arguments are borrowed, so a batch
 //! is lowered directly from the messages.
+//!
+//! The script runner has all interfaces of the worlds `codec` and `rule`, so its bindings serve those worlds too.
 #![allow(
     missing_docs,
     unreachable_pub,
@@ -53,6 +55,7 @@ pub(super) mod processor {
         with: {
             "tidegate:plugin/source-access": super::filter::tidegate::plugin::source_access,
             "tidegate:plugin/log": super::filter::tidegate::plugin::log,
+            "tidegate:plugin/time-zones": super::decoder::tidegate::plugin::time_zones,
         },
     });
 }
@@ -82,6 +85,7 @@ pub(super) mod script {
             "tidegate:plugin/notices": super::decoder::tidegate::plugin::notices,
             "tidegate:plugin/sender": super::decoder::tidegate::plugin::sender,
             "tidegate:plugin/values": super::decoder::tidegate::plugin::values,
+            "tidegate:plugin/time-zones": super::decoder::tidegate::plugin::time_zones,
         },
     });
 }

@@ -70,7 +70,11 @@ pub(super) struct PluginCaller {
 }
 
 impl PluginCaller {
-    fn instantiate(&self, instance: &PluginInstance, timeout: Duration) -> Result<LiveInstance, PluginFault> {
+    pub(super) fn instantiate(
+        &self,
+        instance: &PluginInstance,
+        timeout: Duration,
+    ) -> Result<LiveInstance, PluginFault> {
         LiveInstance::new(instance, &self.limits, &self.live_count, &self.directory, timeout)
     }
 
@@ -89,7 +93,7 @@ impl PluginCaller {
     }
 
     /// Makes one trial call. Also returns the instance, unless the call failed.
-    pub(super) fn run_trial<C: PluginCall>(
+    pub(super) fn run_trial<C: PluginCall<Output: Into<Verdict>>>(
         &self,
         instance: &PluginInstance,
         live: Option<LiveInstance>,

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::instance_cache::StatefulPermit;
 use super::outcome::{BatchResults, PluginFault, Verdict};
+use super::settable::{CommandSupport, Settable};
 use super::source_key::SourceKey;
 use super::usage_and_failures::TenantUsage;
 use super::{Plugin, PluginUsage};
@@ -40,6 +41,7 @@ pub(super) struct InstanceKey {
     pub(super) is_slow_to_configure: bool,
     /// How a decoder tells sources apart.
     pub(super) source_key: Option<Arc<SourceKey>>,
+    pub(super) commands: CommandSupport,
 }
 
 impl PluginInstance {
@@ -119,6 +121,18 @@ impl PluginInstance {
         self.0.source_key.clone().unwrap_or_default()
     }
 
+    /// The MQTT filters that this decoder publishes commands to. Their syntax has not been validated.
+    #[must_use]
+    pub fn command_topics(&self) -> &[String] {
+        &self.0.commands.topics
+    }
+
+    /// What a device of this decoder can set, unless the decoder declares other values for it.
+    #[must_use]
+    pub fn default_settables(&self) -> &[Settable] {
+        &self.0.commands.defaults
+    }
+
     /// Adds a result to the plugin's usage once more, because one call served several subscriptions.
     pub fn record_shared_result<T: Clone + Into<Verdict>>(&self, result: &Result<T, PluginFault>) {
         let dropped = result.clone().is_ok_and(|result| result.into() == Verdict::Drop);
@@ -172,6 +186,7 @@ impl InstanceKey {
             is_cacheable: false,
             is_slow_to_configure: false,
             source_key: None,
+            commands: CommandSupport::default(),
         }
     }
 }

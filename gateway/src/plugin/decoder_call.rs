@@ -8,6 +8,7 @@ use wasmtime::Store;
 use super::bindings::decoder::Decoder;
 use super::bindings::decoder::exports::tidegate::plugin::decoding;
 use super::bindings::script::ScriptRunner;
+use super::bindings::script::exports::tidegate::plugin::encoding;
 use super::host_functions::HostState;
 use super::{DecodedObject, StatefulOutcome};
 use crate::base::raw_message::RawMessage;
@@ -20,19 +21,27 @@ type GuestResult<T> = wasmtime::Result<Result<T, String>>;
 
 /// The exports of a live decoder.
 pub(super) enum DecoderExports {
-    Component(Decoder),
-    Script(ScriptRunner),
+    /// A component of the world `codec` also has an encoder.
+    Component(Decoder, Option<encoding::Guest>),
+    Script(Box<ScriptRunner>),
 }
 
 impl DecoderExports {
     /// Returns the template of the source key.
     pub(super) fn configure(&self, store: &mut Store<HostState>, settings: &str) -> GuestResult<Option<String>> {
         match self {
-            Self::Component(decoder) => {
+            Self::Component(decoder, _) => {
                 let interest = decoder.tidegate_plugin_decoding().call_configure(store, settings)?;
                 Ok(interest.map(|interest| interest.source_key))
             }
             Self::Script(runner) => runner.tidegate_script_runner_script_decoding().call_configure(store, settings),
+        }
+    }
+
+    pub(super) fn encoder(&self) -> Option<&encoding::Guest> {
+        match self {
+            Self::Component(_, encoder) => encoder.as_ref(),
+            Self::Script(runner) => Some(runner.tidegate_plugin_encoding()),
         }
     }
 
@@ -46,16 +55,20 @@ impl DecoderExports {
         store.data_mut().raw_message = Some(message.clone());
         let wildcards = message.wildcards(filter);
         let decoded = match self {
-            Self::Component(decoder) => call_component(decoder, store, message, &wildcards, state),
+            Self::Component(decoder, _) => call_component(decoder, store, message, &wildcards, state),
             Self::Script(runner) => call_script(runner, store, message, &wildcards, state),
         };
         let host = store.data_mut();
         host.raw_message = None;
         let notices = host.notices.take();
         let values = host.take_values();
+        let declarations = std::mem::take(&mut host.declarations);
+        let acknowledgements = std::mem::take(&mut host.acknowledgements);
         Ok(decoded?.map(|(objects, state)| StatefulOutcome {
             objects,
             values,
+            declarations,
+            acknowledgements,
             messages: Vec::new(),
             state,
             wake_after_ms: None,

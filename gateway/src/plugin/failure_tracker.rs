@@ -26,7 +26,7 @@ const RENEWED_TRIAL_SHARE: f64 = 0.02;
 /// How a plugin is protected from its sources.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum FailurePolicy {
-    /// A subscription's plugin, which delays its tenant's other messages while it runs.
+    /// The plugin of a subscription or rule, which delays its tenant's other messages while it runs.
     Subscription,
     /// An uploaded decoder. Its input limits the time that crashes take, so only a quarantine restricts it.
     UploadedDecoder,

@@ -15,8 +15,9 @@ use super::bindings::metadata::Metadata;
 use super::bindings::metadata::exports::tidegate::plugin::describing;
 use super::bindings::processor::Processor;
 use super::bindings::script::ScriptRunner;
-use super::bindings::script::exports::tidegate::script_runner::scripting;
+use super::bindings::script::exports::tidegate::plugin::deciding;
 use super::bindings::script::exports::tidegate::script_runner::scripting::Shaped;
+use super::bindings::script::exports::tidegate::script_runner::{expressions, scripting};
 use super::bindings::transform::Transform;
 use super::bindings::transform::exports::tidegate::plugin::transforming;
 use super::bindings::transform::exports::tidegate::plugin::transforming::NewBody;
@@ -24,14 +25,15 @@ use super::cpu_time::{CpuBudget, CpuStopwatch};
 use super::decoder_call::DecoderExports;
 use super::host_functions::{CallBatch, CallInput, HostState, LogLine, SharedDirectory, truncate};
 use super::json_pointer::{PointerSet, PointerValue};
+use super::settable::CommandSupport;
 use super::source_key::SourceKey;
 use super::wasm_engine::EpochTicker;
-use super::{
-    Interest, PluginFault, PluginInstance, PluginLimits, Verdict, World, exact_numbers, json_pointer as pointer,
-};
+use super::{Interest, PluginFault, PluginInstance, PluginLimits, World, exact_numbers, json_pointer as pointer};
 use crate::base::message::Message;
 use crate::base::{json, notification_frame};
 
+/// A call starts no further message after this time, so each message has nearly the whole time limit to itself.
+const MAX_START_DELAY: Duration = Duration::from_millis(2);
 const MAX_COMPONENT_HANDLES: usize = 1000;
 /// The limit on JSON pointers that a filter may have extracted from each message.
 const MAX_POINTERS: usize = 32;
@@ -52,6 +54,7 @@ pub(super) struct LiveInstance {
     has_imports: bool,
     pub(super) output_limits: OutputLimits,
     is_slow_to_configure: bool,
+    commands: CommandSupport,
     /// When the last call began.
     pub(super) last_used: Instant,
     _count_guard: InstanceCountGuard,
@@ -68,7 +71,11 @@ pub(super) enum Guest {
         is_script: bool,
     },
     /// The script runner, as a filter or transform.
-    Script(ScriptRunner, World, State),
+    Script(Box<ScriptRunner>, World, State),
+    /// A component or a script.
+    Rule(deciding::Guest),
+    /// The script runner, for the expressions of rules.
+    Expressions(expressions::Guest),
 }
 
 /// Limits on what a plugin returns for one message.
@@ -125,6 +132,8 @@ impl LiveInstance {
             Err(error) => return Err(fault_from_error(&store, &error)),
         };
         guest.check()?;
+        let commands = store.data_mut().command_support.take().expect("invariant: it is set until here");
+        let commands = commands.map_err(|text| refusal_fault(&text))?;
         // Allow for configuration taking twice as long next time.
         let is_slow_to_configure = stopwatch.elapsed() > limits.call_timeout() / 2;
         let (last_used, _count_guard) = (stopwatch.started, InstanceCountGuard::new(count));
@@ -140,6 +149,7 @@ impl LiveInstance {
             has_imports: loaded.has_imports,
             output_limits,
             is_slow_to_configure,
+            commands,
             last_used,
             _count_guard,
         })
@@ -163,6 +173,7 @@ impl LiveInstance {
             keeps_state: self.guest.state() == State::PerSource,
             is_slow_to_configure: self.is_slow_to_configure,
             source_key: if let Guest::Decoder(_, key) = &self.guest { Some(key.clone()) } else { None },
+            commands: self.commands.clone(),
         }
     }
 
@@ -173,6 +184,7 @@ impl LiveInstance {
             Guest::Transform(_, interest) => (interest.meta, interest.body, Vec::new()),
             Guest::Metadata(_, interest) => (MetaFields::empty(), interest.body, Vec::new()),
             Guest::Decoder(..) => (MetaFields::empty(), BodyForm::Bytes, Vec::new()),
+            Guest::Rule(_) | Guest::Expressions(_) => (MetaFields::empty(), BodyForm::None, Vec::new()),
             // These are the fields of `ScriptBatch`.
             Guest::Script(..) | Guest::Processor { .. } => {
                 (MetaFields::all() ^ MetaFields::TENANT, BodyForm::Text, Vec::new())
@@ -211,6 +223,19 @@ impl LiveInstance {
         self.last_used = stopwatch.started;
         Ok(results)
     }
+
+    /// Makes a call into the instance for expressions, which is interrupted after `timeout`.
+    pub(super) fn call_expressions<T>(
+        &mut self,
+        timeout: Duration,
+        call: impl FnOnce(&expressions::Guest, &mut Store<HostState>) -> wasmtime::Result<T>,
+    ) -> Result<T, PluginFault> {
+        let Guest::Expressions(runner) = &self.guest else { return Err(refusal_fault("it is not for expressions")) };
+        let stopwatch = CpuStopwatch::start_cached();
+        set_deadline(&mut self.store, stopwatch, timeout);
+        self.last_used = stopwatch.started;
+        call(runner, &mut self.store).map_err(|error| fault_from_error(&self.store, &error))
+    }
 }
 
 /// Properties of a configured plugin that affect how it is run.
@@ -224,6 +249,7 @@ pub(super) struct InstanceProperties {
     pub(super) is_slow_to_configure: bool,
     /// How a decoder tells sources apart.
     pub(super) source_key: Option<Arc<SourceKey>>,
+    pub(super) commands: CommandSupport,
 }
 
 fn depends_only_on_kind(interest: &filtering::Interest) -> bool {
@@ -247,14 +273,16 @@ impl Guest {
     }
 
     pub(super) fn script(runner: ScriptRunner, world: World, stateful: bool) -> Self {
-        Self::Script(runner, world, if stateful { State::PerSource } else { State::None })
+        Self::Script(Box::new(runner), world, if stateful { State::PerSource } else { State::None })
     }
 
     fn state(&self) -> State {
         match self {
             Self::Filter(_, interest, _) => interest.state,
             Self::Transform(_, interest) => interest.state,
-            Self::Metadata(..) | Self::Decoder(..) | Self::Processor { .. } => State::None,
+            Self::Metadata(..) | Self::Decoder(..) | Self::Processor { .. } | Self::Rule(_) | Self::Expressions(_) => {
+                State::None
+            }
             Self::Script(_, _, state) => *state,
         }
     }
@@ -277,10 +305,12 @@ pub(super) trait PluginCall: 'static {
     type Input: CallInput;
 
     /// The result for one message.
-    type Output: Into<Verdict> + Send + 'static;
+    type Output: Send + 'static;
 
     /// Whether the result drops the message.
-    fn is_drop(output: &Self::Output) -> bool;
+    fn is_drop(_: &Self::Output) -> bool {
+        false
+    }
 
     /// What the result counts towards the limit on a batch's results. Only callers that can continue after a part of a
     /// batch have that limit.
@@ -294,6 +324,25 @@ pub(super) trait PluginCall: 'static {
         live: &mut LiveInstance,
         batch: &CallBatch<Self::Input>,
     ) -> Result<Vec<Result<Self::Output, PluginFault>>, PluginFault>;
+}
+
+/// The result for one message. The outer error means that the instance is unusable.
+pub(super) type CallResult<T> = Result<Result<T, PluginFault>, PluginFault>;
+
+/// Implements [`PluginCall::call`] for a guest that takes one message at a time.
+pub(super) fn call_each<'a, M, T>(
+    batch: &'a CallBatch<M>,
+    mut call: impl FnMut(&'a M) -> CallResult<T>,
+) -> Result<Vec<Result<T, PluginFault>>, PluginFault> {
+    let started = Instant::now();
+    let mut results = Vec::new();
+    for message in batch.messages() {
+        results.push(call(message)?);
+        if started.elapsed() > MAX_START_DELAY {
+            break;
+        }
+    }
+    Ok(results)
 }
 
 pub(super) struct FilterCall;
@@ -340,10 +389,6 @@ pub(super) struct TransformCall;
 impl PluginCall for TransformCall {
     type Input = Message;
     type Output = Bytes;
-
-    fn is_drop(_: &Bytes) -> bool {
-        false
-    }
 
     fn call(live: &mut LiveInstance, batch: &CallBatch) -> Result<Vec<Result<Bytes, PluginFault>>, PluginFault> {
         let messages = batch.messages();

@@ -1,16 +1,20 @@
-//! The host side of a guest: the log, and access to devices and to the bodies of the current batch.
+//! The host side of a guest: the log, time zones, and access to devices and to the bodies of the current batch.
 
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use jiff::Timestamp;
 use serde::Serialize;
 use wasmtime::Result;
 
+use super::bindings::decoder::tidegate::plugin::time_zones;
 use super::bindings::filter::tidegate::plugin::{body_access, log, source_access, types};
+use super::bindings::script::tidegate::plugin::device_types;
 use super::cpu_time::{CpuBudget, CpuStopwatch};
 use super::json_pointer::PointerValue;
 use super::memory_limiter::MemoryLimiter;
+use super::settable::{CommandAcknowledgement, CommandSupport, SettableDeclaration};
 use super::{DecoderNotices, PluginId, PluginInstance, PluginLimits, ReportedValues, json_pointer as pointer};
 use crate::base::message::{Message, SourceId, Tenant};
 use crate::base::raw_message::RawMessage;
@@ -48,6 +52,23 @@ impl CallInput for Message {
 
     fn bytes(&self) -> usize {
         self.body.len()
+    }
+}
+
+/// An input that is not a message, with the source that its failures are held against.
+pub(super) struct SourcedInput<T> {
+    pub(super) source: SourceId,
+    pub(super) input: T,
+}
+
+impl<T: Send + Sync + 'static> CallInput for SourcedInput<T> {
+    fn source(&self) -> &SourceId {
+        &self.source
+    }
+
+    /// The guest gets such inputs one at a time, so their sizes do not add up.
+    fn bytes(&self) -> usize {
+        0
     }
 }
 
@@ -118,6 +139,11 @@ pub(super) struct HostState {
     /// The on/off and text values of a decoder's current call, and their number.
     pub(super) values: Vec<ReportedValues>,
     pub(super) value_count: usize,
+    /// Set during `configure`: what a decoder has declared so far, or its first mistake.
+    pub(super) command_support: Option<Result<CommandSupport, String>>,
+    /// What a decoder has reported about commands during its current call.
+    pub(super) declarations: Vec<SettableDeclaration>,
+    pub(super) acknowledgements: Vec<CommandAcknowledgement>,
     /// The lines logged since the last call began, or during configuration.
     pub(super) log_lines: Vec<LogLine>,
     log_throttle: Arc<LogThrottle>,
@@ -142,6 +168,9 @@ impl HostState {
             notices: DecoderNotices::default(),
             values: Vec::new(),
             value_count: 0,
+            command_support: Some(Ok(CommandSupport::default())),
+            declarations: Vec::new(),
+            acknowledgements: Vec::new(),
             log_lines: Vec::new(),
             log_throttle: Arc::clone(log_throttle),
             plugin: instance.plugin().id().clone(),
@@ -152,6 +181,17 @@ impl HostState {
 }
 
 impl types::Host for HostState {}
+
+impl device_types::Host for HostState {}
+
+impl time_zones::Host for HostState {
+    fn utc_offset(&mut self, zone: String, time: i64) -> Result<Result<i32, String>> {
+        let Ok(time) = Timestamp::from_millisecond(time) else {
+            return Ok(Err("the time must be between the years -9999 and 9999".to_owned()));
+        };
+        Ok(crate::base::time_zones::find(truncate(&zone)).map(|zone| zone.to_offset(time).seconds()))
+    }
+}
 
 impl body_access::Host for HostState {
     fn get(&mut self, index: u32, pointer: String) -> Result<types::ValueResult> {

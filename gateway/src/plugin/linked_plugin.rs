@@ -15,6 +15,7 @@ use super::bindings::decoder::{Decoder, DecoderPre};
 use super::bindings::filter::{Filter, FilterPre};
 use super::bindings::metadata::{Metadata, MetadataPre};
 use super::bindings::processor::{Processor, ProcessorPre};
+use super::bindings::script::exports::tidegate::plugin::{deciding, encoding};
 use super::bindings::script::{ScriptRunner, ScriptRunnerPre};
 use super::bindings::transform::{Transform, TransformPre};
 use super::compiler::compilation_counter;
@@ -38,6 +39,8 @@ pub enum World {
     Decoder,
     /// Splits, combines or aggregates messages.
     Processor,
+    /// Decides when a rule acts.
+    Rule,
 }
 
 /// Identifies one version of a plugin.
@@ -87,8 +90,12 @@ enum PluginCode {
     Filter(FilterPre<HostState>),
     Transform(TransformPre<HostState>),
     Metadata(MetadataPre<HostState>),
-    Decoder(DecoderPre<HostState>),
+    /// A component of the world `codec` also has an encoder.
+    Decoder(DecoderPre<HostState>, Option<encoding::GuestIndices>),
     Processor(ProcessorPre<HostState>),
+    Rule(InstancePre<HostState>, deciding::GuestIndices),
+    /// The script runner, for the expressions of rules.
+    Expressions(ScriptRunnerPre<HostState>),
     /// The script runner, with the script's world and text.
     Script(ScriptRunnerPre<HostState>, World, Box<str>),
     /// A plugin without code. Every call fails with this fault.
@@ -96,12 +103,13 @@ enum PluginCode {
 }
 
 impl World {
-    pub(super) const ALL: [Self; 5] = [Self::Filter, Self::Transform, Self::Metadata, Self::Decoder, Self::Processor];
+    pub(super) const ALL: [Self; 6] =
+        [Self::Filter, Self::Transform, Self::Metadata, Self::Decoder, Self::Processor, Self::Rule];
 
     /// Whether the gateway stores a state for each source of such a plugin.
     #[must_use]
     pub fn has_stored_state(self) -> bool {
-        matches!(self, Self::Decoder | Self::Processor)
+        matches!(self, Self::Decoder | Self::Processor | Self::Rule)
     }
 
     /// The name in `wit/plugin.wit`.
@@ -113,6 +121,7 @@ impl World {
             Self::Metadata => "metadata",
             Self::Decoder => "decoder",
             Self::Processor => "processor",
+            Self::Rule => "rule",
         }
     }
 
@@ -129,6 +138,7 @@ impl World {
             Self::Metadata => "describing",
             Self::Decoder => "decoding",
             Self::Processor => "processing",
+            Self::Rule => "deciding",
         }
     }
 
@@ -139,9 +149,11 @@ impl World {
     pub(super) fn allowed_imports(self) -> &'static [&'static str] {
         match self {
             Self::Filter => &["types", "body-access", "source-access", "log"],
-            Self::Transform | Self::Processor => &["types", "source-access", "log"],
+            Self::Transform => &["types", "source-access", "log"],
             Self::Metadata => &["types", "log"],
-            Self::Decoder => &["types", "log", "notices", "sender", "values"],
+            Self::Decoder => &["types", "log", "notices", "sender", "values", "time-zones", "device-types", "commands"],
+            Self::Processor => &["types", "source-access", "log", "time-zones"],
+            Self::Rule => &["device-types", "log", "time-zones"],
         }
     }
 }
@@ -183,6 +195,13 @@ impl Plugin {
         let is_types = |name: &str| name.starts_with("tidegate:plugin/types@");
         let has_imports = component.component_type().imports(engine).any(|(name, _)| !is_types(name));
         Ok(Self::from_code(id, code, has_imports, log_lines_per_second))
+    }
+
+    /// Links the script runner for evaluating expressions.
+    pub(super) fn for_expressions(engine: &Engine, id: PluginId, runner: &Component) -> Result<Self, String> {
+        let pre = link_like_script(engine, runner).and_then(ScriptRunnerPre::new);
+        let code = PluginCode::Expressions(pre.map_err(|error| format!("{error:#}"))?);
+        Ok(Self::from_code(id, code, true, 0))
     }
 
     /// A placeholder for a plugin that could not be loaded. Every call fails with [`PluginFault::Unavailable`].
@@ -229,8 +248,9 @@ impl Plugin {
             PluginCode::Filter(_) => World::Filter,
             PluginCode::Transform(_) => World::Transform,
             PluginCode::Metadata(_) => World::Metadata,
-            PluginCode::Decoder(_) => World::Decoder,
+            PluginCode::Decoder(..) => World::Decoder,
             PluginCode::Processor(_) => World::Processor,
+            PluginCode::Rule(..) | PluginCode::Expressions(_) => World::Rule,
             PluginCode::Script(_, world, _) | PluginCode::Placeholder(world, _) => world,
         }
     }
@@ -275,7 +295,7 @@ impl LoadedPlugin {
     }
 
     pub(super) fn is_script(&self) -> bool {
-        self.script().is_some()
+        matches!(self.code, PluginCode::Script(..) | PluginCode::Expressions(_))
     }
 
     /// The text of the script.
@@ -310,35 +330,26 @@ impl LoadedPlugin {
                 let interest = metadata.tidegate_plugin_describing().call_configure(store, settings)?;
                 interest.map(|interest| Guest::Metadata(metadata, interest))
             }
-            PluginCode::Decoder(pre) => {
-                configure_decoder(DecoderExports::Component(pre.instantiate(&mut *store)?), store, Some(settings))?
+            PluginCode::Decoder(pre, encoder) => {
+                let instance = pre.instance_pre().instantiate(&mut *store)?;
+                let decoder = Decoder::new(&mut *store, &instance)?;
+                let encoder = encoder.as_ref().map(|encoder| encoder.load(&mut *store, &instance)).transpose()?;
+                configure_decoder(DecoderExports::Component(decoder, encoder), store, Some(settings))?
             }
             PluginCode::Processor(pre) => {
                 configure_processor(pre.instantiate(&mut *store)?, store, Some(settings), false)?
             }
-            PluginCode::Script(pre, world, text) if world.has_stored_state() => {
-                let instance = pre.instance_pre().instantiate(&mut *store)?;
-                let runner = ScriptRunner::new(&mut *store, &instance)?;
-                let (loading, is_decoder) = (runner.tidegate_script_runner_script_loading(), *world == World::Decoder);
-                let loaded = if is_decoder {
-                    loading.call_load_decoder(&mut *store, text)
-                } else {
-                    loading.call_load_processor(&mut *store, text)
-                };
-                let settings = Some(settings).filter(|settings| !settings.is_empty());
-                match loaded? {
-                    Err(error) => Err(error),
-                    Ok(()) if is_decoder => configure_decoder(DecoderExports::Script(runner), store, settings)?,
-                    // The runner exports the same interface as a component of this world.
-                    Ok(()) => configure_processor(Processor::new(&mut *store, &instance)?, store, settings, true)?,
-                }
+            PluginCode::Rule(pre, rule) => {
+                let instance = pre.instantiate(&mut *store)?;
+                configure_rule(rule.load(&mut *store, &instance)?, store, Some(settings))?
             }
-            PluginCode::Script(pre, world, text) => {
-                let runner = pre.instantiate(&mut *store)?;
-                let settings = Some(settings).filter(|settings| !settings.is_empty());
-                let stateful = runner.tidegate_script_runner_scripting().call_configure(store, text, settings)?;
-                stateful.map(|stateful| Guest::script(runner, *world, stateful))
+            PluginCode::Expressions(pre) => {
+                let runner = pre.instantiate(&mut *store)?.tidegate_script_runner_expressions().clone();
+                // The first call prepares the instance, which must not count against an expression's time limit.
+                runner.call_evaluate(store, &[], (&[], &[], &[]))?;
+                Ok(Guest::Expressions(runner))
             }
+            PluginCode::Script(pre, world, text) => configure_script(pre, *world, text, store, settings)?,
             PluginCode::Placeholder(_, fault) => wasmtime::bail!("{fault}"),
         })
     }
@@ -355,6 +366,36 @@ impl LoadedPlugin {
         let mut sum = PluginUsage::default();
         selected.for_each(|(_, tenant_usage)| sum.add(&tenant_usage.snapshot()));
         sum
+    }
+}
+
+/// With empty settings, the script is only compiled.
+fn configure_script(
+    pre: &ScriptRunnerPre<HostState>,
+    world: World,
+    text: &str,
+    store: &mut Store<HostState>,
+    settings: &str,
+) -> wasmtime::Result<Result<Guest, String>> {
+    let settings = Some(settings).filter(|settings| !settings.is_empty());
+    let instance = pre.instance_pre().instantiate(&mut *store)?;
+    let runner = ScriptRunner::new(&mut *store, &instance)?;
+    let loading = runner.tidegate_script_runner_script_loading();
+    let loaded = match world {
+        World::Decoder => loading.call_load_decoder(&mut *store, text)?,
+        World::Processor => loading.call_load_processor(&mut *store, text)?,
+        World::Rule => loading.call_load_rule(&mut *store, text)?,
+        World::Filter | World::Transform | World::Metadata => {
+            let stateful = runner.tidegate_script_runner_scripting().call_configure(store, text, settings)?;
+            return Ok(stateful.map(|stateful| Guest::script(runner, world, stateful)));
+        }
+    };
+    match (loaded, world) {
+        (Err(error), _) => Ok(Err(error)),
+        (Ok(()), World::Decoder) => configure_decoder(DecoderExports::Script(Box::new(runner)), store, settings),
+        // The runner exports the same interfaces as components of these worlds.
+        (Ok(()), World::Rule) => configure_rule(runner.tidegate_plugin_deciding().clone(), store, settings),
+        (Ok(()), _) => configure_processor(Processor::new(&mut *store, &instance)?, store, settings, true),
     }
 }
 
@@ -380,6 +421,23 @@ fn configure_processor(
     Ok(configured.transpose()?.unwrap_or(Ok(())).map(|()| Guest::Processor { processor, is_script }))
 }
 
+/// See [`configure_decoder`].
+fn configure_rule(
+    rule: deciding::Guest,
+    store: &mut Store<HostState>,
+    settings: Option<&str>,
+) -> wasmtime::Result<Result<Guest, String>> {
+    let configured = settings.map(|settings| rule.call_configure(store, settings));
+    Ok(configured.transpose()?.unwrap_or(Ok(())).map(|()| Guest::Rule(rule)))
+}
+
+/// Offers all imports of the script runner. The loader has refused a component that imports more than its world allows.
+fn link_like_script(engine: &Engine, component: &Component) -> wasmtime::Result<InstancePre<HostState>> {
+    let mut linker = Linker::new(engine);
+    ScriptRunner::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
+    linker.instantiate_pre(component)
+}
+
 impl PluginCode {
     /// The linked component, or the fault of a placeholder.
     fn instance_pre(&self) -> Result<&InstancePre<HostState>, &PluginFault> {
@@ -387,20 +445,20 @@ impl PluginCode {
             Self::Filter(pre) => Ok(pre.instance_pre()),
             Self::Transform(pre) => Ok(pre.instance_pre()),
             Self::Metadata(pre) => Ok(pre.instance_pre()),
-            Self::Decoder(pre) => Ok(pre.instance_pre()),
+            Self::Decoder(pre, _) => Ok(pre.instance_pre()),
             Self::Processor(pre) => Ok(pre.instance_pre()),
-            Self::Script(pre, ..) => Ok(pre.instance_pre()),
+            Self::Rule(pre, _) => Ok(pre),
+            Self::Script(pre, ..) | Self::Expressions(pre) => Ok(pre.instance_pre()),
             Self::Placeholder(_, fault) => Err(fault),
         }
     }
 
     fn new(engine: &Engine, world: World, component: &Component, script: Option<&str>) -> wasmtime::Result<Self> {
-        let mut linker = Linker::new(engine);
         if let Some(text) = script {
-            ScriptRunner::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
-            let pre = ScriptRunnerPre::new(linker.instantiate_pre(component)?)?;
+            let pre = ScriptRunnerPre::new(link_like_script(engine, component)?)?;
             return Ok(Self::Script(pre, world, text.into()));
         }
+        let mut linker = Linker::new(engine);
         match world {
             World::Filter => {
                 Filter::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
@@ -415,8 +473,14 @@ impl PluginCode {
                 MetadataPre::new(linker.instantiate_pre(component)?).map(Self::Metadata)
             }
             World::Decoder => {
-                Decoder::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
-                DecoderPre::new(linker.instantiate_pre(component)?).map(Self::Decoder)
+                let pre = link_like_script(engine, component)?;
+                let encoder = encoding::GuestIndices::new(&pre).ok();
+                Ok(Self::Decoder(DecoderPre::new(pre)?, encoder))
+            }
+            World::Rule => {
+                let pre = link_like_script(engine, component)?;
+                let rule = deciding::GuestIndices::new(&pre)?;
+                Ok(Self::Rule(pre, rule))
             }
             World::Processor => {
                 Processor::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;

@@ -44,6 +44,7 @@ pub(super) struct PluginLoader {
     compile_lock: TenantFairLock,
     /// The compiled [`SCRIPT_RUNNER`], set when the first script is loaded.
     script_runner: OnceCell<Component>,
+    expression_runner: OnceCell<Plugin>,
     compiled_count: AtomicUsize,
     loaded: Mutex<Vec<Weak<LoadedPlugin>>>,
 }
@@ -57,6 +58,7 @@ impl PluginLoader {
             cache: CodeCache::open(cache, limits.compiled_dir.as_deref()),
             compile_lock: TenantFairLock::new(),
             script_runner: OnceCell::new(),
+            expression_runner: OnceCell::new(),
             compiled_count: AtomicUsize::new(0),
             loaded: Mutex::default(),
         }
@@ -94,11 +96,25 @@ impl PluginLoader {
         text: &str,
         log_lines_per_second: u32,
     ) -> Result<Plugin, PluginError> {
-        let runner = PluginId::built_in(SCRIPT_RUNNER_NAME);
-        let wasm = Arc::new(WasmBytes::Borrowed(SCRIPT_RUNNER));
-        let component = self.script_runner.get_or_try_init(|| self.find_or_compile(&runner, &wasm)).await?;
+        let component = self.script_runner().await?;
         Plugin::new(&self.engine, id, world, component, Some(text), log_lines_per_second)
-            .map_err(|reason| component_error(&runner, reason))
+            .map_err(|reason| component_error(&PluginId::built_in(SCRIPT_RUNNER_NAME), reason))
+    }
+
+    /// The script runner as the plugin that evaluates expressions. It is loaded on first use.
+    pub(super) async fn expression_runner(self: &Arc<Self>) -> Result<&Plugin, PluginError> {
+        let link = || async {
+            let id = PluginId::built_in(SCRIPT_RUNNER_NAME);
+            let component = self.script_runner().await?;
+            Plugin::for_expressions(&self.engine, id.clone(), component).map_err(|reason| component_error(&id, reason))
+        };
+        self.expression_runner.get_or_try_init(link).await
+    }
+
+    async fn script_runner(self: &Arc<Self>) -> Result<&Component, PluginError> {
+        let id = PluginId::built_in(SCRIPT_RUNNER_NAME);
+        let wasm = Arc::new(WasmBytes::Borrowed(SCRIPT_RUNNER));
+        self.script_runner.get_or_try_init(|| self.find_or_compile(&id, &wasm)).await
     }
 
     /// Compiles a component into the cache, unless it is there already.

@@ -54,7 +54,7 @@ pub struct Plugins(pub(super) Arc<PluginsInner>);
 
 pub(super) struct PluginsInner {
     pub(super) pool: WorkerPool,
-    loader: Arc<PluginLoader>,
+    pub(super) loader: Arc<PluginLoader>,
     verdict_cache: VerdictCache,
     hasher: RandomState,
     settings_bytes: usize,
@@ -263,11 +263,9 @@ impl Plugins {
         }
         let properties =
             self.0.pool.configure(&candidate).await.map_err(|fault| configure_error(plugin, settings, fault))?;
-        let InstanceProperties { is_cacheable, keeps_state, is_slow_to_configure, source_key } = properties;
-        Ok((
-            InstanceKey { is_cacheable, is_slow_to_configure, source_key, ..key(keeps_state.then_some(subscription)) },
-            keeps_state,
-        ))
+        let InstanceProperties { is_cacheable, keeps_state, is_slow_to_configure, source_key, commands } = properties;
+        let key = key(keeps_state.then_some(subscription));
+        Ok((InstanceKey { is_cacheable, is_slow_to_configure, source_key, commands, ..key }, keeps_state))
     }
 
     /// Creates an instance on the trial thread for running samples. Live traffic is not affected.
@@ -310,7 +308,7 @@ impl Plugins {
     }
 
     /// An instance whose settings the guest has not checked yet.
-    fn unvalidated_instance(
+    pub(super) fn unvalidated_instance(
         &self,
         tenant: &Tenant,
         plugin: &Plugin,
@@ -419,8 +417,8 @@ impl Plugins {
         instance: &PluginInstance,
         notification: Arc<Message>,
     ) -> Result<Bytes, PluginFault> {
-        let batch_results = self.0.pool.run::<MetadataCall>(vec![(instance.clone(), vec![notification])]).await.pop();
-        let BatchResults { mut per_message, cpu_time } = batch_results.unwrap_or_default();
+        let batch_results = self.0.pool.run_one::<MetadataCall>(instance, vec![notification]).await;
+        let BatchResults { mut per_message, cpu_time } = batch_results;
         let result = per_message.pop().unwrap_or(Err(PluginFault::Stopped));
         instance.record_result(&result, cpu_time);
         result

@@ -38,10 +38,6 @@ impl PluginCall for MetadataCall {
     type Input = Message;
     type Output = Bytes;
 
-    fn is_drop(_: &Bytes) -> bool {
-        false
-    }
-
     fn call(live: &mut LiveInstance, batch: &CallBatch) -> Result<Vec<Result<Bytes, PluginFault>>, PluginFault> {
         let messages = batch.messages();
         let Guest::Metadata(metadata, interest) = &live.guest else {

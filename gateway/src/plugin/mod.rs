@@ -1,12 +1,13 @@
-//! Sandboxed WebAssembly plugins, which decode, filter, transform and aggregate messages.
+//! Sandboxed WebAssembly plugins, which decode, filter, transform and aggregate messages, encode commands, and run the
+//! code of rules.
 //!
 //! Each [`PluginInstance`] is assigned to one worker thread, where a live WebAssembly instance is created on demand. A
 //! busy decoder also gets live instances on idle threads. A failed call discards the live instance, and only the
 //! messages that cause the failure get a [`PluginFault`]. No other module uses wasmtime.
 //!
 //! Each call has limits on time, memory, stack and output, and can use only the interfaces in `wit/`. A plugin has no
-//! clock, only the message's time, so it gives the same result live, on a retry and in a trial. Only processors get the
-//! gateway's time, as an argument, because they set timers.
+//! clock, only the message's time, so it gives the same result live, on a retry and in a trial. Only processors and
+//! rules get the gateway's time, as an argument, because they set timers.
 //!
 //! All scripts run in one component that embeds `QuickJS`, with the script as its settings. A new script therefore
 //! needs neither a compiler nor a second sandbox. `plugins/README.md` explains how that component is built.
@@ -17,12 +18,16 @@ mod bindings;
 mod built_in_loader;
 mod caller;
 mod code_cache;
+mod command_declarations;
 pub mod compile_target;
 pub mod compiler;
 mod configured_plugin;
 mod cpu_time;
 mod decoder_call;
+mod device_value;
+mod encoder_call;
 mod exact_numbers;
+mod expressions;
 mod failure_tracker;
 mod fair_lock;
 mod guest;
@@ -40,7 +45,9 @@ mod outcome;
 pub mod precompiled;
 mod quarantine;
 mod reported_values;
+mod rule_call;
 mod script_position;
+mod settable;
 mod settings_error;
 mod source_key;
 mod stateful_call;
@@ -56,6 +63,9 @@ mod worker_thread;
 pub use self::built_in_loader::{BuiltInPlugin, built_ins, is_reserved_name};
 pub use self::code_cache::digest;
 pub use self::configured_plugin::PluginInstance;
+pub use self::device_value::DeviceValue;
+pub use self::encoder_call::{EncodeRequest, EncodedCommand};
+pub use self::expressions::{Expression, ExpressionBatch};
 pub use self::host_functions::{LogLine, SourceDirectory};
 pub use self::limits::PluginLimits;
 pub use self::linked_plugin::{Plugin, PluginId, WeakPlugin, World};
@@ -67,7 +77,9 @@ pub use self::outcome::{
     BatchResults, DecodedObject, Interest, PluginError, PluginFault, ReportedValues, StatefulOutcome, Verdict,
 };
 pub use self::quarantine::{Quarantine, QuarantineChange, QuarantineEntry};
+pub use self::rule_call::{ChosenAction, RuleDecision, RuleMode, RuleSituation, RuleTrigger};
 pub use self::script_position::ScriptPosition;
+pub use self::settable::{CommandAcknowledgement, Confirmation, Settable, SettableDeclaration, SettableKind};
 pub use self::source_key::SourceKey;
 pub use self::stateful_call::{StatefulEvent, StatefulInput};
 pub use self::trials::{TrialResult, TrialRunner};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 
-use super::{DecoderNotices, PluginId};
+use super::{CommandAcknowledgement, DecoderNotices, PluginId, SettableDeclaration};
 use crate::base::message::Message;
 use crate::base::reading::NamedDiscreteValues;
 
@@ -105,6 +105,10 @@ pub struct StatefulOutcome {
     pub objects: Vec<DecodedObject>,
     /// A decoder's on/off and text values.
     pub values: Vec<ReportedValues>,
+    /// What the devices of a decoder's message can set.
+    pub declarations: Vec<SettableDeclaration>,
+    /// The commands that a decoder's message ends.
+    pub acknowledgements: Vec<CommandAcknowledgement>,
     /// A processor's messages.
     pub messages: Vec<Arc<Message>>,
     /// The new state of the source.
@@ -153,10 +157,14 @@ impl ReportedValues {
 }
 
 impl StatefulOutcome {
-    /// Whether both have the same objects, values and messages.
+    /// Whether both have the same objects, values, messages and reports about commands.
     #[must_use]
     pub fn has_same_results(&self, other: &Self) -> bool {
-        self.objects == other.objects && self.values == other.values && self.messages == other.messages
+        self.objects == other.objects
+            && self.values == other.values
+            && self.messages == other.messages
+            && self.declarations == other.declarations
+            && self.acknowledgements == other.acknowledgements
     }
 
     pub(super) fn result_bytes(&self) -> usize {

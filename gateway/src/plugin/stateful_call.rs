@@ -6,7 +6,6 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -14,15 +13,15 @@ use wasmtime::Store;
 
 use super::bindings::processor::Processor;
 use super::bindings::processor::exports::tidegate::plugin::processing;
-use super::guest::{self, Guest, LiveInstance, OutputLimits, PluginCall, fault_from_error, refusal_fault};
+use super::guest::{
+    self, CallResult, Guest, LiveInstance, OutputLimits, PluginCall, call_each, fault_from_error, refusal_fault,
+};
 use super::host_functions::{CallBatch, CallInput, HostState};
-use super::{PluginFault, ReportedValues, StatefulOutcome, exact_numbers};
+use super::{CommandAcknowledgement, PluginFault, ReportedValues, SettableDeclaration, StatefulOutcome, exact_numbers};
 use crate::base::json::is_too_long;
 use crate::base::message::{Action, ApiName, Message, SourceId};
 use crate::base::raw_message::RawMessage;
 
-/// A call starts no further message after this time, so each message has nearly the whole time limit to itself.
-const MAX_START_DELAY: Duration = Duration::from_millis(2);
 const MAX_API_BYTES: usize = 32;
 
 /// What a decoder or processor is called for.
@@ -80,30 +79,25 @@ impl CallInput for ChainedInput {
     }
 }
 
-/// The outer error means that the instance is unusable.
-type CallResult = Result<Result<StatefulOutcome, PluginFault>, PluginFault>;
-
 pub(super) struct StatefulCall;
 
 impl PluginCall for StatefulCall {
     type Input = ChainedInput;
     type Output = Arc<StatefulOutcome>;
 
-    fn is_drop(_: &Self::Output) -> bool {
-        false
-    }
-
     fn buffered_bytes(outcome: &Self::Output) -> usize {
         let value_bytes: usize = outcome.values.iter().map(ReportedValues::bytes).sum();
-        outcome.result_bytes() + outcome.state.len() + value_bytes
+        let declared_bytes: usize = outcome.declarations.iter().map(SettableDeclaration::bytes).sum();
+        let acknowledged_bytes: usize = outcome.acknowledgements.iter().map(CommandAcknowledgement::bytes).sum();
+        outcome.result_bytes() + outcome.state.len() + value_bytes + declared_bytes + acknowledged_bytes
     }
 
     fn call(
         live: &mut LiveInstance,
         batch: &CallBatch<ChainedInput>,
     ) -> Result<Vec<Result<Self::Output, PluginFault>>, PluginFault> {
-        let (started, mut results, mut replaced) = (Instant::now(), Vec::new(), Vec::new());
-        for ChainedInput { input, state } in batch.messages().iter().map(Arc::as_ref) {
+        let mut replaced = Vec::new();
+        call_each(batch, |ChainedInput { input, state }| {
             let before = state.lock().clone();
             let result = call_guest(live, input, &before).inspect_err(|_| {
                 // The messages of a failed call are retried, from the states that they started with.
@@ -118,16 +112,12 @@ impl PluginCall for StatefulCall {
                 *state.lock() = outcome.state.clone();
                 replaced.push((&**state, before));
             }
-            results.push(result.map(Arc::new));
-            if started.elapsed() > MAX_START_DELAY {
-                break;
-            }
-        }
-        Ok(results)
+            Ok(result.map(Arc::new))
+        })
     }
 }
 
-fn call_guest(live: &mut LiveInstance, input: &StatefulInput, state: &Bytes) -> CallResult {
+fn call_guest(live: &mut LiveInstance, input: &StatefulInput, state: &Bytes) -> CallResult<StatefulOutcome> {
     let LiveInstance { guest, store, output_limits, .. } = live;
     match (&*guest, &input.event) {
         (Guest::Decoder(decoder, _), StatefulEvent::Raw(message, filter)) => {

@@ -12,9 +12,10 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::caller::{CallLimits, TrialCall};
-use super::guest::{FilterCall, LiveInstance, TransformCall};
+use super::guest::{FilterCall, InstanceProperties, LiveInstance, TransformCall};
 use super::host_functions::truncate;
 use super::metadata_call::MetadataCall;
+use super::settable::{CommandSupport, Settable};
 use super::source_key::SourceKey;
 use super::stateful_call::{ChainedInput, StatefulCall, StatefulEvent, StatefulInput};
 use super::{Interest, LogLine, PluginError, PluginFault, PluginInstance, Plugins, Verdict, World, configure_error};
@@ -43,6 +44,7 @@ pub struct TrialRunner {
     interest: Interest,
     batch_check: BatchCheck,
     source_key: Arc<SourceKey>,
+    commands: CommandSupport,
     /// For a decoder or processor, each source's state and the time of its timer.
     states: BTreeMap<SourceId, (Bytes, Option<i64>)>,
 }
@@ -64,8 +66,29 @@ struct BatchCheck {
 impl TrialRunner {
     pub(super) fn new(plugins: Plugins, instance: PluginInstance, live: LiveInstance) -> Self {
         let interest = live.interest();
-        let (source_key, states) = (live.properties().source_key.unwrap_or_default(), BTreeMap::new());
-        Self { plugins, instance, live: Some(live), interest, batch_check: BatchCheck::default(), source_key, states }
+        let InstanceProperties { source_key, commands, .. } = live.properties();
+        Self {
+            plugins,
+            instance,
+            live: Some(live),
+            interest,
+            batch_check: BatchCheck::default(),
+            source_key: source_key.unwrap_or_default(),
+            commands,
+            states: BTreeMap::new(),
+        }
+    }
+
+    /// See [`PluginInstance::command_topics`].
+    #[must_use]
+    pub fn command_topics(&self) -> &[String] {
+        &self.commands.topics
+    }
+
+    /// See [`PluginInstance::default_settables`].
+    #[must_use]
+    pub fn default_settables(&self) -> &[Settable] {
+        &self.commands.defaults
     }
 
     /// How the decoder tells sources apart.
@@ -165,7 +188,9 @@ impl TrialRunner {
             World::Filter => pool.run_trial::<FilterCall>(instance, live, messages).await,
             World::Transform => pool.run_trial::<TransformCall>(instance, live, messages).await,
             World::Metadata => pool.run_trial::<MetadataCall>(instance, live, messages).await,
-            World::Decoder | World::Processor => unreachable!("invariant: `run` passes these to `run_stateful`"),
+            World::Decoder | World::Processor | World::Rule => {
+                unreachable!("invariant: `run` passes these to `run_stateful`")
+            }
         };
         trial_call.map_err(|fault| self.to_error(fault))
     }

@@ -28,7 +28,7 @@ use super::instance_cache::{InstanceCache, StatefulLimit, state_lost_counter};
 use super::quarantine::Quarantine;
 use super::wasm_engine::EpochTicker;
 use super::worker_thread::{MAX_BUFFERED_BYTES, PendingBatch, Worker, WorkerCommand, WorkerQueue};
-use super::{BatchResults, PluginError, PluginFault, PluginInstance, PluginLimits, World};
+use super::{BatchResults, PluginError, PluginFault, PluginInstance, PluginLimits, Verdict, World};
 use crate::base::supervisor::supervised_thread;
 use crate::base::telemetry::register_at_zero;
 
@@ -114,34 +114,57 @@ impl WorkerPool {
 
     /// Creates and configures a live instance on the trial thread.
     pub(super) async fn start_trial_instance(&self, instance: &PluginInstance) -> Result<LiveInstance, PluginFault> {
-        self.run_on_trial_thread(instance, PluginCaller::configure).await?
+        self.run_on_trial_thread(instance, |worker, instance| worker.caller.configure(instance)).await?
     }
 
     /// Runs the messages as one call on the trial thread, creating an instance if `live` is `None`. Also returns the
     /// instance, unless the call failed.
-    pub(super) async fn run_trial<C: PluginCall>(
+    pub(super) async fn run_trial<C: PluginCall<Output: Into<Verdict>>>(
         &self,
         instance: &PluginInstance,
         live: Option<LiveInstance>,
         messages: Messages<C>,
     ) -> Result<(TrialCall, Option<LiveInstance>), PluginFault> {
-        self.run_on_trial_thread(instance, move |caller, instance| caller.run_trial::<C>(instance, live, messages))
-            .await
+        self.run_on_trial_thread(instance, move |worker, instance| {
+            worker.caller.run_trial::<C>(instance, live, messages)
+        })
+        .await
     }
 
     /// Waits for the trial lock, then runs `work` on the trial thread.
-    async fn run_on_trial_thread<T: Send + 'static>(
+    pub(super) async fn run_on_trial_thread<T: Send + 'static>(
         &self,
         instance: &PluginInstance,
-        work: impl FnOnce(&PluginCaller, &PluginInstance) -> T + Send + 'static,
+        work: impl FnOnce(&mut Worker, &PluginInstance) -> T + Send + 'static,
     ) -> Result<T, PluginFault> {
         let guard = self.trial_lock.acquire(Some(instance.tenant())).await?;
         let instance = instance.clone();
         let reply = self.trial_queue.submit(move |worker| {
             let _guard = guard;
-            work(&worker.caller, &instance)
+            work(worker, &instance)
         });
         reply.await?.await.map_err(|_| PluginFault::Stopped)
+    }
+
+    /// Runs `work` on the worker of the instance.
+    pub(super) async fn run_on_own_worker<T: Send + 'static>(
+        &self,
+        instance: &PluginInstance,
+        work: impl FnOnce(&mut Worker, &PluginInstance) -> T + Send + 'static,
+    ) -> Result<T, PluginFault> {
+        let queue = &self.queues[self.worker_index(instance, None)];
+        let instance = instance.clone();
+        let reply = queue.submit(move |worker| work(worker, &instance));
+        reply.await?.await.map_err(|_| PluginFault::Stopped)
+    }
+
+    /// Runs one batch on the worker of its instance.
+    pub(super) async fn run_one<C: PluginCall>(
+        &self,
+        instance: &PluginInstance,
+        messages: Messages<C>,
+    ) -> BatchResults<C::Output> {
+        self.run::<C>(vec![(instance.clone(), messages)]).await.pop().unwrap_or_default()
     }
 
     /// Runs each batch on the worker of its instance.
@@ -297,6 +320,14 @@ impl WorkerPool {
 
     pub(super) fn live_instances(&self) -> usize {
         self.caller.live_count.load(Relaxed)
+    }
+
+    pub(super) fn limits(&self) -> &PluginLimits {
+        &self.caller.limits
+    }
+
+    pub(super) fn is_stopped(&self) -> bool {
+        self.caller.stopped.load(Relaxed)
     }
 
     pub(super) fn stop(&self) {

@@ -11,7 +11,7 @@ use tokio::sync::{Semaphore, oneshot};
 use super::caller::{CallLimits, CallResults, PluginCaller};
 use super::compiler::lower_priority;
 use super::cpu_time::CpuStopwatch;
-use super::guest::PluginCall;
+use super::guest::{LiveInstance, PluginCall};
 use super::host_functions::CallBatch;
 use super::instance_cache::InstanceCache;
 use super::{BatchResults, PluginFault, PluginInstance};
@@ -111,6 +111,14 @@ impl Worker {
         if catch_unwind(AssertUnwindSafe(|| job(self))).is_err() {
             tracing::error!("a plugin call panicked; the thread's instances are dropped");
             self.cache.clear();
+        }
+    }
+
+    /// Takes a live instance from the cache, or creates one. A failure does not count towards a quarantine.
+    pub(super) fn take_or_instantiate(&mut self, instance: &PluginInstance) -> Result<LiveInstance, PluginFault> {
+        match self.cache.take(instance) {
+            Some(live) => Ok(live),
+            None => self.caller.instantiate(instance, self.caller.limits.configure_timeout()),
         }
     }
 

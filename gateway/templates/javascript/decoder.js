@@ -1,4 +1,5 @@
 // Decodes a temperature such as {"temperature": 21.5} into a measurement. Settings: {"unit": "C"}.
+// It also encodes commands that set the device's reporting interval.
 
 /**
  * @param {{payload: Uint8Array, topic: string, wildcards: string[], clientID: string, time: Date}} msg
@@ -18,4 +19,17 @@ export function onMessage(msg, context) {
       },
     },
   ];
+}
+
+// Delete the rest if your devices take no commands, or if the input is a webhook.
+
+// Without `confirmation`, a command succeeds only when the device reports the value.
+export const commands = { interval: { type: "number", min: 10, max: 3600, unit: "s", confirmation: "sending" } };
+
+// The gateway refuses commands to any other topic.
+export const commandTopics = ["sensors/+/set"];
+
+/** @param {{externalId: string, name: string, value: number}} command */
+export function encode({ externalId, name, value }) {
+  return { topic: `sensors/${externalId}/set`, payload: JSON.stringify({ [name]: value }) };
 }

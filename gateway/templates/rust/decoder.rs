@@ -1,14 +1,19 @@
 //! Decodes a temperature such as `{"temperature": 21.5}` into a measurement. Settings: `{"unit": "C"}`.
+//!
+//! It also encodes commands that set the device's reporting interval. If your devices take no commands, or if the input
+//! is a webhook, change the world to `decoder`, and delete `declare_commands` and `encode` with their imports.
 
 use std::panic;
 use std::sync::OnceLock;
 
 use exports::tidegate::plugin::decoding::{Decoded, DecodedObject, Guest, Interest, RawMessage};
+use exports::tidegate::plugin::encoding::{self, Command, DeviceValue, Encoded};
 use serde::Deserialize;
 use serde_json::json;
+use tidegate::plugin::commands::{self, Confirmation, NumberRange, Settable, SettableKind};
 use tidegate::plugin::log::{self, Level};
 
-wit_bindgen::generate!({ path: "wit", world: "decoder" });
+wit_bindgen::generate!({ path: "wit", world: "codec" });
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -31,6 +36,7 @@ impl Guest for Plugin {
         panic::set_hook(Box::new(|panic| log::write(Level::Error, &panic.to_string())));
         let settings = serde_json::from_str(&settings).map_err(|error| error.to_string())?;
         SETTINGS.set(settings).map_err(|_| "configured twice".to_owned())?;
+        declare_commands();
         // By default, each topic is a source with its own state.
         Ok(Interest { source_key: None })
     }
@@ -54,6 +60,29 @@ impl Guest for Plugin {
         };
         // The gateway stores the returned state, and passes it with the source's next message.
         Ok(Decoded { objects: vec![measurement], state })
+    }
+}
+
+fn declare_commands() {
+    // The gateway refuses commands to any other topic.
+    commands::declare_topic("sensors/+/set");
+    let range = NumberRange { min: Some(10.0), max: Some(3600.0), step: None, unit: Some("s".to_owned()) };
+    commands::declare_defaults(&[Settable {
+        name: "interval".to_owned(),
+        kind: SettableKind::Number(range),
+        at_most_once: false,
+        // With `Report`, a command succeeds only when the device reports the value.
+        confirmation: Confirmation::Sending,
+        timeout_seconds: None,
+        requires: None,
+    }]);
+}
+
+impl encoding::Guest for Plugin {
+    fn encode(command: Command) -> Result<Encoded, String> {
+        let Some(DeviceValue::Number(seconds)) = command.value else { return Err("expected a number".to_owned()) };
+        let payload = json!({"interval": seconds.round() as u32}).to_string();
+        Ok(Encoded { topic: format!("sensors/{}/set", command.external_id), payload: payload.into_bytes() })
     }
 }
 

@@ -33,7 +33,7 @@ use crate::http::request::{BodyLimit, PathParams, parameter, query, read_body};
 use crate::plugin::{LastFault, PluginFault, PluginId, PluginInstance, PluginUsage, QuarantineEntry, World, built_ins};
 
 const PATH: &str = "/tidegate/v1/plugins";
-/// How many subscriptions or inputs the "in use" error lists.
+/// How many users of each kind the "in use" error lists.
 const MAX_LISTED_USERS: usize = 10;
 
 /// POST: uploads a component or script as the next version of the plugin `name`, even if it is identical to the
@@ -265,9 +265,9 @@ pub(crate) async fn get_subscription_usage(
     Ok(ok(&body))
 }
 
-/// Returns the caller's tenant if the caller may view plugins, as the administrators of subscriptions and inputs may.
+/// Returns the caller's tenant if the caller may view plugins, as the administrators of what uses them may.
 fn require_read_access(caller: &Caller) -> Result<&Tenant, ApiError> {
-    require_plugin_admin_or(caller, &[Role::Notification2Admin, Role::TidegateInputAdmin])
+    require_plugin_admin_or(caller, &[Role::Notification2Admin, Role::TidegateInputAdmin, Role::TidegateRuleAdmin])
 }
 
 fn require_plugin_admin_or<'a>(caller: &'a Caller, roles: &[Role]) -> Result<&'a Tenant, ApiError> {
@@ -280,7 +280,7 @@ fn require_plugin_admin_or<'a>(caller: &'a Caller, roles: &[Role]) -> Result<&'a
 
 pub(crate) fn parse_world(name: &str) -> Result<World, InvalidInput> {
     World::from_name(name).ok_or_else(|| {
-        InvalidInput::new("world", "must be 'filter', 'transform', 'decoder', 'processor' or 'metadata'")
+        InvalidInput::new("world", "must be 'filter', 'transform', 'decoder', 'processor', 'rule' or 'metadata'")
     })
 }
 
@@ -319,8 +319,7 @@ pub(crate) fn parse_version(text: &str) -> Result<Option<u32>, ApiError> {
     }
 }
 
-/// Deletes versions of one plugin, unless a subscription or an input uses any of them. The caller must hold the
-/// subscription lock.
+/// Deletes versions of one plugin, unless any of them is in use. The caller must hold the subscription lock.
 pub(crate) async fn delete_versions(
     app: &AdminState,
     tenant: &Tenant,
@@ -328,6 +327,7 @@ pub(crate) async fn delete_versions(
 ) -> Result<(), ApiError> {
     for row in versions {
         let id = row.id(tenant);
+        let rules = app.rules.plugin_users(tenant, &id);
         let mut routes = app.routes.routes_using_plugin(tenant, &id);
         let inputs = app.inputs.using_plugin(tenant, &id);
         let outputs: Vec<_> =
@@ -339,6 +339,7 @@ pub(crate) async fn delete_versions(
             .into_iter()
             .chain(list_users("inputs", inputs))
             .chain(list_users("outputs", outputs.into_iter()))
+            .chain(list_users("rules", rules.iter().map(ToString::to_string)))
             .collect();
         if !users.is_empty() {
             let text =
@@ -405,6 +406,7 @@ fn add_runtime_state(app: &AdminState, caller: &Caller, plugin: &PluginId, mut b
     body["subscriptions"] = routes.len().into();
     let inputs = app.inputs.using_plugin(tenant, plugin);
     body["inputs"] = inputs.len().into();
+    body["rules"] = app.rules.plugin_users(tenant, plugin).len().into();
     let held_by_inputs = inputs.iter().map(|input| input.queue.statistics().held_messages as u64);
     body["heldMessages"] = routes.iter().map(held_messages).chain(held_by_inputs).sum::<u64>().into();
     let usage = app.plugins.usage(tenant, plugin);

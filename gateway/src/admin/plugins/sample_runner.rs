@@ -15,6 +15,15 @@ use crate::input::parse_objects;
 use crate::mqtt::topics::{check_filter, filters_overlap};
 use crate::plugin::{PluginError, SourceKey, StatefulEvent, TrialRunner, Verdict, World};
 
+/// Refuses a rule plugin, which needs a rule's values and actions instead of messages.
+pub(crate) fn check_takes_samples(world: World) -> Result<(), InvalidInput> {
+    if world == World::Rule {
+        let text = "A rule plugin does not take messages. Name it in a rule, and try that with 'tidegate rule try'.";
+        return Err(InvalidInput::new("", text));
+    }
+    Ok(())
+}
+
 /// A message to try.
 pub(crate) enum Sample {
     Message(Arc<Message>),

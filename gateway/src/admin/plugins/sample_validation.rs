@@ -10,7 +10,7 @@ use crate::core::App;
 use crate::core::alarms::alarm;
 use crate::core::alarms::alarm::Alarm;
 use crate::core::api::Api;
-use crate::core::device_data::ingest::Ingestible;
+use crate::core::device_data::ingestible::Ingestible;
 use crate::core::device_data::object_kind::DeviceObject;
 use crate::core::devices::creation::check_new_object;
 use crate::core::devices::managed_object;

@@ -24,8 +24,8 @@ use crate::core::device_data::object::raw_field;
 use crate::core::devices::external_id_index::SERIAL_TYPE;
 use crate::core::fields::parse_id;
 use crate::plugin::{
-    DecodedObject, LogLine, Notice, PluginError, PluginFault, ReportedValues, ScriptPosition, StatefulOutcome,
-    TrialResult, Verdict, World,
+    CommandAcknowledgement, DecodedObject, LogLine, Notice, PluginError, PluginFault, ReportedValues, ScriptPosition,
+    SettableDeclaration, StatefulOutcome, TrialResult, Verdict, World,
 };
 
 /// Parses `{"api","action","source","type","time","body"}`. Only `body`, a JSON object, is required. `api` defaults to
@@ -214,6 +214,10 @@ struct RenderedResults {
     objects: Option<Vec<RenderedObject>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     values: Vec<RenderedValue>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    declarations: Vec<SettableDeclaration>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    acknowledgements: Vec<CommandAcknowledgement>,
     #[serde(skip_serializing_if = "Option::is_none")]
     messages: Option<Vec<EmittedMessage>>,
     state_bytes: usize,
@@ -231,11 +235,13 @@ struct RenderedResults {
 
 impl RenderedResults {
     fn new(outcome: &StatefulOutcome, world: World) -> Self {
-        let StatefulOutcome { objects, values, messages, state, wake_after_ms, is_late, notices } = outcome;
+        let StatefulOutcome { objects, values, messages, state, wake_after_ms, is_late, notices, .. } = outcome;
         let is_decoder = world == World::Decoder;
         Self {
             objects: is_decoder.then(|| objects.iter().map(RenderedObject::new).collect()),
             values: values.iter().flat_map(RenderedValue::all_of).collect(),
+            declarations: outcome.declarations.clone(),
+            acknowledgements: outcome.acknowledgements.clone(),
             messages: (!is_decoder).then(|| messages.iter().map(|message| EmittedMessage::new(message)).collect()),
             state_bytes: state.len(),
             wake_after_milliseconds: *wake_after_ms,
@@ -358,7 +364,7 @@ impl VerdictCounts {
             World::Filter => &[PASS, DROP, FAULT],
             World::Transform | World::Metadata => &[TRANSFORMED, FAULT],
             World::Decoder => &[DECODED, FAULT],
-            World::Processor => &[PROCESSED, FAULT],
+            World::Processor | World::Rule => &[PROCESSED, FAULT],
         };
         Self(verdicts.iter().map(|verdict| (Cow::from(*verdict), 0)).collect())
     }

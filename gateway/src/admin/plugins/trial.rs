@@ -14,7 +14,7 @@ use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 
 use super::handlers::parse_version;
-use super::sample_runner::{DecoderOptions, Sample, SampleRunner};
+use super::sample_runner::{DecoderOptions, Sample, SampleRunner, check_takes_samples};
 use super::samples;
 use super::samples::{BatchFault, MessageMeta, RenderedBody, TrialOutcome, VerdictCounts};
 use crate::access::Role;
@@ -124,6 +124,7 @@ impl TrialSpec {
         fields: &JsonFields<'_>,
         world: World,
     ) -> Result<Self, ApiError> {
+        check_takes_samples(world)?;
         let with_bodies = fields.get("withBodies").map_or(Ok(false), |raw| json::boolean(raw, "withBodies"))?;
         if world == World::Decoder {
             return load_raw_messages(app, caller, fields).await;

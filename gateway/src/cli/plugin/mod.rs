@@ -111,7 +111,7 @@ enum PluginCommand {
     Check(PluginCheckArgs),
     /// Precompile components for gateways that have no compiler or should not spend the time
     Compile(CompileArgs),
-    /// Delete a plugin or version that no subscription or input uses
+    /// Delete a plugin or version that no subscription, input or rule uses
     Delete {
         /// Plugin name
         name: String,

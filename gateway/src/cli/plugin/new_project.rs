@@ -22,7 +22,7 @@ pub(super) struct NewArgs {
     /// Language of the plugin
     #[arg(long = "lang", value_enum)]
     language: TemplateLanguage,
-    /// Kind of plugin; decoders and processors have templates in Rust and JavaScript, and metadata plugins in Rust
+    /// Kind of plugin; decoders, processors and rules have templates in Rust and JavaScript, metadata plugins in Rust
     #[arg(long, value_enum, default_value = "filter")]
     world: World,
     /// Name of the plugin and its directory: up to 64 lower-case letters, digits and hyphens, starting with a letter
@@ -79,6 +79,7 @@ fn write_project(directory: &Path, name: &str, language: TemplateLanguage, world
     let (kind, target) = match world {
         World::Metadata => ("metadata plugin", "an NGSI-LD subscription"),
         World::Decoder => ("decoder", "an input"),
+        World::Rule => ("rule plugin", "a rule"),
         _ => (world.name(), "a subscription"),
     };
     let try_options = if world == World::Decoder { format!(" --filter '{EXAMPLE_FILTER}'") } else { String::new() };
@@ -104,6 +105,7 @@ fn usage_example(name: &str, world: World) -> String {
         World::Decoder => {
             format!("tidegate input create {name} --topic '{EXAMPLE_FILTER}' --decoder {name} --settings '{settings}'")
         }
+        World::Rule => "tidegate apply site.toml".to_owned(),
         World::Filter => format!(r#""tidegate": {{"filters": [{reference}]}}"#),
         World::Transform | World::Processor => format!(r#""tidegate": {{"transforms": [{reference}]}}"#),
         World::Metadata => format!(r#""tidegate": {{"metadata": {reference}}}"#),
@@ -113,7 +115,7 @@ fn usage_example(name: &str, world: World) -> String {
 /// The settings used in the generated README's examples.
 fn example_settings(world: World) -> &'static str {
     match world {
-        World::Filter | World::Processor => r#"{"limit": 20}"#,
+        World::Filter | World::Processor | World::Rule => r#"{"limit": 20}"#,
         World::Decoder => r#"{"unit": "C"}"#,
         World::Transform | World::Metadata => r#"{"site": "Lyon"}"#,
     }
@@ -134,14 +136,18 @@ fn template_files(language: TemplateLanguage, world: World) -> Vec<TemplateFile>
         World::Metadata => (template!("metadata.jsonl"), template!("rust/metadata.rs")),
         World::Decoder => (template!("decoder.jsonl"), template!("rust/decoder.rs")),
         World::Processor => (template!("processor.jsonl"), template!("rust/processor.rs")),
+        World::Rule => (template!("rule.csv"), template!("rust/rule.rs")),
     };
     // For the languages that have only these two templates.
     let by_world =
         |filter: &'static str, transform: &'static str| if world == World::Filter { filter } else { transform };
-    let mut files = vec![("messages.jsonl", samples)];
+    let mut files = match world {
+        World::Rule => vec![("values.csv", samples), ("site.toml", template!("rule.toml"))],
+        _ => vec![("messages.jsonl", samples)],
+    };
     files.extend(match language {
         TemplateLanguage::Rust => vec![
-            ("README.md", template!("rust/README.md")),
+            ("README.md", if world == World::Rule { template!("rust/rule.md") } else { template!("rust/README.md") }),
             ("Cargo.toml", template!("rust/manifest.toml")),
             (".cargo/config.toml", template!("rust/config.toml")),
             ("src/lib.rs", rust_source),
@@ -151,6 +157,7 @@ fn template_files(language: TemplateLanguage, world: World) -> Vec<TemplateFile>
             let (readme, script) = match world {
                 World::Decoder => (template!("javascript/decoder.md"), template!("javascript/decoder.js")),
                 World::Processor => (template!("javascript/processor.md"), template!("javascript/processor.js")),
+                World::Rule => (template!("javascript/rule.md"), template!("javascript/rule.js")),
                 World::Filter => (template!("javascript/README.md"), template!("javascript/filter.js")),
                 _ => (template!("javascript/README.md"), template!("javascript/transform.js")),
             };

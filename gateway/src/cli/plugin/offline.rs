@@ -19,7 +19,7 @@ use super::raw_samples::{PayloadArgs, RemoteInput};
 use super::sample_input::{self, InputSample};
 use crate::access::DEFAULT_TENANT;
 use crate::admin::inputs::raw_json::{parse_raw, render_raw};
-use crate::admin::plugins::sample_runner::{DecoderOptions, Sample, SampleRunner};
+use crate::admin::plugins::sample_runner::{DecoderOptions, Sample, SampleRunner, check_takes_samples};
 use crate::admin::plugins::samples;
 use crate::admin::plugins::samples::{BatchFault, TrialOutcome, VerdictCounts};
 use crate::base::clock::Clock;
@@ -84,6 +84,7 @@ impl TryArgs {
 
     /// Checks that the options suit a plugin of this world.
     pub(super) fn check_world(&self, world: World) -> anyhow::Result<()> {
+        check_takes_samples(world)?;
         if world == World::Decoder {
             ensure!(self.subscription.is_none(), "a decoder reads raw messages: use --input instead of --subscription");
         } else {
@@ -223,7 +224,12 @@ pub(super) async fn check(args: PluginCheckArgs) -> anyhow::Result<Value> {
         "imports": sandbox.plugin.imports(),
     });
     match sandbox.try_configure(settings.as_deref().map_or(EMPTY_SETTINGS, RawValue::get)).await {
-        Ok(runner) => report["interest"] = json!(runner.interest()),
+        Ok(runner) => {
+            report["interest"] = json!(runner.interest());
+            if !runner.command_topics().is_empty() {
+                report["commands"] = json!({"topics": runner.command_topics(), "values": runner.default_settables()});
+            }
+        }
         // Without `--settings`, report the error but do not fail. An upload without settings behaves the same way.
         Err(PluginError::Settings(text)) if settings.is_none() => report["configure"] = String::from(text).into(),
         Err(error) => return Err(to_rejection(error)),
