@@ -12,6 +12,7 @@ mod limits;
 mod loops;
 mod outages;
 mod targets;
+mod templates;
 
 use std::ops::RangeInclusive;
 use std::time::Duration;

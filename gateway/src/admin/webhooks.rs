@@ -51,6 +51,7 @@ pub(super) async fn receive(
         properties: properties(&parts),
         transport: active.spec.source.kind().transport.to_owned(),
         user: None,
+        is_replay: false,
     };
     match input.queue.append(vec![message], Vec::new()).await {
         Ok(()) => Ok(StatusCode::ACCEPTED),

@@ -24,6 +24,10 @@ pub struct RawMessage {
     /// The user that published it to the gateway's own broker.
     #[prost(string, optional, tag = "7")]
     pub user: Option<String>,
+    /// Whether it may come from another broker's retained messages, and so be much older than `time_ms`. A device's own
+    /// publication is a fresh report, even if it has the retain flag.
+    #[prost(bool, tag = "8")]
+    pub is_replay: bool,
 }
 
 /// A property of a [`RawMessage`].

@@ -20,6 +20,8 @@ pub struct Publisher {
     /// The wall time at which its message arrived, which can be several commits before a subscriber gets it. The clock
     /// is read only if the message has a durable subscriber.
     pub arrival_ms: i64,
+    /// Whether it is a bridge that has just connected, and the message is a retained one of unknown age.
+    pub is_replaying: bool,
 }
 
 /// What a subscriber takes on with an offered message.

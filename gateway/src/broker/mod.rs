@@ -23,6 +23,7 @@
 //!   has its id before its row, and may never get a row (`queue/tail.rs`).
 //! - A persistent session is committed before it sends a QoS 2 PUBLISH or a PUBREL. The packet id of a QoS 2
 //!   publication is committed with its message, and its removal before the PUBCOMP.
+//! - The gateway's own messages are always live, and are never stored (`state/own_messages.rs`).
 //! - Memory does not grow with the number of stored messages (`queue/waiting.rs`, `released_rows.rs`).
 //!
 //! `stored/mod.rs` describes the tables, and `budgets.rs` the limits on all sessions together.
@@ -66,6 +67,9 @@ pub use self::last_messages::{LastMessage, RecentCursor, TopicNode};
 pub use self::limit_statistics::{LimitSummary, SharedLimit};
 pub use self::permissions::TopicPermissions;
 pub use self::recent::MAX_PREVIEW_BYTES;
+pub(crate) use self::reserved_topics::check_ordinary_topic;
 pub use self::reserved_topics::is_reserved;
 pub use self::service::Broker;
+pub(crate) use self::state::own_messages::OWN_CLIENT_ID;
 pub use self::subscriptions::SessionId;
+pub(crate) use crate::mqtt::transmission::{Outbound, Transmission};

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::reserved_topics::is_reserved;
 use crate::base::json::InvalidInput;
-use crate::mqtt::topics::{check_filter, filters_overlap};
+use crate::mqtt::topics::{check_filter, filter_covers, filters_overlap};
 
 const MAX_FILTERS: usize = 100;
 const MAX_FILTER_BYTES: usize = 1_024;
@@ -36,6 +36,12 @@ impl TopicPermissions {
             }
         }
         Ok(())
+    }
+
+    /// Whether the user may publish to all topics of a filter. Permissions with `{client}` are for clients only.
+    pub(super) fn cover_publishing(&self, user: &str, filter: &str) -> bool {
+        let allowed = self.publish.iter().filter(|allowed| !allowed.contains(CLIENT));
+        allowed.filter_map(|allowed| expand(allowed, user, "")).any(|allowed| filter_covers(&allowed, filter))
     }
 
     /// Fills in the placeholders for one client.
@@ -104,6 +110,18 @@ impl TopicAccess {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn permission_must_cover_the_whole_filter() {
+        let publish = ["cmnd/+/POWER", "home/{user}/#", "fan/set", "one/+", "own/{client}/#"].map(String::from).into();
+        let permissions = TopicPermissions { publish, subscribe: vec!["#".to_owned()] };
+        for filter in ["cmnd/+/POWER", "cmnd/fan/POWER", "home/ann", "home/ann/+/#"] {
+            assert!(permissions.cover_publishing("ann", filter), "{filter}");
+        }
+        for filter in ["cmnd/+/+", "cmnd/#", "home/+/x", "+/set", "one/#", "own//x", "fan", "fan/set/x"] {
+            assert!(!permissions.cover_publishing("ann", filter), "{filter}");
+        }
+    }
 
     #[test]
     fn names_stay_text_in_filters() {

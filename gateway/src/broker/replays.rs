@@ -27,6 +27,8 @@ pub(super) struct ReplayDetector {
 #[derive(Clone, Copy, Default)]
 pub(super) struct RetainedClassification {
     pub(super) is_replay: bool,
+    /// Whether a bridge may have taken it from its retained messages. If it is no replay, it is new only to the gateway.
+    pub(super) may_be_old: bool,
     /// See [`RetainedOrigin::stays_connected`](super::retained::RetainedOrigin::stays_connected).
     pub(super) stays_connected: bool,
 }
@@ -44,8 +46,9 @@ impl ReplayDetector {
         previous: Option<&RetainedMessage>,
     ) -> RetainedClassification {
         let is_long_connection = message.time_ms - self.connected_ms >= LONG_CONNECTION_MS;
+        let may_be_old = self.is_bridge && message.time_ms <= self.replays_until_ms;
         let Some(previous) = previous else {
-            return RetainedClassification { is_replay: false, stays_connected: is_long_connection };
+            return RetainedClassification { is_replay: false, may_be_old, stays_connected: is_long_connection };
         };
         let is_own = previous.user() == user;
         let is_from_this_connection = is_own && previous.change > self.changes_at_connect;
@@ -62,6 +65,7 @@ impl ReplayDetector {
         }
         RetainedClassification {
             is_replay,
+            may_be_old,
             stays_connected: is_long_connection || is_from_this_connection || is_replay,
         }
     }

@@ -1,6 +1,6 @@
 //! Tells the topics of the gateway's other APIs from ordinary ones.
 
-use crate::mqtt::topics::SYS_PREFIX;
+use crate::mqtt::topics::{SYS_PREFIX, check_name};
 
 pub(super) const SHARE_PREFIX: &str = "$share/";
 const PREFIXES: [&str; 8] = ["s/", "t/", "q/", "c/", "notification2/", "/tt/", SYS_PREFIX, SHARE_PREFIX];
@@ -17,6 +17,15 @@ pub fn is_reserved(name: &str) -> bool {
     PREFIXES.iter().any(|prefix| name.starts_with(prefix))
         || TOPICS.contains(&name)
         || JSON_PREFIXES.iter().any(|prefix| without_mode.starts_with(prefix))
+}
+
+/// Checks a topic that the gateway is about to publish to.
+pub(crate) fn check_ordinary_topic(topic: &str) -> Result<(), String> {
+    check_name(topic).map_err(|reason| format!("the topic is invalid: {reason}"))?;
+    if topic.is_empty() || topic.contains(['+', '#']) || is_reserved(topic) {
+        return Err(format!("the topic '{topic}' is empty, reserved, or has a wildcard"));
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Starts and stops the broker, and registers the subscribers inside the gateway.
+//! Starts and stops the broker, and serves the subscribers and publishers inside the gateway.
 
 use std::sync::Arc;
 
@@ -9,13 +9,16 @@ use super::budgets::DiskBudget;
 use super::commit_task::CommitTask;
 use super::durable_subscribers::DurableSubscriber;
 use super::recent::RecentLimits;
+use super::reserved_topics::{check_ordinary_topic, is_reserved};
 use super::state::BrokerState;
 use super::stored::loading::load;
+use crate::access::{Principal, Role};
 use crate::base::message::Tenant;
 use crate::base::supervisor::supervised;
 use crate::engine::backlog::TopicRegistry;
 use crate::engine::writer::Writer;
 use crate::http::shared_state::SharedState;
+use crate::mqtt::transmission::{Outbound, Transmission};
 use crate::store::StoreError;
 
 /// How many of the retained messages that were lost at shutdown are named in the log.
@@ -115,6 +118,32 @@ impl Broker {
         if let Some(filter) = to {
             tenant.durable_subscribers.entry(filter).get_or_insert_default().push(subscriber.clone());
         }
+    }
+
+    /// Queues a message of the gateway for its subscribers, without waiting for the disk. Fails if it has none.
+    pub(crate) fn publish(&self, tenant: &Tenant, message: &Outbound) -> Result<Transmission, String> {
+        let topic = &message.topic;
+        check_ordinary_topic(topic)?;
+        let now_ms = self.now_ms();
+        let (ticket, receivers) = self.state.lock().publish_own(tenant, message, now_ms);
+        if receivers.is_empty() {
+            return Err(format!("no client subscribes to '{topic}'"));
+        }
+        let state = self.state.clone();
+        Ok(Transmission::new(&ticket, move |ticket| state.lock().withdraw_own(ticket, &receivers)))
+    }
+
+    /// Checks that a user may have the gateway publish to a topic, or to all topics of a filter.
+    pub(crate) fn check_publish_right(&self, principal: &Principal, filter: &str) -> Result<(), String> {
+        let Principal { tenant, user, .. } = principal;
+        if is_reserved(filter) {
+            return Err(format!("'{filter}' is reserved for one of the gateway's APIs; use an ordinary topic"));
+        }
+        if principal.allows(Role::TidegateMqttAdmin) || self.state.lock().is_allowed_to_publish(tenant, user, filter) {
+            return Ok(());
+        }
+        let command = format!("tidegate mqtt allow {user} --publish FILTER");
+        Err(format!("the user may not publish to '{filter}'; allow it with: {command}"))
     }
 
     pub(super) fn now_ms(&self) -> i64 {

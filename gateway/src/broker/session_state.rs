@@ -259,6 +259,7 @@ impl SessionState {
                     qos: scan.options.qos.min(message.qos as u8),
                     retain: true,
                     subscription_ids: scan.options.identifier.as_slice().into(),
+                    ticket: None,
                 };
                 self.queue.push_retained(message.clone(), options);
             }

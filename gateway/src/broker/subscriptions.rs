@@ -205,5 +205,10 @@ fn delivery_options(
             identifiers.push(identifier);
         }
     }
-    Some(DeliveryOptions { qos: max_qos?.min(message.qos as u8), retain, subscription_ids: identifiers.into() })
+    Some(DeliveryOptions {
+        qos: max_qos?.min(message.qos as u8),
+        retain,
+        subscription_ids: identifiers.into(),
+        ticket: None,
+    })
 }

@@ -18,6 +18,7 @@ use super::ownership::Readiness;
 use super::queue::InputQueue;
 use super::queue_state::QueueState;
 use super::results::DecodedResults;
+use super::served_devices::ServedDevices;
 use crate::base::fault_points;
 use crate::core::error::ApiError;
 use crate::core::mixed_batch::store_objects;
@@ -35,6 +36,7 @@ struct SealedBatch<'a> {
 pub(super) struct BatchCommitter {
     pub(super) context: Arc<InputContext>,
     pub(super) queue: Arc<InputQueue>,
+    pub(super) served: Arc<ServedDevices>,
     pub(super) caller: Caller,
 }
 
@@ -65,6 +67,7 @@ impl BatchCommitter {
         let object_count = objects.len() as u64;
         // Without objects, stored messages only move or disappear, which must also work in a full store.
         change.effect = if objects.is_empty() { WriteEffect::Bookkeeping } else { WriteEffect::Grows };
+        let unsaved_devices = self.served.take_unsaved(queue.id, &mut change.statements);
         let (late_rows, request) = oneshot::channel();
         change.late_rows = Some(late_rows);
         let can_be_delayed = change.defer_until.is_some() || app.config.store.max_commit_delay_ms > 0;
@@ -91,6 +94,7 @@ impl BatchCommitter {
             Ok(unwritten) => unwritten,
             Err(error) => {
                 self.roll_back(sealed);
+                self.served.restore_unsaved(queue.id, unsaved_devices);
                 return Err(error);
             }
         };

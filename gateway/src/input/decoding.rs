@@ -21,6 +21,7 @@ use crate::base::raw_message::RawMessage;
 use crate::core::App;
 use crate::core::discrete::cache::DiscreteReport;
 use crate::core::mixed_batch::{ObjectLimits, ParsedObject};
+use crate::core::reported::Arrival;
 use crate::engine::plugin_state::{SourceState, StateChanges, StateLimits, StateTable, StateUsage};
 use crate::engine::stateful_calls::call_and_parse;
 use crate::plugin::{MAX_DECODING_TIME, PluginFault, PluginInstance, StatefulEvent, StatefulInput, StatefulOutcome};
@@ -236,9 +237,15 @@ impl DecodedBatch<'_> {
                 is_overtaken: claimed.is_overtaken(),
             });
         }
-        self.objects.extend(objects);
+        let arrival = Arrival {
+            received_ms: message.time_ms,
+            sequence: claimed.seq,
+            is_retained: message.is_replay,
+            is_late: claimed.held.is_some(),
+        };
+        self.objects.extend(objects.into_iter().map(|(device, object)| (device, object.with_arrival(arrival))));
         for reported in &outcome.values {
-            match self.devices.add_values(reported, !outcome.objects.is_empty(), message) {
+            match self.devices.add_values(reported, !outcome.objects.is_empty(), arrival, message) {
                 Ok(report) => self.reports.extend(report),
                 // As faults, the status messages of foreign devices would fill the input with held messages.
                 Err(reason) => self.missing_device = Some(reason),

@@ -21,6 +21,7 @@ use crate::core::discrete::cache::DiscreteReport;
 use crate::core::error::ApiError;
 use crate::core::mixed_batch::{ObjectLimits, ParsedObject};
 use crate::core::processing_mode::ProcessingOptions;
+use crate::core::reported::Arrival;
 use crate::http::caller::Caller;
 use crate::http::request::json_limits;
 use crate::plugin::{DecodedObject, PluginFault, ReportedValues, StatefulOutcome};
@@ -156,9 +157,11 @@ impl<'a> DevicePlan<'a> {
         &mut self,
         reported: &ReportedValues,
         has_objects: bool,
+        arrival: Arrival,
         message: &RawMessage,
     ) -> Result<Option<(PlannedDevice, DiscreteReport)>, String> {
-        let report = DiscreteReport { time_ms: reported.time_ms, values: reported.values.clone(), has_objects };
+        let report =
+            DiscreteReport { time_ms: reported.time_ms, values: reported.values.clone(), has_objects, arrival };
         let kind = reported.external_id_type.as_deref().unwrap_or(SERIAL_TYPE);
         if let Some(device) = self.find_existing(kind, &reported.external_id) {
             return Ok(Some((PlannedDevice::Existing(device), report)));

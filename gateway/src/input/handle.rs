@@ -15,6 +15,7 @@ use super::context::InputContext;
 use super::held::{self, HeldMessage};
 use super::queue::InputQueue;
 use super::queue_state::QueueState;
+use super::remote_outbox::RemoteOutbox;
 use super::retries::{PassScope, ReleaseOutcome, ReleasePass};
 use super::spec::ActiveInput;
 use super::worker::InputWorker;
@@ -39,6 +40,9 @@ pub(crate) struct Input {
     pub(super) active: RwLock<Arc<ActiveInput>>,
     pub(super) worker: Mutex<InputWorker>,
     pub(super) deleted: CancellationToken,
+    /// Cancelled once the decoder is no longer a placeholder, or at shutdown.
+    pub(super) loaded: CancellationToken,
+    pub(super) outbox: Arc<RemoteOutbox>,
 }
 
 impl Input {

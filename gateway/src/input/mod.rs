@@ -18,12 +18,15 @@
 //! - Every message up to the position is done. A later one that is done has no row in `input_message`.
 //! - An input's definition changes only while no batch is open or committing.
 //!
-//! `migrations/0028_inputs.sql` describes the tables.
+//! `migrations/0028_inputs.sql` describes the tables. Commands take the opposite direction; see `command_routes.rs`.
 
 mod batch;
 mod budget;
+mod command_rights;
+mod command_routes;
 mod commit;
 mod context;
+mod declarations;
 mod decoding;
 mod devices;
 mod eviction;
@@ -39,12 +42,14 @@ mod ownership;
 mod queue;
 mod queue_state;
 mod registry;
+mod remote_outbox;
 mod results;
 mod retries;
 mod rows;
 mod samples;
 mod scheduler;
 mod schema_fields;
+mod served_devices;
 mod shared_series;
 pub(crate) mod sources;
 mod spec;
@@ -55,6 +60,7 @@ mod statistics;
 mod uncommitted;
 mod worker;
 
+pub(crate) use self::command_routes::{CommandRoute, CommandToEncode};
 pub(crate) use self::context::InputContext;
 pub(crate) use self::devices::{CreatedDevices, DevicePlan, PlannedDevice, generated_device, parse_objects};
 pub(crate) use self::handle::Input;

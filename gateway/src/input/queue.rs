@@ -506,6 +506,7 @@ impl InputQueue {
             properties: properties.map(|(name, value)| RawProperty { name, value }).collect(),
             transport: "mqtt".to_owned(),
             user: Some(publisher.user.to_string()),
+            is_replay: publisher.is_replaying,
         }
     }
 }

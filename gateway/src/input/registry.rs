@@ -12,10 +12,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::budget::InputBudget;
 use super::context::InputContext;
+use super::declarations::DeclarationRecorder;
 use super::eviction::InputEvictor;
 use super::fallback;
 use super::handle::Input;
 use super::queue::InputQueue;
+use super::served_devices::{Invalidation, ServedDevices};
 use super::sources::ReaderContext;
 use super::spec::{ActiveInput, InputSpec};
 use super::worker::InputWorker;
@@ -40,6 +42,7 @@ struct SourceTask {
 /// The inputs of the gateway. The methods that change one must run to completion.
 pub(crate) struct Inputs {
     pub(crate) context: Arc<InputContext>,
+    pub(super) served: Arc<ServedDevices>,
     budget: Arc<InputBudget>,
     evictor: Arc<InputEvictor>,
     by_tenant: RwLock<BTreeMap<Tenant, InputsByName>>,
@@ -56,6 +59,7 @@ impl Inputs {
         let inputs = Self {
             evictor: Arc::new(InputEvictor::new(budget.clone())),
             budget,
+            served: Arc::new(ServedDevices::load(&context.app.store).await?),
             context: Arc::new(context),
             by_tenant: RwLock::default(),
             source_tasks: Mutex::default(),
@@ -129,13 +133,20 @@ impl Inputs {
             None => app.ids.allocate(1, &app.writer).await?,
         };
         let active = ActiveInput::load(self.loader(tenant, LoadMode::Strict), id, spec).await?;
+        let keeps_commands = existing.as_ref().is_some_and(|input| {
+            let before = &input.active().spec;
+            before.decoder == active.spec.decoder && !active.spec.reads_elsewhere(before)
+        });
+        if !keeps_commands {
+            active.spec.check_commands(app, principal, active.decoder.command_topics())?;
+        }
         if let Some(input) = existing {
             self.replace(&input, None, active, source_position).await?;
             return Ok((input, false));
         }
         let queue = self.load_queue((id, tenant.clone(), name.into()), 0).await?;
         let input = self.build(queue, active, 0).await?;
-        let _subscription_guard = app.subscription_lock.lock().await;
+        let subscription_guard = app.subscription_lock.lock().await;
         self.check_can_store(tenant, &input.active()).await?;
         let limit = app.config.limits.inputs_per_tenant;
         if self.by_tenant.read().get(tenant).is_some_and(|inputs| inputs.len() >= limit) {
@@ -146,8 +157,11 @@ impl Inputs {
         values.extend([tenant.to_string(), name.to_owned(), input.active().spec.to_row()].map(Value::Text));
         let sql = "INSERT INTO input(id, source_position, tenant, name, body) VALUES (?, ?, ?, ?, ?)";
         app.writer.commit_rows(vec![Statement { sql, values }]).await?;
+        let _worker = input.worker.lock().await;
         self.activate(input.clone(), false);
-        Ok((input, true))
+        drop(subscription_guard);
+        self.find_served_devices(&input).await;
+        Ok((input.clone(), true))
     }
 
     /// Starts, ends or promotes a canary. Fails with 409 if the input is no longer `expected`.
@@ -185,11 +199,13 @@ impl Inputs {
         if is_other_source {
             statements.push(queue.rows().source_position_statement(source_position));
         }
+        let invalidation = invalidation_by(&before, &after);
+        statements.extend(invalidation.map(|invalidation| invalidation.statement(queue.rows())));
         let must_restart = is_other_source || before.spec.topic != after.spec.topic;
         if must_restart {
             self.stop_source(queue.id).await;
         }
-        let _subscription_guard = self.context.app.subscription_lock.lock().await;
+        let subscription_guard = self.context.app.subscription_lock.lock().await;
         let stored = async {
             self.check_can_store(&queue.tenant, &after).await?;
             // A full store must not prevent the change that empties the input.
@@ -199,13 +215,31 @@ impl Inputs {
         if stored.is_ok() {
             worker.on_changed(is_other_plugin);
             queue.notices.clear();
+            if let Some(invalidation) = invalidation {
+                self.served.invalidate(queue.id, invalidation);
+            }
             input.set_active(after.clone());
             self.update_subscription(queue, before.spec.local_filter(), after.spec.local_filter());
         }
         if must_restart {
             self.start_source(input);
         }
-        stored.map(|()| after)
+        drop(subscription_guard);
+        stored?;
+        if invalidation.is_some() {
+            self.find_served_devices(input).await;
+        }
+        Ok(after)
+    }
+
+    /// The caller must hold the input's idle worker.
+    async fn find_served_devices(&self, input: &Input) {
+        let active = &input.active();
+        if active.sends_commands() {
+            let recorder =
+                DeclarationRecorder { app: &self.context.app, served: &self.served, queue: &input.queue, active };
+            recorder.record_earlier_messages().await;
+        }
     }
 
     /// Deletes an input with its messages and state. Returns `false` if it does not exist.
@@ -260,9 +294,17 @@ impl Inputs {
         created_devices: u64,
     ) -> Result<Arc<Input>, StoreError> {
         let (context, active) = (self.context.clone(), Arc::new(active));
-        let worker = InputWorker::load(context.clone(), queue.clone(), created_devices).await?.into();
-        let input =
-            Input { queue, context, active: RwLock::new(active.clone()), worker, deleted: CancellationToken::new() };
+        let worker =
+            InputWorker::load(context.clone(), queue.clone(), self.served.clone(), created_devices).await?.into();
+        let input = Input {
+            loaded: context.stopping.child_token(),
+            outbox: Arc::default(),
+            queue,
+            context,
+            active: RwLock::new(active.clone()),
+            worker,
+            deleted: CancellationToken::new(),
+        };
         input.set_active(active);
         // Eviction needs the senders before the plugins are loaded.
         input.queue.identify_senders().await?;
@@ -280,6 +322,7 @@ impl Inputs {
             if must_load_plugins {
                 input.load_plugins().await;
             }
+            input.loaded.cancel();
             tokio::join!(input.run(), input.reload_unavailable_decoder());
         });
         self.context.tasks.spawn(supervised("input", async move {
@@ -290,6 +333,7 @@ impl Inputs {
 
     fn deactivate(&self, input: &Input) {
         input.deleted.cancel();
+        self.served.invalidate(input.queue.id, Invalidation::Devices);
         self.update_subscription(&input.queue, input.active().spec.local_filter(), None);
         if let Some(source) = self.source_tasks.lock().remove(&input.queue.id) {
             source.stop.cancel();
@@ -313,6 +357,7 @@ impl Inputs {
             context: self.context.clone(),
             queue: input.queue.clone(),
             filter: active.filter.clone(),
+            outbox: input.outbox.clone(),
             stop: stop.clone(),
         };
         if let Some(reading) = active.spec.source.reader(context) {
@@ -326,6 +371,19 @@ impl Inputs {
         let Some(SourceTask { stop, task }) = self.source_tasks.lock().remove(&input) else { return };
         stop.cancel();
         let _ = task.await;
+    }
+}
+
+fn invalidation_by(before: &ActiveInput, after: &ActiveInput) -> Option<Invalidation> {
+    let is_other_plugin = before.spec.decoder.plugin != after.spec.decoder.plugin;
+    if is_other_plugin || after.spec.reads_elsewhere(&before.spec) {
+        Some(Invalidation::Devices)
+    } else if before.spec.decoder == after.spec.decoder {
+        None
+    } else if after.sends_commands() {
+        Some(Invalidation::Values)
+    } else {
+        Some(Invalidation::Devices)
     }
 }
 

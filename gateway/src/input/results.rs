@@ -12,7 +12,7 @@ use crate::base::raw_message::RawMessage;
 use crate::core::App;
 use crate::core::api::Api;
 use crate::core::discrete::cache::DiscreteReport;
-use crate::core::mixed_batch::ParsedObject;
+use crate::core::mixed_batch::{ParsedObject, has_waiting_observer};
 use crate::plugin::StatefulOutcome;
 
 /// Messages with what the decoder has made of them. Objects and reports come with the id of their device.
@@ -74,9 +74,11 @@ impl DecodedResults {
             && self.devices().any(|device| !app.inventory.exists(tenant, device))
     }
 
-    /// Whether a connected consumer, an output or a watcher may want the results. Filters are not run.
+    /// Whether a connected consumer, an output, a watcher, a rule or a command may want the results. Filters are not run.
     pub(super) fn has_waiting_receiver(&self, app: &App, tenant: &Tenant) -> bool {
-        if self.devices().any(|device| app.current_values.feed().is_watched(tenant, device)) {
+        if self.devices().any(|device| app.current_values.feed().is_watched(tenant, device))
+            || has_waiting_observer(app, tenant, &self.objects, &self.reports)
+        {
             return true;
         }
         let mut checked = HashSet::new();

@@ -199,6 +199,10 @@ impl ActiveInput {
         self.source_key.as_ref().unwrap_or(&self.decoder_key)
     }
 
+    pub(super) fn sends_commands(&self) -> bool {
+        !self.decoder.command_topics().is_empty()
+    }
+
     pub(crate) fn uses_plugin(&self, plugin: &PluginId) -> bool {
         let canary = self.canary.iter().map(|canary| &canary.instance);
         canary.chain([&self.decoder]).any(|instance| instance.plugin().id() == plugin)

@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use super::batch::{Batch, BatchKind, Disposition};
 use super::commit::BatchCommitter;
 use super::context::InputContext;
+use super::declarations::DeclarationRecorder;
 use super::decoding::{BatchDecoder, DecodedBatch};
 use super::devices::{CreatedDevices, DevicePlan, PlannedDevice};
 use super::late_results::DeviceUpdateTimes;
@@ -26,6 +27,7 @@ use super::results::DecodedResults;
 use super::retries::{ReleasePass, RetrySchedule};
 use super::rows::DELETE_HELD;
 use super::scheduler::{Scheduler, Selection};
+use super::served_devices::ServedDevices;
 use super::spec::ActiveInput;
 use super::uncommitted::UncommittedBatches;
 use crate::core::error::ApiError;
@@ -72,11 +74,12 @@ impl InputWorker {
     pub(super) async fn load(
         context: Arc<InputContext>,
         queue: Arc<InputQueue>,
+        served: Arc<ServedDevices>,
         created_devices: u64,
     ) -> Result<Self, StoreError> {
         let config = &context.app.config;
         let caller = Caller::internal(&queue.tenant, &context.base_url);
-        let committer = Arc::new(BatchCommitter { context: context.clone(), queue: queue.clone(), caller });
+        let committer = Arc::new(BatchCommitter { context: context.clone(), queue: queue.clone(), served, caller });
         let states = StateTable::load(&context.app.store, queue.id).await?;
         queue.update_statistics(|statistics| statistics.created_devices = created_devices);
         Ok(Self {
@@ -363,6 +366,7 @@ impl InputWorker {
         let mut objects: Vec<_> = objects.into_iter().map(|(device, object)| (id_of(device), object)).collect();
         let reports: Vec<_> = reports.into_iter().map(|(device, report)| (id_of(device), report)).collect();
         loop_detection::record_decoded(&self.context, queue, active, &outcomes, &objects);
+        DeclarationRecorder { app, served: &self.committer.served, queue, active }.record_decoded(&outcomes);
         if let Some(update_times) = update_times {
             update_times.remove_superseded(app, &queue.tenant, &mut objects, &late_messages).await?;
         }

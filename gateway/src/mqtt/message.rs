@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use super::transmission::Ticket;
+
 /// A published message. The broker stores it in its protobuf encoding, so the tags must never change.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct ApplicationMessage {
@@ -51,7 +53,7 @@ impl ApplicationMessage {
 }
 
 /// How one subscriber receives a message.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub struct DeliveryOptions {
     /// The quality of service.
     pub qos: u8,
@@ -59,6 +61,8 @@ pub struct DeliveryOptions {
     pub retain: bool,
     /// The identifiers of the matching subscriptions.
     pub subscription_ids: Box<[u32]>,
+    /// Present if the gateway itself has published the message.
+    pub(crate) ticket: Option<Arc<Ticket>>,
 }
 
 /// A message to send to a client, whose session tracks the acknowledgement.

@@ -10,6 +10,7 @@ mod refusal_log;
 mod server;
 pub mod session;
 pub mod topics;
+pub(crate) mod transmission;
 pub mod websocket;
 
 pub use server::{MqttServer, ServerLimits};

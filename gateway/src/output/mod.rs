@@ -22,7 +22,7 @@ pub(crate) mod kinds;
 pub(crate) mod loop_detection;
 mod manager;
 mod pacer;
-mod placeholders;
+pub(crate) mod placeholders;
 mod rendering;
 pub(crate) mod secret_filter;
 mod services;

@@ -1,19 +1,22 @@
-//! Placeholders in topics and URLs, such as `site/{device}/{type}`.
+//! Placeholders in topics, URLs and bodies, such as `site/{device}/{type}`.
 //!
-//! Devices choose their own names and types, so a value is escaped wherever it could change the structure of the topic
-//! or the URL.
+//! Devices choose their own names and types, so a value is escaped wherever it could change the structure of the text
+//! around it.
 
 use std::borrow::Cow;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode_byte, utf8_percent_encode};
 
 use super::mqtt::strings::is_disallowed;
-use crate::base::json::InvalidInput;
+use super::transport::OutgoingMessage;
+use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits};
 
 /// All but the unreserved characters of RFC 3986.
 pub(super) const URL_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 /// Replaces a missing or empty value, which would give an empty topic level or path segment.
 const MISSING_VALUE: &str = "none";
+/// The fields of a message that only a body can contain.
+const BODY_FIELDS: [&str; 4] = ["time", "text", "severity", "status"];
 
 /// A value that a template can contain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,7 +25,32 @@ pub(super) enum Placeholder {
     Device,
     Source,
     Api,
-    Type,
+    /// A string in the message's body.
+    Field(&'static str),
+}
+
+impl Placeholder {
+    /// Its value for a message, or an empty text. `device` looks up the external id.
+    pub(super) fn value_in<'m>(
+        self,
+        message: &'m OutgoingMessage,
+        device: &dyn Fn(&OutgoingMessage) -> String,
+    ) -> Cow<'m, str> {
+        match self {
+            Self::Device => device(message).into(),
+            Self::Source => message.notification_path().source.into(),
+            Self::Api => message.notification_path().api.into(),
+            // The test message is a measurement, and chat services refuse an empty text.
+            Self::Field("text") if message.is_test() => "This is a test message.".into(),
+            Self::Field("status" | "severity") if message.is_test() => "TEST".into(),
+            Self::Field(name) => string_field(&message.body, name).unwrap_or_default(),
+        }
+    }
+}
+
+fn string_field<'a>(body: &'a [u8], name: &str) -> Option<Cow<'a, str>> {
+    let fields = JsonFields::parse(body, &JsonLimits::default()).ok()?;
+    json::string(fields.get(name)?, name).ok()
 }
 
 /// Where a template is used, which determines the escaping.
@@ -33,6 +61,17 @@ pub(super) enum TemplateKind {
     /// The topic in an MQTT URI. Its literal text is percent-encoded.
     MqttTopic,
     StreamTopic,
+    /// The body of an HTTP request.
+    Body(BodySyntax),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum BodySyntax {
+    Text,
+    /// The placeholders must stand inside strings.
+    Json,
+    Form,
+    Xml,
 }
 
 #[derive(Clone, Debug)]
@@ -41,7 +80,7 @@ enum Segment {
     Placeholder(Placeholder),
 }
 
-/// A topic or URL path with at least one placeholder.
+/// A topic, URL path or body with its placeholders.
 #[derive(Clone, Debug)]
 pub(super) struct Template {
     kind: TemplateKind,
@@ -54,10 +93,15 @@ impl Template {
     /// # Errors
     /// Fails if a placeholder is unknown.
     pub(super) fn parse(text: &str, kind: TemplateKind) -> Result<Option<Self>, InvalidInput> {
+        Ok(Some(Self::split(text, kind)?).filter(|template| template.segments.len() > 1))
+    }
+
+    /// Like [`Template::parse`], but also returns a template without placeholders.
+    pub(super) fn split(text: &str, kind: TemplateKind) -> Result<Self, InvalidInput> {
         let literal = |text: &str| {
             Segment::Literal(match kind {
                 TemplateKind::MqttTopic => percent_decode_str(text).decode_utf8_lossy().into_owned(),
-                TemplateKind::Url | TemplateKind::StreamTopic => text.to_owned(),
+                TemplateKind::Url | TemplateKind::StreamTopic | TemplateKind::Body(_) => text.to_owned(),
             })
         };
         let is_name = |name: &&str| {
@@ -66,14 +110,11 @@ impl Template {
         let (mut segments, mut end) = (Vec::new(), 0);
         for (start, _) in text.match_indices('{') {
             let Some(name) = text[start + 1..].split_once('}').map(|(name, _)| name).filter(is_name) else { continue };
-            segments.extend([literal(&text[end..start]), Segment::Placeholder(parse_placeholder(name)?)]);
+            segments.extend([literal(&text[end..start]), Segment::Placeholder(parse_placeholder(name, kind)?)]);
             end = start + name.len() + "{}".len();
         }
-        if segments.is_empty() {
-            return Ok(None);
-        }
         segments.push(literal(&text[end..]));
-        Ok(Some(Self { kind, segments }))
+        Ok(Self { kind, segments })
     }
 
     /// Replaces each placeholder with its escaped value.
@@ -83,6 +124,7 @@ impl Template {
             match segment {
                 Segment::Literal(text) => expanded.push_str(text),
                 Segment::Placeholder(placeholder) => match (self.kind, &*value_of(*placeholder)) {
+                    (TemplateKind::Body(syntax), value) => escape_for_body(value, syntax, &mut expanded),
                     (_, "") => expanded.push_str(MISSING_VALUE),
                     (TemplateKind::Url, value) => escape_for_url(value, &mut expanded),
                     (_, value) => escape_for_topic(value, &mut expanded),
@@ -93,20 +135,42 @@ impl Template {
     }
 }
 
-fn parse_placeholder(name: &str) -> Result<Placeholder, InvalidInput> {
-    match name {
-        "device" => Ok(Placeholder::Device),
-        "source" => Ok(Placeholder::Source),
-        "api" => Ok(Placeholder::Api),
-        "type" => Ok(Placeholder::Type),
-        _ => Err(InvalidInput::new(
-            "uri",
-            format!(
-                "has the unknown placeholder {{{name}}}; the placeholders are {{device}}, {{source}}, {{api}} and \
-                 {{type}}, and a literal brace is written %7B"
-            ),
-        )),
+fn parse_placeholder(name: &str, kind: TemplateKind) -> Result<Placeholder, InvalidInput> {
+    let is_body = matches!(kind, TemplateKind::Body(_));
+    let body_field = BODY_FIELDS.into_iter().find(|field| is_body && *field == name);
+    let placeholder = match name {
+        "device" => Some(Placeholder::Device),
+        "source" => Some(Placeholder::Source),
+        "api" => Some(Placeholder::Api),
+        "type" => Some(Placeholder::Field("type")),
+        _ => body_field.map(Placeholder::Field),
+    };
+    let (field, known) = if is_body {
+        ("body", "{device}, {source}, {api}, {type}, {time}, {text}, {severity} and {status}")
+    } else {
+        ("uri", "{device}, {source}, {api} and {type}, and a literal brace is written %7B")
+    };
+    let reason = || format!("has the unknown placeholder {{{name}}}; the placeholders are {known}");
+    placeholder.ok_or_else(|| InvalidInput::new(field, reason()))
+}
+
+fn escape_for_body(value: &str, syntax: BodySyntax, out: &mut String) {
+    // A line break would let a text pass for a second notification.
+    let value = value.replace(is_disallowed, " ");
+    match syntax {
+        BodySyntax::Text => out.push_str(&value),
+        BodySyntax::Json => {
+            let quoted = serde_json::Value::from(value).to_string();
+            out.push_str(&quoted[1..quoted.len() - 1]);
+        }
+        BodySyntax::Form => out.extend(utf8_percent_encode(&value, URL_ESCAPES)),
+        BodySyntax::Xml => out.push_str(&escape_markup(&value).replace('"', "&quot;").replace('\'', "&#39;")),
     }
+}
+
+/// Escapes the three characters that Slack's markup shares with XML. Slack decodes no other entities.
+pub(super) fn escape_markup(value: &str) -> String {
+    value.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 
 fn escape_for_url(value: &str, out: &mut String) {
@@ -120,7 +184,7 @@ fn escape_for_url(value: &str, out: &mut String) {
 
 /// Besides separators and wildcards, this escapes `$`, which starts a broker's own topics, `&` and `=`, which separate
 /// the properties in Azure's topics, and the characters that make brokers close the connection.
-fn escape_for_topic(value: &str, out: &mut String) {
+pub(crate) fn escape_for_topic(value: &str, out: &mut String) {
     for char in value.chars() {
         if "/+#%$&=".contains(char) || is_disallowed(char) {
             out.extend(char.encode_utf8(&mut [0; 4]).bytes().map(percent_encode_byte));
@@ -153,6 +217,19 @@ mod tests {
         ] {
             assert_eq!(expand("{device}/x", TemplateKind::MqttTopic, value), format!("{in_topic}/x"));
             assert_eq!(expand("/{device}/x", TemplateKind::Url, value), format!("/{in_url}/x"));
+        }
+    }
+
+    #[test]
+    fn values_are_escaped_for_the_syntax_of_a_body() {
+        for (syntax, expected) in [
+            (BodySyntax::Text, r#"ä "'\<&="#),
+            (BodySyntax::Json, r#"ä \"'\\<&="#),
+            (BodySyntax::Form, "%C3%A4%20%22%27%5C%3C%26%3D"),
+            (BodySyntax::Xml, r"ä &quot;&#39;\&lt;&amp;="),
+        ] {
+            assert_eq!(expand("{text}", TemplateKind::Body(syntax), "ä\n\"'\\<&="), expected);
+            assert_eq!(expand("{text}", TemplateKind::Body(syntax), ""), "");
         }
     }
 

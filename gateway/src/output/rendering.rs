@@ -1,6 +1,5 @@
 //! Renders a stored message in the format of a push consumer's target.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -9,12 +8,10 @@ use super::formats::RenderContext;
 use super::formats::influx::points::InfluxPoints;
 use super::loop_detection::OutputLoopGuard;
 use super::mqtt::payload::encode_payload;
-use super::placeholders::Placeholder;
 use super::target_options::PushTarget;
 use super::transport::{
     ACTION_HEADER, MESSAGE_ID_HEADER, NOTIFICATION_HEADER, OutgoingMessage, PushFailure, TEST_API, text_headers,
 };
-use crate::base::json::{self, JsonFields, JsonLimits};
 use crate::base::message::Action;
 use crate::base::notification_frame::ParsedNotification;
 use crate::base::timestamps;
@@ -52,7 +49,7 @@ impl MessageRenderer<'_> {
             let Ok(trace) = self.loop_guard.check(message_id, source, topic, &message.body) else { return Ok(None) };
             message.trace = trace;
         }
-        let device = |message: &OutgoingMessage| self.device(message).into_owned();
+        let device = |message: &OutgoingMessage| self.device(message);
         let context = RenderContext { message_id, device: &device, influx_points: self.influx_points };
         let Some(mut message) = format.render(message, &context) else { return Ok(None) };
         // A batch has one content type, and needs the type of each body to join them.
@@ -78,13 +75,7 @@ impl MessageRenderer<'_> {
 
     fn destination(&self, message: &OutgoingMessage) -> Result<Option<String>, PushFailure> {
         let Some(template) = &self.target.template else { return Ok(None) };
-        let path = message.notification_path();
-        let destination = template.expand(|placeholder| match placeholder {
-            Placeholder::Device => self.device(message),
-            Placeholder::Source => path.source.into(),
-            Placeholder::Api => path.api.into(),
-            Placeholder::Type => object_type(&message.body).unwrap_or_default(),
-        });
+        let destination = template.expand(|placeholder| placeholder.value_in(message, &|message| self.device(message)));
         if destination.len() > MAX_DESTINATION_BYTES {
             return Err(PushFailure::message_refused(format!(
                 "the topic or URL for this message would have {} bytes, and the limit is {MAX_DESTINATION_BYTES}",
@@ -95,12 +86,12 @@ impl MessageRenderer<'_> {
     }
 
     /// The external id of the message's source, or else its id.
-    fn device<'m>(&self, message: &'m OutgoingMessage) -> Cow<'m, str> {
+    fn device(&self, message: &OutgoingMessage) -> String {
         if message.is_test() {
             return TEST_DEVICE.into();
         }
         let source = message.notification_path().source;
-        self.sources.external_id(&self.topic.tenant, source).map_or(source.into(), Cow::Owned)
+        self.sources.external_id(&self.topic.tenant, source).unwrap_or_else(|| source.to_owned())
     }
 
     fn check_size(&self, message: &OutgoingMessage) -> Result<(), PushFailure> {
@@ -117,11 +108,6 @@ impl MessageRenderer<'_> {
         }
         Ok(())
     }
-}
-
-fn object_type(body: &[u8]) -> Option<Cow<'_, str>> {
-    let fields = JsonFields::parse(body, &JsonLimits::default()).ok()?;
-    json::string(fields.get("type")?, "type").ok()
 }
 
 /// The stored form of a measurement that tests a consumer.

@@ -74,6 +74,10 @@ impl PushTarget {
     pub fn parse_update(&self, object: &str, limits: &JsonLimits) -> Result<Self, InvalidInput> {
         let kind = OutputKind::select(&JsonFields::from_validated(object, limits)?)?;
         let mut update = to_value(object)?;
+        // Another path on the same host can belong to another account, as the topics of ntfy do.
+        if update["token"] == target_secrets::REDACTED && update["uri"] != self.stored["uri"] {
+            return Err(InvalidInput::new("token", "cannot be kept when the uri changes; give it again"));
+        }
         let restored_field = target_secrets::restore(&mut update, &self.stored, &kind.schema)?;
         let expands_placeholders = self.expands_placeholders || update["uri"] != self.stored["uri"];
         let target = Self::parse_stored(&update.to_string(), expands_placeholders, limits)?;

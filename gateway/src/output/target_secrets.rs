@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::secret_filter::{SecretFilter, login_secrets};
 use crate::base::json::InvalidInput;
 
-const REDACTED: &str = "***";
+pub(super) const REDACTED: &str = "***";
 /// The parameters in which InfluxDB 1, webhooks and others expect a secret.
 const SECRET_PARAMETERS: [&str; 7] = ["p", "password", "secret", "token", "access_token", "key", "api_key"];
 

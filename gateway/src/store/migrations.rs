@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 33] = files![
+const FILES: [(&str, &str); 36] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -48,6 +48,9 @@ const FILES: [(&str, &str); 33] = files![
     "0032_influx_points",
     "0033_installation",
     "0034_discrete_values",
+    "0035_commands",
+    "0036_settable_values",
+    "0037_rules",
 ];
 
 pub(crate) static MIGRATIONS: LazyLock<Migrator> =
@@ -82,7 +85,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 33] = [
+    const RELEASED: [(i64, &str); 36] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -116,5 +119,8 @@ mod tests {
         (32, "8f162f407729"),
         (33, "0fef1060a6cc"),
         (34, "3746dac81fca"),
+        (35, "c232bb7016af"),
+        (36, "61187056ab6c"),
+        (37, "363985cdd80b"),
     ];
 }

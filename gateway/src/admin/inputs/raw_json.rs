@@ -75,6 +75,7 @@ pub(crate) fn parse_raw(fields: &JsonFields<'_>, now_ms: i64) -> Result<RawMessa
             .map_err(|error| error.within("properties"))?,
         transport,
         user: text("user")?,
+        is_replay: false,
     })
 }
 
@@ -124,6 +125,7 @@ mod tests {
                 properties: vec![property("a", "1"), property("a", "2"), property("a", "3"), property("b", "")],
                 transport: "webhook".to_owned(),
                 user: Some("u".to_owned()),
+                is_replay: false,
             };
             let mut rendered = render_raw(&message);
             assert_eq!(rendered["payload"].is_string(), is_text, "{rendered}");

@@ -51,6 +51,7 @@ pub(crate) async fn update(
     let loader = SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::Strict };
     let instance = loader.load_canary(input.queue.id, &mut canary).await?;
     check_shared_state(&before.decoder, &instance)?;
+    before.spec.check_commands(&app, &caller.principal, instance.command_topics())?;
     if before.spec.decoder == canary.named {
         return Err(InvalidInput::new("version", "is already the input's version, with the same settings").into());
     }
@@ -82,6 +83,7 @@ pub(crate) async fn promote(
     let input = find_input(&app, &caller, &name)?;
     let before = input.active();
     let promoted = before.with_canary_promoted().ok_or_else(no_canary)?;
+    promoted.spec.check_commands(&app, &caller.principal, promoted.decoder.command_topics())?;
     app.inputs.change_canary(&input, &before, promoted).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }

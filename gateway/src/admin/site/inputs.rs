@@ -41,10 +41,20 @@ pub(super) async fn plan(
         let decoder = decoder.and_then(|decoder| catalog.parse_ref(planner, path.join("decoder"), decoder));
         let spec = parse(planner, &path, fields, previous.as_ref());
         let current_decoder = previous.as_ref().map(|previous| catalog.canonical(&previous.decoder));
+        let mut command_topics = Vec::new();
         if let Some(decoder) = decoder.as_ref().filter(|decoder| Some(decoder.canonical()) != current_decoder) {
-            catalog.check_ref(planner, World::Decoder, decoder).await?;
+            let checked = catalog.check_ref(planner, World::Decoder, decoder).await?;
+            command_topics = checked.map(|(_, topics)| topics).unwrap_or_default();
+        } else if let Some(active) = existing.as_ref().map(|input| input.active())
+            && spec.as_ref().is_some_and(|spec| spec.reads_elsewhere(&active.spec))
+        {
+            command_topics = active.decoder.command_topics().to_vec();
         }
         let Some(mut spec) = spec else { continue };
+        match spec.check_command_topics(&command_topics) {
+            Ok(()) => spec.check_commands(app, &caller.principal, &command_topics)?,
+            Err(error) => planner.errors.add_invalid(&path, error),
+        }
         if let Some(stream) = spec.source.stream_name() {
             planner.used.insert((ItemKind::Stream, stream.to_owned()));
         }

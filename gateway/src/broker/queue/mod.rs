@@ -17,6 +17,7 @@ use crate::base::fast_hash::FastHashMap;
 use crate::mqtt::codec::{AckType, PacketAck, Reason};
 use crate::mqtt::message::{ApplicationMessage, DeliveryOptions, MAX_SESSION_PACKET_ID, MessageDelivery};
 use crate::mqtt::session::SessionEvent;
+use crate::mqtt::transmission::Ticket;
 
 /// Messages are sent in batches of about this size.
 const MAX_SEND_BYTES: usize = 64 << 10;
@@ -319,6 +320,19 @@ impl SessionQueue {
         dropped
     }
 
+    /// Keeps the message with this ticket from being sent or sent again. Returns whether it was never sent.
+    pub(super) fn withdraw(&mut self, ticket: &Arc<Ticket>) -> bool {
+        self.cancel_resends(|message| message.has_ticket(ticket));
+        self.waiting.withdraw(ticket) || self.tail.drop_volatile(0, |message| message.has_ticket(ticket)) > 0
+    }
+
+    fn cancel_resends(&mut self, is_cancelled: impl Fn(&QueuedMessage) -> bool) {
+        for entry in &mut self.in_flight {
+            entry.message.take_if(|message| is_cancelled(message));
+        }
+        self.skip_impossible_resends();
+    }
+
     /// Prepares for the next connection, which repeats the last step of each handshake. QoS 0 messages are discarded.
     pub(super) fn disconnect(&mut self) {
         self.retained.retain(|message| message.options.qos > 0);
@@ -446,7 +460,8 @@ impl SessionQueue {
     }
 
     /// Appends the next packets to `events`. `admit` decides whether a message that was never sent is still wanted.
-    /// Without `may_resend`, messages are not kept for a later connection.
+    /// Without `may_resend`, messages are not kept for a later connection. Returns how many waiting messages of the
+    /// gateway were dropped at their deadline.
     pub(super) fn send(
         &mut self,
         mut window: SendWindow,
@@ -454,18 +469,20 @@ impl SessionQueue {
         now_ms: i64,
         mut admit: impl FnMut(&ApplicationMessage) -> bool,
         events: &mut Vec<SessionEvent>,
-    ) {
+    ) -> usize {
         let delivery = |message: Arc<ApplicationMessage>, options: &DeliveryOptions, packet_id, is_duplicate| {
             let (options, expiry_seconds) = (options.clone(), message.remaining_seconds(now_ms));
             SessionEvent::Delivery(MessageDelivery { message, options, packet_id, is_duplicate, expiry_seconds })
         };
         let (mut bytes, mut is_blocked) = (0, false);
+        let mut has_overdue_resends = false;
         for entry in &mut self.in_flight {
             match (entry.step, &mut entry.message) {
                 (HandshakeStep::SendRelease, _) => {
                     entry.step = HandshakeStep::AwaitComplete;
                     events.push(SessionEvent::Release(entry.packet_id));
                 }
+                (HandshakeStep::ResendPublish, Some(queued)) if queued.is_overdue() => has_overdue_resends = true,
                 (HandshakeStep::ResendPublish, Some(queued)) => {
                     is_blocked |= window.quota == 0 || bytes >= MAX_SEND_BYTES || queued.cached.is_none();
                     let Some(message) = queued.cached.clone().filter(|_| !is_blocked) else { continue };
@@ -477,6 +494,10 @@ impl SessionQueue {
                 _ => {}
             }
         }
+        if has_overdue_resends {
+            self.cancel_resends(QueuedMessage::is_overdue);
+        }
+        let mut overdue_count = 0;
         events.reserve(self.waiting_count().min(window.quota).min(window.max_in_flight));
         while !is_blocked && bytes < MAX_SEND_BYTES && self.can_send_new(window) {
             let Some((message, mut queued, pending_id)) = self.pop_cached() else { break };
@@ -484,6 +505,15 @@ impl SessionQueue {
             bytes += queued.size();
             if !admit(&message) {
                 continue;
+            }
+            let mut may_resend = may_resend;
+            if let Some(ticket) = &queued.options.ticket {
+                if ticket.is_expired() {
+                    overdue_count += 1;
+                    continue;
+                }
+                ticket.record_sending();
+                may_resend &= !ticket.at_most_once;
             }
             let (qos, packet_id) = (queued.options.qos, self.next_packet_id());
             events.push(delivery(message, &queued.options, packet_id, false));
@@ -509,6 +539,7 @@ impl SessionQueue {
         if self.retained.is_empty() {
             self.retained.shrink_to_fit();
         }
+        overdue_count
     }
 
     /// Applies a PUBACK, PUBREC or PUBCOMP.

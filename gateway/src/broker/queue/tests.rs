@@ -1,11 +1,14 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use proptest::prelude::*;
 
 use super::*;
+use crate::base::clock::Clock;
 use crate::broker::released_rows::SharedReleasedRows;
 use crate::broker::subscriptions::SessionId;
+use crate::mqtt::transmission::Outbound;
 
 const MAX_IN_FLIGHT: usize = 5;
 
@@ -286,4 +289,42 @@ fn a_puback_from_before_a_crash_is_ignored_if_a_qos_2_message_has_its_id() {
     let stale = PacketAck { kind: AckType::PubAck, ..model.acks[0] };
     assert_eq!(model.queue.acknowledge(stale), Ok(AckEffect::Unknown));
     assert_eq!(model.queue.in_flight_count(), 1);
+}
+
+fn push_own(queue: &mut SessionQueue, id: i64, seconds: u64, at_most_once: bool) -> Arc<Ticket> {
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(seconds);
+    let outbound = Outbound { topic: id.to_string(), payload: "".into(), deadline, at_most_once };
+    let ticket = Ticket::new(&outbound, &Clock::system());
+    queue.push(&contents(id), None, DeliveryOptions { ticket: Some(ticket.clone()), ..options(1) }, true);
+    ticket
+}
+
+#[tokio::test(start_paused = true)]
+async fn own_message_is_sent_only_as_its_ticket_allows() {
+    let send = |queue: &mut SessionQueue| {
+        let mut events = Vec::new();
+        let window = SendWindow { quota: 10, max_in_flight: 10, awaits_retained: false };
+        let overdue = queue.send(window, true, 0, |_| true, &mut events);
+        let topics = events.into_iter().filter_map(|event| match event {
+            SessionEvent::Delivery(delivery) => Some(delivery.message.topic.clone()),
+            _ => None,
+        });
+        (topics.collect::<String>(), overdue)
+    };
+    let mut queue = Model::default().queue;
+    push_own(&mut queue, 1, 60, false);
+    push_own(&mut queue, 2, 60, true);
+    push_own(&mut queue, 3, 5, false);
+    let in_flight = push_own(&mut queue, 4, 60, false);
+    assert_eq!(send(&mut queue), ("1234".to_owned(), 0));
+
+    queue.disconnect();
+    push_own(&mut queue, 5, 5, false);
+    let waiting = push_own(&mut queue, 6, 60, false);
+    queue.push_pending(7, &contents(7), options(1));
+    let in_tail = push_own(&mut queue, 8, 60, false);
+    assert_eq!([in_flight, waiting, in_tail].map(|ticket| queue.withdraw(&ticket)), [false, true, true]);
+    tokio::time::advance(Duration::from_secs(5)).await;
+    assert_eq!(send(&mut queue), ("17".to_owned(), 1));
+    assert_eq!((queue.waiting_bytes(), queue.in_flight_count()), (0, 2));
 }

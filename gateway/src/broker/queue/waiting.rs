@@ -10,6 +10,7 @@ use std::sync::Arc;
 use crate::broker::released_rows::{RowSummary, SharedReleasedRows, StoredMessage};
 use crate::broker::subscriptions::SessionId;
 use crate::mqtt::message::{ApplicationMessage, DeliveryOptions, QUEUE_ENTRY_BYTES};
+use crate::mqtt::transmission::Ticket;
 
 /// A stored message stays in memory only if the queue before it is shorter than this.
 const MAX_CACHED_BYTES: usize = 1 << 20;
@@ -30,6 +31,15 @@ pub(in crate::broker) struct QueuedMessage {
 impl QueuedMessage {
     pub(super) fn row_id(&self) -> Option<i64> {
         self.stored.as_ref().map(|stored| stored.row.id)
+    }
+
+    pub(super) fn has_ticket(&self, ticket: &Arc<Ticket>) -> bool {
+        self.options.ticket.as_ref().is_some_and(|own| Arc::ptr_eq(own, ticket))
+    }
+
+    /// Whether the gateway has published it, and its deadline has passed.
+    pub(super) fn is_overdue(&self) -> bool {
+        self.options.ticket.as_ref().is_some_and(|ticket| ticket.is_expired())
     }
 
     fn time_and_bytes(&self) -> (i64, usize) {
@@ -226,6 +236,18 @@ impl WaitingMessages {
             }
         }
         Some(entry)
+    }
+
+    /// Removes the message with this ticket, and returns whether it was waiting.
+    pub(super) fn withdraw(&mut self, ticket: &Arc<Ticket>) -> bool {
+        let has_ticket = |entry: &WaitingEntry| entry.as_message().is_some_and(|message| message.has_ticket(ticket));
+        let index = self.entries.iter().position(has_ticket);
+        let Some(entry) = index.and_then(|index| self.entries.remove(index)) else { return false };
+        let (count, size) = entry.count_and_size();
+        self.count -= count;
+        self.bytes -= size;
+        self.shrink();
+        true
     }
 
     /// Frees most of the buffer after a burst.

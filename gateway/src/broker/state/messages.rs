@@ -51,7 +51,12 @@ impl BrokerState {
             tenant: session.tenant.clone(),
             receivers: Vec::new(),
             durable_subscribers: Vec::new(),
-            publisher: Publisher { user: session.user.clone(), client_id: session.client_id.clone(), arrival_ms: 0 },
+            publisher: Publisher {
+                user: session.user.clone(),
+                client_id: session.client_id.clone(),
+                arrival_ms: 0,
+                is_replaying: false,
+            },
             qos_2_id: None,
             match_count: 0,
             is_live: false,
@@ -112,6 +117,7 @@ impl BrokerState {
             return Err(self.refuse(id, &message, RefusalReason::LatestFull, reason));
         }
         if !class.is_replay {
+            routed.publisher.is_replaying = class.may_be_old;
             self.find_durable_subscribers(id, routed)?;
             awaits_inputs = !routed.durable_subscribers.is_empty();
         }
@@ -203,7 +209,7 @@ impl BrokerState {
         self.charge_entries(&routed.message, entry_bytes);
     }
 
-    fn enqueue(
+    pub(super) fn enqueue(
         &mut self,
         message: &Arc<ApplicationMessage>,
         receiver: &Receiver,
@@ -233,7 +239,7 @@ impl BrokerState {
         ENTRY_MEMORY_BYTES + size_of_val(&*receiver.options.subscription_ids)
     }
 
-    fn charge_entries(&mut self, message: &Arc<ApplicationMessage>, entry_bytes: usize) {
+    pub(super) fn charge_entries(&mut self, message: &Arc<ApplicationMessage>, entry_bytes: usize) {
         if entry_bytes > 0 && Arc::strong_count(message) > 1 {
             self.add_message_memory(entry_bytes + message_memory_bytes(message));
         }
@@ -282,9 +288,9 @@ impl BrokerState {
             forbidden += usize::from(!is_allowed);
             is_allowed && !is_expired
         };
-        session.queue.send(window, may_resend, now_ms, admit, events);
+        let overdue = session.queue.send(window, may_resend, now_ms, admit, events);
         session.count_drops(&mut self.drops, DropReason::QueueAge, too_old);
-        session.count_drops(&mut self.drops, DropReason::MessageExpired, expired);
+        session.count_drops(&mut self.drops, DropReason::MessageExpired, expired + overdue);
         session.count_drops(&mut self.drops, DropReason::Forbidden, forbidden);
         self.writes.mark_progress(id, session);
         self.memory.charge(session);

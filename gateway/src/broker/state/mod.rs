@@ -5,6 +5,7 @@ mod lifecycle;
 mod limits;
 mod messages;
 mod offers;
+pub(super) mod own_messages;
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

@@ -28,7 +28,7 @@ pub(super) struct OutputOptions {
     /// What to send for each message (default: its body with its metadata)
     #[arg(long, value_name = "FORMAT", value_parser = PossibleValuesParser::new(formats::names()))]
     format: Option<String>,
-    /// Content type of the format raw
+    /// Content type of the formats raw and template
     #[arg(long, value_name = "TYPE")]
     content_type: Option<String>,
     /// Name of this gateway in the Cumulocity tenant
@@ -77,6 +77,15 @@ pub(super) struct OutputOptions {
     /// Add a header whose value is in a file; can be repeated
     #[arg(long, help_heading = HTTP_HEADING, value_name = "NAME=FILE", value_parser = parse_header_source)]
     header_file: Vec<(String, String)>,
+    /// Read the secret that replaces {token} in the URI from this file
+    #[arg(long, help_heading = HTTP_HEADING, value_name = "FILE")]
+    token_file: Option<PathBuf>,
+    /// Send this text, such as '{status}: {device}: {text}'; implies --format template
+    #[arg(long, help_heading = HTTP_HEADING, value_name = "TEMPLATE")]
+    body: Option<String>,
+    /// Also escape the values in --body for this markup
+    #[arg(long, help_heading = HTTP_HEADING, value_name = "MARKUP", value_parser = ["slack"])]
+    markup: Option<String>,
     /// Send up to this many messages in one request (at most 1000)
     #[arg(long, help_heading = HTTP_HEADING, value_name = "N")]
     batch: Option<u64>,
@@ -127,7 +136,10 @@ impl OutputOptions {
         let read = |file: &Option<PathBuf>| file.as_deref().map(read_secret_file).transpose();
         let fields = [
             ("uri", json!(self.uri)),
-            ("format", json!(self.format)),
+            ("token", json!(read(&self.token_file)?)),
+            ("format", json!(self.format.as_deref().or(self.body.is_some().then_some("template")))),
+            ("body", json!(self.body)),
+            ("markup", json!(self.markup)),
             ("contentType", json!(self.content_type)),
             ("gatewayId", json!(self.gateway_id)),
             ("maxPerSecond", json!(self.max_per_second)),

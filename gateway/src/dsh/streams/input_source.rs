@@ -75,5 +75,6 @@ fn to_message(record: &LogRecord, request: &StreamReadRequest<'_>) -> Option<Raw
         properties: Vec::new(),
         transport: "stream".to_owned(),
         user: None,
+        is_replay: false,
     })
 }

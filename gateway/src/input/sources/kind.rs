@@ -32,6 +32,7 @@ use crate::core::App;
 use crate::core::error::ApiError;
 use crate::input::context::InputContext;
 use crate::input::queue::InputQueue;
+use crate::input::remote_outbox::RemoteOutbox;
 use crate::input::schema_fields::writable_text;
 use crate::output::endpoint::PushEndpoint;
 
@@ -116,7 +117,7 @@ pub(crate) trait InputSource: SourceData {
         None
     }
 
-    /// For loop detection: the other broker through which an output could reach the input.
+    /// The other broker that it reads. Its commands go there, and an output could reach the input through it.
     fn remote_broker(&self) -> Option<PushEndpoint> {
         None
     }
@@ -236,6 +237,8 @@ pub(crate) struct ReaderContext {
     pub(crate) queue: Arc<InputQueue>,
     /// The input's `topic`.
     pub(crate) filter: Arc<str>,
+    /// The commands to send.
+    pub(crate) outbox: Arc<RemoteOutbox>,
     /// The task must end soon after this is cancelled, because a change of the input waits for it.
     pub(crate) stop: CancellationToken,
 }

@@ -78,6 +78,20 @@ pub fn filters_overlap(left: &str, right: &str) -> bool {
     }
 }
 
+/// Whether `outer` matches every topic that `inner` matches.
+#[must_use]
+pub fn filter_covers(outer: &str, inner: &str) -> bool {
+    let mut outer = outer.split('/');
+    let mut inner = inner.split('/');
+    loop {
+        match (outer.next(), inner.next()) {
+            (Some("#"), _) | (None, None) => return true,
+            (Some(outer), Some(inner)) if outer == inner || (outer == "+" && inner != "#") => {}
+            _ => return false,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

@@ -7,6 +7,7 @@ pub(crate) mod cumulocity;
 mod default;
 pub(super) mod influx;
 mod raw;
+mod template;
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -33,6 +34,7 @@ static FORMATS: LazyLock<Vec<RegisteredFormat>> = LazyLock::new(|| {
         RegisteredFormat::new::<raw::RawFormat>(),
         RegisteredFormat::new::<influx::InfluxConfig>(),
         RegisteredFormat::new::<cumulocity::CumulocityConfig>(),
+        RegisteredFormat::new::<template::TemplateConfig>(),
     ]
 });
 

@@ -14,21 +14,28 @@ const KAFKA_MIGRATION: i64 = 26;
 const BROKER_MIGRATION: i64 = 27;
 const INPUT_MIGRATION: i64 = 28;
 const DISCRETE_VALUE_MIGRATION: i64 = 34;
+const COMMAND_MIGRATION: i64 = 35;
+const SETTABLE_VALUE_MIGRATION: i64 = 36;
+const RULE_MIGRATION: i64 = 37;
 
 struct Repair {
     /// The migration that added the tables involved.
     since_migration: i64,
+    /// From this migration on, another repair replaces it.
+    until_migration: i64,
     /// Describes the changed rows in the report. Empty if the repair is not reported.
     description: &'static str,
     sql: &'static str,
 }
 
 const fn repair(since_migration: i64, description: &'static str, sql: &'static str) -> Repair {
-    Repair { since_migration, description, sql }
+    Repair { since_migration, until_migration: i64::MAX, description, sql }
 }
 
 const OUT_OF_ORDER: &str = "stream records removed because their order is damaged";
 const INPUT_IS_LOST: &str = "raw messages removed because their input is lost";
+const COUNT_RULE_IDS: &str = "UPDATE meta SET v = max(v, (SELECT ifnull(max(id), 0) + 1 FROM rule),
+    (SELECT ifnull(max(id), 0) + 1 FROM rule_site)) WHERE k = 'object_id'";
 
 /// In order: later repairs rely on earlier ones.
 const REPAIRS: &[Repair] = &[
@@ -97,6 +104,20 @@ const REPAIRS: &[Repair] = &[
         "",
         "UPDATE meta SET v = max(v, (SELECT ifnull(max(id), 0) + 1 FROM value_change)) WHERE k = 'object_id'",
     ),
+    repair(
+        COMMAND_MIGRATION,
+        "",
+        "UPDATE meta SET v = max(v, (SELECT ifnull(max(id), 0) + 1 FROM command)) WHERE k = 'object_id'",
+    ),
+    repair(RULE_MIGRATION, "", COUNT_RULE_IDS),
+    repair(
+        RULE_MIGRATION,
+        "site settings reset to their defaults",
+        "INSERT INTO rule_site(id, tenant, settings)
+         SELECT (SELECT v FROM meta WHERE k = 'object_id') + row_number() OVER (), tenant, '{}' FROM rule
+         WHERE tenant NOT IN (SELECT tenant FROM rule_site) GROUP BY tenant",
+    ),
+    repair(RULE_MIGRATION, "", COUNT_RULE_IDS),
     // Topics and consumers.
     repair(
         1,
@@ -234,10 +255,25 @@ const REPAIRS: &[Repair] = &[
     // Inputs. A new input or subscription can get the id of a lost one, and must not inherit its rows.
     repair(INPUT_MIGRATION, INPUT_IS_LOST, "DELETE FROM input_message WHERE input NOT IN (SELECT id FROM input)"),
     repair(INPUT_MIGRATION, INPUT_IS_LOST, "DELETE FROM input_held WHERE input NOT IN (SELECT id FROM input)"),
+    Repair {
+        until_migration: RULE_MIGRATION,
+        ..repair(
+            INPUT_MIGRATION,
+            "",
+            "DELETE FROM plugin_state WHERE owner NOT IN (SELECT id FROM input UNION ALL SELECT id FROM subscription)",
+        )
+    },
     repair(
-        INPUT_MIGRATION,
+        RULE_MIGRATION,
         "",
-        "DELETE FROM plugin_state WHERE owner NOT IN (SELECT id FROM input UNION ALL SELECT id FROM subscription)",
+        "DELETE FROM plugin_state WHERE owner NOT IN (
+           SELECT id FROM input UNION ALL SELECT id FROM subscription UNION ALL SELECT id FROM rule_site)",
+    ),
+    repair(
+        SETTABLE_VALUE_MIGRATION,
+        "",
+        "DELETE FROM input_device
+         WHERE input NOT IN (SELECT id FROM input) OR device NOT IN (SELECT id FROM managed_object)",
     ),
     // Otherwise a message would be held twice under one number, and the input could never commit again.
     repair(
@@ -283,7 +319,7 @@ pub(super) fn prepare(database: &Connection, version: i64) -> rusqlite::Result<(
 pub(super) fn run(database: &Connection, version: i64) -> rusqlite::Result<Vec<(&'static str, u64)>> {
     index_measurements(database, version)?;
     let mut applied: Vec<(&str, u64)> = Vec::new();
-    for repair in REPAIRS.iter().filter(|repair| repair.since_migration <= version) {
+    for repair in REPAIRS.iter().filter(|repair| (repair.since_migration..repair.until_migration).contains(&version)) {
         fault_points::point("recover-repair");
         let rows = database.execute(repair.sql, [])? as u64;
         match applied.last_mut() {

@@ -48,7 +48,7 @@ const INPUT_SEQ: &str = "seq BETWEEN 1 AND 1 << 62";
 pub(super) const UNLISTED: TableSpec = TableSpec { is_binary: true, ..table("", "", ANY) };
 
 /// In the order of the report.
-pub(super) const TABLES: [TableSpec; 54] = [
+pub(super) const TABLES: [TableSpec; 58] = [
     TableSpec {
         // Indexes by tenant have three values too, but no NULL.
         recognizes: |values| values.len() == 4 || values.get(2) == Some(&Value::Null),
@@ -98,8 +98,11 @@ pub(super) const TABLES: [TableSpec; 54] = [
     // Indistinguishable from several indexes. A repair rebuilds it from the existing plugin versions.
     TableSpec { recognizes: |_| false, ..table("plugin_name", "plugin version counters", ANY) },
     table("plugin_quarantine", "plugin quarantines", ANY),
-    // `managed_object_shape` has a JSON array in place of the name.
-    TableSpec { recognizes: |values| !starts_with(&values[2], "["), ..table("topic", "topics", ANY) },
+    // `managed_object_shape`, `command` and `rule_site` have JSON in place of the name.
+    TableSpec {
+        recognizes: |values| !starts_with(&values[2], "[") && !starts_with(&values[2], "{"),
+        ..table("topic", "topics", ANY)
+    },
     table("topic_setting", "topic settings", ANY),
     table("tenant_setting", "topic settings of tenants", ANY),
     // `cursor` has the same column types, but a JSON array in place of the name.
@@ -190,7 +193,33 @@ pub(super) const TABLES: [TableSpec; 54] = [
         advice: "Decoders and processors may continue with an earlier state or none, so aggregates may be wrong once.",
         ..table("plugin_state", "saved states of decoders and processors", "segment BETWEEN 1 AND 1 << 62")
     },
-    table("ngsi_entity", "NGSI-LD entities", JSON_BODY),
+    TableSpec {
+        recognizes: |values| starts_with(&values[2], "{\"externalId\":"),
+        advice: "Some devices may accept commands only after their next message.",
+        ..table("input_device", "settable values of devices", JSON_BODY)
+    },
+    TableSpec {
+        // A record on a free page may be a command that was cancelled or already sent.
+        recognizes: |_| false,
+        advice: "Lost commands are not sent. Check the state of your devices.",
+        ..table("command", "pending commands", JSON_BODY)
+    },
+    TableSpec {
+        // A deleted rule must not switch devices again.
+        grants_access: true,
+        recognizes: |values| !is_uri(&values[2]) && starts_with(&values[3], "{"),
+        advice: "Create lost rules again, for example by applying your site file.",
+        ..table("rule", "rules", "json_valid(spec)")
+    },
+    TableSpec {
+        recognizes: |values| {
+            ["{}", "{\"timeZone\":", "{\"latitude\":"].iter().any(|start| starts_with(&values[2], start))
+        },
+        advice: "Set the site's time zone and location again. Its rules start without their states and timers.",
+        ..table("rule_site", "site settings", "json_valid(settings)")
+    },
+    // `rule` has the same column types.
+    TableSpec { recognizes: |values| is_uri(&values[2]), ..table("ngsi_entity", "NGSI-LD entities", JSON_BODY) },
     TableSpec {
         advice: "Create lost NGSI-LD subscriptions again.",
         ..table(
@@ -214,6 +243,10 @@ pub(super) const UNREPORTED: [TableSpec; 3] = [
 
 fn starts_with(value: &Value, prefix: &str) -> bool {
     matches!(value, Value::Text(text) if text.starts_with(prefix))
+}
+
+fn is_uri(value: &Value) -> bool {
+    matches!(value, Value::Text(text) if text.contains(':'))
 }
 
 fn is_raw_message(value: &Value) -> bool {

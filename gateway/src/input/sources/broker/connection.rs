@@ -1,6 +1,7 @@
-//! A subscriber's connection to another broker: the socket, the login and keep-alive.
+//! An input's connection to another broker: the socket, the login, keep-alive and outgoing commands.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -13,6 +14,7 @@ use super::packets::{self, DISCONNECT, PINGREQ, RemotePacket, RemotePacketDecode
 use super::session::RemoteSession;
 use crate::base::outgoing_connections::OutgoingStream;
 use crate::http::shared_state::SharedState;
+use crate::input::remote_outbox::RemoteOutbox;
 use crate::output::connector::PushConnector;
 use crate::output::endpoint::PushEndpoint;
 use crate::output::mqtt::broker_connection::{KEEP_ALIVE_SECONDS, connection_failure};
@@ -31,6 +33,7 @@ pub(super) struct RemoteConnection {
     socket: Box<dyn OutgoingStream>,
     /// Packets that are not completely written. It makes the methods safe to cancel.
     outgoing: BytesMut,
+    outbox: Arc<RemoteOutbox>,
     ping_interval: Duration,
     next_ping: Instant,
     /// Later than the limit on opening the connection, which has its own error.
@@ -48,6 +51,7 @@ impl RemoteConnection {
         app: &SharedState,
         spec: &RemoteBrokerSpec,
         filter: &str,
+        outbox: &Arc<RemoteOutbox>,
         session: &mut RemoteSession<'_>,
     ) -> Result<Self, PushFailure> {
         let limit = Duration::from_secs(app.config.push.timeout_seconds);
@@ -61,6 +65,7 @@ impl RemoteConnection {
                 decoder: RemotePacketDecoder::new(spec.version, app.config.mqtt.payload_bytes),
                 socket: socket.map_err(|error| connection_failure(&connector, &error, &endpoint))?,
                 outgoing: BytesMut::new(),
+                outbox: outbox.clone(),
                 ping_interval,
                 next_ping: Instant::now() + ping_interval,
                 suback_due: Instant::now() + 2 * limit,
@@ -137,6 +142,7 @@ impl RemoteConnection {
             tokio::select! {
                 biased;
                 () = sleep_until(self.next_ping) => self.ping().await?,
+                () = self.outbox.wakeup.notified() => self.send_command().await?,
                 read = self.socket.read_buf(&mut self.decoder.buffer) => match read {
                     Ok(0) => return Err(closed()),
                     Ok(_) => break,
@@ -158,11 +164,14 @@ impl RemoteConnection {
         Ok(())
     }
 
-    /// Pings the broker without reading from it. Resolves when the connection has broken.
+    /// Sends pings and commands without reading from the broker. Resolves when the connection has broken.
     pub(super) async fn keep_alive(&mut self) -> PushFailure {
         loop {
-            sleep_until(self.next_ping).await;
-            if let Err(failure) = self.ping().await {
+            let sent = tokio::select! {
+                () = sleep_until(self.next_ping) => self.ping().await,
+                () = self.outbox.wakeup.notified() => self.send_command().await,
+            };
+            if let Err(failure) = sent {
                 return failure;
             }
         }
@@ -175,6 +184,13 @@ impl RemoteConnection {
             // Closing a socket with unread bytes resets the connection, and the broker could miss acknowledgements.
             let _ = tokio::io::copy(&mut self.socket, &mut tokio::io::sink()).await;
         }
+    }
+
+    /// Sends one at a time, so that the others can still expire or be withdrawn if the socket stalls.
+    async fn send_command(&mut self) -> Result<(), PushFailure> {
+        let Some((message, ticket)) = self.outbox.take() else { return Ok(()) };
+        self.enqueue(&packets::encode_publish(self.decoder.version, message, ticket.expiry_seconds())?);
+        self.flush().await
     }
 
     async fn ping(&mut self) -> Result<(), PushFailure> {

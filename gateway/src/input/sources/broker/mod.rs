@@ -93,8 +93,9 @@ impl InputSource for RemoteBrokerSpec {
         checked.map_err(|error| InvalidInput::new("broker.url", error.reason))
     }
 
-    fn reader(&self, ReaderContext { context, queue, filter, stop }: ReaderContext) -> Option<BoxFuture<'static, ()>> {
-        Some(Box::pin(BrokerReader { context, queue, spec: self.clone(), filter, stop }.run()))
+    fn reader(&self, context: ReaderContext) -> Option<BoxFuture<'static, ()>> {
+        let ReaderContext { context, queue, filter, outbox, stop } = context;
+        Some(Box::pin(BrokerReader { context, queue, spec: self.clone(), filter, outbox, stop }.run()))
     }
 
     fn remote_broker(&self) -> Option<PushEndpoint> {

@@ -1,4 +1,4 @@
-//! The packets of a subscriber, in MQTT 3.1.1 and 5.
+//! The packets of an input, in MQTT 3.1.1 and 5.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -7,6 +7,7 @@ use {rumqttc as v5, rumqttc_v4 as v3};
 
 use super::RemoteBrokerSpec;
 use crate::base::raw_message::RawProperty;
+use crate::mqtt::transmission::Outbound;
 use crate::output::mqtt::broker_connection::{KEEP_ALIVE_SECONDS, refusal_failure};
 use crate::output::mqtt::broker_uri::BrokerProtocolVersion;
 use crate::output::mqtt::v5::is_permanent;
@@ -56,7 +57,7 @@ pub(super) struct RemotePublish {
 /// Splits the bytes from the broker into packets.
 pub(super) struct RemotePacketDecoder {
     pub(super) buffer: BytesMut,
-    version: BrokerProtocolVersion,
+    pub(super) version: BrokerProtocolVersion,
     max_payload_bytes: usize,
     /// What remains of an oversized packet.
     skip_bytes: usize,
@@ -259,6 +260,19 @@ pub(super) fn encode_unsubscribe(version: BrokerProtocolVersion, filters: &[Stri
         return encode(|bytes| v3::Unsubscribe { pkid, topics: filters }.write(bytes));
     }
     encode(|bytes| v5::Unsubscribe { pkid, filters, properties: None }.write(bytes))
+}
+
+/// The PUBLISH of a command, with QoS 0.
+pub(super) fn encode_publish(
+    version: BrokerProtocolVersion,
+    Outbound { topic, payload, .. }: Outbound,
+    expiry_seconds: u32,
+) -> Result<BytesMut, PushFailure> {
+    if version == BrokerProtocolVersion::V3 {
+        return encode(|bytes| v3::Publish::new(topic, v3::QoS::AtMostOnce, payload).write(bytes));
+    }
+    let properties = v5::PublishProperties { message_expiry_interval: Some(expiry_seconds), ..Default::default() };
+    encode(|bytes| v5::Publish::new(topic, v5::QoS::AtMostOnce, payload, Some(properties)).write(bytes))
 }
 
 fn encode<E: ToString>(write: impl FnOnce(&mut BytesMut) -> Result<usize, E>) -> Result<BytesMut, PushFailure> {

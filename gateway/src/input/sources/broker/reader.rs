@@ -21,6 +21,7 @@ use crate::base::random::random_fraction;
 use crate::base::raw_message::RawMessage;
 use crate::input::context::InputContext;
 use crate::input::queue::{AppendError, InputQueue};
+use crate::input::remote_outbox::RemoteOutbox;
 use crate::input::statistics::InputFault;
 use crate::mqtt::topics::filters_overlap;
 use crate::output::secret_filter::{SecretFilter, login_secrets};
@@ -40,6 +41,7 @@ pub(super) struct BrokerReader {
     pub(super) queue: Arc<InputQueue>,
     pub(super) spec: RemoteBrokerSpec,
     pub(super) filter: Arc<str>,
+    pub(super) outbox: Arc<RemoteOutbox>,
     pub(super) stop: CancellationToken,
 }
 
@@ -64,14 +66,18 @@ impl BrokerReader {
         let (mut attempts, mut logged_reason) = (0_u32, None);
         let secrets = SecretFilter::new(login_secrets(self.spec.user.as_deref(), self.spec.password.as_deref()));
         let mut session = RemoteSession::load(&self.context, &self.queue, &self.filter).await;
-        while let Some(opened) =
-            self.stop.run_until_cancelled(RemoteConnection::open(app, &self.spec, &self.filter, &mut session)).await
+        while let Some(opened) = self
+            .stop
+            .run_until_cancelled(RemoteConnection::open(app, &self.spec, &self.filter, &self.outbox, &mut session))
+            .await
         {
             let failure = match opened {
                 Ok(mut connection) => {
                     let opened_at = Instant::now();
                     self.set_error(None);
+                    self.outbox.set_connected(true);
                     let failure = self.serve(&mut connection, &mut session).await.err();
+                    self.outbox.set_connected(false);
                     if opened_at.elapsed() >= STABLE_AFTER {
                         (attempts, logged_reason) = (0, None);
                     }
@@ -158,6 +164,7 @@ impl BrokerReader {
         let (client_id, transport) = (self.queue.name.to_string(), super::KIND.transport.to_owned());
         let message = RawMessage { topic, client_id, time_ms, transport, ..RawMessage::default() };
         match content {
+            Ok((payload, _)) if self.outbox.echoes.take(&message.topic, &payload) => {}
             Ok((payload, properties)) => batch.messages.push(RawMessage { payload, properties, ..message }),
             Err(reason) => batch.dropped.push(InputFault { time_ms, reason, message: Arc::new(message) }),
         }

@@ -33,7 +33,10 @@ impl InputSource for NamedStream {
         Ok(Some(context.streams.end_position(principal, &self.0)?.to_row()))
     }
 
-    fn reader(&self, ReaderContext { context, queue, filter, stop }: ReaderContext) -> Option<BoxFuture<'static, ()>> {
+    fn reader(
+        &self,
+        ReaderContext { context, queue, filter, stop, .. }: ReaderContext,
+    ) -> Option<BoxFuture<'static, ()>> {
         Some(Box::pin(StreamReader { context, queue, name: self.0.clone(), filter, stop }.run()))
     }
 

@@ -31,6 +31,7 @@ use crate::output::transport::{BatchLimits, OutgoingMessage, Transport};
 
 /// Followed by the tenant and the name of an input.
 const WEBHOOK_PATH: &str = "/tidegate/v1/webhooks/";
+const TOKEN_PLACEHOLDER: &str = "{token}";
 
 /// Sends each message or batch as a POST request, one request at a time. A 2xx status confirms the delivery.
 #[derive(Deserialize, JsonSchema)]
@@ -39,9 +40,12 @@ const WEBHOOK_PATH: &str = "/tidegate/v1/webhooks/";
 pub(super) struct HttpConfig {
     /// The URL, with `https://`, or with `http://` if the gateway's settings allow that. Its path and query can contain
     /// the placeholders `{device}`, `{source}`, `{api}` and `{type}`. It cannot contain `user@` or `#`. Responses show
-    /// it in full, so keep secrets out of it.
+    /// it in full, so write `{token}` in place of a secret.
     #[schemars(extend("pattern" = "^[hH][tT][tT][pP][sS]?://[^#]+$"))]
     uri: String,
+    /// A secret that replaces `{token}` in the URL, such as the token of a Telegram bot. Responses show it as `***`.
+    #[schemars(length(min = 1, max = 1024), extend("writeOnly" = true))]
+    token: Option<String>,
     /// The user for HTTP Basic authentication, without a colon. Cannot be combined with the header `Authorization`.
     user: Option<String>,
     /// The password of `user`. Responses show it as `***`.
@@ -68,7 +72,7 @@ impl KindConfig for HttpConfig {
             connection: self.connection.to_options(&PushEndpoint::from_uri(&uri))?,
             basic_auth: self.basic_auth()?,
             batch: self.batch_for(&**format)?,
-            request_uri: format.request_uri(&uri),
+            request_uri: format.request_uri(&self.uri_with_token(&**format)?),
             uri,
             format: format.clone(),
             config: self,
@@ -77,6 +81,22 @@ impl KindConfig for HttpConfig {
 }
 
 impl HttpConfig {
+    fn uri_with_token(&self, format: &dyn Format) -> Result<Uri, InvalidInput> {
+        let Some(token) = &self.token else { return parse_uri(&self.uri) };
+        let reason = if format.is_uplink() {
+            "is not available for the format cumulocity"
+        } else if !self.uri.contains(TOKEN_PLACEHOLDER) {
+            "needs {token} in the uri; for a bearer token, use the header Authorization"
+        } else if token.contains("://") {
+            "must be only the secret part of the URL, without the host"
+        } else if !token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~:/@=+*%".contains(&byte)) {
+            "must have only letters, digits and -._~:/@=+*; percent-encode other characters"
+        } else {
+            return parse_uri(&self.uri.replace(TOKEN_PLACEHOLDER, token));
+        };
+        Err(InvalidInput::new("token", reason))
+    }
+
     fn basic_auth(&self) -> Result<Option<HeaderValue>, InvalidInput> {
         let (user, password) = match (&self.user, self.password.as_deref()) {
             (None, None) => return Ok(None),
@@ -118,7 +138,7 @@ struct HttpDestination {
     config: HttpConfig,
     format: Arc<dyn Format>,
     uri: Uri,
-    /// `uri` with the format's changes.
+    /// `uri` with the secret token and the format's changes.
     request_uri: Uri,
     connection: ConnectionOptions,
     /// The value of `Authorization`, if the output has a user.
@@ -178,6 +198,9 @@ impl Destination for HttpDestination {
 
     fn template(&self, expands_placeholders: bool) -> Result<Option<Template>, InvalidInput> {
         match self.request_uri.path_and_query() {
+            Some(path) if expands_placeholders && path.as_str().contains(TOKEN_PLACEHOLDER) => {
+                Err(InvalidInput::new("token", "is required, because the uri contains {token}"))
+            }
             Some(path) if expands_placeholders => Template::parse(path.as_str(), TemplateKind::Url),
             _ => Ok(None),
         }

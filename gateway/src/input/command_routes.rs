@@ -1,0 +1,169 @@
+//! The path of a command through an input: finds the input, has its decoder encode the command, and publishes the
+//! result where the input reads.
+//!
+//! Nothing here locks an input's worker, because rules send commands while a batch is being committed. A canary only
+//! decodes: commands are encoded by the current version.
+
+use std::sync::Arc;
+
+use super::declarations::is_still_named;
+use super::handle::Input;
+use super::registry::Inputs;
+use super::served_devices::ServedDevice;
+use super::spec::ActiveInput;
+use crate::base::message::Tenant;
+use crate::broker::{Outbound, Transmission, check_ordinary_topic};
+use crate::mqtt::topics::filters_overlap;
+use crate::plugin::{DeviceValue, EncodeRequest, EncodedCommand, Settable};
+use crate::store::StoreError;
+
+/// A faulty device can have any number of values. Only this many are read.
+const MAX_VALUE_NAMES: i64 = 10_000;
+
+/// A value that a device can set, and the input that sends its commands.
+#[derive(Clone)]
+pub(crate) struct CommandRoute {
+    pub(crate) settable: Settable,
+    input: Arc<Input>,
+    device: Arc<ServedDevice>,
+}
+
+impl CommandRoute {
+    pub(crate) fn input_name(&self) -> &Arc<str> {
+        &self.input.queue.name
+    }
+}
+
+pub(crate) struct CommandToEncode {
+    pub(crate) route: CommandRoute,
+    pub(crate) id: u64,
+    /// `None` for a button.
+    pub(crate) value: Option<DeviceValue>,
+    /// In wall time.
+    pub(crate) deadline_ms: i64,
+}
+
+impl From<CommandToEncode> for EncodeRequest {
+    fn from(CommandToEncode { route, id, value, deadline_ms }: CommandToEncode) -> Self {
+        Self {
+            id,
+            external_id: route.device.external_id.clone(),
+            external_id_type: route.device.external_id_type.clone(),
+            name: route.settable.name,
+            value,
+            deadline_ms,
+            context: route.device.context.clone(),
+        }
+    }
+}
+
+impl Inputs {
+    /// What a device can set, sorted by name.
+    pub(crate) async fn settables(&self, tenant: &Tenant, device: u64) -> Result<Vec<CommandRoute>, StoreError> {
+        self.find_routes(tenant, device, None).await
+    }
+
+    pub(crate) async fn command_route(
+        &self,
+        tenant: &Tenant,
+        device: u64,
+        name: &str,
+    ) -> Result<Option<CommandRoute>, StoreError> {
+        Ok(self.find_routes(tenant, device, Some(name)).await?.pop())
+    }
+
+    /// If several inputs offer a value, the oldest one sends its commands.
+    async fn find_routes(&self, tenant: &Tenant, id: u64, name: Option<&str>) -> Result<Vec<CommandRoute>, StoreError> {
+        let mut routes = Vec::new();
+        let mut stored_names = None;
+        for input_name in self.served.inputs_of(id) {
+            let Some(input) = self.get(tenant, &input_name) else { continue };
+            input.loaded.cancelled().await;
+            let device = self.served.get(input.queue.id, id);
+            let Some(device) = device.filter(|device| is_still_named(&self.context.app, &input.queue, id, device))
+            else {
+                continue;
+            };
+            let active = input.active();
+            for settable in device.values.as_deref().unwrap_or(active.decoder.default_settables()) {
+                if name.is_some_and(|name| name != settable.name) {
+                    continue;
+                }
+                if let Some(required) = settable.requires.as_ref().filter(|name| !device.has_values.contains(name)) {
+                    if stored_names.is_none() {
+                        stored_names = Some(self.stored_value_names(id).await?);
+                    }
+                    if !stored_names.iter().flatten().any(|stored| stored == required) {
+                        continue;
+                    }
+                    self.served.record_value(input.queue.id, id, required);
+                }
+                routes.push(CommandRoute { settable: settable.clone(), input: input.clone(), device: device.clone() });
+            }
+        }
+        routes.sort_by(|left, right| left.settable.name.cmp(&right.settable.name));
+        routes.dedup_by(|later, earlier| later.settable.name == earlier.settable.name);
+        Ok(routes)
+    }
+
+    /// The names of a device's values, whichever input or API has stored them.
+    async fn stored_value_names(&self, device: u64) -> Result<Vec<String>, StoreError> {
+        let sql = "SELECT name FROM discrete_value WHERE source = ?1 UNION ALL
+                   SELECT iif(fragment = name, name, fragment || '.' || name) FROM measurement_series WHERE source = ?1
+                   LIMIT ?2";
+        let query = sqlx::query_scalar(sql).bind(device.cast_signed()).bind(MAX_VALUE_NAMES);
+        Ok(query.fetch_all(&self.context.app.store).await?)
+    }
+
+    /// Returns a result for each command, in order. Each decoder is called once.
+    pub(crate) async fn encode(&self, commands: Vec<CommandToEncode>) -> Vec<Result<EncodedCommand, String>> {
+        let mut remaining: Vec<_> = commands.into_iter().enumerate().collect();
+        let mut results = Vec::with_capacity(remaining.len());
+        while let Some(input) = remaining.first().map(|(_, command)| command.route.input.clone()) {
+            let (positions, requests): (Vec<usize>, Vec<EncodeRequest>) = remaining
+                .extract_if(.., |(_, command)| Arc::ptr_eq(&command.route.input, &input))
+                .map(|(position, command)| (position, EncodeRequest::from(command)))
+                .unzip();
+            let active = input.active();
+            let encoded = self.context.app.plugins.encode(&active.decoder, requests).await;
+            let checked = encoded.into_iter().map(|result| {
+                let command = result.map_err(|fault| fault.to_string())?;
+                check_topic(&active, &command.topic).map(|()| command)
+            });
+            results.extend(positions.into_iter().zip(checked));
+        }
+        results.sort_unstable_by_key(|(position, _)| *position);
+        results.into_iter().map(|(_, result)| result).collect()
+    }
+
+    /// Publishes a message where an input reads, or without one at the gateway's own broker. After an error, nothing
+    /// has left, so even a message for at most one delivery can be sent again.
+    pub(crate) fn send(&self, tenant: &Tenant, input: Option<&str>, message: Outbound) -> Result<Transmission, String> {
+        let app = &self.context.app;
+        let Some(name) = input else { return app.broker.publish(tenant, &message) };
+        let input = self.get(tenant, name).ok_or_else(|| format!("the input '{name}' was deleted"))?;
+        let active = input.active();
+        // The input may have changed since the command was encoded.
+        check_topic(&active, &message.topic)?;
+        let Some(broker) = active.spec.source.remote_broker() else { return app.broker.publish(tenant, &message) };
+        let receives_echo = |other: &Arc<Input>| {
+            let spec = &other.active().spec;
+            filters_overlap(&spec.topic, &message.topic) && spec.source.remote_broker().as_ref() == Some(&broker)
+        };
+        let receivers = self.list(Some(tenant)).into_iter().filter(receives_echo);
+        let echoed_to = receivers.map(|other| other.outbox.echoes.clone()).collect();
+        let transmission = input.outbox.push(message, echoed_to, &app.clock);
+        transmission.ok_or_else(|| format!("the input '{name}' is not connected to {broker}"))
+    }
+}
+
+/// Rights were checked for the declared filters, so a device's name must not take a command elsewhere.
+fn check_topic(active: &ActiveInput, topic: &str) -> Result<(), String> {
+    check_ordinary_topic(topic)?;
+    // A wildcard does not match the topics with which a broker is controlled.
+    let matches = |filter: &String| filters_overlap(filter, topic) && filter.starts_with('$') == topic.starts_with('$');
+    if !active.decoder.command_topics().iter().any(matches) {
+        return Err(format!("the input's decoder has not declared the topic '{topic}' for commands"));
+    }
+    Ok(())
+}
