@@ -2,6 +2,7 @@
 
 use std::time::SystemTime;
 
+use flowsdk::mqtt_serde::mqttv5::will::Will;
 use serde_json::{Value, json};
 
 use crate::harness::{Gateway, Mqtt5Client, Mqtt5Login, PASSWORD, USER, eventually};

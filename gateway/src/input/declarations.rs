@@ -16,6 +16,7 @@ use crate::broker::{LastMessage, MAX_PREVIEW_BYTES, OWN_CLIENT_ID};
 use crate::core::App;
 use crate::core::api::Api;
 use crate::core::devices::external_id_index::SERIAL_TYPE;
+use crate::core::operations::executor::executor;
 use crate::mqtt::topics::filters_overlap;
 use crate::plugin::{
     CommandAcknowledgement, PluginError, SettableDeclaration, StatefulEvent, StatefulOutcome, Verdict,
@@ -37,9 +38,12 @@ impl DeclarationRecorder<'_> {
     /// Call this once the devices of the messages exist. Repeating it after a failed commit is harmless.
     pub(super) fn record_decoded(&self, decoded: &[(Arc<RawMessage>, Arc<StatefulOutcome>)]) {
         let sends_commands = self.active.sends_commands();
-        for (_, outcome) in decoded {
+        for (message, outcome) in decoded {
             if sends_commands {
                 self.record(outcome);
+            }
+            if message.is_replay {
+                continue;
             }
             // The answer may arrive through another input than the one that has sent the command.
             for acknowledgement in &outcome.acknowledgements {
@@ -51,7 +55,7 @@ impl DeclarationRecorder<'_> {
     fn acknowledge(&self, acknowledgement: &CommandAcknowledgement) {
         let CommandAcknowledgement { external_id, external_id_type, id, failure } = acknowledgement;
         let kind = external_id_type.as_deref().unwrap_or(SERIAL_TYPE);
-        if let Some(commands) = self.app.commands.get()
+        if let Ok(commands) = executor(self.app)
             && let Some(device) = self.app.inventory.find_external_id(&self.queue.tenant, kind, external_id)
         {
             commands.acknowledge(device, *id, failure.as_deref());

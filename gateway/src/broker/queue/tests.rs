@@ -299,8 +299,8 @@ fn push_own(queue: &mut SessionQueue, id: i64, seconds: u64, at_most_once: bool)
     ticket
 }
 
-#[tokio::test(start_paused = true)]
-async fn own_message_is_sent_only_as_its_ticket_allows() {
+#[test]
+fn own_message_is_sent_only_as_its_ticket_allows() {
     let send = |queue: &mut SessionQueue| {
         let mut events = Vec::new();
         let window = SendWindow { quota: 10, max_in_flight: 10, awaits_retained: false };
@@ -314,17 +314,18 @@ async fn own_message_is_sent_only_as_its_ticket_allows() {
     let mut queue = Model::default().queue;
     push_own(&mut queue, 1, 60, false);
     push_own(&mut queue, 2, 60, true);
-    push_own(&mut queue, 3, 5, false);
+    push_own(&mut queue, 3, 60, false);
     let in_flight = push_own(&mut queue, 4, 60, false);
     assert_eq!(send(&mut queue), ("1234".to_owned(), 0));
 
     queue.disconnect();
-    push_own(&mut queue, 5, 5, false);
+    let expired = push_own(&mut queue, 5, 0, false);
+    // The deadline of message 3 passes.
+    queue.in_flight[1].message.as_mut().unwrap().options.ticket = Some(expired);
     let waiting = push_own(&mut queue, 6, 60, false);
     queue.push_pending(7, &contents(7), options(1));
     let in_tail = push_own(&mut queue, 8, 60, false);
     assert_eq!([in_flight, waiting, in_tail].map(|ticket| queue.withdraw(&ticket)), [false, true, true]);
-    tokio::time::advance(Duration::from_secs(5)).await;
     assert_eq!(send(&mut queue), ("17".to_owned(), 1));
     assert_eq!((queue.waiting_bytes(), queue.in_flight_count()), (0, 2));
 }
