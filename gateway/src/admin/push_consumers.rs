@@ -114,6 +114,9 @@ pub(super) fn check_access(app: &AdminState, caller: &Caller, target: &PushTarge
     for role in target.is_uplink().then_some(UPLINK_ROLES).into_iter().flatten() {
         caller.require(role)?;
     }
+    if target.sets_values() {
+        caller.require(Role::TidegateValueSet)?;
+    }
     Ok(())
 }
 

@@ -51,6 +51,12 @@ impl PushTarget {
         self.format.is_uplink()
     }
 
+    /// Whether the target may set the values of devices.
+    #[must_use]
+    pub fn sets_values(&self) -> bool {
+        self.format.sets_values()
+    }
+
     /// The name of the stream, if the target has a `stream:` URI.
     #[must_use]
     pub fn stream_name(&self) -> Option<&str> {

@@ -7,8 +7,10 @@ use serde_json::{Map, Value, json};
 use crate::base::timestamps::format_ms;
 use crate::core::devices::status::DeviceStatus;
 use crate::core::measurements::value_search::CurrentValue;
+use crate::input::CommandRoute;
+use crate::plugin::SettableKind;
 
-pub(super) fn render_device(device: &DeviceStatus) -> Value {
+pub(super) fn render_device(device: &DeviceStatus, routes: &[CommandRoute]) -> Value {
     let mut rendered = json!({
         "id": device.address,
         "objectId": device.id.to_string(),
@@ -21,6 +23,26 @@ pub(super) fn render_device(device: &DeviceStatus) -> Value {
         if !found.is_complete {
             rendered["incomplete"] = true.into();
         }
+    }
+    for route in routes {
+        rendered["settable"][&route.settable.name] = render_settable(&route.settable.kind, route.input_name());
+    }
+    rendered
+}
+
+fn render_settable(kind: &SettableKind, input: &str) -> Value {
+    let mut rendered = match kind {
+        SettableKind::OnOff => json!({"kind": "boolean"}),
+        SettableKind::Number { min, max, step, unit } => {
+            json!({"kind": "number", "min": min, "max": max, "step": step, "unit": unit})
+        }
+        SettableKind::Choice { choices } => json!({"kind": "choice", "choices": choices}),
+        SettableKind::Text => json!({"kind": "text"}),
+        SettableKind::Button => json!({"kind": "button"}),
+    };
+    rendered["input"] = input.into();
+    if let Value::Object(fields) = &mut rendered {
+        fields.retain(|_, value| !value.is_null());
     }
     rendered
 }

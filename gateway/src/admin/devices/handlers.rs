@@ -10,13 +10,12 @@ use serde_json::json;
 use super::DEVICES_PATH;
 use super::device_json::render_device;
 use crate::access::Role;
-use crate::admin::AdminStateExtractor;
+use crate::admin::{AdminState, AdminStateExtractor};
 use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits};
-use crate::core::App;
 use crate::core::devices::address::no_such_device;
 use crate::core::devices::deletion::{CascadeOptions, delete_with_descendants};
 use crate::core::devices::listing::{self, DeviceEntry};
-use crate::core::devices::status::{self, DeviceStatus};
+use crate::core::devices::status;
 use crate::core::devices::update::update_object;
 use crate::core::error::ApiError;
 use crate::core::paging::{PageEnvelope, PageRequest};
@@ -38,10 +37,12 @@ pub(crate) async fn list(State(app): AdminStateExtractor, caller: Caller, uri: U
     let url = format!("{}{DEVICES_PATH}", caller.base_url);
     let envelope =
         PageEnvelope { url: &url, query: &query, name: "devices", page, has_more: found.has_more, total: found.total };
-    let devices = status::load(&app, &caller, found.objects).await?;
-    let push = |device: DeviceStatus, out: &mut Vec<u8>| {
-        out.extend_from_slice(render_device(&device).to_string().as_bytes());
-    };
+    let mut devices = Vec::with_capacity(found.objects.len());
+    for device in status::load(&app, &caller, found.objects).await? {
+        let routes = app.inputs.settables(tenant, device.id).await?;
+        devices.push(render_device(&device, &routes).to_string());
+    }
+    let push = |device: String, out: &mut Vec<u8>| out.extend_from_slice(device.as_bytes());
     let mut body = Vec::new();
     envelope.render(devices, push, &mut body);
     Ok(([(CONTENT_TYPE, "application/json")], body).into_response())
@@ -109,7 +110,8 @@ fn parse_name(body: &[u8], limits: &JsonLimits) -> Result<String, InvalidInput> 
     Ok(name.into_owned())
 }
 
-async fn device_response(app: &App, caller: &Caller, entry: DeviceEntry) -> Result<Response, ApiError> {
+async fn device_response(app: &AdminState, caller: &Caller, entry: DeviceEntry) -> Result<Response, ApiError> {
     let device = status::load(app, caller, vec![entry]).await?.pop().ok_or_else(no_such_device)?;
-    Ok(ok(&render_device(&device)))
+    let routes = app.inputs.settables(&caller.principal.tenant, device.id).await?;
+    Ok(ok(&render_device(&device, &routes)))
 }

@@ -1,5 +1,6 @@
-//! `/tidegate/v1/devices`: the devices of the caller's tenant, with their current values.
+//! `/tidegate/v1/devices`: the devices of the caller's tenant, with their current values and commands.
 
+pub(super) mod commands;
 pub(super) mod device_json;
 pub(super) mod handlers;
 

@@ -4,6 +4,7 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::values::{device_path, fetch_device, named_values, value_with_unit, warn_of_missing_values};
+use crate::base::text::join_with_or;
 use crate::cli::client::GatewayClient;
 use crate::cli::output::{cell, print, table, text};
 
@@ -12,10 +13,10 @@ use crate::cli::output::{cell, print, table, text};
 pub(super) struct TargetArgs {
     /// The device's serial or other external id, or its number as in id:42
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
-    device: String,
+    pub(super) device: String,
     /// Print JSON
     #[arg(long)]
-    json: bool,
+    pub(super) json: bool,
 }
 
 /// `tidegate device rename`
@@ -72,5 +73,27 @@ fn describe(device: &Value) -> Vec<String> {
         lines.push(String::new());
         lines.extend(table(&["NAME", "VALUE", "TIME"], 3, rows));
     }
+    if let Some(settable) = device["settable"].as_object() {
+        let rows = settable.iter().map(|(name, settable)| vec![name.clone(), accepted_values(settable)]);
+        lines.push(String::new());
+        lines.extend(table(&["CAN SET", "TO"], 2, rows));
+    }
     lines
+}
+
+fn accepted_values(settable: &Value) -> String {
+    match text(&settable["kind"]) {
+        "boolean" => "on or off".to_owned(),
+        "button" => "on (a button)".to_owned(),
+        "choice" => join_with_or(settable["choices"].as_array().into_iter().flatten().map(text)),
+        kind => {
+            let mut parts = vec![format!("a {kind}")];
+            for limit in ["min", "max", "step"] {
+                if let Some(number) = settable[limit].as_f64() {
+                    parts.push(format!("{limit} {number}"));
+                }
+            }
+            parts.join(", ")
+        }
+    }
 }

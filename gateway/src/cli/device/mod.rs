@@ -1,5 +1,6 @@
-//! `tidegate device`: register and manage devices, show their values, and send data as a device.
+//! `tidegate device`: register and manage devices, show and set their values, and send data as a device.
 
+mod commands;
 mod list;
 mod manage;
 mod register;
@@ -10,6 +11,7 @@ mod watch;
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
+use self::commands::{CancelArgs, SetArgs};
 use self::list::ListArgs;
 use self::manage::{RenameArgs, TargetArgs};
 use self::register::RegisterArgs;
@@ -38,6 +40,12 @@ enum DeviceCommand {
     Show(TargetArgs),
     /// Print the values of one device or of all devices as they arrive
     Watch(WatchArgs),
+    /// Set a value of a device, and wait until the device confirms it
+    Set(SetArgs),
+    /// List the latest commands of a device with their results
+    Commands(TargetArgs),
+    /// Cancel a pending command
+    Cancel(CancelArgs),
     /// Change the name of a device; its id stays the same
     Rename(RenameArgs),
     /// Delete a device with its data
@@ -57,6 +65,9 @@ pub(crate) async fn run(args: DeviceArgs) -> anyhow::Result<()> {
         DeviceCommand::List(args) => list::run(&client, &args).await,
         DeviceCommand::Show(args) => manage::show(&client, &args).await,
         DeviceCommand::Watch(args) => watch::run(&client, &args).await,
+        DeviceCommand::Set(args) => commands::set(&client, &args).await,
+        DeviceCommand::Commands(args) => commands::list(&client, &args).await,
+        DeviceCommand::Cancel(args) => commands::cancel(&client, &args).await,
         DeviceCommand::Rename(args) => manage::rename(&client, &args).await,
         DeviceCommand::Delete(args) => manage::delete(&client, &args).await,
         DeviceCommand::Send(args) => send::run(&client, &args).await,

@@ -34,6 +34,9 @@ pub(super) struct OutputOptions {
     /// Name of this gateway in the Cumulocity tenant
     #[arg(long, value_name = "ID")]
     gateway_id: Option<String>,
+    /// Whether operations from the Cumulocity tenant may set the values of devices (default for a new output: false)
+    #[arg(long, value_name = "BOOL")]
+    set_values: Option<bool>,
     /// Maximum number of publications or requests per second
     #[arg(long, value_name = "N")]
     max_per_second: Option<u64>,
@@ -142,6 +145,7 @@ impl OutputOptions {
             ("markup", json!(self.markup)),
             ("contentType", json!(self.content_type)),
             ("gatewayId", json!(self.gateway_id)),
+            ("setValues", json!(self.set_values)),
             ("maxPerSecond", json!(self.max_per_second)),
             ("deadLetters", json!(self.dead_letters)),
             ("user", json!(self.endpoint_user)),

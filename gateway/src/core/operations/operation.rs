@@ -23,8 +23,10 @@ use crate::http::caller::Caller;
 /// The names that the API uses for operations.
 pub const NAMES: ApiNames = ApiNames { singular: "operation", collection: "operationcollection", plural: "operations" };
 /// All statuses. New operations have the first.
-pub(crate) const STATUSES: [&str; 4] = ["PENDING", "EXECUTING", "SUCCESSFUL", FAILED];
-const FAILED: &str = "FAILED";
+pub(crate) const STATUSES: [&str; 4] = [PENDING, "EXECUTING", SUCCESSFUL, FAILED];
+pub(crate) const PENDING: &str = "PENDING";
+pub(crate) const SUCCESSFUL: &str = "SUCCESSFUL";
+pub(crate) const FAILED: &str = "FAILED";
 const PATH: &str = "/devicecontrol/operations/";
 /// Fields that the gateway sets on creation. Values from clients are ignored.
 const SERVER_FIELDS: [&str; 7] = ["id", "self", "deviceId", "deviceName", "creationTime", "status", "failureReason"];
@@ -80,6 +82,12 @@ fn parse_type(raw: Option<&str>) -> Option<Box<str>> {
 }
 
 impl Operation {
+    /// Returns the JSON of a fragment.
+    pub(crate) fn fragment(&self, name: &str) -> Option<String> {
+        let body = object::with_braces(&self.body);
+        object::raw_field(std::str::from_utf8(&body).ok()?, name).map(str::to_owned)
+    }
+
     /// Applies the `patch` of a PUT, which must contain a status. Devices add their results to the fragments. The
     /// stored `failureReason` is removed when the status is not FAILED.
     ///

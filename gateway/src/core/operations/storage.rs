@@ -1,11 +1,17 @@
 //! Stores and publishes new and changed operations, and announces new ones to connected devices.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
+use hyper::StatusCode;
 use tokio::sync::broadcast::Sender;
 
+use super::executor::{COMMAND_FRAGMENT, Requester, SET_VALUE_FRAGMENT, executor};
 use super::operation;
 use super::operation::Operation;
-use crate::base::message::{Action, Tenant};
+use crate::access::Role;
+use crate::base::json::InvalidInput;
+use crate::base::message::{Action, Message, Tenant};
 use crate::base::timestamps;
 use crate::core::device_data::object_kind::DeviceObject;
 use crate::core::error::ApiError;
@@ -33,7 +39,16 @@ pub(crate) async fn create_operation(
     let id = app.ids.allocate(1, &app.writer).await?;
     let operation = operation::parse(body, id, app.clock.now_ms(), &json_limits(&app.config))?;
     ownership::require(app, caller, Operation::KIND.admin_role, [operation.device]).await?;
-    Ok((id, store_new(app, caller, mode, &operation, Vec::new()).await?))
+    if operation.fragment(SET_VALUE_FRAGMENT).is_none() {
+        return Ok((id, store_new(app, caller, mode, &operation, Vec::new()).await?));
+    }
+    let principal = caller.require(Role::TidegateValueSet)?;
+    if !mode.stores() {
+        return Err(InvalidInput::new(SET_VALUE_FRAGMENT, "needs a processing mode that stores the operation").into());
+    }
+    let requester = Requester::User(principal.user.to_string());
+    let stored = executor(app)?.create(&principal.tenant, &operation, requester, Vec::new()).await?;
+    Ok((id, stored.to_json(app, caller)))
 }
 
 /// Stores and forwards a new operation, with `statements` in the same commit. Returns its body. Roles are not checked.
@@ -46,21 +61,9 @@ pub(crate) async fn store_new(
 ) -> Result<Bytes, ApiError> {
     let tenant = &caller.principal.tenant;
     check_device(app, tenant, operation.device)?;
-    statements.push(Statement {
-        sql: "INSERT INTO operation(id, tenant, source, type, time, status, body) VALUES (?, ?, ?, ?, ?, ?, ?)",
-        values: vec![
-            Value::Int(operation.id.cast_signed()),
-            Value::Text(tenant.to_string()),
-            Value::Int(operation.device.cast_signed()),
-            type_value(operation),
-            Value::Int(operation.created_ms),
-            Value::Text(operation.status.to_string()),
-            Value::Blob(operation.body.clone()),
-        ],
-    });
-    let body = operation.to_json(app, caller);
-    submit(app, tenant, mode, operation, Action::Create, body.clone(), statements).await?;
-    Ok(body)
+    reject_command_fragment(operation)?;
+    statements.push(insert_statement(tenant, operation));
+    submit(app, caller, mode, operation, Action::Create, statements).await
 }
 
 /// Rejects an operation whose device does not exist in the tenant.
@@ -80,7 +83,81 @@ pub(crate) async fn store_update(
     after: &Operation,
     mut statements: Vec<Statement>,
 ) -> Result<Bytes, ApiError> {
-    statements.push(Statement {
+    reject_command_fragment(after)?;
+    statements.push(update_statement(after));
+    submit(app, caller, mode, after, Action::Update, statements).await
+}
+
+/// Keeps clients from forging the record of a command.
+fn reject_command_fragment(operation: &Operation) -> Result<(), InvalidInput> {
+    if operation.fragment(COMMAND_FRAGMENT).is_none() {
+        return Ok(());
+    }
+    let reason = format!("is written by the gateway; to set a value, create an operation with {SET_VALUE_FRAGMENT}");
+    Err(InvalidInput::new(COMMAND_FRAGMENT, reason))
+}
+
+/// Cancels a command that is known to belong to the caller's tenant.
+pub(crate) async fn cancel_command(app: &App, caller: &Caller, id: u64) -> Result<(), ApiError> {
+    let principal = caller.require(Role::TidegateValueSet)?;
+    if executor(app)?.cancel(&[id], &principal.user).await? {
+        return Ok(());
+    }
+    Err(command_conflict("The command has already finished."))
+}
+
+pub(crate) fn command_conflict(message: &'static str) -> ApiError {
+    ApiError::new(StatusCode::CONFLICT, "command/Conflict", message)
+}
+
+async fn submit(
+    app: &App,
+    caller: &Caller,
+    mode: ProcessingOptions,
+    operation: &Operation,
+    action: Action,
+    statements: Vec<Statement>,
+) -> Result<Bytes, ApiError> {
+    let mut request = mode.clone().into_request();
+    if mode.stores() {
+        request.change.statements = statements;
+    }
+    let message = build_message(app, caller, operation, action);
+    let body = message.body.clone();
+    request.messages.push(message);
+    app.pipeline.submit(&caller.principal.tenant, request).await?;
+    if action == Action::Create {
+        // Sending fails if no device is connected, which is fine.
+        let _ = app.new_operations.send(operation.device);
+    }
+    Ok(body)
+}
+
+/// Builds the notification about a new or changed operation.
+pub(crate) fn build_message(app: &App, caller: &Caller, operation: &Operation, action: Action) -> Arc<Message> {
+    let time = timestamps::format_ms(operation.created_ms).into();
+    let body = operation.to_json(app, caller);
+    let tenant = &caller.principal.tenant;
+    Operation::KIND.build_message(tenant, action, operation.device, operation.kind.clone(), time, body)
+}
+
+pub(crate) fn insert_statement(tenant: &Tenant, operation: &Operation) -> Statement {
+    Statement {
+        sql: "INSERT INTO operation(id, tenant, source, type, time, status, body) VALUES (?, ?, ?, ?, ?, ?, ?)",
+        values: vec![
+            Value::Int(operation.id.cast_signed()),
+            Value::Text(tenant.to_string()),
+            Value::Int(operation.device.cast_signed()),
+            type_value(operation),
+            Value::Int(operation.created_ms),
+            Value::Text(operation.status.to_string()),
+            Value::Blob(operation.body.clone()),
+        ],
+    }
+}
+
+pub(crate) fn update_statement(after: &Operation) -> Statement {
+    Statement {
         sql: "UPDATE operation SET type = ?, status = ?, body = ? WHERE id = ?",
         values: vec![
             type_value(after),
@@ -88,40 +165,7 @@ pub(crate) async fn store_update(
             Value::Blob(after.body.clone()),
             Value::Int(after.id.cast_signed()),
         ],
-    });
-    let body = after.to_json(app, caller);
-    submit(app, &caller.principal.tenant, mode, after, Action::Update, body.clone(), statements).await?;
-    Ok(body)
-}
-
-async fn submit(
-    app: &App,
-    tenant: &Tenant,
-    mode: ProcessingOptions,
-    operation: &Operation,
-    action: Action,
-    body: Bytes,
-    statements: Vec<Statement>,
-) -> Result<(), ApiError> {
-    let mut request = mode.clone().into_request();
-    if mode.stores() {
-        request.change.statements = statements;
     }
-    let time = timestamps::format_ms(operation.created_ms).into();
-    request.messages.push(Operation::KIND.build_message(
-        tenant,
-        action,
-        operation.device,
-        operation.kind.clone(),
-        time,
-        body,
-    ));
-    app.pipeline.submit(tenant, request).await?;
-    if action == Action::Create {
-        // Sending fails if no device is connected, which is fine.
-        let _ = app.new_operations.send(operation.device);
-    }
-    Ok(())
 }
 
 fn type_value(operation: &Operation) -> Value {

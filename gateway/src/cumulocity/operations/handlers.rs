@@ -8,13 +8,17 @@ use hyper::http::Extensions;
 use hyper::{HeaderMap, StatusCode, Uri};
 
 use super::{agents, parameters};
+use crate::access::Role;
 use crate::core::device_data::deletion::delete_matching;
+use crate::core::device_data::filter::ObjectFilter;
+use crate::core::device_data::list::matching_ids;
 use crate::core::device_data::object_kind::DeviceObject;
 use crate::core::error::ApiError;
-use crate::core::operations::operation::Operation;
-use crate::core::operations::storage::{create_operation, store_update};
+use crate::core::operations::executor::{COMMAND_FRAGMENT, executor};
+use crate::core::operations::operation::{FAILED, Operation};
+use crate::core::operations::storage::{cancel_command, command_conflict, create_operation, store_update};
 use crate::core::response::WriteResponse;
-use crate::core::{AppState, ownership};
+use crate::core::{App, AppState, ownership};
 use crate::cumulocity::device_data::get_handlers::ObjectPage;
 use crate::cumulocity::device_data::list_parameters::non_empty_parameter;
 use crate::cumulocity::device_data::object_api::{ApiObject, ObjectApi, WriteRequest};
@@ -72,8 +76,24 @@ pub(crate) async fn delete_all(
     let mode = API.mode(&headers, &extensions)?;
     let query = query(&uri);
     let filter = agents::restrict_to_agent(&app, &query, API.parse_delete_filter(&app, &query)?).await?;
+    if mode.stores() {
+        cancel_matching_commands(&app, &caller, &filter).await?;
+    }
     delete_matching::<Operation>(&app, tenant, mode, filter).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// Cancels the pending commands among the operations to delete, which would otherwise be sent without a record.
+async fn cancel_matching_commands(app: &App, caller: &Caller, filter: &ObjectFilter) -> Result<(), ApiError> {
+    let tenant = &caller.principal.tenant;
+    let commands = executor(app)?;
+    let pending = commands.pending_ids(tenant);
+    let matching = matching_ids::<Operation>(&app.store, tenant.as_str(), filter, &pending).await?;
+    if !matching.is_empty() {
+        let principal = caller.require(Role::TidegateValueSet)?;
+        commands.cancel(&matching, &principal.user).await?;
+    }
+    Ok(())
 }
 
 /// POST: creates an operation.
@@ -97,7 +117,17 @@ pub(crate) async fn update(
     let _lock = app.object_locks.lock(API.id(id)?).await;
     let before: Operation = API.load_authorized(&app, &caller, API.admin_role, id).await?;
     let after = before.merge(&patch, &json_limits(&app.config), max_bytes)?;
-    let body = store_update(&app, &caller, mode, &after, Vec::new()).await?;
+    let body = if before.fragment(COMMAND_FRAGMENT).is_none() {
+        store_update(&app, &caller, mode, &after, Vec::new()).await?
+    } else if &*after.status == FAILED && mode.stores() {
+        cancel_command(&app, &caller, before.id).await?;
+        let cancelled: Operation = API.load(&app, &caller.principal.tenant, id).await?;
+        cancelled.to_json(&app, &caller)
+    } else {
+        return Err(command_conflict(
+            "The gateway executes this operation. You can only cancel it, with the status FAILED.",
+        ));
+    };
     let response = WriteResponse { status: StatusCode::OK, location: None, media_name: API.names.singular };
     Ok(response.respond(&headers, || body.to_vec()))
 }

@@ -94,6 +94,7 @@ impl UplinkFactory for CumulocityUplinks {
             push_id,
             locks: self.operation_locks.clone(),
             poll_interval: options.operation_poll_interval,
+            command_author: options.sets_values.then_some(options.user),
             cloud: cloud.clone(),
             agent: agent.clone(),
             devices: devices.clone(),

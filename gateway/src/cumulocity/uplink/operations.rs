@@ -18,25 +18,25 @@ use super::cloud_client::{CloudClient, CloudId, UplinkError, UplinkResult, if_fo
 use super::devices::DeviceDirectory;
 use super::item::{Item, RequestBody, UNLIMITED};
 use super::mappings::{Mapping, MappingKind, MappingStore, SentState};
-use crate::base::fault_points;
 use crate::base::json::InvalidInput;
 use crate::base::locks::KeyedLocks;
+use crate::base::{fault_points, timestamps};
 use crate::core::App;
 use crate::core::api::Api;
 use crate::core::device_data::list;
 use crate::core::device_data::object::with_braces;
 use crate::core::error::ApiError;
+use crate::core::operations::executor::{COMMAND_FRAGMENT, Requester, SET_VALUE_FRAGMENT, executor};
 use crate::core::operations::operation;
-use crate::core::operations::operation::Operation;
+use crate::core::operations::operation::{FAILED, Operation, PENDING};
 use crate::core::operations::storage::{store_new, store_update};
 use crate::core::processing_mode::ProcessingOptions;
 use crate::http::caller::Caller;
 use crate::http::request::json_limits;
+use crate::store::Statement;
 
 const PATH: &str = "/devicecontrol/operations";
-const PENDING: &str = "PENDING";
 const EXECUTING: &str = "EXECUTING";
-const FAILED: &str = "FAILED";
 const FAILURE_REASON: &str = "failureReason";
 /// How often the local operations are checked for a new status.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
@@ -84,6 +84,8 @@ pub(super) struct OperationRelay {
     /// An uplink's lock is held from the check that an operation is new until its commit.
     pub(super) locks: Arc<KeyedLocks<u64>>,
     pub(super) poll_interval: Duration,
+    /// The name under which the uplink sets values, if it may.
+    pub(super) command_author: Option<String>,
     pub(super) cloud: CloudClient,
     pub(super) agent: Arc<Agent>,
     pub(super) devices: Arc<DeviceDirectory>,
@@ -241,6 +243,10 @@ impl OperationRelay {
             Ok(operation) => operation,
             Err(error) => return self.fail(pending, &format!("The gateway refused the operation: {error}")).await,
         };
+        let requester = match self.command_requester(app, pending, &operation) {
+            Ok(requester) => requester,
+            Err(reason) => return self.fail(pending, reason).await,
+        };
         let sent = SentState {
             fields: Item::parse(Api::Operations, &with_braces(&operation.body))?.hashes(),
             status: PENDING.to_owned(),
@@ -253,16 +259,35 @@ impl OperationRelay {
         // In its own task, so that the lock is held and the device is notified even if this future is dropped.
         let task = app.tasks.spawn(async move {
             let _guard = guard;
-            store_new(&task_app, &caller, ProcessingOptions::skipping_full_topics(), &operation, statements).await
+            store_local(&task_app, &caller, &operation, requester, statements).await
         });
         match task.await.map_err(|error| UplinkError::unavailable(error.to_string()))? {
-            Ok(_) => {
+            Ok(()) => {
                 fault_points::point("uplink-operation-created");
                 Ok(true)
             }
             Err(error) if error.is_temporary() => Err(store_error(&error)),
             Err(error) => self.fail(pending, &format!("The gateway refused the operation: {error}")).await,
         }
+    }
+
+    /// Returns the requester of an operation that sets a value, or the reason why it must not be executed.
+    fn command_requester(
+        &self,
+        app: &App,
+        pending: &CloudOperation,
+        operation: &Operation,
+    ) -> Result<Option<Requester>, &'static str> {
+        if operation.fragment(SET_VALUE_FRAGMENT).is_none() {
+            return Ok(None);
+        }
+        let name = self.command_author.clone().ok_or("The uplink may not set values. Enable its option setValues.")?;
+        if !app.clock.is_trusted() {
+            return Err("The gateway's clock is not set, so the operation may have timed out.");
+        }
+        let created_ms = timestamps::parse(&pending.creation_time).map_err(|_| "The creationTime is invalid.")?;
+        let age_ms = (app.clock.now_ms() - created_ms).max(0);
+        Ok(Some(Requester::Uplink { name, age_ms }))
     }
 
     /// Returns the local device for an operation, or the reason why none can execute it.
@@ -298,6 +323,10 @@ impl OperationRelay {
         let Some(before) = self.load(app, mapping).await?.filter(|operation| &*operation.status == PENDING) else {
             return Ok(());
         };
+        if before.fragment(COMMAND_FRAGMENT).is_some() {
+            let commands = executor(app).map_err(|error| store_error(&error.into()))?;
+            return commands.cancel(&[before.id], "the cloud").await.map(drop).map_err(|error| store_error(&error));
+        }
         let patch = RequestBody::default().with_text("status", FAILED);
         let patch = patch.with_text(FAILURE_REASON, "The operation was cancelled in the cloud.").finish();
         let after = before.merge(&patch, &UNLIMITED, usize::MAX).map_err(|error| store_error(&error.into()))?;
@@ -321,6 +350,23 @@ fn local_operation(app: &App, id: u64, device: u64, body: &str) -> Result<Operat
         return Err(InvalidInput::new("", format!("it has more than {max_bytes} bytes (limits.body_bytes)")));
     }
     operation::parse(&body, id, app.clock.now_ms(), &json_limits(&app.config))
+}
+
+/// Stores the local copy of an operation. With a requester, the gateway executes it as a command.
+async fn store_local(
+    app: &App,
+    caller: &Caller,
+    operation: &Operation,
+    requester: Option<Requester>,
+    statements: Vec<Statement>,
+) -> Result<(), ApiError> {
+    let tenant = &caller.principal.tenant;
+    match requester {
+        Some(requester) => executor(app)?.create(tenant, operation, requester, statements).await.map(drop),
+        None => {
+            store_new(app, caller, ProcessingOptions::skipping_full_topics(), operation, statements).await.map(drop)
+        }
+    }
 }
 
 /// Moves an error that may concern only one operation into `outcome`, so that it does not block the others.

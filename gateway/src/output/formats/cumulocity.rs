@@ -30,6 +30,9 @@ pub(super) struct CumulocityConfig {
     /// How often to ask Cumulocity for new operations. Only for the format `cumulocity`. Default: 5.
     #[schemars(range(min = 1, max = 86_400))]
     operation_poll_seconds: Option<u64>,
+    /// Lets operations from Cumulocity set the values of devices. Enabling it needs `ROLE_TIDEGATE_VALUE_SET`. Only for
+    /// the format `cumulocity`. Default: false.
+    set_values: Option<bool>,
 }
 
 impl FormatConfig for CumulocityConfig {
@@ -56,9 +59,10 @@ impl FormatConfig for CumulocityConfig {
             return Err(InvalidInput::new("gatewayId", reason));
         }
         let operation_poll_interval = Duration::from_secs(self.operation_poll_seconds.unwrap_or(DEFAULT_POLL_SECONDS));
+        let sets_values = self.set_values.unwrap_or_default();
         Ok(Arc::new(CumulocityFormat {
             base_url: uri.to_string().trim_end_matches('/').to_owned(),
-            options: UplinkOptions { gateway_id: self.gateway_id, user, operation_poll_interval },
+            options: UplinkOptions { gateway_id: self.gateway_id, user, operation_poll_interval, sets_values },
         }))
     }
 }
@@ -71,6 +75,10 @@ struct CumulocityFormat {
 impl Format for CumulocityFormat {
     fn is_uplink(&self) -> bool {
         true
+    }
+
+    fn sets_values(&self) -> bool {
+        self.options.sets_values
     }
 
     fn batch_encoding(&self) -> Option<BatchEncoding> {
@@ -101,6 +109,7 @@ pub(crate) struct UplinkOptions {
     /// The user in the cloud, such as `t123/box1`.
     pub user: String,
     pub operation_poll_interval: Duration,
+    pub sets_values: bool,
 }
 
 /// Everything that one uplink needs.

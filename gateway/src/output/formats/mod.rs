@@ -70,6 +70,11 @@ pub(super) trait Format: Send + Sync {
         false
     }
 
+    /// Whether the endpoint may set the values of devices.
+    fn sets_values(&self) -> bool {
+        false
+    }
+
     /// Over HTTP: how messages are joined, if the format always sends batches.
     fn batch_encoding(&self) -> Option<BatchEncoding> {
         None

@@ -1,0 +1,33 @@
+//! Queues of which each has at most one batch in progress. That keeps the order within a queue, while a slow queue does
+//! not delay the others.
+
+use std::collections::{HashMap, HashSet};
+use std::hash::Hash;
+
+pub(super) struct BatchQueues<K, T> {
+    waiting: HashMap<K, Vec<T>>,
+    busy: HashSet<K>,
+}
+
+impl<K, T> Default for BatchQueues<K, T> {
+    fn default() -> Self {
+        Self { waiting: HashMap::new(), busy: HashSet::new() }
+    }
+}
+
+impl<K: Clone + Eq + Hash, T> BatchQueues<K, T> {
+    pub(super) fn push(&mut self, key: K, item: T) {
+        self.waiting.entry(key).or_default().push(item);
+    }
+
+    /// Takes the contents of the idle queues, which are then busy until [`BatchQueues::end_batch`].
+    pub(super) fn start_batches(&mut self) -> Vec<(K, Vec<T>)> {
+        let batches: Vec<_> = self.waiting.extract_if(|key, _| !self.busy.contains(key)).collect();
+        self.busy.extend(batches.iter().map(|(key, _)| key.clone()));
+        batches
+    }
+
+    pub(super) fn end_batch(&mut self, key: &K) {
+        self.busy.remove(key);
+    }
+}

@@ -1,0 +1,106 @@
+//! The operation that records a command, and the command as users see it.
+
+use serde::{Deserialize, Serialize};
+
+use super::model::{Command, CommandAction, CommandOutcome, CommandState, Origin};
+use crate::base::json;
+use crate::base::timestamps::format_ms;
+use crate::core::device_data::object::stored_text;
+use crate::core::operations::executor::COMMAND_FRAGMENT;
+use crate::core::operations::operation::{FAILED, Operation, PENDING, SUCCESSFUL};
+use crate::plugin::DeviceValue;
+
+const FAILURE_REASON: &str = "failureReason";
+
+/// The contents of [`COMMAND_FRAGMENT`].
+#[derive(Serialize, Deserialize)]
+struct CommandFragment {
+    name: String,
+    value: DeviceValue,
+    state: CommandState,
+    deadline: String,
+    by: Author,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+enum Author {
+    User(String),
+    Uplink(String),
+    Rule(String),
+}
+
+impl From<&Origin> for Author {
+    fn from(origin: &Origin) -> Self {
+        match origin {
+            Origin::User(name) => Self::User(name.clone()),
+            Origin::Uplink(name) => Self::Uplink(name.clone()),
+            Origin::Rule { name, .. } => Self::Rule(name.clone()),
+        }
+    }
+}
+
+/// Builds the operation of a command in the given state. A publication has none.
+pub(super) fn to_operation(command: &Command, outcome: &CommandOutcome) -> Option<Operation> {
+    let Command { id, body, .. } = command;
+    let CommandAction::Set { device, name, .. } = &body.action else { return None };
+    let mut fields = Vec::new();
+    match (&body.posted, &body.value) {
+        (Some(posted), _) => fields.extend_from_slice(posted.fields.as_bytes()),
+        (None, Some(value)) => json::write_string_field("description", &format!("Set {name} to {value}"), &mut fields),
+        (None, None) => json::write_string_field("description", &format!("Press {name}"), &mut fields),
+    }
+    let fragment = CommandFragment {
+        name: name.clone(),
+        value: body.value.clone().unwrap_or(DeviceValue::OnOff(true)),
+        state: outcome.state,
+        deadline: format_ms(body.policy.deadline_ms),
+        by: Author::from(&body.origin),
+    };
+    let fragment = serde_json::to_string(&fragment).expect("invariant: the fragment has only text keys");
+    json::write_field(COMMAND_FRAGMENT, &fragment, &mut fields);
+    let status = match outcome.state {
+        CommandState::Pending => PENDING,
+        CommandState::Confirmed | CommandState::Sent => SUCCESSFUL,
+        _ => FAILED,
+    };
+    json::write_string_field("status", status, &mut fields);
+    if let Some(reason) = &outcome.reason {
+        json::write_string_field(FAILURE_REASON, reason, &mut fields);
+    }
+    Some(Operation {
+        id: *id,
+        device: *device,
+        kind: body.posted.as_ref().and_then(|posted| posted.kind.clone()),
+        created_ms: body.policy.created_ms,
+        status: status.into(),
+        body: fields.into(),
+    })
+}
+
+/// A command in the API.
+#[derive(Serialize)]
+pub(crate) struct CommandView {
+    id: String,
+    #[serde(flatten)]
+    fragment: CommandFragment,
+    created: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) reason: Option<String>,
+}
+
+impl CommandView {
+    /// Returns `None` for an ordinary operation.
+    pub(super) fn from_operation(operation: &Operation) -> Option<Self> {
+        Some(Self {
+            id: operation.id.to_string(),
+            fragment: serde_json::from_str(&operation.fragment(COMMAND_FRAGMENT)?).ok()?,
+            created: format_ms(operation.created_ms),
+            reason: stored_text(&operation.body, FAILURE_REASON).map(String::from),
+        })
+    }
+
+    pub(super) fn state(&self) -> CommandState {
+        self.fragment.state
+    }
+}

@@ -1,0 +1,179 @@
+//! Commits the results of commands, and passes them to users and rules.
+
+use std::collections::HashMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio_util::sync::CancellationToken;
+
+use super::Commands;
+use super::model::{CommandState, RuleResult, delete_statement};
+use super::outbox::FinishedCommand;
+use super::record::{CommandView, to_operation};
+use crate::base::fault_points;
+use crate::base::message::{Action, Message, Tenant};
+use crate::base::telemetry::commands_finished;
+use crate::core::device_data::filter::ObjectFilter;
+use crate::core::device_data::list;
+use crate::core::error::ApiError;
+use crate::core::operations::operation::Operation;
+use crate::core::operations::storage;
+use crate::core::processing_mode::ProcessingOptions;
+use crate::engine::writer::WriteError;
+use crate::http::caller::Caller;
+use crate::store::{Statement, WriteEffect};
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What a batch of results writes, and what follows its commit.
+#[derive(Default)]
+struct ResultCommit {
+    statements: Vec<Statement>,
+    messages: Vec<Arc<Message>>,
+    is_urgent: bool,
+    states: Vec<(u64, CommandState)>,
+    rule_results: Vec<RuleResult>,
+}
+
+impl Commands {
+    /// Commits results. Retries until that works or the gateway stops, in which case the tenant's later results are not
+    /// committed either.
+    pub(super) async fn store_results(
+        &self,
+        tenant: Tenant,
+        batch: Vec<FinishedCommand>,
+        expedite: CancellationToken,
+        stop: &CancellationToken,
+    ) {
+        let mut commit = self.build_commit(&tenant, batch);
+        fault_points::async_point("command-finished").await;
+        while let Err(error) = self.submit_results(&tenant, &commit, &expedite, stop).await {
+            if is_caused_by_messages(&error) && !commit.messages.is_empty() {
+                // The pipeline has counted the refusal. The results matter more than the notifications about them.
+                commit.messages.clear();
+            } else if stop.run_until_cancelled(tokio::time::sleep(RETRY_INTERVAL)).await.is_none() {
+                return;
+            }
+        }
+        self.outbox.update_quietly(|outbox| {
+            outbox.results.end_batch(&tenant);
+            for (id, state) in commit.states {
+                outbox.uncommitted.remove(&id);
+                commands_finished(state.as_str()).increment(1);
+            }
+        });
+        self.rule_results.lock().extend(commit.rule_results);
+        self.results_stored.send_replace(());
+    }
+
+    fn build_commit(&self, tenant: &Tenant, batch: Vec<FinishedCommand>) -> ResultCommit {
+        let caller = Caller::internal(tenant, &self.base_url);
+        let is_urgent = batch.iter().any(FinishedCommand::is_urgent);
+        let mut commit = ResultCommit { is_urgent, ..ResultCommit::default() };
+        for FinishedCommand { command, outcome } in batch {
+            let id = command.id;
+            commit.states.push((id, outcome.state));
+            if let Some(operation) = to_operation(&command, &outcome) {
+                commit.statements.push(storage::update_statement(&operation));
+                if self.app.inventory.exists(tenant, operation.device) {
+                    commit.messages.push(storage::build_message(&self.app, &caller, &operation, Action::Update));
+                }
+            }
+            match command.rule_result(outcome) {
+                Some(result) => commit.rule_results.push(result),
+                None => commit.statements.push(delete_statement(id)),
+            }
+        }
+        commit
+    }
+
+    async fn submit_results(
+        &self,
+        tenant: &Tenant,
+        commit: &ResultCommit,
+        expedite: &CancellationToken,
+        stop: &CancellationToken,
+    ) -> Result<(), WriteError> {
+        let app = &self.app;
+        if commit.statements.is_empty() {
+            return Ok(());
+        }
+        if !app.auth.has_tenant(tenant) {
+            return app.writer.commit_bookkeeping(commit.statements.clone()).await;
+        }
+        let mut request = ProcessingOptions::skipping_full_topics().into_request();
+        request.messages.clone_from(&commit.messages);
+        request.change.statements.clone_from(&commit.statements);
+        request.change.effect = WriteEffect::Bookkeeping;
+        request.change.defer_until = (!commit.is_urgent).then(|| app.writer.deferred_commit_at());
+        let replies = app.pipeline.queue_all(tenant, vec![request]).await;
+        let mut outcomes = pin!(replies.outcomes());
+        let outcomes = tokio::select! {
+            outcomes = &mut outcomes => outcomes,
+            _ = stop.run_until_cancelled(expedite.cancelled()) => {
+                app.pipeline.expedite(tenant).await;
+                outcomes.await
+            }
+        };
+        outcomes.into_iter().collect()
+    }
+
+    /// Waits until `check` returns a value. It is called again after each commit of results.
+    async fn wait_for_commit<T>(&self, check: impl Fn() -> Option<T>) -> T {
+        let mut stored = self.results_stored.subscribe();
+        loop {
+            if let Some(found) = check() {
+                return found;
+            }
+            stored.changed().await.expect("invariant: `self` owns the sender");
+        }
+    }
+
+    /// Waits for results of rules' commands, and takes them. Cancel-safe.
+    pub(crate) async fn rule_results(&self) -> Vec<RuleResult> {
+        let take = || {
+            let results = std::mem::take(&mut *self.rule_results.lock());
+            (!results.is_empty()).then_some(results)
+        };
+        self.wait_for_commit(take).await
+    }
+
+    /// Waits until the results of these commands are committed. Returns false if that takes longer than `timeout`.
+    pub(crate) async fn wait_for_results(&self, ids: &[u64], timeout: Duration) -> bool {
+        let all_stored = || {
+            let outbox = self.outbox.state.lock();
+            ids.iter().all(|id| !outbox.is_open(*id)).then_some(())
+        };
+        tokio::time::timeout(timeout, self.wait_for_commit(all_stored)).await.is_ok()
+    }
+
+    /// Returns the command that an operation records. The reason of a pending one says what it waits for.
+    pub(crate) fn view(&self, operation: &Operation) -> Option<CommandView> {
+        let mut view = CommandView::from_operation(operation)?;
+        if let Some(pending) = self.outbox.state.lock().get_mut(operation.id) {
+            view.reason = Some(pending.progress().waiting_reason().to_owned());
+        }
+        Some(view)
+    }
+
+    /// The state and the reason of those commands that have an operation.
+    pub(crate) async fn states(
+        &self,
+        tenant: &Tenant,
+        ids: &[u64],
+    ) -> Result<HashMap<u64, (CommandState, Option<String>)>, ApiError> {
+        let mut store = self.app.store.acquire().await?;
+        let operations: Vec<Operation> =
+            list::load_matching(&mut store, tenant.as_str(), &ObjectFilter::default(), ids, usize::MAX).await?;
+        let states = operations.iter().filter_map(|operation| {
+            let view = self.view(operation)?;
+            Some((operation.id, (view.state(), view.reason)))
+        });
+        Ok(states.collect())
+    }
+}
+
+fn is_caused_by_messages(error: &WriteError) -> bool {
+    !matches!(error, WriteError::Unwritable | WriteError::Locked | WriteError::Failed | WriteError::Stopping)
+}

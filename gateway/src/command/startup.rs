@@ -1,0 +1,104 @@
+//! Restores the outbox from the store.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::Commands;
+use super::lifecycle::outcome_at_restart;
+use super::limits::CommandLimits;
+use super::model::{Command, CommandOutcome, CommandState, delete_statement};
+use super::outbox::PendingCommand;
+use super::record::CommandView;
+use crate::base::message::Tenant;
+use crate::core::App;
+use crate::core::device_data::table_mapping::StoredObject as _;
+use crate::core::operations::executor::CommandExecutor;
+use crate::core::operations::operation::Operation;
+use crate::input::Inputs;
+use crate::store::StoreError;
+
+impl Commands {
+    /// Loads the stored commands. Nothing is sent before [`Commands::run`].
+    pub(crate) async fn load(app: &Arc<App>, inputs: Arc<Inputs>, base_url: &str) -> Result<Arc<Self>, StoreError> {
+        let commands = Arc::new(Self {
+            app: app.clone(),
+            inputs,
+            base_url: base_url.to_owned(),
+            limits: CommandLimits::new(app.config.commands.max_pending, app.config.commands.per_second),
+            outbox: Arc::default(),
+            results_stored: watch::Sender::new(()),
+            rule_results: Mutex::default(),
+        });
+        let stored = load_commands(app).await?;
+        if !stored.is_empty() {
+            commands.restore(stored, load_outcomes(app).await?);
+        }
+        let executor: Arc<dyn CommandExecutor> = commands.clone();
+        app.commands.get_or_init(|| Arc::downgrade(&executor));
+        Ok(commands)
+    }
+
+    fn restore(&self, stored: Vec<Command>, mut recorded: HashMap<u64, CommandOutcome>) {
+        let now = Instant::now();
+        let now_ms = self.app.clock.now_ms();
+        let trusted_now_ms = self.app.clock.is_trusted().then_some(now_ms);
+        let mut ended = Vec::new();
+        for command in stored {
+            let outcome = match recorded.remove(&command.id) {
+                Some(outcome) if outcome.state != CommandState::Pending => {
+                    self.rule_results.lock().extend(command.rule_result(outcome));
+                    continue;
+                }
+                None if command.target().is_some() => {
+                    Some(CommandOutcome::new(CommandState::Cancelled, "its operation was deleted"))
+                }
+                _ => outcome_at_restart(command.body.policy, trusted_now_ms),
+            };
+            if let Some(outcome) = outcome {
+                ended.push((command.id, outcome));
+            }
+            let permit = self.limits.readmit(&command);
+            self.outbox.update(|outbox| outbox.insert(PendingCommand::new(command, permit, now, now_ms)));
+        }
+        // Replacement comes first, so that a command that was already replaced does not fail and raise an alarm.
+        for (id, outcome) in ended {
+            self.outbox.update(|outbox| outbox.finish(id, outcome));
+        }
+    }
+}
+
+/// Reads the outbox in the order of creation, and deletes damaged rows.
+async fn load_commands(app: &App) -> Result<Vec<Command>, StoreError> {
+    let sql = "SELECT id, tenant, body FROM command ORDER BY id";
+    let rows: Vec<(i64, String, String)> = sqlx::query_as(sql).fetch_all(&app.store).await?;
+    let mut commands = Vec::with_capacity(rows.len());
+    for (id, tenant, body) in rows {
+        let id = id.cast_unsigned();
+        match serde_json::from_str(&body) {
+            Ok(body) => commands.push(Command { id, tenant: Tenant::from(tenant.as_str()), body }),
+            Err(error) => {
+                tracing::warn!(id, %error, "a stored command is damaged, and is not sent");
+                // If this fails, the next start tries again.
+                let _ = app.writer.delete_rows(vec![delete_statement(id)]).await;
+            }
+        }
+    }
+    Ok(commands)
+}
+
+/// Reads the states that the operations of the commands in the outbox have recorded.
+async fn load_outcomes(app: &App) -> Result<HashMap<u64, CommandOutcome>, StoreError> {
+    let sql = "SELECT * FROM operation WHERE id IN (SELECT id FROM command)";
+    let mut outcomes = HashMap::new();
+    for row in sqlx::query(sql).fetch_all(&app.store).await? {
+        let operation = Operation::from_row(&row)?;
+        if let Some(view) = CommandView::from_operation(&operation) {
+            outcomes.insert(operation.id, CommandOutcome { state: view.state(), reason: view.reason });
+        }
+    }
+    Ok(outcomes)
+}
