@@ -17,6 +17,7 @@ async function createDevices(gateway) {
     name: "Pump 1",
     type: "c8y_Pump",
     c8y_Hardware: { model: "P-200", serialNumber: { unexpected: true } },
+    c8y_SupportedOperations: ["c8y_Restart", "c8y_Command"],
     c8y_RequiredAvailability: { responseInterval: 30 },
     externalIds: [{ type: "c8y_Serial", externalId: "SN-4711" }],
   });

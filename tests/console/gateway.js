@@ -125,14 +125,15 @@ export async function startGateway(t, config = "") {
   return gateway;
 }
 
-/** An HTTP server that records request bodies. Set `status` and `answer` to change its response. */
+/** An HTTP server that records the bodies and paths of requests. Set `status` and `answer` to change its response. */
 export async function startEndpoint(t) {
-  const endpoint = { bodies: [], status: 200, answer: "" };
+  const endpoint = { bodies: [], paths: [], status: 200, answer: "" };
   const server = http.createServer(async (request, response) => {
     const chunks = await request.toArray().catch(() => []);
     const body = Buffer.concat(chunks);
     const isCompressed = request.headers["content-encoding"] === "gzip" && body.length > 0;
     endpoint.bodies.push((isCompressed ? gunzipSync(body) : body).toString());
+    endpoint.paths.push(request.url);
     response.writeHead(endpoint.status).end(endpoint.answer);
   });
   await once(server.listen(0, "127.0.0.1"), "listening");

@@ -60,9 +60,9 @@ function recordToasts() {
 const problemsByPage = new WeakMap();
 
 /** Opens the console without logging in, and returns a Playwright page. */
-export async function openLoginPage(t, gateway, address = "#/") {
+export async function openLoginPage(t, gateway, address = "#/", timezoneId = undefined) {
   browser ??= launchBrowser();
-  const options = { viewport: SIZES.desktop, reducedMotion: "reduce", locale: "en-GB" };
+  const options = { viewport: SIZES.desktop, reducedMotion: "reduce", locale: "en-GB", timezoneId };
   const context = await (await browser).newContext(options);
   context.setDefaultTimeout(TIMEOUT_MS);
   if (process.env.CONSOLE_FROM_DISK) await serveFromDisk(context, gateway);
@@ -85,8 +85,8 @@ export async function openLoginPage(t, gateway, address = "#/") {
 }
 
 /** Opens the console, logs in, and returns a Playwright page. */
-export async function openConsole(t, gateway, { user = "admin", address = "#/" } = {}) {
-  const page = await openLoginPage(t, gateway, address);
+export async function openConsole(t, gateway, { user = "admin", address = "#/", timeZone } = {}) {
+  const page = await openLoginPage(t, gateway, address, timeZone);
   await page.getByLabel("User").fill(user);
   await page.getByLabel("Password").fill(PASSWORD);
   await page.keyboard.press("Enter");

@@ -5,6 +5,7 @@ import { dateTime, number } from "./format.js";
 
 /** @typedef {[timeMs: number, value: number | null]} Point A `null` value interrupts the line. */
 /** @typedef {{name: string, points: Point[]}} Series Points are in order of time. */
+/** @typedef {{tone: import("./ui.js").Tone, times: number[]}} Mark Vertical lines. */
 
 const COLOURS = 5;
 const SIZE = 1000;
@@ -46,9 +47,10 @@ function nearest(points, time) {
 /**
  * Creates an empty chart. The pointer, or the arrow keys, show the values at a time.
  * @param {string} label Names the chart for screen readers.
- * @param {{format?: (value: number) => string, fromZero?: boolean}} [options] `fromZero` suits counts and rates.
+ * @param {{format?: (value: number) => string, fromZero?: boolean, fixedTicks?: number[]}} [options] `fromZero`
+ *   suits counts and rates.
  */
-export function chart(label, { format = number, fromZero = false } = {}) {
+export function chart(label, { format = number, fromZero = false, fixedTicks } = {}) {
   const lines = svg("svg", { viewBox: `0 0 ${SIZE} ${SIZE}`, preserveAspectRatio: "none", "aria-hidden": "true" });
   const cursor = h("div", { class: "chart-cursor", hidden: true });
   const plot = h("div", { class: "chart-plot", tabindex: 0, role: "img", "aria-label": label }, lines, cursor);
@@ -94,12 +96,14 @@ export function chart(label, { format = number, fromZero = false } = {}) {
    * @param {Series[]} series
    * @param {number} startMs
    * @param {number} endMs
+   * @param {Mark[]} marks
    */
-  function update(series, startMs, endMs) {
+  function update(series, startMs, endMs, marks = []) {
     [shown, start, end] = [series, startMs, Math.max(endMs, startMs + 1)];
     const values = series.flatMap(({ points }) => points.flatMap(([, value]) => value ?? []));
     if (fromZero || values.length === 0) values.push(0);
-    const ticks = axisValues(values.reduce((a, b) => Math.min(a, b)), values.reduce((a, b) => Math.max(a, b)));
+    const ticks = fixedTicks ??
+      axisValues(values.reduce((a, b) => Math.min(a, b)), values.reduce((a, b) => Math.max(a, b)));
     const [low, high] = [ticks[0], ticks[ticks.length - 1]];
     const x = (/** @type {number} */ time) => (Math.max((time - start) / (end - start), 0) * SIZE).toFixed(1);
     // The difference of the whole values can overflow.
@@ -107,6 +111,8 @@ export function chart(label, { format = number, fromZero = false } = {}) {
 
     fill(lines,
       svg("path", { class: "chart-grid", d: ticks.map((tick) => `M0 ${y(tick)}H${SIZE}`).join("") }),
+      marks.map(({ tone, times }) =>
+        svg("path", { class: `chart-mark ${tone}`, d: times.map((time) => `M${x(time)} 0V${SIZE}`).join("") })),
       series.map(({ points }, index) => {
         /** @type {string[][]} */
         const runs = [[]];
@@ -124,7 +130,7 @@ export function chart(label, { format = number, fromZero = false } = {}) {
       }));
 
     // Close values, such as 1013.2 and 1013.4, would be rounded to the same label.
-    const labels = new Set(ticks.map((tick) => format(tick))).size === ticks.length ? format : String;
+    const labels = fixedTicks || new Set(ticks.map((tick) => format(tick))).size === ticks.length ? format : String;
     fill(yAxis, ticks.map((tick) => h("span", null, labels(tick))).reverse());
     /** @type {Intl.DateTimeFormatOptions} */
     const style = end - start > 8 * DAY_MS ? { month: "short", day: "numeric" }

@@ -215,3 +215,15 @@ export function urlInput(name, value, attributes) {
     control.toggleAttribute("data-secret", /@|\/\/[^/]*:\d*[^\d/]/.test(control.value)));
   return control;
 }
+
+/**
+ * Controls that are folded away.
+ * @param {string} title
+ * @param {Child[]} children
+ */
+export function folded(title, ...children) {
+  const element = h("details", null, h("summary", null, title), h("div", { class: "stack" }, ...children));
+  // The browser cannot point at an invalid control that is folded away.
+  element.addEventListener("invalid", () => (element.open = true), true);
+  return element;
+}

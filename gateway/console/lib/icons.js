@@ -9,6 +9,8 @@ const PATHS = {
   plugin: "M10 2.5l7 3.5v8l-7 3.5L3 14V6zM3 6l7 3.5L17 6M10 9.5v8",
   device: "M5 5h10v10H5zM8 2v3M12 2v3M8 15v3M12 15v3M2 8h3M2 12h3M15 8h3M15 12h3",
   alarm: "M3.5 14.5h13L15 12V8A5 5 0 0 0 5 8v4zM8.5 17.5h3",
+  rule: "M11 2L4 11.5h5.5L9 18l7-9.5h-5.5z",
+  phone: "M5.5 2h9v16h-9zM9 15h2",
   filter: "M3 4h14l-5.5 6.5V15l-3 2v-6.5z",
   topic: "M10 3l7.5 3.5L10 10 2.5 6.5zM2.5 10l7.5 3.5 7.5-3.5M2.5 13.5L10 17l7.5-3.5",
   output: "M8 10h10M14.5 6.5L18 10l-3.5 3.5M9 3H3v14h6",

@@ -2,7 +2,8 @@
 
 import { ApiError, request } from "./api.js";
 import { fill, h } from "./dom.js";
-import { field, input, select, textArea } from "./form.js";
+import { formModel } from "./form-model.js";
+import { field, select, textArea } from "./form.js";
 import { capitalize } from "./format.js";
 import { parseJsonField } from "./json.js";
 import { BUILT_IN_DESCRIPTIONS, choicesOf, exampleSettings } from "./plugins.js";
@@ -13,7 +14,6 @@ import { button, confirmAction } from "./ui.js";
 const MAX_PLUGINS = 8;
 
 /**
- * The rows are stored as JSON in one hidden control, so that the form's draft includes them.
  * @param {"filter" | "transform"} kind
  * @param {any[]} uses The current plugins of this kind.
  * @param {any[]} plugins All plugins of the gateway.
@@ -23,7 +23,8 @@ export function pluginList(kind, uses, plugins) {
   const choices = new Map(choicesOf(plugins, worlds).map((plugin) => [plugin.name, plugin]));
   /** @type {PluginRow[]} */
   let rows = uses.map((use) => ({ ...use, settings: JSON.stringify(use.settings) ?? "" }));
-  const stored = input(`${kind}s`, JSON.stringify(rows), { hidden: true });
+  const model = formModel(`${kind}s`, rows, show);
+  const { store, change, sync } = model;
   const list = h("ol", { class: "plain stack plugin-list" });
   const addButton = (/** @type {string} */ text, /** @type {string} */ plugin) => button(text, () => {
     change(() => rows.push(newRow(plugin)));
@@ -37,18 +38,6 @@ export function pluginList(kind, uses, plugins) {
     const { builtIn, versions } = choices.get(plugin);
     const settings = builtIn ? JSON.stringify(exampleSettings(plugin)) : "";
     return { plugin, version: versions?.at(-1)?.version, settings: settings ?? "" };
-  }
-
-  function store() {
-    stored.value = JSON.stringify(rows);
-    stored.dispatchEvent(new Event("input", { bubbles: true }));
-  }
-
-  /** @param {() => unknown} edit */
-  function change(edit) {
-    edit();
-    store();
-    show();
   }
 
   /**
@@ -87,19 +76,15 @@ export function pluginList(kind, uses, plugins) {
   }
 
   function show() {
+    rows = model.value;
     fill(list, rows.map(rowElement));
     for (const adder of adders) adder.disabled = rows.length >= MAX_PLUGINS;
   }
 
   show();
   return {
-    element: [stored, list, h("div", { class: "row" }, adders)],
-    /** Shows the rows of a draft that was restored or discarded. */
-    sync() {
-      if (stored.value === JSON.stringify(rows)) return;
-      rows = JSON.parse(stored.value);
-      show();
-    },
+    element: [model.control, list, h("div", { class: "row" }, adders)],
+    sync,
     read: () => rows.map(({ settings, ...use }, index) =>
       settings.trim() === "" ? use
         : { ...use, settings: parseJsonField(`"Settings of ${kind} ${index + 1}"`, settings) }),

@@ -12,10 +12,12 @@ export const OUTPUTS = "/tidegate/v1/consumers";
 export const PLUGINS = "/tidegate/v1/plugins";
 export const DEVICES = "/tidegate/v1/devices";
 export const INPUTS = "/tidegate/v1/inputs";
+export const RULES = "/tidegate/v1/rules";
 
 /** @type {Record<string, string[]>} */
 const READ_ROLES = {
   [INPUTS]: ["TIDEGATE_INPUT_ADMIN"],
+  [RULES]: ["TIDEGATE_RULE_ADMIN"],
   [PLUGINS]: ["TIDEGATE_PLUGIN_ADMIN", "TIDEGATE_INPUT_ADMIN", "NOTIFICATION_2_ADMIN"],
   [SUBSCRIPTIONS]: ["NOTIFICATION_2_ADMIN"],
   [OUTPUTS]: ["NOTIFICATION_2_ADMIN"],
@@ -126,4 +128,15 @@ export async function checkIsNew(collection, noun, name) {
   if (await getIfExists(collection + path`/${name}`)) {
     throw new Error(`The ${noun} ${name} already exists. Choose another name.`);
   }
+}
+
+/**
+ * Appends a number to `name` if it is taken.
+ * @param {string} name
+ * @param {{name: string}[]} existing
+ */
+export function unusedName(name, existing) {
+  let candidate = name;
+  for (let number = 2; existing.some((other) => other.name === candidate); number++) candidate = `${name}-${number}`;
+  return candidate;
 }

@@ -33,6 +33,7 @@ export const GROUPS = [
     section("", "Overview", "overview", [], { module: "overview" }),
     section("devices", "Devices", "device", ["INVENTORY_READ"]),
     section("alarms", "Alarms", "alarm", ["ALARM_READ"], { module: "devices" }),
+    section("rules", "Rules", "rule", ["TIDEGATE_RULE_ADMIN"]),
   ] },
   { title: "Connect", sections: [
     section("explorer", "MQTT explorer", "explorer", ["TIDEGATE_MQTT_ADMIN"]),

@@ -9,6 +9,7 @@ import { describeUse } from "../lib/plugins.js";
 import { INPUTS } from "../lib/resources.js";
 import { pageFrom, pageQuery, pagedTable } from "../lib/table.js";
 import { card, emptyState, linkButton, pageHeader, problemText } from "../lib/ui.js";
+import { renderCommands } from "./inputs/commands.js";
 import { renderInput } from "./inputs/detail.js";
 import { renderInputForm } from "./inputs/form.js";
 import { droppedMessages, problemOf, stateBadge } from "./inputs/summary.js";
@@ -52,6 +53,7 @@ async function renderList({ root, signal }) {
 /** @param {Page} page */
 export async function render(page) {
   const [, name, view] = page.segments;
+  if (view === "commands") return renderCommands(page, name);
   if (name) return view === "edit" ? renderInputForm(page, name) : renderInput(page, name);
   return page.query.has("new") ? renderInputForm(page) : renderList(page);
 }

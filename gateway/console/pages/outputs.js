@@ -91,7 +91,7 @@ async function renderList({ root, signal }) {
       return { ...outputs, rows: await withConsumers(outputs.rows, signal) };
     },
     empty: () => emptyState("output", "No outputs yet",
-      "Send data to an HTTP endpoint, an MQTT broker, a database such as InfluxDB, or a cloud.", create()),
+      "Send data to an HTTP endpoint, an MQTT broker, a database such as InfluxDB, a cloud, or a phone.", create()),
   });
   await keepLoaded(list, signal);
   const description = "An output sends device data to a destination, and queues it while that is unreachable.";

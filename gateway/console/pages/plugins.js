@@ -6,7 +6,7 @@ import { fill, h, isolate } from "../lib/dom.js";
 import { bytes, capitalize, count, number } from "../lib/format.js";
 import { navigate } from "../lib/page.js";
 import { BUILT_IN_DESCRIPTIONS, faultCount, fetchPluginFile, stepsOf, worldOf } from "../lib/plugins.js";
-import { INPUTS, PLUGINS, describeSelector, getAll, getSelectors } from "../lib/resources.js";
+import { INPUTS, PLUGINS, RULES, describeSelector, getAll, getSelectors } from "../lib/resources.js";
 import { hasRole } from "../lib/session.js";
 import { pageOf, pagedTable } from "../lib/table.js";
 import {
@@ -44,7 +44,8 @@ function sum(versions, value) {
 /** @param {any[]} versions */
 function usedBy(versions) {
   // The gateway counts outputs with their own queues as subscriptions.
-  const counts = Object.entries({ inputs: "input", subscriptions: "queue" }).flatMap(([field, noun]) => {
+  const nouns = { inputs: "input", subscriptions: "queue", rules: "rule" };
+  const counts = Object.entries(nouns).flatMap(([field, noun]) => {
     const total = sum(versions, (version) => version[field]);
     return total > 0 ? [count(total, noun)] : [];
   });
@@ -74,17 +75,19 @@ async function renderList(page) {
       canEdit() && linkButton("Open the workbench", "#/workbench", { icon: "code" })),
   }));
   await Promise.all(lists.map((list) => list.refresh()));
-  const description = "Plugins decode, filter, transform and aggregate messages in a sandbox.";
+  const description = "Plugins decode, filter, transform and aggregate messages, and decide for rules, in a sandbox.";
   fill(page.root, pageHeader("Plugins", { description, actions: upload() }),
     card({ title: "Your plugins" }, lists[0].element), card({ title: "Built in" }, lists[1].element));
 }
 
 /**
- * The inputs, outputs and subscriptions that run a plugin, as far as the user may read them.
+ * The inputs, rules, outputs and subscriptions that run a plugin, as far as the user may read them.
  * @param {any} plugin
  * @param {AbortSignal} signal
  */
-async function findUses({ name, builtIn }, signal) {
+async function findUses(plugin, signal) {
+  const { name, builtIn } = plugin;
+  const rules = worldOf(plugin) === "rule" ? await getAll(RULES, signal) : [];
   const [inputs, selectors] = await Promise.all([getAll(INPUTS, signal), getSelectors(signal)]);
   const implied = (/** @type {any} */ item) => [
     { plugin: (item.subscriptionFilter ?? item).typeFilter && "type-filter" },
@@ -93,6 +96,7 @@ async function findUses({ name, builtIn }, signal) {
   return [
     ...inputs.map((input) =>
       ({ ...input.decoder, kind: "Input", title: input.name, href: path`#/inputs/${input.name}` })),
+    ...rules.map((rule) => ({ ...rule.plugin, kind: "Rule", title: rule.name, href: path`#/rules/${rule.name}` })),
     ...selectors.flatMap((item) => {
       const { noun, name: title, address: href } = describeSelector(item);
       const uses = [...stepsOf(item).map(({ use }) => use), ...implied(item)];
@@ -165,10 +169,10 @@ async function renderDetail(page, name) {
   });
   await Promise.all([plugin.builtIn || versionList.refresh(), useList.refresh()]);
 
-  const problem = (/** @type {any} */ { version, quarantine, usage, inputs, subscriptions }) => {
+  const problem = (/** @type {any} */ { version, quarantine, usage, inputs, subscriptions, rules }) => {
     const subject = version ? `Version ${version}` : "The plugin";
     if (!quarantine) {
-      const fault = (inputs > 0 || subscriptions > 0) && usage?.lastFault;
+      const fault = (inputs > 0 || subscriptions > 0 || rules > 0) && usage?.lastFault;
       return fault && notice("warning", `${subject} last failed `, timeAgo(fault.time), ": ", isolate(fault.reason));
     }
     return notice("bad", h("div", { class: "stack" },
@@ -183,7 +187,7 @@ async function renderDetail(page, name) {
       parent: ["Plugins", "#/plugins"],
       status: [badge(worldOf(plugin), "info"), plugin.builtIn && badge("Built in")],
       actions: isEditable && [
-        versions[0]?.language === "javascript" &&
+        versions[0]?.language === "javascript" && worldOf(plugin) !== "rule" &&
           linkButton("Open in the workbench", path`#/workbench?plugin=${name}`, { icon: "code" }),
         button("Upload a new version", () => openUpload(page, name), { icon: "upload" }),
         removeButton(),

@@ -15,6 +15,7 @@ import { button, card, codeBlock, disclosure, emptyState, facts, pageHeader, tab
 import { followValues } from "../../lib/values.js";
 import { alarmCard } from "./alarms.js";
 import { jsonButton, statusBadges } from "./common.js";
+import { controlCard } from "./controls.js";
 import { deviceTable, rowsOfObjects } from "./list.js";
 import { operationCard } from "./operations.js";
 import { valueCards } from "./values.js";
@@ -152,10 +153,12 @@ export async function renderDevice(page, id) {
   ]);
   const externalIds = identity?.externalIds?.slice(0, MAX_LISTED_IDS) ?? [];
   const values = valueCards(page, id);
+  const controls = controlCard(id, signal);
 
   /** @type {[title: string, isShown: boolean, content: () => Promise<Child> | Child][]} */
   const views = [
-    ["Values", hasRole("MEASUREMENT_READ"), () => values.elements],
+    ["Values", hasRole("MEASUREMENT_READ", "TIDEGATE_VALUE_SET"), () =>
+      [controls.element, hasRole("MEASUREMENT_READ") && values.elements]],
     ["Alarms", hasRole("ALARM_READ"), () => alarmCard(page, id, refreshStatus)],
     ["Events", hasRole("EVENT_READ"), () => eventCard(page, device)],
     ["Operations", hasRole("DEVICE_CONTROL_READ"), () => operationCard(page, device)],
@@ -167,7 +170,12 @@ export async function renderDevice(page, id) {
   const address = (/** @type {string} */ title) => path`#/devices/${id}/${title.toLowerCase()}`;
 
   const status = h("span", { class: "row" });
-  const showValues = (/** @type {any[]} */ [current]) => title === "Values" && values.update(current);
+  /** @param {any[]} devices */
+  function showValues([current]) {
+    if (title !== "Values") return;
+    controls.update(current);
+    values.update(current);
+  }
   const track = followValues({ device: `id:${id}` }, signal, showValues, refreshStatus);
   /** @returns {Promise<any>} */
   async function refreshStatus() {
@@ -175,6 +183,7 @@ export async function renderDevice(page, id) {
     const [[current], object] = await Promise.all([track(reading), get(target, { withChildren: false }, signal)]);
     fill(status, statusBadges(object, current.online));
     showValues([current]);
+    await controls.refresh();
     return current;
   }
   const current = await refreshStatus();

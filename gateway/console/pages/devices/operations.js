@@ -9,7 +9,7 @@ import { parseJsonField } from "../../lib/json.js";
 import { keepLoaded } from "../../lib/live.js";
 import { hasRole } from "../../lib/session.js";
 import { pageFrom, pageQuery, pagedTable } from "../../lib/table.js";
-import { badge, button, card, confirmAction, emptyState, showError, timeAgo, toast } from "../../lib/ui.js";
+import { badge, button, card, confirmAction, emptyState, notice, showError, timeAgo, toast } from "../../lib/ui.js";
 import { jsonButton } from "./common.js";
 
 const OPERATIONS = "/devicecontrol/operations";
@@ -36,6 +36,7 @@ function describe(operation) {
  */
 export async function operationCard({ signal }, device) {
   const mayControl = hasRole("DEVICE_CONTROL_ADMIN");
+  const supported = [device.c8y_SupportedOperations ?? []].flat();
 
   /** @param {object} fields */
   async function create(fields) {
@@ -63,6 +64,8 @@ export async function operationCard({ signal }, device) {
       close();
     },
   },
+  supported.length === 0 && notice("warning", "This device declares no operations, so this one may stay pending. ",
+    "To switch a device behind an input, set up commands on that input."),
   field("Description", input("description")),
   field("Operation", textArea("fragments", "", { required: true, rows: 6, placeholder: EXAMPLE }),
     "A JSON object with the fragments that the device understands."));
@@ -98,6 +101,9 @@ export async function operationCard({ signal }, device) {
       "An operation is a command for the device. It stays pending until the device fetches it."),
   });
   await keepLoaded(list, signal);
-  const actions = mayControl && [button("Restart", restart), button("Send an operation", sendCustom, { icon: "plus" })];
+  const actions = mayControl && [
+    supported.includes("c8y_Restart") && button("Restart", restart),
+    button("Send an operation", sendCustom, { icon: "plus" }),
+  ];
   return card({ title: "Operations", actions }, list.element);
 }

@@ -11,6 +11,7 @@ import { navigate } from "../../lib/page.js";
 import { pluginLink } from "../../lib/plugins.js";
 import { INPUTS } from "../../lib/resources.js";
 import { card, codeBlock, emptyState, facts, linkButton, notice, pageHeader, stat } from "../../lib/ui.js";
+import { commandsCard } from "./commands.js";
 import { droppedMessages, justSaved, stateBadge } from "./summary.js";
 
 /** @param {any} input */
@@ -115,6 +116,7 @@ export async function renderInput({ root, signal }, name) {
     stats,
     held.element,
     settingsCards(input),
+    commandsCard(input),
     card({ title: "Last messages", class: "inputs-messages" }, samples.element));
   justSaved.delete(name);
   every(REFRESH_MS, signal, refresh);

@@ -8,8 +8,8 @@ import { parseJsonField } from "../../lib/json.js";
 import { navigate } from "../../lib/page.js";
 import { choicesOf } from "../../lib/plugins.js";
 import { INPUTS, PLUGINS, checkIsNew, getAll } from "../../lib/resources.js";
-import { card, notice, pageHeader, toast } from "../../lib/ui.js";
-import { justSaved } from "./summary.js";
+import { card, pageHeader, toast } from "../../lib/ui.js";
+import { canaryNotice, justSaved } from "./summary.js";
 
 /** @typedef {Record<string, any>} Values */
 
@@ -79,7 +79,7 @@ export async function renderInputForm({ root, query, signal }, name) {
   fill(root,
     pageHeader(name ? `Edit ${name}` : "New input", { parent: [name ?? "Inputs", back] }),
     h("div", { class: "narrow" }, form(options,
-      canary?.plugin && notice("warning", "This input runs a canary. Saving ends it, and keeps the current decoder."),
+      canaryNotice(canary),
       card({ title: "Source" },
         !name && field("Name", input("name", "", { required: true, maxlength: 64, pattern: "[\\w\\-]+" }),
           "Letters, digits, - and _."),

@@ -1,6 +1,6 @@
 // Describes an input's state in a few words.
 
-import { badge } from "../../lib/ui.js";
+import { badge, notice } from "../../lib/ui.js";
 
 /** How long `tidegate status` also reports a dropped message. */
 const RECENT_MS = 15 * 60_000;
@@ -39,4 +39,10 @@ export function stateBadge(status) {
   const problem = problemOf(status);
   if (problem) return badge(problem.state, problem.tone);
   return status.received + status.decoded > 0 ? badge("Active", "good") : badge("No messages yet");
+}
+
+/** @param {any} canary */
+export function canaryNotice(canary) {
+  return canary?.plugin &&
+    notice("warning", "This input runs a canary. Saving ends it, and keeps the current decoder.");
 }

@@ -3,7 +3,7 @@
 import { path, request, requestExactly } from "../../lib/api.js";
 import { DATA_KINDS } from "../../lib/devices.js";
 import { fill, h } from "../../lib/dom.js";
-import { checkbox, field, form, input, select, textArea, urlInput } from "../../lib/form.js";
+import { checkbox, field, folded, form, input, select, textArea, urlInput } from "../../lib/form.js";
 import { icon } from "../../lib/icons.js";
 import { navigate } from "../../lib/page.js";
 import { pluginList, updateSelector } from "../../lib/plugin-list.js";
@@ -80,17 +80,6 @@ function hideUnneeded(fields, values) {
   for (const { spec: { needs }, element } of fields) {
     element.hidden = typeof needs === "function" ? !needs(values) : needs !== undefined && values[needs] === "";
   }
-}
-
-/**
- * @param {string} title
- * @param {import("../../lib/dom.js").Child[]} children
- */
-function folded(title, ...children) {
-  const element = h("details", null, h("summary", null, title), h("div", { class: "stack" }, ...children));
-  // The browser cannot point at an invalid control that is folded away.
-  element.addEventListener("invalid", () => (element.open = true), true);
-  return element;
 }
 
 /**

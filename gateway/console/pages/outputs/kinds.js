@@ -42,6 +42,7 @@ const MQTT_VERSIONS = [[undefined, "Default"], ["mqtt5.0", "5"], ["mqtt3.1.1", "
 const HEADER_FORMATS = [[undefined, "Body, metadata in headers"], ["raw", "Body only"]];
 const PLACEHOLDERS = "To tell the receiver which device a message is from, put {device} in it: the external ID. " +
   "It can also contain {source}, {api} and {type}.";
+const TEXT_PLACEHOLDERS = "It can contain {status}, {severity}, {device}, {text}, {type} and {time}.";
 const PRIVATE = "A host in a private network must be listed in the setting push.allowed_networks.";
 /** @param {Record<string, string>} values */
 const hasBatches = (values) => values["batch.encoding"] !== "";
@@ -70,6 +71,11 @@ export const FIELDS = [
   { name: "_endpoint", label: "Endpoint", example: "EXAMPLE-ats.iot.eu-west-1.amazonaws.com" },
   { name: "_topic", label: "MQTT topic", example: "sites/box1/{api}/{device}", hint: PLACEHOLDERS },
   { name: "_hub", label: "Host name of the hub", example: "EXAMPLE.azure-devices.net" },
+  { name: "_chat", label: "Chat ID", example: "12345", hint: "The bot's getUpdates shows it once you write to the bot." },
+  { name: "_webhook", label: "Webhook URL", type: "password", hint: "Its path is stored as a secret." },
+  { name: "token", label: "Token", type: "password", hint: "A secret that replaces {token} in the address." },
+  { name: "body", label: "Body", type: "text-area", isShown: true, hint: TEXT_PLACEHOLDERS },
+  { name: "markup", label: "Escape markup", type: [[undefined, "No"], ["slack", "For Slack"]] },
   { name: "gatewayId", label: "Gateway ID", isShown: true, hint: "The external ID in the tenant, unique per gateway." },
   { name: "clientId", label: "Client ID", isShown: true, hint: "The name at the broker, unique per gateway." },
   { name: "user", label: "User", isShown: true },
@@ -89,6 +95,7 @@ export const FIELDS = [
   { name: "batch.maxDelayMs", label: "Batch delay in milliseconds", type: "number", needs: hasBatches },
   { name: "gzip", label: "Compress with gzip", type: YES_OR_NO },
   { name: "operationPollSeconds", label: "Seconds between polls for operations", type: "number", example: "5" },
+  { name: "setValues", label: "Let the cloud set values", type: [[undefined, "No"], [true, "Yes"]] },
   { name: "mqttVersion", label: "MQTT version", type: MQTT_VERSIONS },
   { name: "qos", label: "QoS", type: QOS },
   { name: "retained", label: "Retain as the latest value", type: YES_OR_NO },
@@ -121,6 +128,14 @@ const MQTT = [
   "will.topic", "will.payload", "will.qos", "will.retained", "tls.alpn", ...CONNECTION, "headers",
 ];
 const AWS_LOGIN = ["clientId!", "tls.certificate!", "tls.key!"];
+const ALARM_TEXT = "{status}: {device}: {text}";
+/** @type {Omit<Kind, "title" | "description">} Once created, all these outputs are of the kind `template`. */
+const TEMPLATE = {
+  icon: "phone",
+  apis: ["alarms"],
+  main: ["uri!", "body!", "token"],
+  more: ["contentType", "markup", ...HTTP.filter((name) => !BATCH.includes(name))],
+};
 
 /** @type {Record<string, Kind>} */
 export const KINDS = {
@@ -133,7 +148,7 @@ export const KINDS = {
       format: { type: HEADER_FORMATS },
     },
     main: ["uri!", "batch.encoding", "headers"],
-    more: ["format", "contentType", "gzip", ...HTTP],
+    more: ["format", "contentType", "token", "gzip", ...HTTP],
   },
   mqtt: {
     title: "MQTT broker",
@@ -157,6 +172,44 @@ export const KINDS = {
     }),
     main: ["uri!", "headers"],
     more: ["gzip", ...HTTP],
+  },
+  ntfy: {
+    ...TEMPLATE,
+    title: "ntfy",
+    description: "Send alarms to the ntfy app on a phone.",
+    fields: { token: { label: "ntfy topic", hint: "A name that nobody can guess. Subscribe to it in the app." } },
+    defaults: { format: "template", uri: "https://ntfy.sh/{token}", body: ALARM_TEXT },
+    setup: ["token!", "uri!", "body!"],
+  },
+  telegram: {
+    ...TEMPLATE,
+    title: "Telegram",
+    description: "Send alarms to a chat, through a bot of your own.",
+    fields: { token: { label: "Bot token", hint: "From @BotFather." }, body: { label: "Message" } },
+    defaults: { format: "template", uri: "https://api.telegram.org/bot{token}/sendMessage", body: ALARM_TEXT },
+    setup: ["token!", "_chat!", "uri!", "body!"],
+    compose: ({ _chat, body }) => ({ body: JSON.stringify({ chat_id: Number(_chat) || _chat.trim(), text: body }) }),
+  },
+  slack: {
+    ...TEMPLATE,
+    title: "Slack-style webhook",
+    description: "Send alarms to a channel with an incoming webhook.",
+    fields: { body: { label: "Message" } },
+    defaults: { format: "template", markup: "slack", body: ALARM_TEXT },
+    setup: ["_webhook!", "body!"],
+    compose({ _webhook, body }) {
+      const [, origin, token] = /^(https?:\/\/[^/]+)\/(.+)$/.exec(_webhook.trim()) ?? [];
+      if (!token) throw new Error("Enter the whole webhook URL, which begins with https://.");
+      return { uri: `${origin}/{token}`, token, body: JSON.stringify({ text: body, mrkdwn: false }) };
+    },
+  },
+  template: {
+    ...TEMPLATE,
+    title: "HTTP with a body template",
+    description: "POST text or JSON of your own for each message.",
+    icon: "code",
+    fields: { uri: { example: "https://hooks.example/{token}", hint: PRIVATE } },
+    defaults: { format: "template", body: ALARM_TEXT },
   },
   aws: {
     title: "AWS IoT Core",
@@ -190,7 +243,7 @@ export const KINDS = {
     apis: ["measurements", "events", "alarms", "managedobjects"],
     defaults: { format: "cumulocity" },
     main: ["uri!", "user", "password", "gatewayId!"],
-    more: ["operationPollSeconds", ...HTTP],
+    more: ["setValues", "operationPollSeconds", ...HTTP],
   },
   stream: {
     title: "Stream",

@@ -18,6 +18,7 @@ const PARTS = {
   publications: ["MQTT publications", "Open the clients", "#/explorer/clients"],
   mqtt: ["MQTT broker", "Open the clients", "#/explorer/clients"],
   inputs: ["Inputs", "Open the inputs", "#/inputs"],
+  rules: ["Rules", "Open the rules", "#/rules"],
   topics: ["Queues", "Open the queues", "#/topics"],
   queues: ["Queues", "Open the outputs", "#/outputs"],
   consumers: ["Consumers", "Open the queues", "#/topics"],

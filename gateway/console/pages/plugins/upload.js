@@ -26,7 +26,7 @@ export function openUpload(page, pluginName) {
     name.value ||= file.files?.[0]?.name.replace(/\.\w+$/, "").toLowerCase().replace(/[^a-z0-9]+/g, "-") ?? "";
   });
   const world = field("Kind",
-    select("world", [["", "Recognize it from the script"], "decoder", "filter", "transform", "processor"]));
+    select("world", [["", "Recognize it from the script"], "decoder", "filter", "transform", "processor", "rule"]));
   const progress = h("div", { role: "status", hidden: true });
 
   formDialog(pluginName ? "Upload a new version" : "Upload a plugin", {

@@ -5,11 +5,10 @@ import { fill, h } from "../../lib/dom.js";
 import { field, input, select } from "../../lib/form.js";
 import { capitalize } from "../../lib/format.js";
 import { choicesOf, exampleSettings, fetchPluginFile } from "../../lib/plugins.js";
-import { PLUGINS } from "../../lib/resources.js";
+import { PLUGINS, unusedName } from "../../lib/resources.js";
 import { hasRole } from "../../lib/session.js";
 import { button, card, notice, showError } from "../../lib/ui.js";
 import { createEditor } from "./editor.js";
-import { unusedName } from "./proposal.js";
 import { formatSettings, parseSettings, settingsEditor } from "./settings.js";
 import { starter } from "./starters.js";
 

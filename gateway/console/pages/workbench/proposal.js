@@ -77,14 +77,3 @@ function deviceLevel(levels, payload) {
 export function toName(text) {
   return text.toLowerCase().replace(/[^a-z\d]+/g, "-").replace(/^[^a-z]+/, "").slice(0, 48).replace(/-$/, "");
 }
-
-/**
- * Appends a number to `name` if it is taken.
- * @param {string} name
- * @param {{name: string}[]} existing
- */
-export function unusedName(name, existing) {
-  let candidate = name;
-  for (let number = 2; existing.some((other) => other.name === candidate); number++) candidate = `${name}-${number}`;
-  return candidate;
-}

@@ -7,10 +7,10 @@ import { isSameJson } from "../../lib/json.js";
 import { matchesFilter } from "../../lib/mqtt.js";
 import { updateSelector } from "../../lib/plugin-list.js";
 import { stepsOf } from "../../lib/plugins.js";
-import { INPUTS, checkIsNew, describeSelector, getAll, getSelectors } from "../../lib/resources.js";
+import { INPUTS, checkIsNew, describeSelector, getAll, getSelectors, unusedName } from "../../lib/resources.js";
 import { notice, tabs } from "../../lib/ui.js";
 import { faultText } from "./outcome.js";
-import { propose, toName, unusedName } from "./proposal.js";
+import { propose, toName } from "./proposal.js";
 import { brokerSamples, inputSamples, selectorSamples } from "./samples.js";
 
 /** @import { Child } from "../../lib/dom.js" */
@@ -209,6 +209,7 @@ export async function selectorTarget(key, step, plugins, signal) {
 export async function pluginTarget(name, signal) {
   const [plugin, allInputs, selectors] = await Promise.all([
     get(path`/tidegate/v1/plugins/${name}`, {}, signal), getAll(INPUTS, signal), getSelectors(signal)]);
+  if (plugin.world === "rule") throw new ApiError(400, "Try this plugin on the page of a rule that uses it.");
   const inputs = allInputs.filter(({ decoder }) => decoder.plugin === name);
   const steps = selectors.flatMap((selector) =>
     stepsOf(selector).filter(({ use }) => use.plugin === name).map(({ place }) => ({ selector, place })));

@@ -1,0 +1,28 @@
+// Shows the state of a command, and asks for its value.
+
+import { input, select } from "./form.js";
+import { capitalize } from "./format.js";
+import { badge } from "./ui.js";
+
+/** @typedef {{kind: string, min?: number, max?: number, step?: number, unit?: string, choices?: string[]}} Settable */
+
+/** @type {Record<string, import("./ui.js").Tone>} */
+const TONES = { pending: "warning", confirmed: "good", sent: "good", failed: "bad", unknown: "bad" };
+
+/** @param {string} state */
+export function commandBadge(state) {
+  return badge(capitalize(state), TONES[state]);
+}
+
+/**
+ * The control for a number, a choice or a text.
+ * @param {Settable} settable
+ * @param {string} value
+ * @param {import("./dom.js").Attributes} attributes
+ */
+export function valueControl({ kind, min, max, step, choices }, value, attributes) {
+  if (choices) return select("", [...new Set([...choices, value])], value, { required: true, ...attributes });
+  // Without a minimum, browsers count steps from the initial value.
+  const range = { type: "number", required: true, min, max, step: (min !== undefined && step) || "any" };
+  return input("", value, { ...(kind === "number" && range), ...attributes });
+}

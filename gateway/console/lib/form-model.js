@@ -1,0 +1,88 @@
+// For forms whose controls come and go. They edit one JSON value in place, so fields without a control are kept.
+
+import { field, input, select } from "./form.js";
+import { parseExactly } from "./json.js";
+
+/** @import { Attributes } from "./dom.js" */
+
+/**
+ * @typedef {object} FieldSpec
+ * @property {string} label
+ * @property {"number" | "list" | [value: string, text: string][]} [type]
+ * @property {string} [hint]
+ * @property {string} [example]
+ * @property {boolean} [required]
+ */
+
+/**
+ * Keeps the value in one hidden control, so that the form's draft includes it.
+ * @param {string} name
+ * @param {any} initial
+ * @param {() => void} show Builds the controls for the current value.
+ */
+export function formModel(name, initial, show) {
+  const control = input(name, JSON.stringify(initial), { hidden: true });
+  const model = {
+    control,
+    value: parseExactly(control.value),
+    /** Records an edit that leaves the controls as they are. */
+    store() {
+      control.value = JSON.stringify(model.value);
+      control.dispatchEvent(new Event("input", { bubbles: true }));
+    },
+    /** @param {() => unknown} edit One that needs other controls. */
+    change(edit) {
+      edit();
+      model.store();
+      show();
+    },
+    /** Shows a draft that was restored or discarded. */
+    sync() {
+      if (control.value === JSON.stringify(model.value)) return;
+      model.value = parseExactly(control.value);
+      show();
+    },
+  };
+  return model;
+}
+
+/** @typedef {ReturnType<typeof formModel>} FormModel */
+
+/**
+ * The attributes of a control that writes to a model. It has no name, so the form's draft leaves it alone.
+ * @param {(value: string) => unknown} write
+ * @returns {Attributes}
+ */
+export function onEdit(write) {
+  return { name: null, oninput: ({ target }) => write(target.value) };
+}
+
+/**
+ * @param {FieldSpec["type"]} type
+ * @param {string} text
+ */
+function parseField(type, text) {
+  if (text === "") return undefined;
+  if (type === "list") return text.split(",").map((item) => item.trim()).filter(Boolean);
+  return type === "number" ? Number(text) : text;
+}
+
+/**
+ * The controls for some fields of an object in a model. A blank control removes its field.
+ * @param {FormModel} model
+ * @param {any} object
+ * @param {Record<string, FieldSpec>} specs
+ */
+export function boundFields(model, object, specs) {
+  return Object.entries(specs).map(([key, { label, type, hint, example, required }]) => {
+    const attributes = onEdit((text) => {
+      object[key] = parseField(type, text);
+      model.store();
+    });
+    const value = type === "list" ? object[key]?.join?.(", ") : object[key];
+    const text = typeof value === "string" ? value : JSON.stringify(value);
+    if (Array.isArray(type)) return field(label, select("", type, text, attributes), hint);
+    const numeric = type === "number" && { type, step: "any", max: null };
+    return field(label, input("", text, { ...attributes, ...numeric, required, placeholder: example }), hint);
+  });
+}

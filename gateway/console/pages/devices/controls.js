@@ -1,0 +1,158 @@
+// The values that a device lets users set, each with its last command.
+//
+// A switch shows what the device has reported, never what was requested.
+
+import { get, path, request } from "../../lib/api.js";
+import { commandBadge, valueControl } from "../../lib/commands.js";
+import { fill, h, isolate } from "../../lib/dom.js";
+import { shorten } from "../../lib/format.js";
+import { isSameJson } from "../../lib/json.js";
+import { link } from "../../lib/links.js";
+import { every } from "../../lib/live.js";
+import { patch } from "../../lib/patch.js";
+import { DEVICES } from "../../lib/resources.js";
+import { hasRole } from "../../lib/session.js";
+import { button, card, showError, timeAgo, whileBusy } from "../../lib/ui.js";
+import { valueText } from "../../lib/values.js";
+
+/** @import { Settable } from "../../lib/commands.js" */
+/** @typedef {(value: unknown) => Promise<void>} SetValue */
+
+const PENDING_REFRESH_MS = 700;
+const RECENT_COMMANDS = 100;
+const MAX_VALUE_CHARS = 40;
+
+/**
+ * @param {string} name
+ * @param {SetValue} set
+ */
+function switchControl(name, set) {
+  /** @type {HTMLElement} */
+  const toggle = button("", () => set(toggle.ariaChecked !== "true"), { label: name });
+  Object.assign(toggle, { role: "switch", className: "devices-switch" });
+  // A switch would claim a state that the device has not reported.
+  const buttons = h("div", { class: "row" }, [true, false].map((value) =>
+    button(valueText(value), () => set(value), { label: `${name} ${valueText(value)}` })));
+  return {
+    element: h("div", { class: "row" }, toggle, buttons),
+    /** @param {unknown} value */
+    show(value) {
+      buttons.hidden = typeof value === "boolean" || typeof value === "number";
+      toggle.hidden = !buttons.hidden;
+      toggle.ariaChecked = String(Boolean(value));
+    },
+  };
+}
+
+/**
+ * @param {string} name
+ * @param {Settable} settable
+ * @param {SetValue} set
+ */
+function entryControl(name, settable, set) {
+  let isEdited = false;
+  const control = valueControl(settable, "", { "aria-label": name, oninput: () => (isEdited = true) });
+  const submit = h("button", { class: "button", "aria-label": `Set ${name}` }, "Set");
+  /** @param {Event} event */
+  function onsubmit(event) {
+    event.preventDefault();
+    isEdited = false;
+    whileBusy(submit, () => set(settable.kind === "number" ? Number(control.value) : control.value)).catch(showError);
+  }
+  return {
+    element: h("form", { class: "row", onsubmit }, control, settable.unit, submit),
+    /** @param {unknown} value */
+    show(value) {
+      if (!isEdited && document.activeElement !== control) control.value = String(value ?? "");
+    },
+  };
+}
+
+/**
+ * @param {string} name
+ * @param {Settable} settable
+ * @param {SetValue} set
+ * @returns {{element: HTMLElement, show?: (value: unknown) => void}}
+ */
+function createControl(name, settable, set) {
+  if (settable.kind === "button") return { element: button("Press", () => set(true), { label: `Press ${name}` }) };
+  return settable.kind === "boolean" ? switchControl(name, set) : entryControl(name, settable, set);
+}
+
+/**
+ * @param {any} command
+ * @param {Settable} settable
+ * @param {() => unknown} cancel
+ */
+function commandStatus({ id, name, value, state, reason, created, deadline, by }, { kind }, cancel) {
+  const isPending = state === "pending";
+  const author = by.rule ? link(path`#/rules/${by.rule}`, null, by.rule) : isolate(by.user ?? by.uplink);
+  return h("div", { class: "row", "data-key": id },
+    h("span", { role: "status" }, commandBadge(state)),
+    h("small", { class: "muted" },
+      isolate(kind === "button" ? "Pressed" : shorten(valueText(value), MAX_VALUE_CHARS)), ", by ", author, ", ",
+      isPending ? ["expires ", timeAgo(deadline)] : timeAgo(created),
+      reason && h("span", { class: "detail" }, reason)),
+    isPending && button("Cancel", cancel, { small: true, label: `Cancel setting ${name}` }));
+}
+
+/**
+ * @param {string} id
+ * @param {AbortSignal} signal
+ */
+export function controlCard(id, signal) {
+  const target = DEVICES + path`/id:${id}`;
+  const list = h("ul", { class: "plain devices-controls" });
+  const element = Object.assign(card({ title: "Controls" }, list), { hidden: true });
+  /** @type {any} */
+  let device = {};
+  /** @type {any[]} */
+  let commands = [];
+  /** @type {ReturnType<typeof createRow>[]} */
+  let rows = [];
+  let lastRequest = 0;
+
+  /** @param {[string, Settable]} entry */
+  function createRow([name, settable]) {
+    const control = createControl(name, settable, (value) =>
+      request("PUT", target + path`/values/${name}`, { json: { value } }).then(refresh));
+    const status = h("div");
+    return {
+      element: h("li", null, h("strong", null, name), control.element, status),
+      show() {
+        const command = commands.find((command) => command.name === name);
+        const cancel = () => request("DELETE", target + path`/commands/${command.id}`).finally(refresh);
+        const isEntered = command?.state === "pending" && settable.kind !== "boolean";
+        control.show?.(isEntered ? command.value : device.values?.[name]?.value);
+        patch(status, command && commandStatus(command, settable, cancel));
+      },
+    };
+  }
+
+  /** @returns {Promise<void>} */
+  async function refresh() {
+    if (element.hidden) return;
+    const current = ++lastRequest;
+    const response = await get(`${target}/commands`, { pageSize: RECENT_COMMANDS }, signal);
+    if (current !== lastRequest) return;
+    commands = response.commands;
+    for (const row of rows) row.show();
+  }
+
+  /** @param {any} current */
+  function update(current) {
+    if (!isSameJson(current.settable, device.settable)) {
+      rows = Object.entries(current.settable ?? {}).map(createRow);
+      fill(list, rows.map((row) => row.element));
+    }
+    device = current;
+    element.hidden = rows.length === 0 || !hasRole("TIDEGATE_VALUE_SET");
+    for (const row of rows) row.show();
+  }
+
+  // A downlink can be pending for hours, which the page's usual refresh covers.
+  const isFresh = (/** @type {any} */ { state, created }) =>
+    state === "pending" && Date.now() - Date.parse(created) < 10 * PENDING_REFRESH_MS;
+  every(PENDING_REFRESH_MS, signal, () => commands.some(isFresh) && refresh());
+  return { element, update, refresh };
+}

@@ -1,0 +1,163 @@
+// The parts of the form that say what a rule does.
+
+import { get, path } from "../../lib/api.js";
+import { valueControl } from "../../lib/commands.js";
+import { h } from "../../lib/dom.js";
+import { boundFields, onEdit } from "../../lib/form-model.js";
+import { field, input } from "../../lib/form.js";
+import { link } from "../../lib/links.js";
+import { DEVICES } from "../../lib/resources.js";
+import { button, card } from "../../lib/ui.js";
+import { CALCULATION, expressionEditor, literalText, parseLiteral } from "./expression.js";
+import { pickValue, pickerField } from "./picker.js";
+import { ACTION_TITLES, aliasesOf, describeValue, kindOfAction, parseRef, refFields, refText } from "./spec.js";
+
+/** @import { Settable } from "../../lib/commands.js" */
+/** @import { FieldSpec, FormModel } from "../../lib/form-model.js" */
+
+/** @type {Record<string, FieldSpec>} */
+const DEVICE = { device: { label: "Device", example: "Automatic" } };
+/** @type {Record<string, {label: string, example?: string, fields: Record<string, FieldSpec>}>} */
+const TEXT_ACTIONS = {
+  alarm: { label: "Alarm text", fields: {
+    severity: { label: "Severity",
+      type: [["", "Major"], ["critical", "Critical"], ["minor", "Minor"], ["warning", "Warning"]] },
+    ...DEVICE,
+  } },
+  publish: { label: "Publish on", example: "house/mode", fields: { payload: { label: "Payload" } } },
+  store: { label: "Store as", example: "DEVICE/VALUE", fields: { unit: { label: "Unit" } } },
+  event: { label: "Event text", fields: DEVICE },
+};
+
+/** @type {Map<string, Settable | undefined>} By `DEVICE/VALUE`. */
+const settables = new Map();
+
+/**
+ * Finds out what the rule's targets can be set to. An unknown target gets a text field.
+ * @param {any} rule
+ * @param {AbortSignal} signal
+ */
+export function loadSettables(rule, signal) {
+  const actions = [...rule.then ?? [], ...rule.else ?? []].filter((action) => action.set);
+  return Promise.all(actions.map(async (action) => {
+    const { device, value } = parseRef(action.set, action.device);
+    const found = await get(DEVICES + path`/${device}`, {}, signal).catch(() => null);
+    settables.set(refText(value, device), found?.settable?.[value]);
+  }));
+}
+
+/**
+ * @param {FormModel} model
+ * @param {boolean} isOn What a switch is set to at first.
+ * @param {(fields: object, to: unknown, kind?: string) => unknown} apply
+ */
+function pickTarget(model, isOn, apply) {
+  const hasInstances = Object.values(model.value.rule.values ?? {}).some((one) => describeValue(one).startsWith("*/"));
+  return pickValue(true, hasInstances, (ref, settable) => {
+    settables.set(refText(ref.value, ref.device), settable);
+    /** @type {Settable} */
+    const { kind = "boolean", min = 0, choices } = settable ?? {};
+    const to = { boolean: isOn, button: true, number: min, choice: choices?.[0] }[kind] ?? "";
+    model.change(() => apply(refFields("set", ref), to, kind));
+  });
+}
+
+/**
+ * @param {FormModel} model
+ * @param {any} action
+ */
+function constantField(model, action) {
+  const settable = settables.get(refText(action.set, action.device));
+  const kind = settable?.kind ?? "";
+  if (kind === "button") return null;
+  const text = literalText(action.to ?? "");
+  const attributes = onEdit((value) => {
+    action.to = ["choice", "text"].includes(kind) ? value : kind === "number" ? Number(value) : parseLiteral(value);
+    model.store();
+  });
+  const choices = kind === "boolean" ? ["on", "off"] : settable?.choices;
+  return field("To", valueControl({ ...settable, kind, choices }, text, attributes));
+}
+
+/**
+ * @param {FormModel} model
+ * @param {any} action
+ */
+function targetField(model, action) {
+  const open = () => pickTarget(model, true, (fields, to, kind) => {
+    const keepsValue = action.compute || (typeof to === typeof action.to && kind !== "button");
+    Object.assign(action, fields, !keepsValue && { to });
+  });
+  return pickerField("Set", refText(action.set, action.device), open);
+}
+
+/**
+ * @param {FormModel} model
+ * @param {any} action
+ * @param {string} kind
+ */
+function textFields(model, action, kind) {
+  const { label, example, fields } = TEXT_ACTIONS[kind];
+  // This field gives the action its kind, so it must stay even while it is blank.
+  const main = field(label, input("", action[kind], { required: true, placeholder: example, ...onEdit((text) => {
+    action[kind] = text;
+    model.store();
+  }) }));
+  main.classList.add("rules-wide");
+  return [main, ...boundFields(model, action, fields)];
+}
+
+/**
+ * @param {FormModel} model
+ * @param {any} action
+ */
+function actionControls(model, action) {
+  const kind = kindOfAction(action);
+  const hasOperand = kind === "set" || kind === "store";
+  const placeholders = [...aliasesOf(model.value.rule), "device"].map((name) => `{${name}}`);
+  const hints = [
+    placeholders.length > 1 && `Texts can contain ${placeholders.join(", ")}. `,
+    kind === "alarm" && ["An ", link("#/outputs/new", null, "output"), " sends alarms to a phone."],
+  ];
+  return [
+    kind === "set" ? targetField(model, action) : textFields(model, action, kind),
+    "to" in action && constantField(model, action),
+    boundFields(model, action, { after: { label: "Delay", example: "None, or 5m" } }),
+    hasOperand && !("to" in action) &&
+      expressionEditor(model, action, "compute", { label: "Value", grammar: CALCULATION }),
+    !hasOperand && hints.some(Boolean) && h("small", { class: "muted rules-hint" }, hints),
+  ];
+}
+
+/**
+ * @param {FormModel} model
+ * @param {"then" | "else"} branch
+ * @param {string} kind
+ */
+function addAction(model, branch, kind) {
+  const { rule } = model.value;
+  const add = (/** @type {object} */ action) => (rule[branch] = [...rule[branch] ?? [], action]);
+  if (kind === "set") return pickTarget(model, branch === "then", (fields, to) => add({ ...fields, to }));
+  const [alias] = aliasesOf(rule);
+  const initial = { store: alias ? { compute: alias } : { to: 0 }, publish: { payload: alias && `{${alias}}` } }[kind];
+  return model.change(() => add({ [kind]: "", ...initial }));
+}
+
+/**
+ * @param {FormModel} model
+ * @param {"then" | "else"} branch
+ * @param {string} title
+ */
+export function actionsCard(model, branch, title) {
+  /** @type {any[]} */
+  const actions = model.value.rule[branch] ?? [];
+  const element = card({ title },
+    actions.map((action, index) => h("fieldset", { class: "rules-line rules-item", "aria-label": `Action ${index + 1}` },
+      actionControls(model, action),
+      button("", () => model.change(() => actions.splice(index, 1)),
+        { icon: "close", kind: "quiet", label: `Remove action ${index + 1}` }))),
+    h("div", { class: "row" }, Object.entries(ACTION_TITLES).map(([kind, text]) =>
+      button(text, () => addAction(model, branch, kind), { icon: "plus", small: true }))));
+  element.ariaLabel = title;
+  return element;
+}

@@ -1,0 +1,161 @@
+// Edits an expression without code, as rows such as "t is above 30". Other expressions are edited as text.
+
+import { fill, h, uniqueId } from "../../lib/dom.js";
+import { onEdit } from "../../lib/form-model.js";
+import { input, select, textArea } from "../../lib/form.js";
+import { button } from "../../lib/ui.js";
+import { aliasesOf } from "./spec.js";
+
+/** @import { FormModel } from "../../lib/form-model.js" */
+/** @typedef {{join: string, left: string, operator: string, right: string}} Term `right` is as the user types it. */
+/** @typedef {{operators: [string, string][], names: string[], canJoin?: boolean}} Grammar */
+
+/** @type {Grammar} */
+export const CONDITION = {
+  operators: [
+    [">", "is above"], ["<", "is below"], [">=", "is at least"], ["<=", "is at most"], ["==", "is"], ["!=", "is not"],
+  ],
+  names: ["hour", "weekday"],
+  canJoin: true,
+};
+/** @type {Grammar} */
+export const CALCULATION = {
+  operators: [["", "as it is"], ["-", "minus"], ["+", "plus"], ["*", "times"], ["/", "divided by"]],
+  names: [],
+};
+
+const NUMBER = String.raw`-?(0|[1-9]\d*)(\.\d+)?`;
+const TERM = /^(?: (&&|\|\|) )?([A-Za-z_]\w*)(?: (\S+) (.*))?$/;
+
+/**
+ * Reads a value whose kind is not known: on, off, a number, or else text.
+ * @param {string} text
+ */
+export function parseLiteral(text) {
+  if (/^(on|true|off|false)$/i.test(text)) return /^(on|true)$/i.test(text);
+  return new RegExp(`^${NUMBER}$`).test(text) ? Number(text) : text;
+}
+
+/** @param {unknown} value */
+export function literalText(value) {
+  return typeof value === "boolean" ? (value ? "on" : "off") : String(value);
+}
+
+/**
+ * The pattern of an operand that is written as it is typed. A comparison can have a margin, as in `outside + 2`.
+ * @param {Grammar} grammar
+ */
+function operandPattern({ names, canJoin }) {
+  return `${NUMBER}|(${names.join("|")})${canJoin ? String.raw`( ?[+\-] ?\d+(\.\d+)?)?` : ""}`;
+}
+
+/**
+ * @param {Term[]} terms
+ * @param {Grammar} grammar
+ */
+function toSource(terms, grammar) {
+  const verbatim = new RegExp(`^(|${operandPattern(grammar)})$`);
+  return terms.map(({ join, left, operator, right }, index) => {
+    const operand = verbatim.test(right) ? right : JSON.stringify(parseLiteral(right));
+    return (index > 0 ? ` ${join} ` : "") + left + (operator && ` ${operator} ${operand}`);
+  }).join("");
+}
+
+/** @param {string} source */
+function operandText(source) {
+  try {
+    return /^("|true|false)/.test(source) ? literalText(JSON.parse(source)) : source;
+  } catch {
+    return source;
+  }
+}
+
+/**
+ * @param {string} source
+ * @param {Grammar} grammar
+ * @returns {Term[] | null} `null` unless the rows give exactly this source again.
+ */
+function toTerms(source, grammar) {
+  const terms = source.split(/(?= && | \|\| )/).map((part) => {
+    const [, join = "&&", left = "", operator = "", right = ""] = TERM.exec(part) ?? [];
+    return { join, left, operator, right: operandText(right) };
+  });
+  const isKnown = terms.every((term) => grammar.operators.some(([operator]) => operator === term.operator));
+  return isKnown && toSource(terms, grammar) === source ? terms : null;
+}
+
+/**
+ * @param {Term} term
+ * @param {Grammar} grammar
+ * @param {boolean} isJoined
+ * @param {() => void} store
+ */
+function termControls(term, grammar, isJoined, store) {
+  const bind = (/** @type {keyof Term} */ part, /** @type {string} */ label) => ({
+    "aria-label": label,
+    ...onEdit((text) => {
+      term[part] = text.trim();
+      constrain();
+      store();
+    }),
+  });
+  const list = uniqueId();
+  const right = input("", term.right, { ...bind("right", "Second value"), required: true, list });
+
+  function constrain() {
+    const takesText = ["==", "!="].includes(term.operator);
+    right.pattern = takesText ? ".*" : ` *(${operandPattern(grammar)}) *`;
+    right.title = right.placeholder = takesText ? "on, off, a number or text" : "A number or a value's name";
+    right.hidden = right.disabled = term.operator === "";
+  }
+
+  constrain();
+  return [
+    isJoined && select("", [["&&", "and"], ["||", "or"]], term.join, { ...bind("join", "Join"), class: "rules-join" }),
+    select("", [...new Set([...grammar.names, term.left])], term.left, bind("left", "First value")),
+    select("", grammar.operators, term.operator, bind("operator", "Operator")),
+    right,
+    h("datalist", { id: list }, grammar.names.map((value) => h("option", { value }))),
+  ];
+}
+
+/**
+ * @param {FormModel} model
+ * @param {any} object
+ * @param {string} key The field of `object` that has the expression.
+ * @param {{label: string, grammar: Grammar, optional?: string}} options `optional` says what no expression means.
+ */
+export function expressionEditor(model, object, key, { label, grammar: base, optional }) {
+  const grammar = { ...base, names: [...aliasesOf(model.value.rule), ...base.names] };
+  const newTerm = () => ({ join: "&&", left: grammar.names[0], operator: grammar.operators[0][0], right: "" });
+  const content = h("div", { class: "stack rules-terms" });
+  const write = (/** @type {string} */ source) => {
+    object[key] = source || undefined;
+    model.store();
+  };
+
+  function showText() {
+    const attributes = { "aria-label": "Expression", class: "mono", required: !optional, ...onEdit(write) };
+    // An input would drop the line breaks of an expression from a site file.
+    fill(content, textArea("", object[key], { rows: 2, ...attributes }),
+      h("small", { class: "muted" }, `JavaScript with the names ${grammar.names.join(", ")}.`));
+  }
+
+  /** @param {Term[]} terms */
+  function showRows(terms) {
+    const replace = (/** @type {Term[]} */ changed) => model.change(() => write(toSource(changed, grammar)));
+    const row = (/** @type {Term} */ term, /** @type {number} */ index) => h("div", { class: "rules-line" },
+      termControls(term, grammar, index > 0, () => write(toSource(terms, grammar))),
+      (optional || terms.length > 1) && button("", () => replace(terms.filter((other) => other !== term)),
+        { icon: "close", kind: "quiet", label: `Remove condition ${index + 1}` }));
+    fill(content, terms.map(row), h("div", { class: "row" },
+      terms.length === 0 && h("span", { class: "muted" }, optional),
+      grammar.canJoin && button("Add a condition", () => replace([...terms, newTerm()]), { icon: "plus", small: true }),
+      terms.length > 0 && button("Write an expression", showText, { icon: "code", kind: "quiet", small: true })));
+  }
+
+  const terms = object[key] ? toTerms(object[key], grammar) : optional ? [] : grammar.canJoin && [newTerm()];
+  if (terms) showRows(terms);
+  else showText();
+  return h("fieldset", null, h("legend", null, label), content);
+}

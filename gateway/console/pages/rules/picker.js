@@ -1,0 +1,86 @@
+// The dialog in which the user chooses a value of a device.
+
+import { get } from "../../lib/api.js";
+import { fill, h } from "../../lib/dom.js";
+import { checkbox, field, form, input, searchBox } from "../../lib/form.js";
+import { number, shorten } from "../../lib/format.js";
+import { link } from "../../lib/links.js";
+import { DEVICES } from "../../lib/resources.js";
+import { button, dialog, errorNotice } from "../../lib/ui.js";
+import { orderedValues, valueText } from "../../lib/values.js";
+import { parseRef } from "./spec.js";
+
+/** @typedef {(ref: import("./spec.js").ValueRef, settable?: any) => void} Pick */
+
+const MAX_DEVICES = 50;
+const MAX_VALUES = 40;
+const MAX_READING_CHARS = 20;
+
+/**
+ * @param {any} device
+ * @param {boolean} isTarget
+ * @param {Pick} pick
+ */
+function deviceChoices(device, isTarget, pick) {
+  const readable = new Set([...orderedValues(device).map(({ name }) => name), ...Object.keys(device.values ?? {})]);
+  const names = isTarget ? Object.keys(device.settable ?? {}) : [...readable];
+  const buttons = names.slice(0, MAX_VALUES).map((name) => {
+    const { value, unit = "" } = (!isTarget && device.values[name]) || {};
+    const choice = button(name, () => pick({ device: device.id, value: name }, device.settable?.[name]));
+    if (value !== undefined) choice.append(h("strong", null, shorten(`${valueText(value)} ${unit}`, MAX_READING_CHARS)));
+    return choice;
+  });
+  return names.length > 0 && h("fieldset", null, h("legend", null, device.name || device.id),
+    h("div", { class: "row" }, buttons, names.length > MAX_VALUES && `${number(names.length - MAX_VALUES)} more`));
+}
+
+/**
+ * @param {boolean} isTarget Offers only the values that can be set.
+ * @param {boolean} allowsEach Whether the user can choose the device `*`.
+ * @param {Pick} onPick
+ */
+export function pickValue(isTarget, allowsEach, onPick) {
+  const results = h("div", { class: "stack rules-picker" });
+  const each = checkbox("", "For each device that has the value");
+  let latestText = "";
+
+  /** @type {Pick} */
+  function pick(ref, settable) {
+    element.close();
+    onPick(each.querySelector(":checked") ? { ...ref, device: "*" } : ref, settable);
+  }
+
+  /** @param {string} text */
+  async function search(text) {
+    latestText = text;
+    const response = await get(DEVICES, { search: text, pageSize: MAX_DEVICES }).catch((error) => error);
+    if (text !== latestText) return;
+    if (response instanceof Error) return fill(results, errorNotice(response));
+    const groups = /** @type {any[]} */ (response.devices).map((device) => deviceChoices(device, isTarget, pick));
+    const advice = groups.length === MAX_DEVICES ? "Search to find other devices."
+      : isTarget ? ["To set other values, set up commands on their ", link("#/inputs", null, "input"), "."]
+      : !groups.some(Boolean) && "No device with values was found.";
+    fill(results, groups, advice && h("p", { class: "muted" }, advice));
+  }
+
+  const element = dialog(isTarget ? "Choose the value to set" : "Choose a value", (cancel) => [
+    searchBox("Search devices", search),
+    allowsEach && each,
+    results,
+    form({ submitText: "Use this name", submit: ({ name }) => pick(parseRef(name.trim())), cancel },
+      field("Or enter its name", input("name", "", { required: true, pattern: ".+/.+" }),
+        "DEVICE/VALUE, also for a device that has not appeared yet.")),
+  ]);
+  return search("");
+}
+
+/**
+ * Shows a chosen value, and opens the dialog again.
+ * @param {string} label
+ * @param {string} text
+ * @param {() => unknown} open
+ */
+export function pickerField(label, text, open) {
+  return h("div", { class: "field rules-wide" },
+    h("strong", null, label), button(text, open, { icon: "device", label: `${label}: ${text}` }));
+}

@@ -1,0 +1,54 @@
+// The site's time zone and location, which schedules need.
+
+import { get, request } from "../../lib/api.js";
+import { fill, h } from "../../lib/dom.js";
+import { field, formDialog, input, select } from "../../lib/form.js";
+import { button, notice } from "../../lib/ui.js";
+
+const SETTINGS = "/tidegate/v1/site/settings";
+const BROWSER_ZONE = Intl.DateTimeFormat().resolvedOptions().timeZone;
+
+/** @param {(change: object) => Promise<void>} save */
+async function openSettings(save) {
+  const { timeZone = BROWSER_ZONE, latitude, longitude } = await get(SETTINGS);
+  const zones = [...new Set([timeZone, "UTC", ...Intl.supportedValuesOf("timeZone")])].sort();
+  const degrees = (/** @type {number} */ max) => ({ type: "number", step: "any", min: -max, max });
+  const toNumber = (/** @type {string} */ text) => (text === "" ? undefined : Number(text));
+  formDialog("Time zone and location", {
+    submitText: "Save",
+    async submit(values, close) {
+      await save({ ...values, latitude: toNumber(values.latitude), longitude: toNumber(values.longitude) });
+      close();
+    },
+  },
+  field("Time zone", select("timeZone", zones, timeZone), `For all rules. This browser is in ${BROWSER_ZONE}.`),
+  h("div", { class: "fields" },
+    field("Latitude", input("latitude", latitude, degrees(90)), "South is negative."),
+    field("Longitude", input("longitude", longitude, degrees(180)), "West is negative.")),
+  h("p", { class: "muted" }, "Only sunrise and sunset need the location."));
+}
+
+/** @param {AbortSignal} signal */
+export async function siteBar(signal) {
+  const element = h("div");
+
+  /** @param {object} change */
+  async function save(change) {
+    const json = { ...(await get(SETTINGS)), ...change };
+    await request("PUT", SETTINGS, { json });
+    show(json);
+  }
+
+  /** @param {any} settings */
+  function show({ timeZone, latitude, longitude }) {
+    const sun = latitude === undefined ? "Sunrise and sunset need a location." : `Location: ${latitude}, ${longitude}.`;
+    fill(element, notice(timeZone ? "neutral" : "info",
+      h("p", null, timeZone ? `Rules use the time zone ${timeZone}. ${sun}` : "Without a time zone, rules use UTC."),
+      h("div", { class: "row" },
+        !timeZone && button(`Use ${BROWSER_ZONE}`, () => save({ timeZone: BROWSER_ZONE }), { small: true }),
+        button("Time zone and location", () => openSettings(save), { small: true }))));
+  }
+
+  show(await get(SETTINGS, {}, signal));
+  return element;
+}

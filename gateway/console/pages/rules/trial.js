@@ -1,0 +1,114 @@
+// Tries a rule on stored history or on a CSV file, and draws when it would have fired.
+
+import { request } from "../../lib/api.js";
+import { chart } from "../../lib/chart.js";
+import { fill, h } from "../../lib/dom.js";
+import { field, input, select } from "../../lib/form.js";
+import { count, dateTime, number } from "../../lib/format.js";
+import { badge, button, card, errorNotice } from "../../lib/ui.js";
+import { parseRef } from "./spec.js";
+import { firingTable, warningNotices } from "./status.js";
+
+/** @import { Mark, Point } from "../../lib/chart.js" */
+
+const DAY_MS = 86_400_000;
+/** @type {[daysOrFile: string, text: string][]} */
+const SOURCES =
+  [["1", "Last 24 hours"], ["7", "Last 7 days"], ["30", "Last 30 days"], ["365", "Last year"], ["csv", "A CSV file"]];
+
+/**
+ * @param {{firings: any[], firingCount: number, activity: number[][]}} result
+ * @returns {Mark[]}
+ */
+function marksOf({ firings, firingCount, activity }) {
+  const counts = firings.length < firingCount ? activity
+    : firings.map(({ time, branch }) => [Date.parse(time), Number(branch === "then"), Number(branch === "else")]);
+  const timesOf = (/** @type {number} */ column) => counts.filter((row) => row[column] > 0).map(([time]) => time);
+  return [{ tone: "warning", times: timesOf(1) }, { tone: "neutral", times: timesOf(2) }];
+}
+
+/**
+ * An on/off value holds until its next report.
+ * @param {Point[]} points
+ * @param {number} end
+ * @returns {Point[]}
+ */
+function toSteps(points, end) {
+  return points.flatMap(([time, value], index) =>
+    [[time, Number(value)], [points[index + 1]?.[0] ?? end, Number(value)]]);
+}
+
+/**
+ * Values of the same name share a chart, such as the temperatures inside and outside.
+ * @param {any} result
+ */
+function charts(result) {
+  const [start, end] = [result.from, result.to].map(Date.parse);
+  const drawn = /** @type {any[]} */ (result.series).filter(({ kind, points }) => kind !== "text" && points.length > 0);
+  const keyOf = (/** @type {any} */ { kind, name }) => `${kind} ${parseRef(name).value}`;
+  const groups = [...new Set(drawn.map(keyOf))].map((key) => drawn.filter((series) => keyOf(series) === key));
+  if (groups.length === 0 && result.firingCount > 0) groups.push([]);
+  return groups.map((group) => {
+    const isOnOff = group.every(({ kind }) => kind === "boolean");
+    const lines = group.map(({ name, computed, points }) =>
+      ({ name: computed ? `${name}, by the rule` : name, points: isOnOff ? toSteps(points, end) : points }));
+    const label = `Chart of ${[...group.map(({ name }) => name), "firings"].join(", ")}`;
+    const format = (/** @type {number} */ value) => (group.length === 0 ? "" : value ? "On" : "Off");
+    const { element, update } = chart(label, isOnOff ? { format, fixedTicks: [0, 1] } : {});
+    element.classList.toggle("rules-steps", isOnOff);
+    update(lines, start, end, marksOf(result));
+    return element;
+  });
+}
+
+/** @param {any} result */
+async function report(result) {
+  const { from, to, valueCount, firingCount, firings, warnings } = result;
+  const list = firingTable(() => firings, () => null);
+  await list.refresh();
+  return [
+    ...warningNotices(warnings),
+    h("div", { class: "card-header" },
+      h("p", { role: "status" }, h("strong", null, `The rule would have fired ${count(firingCount, "time")}.`),
+        h("small", { class: "detail" }, `${count(valueCount, "value")} from ${dateTime(from)} to ${dateTime(to)}`)),
+      firingCount > 0 && h("div", { class: "row" }, badge("│ Then", "warning"), badge("┆ Otherwise"))),
+    ...charts(result),
+    firings.length < firingCount && h("p", { class: "muted" }, `The list has the first ${number(firings.length)}.`),
+    list.element,
+  ];
+}
+
+/**
+ * @param {() => object} subject The name of a stored rule, or an unsaved rule.
+ * @param {AbortSignal} signal
+ * @param {HTMLElement} [editor] An edit in it removes the result, which no longer applies.
+ */
+export function trialCard(subject, signal, editor) {
+  const file = input("", null, { type: "file", accept: ".csv,.txt" });
+  const fileField = field("CSV file", file, "A header such as time,inside/temperature, then one row for each time.");
+  fileField.hidden = true;
+  /** @type {HTMLSelectElement} */
+  const source = select("", SOURCES, "7",
+    { "aria-label": "Try it on", oninput: () => (fileField.hidden = source.value !== "csv") });
+  const intro = h("p", { class: "muted" }, "See when the rule would have fired. Nothing is sent or stored.");
+  const output = h("div", { class: "stack" }, intro);
+  editor?.addEventListener("input", () => fill(output, intro));
+
+  async function data() {
+    if (source.value !== "csv") return { from: new Date(Date.now() - Number(source.value) * DAY_MS) };
+    if (!file.files?.[0]) throw new Error("Choose a CSV file.");
+    return { csv: await file.files[0].text() };
+  }
+
+  async function run() {
+    try {
+      const json = { ...subject(), ...(await data()) };
+      fill(output, await report(await request("POST", "/tidegate/v1/rule-trials", { json, signal })));
+    } catch (error) {
+      fill(output, errorNotice(error));
+    }
+  }
+
+  const actions = [source, button("Try", run, { icon: "play" })];
+  return card({ title: "Try the rule", class: "rules-trial", actions }, fileField, output);
+}

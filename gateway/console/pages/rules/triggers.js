@@ -1,0 +1,126 @@
+// The part of the form that says when a rule acts.
+//
+// The form's model keeps the fields of all triggers, so that a user can try another one and come back.
+
+import { h } from "../../lib/dom.js";
+import { boundFields, onEdit } from "../../lib/form-model.js";
+import { checkbox, field, folded, select } from "../../lib/form.js";
+import { card } from "../../lib/ui.js";
+import { CONDITION, expressionEditor } from "./expression.js";
+import { aliasesOf, kindOfAction } from "./spec.js";
+
+/** @import { FieldSpec, FormModel } from "../../lib/form-model.js" */
+/** @typedef {Record<string, FieldSpec & {only?: string[]}>} TriggerFields `only` lists the triggers that have it. */
+
+/** @type {[string, string][]} */
+const TRIGGERS = [
+  ["when", "A condition holds"],
+  ["on", "A value arrives"],
+  ["silent", "A device falls silent"],
+  ["at", "A time of day"],
+  ["every", "An interval"],
+];
+const WITH_STATE = ["when", "silent"];
+const DURATION = "Such as 30s, 2m or 1h.";
+
+/** @type {TriggerFields} */
+const MAIN_FIELDS = {
+  for: { label: "For at least", only: ["when"], example: "Act at once", hint: DURATION },
+  silent: { label: "Silent for", only: ["silent"], required: true, hint: DURATION },
+  at: { label: "Time", only: ["at"], required: true, hint: "Such as 07:00, sunrise or sunset-30m." },
+  days: { label: "Days", only: ["at"], type: "list", example: "Every day", hint: "Such as mon-fri, sun." },
+  every: { label: "Every", only: ["every"], required: true, hint: DURATION },
+};
+
+/** @type {TriggerFields} */
+const OPTIONS = {
+  times: { label: "Readings in a row", only: ["when"], type: "number", example: "1" },
+  earliest: { label: "Not before", only: ["at"], hint: "For sunrise and sunset, such as 06:30." },
+  latest: { label: "Not after", only: ["at"] },
+  minOn: { label: "Shortest time active", only: WITH_STATE, hint: DURATION },
+  minOff: { label: "Shortest time cleared", only: WITH_STATE },
+  cooldown: { label: "Act at most every" },
+  repeat: { label: "Repeat every", only: WITH_STATE, hint: "Until it clears, or its alarm is acknowledged." },
+  manualOverride: { label: "Suspend after manual change for" },
+  maxAge: { label: "Values expire after", example: "Never" },
+  onUnknown: { label: "If a value has expired", only: ["when"],
+    type: [["", "Keep the state"], ["else", "Clear the rule"], ["then", "Activate the rule"]] },
+};
+
+/**
+ * @param {TriggerFields} fields
+ * @param {string} trigger
+ */
+function fieldsFor(fields, trigger) {
+  return Object.fromEntries(Object.entries(fields).filter(([, { only }]) => only?.includes(trigger) ?? true));
+}
+
+/**
+ * @param {any} rule
+ * @returns {[string, string][]}
+ */
+export function optionFacts(rule) {
+  return Object.entries(OPTIONS).map(([key, { label, type }]) =>
+    [label, Array.isArray(type) ? Object.fromEntries(type)[rule[key]] : rule[key]]);
+}
+
+/**
+ * The title of the rule's `else`, if it can have one.
+ * @param {{rule: any, trigger: string}} edited
+ */
+export function elseTitle({ rule, trigger }) {
+  if (WITH_STATE.includes(trigger)) return "When it clears";
+  return (rule.when || rule.else?.length > 0) && "Otherwise";
+}
+
+/**
+ * The rule without the fields of other triggers.
+ * @param {{rule: any, trigger: string}} edited
+ */
+export function withTrigger({ rule, trigger }) {
+  if (rule.plugin) return rule;
+  const spec = { ...rule };
+  const fields = { ...MAIN_FIELDS, ...OPTIONS, until: { only: ["when"] }, on: { only: ["on"] } };
+  for (const [key, { only }] of Object.entries(fields)) {
+    if (only && !only.includes(trigger)) delete spec[key];
+  }
+  if (trigger === "silent") delete spec.when;
+  const impliesOn = !rule.when && rule.then?.every((/** @type {any} */ action) => kindOfAction(action) === "store");
+  if (trigger === "on" && !impliesOn) spec.on ??= aliasesOf(rule);
+  return spec;
+}
+
+/** @param {FormModel} model */
+function arrivalChoices(model) {
+  const { rule } = model.value;
+  const chosen = [rule.on ?? aliasesOf(rule)].flat();
+  return h("fieldset", null, h("legend", null, "On each report of"), aliasesOf(rule).map((alias) => {
+    const isChosen = chosen.includes(alias);
+    const toggled = isChosen ? chosen.filter((other) => other !== alias) : [...chosen, alias];
+    return checkbox("", alias, isChosen, onEdit(() => model.change(() => (rule.on = toggled))));
+  }));
+}
+
+/**
+ * @param {FormModel} model
+ * @param {HTMLElement} site Shows the time zone.
+ */
+export function triggerCard(model, site) {
+  const { rule, trigger } = model.value;
+  const condition = (/** @type {string} */ key, /** @type {string} */ label, optional = "") =>
+    expressionEditor(model, rule, key, { label, grammar: CONDITION, optional: optional || undefined });
+  const choice = select("", TRIGGERS, trigger, onEdit((name) => model.change(() => (model.value.trigger = name))));
+  const options = fieldsFor(OPTIONS, trigger);
+  const more = folded("More settings", h("div", { class: "fields" }, boundFields(model, rule, options)));
+  more.open = Object.keys(options).some((key) => rule[key]);
+  const lacksValue = aliasesOf(rule).length === 0 && !rule.when && !["at", "every"].includes(trigger);
+  return card({ title: "When" },
+    h("div", { class: "fields" }, field("Trigger", choice), boundFields(model, rule, fieldsFor(MAIN_FIELDS, trigger))),
+    lacksValue ? h("p", { class: "muted" }, "This trigger needs a value. Add one above.") : [
+      trigger === "at" && site,
+      trigger === "on" && arrivalChoices(model),
+      trigger === "when" && [condition("when", "Condition"), condition("until", "Until", "It no longer holds.")],
+      !WITH_STATE.includes(trigger) && condition("when", "Only if", "Always."),
+    ],
+    more);
+}

@@ -1,0 +1,70 @@
+// The part of the form with the values that a rule reads.
+
+import { h } from "../../lib/dom.js";
+import { boundFields, onEdit } from "../../lib/form-model.js";
+import { field, select } from "../../lib/form.js";
+import { button, card } from "../../lib/ui.js";
+import { pickValue, pickerField } from "./picker.js";
+import { aliasesOf, refFields, refText } from "./spec.js";
+
+/** @import { FormModel } from "../../lib/form-model.js" */
+
+const MAX_PART_CHARS = 28;
+/** @type {[field: string, text: string][]} */
+const USES = [
+  ["", "Latest reading"],
+  ["rate", "Rate of change"],
+  ["increase", "Increase today"],
+  ["integrate", "Times hours today (W to Wh)"],
+];
+
+/**
+ * Adds a value to a rule. Its alias has two parts, so it is never a keyword of JavaScript.
+ * @param {any} rule
+ * @param {import("./spec.js").ValueRef} ref
+ */
+function addValue(rule, ref) {
+  const parts = [ref.device === "*" ? "device" : ref.device, ref.value].map((part) => part.slice(0, MAX_PART_CHARS));
+  const name = parts.join("_").replace(/\W+/g, "_").replace(/^[\d_]/, "v$&");
+  let alias = name;
+  for (let number = 2; aliasesOf(rule).includes(alias); number++) alias = `${name}_${number}`;
+  rule.values = { ...rule.values, [alias]: simplify(refFields("value", ref)) };
+}
+
+/** @param {any} source */
+function simplify(source) {
+  return Object.values(source).filter((value) => value !== undefined).length === 1 ? source.value : source;
+}
+
+/**
+ * @param {FormModel} model
+ * @param {string} alias
+ */
+function valueRow(model, alias) {
+  const { rule } = model.value;
+  const source = typeof rule.values[alias] === "string" ? { value: rule.values[alias] } : rule.values[alias];
+  const [use] = USES.find(([name]) => source[name]) ?? USES[0];
+  const update = (/** @type {object} */ fields) =>
+    model.change(() => (rule.values[alias] = simplify({ ...source, ...fields })));
+  const changeUse = (/** @type {string} */ name) =>
+    update({ [use]: undefined, ...(name && { [name]: name === "rate" ? "10m" : "day" }) });
+  const remove = () => model.change(() => {
+    delete rule.values[alias];
+    rule.on &&= [rule.on].flat().filter((other) => other !== alias);
+  });
+  return h("fieldset", { class: "rules-line rules-item", "aria-label": alias },
+    pickerField(alias, refText(source.value, source.device),
+      () => pickValue(false, true, (ref) => update(refFields("value", ref)))),
+    field("Use", select("", USES, use, onEdit(changeUse))),
+    use === "rate" && boundFields(model, source, { rate: { label: "Per", required: true } }),
+    button("", remove, { icon: "close", kind: "quiet", label: `Remove ${alias}` }));
+}
+
+/** @param {FormModel} model */
+export function valuesCard(model) {
+  const { rule } = model.value;
+  const add = () => pickValue(false, true, (ref) => model.change(() => addValue(rule, ref)));
+  const rows = aliasesOf(rule).map((alias) => valueRow(model, alias));
+  return card({ title: "Values", actions: button("Add a value", add, { icon: "plus", small: true }) },
+    rows.length > 0 ? rows : h("p", { class: "muted" }, "Add the readings that the rule needs. A schedule needs none."));
+}
