@@ -47,7 +47,7 @@ pub(crate) use self::model::{CommandAction, CommandRequest, CommandState, MAX_TI
 pub(crate) use self::operations::parse_set_request;
 use self::outbox::Outbox;
 pub(crate) use self::record::CommandView;
-pub(crate) use self::staging::StagedCommands;
+pub(crate) use self::staging::{StagedCommands, convert_value};
 use crate::base::message::Tenant;
 use crate::core::App;
 use crate::input::Inputs;

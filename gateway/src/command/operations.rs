@@ -127,6 +127,10 @@ impl CommandExecutor for Commands {
         Box::pin(self.cancel_and_wait(ids, by))
     }
 
+    fn has_settable_values<'a>(&'a self, tenant: &'a Tenant, device: u64) -> BoxFuture<'a, Result<bool, ApiError>> {
+        Box::pin(async move { Ok(!self.inputs.settables(tenant, device).await?.is_empty()) })
+    }
+
     fn pending_ids(&self, tenant: &Tenant) -> Vec<u64> {
         self.outbox.state.lock().pending_ids(tenant)
     }

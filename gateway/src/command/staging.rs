@@ -56,7 +56,7 @@ impl Commands {
         value: Option<&DeviceValue>,
     ) -> Result<(), ApiError> {
         let route = self.find_route(tenant, device, name).await?;
-        value.map_or(Ok(()), |value| convert(&route.settable, value).map(drop))
+        value.map_or(Ok(()), |value| convert_value(&route.settable, value).map(drop))
     }
 
     /// Adds the rows and notifications of commands to `commit`. Takes no object lock, and calls no plugin.
@@ -112,7 +112,7 @@ impl Commands {
         let (value, route) = match &action {
             CommandAction::Set { device, name, value } => {
                 let route = self.find_route(tenant, *device, name).await?;
-                (convert(&route.settable, value)?, Some(route))
+                (convert_value(&route.settable, value)?, Some(route))
             }
             CommandAction::Publish { .. } => (None, None),
         };
@@ -180,7 +180,8 @@ impl Commands {
     }
 }
 
-fn convert(settable: &Settable, value: &DeviceValue) -> Result<Option<DeviceValue>, ApiError> {
+/// Returns the value in the kind that the device takes, which is `None` for a button.
+pub(crate) fn convert_value(settable: &Settable, value: &DeviceValue) -> Result<Option<DeviceValue>, ApiError> {
     let converted = values::convert(&settable.kind, value);
     converted.map_err(|reason| ApiError::unprocessable(format!("'{}' {reason}", settable.name)))
 }

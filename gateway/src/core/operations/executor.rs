@@ -42,6 +42,8 @@ pub(crate) trait CommandExecutor: Send + Sync {
     /// `by` names the canceller.
     fn cancel<'a>(&'a self, ids: &'a [u64], by: &'a str) -> BoxFuture<'a, Result<bool, ApiError>>;
 
+    fn has_settable_values<'a>(&'a self, tenant: &'a Tenant, device: u64) -> BoxFuture<'a, Result<bool, ApiError>>;
+
     fn pending_ids(&self, tenant: &Tenant) -> Vec<u64>;
 
     /// Ends a pending command of `device` with the device's answer.

@@ -14,6 +14,7 @@ use crate::base::json::InvalidInput;
 use crate::base::message::{Action, Message, Tenant};
 use crate::base::timestamps;
 use crate::core::device_data::object_kind::DeviceObject;
+use crate::core::devices::relation::{LinkKind, LinkSide, Relation};
 use crate::core::error::ApiError;
 use crate::core::processing_mode::ProcessingOptions;
 use crate::core::{App, ownership};
@@ -39,16 +40,27 @@ pub(crate) async fn create_operation(
     let id = app.ids.allocate(1, &app.writer).await?;
     let operation = operation::parse(body, id, app.clock.now_ms(), &json_limits(&app.config))?;
     ownership::require(app, caller, Operation::KIND.admin_role, [operation.device]).await?;
-    if operation.fragment(SET_VALUE_FRAGMENT).is_none() {
+    let principal = &caller.principal;
+    let sets_value = operation.fragment(SET_VALUE_FRAGMENT).is_some();
+    if sets_value {
+        caller.require(Role::TidegateValueSet)?;
+    }
+    if !sets_value || is_left_to_parent(app, &principal.tenant, operation.device).await? {
         return Ok((id, store_new(app, caller, mode, &operation, Vec::new()).await?));
     }
-    let principal = caller.require(Role::TidegateValueSet)?;
     if !mode.stores() {
         return Err(InvalidInput::new(SET_VALUE_FRAGMENT, "needs a processing mode that stores the operation").into());
     }
     let requester = Requester::User(principal.user.to_string());
     let stored = executor(app)?.create(&principal.tenant, &operation, requester, Vec::new()).await?;
     Ok((id, stored.to_json(app, caller)))
+}
+
+/// Whether only a parent device can set the values of this one. That may be another gateway with an uplink.
+async fn is_left_to_parent(app: &App, tenant: &Tenant, device: u64) -> Result<bool, ApiError> {
+    let parents = Relation { side: LinkSide::Parents, kind: LinkKind::Devices };
+    let has_parent = !app.inventory.related(device, parents, 0, 1).objects.is_empty();
+    Ok(has_parent && !executor(app)?.has_settable_values(tenant, device).await?)
 }
 
 /// Stores and forwards a new operation, with `statements` in the same commit. Returns its body. Roles are not checked.

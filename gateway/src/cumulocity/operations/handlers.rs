@@ -14,7 +14,7 @@ use crate::core::device_data::filter::ObjectFilter;
 use crate::core::device_data::list::matching_ids;
 use crate::core::device_data::object_kind::DeviceObject;
 use crate::core::error::ApiError;
-use crate::core::operations::executor::{COMMAND_FRAGMENT, executor};
+use crate::core::operations::executor::{COMMAND_FRAGMENT, SET_VALUE_FRAGMENT, executor};
 use crate::core::operations::operation::{FAILED, Operation};
 use crate::core::operations::storage::{cancel_command, command_conflict, create_operation, store_update};
 use crate::core::response::WriteResponse;
@@ -117,6 +117,10 @@ pub(crate) async fn update(
     let _lock = app.object_locks.lock(API.id(id)?).await;
     let before: Operation = API.load_authorized(&app, &caller, API.admin_role, id).await?;
     let after = before.merge(&patch, &json_limits(&app.config), max_bytes)?;
+    if after.fragment(SET_VALUE_FRAGMENT) != before.fragment(SET_VALUE_FRAGMENT) {
+        // Another gateway may fetch the operation and execute it.
+        caller.require(Role::TidegateValueSet)?;
+    }
     let body = if before.fragment(COMMAND_FRAGMENT).is_none() {
         store_update(&app, &caller, mode, &after, Vec::new()).await?
     } else if &*after.status == FAILED && mode.stores() {

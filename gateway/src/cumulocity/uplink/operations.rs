@@ -141,7 +141,7 @@ impl OperationRelay {
             Some(operation) => {
                 let body = with_braces(&operation.body);
                 let item = Item::parse(Api::Operations, &body)?;
-                let results = item.changes_since(&mapping.sent.fields, &[]);
+                let results = item.changes_since(&mapping.sent.fields, &[COMMAND_FRAGMENT]);
                 mapping.sent.fields = item.hashes();
                 let reason = item.text(FAILURE_REASON).map(String::from);
                 (String::from(operation.status), reason, results)
