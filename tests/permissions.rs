@@ -33,9 +33,11 @@ const STATISTICS: Access = Roles("TENANT_STATISTICS_READ TIDEGATE_METRICS_READ T
 /// Each section of a site also needs its own role.
 const SITE_MANAGERS: Access = Roles(
     "TIDEGATE_PLUGIN_ADMIN TIDEGATE_INPUT_ADMIN NOTIFICATION_2_ADMIN TIDEGATE_OPERATOR TIDEGATE_STREAM_ADMIN \
-     TIDEGATE_MQTT_ADMIN",
+     TIDEGATE_MQTT_ADMIN TIDEGATE_RULE_ADMIN",
 );
-const PLUGIN_READERS: Access = Roles("TIDEGATE_PLUGIN_ADMIN NOTIFICATION_2_ADMIN TIDEGATE_INPUT_ADMIN");
+const PLUGIN_READERS: Access =
+    Roles("TIDEGATE_PLUGIN_ADMIN NOTIFICATION_2_ADMIN TIDEGATE_INPUT_ADMIN TIDEGATE_RULE_ADMIN");
+const COMMAND_READERS: Access = Roles("TIDEGATE_VALUE_SET DEVICE_CONTROL_READ");
 
 /// Methods, path, and the access required for an object that the caller does not own.
 const TABLE: &[(&str, &str, Access)] = &[
@@ -149,6 +151,10 @@ const TABLE: &[(&str, &str, Access)] = &[
     ("GET", "/tidegate/v1/devices/{id}", Roles("INVENTORY_READ")),
     ("PUT DELETE", "/tidegate/v1/devices/{id}", Roles("INVENTORY_ADMIN")),
     ("GET", "/tidegate/v1/devices/{id}/changes", Roles("MEASUREMENT_READ")),
+    ("GET", "/tidegate/v1/devices/{id}/commands", COMMAND_READERS),
+    ("GET", "/tidegate/v1/devices/{id}/commands/{commandId}", COMMAND_READERS),
+    ("DELETE", "/tidegate/v1/devices/{id}/commands/{commandId}", Roles("TIDEGATE_VALUE_SET")),
+    ("PUT", "/tidegate/v1/devices/{id}/values/{name}", Roles("TIDEGATE_VALUE_SET")),
     ("GET", "/tidegate/v1/inputs", Roles("TIDEGATE_INPUT_ADMIN")),
     ("GET PUT DELETE", "/tidegate/v1/inputs/{name}", Roles("TIDEGATE_INPUT_ADMIN")),
     ("GET PUT DELETE", "/tidegate/v1/inputs/{name}/canary", Roles("TIDEGATE_INPUT_ADMIN")),
@@ -209,6 +215,10 @@ const TABLE: &[(&str, &str, Access)] = &[
     ("POST", "/tidegate/v1/subscriptions/{id}/release", Roles("NOTIFICATION_2_ADMIN")),
     ("GET", "/tidegate/v1/subscriptions/{id}/usage", Roles("TIDEGATE_PLUGIN_ADMIN NOTIFICATION_2_ADMIN")),
     ("GET PUT", "/tidegate/v1/site", SITE_MANAGERS),
+    ("GET PUT", "/tidegate/v1/site/settings", Roles("TIDEGATE_RULE_ADMIN")),
+    ("GET", "/tidegate/v1/rules", Roles("TIDEGATE_RULE_ADMIN")),
+    ("GET PUT DELETE", "/tidegate/v1/rules/{name}", Roles("TIDEGATE_RULE_ADMIN")),
+    ("POST", "/tidegate/v1/rule-trials", Roles("TIDEGATE_RULE_ADMIN")),
     ("GET", "/tidegate/v1/status", STATISTICS),
     ("GET POST", "/tidegate/v1/tenants", Roles("TENANT_MANAGEMENT_ADMIN")),
     ("GET DELETE", "/tidegate/v1/tenants/{id}", Roles("TENANT_MANAGEMENT_ADMIN")),

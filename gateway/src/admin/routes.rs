@@ -7,9 +7,10 @@ use axum::routing::{delete, get, post, put};
 use axum::{Router, middleware};
 use hyper::{HeaderMap, Uri};
 
-use super::devices::{DEVICES_PATH, handlers as device_handlers};
+use super::devices::{DEVICES_PATH, commands, handlers as device_handlers};
 use super::inputs::handlers as inputs;
 use super::plugins::{canary, explain, handlers as plugins, input_canary, input_explain, script_trial, trial};
+use super::rules::{RULES_PATH, SITE_SETTINGS_PATH, TRIALS_PATH, handlers as rules, trials};
 use super::site::handlers as site;
 use super::{
     AdminState, backup, console, dead_letters, device_registration as devices, health, held_messages, live, login,
@@ -88,7 +89,9 @@ fn stateful_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
         .chain(topic_routes())
         .chain(broker_routes())
         .chain(device_routes())
+        .chain(commands::routes())
         .chain(input_routes())
+        .chain(rule_routes())
         .chain(plugin_routes())
         .chain(webhook_routes())
         .chain(login::routes())
@@ -234,6 +237,20 @@ fn input_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
     .into_iter()
 }
 
+/// Rules, and the time zone and location that they use.
+fn rule_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
+    [
+        route(RULES_PATH, "GET", get(rules::list)),
+        route(
+            format!("{RULES_PATH}/{{name}}"),
+            "GET, PUT, DELETE",
+            get(rules::get).put(rules::put).delete(rules::delete),
+        ),
+        route(SITE_SETTINGS_PATH, "GET, PUT", get(rules::get_settings).put(rules::put_settings)),
+    ]
+    .into_iter()
+}
+
 /// The webhooks of inputs, without and with a topic.
 fn webhook_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
     [
@@ -264,6 +281,7 @@ fn stateless_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
         route("/tidegate/v1/inputs/{name}/explain", "POST", post(input_explain::explain)),
         route("/tidegate/v1/plugins/{name}/versions/{version}/try", "POST", post(trial::try_plugin)),
         route("/tidegate/v1/script-trials", "POST", post(script_trial::try_script)),
+        route(TRIALS_PATH, "POST", post(trials::create)),
         route("/user/roles", "GET", get(users::list_roles)),
         route("/user/roles/{id}", "GET", get(users::get_role)),
         route("/user/{tenant}/userByName/{id}", "GET", get(users::get)),

@@ -10,17 +10,29 @@ pub(crate) const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// Reads a file with settings or certificates. The limit keeps a wrong path from filling the memory.
 pub(crate) fn read_small_file(path: &Path) -> io::Result<Vec<u8>> {
+    read_file(path, MAX_FILE_BYTES)
+}
+
+fn read_file(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    File::open(path)?.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > MAX_FILE_BYTES {
-        return Err(io::Error::new(io::ErrorKind::FileTooLarge, "the file is larger than 1 MiB"));
+    File::open(path)?.take(max_bytes + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > max_bytes {
+        return Err(io::Error::new(
+            io::ErrorKind::FileTooLarge,
+            format!("the file is larger than {} MiB", max_bytes >> 20),
+        ));
     }
     Ok(bytes)
 }
 
 /// Like [`read_small_file`], followed by [`decode`].
 pub(crate) fn read_small_text(path: &Path) -> io::Result<String> {
-    decode(read_small_file(path)?).map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "the file is not UTF-8"))
+    read_text(path, MAX_FILE_BYTES)
+}
+
+/// Like [`read_small_text`], with another limit.
+pub(crate) fn read_text(path: &Path, max_bytes: u64) -> io::Result<String> {
+    decode(read_file(path, max_bytes)?).map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "the file is not UTF-8"))
 }
 
 /// Decodes a file as UTF-8, or as UTF-16 if it starts with a UTF-16 byte order mark. The mark is removed.

@@ -1,5 +1,5 @@
-//! `--set FIELD=VALUE`, which sets any field of an input or output, so that a field needs no option of its own. The
-//! gateway checks the names and values.
+//! `--set FIELD=VALUE`, which sets any field of an input, rule or output, so that a field needs no option of its own.
+//! The gateway checks the names and values.
 
 use std::path::Path;
 

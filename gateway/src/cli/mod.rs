@@ -17,6 +17,7 @@ mod output_commands;
 mod payload_display;
 mod plugin;
 mod print_status;
+mod rule;
 mod secrets;
 mod serve;
 mod site;
@@ -42,6 +43,7 @@ use self::mqtt_commands::MqttArgs;
 use self::output_commands::OutputArgs;
 use self::plugin::{ExplainArgs, PluginArgs};
 use self::print_status::StatusArgs;
+use self::rule::RuleArgs;
 use self::serve::ServeArgs;
 use self::site::apply::ApplyArgs;
 use self::site::export::ExportArgs;
@@ -71,7 +73,7 @@ enum Command {
     Listen(ListenArgs),
     /// Run a demo with simulated devices and a crash
     Demo(DemoArgs),
-    /// Manage devices and show their current values, or send data as a device
+    /// Manage devices and show and set their values, or send data as a device
     Device(DeviceArgs),
     /// Manage users, their roles and their passwords
     User(UserArgs),
@@ -81,11 +83,13 @@ enum Command {
     Mqtt(MqttArgs),
     /// Manage inputs, which decode the payloads of devices, and show their raw messages
     Input(InputArgs),
+    /// Manage rules, which act on values and times, and try them on past values
+    Rule(RuleArgs),
     /// Manage outputs, which send data to a destination, and their dead letters
     Output(OutputArgs),
     /// Create or update everything that a site file describes
     Apply(ApplyArgs),
-    /// Write the gateway's inputs, outputs, plugins and other items as a site file
+    /// Write the gateway's inputs, rules, outputs and other items as a site file
     Export(ExportArgs),
     /// Print the JSON Schema of the site file, for completion in editors
     Schema,
@@ -147,6 +151,7 @@ pub fn main() -> ExitCode {
         Some(Command::Tenant(args)) => run(users_and_tenants::run_tenant(args)),
         Some(Command::Mqtt(args)) => run(mqtt_commands::run(args)),
         Some(Command::Input(args)) => run(input_commands::run(args)),
+        Some(Command::Rule(args)) => run(rule::run(args)),
         Some(Command::Output(args)) => run(output_commands::run(args)),
         Some(Command::Apply(args)) => run(site::apply::run(args)),
         Some(Command::Export(args)) => run(site::export::run(args)),

@@ -4,7 +4,7 @@ use super::plugin_registry::{PluginRegistry, RegistryError};
 use super::subscription_extension::{CanarySpec, PluginRef};
 use crate::base::json::InvalidInput;
 use crate::base::message::Tenant;
-use crate::plugin::{BuiltInPlugin, Plugin, PluginError, PluginFault, PluginId, PluginInstance, World};
+use crate::plugin::{BuiltInPlugin, Plugin, PluginError, PluginFault, PluginId, PluginInstance, TrialRunner, World};
 
 /// How strictly plugins are loaded.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -167,21 +167,21 @@ impl SubscriptionPluginLoader<'_> {
 
     /// Runs the checks of [`SubscriptionPluginLoader::load`] on a trial instance, which does not count towards the
     /// limit on stateful instances. `candidate` stands in for a version that is not stored yet. Returns the plugin's
-    /// world.
+    /// world, and the instance.
     pub(crate) async fn check(
         &self,
         world: World,
         plugin_ref: &PluginRef,
         candidate: Option<Plugin>,
         field: &str,
-    ) -> Result<World, PluginLoadError> {
+    ) -> Result<(World, TrialRunner), PluginLoadError> {
         let plugin = match candidate {
             Some(plugin) => plugin,
             None => self.find(plugin_ref, field).await?,
         };
         check_world(&plugin, world, field)?;
         let trial = self.registry.plugins().start_trials(self.tenant, &plugin, plugin_ref.settings.as_str()).await;
-        trial.map(|_| plugin.world()).map_err(|error| settings_error(error, field))
+        trial.map(|instance| (plugin.world(), instance)).map_err(|error| settings_error(error, field))
     }
 
     /// Checks that none of the plugins was deleted while it was being loaded.

@@ -1,4 +1,4 @@
-//! Generates the schemas of inputs and outputs in `docs/openapi.json`.
+//! Generates the schemas of inputs, rules and outputs in `docs/openapi.json`.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use serde_json::{Map, Value, json};
@@ -8,6 +8,8 @@ use crate::base::generated_docs::check_file;
 use crate::base::json::{JsonFields, JsonLimits};
 use crate::base::spec;
 use crate::engine::subscription_extension::PluginRef;
+use crate::rules::calendar::SiteSettings;
+use crate::rules::spec::RuleSpec;
 use crate::{input, output};
 
 const MAX_LINE_CHARS: usize = 120;
@@ -26,14 +28,18 @@ fn openapi_document_is_up_to_date() {
     });
 }
 
-fn schemas() -> [(&'static str, Value); 4] {
+fn schemas() -> [(&'static str, Value); 6] {
     let mut queue = spec::schema::<OutputQueueSpec>();
     // Requests and responses have these fields next to others.
     queue.as_object_mut().unwrap().remove("additionalProperties");
+    let mut rule = spec::schema::<RuleSpec>();
+    rule.as_object_mut().unwrap().remove("additionalProperties");
     let target = json!({"description": "Where and how an output sends.", "anyOf": output::kinds::schemas()});
     [
         ("NewInput", input::schema()),
         ("NewPluginUse", spec::schema::<PluginRef>()),
+        ("NewRule", rule),
+        ("SiteSettings", spec::schema::<SiteSettings>()),
         ("OutputQueue", queue),
         ("PushTarget", target),
     ]

@@ -1,6 +1,6 @@
 //! `/openapi.json`: the OpenAPI 3.1 description of the HTTP API.
 //!
-//! The schemas of inputs and outputs are generated from their structs. The rest of the document is written by hand,
+//! The schemas of inputs, rules and outputs are generated from their structs. The rest is written by hand,
 //! because the other handlers stream their input and respond with stored text, and have no types to generate it from.
 
 #[cfg(test)]

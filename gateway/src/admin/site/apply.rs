@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::document::{self, ItemKind, SiteItem};
-use super::field_errors::{FieldError, FieldErrors};
+use super::field_errors::{DocumentError, FieldErrors};
 use super::plan::{ChangeAction, PlannedStep, Planner, SiteChange};
-use super::{inputs, mqtt_permissions, outputs, plugins, streams, subscriptions, topics};
+use super::{inputs, mqtt_permissions, outputs, plugins, rules, streams, subscriptions, topics};
 use crate::admin::AdminState;
 use crate::core::error::ApiError;
 use crate::http::caller::Caller;
@@ -22,28 +22,17 @@ pub(super) struct ApplyOptions {
     pub(super) prune: bool,
 }
 
-pub(super) enum ApplyError {
-    Invalid(Vec<FieldError>),
-    Failed(ApiError),
-}
-
-impl From<ApiError> for ApplyError {
-    fn from(error: ApiError) -> Self {
-        Self::Failed(error)
-    }
-}
-
 /// Applies a site to the caller's tenant, and returns the report. It must run to completion.
 pub(super) async fn apply(
     app: &AdminState,
     caller: &Caller,
     site: Value,
     options: ApplyOptions,
-) -> Result<Value, ApplyError> {
+) -> Result<Value, DocumentError> {
     let mut errors = FieldErrors::default();
     let items = document::split(site, &mut errors);
     for kind in items.keys() {
-        caller.require(kind.role()).map_err(ApiError::from)?;
+        caller.require(kind.role())?;
     }
     let _site_guard = app.site_locks.lock(caller.principal.tenant.clone()).await;
     // The notes count waiting messages.
@@ -64,13 +53,10 @@ async fn plan_and_run(
     items: BTreeMap<ItemKind, Vec<SiteItem>>,
     dry_run: bool,
     compiled_digests: &mut Vec<String>,
-) -> Result<Value, ApplyError> {
+) -> Result<Value, DocumentError> {
     plan(&mut planner, items, compiled_digests).await?;
-    let Planner { errors, steps, unchanged, undescribed, caller, .. } = planner;
-    let errors = errors.into_vec();
-    if !errors.is_empty() {
-        return Err(ApplyError::Invalid(errors));
-    }
+    let Planner { errors, warnings, steps, unchanged, undescribed, caller, .. } = planner;
+    errors.into_result()?;
     let (mut deletions, mut steps): (Vec<_>, Vec<_>) =
         steps.into_iter().partition(|step| step.change.action == ChangeAction::Delete);
     steps.sort_by_key(|step| step.change.kind);
@@ -85,7 +71,12 @@ async fn plan_and_run(
         }
         changes.push(change);
     }
-    Ok(json!({"changes": changes, "unchanged": unchanged, "notInFile": undescribed}))
+    let mut report = json!({"changes": changes, "unchanged": unchanged, "notInFile": undescribed});
+    let warnings = warnings.into_vec();
+    if !warnings.is_empty() {
+        report["warnings"] = json!(warnings);
+    }
+    Ok(report)
 }
 
 /// The order of the calls matters: an item is planned after those that it can refer to, and pruned after those that can
@@ -103,6 +94,7 @@ async fn plan(
     subscriptions::plan(planner, take(ItemKind::Subscription), &catalog).await?;
     outputs::plan(planner, take(ItemKind::Output), &catalog, &site_streams, &topic_items).await?;
     mqtt_permissions::plan(planner, take(ItemKind::MqttPermissions)).await?;
+    rules::plan_and_prune(planner, take(ItemKind::Rule), take(ItemKind::Site).pop(), &catalog).await?;
 
     inputs::prune(planner);
     outputs::prune(planner);

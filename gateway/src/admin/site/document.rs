@@ -9,8 +9,12 @@ use super::field_errors::{FieldErrors, Fields, SitePath};
 use crate::access::Role;
 use crate::base::json::{MAX_NAME_CHARS, is_too_long};
 
+/// The name of the one item that `[site]` describes.
+pub(super) const SETTINGS_NAME: &str = "settings";
+
 /// The kinds of items, in the order in which they are created and updated. Whatever receives messages comes before
-/// what sends them, so that no message gets past. Deletions run in the reverse order.
+/// what sends them, so that no message gets past. Rules come last, because they need the inputs for their commands.
+/// Deletions run in the reverse order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) enum ItemKind {
@@ -21,11 +25,22 @@ pub(super) enum ItemKind {
     Subscription,
     Input,
     MqttPermissions,
+    Site,
+    Rule,
 }
 
 impl ItemKind {
-    pub(super) const ALL: [Self; 7] =
-        [Self::Plugin, Self::Stream, Self::Topic, Self::Output, Self::Subscription, Self::Input, Self::MqttPermissions];
+    pub(super) const ALL: [Self; 9] = [
+        Self::Plugin,
+        Self::Stream,
+        Self::Topic,
+        Self::Output,
+        Self::Subscription,
+        Self::Input,
+        Self::MqttPermissions,
+        Self::Site,
+        Self::Rule,
+    ];
 
     /// The names that lead to the section.
     pub(super) fn section(self) -> &'static [&'static str] {
@@ -37,6 +52,8 @@ impl ItemKind {
             Self::Subscription => &["subscriptions"],
             Self::Input => &["inputs"],
             Self::MqttPermissions => &["mqtt", "permissions"],
+            Self::Site => &["site"],
+            Self::Rule => &["rules"],
         }
     }
 
@@ -49,6 +66,7 @@ impl ItemKind {
             Self::Output | Self::Subscription => Role::Notification2Admin,
             Self::Input => Role::TidegateInputAdmin,
             Self::MqttPermissions => Role::TidegateMqttAdmin,
+            Self::Site | Self::Rule => Role::TidegateRuleAdmin,
         }
     }
 
@@ -81,6 +99,13 @@ fn split_section(
 ) {
     let Value::Object(table) = value else { return errors.add(path, "must be a table") };
     let kind = ItemKind::ALL.into_iter().find(|kind| kind.section() == section);
+    if kind == Some(ItemKind::Site) {
+        items.insert(
+            ItemKind::Site,
+            vec![SiteItem { name: SETTINGS_NAME.to_owned(), path: path.clone(), fields: table }],
+        );
+        return;
+    }
     for (name, value) in table {
         // Each table and each error below the name has a copy of it.
         if is_too_long(&name) {
@@ -115,7 +140,10 @@ fn split_section(
 }
 
 /// Builds a section from named items. Items of the same name become an array, in their given order.
-pub(super) fn build_section(items: Vec<(String, Fields)>) -> Value {
+pub(super) fn build_section(kind: ItemKind, items: Vec<(String, Fields)>) -> Value {
+    if kind == ItemKind::Site {
+        return items.into_iter().flat_map(|(_, fields)| fields).collect();
+    }
     let mut by_name: BTreeMap<String, Vec<Value>> = BTreeMap::new();
     for (name, fields) in items {
         by_name.entry(name).or_default().push(fields.into());

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::document::{ItemKind, build_section};
-use super::{inputs, mqtt_permissions, outputs, plugins, streams, subscriptions, topics};
+use super::{inputs, mqtt_permissions, outputs, plugins, rules, settings, streams, subscriptions, topics};
 use crate::admin::AdminState;
 use crate::core::error::ApiError;
 use crate::http::caller::Caller;
@@ -22,12 +22,14 @@ pub(super) async fn export(app: &AdminState, caller: &Caller) -> Result<Value, A
         (ItemKind::Subscription, subscriptions::export(app, tenant, &labels).await?),
         (ItemKind::Input, inputs::export(app, tenant, &labels)),
         (ItemKind::MqttPermissions, mqtt_permissions::export(app, tenant)),
+        (ItemKind::Site, settings::export(app, tenant).await),
+        (ItemKind::Rule, rules::export(app, tenant, &labels).await),
     ];
     let mut site = json!({});
     for (kind, items) in sections {
         if !items.is_empty() && kind.role().exists_in(tenant) {
             caller.require(kind.role())?;
-            *kind.section().iter().fold(&mut site, |table, name| &mut table[*name]) = build_section(items);
+            *kind.section().iter().fold(&mut site, |table, name| &mut table[*name]) = build_section(kind, items);
         }
     }
     Ok(site)

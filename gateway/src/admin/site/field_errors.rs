@@ -1,9 +1,13 @@
-//! Collects the errors of a site, each with the path of its field.
+//! Collects the errors of a site or a rule, each with the path of its field.
 
+use std::fmt;
+
+use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use crate::base::json::InvalidInput;
+use crate::core::error::ApiError;
 use crate::input::sources;
 
 /// Further errors are not reported.
@@ -11,9 +15,9 @@ const MAX_ERRORS: usize = 200;
 /// Other fields depend on these, so parsing again without one of them would report false errors.
 const DECISIVE_FIELDS: [&str; 5] = ["format", "batch", "user", "password", "sasKey"];
 
-pub(super) type Fields = Map<String, Value>;
+pub(crate) type Fields = Map<String, Value>;
 
-/// An error in a site.
+/// An error or a warning.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FieldError {
     /// The names and array indices that lead to the field. It may be a missing field.
@@ -21,41 +25,95 @@ pub(crate) struct FieldError {
     pub message: String,
 }
 
+impl fmt::Display for FieldError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        InvalidInput::new(&self.path.join("."), self.message.as_str()).fmt(f)
+    }
+}
+
+/// Why a site or a rule was refused.
+pub(crate) enum DocumentError {
+    /// Never empty.
+    Invalid(Vec<FieldError>),
+    Failed(ApiError),
+}
+
+impl DocumentError {
+    pub(crate) fn invalid(error: InvalidInput) -> Self {
+        let mut errors = FieldErrors::default();
+        errors.add_invalid(&SitePath::default(), error);
+        Self::Invalid(errors.0)
+    }
+
+    /// `prefix` starts the message about invalid fields.
+    pub(super) fn into_response_with_prefix(self, prefix: &str) -> Response {
+        let message = format!("{prefix}{self}");
+        match self {
+            Self::Invalid(errors) => {
+                ApiError::unprocessable(message).into_response_with(Some(("errors", json!(errors))))
+            }
+            Self::Failed(error) => error.into_response(),
+        }
+    }
+}
+
+impl<E: Into<ApiError>> From<E> for DocumentError {
+    fn from(error: E) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
+impl fmt::Display for DocumentError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Invalid(errors) if errors.len() > 1 => write!(f, "{} (and {} more)", errors[0], errors.len() - 1),
+            Self::Invalid(errors) => errors[0].fmt(f),
+            Self::Failed(error) => error.fmt(f),
+        }
+    }
+}
+
+impl IntoResponse for DocumentError {
+    fn into_response(self) -> Response {
+        self.into_response_with_prefix("")
+    }
+}
+
 /// The path of a value in a site.
 #[derive(Clone, Default)]
-pub(super) struct SitePath(Vec<String>);
+pub(crate) struct SitePath(Vec<String>);
 
 impl SitePath {
-    pub(super) fn join(&self, segment: &str) -> Self {
+    pub(crate) fn join(&self, segment: &str) -> Self {
         Self([&self.0[..], &[segment.to_owned()]].concat())
     }
 }
 
 #[derive(Default)]
-pub(super) struct FieldErrors(Vec<FieldError>);
+pub(crate) struct FieldErrors(Vec<FieldError>);
 
 impl FieldErrors {
-    pub(super) fn add(&mut self, path: &SitePath, message: impl Into<String>) {
+    pub(crate) fn add(&mut self, path: &SitePath, message: impl Into<String>) {
         if self.0.len() < MAX_ERRORS {
             self.0.push(FieldError { path: path.0.clone(), message: message.into() });
         }
     }
 
     /// Adds an error whose field, such as `filters[0].plugin`, is relative to `path`.
-    pub(super) fn add_invalid(&mut self, path: &SitePath, error: InvalidInput) {
+    pub(crate) fn add_invalid(&mut self, path: &SitePath, error: InvalidInput) {
         let path = segments(&error.field).fold(path.clone(), |path, segment| path.join(segment));
         self.add(&path, error.reason);
     }
 
     /// Adds the error of a check of the name at the end of `path`.
-    pub(super) fn check_name(&mut self, path: &SitePath, checked: Result<(), InvalidInput>) {
+    pub(crate) fn check_name(&mut self, path: &SitePath, checked: Result<(), InvalidInput>) {
         if let Err(error) = checked {
             self.add(path, format!("the name {}", error.reason));
         }
     }
 
     /// Removes an optional string field.
-    pub(super) fn take_string(&mut self, path: &SitePath, fields: &mut Fields, name: &str) -> Option<String> {
+    pub(crate) fn take_string(&mut self, path: &SitePath, fields: &mut Fields, name: &str) -> Option<String> {
         match fields.remove(name)? {
             Value::String(text) => return Some(text),
             _ => self.add(&path.join(name), "must be a string"),
@@ -64,7 +122,7 @@ impl FieldErrors {
     }
 
     /// Removes a boolean field whose default is false.
-    pub(super) fn take_flag(&mut self, path: &SitePath, fields: &mut Fields, name: &str) -> bool {
+    pub(crate) fn take_flag(&mut self, path: &SitePath, fields: &mut Fields, name: &str) -> bool {
         let flag = fields.remove(name).map_or(Some(false), |value| value.as_bool());
         if flag.is_none() {
             self.add(&path.join(name), "must be true or false");
@@ -74,7 +132,7 @@ impl FieldErrors {
 
     /// Runs a parser that stops at its first error. After an error it runs again without the offending field, to find
     /// the errors of the other fields. So there can be a result although errors were added.
-    pub(super) fn parse<T>(
+    pub(crate) fn parse<T>(
         &mut self,
         path: &SitePath,
         mut fields: Fields,
@@ -103,18 +161,22 @@ impl FieldErrors {
         None
     }
 
-    pub(super) fn into_vec(self) -> Vec<FieldError> {
+    pub(crate) fn into_result(self) -> Result<(), DocumentError> {
+        if self.0.is_empty() { Ok(()) } else { Err(DocumentError::Invalid(self.0)) }
+    }
+
+    pub(crate) fn into_vec(self) -> Vec<FieldError> {
         self.0
     }
 }
 
 /// The JSON text of an object.
-pub(super) fn to_text(fields: &Fields) -> String {
+pub(crate) fn to_text(fields: &Fields) -> String {
     serde_json::to_string(fields).expect("invariant: JSON values serialize")
 }
 
 /// The fields of a value that is known to be an object.
-pub(super) fn into_fields(object: Value) -> Fields {
+pub(crate) fn into_fields(object: Value) -> Fields {
     if let Value::Object(fields) = object { fields } else { Fields::new() }
 }
 

@@ -7,13 +7,12 @@ use axum::response::{IntoResponse as _, Response};
 use hyper::HeaderMap;
 use hyper::header::{ACCEPT, CONTENT_TYPE};
 use hyper::http::request::Parts;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::PLUGIN_CONTENT;
-use super::apply::{ApplyError, ApplyOptions, apply};
+use super::apply::{ApplyOptions, apply};
 use super::document::ItemKind;
 use super::export::export;
-use super::field_errors::FieldError;
 use super::toml_writer::format_site;
 use crate::access::{AuthError, Role};
 use crate::admin::{AdminState, AdminStateExtractor};
@@ -63,8 +62,7 @@ pub(crate) async fn put(
     let site = json::parse(&body)?;
     match apply(&app, &caller, site, options).await {
         Ok(report) => Ok(ok(&report)),
-        Err(ApplyError::Invalid(errors)) => Ok(invalid_response(&errors)),
-        Err(ApplyError::Failed(error)) => Err(error),
+        Err(error) => Ok(error.into_response_with_prefix("The site is invalid, and nothing was changed: ")),
     }
 }
 
@@ -76,7 +74,7 @@ fn require_any_site_role(caller: &Caller) -> Result<(), AuthError> {
     Err(AuthError::NotAllowed(Role::Notification2Admin))
 }
 
-fn parse_flag(query: &[(Cow<'_, str>, Cow<'_, str>)], name: &str) -> Result<bool, InvalidInput> {
+pub(crate) fn parse_flag(query: &[(Cow<'_, str>, Cow<'_, str>)], name: &str) -> Result<bool, InvalidInput> {
     let parsed = parameter(query, name).map_or(Ok(false), |text| text.to_ascii_lowercase().parse());
     parsed.map_err(|_| InvalidInput::new(name, "must be true or false"))
 }
@@ -112,12 +110,4 @@ fn plugin_content_bytes(plugins: &str) -> usize {
         })
     });
     bytes
-}
-
-fn invalid_response(errors: &[FieldError]) -> Response {
-    let first =
-        errors.first().map(|error| InvalidInput::new(&error.path.join("."), error.message.as_str()).to_string());
-    let others = if errors.len() > 1 { format!(" (and {} more)", errors.len() - 1) } else { String::new() };
-    let message = format!("The site is invalid, and nothing was changed: {}{others}", first.unwrap_or_default());
-    ApiError::unprocessable(message).into_response_with(Some(("errors", json!(errors))))
 }

@@ -1,5 +1,5 @@
 //! `/tidegate/v1/site`: one document that describes a tenant's plugins, inputs, subscriptions, topic settings, outputs,
-//! streams and MQTT permissions. `docs/reference/site-file.md` describes it.
+//! streams, MQTT permissions and rules. `docs/reference/site-file.md` describes it.
 //!
 //! ```text
 //! document ─▶ plan: validate, compare with the current state ─▶ steps, sorted ─▶ run one by one
@@ -13,7 +13,7 @@
 mod apply;
 mod document;
 mod export;
-mod field_errors;
+pub(super) mod field_errors;
 pub(super) mod handlers;
 mod inputs;
 mod mqtt_permissions;
@@ -24,8 +24,10 @@ mod plugin_refs;
 mod plugins;
 #[cfg(test)]
 mod reference_page;
+mod rules;
 pub(crate) mod schema;
 mod secrets;
+mod settings;
 mod streams;
 mod subscription_source;
 mod subscriptions;
@@ -36,7 +38,8 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use self::apply::{ApplyError, ApplyOptions};
+use self::apply::ApplyOptions;
+use self::field_errors::DocumentError;
 pub(crate) use self::field_errors::FieldError;
 use crate::access::{DEFAULT_TENANT, Roles};
 use crate::admin::AdminState;
@@ -61,7 +64,7 @@ pub(crate) async fn apply_at_startup(app: &Arc<AdminState>, site: Value) -> Resu
     let mut caller = Caller::internal(&tenant, &app.inputs.context.base_url);
     caller.principal.roles = Roles::all_for_tenant(&tenant);
     apply::apply(app, &caller, site, ApplyOptions::default()).await.map_err(|error| match error {
-        ApplyError::Invalid(errors) => SiteError::Invalid(errors),
-        ApplyError::Failed(error) => SiteError::Failed(error.to_string()),
+        DocumentError::Invalid(errors) => SiteError::Invalid(errors),
+        DocumentError::Failed(error) => SiteError::Failed(error.to_string()),
     })
 }

@@ -9,6 +9,7 @@ use serde::Serialize;
 use super::document::ItemKind;
 use super::field_errors::{FieldErrors, Fields, SitePath};
 use crate::admin::AdminState;
+use crate::admin::rules::validation::PlannedCommands;
 use crate::base::message::Tenant;
 use crate::core::error::ApiError;
 use crate::engine::backlog::TopicKey;
@@ -72,6 +73,8 @@ pub(super) struct Planner<'a> {
     pub(super) tenant: &'a Tenant,
     pub(super) prune: bool,
     pub(super) errors: FieldErrors,
+    pub(super) warnings: FieldErrors,
+    pub(super) commands: PlannedCommands,
     pub(super) steps: Vec<PlannedStep<'a>>,
     pub(super) unchanged: usize,
     pub(super) undescribed: Vec<UndescribedItem>,
@@ -99,6 +102,8 @@ impl<'a> Planner<'a> {
             tenant: &caller.principal.tenant,
             prune,
             errors,
+            warnings: FieldErrors::default(),
+            commands: PlannedCommands::default(),
             steps: Vec::new(),
             unchanged: 0,
             undescribed: Vec::new(),

@@ -1,4 +1,4 @@
-//! References to plugins, in the inputs and subscriptions of a site.
+//! References to plugins, in the inputs, rules and subscriptions of a site.
 //!
 //! Version numbers differ between gateways, so a site identifies a version by its content.
 
@@ -79,13 +79,14 @@ impl PluginCatalog {
         Some(PlannedPluginRef { named, digest, path })
     }
 
-    /// Checks that the plugin exists, fits `world` and accepts its settings. Returns its own world if it does.
+    /// Checks that the plugin exists, fits `world` and accepts its settings. If it does, returns its own world and the
+    /// topic filters of its commands.
     pub(super) async fn check_ref(
         &self,
         planner: &mut Planner<'_>,
         world: World,
         planned: &PlannedPluginRef,
-    ) -> Result<Option<World>, ApiError> {
+    ) -> Result<Option<(World, Vec<String>)>, ApiError> {
         const FIELD: &str = "plugin";
         let is_named =
             |file: &&PluginFile| file.name == planned.named.plugin && planned.digest.as_ref() == Some(&file.digest);
@@ -97,7 +98,10 @@ impl PluginCatalog {
             mode: LoadMode::Strict,
         };
         match loader.check(world, &named, candidate, FIELD).await {
-            Ok(world) => return Ok(Some(world)),
+            Ok((world, instance)) => {
+                planner.commands.add_plugin(&instance);
+                return Ok(Some((world, instance.command_topics().to_vec())));
+            }
             Err(PluginLoadError::Invalid(mut error)) => {
                 error.field = error.field.strip_prefix(FIELD).unwrap_or_default().to_owned();
                 planner.errors.add_invalid(&planned.path, error);

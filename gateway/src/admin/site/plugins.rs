@@ -135,7 +135,7 @@ pub(super) fn prune(planner: &mut Planner<'_>, catalog: &PluginCatalog) {
     }
 }
 
-/// Exports the versions that inputs and subscriptions use, or else the latest one.
+/// Exports the versions that inputs, rules and subscriptions use, or else the latest one.
 pub(super) async fn export(
     app: &AdminState,
     caller: &Caller,
@@ -146,6 +146,8 @@ pub(super) async fn export(
     for route in app.routes.list(tenant).iter().filter(|route| !route.topic.is_subscription_owned()) {
         refs.extend(route.extension.filters.iter().chain(&route.extension.transforms).cloned());
     }
+    let rules = app.rules.list(tenant).await;
+    refs.extend(rules.iter().filter_map(|(_, spec)| spec.plugin.clone()));
     let used: BTreeSet<_> = refs.into_iter().filter_map(|named| Some((named.plugin, named.version?))).collect();
     let (mut items, mut labels) = (Vec::new(), PluginLabels::default());
     for (name, versions) in app.registry.list(tenant).await? {

@@ -4,7 +4,10 @@ use serde_json::Value;
 
 use super::schema::output_queue_schema;
 use crate::base::generated_docs::check_section;
+use crate::base::spec;
 use crate::base::spec::markdown::{rows, table};
+use crate::rules::calendar::SiteSettings;
+use crate::rules::spec::RuleSpec;
 use crate::{input, output};
 
 const PAGE: &str = "docs/reference/fields.md";
@@ -17,6 +20,22 @@ fn describe(schema: &Value, rows: &[String]) -> String {
 fn reference_of_inputs_is_up_to_date() {
     let schema = input::schema();
     check_section(PAGE, "inputs", &describe(&schema, &rows(&schema, "")));
+}
+
+#[test]
+fn reference_of_rules_is_up_to_date() {
+    let rule = spec::schema::<RuleSpec>();
+    let mut own_rows = rows(&rule, "");
+    own_rows.retain(|row| !row.starts_with("| `then[]") && !row.starts_with("| `else[]"));
+    let mut text = describe(&rule, &own_rows);
+    for (title, schema) in [
+        ("Values", &rule["properties"]["values"]["additionalProperties"]["anyOf"][1]),
+        ("Actions", &rule["properties"]["then"]["items"]),
+        ("Site", &spec::schema::<SiteSettings>()),
+    ] {
+        text += &format!("\n### {title}\n\n{}", describe(schema, &rows(schema, "")));
+    }
+    check_section(PAGE, "rules", &text);
 }
 
 #[test]

@@ -1,7 +1,8 @@
 //! The JSON Schema of the site file, which `tidegate schema` prints for editors.
 //!
-//! Inputs and outputs come from their structs. The other sections have the fields of their routes, so they come from
-//! the OpenAPI document. The schema does not replace `apply --dry-run`, which also checks how fields fit together.
+//! Inputs, rules, outputs and `[site]` come from their structs. The other sections have the fields of their routes, so
+//! they come from the OpenAPI document. The schema does not replace `apply --dry-run`, which also checks how fields fit
+//! together.
 
 use serde_json::{Map, Value, json};
 
@@ -9,6 +10,8 @@ use super::document::ItemKind;
 use crate::admin::openapi;
 use crate::admin::output_queues::spec::OutputQueueSpec;
 use crate::base::spec;
+use crate::rules::calendar::SiteSettings;
+use crate::rules::spec::RuleSpec;
 use crate::{input, output};
 
 /// Returns the schema. It keeps to draft 7, which editors support best.
@@ -25,7 +28,7 @@ pub(crate) fn schema() -> Value {
             section["additionalProperties"] = false.into();
             section = &mut section["properties"][name];
         }
-        *section = json!({"type": "object", "additionalProperties": item});
+        *section = if kind == ItemKind::Site { item } else { json!({"type": "object", "additionalProperties": item}) };
     }
     spec::transform(&mut site, |keywords| {
         spec::remove_null(keywords);
@@ -70,6 +73,8 @@ fn item_schema(kind: ItemKind, api: &Value) -> Value {
             with_fields_of(selection, &api["NewSubscriptionExtension"])
         }
         ItemKind::Input => input::schema(),
+        ItemKind::Site => spec::schema::<SiteSettings>(),
+        ItemKind::Rule => spec::schema::<RuleSpec>(),
         ItemKind::MqttPermissions => api["NewMqttPermissions"].clone(),
     }
 }
@@ -116,7 +121,7 @@ fn inline_reference(keywords: &mut Map<String, Value>, api: &Value) {
 fn adapt_fields(keywords: &mut Map<String, Value>) {
     let Some(Value::Object(fields)) = keywords.get_mut("properties") else { return };
     fields.retain(|_, field| field["readOnly"] != true);
-    if fields.contains_key("plugin") {
+    if fields.contains_key("plugin") && fields.contains_key("settings") {
         let description = "The settings as JSON text, for values that TOML cannot express.";
         fields.insert("settingsJson".to_owned(), field("string", description));
     }

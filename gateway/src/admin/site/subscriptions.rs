@@ -171,7 +171,7 @@ pub(super) async fn check_plugins(
             if let Some(stored) = stored.filter(|stored| catalog.canonical(stored) == planned.canonical()) {
                 planned.named = stored.clone();
             } else if !(world == World::Transform && is_fragments_marker(planned))
-                && catalog.check_ref(planner, world, planned).await? == Some(World::Processor)
+                && matches!(catalog.check_ref(planner, world, planned).await?, Some((World::Processor, _)))
                 && non_persistent
             {
                 let message = "is a processor, which needs a persistent topic; remove 'nonPersistent'";

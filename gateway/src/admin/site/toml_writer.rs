@@ -12,10 +12,34 @@ use crate::base::telemetry::escape_controls;
 /// Longer values are spread over several lines.
 const MAX_LINE_CHARS: usize = 120;
 /// In the order in which a message passes them.
-const SECTION_ORDER: &[&str] = &["plugins", "inputs", "subscriptions", "topics", "outputs", "streams", "mqtt"];
+const SECTION_ORDER: &[&str] =
+    &["site", "plugins", "inputs", "rules", "subscriptions", "topics", "outputs", "streams", "mqtt"];
 /// The fields that say what an item is come first.
 const FIELD_ORDER: &[&str] =
     &["file", "plugin", "subscription", "uri", "url", "format", "topic", "device", "apis", "user", "password"];
+/// The fields of a rule and of its actions, in the order in which people say them.
+const RULE_FIELD_ORDER: &[&str] = &[
+    "description",
+    "plugin",
+    "values",
+    "on",
+    "silent",
+    "at",
+    "days",
+    "every",
+    "when",
+    "for",
+    "times",
+    "until",
+    "then",
+    "else",
+    "set",
+    "publish",
+    "alarm",
+    "event",
+    "store",
+    "to",
+];
 
 /// Formats a site whose plugins have no content.
 ///
@@ -33,6 +57,10 @@ pub(crate) fn format_site(site: &Value) -> anyhow::Result<String> {
             for (name, items) in sorted(as_object(content)?, &[]) {
                 push_section(&format!("mqtt.{}", format_key(name)), items, &mut blocks)?;
             }
+        } else if section == "site" {
+            let mut block = "[site]\n".to_owned();
+            push_fields("", as_object(content)?, &["timeZone"], &mut block);
+            blocks.push(block);
         } else {
             push_section(&format_key(section), content, &mut blocks)?;
         }
@@ -68,6 +96,7 @@ fn sorted<'a>(fields: &'a Map<String, Value>, first: &[&str]) -> Vec<(&'a String
 }
 
 fn push_section(section: &str, items: &Value, blocks: &mut Vec<String>) -> anyhow::Result<()> {
+    let order = if section == "rules" { RULE_FIELD_ORDER } else { FIELD_ORDER };
     for (name, item) in sorted(as_object(items)?, &[]) {
         let path = format!("{section}.{}", format_key(name));
         let (header, tables) = match item {
@@ -76,7 +105,7 @@ fn push_section(section: &str, items: &Value, blocks: &mut Vec<String>) -> anyho
         };
         for table in tables {
             let mut block = header.clone();
-            push_fields("", as_object(table)?, &mut block);
+            push_fields("", as_object(table)?, order, &mut block);
             blocks.push(block);
         }
     }
@@ -84,17 +113,17 @@ fn push_section(section: &str, items: &Value, blocks: &mut Vec<String>) -> anyho
 }
 
 /// Writes one line for each field. A long table is split into dotted keys, and a long array into its items.
-fn push_fields(prefix: &str, fields: &Map<String, Value>, block: &mut String) {
-    for (name, value) in sorted(fields, FIELD_ORDER) {
+fn push_fields(prefix: &str, fields: &Map<String, Value>, order: &[&str], block: &mut String) {
+    for (name, value) in sorted(fields, order) {
         let key = format!("{prefix}{}", format_key(name));
-        let line = format!("{key} = {}", format_inline(value));
+        let line = format!("{key} = {}", format_inline(value, order));
         let is_long = line.chars().count() > MAX_LINE_CHARS;
         match value {
             Value::Object(inner) if is_long && !inner.is_empty() && variable_name(inner).is_none() => {
-                push_fields(&format!("{key}."), inner, block);
+                push_fields(&format!("{key}."), inner, order, block);
             }
             Value::Array(items) if is_long => {
-                let items: String = items.iter().map(|item| format!("    {},\n", format_inline(item))).collect();
+                let items: String = items.iter().map(|item| format!("    {},\n", format_inline(item, order))).collect();
                 block.push_str(&format!("{key} = [\n{items}]\n"));
             }
             Value::String(text) if text.contains('\n') => {
@@ -106,16 +135,16 @@ fn push_fields(prefix: &str, fields: &Map<String, Value>, block: &mut String) {
     }
 }
 
-fn format_inline(value: &Value) -> String {
+fn format_inline(value: &Value, order: &[&str]) -> String {
     match value {
         Value::String(text) => format_string(text),
-        Value::Array(items) => format!("[{}]", items.iter().map(format_inline).collect::<Vec<_>>().join(", ")),
+        Value::Array(items) => {
+            format!("[{}]", items.iter().map(|item| format_inline(item, order)).collect::<Vec<_>>().join(", "))
+        }
         Value::Object(fields) if !fields.is_empty() => {
-            let format_field = |(name, value): (&String, _)| format!("{} = {}", format_key(name), format_inline(value));
-            format!(
-                "{{ {} }}",
-                sorted(fields, FIELD_ORDER).into_iter().map(format_field).collect::<Vec<_>>().join(", ")
-            )
+            let format_field =
+                |(name, value): (&String, _)| format!("{} = {}", format_key(name), format_inline(value, order));
+            format!("{{ {} }}", sorted(fields, order).into_iter().map(format_field).collect::<Vec<_>>().join(", "))
         }
         // Numbers, booleans and the empty table are written as in JSON.
         other => other.to_string(),

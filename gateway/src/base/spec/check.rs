@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::base::json::{self, InvalidInput, JsonField, JsonFields, JsonLimits};
-use crate::base::text::join_with_or;
+use crate::base::text::{join_with_or, suggestion};
 
 /// Returns `raw` without the fields of structs that are null, so that serde applies their defaults.
 pub(super) fn check(raw: &str, schema: &Value) -> Result<String, InvalidInput> {
@@ -113,7 +113,12 @@ fn check_fields(object: &str, schema: &Value) -> Result<String, InvalidInput> {
     if *other_fields == false
         && let Some(unknown) = fields.iter().find(|field| properties.get(&*field.name).is_none())
     {
-        return Err(InvalidInput::new(&unknown.name, message(schema, "x-unknown", "is not a known field")));
+        let mut reason = message(schema, "x-unknown", "is not a known field").to_owned();
+        if schema["x-suggest"] == true {
+            let known = properties.as_object().into_iter().flatten().map(|(name, _)| name.as_str());
+            reason += &suggestion(&unknown.name, known);
+        }
+        return Err(InvalidInput::new(&unknown.name, reason));
     }
     let mut checked = Vec::new();
     for field in &fields {

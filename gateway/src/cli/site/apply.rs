@@ -12,7 +12,7 @@ use super::reader::SiteFile;
 use crate::admin::site::FieldError;
 use crate::cli::client::{self, ClientArgs};
 use crate::cli::input_commands::warn_of_shared_filters;
-use crate::cli::output::{print, text};
+use crate::cli::output::{eprint, print, text};
 
 /// `tidegate apply`
 #[derive(Args, Debug)]
@@ -52,6 +52,9 @@ pub(crate) async fn run(ApplyArgs { file, dry_run, prune, json, gateway }: Apply
         return Err(file.report_errors(gateway_errors));
     }
     let response = response?;
+    for line in file.warning_lines(warnings(&response)) {
+        eprint(&line);
+    }
     if !dry_run {
         warn_of_shared_filters(&gateway.client()?).await;
     }
@@ -59,7 +62,7 @@ pub(crate) async fn run(ApplyArgs { file, dry_run, prune, json, gateway }: Apply
 }
 
 /// The `errors` of the gateway's response to an invalid site.
-fn field_errors(error: &anyhow::Error) -> Option<Vec<FieldError>> {
+pub(in crate::cli) fn field_errors(error: &anyhow::Error) -> Option<Vec<FieldError>> {
     #[derive(Deserialize)]
     struct InvalidSite {
         errors: Vec<FieldError>,
@@ -67,6 +70,10 @@ fn field_errors(error: &anyhow::Error) -> Option<Vec<FieldError>> {
 
     let client::Error::Refused { body, .. } = error.downcast_ref()? else { return None };
     serde_json::from_slice(body).ok().map(|InvalidSite { errors }| errors)
+}
+
+pub(in crate::cli) fn warnings(response: &Value) -> Vec<FieldError> {
+    Vec::deserialize(&response["warnings"]).unwrap_or_default()
 }
 
 fn result_lines(response: &Value, dry_run: bool, prune: bool) -> Vec<String> {
@@ -105,6 +112,6 @@ fn describe_item(item: &Value) -> String {
     format!("{kind} {}", text(&item["name"]))
 }
 
-fn items(array: &Value) -> impl Iterator<Item = &Value> {
+pub(in crate::cli) fn items(array: &Value) -> impl Iterator<Item = &Value> {
     array.as_array().into_iter().flatten()
 }

@@ -15,13 +15,16 @@ use toml::de::{DeTable, DeValue};
 
 use crate::admin::site::toml_writer::format_key;
 use crate::admin::site::{FieldError, PLUGIN_CONTENT};
+use crate::base::text_encoding::read_text;
 use crate::cli::output::eprint;
 use crate::cli::secrets::{read_text_with_lf, read_variable};
 
+/// The default of `limits.bulk_bytes`.
+const MAX_SITE_BYTES: u64 = 16 << 20;
 /// The total size of the plugins, files and variables that a site file refers to. It is the default of
 /// `plugins.tenant_bytes`.
 const MAX_INCLUDED_BYTES: usize = 64 << 20;
-/// The length of the path of an item's field, as in `outputs.uplink.uri`. Tables above it are never references.
+/// The length of the path of an item's field, as in `outputs.uplink.uri`. `[site]` has no items.
 const FIELD_DEPTH: usize = 3;
 /// Stands in for a value that could not be read, so that the gateway can still check the rest.
 const UNRESOLVED: &str = "unresolved";
@@ -49,7 +52,8 @@ impl SiteFile {
     /// [`Self::has_errors`].
     pub(in crate::cli) fn read(file: &Path) -> anyhow::Result<Self> {
         let name = file.display().to_string();
-        let text = read_text_with_lf(file).with_context(|| format!("cannot read {name}"))?;
+        let text = read_text(file, MAX_SITE_BYTES).with_context(|| format!("cannot read {name}"))?;
+        let text = text.replace("\r\n", "\n");
         let directory = file.parent().unwrap_or(Path::new(""));
         Self::parse(&name, text, directory, &read_variable).map_err(|lines| print_errors(&name, &lines))
     }
@@ -82,6 +86,20 @@ impl SiteFile {
     /// Whether a value could not be read. The site must then not be applied.
     pub(in crate::cli) fn has_errors(&self) -> bool {
         !self.errors.is_empty()
+    }
+
+    /// Fails, after printing the errors, if a value in the table at `path` could not be read.
+    pub(in crate::cli) fn require_readable(&self, path: &[&str]) -> anyhow::Result<()> {
+        let is_inside = |error: &FieldError| error.path.iter().take(path.len()).eq(path);
+        if self.errors.iter().any(is_inside) { Err(self.report_errors(Vec::new())) } else { Ok(()) }
+    }
+
+    /// Describes the gateway's warnings about a file without errors.
+    pub(in crate::cli) fn warning_lines(&self, warnings: Vec<FieldError>) -> Vec<String> {
+        if warnings.is_empty() {
+            return Vec::new();
+        }
+        self.error_lines(warnings).iter().map(|line| format!("warning: {line}")).collect()
     }
 
     /// Prints the file's own errors and those that the gateway found, and returns the error that ends the command.
@@ -261,7 +279,8 @@ impl Converter<'_> {
                 items.map(|(index, item)| self.convert_at(&index.to_string(), item, in_settings)).collect()
             }
             DeValue::Table(table) => {
-                let may_be_reference = !in_settings && self.path.len() >= FIELD_DEPTH && table.len() == 1;
+                let is_field = self.path.len() >= FIELD_DEPTH || matches!(&self.path[..], [site, _] if site == "site");
+                let may_be_reference = !in_settings && is_field && table.len() == 1;
                 let argument = |key: &str| table.get(key).filter(|_| may_be_reference)?.get_ref().as_str();
                 match (argument("env"), argument("file")) {
                     (Some(name), _) => self.include_secret(self.read_variable(name)?)?,
@@ -451,7 +470,7 @@ site.toml:14: plugins.\"a.b\".file: cannot read /nonexistent/a.js: {not_found}"
         let directory = tempfile::tempdir().unwrap();
         let large = directory.path().join("large");
         File::create(&large).unwrap().set_len(MAX_INCLUDED_BYTES as u64 + 1).unwrap();
-        assert!(format!("{:#}", SiteFile::read(&large).err().unwrap()).ends_with("larger than 1 MiB"));
+        assert!(format!("{:#}", SiteFile::read(&large).err().unwrap()).ends_with("larger than 16 MiB"));
         let file = parse_in(directory.path(), "plugins.a.file = 'large'\noutputs.a.user.file = 'large'").unwrap();
         let lines = file.error_lines(Vec::new());
         assert!(lines[0].ends_with("larger than 64 MiB in total") && lines[1].ends_with("than 1 MiB"), "{lines:?}");

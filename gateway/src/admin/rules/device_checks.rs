@@ -1,0 +1,155 @@
+//! Compares the devices and values that rules name with those that the gateway knows.
+//!
+//! A site is usually applied before its devices have sent anything. So what may still appear is a warning, and only
+//! what is known to be wrong is an error.
+
+use std::collections::{HashMap, HashSet};
+
+use crate::access::{Principal, Role};
+use crate::admin::AdminState;
+use crate::base::text::suggestion;
+use crate::command::convert_value;
+use crate::core::devices::address::{ambiguous_address, candidates};
+use crate::core::error::ApiError;
+use crate::plugin::{DeviceValue, Settable, TrialRunner};
+use crate::rules::spec::{Name, Rule, ValueRef, WILDCARD, Write};
+
+/// Looking for a similar name reads the names of all devices.
+const MAX_DEVICE_SUGGESTIONS: usize = 20;
+const DEVICE_NAMES: &str = "SELECT value FROM external_id WHERE tenant = ? LIMIT 10000";
+const VALUE_NAMES: &str = "SELECT iif(fragment = name, name, fragment || '.' || name) FROM measurement_series
+     WHERE source = ?1 UNION SELECT name FROM discrete_value WHERE source = ?1";
+
+#[derive(Clone)]
+pub(super) enum Finding {
+    Error(String),
+    Warning(String),
+}
+
+/// What the new decoders of a site file will be able to set.
+#[derive(Default)]
+pub(in crate::admin) struct PlannedCommands {
+    settables: Vec<Settable>,
+    /// Whether a decoder sends commands, but learns only from a device's messages what it can set.
+    is_incomplete: bool,
+}
+
+impl PlannedCommands {
+    pub(in crate::admin) fn add_plugin(&mut self, instance: &TrialRunner) {
+        self.settables.extend_from_slice(instance.default_settables());
+        self.is_incomplete |= instance.default_settables().is_empty() && !instance.command_topics().is_empty();
+    }
+}
+
+pub(super) struct DeviceChecks<'a> {
+    app: &'a AdminState,
+    principal: &'a Principal,
+    planned: &'a PlannedCommands,
+    /// Values that rules will store, so that it is no mistake to read them.
+    stored_values: HashSet<ValueRef>,
+    ids: HashMap<Name, Result<u64, Finding>>,
+    value_names: HashMap<u64, Vec<String>>,
+    missing_devices: usize,
+}
+
+impl<'a> DeviceChecks<'a> {
+    pub(super) fn new(app: &'a AdminState, principal: &'a Principal, planned: &'a PlannedCommands) -> Self {
+        Self {
+            app,
+            principal,
+            planned,
+            stored_values: HashSet::new(),
+            ids: HashMap::new(),
+            value_names: HashMap::new(),
+            missing_devices: 0,
+        }
+    }
+
+    pub(super) fn expect_stored_values<'r>(&mut self, rules: impl Iterator<Item = &'r Rule>) {
+        for (_, write) in rules.flat_map(Rule::writes) {
+            if let Write::Store(target) = write {
+                self.stored_values.insert(target.clone());
+            }
+        }
+    }
+
+    pub(super) async fn check_device(&mut self, address: &Name) -> Result<Option<Finding>, ApiError> {
+        if &**address == WILDCARD {
+            return Ok(None);
+        }
+        Ok(self.find(address).await?.err())
+    }
+
+    pub(super) async fn check_read(&mut self, read: &ValueRef) -> Result<Option<Finding>, ApiError> {
+        if read.is_wildcard() || self.stored_values.contains(read) {
+            return Ok(None);
+        }
+        let id = match self.find(&read.device).await? {
+            Ok(id) => id,
+            Err(finding) => return Ok(Some(finding)),
+        };
+        let names = self.value_names.entry(id).or_default();
+        if names.is_empty() {
+            *names = sqlx::query_scalar(VALUE_NAMES).bind(id.cast_signed()).fetch_all(&self.app.store).await?;
+        }
+        if names.iter().any(|name| **name == *read.value) {
+            return Ok(None);
+        }
+        let hint = suggestion(&read.value, names.iter().map(String::as_str));
+        Ok(Some(Finding::Warning(format!("the device '{}' has not reported '{}' yet{hint}", read.device, read.value))))
+    }
+
+    pub(super) async fn check_set(
+        &mut self,
+        target: &ValueRef,
+        to: Option<&DeviceValue>,
+    ) -> Result<Option<Finding>, ApiError> {
+        if target.is_wildcard() {
+            return Ok(None);
+        }
+        let planned = &self.planned.settables;
+        let with_same_name = planned.iter().filter(|settable| *settable.name == *target.value);
+        let check_value = |settable| to.map_or(Ok(()), |value| convert_value(settable, value).map(drop));
+        let planned_result = with_same_name.map(check_value).reduce(Result::or);
+        let hint = || suggestion(&target.value, planned.iter().map(|settable| settable.name.as_str()));
+        let id = match self.find(&target.device).await? {
+            Ok(id) => id,
+            Err(finding) => return Ok(Some(finding)),
+        };
+        let current_result = self.app.commands.check(&self.principal.tenant, id, &target.value, to).await;
+        let message = match (current_result, planned_result) {
+            (Ok(()), _) | (_, Some(Ok(()))) => return Ok(None),
+            (Err(error), _) if error.is_temporary() => return Err(error),
+            (_, Some(Err(error))) => error.to_string(),
+            (Err(error), None) => format!("{}{}", error.to_string().trim_end_matches('.'), hint()),
+        };
+        Ok(Some(if self.planned.is_incomplete { Finding::Warning(message) } else { Finding::Error(message) }))
+    }
+
+    async fn find(&mut self, address: &Name) -> sqlx::Result<Result<u64, Finding>> {
+        if let Some(found) = self.ids.get(address) {
+            return Ok(found.clone());
+        }
+        let ids = candidates(self.app, &self.principal.tenant, address).await?;
+        let found = match ids[..] {
+            [id] => Ok(id),
+            [] => {
+                let hint = self.suggest_device(address).await?;
+                Err(Finding::Warning(format!("the device '{address}' has not appeared yet{hint}")))
+            }
+            _ => Err(Finding::Error(ambiguous_address(&ids).to_string())),
+        };
+        self.ids.insert(address.clone(), found.clone());
+        Ok(found)
+    }
+
+    async fn suggest_device(&mut self, address: &str) -> sqlx::Result<String> {
+        self.missing_devices += 1;
+        if self.missing_devices > MAX_DEVICE_SUGGESTIONS || !self.principal.allows(Role::InventoryRead) {
+            return Ok(String::new());
+        }
+        let query = sqlx::query_scalar(DEVICE_NAMES).bind(self.principal.tenant.as_str());
+        let names: Vec<String> = query.fetch_all(&self.app.store).await?;
+        Ok(suggestion(address, names.iter().map(String::as_str)))
+    }
+}

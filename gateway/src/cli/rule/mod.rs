@@ -1,0 +1,130 @@
+//! `tidegate rule`: manage rules, and try them on past values.
+
+mod display;
+mod options;
+mod trial;
+
+use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, Subcommand};
+use hyper::{Method, StatusCode};
+use serde_json::{Value, json};
+
+use self::display::{LocalTimes, print_warnings, rule_lines, rule_table};
+use self::options::RuleOptions;
+use self::trial::TrialArgs;
+use super::client::{self, ClientArgs, GatewayClient};
+use super::output::{print, print_result};
+use crate::admin::rules::{RULES_PATH, SITE_SETTINGS_PATH, spec_fields};
+use crate::http::request::encode_path_segment;
+
+/// `tidegate rule`
+#[derive(Args, Debug)]
+pub(crate) struct RuleArgs {
+    #[command(flatten)]
+    gateway: ClientArgs,
+    /// Print the gateway's response as JSON
+    #[arg(long, global = true)]
+    json: bool,
+    #[command(subcommand)]
+    command: RuleCommand,
+}
+
+#[derive(Subcommand, Debug)]
+enum RuleCommand {
+    /// List the rules with their states and next timers
+    List {
+        /// List only the rules that have a problem
+        #[arg(long)]
+        problems: bool,
+    },
+    /// Show a rule's fields, its state and its last firings
+    Show(RuleName),
+    /// Create a rule, or change the given options of an existing one
+    Set {
+        #[command(flatten)]
+        rule: RuleName,
+        #[command(flatten)]
+        options: Box<RuleOptions>,
+    },
+    /// Start a disabled rule
+    Enable(RuleName),
+    /// Stop a rule, but keep its definition
+    Disable(RuleName),
+    /// Delete a rule with its state and timers
+    Delete(RuleName),
+    /// Show when a rule would have fired, on stored history or a CSV file; nothing is sent or stored
+    Try(Box<TrialArgs>),
+}
+
+#[derive(Args, Debug)]
+struct RuleName {
+    /// Rule name
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    name: String,
+}
+
+/// Runs `tidegate rule`.
+///
+/// # Errors
+/// Fails if the gateway is unreachable or refuses the request, or if a file cannot be read.
+pub(crate) async fn run(RuleArgs { gateway, json, command }: RuleArgs) -> anyhow::Result<()> {
+    let client = gateway.client()?;
+    match command {
+        RuleCommand::List { problems } => list(&client, problems, json).await,
+        RuleCommand::Show(RuleName { name }) => {
+            let rule = client.get_unlimited(&rule_path(&name)).await?;
+            if json { print(&[rule]) } else { print(&rule_lines(&rule, &local_times(&client).await?)?) }
+        }
+        RuleCommand::Set { rule: RuleName { name }, options } => {
+            let (verb, mut fields) = match stored_fields(&client, &name).await {
+                Err(error) if is_not_found(&error) => ("created", json!({})),
+                stored => ("updated", stored?),
+            };
+            options.apply(&mut fields)?;
+            store(&client, &name, &fields, verb, json).await
+        }
+        RuleCommand::Enable(RuleName { name }) => set_enabled(&client, &name, true, json).await,
+        RuleCommand::Disable(RuleName { name }) => set_enabled(&client, &name, false, json).await,
+        RuleCommand::Delete(RuleName { name }) => {
+            client.delete(&rule_path(&name)).await?;
+            if json { Ok(()) } else { print(&[format!("deleted the rule {name}")]) }
+        }
+        RuleCommand::Try(args) => trial::run(&client, &args, json).await,
+    }
+}
+
+fn rule_path(name: &str) -> String {
+    format!("{RULES_PATH}/{}", encode_path_segment(name))
+}
+
+fn is_not_found(error: &anyhow::Error) -> bool {
+    error.downcast_ref().and_then(client::Error::status) == Some(StatusCode::NOT_FOUND)
+}
+
+async fn local_times(client: &GatewayClient) -> anyhow::Result<LocalTimes> {
+    Ok(LocalTimes::new(&client.get(SITE_SETTINGS_PATH).await?["timeZone"]))
+}
+
+async fn list(client: &GatewayClient, problems: bool, json: bool) -> anyhow::Result<()> {
+    let rules = client.get_all_pages(&format!("{RULES_PATH}?problems={problems}"), "rules").await?;
+    let table = rule_table(&rules, &local_times(client).await?);
+    let notice =
+        if problems { "no rule has a problem" } else { "there are no rules; add one with `tidegate rule set`" };
+    print_result(json, json!({"rules": rules}), &table, notice)
+}
+
+async fn stored_fields(client: &GatewayClient, name: &str) -> anyhow::Result<Value> {
+    Ok(spec_fields(client.get_unlimited(&rule_path(name)).await?))
+}
+
+async fn set_enabled(client: &GatewayClient, name: &str, enabled: bool, json: bool) -> anyhow::Result<()> {
+    let mut fields = stored_fields(client, name).await?;
+    fields["enabled"] = enabled.into();
+    store(client, name, &fields, if enabled { "enabled" } else { "disabled" }, json).await
+}
+
+async fn store(client: &GatewayClient, name: &str, fields: &Value, verb: &str, json: bool) -> anyhow::Result<()> {
+    let stored: Value = client.send_unlimited(Method::PUT, &rule_path(name), fields.to_string().into()).await?;
+    print_warnings(&stored);
+    if json { print(&[stored]) } else { print(&[format!("{verb} the rule {name}")]) }
+}

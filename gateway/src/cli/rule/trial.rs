@@ -1,0 +1,161 @@
+//! `tidegate rule try`
+
+use std::io::{self, IsTerminal as _};
+use std::path::PathBuf;
+
+use anyhow::{Context as _, bail};
+use clap::Args;
+use hyper::Method;
+use serde_json::{Value, json};
+
+use super::display::{LocalTimes, firing_table, print_warnings};
+use crate::admin::rules::TRIALS_PATH;
+use crate::base::text::suggestion;
+use crate::base::text_encoding::read_text;
+use crate::cli::client::GatewayClient;
+use crate::cli::output::{eprint, print, text};
+use crate::cli::site::apply::{field_errors, items};
+use crate::cli::site::reader::SiteFile;
+
+/// Keeps a wrong path from filling the memory. The gateway has its own limit.
+const MAX_CSV_BYTES: u64 = 256 << 20;
+
+/// `tidegate rule try`
+#[derive(Args, Debug)]
+pub(super) struct TrialArgs {
+    /// Rule name
+    name: String,
+    /// Take the rule, and the time zone and location, from this site file instead of the gateway
+    #[arg(long, value_name = "FILE")]
+    site: Option<PathBuf>,
+    /// Take the values from this CSV file, with a header such as time,t, instead of the stored history
+    #[arg(long, value_name = "FILE")]
+    csv: Option<PathBuf>,
+    /// The start: a local date or time such as 2026-07-01, or a duration before the end such as 30d [default: 7d, or the
+    /// first time in the CSV file]
+    #[arg(long, value_name = "TIME")]
+    from: Option<String>,
+    /// The end [default: now, or the last time in the CSV file]
+    #[arg(long, value_name = "TIME")]
+    to: Option<String>,
+}
+
+pub(super) async fn run(client: &GatewayClient, args: &TrialArgs, json: bool) -> anyhow::Result<()> {
+    let mut request = json!({"name": args.name, "from": args.from, "to": args.to});
+    let site_file = args.site.as_deref().map(SiteFile::read).transpose()?;
+    if let Some(file) = &site_file {
+        // The secrets of inputs and outputs need not be available.
+        file.require_readable(&["site"])?;
+        file.require_readable(&["rules", &args.name])?;
+        request["rule"] = find_rule(&file.site, &args.name)?;
+        request["site"] = file.site["site"].clone();
+    }
+    if let Some(path) = &args.csv {
+        let csv = read_text(path, MAX_CSV_BYTES).with_context(|| format!("cannot read {}", path.display()))?;
+        request["csv"] = csv.into();
+    }
+    let report = send(client, &request).await.map_err(|error| locate_errors(error, site_file.as_ref(), &args.name))?;
+    print_warnings(&report);
+    if json { print(&[report]) } else { print(&timeline(&report)) }
+}
+
+fn find_rule(site: &Value, name: &str) -> anyhow::Result<Value> {
+    let Some(mut rule) = site["rules"].get(name).cloned() else {
+        let names = site["rules"].as_object().into_iter().flatten().map(|(name, _)| name.as_str());
+        bail!("the site file has no table [rules.{name}]{}", suggestion(name, names));
+    };
+    let plugin = text(&rule["plugin"]["plugin"]);
+    if site["plugins"].get(plugin).is_some() {
+        eprint(&format!("the trial runs the uploaded version of {plugin}; `tidegate plugin upload` adds a new one"));
+    }
+    if let Some(Value::Object(reference)) = rule.get_mut("plugin")
+        && let Some(settings) = reference.remove("settingsJson")
+    {
+        reference.insert("settings".to_owned(), text(&settings).parse().context("settingsJson is not JSON")?);
+    }
+    Ok(rule)
+}
+
+/// Reports the errors of a site file with their lines.
+fn locate_errors(error: anyhow::Error, file: Option<&SiteFile>, name: &str) -> anyhow::Error {
+    let (Some(file), Some(mut errors)) = (file, field_errors(&error)) else { return error };
+    for field_error in &mut errors {
+        match field_error.path.first().map(String::as_str) {
+            Some("rule" | "name") => {
+                field_error.path[0] = name.to_owned();
+                field_error.path.insert(0, "rules".to_owned());
+            }
+            Some("site") => {}
+            _ => return error,
+        }
+    }
+    file.report_errors(errors)
+}
+
+async fn send(client: &GatewayClient, request: &Value) -> anyhow::Result<Value> {
+    let mut response = ProgressReader::default();
+    let path = format!("{TRIALS_PATH}?progress=true");
+    let downloaded = client.download(Method::POST, &path, request.to_string().into(), &mut response).await;
+    show_progress("");
+    downloaded?;
+    let report = response.last_line;
+    if report.get("firings").is_none() {
+        bail!("the trial did not finish: {}", report["message"].as_str().unwrap_or("the response ended early"));
+    }
+    Ok(report)
+}
+
+/// Receives lines of JSON: the progress, and then the report.
+#[derive(Default)]
+struct ProgressReader {
+    partial_line: Vec<u8>,
+    last_line: Value,
+}
+
+impl io::Write for ProgressReader {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        for part in bytes.split_inclusive(|byte| *byte == b'\n') {
+            self.partial_line.extend_from_slice(part);
+            if part.ends_with(b"\n") {
+                self.last_line = serde_json::from_slice(&std::mem::take(&mut self.partial_line))?;
+            }
+        }
+        if let Some(percent) = self.last_line["percent"].as_u64() {
+            show_progress(&format!("trying: {percent} %"));
+        }
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Overwrites the terminal's current line.
+fn show_progress(line: &str) {
+    use io::Write as _;
+
+    if io::stderr().is_terminal() {
+        // Progress is optional, so a failed write does not end the trial.
+        let _ = write!(io::stderr(), "\r{line:<20}\r");
+    }
+}
+
+fn timeline(report: &Value) -> Vec<String> {
+    let times = LocalTimes::new(&report["timeZone"]);
+    let shown = items(&report["firings"]).count();
+    let mut lines = if shown == 0 { Vec::new() } else { firing_table(&report["firings"], &times) };
+    if report["firingCount"] != shown {
+        lines.push(format!("only the first {shown} firings are shown; choose a later start with --from"));
+    }
+    let count =
+        |field: &str, noun: &str| format!("{} {noun}{}", report[field], if report[field] == 1 { "" } else { "s" });
+    lines.push(format!(
+        "{} on {} from {} to {}; nothing was sent",
+        count("firingCount", "firing"),
+        count("valueCount", "value"),
+        times.format(&report["from"]),
+        times.format(&report["to"]),
+    ));
+    lines
+}

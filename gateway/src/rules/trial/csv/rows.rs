@@ -1,0 +1,76 @@
+//! Splits CSV text into rows and cells.
+
+use std::borrow::Cow;
+
+/// More cells in a row are an error, so that a row takes little memory.
+const MAX_COLUMNS: usize = 10_000;
+
+pub(super) struct RowReader<'a> {
+    rest: &'a str,
+    pub(super) separator: u8,
+    /// The line of the current row, from 1.
+    pub(super) line: usize,
+    /// The cells of the current row, without quotes and surrounding spaces.
+    pub(super) cells: Vec<Cow<'a, str>>,
+}
+
+impl<'a> RowReader<'a> {
+    pub(super) fn new(text: &'a str, separator: u8) -> Self {
+        Self { rest: text, separator, line: 0, cells: Vec::new() }
+    }
+
+    /// Moves to the next row that is not empty. Returns false at the end of the text.
+    pub(super) fn advance(&mut self) -> Result<bool, String> {
+        while !self.rest.is_empty() {
+            self.line += 1;
+            self.read_row()?;
+            if self.cells.iter().any(|cell| !cell.is_empty()) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn read_row(&mut self) -> Result<(), String> {
+        self.cells.clear();
+        while self.cells.len() < MAX_COLUMNS {
+            let cell = self.read_cell()?;
+            self.cells.push(cell);
+            let Some(rest) = self.rest.strip_prefix(char::from(self.separator)) else {
+                self.rest = self.rest.strip_prefix('\r').unwrap_or(self.rest);
+                self.rest = self.rest.strip_prefix('\n').unwrap_or(self.rest);
+                return Ok(());
+            };
+            self.rest = rest;
+        }
+        Err(format!("has more than {MAX_COLUMNS} columns"))
+    }
+
+    fn read_cell(&mut self) -> Result<Cow<'a, str>, String> {
+        let quoted = self.read_quoted()?;
+        let end = memchr::memchr3(self.separator, b'\r', b'\n', self.rest.as_bytes()).unwrap_or(self.rest.len());
+        let (plain, rest) = self.rest.split_at(end);
+        self.rest = rest;
+        Ok(match quoted {
+            Some(quoted) => Cow::Owned(quoted.trim().replace("\"\"", "\"") + plain.trim_end()),
+            None => Cow::Borrowed(plain.trim()),
+        })
+    }
+
+    /// Reads the text between the quotes, if the cell starts with one.
+    fn read_quoted(&mut self) -> Result<Option<&'a str>, String> {
+        let Some(text) = self.rest.trim_start_matches(' ').strip_prefix('"') else { return Ok(None) };
+        let mut end = 0;
+        loop {
+            end += text[end..].find('"').ok_or("has a quotation mark that is never closed")?;
+            if !text[end..].starts_with("\"\"") {
+                break;
+            }
+            end += 2;
+        }
+        let quoted = &text[..end];
+        self.line += quoted.matches('\n').count();
+        self.rest = &text[end + 1..];
+        Ok(Some(quoted))
+    }
+}
