@@ -112,6 +112,9 @@ async fn author_needs_the_rights_for_values_and_actions() {
     }
     gateway.put("/tidegate/v1/mqtt/permissions/author", &json!({"publish": ["house/#"]})).await.expect(200);
     put(RULE, &daily(json!({"publish": "house/mode"}))).await.expect(201);
+    gateway.add_user("edge", "meter", "ROLE_TIDEGATE_RULE_ADMIN,ROLE_MEASUREMENT_ADMIN").await;
+    let request = gateway.put(RULE, &daily(json!({"store": "new/x", "to": 1})));
+    request.user("meter", PASSWORD).await.expect_error(422, "ROLE_INVENTORY_CREATE");
 
     // Another user's rule can be stopped, but it neither shows its values nor can be started again.
     gateway.put(RULE, &hot()).await.expect(200);
@@ -128,7 +131,7 @@ async fn author_needs_the_rights_for_values_and_actions() {
 
 #[tokio::test]
 async fn site_file_brings_commands_and_their_rule_together() {
-    let gateway = Gateway::with_config("[mqtt]\nlisten = '127.0.0.1:0'").await;
+    let gateway = Gateway::start().await;
     let output = apply(&gateway, &format!("{INPUT}{VENTILATE}"), &["--dry-run"]).unwrap();
     assert_contains(&output, &["warning: site.toml:6: rules.ventilate.values.t: the device 'fan' has not appeared"]);
     apply(&gateway, INPUT, &[]).unwrap();

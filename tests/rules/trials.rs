@@ -64,7 +64,7 @@ async fn history_and_csv_give_the_expected_firings_for_a_week() {
 #[tokio::test]
 async fn history_has_the_on_off_and_text_values_of_each_device() {
     let gateway = Gateway::start().await;
-    let input = json!({"webhook": {}, "decoder": {"plugin": "json", "settings": {"device": "{0}", "time": "/at"}}});
+    let input = json!({"webhook": {}, "decoder": {"plugin": "json", "settings": {"device": "{topic}", "trustTime": true, "time": "/at"}}});
     let input = gateway.put("/tidegate/v1/inputs/rooms", &input).await.expect(201).json();
     for (minute, room, mut message) in [
         (0, "hall", json!({"open": false, "mode": "heat", "t": 15})),

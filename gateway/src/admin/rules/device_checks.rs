@@ -12,7 +12,7 @@ use crate::command::convert_value;
 use crate::core::devices::address::{ambiguous_address, candidates};
 use crate::core::error::ApiError;
 use crate::plugin::{DeviceValue, Settable, TrialRunner};
-use crate::rules::spec::{Name, Rule, ValueRef, WILDCARD, Write};
+use crate::rules::spec::{Name, Rule, ValueRef, Write};
 
 /// Looking for a similar name reads the names of all devices.
 const MAX_DEVICE_SUGGESTIONS: usize = 20;
@@ -73,11 +73,20 @@ impl<'a> DeviceChecks<'a> {
         }
     }
 
-    pub(super) async fn check_device(&mut self, address: &Name) -> Result<Option<Finding>, ApiError> {
-        if &**address == WILDCARD {
+    /// Storing a value creates a missing device.
+    pub(super) async fn check_store(&mut self, target: &ValueRef) -> Result<Option<Finding>, ApiError> {
+        if target.is_wildcard() {
             return Ok(None);
         }
-        Ok(self.find(address).await?.err())
+        let may_create = self.principal.allows(Role::InventoryCreate) || self.principal.allows(Role::InventoryAdmin);
+        Ok(match self.find(&target.device).await? {
+            Err(Finding::Warning(_)) if !target.device.starts_with("id:") => {
+                let reason =
+                    format!("would create the device '{}', which needs {}", target.device, Role::InventoryCreate);
+                (!may_create).then_some(Finding::Error(reason))
+            }
+            found => found.err(),
+        })
     }
 
     pub(super) async fn check_read(&mut self, read: &ValueRef) -> Result<Option<Finding>, ApiError> {

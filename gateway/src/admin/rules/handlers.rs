@@ -60,7 +60,7 @@ pub(crate) async fn list(State(app): AdminStateExtractor, caller: Caller, uri: U
     let tenant = &caller.require(ROLE)?.tenant;
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
-    let mut rules = app.rules.list(tenant).await;
+    let mut rules = app.rules.list(tenant);
     if parse_flag(&query, "problems")? {
         let problems = app.rules.problems().await.into_iter().filter(|(owner, ..)| owner == tenant);
         let names: BTreeSet<_> = problems.map(|(_, name, _)| name).collect();
@@ -100,7 +100,7 @@ async fn rule_response(
     warnings: Option<Vec<FieldError>>,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
-    let spec = app.rules.get(tenant, name).await.ok_or_else(no_such_rule)?;
+    let spec = app.rules.get(tenant, name).ok_or_else(no_such_rule)?;
     // Instances and firings show the values of devices.
     let status = if caller.principal.allows(Role::MeasurementRead) {
         app.rules.status(tenant, name).await?
@@ -125,7 +125,7 @@ pub(crate) async fn put(
     let text = read_object(&app, request, &RESPONSE_FIELDS).await?;
     let (spec, rule) = parse_rule(&name, &text).map_err(DocumentError::invalid)?;
     let _site_guard = app.site_locks.lock(principal.tenant.clone()).await;
-    let stored = app.rules.get(&principal.tenant, &name).await;
+    let stored = app.rules.get(&principal.tenant, &name);
     let candidate = Candidate { path: SitePath::default(), rule, is_changed: is_changed(stored.as_deref(), &spec) };
     let warnings = validate(&app, principal, candidate).await?;
     if dry_run {
@@ -150,8 +150,8 @@ async fn validate(
         let loader = SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::Strict };
         loader.check(World::Rule, plugin, None, "plugin").await?;
     }
-    let calendar = &app.rules.calendar(tenant).await;
-    let running = app.rules.compiled(tenant).await;
+    let calendar = &app.rules.calendar(tenant);
+    let running = app.rules.compiled(tenant);
     let kept: Vec<_> = running.iter().map(Arc::as_ref).filter(|rule| rule.name != candidate.rule.name).collect();
     let mut errors = FieldErrors::default();
     let mut warnings = FieldErrors::default();
@@ -169,14 +169,14 @@ pub(crate) async fn delete(
 ) -> Result<StatusCode, ApiError> {
     let principal = caller.require(ROLE)?;
     let _site_guard = app.site_locks.lock(principal.tenant.clone()).await;
-    app.rules.get(&principal.tenant, &name).await.ok_or_else(no_such_rule)?;
+    app.rules.get(&principal.tenant, &name).ok_or_else(no_such_rule)?;
     app.rules.apply(principal, Vec::new(), vec![name]).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// GET `/site/settings`.
 pub(crate) async fn get_settings(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
-    let settings = app.rules.site_settings(&caller.require(ROLE)?.tenant).await;
+    let settings = app.rules.site_settings(&caller.require(ROLE)?.tenant);
     Ok(ok(&json!(settings)))
 }
 
@@ -189,7 +189,7 @@ pub(crate) async fn put_settings(
     let tenant = &caller.require(ROLE)?.tenant;
     let (settings, calendar) = parse_settings(&read_object(&app, request, &[]).await?)?;
     let _site_guard = app.site_locks.lock(tenant.clone()).await;
-    check_location(&calendar, app.rules.compiled(tenant).await.iter().map(Arc::as_ref))?;
+    check_location(&calendar, app.rules.compiled(tenant).iter().map(Arc::as_ref))?;
     app.rules.set_site_settings(tenant, settings.clone()).await?;
     Ok(ok(&json!(settings)))
 }
@@ -199,10 +199,8 @@ async fn read_object(app: &AdminState, request: Request, ignored: &[&str]) -> Re
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(app, &headers, body, app.body_limit()).await?;
     let mut kept = Vec::new();
-    for field in &JsonFields::parse(&body, &json_limits(&app.config))? {
-        if !ignored.contains(&&*field.name) {
-            write_field(&field.name, field.raw, &mut kept);
-        }
+    for field in &JsonFields::parse(&body, &json_limits(&app.config))?.without(ignored) {
+        write_field(&field.name, field.raw, &mut kept);
     }
     Ok(format!("{{{}}}", String::from_utf8_lossy(&kept)))
 }

@@ -131,9 +131,9 @@ async fn prepare(
     check_fields(&fields, app.config.limits.body_bytes)?;
     let calendar = match fields.get("site") {
         Some(raw) => parse_settings(raw).map_err(|error| DocumentError::invalid(error.within("site")))?.1,
-        None => app.rules.calendar(tenant).await,
+        None => app.rules.calendar(tenant),
     };
-    let mut rule = find_rule(app, tenant, &fields).await?;
+    let mut rule = find_rule(app, tenant, &fields)?;
     rule.enabled = true;
     let candidate = Candidate { path: SitePath::default().join("rule"), rule, is_changed: true };
     let mut errors = FieldErrors::default();
@@ -164,11 +164,11 @@ fn check_fields(fields: &JsonFields<'_>, max_bytes: usize) -> Result<(), Invalid
     Ok(())
 }
 
-async fn find_rule(app: &AdminState, tenant: &Tenant, fields: &JsonFields<'_>) -> Result<Rule, DocumentError> {
+fn find_rule(app: &AdminState, tenant: &Tenant, fields: &JsonFields<'_>) -> Result<Rule, DocumentError> {
     let name = fields.get("name").map(|raw| json::string(raw, "name")).transpose()?;
     let Some(raw) = fields.get("rule") else {
         let name = name.ok_or_else(|| ApiError::unprocessable("Give the `name` of a stored rule, or a `rule`."))?;
-        let spec = app.rules.get(tenant, &name).await.ok_or_else(no_such_rule)?;
+        let spec = app.rules.get(tenant, &name).ok_or_else(no_such_rule)?;
         return Ok(Rule::new(&name, &spec)?);
     };
     let name = name.as_deref().unwrap_or("trial");

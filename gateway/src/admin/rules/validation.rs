@@ -126,7 +126,7 @@ impl RuleValidator<'_> {
         for (field, write) in candidate.rule.writes() {
             let finding = match write {
                 Write::Set(target, to) => devices.check_set(target, to).await?,
-                Write::Store(target) => devices.check_device(&target.device).await?,
+                Write::Store(target) => devices.check_store(target).await?,
                 _ => None,
             };
             self.report(candidate, &field, finding);

@@ -22,8 +22,8 @@ pub(super) async fn export(app: &AdminState, caller: &Caller) -> Result<Value, A
         (ItemKind::Subscription, subscriptions::export(app, tenant, &labels).await?),
         (ItemKind::Input, inputs::export(app, tenant, &labels)),
         (ItemKind::MqttPermissions, mqtt_permissions::export(app, tenant)),
-        (ItemKind::Site, settings::export(app, tenant).await),
-        (ItemKind::Rule, rules::export(app, tenant, &labels).await),
+        (ItemKind::Site, settings::export(app, tenant)),
+        (ItemKind::Rule, rules::export(app, tenant, &labels)),
     ];
     let mut site = json!({});
     for (kind, items) in sections {

@@ -146,7 +146,7 @@ pub(super) async fn export(
     for route in app.routes.list(tenant).iter().filter(|route| !route.topic.is_subscription_owned()) {
         refs.extend(route.extension.filters.iter().chain(&route.extension.transforms).cloned());
     }
-    let rules = app.rules.list(tenant).await;
+    let rules = app.rules.list(tenant);
     refs.extend(rules.iter().filter_map(|(_, spec)| spec.plugin.clone()));
     let used: BTreeSet<_> = refs.into_iter().filter_map(|named| Some((named.plugin, named.version?))).collect();
     let (mut items, mut labels) = (Vec::new(), PluginLabels::default());

@@ -42,19 +42,19 @@ pub(super) async fn plan_and_prune(
     catalog: &PluginCatalog,
 ) -> Result<(), ApiError> {
     let (app, tenant) = (planner.app, planner.tenant);
-    let remaining = app.rules.list(tenant).await.into_iter().collect();
-    let capacity = app.rules.remaining_capacity(tenant).await;
+    let remaining = app.rules.list(tenant).into_iter().collect();
+    let capacity = app.rules.remaining_capacity(tenant);
     let mut plan = RulePlan { remaining, capacity, ..RulePlan::default() };
     for item in items {
         plan.add(planner, item, catalog).await?;
         consume_budget().await;
     }
     plan.prune(planner);
-    let running = app.rules.compiled(tenant).await;
+    let running = app.rules.compiled(tenant);
     let kept: Vec<&Rule> =
         running.iter().map(Arc::as_ref).filter(|rule| plan.remaining.contains_key(&rule.name)).collect();
     let has_rules = !plan.candidates.is_empty() || !plan.remaining.is_empty();
-    if let Some(calendar) = &settings::plan_and_prune(planner, settings_item, &kept, has_rules).await {
+    if let Some(calendar) = &settings::plan_and_prune(planner, settings_item, &kept, has_rules) {
         let Planner { caller, errors, warnings, commands, .. } = planner;
         let mut validator = RuleValidator { app, principal: &caller.principal, calendar, errors, warnings };
         validator.check_for_storing(&plan.candidates, &kept, commands).await?;
@@ -142,8 +142,8 @@ fn parse(planner: &mut Planner<'_>, SiteItem { name, path, fields }: &SiteItem) 
     parse_rule(name, &to_text(fields)).map_err(|error| planner.errors.add_invalid(path, error)).ok()
 }
 
-pub(super) async fn export(app: &AdminState, tenant: &Tenant, labels: &PluginLabels) -> Vec<(String, Fields)> {
-    let rules = app.rules.list(tenant).await;
+pub(super) fn export(app: &AdminState, tenant: &Tenant, labels: &PluginLabels) -> Vec<(String, Fields)> {
+    let rules = app.rules.list(tenant);
     let label = |spec: &RuleSpec| spec.plugin.as_ref().map(|named| labels.render(named));
     rules.iter().map(|(name, spec)| (name.to_string(), render(spec, label(spec)))).collect()
 }

@@ -15,21 +15,21 @@ const KIND: ItemKind = ItemKind::Site;
 
 /// Returns the calendar that rules will run with, or `None` if the table is invalid. The settings are not pruned while
 /// there are rules, because that would move their times to UTC.
-pub(super) async fn plan_and_prune(
+pub(super) fn plan_and_prune(
     planner: &mut Planner<'_>,
     item: Option<SiteItem>,
     kept_rules: &[&Rule],
     has_rules: bool,
 ) -> Option<Calendar> {
     let (app, tenant) = (planner.app, planner.tenant);
-    let current = current_fields(app, tenant).await;
+    let current = current_fields(app, tenant);
     let Some(SiteItem { path, fields, .. }) = item else {
         if !current.is_empty()
             && let Some(change) = planner.prune(KIND, SETTINGS_NAME, has_rules)
         {
             planner.add_step(change, app.rules.set_site_settings(tenant, SiteSettings::default()));
         }
-        return Some(app.rules.calendar(tenant).await);
+        return Some(app.rules.calendar(tenant));
     };
     let parsed = parse_settings(&to_text(&fields));
     let (settings, calendar) = parsed.map_err(|error| planner.errors.add_invalid(&path, error)).ok()?;
@@ -42,12 +42,12 @@ pub(super) async fn plan_and_prune(
     Some(calendar)
 }
 
-pub(super) async fn export(app: &AdminState, tenant: &Tenant) -> Vec<(String, Fields)> {
-    let fields = current_fields(app, tenant).await;
+pub(super) fn export(app: &AdminState, tenant: &Tenant) -> Vec<(String, Fields)> {
+    let fields = current_fields(app, tenant);
     if fields.is_empty() { Vec::new() } else { vec![(SETTINGS_NAME.to_owned(), fields)] }
 }
 
-async fn current_fields(app: &AdminState, tenant: &Tenant) -> Fields {
-    let settings = app.rules.site_settings(tenant).await;
+fn current_fields(app: &AdminState, tenant: &Tenant) -> Fields {
+    let settings = app.rules.site_settings(tenant);
     into_fields(json!(settings))
 }
