@@ -109,7 +109,7 @@ pub(crate) async fn wait_for_status(gateway: &Gateway, name: &str, expected: &Va
     }
 }
 
-fn has_fields(value: &Value, expected: &Value) -> bool {
+pub(crate) fn has_fields(value: &Value, expected: &Value) -> bool {
     match expected.as_object() {
         Some(fields) => fields.iter().all(|(name, expected)| has_fields(&value[name], expected)),
         None => value == expected,

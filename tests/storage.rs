@@ -32,7 +32,7 @@ fn file_length(gateway: &Gateway, file: &str) -> u64 {
 }
 
 /// Sends measurements one by one until the gateway rejects one. Returns the accepted values.
-async fn fill_store(gateway: &Gateway, device: &str, from: u64) -> Vec<u64> {
+pub(crate) async fn fill_store(gateway: &Gateway, device: &str, from: u64) -> Vec<u64> {
     let mut accepted = Vec::new();
     for value in from..from + 10_000 {
         let response = gateway.post_measurement(&large_measurement(device, value)).await;

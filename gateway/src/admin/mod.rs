@@ -27,6 +27,7 @@ mod queue_policy;
 pub(crate) mod restore_check;
 pub mod retention;
 pub mod routes;
+mod rules;
 pub(crate) mod site;
 mod status;
 pub(crate) mod store_forecast;
@@ -44,10 +45,13 @@ use axum::extract::State;
 use crate::base::locks::{KeyedLocks, KeyedSemaphore};
 use crate::base::message::Tenant;
 use crate::base::telemetry::MetricsExporter;
+use crate::command::Commands;
 use crate::core::App;
 use crate::core::error::ApiError;
 use crate::http::shared_state::{HandlerState, SharedState};
 use crate::input::Inputs;
+use crate::rules::runtime::Rules;
+use crate::rules::trial::TrialPermits;
 use crate::store::DataLoss;
 use crate::{dsh, ngsi};
 
@@ -60,7 +64,13 @@ pub struct AdminState {
     /// The NGSI-LD API.
     pub ngsi: Arc<ngsi::NgsiApp>,
     /// The inputs of all tenants.
-    pub(crate) inputs: Inputs,
+    pub(crate) inputs: Arc<Inputs>,
+    /// The commands that are pending.
+    pub(crate) commands: Arc<Commands>,
+    /// The rules and site settings of all tenants.
+    pub(crate) rules: Arc<Rules>,
+    /// Limits concurrent trials of rules.
+    pub(crate) rule_trials: TrialPermits,
     /// Per-tenant locks for changes to users and settings. The default tenant's lock also guards the set of tenants.
     pub account_locks: KeyedLocks<Tenant>,
     /// Per-tenant locks for applying and exporting a site file, and for changing outputs. Take one before any other

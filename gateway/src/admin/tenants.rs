@@ -92,8 +92,8 @@ pub(crate) async fn get(
     Ok(read_response(&headers, "tenant", render(&caller, &row).to_string().into_bytes()))
 }
 
-/// DELETE: removes the tenant's users, inputs and subscriptions, which stops logins and new messages. Consumers that
-/// have a token still receive their backlog. With `purge`, topics and objects are deleted too; see
+/// DELETE: removes the tenant's users, inputs, rules and subscriptions, which stops logins and new messages. Consumers
+/// that have a token still receive their backlog. With `purge`, topics and objects are deleted too; see
 /// [`super::tenant_cleanup`].
 pub(crate) async fn delete(
     State(app): AdminStateExtractor,
@@ -117,6 +117,8 @@ pub(crate) async fn delete(
     let plugins = app.registry.list(&tenant).await?;
     app.writer.delete_rows(statements).await?;
     app.auth.remove_tenant(&tenant);
+    app.rules.remove_tenant(&tenant);
+    app.commands.remove_tenant(&tenant);
     app.inputs.remove_tenant(&tenant);
     app.broker.remove_tenant(&tenant);
     app.ngsi.subscriptions.remove_all(&tenant);

@@ -34,15 +34,15 @@ pub(crate) async fn async_point(name: &str) {
 }
 
 #[cfg(debug_assertions)]
-pub(crate) use injected::{answer_before_commit, clock_offset_ms, commits_fail};
+pub(crate) use injected::{answer_before_commit, clock_offset_ms, commits_fail, stopped_clock};
 
 #[cfg(debug_assertions)]
 mod injected {
     use std::fs::OpenOptions;
     use std::io::Write as _;
     use std::path::PathBuf;
-    use std::sync::LazyLock;
     use std::sync::atomic::{AtomicU64, Ordering};
+    use std::sync::{LazyLock, OnceLock};
     use std::time::{Duration, Instant};
 
     use nix::sys::signal::{Signal, raise};
@@ -112,6 +112,16 @@ mod injected {
         } else {
             batch
         }
+    }
+
+    /// With `TIDEGATE_FAULT_STOPPED_CLOCK=FILE`, time passes only when the Unix milliseconds in that file grow. Returns
+    /// the wall time and the monotonic time.
+    pub(crate) fn stopped_clock() -> Option<(i64, i64)> {
+        static FILE: LazyLock<Option<PathBuf>> =
+            LazyLock::new(|| std::env::var_os("TIDEGATE_FAULT_STOPPED_CLOCK").map(PathBuf::from));
+        static STARTED_MS: OnceLock<i64> = OnceLock::new();
+        let wall_ms: i64 = std::fs::read_to_string(FILE.as_ref()?).ok()?.parse().ok()?;
+        Some((wall_ms, wall_ms - STARTED_MS.get_or_init(|| wall_ms)))
     }
 
     /// With `TIDEGATE_FAULT_CLOCK=FILE`, the wall clock is offset by the milliseconds in that file, which is reread

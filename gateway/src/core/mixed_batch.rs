@@ -1,128 +1,163 @@
-//! Stores measurements, events, alarms, inventory updates and discrete values in one commit, as inputs need.
+//! Stores measurements, events, alarms, inventory updates and discrete values in one commit, as inputs and rules need.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::App;
-use super::alarms::alarm;
-use super::alarms::alarm::NewAlarm;
 use super::alarms::transaction::AlarmTransaction;
-use super::api::Api;
 use super::device_data::ingest::add_to_request;
 use super::device_data::object::NewObject;
 use super::devices::managed_object::ManagedObject;
-use super::devices::{managed_object, storage};
+use super::devices::storage;
 use super::discrete::cache::{DiscreteReport, UnwrittenValues};
 use super::error::ApiError;
-use super::events::event;
 use super::events::event::Event;
-use super::measurements::measurement;
 use super::measurements::measurement::Measurement;
+pub(crate) use super::parsed_object::{ObjectLimits, ParsedObject};
 use super::processing_mode::ProcessingOptions;
-use crate::base::config::Config;
-use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
-use crate::base::message::Action;
-use crate::base::timestamps;
+use super::reported::{Reaction, ReportedValues, ValueReport};
+use crate::base::message::{Action, Tenant};
+use crate::engine::pipeline::PipelineRequest;
 use crate::engine::writer::Change;
 use crate::http::caller::Caller;
 use crate::http::request::json_limits;
 use crate::store::{FeedEntry, FeedValues, WriteEffect};
 
-/// Satisfies the parsers until the device is known.
-const PLACEHOLDER_SOURCE: &str = r#"{"id":"1"}"#;
-
-/// The limits on the body of an object.
-#[derive(Clone, Copy)]
-pub(crate) struct ObjectLimits {
-    json: JsonLimits,
-    max_bytes: usize,
-}
-
-impl From<&Config> for ObjectLimits {
-    fn from(config: &Config) -> Self {
-        Self { json: json_limits(config), max_bytes: config.limits.body_bytes }
-    }
-}
-
-/// A valid object whose device is not set yet.
-pub(crate) enum ParsedObject {
-    Measurement(NewObject),
-    Event(NewObject),
-    Alarm(NewAlarm),
-    /// The body of a PUT to the device's managed object.
-    Update(String),
-}
-
-impl ParsedObject {
-    /// Validates a body as its REST API does, except that `source` is ignored and `time` defaults to `time_ms`.
-    pub(crate) fn parse(api: &str, body: &str, time_ms: i64, limits: ObjectLimits) -> Result<Self, InvalidInput> {
-        let ObjectLimits { json: limits, max_bytes } = limits;
-        if body.len() > max_bytes {
-            return Err(InvalidInput::new("", format!("it has more than {max_bytes} bytes (limits.body_bytes)")));
-        }
-        let default_time;
-        let mut fields = JsonFields::parse(body.as_bytes(), &limits)?;
-        let api = Api::ALL.into_iter().find(|known| known.as_str() == api);
-        if api == Some(Api::ManagedObjects) {
-            return managed_object::parse_fields(&fields, "", &limits).map(|_| Self::Update(body.to_owned()));
-        }
-        if fields.get("time").is_none() {
-            default_time = ["\"", &timestamps::format_ms(time_ms), "\""].concat();
-            fields = fields.with("time", &default_time, &["time"]);
-        }
-        let fields = fields.with("source", PLACEHOLDER_SOURCE, &["source"]);
-        match api {
-            Some(Api::Measurements) => measurement::parse(&fields).map(Self::Measurement),
-            Some(Api::Events) => event::parse(&fields).map(Self::Event),
-            Some(Api::Alarms) => alarm::parse(&fields).map(Self::Alarm),
-            _ => Err(InvalidInput::new("api", "must be measurements, events, alarms or managedobjects")),
-        }
-    }
-
-    fn changes_device(&self) -> bool {
-        matches!(self, Self::Alarm(_) | Self::Update(_))
-    }
-}
-
-/// Stores and publishes pairs of device and object, in order and in one commit with `reports` and `change`. Roles are
-/// not checked. A full topic misses the messages.
+/// Stores and publishes pairs of device and object, in order and in one commit with `reports`, `change` and the
+/// reaction of rules. Roles are not checked. A full topic misses the messages.
 ///
 /// An alarm with the status CLEARED clears the open alarm of its type, because the sender cannot know that alarm's id.
 pub(crate) async fn store_objects<'a>(
-    app: &'a Arc<App>,
+    app: &Arc<App>,
     caller: &Caller,
     objects: Vec<(u64, ParsedObject)>,
     reports: &'a [(u64, DiscreteReport)],
-    mut change: Change,
+    change: Change,
     now_ms: i64,
 ) -> Result<UnwrittenValues<'a>, ApiError> {
-    let (tenant, mode) = (&caller.principal.tenant, ProcessingOptions::skipping_full_topics());
-    app.current_values.discrete.note_measurements(objects.iter().filter_map(|(device, object)| match object {
+    let tenant = &caller.principal.tenant;
+    let reporting = reports.iter().filter(|(_, report)| !report.is_offline_report()).map(|(device, _)| *device);
+    app.availability.record_activity(objects.iter().map(|(device, _)| *device).chain(reporting), &app.clock);
+    // Inputs start before rules, which must not miss the messages that were stored raw.
+    let observer = app.value_observer.wait().await;
+    let observed = observer.observe(tenant, &mut reported(&objects, reports));
+    let mut request = PipelineRequest { change, ..ProcessingOptions::skipping_full_topics().into_request() };
+    let reaction = react(app, tenant, observed, &mut request).await?;
+    commit(app, caller, request, objects, reports, reaction, now_ms).await
+}
+
+/// Whether a rule or a pending command waits for one of these values.
+pub(crate) fn has_waiting_observer(
+    app: &App,
+    tenant: &Tenant,
+    objects: &[(u64, ParsedObject)],
+    reports: &[(u64, DiscreteReport)],
+) -> bool {
+    app.value_observer.get().is_some_and(|observer| observer.awaits(tenant, &mut reported(objects, reports)))
+}
+
+pub(super) async fn react(
+    app: &App,
+    tenant: &Tenant,
+    observed: Vec<ValueReport>,
+    request: &mut PipelineRequest,
+) -> Result<Reaction, ApiError> {
+    match app.value_observer.get() {
+        Some(observer) if !observed.is_empty() => observer.react(tenant, observed, request).await,
+        _ => Ok(Reaction::default()),
+    }
+}
+
+/// Commits a request together with a reaction. The future must run to completion.
+pub(crate) async fn store_reaction(
+    app: &Arc<App>,
+    caller: &Caller,
+    request: PipelineRequest,
+    reaction: Reaction,
+) -> Result<(), ApiError> {
+    commit(app, caller, request, Vec::new(), &[], reaction, app.clock.now_ms()).await.map(drop)
+}
+
+fn measurements(objects: &[(u64, ParsedObject)]) -> impl Iterator<Item = (u64, &NewObject)> {
+    objects.iter().filter_map(|(device, object)| match object {
         ParsedObject::Measurement(new) => Some((*device, new)),
         _ => None,
-    }));
-    let mut discrete = app.current_values.discrete.begin(reports, now_ms);
+    })
+}
+
+fn reported<'a>(
+    objects: &'a [(u64, ParsedObject)],
+    reports: &'a [(u64, DiscreteReport)],
+) -> impl Iterator<Item = (u64, ReportedValues<'a>)> {
+    let numbers = measurements(objects).map(|(device, new)| (device, ReportedValues::Measurement(new)));
+    numbers.chain(reports.iter().map(|(device, report)| (*device, ReportedValues::Discrete(report))))
+}
+
+async fn commit<'a>(
+    app: &Arc<App>,
+    caller: &Caller,
+    mut request: PipelineRequest,
+    mut objects: Vec<(u64, ParsedObject)>,
+    reports: &'a [(u64, DiscreteReport)],
+    reaction: Reaction,
+    now_ms: i64,
+) -> Result<UnwrittenValues<'a>, ApiError> {
+    let tenant = &caller.principal.tenant;
+    let reaction_start = objects.len();
+    objects.extend(reaction.objects);
+    let all_reports = reports.iter().chain(&reaction.reports);
+    app.current_values.discrete.note_measurements(measurements(&objects));
+    let mut discrete = app.current_values.discrete.begin(all_reports.clone(), now_ms);
     let mut changed: BTreeSet<u64> =
         objects.iter().filter(|(_, object)| object.changes_device()).map(|(id, _)| *id).collect();
     changed.extend(&discrete.devices);
-    let only_appends = change.only_appends && changed.is_empty();
+    request.change.only_appends &= changed.is_empty();
     let _locks = app.object_locks.lock_all(changed).await;
+
+    // From here on, an error drops the request before the guard, so the next reaction sees the failure.
+    let mut transaction = AlarmTransaction::new(app, caller, tenant, ProcessingOptions::persistent());
+    transaction.request = request;
+    transaction.order_guard = reaction.order_guard;
     let statements = discrete.stage(app, tenant).await?;
     if !statements.is_empty() {
-        change.effect = WriteEffect::Grows;
-        change.statements.extend(statements);
+        transaction.request.change.effect = WriteEffect::Grows;
+        transaction.request.change.statements.extend(statements);
     }
+    let updated = stage_objects(app, caller, objects, reaction_start, now_ms, &mut transaction).await?;
+    transaction.submit_after_updates(&updated).await?;
+
+    updated.values().for_each(|device| storage::update_index(app, tenant, device));
+    let unwritten = discrete.finish().among(reports);
+    app.current_values.feed().offer(&all_reports.map(|(source, report)| {
+        let values = FeedValues::Discrete(report.values.clone());
+        (tenant, FeedEntry { source: *source, time_ms: report.time_ms, values })
+    }));
+    Ok(unwritten)
+}
+
+/// Adds the objects to the transaction, and returns the devices that they update. The objects from `reaction_start` on
+/// are those of a [`Reaction`].
+async fn stage_objects(
+    app: &Arc<App>,
+    caller: &Caller,
+    objects: Vec<(u64, ParsedObject)>,
+    reaction_start: usize,
+    now_ms: i64,
+    transaction: &mut AlarmTransaction<'_>,
+) -> Result<BTreeMap<u64, ManagedObject>, ApiError> {
+    let tenant = &caller.principal.tenant;
+    let mode = ProcessingOptions::persistent();
     let first_id = app.ids.allocate(objects.len() as u64, &app.writer).await?;
-    let reporting = reports.iter().filter(|(_, report)| !report.is_offline_report()).map(|(device, _)| *device);
-    app.availability.record_activity(objects.iter().map(|(device, _)| *device).chain(reporting), &app.clock);
-    let mut transaction = AlarmTransaction::new(app, caller, tenant, mode.clone());
-    transaction.request.change = Change { only_appends, ..change };
     transaction.request.messages.reserve(objects.len());
     let mut updated = BTreeMap::new();
-    for (id, (source, object)) in (first_id..).zip(objects) {
+    for (index, (source, object)) in objects.into_iter().enumerate() {
+        let id = first_id + index as u64;
+        let is_reaction = index >= reaction_start;
         let request = &mut transaction.request;
         match object {
+            // The deletion of a rule's target must not fail the reading.
+            _ if is_reaction && !app.inventory.exists(tenant, source) => {}
             ParsedObject::Measurement(new) => {
                 add_to_request::<Measurement>(app, caller, &mode, (id, now_ms), NewObject { source, ..new }, request);
             }
@@ -133,6 +168,7 @@ pub(crate) async fn store_objects<'a>(
             ParsedObject::Alarm(_) if app.availability.is_in_maintenance(source) => {}
             ParsedObject::Alarm(mut new) => {
                 new.object.source = source;
+                new.updates_open_alarm = is_reaction;
                 transaction.raise(id, &new).await?;
             }
             ParsedObject::Update(patch) => {
@@ -145,14 +181,7 @@ pub(crate) async fn store_objects<'a>(
         }
     }
     transaction.request.change.statements.extend(updated.values().map(storage::update_statement));
-    transaction.submit_after_updates(&updated).await?;
-    updated.values().for_each(|device| storage::update_index(app, tenant, device));
-    let unwritten = discrete.finish();
-    app.current_values.feed().offer(&reports.iter().map(|(source, report)| {
-        let values = FeedValues::Discrete(report.values.clone());
-        (tenant, FeedEntry { source: *source, time_ms: report.time_ms, values })
-    }));
-    Ok(unwritten)
+    Ok(updated)
 }
 
 fn update_device(

@@ -5,10 +5,10 @@
 //! query parameters and media types of requests belong to the protocol family.
 
 use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 
 use axum::extract::State;
-use tokio::sync::broadcast;
+use tokio::sync::{SetOnce, broadcast};
 
 use self::blob_store::BlobStore;
 use self::devices::availability::AvailabilityMonitor;
@@ -18,6 +18,8 @@ use self::devices::external_id::ExternalId;
 use self::devices::hierarchy::InventoryIndex;
 use self::error::ApiError;
 use self::measurements::current_values::CurrentValues;
+use self::operations::executor::CommandExecutor;
+use self::reported::ValueObserver;
 use self::subscriptions::subscription::Subscription;
 use self::subscriptions::subscription_index::SubscriptionIndex;
 use crate::access::ConsumerTokens;
@@ -43,7 +45,9 @@ pub mod operations;
 pub(crate) mod ownership;
 pub mod paging;
 pub mod parameters;
+mod parsed_object;
 pub mod processing_mode;
+pub mod reported;
 pub(crate) mod response;
 pub mod subscriptions;
 
@@ -63,6 +67,10 @@ pub struct App {
     pub current_values: CurrentValues,
     /// Device data that waits in memory for a deferred commit.
     pub(crate) deferred_data: DeferredData,
+    /// Shows reported values to commands and rules. Set at startup, before the listeners serve.
+    pub(crate) value_observer: SetOnce<Arc<dyn ValueObserver>>,
+    /// Executes the operations that set values. Set at startup.
+    pub(crate) commands: OnceLock<Weak<dyn CommandExecutor>>,
     /// Locks on objects that are being changed. A device's lock also protects its alarms.
     pub object_locks: KeyedLocks<u64>,
     /// Locks on external ids that are being bound or unbound. Take them after the object locks.

@@ -1,4 +1,5 @@
-//! The durable state and timers of the decoder of one input, or of the processors of one subscription.
+//! The durable state and timers of the decoder of one input, the processors of one subscription, or the rules of one
+//! tenant.
 //!
 //! All states are in memory. On disk they are a log, because updating a row per source would write a page per source
 //! in each commit.
@@ -228,6 +229,11 @@ impl StateTable {
         self.states.keys().filter(|key| key.0 == step).count()
     }
 
+    /// All committed states, in no particular order.
+    pub fn iter(&self) -> impl Iterator<Item = (&StateKey, &Bytes)> {
+        self.states.iter().map(|(key, (state, _))| (key, &state.bytes))
+    }
+
     /// The timers, earliest first.
     pub fn timers(&self) -> impl Iterator<Item = &(i64, StateKey)> {
         self.timers.iter()
@@ -334,7 +340,9 @@ impl StateTable {
             statements.push(Statement {
                 // The owner may have been deleted while its plugin ran.
                 sql: "INSERT INTO plugin_state(owner, segment, records) SELECT ?1, ?2, ?3
-                      WHERE EXISTS (SELECT 1 FROM subscription WHERE id = ?1) OR EXISTS (SELECT 1 FROM input WHERE id = ?1)",
+                      WHERE EXISTS (SELECT 1 FROM subscription WHERE id = ?1)
+                         OR EXISTS (SELECT 1 FROM input WHERE id = ?1)
+                         OR EXISTS (SELECT 1 FROM rule_site WHERE id = ?1)",
                 values: vec![owner(), Value::Int(number), Value::Blob(list.encode_to_vec().into())],
             });
             new_segments.push(segment);

@@ -147,6 +147,12 @@ impl Clock {
         is_unset.then(|| self.0.source.read().shown_ms)
     }
 
+    /// False if the time may be behind, because the system clock is not set or continues from a saved time.
+    #[must_use]
+    pub fn is_trusted(&self) -> bool {
+        !self.read().1.is_estimate
+    }
+
     /// Monotonic milliseconds since the clock was created.
     #[must_use]
     pub fn monotonic_ms(&self) -> i64 {
@@ -273,6 +279,10 @@ impl TimeSource {
     }
 
     fn monotonic_ms(&self) -> i64 {
+        #[cfg(debug_assertions)]
+        if let Some((_, monotonic_ms)) = crate::base::fault_points::stopped_clock() {
+            return monotonic_ms;
+        }
         match self {
             Self::System { started } => i64::try_from(started.elapsed().as_millis()).unwrap_or(i64::MAX),
             Self::Manual { monotonic_ms, .. } => monotonic_ms.load(Ordering::Relaxed),
@@ -286,6 +296,8 @@ fn system_ms() -> i64 {
         Err(before) => (-1, before.duration()),
     };
     let ms = i64::try_from(distance.as_millis()).map_or(i64::MAX, |ms| sign * ms);
+    #[cfg(debug_assertions)]
+    let ms = crate::base::fault_points::stopped_clock().map_or(ms, |(wall_ms, _)| wall_ms);
     #[cfg(debug_assertions)]
     let ms = ms.saturating_add(crate::base::fault_points::clock_offset_ms());
     ms

@@ -14,6 +14,7 @@ use std::{fs, io};
 use anyhow::{Context as _, bail};
 use axum::response::IntoResponse as _;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio_util::sync::CancellationToken;
 
 use self::first_start::{print_banner, store_admin, write_login_file};
 use self::listeners::Listeners;
@@ -164,6 +165,9 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     tokio::spawn(supervised("overview history", overview::record_history(app.clone())));
     tokio::spawn(supervised("store growth", store_forecast::record_growth(app.core.clone())));
     tokio::spawn(supervised("canaries", canary::roll_back_failing_canaries(app.clone())));
+    let commands_stop = CancellationToken::new();
+    let commands_task = tokio::spawn(supervised("commands", app.commands.clone().run(commands_stop.clone())));
+    app.rules.start();
     app.ngsi.start();
     app.broker.publish_due_wills();
     let stop = app.dsh.closing.clone();
@@ -206,7 +210,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     }
     stop.cancel();
     let stopped = tokio::select! {
-        stopped = shut_down(&app, listener_task, mqtt_server, writer) => stopped,
+        stopped = shut_down(&app, listener_task, (commands_stop, commands_task), mqtt_server, writer) => stopped,
         () = signals.wait() => bail!("shutdown was aborted by a second signal"),
     };
     stopped?;
@@ -231,13 +235,17 @@ fn check_unauthenticated_ngsi(config: &Config) -> anyhow::Result<()> {
 async fn shut_down(
     app: &AdminState,
     listener_task: tokio::task::JoinHandle<()>,
+    (commands_stop, commands_task): (CancellationToken, tokio::task::JoinHandle<()>),
     mqtt_server: mqtt::MqttServer,
     writer: tokio::task::JoinHandle<Result<(), StoreError>>,
 ) -> anyhow::Result<()> {
     // Do this first, because some requests are waiting for a release of held messages.
     app.pipeline.stop_releases();
     app.inputs.stop().await;
+    app.rules.stop().await;
     tokio::join!(listener_task, mqtt_server.stop()).0?;
+    commands_stop.cancel();
+    commands_task.await?;
     app.broker.flush().await;
     app.ngsi.flush().await;
     app.pipeline.drain().await;

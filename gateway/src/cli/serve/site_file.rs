@@ -7,7 +7,7 @@ use anyhow::bail;
 
 use crate::admin::AdminState;
 use crate::admin::site::{SiteError, apply_at_startup};
-use crate::cli::site::apply::change_lines;
+use crate::cli::site::apply::{change_lines, warnings};
 use crate::cli::site::reader::SiteFile;
 
 /// The file that the option or else `TIDEGATE_SITE` names. The variable is not left to clap, because it also applies to
@@ -30,6 +30,9 @@ pub(super) async fn apply(app: &Arc<AdminState>, mut file: SiteFile) -> anyhow::
             let changes = change_lines(&result);
             for change in &changes {
                 tracing::info!(change, "the site file changed the gateway");
+            }
+            for warning in file.warning_lines(warnings(&result)) {
+                tracing::warn!(warning, "the site file may have a mistake");
             }
             tracing::info!(changes = changes.len(), "applied the site file");
             Ok(())

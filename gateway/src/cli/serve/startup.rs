@@ -1,10 +1,11 @@
 //! Opens the store and starts all components in dependency order.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use tokio::sync::SetOnce;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -28,6 +29,7 @@ use crate::base::message::Tenant;
 use crate::base::supervisor::supervised;
 use crate::base::telemetry;
 use crate::broker::Broker;
+use crate::command::Commands;
 use crate::core::App;
 use crate::core::blob_store::BlobStore;
 use crate::core::devices::availability::AvailabilityMonitor;
@@ -65,6 +67,8 @@ use crate::ngsi::tenants::NgsiTenantData;
 use crate::output::PushManager;
 use crate::plugin::compiler::Compiler;
 use crate::plugin::{PluginLimits, Plugins};
+use crate::rules::runtime::Rules;
+use crate::rules::trial::TrialPermits;
 use crate::store::{self, Installation, Store, StoreError};
 
 /// Keeps the compiler from competing for a small machine's CPU right after startup.
@@ -260,6 +264,8 @@ pub(super) async fn start_components(
         device_connections: DeviceConnections::default(),
         current_values,
         deferred_data: DeferredData::default(),
+        value_observer: SetOnce::new(),
+        commands: OnceLock::new(),
         object_locks: KeyedLocks::new(),
         external_id_locks: KeyedLocks::new(),
         binaries,
@@ -270,7 +276,6 @@ pub(super) async fn start_components(
     };
     let (core, dsh) = (Arc::new(core), Arc::new(dsh));
     core.push_manager.set_uplink_factory(Arc::new(CumulocityUplinks::new(&core, base_url)));
-    core.push_manager.resume(&core.store).await?;
     let input_context = InputContext {
         app: core.clone(),
         streams: dsh.streams.clone(),
@@ -278,8 +283,16 @@ pub(super) async fn start_components(
         stopping: CancellationToken::new(),
         tasks: TaskTracker::new(),
     };
+    let inputs = Arc::new(Inputs::start(input_context).await?);
+    let commands = Commands::load(&core, inputs.clone(), base_url).await?;
+    let rules = Rules::load(&core, commands.clone(), inputs.clone(), base_url).await?;
+    // An uplink can bring commands.
+    core.push_manager.resume(&core.store).await?;
     let app = AdminState {
-        inputs: Inputs::start(input_context).await?,
+        inputs,
+        commands,
+        rules,
+        rule_trials: TrialPermits::default(),
         core,
         dsh,
         ngsi,

@@ -49,6 +49,8 @@ pub struct NewAlarm {
     pub object: NewObject,
     status: &'static str,
     severity: &'static str,
+    /// Whether its text and severity replace those of an open alarm, so that a rule can escalate.
+    pub(crate) updates_open_alarm: bool,
 }
 
 impl NewAlarm {
@@ -102,7 +104,7 @@ pub fn parse(fields: &JsonFields<'_>) -> Result<NewAlarm, InvalidInput> {
             STATUSES[0]
         }
     };
-    Ok(NewAlarm { object, status, severity })
+    Ok(NewAlarm { object, status, severity, updates_open_alarm: false })
 }
 
 /// Parses the alarm that `POST /alarm/alarms/upsert` raises if none is open. Only source and type are mandatory.
@@ -150,7 +152,7 @@ impl Alarm {
     /// Creates the stored form of a new alarm.
     #[must_use]
     pub fn new(id: u64, new: NewAlarm, now_ms: i64) -> Self {
-        let NewAlarm { object: NewObject { source, kind, time_ms, body, .. }, status, severity } = new;
+        let NewAlarm { object: NewObject { source, kind, time_ms, body, .. }, status, severity, .. } = new;
         Self {
             id,
             source,
@@ -181,6 +183,14 @@ impl Alarm {
         json::write_string(&new.time, &mut time_json);
         let body = self.with_field("time", String::from_utf8_lossy(&time_json))?;
         Ok(Self { time_ms: new.time_ms, body, ..after })
+    }
+
+    /// Returns the alarm with the text and severity of `new`.
+    pub(super) fn with_text_and_severity(self, new: &NewAlarm) -> Result<Self, InvalidInput> {
+        let patch =
+            serde_json::json!({"text": object::stored_text(&new.object.body, "text"), "severity": new.severity});
+        let unlimited = JsonLimits { depth: usize::MAX, fields: usize::MAX, elements: usize::MAX };
+        Ok(self.merge(patch.to_string().as_bytes(), self.updated_ms, &unlimited, usize::MAX)?.unwrap_or(self))
     }
 
     /// Returns the alarm with this status, or `None` if the status is unchanged.

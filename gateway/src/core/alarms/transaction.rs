@@ -46,6 +46,10 @@ pub(crate) struct AlarmTransaction<'a> {
     message_bytes: usize,
     /// Callers may add other objects to the commit.
     pub(crate) request: PipelineRequest,
+    /// Dropped once the request is queued, or else after the request.
+    pub(crate) order_guard: Option<Box<dyn Send + Sync>>,
+    /// The types of the alarms that a client acknowledges or clears.
+    acknowledged: Vec<Box<str>>,
 }
 
 impl<'a> AlarmTransaction<'a> {
@@ -63,6 +67,8 @@ impl<'a> AlarmTransaction<'a> {
             rows: BTreeMap::new(),
             deleted: Vec::new(),
             message_bytes: 0,
+            order_guard: None,
+            acknowledged: Vec::new(),
         }
     }
 
@@ -83,6 +89,9 @@ impl<'a> AlarmTransaction<'a> {
             None => alarm::find_open(&self.app.store, key.0, &key.1).await?,
         };
         let after = match &open {
+            Some(open) if new.updates_open_alarm => {
+                open.with_occurrence(&new.object, self.now_ms)?.with_text_and_severity(new)?
+            }
             Some(open) => open.with_occurrence(&new.object, self.now_ms)?,
             None => Alarm::new(id, new.clone(), self.now_ms),
         };
@@ -90,7 +99,7 @@ impl<'a> AlarmTransaction<'a> {
             self.open_alarms.insert(key, Some(after.clone()).filter(Alarm::is_open));
         }
         let id = after.id;
-        Ok((id, self.put(open.as_ref(), after)?))
+        Ok((id, self.stage(open.as_ref(), after)?))
     }
 
     /// Raises an alarm that originates in the gateway.
@@ -112,7 +121,7 @@ impl<'a> AlarmTransaction<'a> {
         if let Some(before) = open
             && let Some(after) = before.with_status(alarm::CLEARED, self.now_ms)?
         {
-            self.put(Some(&before), after)?;
+            self.stage(Some(&before), after)?;
         }
         Ok(())
     }
@@ -123,8 +132,16 @@ impl<'a> AlarmTransaction<'a> {
         self.availability = Some(state);
     }
 
-    /// Adds a new or changed alarm and returns its body.
+    /// Adds an alarm that a client has created or edited, and returns its body.
     pub(crate) fn put(&mut self, before: Option<&Alarm>, after: Alarm) -> Result<Bytes, ApiError> {
+        let is_active = |alarm: &Alarm| &*alarm.status == alarm::STATUSES[0];
+        if self.mode.stores() && before.is_some_and(is_active) && !is_active(&after) {
+            self.acknowledged.push(after.kind.clone());
+        }
+        self.stage(before, after)
+    }
+
+    fn stage(&mut self, before: Option<&Alarm>, after: Alarm) -> Result<Bytes, ApiError> {
         let body = after.to_json(self.app, self.caller);
         self.charge_bytes(body.len())?;
         let action = if before.is_some() { Action::Update } else { Action::Create };
@@ -215,7 +232,10 @@ impl<'a> AlarmTransaction<'a> {
                 self.request.change.statements.push(Alarm::KIND.delete_statement(&self.deleted));
             }
         }
-        self.app.pipeline.submit(self.tenant, self.request).await?;
+        self.app.pipeline.submit_in_order(self.tenant, self.request, self.order_guard).await?;
+        if let Some(observer) = self.app.value_observer.get() {
+            self.acknowledged.iter().for_each(|kind| observer.on_alarm_acknowledged(self.tenant, kind));
+        }
         Ok(())
     }
 }

@@ -1,64 +1,44 @@
-//! Ingests measurements and events, for all protocols.
+//! Turns new measurements and events into requests for the engine, for all protocols.
 
 use std::{mem, slice};
 
 use bytes::Bytes;
 
-use super::object::NewObject;
-use super::object_kind::DeviceObject;
-use crate::base::json::{InvalidInput, JsonFields};
+use super::ingestible::Ingestible;
+use super::object::{Arrival, NewObject};
 use crate::base::message::{Action, Message};
 use crate::core::error::ApiError;
 use crate::core::processing_mode::ProcessingOptions;
+use crate::core::reported::{ReportedValues, ValueReport};
 use crate::core::{App, ownership};
 use crate::engine::pipeline::PipelineRequest;
-use crate::engine::writer::Change;
 use crate::http::caller::Caller;
 use crate::store::ObjectRow;
 
-/// An object type that is stored as it arrives and changes no other object.
-pub(crate) trait Ingestible: DeviceObject {
-    /// Parses one object.
-    fn parse(object: &JsonFields<'_>) -> Result<NewObject, InvalidInput>;
-
-    /// Creates the stored form of a new object.
-    fn from_new(id: u64, new: NewObject, now_ms: i64) -> Self;
-
-    /// Returns the list in `change` that takes rows of this type.
-    fn rows(change: &mut Change) -> &mut Vec<ObjectRow>;
+/// A request for the engine, with those of its values that rules must see first.
+pub(crate) struct IngestRequest {
+    pub(super) engine_request: PipelineRequest,
+    pub(super) observed: Vec<ValueReport>,
 }
 
-/// Atomically stores and forwards new objects, according to the processing mode. Returns their ids and bodies.
-pub(crate) async fn ingest<T: Ingestible>(
-    app: &App,
-    caller: &Caller,
-    mode: ProcessingOptions,
-    new: &[NewObject],
-) -> Result<Vec<(u64, Bytes)>, ApiError> {
-    let (engine_request, created_objects) = prepare::<T>(app, caller, mode, &mut new.to_vec()).await?;
-    app.pipeline.submit(&caller.principal.tenant, engine_request).await?;
-    Ok(created_objects)
-}
-
-/// Like [`ingest`], but objects succeed or fail independently: an invalid object or a problem with its topics does not
-/// affect the others. Their order is fixed when this function returns. The returned future resolves once they are
-/// stored.
-pub(crate) async fn queue_each<T: Ingestible>(
+/// Returns a request for each valid object, and the result of each object's checks.
+pub(super) async fn prepare_each<T: Ingestible>(
     app: &App,
     caller: &Caller,
     mode: ProcessingOptions,
     new: Vec<NewObject>,
-) -> impl Future<Output = Vec<Result<(), ApiError>>> + Send + use<T> {
+) -> (Vec<IngestRequest>, Vec<Result<(), ApiError>>) {
     // Check all at once first. They usually all pass, and for a device without a role each check queries the database.
     let all_valid = authorize::<T>(app, caller, &new).await.is_ok();
     let first_id = app.ids.allocate(new.len() as u64, &app.writer).await;
     let now_ms = app.clock.now_ms();
     let (mut requests, mut outcomes) = (Vec::with_capacity(new.len()), Vec::with_capacity(new.len()));
-    for (index, object) in new.into_iter().enumerate() {
+    for (index, mut object) in new.into_iter().enumerate() {
         let authorized = if all_valid { Ok(()) } else { authorize::<T>(app, caller, slice::from_ref(&object)).await };
         outcomes.push(authorized.and_then(|()| {
             let mut engine_request =
                 PipelineRequest { messages: Vec::with_capacity(1), ..mode.for_object(index).into_request() };
+            let observed = observe(app, caller, slice::from_mut(&mut object), now_ms);
             add_to_request::<T>(
                 app,
                 caller,
@@ -67,18 +47,11 @@ pub(crate) async fn queue_each<T: Ingestible>(
                 object,
                 &mut engine_request,
             );
-            requests.push(engine_request);
+            requests.push(IngestRequest { engine_request, observed });
             Ok(())
         }));
     }
-    let receipts = app.pipeline.queue_all(&caller.principal.tenant, requests).await;
-    async move {
-        let stored = receipts.outcomes().await;
-        for (outcome, stored) in outcomes.iter_mut().filter(|outcome| outcome.is_ok()).zip(stored) {
-            *outcome = stored.map_err(ApiError::from);
-        }
-        outcomes
-    }
+    (requests, outcomes)
 }
 
 /// Builds the engine request for new objects, and returns it with their ids and bodies. Leaves default values in `new`.
@@ -87,17 +60,29 @@ pub(crate) async fn prepare<T: Ingestible>(
     caller: &Caller,
     mode: ProcessingOptions,
     new: &mut [NewObject],
-) -> Result<(PipelineRequest, Vec<(u64, Bytes)>), ApiError> {
+) -> Result<(IngestRequest, Vec<(u64, Bytes)>), ApiError> {
     authorize::<T>(app, caller, new).await?;
     let first_id = app.ids.allocate(new.len() as u64, &app.writer).await?;
     let now_ms = app.clock.now_ms();
     let mut engine_request = PipelineRequest { messages: Vec::with_capacity(new.len()), ..mode.clone().into_request() };
+    let observed = observe(app, caller, new, now_ms);
     let created_objects = (first_id..).zip(new).map(|(id, object)| {
         let message = add_to_request::<T>(app, caller, &mode, (id, now_ms), mem::take(object), &mut engine_request);
         (id, message.body.clone())
     });
     let created_objects = created_objects.collect();
-    Ok((engine_request, created_objects))
+    Ok((IngestRequest { engine_request, observed }, created_objects))
+}
+
+/// Shows the objects that have series to the value observer.
+fn observe(app: &App, caller: &Caller, new: &mut [NewObject], now_ms: i64) -> Vec<ValueReport> {
+    let Some(observer) = app.value_observer.get() else { return Vec::new() };
+    let measurements = new.iter_mut().filter(|object| object.series_hash != 0);
+    let mut reported = measurements.zip(0..).map(|(object, sequence)| {
+        object.arrival = Arrival { received_ms: now_ms, sequence, ..Arrival::default() };
+        (object.source, ReportedValues::Measurement(object))
+    });
+    observer.observe(&caller.principal.tenant, &mut reported)
 }
 
 /// Checks that the caller may create these objects and that their devices exist. If so, records activity for the

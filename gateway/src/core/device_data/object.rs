@@ -40,6 +40,21 @@ pub struct NewObject {
     pub body: Bytes,
     /// A hash of a measurement's series names. 0 if the object has no series.
     pub series_hash: u64,
+    /// Set for the measurements that commands and rules see.
+    pub arrival: Arrival,
+}
+
+/// How a message with values has reached the gateway.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Arrival {
+    /// By the gateway's clock, in milliseconds since 1970.
+    pub received_ms: i64,
+    /// Identifies and orders the messages of one commit.
+    pub sequence: u64,
+    /// Whether a broker has repeated it from its retained messages.
+    pub is_retained: bool,
+    /// Whether it has been held or set aside.
+    pub is_late: bool,
 }
 
 /// Parses an object with the mandatory fields `required`. `check` validates the remaining fields, except source, type,
@@ -83,7 +98,15 @@ pub(crate) fn parse<'a>(
         (Some(source), Some(kind), Some((time, time_ms))) if present().all(|(_, present)| present) => {
             // With spare capacity, `Bytes` would allocate again.
             let body = rest.into_boxed_slice().into();
-            Ok(NewObject { source, kind: kind.into(), time, time_ms, body, series_hash: 0 })
+            Ok(NewObject {
+                source,
+                kind: kind.into(),
+                time,
+                time_ms,
+                body,
+                series_hash: 0,
+                arrival: Arrival::default(),
+            })
         }
         _ => Err(missing_fields_error(&present().collect::<Vec<_>>())),
     }

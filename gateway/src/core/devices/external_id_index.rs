@@ -51,7 +51,12 @@ impl ExternalIdIndex {
 
     /// The value of the object's serial number, or else of its first id by type and value.
     pub(super) fn main_id(&self, object: u64) -> Option<&str> {
-        let ids = self.by_object.get(&object)?.iter().filter_map(|key| key.split_once('\0')?.1.split_once('\0'));
-        ids.min_by_key(|id| (id.0 != SERIAL_TYPE, *id)).map(|(_, value)| value)
+        self.ids_of(object).min_by_key(|id| (id.0 != SERIAL_TYPE, *id)).map(|(_, value)| value)
+    }
+
+    /// The type and value of each of the object's ids.
+    pub(super) fn ids_of(&self, object: u64) -> impl Iterator<Item = (&str, &str)> {
+        let keys = self.by_object.get(&object).into_iter().flatten();
+        keys.filter_map(|key| key.split_once('\0')?.1.split_once('\0'))
     }
 }

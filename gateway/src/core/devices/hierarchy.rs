@@ -105,7 +105,7 @@ impl InventoryIndex {
         &self.shares
     }
 
-    /// A number that changes whenever an external id is bound or an object is removed, in any tenant.
+    /// A number that changes whenever an external id is bound or unbound or an object is removed, in any tenant.
     #[must_use]
     pub fn revision(&self) -> u64 {
         self.read().revision
@@ -129,6 +129,11 @@ impl InventoryIndex {
         self.read().external_ids.find(tenant, kind, value)
     }
 
+    /// Calls `visit` with the value of each of the object's external ids, while the index is locked.
+    pub fn for_each_external_id(&self, id: u64, visit: impl FnMut(&str)) {
+        self.read().external_ids.ids_of(id).map(|(_, value)| value).for_each(visit);
+    }
+
     /// Adds an external id to an object.
     pub fn bind_external_id(&self, tenant: &Tenant, kind: &str, value: &str, id: u64) {
         let mut state = self.write();
@@ -138,7 +143,9 @@ impl InventoryIndex {
 
     /// Removes an external id.
     pub fn unbind_external_id(&self, tenant: &Tenant, kind: &str, value: &str) {
-        self.write().external_ids.unbind(tenant, kind, value);
+        let mut state = self.write();
+        state.external_ids.unbind(tenant, kind, value);
+        state.revision += 1;
     }
 
     /// Sets whether an object has a group type.

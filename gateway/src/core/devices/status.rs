@@ -76,7 +76,7 @@ pub(crate) async fn load(app: &App, caller: &Caller, entries: Vec<DeviceEntry>) 
 }
 
 /// Of a number and a discrete value with the same name, the newer one is current.
-fn add_discrete(discrete: DiscreteState, values: &mut Vec<CurrentValue>) {
+pub(crate) fn add_discrete(discrete: DiscreteState, values: &mut Vec<CurrentValue>) {
     for state in discrete.values {
         let has_same_name = |other: &CurrentValue| other.name().is_displayed_as(&state.name);
         if !values.iter().any(|other| has_same_name(other) && other.time_ms > state.time_ms) {

@@ -16,7 +16,7 @@ use super::device_state::{DiscreteState, DiscreteStates, UpdateKind, ValueUpdate
 use super::{ONLINE, rows};
 use crate::base::message::Tenant;
 use crate::base::reading::{DiscreteValue, NamedDiscreteValues};
-use crate::core::device_data::object::NewObject;
+use crate::core::device_data::object::{Arrival, NewObject};
 use crate::core::error::ApiError;
 use crate::http::shared_state::SharedState;
 use crate::store::Statement;
@@ -30,6 +30,7 @@ pub(crate) struct DiscreteReport {
     pub(crate) values: NamedDiscreteValues,
     /// Whether the message also gave measurements or other objects.
     pub(crate) has_objects: bool,
+    pub(crate) arrival: Arrival,
 }
 
 impl DiscreteReport {
@@ -47,6 +48,13 @@ pub(crate) struct UnwrittenValues<'a> {
 }
 
 impl<'a> UnwrittenValues<'a> {
+    /// Keeps only the names that occur in `reports`.
+    pub(crate) fn among<'b>(&self, reports: &'b [(u64, DiscreteReport)]) -> UnwrittenValues<'b> {
+        let names = || reports.iter().flat_map(|(_, report)| report.values.iter()).map(|(name, _)| name.as_str());
+        let find = |wanted: &str| names().find(|name| *name == wanted);
+        UnwrittenValues { volatile: self.volatile.and_then(find), refused: self.refused.and_then(find) }
+    }
+
     fn record(&mut self, name: &'a str, kind: &UpdateKind) {
         match kind {
             UpdateKind::Volatile => self.volatile = Some(name),
@@ -113,7 +121,11 @@ impl DiscreteCache {
     }
 
     /// Starts a batch of reports, each with the id of its device.
-    pub(crate) fn begin<'a>(&'a self, reports: &'a [(u64, DiscreteReport)], now_ms: i64) -> DiscreteBatch<'a> {
+    pub(crate) fn begin<'a>(
+        &'a self,
+        reports: impl Iterator<Item = &'a (u64, DiscreteReport)>,
+        now_ms: i64,
+    ) -> DiscreteBatch<'a> {
         let mut batch = DiscreteBatch {
             cache: self,
             devices: BTreeSet::new(),
@@ -122,7 +134,7 @@ impl DiscreteCache {
             unwritten: UnwrittenValues::default(),
         };
         let mut states = self.0.lock();
-        for &(device, DiscreteReport { time_ms, ref values, has_objects }) in reports {
+        for &(device, DiscreteReport { time_ms, ref values, has_objects, .. }) in reports {
             let cached = states.by_device.get_mut(&device);
             let mut usable = cached.filter(|cached| !cached.is_being_written && !batch.devices.contains(&device));
             for (name, value) in values.iter() {

@@ -8,7 +8,7 @@ use crate::access::Role;
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
 use crate::core::App;
 use crate::core::api::Api;
-use crate::core::device_data::ingest::Ingestible;
+use crate::core::device_data::ingestible::Ingestible;
 use crate::core::device_data::object;
 use crate::core::device_data::object::{ApiNames, NewObject, parse_source_id};
 use crate::core::device_data::object_kind::{DeviceObject, ObjectKind};

@@ -15,7 +15,7 @@ use crate::base::{json, timestamps};
 use crate::core::App;
 use crate::core::api::Api;
 use crate::core::device_data::filter::ListPosition;
-use crate::core::device_data::ingest::Ingestible;
+use crate::core::device_data::ingestible::Ingestible;
 use crate::core::device_data::object;
 use crate::core::device_data::object::{ApiNames, NewObject};
 use crate::core::device_data::object_kind::{DeviceObject, ObjectKind};

@@ -5,7 +5,9 @@ use axum::response::Response;
 
 use super::object_api::{ApiObject, WriteRequest};
 use crate::core::AppState;
-use crate::core::device_data::ingest::{Ingestible, prepare};
+use crate::core::device_data::ingest::prepare;
+use crate::core::device_data::ingestible::Ingestible;
+use crate::core::device_data::submission::submit;
 use crate::core::error::ApiError;
 use crate::http::caller::Caller;
 
@@ -21,6 +23,6 @@ pub(crate) async fn create<T: Ingestible + ApiObject>(
     // Build the response now, while the data is in the CPU cache. After the commit, the task may resume on another CPU.
     let response = T::API.created_response(&caller, &headers, &new, &created_objects);
     drop((headers, new, created_objects));
-    app.pipeline.submit(&caller.principal.tenant, engine_request).await?;
+    submit(&app, &caller, engine_request).await?;
     Ok(response)
 }

@@ -11,9 +11,9 @@ use crate::base::json::{InvalidInput, JsonFields};
 use crate::core::App;
 use crate::core::alarms::alarm::NewAlarm;
 use crate::core::alarms::{alarm, raising};
-use crate::core::device_data::ingest;
-use crate::core::device_data::ingest::Ingestible as _;
+use crate::core::device_data::ingestible::Ingestible as _;
 use crate::core::device_data::object::NewObject;
+use crate::core::device_data::submission;
 use crate::core::error::ApiError;
 use crate::core::events::event::Event;
 use crate::core::measurements::measurement::Measurement;
@@ -58,8 +58,10 @@ impl ObjectBatch {
         mode: ProcessingOptions,
     ) -> BoxFuture<'static, Vec<Result<(), ApiError>>> {
         match self {
-            Self::Measurements(objects) => ingest::queue_each::<Measurement>(app, caller, mode, objects).await.boxed(),
-            Self::Events(objects) => ingest::queue_each::<Event>(app, caller, mode, objects).await.boxed(),
+            Self::Measurements(objects) => {
+                submission::queue_each::<Measurement>(app, caller, mode, objects).await.boxed()
+            }
+            Self::Events(objects) => submission::queue_each::<Event>(app, caller, mode, objects).await.boxed(),
             Self::Alarms(objects) => {
                 let mut outcomes = Vec::with_capacity(objects.len());
                 for (index, single_alarm) in objects.chunks(1).enumerate() {
@@ -78,11 +80,10 @@ impl ObjectBatch {
         caller: &Caller,
         mode: ProcessingOptions,
     ) -> Result<(), ApiError> {
-        let created = match self {
-            Self::Measurements(objects) => ingest::ingest::<Measurement>(app, caller, mode, objects).await,
-            Self::Events(objects) => ingest::ingest::<Event>(app, caller, mode, objects).await,
-            Self::Alarms(objects) => raising::raise_all(app, caller, mode, objects).await,
-        };
-        created.map(drop)
+        match self {
+            Self::Measurements(objects) => submission::ingest::<Measurement>(app, caller, mode, objects).await,
+            Self::Events(objects) => submission::ingest::<Event>(app, caller, mode, objects).await,
+            Self::Alarms(objects) => raising::raise_all(app, caller, mode, objects).await.map(drop),
+        }
     }
 }

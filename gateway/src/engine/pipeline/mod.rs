@@ -212,9 +212,20 @@ impl Pipeline {
     /// Processes a request, and returns once it is committed.
     ///
     /// Waits while the tenant's queue is full. Dropping the future does not cancel a request that is already queued.
-    pub async fn submit(&self, tenant: &Tenant, request: PipelineRequest) -> Result<(), WriteError> {
+    pub fn submit(&self, tenant: &Tenant, request: PipelineRequest) -> impl Future<Output = Result<(), WriteError>> {
+        self.submit_in_order(tenant, request, ())
+    }
+
+    /// Like [`Pipeline::submit`], and drops `guard` as soon as the request has its position in the queue.
+    pub async fn submit_in_order(
+        &self,
+        tenant: &Tenant,
+        request: PipelineRequest,
+        guard: impl Send,
+    ) -> Result<(), WriteError> {
         let (reply, outcome) = oneshot::channel();
         self.queue(tenant).push(QueuedRequest { request, reply }).await;
+        drop(guard);
         await_reply(outcome).await
     }
 

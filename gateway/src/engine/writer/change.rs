@@ -3,6 +3,7 @@
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::chain::ChainLink;
 use crate::engine::backlog::{QuotaExceeded, TopicMessage};
 use crate::engine::consumer::JoinError;
 use crate::store::{ObjectRow, Statement, StoreError, WriteEffect};
@@ -37,6 +38,8 @@ pub struct Change {
     /// If set, the pipeline asks for further rows once its plugins have run. Until then the producer can still store
     /// its data in another way. An error in the reply fails the request. The tenant's queue waits for the reply.
     pub late_rows: Option<oneshot::Sender<oneshot::Sender<Result<LateRows, WriteError>>>>,
+    /// Set if the change builds on earlier ones that may still fail.
+    pub link: Option<ChainLink>,
 }
 
 /// See [`Change::late_rows`].

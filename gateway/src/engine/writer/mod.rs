@@ -16,6 +16,7 @@
 //!   but its other rows are still stored.
 //! - If a batch fails, its commands are retried one at a time, so that only the faulty one gets the error. An error
 //!   that concerns all of them, such as an unwritable disk, fails the whole batch.
+//! - A change in a [`CommitChain`] fails if an earlier one of that chain has failed.
 //! - Attaching, unsubscribing, changing settings and releasing held messages run alone, between two batches and after
 //!   all earlier acknowledgements. So each batch sees one set of consumers and one policy per topic.
 //! - A failed flush stops the writer, because the state of the disk is then unknown.
@@ -31,6 +32,7 @@
 //! - Acknowledgements get no reply, and wait up to a second to share a commit (`delayed_acks.rs`). After a crash in
 //!   that time the messages are redelivered. Acknowledgements whose commit fails are retried every second.
 
+mod chain;
 mod change;
 mod commit_loop;
 mod commit_timing;
@@ -56,6 +58,7 @@ pub use health::WriterHealthError;
 
 use health::WriterHealth;
 
+pub use self::chain::{ChainLink, CommitChain};
 pub use self::change::{AttachError, BackgroundJobError, Change, LateRows, WriteError};
 use self::commit_loop::{CommitLoop, MaintenanceState};
 pub use self::commit_timing::DEFERRED_LEAD_TIME;

@@ -116,6 +116,36 @@ async fn one_failing_change_does_not_fail_its_batch() {
 }
 
 #[tokio::test]
+async fn a_chain_ends_at_its_first_failure() {
+    let dir = tempfile::tempdir().unwrap();
+    let fixture = TestWriter::open(dir.path()).await;
+    let mut chain = CommitChain::default();
+    let mut batch = Vec::new();
+    let mut outcomes = Vec::new();
+    for name in ["repeated", "repeated", "valid"] {
+        let (link, outcome) = chain.extend();
+        batch.push((Change { link: Some(link), ..insert_user(name) }, oneshot::channel().0));
+        outcomes.push(outcome);
+    }
+    batch.push((insert_user("unrelated"), oneshot::channel().0));
+    fixture.writer.submit(batch, None).await;
+    for (outcome, is_committed) in outcomes.into_iter().zip([true, false, false]) {
+        assert_eq!(outcome.await.is_ok(), is_committed);
+    }
+    assert!(chain.is_broken());
+
+    // A change that never reaches the writer fails only those behind it.
+    let mut chain = CommitChain::default();
+    let [before, dropped, after] =
+        ["before", "dropped", "after"].map(|name| Change { link: Some(chain.extend().0), ..insert_user(name) });
+    drop(dropped);
+    assert_eq!(fixture.writer.commit(before).await, Ok(()));
+    assert_eq!(fixture.writer.commit(after).await, Err(WriteError::Failed));
+    assert_eq!(fixture.count("SELECT count(*) FROM user").await, 3);
+    fixture.close().await;
+}
+
+#[tokio::test]
 async fn full_topic_rejects_messages_but_stores_objects() {
     let dir = tempfile::tempdir().unwrap();
     let fixture = TestWriter::open(dir.path()).await;

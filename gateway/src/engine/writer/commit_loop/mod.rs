@@ -11,6 +11,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc};
 use tokio::time::Instant;
 
 pub(super) use self::maintenance::MaintenanceState;
+use super::chain::ChainLink;
 use super::change::{AttachError, Change, WriteError};
 use super::delayed_acks::DelayedAcks;
 use super::health::WriterHealth;
@@ -134,6 +135,9 @@ impl CommitLoop {
         )
         .await;
         let mut batch = batch;
+        for item in batch.extract_if(.., |item| item.follows_failure()) {
+            item.fail(WriteError::Failed);
+        }
         loop {
             match self.try_commit(&batch).await {
                 Ok(outcomes) => {
@@ -151,6 +155,10 @@ impl CommitLoop {
                         "a batch failed, trying its commands one at a time"
                     );
                     for item in batch {
+                        if item.follows_failure() {
+                            item.fail(to_write_error(&error));
+                            continue;
+                        }
                         match self.try_commit(std::slice::from_ref(&item)).await {
                             Ok(outcomes) => item.reply(outcomes.into_iter().next().unwrap_or(Ok(()))),
                             Err(error) => self.fail_item(item, &error),
@@ -171,7 +179,7 @@ impl CommitLoop {
             tracing::error!(%error, cause = ?error, "a commit failed");
         }
         match item {
-            CommitItem::Change(..) => item.reply(Err(to_write_error(error))),
+            CommitItem::Change(..) => item.fail(to_write_error(error)),
             CommitItem::Acknowledge(AckBatch { topic, consumer, mut ids, status_statement, .. }) => {
                 self.ack_retry_at = Instant::now() + RETRY_INTERVAL;
                 let failed_acks = self.failed_acks.entry((topic.id, consumer)).or_insert_with(|| FailedAcks {
@@ -319,11 +327,25 @@ impl CommitLoop {
 }
 
 impl CommitItem {
-    pub(super) fn reply(self, outcome: Result<(), impl Into<WriteError>>) {
-        // The producer may have disconnected.
-        if let Self::Change(_, reply) = self {
-            let _ = reply.send(outcome.map_err(Into::into));
+    /// Reports that the rows are committed.
+    fn reply(self, outcome: Result<(), QuotaExceeded>) {
+        let Self::Change(change, reply) = self else { return };
+        if let Some(link) = change.link {
+            link.mark_committed();
         }
+        // The producer may have disconnected.
+        let _ = reply.send(outcome.map_err(Into::into));
+    }
+
+    fn fail(self, error: WriteError) {
+        let Self::Change(change, reply) = self else { return };
+        // Break the chain before the producer can retry.
+        drop(change);
+        let _ = reply.send(Err(error));
+    }
+
+    fn follows_failure(&self) -> bool {
+        matches!(self, Self::Change(change, _) if change.link.as_ref().is_some_and(ChainLink::follows_failure))
     }
 }
 

@@ -1,0 +1,19 @@
+//! What measurements and events have in common.
+
+use super::object::NewObject;
+use super::object_kind::DeviceObject;
+use crate::base::json::{InvalidInput, JsonFields};
+use crate::engine::writer::Change;
+use crate::store::ObjectRow;
+
+/// An object type that is stored as it arrives and changes no other object.
+pub(crate) trait Ingestible: DeviceObject {
+    /// Parses one object.
+    fn parse(object: &JsonFields<'_>) -> Result<NewObject, InvalidInput>;
+
+    /// Creates the stored form of a new object.
+    fn from_new(id: u64, new: NewObject, now_ms: i64) -> Self;
+
+    /// Returns the list in `change` that takes rows of this type.
+    fn rows(change: &mut Change) -> &mut Vec<ObjectRow>;
+}

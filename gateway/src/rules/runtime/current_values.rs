@@ -1,0 +1,65 @@
+//! Reads the stored values with which rules start. Rules store no values of their own, because that would be a further
+//! write for each reading.
+
+use std::collections::BTreeSet;
+
+use super::watched::WatchedValues;
+use crate::base::message::Tenant;
+use crate::core::App;
+use crate::core::devices::status::add_discrete;
+use crate::core::error::ApiError;
+use crate::core::measurements::value_search::{CurrentValue, DeviceValues, ValueData};
+use crate::core::reported::{Arrival, ValueReport};
+use crate::plugin::DeviceValue;
+use crate::rules::spec::Name;
+
+/// Few enough for the limit on the values of one read.
+const DEVICES_PER_READ: usize = 32;
+
+/// Returns a report for each watched value, oldest first. A value that lies deep in its device's history may be missing.
+pub(super) async fn load(app: &App, tenant: &Tenant, watched: &WatchedValues) -> Result<Vec<ValueReport>, ApiError> {
+    let mut reports = Vec::new();
+    for devices in watched_devices(app, tenant, watched).await?.chunks(DEVICES_PER_READ) {
+        let numbers = app.current_values.read(app, devices).await?;
+        let mut discrete = app.current_values.discrete.read(app, devices).await?;
+        for (&device, DeviceValues { mut values, .. }) in devices.iter().zip(numbers) {
+            add_discrete(discrete.remove(&device).unwrap_or_default(), &mut values);
+            let watch = watched.of_device(&app.inventory, device);
+            values.retain(|value| watch.contains(&value.name().to_string()));
+            reports.extend(values.iter().filter_map(|value| to_report(device, value)));
+        }
+    }
+    reports.sort_by_key(|report| report.time_ms);
+    Ok(reports)
+}
+
+fn to_report(device: u64, current: &CurrentValue) -> Option<ValueReport> {
+    let value = match &current.data {
+        ValueData::Number(number) => DeviceValue::Number(number.as_f64()?),
+        ValueData::Discrete(value) => value.into(),
+    };
+    let values = vec![(current.name().to_string().into(), value)];
+    Some(ValueReport { device, time_ms: current.time_ms, arrival: Arrival::default(), values })
+}
+
+async fn watched_devices(app: &App, tenant: &Tenant, watched: &WatchedValues) -> sqlx::Result<Vec<u64>> {
+    let mut devices: BTreeSet<u64> = watched.by_id.keys().copied().collect();
+    let mut connection = app.long_reads.begin_step().await?;
+    if !watched.by_external_id.is_empty() {
+        let sql = "SELECT object FROM external_id WHERE tenant = ? AND value IN (SELECT value FROM json_each(?))";
+        let query = sqlx::query_scalar::<_, u64>(sql).bind(tenant.as_str()).bind(list(watched.by_external_id.keys()));
+        devices.extend(query.fetch_all(&mut *connection).await?);
+    }
+    if let Some(wildcards) = &watched.of_every_device {
+        let sql = "SELECT source FROM measurement_series
+                   WHERE iif(fragment = name, name, fragment || '.' || name) IN (SELECT value FROM json_each(?1))
+                   UNION SELECT source FROM discrete_value WHERE name IN (SELECT value FROM json_each(?1))";
+        let query = sqlx::query_scalar::<_, u64>(sql).bind(list(wildcards.names.iter()));
+        devices.extend(query.fetch_all(&mut *connection).await?);
+    }
+    Ok(devices.into_iter().filter(|id| app.inventory.exists(tenant, *id)).collect())
+}
+
+fn list<'a>(names: impl Iterator<Item = &'a Name>) -> String {
+    names.map(|name| &**name).collect::<serde_json::Value>().to_string()
+}

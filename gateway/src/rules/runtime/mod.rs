@@ -1,0 +1,38 @@
+//! Runs the rules of all tenants on live values, and stores them with their states.
+//!
+//! ```text
+//! readings, timers, edits ─▶ step: decide ─▶ stage ─▶ queue ─┊─▶ commit ─▶ send the commands
+//! and command results              under the tenant's lock   ┊
+//! ```
+//!
+//! # Invariants
+//!
+//! - A *step* is one commit: its cause, the rules' states and timers, the record of the firings, and their actions.
+//!   Only a device that an action needs is created before. A step that changes no stored state writes nothing.
+//! - The tenant's lock is released when a step is queued, so concurrent steps share flushes. They form a
+//!   [`CommitChain`](crate::engine::writer::CommitChain): if one fails, so do those behind it, and the next step loads
+//!   the committed states again, as after a restart.
+//! - Values that no rule uses never wait for that lock (`watched.rs`).
+//! - The order of locks is: edits, steps, objects. The subscription lock is taken only outside a step.
+//! - An action that cannot be done is recorded in its firing, and fails neither the step nor the reading.
+//! - A full store refuses readings, but not steps: they are then committed alone, without events and computed values.
+//!
+//! `migrations/0037_rules.sql` and `state_store.rs` describe what is stored.
+
+mod actions;
+mod context;
+mod current_values;
+mod devices;
+mod edits;
+pub(crate) mod firings;
+mod live;
+mod observer;
+mod registry;
+mod rule_set;
+mod state_store;
+mod status;
+mod tenant;
+mod watched;
+
+pub(crate) use self::registry::Rules;
+pub(crate) use self::status::RuleStatus;
