@@ -15,6 +15,7 @@ const NOON: Time = jiff::civil::time(12, 0, 0, 0);
 /// Where the gateway is. Rules need this for local times, sunrise and sunset.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(extend("x-suggest" = true))]
 pub(crate) struct SiteSettings {
     /// The IANA name of the time zone, such as `Europe/Berlin`. The default is UTC.
     #[serde(skip_serializing_if = "Option::is_none")]
