@@ -1,0 +1,161 @@
+//! Follows what becomes of a `set`: failures, retries, and manual changes of its target.
+
+use super::firing::{COMMAND_TYPE, Cause, Effect, alarm_type};
+use super::input::{CommandResult, Origin, Report};
+use super::state::{Delivery, HeldValue, Validity};
+use super::step::Step;
+use super::values::MINUTE_MS;
+use crate::plugin::DeviceValue;
+use crate::rules::spec::{Severity, ValueRef, is_same};
+
+/// Limit on the unconfirmed commands that are remembered for a target.
+const MAX_EXPECTED: usize = 16;
+
+impl HeldValue {
+    pub(super) fn effect(&self) -> Effect {
+        Effect::Set { target: self.target.clone(), to: self.to.clone(), timeout_ms: self.timeout_ms }
+    }
+
+    pub(super) fn stop_repeating(&mut self) {
+        self.validity = Validity::Moment;
+        self.delivery = Delivery::Sent;
+    }
+}
+
+impl Step<'_> {
+    pub(super) fn finish_command(&mut self, target: &ValueRef, to: &DeviceValue, result: &CommandResult) {
+        let delivery = match result {
+            // The command that replaced this one may have the same value.
+            CommandResult::Cancelled => return,
+            CommandResult::Discarded => Delivery::AwaitsRetry,
+            CommandResult::Confirmed => {
+                self.clear_failure(target, Cause::CommandConfirmed);
+                Delivery::Sent
+            }
+            CommandResult::Failed { reason, is_repeatable } => {
+                self.raise_failure(target, to, reason);
+                if *is_repeatable { Delivery::AwaitsDevice } else { Delivery::Sent }
+            }
+        };
+        let held = self.instance.state.held.iter_mut().find(|held| held.target == *target && is_same(&held.to, to));
+        if let Some(held) = held.filter(|held| held.validity != Validity::Moment) {
+            held.delivery = delivery;
+        }
+        self.retry_failed_sets();
+    }
+
+    fn raise_failure(&mut self, target: &ValueRef, to: &DeviceValue, reason: &str) {
+        if self.instance.state.failed.contains(target) {
+            return;
+        }
+        self.instance.state.failed.push(target.clone());
+        let alarm = Effect::Alarm {
+            device: target.device.clone(),
+            kind: alarm_type(COMMAND_TYPE, &self.rule.name, &self.instance.name),
+            severity: Severity::Major,
+            text: format!("The rule {} could not set {target} to {to}: {reason}", self.rule.name),
+        };
+        self.record_for_target(Cause::CommandFailed, target, alarm);
+    }
+
+    fn clear_failure(&mut self, target: &ValueRef, cause: Cause) {
+        let failed = &mut self.instance.state.failed;
+        let Some(position) = failed.iter().position(|failed| failed == target) else { return };
+        failed.remove(position);
+        // The targets of a device share the alarm.
+        if failed.iter().all(|other| other.device != target.device) {
+            let clearing = self.clearing(COMMAND_TYPE, target.device.clone());
+            self.record_for_target(cause, target, clearing);
+        }
+    }
+
+    /// No command will clear the alarm for a target that an edit has removed, such as a misspelled one.
+    pub(super) fn clear_obsolete_failures(&mut self) {
+        for failed in self.instance.state.failed.clone() {
+            if self.rule.set_targets().all(|target| target.for_instance(&self.instance.name) != failed) {
+                self.clear_failure(&failed, Cause::Removed);
+            }
+        }
+    }
+
+    /// Leaves a target to the instance that has set it since. That one raises its own alarm if it fails too.
+    pub(super) fn release_target(&mut self, target: &ValueRef) {
+        self.clear_failure(target, Cause::Replaced);
+        self.instance.state.held.retain(|held| held.target != *target);
+    }
+
+    fn record_for_target(&mut self, cause: Cause, target: &ValueRef, effect: Effect) {
+        let held = self.instance.state.held.iter().find(|held| held.target == *target);
+        self.record_firing(cause, held.map_or(self.instance.branch(), |held| held.branch), vec![effect]);
+    }
+
+    /// Any live message shows that a device is back, whatever its clock says.
+    pub(super) fn notice_device(&mut self, report: &Report) {
+        let mut reached = Vec::new();
+        for held in self.instance.state.held.iter_mut().filter(|held| report.is_from(&held.target.device)) {
+            if report.value_of(&held.target, "").is_some_and(|value| is_same(value, &held.to)) {
+                held.delivery = Delivery::Sent;
+                reached.push(held.target.clone());
+            } else if held.delivery == Delivery::AwaitsDevice {
+                held.delivery = Delivery::AwaitsRetry;
+            }
+        }
+        for target in reached {
+            self.clear_failure(&target, Cause::CommandConfirmed);
+        }
+        self.retry_failed_sets();
+    }
+
+    pub(super) fn retry_failed_sets(&mut self) {
+        if !self.is_due(self.instance.retry_ms()) {
+            return;
+        }
+        self.instance.last_retry_ms = Some(self.now_ms);
+        while let Some(held) = self.instance.state.held.iter_mut().find(|held| held.delivery == Delivery::AwaitsRetry) {
+            held.delivery = Delivery::Sent;
+            let branch = held.branch;
+            let effect = held.effect();
+            self.record_firing(Cause::Retry, branch, vec![effect]);
+        }
+    }
+
+    /// Notes a command of any rule, so that its confirmation does not count as a manual change.
+    pub(super) fn expect_command(&mut self, target: &ValueRef, to: &DeviceValue, timeout_ms: Option<i64>) {
+        if let Some(watched) = self.instance.watched.iter_mut().find(|watched| watched.target == *target) {
+            if watched.expected.len() == MAX_EXPECTED {
+                watched.expected.remove(0);
+            }
+            watched.expected.push((to.clone(), self.now_ms + timeout_ms.unwrap_or(MINUTE_MS)));
+        }
+    }
+
+    pub(super) fn detect_override(&mut self, report: &Report, is_live: bool) {
+        let state = &mut self.instance.state;
+        for watched in &mut self.instance.watched {
+            let Some(value) = report.value_of(&watched.target, "") else { continue };
+            if !is_live {
+                if watched.reported.is_none() || report.origin == Origin::Retained {
+                    watched.reported = Some(value.clone());
+                }
+                continue;
+            }
+            let has_changed = watched.reported.replace(value.clone()).is_some_and(|old| !is_same(&old, value));
+            watched.expected.retain(|(_, deadline_ms)| *deadline_ms >= self.now_ms);
+            let position = watched.expected.iter().position(|(expected, _)| is_same(expected, value));
+            // An unchanged value may have been reported before the commands arrived, so it skips none of them.
+            if let Some(position) = position.filter(|position| has_changed || *position == 0) {
+                watched.expected.drain(..=position);
+                continue;
+            }
+            // A slow confirmation is no manual change, and neither is the state in which a device comes back.
+            let held = state.held.iter().find(|held| held.target == watched.target);
+            let is_explained = held.is_some_and(|held| is_same(&held.to, value) || held.delivery != Delivery::Sent);
+            if has_changed && !is_explained {
+                state.reset_pending();
+                state.overridden_ms = Some(self.now_ms);
+                state.must_resume = self.rule.trigger.has_state();
+                state.held.retain(|held| held.target != watched.target);
+            }
+        }
+    }
+}

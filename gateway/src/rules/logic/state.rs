@@ -1,0 +1,180 @@
+//! The part of an instance that survives a restart.
+//!
+//! # Stored format
+//!
+//! The JSON array `[fingerprint, state]` without the fields that have their default, or no bytes if all do. Fields may
+//! be added but never renamed.
+//!
+//! Timers are derived from the state and the rule, so an edit of a duration applies to a running timer. A delayed
+//! action is stored with its values, so it outlives an edit of the rule's actions.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::firing::Effect;
+use crate::plugin::DeviceValue;
+use crate::rules::spec::{Branch, Name, Severity, ValueRef};
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct InstanceState {
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_active: bool,
+    /// When `is_active` was last decided.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub since_ms: Option<i64>,
+    /// Since when the condition has been true, for `for`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub true_since_ms: Option<i64>,
+    /// For how many messages the condition has been true, for `times`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub true_count: u32,
+    /// A change of `is_active` waits for a minimum time, the cooldown or the rate limit.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_postponed: bool,
+    /// When `then` last ran, for `cooldown`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub fired_ms: Option<i64>,
+    /// The start of the current interval of `repeat`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub repeated_ms: Option<i64>,
+    /// The time up to which `at` or `every` has been handled.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub scheduled_ms: Option<i64>,
+    /// The last manual change, while it suspends the rule.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub overridden_ms: Option<i64>,
+    /// The targets may differ from what the current branch sets.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub must_resume: bool,
+    /// Ordered by the time at which they are due.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub delayed: Vec<DelayedAction>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub held: Vec<HeldValue>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub alarms: Vec<OpenAlarm>,
+    /// The targets for which the alarm for a failed command is open.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub failed: Vec<ValueRef>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub totals: Vec<DailyTotal>,
+    /// Base64.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub plugin_state: String,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub plugin_wake_ms: Option<i64>,
+}
+
+/// An action that a firing has decided on.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct DelayedAction {
+    pub effect: Effect,
+    pub branch: Branch,
+    /// The index among the rule's actions, unless the rule has been edited since.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub action: Option<usize>,
+    pub decided_ms: i64,
+    pub after_ms: i64,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub ends_sequence: bool,
+}
+
+impl DelayedAction {
+    pub(super) fn due_ms(&self) -> i64 {
+        self.decided_ms + self.after_ms
+    }
+
+    /// Whether dropping the action could leave something running.
+    pub(super) fn is_essential(&self) -> bool {
+        self.ends_sequence || self.effect.switches_off()
+    }
+}
+
+/// The last value that the instance has set a target to.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct HeldValue {
+    pub target: ValueRef,
+    pub to: DeviceValue,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub timeout_ms: Option<i64>,
+    pub branch: Branch,
+    pub validity: Validity,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub delivery: Delivery,
+}
+
+/// For how long a failed `set` is worth repeating.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Validity {
+    /// A press of a button must not switch something on hours later.
+    Moment,
+    UntilTransition,
+    UntilReplaced,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Delivery {
+    /// Pending or confirmed. Telling them apart would cost a write for each confirmation.
+    #[default]
+    Sent,
+    AwaitsDevice,
+    AwaitsRetry,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct OpenAlarm {
+    pub device: Name,
+    pub severity: Severity,
+    /// The other branch clears the alarm.
+    pub branch: Branch,
+}
+
+/// The sum for `increase` or `integrate`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct DailyTotal {
+    pub address: ValueRef,
+    /// The time of `last` for `integrate`, and `None` for `increase`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub last_ms: Option<i64>,
+    pub last: f64,
+    pub sum: f64,
+    pub day_end_ms: i64,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+impl InstanceState {
+    pub(super) fn encode(&self, fingerprint: u32) -> Bytes {
+        if is_default(self) {
+            return Bytes::new();
+        }
+        let json = serde_json::to_vec(&(fingerprint, self)).expect("invariant: a state is serializable");
+        json.into_boxed_slice().into()
+    }
+
+    /// Also returns the fingerprint of the rule that the state belongs to.
+    pub(super) fn decode(bytes: &[u8]) -> serde_json::Result<(u32, Self)> {
+        serde_json::from_slice(bytes)
+    }
+
+    /// The past times from which durations are measured.
+    pub(super) fn start_times(&mut self) -> impl Iterator<Item = &mut i64> {
+        let own = [
+            &mut self.since_ms,
+            &mut self.true_since_ms,
+            &mut self.fired_ms,
+            &mut self.repeated_ms,
+            &mut self.overridden_ms,
+        ];
+        own.into_iter().flatten().chain(self.delayed.iter_mut().map(|delayed| &mut delayed.decided_ms))
+    }
+
+    /// Forgets a change of `is_active` that has begun.
+    pub(super) fn reset_pending(&mut self) {
+        self.true_since_ms = None;
+        self.true_count = 0;
+        self.is_postponed = false;
+    }
+}

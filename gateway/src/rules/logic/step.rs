@@ -1,0 +1,110 @@
+//! One instance at one moment, with everything that it needs to decide.
+
+use super::evaluator::Evaluated;
+use super::firing::{Cause, Effect, Firing, Outcome};
+use super::instance::Instance;
+use super::values::{MINUTE_MS, Row};
+use crate::rules::calendar::Calendar;
+use crate::rules::spec::{ActionKind, Branch, Rule};
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limits {
+    pub instances: usize,
+    /// Limit on the delayed actions of all instances.
+    pub timers: usize,
+    /// For each instance.
+    pub firings_per_minute: u32,
+}
+
+/// What all instances of an engine share.
+pub(super) struct Environment {
+    pub calendar: Calendar,
+    pub is_clock_set: bool,
+    pub now_ms: i64,
+    pub limits: Limits,
+    /// The number of delayed actions. During a step, it leaves out those of the step's instance.
+    pub delayed_count: usize,
+    pub outcome: Outcome,
+}
+
+impl Environment {
+    pub(super) fn calendar_if_set(&self) -> Option<&Calendar> {
+        self.is_clock_set.then_some(&self.calendar)
+    }
+
+    pub(super) fn row(&self, rule: &Rule, instance: &Instance) -> Row {
+        instance.values.row(rule, &instance.state.totals, self.calendar_if_set(), self.now_ms)
+    }
+}
+
+pub(super) struct Step<'a> {
+    pub rule: &'a Rule,
+    pub instance: &'a mut Instance,
+    pub environment: &'a mut Environment,
+    /// One for each of the rule's expressions, or none if they were not evaluated.
+    pub results: &'a [Evaluated],
+    pub now_ms: i64,
+}
+
+impl Step<'_> {
+    pub(super) fn row(&self) -> Row {
+        self.environment.row(self.rule, self.instance)
+    }
+
+    pub(super) fn is_due(&self, time_ms: Option<i64>) -> bool {
+        time_ms.is_some_and(|time_ms| time_ms <= self.now_ms)
+    }
+
+    pub(super) fn is_ahead(&self, time_ms: Option<i64>) -> bool {
+        time_ms > Some(self.now_ms)
+    }
+
+    pub(super) fn record_firing(&mut self, cause: Cause, branch: Branch, effects: Vec<Effect>) {
+        let values = self.rule.sources.iter().zip(self.row());
+        self.environment.outcome.firings.push(Firing {
+            rule: self.rule.name.clone(),
+            instance: self.instance.name.clone(),
+            time_ms: self.now_ms,
+            cause,
+            branch,
+            values: values.filter_map(|(source, value)| Some((source.alias.clone(), value?))).collect(),
+            effects,
+        });
+    }
+
+    /// Counts a problem, and shows it until the next evaluation succeeds.
+    pub(super) fn record_fault(&mut self, reason: &'static str, text: String) {
+        self.environment.outcome.faults.push(reason);
+        self.instance.fault = Some(text);
+    }
+
+    /// Counts a problem, and shows it for a while.
+    pub(super) fn record_incident(&mut self, reason: &'static str, text: String) {
+        self.environment.outcome.faults.push(reason);
+        self.instance.incident = Some((self.now_ms, text));
+    }
+
+    /// Counts a firing, and returns whether it is within the rate limit.
+    pub(super) fn admit_firing(&mut self) -> bool {
+        // A computed value keeps up with its sources. A loop of such rules ends at the limit on a chain's length.
+        let mut actions = self.rule.actions.iter();
+        if actions.all(|action| matches!(action.kind, ActionKind::Store { .. }) && action.after_ms.is_none()) {
+            return true;
+        }
+        if self.now_ms >= self.instance.rate_window_end_ms {
+            self.instance.rate_window_end_ms = self.now_ms + MINUTE_MS;
+            self.instance.rate_window_firings = 0;
+        }
+        let limit = self.environment.limits.firings_per_minute;
+        if self.instance.rate_window_firings < limit {
+            self.instance.rate_window_firings += 1;
+            return true;
+        }
+        let text = format!(
+            "reached the rate limit of {limit} firings a minute (rules.firings_per_minute); look for a loop through a \
+             device, or add `until` or `cooldown`"
+        );
+        self.record_incident("rate_limit", text);
+        false
+    }
+}

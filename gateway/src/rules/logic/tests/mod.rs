@@ -1,0 +1,9 @@
+//! Drives the engine with simulated time. The patterns use the rules of the guide.
+
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+mod faults;
+mod patterns;
+mod properties;
+mod restarts;
+mod site;

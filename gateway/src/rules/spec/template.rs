@@ -1,0 +1,160 @@
+//! Placeholders in texts, topics and payloads, such as `Too hot: {t} °C`.
+//!
+//! Devices choose their names and texts, so each placeholder is escaped for the position in which it stands.
+
+use serde::de::IgnoredAny;
+
+use super::values::{ValueSource, is_identifier};
+use crate::base::text::{shorten, suggestion};
+use crate::broker::is_reserved;
+use crate::mqtt::topics;
+use crate::output::placeholders::escape_for_topic;
+use crate::plugin::DeviceValue;
+
+/// Bounds the size of a rendered text.
+const MAX_PLACEHOLDERS: usize = 128;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Escaping {
+    None,
+    Topic,
+    JsonValue,
+    JsonString,
+}
+
+#[derive(Debug, PartialEq)]
+struct Placeholder {
+    /// The literal text before the placeholder.
+    prefix: String,
+    /// An index into the rule's values, or `None` for `{device}`.
+    value: Option<usize>,
+    escaping: Escaping,
+}
+
+/// A text with placeholders. Braces around anything but a name are ordinary characters.
+#[derive(Debug, PartialEq)]
+pub(crate) struct TextTemplate {
+    placeholders: Vec<Placeholder>,
+    suffix: String,
+}
+
+impl TextTemplate {
+    pub(super) fn text(text: &str, sources: &[ValueSource]) -> Result<Self, String> {
+        let mut placeholders = Vec::new();
+        let mut end = 0;
+        for (start, _) in text.match_indices('{') {
+            let enclosed = text[start + 1..].split_once('}').map(|(name, _)| name);
+            let Some(name) = enclosed.filter(|name| is_identifier(name)) else { continue };
+            let value = sources.iter().position(|source| &*source.alias == name);
+            if value.is_none() && name != "device" {
+                let hint = suggestion(name, sources.iter().map(|source| &*source.alias).chain(["device"]));
+                return Err(format!("has the placeholder {{{}}}, which is not in `values`{hint}", shorten(name, 64)));
+            }
+            placeholders.push(Placeholder { prefix: text[end..start].to_owned(), value, escaping: Escaping::None });
+            end = start + name.len() + "{}".len();
+        }
+        if placeholders.len() > MAX_PLACEHOLDERS {
+            return Err(format!("must have at most {MAX_PLACEHOLDERS} placeholders"));
+        }
+        Ok(Self { placeholders, suffix: text[end..].to_owned() })
+    }
+
+    pub(super) fn topic(text: &str, sources: &[ValueSource]) -> Result<Self, String> {
+        check_topic(text)?;
+        let mut template = Self::text(text, sources)?;
+        for placeholder in &mut template.placeholders {
+            placeholder.escaping = Escaping::Topic;
+        }
+        Ok(template)
+    }
+
+    /// A payload that is a JSON object, array or string keeps its structure, whatever the values are.
+    pub(super) fn payload(text: &str, sources: &[ValueSource]) -> Result<Self, String> {
+        let mut template = Self::text(text, sources)?;
+        // The space makes a placeholder after a backslash invalid.
+        let sample = template.fill(|_, out| out.push_str(" null"));
+        let sample = sample.trim_start();
+        if template.placeholders.is_empty() || !sample.starts_with(['{', '[', '"']) {
+            return Ok(template);
+        }
+        if serde_json::from_str::<IgnoredAny>(sample).is_ok() {
+            template.escape_as_json();
+        } else if sample.starts_with('{') {
+            return Err(r#"starts like JSON but is not valid; write it as in {"t":{t},"id":"{device}"}"#.to_owned());
+        }
+        Ok(template)
+    }
+
+    fn escape_as_json(&mut self) {
+        let mut is_in_string = false;
+        for placeholder in &mut self.placeholders {
+            let mut bytes = placeholder.prefix.bytes();
+            while let Some(byte) = bytes.next() {
+                if byte == b'\\' {
+                    bytes.next();
+                } else if byte == b'"' {
+                    is_in_string = !is_in_string;
+                }
+            }
+            placeholder.escaping = if is_in_string { Escaping::JsonString } else { Escaping::JsonValue };
+        }
+    }
+
+    pub(super) fn names_device(&self) -> bool {
+        self.placeholders.iter().any(|placeholder| placeholder.value.is_none())
+    }
+
+    /// A filter that matches every topic that this template can give.
+    pub(super) fn topic_filter(&self) -> String {
+        let marked = self.fill(|_, out| out.push('+'));
+        let levels: Vec<_> = marked.split('/').map(|level| if level.contains('+') { "+" } else { level }).collect();
+        levels.join("/")
+    }
+
+    /// Fails if the values complete a topic on which a rule cannot publish.
+    pub(crate) fn render_topic(&self, device: &str, values: &[Option<DeviceValue>]) -> Result<String, String> {
+        let topic = self.render(device, values);
+        check_topic(&topic).map_err(|reason| format!("the topic '{}' {reason}", shorten(&topic, 100)))?;
+        Ok(topic)
+    }
+
+    pub(crate) fn render(&self, device: &str, values: &[Option<DeviceValue>]) -> String {
+        self.fill(|placeholder, out| match placeholder.value {
+            Some(index) => write_value(values[index].as_ref(), placeholder.escaping, out),
+            None => write_value(Some(&DeviceValue::Text(device.into())), placeholder.escaping, out),
+        })
+    }
+
+    fn fill(&self, write: impl Fn(&Placeholder, &mut String)) -> String {
+        let mut out = String::new();
+        for placeholder in &self.placeholders {
+            out.push_str(&placeholder.prefix);
+            write(placeholder, &mut out);
+        }
+        out + &self.suffix
+    }
+}
+
+fn write_value(value: Option<&DeviceValue>, escaping: Escaping, out: &mut String) {
+    let text = value.map_or_else(|| "unknown".to_owned(), ToString::to_string);
+    match (escaping, value) {
+        (Escaping::None, _) | (Escaping::JsonValue, Some(DeviceValue::Number(_))) => out.push_str(&text),
+        (Escaping::Topic, _) => escape_for_topic(&text, out),
+        (Escaping::JsonValue, _) => out.push_str(&serde_json::json!(value).to_string()),
+        (Escaping::JsonString, _) => {
+            let quoted = serde_json::Value::from(text).to_string();
+            out.push_str(&quoted[1..quoted.len() - 1]);
+        }
+    }
+}
+
+fn check_topic(topic: &str) -> Result<(), String> {
+    topics::check_name(topic).map_err(|reason| format!("is not valid: {reason}"))?;
+    if topic.is_empty() || topic.contains(['+', '#']) {
+        return Err("must be a topic without the wildcards + and #".to_owned());
+    }
+    if is_reserved(topic) {
+        return Err("is reserved for the gateway's own APIs; choose another first level".to_owned());
+    }
+    Ok(())
+}
