@@ -120,7 +120,7 @@ impl<'a> DeviceChecks<'a> {
         let with_same_name = planned.iter().filter(|settable| *settable.name == *target.value);
         let check_value = |settable| to.map_or(Ok(()), |value| convert_value(settable, value).map(drop));
         let planned_result = with_same_name.map(check_value).reduce(Result::or);
-        let hint = || suggestion(&target.value, planned.iter().map(|settable| settable.name.as_str()));
+        let hint = suggestion(&target.value, planned.iter().map(|settable| settable.name.as_str()));
         let id = match self.find(&target.device).await? {
             Ok(id) => id,
             Err(finding) => return Ok(Some(finding)),
@@ -130,7 +130,8 @@ impl<'a> DeviceChecks<'a> {
             (Ok(()), _) | (_, Some(Ok(()))) => return Ok(None),
             (Err(error), _) if error.is_temporary() => return Err(error),
             (_, Some(Err(error))) => error.to_string(),
-            (Err(error), None) => format!("{}{}", error.to_string().trim_end_matches('.'), hint()),
+            (Err(error), None) if hint.is_empty() => error.to_string(),
+            (Err(_), None) => format!("'{}' cannot be set{hint}", target.value),
         };
         Ok(Some(if self.planned.is_incomplete { Finding::Warning(message) } else { Finding::Error(message) }))
     }

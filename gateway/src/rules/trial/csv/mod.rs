@@ -35,11 +35,11 @@ pub(super) struct CsvTable {
     pub(super) warnings: Vec<String>,
 }
 
-/// The error names the line.
+/// The error has a line number.
 pub(super) fn parse(text: &str, rule: &Rule, zone: &TimeZone, max_samples: usize) -> Result<CsvTable, String> {
     let mut reader = find_header(text.trim_start_matches(BYTE_ORDER_MARK), rule).ok_or_else(|| {
         let aliases: Vec<_> = rule.reads().map(|(alias, _)| alias).collect();
-        format!("has no header that names a value of the rule; start with the line time,{}", aliases.join(","))
+        format!("has no header that names a value of the rule; expected: time,{}", aliases.join(","))
     })?;
     read_table(&mut reader, rule, zone, max_samples).map_err(|reason| format!("line {}: {reason}", reader.line))
 }

@@ -45,7 +45,7 @@ fn the_repeated_hour_follows_the_order_of_the_rows() {
 #[test]
 fn errors_and_warnings_name_the_line() {
     for (text, expected) in [
-        ("time,x\n2026-07-01,1", "has no header that names a value of the rule; start with the line time,b,t"),
+        ("time,x\n2026-07-01,1", "has no header that names a value of the rule; expected: time,b,t"),
         ("time,t\n", "line 1: the file ends without a value"),
         ("date,time,t\n", "line 1: has several columns for the time"),
         ("time,t,inside/temperature\n", "line 1: has two columns"),
