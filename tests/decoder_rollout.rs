@@ -79,7 +79,7 @@ fn output(command: &mut Command) -> (bool, String, String) {
 
 /// Runs a command that must succeed, and returns its standard output.
 #[track_caller]
-fn run(gateway: &Gateway, arguments: &str, input: &str) -> String {
+pub(crate) fn run(gateway: &Gateway, arguments: &str, input: &str) -> String {
     let (succeeded, out, error) = output(&mut command(gateway, arguments, input));
     assert!(succeeded, "{arguments}: {out}{error}");
     out
@@ -388,7 +388,7 @@ async fn lifting_a_quarantine_decodes_the_held_messages() {
 }
 
 /// Runs the indented commands that follow `heading` in a project's README, and returns their standard output.
-fn run_readme(gateway: &Gateway, project: &Path, heading: &str) -> String {
+pub(crate) fn run_readme(gateway: &Gateway, project: &Path, heading: &str) -> String {
     let readme = fs::read_to_string(project.join("README.md")).unwrap();
     let below = readme.lines().skip_while(|line| !line.starts_with(heading)).skip(2);
     let commands: Vec<_> = below.map_while(|line| line.strip_prefix("    ")).collect();
@@ -427,4 +427,8 @@ async fn javascript_templates_work_as_their_readmes_say() {
     publish(&mut client, "sensors/hall", r#"{"temperature":22}"#).await;
     assert_eq!(consumer.receive().await.json()["c8y_Temperature"]["T"]["value"], 22);
     assert_eq!(run_readme(&gateway, &decoder, "After a change").lines().count(), 2);
+
+    assert_eq!(client.subscribe("sensors/hall/set", 1).await, 1);
+    run_readme(&gateway, &decoder, "Once a device");
+    assert_eq!(&*client.receive().await.payload, br#"{"interval":60}"#);
 }

@@ -8,6 +8,7 @@ use super::bindings::script::exports::tidegate::plugin::encoding;
 use super::guest::{CallResult, Guest, LiveInstance, PluginCall, call_each, fault_from_error, refusal_fault};
 use super::host_functions::{CallBatch, SourcedInput};
 use super::{DeviceValue, PluginFault, PluginInstance, Plugins};
+use crate::base::clock::Clock;
 use crate::base::message::SourceId;
 
 /// The limit on the topic and the payload together. A command stays in memory while it is pending.
@@ -95,6 +96,7 @@ fn encode(live: &mut LiveInstance, request: &EncodeRequest) -> CallResult<Encode
         external_id_type: &request.external_id_type,
         name: &request.name,
         value: request.value.as_ref().map(DeviceValue::to_guest),
+        now: Clock::system().now_ms(),
         deadline: request.deadline_ms,
         context: request.context.as_deref(),
     };

@@ -6,8 +6,8 @@
 //! messages that cause the failure get a [`PluginFault`]. No other module uses wasmtime.
 //!
 //! Each call has limits on time, memory, stack and output, and can use only the interfaces in `wit/`. A plugin has no
-//! clock, only the message's time, so it gives the same result live, on a retry and in a trial. Only processors and
-//! rules get the gateway's time, as an argument, because they set timers.
+//! clock, only the message's time, so it gives the same result live, on a retry and in a trial. Only processors, rules
+//! and encoders get the gateway's time, as an argument.
 //!
 //! All scripts run in one component that embeds `QuickJS`, with the script as its settings. A new script therefore
 //! needs neither a compiler nor a second sandbox. `plugins/README.md` explains how that component is built.

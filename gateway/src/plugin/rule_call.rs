@@ -79,29 +79,31 @@ pub struct ChosenAction {
 type Decisions = Vec<Result<RuleDecision, PluginFault>>;
 
 impl Plugins {
-    /// Returns a decision for each situation, in order. No state is passed from one to the next.
-    pub async fn decide(&self, instance: &PluginInstance, mode: RuleMode, situations: Vec<RuleSituation>) -> Decisions {
-        let to_input = |input: RuleSituation| Arc::new(SourcedInput { source: input.rule.as_str().into(), input });
-        let inputs: Vec<_> = situations.into_iter().map(to_input).collect();
-        if mode == RuleMode::Live {
-            return self.0.pool.run_one::<RuleCall>(instance, inputs).await.per_message;
-        }
-        let mut decisions = Vec::with_capacity(inputs.len());
-        let Some(batch) = CallBatch::from_messages(inputs) else { return decisions };
-        while let Some(rest) = batch.skip(decisions.len()) {
-            let work = move |worker: &mut Worker, instance: &PluginInstance| try_first(worker, instance, &rest);
-            match self.0.pool.run_on_trial_thread(instance, work).await.flatten() {
-                Ok(part) => decisions.extend(part),
-                // A trial has only one rule, so nobody gains from finding the situation that has failed.
-                Err(fault) => decisions.resize(batch.messages().len(), Err(fault)),
+    /// Makes one decision. The instance must be a rule plugin.
+    ///
+    /// # Errors
+    /// If the plugin fails, or returns more than the limits allow.
+    pub async fn decide(
+        &self,
+        instance: &PluginInstance,
+        mode: RuleMode,
+        situation: RuleSituation,
+    ) -> Result<RuleDecision, PluginFault> {
+        let pool = &self.0.pool;
+        let inputs = vec![Arc::new(SourcedInput { source: situation.rule.as_str().into(), input: situation })];
+        let mut decisions = match mode {
+            RuleMode::Live => pool.run_one::<RuleCall>(instance, inputs).await.per_message,
+            RuleMode::Trial => {
+                let batch = CallBatch::new(&Arc::new(inputs), 0..1);
+                pool.run_on_trial_thread(instance, move |worker, instance| run_trial(worker, instance, &batch))
+                    .await??
             }
-        }
-        decisions
+        };
+        decisions.pop().expect("invariant: one result for each input")
     }
 }
 
-/// Makes one call, which decides at least the first situation.
-fn try_first(
+fn run_trial(
     worker: &mut Worker,
     instance: &PluginInstance,
     batch: &CallBatch<SourcedInput<RuleSituation>>,

@@ -7,7 +7,8 @@ const RUN_MS = 10 * 60 * 1000;
  * @property {{limit?: number}} settings
  * @property {{recent?: number[]}} state
  * @property {"values" | "schedule" | "timer"} trigger
- * @property {Date | null} wakeAt
+ * @property {number} now Unix milliseconds.
+ * @property {number | null} wakeAt The timer.
  */
 
 /**
@@ -21,8 +22,8 @@ export function decide({ t }, context) {
   const recent = [...(context.state.recent ?? []), t].slice(-3);
   context.state = { recent };
   const mean = recent.reduce((sum, value) => sum + value) / recent.length;
-  const isRunning = Boolean(context.wakeAt);
+  const isRunning = context.wakeAt !== null;
   if (isRunning || mean <= (context.settings.limit ?? 20)) return {};
-  context.wakeAt = new Date(Date.now() + RUN_MS);
+  context.wakeAt = context.now + RUN_MS;
   return { fan: true };
 }

@@ -4,8 +4,8 @@
 //! Trials and checks use a second one, on the trial thread. Expressions are pure, and the runner compiles them on first
 //! use, so an instance can be replaced at any time and a call can be repeated.
 //!
-//! An exception affects only its row. The time and memory limits end the whole call, so its rows are repeated one by one
-//! to find the expression that is at fault. That expression is then suspended for `plugins.quarantine_seconds`. The
+//! An exception affects only its row. The time and memory limits end the whole call, so its rows are repeated one by
+//! one to find the expression that is at fault. That expression is suspended for `plugins.quarantine_seconds`. The
 //! runner itself is never quarantined.
 
 mod batch;

@@ -1,9 +1,12 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod built_in;
+mod commands;
+mod expressions;
 mod limits;
 mod named_plugins;
 mod parallel_decoding;
+mod rules;
 mod scripts;
 mod state;
 mod uploads;
