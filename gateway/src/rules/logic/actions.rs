@@ -1,7 +1,7 @@
 //! Turns a rule's actions into effects, now or after their delay.
 
 use super::firing::{COMMAND_TYPE, Cause, Effect, RULE_TYPE, alarm_type};
-use super::state::{DelayedAction, Delivery, HeldValue, OpenAlarm, Validity};
+use super::state::{DelayedAction, Delivery, HeldValue, OpenAlarm, Validity, count_timers};
 use super::step::Step;
 use super::values::{Row, tidy};
 use crate::plugin::{DeviceValue, PluginFault};
@@ -154,8 +154,8 @@ impl Step<'_> {
 
     /// Without a timer for its "off", nothing is switched on.
     fn apply_timer_limit(&mut self, actions: &mut Vec<DelayedAction>) {
-        let needed = actions.iter().filter(|action| action.after_ms > 0).count();
-        let used = self.environment.delayed_count + self.instance.state.delayed.len();
+        let needed = count_timers(actions);
+        let used = self.environment.usage.timers + count_timers(&self.instance.state.delayed);
         if needed == 0 || used + needed <= self.environment.limits.timers {
             return;
         }

@@ -10,7 +10,7 @@ use super::firing::{Firing, Outcome};
 use super::index::{InstanceKey, LastSetters, RuleIndex};
 use super::instance::Instance;
 use super::state::{DailyTotal, InstanceState};
-use super::step::{Environment, Limits, Step};
+use super::step::{Environment, Limits, SharedUsage, Step};
 use super::values::LatestValues;
 use crate::base::fast_hash::FastHashMap;
 use crate::rules::calendar::Calendar;
@@ -50,9 +50,10 @@ pub(crate) struct Engine {
 
 impl Engine {
     pub(crate) fn new(calendar: Calendar, limits: Limits, is_clock_set: bool) -> Self {
+        let usage = SharedUsage::default();
         let outcome = Outcome::default();
         Self {
-            environment: Environment { calendar, is_clock_set, now_ms: i64::MIN, limits, delayed_count: 0, outcome },
+            environment: Environment { calendar, is_clock_set, now_ms: i64::MIN, limits, usage, outcome },
             rules: FastHashMap::default(),
             index: RuleIndex::default(),
             setters: LastSetters::default(),
@@ -69,7 +70,7 @@ impl Engine {
 
     /// The numbers of instances and of delayed actions.
     pub(crate) fn usage(&self) -> (usize, usize) {
-        (self.instance_count, self.environment.delayed_count)
+        (self.instance_count, self.environment.usage.timers)
     }
 
     /// Whether a report of this value can have any effect.
@@ -207,9 +208,9 @@ impl Engine {
         let RunningRule { rule, instances, .. } = self.rules.get_mut(&key.rule)?;
         let instance = instances.get_mut(&key.instance)?;
         let environment = &mut self.environment;
-        environment.delayed_count -= instance.state.delayed.len();
+        environment.usage.subtract(&instance.state);
         let result = change(&mut Step { now_ms: environment.now_ms, rule, instance, environment, results });
-        environment.delayed_count += instance.state.delayed.len();
+        environment.usage.add(&instance.state);
         let wake_ms = instance.next_timer(rule).map(|(time_ms, _)| time_ms);
         if wake_ms != instance.wake_ms {
             if let Some(old_ms) = std::mem::replace(&mut instance.wake_ms, wake_ms) {
@@ -236,7 +237,7 @@ impl Engine {
             self.setters.insert(&held.target, key);
         }
         self.instance_count += 1;
-        self.environment.delayed_count += instance.state.delayed.len();
+        self.environment.usage.add(&instance.state);
         running.instances.insert(key.instance.clone(), Box::new(instance));
         self.step(key, &[], |step| {
             step.instance.align_with_clock(step.rule, step.environment.calendar_if_set(), step.now_ms);
@@ -252,7 +253,7 @@ impl Engine {
     fn take_instance(&mut self, key: &InstanceKey) -> Option<InstanceState> {
         let instance = *self.rules.get_mut(&key.rule)?.instances.remove(&key.instance)?;
         self.instance_count -= 1;
-        self.environment.delayed_count -= instance.state.delayed.len();
+        self.environment.usage.subtract(&instance.state);
         instance.state.held.iter().for_each(|held| self.setters.remove(&held.target));
         if let Some(wake_ms) = instance.wake_ms {
             self.timers.remove(&(wake_ms, key.clone()));

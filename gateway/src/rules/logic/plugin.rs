@@ -15,6 +15,8 @@ use crate::rules::spec::{Action, Branch};
 const MIN_WAKE_DELAY_MS: i64 = 100;
 /// A timer on which the plugin fails is repeated after this time, because it may be an "off".
 const FAULT_RETRY_MS: i64 = 10_000;
+/// Limit on the plugin states of all instances, before Base64 makes them a third larger.
+const MAX_STATE_BYTES: usize = 3 << 20;
 
 impl Step<'_> {
     /// Returns the first reason to call the plugin. The step counts as done only when no timer is left that is due.
@@ -70,7 +72,14 @@ impl Step<'_> {
             chosen.push((index, action.value));
         }
         let state = &mut self.instance.state;
-        state.plugin_state = STANDARD_NO_PAD.encode(&decision.state);
+        let encoded = STANDARD_NO_PAD.encode(&decision.state);
+        if self.environment.usage.plugin_state_bytes + encoded.len() > MAX_STATE_BYTES / 3 * 4 {
+            return Err(format!(
+                "the states of all rule plugins exceed {} MiB; keep less state",
+                MAX_STATE_BYTES >> 20
+            ));
+        }
+        state.plugin_state = encoded;
         // Frequent readings must not push back a timer that the plugin keeps.
         if decision.wake_at_ms != state.plugin_wake_ms {
             state.plugin_wake_ms = decision.wake_at_ms.map(|wake_ms| wake_ms.max(self.now_ms + MIN_WAKE_DELAY_MS));

@@ -90,6 +90,19 @@ impl DelayedAction {
     }
 }
 
+/// An action with a long text counts as several timers, so that their limit also bounds memory.
+pub(super) fn count_timers(actions: &[DelayedAction]) -> usize {
+    const TEXT_BYTES_PER_TIMER: usize = 256;
+    let text_bytes = |effect: &Effect| match effect {
+        Effect::Publish { topic, payload, .. } => topic.len() + payload.len(),
+        Effect::Alarm { text, .. } | Effect::Event { text, .. } => text.len(),
+        Effect::Set { to, .. } | Effect::Store { to, .. } => to.text_bytes(),
+        Effect::ClearAlarm { .. } => 0,
+    };
+    let delayed = actions.iter().filter(|action| action.after_ms > 0);
+    delayed.map(|action| 1 + text_bytes(&action.effect) / TEXT_BYTES_PER_TIMER).sum()
+}
+
 /// The last value that the instance has set a target to.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct HeldValue {

@@ -3,6 +3,7 @@
 use super::evaluator::Evaluated;
 use super::firing::{Cause, Effect, Firing, Outcome};
 use super::instance::Instance;
+use super::state::{InstanceState, count_timers};
 use super::values::{MINUTE_MS, Row};
 use crate::rules::calendar::Calendar;
 use crate::rules::spec::{ActionKind, Branch, Rule};
@@ -16,14 +17,33 @@ pub(crate) struct Limits {
     pub firings_per_minute: u32,
 }
 
+/// What the states of instances use of the limits on their sum.
+#[derive(Default)]
+pub(super) struct SharedUsage {
+    pub timers: usize,
+    pub plugin_state_bytes: usize,
+}
+
+impl SharedUsage {
+    pub(super) fn add(&mut self, state: &InstanceState) {
+        self.timers += count_timers(&state.delayed);
+        self.plugin_state_bytes += state.plugin_state.len();
+    }
+
+    pub(super) fn subtract(&mut self, state: &InstanceState) {
+        self.timers -= count_timers(&state.delayed);
+        self.plugin_state_bytes -= state.plugin_state.len();
+    }
+}
+
 /// What all instances of an engine share.
 pub(super) struct Environment {
     pub calendar: Calendar,
     pub is_clock_set: bool,
     pub now_ms: i64,
     pub limits: Limits,
-    /// The number of delayed actions. During a step, it leaves out those of the step's instance.
-    pub delayed_count: usize,
+    /// During a step, this leaves out the step's instance.
+    pub usage: SharedUsage,
     pub outcome: Outcome,
 }
 

@@ -147,3 +147,17 @@ fn a_plugin_can_choose_only_the_actions_of_its_rule() {
     site.expect(6, &[]);
     assert!(site.status(6, "rule")["problem"].as_str().unwrap().contains("did you mean 'reports'"));
 }
+
+#[test]
+fn plugin_states_and_delayed_texts_are_limited_in_sum() {
+    let mut site = Site::with("values.x = '*/x'; plugin.plugin = 'count'; actions.report.store = '*/count'");
+    let long_text = format!("{{ event = '{}', after = '1m' }}", "x".repeat(600));
+    site.put(0, "text", &fields(&format!("values.x = 'a/x'; on = 'x'; then = [{long_text}]")));
+    site.engine.set_limits(Limits { timers: 2, ..LIMITS });
+    site.evaluator.state_padding = 2 << 20;
+    site.read("a/x", &[(0, 1)]);
+    site.read("b/x", &[(1, 1)]);
+    site.expect(9, &["5 count=1"]);
+    assert_eq!(site.faults, ["timer_limit", "plugin"]);
+    assert!(site.status(9, "rule")["problem"].as_str().unwrap().contains("exceed 3 MiB"));
+}

@@ -28,6 +28,7 @@ pub(super) fn ms(minute: i64) -> i64 {
 #[derive(Default)]
 pub(super) struct FakeEvaluator {
     pub calls: usize,
+    pub state_padding: usize,
     pub fault: Option<PluginFault>,
 }
 
@@ -65,7 +66,7 @@ impl Evaluator for FakeEvaluator {
             return Ok(RuleDecision { actions: vec![action], state: Bytes::new(), wake_at_ms: None });
         }
         let wake_at_ms = situation.wake_at_ms.or(Some(situation.now_ms + 5 * MINUTE_MS));
-        Ok(RuleDecision { actions: Vec::new(), state: vec![count + 1].into(), wake_at_ms })
+        Ok(RuleDecision { actions: Vec::new(), state: vec![count + 1; 1 + self.state_padding].into(), wake_at_ms })
     }
 }
 
