@@ -8,10 +8,10 @@ use crate::base::text::shorten;
 /// Expressions and plugins choose their error texts, which can be longer than a screen.
 const MAX_REASON_CHARS: usize = 200;
 
-/// Returns the summary and the problems of the rules, as `viewer` may see them.
+/// Returns the summary and the problems of the rules, as `viewer` may see them. It must run on a blocking thread.
 pub(super) fn check_rules(app: &AdminState, viewer: &Principal) -> (String, StatusProblems) {
     let mut problems = StatusProblems::new();
-    for (tenant, name, reason) in app.rules.problems() {
+    for (tenant, name, reason) in tokio::runtime::Handle::current().block_on(app.rules.problems()) {
         let is_own = tenant == viewer.tenant;
         if !is_own && !sees_all_tenants(viewer) {
             continue;
