@@ -115,25 +115,16 @@ impl Inputs {
         Ok(query.fetch_all(&self.context.app.store).await?)
     }
 
-    /// Returns a result for each command, in order. Each decoder is called once.
+    /// Returns a result for each command, in order. The commands must belong to one input.
     pub(crate) async fn encode(&self, commands: Vec<CommandToEncode>) -> Vec<Result<EncodedCommand, String>> {
-        let mut remaining: Vec<_> = commands.into_iter().enumerate().collect();
-        let mut results = Vec::with_capacity(remaining.len());
-        while let Some(input) = remaining.first().map(|(_, command)| command.route.input.clone()) {
-            let (positions, requests): (Vec<usize>, Vec<EncodeRequest>) = remaining
-                .extract_if(.., |(_, command)| Arc::ptr_eq(&command.route.input, &input))
-                .map(|(position, command)| (position, EncodeRequest::from(command)))
-                .unzip();
-            let active = input.active();
-            let encoded = self.context.app.plugins.encode(&active.decoder, requests).await;
-            let checked = encoded.into_iter().map(|result| {
-                let command = result.map_err(|fault| fault.to_string())?;
-                check_topic(&active, &command.topic).map(|()| command)
-            });
-            results.extend(positions.into_iter().zip(checked));
-        }
-        results.sort_unstable_by_key(|(position, _)| *position);
-        results.into_iter().map(|(_, result)| result).collect()
+        let Some(active) = commands.first().map(|command| command.route.input.active()) else { return Vec::new() };
+        let requests = commands.into_iter().map(EncodeRequest::from).collect();
+        let encoded = self.context.app.plugins.encode(&active.decoder, requests).await;
+        let checked = encoded.into_iter().map(|result| {
+            let command = result.map_err(|fault| fault.to_string())?;
+            check_topic(&active, &command.topic).map(|()| command)
+        });
+        checked.collect()
     }
 
     /// Publishes a message where an input reads, or without one at the gateway's own broker. After an error, nothing
