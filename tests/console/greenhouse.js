@@ -32,7 +32,8 @@ function shellyStatus(output) {
 
 export async function startGreenhouse(gateway) {
   for (const [name, [topic, family]] of Object.entries(INPUTS)) {
-    await gateway.api("PUT", `/tidegate/v1/inputs/${name}`, { topic, decoder: { plugin: "json", settings: { family } } });
+    const decoder = { plugin: "json", settings: { family } };
+    await gateway.api("PUT", `/tidegate/v1/inputs/${name}`, { topic, decoder });
   }
   const fan = await playDevice(gateway, "cmnd/fan/+", (payload, topic) =>
     (topic.endsWith("/POWER") ? [["stat/fan/RESULT", { POWER: payload }]] : []));

@@ -49,11 +49,13 @@ test("rules", async (t) => {
   const gateway = await startGateway(t);
   await storeWeek(gateway);
   const put = (name, rule) => gateway.api("PUT", `/tidegate/v1/rules/${name}`, rule);
-  const stored = async (name) => Object.fromEntries(Object.entries(await gateway.api("GET", `/tidegate/v1/rules/${name}`))
-    .filter(([key]) => !["name", "self", "status"].includes(key)));
+  const stored = async (name) =>
+    Object.fromEntries(Object.entries(await gateway.api("GET", `/tidegate/v1/rules/${name}`))
+      .filter(([key]) => !["name", "self", "status"].includes(key)));
   const page = await openConsole(t, gateway, { address: "#/rules" });
   const { click, confirm, follow, label, row, see, seePage, seeRows } = actionsOn(page);
-  const markCount = async () => (await page.locator(".chart-mark.warning").first().getAttribute("d")).match(/M/g).length;
+  const markCount = async () =>
+    (await page.locator(".chart-mark.warning").first().getAttribute("d")).match(/M/g).length;
 
   await t.test("the time zone and the location are set", async () => {
     await see("No rules yet");
@@ -139,7 +141,7 @@ test("rules", async (t) => {
   await t.test("a rule with a plugin is entered as JSON, and listed on the plugin's page", async () => {
     await visit(page, "#/plugins");
     await click("Upload a plugin");
-    const buffer = Buffer.from("export function decide() { return []; }");
+    const buffer = Buffer.from("export function decide() { return {}; }");
     await label("File").setInputFiles({ name: "idle.js", mimeType: "text/javascript", buffer });
     await label("Kind").selectOption("rule");
     await confirm("Upload");

@@ -10,7 +10,7 @@ import { navigate } from "../../lib/page.js";
 import { INPUTS, getAll, unusedName } from "../../lib/resources.js";
 import { table } from "../../lib/table.js";
 import { button, card, linkButton, notice, pageHeader, toast } from "../../lib/ui.js";
-import { PRESETS, TASMOTA_STATE_FILTERS } from "./command-presets.js";
+import { TASMOTA_STATE_FILTERS, presetsFor } from "./command-presets.js";
 import { canaryNotice } from "./summary.js";
 
 /** @import { FieldSpec, FormModel } from "../../lib/form-model.js" */
@@ -128,10 +128,10 @@ function commandEditor(model, row, index) {
 
 /**
  * @param {FormModel} model
- * @param {string | undefined} family
+ * @param {any} input
  */
-function presetCard(model, family) {
-  const presets = PRESETS.filter((preset) => !family || preset.family === family);
+function presetCard(model, input) {
+  const presets = presetsFor(input);
   const other = { title: "Other", name: "", command: KINDS.boolean.initial };
   return card({ title: "Add a command" }, h("div", { class: "row" }, [...presets, other].map((preset) => {
     const add = () => model.change(() => model.value.push(toRow([preset.name, preset.command])));
@@ -178,7 +178,7 @@ export async function renderCommands({ root, signal }, name) {
 
   function show() {
     fill(list, /** @type {CommandRow[]} */ (model.value).map((row, index) => commandEditor(model, row, index)),
-      presetCard(model, input.decoder.settings?.family));
+      presetCard(model, input));
   }
 
   /** @param {Record<string, any>} values */

@@ -71,7 +71,7 @@ export const FIELDS = [
   { name: "_endpoint", label: "Endpoint", example: "EXAMPLE-ats.iot.eu-west-1.amazonaws.com" },
   { name: "_topic", label: "MQTT topic", example: "sites/box1/{api}/{device}", hint: PLACEHOLDERS },
   { name: "_hub", label: "Host name of the hub", example: "EXAMPLE.azure-devices.net" },
-  { name: "_chat", label: "Chat ID", example: "12345", hint: "The bot's getUpdates shows it once you write to the bot." },
+  { name: "_chat", label: "Chat ID", example: "12345", hint: "Write to the bot, and find it in getUpdates." },
   { name: "_webhook", label: "Webhook URL", type: "password", hint: "Its path is stored as a secret." },
   { name: "token", label: "Token", type: "password", hint: "A secret that replaces {token} in the address." },
   { name: "body", label: "Body", type: "text-area", isShown: true, hint: TEXT_PLACEHOLDERS },

@@ -151,11 +151,12 @@ function addAction(model, branch, kind) {
 export function actionsCard(model, branch, title) {
   /** @type {any[]} */
   const actions = model.value.rule[branch] ?? [];
-  const element = card({ title },
-    actions.map((action, index) => h("fieldset", { class: "rules-line rules-item", "aria-label": `Action ${index + 1}` },
+  const rows = actions.map((action, index) =>
+    h("fieldset", { class: "rules-line rules-item", "aria-label": `Action ${index + 1}` },
       actionControls(model, action),
       button("", () => model.change(() => actions.splice(index, 1)),
-        { icon: "close", kind: "quiet", label: `Remove action ${index + 1}` }))),
+        { icon: "close", kind: "quiet", label: `Remove action ${index + 1}` })));
+  const element = card({ title }, rows,
     h("div", { class: "row" }, Object.entries(ACTION_TITLES).map(([kind, text]) =>
       button(text, () => addAction(model, branch, kind), { icon: "plus", small: true }))));
   element.ariaLabel = title;

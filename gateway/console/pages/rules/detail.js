@@ -36,9 +36,9 @@ function definition(rule) {
   ]);
 }
 
-/** @param {{values?: object, missing?: string[], tooOld?: string[]}} instance */
+/** @param {any} instance */
 function valuesCell({ values, missing = [], tooOld = [] }) {
-  return [valueList(values), ...missing.map((name) =>
+  return [valueList(values), ...missing.map((/** @type {string} */ name) =>
     h("small", { class: "detail fault" }, tooOld.includes(name) ? "Too old: " : "Waiting for ", isolate(name)))];
 }
 
@@ -46,7 +46,7 @@ function valuesCell({ values, missing = [], tooOld = [] }) {
 function instanceTable(status) {
   return pagedTable({
     columns: [
-      { title: "State", cell: (/** @type {any} */ instance) => [
+      { title: "State", cell: (instance) => [
         instance.device && [h("strong", null, instance.device), " "],
         stateBadge(instance),
         problemText(instance.problem),

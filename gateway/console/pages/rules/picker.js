@@ -27,7 +27,8 @@ function deviceChoices(device, isTarget, pick) {
   const buttons = names.slice(0, MAX_VALUES).map((name) => {
     const { value, unit = "" } = (!isTarget && device.values[name]) || {};
     const choice = button(name, () => pick({ device: device.id, value: name }, device.settable?.[name]));
-    if (value !== undefined) choice.append(h("strong", null, shorten(`${valueText(value)} ${unit}`, MAX_READING_CHARS)));
+    const reading = value !== undefined && shorten(`${valueText(value)} ${unit}`, MAX_READING_CHARS);
+    if (reading) choice.append(h("strong", null, reading));
     return choice;
   });
   return names.length > 0 && h("fieldset", null, h("legend", null, device.name || device.id),

@@ -66,5 +66,5 @@ export function valuesCard(model) {
   const add = () => pickValue(false, true, (ref) => model.change(() => addValue(rule, ref)));
   const rows = aliasesOf(rule).map((alias) => valueRow(model, alias));
   return card({ title: "Values", actions: button("Add a value", add, { icon: "plus", small: true }) },
-    rows.length > 0 ? rows : h("p", { class: "muted" }, "Add the readings that the rule needs. A schedule needs none."));
+    rows.length > 0 ? rows : h("p", { class: "muted" }, "The readings that the rule uses. A schedule needs none."));
 }

@@ -1,8 +1,8 @@
 //! Removes indentation and whole-line comments from a JavaScript module. Line numbers stay, so that an error in the
 //! browser still points into the source.
 //!
-//! This is not a parser. A line with an odd number of backticks may open a template literal, so the module is left as it
-//! is from there on. The lint configuration lists the modules that may have such a literal of several lines.
+//! This is not a parser. A line with an odd number of backticks may open a template literal, so the module is left as
+//! it is from there on. The lint configuration lists the modules that may have such a literal of several lines.
 
 pub(super) fn minify(source: &str) -> String {
     let mut output = String::new();
