@@ -59,8 +59,7 @@ impl Evaluator for SandboxEvaluator {
         let Some(plugin) = self.rule_plugins.get(situation.rule.as_str()) else {
             return Err(PluginFault::Trap("it is not loaded".into()));
         };
-        let mut decisions = self.plugins.decide(plugin, self.mode, vec![situation]).await;
-        decisions.pop().expect("invariant: each situation has a result")
+        self.plugins.decide(plugin, self.mode, situation).await
     }
 }
 

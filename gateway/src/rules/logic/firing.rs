@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::plugin::DeviceValue;
-use crate::rules::spec::{Branch, Name, Severity, ValueRef, is_off};
+use crate::rules::spec::{Branch, Name, Severity, ValueRef, is_off, name_as_text};
 
 /// The start of the type of a rule's alarms and events.
 pub(super) const RULE_TYPE: &str = "rule:";
@@ -72,16 +72,19 @@ pub(crate) enum Effect {
     },
     /// Also updates the text and severity of an open alarm of this type.
     Alarm {
+        #[serde(with = "name_as_text")]
         device: Name,
         kind: String,
         severity: Severity,
         text: String,
     },
     ClearAlarm {
+        #[serde(with = "name_as_text")]
         device: Name,
         kind: String,
     },
     Event {
+        #[serde(with = "name_as_text")]
         device: Name,
         kind: String,
         text: String,

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::firing::Effect;
 use crate::plugin::DeviceValue;
-use crate::rules::spec::{Branch, Name, Severity, ValueRef};
+use crate::rules::spec::{Branch, Name, Severity, ValueRef, name_as_text};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct InstanceState {
@@ -136,6 +136,7 @@ pub(super) enum Delivery {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct OpenAlarm {
+    #[serde(with = "name_as_text")]
     pub device: Name,
     pub severity: Severity,
     /// The other branch clears the alarm.

@@ -40,11 +40,11 @@ pub(crate) struct TimerStatus {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct InstanceStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub device: Option<Name>,
+    pub device: Option<String>,
     pub state: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since: Option<String>,
-    pub values: BTreeMap<Name, Option<DeviceValue>>,
+    pub values: BTreeMap<String, Option<DeviceValue>>,
     /// The unknown values, as `DEVICE/VALUE`.
     pub missing: Vec<String>,
     /// Those of `missing` that were known once.
@@ -138,7 +138,7 @@ fn state_of(rule: &Rule, instance: &Instance, row: &Row) -> &'static str {
 fn describe(rule: &Rule, instance: &Instance, row: Row, now_ms: i64) -> InstanceStatus {
     let state = &instance.state;
     let mut status = InstanceStatus {
-        device: rule.has_wildcard().then(|| instance.name.clone()),
+        device: rule.has_wildcard().then(|| instance.name.to_string()),
         state: state_of(rule, instance, &row),
         since: state.overridden_ms.or(state.true_since_ms).or(state.since_ms).map(format_ms),
         values: BTreeMap::new(),
@@ -154,7 +154,7 @@ fn describe(rule: &Rule, instance: &Instance, row: Row, now_ms: i64) -> Instance
             }
             status.missing.push(address);
         }
-        status.values.insert(source.alias.clone(), value);
+        status.values.insert(source.alias.to_string(), value);
     }
     status
 }

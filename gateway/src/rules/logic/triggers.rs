@@ -110,7 +110,8 @@ impl Step<'_> {
             let is_silent = self.now_ms >= self.instance.last_arrival_ms + after_ms;
             return Some(is_silent || is_active && !self.instance.is_live);
         }
-        match self.rule.until {
+        let until = self.rule.until;
+        match until {
             // `until` wins, or the rule would flap while both are true.
             Some(until) if self.truth(until)? => Some(false),
             Some(_) if is_active => Some(true),

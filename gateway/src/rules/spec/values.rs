@@ -12,6 +12,19 @@ use crate::plugin::DeviceValue;
 /// The name of a rule, device, value or alias.
 pub(crate) type Name = Arc<str>;
 
+/// For `#[serde(with)]`, because serde is built without support for `Arc`.
+pub(crate) mod name_as_text {
+    use serde::{Deserialize as _, Deserializer, Serializer};
+
+    pub(crate) fn serialize<S: Serializer>(name: &str, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(name)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<super::Name, D::Error> {
+        String::deserialize(deserializer).map(Into::into)
+    }
+}
+
 /// Stands for the device of a rule's instance.
 pub(crate) const WILDCARD: &str = "*";
 const MAX_VALUES: usize = 64;
@@ -21,7 +34,9 @@ const MAX_NAME_BYTES: usize = 512;
 /// A value of a device.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct ValueRef {
+    #[serde(with = "name_as_text")]
     pub device: Name,
+    #[serde(with = "name_as_text")]
     pub value: Name,
 }
 
