@@ -47,6 +47,7 @@ pub(super) static SECTIONS: &[(&str, &[Metric])] = &[
     ("topics and consumers", TOPICS_AND_CONSUMERS),
     ("mqtt broker", MQTT_BROKER),
     ("inputs", INPUTS),
+    ("rules and commands", RULES_AND_COMMANDS),
     ("outputs", OUTPUTS),
     ("kafka", KAFKA),
     ("plugins", PLUGINS),
@@ -465,6 +466,26 @@ const INPUTS: &[Metric] = &[
         Gauge "tidegate_input_failing", labels: [tenant, input], unit: "0 or 1",
         help: "1 if the input cannot read the other broker or the stream, or cannot store its results.",
         alert: "1 for minutes.",
+    },
+];
+
+const RULES_AND_COMMANDS: &[Metric] = &[
+    metric! {
+        Counter "tidegate_rule_firings_total", labels: [], unit: "firings",
+        help: "Firings of all rules.",
+    },
+    metric! {
+        Counter "tidegate_rule_faults_total", labels: [reason], unit: "faults",
+        help: "Times that a rule failed, or dropped or postponed something. `reason` is `expression`, `plugin`, \
+               `action`, `late_reading`, `missed_time`, `rate_limit`, `timer_limit`, `instance_limit` or \
+               `chain_limit`.",
+        alert: "Any increase: `tidegate status` names the rule.",
+    },
+    metric! {
+        Counter "tidegate_commands_finished_total", labels: [result], unit: "commands",
+        help: "Commands, and publications of rules, that have ended. `result` is `confirmed`, `sent`, `failed`, \
+               `replaced`, `cancelled`, `unknown` or `discarded`, or `refused` if the command was not accepted.",
+        alert: "A steady increase of `failed`: a device is offline, or does not report the value.",
     },
 ];
 

@@ -37,6 +37,19 @@ const PUSH_OUTCOMES: [&str; 6] = ["delivered", "refused", "unavailable", "timeou
 const LOST_RESPONSE_REASONS: [&str; 2] = ["no_room", "slow"];
 const INVALID_RECORD_REASONS: [&str; 5] = ["key", "data", "anonymous", "foreign", "topic"];
 const CONNECTION_LIMITS: [&str; 4] = ["connections", "packet_memory", "buffer_memory", "stalled_packet"];
+const RULE_FAULT_REASONS: [&str; 9] = [
+    "expression",
+    "plugin",
+    "action",
+    "late_reading",
+    "missed_time",
+    "rate_limit",
+    "timer_limit",
+    "instance_limit",
+    "chain_limit",
+];
+const COMMAND_RESULTS: [&str; 8] =
+    ["confirmed", "sent", "failed", "replaced", "cancelled", "unknown", "discarded", "refused"];
 const CONNECTION_KINDS: [&str; 4] = ["http", "https", "mqtt", "websocket"];
 
 // The status and the overview show these values, and the recorder's counters cannot be read back.
@@ -142,6 +155,9 @@ pub(super) fn register() {
     register_at_zero(push_requests, &PUSH_OUTCOMES);
     register_at_zero(responses_lost, &LOST_RESPONSE_REASONS);
     register_at_zero(invalid_records, &INVALID_RECORD_REASONS);
+    register_at_zero(rule_faults, &RULE_FAULT_REASONS);
+    register_at_zero(commands_finished, &COMMAND_RESULTS);
+    rule_firings().increment(0);
     for reason in RefusalReason::ALL {
         reason.counter().increment(0);
     }
