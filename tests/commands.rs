@@ -24,7 +24,7 @@ impl Fan {
             "POWER": {"topic": "cmnd/{device}/POWER", "on": "ON", "off": "OFF"},
             "Level": {"topic": "cmnd/{device}/Level", "payload": "{value}", "min": -10, "max": 100},
             "Mode": {"topic": "cmnd/{device}/Mode", "choices": ["eco", "boost"], "requires": "POWER"},
-            "Toggle": {"topic": "cmnd/{device}/Toggle", "payload": "2", "confirmation": "acknowledgement"},
+            "Toggle": {"topic": "cmnd/{device}/Toggle", "on": "2", "off": "0", "atMostOnce": true, "requires": "POWER"},
             "Beep": {"topic": "cmnd/{device}/Beep", "payload": "1"},
         });
         let decoder = json!({"plugin": "json", "settings": {"family": "tasmota", "commands": commands}});
