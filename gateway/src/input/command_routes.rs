@@ -78,7 +78,7 @@ impl Inputs {
         let mut stored_names = None;
         for input_name in self.served.inputs_of(id) {
             let Some(input) = self.get(tenant, &input_name) else { continue };
-            input.loaded.cancelled().await;
+            input.wait_until_loaded().await?;
             let device = self.served.get(input.queue.id, id);
             let Some(device) = device.filter(|device| is_still_named(&self.context.app, &input.queue, id, device))
             else {

@@ -40,7 +40,7 @@ pub(crate) struct Input {
     pub(super) active: RwLock<Arc<ActiveInput>>,
     pub(super) worker: Mutex<InputWorker>,
     pub(super) deleted: CancellationToken,
-    /// Cancelled once the decoder is no longer a placeholder, or at shutdown.
+    /// Cancelled once the decoder is no longer a placeholder.
     pub(super) loaded: CancellationToken,
     pub(super) outbox: Arc<RemoteOutbox>,
 }
@@ -63,6 +63,15 @@ impl Input {
         self.queue.notices.set_allows_shared_series(has_family);
         self.queue.configure(&active, self.quota_bytes());
         self.queue.wakeup.notify_one();
+    }
+
+    /// Fails if the gateway stops first, because a placeholder would seem to have no commands.
+    pub(super) async fn wait_until_loaded(&self) -> Result<(), StoreError> {
+        tokio::select! {
+            biased;
+            () = self.loaded.cancelled() => Ok(()),
+            () = self.context.stopping.cancelled() => Err(StoreError::Interrupted),
+        }
     }
 
     /// Locks the worker, and commits what it has decoded.

@@ -297,7 +297,7 @@ impl Inputs {
         let worker =
             InputWorker::load(context.clone(), queue.clone(), self.served.clone(), created_devices).await?.into();
         let input = Input {
-            loaded: context.stopping.child_token(),
+            loaded: CancellationToken::new(),
             outbox: Arc::default(),
             queue,
             context,
