@@ -190,7 +190,9 @@ impl<E: Evaluator> Batch<'_, E> {
             }
             Event::Acknowledged { rule, instance } => {
                 let key = InstanceKey { rule: rule.clone(), instance: instance.clone() };
-                self.engine.step(&key, &[], |step| step.acknowledge());
+                self.engine.step(&key, &[], |step| {
+                    step.acknowledge();
+                });
             }
         }
         self.run_chain(chained).await;

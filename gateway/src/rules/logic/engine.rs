@@ -246,7 +246,9 @@ impl Engine {
     }
 
     fn finish_instance(&mut self, key: &InstanceKey) {
-        self.step(key, &[], |step| step.finish());
+        self.step(key, &[], |step| {
+            step.finish();
+        });
         self.take_instance(key);
     }
 

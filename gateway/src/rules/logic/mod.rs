@@ -30,7 +30,7 @@ mod values;
 
 pub(crate) use self::engine::{Engine, StateChange};
 pub(crate) use self::evaluator::SandboxEvaluator;
-pub(crate) use self::firing::{Cause, Effect, Firing, Outcome, alarm_owner};
+pub(crate) use self::firing::{Cause, Effect, Firing, alarm_owner};
 pub(crate) use self::input::{CommandResult, Event, Input, Origin, Report};
 pub(crate) use self::status::RuleStatus;
 pub(crate) use self::step::Limits;

@@ -10,6 +10,8 @@ use crate::base::json::InvalidInput;
 use crate::command::MAX_TIMEOUT_MS;
 use crate::plugin::DeviceValue;
 
+/// Gets the alarms and events that have no other device.
+pub(crate) const FALLBACK_DEVICE: &str = "tidegate-rules";
 const MAX_TEXT_CHARS: usize = 255;
 
 /// One of a rule's two lists of actions. A plugin's actions count as `then`.
@@ -81,6 +83,11 @@ impl Action {
             ActionKind::Set { target, .. } => Some(target),
             _ => None,
         }
+    }
+
+    pub(super) fn is_computed(&self) -> bool {
+        let (ActionKind::Set { to, .. } | ActionKind::Store { to, .. }) = &self.kind else { return false };
+        matches!(to, Operand::Computed(_))
     }
 
     pub(super) fn switches_off(&self) -> bool {
@@ -213,8 +220,7 @@ impl<'a> ActionParser<'a> {
 
     fn device_of(&self, spec: &ActionSpec) -> Result<Name, InvalidInput> {
         let Some(device) = &spec.device else {
-            let reason = "is missing; alarms and events belong to a device, and this rule names none";
-            return self.device.clone().ok_or_else(|| InvalidInput::new("device", reason));
+            return Ok(self.device.clone().unwrap_or_else(|| FALLBACK_DEVICE.into()));
         };
         check_address_part("device", device)?;
         self.check_wildcard("device", device)?;

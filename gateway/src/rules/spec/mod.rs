@@ -14,7 +14,7 @@ pub(super) mod tests;
 mod trigger;
 mod values;
 
-pub(crate) use self::action::{Action, ActionKind, Branch, Operand, Write};
+pub(crate) use self::action::{Action, ActionKind, Branch, FALLBACK_DEVICE, Operand, Write};
 pub(crate) use self::fields::{RuleSpec, Severity};
 pub(crate) use self::loops::find_loop;
 pub(crate) use self::rule::{Rule, check_name};

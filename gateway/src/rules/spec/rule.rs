@@ -4,7 +4,7 @@ use siphasher::sip::SipHasher13;
 
 use super::action::{Action, ActionParser, Branch, Write};
 use super::fields::{OnUnknown, RuleSpec, parse_duration};
-use super::trigger::Trigger;
+use super::trigger::{MIN_INTERVAL_MS, Trigger};
 use super::values::{Name, ValueRef, ValueSource, WILDCARD, is_identifier_char};
 use crate::base::json::InvalidInput;
 use crate::engine::subscription_extension::PluginRef;
@@ -104,11 +104,17 @@ impl Rule {
         if self.on_unknown.is_some() && self.sources.iter().all(|source| source.max_age_ms.is_none()) {
             return Err(InvalidInput::new("onUnknown", "needs `maxAge`, the age at which a value becomes unknown"));
         }
+        if let Some(branch) = self.on_unknown.map(Branch::of)
+            && let Some(action) = self.actions.iter().find(|action| action.branch == branch && action.is_computed())
+        {
+            let reason = "cannot be evaluated when `onUnknown` runs this action; use `to`";
+            return Err(InvalidInput::new("compute", reason).within(&action.path));
+        }
         if self.override_ms.is_some() && self.set_targets().next().is_none() {
             return Err(InvalidInput::new("manualOverride", "needs a `set` action, whose value it watches"));
         }
-        if self.repeat_ms.is_some_and(|repeat_ms| repeat_ms < 100) {
-            return Err(InvalidInput::new("repeat", "must be at least 100ms"));
+        if self.repeat_ms.is_some_and(|repeat_ms| repeat_ms < MIN_INTERVAL_MS) {
+            return Err(InvalidInput::new("repeat", format!("must be at least {MIN_INTERVAL_MS}ms")));
         }
         if let Trigger::Interval { every_ms } = self.trigger
             && self.when.is_none()
@@ -164,7 +170,8 @@ impl Rule {
         self.needs_clock() || self.sources.iter().any(ValueSource::is_daily)
     }
 
-    /// The branch that nothing but `minOn`, `minOff` and `cooldown` holds up: `else`, unless only `then` switches off.
+    /// The branch that neither the rate limit nor a restart holds up. Without `onUnknown`, it is `else`, unless only
+    /// `then` switches something off.
     pub(crate) fn safe_branch(&self) -> Branch {
         let switches_off = |branch| self.actions.iter().any(|action| action.branch == branch && action.switches_off());
         Branch::of(self.on_unknown.unwrap_or_else(|| switches_off(Branch::Then) && !switches_off(Branch::Else)))

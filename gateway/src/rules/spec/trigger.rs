@@ -6,7 +6,7 @@ use crate::base::json::InvalidInput;
 use crate::base::text::{shorten, suggestion};
 use crate::rules::calendar::Schedule;
 
-const MIN_INTERVAL_MS: i64 = 100;
+pub(super) const MIN_INTERVAL_MS: i64 = 100;
 
 #[derive(Debug)]
 pub(crate) enum Trigger {

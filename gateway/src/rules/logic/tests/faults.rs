@@ -161,3 +161,14 @@ fn plugin_states_and_delayed_texts_are_limited_in_sum() {
     assert_eq!(site.faults, ["timer_limit", "plugin"]);
     assert!(site.status(9, "rule")["problem"].as_str().unwrap().contains("exceed 3 MiB"));
 }
+
+#[test]
+fn a_reading_from_the_future_does_not_hide_the_next_ones() {
+    let mut site = Site::from_guide(&["humid"]);
+    site.deliver(0, report(999, "bath/humidity", 80, Origin::Live));
+    site.read("bath/humidity", &[(1, 60)]);
+    site.deliver(2, report(999, "bath/humidity", 60, Origin::Live));
+    site.restart(3);
+    site.read("bath/humidity", &[(4, 80)]);
+    site.expect(9, &["0 extractor on", "1 extractor off", "4 extractor on"]);
+}
