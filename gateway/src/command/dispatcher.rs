@@ -115,11 +115,12 @@ impl Dispatcher<'_> {
         for (id, encoded) in batch {
             let Some(pending) = outbox.get_mut(id) else { continue };
             match encoded {
-                Ok(message) => {
+                None => pending.encoding = Encoding::Needed,
+                Some(Ok(message)) => {
                     pending.encoding = Encoding::Done(message);
                     self.advance(outbox, id);
                 }
-                Err(error) => {
+                Some(Err(error)) => {
                     outbox.finish(id, CommandOutcome::failed(&format!("it cannot be encoded: {error}")));
                 }
             }

@@ -11,15 +11,14 @@ use crate::plugin::{DeviceValue, EncodedCommand};
 /// Keeps the queue of an input bounded if its decoder never loads.
 const ENCODE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The message of each command, by its id.
-pub(super) type EncodedBatch = Vec<(u64, Result<EncodedCommand, String>)>;
+/// The message of each command, by its id. `None` means that the decoder or the store is unavailable for now.
+pub(super) type EncodedBatch = Vec<(u64, Option<Result<EncodedCommand, String>>)>;
 
 impl Commands {
     /// Encodes commands of one input.
     pub(super) async fn encode(&self, batch: Vec<Arc<Command>>) -> EncodedBatch {
-        let timed_out = |command: &Arc<Command>| (command.id, Err("the decoder is not running".to_owned()));
         let encoded = tokio::time::timeout(ENCODE_TIMEOUT, self.route_and_encode(&batch)).await;
-        encoded.unwrap_or_else(|_| batch.iter().map(timed_out).collect())
+        encoded.unwrap_or_else(|_| batch.iter().map(|command| (command.id, None)).collect())
     }
 
     async fn route_and_encode(&self, batch: &[Arc<Command>]) -> EncodedBatch {
@@ -28,26 +27,23 @@ impl Commands {
         for command in batch {
             let Command { id, body, .. } = &**command;
             let deadline_ms = body.policy.deadline_ms;
-            match self.current_route(command).await {
-                Ok(route) => requests.push(CommandToEncode { route, id: *id, value: body.value.clone(), deadline_ms }),
-                Err(reason) => results.push((*id, Err(reason))),
+            let (device, name) = command.target().expect("invariant: publications are not encoded");
+            match self.inputs.command_route(&command.tenant, device, name).await {
+                Ok(Some(route)) if still_fits(command, &route) => {
+                    requests.push(CommandToEncode { route, id: *id, value: body.value.clone(), deadline_ms });
+                }
+                Ok(_) => results.push((*id, Some(Err("the commands of its input have changed".to_owned())))),
+                Err(_) => results.push((*id, None)),
             }
         }
         let ids: Vec<u64> = requests.iter().map(|request| request.id).collect();
         let messages = self.inputs.encode(requests).await;
-        results.extend(ids.into_iter().zip(messages));
+        results.extend(ids.into_iter().zip(messages.into_iter().map(Some)));
         results
-    }
-
-    /// The input may have changed since the command was accepted, especially across a restart.
-    async fn current_route(&self, command: &Command) -> Result<CommandRoute, String> {
-        let (device, name) = command.target().expect("invariant: publications are not encoded");
-        let route = self.inputs.command_route(&command.tenant, device, name).await;
-        let route = route.map_err(|_| "the store failed".to_owned())?;
-        route.filter(|route| still_fits(command, route)).ok_or_else(|| "the commands of its input have changed".into())
     }
 }
 
+/// The input may have changed since the command was accepted, especially across a restart.
 fn still_fits(command: &Command, route: &CommandRoute) -> bool {
     let body = &command.body;
     let requested = body.value.clone().unwrap_or(DeviceValue::OnOff(true));
