@@ -432,7 +432,7 @@ pub struct PluginsConfig {
     /// source.
     pub quarantine_faults: u32,
     /// Time window for `plugins.quarantine_faults`, and how long a plugin is then not called for the sources on which
-    /// it crashed.
+    /// it crashed. A rule's expression that exceeds a limit is suspended for as long.
     pub quarantine_seconds: u64,
     /// Maximum objects or messages that a decoder or processor makes of one message. Exceeding it is a fault of the
     /// message.
