@@ -27,7 +27,7 @@ mod queue_policy;
 pub(crate) mod restore_check;
 pub mod retention;
 pub mod routes;
-mod rules;
+pub(crate) mod rules;
 pub(crate) mod site;
 mod status;
 pub(crate) mod store_forecast;

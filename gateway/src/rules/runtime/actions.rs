@@ -21,12 +21,9 @@ use crate::engine::writer::{WriteError, WriterHealthError};
 use crate::http::caller::Caller;
 use crate::plugin::DeviceValue;
 use crate::rules::logic::{CommandResult, Effect, Event, Firing};
-use crate::rules::spec::ValueRef;
+use crate::rules::spec::{FALLBACK_DEVICE, ValueRef};
 use crate::store::WriteEffect;
 
-/// Gets the alarms and events for devices that do not exist. Creating those would bring a deleted device back, and
-/// make a misspelled one look real.
-const FALLBACK_DEVICE: &str = "tidegate-rules";
 /// The `type` of measurements with computed values.
 const MEASUREMENT_TYPE: &str = "tidegate_Computed";
 const MAX_STORED_TEXT_CHARS: usize = 255;
@@ -131,6 +128,7 @@ impl StagedActions<'_> {
         Ok(())
     }
 
+    /// Creating a device for an alarm would bring a deleted one back, and make a misspelled one look real.
     async fn device_or_fallback(&mut self, address: &str) -> Result<u64, ApiError> {
         match find(&self.context.app, &self.caller.principal.tenant, address).await? {
             Some(device) => Ok(device),
