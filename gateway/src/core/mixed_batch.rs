@@ -176,7 +176,7 @@ async fn stage_objects(
                     Entry::Occupied(entry) => entry.into_mut(),
                     Entry::Vacant(entry) => entry.insert(storage::load(app, tenant, Some(source)).await?),
                 };
-                update_device(app, caller, device, &patch, now_ms, &mut transaction)?;
+                update_device(app, caller, device, &patch, now_ms, transaction)?;
             }
         }
     }
