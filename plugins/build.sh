@@ -27,7 +27,7 @@ readonly guests=(
 readonly prebuilt=script-runner.wasm
 readonly faulty=(
   loop loop-start keeper memory wrong-length trap-third garbage huge shape-trap-third first-alone pointers
-  hostile-decoder source-name
+  hostile-decoder source-name rule-template
 )
 
 # Debian's rustc-web can be installed alongside rustup. It ships the source of std instead of a prebuilt library.

@@ -1,4 +1,4 @@
-// Runs a vendor's LoRaWAN codec on the uplinks of a network server.
+// Runs a vendor's LoRaWAN codec on the uplinks of a network server, and on commands.
 //
 // Codecs are written for servers that start a new JavaScript context for each uplink. Many assign to undeclared
 // variables, or collect their result in a top-level variable. To keep one device's values out of another's, the file's
@@ -7,16 +7,19 @@
 /* global console */
 
 import { NO_STATE } from "./context.js";
+import { Downlinks } from "./downlinks.js";
 import { PayloadError, asList, isObject, quote, refusePromise } from "./results.js";
 import { EngineDate, inspect, setClock } from "./runner.js";
 import { compile, loadError, parseSettings, stripExports } from "./script.js";
 import { SERIES_SETTINGS, SeriesMapping } from "./series.js";
-import { readSetting } from "./settings.js";
-import { SOURCE_KEY, parseUplink } from "./uplink.js";
+import { readSetting, refuseUnknown } from "./settings.js";
+import { SOURCE_KEY, parseEvent, parseUplink } from "./uplink.js";
 
 /** In order of preference: the LoRaWAN standard TS013, TTN 2 and ChirpStack 3. */
 const ENTRY_POINTS = ["decodeUplink", "Decoder", "Decode"];
-const SETTINGS = ["variables", "extraPorts", ...SERIES_SETTINGS];
+const FUNCTIONS = [...ENTRY_POINTS, "encodeDownlink"];
+const ENCODER = FUNCTIONS.length - 1;
+const SETTINGS = ["variables", "extraPorts", ...SERIES_SETTINGS, "commands"];
 
 const globals = /** @type {Record<string, unknown>} */ (globalThis);
 
@@ -27,7 +30,7 @@ const globals = /** @type {Record<string, unknown>} */ (globalThis);
  */
 export function loadCodec(script, hint) {
   const { body } = stripExports(script);
-  const lookups = ENTRY_POINTS.map((name) => `typeof ${name} === "function" ? ${name} : module?.exports?.${name}`);
+  const lookups = FUNCTIONS.map((name) => `typeof ${name} === "function" ? ${name} : module?.exports?.${name}`);
   /** @type {<T>(use: (functions: any[]) => T) => T} */
   let withCodec;
   let entry;
@@ -38,41 +41,81 @@ export function loadCodec(script, hint) {
   } catch (error) {
     throw loadError(error, script);
   }
-  if (entry < 0) throw `the script has no function to call; ${hint}`;
+  if (entry < 0 || entry === ENCODER) throw `the script has no function to call; ${hint}`;
+  return new Codec(withCodec, entry);
+}
 
-  /** @type {SeriesMapping} */
-  let mapping;
-  let variables = "{}";
+class Codec {
+  #withCodec;
+  #entry;
+  #mapping = new SeriesMapping({});
+  /** As JSON. Each call gets its own copy, because codecs may change it. */
+  #variables = "{}";
   /** @type {number[] | undefined} */
-  let extraPorts;
-  return {
-    configure(text) {
-      parseSettings(text, (given) => {
-        const settings = given ?? {};
-        if (!isObject(settings)) throw new Error("the settings must be a JSON object");
-        const unknown = Object.keys(settings).find((name) => !SETTINGS.includes(name));
-        if (unknown !== undefined) {
-          throw new Error(`${unknown}: unknown setting; the settings are ${SETTINGS.join(", ")}`);
-        }
-        variables = readSetting(settings, "variables", "an object", JSON.stringify) ?? "{}";
-        extraPorts = readSetting(settings, "extraPorts", "an array of whole numbers", (ports) => ports);
-        mapping = new SeriesMapping(settings);
-      });
-      mapping.declareExpectations();
-      return mapping.device?.hasUser ? `{user} ${SOURCE_KEY}` : SOURCE_KEY;
-    },
+  #extraPorts;
+  /** @type {Downlinks | undefined} */
+  #downlinks;
 
-    decode({ payload, topic, wildcards, clientID: clientId }, arrival) {
-      const uplink = parseUplink(payload, arrival, extraPorts);
-      if (uplink === undefined) return [[], NO_STATE, null];
-      // The network server may pass on the time of a radio gateway whose clock is not set.
-      uplink.time = mapping.times.choose(uplink.time, new EngineDate(uplink.time), arrival);
-      setClock(uplink.time);
-      // Each call gets its own copy of the variables, because codecs may change them.
-      const data = withCodec((functions) => call(entry, functions[entry], uplink, JSON.parse(variables)));
-      return [mapping.toObjects(data, uplink, { topic, wildcards, clientId }), NO_STATE, null];
-    },
-  };
+  /**
+   * @param {<T>(use: (functions: any[]) => T) => T} withCodec
+   * @param {number} entry An index into `ENTRY_POINTS`.
+   */
+  constructor(withCodec, entry) {
+    this.#withCodec = withCodec;
+    this.#entry = entry;
+  }
+
+  /** @param {string} text */
+  configure(text) {
+    parseSettings(text, (given) => {
+      const settings = given ?? {};
+      if (!isObject(settings)) throw new Error("the settings must be a JSON object");
+      refuseUnknown(settings, SETTINGS);
+      this.#variables = readSetting(settings, "variables", "an object", JSON.stringify) ?? "{}";
+      this.#extraPorts = readSetting(settings, "extraPorts", "an array of whole numbers", (ports) => ports);
+      this.#mapping = new SeriesMapping(settings);
+      this.#downlinks = readSetting(settings, "commands", "an object", (commands) => this.#parseCommands(commands));
+    });
+    this.#mapping.declareExpectations();
+    this.#downlinks?.declareDefaults();
+    return this.#mapping.device?.hasUser ? `{user} ${SOURCE_KEY}` : SOURCE_KEY;
+  }
+
+  /** @param {unknown} commands */
+  #parseCommands(commands) {
+    setClock(0);
+    const canEncode = this.#withCodec((functions) => typeof functions[ENCODER] === "function");
+    if (!canEncode) throw new Error("the codec has no function encodeDownlink; append the vendor's encoder to it");
+    return new Downlinks(commands, this.#mapping);
+  }
+
+  /** @type {import("./decoder.js").Decoder["decode"]} */
+  decode({ payload, topic, wildcards, clientID: clientId }, arrival) {
+    const origin = { topic, wildcards, clientId };
+    const event = parseEvent(payload);
+    const uplink = parseUplink(event, arrival, this.#extraPorts);
+    if (uplink === undefined) {
+      this.#downlinks?.reportResult(event, origin);
+      return [[], NO_STATE, null];
+    }
+    this.#downlinks?.declareDevice(event, origin);
+    // The network server may pass on the time of a radio gateway whose clock is not set.
+    uplink.time = this.#mapping.times.choose(uplink.time, new EngineDate(uplink.time), arrival);
+    setClock(uplink.time);
+    const entry = this.#entry;
+    const data = this.#withCodec((functions) => call(entry, functions[entry], uplink, JSON.parse(this.#variables)));
+    return [this.#mapping.toObjects(data, uplink, origin), NO_STATE, null];
+  }
+
+  /** @param {import("./encoder.js").HostCommand} command */
+  encode(command) {
+    if (this.#downlinks === undefined) throw new PayloadError("the codec's settings have no `commands`");
+    return this.#downlinks.encode(command, (data) => {
+      const input = { data, variables: JSON.parse(this.#variables) };
+      const result = this.#withCodec(({ [ENCODER]: encodeDownlink }) => encodeDownlink(input));
+      return checkResult(result, command.externalId, "encodeDownlink must return {bytes, fPort, warnings, errors}");
+    });
+  }
 }
 
 /**
@@ -108,11 +151,21 @@ function call(entry, codec, { device, bytes, fPort, time }, variables) {
   if (name === "Decode") return codec(fPort, bytes, variables);
 
   const result = codec({ bytes, fPort, recvTime: new EngineDate(time), variables });
+  return checkResult(result, device, "decodeUplink must return {data, warnings, errors}")?.data;
+}
+
+/**
+ * Logs the warnings of a result, and throws its errors.
+ * @param {unknown} result
+ * @param {string} device
+ * @param {string} expectation
+ */
+function checkResult(result, device, expectation) {
   refusePromise(result);
   if (result === undefined || result === null) return undefined;
-  if (!isObject(result)) throw new TypeError(`decodeUplink must return {data, warnings, errors}, not ${quote(result)}`);
+  if (!isObject(result)) throw new TypeError(`${expectation}, not ${quote(result)}`);
   for (const warning of asList(result.warnings || null)) console.warn(`${device}:`, warning);
   const errors = asList(result.errors || null);
   if (errors.length > 0) throw new PayloadError(`the codec reported: ${errors.map(inspect).join("; ")}`);
-  return result.data;
+  return result;
 }

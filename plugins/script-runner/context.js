@@ -1,4 +1,4 @@
-// The `context` argument of decoders and processors.
+// The `context` argument of decoders, processors and rules.
 
 /* global console */
 

@@ -1,13 +1,14 @@
-// The `script-decoding` export, and decoders that export `onMessage` as in Cumulocity's Data Preparation.
+// The exports `script-decoding` and `encoding`, and decoders with `onMessage` as in Cumulocity's Data Preparation.
 
 import { Context, NO_STATE } from "./context.js";
 import { loadCodec } from "./codec.js";
 import { reportDiscrete } from "./discrete.js";
+import { callEncode, declareExports, readSettables } from "./encoder.js";
 import { rememberText } from "./encoding.js";
 import { currentUser, report } from "./notices.js";
 import { chooseTime } from "./plausibility.js";
 import { asList, faultText, isObject, quote, refusePromise, toJson } from "./results.js";
-import { EngineDate, setClock } from "./runner.js";
+import { EngineDate, hostCommands, inspect, setClock } from "./runner.js";
 import { loadModule, parseSettings, stripExports } from "./script.js";
 
 /**
@@ -17,6 +18,7 @@ import { loadModule, parseSettings, stripExports } from "./script.js";
  * @typedef {object} Decoder
  * @property {(settings: string) => string | undefined} configure Returns the source key.
  * @property {(message: ScriptMessage, arrival: number, state: Uint8Array) => Decoded} decode
+ * @property {(command: import("./encoder.js").HostCommand) => import("./encoder.js").Encoded} encode
  */
 
 const HINT =
@@ -62,7 +64,7 @@ class ScriptMessage {
   }
 }
 
-/** Decoders can also report notices and values. The methods are on the prototype, so they cost nothing per message. */
+/** What decoders can tell the gateway. The methods are on the prototype, so they cost nothing per message. */
 class DecoderContext extends Context {
   /**
    * @param {unknown} subject
@@ -79,19 +81,59 @@ class DecoderContext extends Context {
    * @param {{idType?: unknown, time?: Date | number | string}} [options]
    */
   reportValues(externalId, values, { idType = "c8y_Serial", time } = {}) {
-    if (typeof externalId !== "string") throw invalidArgument("the external id", "a string", externalId);
-    if (typeof idType !== "string") throw invalidArgument("idType", "a string", idType);
-    if (!isObject(values)) throw invalidArgument("the values", 'an object such as {door: "open"}', values);
+    const device = toDevice("reportValues", externalId, idType);
+    if (!isObject(values)) {
+      throw invalidArgument("reportValues: the values", 'an object such as {door: "open"}', values);
+    }
     const instant = time === undefined ? undefined : new EngineDate(time).getTime();
-    if (Number.isNaN(instant)) throw invalidArgument("time", "a valid date", time);
+    if (Number.isNaN(instant)) throw invalidArgument("reportValues: time", "a valid date", time);
     const present = Object.entries(values).filter(([, value]) => value !== undefined && value !== null);
     for (const [name, value] of present) {
       if (typeof value !== "boolean" && typeof value !== "string") {
-        throw invalidArgument(name, "a boolean or a string (numbers belong in a measurement)", value);
+        const expected = "a boolean or a string (numbers belong in a measurement)";
+        throw invalidArgument(`reportValues: ${name}`, expected, value);
       }
     }
-    reportDiscrete(externalId, idType, instant, present);
+    reportDiscrete(device[0], device[1], instant, present);
   }
+
+  /**
+   * Declares what one device can set, and how `encode` reaches it.
+   * @param {unknown} externalId
+   * @param {{commands?: unknown, address?: unknown, idType?: unknown}} [options]
+   */
+  declareCommands(externalId, { commands, address = "", idType = "c8y_Serial", ...others } = {}) {
+    const device = toDevice("declareCommands", externalId, idType);
+    if (Object.keys(others).length > 0) {
+      throw invalidArgument("declareCommands: the options", "{commands, address, idType}", others);
+    }
+    if (typeof address !== "string") throw invalidArgument("declareCommands: address", "a string", address);
+    hostCommands.declare(...device, readSettables({ commands }) ?? null, address.toWellFormed());
+  }
+
+  /**
+   * Ends a command: as failed if there is a `failure`.
+   * @param {unknown} externalId
+   * @param {number} id
+   * @param {{failure?: unknown, idType?: unknown}} [options]
+   */
+  acknowledge(externalId, id, { failure = null, idType = "c8y_Serial" } = {}) {
+    const device = toDevice("acknowledge", externalId, idType);
+    if (!Number.isSafeInteger(id) || id < 0) throw invalidArgument("acknowledge: id", "the number of a command", id);
+    hostCommands.acknowledge(...device, id, failure === null ? undefined : inspect(failure).toWellFormed());
+  }
+}
+
+/**
+ * @param {string} method
+ * @param {unknown} externalId
+ * @param {unknown} idType
+ * @returns {[string, string]}
+ */
+function toDevice(method, externalId, idType) {
+  if (typeof externalId !== "string") throw invalidArgument(`${method}: the external id`, "a string", externalId);
+  if (typeof idType !== "string") throw invalidArgument(`${method}: idType`, "a string", idType);
+  return [externalId.toWellFormed(), idType.toWellFormed()];
 }
 
 /** @type {Decoder} */
@@ -131,18 +173,34 @@ export const scriptDecoding = {
   },
 };
 
+export const encoding = {
+  /** @param {import("./encoder.js").HostCommand} command */
+  encode(command) {
+    setClock(command.now);
+    try {
+      return decoder.encode(command);
+    } catch (error) {
+      throw faultText(error);
+    }
+  },
+};
+
 /**
  * @param {string} script
  * @returns {Decoder}
  */
 function loadFunction(script) {
-  const { onMessage, configure, sourceKey, trustTime } = loadModule(script, HINT);
+  const exported = loadModule(script, "onMessage", HINT);
+  const { onMessage, configure, sourceKey, trustTime } = exported;
   if (sourceKey !== undefined && typeof sourceKey !== "string") throw 'sourceKey must be a string, such as "{1}"';
   /** @type {unknown} */
   let settings;
   return {
     configure(text) {
-      settings = parseSettings(text, configure);
+      settings = parseSettings(text, (given) => {
+        configure?.(given);
+        declareExports(exported, given);
+      });
       return sourceKey?.toWellFormed();
     },
 
@@ -154,6 +212,8 @@ function loadFunction(script) {
       const saved = Context.save(context);
       return [objects, saved === state ? null : saved, null];
     },
+
+    encode: (command) => callEncode(exported, command, settings),
   };
 }
 
@@ -219,5 +279,5 @@ function invalid(index, field, expected, found) {
  * @param {unknown} found
  */
 function invalidArgument(name, expected, found) {
-  return new TypeError(`reportValues: ${name} must be ${expected}, not ${quote(found)}`);
+  return new TypeError(`${name} must be ${expected}, not ${quote(found)}`);
 }

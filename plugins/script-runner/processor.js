@@ -47,7 +47,7 @@ class ProcessorContext extends Context {
 
 /** @param {string} text */
 export function loadProcessor(text) {
-  script = loadModule(text, "write `export function onMessage(message, context)`");
+  script = loadModule(text, "onMessage", "write `export function onMessage(message, context)`");
   intervalMs = toIntervalMs(script.intervalSeconds ?? DEFAULT_INTERVAL_SECONDS);
 }
 

@@ -15,6 +15,8 @@ export function isObject(value) {
  * @param {unknown} value
  */
 export function quote(value) {
+  if (typeof value === "number") return String(value);
+  if (typeof value === "function") return "a function";
   const text = typeof value === "string" ? JSON.stringify(value) : inspect(value);
   return text.length > 60 ? `${text.slice(0, 60)}…` : text;
 }

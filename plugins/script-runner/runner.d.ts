@@ -33,6 +33,20 @@ export const hostValues: {
   ): void;
 };
 
+/** The gateway's interface `commands`. */
+export const hostCommands: {
+  declareTopic(filter: string): void;
+  declareDefaults(values: object[]): void;
+  declare(externalId: string, externalIdType: string | undefined, values: object[] | null, context: string): void;
+  acknowledge(externalId: string, externalIdType: string | undefined, id: number, failure: string | undefined): void;
+};
+
+/** The gateway's interface `time-zones`. */
+export const timeZones: { utcOffset(zone: string, time: number): number };
+
+/** The gateway's type `device-value`. */
+export type DeviceValue = { tag: string; val: boolean | number | string };
+
 /** Formats an exception, with its position in the script. */
 export function describe(error: unknown): string;
 /** Freezes a value recursively. */

@@ -1,4 +1,4 @@
-// Loads and configures the script of a decoder or processor.
+// Loads and configures the script of a decoder, processor or rule.
 //
 // The engine cannot load an ES module at run time, so the script becomes the body of a function. Its `export` keywords
 // are replaced with spaces, which keeps the positions in error messages correct.
@@ -72,14 +72,15 @@ export function loadError(error, script) {
 }
 
 /**
- * Runs the top level of a script that exports `onMessage`, and returns its exports.
+ * Runs the top level of a script, and returns its exports.
  * @param {string} script
+ * @param {string} main The function that it must export.
  * @param {string} hint What the script should look like.
  * @returns {Record<string, any>}
  */
-export function loadModule(script, hint) {
+export function loadModule(script, main, hint) {
   const { body, exports } = stripExports(script);
-  if (!exports.has("onMessage")) throw `the script does not export onMessage; ${hint}`;
+  if (!exports.has(main)) throw `the script does not export ${main}; ${hint}`;
   // A comment can look like an export, so a name may be undeclared.
   const fields = [...exports].map(([name, local]) => `"${name}": typeof ${local} === "undefined" ? void 0 : ${local}`);
   let exported;
@@ -89,9 +90,9 @@ export function loadModule(script, hint) {
   } catch (error) {
     throw loadError(error, script);
   }
-  for (const name of ["onMessage", "onInterval", "configure"]) {
+  for (const name of [main, "onInterval", "configure"]) {
     const value = exported[name];
-    if (value === undefined && name !== "onMessage") continue;
+    if (value === undefined && name !== main) continue;
     if (typeof value !== "function") throw `${name} must be a function; ${hint}`;
     if (value.constructor !== Function) throw `${name} must be an ordinary function; remove \`async\` or \`*\``;
   }

@@ -70,6 +70,11 @@ export class SeriesMapping {
     this.rules.declareExpectations();
   }
 
+  /** @param {import("./template.js").Placeholders} placeholders */
+  externalId(placeholders) {
+    return this.device?.render(placeholders, this.trimsDevice) ?? placeholders.devEui;
+  }
+
   /**
    * Returns one measurement, or one for each element of an array of objects. Omits those without series.
    * @param {unknown} data
@@ -112,7 +117,7 @@ export class SeriesMapping {
     let externalId;
     let instant;
     try {
-      externalId = this.device?.render(placeholders, this.trimsDevice) ?? uplink.device;
+      externalId = this.externalId(placeholders);
       instant = written === undefined ? uplink.time : this.times.read(written, uplink.time);
     } catch (error) {
       if (hasObjects) throw error;

@@ -1,4 +1,4 @@
-// Reads the settings of a LoRaWAN codec field by field, so that every error names its field.
+// Reads the settings of a LoRaWAN codec, and declared commands, field by field, so that every error names its field.
 
 import { isObject } from "./results.js";
 
@@ -9,6 +9,8 @@ const isString = (value) => typeof value === "string";
 const SHAPES = {
   "a string": isString,
   "a boolean": (value) => typeof value === "boolean",
+  "a number": Number.isFinite,
+  "a positive whole number": (value) => Number.isInteger(value) && Number(value) > 0 && Number(value) < 2 ** 31,
   "an object": isObject,
   "an array of strings": (value) => Array.isArray(value) && value.every(isString),
   "an array of whole numbers": (value) => Array.isArray(value) && value.every(Number.isInteger),
@@ -41,4 +43,13 @@ export function readSetting(settings, name, shape, convert) {
  */
 export function readFlag(settings, name) {
   return readSetting(settings, name, "a boolean", Boolean) ?? false;
+}
+
+/**
+ * @param {Record<string, unknown>} settings
+ * @param {string[]} known
+ */
+export function refuseUnknown(settings, known) {
+  const unknown = Object.keys(settings).find((name) => !known.includes(name));
+  if (unknown !== undefined) throw new Error(`${unknown}: unknown setting; the settings are ${known.join(", ")}`);
 }

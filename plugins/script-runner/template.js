@@ -47,6 +47,11 @@ export class Template {
     if (text.replace(PLACEHOLDER, "").includes("{")) throw new Error("a `{` is not closed");
   }
 
+  /** Whether the events of one device can give different results. */
+  get dependsOnEvent() {
+    return this.pointers.length > 0 || this.#text.includes("{topic}");
+  }
+
   get hasUser() {
     return this.#text.includes("{user}");
   }

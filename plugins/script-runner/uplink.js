@@ -22,15 +22,15 @@ export const SOURCE_KEY = "{/deviceInfo/devEui}{/end_device_ids/dev_eui}{/devEUI
 
 /**
  * Returns the uplink in an event, or nothing if it is another kind of event, or has no payload for the application.
- * @param {Uint8Array} payload
+ * @param {unknown} event
  * @param {number} arrivalTime Used if the event has no time.
  * @param {number[] | undefined} extraPorts The setting of that name.
  * @returns {Uplink | undefined}
  */
-export function parseUplink(payload, arrivalTime, extraPorts) {
-  const fields = findFields(parseEvent(payload));
+export function parseUplink(event, arrivalTime, extraPorts) {
+  const fields = findFields(event);
   if (!fields?.data) return undefined;
-  const { eui, name, data, fPort, time, keyEnvelope } = fields;
+  const { data, fPort, time, keyEnvelope } = fields;
   if (isReservedPort(fPort) && !extraPorts?.includes(fPort)) {
     if (extraPorts === undefined && fPort !== 0) {
       report(`port:${fPort}`, `uplinks on port ${fPort} are left out, because LoRaWAN reserves it; set ` +
@@ -43,12 +43,21 @@ export function parseUplink(payload, arrivalTime, extraPorts) {
       "server decrypt payloads, by giving it the key that wraps the AppSKey");
   }
   return {
-    // TTN does not require an EUI for devices that are activated by personalization.
-    device: eui === undefined && typeof name === "string" ? name.toWellFormed() : parseEui(eui),
+    device: deviceOf(event, fields),
     bytes: Array.from(parseBase64(data, "payload")),
     fPort: fPort ?? 0,
     time: time === undefined || time === null ? arrivalTime : parseTime(time),
   };
+}
+
+/**
+ * Returns the EUI of an event's device.
+ * @param {unknown} event
+ */
+export function deviceOf(event, fields = findFields(event)) {
+  const { eui, name } = fields ?? {};
+  // TTN does not require an EUI for devices that are activated by personalization.
+  return eui === undefined && typeof name === "string" ? name.toWellFormed() : parseEui(eui);
 }
 
 /**
@@ -62,7 +71,7 @@ function isReservedPort(port) {
 }
 
 /** @param {Uint8Array} payload */
-function parseEvent(payload) {
+export function parseEvent(payload) {
   try {
     return JSON.parse(decodeUtf8(payload));
   } catch {

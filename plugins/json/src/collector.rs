@@ -131,11 +131,35 @@ impl<'a, 'b> Collector<'a, 'b> {
         if !rules.keeps(fragment, series) {
             return Ok(());
         }
+        if !self.state.decoder.commands.is_empty()
+            && let Some(reported) = self.read_settable(key, value)
+        {
+            self.add_discrete(reported);
+            return Ok(());
+        }
         match value.kind() {
             Kind::Number if number::is_finite(value.raw()) => self.add(key, value.raw(), None),
             Kind::Number => self.leave_out(key, value, LeftOut::NotFinite),
             _ => self.visit_text(key, value),
         }
+    }
+
+    /// Reads a value that a command sets, if the usual rules would not give what confirms the command. They would turn
+    /// the choice `off` into 0, for example, and refuse a bare `ON`.
+    fn read_settable(&self, key: &str, value: Value<'a>) -> Option<DiscreteValue> {
+        let decoder = self.state.decoder;
+        let (fragment, series) = names(&self.fragment, &self.series);
+        let command = decoder.commands.for_value(decoder.rules.rename(fragment, series))?;
+        if decoder.rules.is_event(fragment, series) {
+            return None;
+        }
+        let text = value.text();
+        if let Some(text) = command.read_text(&text) {
+            return Some(DiscreteValue::text(text));
+        }
+        let is_on = command.read_on_off(&text)?;
+        let is_series = decoder.values.read(key, &text, value.kind() == Kind::String).is_ok();
+        (!is_series).then_some(DiscreteValue::OnOff(is_on))
     }
 
     fn visit_text(&mut self, key: &str, value: Value<'a>) -> Result<(), String> {

@@ -2,6 +2,7 @@
 
 mod availability;
 mod collector;
+pub mod commands;
 #[cfg(target_arch = "wasm32")]
 mod component;
 mod family;
@@ -17,6 +18,7 @@ use readings::target::Target;
 use readings::time::TimeReader;
 use readings::{Object, RawMessage};
 
+use crate::commands::{Commands, Feedback};
 use crate::family::Family;
 use crate::selectors::SeriesRules;
 use crate::values::ValueReader;
@@ -42,6 +44,7 @@ const SETTINGS: &[&str] = &[
     "numericStrings",
     "numbersWithUnits",
     "decimalSeparator",
+    "commands",
 ];
 
 /// The configured decoder.
@@ -56,6 +59,16 @@ pub struct Json {
     times: TimeReader,
     rules: SeriesRules,
     values: ValueReader,
+    commands: Commands,
+}
+
+/// The results of one message.
+#[derive(Debug, Default)]
+pub struct DecodedMessage {
+    /// The objects to store.
+    pub objects: Vec<Object>,
+    /// Empty without the setting `commands`.
+    pub feedback: Vec<Feedback>,
 }
 
 impl Json {
@@ -75,15 +88,18 @@ impl Json {
         if family == Some(Family::Shelly) && time.is_none() {
             time = Some(Pointer::parse("/params/ts")?);
         }
+        let target = Target::parse(&settings, false)?;
+        let commands = Commands::parse(&settings, family.is_some() && target.renames_device())?;
         Ok(Self {
             family,
-            target: Target::parse(&settings, false)?,
+            target,
             root,
             time,
             expects_time,
             times: TimeReader::parse(&settings)?,
             rules: SeriesRules::parse(&settings)?,
             values: ValueReader::parse(&settings, family.is_some())?,
+            commands,
         })
     }
 
@@ -116,11 +132,17 @@ impl Json {
         &self.target
     }
 
+    /// Returns the setting `commands`.
+    #[must_use]
+    pub fn commands(&self) -> &Commands {
+        &self.commands
+    }
+
     /// Decodes one message.
     ///
     /// # Errors
     /// If the payload is unreadable or exceeds a limit.
-    pub fn decode(&self, message: &RawMessage<'_>) -> Result<Vec<Object>, String> {
+    pub fn decode(&self, message: &RawMessage<'_>) -> Result<DecodedMessage, String> {
         message::decode(self, message)
     }
 }

@@ -12,14 +12,15 @@ use readings::text::{self, excerpt, is_no_reading};
 use readings::{Object, RawMessage};
 
 use crate::collector::{Collected, Collector};
+use crate::commands::Feedback;
 use crate::family::{Family, Layout, TopicKind};
 use crate::usage::SelectorUsage;
 use crate::values::LeftOut;
-use crate::{Json, availability};
+use crate::{DecodedMessage, Json, availability};
 
 const NOT_TEXT: &str = "the payload is not UTF-8 text; binary payloads need a decoder of their own";
 
-pub(crate) fn decode(decoder: &Json, message: &RawMessage<'_>) -> Result<Vec<Object>, String> {
+pub(crate) fn decode(decoder: &Json, message: &RawMessage<'_>) -> Result<DecodedMessage, String> {
     let family = decoder.family.or_else(|| Family::guess(message.topic));
     let topic_kind = family.map_or(TopicKind::Foreign, |family| family.classify(message.topic));
     let layout = match (&topic_kind, decoder.family) {
@@ -32,11 +33,11 @@ pub(crate) fn decode(decoder: &Json, message: &RawMessage<'_>) -> Result<Vec<Obj
                 family.name()
             );
             message.host.report("family", &text);
-            return Ok(Vec::new());
+            return Ok(DecodedMessage::default());
         }
         (TopicKind::NoReadings, Some(family)) => {
             availability::report(decoder, family, message);
-            return Ok(Vec::new());
+            return Ok(DecodedMessage::default());
         }
         (_, None) => None,
     };
@@ -60,6 +61,7 @@ pub(crate) fn decode(decoder: &Json, message: &RawMessage<'_>) -> Result<Vec<Obj
         usage: SelectorUsage::default(),
         previous: None,
         objects: Vec::new(),
+        feedback: Vec::new(),
     };
     let result = state.read_payload();
     match (family.filter(|_| decoder.family.is_none()), &topic_kind, result) {
@@ -76,7 +78,7 @@ pub(crate) fn decode(decoder: &Json, message: &RawMessage<'_>) -> Result<Vec<Obj
         _ => {}
     }
     decoder.rules.watched.report(&state.usage, message.host, &mut state.notices);
-    Ok(state.objects)
+    Ok(DecodedMessage { objects: state.objects, feedback: state.feedback })
 }
 
 /// Text that is not JSON becomes a single value.
@@ -123,6 +125,7 @@ pub(crate) struct MessageState<'a> {
     pub(crate) usage: SelectorUsage,
     previous: Option<Previous>,
     objects: Vec<Object>,
+    feedback: Vec<Feedback>,
 }
 
 impl<'a> MessageState<'a> {
@@ -131,6 +134,11 @@ impl<'a> MessageState<'a> {
         let payload = self.payload;
         let pointers = || decoder.target.pointers.iter().chain(&decoder.time);
         let in_payload: Vec<_> = pointers().map(|pointer| payload.find(pointer)).collect();
+        if let Some((id, failure)) = decoder.commands.read_reply(payload) {
+            let device = decoder.target.device(self.placeholders(&in_payload), &mut self.notices)?;
+            self.feedback.push(Feedback::Reply { device, id, failure });
+            return Ok(());
+        }
         let mut has_time = decoder.time.is_some() && in_payload.last().is_some_and(Option::is_some);
         let root = self.find_root()?;
         let mut first_element = None;
@@ -213,8 +221,7 @@ impl<'a> MessageState<'a> {
         if !has_objects && discrete.is_empty() {
             return Ok(());
         }
-        let base_name = self.layout.map_or("", |layout| layout.device);
-        let placeholders = Placeholders { message: self.message, values, base_name };
+        let placeholders = self.placeholders(values);
         let written_time = values.get(target.pointers.len()).copied().flatten().map(Value::text);
         let (device, time) = match self.device_and_time(placeholders, root, written_time.as_deref()) {
             Ok(found) => found,
@@ -222,6 +229,7 @@ impl<'a> MessageState<'a> {
             // Status messages often share a topic with readings, and lack their fields.
             Err(_) => return Ok(()),
         };
+        self.declare_commands(&device, placeholders);
         if !discrete.is_empty() {
             self.message.host.report_values(&device, target.id_type.as_deref(), time, discrete);
         }
@@ -242,6 +250,20 @@ impl<'a> MessageState<'a> {
             self.objects.push(measurement.finish(device, &kind, time));
         }
         Ok(())
+    }
+
+    fn placeholders<'b>(&self, values: &'b [Option<Value<'a>>]) -> Placeholders<'b> {
+        Placeholders { message: self.message, values, base_name: self.layout.map_or("", |layout| layout.device) }
+    }
+
+    fn declare_commands(&mut self, device: &str, placeholders: Placeholders<'_>) {
+        let commands = &self.decoder.commands;
+        let is_same =
+            |known: &Feedback| matches!(known, Feedback::Declaration { device: other, .. } if other == device);
+        if !commands.is_empty() && !self.feedback.iter().any(is_same) {
+            let context = commands.context(placeholders);
+            self.feedback.push(Feedback::Declaration { device: device.to_owned(), context });
+        }
     }
 
     fn device_and_time(

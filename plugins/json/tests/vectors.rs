@@ -6,8 +6,12 @@ use readings::{Object, RawMessage, time};
 use serde_json::{Value, json};
 use vectors::RecordingHost;
 
+fn objects(decoder: &Json, message: &RawMessage<'_>) -> Result<Vec<Object>, String> {
+    decoder.decode(message).map(|decoded| decoded.objects)
+}
+
 fn decode(settings: &str, payload: &str) -> Result<Vec<Object>, String> {
-    Json::parse(settings).unwrap().decode(&vectors::raw_message(payload.as_bytes(), &RecordingHost::default()))
+    objects(&Json::parse(settings).unwrap(), &vectors::raw_message(payload.as_bytes(), &RecordingHost::default()))
 }
 
 fn array(element: &str, count: usize) -> String {
@@ -16,7 +20,7 @@ fn array(element: &str, count: usize) -> String {
 
 #[test]
 fn vectors() {
-    vectors::decoder("json", Json::parse, Json::decode);
+    vectors::decoder("json", Json::parse, objects);
 }
 
 #[test]
@@ -60,24 +64,24 @@ fn binary_payload_is_an_error() {
 
 #[test]
 fn odd_payloads_are_read_or_reported() {
-    vectors::decoder("odd-payloads", Json::parse, Json::decode);
+    vectors::decoder("odd-payloads", Json::parse, objects);
 }
 
 #[test]
 fn families_read_the_usual_topics_of_their_devices() {
-    vectors::decoder("families", Json::parse, Json::decode);
+    vectors::decoder("families", Json::parse, objects);
 }
 
 #[test]
 fn on_off_values_text_and_availability_are_reported() {
-    vectors::decoder("discrete-values", Json::parse, Json::decode);
+    vectors::decoder("discrete-values", Json::parse, objects);
 }
 
 #[test]
 fn byte_that_is_not_utf8_costs_no_value() {
     let host = RecordingHost::default();
     let message = vectors::raw_message(b"{\"t\":\"21.5 \xb0C\",\"unit\":\"\xb0C\",\"\xb5\":1}", &host);
-    let body = &Json::parse(r#"{"numbersWithUnits":true}"#).unwrap().decode(&message).unwrap()[0].body;
+    let body = &Json::parse(r#"{"numbersWithUnits":true}"#).unwrap().decode(&message).unwrap().objects[0].body;
     assert_eq!(body, r#"{"type":"telemetry","t":{"t":{"value":21.5,"unit":"°C"}},"µ":{"µ":{"value":1}}}"#);
 }
 
@@ -106,7 +110,7 @@ fn decode_time(settings: &Value, text: &Value, arrival: i64) -> Result<(String, 
     let host = RecordingHost::default();
     let payload = json!({"ts": text, "t": 1}).to_string();
     let message = RawMessage { time: arrival, ..vectors::raw_message(payload.as_bytes(), &host) };
-    let objects = Json::parse(&settings.to_string()).unwrap().decode(&message)?;
+    let objects = Json::parse(&settings.to_string()).unwrap().decode(&message)?.objects;
     let body: Value = serde_json::from_str(&objects[0].body).unwrap();
     Ok((body["time"].as_str().unwrap().to_owned(), !host.notices.take().is_empty()))
 }
@@ -159,7 +163,7 @@ fn no_small_change_of_a_message_panics() {
                 let changed = [&payload[..offset], inserted.as_bytes(), &payload[offset + removed..]].concat();
                 let host = RecordingHost::default();
                 let message = RawMessage { topic: "tele/a/SENSOR", ..vectors::raw_message(&changed, &host) };
-                for object in decoder.decode(&message).unwrap_or_default() {
+                for object in decoder.decode(&message).unwrap_or_default().objects {
                     serde_json::from_str::<Value>(&object.body).unwrap();
                 }
             }

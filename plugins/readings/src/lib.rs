@@ -41,13 +41,14 @@ pub struct Object {
     pub body: String,
 }
 
-/// Exports a type for the `decoder` world. It needs the methods `parse`, `expectations`, `target` and `decode`.
+/// Exports the interface `decoding` of a world. `$parse` creates a `$decoder`, which needs the methods `expectations`
+/// and `target`, and `$decode` returns the objects of a message.
 #[macro_export]
 macro_rules! export_decoder {
-    ($decoder:ty) => {
+    ($decoder:ty, $world:tt, $parse:expr, $decode:expr) => {
         use exports::tidegate::plugin::decoding::{Decoded, DecodedObject, Guest, Interest, RawMessage};
 
-        wit_bindgen::generate!({ path: "../../wit", world: "decoder" });
+        wit_bindgen::generate!({ path: "../../wit", world: $world });
 
         thread_local! {
             static DECODER: std::cell::RefCell<Option<$decoder>> = const { std::cell::RefCell::new(None) };
@@ -94,7 +95,7 @@ macro_rules! export_decoder {
 
         impl Guest for Component {
             fn configure(settings: String) -> Result<Interest, String> {
-                let decoder = <$decoder>::parse(&settings)?;
+                let decoder = $parse(&settings)?;
                 for expectation in decoder.expectations() {
                     tidegate::plugin::notices::expect(&expectation.subject, &expectation.text);
                 }
@@ -114,7 +115,7 @@ macro_rules! export_decoder {
                         external_id_type: decoder.target().id_type.clone(),
                         body,
                     };
-                    let objects = decoder.decode(&message)?.into_iter().map(convert).collect();
+                    let objects = $decode(decoder, &message)?.into_iter().map(convert).collect();
                     Ok(Decoded { objects, state: Vec::new() })
                 })
             }

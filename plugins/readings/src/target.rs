@@ -73,6 +73,12 @@ impl Target {
         self.has_base_name && self.device.as_ref().is_none_or(|parts| parts.contains(&Part::BaseName))
     }
 
+    /// Whether the device's id can differ from the name that the protocol gives it.
+    #[must_use]
+    pub fn renames_device(&self) -> bool {
+        self.device.is_some() || self.trims_device
+    }
+
     /// Returns a source key that tells devices on the same topic apart, if the topic does not name them.
     #[must_use]
     pub fn source_key(&self) -> Option<String> {
