@@ -1,4 +1,4 @@
-//! The template for rules in Rust, so that the gateway's tests can run it. It finds its interface through the link `wit`.
+//! The template for rules in Rust, for the gateway's tests. It finds its interface through the link `wit`.
 #![cfg_attr(target_arch = "wasm32", allow(unsafe_code, unreachable_pub, reason = "generated bindings"))]
 
 #[cfg(target_arch = "wasm32")]
