@@ -7,6 +7,7 @@ mod limits;
 mod named_plugins;
 mod parallel_decoding;
 mod rules;
+mod script_language;
 mod scripts;
 mod state;
 mod uploads;
