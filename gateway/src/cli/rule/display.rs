@@ -20,7 +20,7 @@ impl LocalTimes {
 
     pub(super) fn format(&self, time: &Value) -> String {
         match text(time).parse::<Timestamp>() {
-            Ok(time) => time.to_zoned(self.0.clone()).strftime("%F %T %Z").to_string(),
+            Ok(time) => time.to_zoned_datetime(self.0.clone()).strftime("%F %T %Z").to_string(),
             Err(_) => cell(time),
         }
     }

@@ -32,11 +32,11 @@ const DEVICES_WITH_VALUE: &str = "SELECT source FROM measurement_series
 /// A device's last 100 measurements before the period give its values at the start.
 const MEASUREMENTS_START: &str = "SELECT ifnull(min(time), ?2) FROM (
        SELECT time FROM measurement_place WHERE source = ?1 AND time < ?2 ORDER BY time DESC LIMIT 100)";
+/// CROSS JOIN keeps the order of its left side. An outer ORDER BY could load all bodies of a page to sort them again.
 const MEASUREMENTS: &str = "SELECT placed_time, placed, body FROM (
        SELECT time AS placed_time, id AS placed FROM measurement_place
        WHERE source = ?1 AND time >= ?2 AND (time > ?2 OR id > ?3) AND time <= ?4
-       ORDER BY placed_time, placed LIMIT ?5) CROSS JOIN measurement ON id = placed
-     ORDER BY placed_time, placed";
+       ORDER BY placed_time, placed LIMIT ?5) CROSS JOIN measurement ON id = placed";
 /// The last change before the period. A current value outlives the history of its change.
 const EARLIER_CHANGE: &str = "SELECT time, id, json FROM value_change WHERE source = ?1 AND name = ?2 AND time < ?3
      UNION ALL SELECT time, 0, json FROM discrete_value WHERE source = ?1 AND name = ?2 AND time < ?3
