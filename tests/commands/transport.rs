@@ -116,7 +116,7 @@ async fn retained_message_of_a_reconnecting_bridge_confirms_nothing() {
 
 #[tokio::test]
 async fn other_broker_queues_no_command_and_its_echo_confirms_none() {
-    let config = "[push]\nallowed_networks = '127.0.0.1'\nretry_seconds = 1";
+    let config = "[push]\nallowed_networks = '127.0.0.0/8'\nretry_seconds = 1";
     let (gateway, mut broker) = tokio::join!(Gateway::with_config(config), Gateway::start());
     let url = format!("mqtt://{}", broker.listener_addr("mqtt"));
     let remote = |version| json!({"broker": {"url": url, "user": USER, "password": PASSWORD, "version": version}});
