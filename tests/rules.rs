@@ -16,7 +16,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::harness::{Gateway, GatewayBuilder, Mqtt5Client, TEST_TIMEOUT, TestRequest};
+use crate::harness::{Gateway, GatewayBuilder, Mqtt5Client, TEST_TIMEOUT, TestRequest, eventually};
 use crate::inputs::{connect, create_input, has_fields, publish};
 
 const RULES: &str = "/tidegate/v1/rules";
@@ -122,7 +122,11 @@ async fn wait_until_settable(gateway: &Gateway, device: &str, name: &str) {
     wait_for_json(gateway, &format!("/tidegate/v1/devices/{device}"), &format!("/settable/{name}"), &json!({})).await;
 }
 
-/// Waits until the first action of the rule's newest firing is confirmed.
+/// Waits until the command of the rule's newest firing is confirmed.
 async fn wait_for_confirmation(gateway: &Gateway, rule: &str) {
-    wait_for_rule(gateway, rule, "/firings/0/actions/0/result", &json!("confirmed")).await;
+    eventually(&format!("the command of {rule} is confirmed"), async || {
+        let status = rule_status(gateway, rule).await;
+        status["firings"][0]["actions"].as_array()?.iter().any(|action| action["result"] == "confirmed").then_some(())
+    })
+    .await;
 }
