@@ -137,7 +137,7 @@ async fn site_file_brings_commands_and_their_rule_together() {
     apply(&gateway, INPUT, &[]).unwrap();
     let mut fan = MqttClient::connect(gateway.listener_addr("mqtt"), "fan", USER, PASSWORD).await.unwrap();
     fan.subscribe("cmnd/fan", 0).await;
-    fan.publish("stat/fan", 0, r#"{"temperature":28}"#).await;
+    fan.publish("stat/fan", 0, r#"{"temperature":28,"POWER":"OFF"}"#).await;
     let has_value = async || gateway.get("/tidegate/v1/devices/fan").await.text().contains("temperature").then_some(());
     eventually("the fan's first value", has_value).await;
 
@@ -150,6 +150,8 @@ async fn site_file_brings_commands_and_their_rule_together() {
     ] {
         assert_contains(&apply(&gateway, &site.replace(right, wrong), &[]).unwrap_err(), &expected);
     }
+    let unreported = apply(&gateway, &site.replace("POWER", "RELAY"), &["--dry-run"]).unwrap();
+    assert_contains(&unreported, &["then[0].set: the device 'fan' has not reported 'RELAY' yet"]);
     let misspelled = site.replace("/temperature", "/temprature").replace("fan/POWER", "Fan/POWER");
     assert_contains(&apply(&gateway, &misspelled, &["--dry-run"]).unwrap(), &["mean 'temperature'?", "mean 'fan'?"]);
     assert_eq!(

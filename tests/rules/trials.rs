@@ -116,7 +116,7 @@ async fn command_tries_the_rules_of_a_site_file() {
     assert_contains(include_str!("../../docs/reference/trying-rules.md"), &[&format!("```text\n{timeline}```")]);
     let timeline = command(&["lights", "--from", "2026-10-24", "--to", "2026-10-26"]).unwrap();
     assert_contains(&timeline, &["2026-10-24 07:00:00 CEST", "2026-10-25 07:00:00 CET", "2 firings"]);
-    assert_contains(&command(&["throws", "--csv", "a.csv"]).unwrap(), &["0 firings", "TypeError"]);
+    assert_contains(&command(&["throws", "--csv", "a.csv"]).unwrap(), &["0 firings", "when: cannot read property 'b'"]);
     assert_contains(&command(&["broken"]).unwrap_err(), &["site.toml:4: rules.broken.when:"]);
     assert_contains(&command(&["ligths"]).unwrap_err(), &["did you mean 'lights'?"]);
     assert_contains(&command(&["lights", "--from", "2200-01-01"]).unwrap_err(), &["must not be after the end"]);

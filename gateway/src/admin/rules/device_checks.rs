@@ -118,7 +118,7 @@ impl<'a> DeviceChecks<'a> {
         }
         let planned = &self.planned.settables;
         let with_same_name = planned.iter().filter(|settable| *settable.name == *target.value);
-        let check_value = |settable| to.map_or(Ok(()), |value| convert_value(settable, value).map(drop));
+        let check_value = |settable| to.map_or(Ok(None), |value| convert_value(settable, value)).map(|_| settable);
         let planned_result = with_same_name.map(check_value).reduce(Result::or);
         let hint = suggestion(&target.value, planned.iter().map(|settable| settable.name.as_str()));
         let id = match self.find(&target.device).await? {
@@ -127,7 +127,10 @@ impl<'a> DeviceChecks<'a> {
         };
         let current_result = self.app.commands.check(&self.principal.tenant, id, &target.value, to).await;
         let message = match (current_result, planned_result) {
-            (Ok(()), _) | (_, Some(Ok(()))) => return Ok(None),
+            (Ok(()), _) | (_, Some(Ok(Settable { requires: None, .. }))) => return Ok(None),
+            (_, Some(Ok(Settable { requires: Some(name), .. }))) => {
+                return self.check_read(&ValueRef::new(&target.device, name)).await;
+            }
             (Err(error), _) if error.is_temporary() => return Err(error),
             (_, Some(Err(error))) => error.to_string(),
             (Err(error), None) if hint.is_empty() => error.to_string(),
