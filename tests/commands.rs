@@ -22,7 +22,7 @@ impl Fan {
     async fn install(gateway: &Gateway) -> Self {
         let commands = json!({
             "POWER": {"topic": "cmnd/{device}/POWER", "on": "ON", "off": "OFF"},
-            "Level": {"topic": "cmnd/{device}/Level", "payload": "{value}", "min": -10, "max": 100},
+            "White": {"topic": "cmnd/{device}/White", "payload": "{value}", "min": -10, "max": 100},
             "Mode": {"topic": "cmnd/{device}/Mode", "choices": ["eco", "boost"], "requires": "POWER"},
             "Toggle": {"topic": "cmnd/{device}/Toggle", "on": "2", "off": "0", "atMostOnce": true, "requires": "POWER"},
             "Beep": {"topic": "cmnd/{device}/Beep", "payload": "1"},
@@ -31,8 +31,8 @@ impl Fan {
         create_input(gateway, "plugs", &json!({"topic": "stat/+/RESULT", "decoder": decoder})).await;
         let mut fan = Self::connect(gateway).await;
         fan.0.subscribe("cmnd/fan/+", 1).await;
-        fan.report(json!({"POWER": "OFF", "Level": 0})).await;
-        wait_for_level(gateway, 0).await;
+        fan.report(json!({"POWER": "OFF", "White": 0})).await;
+        wait_for_white(gateway, 0).await;
         fan
     }
 
@@ -74,8 +74,8 @@ impl Fan {
     }
 }
 
-async fn wait_for_level(gateway: &Gateway, level: i32) {
-    let has_level = async || (gateway.get(FAN).await.json()["values"]["Level"]["value"] == level).then_some(());
+async fn wait_for_white(gateway: &Gateway, level: i32) {
+    let has_level = async || (gateway.get(FAN).await.json()["values"]["White"]["value"] == level).then_some(());
     eventually("the fan's report is stored", has_level).await;
 }
 

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{FAN, Fan, expect_result, put_value, set, set_with_timeout, wait_for_level, wait_until_queued};
+use super::{FAN, Fan, expect_result, put_value, set, set_with_timeout, wait_for_white, wait_until_queued};
 use crate::harness::{ChildProcess, Gateway, Mqtt5Login, eventually};
 use crate::inputs::INPUTS;
 use crate::uplink::text;
@@ -15,8 +15,8 @@ async fn value_is_repeated_until_it_is_reported_and_a_toggle_is_not() {
     let power = set(&gateway, "POWER", json!(true)).await;
     assert_eq!(fan.receive_until("POWER ON").await, ["Toggle 2"]);
 
-    fan.report(json!({"POWER": "OFF", "Level": 1})).await;
-    wait_for_level(&gateway, 1).await;
+    fan.report(json!({"POWER": "OFF", "White": 1})).await;
+    wait_for_white(&gateway, 1).await;
     assert_eq!(fan.receive().await, "POWER ON");
     let pending = gateway.get(&power).await.json();
     assert_eq!(pending["reason"], "it was sent, but the device has not reported the value");
@@ -36,21 +36,21 @@ async fn value_is_repeated_until_it_is_reported_and_a_toggle_is_not() {
 async fn offline_device_gets_only_what_is_still_pending() {
     let gateway = Gateway::start().await;
     Fan::install(&gateway).await.0.disconnect().await;
-    let replaced = set(&gateway, "Level", json!(5)).await;
+    let replaced = set(&gateway, "White", json!(5)).await;
     let cancelled = set(&gateway, "POWER", json!(true)).await;
     wait_until_queued(&gateway, &cancelled).await;
     let expired = set_with_timeout(&gateway, "Mode", json!("eco"), "1s").await;
-    let newest = set(&gateway, "Level", json!(7)).await;
+    let newest = set(&gateway, "White", json!(7)).await;
     gateway.delete(&cancelled).await.expect(200);
     expect_result(&gateway, &replaced, "replaced").await;
     assert!(text(&expect_result(&gateway, &expired, "failed").await["reason"]).starts_with("timed out: "));
 
     // A report from before the command has left says nothing about it.
     let mut other = Fan(Mqtt5Login::new("other").connect(gateway.listener_addr("mqtt")).await);
-    other.report(json!({"Level": 7})).await;
-    wait_for_level(&gateway, 7).await;
+    other.report(json!({"White": 7})).await;
+    wait_for_white(&gateway, 7).await;
     let mut fan = Fan::connect(&gateway).await;
-    assert_eq!(fan.drain(&gateway).await, ["Level 7"]);
+    assert_eq!(fan.drain(&gateway).await, ["White 7"]);
 
     gateway.delete(&format!("{INPUTS}/plugs")).await.expect(204);
     assert_eq!(expect_result(&gateway, &newest, "failed").await["reason"], "its input was deleted");
@@ -62,7 +62,7 @@ async fn bad_requests_and_too_many_commands_are_refused() {
     let gateway = Gateway::with_config("[commands]\nmax_pending = 4").await;
     Fan::install(&gateway).await.0.disconnect().await;
     let settable = gateway.get(FAN).await.json()["settable"].take();
-    assert_eq!(settable["Level"], json!({"kind": "number", "min": -10.0, "max": 100.0, "input": "plugs"}));
+    assert_eq!(settable["White"], json!({"kind": "number", "min": -10.0, "max": 100.0, "input": "plugs"}));
     assert_eq!(settable["Mode"], json!({"kind": "choice", "choices": ["eco", "boost"], "input": "plugs"}));
     for (name, body, message) in [
         ("POWR", json!({"value": true}), "did you mean 'POWER'?"),
@@ -72,7 +72,7 @@ async fn bad_requests_and_too_many_commands_are_refused() {
         ("POWER", json!({"value": true, "retain": true}), "retain"),
         ("POWER", json!({"value": true, "timeout": 30}), "must be a duration"),
         ("POWER", json!({"value": true, "timeout": "8d"}), "at most 7d"),
-        ("Level", json!({"value": 101}), "at most 100"),
+        ("White", json!({"value": 101}), "at most 100"),
         ("Mode", json!({"value": "turbo"}), "takes eco or boost"),
     ] {
         put_value(&gateway, name, &body).await.expect_error(422, message);
@@ -81,7 +81,7 @@ async fn bad_requests_and_too_many_commands_are_refused() {
     for name in ["POWER", "Beep", "Beep", "Beep"] {
         set(&gateway, name, json!(true)).await;
     }
-    put_value(&gateway, "Level", &json!({"value": 1})).await.expect_error(429, "commands.max_pending");
+    put_value(&gateway, "White", &json!({"value": 1})).await.expect_error(429, "commands.max_pending");
     let off = set(&gateway, "POWER", json!(false)).await;
     gateway.get(&format!("{off}?wait=21")).await.expect_error(422, "from 0 to 20");
 
@@ -98,13 +98,13 @@ async fn bad_requests_and_too_many_commands_are_refused() {
 async fn command_line_shows_progress_and_the_result() {
     let gateway = Gateway::start().await;
     let mut fan = Fan::install(&gateway).await;
-    let command = gateway.cli_command(&["device", "set", "fan", "Level", "-2.5", "--timeout", "10m"], "");
+    let command = gateway.cli_command(&["device", "set", "fan", "White", "-2.5", "--timeout", "10m"], "");
     let mut process = ChildProcess::spawn_command(command, &[], &gateway.path("."), "set");
-    assert_eq!(fan.receive().await, "Level -2.5");
+    assert_eq!(fan.receive().await, "White -2.5");
     eventually("progress", async || process.stderr().contains("has not reported the value").then_some(())).await;
-    fan.report(json!({"Level": -2.5})).await;
+    fan.report(json!({"White": -2.5})).await;
     assert!(process.wait().await.success(), "{}", process.stderr());
-    assert_eq!(process.stdout(), "fan/Level = -2.5: confirmed\n");
+    assert_eq!(process.stdout(), "fan/White = -2.5: confirmed\n");
 
     let run = |line: &str| gateway.run(&line.split(' ').collect::<Vec<_>>(), "");
     let (succeeded, _, stderr) = run("device set fan POWER on --timeout 100ms");

@@ -53,9 +53,9 @@ async fn every_route_checks_the_role_and_records_the_user() {
 
     set(&gateway, "Mode", json!("eco")).await;
     gateway.delete(&format!("{OPERATIONS}?deviceId={device}")).await.expect(204);
-    let of_ann = put_value(&gateway, "Level", &json!({"value": 3, "timeout": "10m"})).user("edge/ann", PASSWORD).await;
+    let of_ann = put_value(&gateway, "White", &json!({"value": 3, "timeout": "10m"})).user("edge/ann", PASSWORD).await;
     assert_eq!(of_ann.expect(202).json()["by"], json!({"user": "ann"}));
-    assert_eq!(Fan::connect(&gateway).await.drain(&gateway).await, ["Level 3"]);
+    assert_eq!(Fan::connect(&gateway).await.drain(&gateway).await, ["White 3"]);
 }
 
 #[tokio::test]
@@ -65,7 +65,7 @@ async fn uplink_sets_values_only_after_opting_in_and_reports_the_result() {
     let mut fan = Fan::install(gateway).await;
     site.drain().await;
     let device = site.cloud_id("box1:device:fan").await;
-    let refused = create(cloud, OPERATIONS, &set_value(&device, "Level", 1, "10m")).await;
+    let refused = create(cloud, OPERATIONS, &set_value(&device, "White", 1, "10m")).await;
     assert!(text(&site.wait_for_status(&refused, "FAILED").await["failureReason"]).contains("setValues"));
 
     let mut opted_in = gateway.get(output).await.expect(200).json();
@@ -74,12 +74,12 @@ async fn uplink_sets_values_only_after_opting_in_and_reports_the_result() {
     gateway.put(output, &opted_in).user("edge/bob", PASSWORD).await.expect_error(403, "ROLE_TIDEGATE_VALUE_SET");
     gateway.put(output, &opted_in).await.expect(200);
 
-    let late = create(cloud, OPERATIONS, &set_value(&device, "Level", 2, "1ms")).await;
+    let late = create(cloud, OPERATIONS, &set_value(&device, "White", 2, "1ms")).await;
     let executed = create(cloud, OPERATIONS, &set_value(&device, "POWER", 1, "10m")).await;
-    let withdrawn = create(cloud, OPERATIONS, &set_value(&device, "Level", 3, "10m")).await;
+    let withdrawn = create(cloud, OPERATIONS, &set_value(&device, "White", 3, "10m")).await;
     assert_eq!(fan.receive().await, "POWER ON");
     fan.report(json!({"POWER": "ON"})).await;
-    fan.receive_until("Level 3").await;
+    fan.receive_until("White 3").await;
     cloud.put(&format!("{OPERATIONS}/{withdrawn}"), &json!({"status": "FAILED"})).await.expect(200);
     site.wait_for_status(&executed, "SUCCESSFUL").await;
     assert!(text(&site.wait_for_status(&late, "FAILED").await["failureReason"]).contains("before it reached"));

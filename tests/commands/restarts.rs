@@ -25,7 +25,7 @@ async fn crash_resumes_only_repeatable_commands_that_are_in_time() {
     let replaced = set_with_timeout(&gateway, "POWER", json!(true), "1d").await;
     let expired = set_with_timeout(&gateway, "POWER", json!(false), "30m").await;
     let toggle = set_with_timeout(&gateway, "Toggle", json!(true), "1d").await;
-    let resumed = set_with_timeout(&gateway, "Level", json!(7), "1d").await;
+    let resumed = set_with_timeout(&gateway, "White", json!(7), "1d").await;
     let older = set_with_timeout(&gateway, "Mode", json!("eco"), "1d").await;
     switches.reached("command-finished").await;
     gateway.kill9();
@@ -44,7 +44,7 @@ async fn crash_resumes_only_repeatable_commands_that_are_in_time() {
         expect_result(&gateway, command, state).await;
     }
     gateway.get(&older).await.expect_error(404, "no such command");
-    assert_eq!(Fan::connect(&gateway).await.drain(&gateway).await, ["Level 7"]);
+    assert_eq!(Fan::connect(&gateway).await.drain(&gateway).await, ["White 7"]);
 
     gateway.kill9();
     start_with_clock_offset(&mut gateway, -30 * 365 * 24 * HOUR_MS).await;
@@ -58,15 +58,15 @@ async fn failed_commit_sends_nothing_and_loses_no_result() {
     let gateway = switches.gateway().start().await;
     Fan::install(&gateway).await.0.disconnect().await;
     switches.hold("command-finished");
-    let replaced = set(&gateway, "Level", json!(1)).await;
-    set(&gateway, "Level", json!(2)).await;
+    let replaced = set(&gateway, "White", json!(1)).await;
+    set(&gateway, "White", json!(2)).await;
     switches.reached("command-finished").await;
     switches.fail_commits();
-    assert!(put_value(&gateway, "Level", &json!({"value": 3})).await.status >= 500);
+    assert!(put_value(&gateway, "White", &json!({"value": 3})).await.status >= 500);
     switches.release("command-finished");
     assert_eq!(gateway.get(&format!("{replaced}?wait=1")).await.json()["state"], "pending");
 
     switches.allow_commits();
     expect_result(&gateway, &replaced, "replaced").await;
-    assert_eq!(Fan::connect(&gateway).await.drain(&gateway).await, ["Level 2"]);
+    assert_eq!(Fan::connect(&gateway).await.drain(&gateway).await, ["White 2"]);
 }
