@@ -39,7 +39,8 @@ async fn crash_resumes_only_repeatable_commands_that_are_in_time() {
     sqlx::raw_sql(sql).execute(&mut database).await.unwrap();
     sqlx::Connection::close(database).await.unwrap();
 
-    start_with_clock_offset(&mut gateway, HOUR_MS).await;
+    // On a machine that has just booted, a shorter gap would look like a clock that stood still.
+    start_with_clock_offset(&mut gateway, 3 * HOUR_MS).await;
     for (command, state) in [(&replaced, "replaced"), (&expired, "failed"), (&toggle, "unknown")] {
         expect_result(&gateway, command, state).await;
     }
