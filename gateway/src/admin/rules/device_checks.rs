@@ -14,9 +14,10 @@ use crate::core::error::ApiError;
 use crate::plugin::{DeviceValue, Settable, TrialRunner};
 use crate::rules::spec::{Name, Rule, ValueRef, Write};
 
-/// Looking for a similar name reads the names of all devices.
+/// Looking for a similar name compares the names of all devices.
 const MAX_DEVICE_SUGGESTIONS: usize = 20;
-const DEVICE_NAMES: &str = "SELECT value FROM external_id WHERE tenant = ? LIMIT 10000";
+const MAX_DEVICE_NAMES: usize = 10_000;
+const DEVICE_NAMES: &str = "SELECT DISTINCT value FROM external_id WHERE tenant = ? LIMIT ?";
 const VALUE_NAMES: &str = "SELECT iif(fragment = name, name, fragment || '.' || name) FROM measurement_series
      WHERE source = ?1 UNION SELECT name FROM discrete_value WHERE source = ?1";
 
@@ -49,6 +50,8 @@ pub(super) struct DeviceChecks<'a> {
     stored_values: HashSet<ValueRef>,
     ids: HashMap<Name, Result<u64, Finding>>,
     value_names: HashMap<u64, Vec<String>>,
+    /// Loaded when the first device is missing.
+    device_names: Option<HashSet<String>>,
     missing_devices: usize,
 }
 
@@ -61,6 +64,7 @@ impl<'a> DeviceChecks<'a> {
             stored_values: HashSet::new(),
             ids: HashMap::new(),
             value_names: HashMap::new(),
+            device_names: None,
             missing_devices: 0,
         }
     }
@@ -143,7 +147,11 @@ impl<'a> DeviceChecks<'a> {
         if let Some(found) = self.ids.get(address) {
             return Ok(found.clone());
         }
-        let ids = candidates(self.app, &self.principal.tenant, address).await?;
+        let ids = if self.may_exist(address) {
+            candidates(self.app, &self.principal.tenant, address).await?
+        } else {
+            Vec::new()
+        };
         let found = match ids[..] {
             [id] => Ok(id),
             [] => {
@@ -156,13 +164,23 @@ impl<'a> DeviceChecks<'a> {
         Ok(found)
     }
 
+    /// Saves a query for each of the thousands of devices that a new site may lack.
+    fn may_exist(&self, address: &str) -> bool {
+        let all_names = self.device_names.as_ref().filter(|names| names.len() < MAX_DEVICE_NAMES);
+        address.starts_with("id:") || all_names.is_none_or(|names| names.contains(address))
+    }
+
     async fn suggest_device(&mut self, address: &str) -> sqlx::Result<String> {
+        if self.device_names.is_none() {
+            let query =
+                sqlx::query_scalar(DEVICE_NAMES).bind(self.principal.tenant.as_str()).bind(MAX_DEVICE_NAMES as i64);
+            let names: Vec<String> = query.fetch_all(&self.app.store).await?;
+            self.device_names = Some(names.into_iter().collect());
+        }
         self.missing_devices += 1;
         if self.missing_devices > MAX_DEVICE_SUGGESTIONS || !self.principal.allows(Role::InventoryRead) {
             return Ok(String::new());
         }
-        let query = sqlx::query_scalar(DEVICE_NAMES).bind(self.principal.tenant.as_str());
-        let names: Vec<String> = query.fetch_all(&self.app.store).await?;
-        Ok(suggestion(address, names.iter().map(String::as_str)))
+        Ok(suggestion(address, self.device_names.iter().flatten().map(String::as_str)))
     }
 }
