@@ -10,7 +10,7 @@ use rusqlite::Connection;
 use rusqlite::types::Value as Column;
 use serde_json::json;
 
-use crate::harness::{Gateway, measurement_subscription, value_of};
+use crate::harness::{Gateway, eventually, measurement_subscription, value_of};
 
 const PAGE_BYTES: u64 = 4096;
 const STREAM: &str = "/tidegate/v1/streams/weather";
@@ -489,4 +489,29 @@ async fn nothing_changes_if_recovery_is_unnecessary_or_impossible() {
 
     let (recovered, _, errors) = gateway.command(&["recover", "--data", "absent"], &[], "absent").await;
     assert!(!recovered && errors.contains("there is no tidegate.db") && !gateway.path("absent").exists(), "{errors}");
+}
+
+#[tokio::test]
+async fn check_and_recovery_keep_the_state_of_rules() {
+    const RULE: &str = "/tidegate/v1/rules/tick";
+    let mut gateway = Gateway::start().await;
+    let rule = json!({"every": "1s", "cooldown": "1d", "then": [{"publish": "tick", "payload": "1"}]});
+    gateway.put(RULE, &rule).await.expect(201);
+    let last_fired = async |gateway: &Gateway| gateway.get(RULE).await.expect(200).json()["status"]["lastFired"].take();
+    let fired =
+        eventually("the rule fires", async || Some(last_fired(&gateway).await).filter(|at| !at.is_null())).await;
+    gateway.stop().await;
+    let (is_intact, findings, _) = run(&gateway, "check", &[]).await;
+    assert!(is_intact, "{findings}");
+
+    write_at(&database(&gateway), 0, &[0; 100]);
+    assert_contains(&recover(&gateway).await, &["\nrules 1"]);
+    gateway.start_process().await;
+    assert_eq!(last_fired(&gateway).await, fired);
+
+    gateway.stop().await;
+    Connection::open(database(&gateway)).unwrap().execute_batch("DELETE FROM rule_site").unwrap();
+    assert_contains(&recover(&gateway).await, &["site settings reset to their defaults: 1"]);
+    gateway.start_process().await;
+    gateway.get(RULE).await.expect(200);
 }

@@ -34,7 +34,7 @@ struct ConsistencyRule {
     query: &'static str,
 }
 
-const RULES: [ConsistencyRule; 25] = [
+const RULES: [ConsistencyRule; 28] = [
     ConsistencyRule {
         since_migration: 1,
         violation: "a consumer without its topic",
@@ -186,9 +186,27 @@ const RULES: [ConsistencyRule; 25] = [
     },
     ConsistencyRule {
         since_migration: 28,
-        violation: "plugin state of an input or subscription that does not exist",
+        violation: ORPHANED_STATE,
         query: "SELECT DISTINCT 'owner ' || owner FROM plugin_state
                 WHERE owner NOT IN (SELECT id FROM input UNION ALL SELECT id FROM subscription)",
+    },
+    ConsistencyRule {
+        since_migration: 37,
+        violation: ORPHANED_STATE,
+        query: "SELECT DISTINCT 'owner ' || owner FROM plugin_state WHERE owner NOT IN (
+                  SELECT id FROM input UNION ALL SELECT id FROM subscription UNION ALL SELECT id FROM rule_site)",
+    },
+    ConsistencyRule {
+        since_migration: 37,
+        violation: "a rule or command that cannot be read",
+        query: "SELECT 'rule ' || id FROM rule WHERE NOT json_valid(spec)
+                UNION ALL SELECT 'command ' || id FROM command WHERE NOT json_valid(body)",
+    },
+    ConsistencyRule {
+        since_migration: 37,
+        violation: "rules without site settings",
+        query: "SELECT DISTINCT 'tenant ' || tenant FROM rule
+                WHERE tenant NOT IN (SELECT tenant FROM rule_site WHERE json_valid(settings))",
     },
     ConsistencyRule {
         since_migration: 13,
@@ -199,6 +217,8 @@ const RULES: [ConsistencyRule; 25] = [
                 WHERE (now.name, now.type, now.owner, now.names) IS NOT (key.name, key.type, key.owner, shape.names)",
     },
 ];
+
+const ORPHANED_STATE: &str = "plugin state of an input or subscription that does not exist";
 
 /// Fails if the gateway cannot use the database. An absent or empty file is accepted on a first start.
 pub(super) async fn ensure_usable(file: &Path) -> Result<(), StoreError> {
@@ -265,8 +285,10 @@ async fn check_once(file: &Path) -> Result<Vec<String>, StoreError> {
         findings.retain(|finding| finding != "ok");
         // In a damaged file, the rules would only report consequences of the damage.
         if findings.is_empty() {
-            for rule in RULES.iter().filter(|rule| rule.since_migration <= version) {
-                findings.extend(rule.find_violations(&mut connection).await?);
+            let rules: Vec<_> = RULES.iter().filter(|rule| rule.since_migration <= version).collect();
+            // Of adjacent rules for the same violation, the last one is for the newest schema.
+            for versions in rules.chunk_by(|left, right| left.violation == right.violation) {
+                findings.extend(versions[versions.len() - 1].find_violations(&mut connection).await?);
             }
         }
         Ok(findings)
