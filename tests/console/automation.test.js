@@ -73,6 +73,7 @@ test("a greenhouse is automated without code", async (t) => {
 
   await t.test("a preset gives each kind of relay a switch", async () => {
     await setUpCommands("tasmota", ["Tasmota relay", "Tasmota restart"], () => checkPage(page, "input-commands"));
+    await fan.send("tele/fan/STATE", { POWER: "OFF" });
     await setUpCommands("shelly", ["Shelly relay, Gen2 and later"]);
     await setUpCommands("esphome", ["ESPHome switch"]);
     await setUpCommands("zigbee", ["Zigbee2MQTT switch", "Zigbee2MQTT brightness", "Other"], async () => {
@@ -200,15 +201,18 @@ test("a greenhouse is automated without code", async (t) => {
     await see("6.5 K", page.locator(".stat", { hasText: "warmer" }));
   });
 
-  await t.test("a wall button switches a relay", async () => {
-    await begin("stop", "A value arrives", ["knob", "action"]);
+  await t.test("a wall button toggles a relay", async () => {
+    await begin("water", "A value arrives", ["knob", "action"]);
     await addTerm("Only if");
     await term("Only if", "is", "single");
     await set("pump", "relay");
-    await label("To").selectOption("off");
+    await label("To").selectOption("the opposite");
     await create();
     await report("knob", { action: "single" });
     await receives(pump, "command OFF");
+    await eventually("the pump is off", async () => !(await api("devices/pump")).values.relay.value);
+    await report("knob", { action: "single" });
+    await receives(pump, "command ON");
   });
 
   await t.test("Home Assistant gets a clean value", async () => {

@@ -2,11 +2,12 @@
 
 import { eventually } from "./gateway.js";
 
+/** As the workbench proposes them. */
 const INPUTS = {
-  tasmota: ["tele/+/+", "tasmota"],
+  tasmota: ["tele/+/SENSOR", "tasmota"],
   shelly: ["+/events/rpc", "shelly"],
   zigbee: ["zigbee2mqtt/#", "zigbee2mqtt"],
-  esphome: ["+/+/+/state", "esphome"],
+  esphome: ["+/switch/+/state", "esphome"],
 };
 
 /** A client that records what it receives. Unless `isHung` is set, it publishes the messages that `answer` returns. */
@@ -45,7 +46,7 @@ export async function startGreenhouse(gateway) {
   const pump = await playDevice(gateway, "pump/switch/relay/command", (state) => [["pump/switch/relay/state", state]]);
   const report = (name, values) => zigbee.send(`zigbee2mqtt/${name}`, values);
 
-  await fan.send("tele/fan/STATE", { POWER: "OFF" });
+  await fan.send("tele/fan/SENSOR", { ENERGY: { Power: 0 } });
   await lights.send(...shellyStatus(false));
   await pump.send("pump/switch/relay/state", "OFF");
   await report("inside", { temperature: 24.5, humidity: 61, battery: 97 });

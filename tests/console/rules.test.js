@@ -112,6 +112,7 @@ test("rules", async (t) => {
     await label("Every").fill("1h");
     await label("Trigger").selectOption("A condition holds");
     await label("Delay").first().fill("3s");
+    assert.equal(await label("Second value").inputValue(), '"on"');
     await label("Per").fill("6m");
     await click("Add a value");
     await see("temperature", page.getByRole("dialog"));
@@ -136,6 +137,8 @@ test("rules", async (t) => {
     await confirm("Delete");
     await seePage("Rules");
     await seeRows(1);
+    await label("Search rules").fill("cellar");
+    await see("No rule matches");
   });
 
   await t.test("a rule with a plugin is entered as JSON, and listed on the plugin's page", async () => {

@@ -1,6 +1,6 @@
 // For forms whose controls come and go. They edit one JSON value in place, so fields without a control are kept.
 
-import { field, input, select } from "./form.js";
+import { field, input, select, textArea } from "./form.js";
 import { parseExactly } from "./json.js";
 
 /** @import { Attributes } from "./dom.js" */
@@ -49,6 +49,15 @@ export function formModel(name, initial, show) {
 /** @typedef {ReturnType<typeof formModel>} FormModel */
 
 /**
+ * Moves the keyboard focus into an item that the user has just added.
+ * @param {string} selector The item is its last match.
+ */
+export function focusLast(selector) {
+  const control = [...document.querySelectorAll(selector)].at(-1)?.querySelector("input, select");
+  if (control instanceof HTMLElement) control.focus();
+}
+
+/**
  * The attributes of a control that writes to a model. It has no name, so the form's draft leaves it alone.
  * @param {(value: string) => unknown} write
  * @returns {Attributes}
@@ -82,6 +91,7 @@ export function boundFields(model, object, specs) {
     const value = type === "list" ? object[key]?.join?.(", ") : object[key];
     const text = typeof value === "string" ? value : JSON.stringify(value);
     if (Array.isArray(type)) return field(label, select("", type, text, attributes), hint);
+    if (text?.includes("\n")) return field(label, textArea("", text, attributes), hint);
     const numeric = type === "number" && { type, step: "any", max: null };
     return field(label, input("", text, { ...attributes, ...numeric, required, placeholder: example }), hint);
   });

@@ -5,7 +5,7 @@
 import { get, path, request } from "../../lib/api.js";
 import { commandBadge, valueControl } from "../../lib/commands.js";
 import { fill, h, isolate } from "../../lib/dom.js";
-import { shorten } from "../../lib/format.js";
+import { capitalize, shorten } from "../../lib/format.js";
 import { isSameJson } from "../../lib/json.js";
 import { link } from "../../lib/links.js";
 import { every } from "../../lib/live.js";
@@ -90,9 +90,9 @@ function commandStatus({ id, name, value, state, reason, created, deadline, by }
   return h("div", { class: "row", "data-key": id },
     h("span", { role: "status" }, commandBadge(state)),
     h("small", { class: "muted" },
-      isolate(kind === "button" ? "Pressed" : shorten(valueText(value), MAX_VALUE_CHARS)), ", by ", author, ", ",
-      isPending ? ["expires ", timeAgo(deadline)] : timeAgo(created),
-      reason && h("span", { class: "detail" }, reason)),
+      isolate(kind === "button" ? "Pressed" : `Set to ${shorten(valueText(value), MAX_VALUE_CHARS)}`),
+      " by ", author, ", ", isPending ? ["expires ", timeAgo(deadline)] : timeAgo(created),
+      reason && h("span", { class: "detail" }, capitalize(reason))),
     isPending && button("Cancel", cancel, { small: true, label: `Cancel setting ${name}` }));
 }
 

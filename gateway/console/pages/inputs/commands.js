@@ -2,7 +2,7 @@
 
 import { ApiError, getIfExists, path, request, requestExactly } from "../../lib/api.js";
 import { fill, h } from "../../lib/dom.js";
-import { boundFields, formModel, onEdit } from "../../lib/form-model.js";
+import { boundFields, focusLast, formModel, onEdit } from "../../lib/form-model.js";
 import { checkbox, field, folded, form, select } from "../../lib/form.js";
 import { describeSource, readsOwnBroker } from "../../lib/inputs.js";
 import { matchesFilter } from "../../lib/mqtt.js";
@@ -19,13 +19,13 @@ import { canaryNotice } from "./summary.js";
 /** @type {FieldSpec} */
 const PAYLOAD = { label: "Payload", example: "{value}", hint: 'Such as {"level":{value}}. Blank sends the value.' };
 
-/** @type {Record<string, {title: string, fields: Record<string, FieldSpec>, initial?: object}>} */
+/** @type {Record<string, {title: string, fields: Record<string, FieldSpec>, initial?: object, blankPayload?: string}>} */
 const KINDS = {
   boolean: { title: "Switch", initial: { on: "ON", off: "OFF" }, fields: {
     on: { label: "Value for on", required: true },
     off: { label: "Value for off", required: true },
   } },
-  number: { title: "Number", initial: { payload: "{value}" }, fields: {
+  number: { title: "Number", blankPayload: "{value}", fields: {
     min: { label: "Minimum", type: "number" },
     max: { label: "Maximum", type: "number" },
     step: { label: "Step", type: "number" },
@@ -35,7 +35,7 @@ const KINDS = {
     choices: { label: "Choices", type: "list", required: true, example: "heat, cool, off" },
   } },
   text: { title: "Text", initial: { text: true }, fields: {} },
-  button: { title: "Button", fields: { payload: { label: "Payload" } } },
+  button: { title: "Button", blankPayload: "", fields: { payload: { label: "Payload" } } },
 };
 
 /** @type {Record<string, FieldSpec>} */
@@ -71,7 +71,7 @@ function toSetting(rows) {
   const repeated = rows.find((row) => rows.find(({ name }) => name === row.name) !== row);
   if (repeated) throw new Error(`Two commands set the value ${repeated.name}. Rename or remove one.`);
   const entries = rows.map(({ name, kind, command }) =>
-    [name, kind === "button" ? { ...command, payload: command.payload ?? "" } : command]);
+    [name, { ...command, payload: command.payload ?? KINDS[kind].blankPayload }]);
   return rows.length > 0 ? Object.fromEntries(entries) : undefined;
 }
 
@@ -134,7 +134,10 @@ function presetCard(model, input) {
   const presets = presetsFor(input);
   const other = { title: "Other", name: "", command: KINDS.boolean.initial };
   return card({ title: "Add a command" }, h("div", { class: "row" }, [...presets, other].map((preset) => {
-    const add = () => model.change(() => model.value.push(toRow([preset.name, preset.command])));
+    const add = () => {
+      model.change(() => model.value.push(toRow([preset.name, preset.command])));
+      focusLast(".inputs-command");
+    };
     return button(preset.title, add, { icon: "plus" });
   })));
 }

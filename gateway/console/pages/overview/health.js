@@ -91,6 +91,8 @@ function withCode(text) {
  */
 function subjectOf({ part, about }, { inputs, topics }) {
   const isAbout = (/** @type {string} */ name) => about.startsWith(`${name}: `) || about.startsWith(`${name} uses `);
+  const rule = part === "rules" && /^([\w-]+): /.exec(about)?.[1];
+  if (rule) return ["Open the rule", path`#/rules/${rule}`];
   const input = part === "inputs" && inputs?.items.find(({ name }) => isAbout(name));
   if (input) return ["Open the input", path`#/inputs/${input.name}`];
   for (const topic of topics?.items ?? []) {

@@ -3,14 +3,15 @@
 import { get, path } from "../../lib/api.js";
 import { valueControl } from "../../lib/commands.js";
 import { h } from "../../lib/dom.js";
-import { boundFields, onEdit } from "../../lib/form-model.js";
-import { field, input } from "../../lib/form.js";
+import { boundFields, focusLast, onEdit } from "../../lib/form-model.js";
+import { field, input, select } from "../../lib/form.js";
 import { link } from "../../lib/links.js";
 import { DEVICES } from "../../lib/resources.js";
 import { button, card } from "../../lib/ui.js";
 import { CALCULATION, expressionEditor, literalText, parseLiteral } from "./expression.js";
 import { pickValue, pickerField } from "./picker.js";
 import { ACTION_TITLES, aliasesOf, describeValue, kindOfAction, parseRef, refFields, refText } from "./spec.js";
+import { addValue } from "./values.js";
 
 /** @import { Settable } from "../../lib/commands.js" */
 /** @import { FieldSpec, FormModel } from "../../lib/form-model.js" */
@@ -66,17 +67,40 @@ function pickTarget(model, isOn, apply) {
  * @param {FormModel} model
  * @param {any} action
  */
-function constantField(model, action) {
+function switchField(model, action) {
+  const { rule, trigger } = model.value;
+  const target = refText(action.set, action.device);
+  const alias = aliasesOf(rule).find((name) => describeValue(rule.values[name]) === target);
+  if (action.compute && action.compute !== `!${alias}`) return null;
+
+  function toggle() {
+    // The target's own reports must not trigger the rule.
+    if (trigger === "on") rule.on ??= aliasesOf(rule);
+    return { to: undefined, compute: `!${alias ?? addValue(rule, parseRef(action.set, action.device))}` };
+  }
+
+  const choose = (/** @type {string} */ choice) => model.change(() =>
+    Object.assign(action, choice === "toggle" ? toggle() : { to: choice === "on", compute: undefined }));
+  const current = action.compute ? "toggle" : parseLiteral(String(action.to)) ? "on" : "off";
+  return field("To", select("", ["on", "off", ["toggle", "the opposite"]], current, onEdit(choose)));
+}
+
+/**
+ * Returns `null` if the action has no value, or one that needs an expression.
+ * @param {FormModel} model
+ * @param {any} action
+ */
+function operandField(model, action) {
   const settable = settables.get(refText(action.set, action.device));
   const kind = settable?.kind ?? "";
-  if (kind === "button") return null;
-  const text = literalText(action.to ?? "");
+  if (kind === "boolean") return switchField(model, action);
+  if (kind === "button" || action.to === undefined) return null;
+  const text = literalText(action.to);
   const attributes = onEdit((value) => {
     action.to = ["choice", "text"].includes(kind) ? value : kind === "number" ? Number(value) : parseLiteral(value);
     model.store();
   });
-  const choices = kind === "boolean" ? ["on", "off"] : settable?.choices;
-  return field("To", valueControl({ ...settable, kind, choices }, text, attributes));
+  return field("To", valueControl({ ...settable, kind }, text, attributes));
 }
 
 /**
@@ -85,8 +109,8 @@ function constantField(model, action) {
  */
 function targetField(model, action) {
   const open = () => pickTarget(model, true, (fields, to, kind) => {
-    const keepsValue = action.compute || (typeof to === typeof action.to && kind !== "button");
-    Object.assign(action, fields, !keepsValue && { to });
+    const keepsValue = kind !== "button" && typeof to === (action.compute ? "number" : typeof action.to);
+    Object.assign(action, fields, !keepsValue && { to, compute: undefined });
   });
   return pickerField("Set", refText(action.set, action.device), open);
 }
@@ -114,6 +138,7 @@ function textFields(model, action, kind) {
 function actionControls(model, action) {
   const kind = kindOfAction(action);
   const hasOperand = kind === "set" || kind === "store";
+  const operand = operandField(model, action);
   const placeholders = [...aliasesOf(model.value.rule), "device"].map((name) => `{${name}}`);
   const hints = [
     placeholders.length > 1 && `Texts can contain ${placeholders.join(", ")}. `,
@@ -121,9 +146,9 @@ function actionControls(model, action) {
   ];
   return [
     kind === "set" ? targetField(model, action) : textFields(model, action, kind),
-    "to" in action && constantField(model, action),
+    operand,
     boundFields(model, action, { after: { label: "Delay", example: "None, or 5m" } }),
-    hasOperand && !("to" in action) &&
+    hasOperand && !operand && action.to === undefined &&
       expressionEditor(model, action, "compute", { label: "Value", grammar: CALCULATION }),
     !hasOperand && hints.some(Boolean) && h("small", { class: "muted rules-hint" }, hints),
   ];
@@ -140,7 +165,8 @@ function addAction(model, branch, kind) {
   if (kind === "set") return pickTarget(model, branch === "then", (fields, to) => add({ ...fields, to }));
   const [alias] = aliasesOf(rule);
   const initial = { store: alias ? { compute: alias } : { to: 0 }, publish: { payload: alias && `{${alias}}` } }[kind];
-  return model.change(() => add({ [kind]: "", ...initial }));
+  model.change(() => add({ [kind]: "", ...initial }));
+  focusLast(`.rules-${branch} .rules-item`);
 }
 
 /**
@@ -156,7 +182,7 @@ export function actionsCard(model, branch, title) {
       actionControls(model, action),
       button("", () => model.change(() => actions.splice(index, 1)),
         { icon: "close", kind: "quiet", label: `Remove action ${index + 1}` })));
-  const element = card({ title }, rows,
+  const element = card({ title, class: `rules-${branch}` }, rows,
     h("div", { class: "row" }, Object.entries(ACTION_TITLES).map(([kind, text]) =>
       button(text, () => addAction(model, branch, kind), { icon: "plus", small: true }))));
   element.ariaLabel = title;

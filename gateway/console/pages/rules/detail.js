@@ -11,10 +11,10 @@ import { pluginLink } from "../../lib/plugins.js";
 import { RULES } from "../../lib/resources.js";
 import { pageOf, pagedTable } from "../../lib/table.js";
 import { button, card, facts, linkButton, notice, pageHeader, problemText, timeAgo } from "../../lib/ui.js";
-import { describeAction, describeTrigger, describeValue, loadSpec } from "./spec.js";
-import { firingTable, savedWarnings, stateBadge, timerText, valueList, warningNotices } from "./status.js";
+import { describeAction, describeTrigger, describeValue, loadSpec, triggerOf } from "./spec.js";
+import { firingTable, savedWarnings, stateBadge, timerText, valueList, warningNotice } from "./status.js";
 import { trialCard } from "./trial.js";
-import { optionFacts } from "./triggers.js";
+import { elseTitle, optionFacts } from "./triggers.js";
 
 /** @import { Child } from "../../lib/dom.js" */
 
@@ -29,7 +29,7 @@ function definition(rule) {
       [h("code", null, alias), " is ", isolate(describeValue(source))]))],
     ["Trigger", describeTrigger(rule)],
     ["Then", actions(rule.then)],
-    ["Otherwise", actions(rule.else)],
+    [elseTitle({ rule, trigger: triggerOf(rule) }) || "", actions(rule.else)],
     ["Plugin", rule.plugin && pluginLink(rule.plugin)],
     ["Its actions", actions(rule.actions)],
     ...optionFacts(rule),
@@ -102,7 +102,7 @@ export async function renderRule({ root, signal }, name) {
   fill(root,
     pageHeader(name, { parent: ["Rules", "#/rules"], status: state, description: rule.description, actions }),
     problem,
-    warningNotices(savedWarnings.get(name)),
+    warningNotice(savedWarnings.get(name)),
     card({}, summary),
     card({ title: "Now", actions: omitted }, instances.element),
     card({ title: "Last firings" }, firings.element),

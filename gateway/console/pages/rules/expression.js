@@ -54,7 +54,7 @@ function operandPattern({ names, canJoin }) {
  * @param {Grammar} grammar
  */
 function toSource(terms, grammar) {
-  const verbatim = new RegExp(`^(|${operandPattern(grammar)})$`);
+  const verbatim = new RegExp(`^(|"\\w*"|${operandPattern(grammar)})$`);
   return terms.map(({ join, left, operator, right }, index) => {
     const operand = verbatim.test(right) ? right : JSON.stringify(parseLiteral(right));
     return (index > 0 ? ` ${join} ` : "") + left + (operator && ` ${operator} ${operand}`);
@@ -64,7 +64,10 @@ function toSource(terms, grammar) {
 /** @param {string} source */
 function operandText(source) {
   try {
-    return /^("|true|false)/.test(source) ? literalText(JSON.parse(source)) : source;
+    const value = JSON.parse(source);
+    // Texts such as "off" and "1" keep their quotes.
+    const isUnambiguous = typeof value !== "number" && parseLiteral(literalText(value)) === value;
+    return isUnambiguous ? literalText(value) : source;
   } catch {
     return source;
   }

@@ -2,9 +2,9 @@
 
 import { commandBadge } from "../../lib/commands.js";
 import { h, isolate } from "../../lib/dom.js";
-import { capitalize, dateTime, number } from "../../lib/format.js";
+import { ago, capitalize, dateTime, number } from "../../lib/format.js";
 import { pageOf, pagedTable } from "../../lib/table.js";
-import { badge, notice, timeAgo } from "../../lib/ui.js";
+import { badge, notice } from "../../lib/ui.js";
 import { valueText } from "../../lib/values.js";
 import { describeEffect } from "./spec.js";
 
@@ -19,6 +19,10 @@ const TIMER_TEXTS = {
   schedule: "Runs",
   delay: "Delayed action",
   repeat: "Repeats",
+  retry: "Tries again",
+  midnight: "A new day starts",
+  clock: "Checks the time",
+  plugin: "The plugin runs",
   override: "Resumes",
   maxAge: "A value expires",
 };
@@ -36,7 +40,10 @@ export function stateBadge({ state, instanceCount, activeCount }) {
 
 /** @param {{time: string, reason: string}} [timer] */
 export function timerText(timer) {
-  return timer && [TIMER_TEXTS[timer.reason] ?? inWords(timer.reason), " ", timeAgo(timer.time)];
+  return timer && [
+    `${TIMER_TEXTS[timer.reason] ?? inWords(timer.reason)} ${ago(timer.time)}`,
+    h("small", { class: "detail nowrap" }, dateTime(timer.time)),
+  ];
 }
 
 /** @param {Record<string, any>} values */
@@ -74,12 +81,14 @@ export function firingTable(firings, empty) {
 
 /** @param {{path: string[], message: string}} issue */
 function issueText({ path, message }) {
-  return path.length > 0 ? `${path.join(".")}: ${message}` : capitalize(message);
+  const isSentence = path.length === 0 || message.startsWith("the ");
+  return isSentence ? capitalize(message) : `${path.join(".")}: ${message}`;
 }
 
 /** @param {any[]} warnings */
-export function warningNotices(warnings = []) {
-  return warnings.map((warning) => notice("warning", issueText(warning)));
+export function warningNotice(warnings = []) {
+  const lines = [...new Set(warnings.map(issueText))].map((text) => h("p", null, text));
+  return lines.length > 0 && notice("warning", lines);
 }
 
 /** The warnings from saving, by rule. The rule's page shows them once. */

@@ -7,7 +7,7 @@ import { field, input, select } from "../../lib/form.js";
 import { count, dateTime, number } from "../../lib/format.js";
 import { badge, button, card, errorNotice } from "../../lib/ui.js";
 import { parseRef } from "./spec.js";
-import { firingTable, warningNotices } from "./status.js";
+import { firingTable, warningNotice } from "./status.js";
 
 /** @import { Mark, Point } from "../../lib/chart.js" */
 
@@ -35,7 +35,7 @@ function marksOf({ firings, firingCount, activity }) {
  */
 function toSteps(points, end) {
   return points.flatMap(([time, value], index) =>
-    [[time, Number(value)], [points[index + 1]?.[0] ?? end, Number(value)]]);
+    [[time, Number(value)], [(points[index + 1]?.[0] ?? end + 1) - 1, Number(value)]]);
 }
 
 /**
@@ -43,8 +43,12 @@ function toSteps(points, end) {
  * @param {any} result
  */
 function charts(result) {
-  const [start, end] = [result.from, result.to].map(Date.parse);
+  const [from, end] = [result.from, result.to].map(Date.parse);
   const drawn = /** @type {any[]} */ (result.series).filter(({ kind, points }) => kind !== "text" && points.length > 0);
+  const marks = marksOf(result);
+  // The short history of a new device would be a sliver at the right edge.
+  const first = Math.min(...drawn.map(({ points }) => points[0][0]), ...marks.map(({ times }) => times[0] ?? end));
+  const start = end - first < (end - from) / 4 ? first : from;
   const keyOf = (/** @type {any} */ { kind, name }) => `${kind} ${parseRef(name).value}`;
   const groups = [...new Set(drawn.map(keyOf))].map((key) => drawn.filter((series) => keyOf(series) === key));
   if (groups.length === 0 && result.firingCount > 0) groups.push([]);
@@ -56,7 +60,7 @@ function charts(result) {
     const format = (/** @type {number} */ value) => (group.length === 0 ? "" : value ? "On" : "Off");
     const { element, update } = chart(label, isOnOff ? { format, fixedTicks: [0, 1] } : {});
     element.classList.toggle("rules-steps", isOnOff);
-    update(lines, start, end, marksOf(result));
+    update(lines, start, end, marks);
     return element;
   });
 }
@@ -67,7 +71,7 @@ async function report(result) {
   const list = firingTable(() => firings, () => null);
   await list.refresh();
   return [
-    ...warningNotices(warnings),
+    warningNotice(warnings),
     h("div", { class: "card-header" },
       h("p", { role: "status" }, h("strong", null, `The rule would have fired ${count(firingCount, "time")}.`),
         h("small", { class: "detail" }, `${count(valueCount, "value")} from ${dateTime(from)} to ${dateTime(to)}`)),

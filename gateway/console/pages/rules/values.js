@@ -23,12 +23,13 @@ const USES = [
  * @param {any} rule
  * @param {import("./spec.js").ValueRef} ref
  */
-function addValue(rule, ref) {
+export function addValue(rule, ref) {
   const parts = [ref.device === "*" ? "device" : ref.device, ref.value].map((part) => part.slice(0, MAX_PART_CHARS));
   const name = parts.join("_").replace(/\W+/g, "_").replace(/^[\d_]/, "v$&");
   let alias = name;
   for (let number = 2; aliasesOf(rule).includes(alias); number++) alias = `${name}_${number}`;
   rule.values = { ...rule.values, [alias]: simplify(refFields("value", ref)) };
+  return alias;
 }
 
 /** @param {any} source */
