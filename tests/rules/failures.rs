@@ -56,7 +56,8 @@ async fn a_heater_that_was_offline_is_switched_off_when_it_returns() {
 async fn a_full_store_does_not_keep_a_heater_on() {
     let gateway = Gateway::with_config("[store]\nmax_bytes = 1048576").await;
     let off = json!([
-        {"set": "heater/power", "to": false}, {"event": "Warm"}, {"publish": "down/pump", "payload": "OFF", "after": "1s"},
+        {"set": "heater/power", "to": false}, {"event": "Warm"},
+        {"publish": "down/pump", "payload": "OFF", "after": "1s"},
     ]);
     let (room, mut heater) = start_heating(&gateway, off).await;
     fill_store(&gateway, &room, 0).await;
@@ -145,5 +146,6 @@ async fn decisions_share_commits_and_fail_with_their_readings() {
 
 fn large_reading(device: &str, t: u64) -> Value {
     let time = Timestamp::now().to_string();
-    json!({"source": {"id": device}, "type": "test", "time": time, "t": {"t": {"value": t}}, "note": "x".repeat(100_000)})
+    let note = "x".repeat(100_000);
+    json!({"source": {"id": device}, "type": "test", "time": time, "t": {"t": {"value": t}}, "note": note})
 }

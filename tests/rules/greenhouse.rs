@@ -21,7 +21,8 @@ const ZIGBEE: &str = r#"
 topic = "zigbee2mqtt/#"
 decoder.plugin = "json"
 decoder.settings.family = "zigbee2mqtt"
-decoder.settings.commands.state = { topic = "zigbee2mqtt/{device}/set", on = '{"state":"ON"}', off = '{"state":"OFF"}' }"#;
+[inputs.zigbee.decoder.settings.commands]
+state = { topic = "zigbee2mqtt/{device}/set", on = '{"state":"ON"}', off = '{"state":"OFF"}' }"#;
 
 const RELAY: &str = r#"
 [inputs.shellies]

@@ -28,7 +28,7 @@ fn rules() -> BTreeMap<String, Value> {
         "difference": {
             "values": {"a": "inside/t", "b": "outside/t"}, "then": [{"store": "house/gain", "compute": "a - b"}],
         },
-        "rising": {"values": {"r": {"value": "outside/t", "rate": "6h"}}, "when": "r > 5", "cooldown": "8h", "then": on},
+        "rise": {"values": {"r": {"value": "outside/t", "rate": "6h"}}, "when": "r > 5", "cooldown": "8h", "then": on},
         "silence": {"values": inside, "silent": "2h", "then": [{"alarm": "Silent"}]},
         "delay": {"values": inside, "on": "t", "when": "t > 25", "then": [{"event": "Later", "after": "70m"}]},
         "gap": {"at": "02:30", "then": on},

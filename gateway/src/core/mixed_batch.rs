@@ -19,7 +19,7 @@ use super::processing_mode::ProcessingOptions;
 use super::reported::{Reaction, ReportedValues, ValueReport};
 use crate::base::message::{Action, Tenant};
 use crate::engine::pipeline::PipelineRequest;
-use crate::engine::writer::Change;
+use crate::engine::writer::{Change, WriteError};
 use crate::http::caller::Caller;
 use crate::http::request::json_limits;
 use crate::store::{FeedEntry, FeedValues, WriteEffect};
@@ -40,7 +40,7 @@ pub(crate) async fn store_objects<'a>(
     let reporting = reports.iter().filter(|(_, report)| !report.is_offline_report()).map(|(device, _)| *device);
     app.availability.record_activity(objects.iter().map(|(device, _)| *device).chain(reporting), &app.clock);
     // Inputs start before rules, which must not miss the messages that were stored raw.
-    let observer = app.value_observer.wait().await;
+    let observer = app.value_observer.wait().await.upgrade().ok_or(WriteError::Stopping)?;
     let observed = observer.observe(tenant, &mut reported(&objects, reports));
     let mut request = PipelineRequest { change, ..ProcessingOptions::skipping_full_topics().into_request() };
     let reaction = react(app, tenant, observed, &mut request).await?;
@@ -54,7 +54,7 @@ pub(crate) fn has_waiting_observer(
     objects: &[(u64, ParsedObject)],
     reports: &[(u64, DiscreteReport)],
 ) -> bool {
-    app.value_observer.get().is_some_and(|observer| observer.awaits(tenant, &mut reported(objects, reports)))
+    app.observer().is_some_and(|observer| observer.awaits(tenant, &mut reported(objects, reports)))
 }
 
 pub(super) async fn react(
@@ -63,7 +63,7 @@ pub(super) async fn react(
     observed: Vec<ValueReport>,
     request: &mut PipelineRequest,
 ) -> Result<Reaction, ApiError> {
-    match app.value_observer.get() {
+    match app.observer() {
         Some(observer) if !observed.is_empty() => observer.react(tenant, observed, request).await,
         _ => Ok(Reaction::default()),
     }

@@ -68,7 +68,7 @@ pub struct App {
     /// Device data that waits in memory for a deferred commit.
     pub(crate) deferred_data: DeferredData,
     /// Shows reported values to commands and rules. Set at startup, before the listeners serve.
-    pub(crate) value_observer: SetOnce<Arc<dyn ValueObserver>>,
+    pub(crate) value_observer: SetOnce<Weak<dyn ValueObserver>>,
     /// Executes the operations that set values. Set at startup.
     pub(crate) commands: OnceLock<Weak<dyn CommandExecutor>>,
     /// Locks on objects that are being changed. A device's lock also protects its alarms.
@@ -88,6 +88,10 @@ pub struct App {
 }
 
 impl App {
+    fn observer(&self) -> Option<Arc<dyn ValueObserver>> {
+        self.value_observer.get()?.upgrade()
+    }
+
     /// Activates a subscription. The engine gets its route before any message can match it.
     pub(crate) fn activate_subscription(&self, subscription: Subscription, route: SubscriptionRoute) {
         let tenant = route.topic.tenant.clone();

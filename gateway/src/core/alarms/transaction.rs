@@ -233,7 +233,7 @@ impl<'a> AlarmTransaction<'a> {
             }
         }
         self.app.pipeline.submit_in_order(self.tenant, self.request, self.order_guard).await?;
-        if let Some(observer) = self.app.value_observer.get() {
+        if let Some(observer) = self.app.observer() {
             self.acknowledged.iter().for_each(|kind| observer.on_alarm_acknowledged(self.tenant, kind));
         }
         Ok(())

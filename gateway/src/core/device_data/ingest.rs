@@ -76,7 +76,7 @@ pub(crate) async fn prepare<T: Ingestible>(
 
 /// Shows the objects that have series to the value observer.
 fn observe(app: &App, caller: &Caller, new: &mut [NewObject], now_ms: i64) -> Vec<ValueReport> {
-    let Some(observer) = app.value_observer.get() else { return Vec::new() };
+    let Some(observer) = app.observer() else { return Vec::new() };
     let measurements = new.iter_mut().filter(|object| object.series_hash != 0);
     let mut reported = measurements.zip(0..).map(|(object, sequence)| {
         object.arrival = Arrival { received_ms: now_ms, sequence, ..Arrival::default() };

@@ -16,7 +16,7 @@ use crate::rules::spec::Name;
 /// Few enough for the limit on the values of one read.
 const DEVICES_PER_READ: usize = 32;
 
-/// Returns a report for each watched value, oldest first. A value that lies deep in its device's history may be missing.
+/// Returns a report for each watched value, oldest first. One that lies deep in its device's history may be missing.
 pub(super) async fn load(app: &App, tenant: &Tenant, watched: &WatchedValues) -> Result<Vec<ValueReport>, ApiError> {
     let mut reports = Vec::new();
     for devices in watched_devices(app, tenant, watched).await?.chunks(DEVICES_PER_READ) {

@@ -66,7 +66,8 @@ impl Rules {
             };
             rules.add_tenant(&tenant, site_id, set);
         }
-        anyhow::ensure!(app.value_observer.set(rules.clone()).is_ok(), "the rules are already loaded");
+        let observer = Arc::downgrade(&rules);
+        anyhow::ensure!(app.value_observer.set(observer).is_ok(), "the rules are already loaded");
         Ok(rules)
     }
 
