@@ -10,6 +10,8 @@ use crate::base::timestamps::{self, TimeError};
 
 /// Unix times from 1973 to 2255. In these years, seconds and milliseconds cannot be confused.
 const UNIX_MS: Range<f64> = 1e11..9e12;
+/// What spreadsheets write. `01/07/2026` is left out, because it can mean two dates.
+const SPREADSHEET_FORMATS: [&str; 4] = ["%d.%m.%Y %H:%M", "%d.%m.%Y %H:%M:%S", "%Y/%m/%d %H:%M", "%Y/%m/%d %H:%M:%S"];
 const MAX_ECHO_CHARS: usize = 40;
 
 /// Parses ISO 8601, or Unix time in seconds or milliseconds. A time without an offset is local. When the clocks go
@@ -32,7 +34,8 @@ pub(super) fn parse_time(text: &str, zone: &TimeZone, previous_ms: i64) -> Resul
 }
 
 fn parse_local(text: &str, zone: &TimeZone, previous_ms: i64) -> Option<i64> {
-    let local: DateTime = text.parse().ok()?;
+    let from_spreadsheet = || SPREADSHEET_FORMATS.iter().find_map(|format| DateTime::strptime(format, text).ok());
+    let local = text.parse::<DateTime>().ok().or_else(from_spreadsheet)?;
     let mut time_ms = zone.to_timestamp(local).ok()?.as_millisecond();
     if time_ms < previous_ms {
         time_ms = zone.to_ambiguous_timestamp(local).later().ok()?.as_millisecond();
