@@ -202,3 +202,28 @@ async fn commands_manage_one_rule_among_many() {
     command(&["delete", "hot"]).unwrap();
     assert_contains(&command(&["enable", "hot"]).unwrap_err(), &["no such rule"]);
 }
+
+#[tokio::test]
+async fn rule_follows_the_plugin_of_its_site_file() {
+    let gateway = Gateway::start().await;
+    let rule = r#"[rules.count]
+plugin = { plugin = "count", settings = { step = 2 } }
+every = "1h"
+actions = { say = { publish = "count" } }
+"#;
+    let site = format!("[plugins.count]\nfile = \"count.js\"\n\n{rule}");
+    for (start, change, expected) in [(0, "create rule count", "\"4\""), (10, "update rule count: plugin", "\"14\"")] {
+        let script = format!(
+            "export function decide(_, {{ state, settings }}) {{
+               state.count = (state.count ?? {start}) + settings.step;
+               return {{ say: state.count }};
+             }}"
+        );
+        fs::write(gateway.path("count.js"), script).unwrap();
+        assert_contains(&apply(&gateway, &site, &[]).unwrap(), &[change]);
+        assert_contains(&run(&gateway, &["rule", "try", "count", "--from", "3h"]).unwrap(), &[expected]);
+    }
+    assert_eq!(gateway.get("/tidegate/v1/site").header("Accept", "application/toml").await.text(), site);
+    assert_contains(&apply(&gateway, rule, &["--prune"]).unwrap(), &["in use or shared: plugin count", "no changes"]);
+    assert_contains(&apply(&gateway, "[rules]", &["--prune"]).unwrap(), &["delete rule count\ndelete plugin count\n"]);
+}
