@@ -32,13 +32,17 @@ async fn history_and_csv_give_the_expected_firings_for_a_week() {
     let temperature = |minute: i64| 20 + minute % 20;
     let gateway = Gateway::start().await;
     let device = gateway.device("inside").await;
-    let measurement = |minute| json!({"source": {"id": device}, "type": "t", "time": time(minute), "air": {"T": {"value": temperature(minute)}}});
+    let measurement = |minute| {
+        let air = json!({"T": {"value": temperature(minute)}});
+        json!({"source": {"id": device}, "type": "t", "time": time(minute), "air": air})
+    };
     // The later half is stored first.
     for minutes in [MINUTES / 2..MINUTES, 0..MINUTES / 2] {
         let measurements: Vec<_> = minutes.map(measurement).collect();
         gateway.post_measurement(&json!({"measurements": measurements})).await.expect(201);
     }
-    let rule = json!({"values": {"t": format!("id:{device}/air.T")}, "when": "t > 30", "for": "2m", "then": [{"alarm": "Hot"}]});
+    let values = json!({"t": format!("id:{device}/air.T")});
+    let mut rule = json!({"values": values, "when": "t > 30", "for": "2m", "then": [{"alarm": "Hot"}]});
     let report = trial(&gateway, json!({"rule": rule, "from": time(0), "to": time(MINUTES - 1)})).await;
     let cycle = |start| [json!([time(start + 13), "then"]), json!([time(start + 20), "else"])];
     let expected: Value = (0..MINUTES).step_by(20).flat_map(cycle).take(1000).collect();
@@ -54,7 +58,6 @@ async fn history_and_csv_give_the_expected_firings_for_a_week() {
     assert_eq!(gateway.get("/alarm/alarms").await.json()["alarms"], json!([]));
 
     let foreign = gateway.tenant("plant").await;
-    let mut rule = rule;
     rule["values"]["all"] = "*/air.T".into();
     let request = gateway.post(TRIALS, &json!({"rule": rule, "from": time(0), "to": time(MINUTES)}));
     let response = request.user(&foreign, PASSWORD).await.expect(200);
@@ -64,7 +67,8 @@ async fn history_and_csv_give_the_expected_firings_for_a_week() {
 #[tokio::test]
 async fn history_has_the_on_off_and_text_values_of_each_device() {
     let gateway = Gateway::start().await;
-    let input = json!({"webhook": {}, "decoder": {"plugin": "json", "settings": {"device": "{topic}", "trustTime": true, "time": "/at"}}});
+    let settings = json!({"device": "{topic}", "trustTime": true, "time": "/at"});
+    let input = json!({"webhook": {}, "decoder": {"plugin": "json", "settings": settings}});
     let input = gateway.put("/tidegate/v1/inputs/rooms", &input).await.expect(201).json();
     for (minute, room, mut message) in [
         (0, "hall", json!({"open": false, "mode": "heat", "t": 15})),
