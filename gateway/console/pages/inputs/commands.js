@@ -15,11 +15,12 @@ import { canaryNotice } from "./summary.js";
 
 /** @import { FieldSpec, FormModel } from "../../lib/form-model.js" */
 /** @typedef {{name: string, kind: string, command: any}} CommandRow */
+/** @typedef {{title: string, fields: Record<string, FieldSpec>, initial?: object, blankPayload?: string}} Kind */
 
 /** @type {FieldSpec} */
 const PAYLOAD = { label: "Payload", example: "{value}", hint: 'Such as {"level":{value}}. Blank sends the value.' };
 
-/** @type {Record<string, {title: string, fields: Record<string, FieldSpec>, initial?: object, blankPayload?: string}>} */
+/** @type {Record<string, Kind>} */
 const KINDS = {
   boolean: { title: "Switch", initial: { on: "ON", off: "OFF" }, fields: {
     on: { label: "Value for on", required: true },
