@@ -27,7 +27,7 @@ pub(super) struct ReplayDetector {
 #[derive(Clone, Copy, Default)]
 pub(super) struct RetainedClassification {
     pub(super) is_replay: bool,
-    /// Whether a bridge may have taken it from its retained messages. If it is no replay, it is new only to the gateway.
+    /// Whether a bridge may have taken it from its retained messages. It can still be new to the gateway.
     pub(super) may_be_old: bool,
     /// See [`RetainedOrigin::stays_connected`](super::retained::RetainedOrigin::stays_connected).
     pub(super) stays_connected: bool,

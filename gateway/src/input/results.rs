@@ -74,7 +74,7 @@ impl DecodedResults {
             && self.devices().any(|device| !app.inventory.exists(tenant, device))
     }
 
-    /// Whether a connected consumer, an output, a watcher, a rule or a command may want the results. Filters are not run.
+    /// Whether a connected consumer, output, watcher, rule or command may want the results. Filters are not run.
     pub(super) fn has_waiting_receiver(&self, app: &App, tenant: &Tenant) -> bool {
         if self.devices().any(|device| app.current_values.feed().is_watched(tenant, device))
             || has_waiting_observer(app, tenant, &self.objects, &self.reports)
