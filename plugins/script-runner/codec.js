@@ -124,15 +124,15 @@ class Codec {
  * @returns {<T>(use: (functions: any[]) => T) => T}
  */
 function isolated(runTopLevel) {
-  const original = new Map(Object.entries(globals));
+  const original = Object.assign(Object.create(null), globals);
   return (use) => {
     // Codecs that are also used with Node.js assign to these.
     globals.module = { exports: (globals.exports = {}) };
     try {
       return use(runTopLevel());
     } finally {
-      for (const name of Object.keys(globals)) if (!original.has(name)) delete globals[name];
-      original.forEach((value, name) => (globals[name] = value));
+      for (const name of Object.keys(globals)) if (!(name in original)) delete globals[name];
+      Object.assign(globals, original);
     }
   };
 }

@@ -1,7 +1,9 @@
 // Local time in a named zone: the global `localTime`, and the option `timeZone` of `toLocaleString` and its relatives.
 //
-// The engine has no locale data and ignores all options. With `timeZone`, these methods support a few common formats
-// and throw for the others, so that a script never gets UTC where it asked for local time.
+// The engine has no locale data and ignores all options. With `timeZone`, these methods always give the time in that
+// zone. They support a few common formats, and use the engine's for the others, so that existing scripts keep running.
+
+/* global console */
 
 import { quote } from "./results.js";
 import { EngineDate, timeZones } from "./runner.js";
@@ -75,15 +77,25 @@ function supportTimeZone(method, selectParts) {
     const { timeZone, hour12, ...others } = options ?? {};
     // The engine's result is in UTC, and existing scripts may depend on its format.
     if (timeZone === undefined || timeZone === "UTC" || Number.isNaN(this.getTime())) return original.call(this);
+    const local = localTime(timeZone, this);
     const name = String(locale) || "en-US";
     const format = LOCALES.get(name);
     if (format === undefined || Object.keys(others).length > 0 || (hour12 && name !== "en-US")) {
-      throw new RangeError(`with timeZone, ${method} supports only the default formats of ` +
-        `${[...LOCALES.keys()].join(", ")}; use the fields of localTime(zone, date), such as hour and weekday`);
+      warnOnce(method);
+      return original.call(new EngineDate(this.getTime() + Math.round(local.offsetMinutes * 60_000)));
     }
-    const local = localTime(timeZone, this);
     return selectParts(format.date(local), formatClock(local, hour12 ?? name === "en-US")).join(format.separator);
   };
+}
+
+let hasWarned = false;
+
+/** @param {string} method */
+function warnOnce(method) {
+  if (hasWarned) return;
+  hasWarned = true;
+  console.warn(`${method} does not support this locale or these options, and uses an American format; ` +
+    "use the fields of localTime(zone, date), such as hour and weekday");
 }
 
 export function installLocalTime() {
