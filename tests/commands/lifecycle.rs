@@ -77,6 +77,8 @@ async fn bad_requests_and_too_many_commands_are_refused() {
     ] {
         put_value(&gateway, name, &body).await.expect_error(422, message);
     }
+    let rule = json!({"every": "1h", "then": [{"set": "fan/POWER", "to": "toggle"}]});
+    gateway.put("/tidegate/v1/rules/blink", &rule).await.expect_error(422, "use `compute` instead of `to`");
 
     for name in ["POWER", "Beep", "Beep", "Beep"] {
         set(&gateway, name, json!(true)).await;

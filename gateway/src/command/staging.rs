@@ -47,7 +47,7 @@ impl StagedCommands {
 }
 
 impl Commands {
-    /// Checks that a device can set a value, and that it takes `value` if that is known.
+    /// Checks a rule's `set`: that the device can set the value, and that it takes the constant, if there is one.
     pub(crate) async fn check(
         &self,
         tenant: &Tenant,
@@ -112,7 +112,7 @@ impl Commands {
         let (value, route) = match &action {
             CommandAction::Set { device, name, value } => {
                 let route = self.find_route(tenant, *device, name).await?;
-                (convert_value(&route.settable, value)?, Some(route))
+                (convert(&route.settable, value)?, Some(route))
             }
             CommandAction::Publish { .. } => (None, None),
         };
@@ -147,7 +147,7 @@ impl Commands {
         let routes = self.inputs.settables(tenant, device).await?;
         let names = || routes.iter().map(|route| route.settable.name.as_str());
         let advice = if routes.is_empty() {
-            "the device offers no commands; its input needs `commands`, and it must have reported the value once"
+            "the device offers no commands; it must have reported the value through an input that has `commands`"
                 .to_owned()
         } else {
             format!("the device can set {}{}", join_with_or(names()), suggestion(&name, names()))
@@ -180,8 +180,17 @@ impl Commands {
     }
 }
 
-/// Returns the value in the kind that the device takes, which is `None` for a button.
+/// Converts the constant of a rule's `set` to the kind that the device takes, which is `None` for a button.
 pub(crate) fn convert_value(settable: &Settable, value: &DeviceValue) -> Result<Option<DeviceValue>, ApiError> {
+    convert(settable, value).map_err(|error| match value {
+        DeviceValue::Text(_) => {
+            ApiError::unprocessable(format!("{error}; for an expression or a toggle, use `compute` instead of `to`"))
+        }
+        _ => error,
+    })
+}
+
+fn convert(settable: &Settable, value: &DeviceValue) -> Result<Option<DeviceValue>, ApiError> {
     let converted = values::convert(&settable.kind, value);
     converted.map_err(|reason| ApiError::unprocessable(format!("'{}' {reason}", settable.name)))
 }
