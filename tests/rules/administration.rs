@@ -152,6 +152,9 @@ async fn site_file_brings_commands_and_their_rule_together() {
     }
     let unreported = apply(&gateway, &site.replace("POWER", "RELAY"), &["--dry-run"]).unwrap();
     assert_contains(&unreported, &["then[0].set: the device 'fan' has not reported 'RELAY' yet"]);
+    let doubtful = site.replace("t > 30", "t == 'ON' || hour>'07:00'").replace("else =", "#");
+    let warnings = apply(&gateway, &doubtful, &["--dry-run"]).unwrap();
+    assert_contains(&warnings, &["compares `t` with a text", "compares `hour` with a text", "add `else`"]);
     let misspelled = site.replace("/temperature", "/temprature").replace("fan/POWER", "Fan/POWER");
     assert_contains(&apply(&gateway, &misspelled, &["--dry-run"]).unwrap(), &["mean 'temperature'?", "mean 'fan'?"]);
     assert_eq!(

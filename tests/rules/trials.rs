@@ -91,7 +91,7 @@ async fn history_has_the_on_off_and_text_values_of_each_device() {
         "then": [{"alarm": "Close the window"}],
     });
     gateway.put("/tidegate/v1/rules/window", &rule).await.expect(201);
-    let report = trial(&gateway, json!({"name": "window", "from": "50m", "to": time(60)})).await;
+    let report = trial(&gateway, json!({"name": "window", "from": time(10), "to": time(60)})).await;
     assert_eq!(
         firings(&report, &["time", "device", "branch"]),
         json!([[time(20), "attic", "then"], [time(30), "hall", "then"], [time(50), "hall", "else"]])
@@ -120,6 +120,8 @@ async fn command_tries_the_rules_of_a_site_file() {
     assert_contains(include_str!("../../docs/reference/trying-rules.md"), &[&format!("```text\n{timeline}```")]);
     let timeline = command(&["lights", "--from", "2026-10-24", "--to", "2026-10-26"]).unwrap();
     assert_contains(&timeline, &["2026-10-24 07:00:00 CEST", "2026-10-25 07:00:00 CET", "2 firings"]);
+    let timeline = command(&["ventilate", "--csv", "a.csv", "--from", "9m", "--to", "2m"]).unwrap();
+    assert_contains(&timeline, &["from 2026-07-01 12:01:00 CEST to 2026-07-01 12:08:00 CEST"]);
     assert_contains(&command(&["throws", "--csv", "a.csv"]).unwrap(), &["0 firings", "when: cannot read property 'b'"]);
     assert_contains(&command(&["broken"]).unwrap_err(), &["site.toml:4: rules.broken.when:"]);
     assert_contains(&command(&["ligths"]).unwrap_err(), &["did you mean 'lights'?"]);

@@ -18,8 +18,8 @@ use crate::rules::spec::{Name, Rule, ValueRef, Write};
 const MAX_DEVICE_SUGGESTIONS: usize = 20;
 const MAX_DEVICE_NAMES: usize = 10_000;
 const DEVICE_NAMES: &str = "SELECT DISTINCT value FROM external_id WHERE tenant = ? LIMIT ?";
-const VALUE_NAMES: &str = "SELECT iif(fragment = name, name, fragment || '.' || name) FROM measurement_series
-     WHERE source = ?1 UNION SELECT name FROM discrete_value WHERE source = ?1";
+const VALUE_NAMES: &str = "SELECT iif(fragment = name, name, fragment || '.' || name), 0 FROM measurement_series
+     WHERE source = ?1 UNION SELECT name, json_type(json) = 'text' FROM discrete_value WHERE source = ?1";
 
 #[derive(Clone)]
 pub(super) enum Finding {
@@ -49,7 +49,8 @@ pub(super) struct DeviceChecks<'a> {
     /// Values that rules will store, so that it is no mistake to read them.
     stored_values: HashSet<ValueRef>,
     ids: HashMap<Name, Result<u64, Finding>>,
-    value_names: HashMap<u64, Vec<String>>,
+    /// Each with whether the value is a text.
+    value_names: HashMap<u64, Vec<(String, bool)>>,
     /// Loaded when the first device is missing.
     device_names: Option<HashSet<String>>,
     missing_devices: usize,
@@ -103,13 +104,21 @@ impl<'a> DeviceChecks<'a> {
         };
         let names = self.value_names.entry(id).or_default();
         if names.is_empty() {
-            *names = sqlx::query_scalar(VALUE_NAMES).bind(id.cast_signed()).fetch_all(&self.app.store).await?;
+            *names = sqlx::query_as(VALUE_NAMES).bind(id.cast_signed()).fetch_all(&self.app.store).await?;
         }
-        if names.iter().any(|name| **name == *read.value) {
+        if names.iter().any(|(name, _)| **name == *read.value) {
             return Ok(None);
         }
-        let hint = suggestion(&read.value, names.iter().map(String::as_str));
+        let hint = suggestion(&read.value, names.iter().map(|(name, _)| name.as_str()));
         Ok(Some(Finding::Warning(format!("the device '{}' has not reported '{}' yet{hint}", read.device, read.value))))
+    }
+
+    /// Whether [`Self::check_read`] has found the value, and only as on/off or a number.
+    pub(super) fn is_never_text(&self, read: &ValueRef) -> bool {
+        let Some(Ok(id)) = self.ids.get(&read.device) else { return false };
+        let has =
+            |is_text| self.value_names.get(id).is_some_and(|names| names.contains(&(read.value.to_string(), is_text)));
+        has(false) && !has(true)
     }
 
     pub(super) async fn check_set(

@@ -2,6 +2,7 @@
 
 mod device_checks;
 pub(super) mod handlers;
+mod likely_mistakes;
 mod rights;
 pub(super) mod trials;
 pub(super) mod validation;

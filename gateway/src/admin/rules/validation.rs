@@ -9,6 +9,7 @@ use tokio::task::coop::consume_budget;
 
 pub(in crate::admin) use super::device_checks::PlannedCommands;
 use super::device_checks::{DeviceChecks, Finding};
+use super::likely_mistakes::{comparison_with_text, likely_mistakes};
 use super::rights::check_rights;
 use crate::access::Principal;
 use crate::admin::AdminState;
@@ -96,6 +97,9 @@ impl RuleValidator<'_> {
     pub(super) async fn check_for_running(&mut self, candidates: &[Candidate]) {
         check_expressions(self.app, &self.principal.tenant, candidates, self.errors).await;
         for Candidate { path, rule, .. } in candidates.iter().filter(|candidate| candidate.rule.enabled) {
+            for mistake in likely_mistakes(rule) {
+                self.warnings.add_invalid(path, mistake);
+            }
             if rule.needs_location() && !self.calendar.has_location() {
                 self.errors.add(&path.join("at"), "follows the sun; set the site's latitude and longitude first");
             }
@@ -122,6 +126,10 @@ impl RuleValidator<'_> {
         for (alias, value) in candidate.rule.reads() {
             let finding = devices.check_read(value).await?;
             self.report(candidate, &format!("values.{alias}"), finding);
+            if let Some(field) = comparison_with_text(&candidate.rule, alias).filter(|_| devices.is_never_text(value)) {
+                let message = format!("compares `{alias}` with a text, but it is on/off or a number; on is `true`");
+                self.report(candidate, field, Some(Finding::Warning(message)));
+            }
         }
         for (field, write) in candidate.rule.writes() {
             let finding = match write {

@@ -84,9 +84,10 @@ fn instance_table(instances: &Value, times: &LocalTimes) -> Vec<String> {
             let is_too_old = items(&instance["tooOld"]).any(|other| other == name);
             format!("{}{}", text(name), if is_too_old { " (too old)" } else { "" })
         };
+        let waiting = if instance["waitsForReading"] == true { " (waiting for a new reading)" } else { "" };
         vec![
             cell(&instance["device"]),
-            cell(&instance["state"]),
+            cell(&instance["state"]) + waiting,
             times.format(&instance["since"]),
             describe_values(&instance["values"]),
             times.format_timer(&instance["nextTimer"]),

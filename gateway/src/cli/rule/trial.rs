@@ -31,11 +31,11 @@ pub(super) struct TrialArgs {
     /// Take the values from this CSV file, with a header such as time,t, instead of the stored history
     #[arg(long, value_name = "FILE")]
     csv: Option<PathBuf>,
-    /// The start: a local date or time such as 2026-07-01, or a duration before the end such as 30d [default: 7d, or
+    /// The start: a local date or time such as 2026-07-01, or how long ago, such as 30d [default: 7d, or
     /// the first time in the CSV file]
     #[arg(long, value_name = "TIME")]
     from: Option<String>,
-    /// The end [default: now, or the last time in the CSV file]
+    /// The end, in the same form [default: now, or the last time in the CSV file]
     #[arg(long, value_name = "TIME")]
     to: Option<String>,
 }

@@ -67,7 +67,7 @@ impl TrialPermits {
 pub(crate) struct TrialRequest<'a> {
     pub rule: Rule,
     pub calendar: Calendar,
-    /// A time, or a duration before `to`.
+    /// Like `to`, a time, or a duration before now or before the end of `csv`.
     pub from: Option<Cow<'a, str>>,
     pub to: Option<Cow<'a, str>>,
     /// Replaces the stored history.
@@ -76,13 +76,13 @@ pub(crate) struct TrialRequest<'a> {
 
 impl TrialRequest<'_> {
     fn period(&self, default_from_ms: Option<i64>, default_to_ms: i64) -> Result<Period, InvalidInput> {
-        let time =
-            |field, text| parse_time(text, self.calendar.zone(), 0).map_err(|reason| InvalidInput::new(field, reason));
+        let time = |field, text| match duration::parse_ms(text) {
+            Ok(ago_ms) => Ok((default_to_ms - ago_ms).max(0)),
+            Err(_) => parse_time(text, self.calendar.zone(), 0).map_err(|reason| InvalidInput::new(field, reason)),
+        };
         let to_ms = self.to.as_deref().map_or(Ok(default_to_ms), |text| time("to", text))?;
         let from_ms = match self.from.as_deref() {
-            Some(text) => {
-                duration::parse_ms(text).map(|length_ms| to_ms - length_ms).or_else(|_| time("from", text))?
-            }
+            Some(text) => time("from", text)?,
             None => default_from_ms.unwrap_or(to_ms - DEFAULT_PERIOD_MS),
         };
         if from_ms > to_ms {

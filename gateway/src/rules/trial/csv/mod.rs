@@ -57,7 +57,7 @@ fn find_header<'a>(text: &'a str, rule: &Rule) -> Option<RowReader<'a>> {
     })
 }
 
-/// The value that a column's name means: an alias, or `DEVICE/VALUE`.
+/// The value that a column's name means: an alias, `DEVICE/VALUE`, or a name that only one of the values has.
 fn series_named(name: &str, rule: &Rule) -> Option<ValueRef> {
     if let Some((device, value)) = name.rsplit_once('/') {
         let named = ValueRef::new(device, value);
@@ -65,8 +65,12 @@ fn series_named(name: &str, rule: &Rule) -> Option<ValueRef> {
         return is_read.then(|| without_wildcard(&named));
     }
     let exact = rule.reads().find(|(alias, _)| *alias == name);
-    let (_, read) = exact.or_else(|| rule.reads().find(|(alias, _)| alias.eq_ignore_ascii_case(name)))?;
-    Some(without_wildcard(read))
+    if let Some((_, read)) = exact.or_else(|| rule.reads().find(|(alias, _)| alias.eq_ignore_ascii_case(name))) {
+        return Some(without_wildcard(read));
+    }
+    let mut named = rule.reads().map(|(_, read)| read).filter(|read| read.value.eq_ignore_ascii_case(name));
+    let first = named.next()?;
+    named.all(|other| other == first).then(|| without_wildcard(first))
 }
 
 fn without_wildcard(read: &ValueRef) -> ValueRef {

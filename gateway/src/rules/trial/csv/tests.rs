@@ -22,7 +22,7 @@ fn describe(text: &str) -> Vec<String> {
 #[test]
 fn dialects_give_the_same_samples() {
     for text in [
-        "time,t\n2026-07-01T10:00:00Z,21.5\n2026-07-01T12:01:00+02:00,22",
+        "time,temperature\n2026-07-01T10:00:00Z,21.5\n2026-07-01T12:01:00+02:00,22",
         "\u{feff}Export\r\n\r\nZeit;T;\r\n01.07.2026 12:00;21,5;\r\n;;\r\n2026/07/01 12:01:00;22;\r\n",
         "inside/temperature\tnote\tTimestamp\r22\t\"a\t\"\"\nb\"\t1782900060\r \"21.5\" \t\t1782900000000\r",
     ] {
