@@ -5,8 +5,9 @@ use super::input::{CommandResult, Origin, Report};
 use super::state::{Delivery, HeldValue, Validity};
 use super::step::Step;
 use super::values::MINUTE_MS;
+use crate::core::discrete::ONLINE;
 use crate::plugin::DeviceValue;
-use crate::rules::spec::{Severity, ValueRef, is_same};
+use crate::rules::spec::{Severity, ValueRef, is_off, is_same};
 
 /// Limit on the unconfirmed commands that are remembered for a target.
 const MAX_EXPECTED: usize = 16;
@@ -32,14 +33,17 @@ impl Step<'_> {
                 self.clear_failure(target, Cause::CommandConfirmed);
                 Delivery::Sent
             }
-            CommandResult::Failed { reason, is_repeatable } => {
+            CommandResult::Failed { reason, .. } => {
                 self.raise_failure(target, to, reason);
-                if *is_repeatable { Delivery::AwaitsDevice } else { Delivery::Sent }
+                Delivery::AwaitsDevice
             }
         };
         let held = self.instance.state.held.iter_mut().find(|held| held.target == *target && is_same(&held.to, to));
         if let Some(held) = held.filter(|held| held.validity != Validity::Moment) {
             held.delivery = delivery;
+            if matches!(result, CommandResult::Failed { is_repeatable: false, .. }) {
+                held.stop_repeating();
+            }
         }
         self.retry_failed_sets();
     }
@@ -89,15 +93,23 @@ impl Step<'_> {
         self.record_firing(cause, held.map_or(self.instance.branch(), |held| held.branch), vec![effect]);
     }
 
-    /// Any live message shows that a device is back, whatever its clock says.
+    /// Any live message but a last will shows that a device is back, whatever its clock says. A value that had been
+    /// confirmed is set again only if the device reports another, so that a restart button is not pressed forever.
     pub(super) fn notice_device(&mut self, report: &Report) {
+        let is_online = report.values.iter().find(|(name, _)| &**name == ONLINE).map(|(_, value)| !is_off(value));
         let mut reached = Vec::new();
         for held in self.instance.state.held.iter_mut().filter(|held| report.is_from(&held.target.device)) {
-            if report.value_of(&held.target, "").is_some_and(|value| is_same(value, &held.to)) {
-                held.delivery = Delivery::Sent;
+            let is_reached = report.value_of(&held.target, "").map(|value| is_same(value, &held.to));
+            let state_holds = held.validity == Validity::UntilTransition;
+            held.delivery = match (held.delivery, is_reached) {
+                (_, Some(true)) => Delivery::Sent,
+                (Delivery::Sent, None) if is_online.is_some() && state_holds => Delivery::Unverified,
+                (Delivery::Unverified, Some(false)) => Delivery::AwaitsRetry,
+                (Delivery::AwaitsDevice, _) if is_online != Some(false) => Delivery::AwaitsRetry,
+                (unchanged, _) => unchanged,
+            };
+            if is_reached == Some(true) {
                 reached.push(held.target.clone());
-            } else if held.delivery == Delivery::AwaitsDevice {
-                held.delivery = Delivery::AwaitsRetry;
             }
         }
         for target in reached {

@@ -130,6 +130,8 @@ pub(super) enum Delivery {
     /// Pending or confirmed. Telling them apart would cost a write for each confirmation.
     #[default]
     Sent,
+    /// The device has reconnected, and may have restarted. Its next report of the value decides.
+    Unverified,
     AwaitsDevice,
     AwaitsRetry,
 }

@@ -9,7 +9,7 @@ use super::instance::Instance;
 use super::values::{MINUTE_MS, Row};
 use crate::base::timestamps::format_ms;
 use crate::plugin::DeviceValue;
-use crate::rules::spec::{Name, Rule};
+use crate::rules::spec::{Name, Rule, Trigger};
 
 /// How long a rule shows that it has dropped or held up something.
 const INCIDENT_DISPLAY_MS: i64 = 15 * MINUTE_MS;
@@ -50,6 +50,9 @@ pub(crate) struct InstanceStatus {
     /// Those of `missing` that were known once.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub too_old: Vec<String>,
+    /// The values are stored, retained or late, so the condition waits for a new reading.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub waits_for_reading: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next_timer: Option<TimerStatus>,
 }
@@ -144,6 +147,7 @@ fn describe(rule: &Rule, instance: &Instance, row: Row, now_ms: i64) -> Instance
         values: BTreeMap::new(),
         missing: Vec::new(),
         too_old: Vec::new(),
+        waits_for_reading: matches!(rule.trigger, Trigger::Condition) && !instance.is_live && !row.contains(&None),
         next_timer: instance.next_timer(rule).map(TimerStatus::new),
     };
     for ((source, value), expiry_ms) in rule.sources.iter().zip(row).zip(instance.values.expiry_times(rule)) {

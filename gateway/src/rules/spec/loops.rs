@@ -25,8 +25,8 @@ impl fmt::Display for RuleLoop {
         let names: Vec<&str> = self.rules.iter().chain(self.rules.first()).map(|name| &**name).collect();
         write!(
             formatter,
-            "the rules form a loop, in which each changes a value that triggers the next: {}; use another value, or \
-             slow the loop down with `for`, `cooldown` or `after`",
+            "the rules form a loop, in which each changes a value that triggers the next: {}; name the triggering \
+             value in `on`, or slow the loop down with `for`, `cooldown` or `after`",
             shorten(&names.join(" → "), 400)
         )
     }

@@ -4,7 +4,7 @@
 
 use serde::de::IgnoredAny;
 
-use super::values::{ValueSource, is_identifier};
+use super::values::{ValueSource, is_identifier, is_identifier_char};
 use crate::base::text::{shorten, suggestion};
 use crate::broker::is_reserved;
 use crate::mqtt::topics;
@@ -28,6 +28,8 @@ struct Placeholder {
     prefix: String,
     /// An index into the rule's values, or `None` for `{device}`.
     value: Option<usize>,
+    /// From a format such as `{t:.1f}`.
+    decimals: Option<usize>,
     escaping: Escaping,
 }
 
@@ -43,15 +45,31 @@ impl TextTemplate {
         let mut placeholders = Vec::new();
         let mut end = 0;
         for (start, _) in text.match_indices('{') {
-            let enclosed = text[start + 1..].split_once('}').map(|(name, _)| name);
-            let Some(name) = enclosed.filter(|name| is_identifier(name)) else { continue };
+            let Some((enclosed, _)) = text[start + 1..].split_once('}') else { break };
+            let format = enclosed.trim_start_matches(is_identifier_char);
+            let name = &enclosed[..enclosed.len() - format.len()];
+            let decimals = match format.as_bytes() {
+                [b':', b'.', digit @ b'0'..=b'9', b'f'] => Some(usize::from(digit - b'0')),
+                _ => None,
+            };
             let value = sources.iter().position(|source| &*source.alias == name);
+            if !is_identifier(name) || !format.is_empty() && decimals.is_none() {
+                if value.is_some() && !format.contains('{') {
+                    return Err(format!("has code in a placeholder; write {{{name}}}, or {{{name}:.1f}} to round"));
+                }
+                continue;
+            }
             if value.is_none() && name != "device" {
                 let hint = suggestion(name, sources.iter().map(|source| &*source.alias).chain(["device"]));
                 return Err(format!("has the placeholder {{{}}}, which is not in `values`{hint}", shorten(name, 64)));
             }
-            placeholders.push(Placeholder { prefix: text[end..start].to_owned(), value, escaping: Escaping::None });
-            end = start + name.len() + "{}".len();
+            placeholders.push(Placeholder {
+                prefix: text[end..start].to_owned(),
+                value,
+                decimals,
+                escaping: Escaping::None,
+            });
+            end = start + enclosed.len() + "{}".len();
         }
         if placeholders.len() > MAX_PLACEHOLDERS {
             return Err(format!("must have at most {MAX_PLACEHOLDERS} placeholders"));
@@ -120,8 +138,8 @@ impl TextTemplate {
 
     pub(crate) fn render(&self, device: &str, values: &[Option<DeviceValue>]) -> String {
         self.fill(|placeholder, out| match placeholder.value {
-            Some(index) => write_value(values[index].as_ref(), placeholder.escaping, out),
-            None => write_value(Some(&DeviceValue::Text(device.into())), placeholder.escaping, out),
+            Some(index) => write_value(values[index].as_ref(), placeholder, out),
+            None => write_value(Some(&DeviceValue::Text(device.into())), placeholder, out),
         })
     }
 
@@ -135,9 +153,13 @@ impl TextTemplate {
     }
 }
 
-fn write_value(value: Option<&DeviceValue>, escaping: Escaping, out: &mut String) {
-    let text = value.map_or_else(|| "unknown".to_owned(), ToString::to_string);
-    match (escaping, value) {
+fn write_value(value: Option<&DeviceValue>, placeholder: &Placeholder, out: &mut String) {
+    let text = match (value, placeholder.decimals) {
+        (Some(DeviceValue::Number(number)), Some(decimals)) => format!("{number:.decimals$}"),
+        (Some(value), _) => value.to_string(),
+        (None, _) => "unknown".to_owned(),
+    };
+    match (placeholder.escaping, value) {
         (Escaping::None, _) | (Escaping::JsonValue, Some(DeviceValue::Number(_))) => out.push_str(&text),
         (Escaping::Topic, _) => escape_for_topic(&text, out),
         (Escaping::JsonValue, _) => out.push_str(&serde_json::json!(value).to_string()),

@@ -74,6 +74,7 @@ fn a_mistake_is_refused_with_its_field_and_a_way_out() {
         ("then = [{ publish = 'a/#' }]", "then[0].publish", "wildcards"),
         ("then = [{ publish = 's/us' }]", "then[0].publish", "reserved"),
         ("then = [{ publish = 'a', payload = '{t:{temp}}' }]", "then[0].payload", "like JSON"),
+        ("then = [{ event = '{temp.toFixed(1)}' }]", "then[0].event", "{temp:.1f} to round"),
         (&many_values, "values", "at most 64"),
         (&many_actions, "then", "at most 64"),
         (&many_placeholders, "then[0].event", "at most 128"),

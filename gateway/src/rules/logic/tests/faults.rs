@@ -16,6 +16,7 @@ fn retained_and_late_readings_update_values_but_trigger_nothing() {
         site.deliver(9, report(measured, "inside/temperature", 35, origin));
         site.expect(99, &[]);
         assert_eq!(site.status(99, "ventilate")["instances"][0]["values"]["t"], 35);
+        assert_eq!(site.status(99, "ventilate")["instances"][0]["waitsForReading"], true);
     }
 }
 
@@ -171,4 +172,18 @@ fn a_reading_from_the_future_does_not_hide_the_next_ones() {
     site.restart(3);
     site.read("bath/humidity", &[(4, 80)]);
     site.expect(9, &["0 extractor on", "1 extractor off", "4 extractor on"]);
+}
+
+#[test]
+fn a_plug_that_has_lost_its_value_is_set_again_when_it_reconnects() {
+    let mut site = Site::from_guide(&["humid"]);
+    site.read("bath/humidity", &[(0, 80)]);
+    site.read("extractor/POWER", &[(0, 1)]);
+    for (minute, power) in [(1, 1), (2, 0)] {
+        site.read("extractor/online", &[(minute, false), (minute, true)]);
+        site.read("extractor/POWER", &[(minute, power)]);
+    }
+    site.finish(3, "humid", "extractor", true, failure(true));
+    site.read("extractor/online", &[(4, false), (5, true)]);
+    site.expect(9, &["0 extractor on", "2 extractor on", "3 extractor failed", "5 extractor on"]);
 }

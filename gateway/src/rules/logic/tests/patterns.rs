@@ -13,7 +13,7 @@ fn a_threshold_acts_only_on_transitions_and_separately_for_each_device() {
     site.read("a/battery", &[(0, 10), (1, 9), (2, 20)]);
     site.read("b/battery", &[(3, 20), (4, 90)]);
     site.read("a/battery", &[(5, 31), (6, 20)]);
-    site.expect(9, &["0 MINOR a has 10 % left", "5 clear rule:battery:a"]);
+    site.expect(9, &["0 MINOR Battery at 10 %", "5 clear rule:battery:a"]);
     assert_eq!(site.writes, 2);
     assert_eq!(alarm_owner("rule:battery:id:7"), Some(("battery", "id:7")));
 }
@@ -43,7 +43,7 @@ fn silence_is_raised_once_and_only_a_live_reading_ends_it() {
     site.deliver(100, report(100, "a/temperature", 21, Origin::Retained));
     site.deliver(200, report(200, "a/temperature", 22, Origin::Retained));
     site.read("a/temperature", &[(300, 20)]);
-    site.expect(310, &["110 MAJOR a has stopped reporting", "300 clear rule:quiet:a"]);
+    site.expect(310, &["110 MAJOR No reading for an hour", "300 clear rule:quiet:a"]);
 }
 
 #[test]
@@ -196,4 +196,11 @@ fn a_manual_change_suspends_the_rule_but_a_confirmation_does_not() {
     site.restart(20);
     assert_eq!(site.status(20, "humid")["state"], "overridden");
     site.expect(99, &["70 extractor on"]);
+}
+
+#[test]
+fn a_placeholder_can_round() {
+    let mut site = Site::from_guide(&["republish"]);
+    site.read("a/temperature", &[(0, 21.46)]);
+    site.expect(0, &[r#"0 clean/a {"temperature":21.5}"#]);
 }

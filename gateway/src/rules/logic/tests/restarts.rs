@@ -9,7 +9,7 @@ fn a_duration_across_downtime_waits_for_a_reading_and_silence_for_a_full_interva
     let mut site = Site::from_guide(&["ventilate", "quiet"]);
     site.read("inside/temperature", &[(0, 31)]);
     site.restart(100);
-    site.expect(170, &["160 MAJOR inside has stopped reporting"]);
+    site.expect(170, &["160 MAJOR No reading for an hour"]);
     site.restart(180);
     site.read("inside/temperature", &[(190, 31)]);
     site.expect(190, &["190 clear rule:quiet:inside", "190 fan on", "190 MAJOR Too hot: 31 °C"]);
