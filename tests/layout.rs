@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// See `gateway/ARCHITECTURE.md`.
-const FOLDERS: [&str; 18] = [
+const FOLDERS: [&str; 17] = [
     "base",
     "store",
     "access",
@@ -18,7 +18,6 @@ const FOLDERS: [&str; 18] = [
     "broker",
     "core",
     "input",
-    "command",
     "rules",
     "cumulocity",
     "dsh",
@@ -117,7 +116,7 @@ fn each_folder_uses_only_earlier_folders() {
         fs::read_dir(source()).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
     assert!(entries.len() <= MAX_TOP_LEVEL_ENTRIES, "{entries:?}");
     let known: BTreeSet<String> = FOLDERS.iter().map(|name| (*name).to_owned()).collect();
-    let files: BTreeSet<String> = ["lib.rs", "main.rs"].map(str::to_owned).into();
+    let files: BTreeSet<String> = ["lib.rs".to_owned()].into();
     assert_eq!(entries, &known | &files, "add a new folder to FOLDERS");
     let mut all = BTreeMap::new();
     collect_modules(&source(), &[], &mut all);

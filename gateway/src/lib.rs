@@ -29,7 +29,6 @@ pub mod admin;
 pub mod base;
 pub mod broker;
 pub mod cli;
-mod command;
 pub mod core;
 pub mod cumulocity;
 pub mod dsh;

@@ -22,6 +22,7 @@
 
 mod batch;
 mod budget;
+pub(crate) mod command;
 mod command_rights;
 mod command_routes;
 mod commit;

@@ -16,7 +16,6 @@ use super::DEVICES_PATH;
 use crate::access::Role;
 use crate::admin::{AdminState, AdminStateExtractor};
 use crate::base::json::{InvalidInput, JsonFields};
-use crate::command::{CommandView, Origin, parse_set_request};
 use crate::core::device_data::filter::ObjectFilter;
 use crate::core::device_data::list;
 use crate::core::devices::listing;
@@ -30,6 +29,7 @@ use crate::http::caller::Caller;
 use crate::http::json_response::ok;
 use crate::http::request::{PathParams, acquire_list_connection, json_limits, parameter, query, read_body};
 use crate::http::routes::{HttpRoute, route};
+use crate::input::command::{CommandView, Origin, parse_set_request};
 
 const MAX_WAIT_SECONDS: u64 = 20;
 

@@ -8,9 +8,9 @@ use std::collections::{HashMap, HashSet};
 use crate::access::{Principal, Role};
 use crate::admin::AdminState;
 use crate::base::text::suggestion;
-use crate::command::convert_value;
 use crate::core::devices::address::{ambiguous_address, candidates};
 use crate::core::error::ApiError;
+use crate::input::command::convert_value;
 use crate::plugin::{DeviceValue, Settable, TrialRunner};
 use crate::rules::spec::{Name, Rule, ValueRef, Write};
 

@@ -8,10 +8,10 @@ use super::rule_set::RuleSet;
 use crate::access::DEFAULT_TENANT;
 use crate::base::fast_hash::FastHashMap;
 use crate::base::message::Tenant;
-use crate::command::Commands;
 use crate::core::App;
 use crate::core::error::ApiError;
 use crate::input::Inputs;
+use crate::input::command::Commands;
 
 /// A tenant other than the default one gets at most this fraction of a limit.
 const SHARE_DIVISOR: usize = 4;

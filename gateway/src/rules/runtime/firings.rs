@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::text::shorten;
 use crate::base::timestamps;
-use crate::command::CommandState;
+use crate::input::command::CommandState;
 use crate::plugin::DeviceValue;
 use crate::rules::logic::{Cause, Effect, Firing};
 use crate::rules::spec::Branch;

@@ -18,7 +18,6 @@ use super::watched::WatchedValues;
 use crate::base::fast_hash::FastHashMap;
 use crate::base::message::Tenant;
 use crate::base::supervisor::supervised;
-use crate::command::{RuleResult, StagedCommands};
 use crate::core::error::ApiError;
 use crate::core::mixed_batch::store_reaction;
 use crate::core::processing_mode::ProcessingOptions;
@@ -26,6 +25,7 @@ use crate::core::reported::{Reaction, ValueReport};
 use crate::engine::pipeline::PipelineRequest;
 use crate::engine::writer::{ChainLink, CommitChain};
 use crate::http::caller::Caller;
+use crate::input::command::{RuleResult, StagedCommands};
 use crate::rules::logic::Event;
 use crate::store::{Statement, WriteEffect};
 

@@ -7,7 +7,7 @@ use super::template::TextTemplate;
 use super::values::{Name, ValueRef, ValueSource, WILDCARD, check_address_part, is_off};
 use crate::base::duration::format_ms;
 use crate::base::json::InvalidInput;
-use crate::command::MAX_TIMEOUT_MS;
+use crate::input::command::MAX_TIMEOUT_MS;
 use crate::plugin::DeviceValue;
 
 /// Gets the alarms and events that have no other device.
