@@ -421,6 +421,8 @@ async fn javascript_templates_work_as_their_readmes_say() {
     let field = serde_json::from_str(&format!("{{{}}}", readme.lines().last().unwrap())).unwrap();
     gateway.subscribe(&with_fields(tenant_subscription("warm", &["measurements"]), &field)).await;
     let mut consumer = gateway.consumer("warm", "me").await;
+    // A webhook refuses a decoder that declares commands.
+    create_input(&gateway, "hook", &json!({"webhook": {}, "decoder": {"plugin": "my-decoder"}})).await;
     run_readme(&gateway, &decoder, "Use it");
     let mut client = connect(&gateway, "sender").await;
     publish(&mut client, "sensors/hall", r#"{"temperature":19}"#).await;

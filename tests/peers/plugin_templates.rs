@@ -126,6 +126,10 @@ async fn rust_template_works() {
         upload.body(WASM, build(world).await).send().await.unwrap().expect(201);
     }
     assert_metadata_plugin_works(&gateway).await;
+    let webhook = |settings: Value| json!({"webhook": {}, "decoder": {"plugin": "my-decoder", "settings": settings}});
+    let path = "/tidegate/v1/inputs/hook";
+    gateway.put(path, &webhook(json!({"sendCommands": true}))).await.expect_error(422, "has commands");
+    gateway.put(path, &webhook(json!({}))).await.expect(201);
     let decoded =
         try_on_samples(&gateway, "decoder", &["--filter", "sensors/+", "--settings", r#"{"unit": "C"}"#]).await;
     assert_eq!(decoded[0]["objects"][0]["externalId"], "hall", "{decoded:?}");

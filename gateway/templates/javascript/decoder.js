@@ -1,5 +1,5 @@
 // Decodes a temperature such as {"temperature": 21.5} into a measurement. Settings: {"unit": "C"}.
-// It also encodes commands that set the device's reporting interval.
+// With the setting {"sendCommands": true}, it also encodes commands that set the device's reporting interval.
 
 /**
  * @param {{payload: Uint8Array, topic: string, wildcards: string[], clientID: string, time: Date}} msg
@@ -21,13 +21,22 @@ export function onMessage(msg, context) {
   ];
 }
 
-// Delete the rest if your devices take no commands, or if the input is a webhook.
+// Delete the rest if your devices take no commands.
 
-// Without `confirmation`, a command succeeds only when the device reports the value.
-export const commands = { interval: { type: "number", min: 10, max: 3600, unit: "s", confirmation: "sending" } };
+/** @param {{sendCommands?: boolean}} settings */
+export function commands(settings) {
+  // Without `confirmation`, a command succeeds only when the device reports the value.
+  const interval = { type: "number", min: 10, max: 3600, unit: "s", confirmation: "sending" };
+  return settings.sendCommands ? { interval } : {};
+}
 
-// The gateway refuses commands to any other topic.
-export const commandTopics = ["sensors/+/set"];
+/**
+ * The gateway refuses commands to any other topic. Only an input that reads MQTT can have such topics.
+ * @param {{sendCommands?: boolean}} settings
+ */
+export function commandTopics(settings) {
+  return settings.sendCommands ? ["sensors/+/set"] : [];
+}
 
 /** @param {{externalId: string, name: string, value: number}} command */
 export function encode({ externalId, name, value }) {

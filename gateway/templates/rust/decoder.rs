@@ -1,7 +1,7 @@
 //! Decodes a temperature such as `{"temperature": 21.5}` into a measurement. Settings: `{"unit": "C"}`.
 //!
-//! It also encodes commands that set the device's reporting interval. If your devices take no commands, or if the input
-//! is a webhook, change the world to `decoder`, and delete `declare_commands` and `encode` with their imports.
+//! With the setting `{"sendCommands": true}`, it also encodes commands that set the device's reporting interval. That
+//! needs an input that reads MQTT.
 
 use std::panic;
 use std::sync::OnceLock;
@@ -16,9 +16,11 @@ use tidegate::plugin::log::{self, Level};
 wit_bindgen::generate!({ path: "wit", world: "codec" });
 
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
 struct Settings {
     unit: Option<String>,
+    #[serde(default)]
+    send_commands: bool,
 }
 
 #[derive(Deserialize)]
@@ -34,9 +36,11 @@ impl Guest for Plugin {
     fn configure(settings: String) -> Result<Interest, String> {
         // Log panic messages, so that they appear in the gateway's log and when you try the plugin.
         panic::set_hook(Box::new(|panic| log::write(Level::Error, &panic.to_string())));
-        let settings = serde_json::from_str(&settings).map_err(|error| error.to_string())?;
+        let settings: Settings = serde_json::from_str(&settings).map_err(|error| error.to_string())?;
+        if settings.send_commands {
+            declare_commands();
+        }
         SETTINGS.set(settings).map_err(|_| "configured twice".to_owned())?;
-        declare_commands();
         // By default, each topic is a source with its own state.
         Ok(Interest { source_key: None })
     }
