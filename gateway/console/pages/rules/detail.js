@@ -49,6 +49,7 @@ function instanceTable(status) {
       { title: "State", cell: (instance) => [
         instance.device && [h("strong", null, instance.device), " "],
         stateBadge(instance),
+        instance.waitsForReading && h("small", { class: "detail" }, "Waiting for a new reading"),
         problemText(instance.problem),
       ] },
       { title: "Changed", cell: ({ since }) => since && timeAgo(since) },
