@@ -29,7 +29,7 @@ async fn backup_as(gateway: &Gateway, user: &str, file: &Path) -> (bool, String)
     (succeeded, stderr)
 }
 
-async fn backup(gateway: &Gateway, file: &Path) {
+pub(crate) async fn backup(gateway: &Gateway, file: &Path) {
     let (succeeded, stderr) = backup_as(gateway, USER, file).await;
     assert!(succeeded && stderr.is_empty(), "{stderr}");
     let (valid, report, _) = run_check(gateway, &[file.to_str().unwrap()]).await;
@@ -37,7 +37,7 @@ async fn backup(gateway: &Gateway, file: &Path) {
 }
 
 /// Starts the gateway on a new data directory that contains only the backup.
-async fn restore(gateway: &mut Gateway, file: &Path) {
+pub(crate) async fn restore(gateway: &mut Gateway, file: &Path) {
     gateway.kill9();
     fs::remove_dir_all(gateway.data_dir()).unwrap();
     fs::create_dir(gateway.data_dir()).unwrap();

@@ -3,6 +3,7 @@
 use serde_json::json;
 
 use super::{Fan, expect_result, put_value, set, set_with_timeout};
+use crate::backup::{backup, restore};
 use crate::crash::switches::FaultSwitches;
 use crate::harness::Gateway;
 
@@ -51,6 +52,28 @@ async fn crash_resumes_only_repeatable_commands_that_are_in_time() {
     start_with_clock_offset(&mut gateway, -30 * 365 * 24 * HOUR_MS).await;
     expect_result(&gateway, &resumed, "discarded").await;
     assert_eq!(Fan::connect(&gateway).await.drain(&gateway).await, NOTHING);
+}
+
+#[tokio::test]
+async fn restored_backup_sends_none_of_its_commands() {
+    let mut gateway = Gateway::start().await;
+    Fan::install(&gateway).await.0.disconnect().await;
+    let cancelled = set_with_timeout(&gateway, "POWER", json!(true), "1d").await;
+    let toggle = set_with_timeout(&gateway, "Toggle", json!(true), "1d").await;
+    let file = gateway.path("backup.db");
+    backup(&gateway, &file).await;
+    gateway.delete(&cancelled).await.expect(200);
+
+    restore(&mut gateway, &file).await;
+    let discarded = expect_result(&gateway, &cancelled, "discarded").await;
+    assert!(discarded["reason"].as_str().unwrap().contains("restored"), "{discarded}");
+    expect_result(&gateway, &toggle, "unknown").await;
+
+    // A command of the restored gateway survives a crash.
+    set_with_timeout(&gateway, "White", json!(7), "1d").await;
+    gateway.kill9();
+    start_with_clock_offset(&mut gateway, 3 * HOUR_MS).await;
+    assert_eq!(Fan::connect(&gateway).await.drain(&gateway).await, ["White 7"]);
 }
 
 #[tokio::test]

@@ -98,7 +98,7 @@ async fn session_gets_only_commands_that_are_still_wanted() {
 }
 
 #[tokio::test]
-async fn retained_message_of_a_reconnecting_bridge_confirms_nothing() {
+async fn retained_message_of_a_reconnecting_bridge_confirms_and_triggers_nothing() {
     let gateway = Gateway::start().await;
     create_input(&gateway, "lamps", &lamps()).await;
     let mut lamp = resume_lamp(&gateway).await;
@@ -106,12 +106,18 @@ async fn retained_message_of_a_reconnecting_bridge_confirms_nothing() {
     wait_for_status(&gateway, "lamps", &json!({"decoded": 1})).await;
     let command = set(&gateway, "level", 1, "10m").await;
     let report = lamp.receive().await.payload;
+    let rule = json!({"values": {"n": "lamp/level"}, "on": "n", "then": [{"publish": "seen", "payload": "{n}"}]});
+    gateway.put("/tidegate/v1/rules/watch", &rule).await.expect(201);
+    let mut watcher = connect(&gateway, "watcher").await;
+    watcher.subscribe("seen", 1).await;
     let will = Will::new("$SYS/broker/connection/shed/state".to_owned(), b"0".to_vec(), 1, true);
     let mut bridge = Mqtt5Login::new("shed").will(will).connect(gateway.listener_addr("mqtt")).await;
     bridge.retain("home/lamp", report).await;
     wait_for_status(&gateway, "lamps", &json!({"decoded": 2})).await;
     // Only a pending command can be cancelled.
     gateway.delete(&command).await.expect(200);
+    publish(&mut watcher, "home/lamp", r#"{"level":2}"#).await;
+    assert_eq!(watcher.receive().await.payload, b"2");
 }
 
 #[tokio::test]

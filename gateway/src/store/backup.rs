@@ -145,6 +145,9 @@ async fn copy_into(connection: &mut SqliteConnection, target: &Path) -> Result<(
 pub(super) async fn detach_copy(copy: &mut SqliteConnection) -> Result<(), StoreError> {
     unclean_stop::skip_message_ids(copy, MESSAGE_ID_JUMP).await?;
     unclean_stop::skip_object_ids_and_offsets(copy, OTHER_ID_JUMP).await?;
+    // Commands with lower ids must not be sent, because they may be cancelled in the original.
+    let sql = "INSERT OR REPLACE INTO meta(k, v) SELECT 'first_id_after_copy', v FROM meta WHERE k = 'object_id'";
+    sqlx::query(sql).execute(&mut *copy).await?;
     sqlx::query(unclean_stop::CLEAR_RUNNING).execute(copy).await?;
     Ok(())
 }

@@ -44,21 +44,29 @@ impl CommandLimits {
         Self { max_pending, per_second, used_slots: Arc::default(), tenants: Mutex::default() }
     }
 
-    /// Admits a new command. One that replaces another needs no free capacity, so "off" can always follow "on".
-    pub(super) fn admit(&self, command: &Command, is_replacement: bool, now: Instant) -> Result<CommandPermit, String> {
+    /// Takes capacity for a command. One that replaces another needs none to be free, so "off" can always follow "on".
+    pub(super) fn reserve(&self, command: &Command, is_replacement: bool) -> Result<CommandPermit, String> {
         let mut tenants = self.tenants.lock();
         let usage = tenants.entry(command.tenant.clone()).or_default();
         let needs_capacity = !is_replacement || slots(command) > 1;
         if needs_capacity && !self.has_capacity(command, usage) {
             return Err("Too many commands are pending (commands.max_pending). Cancel some, or wait.".to_owned());
         }
+        Ok(self.permit(command, usage))
+    }
+
+    /// Like [`CommandLimits::reserve`], but also applies the rate limit.
+    pub(super) fn admit(&self, command: &Command, is_replacement: bool, now: Instant) -> Result<CommandPermit, String> {
+        let permit = self.reserve(command, is_replacement)?;
+        let mut tenants = self.tenants.lock();
+        let usage = tenants.entry(command.tenant.clone()).or_default();
         let full_at = usage.full_at.map_or(now, |full_at| full_at.max(now)) + BURST / self.per_second.max(1);
         if full_at > now + BURST {
             let limit = self.per_second;
             return Err(format!("Too many commands: at most {limit} a second are allowed (commands.per_second)."));
         }
         usage.full_at = Some(full_at);
-        Ok(self.permit(command, usage))
+        Ok(permit)
     }
 
     /// Counts a command that was admitted before a restart, even if the limits are lower now.

@@ -54,6 +54,7 @@ use crate::input::Inputs;
 use crate::plugin::DeviceValue;
 
 const TENANT_DELETED: &str = "the tenant was deleted";
+const RULE_CHANGED: &str = "its rule was changed or deleted";
 
 /// The commands of all tenants.
 pub(crate) struct Commands {
@@ -112,6 +113,20 @@ impl Commands {
         if let Some(id) = confirmed {
             self.outbox.update(|outbox| outbox.finish(id, CommandState::Confirmed.into()));
         }
+    }
+
+    /// Cancels the pending commands of a rule, except for those that `keep` accepts.
+    pub(crate) fn cancel_of_rule(&self, tenant: &Tenant, rule: &str, keep: impl Fn(&CommandAction) -> bool) {
+        self.outbox.update(|outbox| {
+            for id in outbox.pending_ids(tenant) {
+                let Some(pending) = outbox.get_mut(id) else { continue };
+                let body = &pending.command.body;
+                let is_of_rule = matches!(&body.origin, Origin::Rule { name, .. } if name == rule);
+                if is_of_rule && !keep(&body.action) {
+                    outbox.finish(id, CommandOutcome::new(CommandState::Cancelled, RULE_CHANGED));
+                }
+            }
+        });
     }
 
     /// Cancels the commands of a tenant that was deleted.

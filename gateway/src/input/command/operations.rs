@@ -37,7 +37,12 @@ pub(crate) fn parse_set_request(
     let value = Some(raw).filter(|raw| raw.len() <= MAX_VALUE_BYTES).and_then(|raw| serde_json::from_str(raw).ok());
     let value = value.ok_or_else(|| InvalidInput::new("value", "must be true, false, a number or a short text"))?;
     let timeout_ms = fields.get("timeout").map(parse_timeout).transpose()?;
-    Ok(CommandRequest { action: CommandAction::Set { device, name, value }, timeout_ms, origin })
+    Ok(CommandRequest {
+        action: CommandAction::Set { device, name, value },
+        timeout_ms,
+        origin,
+        skips_rate_limit: false,
+    })
 }
 
 fn parse_timeout(raw: &str) -> Result<i64, InvalidInput> {

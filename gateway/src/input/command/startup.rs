@@ -21,6 +21,8 @@ use crate::core::operations::operation::Operation;
 use crate::input::Inputs;
 use crate::store::StoreError;
 
+const FROM_COPY: &str = "the database was restored or recovered, and the command may have finished before that";
+
 impl Commands {
     /// Loads the stored commands. Nothing is sent before [`Commands::run`].
     pub(crate) async fn load(app: &Arc<App>, inputs: Arc<Inputs>, base_url: &str) -> Result<Arc<Self>, StoreError> {
@@ -35,14 +37,14 @@ impl Commands {
         });
         let stored = load_commands(app).await?;
         if !stored.is_empty() {
-            commands.restore(stored, load_outcomes(app).await?);
+            commands.restore(stored, load_outcomes(app).await?, first_id_after_copy(app).await?);
         }
         let executor: Arc<dyn CommandExecutor> = commands.clone();
         app.commands.get_or_init(|| Arc::downgrade(&executor));
         Ok(commands)
     }
 
-    fn restore(&self, stored: Vec<Command>, mut recorded: HashMap<u64, CommandOutcome>) {
+    fn restore(&self, stored: Vec<Command>, mut recorded: HashMap<u64, CommandOutcome>, first_id_after_copy: u64) {
         let now = Instant::now();
         let now_ms = self.app.clock.now_ms();
         let trusted_now_ms = self.app.clock.is_trusted().then_some(now_ms);
@@ -55,6 +57,10 @@ impl Commands {
                 }
                 None if command.target().is_some() => {
                     Some(CommandOutcome::new(CommandState::Cancelled, "its operation was deleted"))
+                }
+                // An at-most-once command becomes unknown instead, so that no rule repeats it.
+                _ if command.id < first_id_after_copy && !command.body.policy.at_most_once => {
+                    Some(CommandOutcome::new(CommandState::Discarded, FROM_COPY))
                 }
                 _ => outcome_at_restart(command.body.policy, trusted_now_ms),
             };
@@ -88,6 +94,13 @@ async fn load_commands(app: &App) -> Result<Vec<Command>, StoreError> {
         }
     }
     Ok(commands)
+}
+
+/// Commands with lower ids come from a backup or a recovery, which may lack their results.
+async fn first_id_after_copy(app: &App) -> Result<u64, StoreError> {
+    let sql = "SELECT v FROM meta WHERE k = 'first_id_after_copy'";
+    let id: Option<i64> = sqlx::query_scalar(sql).fetch_optional(&app.store).await?;
+    Ok(id.map_or(0, i64::cast_unsigned))
 }
 
 /// Reads the states that the operations of the commands in the outbox have recorded.
