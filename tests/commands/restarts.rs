@@ -5,7 +5,7 @@ use serde_json::json;
 use super::{Fan, expect_result, put_value, set, set_with_timeout};
 use crate::backup::{backup, restore};
 use crate::crash::switches::FaultSwitches;
-use crate::harness::Gateway;
+use crate::harness::{Gateway, eventually};
 
 const HOUR_MS: i64 = 3_600_000;
 const NOTHING: [&str; 0] = [];
@@ -52,6 +52,14 @@ async fn crash_resumes_only_repeatable_commands_that_are_in_time() {
     start_with_clock_offset(&mut gateway, -30 * 365 * 24 * HOUR_MS).await;
     expect_result(&gateway, &resumed, "discarded").await;
     assert_eq!(Fan::connect(&gateway).await.drain(&gateway).await, NOTHING);
+
+    // A schedule also waits for the clock.
+    let path = "/tidegate/v1/rules/morning";
+    gateway.put(path, &json!({"at": "07:00", "then": [{"set": "fan/POWER", "to": true}]})).await.expect(201);
+    let is_planned = async || gateway.get(path).await.json()["status"]["instances"][0]["nextTimer"].is_object();
+    assert!(!is_planned().await);
+    std::fs::write(gateway.path("clock-offset"), (4 * HOUR_MS).to_string()).unwrap();
+    eventually("the schedule has a next time", async || is_planned().await.then_some(())).await;
 }
 
 #[tokio::test]
