@@ -5,8 +5,8 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::{
-    connect_devices, create_plug_input, expect_message, obey, post_number, put_rule, rule_status, wait_for_alarm,
-    wait_for_confirmation, wait_for_rule, wait_until_settable,
+    MINUTE_MS, StoppedClock, connect_devices, create_plug_input, expect_message, obey, post_number, put_rule,
+    rule_status, wait_for_alarm, wait_for_confirmation, wait_for_rule, wait_until_settable,
 };
 use crate::crash::switches::FaultSwitches;
 use crate::harness::{Gateway, Mqtt5Client, eventually, measurement_subscription};
@@ -67,6 +67,23 @@ async fn a_full_store_does_not_keep_a_heater_on() {
     while heater.receive().await.topic_name != "down/pump" {}
     let event = wait_for_rule(&gateway, "heat", "/firings/1/actions/1", &json!({"result": "failed"})).await;
     assert!(event["reason"].as_str().unwrap().contains("the store is full"), "{event}");
+}
+
+#[tokio::test]
+#[cfg_attr(not(debug_assertions), ignore = "needs the fault switches of a debug build")]
+async fn a_rule_without_readings_switches_off_in_a_full_store() {
+    let mut clock = StoppedClock::at(&Timestamp::now().to_string());
+    let gateway = clock.gateway().config("[store]\nmax_bytes = 1048576").start().await;
+    let (room, mut heater) =
+        start_heating(&gateway, json!([{"set": "heater/power", "to": false, "timeout": "1d"}])).await;
+    fill_store(&gateway, &room, 0).await;
+    eventually("the rule shows the full store", async || {
+        clock.advance(MINUTE_MS / 10);
+        fill_store(&gateway, &room, 0).await;
+        rule_status(&gateway, "heat").await["problem"].as_str()?.contains("the store is full").then_some(())
+    })
+    .await;
+    expect_message(&mut heater, "down/heater", "OFF").await;
 }
 
 #[tokio::test]

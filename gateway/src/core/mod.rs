@@ -88,7 +88,7 @@ pub struct App {
 }
 
 impl App {
-    fn observer(&self) -> Option<Arc<dyn ValueObserver>> {
+    pub(crate) fn observer(&self) -> Option<Arc<dyn ValueObserver>> {
         self.value_observer.get()?.upgrade()
     }
 

@@ -60,6 +60,7 @@ fn displayed(name: ValueName<'_>) -> Cow<'_, str> {
 pub(crate) type ReportedIter<'a> = dyn Iterator<Item = (u64, ReportedValues<'a>)> + 'a;
 
 /// The values of one message that the observer has selected.
+#[derive(Clone)]
 pub(crate) struct ValueReport {
     pub(crate) device: u64,
     /// When they were measured.
@@ -96,4 +97,7 @@ pub(crate) trait ValueObserver: Send + Sync {
 
     /// Called after a client has acknowledged or cleared an alarm of this type.
     fn on_alarm_acknowledged(&self, tenant: &Tenant, kind: &str);
+
+    /// Called between the commit and the sending of a command from a user or an uplink.
+    fn on_manual_set(&self, tenant: &Tenant, device: u64, name: &str, value: &DeviceValue);
 }

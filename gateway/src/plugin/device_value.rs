@@ -43,6 +43,42 @@ impl DeviceValue {
         }
     }
 
+    /// Whether a report shows this value. The kinds can differ: decoders store on and off as 1 and 0, and read the
+    /// choice `off` as an on/off value.
+    pub(crate) fn matches(&self, reported: &Self) -> bool {
+        if let (Self::Text(own), Self::Text(reported)) = (self, reported) {
+            return own == reported;
+        }
+        if let (Some(own), Some(reported)) = (self.as_number(), reported.as_number()) {
+            // Many devices keep fractions with single precision.
+            let tolerance = if own.fract() == 0.0 { 0.0 } else { own.abs() * f64::from(f32::EPSILON) };
+            return (own - reported).abs() <= tolerance;
+        }
+        self.as_on_off().is_some_and(|is_on| reported.as_on_off() == Some(is_on))
+    }
+
+    /// Devices report on and off in several ways.
+    pub(crate) fn as_on_off(&self) -> Option<bool> {
+        let is_any = |text: &str, words: [&str; 3]| words.iter().any(|word| text.eq_ignore_ascii_case(word));
+        match self {
+            Self::OnOff(is_on) => Some(*is_on),
+            Self::Number(0.0) => Some(false),
+            Self::Number(1.0) => Some(true),
+            Self::Text(text) if is_any(text, ["off", "false", "0"]) => Some(false),
+            Self::Text(text) if is_any(text, ["on", "true", "1"]) => Some(true),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn as_number(&self) -> Option<f64> {
+        let number = match self {
+            Self::OnOff(_) => return None,
+            Self::Number(number) => *number,
+            Self::Text(text) => text.parse().ok()?,
+        };
+        number.is_finite().then_some(number)
+    }
+
     /// The length of the text, or 0 for other values.
     #[must_use]
     pub fn text_bytes(&self) -> usize {

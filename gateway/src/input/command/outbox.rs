@@ -10,7 +10,6 @@ use super::batch_queues::BatchQueues;
 use super::lifecycle::{Lifecycle, TransmissionState};
 use super::limits::CommandPermit;
 use super::model::{Command, CommandAction, CommandOutcome, CommandState, Origin};
-use super::values;
 use crate::base::message::Tenant;
 use crate::broker::Transmission;
 use crate::plugin::{DeviceValue, EncodedCommand};
@@ -162,7 +161,7 @@ impl Outbox {
     ) -> Option<u64> {
         let id = *self.by_target.get(&device)?.get(name)?;
         let pending = self.get_mut(id)?;
-        let is_same = values::is_same(pending.command.body.value.as_ref()?, value);
+        let is_same = pending.command.body.value.as_ref()?.matches(value);
         (is_same && pending.progress().accepts_report(received_ms)).then_some(id)
     }
 

@@ -1,4 +1,4 @@
-//! Converts a requested value to the kind that a device takes, and decides whether a report has that value.
+//! Converts a requested value to the kind that a device takes.
 
 use crate::base::text::join_with_or;
 use crate::plugin::{DeviceValue, SettableKind};
@@ -11,11 +11,11 @@ const STEP_TOLERANCE: f64 = 1e-6;
 /// Returns the value to encode, which is `None` for a button. The error says what the device takes.
 pub(super) fn convert(kind: &SettableKind, value: &DeviceValue) -> Result<Option<DeviceValue>, String> {
     let converted = match kind {
-        SettableKind::Button if as_on_off(value) == Some(true) => return Ok(None),
+        SettableKind::Button if value.as_on_off() == Some(true) => return Ok(None),
         SettableKind::Button => return Err("is a button, which takes only true".to_owned()),
-        SettableKind::OnOff => DeviceValue::OnOff(as_on_off(value).ok_or("takes on or off (true or false)")?),
+        SettableKind::OnOff => DeviceValue::OnOff(value.as_on_off().ok_or("takes on or off (true or false)")?),
         SettableKind::Number { min, max, step, .. } => {
-            let number = as_number(value).ok_or("takes a number, such as 21.5")?;
+            let number = value.as_number().ok_or("takes a number, such as 21.5")?;
             check_range(number, *min, *max, *step)?;
             DeviceValue::Number(number)
         }
@@ -51,41 +51,6 @@ fn check_range(number: f64, min: Option<f64>, max: Option<f64>, step: Option<f64
         return Err(format!("takes a number in steps of {step} from {start}"));
     }
     Ok(())
-}
-
-/// Whether a report shows the value that was set. The kinds can differ: decoders store on and off as 1 and 0, and read
-/// the choice `off` as an on/off value.
-pub(super) fn is_same(requested: &DeviceValue, reported: &DeviceValue) -> bool {
-    if let (DeviceValue::Text(requested), DeviceValue::Text(reported)) = (requested, reported) {
-        return requested == reported;
-    }
-    if let (Some(requested), Some(reported)) = (as_number(requested), as_number(reported)) {
-        // Many devices keep fractions with single precision.
-        let tolerance = if requested.fract() == 0.0 { 0.0 } else { requested.abs() * f64::from(f32::EPSILON) };
-        return (requested - reported).abs() <= tolerance;
-    }
-    as_on_off(requested).is_some_and(|is_on| as_on_off(reported) == Some(is_on))
-}
-
-fn as_on_off(value: &DeviceValue) -> Option<bool> {
-    match value {
-        DeviceValue::OnOff(is_on) => Some(*is_on),
-        DeviceValue::Number(number) => [0.0, 1.0].contains(number).then_some(*number == 1.0),
-        DeviceValue::Text(text) => match text.to_ascii_lowercase().as_str() {
-            "on" | "true" | "1" => Some(true),
-            "off" | "false" | "0" => Some(false),
-            _ => None,
-        },
-    }
-}
-
-fn as_number(value: &DeviceValue) -> Option<f64> {
-    let number = match value {
-        DeviceValue::OnOff(_) => return None,
-        DeviceValue::Number(number) => *number,
-        DeviceValue::Text(text) => text.parse().ok()?,
-    };
-    number.is_finite().then_some(number)
 }
 
 #[cfg(test)]
@@ -135,8 +100,8 @@ mod tests {
             ("21.3", "21.299999237", "21.29"),
             ("16777215", "16777215", "16777214"),
         ] {
-            assert!(is_same(&value(requested), &value(same)), "{requested} and {same}");
-            assert!(!is_same(&value(requested), &value(different)), "{requested} and {different}");
+            assert!(value(requested).matches(&value(same)), "{requested} and {same}");
+            assert!(!value(requested).matches(&value(different)), "{requested} and {different}");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Turns a rule's actions into effects, now or after their delay.
 
-use super::firing::{COMMAND_TYPE, Cause, Effect, RULE_TYPE, alarm_type};
+use super::firing::{Cause, Effect, RULE_TYPE, alarm_type};
 use super::state::{DelayedAction, Delivery, HeldValue, OpenAlarm, Validity, count_timers};
 use super::step::Step;
 use super::values::{Row, tidy};
@@ -189,6 +189,7 @@ impl Step<'_> {
                     validity,
                     delivery: Delivery::Sent,
                 });
+                self.instance.reset_backoff();
             }
             Effect::Alarm { device, severity, .. } => {
                 // A repetition does not undo an escalation.
@@ -244,18 +245,6 @@ impl Step<'_> {
         state.alarms.retain(|alarm| &*alarm.device != device);
         state.failed.retain(|target| &*target.device != device);
         state.totals.retain(|total| &*total.address.device != device);
-    }
-
-    /// Before the instance is removed, runs its essential delayed actions and clears its alarms.
-    pub(super) fn finish(&mut self) {
-        let state = self.instance.state.clone();
-        let essential = state.delayed.into_iter().filter(DelayedAction::is_essential);
-        let mut effects: Vec<_> = essential.map(|action| action.effect).collect();
-        effects.extend(state.alarms.into_iter().map(|alarm| self.clearing(RULE_TYPE, alarm.device)));
-        effects.extend(state.failed.into_iter().map(|target| self.clearing(COMMAND_TYPE, target.device)));
-        if !effects.is_empty() {
-            self.record_firing(Cause::Removed, Branch::Else, effects);
-        }
     }
 }
 

@@ -8,16 +8,17 @@ use std::collections::VecDeque;
 
 use super::engine::{Engine, RunningRule};
 use super::evaluator::{Evaluator, ResultCache};
-use super::firing::{Effect, Outcome};
+use super::firing::{Cause, Effect, Outcome};
 use super::index::InstanceKey;
-use super::input::{Event, Input, Origin, Report};
+use super::input::{CommandResult, Event, Input, Origin, Report};
 use super::instance::next_multiple;
+use super::removal::last_attempt;
 use super::state::{DailyTotal, InstanceState};
 use super::triggers::Stimulus;
 use super::values::{LatestValues, MINUTE_MS};
 use crate::base::fast_hash::FastHashMap;
 use crate::plugin::{DeviceValue, PluginFault, RuleTrigger};
-use crate::rules::spec::{Name, Trigger, ValueRef};
+use crate::rules::spec::{Name, Trigger, ValueRef, is_off};
 
 /// Limit on the rules in a row that trigger each other through `store`.
 const MAX_CHAIN_LENGTH: usize = 16;
@@ -29,8 +30,7 @@ const MAX_FORESEEN_MINUTES: usize = 60;
 impl Engine {
     /// Handles the inputs, which are in the order of their times, and all timers up to `until_ms`.
     pub(crate) async fn process(&mut self, inputs: &[Input], until_ms: i64, evaluator: &mut impl Evaluator) -> Outcome {
-        let followed = self.environment.outcome.firings.len();
-        let mut batch = Batch { engine: self, evaluator, cache: ResultCache::default(), followed };
+        let mut batch = Batch { engine: self, evaluator, cache: ResultCache::default(), followed: 0 };
         let mut remaining = inputs;
         while !remaining.is_empty() {
             let (foreseen, rest) = remaining.split_at(batch.foresee(remaining));
@@ -63,6 +63,26 @@ impl Engine {
         let calendar = &self.environment.calendar;
         running.common_values.update(&running.rule, "", &mut running.common_totals, report, calendar, now_ms);
         running.keys(is_wildcard.then_some(&report.device))
+    }
+
+    fn finish_command(&mut self, key: InstanceKey, target: &ValueRef, to: &DeviceValue, result: &CommandResult) {
+        let may_repeat = matches!(result, CommandResult::Failed { is_repeatable: true, .. } | CommandResult::Discarded);
+        if may_repeat && is_off(to) && !self.setters.contains(target) {
+            let firing = last_attempt(key, target, to, self.environment.now_ms);
+            self.environment.outcome.firings.push(firing);
+        } else {
+            self.step(&key, &[], |step| step.finish_command(target, to, result));
+        }
+    }
+
+    fn announce_manual_set(&mut self, command: &Report) {
+        let mut keys: Vec<_> = command.addresses().flat_map(|device| self.setters.of_device(device)).cloned().collect();
+        for (rule, is_wildcard) in self.index.find(command) {
+            keys.extend(self.rules[&rule].keys(is_wildcard.then_some(&command.device)));
+        }
+        for key in keys {
+            self.step(&key, &[], |step| step.yield_to(command));
+        }
     }
 
     /// Notifies the other instances with the same target of a `set`.
@@ -186,8 +206,9 @@ impl<E: Evaluator> Batch<'_, E> {
             }
             Event::CommandFinished { rule, instance, target, to, result } => {
                 let key = InstanceKey { rule: rule.clone(), instance: instance.clone() };
-                self.engine.step(&key, &[], |step| step.finish_command(target, to, result));
+                self.engine.finish_command(key, target, to, result);
             }
+            Event::ManualSet(command) => self.engine.announce_manual_set(command),
             Event::Acknowledged { rule, instance } => {
                 let key = InstanceKey { rule: rule.clone(), instance: instance.clone() };
                 self.engine.step(&key, &[], |step| {
@@ -251,6 +272,9 @@ impl<E: Evaluator> Batch<'_, E> {
         let engine = &mut *self.engine;
         while let Some(firing) = engine.environment.outcome.firings.get(self.followed) {
             self.followed += 1;
+            if firing.cause == Cause::Removed {
+                continue;
+            }
             let key = InstanceKey { rule: firing.rule.clone(), instance: firing.instance.clone() };
             let time_ms = firing.time_ms;
             for effect in firing.effects.clone() {

@@ -2,12 +2,12 @@
 
 use super::firing::{COMMAND_TYPE, Cause, Effect, alarm_type};
 use super::input::{CommandResult, Origin, Report};
-use super::state::{Delivery, HeldValue, Validity};
+use super::state::{Delivery, HeldValue, InstanceState, Validity};
 use super::step::Step;
 use super::values::MINUTE_MS;
 use crate::core::discrete::ONLINE;
 use crate::plugin::DeviceValue;
-use crate::rules::spec::{Severity, ValueRef, is_off, is_same};
+use crate::rules::spec::{Rule, Severity, Trigger, ValueRef, is_off};
 
 /// Limit on the unconfirmed commands that are remembered for a target.
 const MAX_EXPECTED: usize = 16;
@@ -23,12 +23,21 @@ impl HeldValue {
     }
 }
 
+impl InstanceState {
+    fn start_override(&mut self, rule: &Rule, target: &ValueRef, now_ms: i64) {
+        self.reset_pending();
+        self.overridden_ms = Some(now_ms);
+        self.must_resume = rule.trigger.has_state();
+        self.held.retain(|held| held.target != *target);
+    }
+}
+
 impl Step<'_> {
     pub(super) fn finish_command(&mut self, target: &ValueRef, to: &DeviceValue, result: &CommandResult) {
         let delivery = match result {
             // The command that replaced this one may have the same value.
             CommandResult::Cancelled => return,
-            CommandResult::Discarded => Delivery::AwaitsRetry,
+            CommandResult::Discarded => Delivery::AwaitsReading,
             CommandResult::Confirmed => {
                 self.clear_failure(target, Cause::CommandConfirmed);
                 Delivery::Sent
@@ -38,11 +47,15 @@ impl Step<'_> {
                 Delivery::AwaitsDevice
             }
         };
-        let held = self.instance.state.held.iter_mut().find(|held| held.target == *target && is_same(&held.to, to));
+        let was_backing_off = self.instance.backoff_end_ms().is_some();
+        let held = self.instance.state.held.iter_mut().find(|held| held.target == *target && held.to.matches(to));
         if let Some(held) = held.filter(|held| held.validity != Validity::Moment) {
             held.delivery = delivery;
             if matches!(result, CommandResult::Failed { is_repeatable: false, .. }) {
                 held.stop_repeating();
+            }
+            if held.awaits_backoff() && !was_backing_off {
+                self.instance.start_backoff(self.rule, self.now_ms);
             }
         }
         self.retry_failed_sets();
@@ -76,7 +89,7 @@ impl Step<'_> {
     /// No command will clear the alarm for a target that an edit has removed, such as a misspelled one.
     pub(super) fn clear_obsolete_failures(&mut self) {
         for failed in self.instance.state.failed.clone() {
-            if self.rule.set_targets().all(|target| target.for_instance(&self.instance.name) != failed) {
+            if !self.rule.sets(&self.instance.name, &failed) {
                 self.clear_failure(&failed, Cause::Removed);
             }
         }
@@ -99,7 +112,7 @@ impl Step<'_> {
         let is_online = report.values.iter().find(|(name, _)| &**name == ONLINE).map(|(_, value)| !is_off(value));
         let mut reached = Vec::new();
         for held in self.instance.state.held.iter_mut().filter(|held| report.is_from(&held.target.device)) {
-            let is_reached = report.value_of(&held.target, "").map(|value| is_same(value, &held.to));
+            let is_reached = report.value_of(&held.target, "").map(|value| held.to.matches(value));
             let state_holds = held.validity == Validity::UntilTransition;
             held.delivery = match (held.delivery, is_reached) {
                 (_, Some(true)) => Delivery::Sent,
@@ -118,7 +131,23 @@ impl Step<'_> {
         self.retry_failed_sets();
     }
 
+    /// Marks the commands for a retry whose backoff has ended, or whose reading has come.
+    fn end_waits(&mut self) {
+        let has_backoff_ended = self.is_due(self.instance.backoff_end_ms());
+        let is_current = self.instance.is_live || matches!(self.rule.trigger, Trigger::Silence { .. });
+        for held in &mut self.instance.state.held {
+            let is_ready = match held.delivery {
+                Delivery::AwaitsReading => is_current || held.is_essential(),
+                _ => has_backoff_ended && held.awaits_backoff(),
+            };
+            if is_ready {
+                held.delivery = Delivery::AwaitsRetry;
+            }
+        }
+    }
+
     pub(super) fn retry_failed_sets(&mut self) {
+        self.end_waits();
         if !self.is_due(self.instance.retry_ms()) {
             return;
         }
@@ -141,6 +170,27 @@ impl Step<'_> {
         }
     }
 
+    /// Gives way to the command of a user or an uplink, unless it asks for what the instance has set.
+    pub(super) fn yield_to(&mut self, command: &Report) {
+        let state = &self.instance.state;
+        let watched = self.instance.watched.iter().map(|watched| &watched.target);
+        let mut targets = state.held.iter().map(|held| &held.target).chain(watched);
+        let Some((target, to)) = targets.find_map(|target| Some((target.clone(), command.value_of(target, "")?)))
+        else {
+            return;
+        };
+        if let Some(held) = self.instance.state.held.iter_mut().find(|held| held.target == target) {
+            if held.to.matches(to) {
+                return;
+            }
+            held.stop_repeating();
+        }
+        self.clear_failure(&target, Cause::Replaced);
+        if self.rule.override_ms.is_some() {
+            self.instance.state.start_override(self.rule, &target, self.now_ms);
+        }
+    }
+
     pub(super) fn detect_override(&mut self, report: &Report, is_live: bool) {
         let state = &mut self.instance.state;
         for watched in &mut self.instance.watched {
@@ -151,9 +201,9 @@ impl Step<'_> {
                 }
                 continue;
             }
-            let has_changed = watched.reported.replace(value.clone()).is_some_and(|old| !is_same(&old, value));
+            let has_changed = watched.reported.replace(value.clone()).is_some_and(|old| !old.matches(value));
             watched.expected.retain(|(_, deadline_ms)| *deadline_ms >= self.now_ms);
-            let position = watched.expected.iter().position(|(expected, _)| is_same(expected, value));
+            let position = watched.expected.iter().position(|(expected, _)| expected.matches(value));
             // An unchanged value may have been reported before the commands arrived, so it skips none of them.
             if let Some(position) = position.filter(|position| has_changed || *position == 0) {
                 watched.expected.drain(..=position);
@@ -161,12 +211,9 @@ impl Step<'_> {
             }
             // A slow confirmation is no manual change, and neither is the state in which a device comes back.
             let held = state.held.iter().find(|held| held.target == watched.target);
-            let is_explained = held.is_some_and(|held| is_same(&held.to, value) || held.delivery != Delivery::Sent);
+            let is_explained = held.is_some_and(|held| held.to.matches(value) || held.delivery != Delivery::Sent);
             if has_changed && !is_explained {
-                state.reset_pending();
-                state.overridden_ms = Some(self.now_ms);
-                state.must_resume = self.rule.trigger.has_state();
-                state.held.retain(|held| held.target != watched.target);
+                state.start_override(self.rule, &watched.target, self.now_ms);
             }
         }
     }

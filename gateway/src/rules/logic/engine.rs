@@ -53,7 +53,15 @@ impl Engine {
         let usage = SharedUsage::default();
         let outcome = Outcome::default();
         Self {
-            environment: Environment { calendar, is_clock_set, now_ms: i64::MIN, limits, usage, outcome },
+            environment: Environment {
+                calendar,
+                is_clock_set,
+                is_store_full: false,
+                now_ms: i64::MIN,
+                limits,
+                usage,
+                outcome,
+            },
             rules: FastHashMap::default(),
             index: RuleIndex::default(),
             setters: LastSetters::default(),
@@ -71,6 +79,10 @@ impl Engine {
     /// The numbers of instances and of delayed actions.
     pub(crate) fn usage(&self) -> (usize, usize) {
         (self.instance_count, self.environment.usage.timers)
+    }
+
+    pub(crate) fn has_rule(&self, name: &str) -> bool {
+        self.rules.contains_key(name)
     }
 
     /// Whether a report of this value can have any effect.
@@ -103,7 +115,7 @@ impl Engine {
             self.removed.insert(InstanceKey { rule: rule.name.clone(), instance }, bytes);
         }
         let keeps_instances = self.rules.get(&rule.name).is_some_and(|old| has_same_instances(&old.rule, &rule));
-        states.extend(self.unload(&rule.name, keeps_instances));
+        states.extend(self.unload(&rule.name, keeps_instances.then_some(&*rule)));
         if !rule.has_wildcard() {
             states.entry(Name::default()).or_insert_with(|| (rule.fingerprint, InstanceState::default()));
         }
@@ -125,10 +137,10 @@ impl Engine {
         }
     }
 
-    /// The firings clear the rule's alarms, and run a delayed "off" early.
+    /// The firings clear the rule's alarms, and switch off what it has switched on.
     pub(crate) fn remove_rule(&mut self, name: &str, now_ms: i64) -> Vec<Firing> {
         self.advance_time(now_ms);
-        self.unload(name, false);
+        self.unload(name, None);
         std::mem::take(&mut self.environment.outcome.firings)
     }
 
@@ -266,15 +278,18 @@ impl Engine {
         Some(instance.state)
     }
 
-    /// Removes a rule, and either finishes its instances or returns their states with the rule's fingerprint.
-    fn unload(&mut self, name: &str, keeps_instances: bool) -> Vec<(Name, (u32, InstanceState))> {
+    /// Removes a rule. Finishes its instances, or returns their states and its fingerprint for a successor.
+    fn unload(&mut self, name: &str, successor: Option<&Rule>) -> Vec<(Name, (u32, InstanceState))> {
         let Some(running) = self.rules.get(name) else { return Vec::new() };
         let rule = running.rule.clone();
         let mut states = Vec::new();
         for key in running.keys(None) {
-            if !keeps_instances {
+            let Some(successor) = successor else {
                 self.finish_instance(&key);
-            } else if let Some(state) = self.take_instance(&key) {
+                continue;
+            };
+            self.step(&key, &[], |step| step.leave_targets(successor));
+            if let Some(state) = self.take_instance(&key) {
                 states.push((key.instance, (rule.fingerprint, state)));
             }
         }

@@ -50,7 +50,7 @@ pub(crate) enum Cause {
     Resumed,
     CommandFailed,
     CommandConfirmed,
-    /// Another rule has set the target of a failed command.
+    /// Another rule or a user has set the target of a failed command.
     Replaced,
     Plugin,
     Removed,

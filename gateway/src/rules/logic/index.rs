@@ -83,6 +83,10 @@ impl LastSetters {
         }
     }
 
+    pub(super) fn contains(&self, target: &ValueRef) -> bool {
+        self.0.get(&target.device).into_iter().flatten().any(|(value, _)| *value == target.value)
+    }
+
     pub(super) fn remove_device(&mut self, device: &str) {
         self.0.remove(device);
     }

@@ -21,6 +21,8 @@ pub(crate) enum Event {
         to: DeviceValue,
         result: CommandResult,
     },
+    /// A user or an uplink has asked for this value.
+    ManualSet(Report),
     /// A user has acknowledged or cleared the rule's alarm.
     Acknowledged {
         rule: Name,

@@ -3,9 +3,11 @@
 //! A step handles everything that is due, so only times after the last step count as timers. Something that is due but
 //! must wait, such as `for` after a restart, therefore cannot make the engine spin.
 
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
 use bytes::Bytes;
 
-use super::state::{DelayedAction, Delivery, InstanceState};
+use super::state::{DelayedAction, Delivery, HeldValue, InstanceState};
 use super::values::{LatestValues, MINUTE_MS};
 use crate::plugin::DeviceValue;
 use crate::rules::calendar::Calendar;
@@ -13,6 +15,8 @@ use crate::rules::spec::{Branch, Name, Rule, Trigger, ValueRef};
 
 /// Keeps a device that answers each command with an error from being flooded.
 const RETRY_INTERVAL_MS: i64 = 5000;
+/// The backoff of a failed "off" grows to this, and its jitter adds as much again.
+const MAX_BACKOFF_MS: i64 = 30 * MINUTE_MS;
 /// If the clock goes back by more than this, it was wrong, and times of day that have run may run again.
 const MAX_CLOCK_CORRECTION_MS: i64 = 3 * 60 * MINUTE_MS;
 
@@ -40,6 +44,9 @@ pub(super) struct Instance {
     pub last_arrival_ms: i64,
     pub last_step_ms: Option<i64>,
     pub last_retry_ms: Option<i64>,
+    /// When the "off" commands that have failed are repeated, if there are any.
+    backoff_end_ms: i64,
+    next_backoff_ms: i64,
     /// The instance's entry in the engine's timers.
     pub wake_ms: Option<i64>,
     /// The next time of `at` or `every`.
@@ -73,6 +80,8 @@ impl Instance {
             last_arrival_ms: now_ms,
             last_step_ms: None,
             last_retry_ms: None,
+            backoff_end_ms: now_ms + RETRY_INTERVAL_MS,
+            next_backoff_ms: RETRY_INTERVAL_MS,
             wake_ms: None,
             occurrence_ms: None,
             rate_window_end_ms: now_ms,
@@ -100,12 +109,13 @@ impl Instance {
         state.overridden_ms = rule.override_ms.and(state.overridden_ms);
         state.delayed.iter_mut().for_each(|delayed| delayed.action = None);
         state.totals.retain(|total| rule.sources.iter().any(|source| total.belongs_to(source)));
-        state.held.retain(|held| rule.set_targets().any(|target| target.for_instance(&self.name) == held.target));
+        state.held.retain(|held| rule.sets(&self.name, &held.target));
     }
 
     /// Keeps all durations running as if the clock had not jumped.
     pub(super) fn shift(&mut self, jump_ms: i64) {
-        let own = [&mut self.started_ms, &mut self.last_arrival_ms, &mut self.rate_window_end_ms];
+        let own =
+            [&mut self.started_ms, &mut self.last_arrival_ms, &mut self.rate_window_end_ms, &mut self.backoff_end_ms];
         let expected = self.watched.iter_mut().flat_map(|watched| &mut watched.expected).map(|(_, until_ms)| until_ms);
         let others = self.last_retry_ms.iter_mut().chain(self.incident.iter_mut().map(|(time_ms, _)| time_ms));
         for time_ms in self.state.start_times().chain(own).chain(expected).chain(others) {
@@ -164,6 +174,23 @@ impl Instance {
         is_wanted.then(|| self.last_retry_ms.map_or(self.started_ms, |last_ms| last_ms + RETRY_INTERVAL_MS))
     }
 
+    pub(super) fn backoff_end_ms(&self) -> Option<i64> {
+        self.state.held.iter().any(HeldValue::awaits_backoff).then_some(self.backoff_end_ms)
+    }
+
+    /// Without jitter, the commands that a rate limit has refused together would be refused together again.
+    pub(super) fn start_backoff(&mut self, rule: &Rule, now_ms: i64) {
+        let mut hasher = DefaultHasher::new();
+        (&rule.name, &self.name, now_ms).hash(&mut hasher);
+        let jitter_ms = hasher.finish().cast_signed().rem_euclid(self.next_backoff_ms);
+        self.backoff_end_ms = now_ms + self.next_backoff_ms + jitter_ms;
+        self.next_backoff_ms = MAX_BACKOFF_MS.min(2 * self.next_backoff_ms);
+    }
+
+    pub(super) fn reset_backoff(&mut self) {
+        self.next_backoff_ms = RETRY_INTERVAL_MS;
+    }
+
     /// The end of the minimum time or cooldown that holds up a change of state.
     pub(super) fn blocked_until_ms(&self, rule: &Rule) -> Option<i64> {
         let after = |duration_ms: Option<i64>| Some(self.state.since_ms? + duration_ms?);
@@ -201,6 +228,7 @@ impl Instance {
         offer(self.hold_end_ms(rule), "for");
         offer(self.repeat_ms(rule), "repeat");
         offer(self.retry_ms(), "retry");
+        offer(self.backoff_end_ms(), "retry");
         offer(self.state.plugin_wake_ms, "plugin");
         if self.state.is_postponed {
             let blocked_ms = self.blocked_until_ms(rule).filter(|time_ms| Some(*time_ms) > self.last_step_ms);

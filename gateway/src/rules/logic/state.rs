@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::firing::Effect;
 use crate::plugin::DeviceValue;
-use crate::rules::spec::{Branch, Name, Severity, ValueRef, name_as_text};
+use crate::rules::spec::{Branch, Name, Severity, ValueRef, is_off, name_as_text};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct InstanceState {
@@ -116,6 +116,18 @@ pub(super) struct HeldValue {
     pub delivery: Delivery,
 }
 
+impl HeldValue {
+    /// Whether it comes from an essential action.
+    pub(super) fn is_essential(&self) -> bool {
+        self.validity == Validity::UntilReplaced || is_off(&self.to)
+    }
+
+    /// A device that is online may send nothing for hours, so a failed "off" does not wait for it.
+    pub(super) fn awaits_backoff(&self) -> bool {
+        self.delivery == Delivery::AwaitsDevice && self.is_essential()
+    }
+}
+
 /// For how long a failed `set` is worth repeating.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Validity {
@@ -133,6 +145,8 @@ pub(super) enum Delivery {
     /// The device has reconnected, and may have restarted. Its next report of the value decides.
     Unverified,
     AwaitsDevice,
+    /// The decision is of unknown age, so a live reading must show that it still holds.
+    AwaitsReading,
     AwaitsRetry,
 }
 

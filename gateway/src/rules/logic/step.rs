@@ -40,6 +40,7 @@ impl SharedUsage {
 pub(super) struct Environment {
     pub calendar: Calendar,
     pub is_clock_set: bool,
+    pub is_store_full: bool,
     pub now_ms: i64,
     pub limits: Limits,
     /// During a step, this leaves out the step's instance.

@@ -120,6 +120,9 @@ impl Step<'_> {
     }
 
     fn update_state(&mut self, is_reading: bool, has_resumed: bool) {
+        if self.environment.is_blind(self.rule, self.instance) {
+            return self.enter_safe_state();
+        }
         let Some(wanted) = self.wanted_state() else { return self.handle_unknown() };
         let follows_time = self.rule.uses_local_time() || matches!(self.rule.trigger, Trigger::Silence { .. });
         let is_overdue = self.instance.state.is_postponed && Branch::of(wanted) == self.rule.safe_branch();
@@ -182,7 +185,7 @@ impl Step<'_> {
         self.results.is_empty() && !has_expired && self.is_ahead(self.instance.grace_end_ms(self.rule))
     }
 
-    fn transition(&mut self, is_active: bool, cause: Cause) {
+    pub(super) fn transition(&mut self, is_active: bool, cause: Cause) {
         let now_ms = Some(self.now_ms);
         let state = &mut self.instance.state;
         state.reset_pending();
@@ -203,7 +206,7 @@ impl Step<'_> {
     }
 
     /// Sets the targets of the current branch again where they may differ.
-    fn resume(&mut self) {
+    pub(super) fn resume(&mut self) {
         if !std::mem::take(&mut self.instance.state.must_resume) {
             return;
         }

@@ -126,6 +126,10 @@ impl LatestValues {
         self.0.iter().zip(&rule.sources).map(|(slot, source)| slot.expiry_ms(source))
     }
 
+    pub(super) fn has_value_older_than(&self, time_ms: i64) -> bool {
+        self.0.iter().any(|slot| slot.time_ms < time_ms)
+    }
+
     pub(super) fn forget_device(&mut self, rule: &Rule, device: &str) {
         for (slot, source) in self.0.iter_mut().zip(&rule.sources) {
             if &*source.address.device == device {

@@ -20,8 +20,8 @@ use crate::engine::writer::{WriteError, WriterHealthError};
 use crate::http::caller::Caller;
 use crate::input::command::{CommandAction, CommandRequest, CommandState, Origin, RuleResult, StagedCommands};
 use crate::plugin::DeviceValue;
-use crate::rules::logic::{CommandResult, Effect, Event, Firing};
-use crate::rules::spec::{FALLBACK_DEVICE, ValueRef};
+use crate::rules::logic::{Cause, CommandResult, Effect, Event, Firing};
+use crate::rules::spec::{Action, FALLBACK_DEVICE, Rule, ValueRef};
 use crate::store::WriteEffect;
 
 /// The `type` of measurements with computed values.
@@ -81,9 +81,12 @@ impl StagedActions<'_> {
     async fn stage_effect(&mut self, firing: &Firing, effect: &Effect) -> Result<Option<CommandRequest>, ApiError> {
         let app = &self.context.app;
         let tenant = &self.caller.principal.tenant;
+        // No instance is left to take the result, or to repeat a refused command.
+        let is_last = firing.cause == Cause::Removed;
         let command = |action, timeout_ms, tag| {
+            let tag = if is_last { String::new() } else { tag };
             let origin = Origin::Rule { name: firing.rule.to_string(), tag };
-            Ok(Some(CommandRequest { action, timeout_ms, origin }))
+            Ok(Some(CommandRequest { action, timeout_ms, origin, skips_rate_limit: is_last }))
         };
         match effect {
             Effect::Set { target, to, timeout_ms } => {
@@ -200,7 +203,19 @@ async fn is_repeatable(context: &RuleContext, tenant: &Tenant, target: &ValueRef
     Some(!route.settable.at_most_once)
 }
 
-/// The event for the result of a `set`.
+/// Whether a command of the rule switches something on, other than at the end of a sequence such as a power cycle.
+pub(super) fn switches_on(rule: &Rule, command: &CommandAction) -> bool {
+    let is_on = |value: &DeviceValue| value.as_on_off() == Some(true);
+    match command {
+        CommandAction::Set { name, value, .. } => {
+            let mut ends = rule.actions.iter().filter(|action| action.ends_sequence).filter_map(Action::constant_set);
+            is_on(value) && !ends.any(|(target, to)| *target.value == **name && to == value)
+        }
+        CommandAction::Publish { payload, .. } => is_on(&DeviceValue::Text(payload.as_str().into())),
+    }
+}
+
+/// The event for the result of a `set`, if an instance waits for it.
 pub(super) fn finished_event(finished: &RuleResult) -> Option<Event> {
     let CommandAction::Set { name, value, .. } = &finished.action else { return None };
     let (instance, address): (String, String) = serde_json::from_str(&finished.tag).ok()?;

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use super::actions::switches_on;
 use super::rule_set::{Definition, RuleSet, load_plugin};
 use super::tenant::{Published, Steps, TenantRules, own_request};
 use crate::core::error::ApiError;
@@ -85,9 +86,14 @@ impl TenantRules {
         changed: &[Name],
     ) -> Result<(), ApiError> {
         // New rules start from the stored values, which must include those that were queued while nobody watched them.
-        self.flush().await?;
+        self.flush(steps).await?;
         let mut live = self.begin_step(steps).await?;
         live.edit(before, after, changed).await?;
+        // This precedes the commit, so that a restart does not find the "on" of a rule that is gone.
+        let ended = changed.iter().filter(|name| !live.engine.has_rule(name));
+        for rule in ended.filter_map(|name| before.definitions.get(name)?.active()) {
+            self.context.commands.cancel_of_rule(self.tenant(), &rule.name, |command| !switches_on(rule, command));
+        }
         let mut rows = vec![after.site_statement(self.tenant(), self.site_id)];
         rows.extend(changed.iter().map(|name| after.rule_statement(self.tenant(), name)));
         let mut request = own_request();

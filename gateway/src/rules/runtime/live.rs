@@ -19,9 +19,9 @@ use crate::core::error::ApiError;
 use crate::core::reported::{Arrival, ValueReport};
 use crate::engine::subscription_plugin_loader::LoadMode;
 use crate::engine::writer::WriteError;
-use crate::input::command::RuleResult;
+use crate::input::command::{CommandState, RuleResult};
 use crate::plugin::RuleMode;
-use crate::rules::logic::{Effect, Engine, Event, Firing, Input, Limits, Origin, SandboxEvaluator};
+use crate::rules::logic::{Cause, Effect, Engine, Event, Firing, Input, Limits, Origin, SandboxEvaluator};
 use crate::rules::spec::{Name, Rule};
 
 /// A refused `set` goes back to its rule within the step. If that causes further refusals, they wait for the next one.
@@ -64,6 +64,8 @@ pub(super) struct LiveRules {
     clock: ClockState,
     /// What the next step shows to the engine.
     pub(super) events: Vec<Event>,
+    /// The commands of users and uplinks, which the next step turns into events.
+    pub(super) manual_sets: Vec<ValueReport>,
     /// What the engine has decided outside a step, for removed rules and devices.
     firings: Vec<Firing>,
     /// By rule, why an action of its last firing has failed. The engine knows that only of a `set`.
@@ -99,6 +101,7 @@ impl LiveRules {
             devices: KnownDevices::default(),
             clock: ClockState { offset_ms, ..clock },
             events: Vec::new(),
+            manual_sets: Vec::new(),
             firings: Vec::new(),
             failed_actions: HashMap::new(),
         };
@@ -183,6 +186,9 @@ impl LiveRules {
             self.events.push(event);
             return;
         }
+        if result.state == CommandState::Failed && self.engine.has_rule(&result.rule) {
+            self.note_failed_action(result.rule.as_str().into(), result.reason.as_deref().unwrap_or_default());
+        }
         // A publication has no operation in which to look up its result later.
         let outcome = ActionOutcome { command: None, result: Some(result.state), reason: result.reason.clone() };
         self.states.set_outcome(&result.rule, result.id, &outcome);
@@ -195,6 +201,11 @@ impl LiveRules {
         Ok(())
     }
 
+    pub(super) fn secure_blind_instances(&mut self) {
+        let now_ms = self.sync_clock();
+        self.engine.secure_blind_instances(now_ms);
+    }
+
     fn remove_device(&mut self, address: &str) {
         let now_ms = self.sync_clock();
         self.firings.extend(self.engine.remove_device(address, now_ms));
@@ -204,6 +215,10 @@ impl LiveRules {
     pub(super) async fn step(&mut self, set: &RuleSet, actions: &mut StagedActions<'_>) -> Result<(), ApiError> {
         let now_ms = self.sync_clock();
         self.engine.set_limits(limits(&self.context, &self.tenant));
+        for command in mem::take(&mut self.manual_sets) {
+            let command = self.devices.address_report(&self.context.app, &self.tenant, command, Origin::Live).await?;
+            self.events.push(Event::ManualSet(command));
+        }
         for _ in 0..MAX_ROUNDS {
             let firings = self.decide(now_ms).await?;
             let outcomes = actions.stage(&firings).await?;
@@ -248,13 +263,20 @@ impl LiveRules {
         }
         for (effect, outcome) in firing.effects.iter().zip(outcomes) {
             let Some(reason) = &outcome.reason else { continue };
-            rule_faults("action").increment(1);
-            if let Effect::Set { target, to, .. } = effect {
+            if let Effect::Set { target, to, .. } = effect
+                && firing.cause != Cause::Removed
+            {
+                rule_faults("action").increment(1);
                 self.events.push(actions.refusal(firing, target, to, reason).await);
             } else {
-                self.failed_actions.insert(firing.rule.clone(), format!("an action has failed: {reason}"));
+                self.note_failed_action(firing.rule.clone(), reason);
             }
         }
+    }
+
+    fn note_failed_action(&mut self, rule: Name, reason: &str) {
+        rule_faults("action").increment(1);
+        self.failed_actions.insert(rule, format!("an action has failed: {reason}"));
     }
 
     fn record(&mut self, mut fired: Vec<(Firing, Vec<ActionOutcome>)>) {

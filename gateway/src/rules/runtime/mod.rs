@@ -31,6 +31,7 @@ mod registry;
 mod rule_set;
 mod state_store;
 mod status;
+mod store_outage;
 mod tenant;
 mod watched;
 

@@ -10,8 +10,9 @@ use super::tenant::Notification;
 use super::watched::{DeviceWatch, WatchedValues};
 use crate::base::message::Tenant;
 use crate::core::error::ApiError;
-use crate::core::reported::{Reaction, ReportedIter, ReportedValues, ValueObserver, ValueReport};
+use crate::core::reported::{Arrival, Reaction, ReportedIter, ReportedValues, ValueObserver, ValueReport};
 use crate::engine::pipeline::PipelineRequest;
+use crate::plugin::DeviceValue;
 use crate::rules::logic::{Event, alarm_owner};
 
 impl Rules {
@@ -74,6 +75,14 @@ impl ValueObserver for Rules {
             }
         };
         reacting.boxed()
+    }
+
+    fn on_manual_set(&self, tenant: &Tenant, device: u64, name: &str, value: &DeviceValue) {
+        if let Some(rules) = self.of_tenant(tenant) {
+            let time_ms = self.context.app.clock.now_ms();
+            let values = vec![(name.into(), value.clone())];
+            rules.notify(Notification::ManualSet(ValueReport { device, time_ms, values, arrival: Arrival::default() }));
+        }
     }
 
     fn on_alarm_acknowledged(&self, tenant: &Tenant, kind: &str) {

@@ -14,6 +14,7 @@ use super::actions::{StagedActions, is_store_full};
 use super::context::RuleContext;
 use super::live::LiveRules;
 use super::rule_set::RuleSet;
+use super::store_outage::StoreOutage;
 use super::watched::WatchedValues;
 use crate::base::fast_hash::FastHashMap;
 use crate::base::message::Tenant;
@@ -64,6 +65,7 @@ impl Published {
 /// Something that rules must learn, other than a value.
 pub(super) enum Notification {
     CommandResult(RuleResult),
+    ManualSet(ValueReport),
     Event(Event),
 }
 
@@ -73,6 +75,7 @@ pub(super) struct Steps {
     /// A step takes it out, so that an error cannot leave it half updated.
     pub(super) live: Option<Box<LiveRules>>,
     chain: CommitChain,
+    outage: StoreOutage,
     /// Ends once all steps so far have failed, or have been committed and their commands released.
     last_commit: Option<JoinHandle<()>>,
     /// When the timer task runs next.
@@ -123,20 +126,28 @@ impl TenantRules {
         self.wakeup.notify_one();
     }
 
-    /// Commits what the tenant has queued, so that a query sees it.
-    pub(super) async fn flush(&self) -> Result<(), ApiError> {
-        Ok(self.context.app.pipeline.submit(self.tenant(), own_request()).await?)
+    /// Commits what the tenant has queued, so that a query sees it, and waits until its commands are released.
+    pub(super) async fn flush(&self, steps: &mut Steps) -> Result<(), ApiError> {
+        self.context.app.pipeline.submit(self.tenant(), own_request()).await?;
+        if let Some(last_commit) = steps.last_commit.take() {
+            let _ = last_commit.await;
+        }
+        Ok(())
     }
 
     /// Returns the rules in memory. They are loaded for the first step, and after a failure.
     pub(super) async fn begin_step(&self, steps: &mut Steps) -> Result<Box<LiveRules>, ApiError> {
+        let app = &self.context.app;
+        let mut live = self.take_or_load(steps).await?;
+        live.engine.set_store_full(steps.outage.update(is_store_full(app), app.clock.monotonic_ms()));
+        Ok(live)
+    }
+
+    async fn take_or_load(&self, steps: &mut Steps) -> Result<Box<LiveRules>, ApiError> {
         if let Some(live) = steps.live.take().filter(|_| !steps.chain.is_broken()) {
             return Ok(live);
         }
-        self.flush().await?;
-        if let Some(last_commit) = steps.last_commit.take() {
-            let _ = last_commit.await;
-        }
+        self.flush(steps).await?;
         steps.chain = CommitChain::default();
         Ok(Box::new(LiveRules::load(&self.context, self.tenant(), self.site_id, &self.committed()).await?))
     }
@@ -256,11 +267,12 @@ impl TenantRules {
         steps.wake_ms = i64::MIN;
         let mut live = self.begin_step(&mut steps).await?;
         live.forget_removed_devices().await?;
+        live.secure_blind_instances();
         let notifications = mem::take(&mut *self.inbox.lock());
         let acknowledgements = deliver(&notifications, &mut live);
         let mut request = own_request();
-        // Without actions, nobody waits for the step, and a restart would repeat it.
-        request.change.defer_until = Some(app.writer.deferred_commit_at());
+        // Without actions, nobody waits for the step, and a restart would repeat all of it but a manual set.
+        request.change.defer_until = live.manual_sets.is_empty().then(|| app.writer.deferred_commit_at());
         let mut reaction =
             match self.finish_step(&mut steps, live, &self.committed(), acknowledgements, &mut request).await {
                 Ok(reaction) => reaction,
@@ -288,7 +300,7 @@ impl TenantRules {
         // Several failed steps return theirs in any order.
         inbox.sort_by_key(|notification| match notification {
             Notification::CommandResult(result) => result.id,
-            Notification::Event(_) => 0,
+            Notification::ManualSet(_) | Notification::Event(_) => 0,
         });
     }
 
@@ -307,6 +319,7 @@ fn deliver(notifications: &[Notification], live: &mut LiveRules) -> Vec<Statemen
     let mut acknowledgements = Vec::new();
     for notification in notifications {
         match notification {
+            Notification::ManualSet(command) => live.manual_sets.push(command.clone()),
             Notification::Event(event) => live.events.push(event.clone()),
             Notification::CommandResult(result) => {
                 live.add_result(result);

@@ -90,8 +90,14 @@ impl Action {
         matches!(to, Operand::Computed(_))
     }
 
-    pub(super) fn switches_off(&self) -> bool {
-        !self.is_in_sequence && matches!(&self.kind, ActionKind::Set { to: Operand::Constant(to), .. } if is_off(to))
+    /// The target and the value of a `set` with `to`.
+    pub(crate) fn constant_set(&self) -> Option<(&ValueRef, &DeviceValue)> {
+        let ActionKind::Set { target, to: Operand::Constant(to) } = &self.kind else { return None };
+        Some((target, to))
+    }
+
+    pub(crate) fn switches_off(&self) -> bool {
+        !self.is_in_sequence && self.constant_set().is_some_and(|(_, to)| is_off(to))
     }
 
     /// What the action changes, with the path of the field that says so.

@@ -10,7 +10,7 @@ use std::fmt;
 use super::action::{ActionKind, Operand};
 use super::rule::Rule;
 use super::trigger::Trigger;
-use super::values::{Name, ValueRef, is_same};
+use super::values::{Name, ValueRef};
 use crate::base::text::shorten;
 use crate::plugin::DeviceValue;
 
@@ -65,7 +65,7 @@ fn constant_targets<'a>(rules: &[&'a Rule]) -> HashMap<&'a ValueRef, Option<&'a 
                 _ => None,
             };
             let known = constants.entry(target).or_insert(constant);
-            *known = known.filter(|known| constant.is_some_and(|constant| is_same(known, constant)));
+            *known = known.filter(|known| constant.is_some_and(|constant| known.matches(constant)));
         }
     }
     constants

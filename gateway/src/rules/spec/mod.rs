@@ -20,4 +20,4 @@ pub(crate) use self::loops::find_loop;
 pub(crate) use self::rule::{Rule, check_name};
 pub(crate) use self::template::TextTemplate;
 pub(crate) use self::trigger::Trigger;
-pub(crate) use self::values::{Derivation, Name, ValueRef, ValueSource, WILDCARD, is_off, is_same, name_as_text};
+pub(crate) use self::values::{Derivation, Name, ValueRef, ValueSource, WILDCARD, is_off, name_as_text};

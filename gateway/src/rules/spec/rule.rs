@@ -144,6 +144,11 @@ impl Rule {
         self.actions.iter().filter_map(Action::set_target)
     }
 
+    /// Whether the instance has a `set` for this target.
+    pub(crate) fn sets(&self, instance: &Name, target: &ValueRef) -> bool {
+        self.set_targets().any(|own| own.for_instance(instance) == *target)
+    }
+
     /// What each action changes, with the path of its field.
     pub(crate) fn writes(&self) -> Vec<(String, Write<'_>)> {
         self.actions.iter().map(Action::write).collect()

@@ -71,6 +71,7 @@ fn a_mistake_is_refused_with_its_field_and_a_way_out() {
         ("then = [{ set = 'a/b', to = 1, alarm = 'x' }]", "then[0].alarm", "its own braces"),
         ("then = [{ set = 'a/b', to = 1, timeout = '8d' }]", "then[0].timeout", "at most 7d"),
         ("then = [{ alarm = '{tmep}' }]", "then[0].alarm", "did you mean 'temp'"),
+        ("then = [{ publish = 'a', retain = true }]", "then[0].retain", "never retain"),
         ("then = [{ publish = 'a/#' }]", "then[0].publish", "wildcards"),
         ("then = [{ publish = 's/us' }]", "then[0].publish", "reserved"),
         ("then = [{ publish = 'a', payload = '{t:{temp}}' }]", "then[0].payload", "like JSON"),

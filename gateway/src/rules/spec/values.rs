@@ -88,26 +88,8 @@ pub(super) fn check_address_part(field: &str, name: &str) -> Result<(), InvalidI
     Ok(())
 }
 
-/// Devices report on and off in several ways.
-fn as_on_off(value: &DeviceValue) -> Option<bool> {
-    let is_any = |text: &str, words: [&str; 3]| words.iter().any(|word| text.eq_ignore_ascii_case(word));
-    match value {
-        DeviceValue::OnOff(is_on) => Some(*is_on),
-        DeviceValue::Number(0.0) => Some(false),
-        DeviceValue::Number(1.0) => Some(true),
-        DeviceValue::Text(text) if is_any(text, ["off", "false", "0"]) => Some(false),
-        DeviceValue::Text(text) if is_any(text, ["on", "true", "1"]) => Some(true),
-        _ => None,
-    }
-}
-
 pub(crate) fn is_off(value: &DeviceValue) -> bool {
-    as_on_off(value) == Some(false)
-}
-
-/// Whether two values are equal, or are spellings of the same on/off state.
-pub(crate) fn is_same(left: &DeviceValue, right: &DeviceValue) -> bool {
-    left == right || as_on_off(left).is_some_and(|is_on| as_on_off(right) == Some(is_on))
+    value.as_on_off() == Some(false)
 }
 
 /// What an alias gives of a value's readings.

@@ -5,7 +5,7 @@ use crate::plugin::PluginFault;
 use crate::rules::logic::{CommandResult, Limits, Origin};
 use crate::rules::spec::tests::fields;
 
-fn failure(is_repeatable: bool) -> CommandResult {
+pub(super) fn failure(is_repeatable: bool) -> CommandResult {
     CommandResult::Failed { reason: "no answer".to_owned(), is_repeatable }
 }
 
@@ -32,14 +32,14 @@ fn a_sensor_with_a_wrong_clock_does_not_keep_the_heater_on() {
 #[test]
 fn a_failed_set_raises_one_alarm_and_is_repeated_when_the_device_returns() {
     let mut site = Site::from_guide(&["heat"]);
-    site.read("inside/temperature", &[(0, 22)]);
-    site.finish(1, "heat", "heater", false, failure(true));
+    site.read("inside/temperature", &[(0, 18)]);
+    site.finish(1, "heat", "heater", true, failure(true));
     site.restart(2);
-    site.deliver(3, report(3, "heater/POWER", 0, Origin::Retained));
+    site.deliver(3, report(3, "heater/POWER", 1, Origin::Retained));
     site.read("heater/uptime", &[(4, 1), (5, 2)]);
-    site.finish(6, "heat", "heater", false, failure(true));
-    site.read("heater/POWER", &[(7, 1), (8, 0)]);
-    site.expect(9, &["0 heater off", "1 heater failed", "4 heater off", "7 heater off", "8 clear rule-command:heat"]);
+    site.finish(6, "heat", "heater", true, failure(true));
+    site.read("heater/POWER", &[(7, 0), (8, 1)]);
+    site.expect(9, &["0 heater on", "1 heater failed", "4 heater on", "7 heater on", "8 clear rule-command:heat"]);
 }
 
 #[test]
@@ -62,7 +62,8 @@ fn a_delayed_off_is_repeated_until_another_rule_sets_the_value() {
     site.read("hall/occupancy", &[(0, true)]);
     site.finish(6, "hall", "lamp", false, CommandResult::Discarded);
     site.finish(7, "hall", "lamp", false, failure(true));
-    site.expect(9, &["0 lamp on", "5 lamp off", "6 lamp off", "7 lamp failed"]);
+    site.expect(9, &["0 lamp on", "5 lamp off", "6 lamp off", "7 lamp failed", "7 lamp off"]);
+    site.finish(10, "hall", "lamp", false, CommandResult::Discarded);
     site.read("lamp/POWER", &[(11, true)]);
     site.expect(20, &["10 lamp on", "10 clear rule-command:hall"]);
 }
@@ -186,4 +187,19 @@ fn a_plug_that_has_lost_its_value_is_set_again_when_it_reconnects() {
     site.finish(3, "humid", "extractor", true, failure(true));
     site.read("extractor/online", &[(4, false), (5, true)]);
     site.expect(9, &["0 extractor on", "2 extractor on", "3 extractor failed", "5 extractor on"]);
+}
+
+#[test]
+fn a_full_store_switches_off_until_a_reading_arrives() {
+    let mut site = Site::from_guide(&["heat"]);
+    site.read("inside/temperature", &[(0, 18)]);
+    let start_ms = site.engine.environment.now_ms;
+    site.engine.set_store_full(true);
+    site.engine.secure_blind_instances(start_ms + 60_000);
+    site.expect(1, &["0 heater on"]);
+    site.engine.secure_blind_instances(start_ms + 120_000);
+    assert!(site.status(5, "heat")["problem"].as_str().unwrap().contains("the store is full"));
+    site.read("inside/temperature", &[(20, 18)]);
+    site.expect(20, &["2 heater off", "20 heater on"]);
+    assert!(site.status(20, "heat")["problem"].is_null());
 }

@@ -7,3 +7,4 @@ mod patterns;
 mod properties;
 mod restarts;
 mod site;
+mod switching_off;
