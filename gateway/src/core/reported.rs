@@ -27,7 +27,7 @@ pub(crate) enum ReportedValues<'a> {
 
 impl ReportedValues<'_> {
     /// Extracts the values whose displayed names `is_wanted` accepts. Returns `None` if there are none.
-    pub(crate) fn extract(self, device: u64, is_wanted: impl Fn(&str) -> bool) -> Option<ValueReport> {
+    pub(crate) fn extract(self, device: u64, mut is_wanted: impl FnMut(&str) -> bool) -> Option<ValueReport> {
         let mut values = Vec::new();
         let (time_ms, arrival) = match self {
             Self::Measurement(measurement) => {

@@ -37,7 +37,7 @@ const PUSH_OUTCOMES: [&str; 6] = ["delivered", "refused", "unavailable", "timeou
 const LOST_RESPONSE_REASONS: [&str; 2] = ["no_room", "slow"];
 const INVALID_RECORD_REASONS: [&str; 5] = ["key", "data", "anonymous", "foreign", "topic"];
 const CONNECTION_LIMITS: [&str; 4] = ["connections", "packet_memory", "buffer_memory", "stalled_packet"];
-const RULE_FAULT_REASONS: [&str; 9] = [
+const RULE_FAULT_REASONS: [&str; 10] = [
     "expression",
     "plugin",
     "action",
@@ -47,6 +47,7 @@ const RULE_FAULT_REASONS: [&str; 9] = [
     "timer_limit",
     "instance_limit",
     "chain_limit",
+    "store_full",
 ];
 const COMMAND_RESULTS: [&str; 8] =
     ["confirmed", "sent", "failed", "replaced", "cancelled", "unknown", "discarded", "refused"];

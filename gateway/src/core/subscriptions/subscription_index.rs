@@ -94,6 +94,15 @@ impl SubscriptionIndex {
             .collect())
     }
 
+    /// False if no subscription matches the source's messages of this API, so that they need not be built.
+    pub(crate) fn may_match(&self, tenant: &Tenant, api: Api, source: u64) -> bool {
+        self.read().get(tenant).is_some_and(|subscriptions| {
+            subscriptions.tenant_wide.contains_key(&api)
+                || !subscriptions.with_children.is_empty()
+                || subscriptions.by_source.contains_key(&SourceId::from(source))
+        })
+    }
+
     /// Adds a subscription.
     pub fn insert(&self, tenant: &Tenant, subscription: Subscription) {
         self.write().entry(tenant.clone()).or_default().insert(Arc::new(subscription));

@@ -18,6 +18,8 @@ pub(crate) struct CommandRequest {
     /// The default is the timeout that the decoder has declared, or else `commands.timeout_seconds`.
     pub(crate) timeout_ms: Option<i64>,
     pub(crate) origin: Origin,
+    /// For the last off actions of a deleted rule, which nobody could retry.
+    pub(crate) skips_rate_limit: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

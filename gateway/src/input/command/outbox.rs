@@ -10,6 +10,7 @@ use super::batch_queues::BatchQueues;
 use super::lifecycle::{Lifecycle, TransmissionState};
 use super::limits::CommandPermit;
 use super::model::{Command, CommandAction, CommandOutcome, CommandState, Origin};
+use crate::base::fast_hash::FastHashMap;
 use crate::base::message::Tenant;
 use crate::broker::Transmission;
 use crate::plugin::{DeviceValue, EncodedCommand};
@@ -74,11 +75,11 @@ impl FinishedCommand {
 
 #[derive(Default)]
 pub(super) struct Outbox {
-    pending: HashMap<u64, Box<PendingCommand>>,
+    pending: FastHashMap<u64, Box<PendingCommand>>,
     /// When each pending command takes its next step.
     schedule: BTreeSet<(Instant, u64)>,
     /// The pending command for each value of each device. Buttons are not listed.
-    by_target: HashMap<u64, HashMap<String, u64>>,
+    by_target: FastHashMap<u64, FastHashMap<String, u64>>,
     /// The newest publication on each topic, while it is pending.
     by_topic: HashMap<(Tenant, String), u64>,
     pub(super) results: BatchQueues<Tenant, FinishedCommand>,

@@ -1,13 +1,20 @@
 //! The operation that records a command, and the command as users see it.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 
 use super::model::{Command, CommandAction, CommandOutcome, CommandState, Origin};
 use crate::base::json;
+use crate::base::message::{Action, Message};
 use crate::base::timestamps::format_ms;
+use crate::core::App;
+use crate::core::api::Api;
 use crate::core::device_data::object::stored_text;
 use crate::core::operations::executor::COMMAND_FRAGMENT;
 use crate::core::operations::operation::{FAILED, Operation, PENDING, SUCCESSFUL};
+use crate::core::operations::storage;
+use crate::http::caller::Caller;
 use crate::plugin::DeviceValue;
 
 const FAILURE_REASON: &str = "failureReason";
@@ -76,6 +83,14 @@ pub(super) fn to_operation(command: &Command, outcome: &CommandOutcome) -> Optio
         status: status.into(),
         body: fields.into(),
     })
+}
+
+/// The message about a command's operation, unless nobody subscribes to it or its device was deleted.
+pub(super) fn notification(app: &App, caller: &Caller, operation: &Operation, action: Action) -> Option<Arc<Message>> {
+    let tenant = &caller.principal.tenant;
+    let is_needed = app.subscription_index.may_match(tenant, Api::Operations, operation.device)
+        && app.inventory.exists(tenant, operation.device);
+    is_needed.then(|| storage::build_message(app, caller, operation, action))
 }
 
 /// A command in the API.

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use super::Commands;
 use super::model::{CommandState, RuleResult, delete_statement};
 use super::outbox::FinishedCommand;
-use super::record::{CommandView, to_operation};
+use super::record::{CommandView, notification, to_operation};
 use crate::base::fault_points;
 use crate::base::message::{Action, Message, Tenant};
 use crate::base::telemetry::commands_finished;
@@ -58,9 +58,11 @@ impl Commands {
         }
         self.outbox.update_quietly(|outbox| {
             outbox.results.end_batch(&tenant);
-            for (id, state) in commit.states {
-                outbox.uncommitted.remove(&id);
-                commands_finished(state.as_str()).increment(1);
+            for (id, _) in &commit.states {
+                outbox.uncommitted.remove(id);
+            }
+            for same_state in commit.states.chunk_by(|(_, state), (_, next)| state == next) {
+                commands_finished(same_state[0].1.as_str()).increment(same_state.len() as u64);
             }
         });
         self.rule_results.lock().extend(commit.rule_results);
@@ -76,9 +78,7 @@ impl Commands {
             commit.states.push((id, outcome.state));
             if let Some(operation) = to_operation(&command, &outcome) {
                 commit.statements.push(storage::update_statement(&operation));
-                if self.app.inventory.exists(tenant, operation.device) {
-                    commit.messages.push(storage::build_message(&self.app, &caller, &operation, Action::Update));
-                }
+                commit.messages.extend(notification(&self.app, &caller, &operation, Action::Update));
             }
             match command.rule_result(outcome) {
                 Some(result) => commit.rule_results.push(result),

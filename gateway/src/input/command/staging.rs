@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::model::{Command, CommandAction, CommandBody, CommandRequest, CommandState, MAX_TIMEOUT_MS, SendPolicy};
 use super::outbox::PendingCommand;
-use super::record::to_operation;
+use super::record::{notification, to_operation};
 use super::{Commands, SharedOutbox, values};
 use crate::base::message::{Action, Tenant};
 use crate::base::telemetry::commands_finished;
@@ -70,7 +70,8 @@ impl Commands {
         let mut accepted = Vec::with_capacity(requests.len());
         let mut outcomes = Vec::with_capacity(requests.len());
         for (id, request) in (first_id..).zip(requests) {
-            match self.prepare(tenant, id, request).await.and_then(|command| self.admit(command)) {
+            let skips_rate_limit = request.skips_rate_limit;
+            match self.prepare(tenant, id, request).await.and_then(|command| self.admit(command, skips_rate_limit)) {
                 Ok(pending) => {
                     accepted.push(pending);
                     outcomes.push(Ok(id));
@@ -96,19 +97,24 @@ impl Commands {
     pub(super) async fn commit_one(&self, command: Command, statements: Vec<Statement>) -> Result<Operation, ApiError> {
         let tenant = command.tenant.clone();
         let operation = to_operation(&command, &CommandState::Pending.into()).expect("invariant: it sets a value");
-        let pending = self.admit(command)?;
+        let pending = self.admit(command, false)?;
         // A full topic would otherwise fail the request although its rows are stored.
         let mut commit = ProcessingOptions::skipping_full_topics().into_request();
         commit.change.statements = statements;
         self.add_to_commit(&tenant, std::slice::from_ref(&pending), &mut commit);
         self.app.pipeline.submit(&tenant, commit).await?;
+        if let CommandAction::Set { device, name, value } = &pending.command.body.action
+            && let Some(observer) = self.app.observer()
+        {
+            observer.on_manual_set(&tenant, *device, name, value);
+        }
         self.outbox.update(|outbox| outbox.insert(pending));
         Ok(operation)
     }
 
     /// Checks a request, and decides how it is sent.
     pub(super) async fn prepare(&self, tenant: &Tenant, id: u64, request: CommandRequest) -> Result<Command, ApiError> {
-        let CommandRequest { action, timeout_ms, origin } = request;
+        let CommandRequest { action, timeout_ms, origin, .. } = request;
         let (value, route) = match &action {
             CommandAction::Set { device, name, value } => {
                 let route = self.find_route(tenant, *device, name).await?;
@@ -155,10 +161,14 @@ impl Commands {
         Err(ApiError::unprocessable(format!("'{name}' cannot be set: {advice}")))
     }
 
-    fn admit(&self, command: Command) -> Result<PendingCommand, ApiError> {
+    fn admit(&self, command: Command, skips_rate_limit: bool) -> Result<PendingCommand, ApiError> {
         let now = Instant::now();
         let is_replacement = self.outbox.state.lock().rival_of(&command).is_some();
-        let permit = self.limits.admit(&command, is_replacement, now);
+        let permit = if skips_rate_limit {
+            self.limits.reserve(&command, is_replacement)
+        } else {
+            self.limits.admit(&command, is_replacement, now)
+        };
         let permit = permit.map_err(|message| Problem::new(ProblemKind::TooManyRequests, message))?;
         let created_ms = command.body.policy.created_ms;
         Ok(PendingCommand::new(command, permit, now, created_ms))
@@ -173,7 +183,7 @@ impl Commands {
         commit.change.statements.extend(commands().map(Command::insert_statement));
         for operation in commands().filter_map(|command| to_operation(command, &CommandState::Pending.into())) {
             commit.change.statements.push(storage::insert_statement(tenant, &operation));
-            commit.messages.push(storage::build_message(&self.app, &caller, &operation, Action::Create));
+            commit.messages.extend(notification(&self.app, &caller, &operation, Action::Create));
         }
         commit.change.is_urgent = true;
         commit.change.defer_until = None;

@@ -9,6 +9,7 @@ use super::registry::Rules;
 use super::tenant::Notification;
 use super::watched::{DeviceWatch, WatchedValues};
 use crate::base::message::Tenant;
+use crate::core::discrete::ONLINE;
 use crate::core::error::ApiError;
 use crate::core::reported::{Arrival, Reaction, ReportedIter, ReportedValues, ValueObserver, ValueReport};
 use crate::engine::pipeline::PipelineRequest;
@@ -55,7 +56,11 @@ impl ValueObserver for Rules {
                 self.confirm_commands(device, values);
             }
             if let Some(watch) = self.watch_of(watched.as_deref(), device) {
-                reports.extend(values.extract(device, |name| watch.is_target() || watch.contains(name)));
+                // One value, whichever it is, shows that a target's device is back.
+                let mut needs_any = watch.is_target();
+                reports.extend(values.extract(device, |name| {
+                    std::mem::take(&mut needs_any) || watch.contains(name) || (watch.is_target() && name == ONLINE)
+                }));
             }
         }
         merge_by_message(&mut reports);

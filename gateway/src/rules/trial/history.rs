@@ -2,17 +2,19 @@
 //!
 //! Each device's measurements, and the changes of each on/off or text value, have a cursor, and a heap merges them. A
 //! cursor reads one page at a time, so memory does not depend on the period, and no read blocks the write-ahead log for
-//! long. The trial's thread has its own connection: a pooled one would copy each row to another thread, and take the
+//! long. A trial has its own connection: a pooled one would copy each row to another thread, and take the
 //! connection from live requests.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
+use std::sync::mpsc;
 
 use rusqlite::{Connection, OpenFlags, Row};
 
 use super::sample::{Period, Sample, SampleSource};
 use crate::base::message::Tenant;
 use crate::base::reading::for_each_value;
+use crate::base::supervisor::supervised_thread;
 use crate::core::App;
 use crate::core::devices::address::{address_of, candidates};
 use crate::plugin::DeviceValue;
@@ -24,6 +26,7 @@ const MAX_DEVICES: usize = 2_000;
 /// Shared by all series.
 const MAX_BUFFERED_SAMPLES: usize = 65_536;
 const MAX_PAGE_ROWS: usize = 8_192;
+const READ_AHEAD_SAMPLES: usize = 4_096;
 const MAX_PAGE_BYTES: usize = 4 << 20;
 
 const DEVICES_WITH_VALUE: &str = "SELECT source FROM measurement_series
@@ -65,7 +68,20 @@ pub(super) async fn open(app: &App, tenant: &Tenant, rule: &Rule, period: Period
         series.extend(numbered.iter().map(|(_, name)| ValueRef { device: address.clone(), value: name.clone() }));
         history.add_device(id.cast_signed(), numbered)?;
     }
-    Ok(SampleSource { period, series, samples: Box::new(history), warnings })
+    Ok(SampleSource { period, series, samples: Box::new(read_ahead(history)), warnings })
+}
+
+/// Reads on another thread, while the rule runs. The thread ends when the samples are dropped.
+fn read_ahead(mut history: History) -> impl Iterator<Item = Result<Sample, StoreError>> {
+    let (sender, chunks) = mpsc::sync_channel(1);
+    let read = move || loop {
+        let chunk: Vec<_> = history.by_ref().take(READ_AHEAD_SAMPLES).collect();
+        if chunk.is_empty() || sender.send(chunk).is_err() {
+            return;
+        }
+    };
+    std::thread::spawn(|| supervised_thread("trial history", read));
+    chunks.into_iter().flatten()
 }
 
 async fn find_devices(
